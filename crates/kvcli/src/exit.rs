@@ -266,7 +266,7 @@ mod tests {
         let error = Error::ConnectionLost { address: "http://h:1".into(), is_write: true, source: "reset".into() };
         let failure = Failure::from(error);
         let message = failure.error.unwrap().to_string();
-        assert!(message.ends_with("whether the change was made is not known"), "{message}");
+        assert!(message.ends_with("the write may or may not have been applied"), "{message}");
         assert!(failure.hint.unwrap().contains("before you retry"));
     }
 

@@ -97,7 +97,7 @@ mod tests {
         }
         assert!(client("http://a:1,http://b:2").build().is_ok());
         let error = client(&normalize("a:1,b")).build().unwrap_err().to_string();
-        assert!(error.starts_with("`http://b` is"), "{error}");
+        assert!(error.starts_with("cannot use `http://b` as"), "{error}");
     }
 
     #[test]

@@ -1,6 +1,6 @@
-//! A tour of the client against the server at `KVD_URL`: `cargo run -p kvd-client --example tour`. Works on keys that begin
-//! with `tour/` and removes them in the end.
-#![allow(clippy::print_stdout, reason = "a program to look at")]
+//! Demonstrates the client against the server at `KVD_URL`. Run it with `cargo run -p kvd-client --example tour`. It
+//! writes keys with the prefix `tour/`, and finally deletes all keys with that prefix.
+#![allow(clippy::print_stdout, reason = "the example prints its results")]
 
 use std::time::Duration;
 
@@ -16,35 +16,35 @@ async fn main() -> anyhow::Result<()> {
     // Keys and values are bytes.
     client.set("tour/greeting", "hello").await?;
     client.set(b"tour/\xff\x00", vec![0, 1, 2]).await?;
-    let greeting = client.get("tour/greeting").await?.context("it was just set")?;
-    let version = greeting.meta.etag.context("outside a transaction a version has a tag")?;
+    let greeting = client.get("tour/greeting").await?.context("the key was just set")?;
+    let version = greeting.meta.etag.context("a committed value has an ETag")?;
     println!("tour/greeting is {:?}, version {version}", greeting.bytes);
 
-    // Several keys at once: all or none, and all of one revision.
+    // Set several keys atomically, then read them at a single revision.
     let sets = [("tour/a", "1"), ("tour/b", "2")].map(|(key, value)| Ok(Set::new(Key::new(key.as_bytes())?, value)));
     let answer = client.set_many(sets.into_iter().collect::<Result<_, kvd_client::KeyTooLong>>()?).await?;
-    println!("one commit, revision {}, made {} new keys", answer.revision, answer.created);
+    println!("committed revision {} and created {} keys", answer.revision, answer.created);
     let answer = client.get_many(&["tour/a", "tour/b", "tour/c"]).await?;
     for item in &answer.items {
         println!("{:?}: {:?}", item.key, item.found.as_ref().map(|found| &found.value));
     }
 
-    // Only if nobody else has changed it.
+    // Write only if the value has not changed since it was read.
     let stale = Condition::AnyOf(vec![version]);
     client.set("tour/greeting", "hello from somebody else").await?;
     let set = Set { condition: stale, ..Set::new(Key::new(b"tour/greeting".as_slice())?, "too late") };
-    let error = client.set_with(set).await.err().context("the condition can't hold")?;
-    println!("refused with {}: {error}", error.code().unwrap_or("no code"));
+    let error = client.set_with(set).await.err().context("the conditional write should have failed")?;
+    println!("rejected with {}: {error}", error.code().unwrap_or("no code"));
 
-    // Counters, and values that go by themselves.
+    // Increment a counter and give it a TTL.
     println!("visit {}", client.increment("tour/visits", 1).await?.value);
     client.expire("tour/visits", Duration::from_secs(60)).await?;
 
-    // Several changes that belong together, in one request.
+    // Apply several changes atomically in one request.
     let txn = Txn::new().check("tour/a", Condition::Value("1".into())).increment("tour/a", -1).increment("tour/b", 1);
-    println!("moved one, revision {}", client.transaction(&txn).await?.revision);
+    println!("moved 1 from tour/a to tour/b at revision {}", client.transaction(&txn).await?.revision);
 
-    // Reads and writes that depend on one another. Runs again when somebody else was faster.
+    // Read and write in an interactive transaction. The closure runs again after a conflict.
     let total = client
         .update(|tx| async move {
             let mut total = 0;
@@ -56,9 +56,9 @@ async fn main() -> anyhow::Result<()> {
             Ok::<_, Error>(total)
         })
         .await?;
-    println!("both have {total} digits");
+    println!("the two values have {total} digits in total");
 
-    // All keys with a prefix, page by page; then remove them together.
+    // List all keys with a prefix, page by page, then delete them in one request.
     let mut pages = client.pages(ListOptions::of_prefix("tour/"));
     let mut deletes = Vec::new();
     while let Some(page) = pages.next_page().await? {

@@ -1,5 +1,4 @@
-//! Where a server is: a URL of the form `http://host:port`, `https://host:port` or `unix:///path`, checked once. Knows nothing of
-//! connections.
+//! Parses and validates server URLs of the form `http://host:port`, `https://host:port` or `unix:///path`.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -9,15 +8,13 @@ use http::uri::{Authority, PathAndQuery, Scheme};
 
 use crate::Error;
 
-/// What a server behind a Unix socket is called in requests: every server is known by this name.
+/// The host name in requests over a Unix socket. Every server accepts this name.
 const UNIX_HOST: &str = "localhost";
 
-/// A checked address.
+/// A validated server address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Address {
-    /// Host and port.
     Tcp(Authority),
-    /// The same over TLS.
     Tls(Authority),
     /// The absolute path of a socket.
     Unix(PathBuf),
@@ -27,36 +24,36 @@ impl Address {
     pub(crate) fn parse(url: &str) -> Result<Self, Error> {
         let bad = |reason| Error::BadUrl { url: url.to_owned(), reason };
         if let Some(path) = url.strip_prefix("unix:") {
-            // `unix:/path` is what kvd itself is told.
+            // Also accept `unix:/path`, which is the form that the server's settings use.
             let path = path.strip_prefix("//").unwrap_or(path);
             let is_file = path.starts_with('/') && !path.ends_with('/');
-            return if is_file { Ok(Address::Unix(path.into())) } else { Err(bad("write unix:///PATH/OF/THE/SOCKET")) };
+            return if is_file { Ok(Address::Unix(path.into())) } else { Err(bad("use the form unix:///PATH/TO/SOCKET")) };
         }
         let is_tls = url.starts_with("https://");
         if !is_tls && !url.starts_with("http://") {
-            return Err(bad("write http://HOST:PORT"));
+            return Err(bad("use the form http://HOST:PORT"));
         }
         if url.contains('#') {
-            return Err(bad("nothing may follow the port, write http://HOST:PORT"));
+            return Err(bad("unexpected text after the port; use the form http://HOST:PORT"));
         }
-        let uri: Uri = url.parse().map_err(|_| bad("this is no URL, write http://HOST:PORT"))?;
-        let authority = uri.authority().ok_or_else(|| bad("it names no host, write http://HOST:PORT"))?;
+        let uri: Uri = url.parse().map_err(|_| bad("the URL is malformed; use the form http://HOST:PORT"))?;
+        let authority = uri.authority().ok_or_else(|| bad("the host is missing; use the form http://HOST:PORT"))?;
         if authority.as_str().contains('@') {
-            return Err(bad("a user name or password has no place in it, write http://HOST:PORT"));
+            return Err(bad("a user name or password is not allowed; use the form http://HOST:PORT"));
         }
         if authority.host().is_empty() {
-            return Err(bad("it names no host, write http://HOST:PORT"));
+            return Err(bad("the host is missing; use the form http://HOST:PORT"));
         }
         if authority.port_u16().is_none_or(|port| port == 0) {
-            return Err(bad("it needs a port from 1 to 65535, write http://HOST:PORT"));
+            return Err(bad("expected a port from 1 to 65535; use the form http://HOST:PORT"));
         }
         if uri.path() != "/" || uri.query().is_some() {
-            return Err(bad("nothing may follow the port, write http://HOST:PORT"));
+            return Err(bad("unexpected text after the port; use the form http://HOST:PORT"));
         }
         Ok(if is_tls { Address::Tls(authority.clone()) } else { Address::Tcp(authority.clone()) })
     }
 
-    /// Whether the server is on this machine: what is sent to it nobody else can read.
+    /// Returns whether the server is on this machine, so that requests do not cross the network.
     pub(crate) fn is_here(&self) -> bool {
         let (Address::Tcp(authority) | Address::Tls(authority)) = self else { return true };
         let host = authority.host().trim_matches(['[', ']']);
@@ -64,7 +61,7 @@ impl Address {
             || host.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback())
     }
 
-    /// The URL of a path on this server.
+    /// Returns the full URL of `path` on this server.
     pub(crate) fn uri(&self, path: PathAndQuery) -> Uri {
         let mut parts = http::uri::Parts::default();
         parts.scheme = Some(if matches!(self, Address::Tls(_)) { Scheme::HTTPS } else { Scheme::HTTP });
@@ -73,10 +70,10 @@ impl Address {
             Address::Unix(_) => Authority::from_static(UNIX_HOST),
         });
         parts.path_and_query = Some(path);
-        Uri::from_parts(parts).expect("scheme, authority and path are all there")
+        Uri::from_parts(parts).expect("the scheme, authority and path are set")
     }
 
-    /// The socket to connect to, where it is not in the network.
+    /// Returns the path of the Unix socket, or `None` for a TCP address.
     pub(crate) fn socket(&self) -> Option<&Path> {
         match self {
             Address::Tcp(_) | Address::Tls(_) => None,
@@ -100,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_host_and_port_or_a_socket_is_an_address() {
+    fn address_must_be_host_and_port_or_socket() {
         for (url, shown) in [
             ("http://127.0.0.1:7480", "http://127.0.0.1:7480"),
             ("http://127.0.0.1:7480/", "http://127.0.0.1:7480"),
@@ -113,25 +110,25 @@ mod tests {
             assert_eq!(Address::parse(url).unwrap().to_string(), shown);
         }
         for (url, reason) in [
-            ("", "write http://HOST:PORT"),
-            ("127.0.0.1:7480", "write http://HOST:PORT"),
-            ("localhost:7480", "write http://HOST:PORT"),
-            ("ftp://localhost:7480", "write http://HOST:PORT"),
-            ("https://localhost", "it needs a port from 1 to 65535, write http://HOST:PORT"),
-            ("unix:kvd.sock", "write unix:///PATH/OF/THE/SOCKET"),
-            ("unix://kvd.sock", "write unix:///PATH/OF/THE/SOCKET"),
-            ("unix:///run/", "write unix:///PATH/OF/THE/SOCKET"),
-            ("unix:", "write unix:///PATH/OF/THE/SOCKET"),
-            ("http://", "this is no URL, write http://HOST:PORT"),
-            ("http://:7480", "it names no host, write http://HOST:PORT"),
-            ("http://localhost", "it needs a port from 1 to 65535, write http://HOST:PORT"),
-            ("http://localhost:0", "it needs a port from 1 to 65535, write http://HOST:PORT"),
-            ("http://localhost:99999", "it needs a port from 1 to 65535, write http://HOST:PORT"),
-            ("http://a:b@localhost:7480", "a user name or password has no place in it, write http://HOST:PORT"),
-            ("http://localhost:7480/v1", "nothing may follow the port, write http://HOST:PORT"),
-            ("http://localhost:7480/?a=b", "nothing may follow the port, write http://HOST:PORT"),
-            ("http://localhost:7480/#a", "nothing may follow the port, write http://HOST:PORT"),
-            ("http://local host:7480", "this is no URL, write http://HOST:PORT"),
+            ("", "use the form http://HOST:PORT"),
+            ("127.0.0.1:7480", "use the form http://HOST:PORT"),
+            ("localhost:7480", "use the form http://HOST:PORT"),
+            ("ftp://localhost:7480", "use the form http://HOST:PORT"),
+            ("https://localhost", "expected a port from 1 to 65535; use the form http://HOST:PORT"),
+            ("unix:kvd.sock", "use the form unix:///PATH/TO/SOCKET"),
+            ("unix://kvd.sock", "use the form unix:///PATH/TO/SOCKET"),
+            ("unix:///run/", "use the form unix:///PATH/TO/SOCKET"),
+            ("unix:", "use the form unix:///PATH/TO/SOCKET"),
+            ("http://", "the URL is malformed; use the form http://HOST:PORT"),
+            ("http://:7480", "the host is missing; use the form http://HOST:PORT"),
+            ("http://localhost", "expected a port from 1 to 65535; use the form http://HOST:PORT"),
+            ("http://localhost:0", "expected a port from 1 to 65535; use the form http://HOST:PORT"),
+            ("http://localhost:99999", "expected a port from 1 to 65535; use the form http://HOST:PORT"),
+            ("http://a:b@localhost:7480", "a user name or password is not allowed; use the form http://HOST:PORT"),
+            ("http://localhost:7480/v1", "unexpected text after the port; use the form http://HOST:PORT"),
+            ("http://localhost:7480/?a=b", "unexpected text after the port; use the form http://HOST:PORT"),
+            ("http://localhost:7480/#a", "unexpected text after the port; use the form http://HOST:PORT"),
+            ("http://local host:7480", "the URL is malformed; use the form http://HOST:PORT"),
         ] {
             match Address::parse(url) {
                 Err(Error::BadUrl { reason: actual, .. }) => assert_eq!(actual, reason, "{url}"),
@@ -141,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_on_this_machine_is_known_by_its_address() {
+    fn local_addresses_are_recognized() {
         for (url, is_here) in [
             ("http://localhost:1", true),
             ("https://127.0.0.2:1", true),

@@ -1,5 +1,5 @@
-//! HTTP answers as results: status, headers and body of what the server said. Does no I/O, and doesn't know the addresses of
-//! servers; [`Misread`] becomes an [`crate::Error`] with the address in `client`.
+//! Decodes HTTP responses into the client's result types. The `client` module adds the server's address to a
+//! [`Misread`] and converts it into an [`crate::Error`].
 
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG};
 use http::{HeaderMap, HeaderName, StatusCode};
@@ -17,16 +17,16 @@ const KVD_REVISION: HeaderName = HeaderName::from_static("kvd-revision");
 const KVD_STORE: HeaderName = HeaderName::from_static("kvd-store");
 const KVD_TTL: HeaderName = HeaderName::from_static("kvd-ttl");
 
-/// An answer that brings no result.
+/// The reason why a response did not yield a result.
 #[derive(Debug)]
 pub(crate) enum Misread {
-    /// The server refused.
+    /// The server returned an error status.
     Refused { status: StatusCode, problem: Option<Problem> },
-    /// It is no answer of kvd's.
+    /// The response does not follow kvd's protocol.
     NotUnderstood(String),
 }
 
-/// To a GET of a key.
+/// Decodes the response to a GET of a key.
 pub(crate) fn value(answer: Incoming) -> Result<Option<Value>, Misread> {
     if is_missing(&answer) {
         return Ok(None);
@@ -36,7 +36,7 @@ pub(crate) fn value(answer: Incoming) -> Result<Option<Value>, Misread> {
     Ok(Some(Value { meta, bytes: answer.body }))
 }
 
-/// To a HEAD of a key.
+/// Decodes the response to a HEAD of a key.
 pub(crate) fn head(answer: Incoming) -> Result<Option<ItemMeta>, Misread> {
     if is_missing(&answer) {
         return Ok(None);
@@ -46,109 +46,110 @@ pub(crate) fn head(answer: Incoming) -> Result<Option<ItemMeta>, Misread> {
     meta(&answer.headers, size).map(Some)
 }
 
-/// To a PUT of a key.
+/// Decodes the response to a PUT of a key.
 pub(crate) fn written(answer: Incoming) -> Result<Written, Misread> {
     let answer = successful(answer)?;
     Ok(Written { etag: etag(&answer.headers)?, created: answer.status == StatusCode::CREATED })
 }
 
-/// To a DELETE of a key.
+/// Decodes the response to a DELETE of a key.
 pub(crate) fn deleted(answer: Incoming) -> Result<Deleted, Misread> {
     let found = !is_missing(&answer);
     let headers = if found { successful(answer)?.headers } else { answer.headers };
     Ok(Deleted { revision: Revision(number(&headers, KVD_REVISION)?), found })
 }
 
-/// To a request whose answer is one document.
+/// Decodes a response whose body is a JSON or CBOR document.
 pub(crate) fn document<M: Message>(answer: Incoming) -> Result<M, Misread> {
     let answer = successful(answer)?;
-    let format = format_of(&answer.headers).ok_or_else(|| no_kvd_answer("neither JSON nor CBOR"))?;
+    let format = format_of(&answer.headers).ok_or_else(|| no_kvd_answer("the body is neither JSON nor CBOR"))?;
     M::decode(format, &answer.body).map_err(|error| Misread::NotUnderstood(error.to_string()))
 }
 
-/// To a request of which only the success matters.
+/// Checks that the response has a success status, and discards its body.
 pub(crate) fn success(answer: Incoming) -> Result<(), Misread> {
     successful(answer).map(drop)
 }
 
-/// To a request whose answer is a revision.
+/// Returns the revision in the `Kvd-Revision` header of a successful response.
 pub(crate) fn of_revision(answer: Incoming) -> Result<Revision, Misread> {
     let headers = successful(answer)?.headers;
-    revision(&headers).ok_or_else(|| no_kvd_answer("the answer has no Kvd-Revision"))
+    revision(&headers).ok_or_else(|| no_kvd_answer("the Kvd-Revision header is missing or invalid"))
 }
 
-/// To a request whose answer is one document, unless the key is missing.
+/// Decodes the response body, or returns `None` if the key does not exist.
 pub(crate) fn document_if_found<M: Message>(answer: Incoming) -> Result<Option<M>, Misread> {
     if is_missing(&answer) { Ok(None) } else { document(answer).map(Some) }
 }
 
-/// To a request of which only matters whether the key was there.
+/// Returns whether the requested key existed.
 pub(crate) fn found(answer: Incoming) -> Result<bool, Misread> {
     if is_missing(&answer) { Ok(false) } else { successful(answer).map(|_| true) }
 }
 
-/// What came of the only operation of a transaction.
+/// Returns the result of a transaction that has a single operation.
 pub(crate) fn only_result(answer: Incoming) -> Result<OpResult<'static>, Misread> {
     let answer: TransactionAnswer<'static> = document(answer)?;
-    answer.results.into_iter().next().ok_or_else(|| no_kvd_answer("a transaction of one operation has no result"))
+    answer.results.into_iter().next().ok_or_else(|| no_kvd_answer("the transaction result is missing"))
 }
 
-/// To an increment in a transaction of its own.
+/// Decodes the result of an increment that was sent as a single-operation transaction.
 pub(crate) fn incremented_of_batch(answer: Incoming) -> Result<IncrementAnswer<'static>, Misread> {
     match only_result(answer)? {
         OpResult::Incremented(answer) => Ok(answer),
-        _ => Err(no_kvd_answer("an increment has the result of something else")),
+        _ => Err(no_kvd_answer("expected the result of an increment")),
     }
 }
 
-/// To an append in a transaction of its own.
+/// Decodes the result of an append that was sent as a single-operation transaction.
 pub(crate) fn appended_of_batch(answer: Incoming) -> Result<u64, Misread> {
     match only_result(answer)? {
         OpResult::Appended { size, .. } => Ok(size),
-        _ => Err(no_kvd_answer("an append has the result of something else")),
+        _ => Err(no_kvd_answer("expected the result of an append")),
     }
 }
 
-/// To a change of an expiry in a transaction of its own.
+/// Decodes the result of a TTL change that was sent as a single-operation transaction.
 pub(crate) fn found_of_batch(answer: Incoming) -> Result<bool, Misread> {
     match only_result(answer)? {
         OpResult::Expired { found, .. } => Ok(found),
-        _ => Err(no_kvd_answer("a change of an expiry has the result of something else")),
+        _ => Err(no_kvd_answer("expected the result of a TTL change")),
     }
 }
 
-/// The revision at which an answer begins that comes bit by bit.
+/// Returns the `Kvd-Revision` header. For a streamed response, this is the revision at which the stream starts.
 pub(crate) fn revision(headers: &HeaderMap) -> Option<Revision> {
     number(headers, KVD_REVISION).ok().map(Revision)
 }
 
-/// The epoch of the store that an answer comes from.
+/// Returns the epoch of the store that sent the response.
 pub(crate) fn store(headers: &HeaderMap) -> Result<String, Misread> {
     let text = headers.get(KVD_STORE).and_then(|value| value.to_str().ok());
-    text.map(str::to_owned).ok_or_else(|| no_kvd_answer("it has no Kvd-Store"))
+    text.map(str::to_owned).ok_or_else(|| no_kvd_answer("the Kvd-Store header is missing or invalid"))
 }
 
-/// To a multi-get of one key.
+/// Decodes the response to a multi-get of a single key.
 pub(crate) fn value_of_batch(answer: Incoming) -> Result<Option<Value>, Misread> {
     let answer: MultiGetAnswer<'static> = document(answer)?;
-    let item = answer.items.into_iter().next().ok_or_else(|| no_kvd_answer("an mget of one key has no item"))?;
+    let item = answer.items.into_iter().next().ok_or_else(|| no_kvd_answer("the mget result has no items"))?;
     Ok(item.found.map(|Found { meta, value }| Value { meta, bytes: value }))
 }
 
-/// To a multi-set of one key.
+/// Decodes the response to a multi-set of a single key.
 pub(crate) fn written_of_batch(answer: Incoming) -> Result<Written, Misread> {
     let answer: MultiSetAnswer<'static> = document(answer)?;
-    let item = answer.items.first().ok_or_else(|| no_kvd_answer("an mset of one key has no item"))?;
+    let item = answer.items.first().ok_or_else(|| no_kvd_answer("the mset result has no items"))?;
     Ok(Written { etag: item.etag, created: answer.created == 1 })
 }
 
-/// To a multi-delete of one key.
+/// Decodes the response to a multi-delete of a single key.
 pub(crate) fn deleted_of_batch(answer: Incoming) -> Result<Deleted, Misread> {
     let answer: MultiDeleteAnswer = document(answer)?;
     Ok(Deleted { revision: answer.revision, found: answer.deleted == 1 })
 }
 
-/// Whether a key has no value. A 404 without a revision is none of kvd's, or of a route it doesn't have.
+/// Returns whether the response reports a missing key. A 404 without `Kvd-Revision` means an unknown route or a server
+/// other than kvd.
 fn is_missing(answer: &Incoming) -> bool {
     answer.status == StatusCode::NOT_FOUND && answer.headers.contains_key(KVD_REVISION)
 }
@@ -159,13 +160,13 @@ fn successful(answer: Incoming) -> Result<Incoming, Misread> {
     }
     let problem = problem(&answer);
     if problem.is_none() && answer.status == StatusCode::NOT_FOUND {
-        // Whoever says so without a reason knows no routes of kvd's: this tells nothing about any key.
-        return Err(no_kvd_answer("404 Not Found without a reason"));
+        // A 404 without problem details does not come from kvd, so it does not mean that the key is missing.
+        return Err(no_kvd_answer("404 Not Found without problem details"));
     }
     Err(Misread::Refused { status: answer.status, problem })
 }
 
-/// Why a server refused, where it says so.
+/// Returns the problem details in an error response, if it has any.
 pub(crate) fn problem(answer: &Incoming) -> Option<Problem> {
     format_of(&answer.headers).and_then(|format| Problem::decode(format, &answer.body).ok())
 }
@@ -188,14 +189,14 @@ fn meta(headers: &HeaderMap, size: u64) -> Result<ItemMeta, Misread> {
     Ok(ItemMeta { etag: etag(headers)?, size, ttl_ms: ttl_ms(headers)?, content_type })
 }
 
-/// How long a value has left; none for ever.
+/// Returns the remaining TTL in milliseconds, or `None` if the value does not expire.
 fn ttl_ms(headers: &HeaderMap) -> Result<Option<u64>, Misread> {
     let Some(header) = headers.get(KVD_TTL) else { return Ok(None) };
     let ms = header.to_str().ok().and_then(|text| text.strip_suffix("ms")).and_then(|text| text.parse().ok());
-    ms.map(Some).ok_or_else(|| no_kvd_answer("its Kvd-TTL is no time"))
+    ms.map(Some).ok_or_else(|| no_kvd_answer("the Kvd-TTL header is invalid"))
 }
 
-/// The entity tag. Only what a transaction has written itself has none, and then its revision is 0.
+/// Returns the ETag. Only a transaction's own uncommitted write lacks an ETag, and its revision is then 0.
 fn etag(headers: &HeaderMap) -> Result<Option<Etag>, Misread> {
     let header = headers.get(ETAG);
     if header.is_none() && number(headers, KVD_REVISION).is_ok_and(|revision| revision == 0) {
@@ -203,12 +204,13 @@ fn etag(headers: &HeaderMap) -> Result<Option<Etag>, Misread> {
     }
     let text = header.and_then(|value| value.to_str().ok()).unwrap_or_default();
     let tag = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).and_then(|text| text.parse().ok());
-    tag.map(Some).ok_or_else(|| no_kvd_answer("it has no entity tag"))
+    tag.map(Some).ok_or_else(|| no_kvd_answer("the ETag header is missing or invalid"))
 }
 
 fn number(headers: &HeaderMap, name: HeaderName) -> Result<u64, Misread> {
     let text = headers.get(&name).and_then(|value| value.to_str().ok());
-    text.and_then(|text| text.parse().ok()).ok_or_else(|| no_kvd_answer(&format!("it has no {name}")))
+    text.and_then(|text| text.parse().ok()).ok_or_else(|| no_kvd_answer(&format!("the {name} header is missing or \
+         invalid")))
 }
 
 fn no_kvd_answer(reason: &str) -> Misread {

@@ -1,5 +1,7 @@
-//! The same client for programs without an async runtime: each call drives a runtime on the calling thread until its answer is
-//! there, or a Ctrl-C where the program wants that. Starts no thread, but one while a host name is looked up.
+//! A blocking client for programs without an async runtime.
+//!
+//! Each call runs a Tokio runtime on the calling thread until the response arrives or, optionally, the user presses
+//! Ctrl-C. A background thread is started only to resolve a host name.
 
 use std::future::poll_fn;
 use std::io::Read;
@@ -29,25 +31,25 @@ use crate::{
     Watched, Written,
 };
 
-/// A blocking client of one server. Must not be used inside an async runtime; that is what [`crate::Client`] is for.
+/// A blocking kvd client. Do not use it inside an async runtime; use [`crate::Client`] there.
 ///
-/// Methods and errors are those of [`crate::Client`]. Cheap to clone; clones share their connections.
+/// It has the same methods and errors as [`crate::Client`]. Clones are cheap and share their connections.
 #[derive(Clone, Debug)]
 pub struct Client {
     client: crate::Client,
-    /// Shared with clones, and with the transactions that are begun here.
+    /// Shared with clones of this client and with the transactions that it begins.
     runtime: Arc<Runtime>,
-    /// Where a Ctrl-C is heard of; none as long as it ends the program. Shared likewise.
+    /// The SIGINT listener, shared with clones. `None` while Ctrl-C still terminates the program.
     interrupts: Arc<Mutex<Option<Signal>>>,
 }
 
-/// Bytes of a file that are read at once.
+/// The size of the chunks in which an import file is read, in bytes.
 const READ_BYTES: usize = 256 << 10;
 
-/// An export on its way: the bytes of its file, which ends with the first error. See [`crate::Exported`].
+/// An iterator over the chunks of an export in progress. It stops after the first error. See [`crate::Exported`].
 #[derive(Debug)]
 pub struct Exported {
-    /// None after an error.
+    /// `None` once the export has finished or failed.
     exported: Option<crate::Exported>,
     revision: Revision,
     other_databases: Vec<u8>,
@@ -62,22 +64,25 @@ pub struct Tx {
 }
 
 impl Client {
-    /// A blocking client with the address and the timeouts of `client`. Connects to nothing yet.
+    /// Creates a blocking client with the addresses and timeouts of `client`. It does not connect yet.
     ///
     /// # Errors
-    /// [`Error::NoRuntime`].
+    /// Returns [`Error::NoRuntime`] if the runtime cannot be created.
     pub fn new(client: crate::Client) -> Result<Self, Error> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Error::NoRuntime)?;
         Ok(Client { client, runtime: Arc::new(runtime), interrupts: Arc::default() })
     }
 
-    /// From now on a Ctrl-C (SIGINT) ends the call that is under way, or else the next one, with [`Error::Interrupted`], and no
-    /// longer the program. To be called again before each task that is interrupted on its own: what came before is forgotten.
+    /// Makes Ctrl-C (SIGINT) cancel the current or next call with [`Error::Interrupted`] instead of terminating the
+    /// program.
+    ///
+    /// Call this method again before each separately interruptible task, to discard earlier signals.
     ///
     /// # Errors
-    /// [`Error::NoRuntime`].
+    /// Returns [`Error::NoRuntime`] if the signal handler cannot be installed.
     pub fn catch_interrupts(&self) -> Result<(), Error> {
-        // One turn of the runtime learns of signals that came while it stood still; they are not for the new listener.
+        // Let the runtime process signals that arrived while it was idle, so that the new listener does not receive
+        // them.
         self.runtime.block_on(tokio::task::yield_now());
         let _runtime = self.runtime.enter();
         *self.interrupts() = Some(signal(SignalKind::interrupt()).map_err(Error::NoRuntime)?);
@@ -85,16 +90,16 @@ impl Client {
     }
 
     fn interrupts(&self) -> MutexGuard<'_, Option<Signal>> {
-        // Whoever panicked with it can't have left it half changed.
+        // A panic cannot leave the listener in an inconsistent state, so ignore poisoning.
         self.interrupts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Drives a call that changes nothing.
+    /// Blocks on a call that does not modify data.
     fn read<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         self.drive(call, false)
     }
 
-    /// Drives a call that may change something.
+    /// Blocks on a call that may modify data.
     fn write<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         self.drive(call, true)
     }
@@ -105,8 +110,8 @@ impl Client {
             None => Poll::Pending,
         });
         let call = async {
-            // A kept connection may have ended while the runtime stood still. In the first turn it learns that, in the second it
-            // goes.
+            // A pooled connection may have closed while the runtime was idle. The first yield lets the runtime notice
+            // that, and the second lets it drop the connection.
             tokio::task::yield_now().await;
             tokio::task::yield_now().await;
             call.await
@@ -259,7 +264,7 @@ impl Client {
         outcome
     }
 
-    /// See [`crate::Client::update`]. `body` may run again.
+    /// Runs `body` in a read-write transaction. `body` runs again after a conflict. See [`crate::Client::update`].
     ///
     /// ```no_run
     /// # fn example(client: kvd_client::blocking::Client) -> Result<(), kvd_client::Error> {
@@ -285,7 +290,7 @@ impl Client {
         }
     }
 
-    /// The changes of keys as they happen, without an end; after an error the next one tries to go on. See
+    /// Returns an endless iterator over changes to keys. After an error, the next call tries to resume the watch. See
     /// [`crate::Client::watch`].
     pub fn watch(&self, options: WatchOptions) -> impl Iterator<Item = Result<Watched, Error>> {
         let mut watch = self.client.watch(options);
@@ -299,7 +304,7 @@ impl Client {
         Ok(Exported { revision, other_databases, exported: Some(exported), client: self.clone() })
     }
 
-    /// See [`crate::Client::import`]. `file` is read on this thread, as fast as the server takes it.
+    /// See [`crate::Client::import`]. `file` is read on the calling thread, as fast as the server accepts the data.
     pub fn import(&self, import: Import, mut file: impl Read + Send + 'static) -> Result<ImportAnswer, Error> {
         let pieces = std::iter::from_fn(move || {
             let mut piece = Vec::with_capacity(READ_BYTES);
@@ -322,7 +327,8 @@ impl Client {
         self.read(self.client.page(options, cursor))
     }
 
-    /// All pages of the list of keys; ends after the first error. See [`crate::Client::pages`].
+    /// Returns an iterator over the pages of a key listing. It stops after the first error. See
+    /// [`crate::Client::pages`].
     pub fn pages(&self, options: ListOptions) -> impl Iterator<Item = Result<ListAnswer, Error>> {
         let mut pages = Some(self.client.pages(options));
         std::iter::from_fn(move || {
@@ -339,17 +345,17 @@ impl Client {
         self.read(self.client.stats())
     }
 
-    /// The same again after each `period`, which is not 0, without an end; the first at once.
+    /// Calls `stats` immediately and then once per `period`, which must not be 0.
     pub fn stats_every(&self, period: Duration) -> impl Iterator<Item = Result<StatsAnswer, Error>> {
         self.every(period, crate::Client::stats)
     }
 
-    /// The same for [`partitions`](Client::partitions).
+    /// Calls [`partitions`](Client::partitions) immediately and then once per `period`, which must not be 0.
     pub fn partitions_every(&self, period: Duration) -> impl Iterator<Item = Result<PartitionsAnswer, Error>> {
         self.every(period, crate::Client::partitions)
     }
 
-    /// Calls [`health`](Client::health) at once, and again after each `period`, which must not be 0.
+    /// Calls [`health`](Client::health) immediately and then once per `period`, which must not be 0.
     pub fn health_every(&self, period: Duration) -> impl Iterator<Item = Result<HealthAnswer, Error>> {
         self.every(period, crate::Client::health)
     }
@@ -362,7 +368,7 @@ impl Client {
         let runtime = self.runtime.enter();
         let mut ticks = tokio::time::interval(period);
         drop(runtime);
-        // After a slow answer the next look comes a whole period later.
+        // After a slow response, do not send a burst of requests to catch up on missed ticks.
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         std::iter::from_fn(move || {
             Some(self.read(async {
@@ -469,7 +475,7 @@ impl Tx {
     }
 }
 
-/// All that a client does, inside the transaction.
+/// Exposes the client's methods, which then run inside the transaction.
 impl Deref for Tx {
     type Target = Client;
 

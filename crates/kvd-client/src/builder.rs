@@ -1,4 +1,4 @@
-//! How a client is made: where the server is, who asks, and how long things may take. Connects to nothing.
+//! Configures a client: server addresses, credentials and timeouts.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -14,10 +14,10 @@ use crate::tls::Files;
 use crate::transport::Transport;
 use crate::{Client, Error};
 
-/// How a client is made; see [`Client::builder`].
+/// A builder for a client with custom settings. See [`Client::builder`].
 #[derive(Clone, Debug)]
 pub struct Builder {
-    /// At least one.
+    /// Never empty.
     urls: Vec<String>,
     connect_timeout: Duration,
     request_timeout: Duration,
@@ -26,7 +26,7 @@ pub struct Builder {
     sends_plain: bool,
 }
 
-/// What no log shows.
+/// A token that is redacted in debug output.
 #[derive(Clone)]
 struct Secret(String);
 
@@ -48,11 +48,14 @@ impl Builder {
         }
     }
 
-    /// A further address, of another member of the same cluster; any number of them. Where a server can't be reached, is loading
-    /// or stopping, or knows no leader, the next one is asked. The last one that answered is asked first from then on.
+    /// Adds the address of another member of the same cluster. Call it once for each additional member.
     ///
-    /// Before its first request, after a failure, and after 5 s without a response, the client sends `GET /readyz` to that
-    /// server. If it is not ready, or has not responded within 0.5 s, the client probes the others and uses one that is ready.
+    /// If a server is unreachable, is loading or stopping, or has no leader, the client fails over to the next address.
+    /// Later requests go first to the server that last responded.
+    ///
+    /// Before its first request, after a failure, and after 5 s without a response, the client sends `GET /readyz` to
+    /// that server. If it is not ready, or has not responded within 0.5 s, the client probes the others and uses one
+    /// that is ready.
     ///
     /// ```
     /// # fn main() -> Result<(), kvd_client::Error> {
@@ -65,51 +68,56 @@ impl Builder {
         self
     }
 
-    /// The secret of the token that says who asks; `kvd token create` makes it. It is sent over TLS, to this machine, and nowhere
-    /// else. Surrounding whitespace and a byte order mark are ignored, so the text of a file can be passed as it is.
+    /// Sets the token that authenticates the client. Create a token with `kvd token create`.
+    ///
+    /// By default, the token is sent only over TLS or to a server on this machine. Surrounding whitespace and a byte
+    /// order mark are ignored, so you can pass the contents of a file unchanged.
     pub fn token(mut self, secret: impl Into<String>) -> Self {
         self.token = Some(Secret(secret.into().trim_start_matches('\u{feff}').trim().to_owned()));
         self
     }
 
-    /// A file in PEM with the authority of the server's certificate, to be trusted instead of those that the system knows. A
-    /// server on this machine needs none if its kvd.toml is found.
+    /// Trusts the certificate authorities in a PEM file instead of the system's trust store. This is not needed for a
+    /// server on this machine if the client can find its kvd.toml.
     ///
-    /// The file may also contain the server's own self-signed certificate. Its name and validity period are still checked.
+    /// The file may also contain the server's own self-signed certificate. Its name and validity period are still
+    /// checked.
     pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.files.authority = Some(path.into());
         self
     }
 
-    /// A certificate of this program and its private key, in PEM, for a server that asks for one. `kvd cert client` makes them.
+    /// Sets the PEM files of the client certificate and its private key, for a server that requires mutual TLS. Create
+    /// them with `kvd cert client`.
     pub fn certificate(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.files.own = Some((certificate.into(), key.into()));
         self
     }
 
-    /// Sends the token without TLS to other machines, too, where everybody on the way can read it.
+    /// Allows the token to be sent to other machines without TLS. Anyone on the network path can then read it.
     pub fn plain(mut self, sends_plain: bool) -> Self {
         self.sends_plain = sends_plain;
         self
     }
 
-    /// How long a connection may take to come about; 5 s unless said otherwise.
+    /// Sets the time limit for establishing a connection. The default is 5 s.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.connect_timeout = timeout;
         self
     }
 
-    /// How long a call may take, from its start to the last byte of its answer; 60 s unless said otherwise.
+    /// Sets the time limit for a call, from its start to the last byte of the response. The default is 60 s.
     pub fn request_timeout(mut self, timeout: Duration) -> Self {
         self.request_timeout = timeout;
         self
     }
 
-    /// The client. Connects to nothing yet.
+    /// Builds the client. It does not connect yet.
     ///
     /// # Errors
-    /// [`Error::BadUrl`] unless the URL has the form `http://host:port`, `https://host:port` or `unix:///path`, or where it would
-    /// have others read the token; [`Error::NotReachable`] when the file of the authority can't be used, or the token is none.
+    /// Returns [`Error::BadUrl`] if a URL is not of the form `http://host:port`, `https://host:port` or `unix:///path`,
+    /// or if the token would cross the network unencrypted. Returns [`Error::NotReachable`] if a certificate file
+    /// cannot be used or the token contains invalid characters.
     pub fn build(self) -> Result<Client, Error> {
         let servers = self.urls.iter().map(|url| self.server(url)).collect::<Result<_, _>>()?;
         Ok(Client::with(Members::new(servers)))
@@ -118,7 +126,7 @@ impl Builder {
     fn server(&self, url: &str) -> Result<Transport, Error> {
         let address = Address::parse(url)?;
         if self.token.is_some() && matches!(address, Address::Tcp(_)) && !address.is_here() && !self.sends_plain {
-            let reason = "everybody on the way could read the token; write https://, or allow it with `plain`";
+            let reason = "the token would be sent unencrypted; use https://, or allow this with `plain`";
             return Err(Error::BadUrl { url: url.to_owned(), reason });
         }
         let unusable = |source: Cause| Error::NotReachable {
@@ -127,7 +135,7 @@ impl Builder {
         };
         let authorization = self.token.as_ref().map(|Secret(secret)| {
             let header = HeaderValue::try_from(format!("Bearer {secret}"));
-            header.map_err(|_| unusable("what is given as a token has characters that no token has".into()))
+            header.map_err(|_| unusable("the token contains invalid characters".into()))
         });
         let mut authorization = authorization.transpose()?;
         authorization.iter_mut().for_each(|header| header.set_sensitive(true));

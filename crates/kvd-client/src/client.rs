@@ -1,6 +1,7 @@
-//! The async client: a method for each thing a server does with values, keys and itself; what
-//! else it does stands in `files`, `modify`, `txn`, `tx`, `versions` and `watch`. Requests are made in `request` and `verbs`,
-//! answers read in `answer`, and carried by `transport`.
+//! The async client, with its basic key and administration methods. Its other methods are in `files`, `modify`, `txn`,
+//! `tx`, `versions` and `watch`.
+//!
+//! The `request` and `verbs` modules build requests, `transport` sends them, and `answer` decodes the responses.
 
 use std::sync::Arc;
 
@@ -24,67 +25,68 @@ use crate::transport::{Incoming, Outgoing, Upload};
 use crate::tx::Scope;
 use crate::{Builder, Error, RevisionLog};
 
-/// A client of one server, or of several that each serve any request. Cheap to clone; clones share their connections.
+/// An async client for a standalone server or a cluster. Clones are cheap and share their connections.
 ///
-/// Keys are anything that is bytes: `&str`, `String`, `&[u8]`, `Vec<u8>`, [`Key`]. A key above 64 KiB is
+/// A key can be any byte string: `&str`, `String`, `&[u8]`, `Vec<u8>` or [`Key`]. A key longer than 64 KiB fails with
 /// [`Error::KeyTooLong`] before anything is sent.
 #[derive(Clone, Debug)]
 pub struct Client {
     members: Members,
     /// The transaction that requests run in, if any.
     scope: Option<Arc<Scope>>,
-    /// How new reads must be in a cluster, if that is said.
+    /// The read consistency level, if the caller chose one.
     reads: Option<Reads>,
-    /// The database that requests name, if one was chosen.
+    /// The database that requests use, if the caller chose one.
     pub(crate) selection: Option<Selection>,
-    /// Receives the per-partition revisions of responses, if the program wants them.
+    /// The log that collects per-partition revisions from responses, if the caller supplied one.
     pub(crate) revisions: Option<RevisionLog>,
 }
 
-/// What a key holds.
+/// A stored value and its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Value {
-    /// Entity tag, size and content type.
+    /// The value's ETag, size, TTL and content type.
     pub meta: ItemMeta,
-    /// The value itself.
+    /// The contents of the value.
     pub bytes: Bytes,
 }
 
-/// The outcome of a set.
+/// The result of setting a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// The key's new version; none inside a transaction, where it has no revision yet.
+    /// The ETag of the new value. `None` inside a transaction, because the write has no revision until it commits.
     pub etag: Option<Etag>,
-    /// Whether the key had no value before.
+    /// Whether the write created the key.
     pub created: bool,
 }
 
-/// The outcome of a delete.
+/// The result of deleting a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deleted {
-    /// The commit's; where nothing was deleted, the one at which the key was missing.
+    /// The revision of the delete or, if the key did not exist, the revision at which it was looked up.
     pub revision: Revision,
-    /// Whether the key had a value.
+    /// Whether the key existed.
     pub found: bool,
 }
 
-/// Which keys a list tells of, and how much.
+/// Options for listing keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListOptions {
-    /// Only keys that begin with these bytes.
+    /// The prefix that listed keys must have.
     pub prefix: Vec<u8>,
-    /// Most keys on a page, at most 10,000; without it the server decides.
+    /// The maximum number of keys per page, up to 10,000. `None` uses the server's default.
     pub limit: Option<usize>,
-    /// How much is told of each key.
+    /// The level of detail to return for each key.
     pub values: ListValues,
-    /// Whether keys come in the order of their bytes. The server then looks at all keys several times.
+    /// Whether to sort the keys in byte order. Sorting makes the server scan all keys several times.
     pub sorted: bool,
-    /// Keys that have this behind the prefix are put together as what they begin with, up to there and with it. Sorts.
+    /// A delimiter that groups keys like directories. Keys that contain it after the prefix are reported as one common
+    /// prefix, up to and including the delimiter. Implies `sorted`.
     pub delimiter: Option<Vec<u8>>,
 }
 
 impl ListOptions {
-    /// Keys that begin with `prefix`, and nothing else is asked for.
+    /// Returns options that list the keys starting with `prefix`, with defaults for all other fields.
     pub fn of_prefix(prefix: impl Into<Vec<u8>>) -> Self {
         ListOptions { prefix: prefix.into(), ..ListOptions::default() }
     }
@@ -95,16 +97,16 @@ impl Client {
         Client { members, scope: None, reads: None, selection: None, revisions: None }
     }
 
-    /// A client of the server at `url`, `http://host:port`. Connects to nothing yet.
+    /// Creates a client for the server at `url`, with default settings. It does not connect yet.
     ///
     /// # Errors
-    /// [`Error::BadUrl`] unless the URL has this form.
+    /// Returns [`Error::BadUrl`] if `url` is not of the form `http://host:port`, `https://host:port` or `unix:///path`.
     pub fn new(url: &str) -> Result<Self, Error> {
         Self::builder(url).build()
     }
 
-    /// The same client, whose reads from a cluster need only be so new: what its members have that it asks, say. Transactions and
-    /// watches stay as they are.
+    /// Returns a client that reads from a cluster at the given consistency level. For example, local reads use the
+    /// contacted member's own data, which may be stale. Transactions and watches are not affected.
     ///
     /// ```no_run
     /// # async fn example(client: kvd_client::Client) -> Result<(), kvd_client::Error> {
@@ -120,15 +122,15 @@ impl Client {
         Client { reads: Some(reads), ..self.clone() }
     }
 
-    /// A client whose timeouts are to be chosen, or that is to have [several addresses](Builder::or).
+    /// Returns a builder for a client with custom timeouts, credentials or [several addresses](Builder::or).
     pub fn builder(url: &str) -> Builder {
         Builder::new(url)
     }
 
-    /// The value of `key`; none when it is missing.
+    /// Returns the value of `key`, or `None` if the key does not exist.
     ///
     /// # Errors
-    /// Any [`Error`], as of all methods below; what can't happen is said by each variant.
+    /// Like every request, this can fail with a connection or server error. See [`Error`].
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>, Error> {
         match request::get(Method::GET, named(&key)?)? {
             OneKey::Direct(request) => self.call(request, answer::value).await,
@@ -136,7 +138,7 @@ impl Client {
         }
     }
 
-    /// Entity tag, size and content type of `key` without its value; none when it is missing.
+    /// Returns the metadata of `key` without its value, or `None` if the key does not exist.
     pub async fn head(&self, key: impl AsRef<[u8]>) -> Result<Option<ItemMeta>, Error> {
         match request::get(Method::HEAD, named(&key)?)? {
             OneKey::Direct(request) => self.call(request, answer::head).await,
@@ -144,15 +146,15 @@ impl Client {
         }
     }
 
-    /// Gives `key` a value, whatever it held before.
+    /// Sets the value of `key`, replacing any existing value.
     pub async fn set(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<Written, Error> {
         self.set_with(Set::new(named(&key)?, value)).await
     }
 
-    /// Gives a key a value with a content type, with a time to live, or under a condition.
+    /// Sets a value with an optional content type, TTL or condition.
     ///
     /// # Errors
-    /// [`Error::Refused`] with status 412 when the condition does not hold; then nothing has changed.
+    /// Returns [`Error::Refused`] with status 412 if the condition fails. Nothing is changed in that case.
     pub async fn set_with(&self, set: Set<'_>) -> Result<Written, Error> {
         self.check_database(set.key.database())?;
         match request::set(set)? {
@@ -161,15 +163,15 @@ impl Client {
         }
     }
 
-    /// Removes `key`, if it is there.
+    /// Deletes `key` if it exists.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Deleted, Error> {
         self.delete_with(Delete::new(named(&key)?)).await
     }
 
-    /// Removes a key under a condition.
+    /// Deletes a key if a condition holds.
     ///
     /// # Errors
-    /// [`Error::Refused`] with status 412 when the condition does not hold; then nothing has changed.
+    /// Returns [`Error::Refused`] with status 412 if the condition fails. Nothing is changed in that case.
     pub async fn delete_with(&self, delete: Delete<'_>) -> Result<Deleted, Error> {
         self.check_database(delete.key.database())?;
         match request::delete(delete)? {
@@ -178,30 +180,31 @@ impl Client {
         }
     }
 
-    /// The values of many keys, all of one revision, in the order asked.
+    /// Reads several keys at a single revision, and returns their values in request order.
     pub async fn get_many<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<MultiGetAnswer<'static>, Error> {
         let keys = keys.iter().map(named).collect::<Result<_, _>>()?;
         self.call_merged(request::many(&Command::MultiGet { keys, require_all: false })?).await
     }
 
-    /// Gives many keys a value, all or none, in one change.
+    /// Sets several keys atomically.
     ///
     /// # Errors
-    /// [`Error::Refused`] with status 412 when one condition does not hold, 422 when a key occurs twice.
+    /// Returns [`Error::Refused`] with status 412 if any condition fails, or 422 if a key occurs twice.
     pub async fn set_many(&self, sets: Vec<Set<'_>>) -> Result<MultiSetAnswer<'static>, Error> {
         self.call_merged(self.batch(&Command::MultiSet { sets })?).await
     }
 
-    /// Removes many keys in one change.
+    /// Deletes several keys atomically.
     ///
     /// # Errors
-    /// [`Error::Refused`] with status 412 when one condition does not hold, 404 when `require_all` and one key is missing; then
-    /// nothing has changed.
+    /// Returns [`Error::Refused`] with status 412 if any condition fails, or 404 if `require_all` is set and a key is
+    /// missing. Nothing is deleted in either case.
     pub async fn delete_many(&self, deletes: Vec<Delete<'_>>, require_all: bool) -> Result<MultiDeleteAnswer, Error> {
         self.call_merged(self.batch(&Command::MultiDelete { deletes, require_all })?).await
     }
 
-    /// Removes all keys that begin with `prefix`, which is not empty. Many keys go in several changes, one after the other.
+    /// Deletes all keys that start with `prefix`, which must not be empty. This is not atomic: a large number of keys
+    /// is deleted in several commits.
     pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<DeletePrefixAnswer, Error> {
         match prefix.as_ref() {
             [] => Err(Error::EmptyPrefix),
@@ -209,98 +212,101 @@ impl Client {
         }
     }
 
-    /// Removes all keys of the database, in one change.
+    /// Deletes all keys in the database atomically.
     pub async fn delete_all(&self) -> Result<DeletePrefixAnswer, Error> {
         self.call_merged(request::delete_all(b"")?).await
     }
 
-    /// One page of the list of keys; `cursor` is that of the page before.
+    /// Returns one page of a key listing. Pass the previous page's `cursor`, or `None` for the first page.
     pub async fn page(&self, options: &ListOptions, cursor: Option<&str>) -> Result<ListAnswer, Error> {
         self.call_merged(request::page(options, cursor)?).await
     }
 
-    /// All pages of the list of keys. A key that is there all the time comes exactly once.
+    /// Returns a pager over a key listing. A key that exists throughout the listing is returned exactly once.
     pub fn pages(&self, options: ListOptions) -> Pages {
         Pages { client: self.clone(), options, next: Next::First }
     }
 
-    /// The server's counters and sizes.
+    /// Returns the server's statistics.
     pub async fn stats(&self) -> Result<StatsAnswer, Error> {
         self.unscoped(request::report(Uri::from_static("/v1/stats")), answer::document).await
     }
 
-    /// The server's version, limits and features.
+    /// Returns the server's version, limits and features.
     pub async fn info(&self) -> Result<InfoAnswer, Error> {
         self.unscoped(request::report(Uri::from_static("/v1/info")), answer::document).await
     }
 
-    /// The members of the server's cluster; none of a server by itself.
+    /// Returns the members of the server's cluster. A standalone server reports no members.
     pub async fn cluster(&self) -> Result<ClusterAnswer, Error> {
         self.unscoped(request::report(Uri::from_static("/v1/cluster")), answer::document).await
     }
 
-    /// Returns the redundancy of the store and its alarms. A client with several addresses asks a member that is ready, so one
-    /// member that is cut off does not look like an outage.
+    /// Returns the store's redundancy and alarms. A client with several addresses queries a member that is ready, so
+    /// that one isolated member does not look like an outage.
     ///
     /// # Errors
-    /// [`Error::Refused`] with the code `no-such-route` if the server is too old to report its health.
+    /// Returns [`Error::Refused`] with the code `no-such-route` if the server is too old to report its health.
     pub async fn health(&self) -> Result<HealthAnswer, Error> {
         self.members.probe_again();
         self.unscoped(request::report(Uri::from_static("/v1/health")), answer::document).await
     }
 
-    /// The nodes of a store with partitions, and where each partition is; none of any other store.
+    /// Returns the nodes of a partitioned store and the placement of each partition. Both are empty for a store without
+    /// partitions.
     pub async fn partitions(&self) -> Result<PartitionsAnswer, Error> {
         self.unscoped(request::report(Uri::from_static("/v1/partitions")), answer::document).await
     }
 
-    /// Has a member of the cluster lead, by its number.
+    /// Transfers leadership to the cluster member with the given ID.
     pub async fn lead(&self, member: u64) -> Result<(), Error> {
         self.change_members("lead", member).await
     }
 
-    /// Takes a member out of the cluster, by its number.
+    /// Removes the member with the given ID from the cluster.
     pub async fn remove_member(&self, member: u64) -> Result<(), Error> {
         self.change_members("remove", member).await
     }
 
     async fn change_members(&self, change: &str, member: u64) -> Result<(), Error> {
-        let url = format!("/v1/admin/{change}?member={member}").try_into().expect("a word and a number");
+        let url = format!("/v1/admin/{change}?member={member}").try_into().expect("a word and a number form a valid \
+             URL");
         self.unscoped(request::order(url), answer::success).await
     }
 
-    /// Who the server takes this client for, and what that one may do.
+    /// Returns this client's identity and permissions on the server.
     pub async fn whoami(&self) -> Result<WhoamiAnswer, Error> {
         self.unscoped(request::report(Uri::from_static("/v1/whoami")), answer::document).await
     }
 
-    /// Whether the server is ready to serve.
+    /// Checks that the server is ready to serve requests.
     pub async fn ping(&self) -> Result<(), Error> {
         self.unscoped(request::report(Uri::from_static("/readyz")), answer::success).await
     }
 
-    /// Has the server make a snapshot, which shortens its next start. Returns when it is made, however long that takes, and of
-    /// which revision it is.
+    /// Takes a snapshot on the server, which speeds up its next start. Waits without a timeout until the snapshot is
+    /// complete, and returns its revision.
     ///
     /// # Errors
-    /// [`Error::Refused`] with status 400 when the server keeps nothing on disk, and with 503 when it can't make one.
+    /// Returns [`Error::Refused`] with status 400 if the server does not persist its data, or 503 if it cannot take a
+    /// snapshot.
     pub async fn snapshot(&self) -> Result<Revision, Error> {
         let order = request::order(Uri::from_static("/v1/admin/snapshot?wait=true"));
         let nothing = Empty::new().map_err(|never| match never {}).boxed_unsync();
         self.upload(order, nothing, answer::of_revision).await
     }
 
-    /// Whether requests run inside a transaction.
+    /// Returns whether requests run inside a transaction.
     pub(crate) fn is_scoped(&self) -> bool {
         self.scope.is_some()
     }
 
-    /// The same client with every request inside a transaction.
+    /// Returns a client that sends every request inside the given transaction.
     pub(crate) fn scoped(&self, scope: Arc<Scope>) -> Client {
         Client { scope: Some(scope), reads: None, ..self.clone() }
     }
 
-    /// A request about data, inside the transaction if there is one.
+    /// Sends a data request, inside the client's transaction if it has one.
     pub(crate) async fn call<T>(
         &self,
         outgoing: Outgoing,
@@ -320,7 +326,7 @@ impl Client {
         }
     }
 
-    /// A request that no transaction has a part in.
+    /// Sends a request without adding the client's transaction ID.
     pub(crate) async fn unscoped<T>(
         &self,
         mut outgoing: Outgoing,
@@ -332,7 +338,7 @@ impl Client {
         read(answer).map_err(|misread| self.error(at, is_write, misread))
     }
 
-    /// A request whose body is read while it is sent. No transaction has a part in it.
+    /// Sends a request with a streamed body, outside any transaction.
     pub(crate) async fn upload<T>(
         &self,
         mut outgoing: Outgoing,
@@ -348,7 +354,7 @@ impl Client {
         read(answer).map_err(|misread| self.error(at, is_write, misread))
     }
 
-    /// A request whose answer comes bit by bit, and the index of the server that it comes from.
+    /// Sends a request whose response is streamed. Returns the index of the server and the response.
     pub(crate) async fn open(&self, outgoing: Outgoing) -> Result<(usize, Response<body::Incoming>), Error> {
         let mut outgoing = match &self.scope {
             Some(scope) => in_scope(outgoing, scope),
@@ -360,23 +366,23 @@ impl Client {
             Ok(answer) => Ok((at, answer)),
             Err(refused) => match answer::success(refused) {
                 Err(misread) => Err(self.error(at, false, misread)),
-                Ok(()) => Err(self.not_understood(at, "a success that is none".to_owned())),
+                Ok(()) => Err(self.not_understood(at, "expected an error status, found a success status".to_owned())),
             },
         }
     }
 
-    /// A stream of answers that broke. What is asked next is asked elsewhere.
+    /// Returns the error for a broken stream, and directs the next request to another server.
     pub(crate) fn lost(&self, at: usize, why: String) -> Error {
         self.members.leave(at);
         Error::ConnectionLost { address: self.members.address(at).to_string(), is_write: false, source: why.into() }
     }
 
-    /// A part of a stream that is none of kvd's.
+    /// Returns the error for streamed data that does not follow kvd's protocol.
     pub(crate) fn not_understood(&self, at: usize, reason: String) -> Error {
         self.error(at, false, Misread::NotUnderstood(reason))
     }
 
-    /// A stream of `watched` can't go on: it is `found` that is there.
+    /// Returns the error for a watch that cannot resume because the store's epoch changed from `watched` to `found`.
     pub(crate) fn other_store(&self, at: usize, watched: String, found: String) -> Error {
         Error::OtherStore { address: self.members.address(at).to_string(), watched, found }
     }
@@ -396,7 +402,7 @@ fn in_scope(mut outgoing: Outgoing, scope: &Scope) -> Outgoing {
     outgoing
 }
 
-/// A walk over all pages of a list; see [`Client::pages`].
+/// A pager over a key listing. See [`Client::pages`].
 #[derive(Clone, Debug)]
 pub struct Pages {
     client: Client,
@@ -412,10 +418,10 @@ enum Next {
 }
 
 impl Pages {
-    /// The next page; none after the last. A page may be empty although more follow.
+    /// Returns the next page, or `None` after the last page. A page can be empty even if more pages follow.
     ///
     /// # Errors
-    /// Any [`Error`]; the same page is asked for again by the next call.
+    /// After any [`Error`], the next call requests the same page again.
     pub async fn next_page(&mut self) -> Result<Option<ListAnswer>, Error> {
         let cursor = match &self.next {
             Next::First => None,

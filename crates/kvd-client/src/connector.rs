@@ -1,5 +1,4 @@
-//! New connections: by TCP, with TCP_NODELAY and maybe TLS, or by the Unix socket that a client was given instead. Knows nothing
-//! of what is sent on them.
+//! Opens connections over TCP (with TCP_NODELAY), TLS or a Unix socket.
 
 use std::future::Future;
 use std::os::fd::OwnedFd;
@@ -20,27 +19,24 @@ use crate::address::Address;
 use crate::error::Cause;
 use crate::tls;
 
-/// After how long a silence, and how often, the system asks a connection on which nothing comes whether the other side is still
-/// there: a stream without an end notices so that its server is gone.
+/// The idle time before the first TCP keepalive probe, and the interval between probes. Keepalive lets a long-lived
+/// stream detect a dead server.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
 
-/// So many of these questions without an answer end the connection.
+/// The number of unacknowledged keepalive probes after which the connection is closed.
 const TCP_KEEPALIVE_RETRIES: u32 = 3;
 
-/// Connects a client to its one server.
+/// Opens connections to one server.
 #[derive(Clone, Debug)]
 pub(crate) enum Connector {
-    /// To the host of each request.
     Tcp(HttpConnector),
-    /// The same over TLS.
     Tls(HttpsConnector<HttpConnector>),
-    /// Here, whatever the request names.
+    /// Connects to this socket path and ignores the host in the request.
     Unix(Arc<Path>),
 }
 
 impl Connector {
-    /// # Errors
-    /// A certificate can't be read.
+    /// Creates a connector for `address`. Fails if a certificate cannot be read.
     pub(crate) fn new(address: &Address, connect_timeout: Duration, files: &tls::Files) -> Result<Self, Cause> {
         if let Some(path) = address.socket() {
             return Ok(Connector::Unix(path.into()));
@@ -84,7 +80,8 @@ impl Service<Uri> for Connector {
                 let path = Arc::clone(path);
                 Box::pin(async move {
                     let socket = UnixStream::connect(&path).await?.into_std()?;
-                    // It is read and written by the same calls as one of TCP, so that there is one type for both.
+                    // Wrap the Unix socket in a `TcpStream`, so that all connections have one type. Both kinds of
+                    // socket use the same read and write calls.
                     Ok(MaybeHttpsStream::Http(TokioIo::new(TcpStream::from_std(OwnedFd::from(socket).into())?)))
                 })
             }

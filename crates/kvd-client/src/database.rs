@@ -1,4 +1,4 @@
-//! Which database a client works in. The client chooses it, never a key: a key is only its bytes here.
+//! Selects the database that a client uses. The database is a property of the client, not of individual keys.
 
 use kvd_types::{Command, Database, UnknownDatabase};
 use kvd_wire::rest::body::NoBatchForm;
@@ -8,7 +8,7 @@ use crate::transport::Outgoing;
 use crate::{Client, Error, request};
 
 impl Client {
-    /// The same client in another database, from 0 to 15. A new client works in database 0.
+    /// Returns a client that uses database `number`, from 0 to 15. A new client uses database 0.
     ///
     /// ```no_run
     /// # async fn example(client: kvd_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -18,19 +18,22 @@ impl Client {
     /// # }
     /// ```
     ///
-    /// A transaction that this client begins can use only that database. An import puts all items there.
+    /// Transactions that the returned client begins can use only that database, and its imports write all items to that
+    /// database.
     ///
-    /// The client alone chooses the database. Keys in answers name none, and a method that takes bytes sees only the bytes of a
-    /// [`Key`](crate::Key). A set, delete or operation whose key was put into another database is [`Error::NotExpressible`].
+    /// Only the client selects the database. Keys in responses carry no database, and methods that take bytes use only
+    /// the bytes of a [`Key`](crate::Key). A set, delete or transaction operation whose key belongs to another database
+    /// fails with [`Error::NotExpressible`].
     ///
     /// # Errors
-    /// No database has this number.
+    /// Fails if `number` is greater than 15.
     pub fn database(&self, number: u8) -> Result<Client, UnknownDatabase> {
         Ok(self.selecting(Selection::One(Database::new(number).ok_or(UnknownDatabase)?)))
     }
 
-    /// The same client for backups: [`export`](Client::export) reads all databases at one revision, and
-    /// [`import`](Client::import) puts each item into its own. The server refuses other requests about keys.
+    /// Returns a client for backing up and restoring all databases. Its [`export`](Client::export) reads all databases
+    /// at one revision, and its [`import`](Client::import) restores each item to its original database. The server
+    /// rejects any other key request from this client.
     #[must_use]
     pub fn all_databases(&self) -> Client {
         self.selecting(Selection::All)
@@ -42,13 +45,14 @@ impl Client {
         client
     }
 
-    /// Refuses a key of another database, which a request would take to the client's. Every new key has database 0.
+    /// Rejects a key that belongs to another database, because the request would apply it to the client's database.
+    /// Database 0 is always accepted, since it is the default for new keys.
     pub(crate) fn check_database(&self, of_key: Database) -> Result<(), Error> {
         let is_ours = of_key == Database::ZERO || self.selection == Some(Selection::One(of_key));
         if is_ours { Ok(()) } else { Err(NoBatchForm.into()) }
     }
 
-    /// A batch with keys that the caller has made.
+    /// Builds a batch request after checking the database of each caller-supplied key.
     pub(crate) fn batch(&self, command: &Command<'_>) -> Result<Outgoing, Error> {
         database::of_command(command).iter().try_for_each(|database| self.check_database(database))?;
         request::many(command)

@@ -1,5 +1,4 @@
-//! Why a call brought no answer: causes with properties, so that callers decide by what happened, not by texts.
-//! Knows nothing of how a cause was found out; `transport` and `answer` make these.
+//! The client's error type. Its variants and methods let callers handle failures without parsing messages.
 
 use std::error::Error as StdError;
 use std::io;
@@ -10,134 +9,139 @@ use kvd_types::KeyTooLong;
 use kvd_wire::rest::body::NoBatchForm;
 use kvd_wire::rest::problem::Problem;
 
-/// The codes by which a server says that it has done nothing and that this passes: another server may do it now.
+/// The codes of transient errors for which the server did not execute the request, so the client can try another
+/// server.
 pub(crate) const PASSING: [&str; 5] = ["loading", "closed", "no-leader", "behind", "unhealthy"];
 
-/// A call that brought no answer.
+/// An error from a client call.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The address is none this client can use.
-    #[error("`{url}` is no address of a kvd server: {reason}")]
+    /// The server URL is invalid or unsafe to use.
+    #[error("cannot use `{url}` as a kvd server address: {reason}")]
     BadUrl {
-        /// As it was given.
+        /// The URL as the caller supplied it.
         url: String,
-        /// What is wrong with it, and how to write it.
+        /// What is wrong with the URL and how to fix it.
         reason: &'static str,
     },
-    /// The system gives no file descriptors to wait for answers with. Nothing was sent.
-    #[error("can't set up the waiting for answers")]
+    /// The blocking client could not set up its runtime or signal handler, for example because file descriptors ran
+    /// out. Nothing was sent.
+    #[error("cannot set up the async runtime")]
     NoRuntime(#[source] io::Error),
-    /// No server allows a key as long as this. Nothing was sent.
+    /// The key exceeds the maximum key length. Nothing was sent.
     #[error(transparent)]
     KeyTooLong(#[from] KeyTooLong),
-    /// A condition that only headers can carry, where there is only a body; or what no request can say. Nothing was sent.
+    /// The operation cannot be encoded as a request, for example because its condition is supported only in HTTP
+    /// headers and the request needs a batch body. Nothing was sent.
     #[error(
-        "{0}: no body holds a condition on several versions, an absolute expiry in a transaction, or a key of another \
-         database than the client's"
+        "{0}: a request body cannot contain a condition on several versions, an absolute expiry in a transaction, \
+         or a key outside the client's database"
     )]
     NotExpressible(#[from] NoBatchForm),
-    /// A prefix is longer than any key. Nothing was sent.
-    #[error("a prefix of {prefix_bytes} bytes is longer than any key")]
+    /// The prefix exceeds the maximum key length. Nothing was sent.
+    #[error("a prefix of {prefix_bytes} bytes exceeds the maximum key length")]
     PrefixTooLong {
-        /// Its length.
+        /// The length of the prefix in bytes.
         prefix_bytes: usize,
     },
-    /// A key that no request can name. No call gives this error any more: every key can be named. Programs may still match it.
-    #[error("a key of {key_bytes} bytes fits no URL")]
+    /// The key is too long for a URL. This error is no longer returned, and is kept so that existing programs still
+    /// compile.
+    #[error("a key of {key_bytes} bytes is too long for a URL")]
     KeyFitsNoUrl {
-        /// Its length.
+        /// The length of the key in bytes.
         key_bytes: usize,
     },
-    /// What is given as a transaction's id is none. Nothing was sent.
-    #[error("`{id}` is no id of a transaction, which has 32 hexadecimal digits")]
+    /// The transaction ID is malformed. Nothing was sent.
+    #[error("invalid transaction ID `{id}`: expected 32 hexadecimal digits")]
     BadTransactionId {
-        /// As it was given.
+        /// The ID as the caller supplied it.
         id: String,
     },
-    /// A delete of all keys with a prefix that is empty: that would be all there are. Nothing was sent.
-    #[error("an empty prefix names every key; to delete them all is a call of its own")]
+    /// A delete by prefix was given an empty prefix, which would delete every key. Nothing was sent.
+    #[error("an empty prefix matches every key; to delete all keys, request that explicitly")]
     EmptyPrefix,
-    /// There was no connection to send the request on. Nothing was sent.
-    #[error("no kvd server can be reached at {address}")]
+    /// The client could not connect to any server. Nothing was sent.
+    #[error("cannot reach a kvd server at {address}")]
     NotReachable {
-        /// Where it was looked for; of several addresses each but the last has its reason behind it.
+        /// The addresses that were tried. Each address except the last is followed by its error.
         address: String,
-        /// What the system says, of the last address.
+        /// The error for the last address.
         source: Cause,
     },
-    /// The connection broke after the request had begun to leave.
-    #[error("the connection to {address} broke before the answer came{}", unknown_outcome(.is_write))]
+    /// The connection was lost after the client had started to send the request.
+    #[error("lost the connection to {address} before the response arrived{}", unknown_outcome(.is_write))]
     ConnectionLost {
-        /// The server.
+        /// The server's address.
         address: String,
-        /// Whether the request was to change something: then it may have, or not.
+        /// Whether the request was a write. If so, it may or may not have been applied.
         is_write: bool,
-        /// What the system or the HTTP parser says.
+        /// The underlying I/O or HTTP error.
         source: Cause,
     },
-    /// What was to be sent can't be read to its end. Some of it may have been carried out.
-    #[error("what is to be sent can't be read")]
+    /// The data to upload could not be read to the end. The server may have applied part of it.
+    #[error("cannot read the data to upload")]
     Unreadable {
-        /// What its reader says.
+        /// The error from the reader.
         source: Cause,
     },
-    /// The answer took longer than the request timeout.
-    #[error("{address} did not answer within {timeout:?}{}", unknown_outcome(.is_write))]
+    /// The response did not arrive within the request timeout.
+    #[error("{address} did not respond within {timeout:?}{}", unknown_outcome(.is_write))]
     Timeout {
-        /// The server.
+        /// The server's address.
         address: String,
-        /// The configured bound.
+        /// The configured request timeout.
         timeout: Duration,
-        /// Whether the request was to change something: then it may have, or not.
+        /// Whether the request was a write. If so, it may or may not have been applied.
         is_write: bool,
     },
-    /// Somebody pressed Ctrl-C, and the program had asked to be told: see [`crate::blocking::Client::catch_interrupts`].
+    /// The call was cancelled by Ctrl-C. See [`crate::blocking::Client::catch_interrupts`].
     #[error("interrupted{}", unknown_outcome(.is_write))]
     Interrupted {
-        /// Whether the call was to change something: then it may have, or not.
+        /// Whether the call was a write. If so, it may or may not have been applied.
         is_write: bool,
     },
-    /// The server answered that it won't.
+    /// The server returned an error response.
     #[error("{}", refusal(.status, .problem))]
     Refused {
-        /// Its status code.
+        /// The HTTP status code.
         status: StatusCode,
-        /// Whether the request was to change something.
+        /// Whether the request was a write.
         is_write: bool,
-        /// Its reasons; none where the HTTP parser, or something in between, refused without a kvd problem.
+        /// The problem details. `None` if the response has none, as when it comes from a proxy or the server's HTTP
+        /// parser.
         problem: Option<Problem>,
     },
-    /// A stream that is to go on where it broke off finds another store at its address: what came in between is not known.
-    #[error("at {address} there is another store now ({found}) than the one that was watched ({watched})")]
+    /// A watch cannot resume because the server now has a different store. Changes may have been missed.
+    #[error("{address} now serves a different store ({found}) from the watched store ({watched})")]
     OtherStore {
-        /// The server.
+        /// The server's address.
         address: String,
         /// The epoch of the store that was watched.
         watched: String,
-        /// The epoch of the one that is there.
+        /// The epoch of the store that the server has now.
         found: String,
     },
-    /// The answer is none of kvd's: something else listens there, or a newer protocol.
-    #[error("{address} answered something that is not understood: {reason}{}", unknown_outcome(.is_write))]
+    /// The response cannot be decoded. The server is not kvd, or it uses a newer protocol.
+    #[error("invalid response from {address}: {reason}{}", unknown_outcome(.is_write))]
     BadAnswer {
-        /// The server.
+        /// The server's address.
         address: String,
-        /// Whether the request was to change something: then it may have, or not.
+        /// Whether the request was a write. If so, it may or may not have been applied.
         is_write: bool,
-        /// What is wrong with it.
+        /// What is wrong with the response.
         reason: String,
     },
 }
 
-/// What lies beneath an error of the connection.
+/// The underlying cause of a connection error.
 pub type Cause = Box<dyn StdError + Send + Sync>;
 
-/// Settings are in the way here or there, not the network.
+/// A connection failure caused by the client's or server's configuration rather than by the network.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
 pub(crate) struct Disagreement {
     pub(crate) text: String,
-    /// The server has ended the connection for it, and has carried out nothing.
+    /// Whether the server rejected the TLS handshake, in which case it did not execute the request.
     pub(crate) is_refusal: bool,
 }
 
@@ -148,7 +152,7 @@ impl Disagreement {
 }
 
 impl Error {
-    /// Whether the same call can succeed later, and can be repeated without doing anything twice.
+    /// Returns whether the call may succeed later and can be repeated without applying a write twice.
     pub fn is_retryable(&self) -> bool {
         match self {
             Error::NotReachable { .. } => !self.is_disagreement(),
@@ -158,14 +162,14 @@ impl Error {
         }
     }
 
-    /// Whether a write may have happened although this error came instead of an answer.
+    /// Returns whether a write may have been applied despite this error.
     pub fn outcome_is_unknown(&self) -> bool {
         match self {
             Error::ConnectionLost { is_write, .. }
             | Error::Timeout { is_write, .. }
             | Error::Interrupted { is_write }
             | Error::BadAnswer { is_write, .. } => *is_write,
-            // Whoever stands between may have passed the request on; kvd itself says what has not happened.
+            // A proxy may have forwarded the request before it failed. Errors from kvd itself include problem details.
             Error::Refused { status, is_write, problem: None } => *is_write && status.is_server_error(),
             Error::Refused { status, is_write, problem: Some(problem) } => {
                 *is_write && (*status == StatusCode::INTERNAL_SERVER_ERROR || problem.code() == "outcome-unknown")
@@ -174,7 +178,8 @@ impl Error {
         }
     }
 
-    /// Whether certificates or the token are in the way, not the network: then it takes other settings, here or on the server.
+    /// Returns whether the connection failed because of TLS or token settings rather than the network. To fix such an
+    /// error, change the client's or the server's configuration.
     pub fn is_disagreement(&self) -> bool {
         match self {
             Error::NotReachable { source, .. } | Error::ConnectionLost { source, .. } => source.is::<Disagreement>(),
@@ -182,12 +187,13 @@ impl Error {
         }
     }
 
-    /// Whether another commit was in the way of a transaction: nothing of it has happened, and a new one may succeed.
+    /// Returns whether a transaction conflicted with another commit. None of its writes were applied, and a new
+    /// transaction may succeed.
     pub fn is_conflict(&self) -> bool {
         self.code() == Some("conflict")
     }
 
-    /// The status of a refusal.
+    /// Returns the HTTP status if the server returned an error response.
     pub fn status(&self) -> Option<StatusCode> {
         match self {
             Error::Refused { status, .. } => Some(*status),
@@ -195,7 +201,7 @@ impl Error {
         }
     }
 
-    /// The server's reasons, where it gave any.
+    /// Returns the problem details that the server sent, if any.
     pub fn problem(&self) -> Option<&Problem> {
         match self {
             Error::Refused { problem, .. } => problem.as_ref(),
@@ -203,19 +209,19 @@ impl Error {
         }
     }
 
-    /// The stable name of a refusal: `precondition-failed`, `limit-exceeded`.
+    /// Returns the server's stable error code, such as `precondition-failed` or `limit-exceeded`.
     pub fn code(&self) -> Option<&str> {
         self.problem().map(Problem::code)
     }
 }
 
 fn unknown_outcome(is_write: &bool) -> &'static str {
-    if *is_write { "; whether the change was made is not known" } else { "" }
+    if *is_write { "; the write may or may not have been applied" } else { "" }
 }
 
 fn refusal(status: &StatusCode, problem: &Option<Problem>) -> String {
     match problem {
         Some(problem) => problem.detail().to_owned(),
-        None => format!("the server answered {status}"),
+        None => format!("the server returned {status}"),
     }
 }

@@ -1,5 +1,5 @@
-//! Whole stores as files: `/v1/export` and `/v1/import`. Both are streamed: neither side ever holds all of it. What a file
-//! consists of is known to `kvd-wire`.
+//! Exports and imports data through `/v1/export` and `/v1/import`. Both are streamed, so neither side buffers the
+//! entire file. `kvd-wire` defines the file format.
 
 use std::io;
 
@@ -15,23 +15,23 @@ use kvd_wire::rest::import::Import;
 use crate::error::Cause;
 use crate::{Client, Error, answer, verbs};
 
-/// What an export is to hold.
+/// Options for an export.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExportOptions {
-    /// Only keys that begin with these bytes.
+    /// The prefix that exported keys must have.
     pub prefix: Vec<u8>,
-    /// In the order of the keys' bytes: the same data give the same bytes. Of many million keys this takes the server several
-    /// times as long.
+    /// Whether to sort the keys in byte order, so that identical data produces identical files. With millions of keys,
+    /// a sorted export takes several times as long.
     pub sorted: bool,
-    /// A line of JSON for each key, or a sequence of CBOR items.
+    /// The file format: one JSON line per key, or a CBOR sequence.
     pub format: Format,
 }
 
-/// An export on its way; see [`Client::export`].
+/// An export in progress. See [`Client::export`].
 #[derive(Debug)]
 pub struct Exported {
     client: Client,
-    /// The server that it comes from.
+    /// The index of the server that sends the export.
     at: usize,
     revision: Revision,
     other_databases: Vec<u8>,
@@ -39,7 +39,7 @@ pub struct Exported {
 }
 
 impl Client {
-    /// Begins to read all keys of the database with their values, types and expiries, as of one revision.
+    /// Starts to export the database's keys, with their values, content types and expiry times, at a single revision.
     ///
     /// ```no_run
     /// use kvd_client::ExportOptions;
@@ -58,7 +58,7 @@ impl Client {
         let export = Export { prefix: Key::new(prefix)?, all_databases: false, sorted, format };
         let (at, answer) = self.open(verbs::export(&export)?).await?;
         let revision = answer::revision(answer.headers());
-        let revision = revision.ok_or_else(|| self.not_understood(at, "an export has no Kvd-Revision".to_owned()))?;
+        let revision = revision.ok_or_else(|| self.not_understood(at, "the Kvd-Revision header is missing or invalid".to_owned()))?;
         let other_databases = match answer.headers().get(KVD_OTHER_DATABASES) {
             Some(list) => String::from_utf8_lossy(list.as_bytes()).split(',').map(|one| one.trim().parse()).collect(),
             None => Ok(Vec::new()),
@@ -68,12 +68,14 @@ impl Client {
         Ok(Exported { client: self.clone(), at, revision, other_databases, body: answer.into_body() })
     }
 
-    /// Sets the keys of a file that was exported, in many changes. No timeout but those of the server: a file takes its time.
+    /// Imports an export file in multiple commits. The client's request timeout does not apply, because a large file
+    /// can take a long time.
     ///
     /// # Errors
-    /// [`Error::Refused`] where the file is not whole, an item is wrong, or the store has no room: then
-    /// [`Problem::items_done`](crate::Problem::items_done) items are set, and [`Import::skip`] goes on behind them. After any
-    /// other error the whole file can be imported again, with the same result. [`Error::Unreadable`] when `file` fails.
+    /// Returns [`Error::Refused`] if the file is truncated, an item is invalid, or the store is full. The first
+    /// [`Problem::items_done`](crate::Problem::items_done) items have then been imported, and you can resume after them
+    /// with [`Import::skip`]. After any other error, it is safe to import the entire file again. Returns
+    /// [`Error::Unreadable`] if reading `file` fails.
     pub async fn import(
         &self,
         import: Import,
@@ -88,21 +90,22 @@ impl Client {
 }
 
 impl Exported {
-    /// The one revision all of it is read at.
+    /// Returns the revision at which the export reads all keys.
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// The databases that have keys and are not in this export. [`Client::all_databases`] leaves none out.
+    /// Returns the non-empty databases that this export omits. Use [`Client::all_databases`] to export every database.
     pub fn other_databases(&self) -> &[u8] {
         &self.other_databases
     }
 
-    /// The next bytes of the file; none at its end.
+    /// Returns the next chunk of the file, or `None` at the end.
     ///
     /// # Errors
-    /// [`Error::ConnectionLost`] when the export broke off, also when the server had no memory left to keep the state that it was
-    /// reading: what has come is not whole, and no import takes it.
+    /// Returns [`Error::ConnectionLost`] if the export is cut short, which also happens if the server lacks the memory
+    /// to retain the exported revision. The data received so far is incomplete, and an import will report it as
+    /// truncated.
     pub async fn next_piece(&mut self) -> Result<Option<Bytes>, Error> {
         while let Some(frame) = self.body.frame().await {
             let frame = frame.map_err(|error| self.client.lost(self.at, error.to_string()))?;

@@ -1,6 +1,7 @@
-//! A client of kvd, async ([`Client`]) and [`blocking`].
+//! A client library for kvd, with an async API ([`Client`]) and a [`blocking`] API.
 //!
-//! Keys are any bytes up to 64 KiB, values any bytes up to the server's limit (64 MiB by default). `make run` starts a server.
+//! Keys are byte strings of up to 64 KiB. Values are byte strings up to the server's limit (64 MiB by default). To
+//! start a server for the examples, run `make run`.
 //!
 //! ```no_run
 //! use kvd_client::blocking;
@@ -17,7 +18,7 @@
 //! }
 //! ```
 //!
-//! The async client has the same methods. Under tokio:
+//! The async client has the same methods and runs on Tokio:
 //!
 //! ```no_run
 //! use kvd_client::{Client, Condition, Error, Key, Set, Txn};
@@ -25,28 +26,28 @@
 //! # async fn tour() -> Result<(), Error> {
 //! let client = Client::new("http://127.0.0.1:7480")?;
 //!
-//! // Only if nobody changed it since it was read.
-//! let value = client.get("greeting").await?.expect("it was set before");
-//! let tag = value.meta.etag.expect("only own writes in a transaction have none");
+//! Write only if the value has not changed since it was read.
+//! let value = client.get("greeting").await?.expect("the key was set earlier");
+//! let tag = value.meta.etag.expect("a committed value has an ETag");
 //! let if_unchanged = Condition::AnyOf(vec![tag]);
 //! let set = Set { condition: if_unchanged, ..Set::new(Key::new(b"greeting")?, "hello again") };
 //! match client.set_with(set).await {
-//!     Ok(written) => println!("now at {}", written.etag.expect("it is committed")),
-//!     Err(error) if error.code() == Some("precondition-failed") => println!("somebody was faster"),
+//!     Ok(written) => println!("new ETag: {}", written.etag.expect("the write is committed")),
+//!     Err(error) if error.code() == Some("precondition-failed") => println!("the value has changed"),
 //!     Err(error) => return Err(error),
 //! }
 //!
-//! // Several keys, all of one revision.
+//! Read several keys at a single revision.
 //! let answer = client.get_many(&["greeting", "no such key"]).await?;
 //! assert!(answer.items[0].found.is_some() && answer.items[1].found.is_none());
 //!
-//! // A counter that any number of clients may add to.
+//! Increment a counter atomically.
 //! println!("visit {}", client.increment("visits", 1).await?.value);
 //!
-//! // Several changes, all or none, in one request.
+//! Apply several changes atomically in one request.
 //! client.transaction(&Txn::new().increment("a", -5).increment("b", 5)).await?;
 //!
-//! // Reads and writes that depend on one another: runs again when somebody else was faster.
+//! Read and write in an interactive transaction. The closure runs again after a conflict.
 //! client
 //!     .update(|tx| async move {
 //!         let draft = tx.get("draft").await?;
@@ -61,36 +62,40 @@
 //! # }
 //! ```
 //!
-//! | to | there is |
+//! | Task | Methods |
 //! |---|---|
-//! | read, write, delete | [`get`](Client::get), [`set`](Client::set), [`delete`](Client::delete), and `_many` of each |
-//! | write under a condition, for a time, with a type | [`set_with`](Client::set_with), [`delete_with`](Client::delete_with) |
-//! | change what is there without reading it | [`increment`](Client::increment), [`append`](Client::append) |
-//! | have values go by themselves | [`expire`](Client::expire), [`persist`](Client::persist), [`ttl`](Client::ttl) |
-//! | do several things at once | [`transaction`](Client::transaction) of a [`Txn`] |
-//! | read, decide, write | [`update`](Client::update); to read alone, of one revision, [`view`](Client::view) |
-//! | work in another database than 0 | [`database`](Client::database); for backups [`all_databases`](Client::all_databases) |
-//! | follow changes | [`watch`](Client::watch) |
-//! | walk over keys | [`pages`](Client::pages) |
-//! | put a store into a file, and a file into a store | [`export`](Client::export), [`import`](Client::import) |
-//! | see and bring back old versions | [`history`](Client::history), [`get_at`](Client::get_at), [`rollback`](Client::rollback) |
+//! | Read, write or delete keys | [`get`](Client::get), [`set`](Client::set), [`delete`](Client::delete), and their `_many` forms |
+//! | Use a condition, TTL or content type | [`set_with`](Client::set_with), [`delete_with`](Client::delete_with) |
+//! | Modify a value atomically | [`increment`](Client::increment), [`append`](Client::append) |
+//! | Manage expiry | [`expire`](Client::expire), [`persist`](Client::persist), [`ttl`](Client::ttl) |
+//! | Run a one-shot transaction | [`transaction`](Client::transaction) with a [`Txn`] |
+//! | Run an interactive transaction | [`update`](Client::update) (read-write), [`view`](Client::view) (read-only) |
+//! | Select a database | [`database`](Client::database), or [`all_databases`](Client::all_databases) for backups |
+//! | Watch for changes | [`watch`](Client::watch) |
+//! | List keys | [`pages`](Client::pages) |
+//! | Back up and restore | [`export`](Client::export), [`import`](Client::import) |
+//! | Use old versions | [`history`](Client::history), [`get_at`](Client::get_at), [`rollback`](Client::rollback) |
 //!
-//! `examples/tour.rs` is more of it as a program.
+//! See `examples/tour.rs` for a complete program.
 //!
 //! # Several servers
-//! The members of a cluster each serve any request. [`Builder::or`] names a further one, which is asked where others can't be
-//! reached or can't serve for now.
+//! Every member of a cluster accepts any request. Add more addresses with [`Builder::or`], and the client fails over
+//! when a server is unreachable or temporarily unavailable.
 //!
 //! # Errors
-//! [`Error`] says what happened, not only that something did: whether anything was sent, what the server's reasons are
-//! ([`Error::code`]), whether the same call may succeed later ([`Error::is_retryable`]).
+//! An [`Error`] reports whether the request was sent, the server's error code ([`Error::code`]), and whether the call
+//! is safe to retry ([`Error::is_retryable`]).
 //!
 //! # Retries
-//! No write is ever carried out twice by itself: another server is asked only where the first one has done nothing. When the
-//! connection breaks or the time is over before the answer has come, [`Error::outcome_is_unknown`] says that the change may have
-//! been made; a write under a condition that it makes false can then be repeated without harm. What is tried again by itself:
-//! [`update`](Client::update) after a conflict, since then nothing has happened; the commit of an interactive transaction whose
-//! answer got lost, since the server gives it again; a [`watch`](Client::watch) that broke off.
+//! The client never causes a write to be applied twice: it fails over only if the first server did not execute the
+//! request. If the connection is lost or the request times out, [`Error::outcome_is_unknown`] reports that the write
+//! may have been applied. You can safely repeat a conditional write whose condition no longer holds once it is applied.
+//!
+//! The client retries automatically in these cases:
+//! - [`update`](Client::update) runs again after a conflict, because none of its writes were applied.
+//! - The commit of an interactive transaction is resent if the response is lost, because the server remembers the
+//!   result.
+//! - A [`watch`](Client::watch) resumes after a lost connection.
 
 #![warn(missing_docs)]
 

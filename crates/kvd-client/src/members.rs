@@ -1,5 +1,5 @@
-//! Servers that each serve any request: which one is asked first, and when the next one is. Knows of an answer only whether
-//! another server may have a better one.
+//! Chooses the server for each request, and fails over to the next server when one is unreachable or temporarily
+//! unavailable.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -17,18 +17,18 @@ use crate::{Error, answer, probe};
 /// A server that has not responded for this long is probed before it gets a request.
 const TRUSTED_FOR: Duration = Duration::from_secs(5);
 
-/// All servers of a client, by their index. Clones share what is known of them.
+/// The servers that a client can use, addressed by index. Clones share the choice of preferred server.
 #[derive(Clone, Debug)]
 pub(crate) struct Members {
     servers: Arc<[Transport]>,
     first: Arc<Mutex<First>>,
 }
 
-/// The server that is asked first.
+/// The preferred server, which receives each request first.
 #[derive(Clone, Copy, Debug, Default)]
 struct First {
     at: usize,
-    /// When it last responded. `None` if it has not been used yet, or is in doubt.
+    /// When the server last responded. `None` if it must be probed before the next request.
     responded: Option<Instant>,
 }
 
@@ -45,7 +45,7 @@ impl Members {
         self.servers.len() > 1
     }
 
-    /// The whole answer, and whose it is.
+    /// Sends a request with failover. Returns the index of the server that responded and the complete response.
     pub(crate) async fn send(&self, outgoing: Outgoing) -> Result<(usize, Incoming), Error> {
         let mut round = Round::new(self, &outgoing).await;
         loop {
@@ -56,7 +56,7 @@ impl Members {
         }
     }
 
-    /// As [`Transport::open`], and whose answer it is.
+    /// Calls [`Transport::open`] with failover, and also returns the index of the server that responded.
     pub(crate) async fn open(
         &self,
         outgoing: Outgoing,
@@ -70,21 +70,21 @@ impl Members {
         }
     }
 
-    /// The whole answer of one server: a body that is read while it is sent can't be sent to another one.
+    /// Uploads to the server at index `at`. There is no failover, because a streamed body can be sent only once.
     pub(crate) async fn upload(&self, at: usize, outgoing: Outgoing, body: Upload) -> Result<Incoming, Error> {
         self.servers[at].upload(outgoing, body).await.inspect_err(|_| self.leave(at))
     }
 
-    /// Has the next request begin at another server than this one, whose answer did not come.
+    /// Makes the next request start at the server after `at`, which failed to respond.
     pub(crate) fn leave(&self, at: usize) {
         let mut first = self.first();
-        // If another request has moved on already, this one must not skip a server.
+        // If a concurrent request has already failed over, advancing again would skip a server.
         if first.at == at {
             *first = First { at: (at + 1) % self.servers.len(), responded: None };
         }
     }
 
-    /// Makes the next request probe the servers. Needed before a request that a server answers even when it is cut off.
+    /// Makes the next request probe the servers. Call this before a request that even an isolated member would accept.
     pub(crate) fn probe_again(&self) {
         self.first().responded = None;
     }
@@ -98,7 +98,7 @@ impl Members {
         if responded.is_some_and(|responded| responded.elapsed() < TRUSTED_FOR) {
             return at;
         }
-        // Boxed, so that the future of every request does not grow by its size.
+        // Box the probe so that it does not enlarge the future of every request.
         Box::pin(probe::find_ready(&self.servers, at)).await
     }
 
@@ -107,17 +107,17 @@ impl Members {
     }
 }
 
-/// A request on its way from server to server.
+/// The failover state of one request.
 struct Round<'m> {
     members: &'m Members,
     is_write: bool,
     is_head: bool,
     began: Instant,
-    /// The server whose turn it is.
+    /// The index of the server to try now.
     at: usize,
-    /// Those that were asked in vain, and why.
+    /// The index and error message of each server that has failed so far.
     tried: Vec<(usize, String)>,
-    /// The last reason that a server gave itself.
+    /// The most recent problem details that a server returned.
     refusal: Option<Problem>,
 }
 
@@ -134,7 +134,8 @@ impl<'m> Round<'m> {
         }
     }
 
-    /// What the request has come to; none where it is the next server's turn. `whole` is an answer that may be a refusal.
+    /// Returns the final result of the request, or `None` if the next server should be tried. `whole` extracts the
+    /// buffered response, if any, so that it can be checked for a transient error.
     fn end_with<T>(
         &mut self,
         outcome: Result<T, Error>,
@@ -161,14 +162,14 @@ impl<'m> Round<'m> {
         (self.tried.len() == members.servers.len()).then(|| Err(self.failure()))
     }
 
-    /// Why a server did nothing, where that passes.
+    /// Returns the error message if the response is a transient error and the server did not execute the request.
     fn passing(&mut self, answer: &Incoming) -> Option<String> {
         if answer.status != StatusCode::SERVICE_UNAVAILABLE {
             return None;
         }
         let Some(problem) = answer::problem(answer) else {
-            // An answer to HEAD has no body that could say more.
-            return self.is_head.then(|| format!("the server answered {}", answer.status));
+            // A response to HEAD has no body, so only the status is available.
+            return self.is_head.then(|| format!("the server returned {}", answer.status));
         };
         if !PASSING.contains(&problem.code()) {
             return None;
@@ -178,15 +179,15 @@ impl<'m> Round<'m> {
         Some(why)
     }
 
-    /// Names every server with its reason.
+    /// Builds an error that lists every server and why it failed.
     fn failure(&mut self) -> Error {
         let told = |(at, why): &(usize, String)| format!("{}: {why}", self.members.address(*at));
         if let Some(problem) = self.refusal.take() {
             let all: Vec<_> = self.tried.iter().map(told).collect();
-            let problem = problem.with_detail(format!("no server can do this now: {}", all.join("; ")));
+            let problem = problem.with_detail(format!("no server can handle the request now: {}", all.join("; ")));
             return Error::Refused { status: problem.status(), is_write: self.is_write, problem: Some(problem) };
         }
-        // The last reason is the source, which is shown behind the addresses.
+        // The last server's error becomes the source, which is displayed after the addresses.
         let (last, source) = self.tried.pop().unwrap_or_default();
         let others = self.tried.iter().map(|tried| told(tried) + "; ");
         Error::NotReachable {

@@ -1,5 +1,5 @@
-//! Changes that follow from what a key holds, and its expiry: one request each, judged on the server, so that none is lost when
-//! several clients make them at once.
+//! Atomic read-modify-write operations and TTL changes. The server executes them, so concurrent clients do not lose
+//! updates.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use crate::txn::ttl_of;
 use crate::{Client, Error, answer, verbs};
 
 impl Client {
-    /// Adds `by` to a value that is a decimal number of 64 bits; a missing one counts as 0.
+    /// Adds `by` to a value that holds a 64-bit decimal integer. A missing key counts as 0.
     ///
     /// # Errors
-    /// [`Error::Refused`] with status 409 when the value is no such number, or the sum does not fit.
+    /// Returns [`Error::Refused`] with status 409 if the value is not such an integer or the sum overflows.
     pub async fn increment(&self, key: impl AsRef<[u8]>, by: i64) -> Result<IncrementAnswer<'static>, Error> {
         match verbs::increment(named(&key)?, by)? {
             OneKey::Direct(request) => self.call(request, answer::document).await,
@@ -24,11 +24,11 @@ impl Client {
         }
     }
 
-    /// Adds `bytes` at the end of a value; a missing one counts as empty. Returns the new length. Inside an interactive
-    /// transaction the value is read and written again.
+    /// Appends `bytes` to a value and returns the new length. A missing key counts as empty. Inside an interactive
+    /// transaction, the client reads the value and writes it back.
     ///
     /// # Errors
-    /// [`Error::Refused`] with status 413 when the value would grow beyond the limit.
+    /// Returns [`Error::Refused`] with status 413 if the value would exceed the size limit.
     pub async fn append(&self, key: impl AsRef<[u8]>, bytes: impl Into<Bytes>) -> Result<u64, Error> {
         if self.is_scoped() {
             return self.append_by_writing(named(&key)?, &bytes.into()).await;
@@ -37,7 +37,7 @@ impl Client {
         self.call(request, answer::appended_of_batch).await
     }
 
-    /// Nothing can come between where there is a transaction around it.
+    /// Appends by reading the value and writing it back. The enclosing transaction makes the two steps atomic.
     async fn append_by_writing(&self, key: Key<'_>, bytes: &[u8]) -> Result<u64, Error> {
         let (mut value, content_type, ttl) = match self.get(&key).await? {
             Some(value) => (value.bytes.to_vec(), value.meta.content_type, Ttl::Keep),
@@ -49,17 +49,18 @@ impl Client {
         Ok(size)
     }
 
-    /// When a value goes by itself; none when the key is missing.
+    /// Returns the remaining TTL of `key`, or `None` if the key does not exist.
     pub async fn ttl(&self, key: impl AsRef<[u8]>) -> Result<Option<TtlAnswer<'static>>, Error> {
         self.call(verbs::ttl(&named(&key)?), answer::document_if_found).await
     }
 
-    /// Has a value go by itself after `ttl`, from whole milliseconds on. False when the key is missing.
+    /// Makes `key` expire after `ttl`, rounded down to milliseconds with a minimum of 1 ms. Returns `false` if the key
+    /// does not exist.
     pub async fn expire(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Result<bool, Error> {
         self.change_expiry(key, ttl_of(ttl)).await
     }
 
-    /// Has a value stay that was to go by itself. False when the key is missing.
+    /// Removes the expiry of `key`. Returns `false` if the key does not exist.
     pub async fn persist(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
         self.change_expiry(key, Ttl::None).await
     }

@@ -1,7 +1,8 @@
-//! Finds a server that is ready, before a request is sent that could not be withdrawn.
+//! Finds a ready server before the client sends a request that it cannot cancel.
 //!
-//! A server that is cut off makes a request wait for the connect timeout, or for a leader. A write cannot be moved to another
-//! server meanwhile, because it might then be executed twice. `GET /readyz` is safe to send to several servers and to abandon.
+//! A request to an isolated server waits for the connect timeout or for a leader. A write cannot be moved to another
+//! server in the meantime, because it might be executed twice. `GET /readyz` is safe to send to several servers and to
+//! abandon.
 
 use std::time::Duration;
 
@@ -13,10 +14,10 @@ use tokio::time::{Instant, timeout_at};
 use crate::request;
 use crate::transport::Transport;
 
-/// How long the search may take, unless the request timeout is short.
+/// The time limit for finding a ready server. It is capped at half the request timeout.
 const SEARCH: Duration = Duration::from_secs(2);
 
-/// The preferred server is probed alone for this fraction of the search.
+/// The search time is divided by this number to give the period in which only the preferred server is probed.
 const HEAD_START_DIVISOR: u32 = 4;
 
 /// Returns the index of a server that is ready. If there is none, returns a server that responded, or else `preferred`.

@@ -1,5 +1,7 @@
-//! Commands as HTTP requests, but for those that `verbs` has. Picks the form of a key that survives every URL library, and a
-//! batch of one where a key fits no URL or a condition no header. Does no I/O.
+//! Builds the HTTP requests for get, set, delete and list commands. See `verbs` for the other commands.
+//!
+//! Keys are encoded in a form that URL libraries do not alter. If a key is too long for a URL, or a condition cannot be
+//! put in a header, the command is sent as a single-item batch.
 
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE};
@@ -12,21 +14,21 @@ use kvd_wire::rest::{condition, query, ttl};
 use crate::transport::Outgoing;
 use crate::{Error, ListOptions};
 
-/// What binary values travel in without growing.
+/// The encoding of batch bodies. CBOR carries binary values without escaping them.
 pub(crate) const BATCH_FORMAT: Format = Format::Cbor;
 
 const KVD_TTL: HeaderName = HeaderName::from_static("kvd-ttl");
 
-/// A command on one key.
+/// The request for a single-key command.
 #[derive(Debug)]
 pub(crate) enum OneKey {
-    /// On the key's own URL.
+    /// A request to the key's own URL.
     Direct(Outgoing),
-    /// As a batch of one.
+    /// A batch request with one item.
     Batch(Outgoing),
 }
 
-/// The value of a key with GET, all but the value with HEAD.
+/// Builds a request that reads a key's value (GET) or only its metadata (HEAD).
 pub(crate) fn get(method: Method, key: Key<'_>) -> Result<OneKey, Error> {
     match direct(method, &key, &Condition::Always) {
         Some(request) => Ok(OneKey::Direct(Outgoing { request, is_write: false })),
@@ -36,7 +38,7 @@ pub(crate) fn get(method: Method, key: Key<'_>) -> Result<OneKey, Error> {
 
 pub(crate) fn set(set: Set<'_>) -> Result<OneKey, Error> {
     let direct = match set.ttl {
-        // It has no spelling but in a body.
+        // An absolute expiry time can be sent only in a batch body.
         Ttl::At(_) => None,
         _ => direct(Method::PUT, &set.key, &set.condition),
     };
@@ -44,14 +46,14 @@ pub(crate) fn set(set: Set<'_>) -> Result<OneKey, Error> {
         return many(&Command::Set(set)).map(OneKey::Batch);
     };
     if let Some(ttl) = ttl::to_text(set.ttl) {
-        let header = HeaderValue::try_from(ttl).expect("a time to live is digits and letters");
+        let header = HeaderValue::try_from(ttl).expect("a formatted TTL is alphanumeric");
         request.headers_mut().insert(KVD_TTL, header);
     }
     if let Some(content_type) = set.content_type {
         let header = HeaderValue::from_maybe_shared(content_type.as_bytes().clone());
-        request.headers_mut().insert(CONTENT_TYPE, header.expect("a content type holds only what a header can carry"));
+        request.headers_mut().insert(CONTENT_TYPE, header.expect("a content type is a valid header value"));
     }
-    // hyper leaves it out when the body is empty; that a set has a body, be it empty, is no guess for proxies.
+    // hyper omits Content-Length for an empty body. Set it explicitly so that proxies see that the PUT has a body.
     request.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(set.value.len()));
     *request.body_mut() = set.value;
     Ok(OneKey::Direct(Outgoing { request, is_write: true }))
@@ -64,7 +66,7 @@ pub(crate) fn delete(delete: Delete<'_>) -> Result<OneKey, Error> {
     }
 }
 
-/// Any get, set, delete or transaction, as a batch.
+/// Builds a batch request for any get, set, delete or transaction.
 pub(crate) fn many(command: &Command<'_>) -> Result<Outgoing, Error> {
     let batch = body::encode_request(command, BATCH_FORMAT)?;
     Ok(post(Uri::from_static(batch.path), batch.body, writes(command)))
@@ -80,7 +82,7 @@ fn writes(command: &Command<'_>) -> bool {
     }
 }
 
-/// One page of the list of keys.
+/// Builds the request for one page of a key listing.
 pub(crate) fn page(options: &ListOptions, cursor: Option<&str>) -> Result<Outgoing, Error> {
     let ListOptions { prefix, limit, values, sorted, delimiter } = options;
     let url = match delimiter {
@@ -91,7 +93,7 @@ pub(crate) fn page(options: &ListOptions, cursor: Option<&str>) -> Result<Outgoi
     Ok(reported(asking(Method::GET, url)))
 }
 
-/// All keys that begin with a prefix, or all there are, to be gone.
+/// Builds a request that deletes all keys starting with `prefix`. An empty prefix deletes every key.
 pub(crate) fn delete_all(prefix: &[u8]) -> Result<Outgoing, Error> {
     check_prefix(prefix)?;
     let mut request = asking(Method::DELETE, query::for_deletion(prefix));
@@ -99,12 +101,12 @@ pub(crate) fn delete_all(prefix: &[u8]) -> Result<Outgoing, Error> {
     Ok(Outgoing { request, is_write: true })
 }
 
-/// Whether a key can begin so.
+/// Checks that `prefix` does not exceed the maximum key length.
 pub(crate) fn check_prefix(prefix: &[u8]) -> Result<Key<'_>, Error> {
     Key::new(prefix).map_err(|_| Error::PrefixTooLong { prefix_bytes: prefix.len() })
 }
 
-/// A request without a body, whose query may be longer than a URL.
+/// Builds a request without a body. A query that is too long for a URL is moved to a header.
 pub(crate) fn asking(method: Method, url: String) -> Request<Bytes> {
     let (url, query) = query::into_target(url);
     let mut request = bodiless(method, Uri::try_from(url).expect("paths and queries are percent-encoded"));
@@ -112,7 +114,7 @@ pub(crate) fn asking(method: Method, url: String) -> Request<Bytes> {
     request
 }
 
-/// What the server tells without being named a key.
+/// Builds a GET request for server information, such as statistics or health.
 pub(crate) fn report(url: Uri) -> Outgoing {
     reported(bodiless(Method::GET, url))
 }
@@ -122,13 +124,14 @@ fn reported(mut request: Request<Bytes>) -> Outgoing {
     Outgoing { request, is_write: false }
 }
 
-/// What the server is to do with itself.
+/// Builds a POST request for an administrative action.
 pub(crate) fn order(url: Uri) -> Outgoing {
-    // Nothing of the data changes: it may be sent again.
+    // The action does not modify any keys, so it is safe to resend.
     Outgoing { request: bodiless(Method::POST, url), is_write: false }
 }
 
-/// A request on the key's own URL; none where the key is too long for one, or the condition fits no header.
+/// Builds a request to the key's own URL. Returns `None` if the key is too long for a URL or the condition cannot be
+/// put in a header.
 fn direct(method: Method, key: &Key<'_>, condition: &Condition) -> Option<Request<Bytes>> {
     let url = match path::form_for(key) {
         KeyForm::Path(url) | KeyForm::Base64(url) => Uri::try_from(url).expect("form_for gives a URL, or Body"),
@@ -141,7 +144,7 @@ fn direct(method: Method, key: &Key<'_>, condition: &Condition) -> Option<Reques
     Some(request)
 }
 
-/// A document for the server.
+/// Builds a POST request with a CBOR body.
 pub(crate) fn post(url: Uri, document: Vec<u8>, is_write: bool) -> Outgoing {
     let mut request = bodiless(Method::POST, url);
     let format = HeaderValue::from_static(BATCH_FORMAT.content_type());

@@ -1,36 +1,36 @@
-//! When to try again: a bounded number of times, after pauses that grow and are random, so that those who got in each other's
-//! way don't meet again in step. Knows nothing of what is tried.
+//! Bounded retries with exponential backoff and full jitter. The jitter keeps conflicting clients from retrying in
+//! lockstep.
 
 use std::time::Duration;
 
-/// How often something is tried again, and after which pauses.
+/// A retry limit and its backoff delays.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Policy {
-    /// Attempts after the first one.
     retries_max: u32,
-    /// Bound of the first pause; each further one is twice that of the one before.
+    /// The upper bound of the first delay. The bound doubles with each retry, up to `pause_max`.
     pause_first: Duration,
-    /// Bound of every pause.
     pause_max: Duration,
 }
 
 impl Policy {
-    /// After a conflict: the other commit is done already. At most 3 s in all.
+    /// The policy for transaction conflicts. Delays are short, about 3 s in total at most, because the conflicting
+    /// commit has already finished.
     pub(crate) const CONFLICT: Policy =
         Policy { retries_max: 20, pause_first: Duration::from_millis(1), pause_max: Duration::from_millis(250) };
-    /// After an answer got lost: the server keeps it for a minute. At most 7 s in all, and the time of the attempts.
+    /// The policy for a lost commit response, which the server remembers for a minute. The delays total about 7 s at
+    /// most.
     pub(crate) const LOST_ANSWER: Policy =
         Policy { retries_max: 8, pause_first: Duration::from_millis(50), pause_max: Duration::from_millis(2_000) };
-    /// After a stream broke: a server that is restarted is back after some seconds. At most a minute in all.
+    /// The policy for a broken stream. The delays total up to a minute, which gives a restarting server time to return.
     pub(crate) const LOST_STREAM: Policy =
         Policy { retries_max: 16, pause_first: Duration::from_millis(100), pause_max: Duration::from_millis(5_000) };
 }
 
-/// What is left of a policy.
+/// The retry state of one operation.
 #[derive(Debug)]
 pub(crate) struct Attempts {
     policy: Policy,
-    /// Attempts after the first one, so far.
+    /// The number of retries so far.
     retries: u32,
 }
 
@@ -39,7 +39,7 @@ impl Attempts {
         Attempts { policy, retries: 0 }
     }
 
-    /// Waits until it is time for another attempt; false, at once, when none is left.
+    /// Sleeps until the next attempt is due. Returns `false` immediately if no retries are left.
     pub(crate) async fn again(&mut self) -> bool {
         let Some(bound) = self.next_bound() else { return false };
         tokio::time::sleep(bound.mul_f64(fastrand::f64())).await;
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_grow_to_a_bound_and_attempts_end() {
+    fn backoff_is_capped_and_retries_are_limited() {
         for (policy, total_ms) in
             [(Policy::CONFLICT, 3_255), (Policy::LOST_ANSWER, 7_150), (Policy::LOST_STREAM, 56_300)]
         {

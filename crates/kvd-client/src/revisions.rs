@@ -11,9 +11,11 @@ use crate::answer::{self, Misread};
 use crate::transport::{Incoming, Outgoing};
 use crate::{Client, Error};
 
-/// Collects the revision of each partition from the responses to a client; see [`Client::logging_revisions`].
+/// Collects the revision of each partition from the responses that a client receives. See
+/// [`Client::logging_revisions`].
 ///
-/// Clones share their contents. If several responses name a partition, as the pages of a list can, the first one counts.
+/// Clones share their contents. If several responses include the same partition, as the pages of a listing can, the
+/// first revision is kept.
 #[derive(Clone, Debug, Default)]
 pub struct RevisionLog(Arc<Mutex<BTreeMap<u16, Revision>>>);
 

@@ -1,5 +1,5 @@
-//! Which servers are trusted over TLS: those with a certificate of an authority that the system knows, or that the program names.
-//! A server on this machine is also trusted by the certificate that its configuration names.
+//! Verifies server certificates against the system's trust store or a caller-supplied CA file. A server on this machine
+//! is also trusted if it presents the certificate named in its kvd.toml.
 
 mod explain;
 
@@ -20,7 +20,7 @@ use serde::Deserialize;
 pub(crate) use self::explain::explain;
 use crate::error::Cause;
 
-/// What of kvd.toml matters here.
+/// The part of kvd.toml that the client reads.
 #[derive(Default, Deserialize)]
 struct Configuration {
     #[serde(default)]
@@ -32,19 +32,16 @@ struct Tls {
     cert: Option<PathBuf>,
 }
 
-/// Files of certificates, in PEM.
+/// The paths of the client's PEM files.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Files {
-    /// Authorities to trust instead of the system's.
+    /// The certificate authorities to trust instead of the system's trust store.
     pub(crate) authority: Option<PathBuf>,
-    /// The program's own certificate, and its key.
+    /// The client certificate and its private key.
     pub(crate) own: Option<(PathBuf, PathBuf)>,
 }
 
-/// How to connect. `is_here`: the server is on this machine.
-///
-/// # Errors
-/// A certificate can't be read.
+/// Builds the TLS configuration. Set `is_here` if the server is on this machine. Fails if a certificate cannot be read.
 pub(crate) fn config(files: &Files, is_here: bool) -> Result<ClientConfig, Cause> {
     let provider = Arc::new(default_provider());
     let (named, trusted) = files.authority.as_deref().map(read_roots).transpose()?.unzip();
@@ -67,21 +64,21 @@ pub(crate) fn config(files: &Files, is_here: bool) -> Result<ClientConfig, Cause
     Ok(config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.certified_key))))
 }
 
-/// None where no authority is trusted.
+/// Returns a verifier for `roots`, or `None` if there are no trusted authorities.
 fn authorities(roots: RootCertStore, provider: Arc<CryptoProvider>) -> Option<Arc<WebPkiServerVerifier>> {
-    // It refuses nothing but an empty store.
+    // Building the verifier fails only if the root store is empty.
     WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build().ok()
 }
 
 fn of_the_system() -> RootCertStore {
     let mut roots = RootCertStore::empty();
-    // What the system has and can't be used is nobody's fault here.
+    // Skip system certificates that cannot be loaded or parsed.
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     roots
 }
 
-/// The certificate of the server on this machine, from the kvd.toml that it reads. A server that is configured otherwise is
-/// trusted as any other.
+/// Returns the local server's certificate, as named in its kvd.toml. If this returns `None`, the local server is
+/// verified like any other server.
 fn own_certificate() -> Option<CertificateDer<'static>> {
     let named = env::var_os("KVD_CONFIG").filter(|path| !path.is_empty()).map(PathBuf::from);
     let home = env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
@@ -101,15 +98,15 @@ fn own_certificate() -> Option<CertificateDer<'static>> {
 
 type Authorities<T = Option<Arc<WebPkiServerVerifier>>> = LazyLock<T, Box<dyn FnOnce() -> T + Send>>;
 
-/// Takes a server by its certificate itself, or by the authority that has signed it.
+/// Accepts a server certificate that is trusted directly or is signed by a trusted authority.
 #[derive(Debug)]
 struct Verifier {
     own: Option<CertificateDer<'static>>,
-    /// The file that replaces the system's authorities.
+    /// The CA file that replaces the system's trust store.
     authority_file: Option<PathBuf>,
-    /// The certificates in that file.
+    /// The certificates in `authority_file`.
     trusted: Vec<CertificateDer<'static>>,
-    /// Read when they are first needed: a system has hundreds.
+    /// Loaded on first use, because a system trust store has hundreds of certificates.
     authorities: Authorities,
     provider: Arc<CryptoProvider>,
 }

@@ -1,5 +1,5 @@
-//! One request out, one answer in, over kept-alive connections; or an answer that comes bit by bit, as long as
-//! it lasts. Tells what kind of failure a failure is. Knows HTTP, not keys and values.
+//! Sends HTTP requests to one server over pooled keep-alive connections, and classifies transport failures. Requests
+//! and responses can be buffered or streamed.
 
 use std::error::Error as StdError;
 use std::time::Duration;
@@ -21,17 +21,18 @@ use crate::connector::Connector;
 use crate::error::{Cause, Disagreement};
 use crate::tls;
 
-/// Idle connections are dropped well before the server drops them (5 minutes), so that a request seldom meets a closed one.
+/// The idle time after which the client closes a pooled connection. It is well below the server's 5 minutes, so a
+/// request rarely picks a closed connection.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A request, and whether it is to change anything.
+/// An HTTP request, with a flag that marks writes.
 #[derive(Clone, Debug)]
 pub(crate) struct Outgoing {
     pub(crate) request: Request<Bytes>,
     pub(crate) is_write: bool,
 }
 
-/// An answer, read to its end.
+/// A fully buffered HTTP response.
 #[derive(Debug)]
 pub(crate) struct Incoming {
     pub(crate) status: StatusCode,
@@ -39,7 +40,7 @@ pub(crate) struct Incoming {
     pub(crate) body: Bytes,
 }
 
-/// A body that is read while it is sent.
+/// A streamed request body.
 pub(crate) type Upload = UnsyncBoxBody<Bytes, Cause>;
 
 #[derive(Clone, Debug)]
@@ -47,7 +48,7 @@ pub(crate) struct Transport {
     http: HttpClient<Connector, Either<Full<Bytes>, Upload>>,
     address: Address,
     request_timeout: Duration,
-    /// Says with each request who asks.
+    /// The `Authorization` header that is sent with every request.
     authorization: Option<HeaderValue>,
 }
 
@@ -58,8 +59,8 @@ impl Transport {
         request_timeout: Duration,
         authorization: Option<HeaderValue>,
     ) -> Self {
-        // hyper-util repeats a request by itself only when a kept-alive connection turns out closed before the first byte of it
-        // was written, so that a write is never sent twice.
+        // hyper-util retries a request only if a pooled connection closed before any of the request was written, so a
+        // write is never sent twice.
         let http = HttpClient::builder(TokioExecutor::new())
             .pool_idle_timeout(POOL_IDLE_TIMEOUT)
             .retry_canceled_requests(true)
@@ -75,7 +76,7 @@ impl Transport {
         self.request_timeout
     }
 
-    /// The whole answer to a call that began then.
+    /// Sends a request and buffers the response. The request timeout is measured from `began`.
     pub(crate) async fn send(&self, outgoing: Outgoing, began: Instant) -> Result<Incoming, Error> {
         let is_write = outgoing.is_write;
         self.in_time(is_write, began, async {
@@ -85,14 +86,15 @@ impl Transport {
         .await
     }
 
-    /// The whole answer to a request with this body, however long that takes.
+    /// Sends a request with a streamed body and buffers the response. No timeout applies.
     pub(crate) async fn upload(&self, outgoing: Outgoing, body: Upload) -> Result<Incoming, Error> {
         let is_write = outgoing.is_write;
         let answer = self.begin(outgoing, Some(body)).await?;
         self.finish(answer, is_write).await
     }
 
-    /// The answer with its body still to come, where that is for the caller to read; the whole answer where it is no success.
+    /// Sends a request and returns a successful response with its body unread. An error response is buffered and
+    /// returned as the inner `Err`.
     pub(crate) async fn open(
         &self,
         outgoing: Outgoing,
@@ -115,7 +117,7 @@ impl Transport {
         began: Instant,
         exchange: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        // Other servers may have taken a part of the time.
+        // Attempts on other servers may have used part of the timeout.
         match tokio::time::timeout(self.request_timeout.saturating_sub(began.elapsed()), exchange).await {
             Ok(outcome) => outcome,
             Err(_) => {
@@ -142,7 +144,7 @@ impl Transport {
             } else if of_http.is_some_and(hyper::Error::is_user) {
                 Error::Unreadable { source: root_cause(error) }
             } else if of_http.is_some_and(hyper::Error::is_parse) {
-                let reason = format!("no HTTP: {}", root_cause(error));
+                let reason = format!("malformed HTTP: {}", root_cause(error));
                 Error::BadAnswer { address: self.address.to_string(), is_write, reason }
             } else {
                 let source = root_cause(error);
@@ -166,7 +168,7 @@ impl Transport {
     }
 }
 
-/// The innermost cause says what happened ("Connection refused"); the layers around it only where.
+/// Returns the innermost cause of an error, such as "Connection refused". The outer layers only add where it occurred.
 fn root_cause(error: impl StdError + Send + Sync + 'static) -> Cause {
     let mut cause: &(dyn StdError + 'static) = &error;
     loop {

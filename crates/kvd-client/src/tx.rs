@@ -1,5 +1,4 @@
-//! Interactive transactions: begun, used by the methods that the client itself has, then committed or rolled back. Here is what
-//! is tried again and what is not; how requests are made and sent is not known.
+//! Interactive transactions: begin, commit, abort, and the retry rules for conflicts and lost responses.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -14,40 +13,41 @@ use crate::error::PASSING;
 use crate::retry::{Attempts, Policy};
 use crate::{Client, Error, answer, verbs};
 
-/// An open transaction: a client whose every request runs inside it. Cheap to clone.
+/// An open interactive transaction. It dereferences to a client whose requests run inside the transaction. Clones are
+/// cheap.
 ///
-/// Reads see the state at its begin and what it has written itself; others see its writes when it is committed, all at once.
-/// Nothing is locked meanwhile. It takes one request at a time. One that is dropped without an end is ended by the server, some
-/// 30 s after its last request.
+/// Reads see a snapshot from the start of the transaction, plus the transaction's own writes. The writes become visible
+/// to other clients atomically on commit. The transaction takes no locks, and accepts one request at a time. If it is
+/// dropped without a commit or abort, the server aborts it about 30 s after its last request.
 #[derive(Clone, Debug)]
 pub struct Tx {
-    /// Carries the id with every request.
+    /// A client that sends the transaction ID with every request.
     client: Client,
     scope: Arc<Scope>,
-    /// What the server said of it; none where it was begun elsewhere.
+    /// The server's response to the begin request. `None` if the transaction was attached by ID.
     begun: Option<BeginAnswer>,
 }
 
-/// What makes a client one of a transaction.
+/// The transaction state that all clones of a transaction's client share.
 #[derive(Debug)]
 pub(crate) struct Scope {
     id: TransactionId,
-    /// Set once the server refused a request because another commit was in the way.
+    /// Set when the server rejects a request because of a conflict with another commit.
     conflicted: AtomicBool,
-    /// Set once an answer said that the transaction is no more.
+    /// Set when a response shows that the transaction has ended.
     ended: AtomicBool,
 }
 
 impl Scope {
-    /// The value of `Kvd-Tx`.
+    /// Returns the value of the `Kvd-Tx` header.
     pub(crate) fn header(&self) -> HeaderValue {
-        HeaderValue::try_from(self.id.to_string()).expect("an id is digits")
+        HeaderValue::try_from(self.id.to_string()).expect("a transaction ID is hexadecimal")
     }
 
-    /// Learns from an error what it means for the transaction.
+    /// Records whether `error` shows that the transaction has conflicted or ended.
     pub(crate) fn note(&self, error: &Error) {
         if error.is_conflict() {
-            // Relaxed: read by whoever awaited the request that set it.
+            // Relaxed is sufficient: the flag is read only after this request has been awaited.
             self.conflicted.store(true, Ordering::Relaxed);
         }
         if error.code() == Some("transaction-ended") {
@@ -56,13 +56,13 @@ impl Scope {
     }
 
     fn end(&self) {
-        // Relaxed: read by whoever awaited the request that set it.
+        // Relaxed is sufficient: the flag is read only after this request has been awaited.
         self.ended.store(true, Ordering::Relaxed);
     }
 }
 
-/// All that a client does, inside the transaction. What can't be done there the server refuses by name: 422
-/// `scan-in-transaction` for lists inside a read-write transaction, 400 `unsupported` for others.
+/// Exposes the client's methods, which then run inside the transaction. The server rejects a key listing in a
+/// read-write transaction with 422 `scan-in-transaction`, and other unsupported operations with 400 `unsupported`.
 impl Deref for Tx {
     type Target = Client;
 
@@ -72,26 +72,26 @@ impl Deref for Tx {
 }
 
 impl Client {
-    /// Begins a transaction.
+    /// Begins an interactive transaction.
     ///
     /// # Errors
-    /// [`Error::Refused`] with status 429 when as many are open as there may be.
+    /// Returns [`Error::Refused`] with status 429 if the server's limit on open transactions is reached.
     pub async fn begin(&self, mode: Mode) -> Result<Tx, Error> {
         let begun: BeginAnswer = self.unscoped(verbs::begin(mode), answer::document).await?;
         Ok(Tx { begun: Some(begun.clone()), ..self.within(&begun.id)? })
     }
 
-    /// The transaction with this id, which was begun elsewhere.
+    /// Attaches to an existing transaction by its ID, such as one that another process began.
     ///
     /// # Errors
-    /// [`Error::BadTransactionId`] when no transaction can have it. Whether one has it is said by the first request.
+    /// Returns [`Error::BadTransactionId`] if `id` is malformed. An unknown ID is not detected until the first request.
     pub fn within(&self, id: &str) -> Result<Tx, Error> {
         let id = id.parse().map_err(|()| Error::BadTransactionId { id: id.to_owned() })?;
         let scope = Arc::new(Scope { id, conflicted: AtomicBool::new(false), ended: AtomicBool::new(false) });
         Ok(Tx { client: self.scoped(Arc::clone(&scope)), scope, begun: None })
     }
 
-    /// Reads in a transaction of its own: everything `body` asks is answered of one revision, however many requests it makes.
+    /// Runs `body` in a read-only transaction, so that all its reads see the same revision.
     ///
     /// ```no_run
     /// # async fn example(client: kvd_client::Client) -> Result<(), kvd_client::Error> {
@@ -110,8 +110,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// Those of `body`, and those of [`begin`](Client::begin). [`Error::Refused`] with status 410 when the state is no longer
-    /// kept, since the transaction took too long.
+    /// Returns any error from `body` or [`begin`](Client::begin). Reads fail with [`Error::Refused`] and status 410 if
+    /// the transaction runs so long that the server no longer retains its revision.
     pub async fn view<T, E, F>(&self, body: impl FnOnce(Tx) -> F) -> Result<T, E>
     where
         E: From<Error>,
@@ -123,7 +123,7 @@ impl Client {
         outcome
     }
 
-    /// Reads and writes in a transaction of its own, and commits it: all of it happens, at one revision, or nothing.
+    /// Runs `body` in a read-write transaction and commits its writes atomically.
     ///
     /// ```no_run
     /// # async fn example(client: kvd_client::Client) -> Result<(), kvd_client::Error> {
@@ -142,14 +142,17 @@ impl Client {
     /// ```
     ///
     /// # Retries
-    /// **`body` may run again:** when a key that it has read was changed by somebody else, nothing has happened, and it runs in
-    /// a new transaction, up to 20 times, after pauses that grow and are random. So what it does besides must bear repetition.
-    /// When the answer to the commit gets lost, the same commit is asked for again, which the server answers as it did at
-    /// first; `body` does not run again for that.
+    /// **`body` may run more than once**, so its side effects must be safe to repeat. If another client changes a key
+    /// that `body` has read, the writes are discarded and `body` runs in a new transaction, up to 20 more times, with
+    /// randomized exponential backoff.
+    ///
+    /// If the response to the commit is lost, the client resends the commit and the server returns the original result.
+    /// `body` does not run again in that case.
     ///
     /// # Errors
-    /// Those of `body`, after which nothing has happened. Those of the commit: [`Error::is_conflict`] when every attempt
-    /// met a conflict; [`Error::outcome_is_unknown`] when no answer could be had.
+    /// If `body` fails, its writes are discarded and its error is returned. If the commit fails, [`Error::is_conflict`]
+    /// means that every attempt conflicted, and [`Error::outcome_is_unknown`] means that the commit may have been
+    /// applied.
     pub async fn update<T, E, F>(&self, mut body: impl FnMut(Tx) -> F) -> Result<T, E>
     where
         E: From<Error>,
@@ -165,7 +168,7 @@ impl Client {
         }
     }
 
-    /// Begins a transaction, also when the server is too busy at first.
+    /// Begins a transaction, retrying while the server returns a retryable error.
     pub(crate) async fn begin_patiently(&self, mode: Mode, attempts: &mut Attempts) -> Result<Tx, Error> {
         loop {
             match self.begin(mode).await {
@@ -180,39 +183,43 @@ impl Client {
     }
 }
 
-/// What became of one attempt at an update.
+/// The outcome of one attempt to run a read-write transaction.
 pub(crate) enum Conclusion<T, E> {
-    /// The update has ended.
+    /// The transaction finished with this result.
     Ended(Result<T, E>),
-    /// Nothing has happened, and it is to be tried again.
+    /// The transaction conflicted, and its body should run again.
     Again,
 }
 
 impl Tx {
-    /// Its id, by which another process can go on with it: see [`Client::within`].
+    /// Returns the transaction ID, which another process can pass to [`Client::within`] to continue the transaction.
     pub fn id(&self) -> String {
         self.scope.id.to_string()
     }
 
-    /// What the server said of it when it was begun: the revision that it reads, and how long it may be idle. None where it was
-    /// begun elsewhere.
+    /// Returns the server's response to the begin request, which includes the read revision and the idle timeout.
+    /// Returns `None` if the transaction was attached by ID.
     pub fn begun(&self) -> Option<&BeginAnswer> {
         self.begun.as_ref()
     }
 
-    /// Whether an answer has said that it is over: committed, refused for a conflict, rolled back, or ended by the server.
+    /// Returns whether a response has shown that the transaction is over: committed, rejected by a conflict, aborted,
+    /// or ended by the server.
     pub fn has_ended(&self) -> bool {
-        // Relaxed: set by a request that the caller has awaited.
+        // Relaxed is sufficient: the flag was set by a request that the caller has awaited.
         self.scope.ended.load(Ordering::Relaxed)
     }
 
-    /// Makes all that was written visible, at the revision that is returned. Asks again when the answer gets lost: the server
-    /// keeps it for a minute, and commits nothing twice.
+    /// Commits the transaction and returns the revision at which its writes became visible.
+    ///
+    /// If the response is lost, the client resends the commit. The server remembers the result for a minute and never
+    /// commits twice.
     ///
     /// # Errors
-    /// [`Error::is_conflict`] when a key that was read has been changed since; then nothing has happened, and a new transaction
-    /// may succeed. Status 410 when the transaction has ended already. [`Error::outcome_is_unknown`] when no answer could be
-    /// had.
+    /// - [`Error::is_conflict`]: a key that the transaction read has changed. No writes were applied, and a new
+    ///   transaction may succeed.
+    /// - Status 410: the transaction has already ended.
+    /// - [`Error::outcome_is_unknown`]: the client could not learn the result, and the commit may have been applied.
     pub async fn commit(&self) -> Result<Revision, Error> {
         let mut attempts = Attempts::new(Policy::LOST_ANSWER);
         let mut lost: Option<Error> = None;
@@ -229,15 +236,17 @@ impl Tx {
                 self.scope.end();
             }
             let again = match &error {
-                // The first request may be on its way still.
+                // The first commit request may still be in flight.
                 Error::NotReachable { .. } => lost.is_some(),
                 _ if error.code().is_some_and(|code| code == "tx-busy" || PASSING.contains(&code)) => lost.is_some(),
-                // That a failed disk leaves it open is an answer.
+                // `outcome-unknown` is the server's final response, for example after a disk failure, so do not resend
+                // the commit.
                 _ => error.outcome_is_unknown() && error.code() != Some("outcome-unknown"),
             };
             if !again {
                 return Err(match lost {
-                    // A server that knows nothing of it any more can't say how it ended.
+                    // The server has forgotten the transaction, so its outcome is still unknown. Return the original
+                    // error.
                     Some(lost) if error.status() == Some(StatusCode::GONE) => lost,
                     _ => error,
                 });
@@ -250,10 +259,10 @@ impl Tx {
         }
     }
 
-    /// Ends it without a trace.
+    /// Aborts the transaction and discards its writes.
     ///
     /// # Errors
-    /// [`Error::Refused`] with status 410 when it has ended already.
+    /// Returns [`Error::Refused`] with status 410 if the transaction has already ended.
     pub async fn abort(&self) -> Result<(), Error> {
         let outcome = self.client.unscoped(verbs::abandon(self.scope.id), answer::success).await;
         match &outcome {
@@ -263,13 +272,13 @@ impl Tx {
         outcome
     }
 
-    /// Ends it when nobody wants its outcome any more.
+    /// Aborts the transaction and ignores any error.
     pub(crate) async fn abandon(&self) {
-        // Where this fails the server ends it by itself; what the caller is told of matters more.
+        // If the abort fails, the server times the transaction out. The caller needs the body's result, not this error.
         let _ = self.abort().await;
     }
 
-    /// Commits or rolls back by the outcome of a body, and says whether the body is to run again.
+    /// Commits if the body succeeded and aborts if it failed. Returns whether the body must run again.
     pub(crate) async fn conclude<T, E: From<Error>>(
         &self,
         outcome: Result<T, E>,
@@ -283,7 +292,7 @@ impl Tx {
             },
             Err(error) => {
                 self.abandon().await;
-                // Relaxed: set by a request that the body has awaited.
+                // Relaxed is sufficient: the flag was set by a request that the body has awaited.
                 let conflicted = self.scope.conflicted.load(Ordering::Relaxed);
                 if conflicted && attempts.again().await { Conclusion::Again } else { Conclusion::Ended(Err(error)) }
             }

@@ -1,5 +1,4 @@
-//! One-shot transactions: what a program writes to make one, and the calls that are one. How it is written on the wire is
-//! `kvd-wire`'s business.
+//! Builds one-shot transactions, which are sent and executed as a single request.
 
 use std::time::Duration;
 
@@ -11,7 +10,8 @@ use kvd_wire::rest::body::TransactionAnswer;
 
 use crate::{Client, Error};
 
-/// Operations that happen together, at one revision, or not at all; if need be only when checks hold.
+/// A one-shot transaction: a list of operations that are applied atomically at one revision, optionally guarded by
+/// checks.
 ///
 /// ```no_run
 /// use kvd_client::{Client, Condition, Revision, Txn};
@@ -34,20 +34,22 @@ use crate::{Client, Error};
 pub struct Txn {
     checks: Vec<Check<'static>>,
     commands: Vec<Command<'static>>,
-    /// There from [`otherwise`](Txn::otherwise) on; then operations are added here.
+    /// The operations to run if a check fails. After [`otherwise`](Txn::otherwise) is called, new operations are added
+    /// to this list.
     otherwise: Option<Vec<Command<'static>>>,
-    /// The first key that is too long. Told when it is sent, so that what is written here reads well.
+    /// The error for the first key that was too long. It is reported when the transaction is sent, so that builder
+    /// calls can be chained.
     too_long: Option<KeyTooLong>,
 }
 
 impl Txn {
-    /// A transaction of nothing, to which operations are added.
+    /// Creates an empty transaction.
     pub fn new() -> Self {
         Txn::default()
     }
 
-    /// Carries out the operations only if this holds for `key`. Without [`otherwise`](Txn::otherwise) a check that fails is an
-    /// error.
+    /// Adds a check: the operations run only if `condition` holds for `key`. A failed check is an error unless the
+    /// transaction has an [`otherwise`](Txn::otherwise) branch.
     pub fn check(mut self, key: impl AsRef<[u8]>, condition: Condition) -> Self {
         if let Some(key) = self.key(key) {
             self.checks.push(Check { key, condition });
@@ -55,49 +57,49 @@ impl Txn {
         self
     }
 
-    /// Reads a value; it sees what operations before it wrote.
+    /// Reads a value. The read sees the writes of earlier operations in the transaction.
     pub fn get(self, key: impl AsRef<[u8]>) -> Self {
         self.with(key, |key| Command::Get { key })
     }
 
-    /// Gives a key a value.
+    /// Sets the value of a key.
     pub fn set(self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Self {
         self.with(key, |key| Command::Set(Set::new(key, value)))
     }
 
-    /// Removes a key.
+    /// Deletes a key.
     pub fn delete(self, key: impl AsRef<[u8]>) -> Self {
         self.with(key, |key| Command::Delete(Delete::new(key)))
     }
 
-    /// Adds to a decimal value; a missing one counts as 0.
+    /// Adds `by` to a decimal integer value. A missing key counts as 0.
     pub fn increment(self, key: impl AsRef<[u8]>, by: i64) -> Self {
         self.modify(key, Rule::Increment { by })
     }
 
-    /// Adds bytes at the end of a value; a missing one counts as empty.
+    /// Appends `bytes` to a value. A missing key counts as empty.
     pub fn append(self, key: impl AsRef<[u8]>, bytes: impl Into<Bytes>) -> Self {
         let bytes = bytes.into();
         self.modify(key, Rule::Append { bytes })
     }
 
-    /// Has a value go by itself after `ttl`, from whole milliseconds on.
+    /// Makes a key expire after `ttl`, rounded down to milliseconds with a minimum of 1 ms.
     pub fn expire(self, key: impl AsRef<[u8]>, ttl: Duration) -> Self {
         self.modify(key, Rule::Expire { ttl: ttl_of(ttl), only: ExpiryCondition::Always })
     }
 
-    /// Has a value stay that was to go by itself.
+    /// Removes the expiry of a key.
     pub fn persist(self, key: impl AsRef<[u8]>) -> Self {
         self.modify(key, Rule::Expire { ttl: Ttl::None, only: ExpiryCondition::Always })
     }
 
-    /// Any operation that a transaction can hold: a get, set, delete or modify of one key.
+    /// Adds an arbitrary single-key operation: a get, set, delete or modify.
     pub fn op(mut self, command: Command<'static>) -> Self {
         self.otherwise.as_mut().unwrap_or(&mut self.commands).push(command);
         self
     }
 
-    /// What is added from here on is carried out instead, when a check fails.
+    /// Starts the else branch. Operations added after this call run only if a check fails.
     pub fn otherwise(mut self) -> Self {
         self.otherwise.get_or_insert_default();
         self
@@ -137,18 +139,20 @@ impl Txn {
     }
 }
 
-/// On the wire a time to live has whole milliseconds, at least one.
+/// Converts a duration to the protocol's TTL, which is an integer number of milliseconds and at least 1.
 pub(crate) fn ttl_of(ttl: Duration) -> Ttl {
     Ttl::Ms(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1))
 }
 
 impl Client {
-    /// Carries out a transaction in one request.
+    /// Executes a one-shot transaction in a single request.
     ///
     /// # Errors
-    /// [`Error::Refused`]: status 412 when a check fails and nothing is said to be done otherwise; 409 when an operation fails,
-    /// such as adding to what is no number. Then nothing has happened. As with every write, [`Error::outcome_is_unknown`] says
-    /// when it may have: a transaction whose checks can't hold twice can be repeated without harm.
+    /// Returns [`Error::Refused`] with status 412 if a check fails and there is no `otherwise` branch, or 409 if an
+    /// operation fails, such as incrementing a non-numeric value. No writes are applied in either case.
+    ///
+    /// As with every write, [`Error::outcome_is_unknown`] means that the transaction may have been applied. It is safe
+    /// to repeat if its checks cannot pass twice.
     pub async fn transaction(&self, txn: &Txn) -> Result<TransactionAnswer<'static>, Error> {
         self.call_merged(self.batch(&txn.command()?)?).await
     }

@@ -1,5 +1,7 @@
-//! Requests whose URL names a verb before the key (`/v1/incr/a`), and those of interactive transactions, watches and files.
-//! Where a key is too long for a URL, a transaction of one operation does the same, or the key stands in a header. Does no I/O.
+//! Builds the requests whose URL has a verb before the key, such as `/v1/incr/a`, and the requests for interactive
+//! transactions, watches, exports and imports.
+//!
+//! A key that is too long for a URL is sent in a header or in a single-operation transaction.
 
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderName, HeaderValue, Method, Uri};
@@ -18,7 +20,6 @@ use crate::transport::Outgoing;
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
-/// Something to be added to a decimal value.
 pub(crate) fn increment(key: Key<'_>, by: i64) -> Result<OneKey, Error> {
     match on_key(Method::POST, path::form_below("incr", &key), &format!("?by={by}")) {
         Some(request) => Ok(OneKey::Direct(request)),
@@ -26,17 +27,17 @@ pub(crate) fn increment(key: Key<'_>, by: i64) -> Result<OneKey, Error> {
     }
 }
 
-/// A change of a key that follows from what it holds, as a transaction.
+/// Builds a single-operation transaction that applies a read-modify-write rule to `key`.
 pub(crate) fn modify(key: Key<'_>, rule: Rule) -> Result<Outgoing, Error> {
     many(&Command::Modify(Modify { key, rule, condition: Condition::Always }))
 }
 
-/// When a key goes by itself.
+/// Builds a request that reads the TTL of `key`.
 pub(crate) fn ttl(key: &Key<'_>) -> Outgoing {
     on_key(Method::GET, path::form_below("ttl", key), "").unwrap_or_else(|| in_header(Method::GET, "ttl", key, ""))
 }
 
-/// Another expiry for a key.
+/// Builds a request that changes the TTL of `key`.
 pub(crate) fn expire(key: Key<'_>, ttl: Ttl) -> Result<OneKey, Error> {
     let text = ttl::to_text(ttl).unwrap_or_default();
     match on_key(Method::PUT, path::form_below("ttl", &key), &format!("?ttl={text}")) {
@@ -45,19 +46,18 @@ pub(crate) fn expire(key: Key<'_>, ttl: Ttl) -> Result<OneKey, Error> {
     }
 }
 
-/// What a key held at a revision.
+/// Builds a request that reads the value of `key` at `revision`.
 pub(crate) fn get_at(key: &Key<'_>, revision: Revision) -> Outgoing {
     let query = format!("?rev={revision}");
     on_key(Method::GET, path::form_for(key), &query).unwrap_or_else(|| in_header(Method::GET, "k", key, &query))
 }
 
-/// The versions of a key.
 pub(crate) fn history(key: &Key<'_>) -> Outgoing {
     let form = path::form_below("history", key);
     on_key(Method::GET, form, "").unwrap_or_else(|| in_header(Method::GET, "history", key, ""))
 }
 
-/// An old version of a key to become its newest.
+/// Builds a request that restores the value that `key` had at revision `to`.
 pub(crate) fn rollback(key: &Key<'_>, to: Revision) -> Outgoing {
     let form = path::form_below("rollback", key);
     let mut outgoing = on_key(Method::POST, form, "").unwrap_or_else(|| in_header(Method::POST, "rollback", key, ""));
@@ -67,24 +67,23 @@ pub(crate) fn rollback(key: &Key<'_>, to: Revision) -> Outgoing {
     outgoing
 }
 
-/// A transaction to begin. Nothing of the data changes by that.
+/// Builds a request that begins a transaction. It does not count as a write.
 pub(crate) fn begin(mode: Mode) -> Outgoing {
     post(Uri::from_static(transaction::PATH), encode_begin(mode, BATCH_FORMAT), false)
 }
 
-/// A transaction to be committed.
 pub(crate) fn commit(id: TransactionId) -> Outgoing {
     let mut request = bodiless(Method::POST, url_of(format!("{}/{id}/commit", transaction::PATH)));
     request.headers_mut().insert(ACCEPT, HeaderValue::from_static(BATCH_FORMAT.content_type()));
     Outgoing { request, is_write: true }
 }
 
-/// A transaction to end without a trace. Nothing of the data changes by that.
+/// Builds a request that aborts a transaction. It does not count as a write.
 pub(crate) fn abandon(id: TransactionId) -> Outgoing {
     Outgoing { request: bodiless(Method::DELETE, url_of(format!("{}/{id}", transaction::PATH))), is_write: false }
 }
 
-/// Changes as they happen, from a revision on or behind the last one seen.
+/// Builds a watch request that resumes after `last_seen` if that is set, and otherwise starts at `from`.
 pub(crate) fn watch(prefix: &[u8], from: Option<Revision>, last_seen: Option<HeaderValue>) -> Result<Outgoing, Error> {
     let filter = Filter::Prefix(check_prefix(prefix)?);
     let watch = Watch { filter, from: from.filter(|_| last_seen.is_none()), base64: false };
@@ -96,14 +95,13 @@ pub(crate) fn watch(prefix: &[u8], from: Option<Revision>, last_seen: Option<Hea
     Ok(Outgoing { request, is_write: false })
 }
 
-/// All keys as a file.
 pub(crate) fn export(export: &Export<'_>) -> Result<Outgoing, Error> {
     let mut request = asking(Method::GET, export.url());
     request.headers_mut().insert(ACCEPT, HeaderValue::from_static(export.format.sequence_type()));
     Ok(Outgoing { request, is_write: false })
 }
 
-/// A file of keys to be set, without the file.
+/// Builds an import request without its body, which is streamed separately.
 pub(crate) fn import(import: &Import) -> Outgoing {
     let mut request = bodiless(Method::POST, url_of(import.url()));
     request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(import.format.sequence_type()));
@@ -111,7 +109,7 @@ pub(crate) fn import(import: &Import) -> Outgoing {
     Outgoing { request, is_write: true }
 }
 
-/// A request on the key's URL; none where the key is too long for one.
+/// Builds a request to the key's URL, or returns `None` if the key is too long for a URL.
 fn on_key(method: Method, form: KeyForm, query: &str) -> Option<Outgoing> {
     let (KeyForm::Path(url) | KeyForm::Base64(url)) = form else { return None };
     let is_write = !matches!(method, Method::GET | Method::HEAD);
@@ -121,14 +119,14 @@ fn on_key(method: Method, form: KeyForm, query: &str) -> Option<Outgoing> {
 }
 
 fn url_of(text: String) -> Uri {
-    Uri::try_from(text).expect("a key that fits a URL leaves room for a query, and both are encoded")
+    Uri::try_from(text).expect("the key and query are encoded and fit in a URL")
 }
 
-/// The same for a key of any length.
+/// Builds a request that carries the key in a header, which works for keys of any length.
 fn in_header(method: Method, verb: &str, key: &Key<'_>, query: &str) -> Outgoing {
     let (url, value) = path::form_in_header(verb, key);
-    let mut outgoing = on_key(method, KeyForm::Base64(url), query).expect("it has a URL");
-    let value = HeaderValue::try_from(value).expect("base64url is letters and digits");
+    let mut outgoing = on_key(method, KeyForm::Base64(url), query).expect("the Base64 form always has a URL");
+    let value = HeaderValue::try_from(value).expect("base64url is a valid header value");
     outgoing.request.headers_mut().insert(HeaderName::from_static(path::KVD_KEY), value);
     outgoing
 }

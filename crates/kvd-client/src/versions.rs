@@ -1,4 +1,4 @@
-//! Older versions of a key, where the server keeps some (`history.versions`): reading one, listing them, and bringing one back.
+//! Reads, lists and restores old versions of a key. The server must be configured to retain them (`history.versions`).
 
 use kvd_types::Revision;
 use kvd_wire::rest::body::{HistoryAnswer, SetItem};
@@ -7,26 +7,28 @@ use crate::client::named;
 use crate::{Client, Error, Value, answer, verbs};
 
 impl Client {
-    /// What a key held at a revision; none when it held nothing then.
+    /// Returns the value that `key` had at `revision`, or `None` if the key did not exist then.
     ///
     /// # Errors
-    /// [`Error::Refused`] with status 410 when versions of that time are no longer kept.
+    /// Returns [`Error::Refused`] with status 410 if the server no longer retains that revision.
     pub async fn get_at(&self, key: impl AsRef<[u8]>, revision: Revision) -> Result<Option<Value>, Error> {
         self.call(verbs::get_at(&named(&key)?, revision), answer::value).await
     }
 
-    /// The versions that are kept of a key, newest first, the current one included; none when there is no trace of it.
+    /// Returns the retained versions of `key`, newest first and including the current version. Returns `None` if the
+    /// server has no record of the key.
     ///
     /// # Errors
-    /// [`Error::Refused`] with code `history-off` when the server keeps no versions.
+    /// Returns [`Error::Refused`] with the code `history-off` if version history is disabled.
     pub async fn history(&self, key: impl AsRef<[u8]>) -> Result<Option<HistoryAnswer<'static>>, Error> {
         self.call(verbs::history(&named(&key)?), answer::document_if_found).await
     }
 
-    /// Makes what a key held at revision `to` its newest version, without an expiry.
+    /// Writes the value that `key` had at revision `to` as its newest version, without an expiry.
     ///
     /// # Errors
-    /// [`Error::Refused`]: status 404 when it held nothing then, 410 when that version is no longer kept.
+    /// Returns [`Error::Refused`] with status 404 if the key did not exist at that revision, or 410 if that version is
+    /// no longer retained.
     pub async fn rollback(&self, key: impl AsRef<[u8]>, to: Revision) -> Result<SetItem<'static>, Error> {
         self.call(verbs::rollback(&named(&key)?, to), answer::document).await
     }

@@ -1,5 +1,4 @@
-//! Changes as they happen: a stream of commits over server-sent events (`/v1/watch`), resumed where it broke off. The events'
-//! text is read by `sse-stream`, their data by `kvd-wire`.
+//! Streams commits from `/v1/watch` as server-sent events, and resumes the stream after a lost connection.
 
 use futures_util::StreamExt as _;
 use http::HeaderValue;
@@ -11,22 +10,22 @@ use sse_stream::{Sse, SseStream};
 use crate::retry::{Attempts, Policy};
 use crate::{Client, Error, answer, verbs};
 
-/// Which changes a [`Watch`] tells of, and from when on.
+/// The key prefix and starting revision of a [`Watch`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WatchOptions {
-    /// Only keys that begin with these bytes.
+    /// The prefix that watched keys must have.
     pub prefix: Vec<u8>,
-    /// The first revision wanted; without it, those after the begin of the watch.
+    /// The first revision to report. `None` reports only commits made after the watch connects.
     pub from: Option<Revision>,
 }
 
-/// What a [`Watch`] brings.
+/// An event from a [`Watch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Watched {
-    /// What one commit did to the keys that are watched, all of it together.
+    /// All changes that one commit made to the watched keys.
     Commit(WatchCommit),
-    /// We were too slow, and the server has dropped commits that we had not seen. The next call goes on with the oldest that it
-    /// still has.
+    /// The watcher fell behind, and the server dropped commits that it had not delivered. The next call resumes at the
+    /// oldest commit that the server retains.
     Lagged(WatchLagged),
 }
 
@@ -34,22 +33,22 @@ pub enum Watched {
 pub struct Watch {
     client: Client,
     prefix: Vec<u8>,
-    /// The epoch of the store that is watched; none before the first connection.
+    /// The epoch of the watched store. `None` before the first connection.
     store: Option<String>,
-    /// The first revision wanted, once it is known; then `last_seen` says more.
+    /// The first revision to report, once known. `last_seen` takes precedence if it is set.
     from: Option<Revision>,
-    /// `Last-Event-ID`: how far the server said it has looked. With partitions that is more than one revision.
+    /// The resume position, sent as `Last-Event-ID`. In a partitioned store it contains several revisions.
     last_seen: Option<HeaderValue>,
-    /// The server that sends the stream.
+    /// The index of the server that sends the stream.
     at: usize,
-    /// None until the first call, and after the stream broke.
+    /// `None` before the first call and after the connection is lost.
     stream: Option<SseStream<Incoming>>,
-    /// What is left of patience since the last event; none before the first connection.
+    /// The reconnection attempts since the last event. `None` before the first connection.
     attempts: Option<Attempts>,
 }
 
 impl Client {
-    /// Watches changes of keys as they happen.
+    /// Returns a stream of changes to the keys that match `options`.
     ///
     /// ```no_run
     /// use kvd_client::{Watched, WatchOptions};
@@ -59,7 +58,7 @@ impl Client {
     /// loop {
     ///     match watch.next().await? {
     ///         Watched::Commit(commit) => println!("{} changes at {}", commit.events.len(), commit.revision),
-    ///         Watched::Lagged(lagged) => println!("nothing is known of what came before {}", lagged.oldest),
+    ///         Watched::Lagged(lagged) => println!("missed changes before revision {}", lagged.oldest),
     ///     }
     /// }
     /// # }
@@ -71,15 +70,18 @@ impl Client {
 }
 
 impl Watch {
-    /// The next event. Waits for it, as long as it takes; when the connection breaks, goes on where it broke off, without loss
-    /// and without anything twice, at the next address if there are several. May be dropped before it is done: nothing gets
-    /// lost by that.
+    /// Waits for the next event, without a timeout.
+    ///
+    /// If the connection is lost, the watch reconnects, to the next address if there are several, and resumes without
+    /// missing or repeating events. This method is cancel safe: dropping its future loses no events.
     ///
     /// # Errors
-    /// [`Error::Refused`] with status 410 when what comes next is no longer kept: read the state anew, and watch from there on.
-    /// [`Error::OtherStore`] when there is another store now where this one was: its revisions say nothing of what was missed.
-    /// Errors of the connection: of the first one at once, later when it can't be made again within a minute. The next call tries
-    /// again.
+    /// - [`Error::Refused`] with status 410: the server no longer retains the next commit. Read the current state again
+    ///   and watch from its revision.
+    /// - [`Error::OtherStore`]: the server now has a different store, whose revisions are unrelated to those seen so
+    ///   far.
+    /// - Connection errors: returned immediately for the first connection, and otherwise after retrying for up to a
+    ///   minute. The next call tries again.
     pub async fn next(&mut self) -> Result<Watched, Error> {
         loop {
             if self.stream.is_none() {
@@ -92,14 +94,14 @@ impl Watch {
                     None => continue,
                 },
                 Some(Err(error)) => error.to_string(),
-                None => "the server ended the stream".to_owned(),
+                None => "the server closed the stream".to_owned(),
             };
             self.stream = None;
             self.wait_before_another(self.client.lost(self.at, why)).await?;
         }
     }
 
-    /// Connects, again if need be.
+    /// Opens the event stream. Retries transient errors if the watch has connected before.
     async fn open(&mut self) -> Result<SseStream<Incoming>, Error> {
         loop {
             let request = verbs::watch(&self.prefix, self.from, self.last_seen.clone())?;
@@ -113,7 +115,8 @@ impl Watch {
                         return Err(self.client.other_store(at, watched.clone(), found));
                     }
                     self.attempts.get_or_insert_with(|| Attempts::new(Policy::LOST_STREAM));
-                    // Known from here on, so that a stream that breaks before its first event is resumed too.
+                    // Record the starting revision now, so that the watch can resume even if the stream breaks before
+                    // its first event.
                     if self.from.is_none() {
                         self.from = answer::revision(answer.headers()).map(|revision| Revision(revision.0 + 1));
                     }
@@ -125,7 +128,7 @@ impl Watch {
         }
     }
 
-    /// Waits until it is time to connect again; fails with `error` when it is time to give up.
+    /// Sleeps until the next reconnection attempt, or returns `error` if no attempts are left.
     async fn wait_before_another(&mut self, error: Error) -> Result<(), Error> {
         let Some(attempts) = &mut self.attempts else { return Err(error) };
         if attempts.again().await {
@@ -135,7 +138,8 @@ impl Watch {
         Err(error)
     }
 
-    /// What an event tells, if it is one for the caller.
+    /// Decodes a server-sent event and updates the resume position. Returns `None` if there is nothing to report to the
+    /// caller.
     fn read(&mut self, event: Sse) -> Result<Option<Watched>, Error> {
         self.attempts = Some(Attempts::new(Policy::LOST_STREAM));
         let id = event.id.as_deref().filter(|id| !id.is_empty()).and_then(|id| id.parse().ok());
@@ -146,9 +150,10 @@ impl Watch {
                 return Ok(Some(Watched::Lagged(lagged)));
             }
             (Some("commit"), Some(data)) => Some(Watched::Commit(self.decode(&data)?)),
-            // Cut off before its data: it comes again.
+            // The event was truncated before its data. The server resends it after the client reconnects.
             (Some("lagged" | "commit"), None) => return Ok(None),
-            // An id alone tells how far the server has looked; what a newer server says besides is passed over.
+            // An event with only an ID advances the resume position. Unknown event types from newer servers are
+            // ignored.
             _ => None,
         };
         self.last_seen = id.or(self.last_seen.take());

@@ -112,7 +112,7 @@ pub(crate) fn explain(mut error: &(dyn std::error::Error + 'static)) -> Option<D
         )
     };
     let text = match error {
-        Error::InvalidMessage(_) => "it speaks without TLS: write http:// instead of https://".to_owned(),
+        Error::InvalidMessage(_) => "it does not use TLS: use http:// instead of https://".to_owned(),
         Error::InvalidCertificate(CertificateError::Other(other)) if other.0.is::<Rejection>() => other.0.to_string(),
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
             client_certificate("it requires a client certificate")

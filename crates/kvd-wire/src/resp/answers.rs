@@ -1,32 +1,33 @@
-//! Answers that kvd has written, taken apart again: a node puts those of several partitions together. Not for input from
-//! outside: each function panics where the bytes don't begin with a whole answer.
+//! Parses RESP replies that kvd itself encoded, so that a node can merge the replies of several partitions.
+//!
+//! Do not use this module for untrusted input: its functions panic unless the buffer starts with a complete reply.
 
 use bytes::{Buf as _, Bytes};
 
 use super::number;
 
-/// The first line of an answer.
+/// The first line of a reply.
 struct Head {
     kind: u8,
-    /// None where the line has no number.
+    /// `None` if the line does not contain an integer.
     number: Option<i64>,
-    /// Of the whole line, in bytes.
+    /// The length of the line in bytes, including CRLF.
     len: usize,
 }
 
 fn head(answers: &[u8]) -> Head {
-    let end = answers.windows(2).position(|pair| pair == b"\r\n").expect("an answer begins with a line");
+    let end = answers.windows(2).position(|pair| pair == b"\r\n").expect("a reply starts with a line");
     Head { kind: answers[0], number: number::integer(&answers[1..end]), len: end + 2 }
 }
 
 impl Head {
-    /// How many bytes or things follow; none for a null.
+    /// Returns the number of bytes or elements that follow, or `None` for a null reply.
     fn count(&self) -> Option<usize> {
         self.number?.try_into().ok()
     }
 }
 
-/// Takes the first answer off, with all that is in it.
+/// Removes and returns the first reply, including its nested elements.
 pub fn take(answers: &mut Bytes) -> Bytes {
     let (mut len, mut missing) = (0, 1);
     while missing > 0 {
@@ -42,7 +43,7 @@ pub fn take(answers: &mut Bytes) -> Bytes {
     answers.split_to(len)
 }
 
-/// Takes the head of an array off, and returns how many things follow. Leaves any other answer as it is.
+/// Consumes an array header and returns the number of elements. Leaves any other reply unchanged and returns `None`.
 pub fn open(answer: &mut Bytes) -> Option<usize> {
     let head = head(answer);
     let count = head.count().filter(|_| head.kind == b'*')?;
@@ -50,19 +51,19 @@ pub fn open(answer: &mut Bytes) -> Option<usize> {
     Some(count)
 }
 
-/// The number, if the answer is one.
+/// Returns the value of an integer reply.
 pub fn integer(answer: &[u8]) -> Option<i64> {
     let head = head(answer);
     head.number.filter(|_| head.kind == b':')
 }
 
-/// The bytes, if the answer is a string.
+/// Returns the contents of a bulk string reply.
 pub fn bulk(answer: &[u8]) -> Option<&[u8]> {
     let head = head(answer);
     head.count().filter(|_| head.kind == b'$').map(|bytes| &answer[head.len..head.len + bytes])
 }
 
-/// The text, if the answer is a refusal.
+/// Returns the message of an error reply.
 pub fn refusal(answer: &[u8]) -> Option<String> {
     answer.starts_with(b"-").then(|| String::from_utf8_lossy(&answer[1..head(answer).len - 2]).into_owned())
 }
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_of_all_shapes_are_told_apart() {
+    fn replies_of_every_type_are_split_correctly() {
         let each = [
             "+OK\r\n",
             "-ERR 3\r\n",

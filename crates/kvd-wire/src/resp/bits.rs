@@ -1,36 +1,34 @@
-//! Values as strings of bits, as Redis has them: bit 0 is the highest bit of the first byte, and zeros follow the last byte.
-//! Knows nothing of keys.
+//! Implements Redis bitmap operations on values. Bit 0 is the most significant bit of the first byte, and bits past the
+//! end of a value read as zero.
 
 use std::ops::Range;
 
 use super::encode::Output;
 
-/// What is asked of the bits of one value.
+/// A bitmap operation on one value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Bits {
     /// GETBIT or SETBIT.
     One(Field),
-    /// BITFIELD.
     Fields(Vec<Field>),
-    /// BITCOUNT.
     Count(Span),
-    /// BITPOS: the first bit that is set, or the first that is not.
+    /// BITPOS, which finds the first bit with the given value.
     Position(bool, Span),
 }
 
-/// A part of a value, with both ends. Negative places count from the value's end.
+/// An inclusive range within a value. Negative indexes count from the end of the value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Span {
     pub(super) start: i64,
     pub(super) end: Option<i64>,
-    /// The places count bits instead of bytes.
+    /// Whether the indexes count bits instead of bytes.
     pub(super) in_bits: bool,
 }
 
-/// An integer inside a value, and what is done with it.
+/// An integer bit field within a value, and the operation to apply to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Field {
-    /// Its highest bit.
+    /// The position of the field's most significant bit.
     pub(super) offset: u64,
     /// 1 to 64 bits.
     pub(super) width: u32,
@@ -46,7 +44,7 @@ pub(super) enum Access {
     Increment(i64),
 }
 
-/// What becomes of a number that does not fit its field.
+/// The BITFIELD policy for a result that does not fit in its field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Overflow {
     Wrap,
@@ -54,25 +52,19 @@ pub(super) enum Overflow {
     Fail,
 }
 
-/// How BITOP makes one value of several.
+/// The bitwise operator of BITOP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operator {
-    /// A bit is set if it is set in all values.
     And,
-    /// A bit is set if it is set in any value.
     Or,
-    /// A bit is set if it is set in an odd number of values.
     Xor,
-    /// A bit is set if it is not set in the one value.
     Not,
 }
 
-/// Bytes that replace those of a value from an offset on.
+/// Bytes that overwrite part of a value, starting at `offset`.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Patch {
-    /// Where the first byte goes.
     pub offset: usize,
-    /// The new bytes.
     pub bytes: Vec<u8>,
 }
 
@@ -85,14 +77,14 @@ impl Bits {
         }
     }
 
-    /// The bytes from the first to the last that it may change. None if it only reads.
+    /// Returns the smallest byte range that covers all writes, or `None` if the operation only reads.
     pub fn written(&self) -> Option<Range<usize>> {
         let writes = self.fields().iter().filter(|field| field.access != Access::Get);
         let bytes = writes.map(|field| (field.offset / 8) as usize..field.bits().end.div_ceil(8) as usize);
         bytes.reduce(|all, one| all.start.min(one.start)..all.end.max(one.end))
     }
 
-    /// About how many bytes it works on, in a value of this length.
+    /// Estimates how many bytes the operation processes in a value of `value_len` bytes.
     pub fn work_bytes(&self, value_len: usize) -> usize {
         match self {
             Bits::Count(_) | Bits::Position(..) => value_len,
@@ -100,7 +92,8 @@ impl Bits {
         }
     }
 
-    /// Writes the answer for a value, or for a missing key. Returns what is to change.
+    /// Evaluates the operation on `value`, which is `None` for a missing key, and writes the reply. Returns the patch
+    /// to store if the value changes.
     pub fn answer(&self, value: Option<&[u8]>, output: &mut Output) -> Option<Patch> {
         let old = value.unwrap_or_default();
         match self {
@@ -129,7 +122,8 @@ impl Field {
         self.offset..self.offset + u64::from(self.width)
     }
 
-    /// Returns the answer: none where an overflow fails.
+    /// Applies the field operation to `patch` and returns the integer for the reply, or `None` on an overflow with
+    /// `OVERFLOW FAIL`.
     fn apply(&self, old: &[u8], patch: &mut Patch) -> Option<i64> {
         let byte = |at: usize| *patch.bytes.get(at.wrapping_sub(patch.offset)).or(old.get(at)).unwrap_or(&0);
         let raw = self.bits().fold(0, |raw, bit| raw << 1 | i128::from(byte((bit / 8) as usize) >> (7 - bit % 8) & 1));
@@ -140,7 +134,7 @@ impl Field {
         let wanted = match self.access {
             Access::Get => return Some(before as i64),
             Access::Set(number) if self.is_signed => i128::from(number),
-            // Redis takes a negative number for a very large one here.
+            // For an unsigned field, Redis reinterprets a negative argument as a large unsigned number.
             Access::Set(number) => i128::from(number.cast_unsigned()),
             Access::Increment(by) => before + i128::from(by),
         };
@@ -158,7 +152,7 @@ impl Field {
 }
 
 impl Span {
-    /// Its first and its last bit in a value; none if it is empty.
+    /// Returns the positions of the range's first and last bits in `value`, or `None` if the range is empty.
     fn bits(self, value: &[u8]) -> Option<(usize, usize)> {
         let unit = if self.in_bits { 1 } else { 8 };
         let len = (value.len() * 8 / unit) as i64;
@@ -187,7 +181,7 @@ impl Span {
         });
         match found {
             Some(found) if found <= last => found as i64,
-            // Without an end, the zeros behind the value count.
+            // If no end index was given, the implicit zeros after the value count as a match.
             _ if !bit && self.end.is_none() => last as i64 + 1,
             _ => -1,
         }
@@ -195,7 +189,7 @@ impl Span {
 }
 
 impl Operator {
-    /// The result with one more value. `result` is none before the first.
+    /// Folds `value` into the running BITOP result. Pass `None` as `result` for the first value.
     pub fn combine(self, result: Option<Vec<u8>>, value: &[u8]) -> Vec<u8> {
         let Some(mut result) = result else {
             return if self == Operator::Not { value.iter().map(|byte| !byte).collect() } else { value.to_vec() };
@@ -210,7 +204,7 @@ impl Operator {
             }
             Operator::Or => pairs.for_each(|(byte, other)| *byte |= other),
             Operator::Xor => pairs.for_each(|(byte, other)| *byte ^= other),
-            Operator::Not => unreachable!("NOT has one value"),
+            Operator::Not => unreachable!("NOT has exactly one operand"),
         }
         result
     }

@@ -1,17 +1,17 @@
-//! What COMMAND, COMMAND INFO, COMMAND DOCS and HELP say: all of it from the table. Clients find a command's keys by it, and
-//! redis-cli shows its hints from it.
+//! Generates the replies to COMMAND, COMMAND INFO, COMMAND DOCS and HELP from the command table. Client libraries use
+//! them to locate a command's keys, and redis-cli uses them for its hints.
 
 use super::commands::{CommandFilter, CommandSpec, Flags, Group, KeyArguments, RECORDS, lookup};
 use super::encode::Output;
 use super::glob;
 use super::syntax::{self, Argument, Kind};
 
-/// The commands that are not part of another.
+/// Returns the top-level commands.
 fn commands() -> impl Iterator<Item = &'static CommandSpec> {
     RECORDS.iter().filter(|record| record.container().is_none())
 }
 
-/// A command by the name that people give, `client|id` included.
+/// Looks up a command by its full name, which can name a subcommand, as in `client|id`.
 fn named(name: &[u8]) -> Option<&'static CommandSpec> {
     match name.iter().position(|byte| *byte == b'|') {
         Some(bar) => lookup(&name[..bar], Some(&name[bar + 1..])),
@@ -19,12 +19,12 @@ fn named(name: &[u8]) -> Option<&'static CommandSpec> {
     }
 }
 
-/// COMMAND COUNT.
+/// Writes the reply to COMMAND COUNT.
 pub fn count(output: &mut Output) {
     output.count(commands().count());
 }
 
-/// COMMAND LIST, which includes subcommands.
+/// Writes the reply to COMMAND LIST, which includes subcommands.
 pub fn list(output: &mut Output, filter: CommandFilter<'_>) {
     let pattern = if let CommandFilter::Pattern(pattern) = filter { pattern.to_ascii_lowercase() } else { Vec::new() };
     let is_listed = |record: &&CommandSpec| match filter {
@@ -40,7 +40,7 @@ pub fn list(output: &mut Output, filter: CommandFilter<'_>) {
     listed.iter().for_each(|record| output.bulk(record.name.as_bytes()));
 }
 
-/// COMMAND, COMMAND INFO: of all, or of these; a name that is none has nothing.
+/// Writes the reply to COMMAND or COMMAND INFO for `names`, or for all commands. An unknown name yields a null entry.
 pub fn info(output: &mut Output, names: Option<&[&[u8]]>) {
     let Some(names) = names else {
         output.array(commands().count());
@@ -68,7 +68,7 @@ fn one_info(output: &mut Output, record: &'static CommandSpec) {
         output.integer(number.into());
     }
     simple_set(output, &categories(record));
-    // Tips for clients of clusters: none.
+    // The list of command tips, which is always empty.
     output.array(0);
     key_specification(output, record);
     output.array(record.subcommands().count());
@@ -80,7 +80,7 @@ fn simple_set(output: &mut Output, words: &[&str]) {
     words.iter().for_each(|word| output.simple(word));
 }
 
-/// The categories that access lists are made of.
+/// Returns the ACL categories of a command.
 fn categories(record: &CommandSpec) -> Vec<&'static str> {
     let has = |flag| record.flags.has(flag);
     let group = match record.group {
@@ -108,7 +108,7 @@ fn categories(record: &CommandSpec) -> Vec<&'static str> {
     .collect()
 }
 
-/// Where the keys are, in the words that came with Redis 7.
+/// Writes a command's key specification in the Redis 7 format.
 fn key_specification(output: &mut Output, record: &CommandSpec) {
     let KeyArguments { first, last, step } = record.keys;
     let is_script = record.flags.has(Flags::MOVABLE_KEYS);
@@ -130,11 +130,11 @@ fn key_specification(output: &mut Output, record: &CommandSpec) {
         return numbers(output, &[("keynumidx", 0), ("firstkey", 1), ("keystep", step.max(1))]);
     }
     pair(output, "type", "range");
-    // Counted from the first one.
+    // `lastkey` is relative to the first key.
     numbers(output, &[("lastkey", if last < 0 { last } else { last - first }), ("keystep", step), ("limit", 0)]);
 }
 
-/// A map of two: this pair, and `spec`, of which the value follows.
+/// Starts a two-entry map with the given pair and the key `spec`. The caller writes the value of `spec`.
 fn pair(output: &mut Output, name: &str, value: &str) {
     output.map(2);
     output.bulk(name.as_bytes());
@@ -150,7 +150,7 @@ fn numbers(output: &mut Output, numbers: &[(&str, i8)]) {
     }
 }
 
-/// COMMAND DOCS: of all, or of these; a name that is none is left out.
+/// Writes the reply to COMMAND DOCS for `names`, or for all commands. Unknown names are omitted.
 pub fn docs(output: &mut Output, names: Option<&[&[u8]]>) {
     let records: Vec<_> = match names {
         None => commands().collect(),
@@ -218,13 +218,13 @@ fn write_arguments(output: &mut Output, arguments: &[Argument]) {
     }
 }
 
-/// HELP of a command that has subcommands.
+/// Writes the reply to the HELP subcommand of `container`.
 pub fn help(output: &mut Output, container: &str) {
-    let Some(record) = named(container.as_bytes()) else { unreachable!("a subcommand has its container in the table") };
+    let Some(record) = named(container.as_bytes()) else { unreachable!("every subcommand's parent is in the table") };
     let mut lines =
         vec![format!("{} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:", container.to_ascii_uppercase())];
     for sub in record.subcommands() {
-        let (_, name) = sub.name.split_once('|').expect("a subcommand has its container's name before it");
+        let (_, name) = sub.name.split_once('|').expect("a subcommand's name starts with its parent's name");
         lines.push(format!("{} {}", name.to_ascii_uppercase(), sub.syntax).trim_end().to_owned());
         lines.push(format!("    {}", sub.summary));
     }

@@ -1,4 +1,4 @@
-//! Answers as bytes, in the shapes of RESP2 and RESP3. Knows nothing of commands.
+//! Encodes replies in RESP2 or RESP3.
 
 use std::ops::{Deref, DerefMut};
 
@@ -6,21 +6,21 @@ use bytes::Bytes;
 
 use crate::output;
 
-/// From this length on, in bytes, a value is handed to the socket as it lies in the store.
+/// Values of at least this many bytes are passed to the socket by reference instead of being copied.
 const SHARED_BYTES: usize = 16 << 10;
 
-/// Which shapes a client understands.
+/// The RESP version that a connection uses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Protocol {
-    /// Every connection begins with it.
+    /// The initial protocol of every connection.
     #[default]
     Resp2,
-    /// Asked for by HELLO 3.
+    /// Selected with `HELLO 3`.
     Resp3,
 }
 
 impl Protocol {
-    /// As HELLO and CLIENT LIST have it.
+    /// Returns the version number that HELLO and CLIENT LIST report.
     pub fn number(self) -> i64 {
         match self {
             Protocol::Resp2 => 2,
@@ -29,19 +29,19 @@ impl Protocol {
     }
 }
 
-/// Answers that are to be sent on one connection.
+/// The buffer of encoded replies for one connection.
 #[derive(Debug, Default)]
 pub struct Output {
     bytes: output::Output,
     protocol: Protocol,
 }
 
-/// A push of strings, encoded once for all receivers. It lacks the first byte, in which the protocols differ.
+/// A push message that is encoded once for all receivers. It omits the leading type byte, which differs between RESP2
+/// and RESP3.
 #[derive(Debug)]
 pub struct Push(Bytes);
 
 impl Push {
-    /// Encodes these strings.
     pub fn new(strings: &[&[u8]]) -> Push {
         const FRAME_BYTES: usize = 16;
         let mut bytes = Vec::with_capacity(strings.iter().map(|string| string.len() + FRAME_BYTES).sum());
@@ -56,7 +56,7 @@ impl Push {
         Push(bytes.into())
     }
 
-    /// Its length.
+    /// Returns the encoded length in bytes.
     pub fn bytes(&self) -> usize {
         self.0.len()
     }
@@ -77,22 +77,20 @@ impl DerefMut for Output {
 }
 
 impl Output {
-    /// Nothing yet, to be written in these shapes.
     pub fn new(protocol: Protocol) -> Output {
         Output { protocol, ..Output::default() }
     }
 
-    /// The shapes in which it is written.
     pub fn protocol(&self) -> Protocol {
         self.protocol
     }
 
-    /// Writes what follows in other shapes.
+    /// Changes the protocol for subsequent replies.
     pub fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
     }
 
-    /// A line: what kind it is, and its text.
+    /// Writes the type byte `kind`, then `text` and CRLF.
     fn line(&mut self, kind: u8, text: &[u8]) {
         self.extend(&[kind]);
         self.extend(text);
@@ -103,12 +101,13 @@ impl Output {
         self.line(kind, itoa::Buffer::new().format(number).as_bytes());
     }
 
-    /// A word such as OK.
+    /// Writes a simple string, such as `OK`.
     pub fn simple(&mut self, text: &str) {
         self.line(b'+', text.as_bytes());
     }
 
-    /// What went wrong; the first word is a code. Line breaks would end it early: they become spaces.
+    /// Writes an error whose first word is the error code. Line breaks would end the reply early, so they are replaced
+    /// with spaces.
     pub fn error(&mut self, text: &str) {
         if text.bytes().any(|byte| matches!(byte, b'\r' | b'\n')) {
             self.line(b'-', text.replace(['\r', '\n'], " ").as_bytes());
@@ -117,29 +116,28 @@ impl Output {
         }
     }
 
-    /// A number.
     pub fn integer(&mut self, number: i64) {
         self.line(b':', itoa::Buffer::new().format(number).as_bytes());
     }
 
-    /// A number that is spelt already.
+    /// Writes an integer reply from already formatted digits.
     pub fn integer_text(&mut self, digits: &[u8]) {
         self.line(b':', digits);
     }
 
-    /// How much there is of something.
+    /// Writes a count as an integer reply.
     pub fn count(&mut self, count: usize) {
         self.number(b':', count);
     }
 
-    /// Bytes, copied.
+    /// Writes a bulk string by copying `bytes`.
     pub fn bulk(&mut self, bytes: &[u8]) {
         self.number(b'$', bytes.len());
         self.extend(bytes);
         self.extend(b"\r\n");
     }
 
-    /// Bytes, shared if they are many.
+    /// Writes a bulk string, sharing `bytes` instead of copying if it is large.
     pub fn value(&mut self, bytes: &Bytes) {
         if bytes.len() < SHARED_BYTES {
             return self.bulk(bytes);
@@ -149,7 +147,7 @@ impl Output {
         self.extend(b"\r\n");
     }
 
-    /// Text that people read.
+    /// Writes human-readable text: a verbatim string in RESP3, or a bulk string in RESP2.
     pub fn verbatim(&mut self, text: &str) {
         match self.protocol {
             Protocol::Resp2 => self.bulk(text.as_bytes()),
@@ -163,27 +161,27 @@ impl Output {
         }
     }
 
-    /// Nothing, where a string is asked for.
+    /// Writes a null in place of a bulk string.
     pub fn null(&mut self) {
         self.bytes.extend(if self.protocol == Protocol::Resp2 { b"$-1\r\n" } else { b"_\r\n" });
     }
 
-    /// Nothing, where an array is asked for.
+    /// Writes a null in place of an array.
     pub fn null_array(&mut self) {
         self.bytes.extend(if self.protocol == Protocol::Resp2 { b"*-1\r\n" } else { b"_\r\n" });
     }
 
-    /// So many things follow.
+    /// Writes the header of an array with `len` elements.
     pub fn array(&mut self, len: usize) {
         self.number(b'*', len);
     }
 
-    /// So many things follow that answer no request.
+    /// Writes the header of a push message with `len` elements.
     pub fn push(&mut self, len: usize) {
         self.number(self.push_kind(), len);
     }
 
-    /// A whole push, shared if it is long.
+    /// Writes a pre-encoded push message, sharing it instead of copying if it is large.
     pub fn pushed(&mut self, push: &Push) {
         self.bytes.extend(&[self.push_kind()]);
         if push.bytes() < SHARED_BYTES { self.extend(&push.0) } else { self.share(push.0.clone()) }
@@ -193,12 +191,12 @@ impl Output {
         if self.protocol == Protocol::Resp2 { b'*' } else { b'>' }
     }
 
-    /// So many different things follow, in no order.
+    /// Writes the header of a set with `len` elements. RESP2 uses an array instead.
     pub fn set(&mut self, len: usize) {
         self.number(if self.protocol == Protocol::Resp2 { b'*' } else { b'~' }, len);
     }
 
-    /// So many pairs follow.
+    /// Writes the header of a map with `len` pairs. RESP2 uses a flat array instead.
     pub fn map(&mut self, len: usize) {
         match self.protocol {
             Protocol::Resp2 => self.number(b'*', 2 * len),
@@ -219,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn each_shape_in_each_protocol() {
+    fn every_reply_type_is_encoded_in_both_protocols() {
         let write = |protocol| {
             let mut output = Output { protocol, ..Output::default() };
             output.simple("OK");

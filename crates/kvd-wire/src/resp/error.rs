@@ -1,11 +1,11 @@
-//! Refusals in Redis' words. Client libraries look at the first word, and some at the whole text, so both are what Redis 7 says;
-//! where Redis knows no such refusal, the text is the store's own.
+//! RESP error replies. Client libraries match on the error code and sometimes on the full text, so both are copied from
+//! Redis 7. Errors that have no Redis equivalent use kvd's own text.
 
 use std::borrow::Cow;
 
 use kvd_types::{Error, Limit, LimitExceeded};
 
-/// A refusal as it is sent: its code, a space, its text.
+/// The text of an error reply: a code, a space and a message.
 pub type RespError = Cow<'static, str>;
 
 pub(super) const SYNTAX: &str = "ERR syntax error";
@@ -25,48 +25,39 @@ pub(super) const NO_FREQUENCY: &str = "ERR An LFU maxmemory policy is not select
 const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
-/// The store is not loaded yet.
 pub const LOADING: &str = "LOADING kvd is loading the dataset in memory";
-/// EXEC, DISCARD, MULTI and WATCH in the wrong place.
 pub const EXEC_WITHOUT_MULTI: &str = "ERR EXEC without MULTI";
-/// See [`EXEC_WITHOUT_MULTI`].
 pub const DISCARD_WITHOUT_MULTI: &str = "ERR DISCARD without MULTI";
-/// See [`EXEC_WITHOUT_MULTI`].
 pub const NESTED_MULTI: &str = "ERR MULTI calls can not be nested";
-/// See [`EXEC_WITHOUT_MULTI`].
 pub const WATCH_IN_MULTI: &str = "ERR WATCH inside MULTI is not allowed";
-/// One of the commands was refused when it was queued.
+/// Returned by EXEC if a command was rejected while being queued.
 pub const EXEC_ABORT: &str = "EXECABORT Transaction discarded because of previous errors.";
-/// A protocol that is neither 2 nor 3.
 pub const NO_PROTOCOL: &str = "NOPROTO unsupported protocol version";
-/// AUTH with a password alone, and there are no passwords.
+/// Returned by AUTH with only a password if the server has no tokens.
 pub const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the default user. Are you sure \
     your configuration is correct?";
-/// AUTH as someone who is not known.
+/// Returned by AUTH for invalid credentials.
 pub const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
-/// A client has to say who it is first.
 pub const NO_AUTH: &str = "NOAUTH Authentication required.";
-/// The same for one that says hello without it.
+/// Returned by HELLO if the client is unauthenticated and sends no credentials.
 pub const HELLO_WITHOUT_AUTH: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
     <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same \
     time";
-/// A key is not for this client.
 pub const NO_KEY_PERMISSION: &str = "NOPERM No permissions to access a key";
-/// A channel is not for this client.
 pub const NO_CHANNEL_PERMISSION: &str = "NOPERM No permissions to access a channel";
-/// A name that would break the lines of CLIENT LIST.
+/// Returned for a client name that would break the format of CLIENT LIST.
 pub const BAD_CLIENT_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
 
-/// EVALSHA of a script that is not known.
+/// Returned by EVALSHA if the script is not cached.
 pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
-/// SCRIPT KILL, and no script takes long.
+/// Returned by SCRIPT KILL if there is no long-running script.
 pub const NOT_BUSY: &str = "NOTBUSY No scripts in execution right now.";
-/// A script calls a command about the connection or the server.
+/// Returned if a script calls a connection or server command.
 pub const NOT_IN_SCRIPT: &str = "ERR This Redis command is not allowed from script";
-/// A script that must not write calls a command that may.
+/// Returned if a read-only script calls a write command.
 pub const READ_ONLY_SCRIPT: &str = "ERR Write commands are not allowed from read-only scripts.";
 
-/// A refusal of [`find`](super::commands::find), as a script is told it.
+/// Converts an error from [`find`](super::commands::find) into the form that Redis reports to scripts.
 pub fn in_script(refusal: RespError) -> RespError {
     match &*refusal {
         text if text.starts_with("ERR unknown ") => "ERR Unknown Redis command called from script".into(),
@@ -77,45 +68,44 @@ pub fn in_script(refusal: RespError) -> RespError {
     }
 }
 
-/// A command is not for this client.
+/// Returns the error for a command that `user` is not authorized to run.
 pub fn no_permission(user: &str, command: &str) -> RespError {
     format!("NOPERM User {user} has no permissions to run the '{command}' command").into()
 }
 
-/// What can't be part of a transaction. `is_of_data`: Redis allows it.
+/// Returns the error for a command that is not allowed in MULTI. Set `is_of_data` for a data command, which Redis would
+/// allow, to add a hint.
 pub fn not_in_multi(name: &str, is_of_data: bool) -> RespError {
     const REFUSED: &str = "ERR Command not allowed inside a transaction";
     if !is_of_data {
         return REFUSED.into();
     }
     let name = name.to_ascii_uppercase();
-    format!("{REFUSED}: send {name} by itself").into()
+    format!("{REFUSED}: send {name} outside MULTI").into()
 }
 
-/// EXEC itself was refused, and the transaction is gone.
+/// Returns the error for an EXEC that was itself rejected, which discards the transaction.
 pub fn exec_abort(reason: &str) -> RespError {
     format!("EXECABORT Transaction discarded because of: {}", reason.trim_start_matches("ERR ")).into()
 }
 
-/// Too many or too few arguments.
 pub(super) fn arity(name: &str) -> RespError {
     format!("ERR wrong number of arguments for '{name}' command").into()
 }
 
-/// A time to live that is none.
 pub(super) fn expire_time(name: &str) -> RespError {
     format!("ERR invalid expire time in '{name}' command").into()
 }
 
-/// Longest part of a request that an error repeats, in bytes.
+/// The maximum number of request bytes that an error message quotes.
 const SHOWN_BYTES: usize = 128;
 
-/// The begin of what came, as text.
+/// Returns the start of `bytes` as text for use in an error message.
 pub fn shown(bytes: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(&bytes[..bytes.len().min(SHOWN_BYTES)])
 }
 
-/// A command that does not exist, with the begin of what came with it, as Redis has it.
+/// Returns the error for an unknown command. As in Redis, it quotes the start of the arguments.
 pub(super) fn unknown_command<'a>(name: &[u8], arguments: impl Iterator<Item = &'a [u8]>) -> RespError {
     let mut beginning = String::new();
     for argument in arguments {
@@ -125,21 +115,21 @@ pub(super) fn unknown_command<'a>(name: &[u8], arguments: impl Iterator<Item = &
     format!("ERR unknown command '{}', with args beginning with: {beginning}", shown(name)).into()
 }
 
-/// A subcommand that does not exist.
 pub(super) fn unknown_subcommand(container: &str, name: &[u8]) -> RespError {
     format!("ERR unknown subcommand '{}'. Try {} HELP.", shown(name), container.to_ascii_uppercase()).into()
 }
 
-/// There will never be memory for an argument of `bytes`, behind those before it; for one of `most` there may be.
+/// Returns the error for an argument of `bytes` bytes that can never fit in memory after the preceding arguments.
+/// `most` is the largest size that could fit.
 pub fn never_fits(bytes: usize, most: usize) -> RespError {
     format!(
-        "OOM {bytes} bytes more never fit into memory, at most {most} bytes do; nothing was changed. Send less at once, or raise \
-         memory.max and limits.inbound_bytes_max"
+        "OOM an argument of {bytes} bytes can never fit in memory, at most {most} bytes can; nothing was changed. \
+         Send a smaller request, or raise memory.max and limits.inbound_bytes_max"
     )
     .into()
 }
 
-/// Why a command was not carried out.
+/// Converts a store error into an error reply.
 pub fn refusal(error: &Error) -> RespError {
     match error {
         Error::NotAnInteger => NOT_AN_INTEGER.into(),
@@ -161,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unknown_command_shows_the_begin_of_its_arguments() {
+    fn unknown_command_error_quotes_first_arguments() {
         let text = unknown_command(b"foo", [&b"a"[..], b"b c"].into_iter());
         assert_eq!(text, "ERR unknown command 'foo', with args beginning with: 'a' 'b c' ");
         let long = unknown_command(&[b'x'; 1000], [&[b'y'; 1000][..], b"z"].into_iter());
@@ -169,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn the_stores_refusals_have_the_codes_that_clients_look_for() {
+    fn store_errors_use_redis_error_codes() {
         let full = Error::MemoryFull { needed: 1, used: 2, max: 3 };
         for (error, begin) in [
             (full.clone(), "OOM command not allowed"),

@@ -1,24 +1,23 @@
-//! Keyspace notifications as Redis spells them: the letters of `notify-keyspace-events`, and the names of events and channels.
-//! Knows nothing of subscribers.
+//! Parses the `notify-keyspace-events` setting, and builds keyspace notifications with Redis's event and channel names.
 
 use std::fmt::{self, Write as _};
 use std::str::FromStr;
 
 use kvd_types::{Effect, Key, Reason};
 
-/// How the channels of all notifications begin.
+/// The prefix of all keyspace notification channels.
 pub const CHANNEL_PREFIX: &[u8] = b"__key";
 
 /// The channel on which a RESP2 client gets invalidations.
 pub const INVALIDATE_CHANNEL: &[u8] = b"__redis__:invalidate";
 
-/// One bit for each, in the order in which Redis prints them.
+/// The flag letters in the order in which Redis prints them. A letter's index is its bit number.
 const LETTERS: &str = "g$lshzxetdKE";
 
-/// The bits that `A` stands for: all but `K` and `E`.
+/// The flags that the alias `A` enables: all except `K` and `E`.
 const ALL_CLASSES: u16 = (1 << 10) - 1;
 
-/// Which notifications are sent. The default is none.
+/// The set of enabled keyspace notifications. The default is empty.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Events(u16);
 
@@ -27,12 +26,13 @@ impl Events {
         LETTERS.find(letter).is_some_and(|bit| self.0 >> bit & 1 == 1)
     }
 
-    /// Whether any notification is sent.
+    /// Returns whether any notifications are enabled.
     pub fn is_on(self) -> bool {
         self.0 & ALL_CLASSES != 0 && self.0 & !ALL_CLASSES != 0
     }
 
-    /// Calls `send` with the key, the channel and the message of each notification of an effect. `channel` is scratch space.
+    /// Calls `send` with the key, channel and message of each notification that `effect` triggers. `channel` is a
+    /// scratch buffer.
     pub fn of(self, effect: &Effect<'_>, channel: &mut Vec<u8>, mut send: impl FnMut(&Key<'_>, &[u8], &[u8])) {
         let (key, class, event) = match effect {
             Effect::Put { key, .. } => (key, '$', "set"),
@@ -62,7 +62,7 @@ impl FromStr for Events {
         text.chars().try_fold(Events(0), |Events(bits), letter| match (letter, LETTERS.find(letter)) {
             ('A', _) => Ok(Events(bits | ALL_CLASSES)),
             (_, Some(bit)) => Ok(Events(bits | 1 << bit)),
-            ('m' | 'n', _) => Err("kvd sends no events for misses (m) and new keys (n). Use 'Ag$lshzxeKEtd'."),
+            ('m' | 'n', _) => Err("kvd does not support key miss (m) or new key (n) events. Use 'Ag$lshzxeKEtd'."),
             _ => Err("Invalid event class character. Use 'Ag$lshzxeKEtd'."),
         })
     }
@@ -86,14 +86,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_set_of_letters_is_read_as_it_is_printed() {
+    fn event_flags_round_trip_through_text() {
         for events in (0..1 << LETTERS.len()).map(Events) {
             assert_eq!(events.to_string().parse(), Ok(events));
         }
     }
 
     #[test]
-    fn a_notification_names_the_database_and_the_reason() {
+    fn notification_includes_database_and_reason() {
         let key = Key::new(&b"k"[..]).unwrap().in_database(Database::new(12).unwrap());
         let effect = Effect::Delete { key, reason: Reason::Evicted };
         let sent = |letters: &str| {

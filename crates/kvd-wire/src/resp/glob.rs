@@ -1,19 +1,23 @@
-//! Patterns of KEYS and SCAN: Redis' globs over bytes. A crate for paths would treat slashes and text apart; here a key is bytes.
+//! Matches Redis glob patterns, as used by KEYS and SCAN. Path glob crates are unsuitable, because they treat slashes
+//! specially and expect text, whereas keys are arbitrary bytes.
 
-/// Whether all of `text` is what `pattern` describes: `*` any bytes, `?` any one, `[a-c]` and `[^a-c]` one of a set, a backslash
-/// takes the next byte as it is. Takes at most as many steps as pattern and text multiplied.
+/// Returns whether `pattern` matches all of `text`, in O(pattern length * text length) time.
+///
+/// `*` matches any sequence of bytes, `?` matches one byte, `[a-c]` and `[^a-c]` match one byte in or outside a set,
+/// and a backslash escapes the next byte.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    matches_while(pattern, text, || true).expect("nobody breaks it off")
+    matches_while(pattern, text, || true).expect("the match is never cancelled")
 }
 
-/// The same where that may take long: `goes_on` is asked before it begins, and again each time that it has gone over the pattern
-/// at most once. None when the answer was no.
+/// Matches a glob with support for cancellation. Calls `goes_on` at the start and before each backtracking step, and
+/// returns `None` if it returns `false`.
 pub fn matches_while(pattern: &[u8], text: &[u8], goes_on: impl Fn() -> bool) -> Option<bool> {
     if !goes_on() {
         return None;
     }
     let (mut at, mut in_text) = (0, 0);
-    // Where to go on when what follows the last star didn't match: the star takes one byte more.
+    // The backtracking point after the last `*`. On a mismatch, the star consumes one more byte and matching resumes
+    // there.
     let mut star = None;
     loop {
         if pattern.get(at) == Some(&b'*') {
@@ -42,7 +46,7 @@ pub fn matches_while(pattern: &[u8], text: &[u8], goes_on: impl Fn() -> bool) ->
     }
 }
 
-/// The length of the pattern's first element, and whether it describes `byte`.
+/// Returns the length of the pattern's first element and whether that element matches `byte`.
 fn one(pattern: &[u8], byte: u8) -> (usize, bool) {
     match pattern {
         [b'?', ..] => (1, true),
@@ -56,7 +60,8 @@ fn one(pattern: &[u8], byte: u8) -> (usize, bool) {
     }
 }
 
-/// The same for what follows a `[`. One that is not closed ends with the pattern.
+/// Returns the length of the character class that follows a `[` and whether it matches `byte`. An unclosed class
+/// extends to the end of the pattern.
 fn in_set(set: &[u8], byte: u8) -> (usize, bool) {
     let is_negated = set.first() == Some(&b'^');
     let mut at = usize::from(is_negated);
@@ -85,7 +90,7 @@ fn in_set(set: &[u8], byte: u8) -> (usize, bool) {
     (at, is_in != is_negated)
 }
 
-/// The bytes with which everything begins that a pattern describes.
+/// Returns the literal prefix that every match of `pattern` starts with.
 pub fn literal_prefix(pattern: &[u8]) -> &[u8] {
     let end = pattern.iter().position(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'));
     &pattern[..end.unwrap_or(pattern.len())]
@@ -98,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_describe_what_they_do_in_redis() {
+    fn patterns_match_as_in_redis() {
         for (pattern, text, expected) in [
             ("*", "", true),
             ("**", "a", true),
@@ -133,14 +138,14 @@ mod tests {
     }
 
     #[test]
-    fn no_pattern_takes_for_ever() {
+    fn many_stars_do_not_cause_exponential_time() {
         let pattern = b"a*".repeat(5_000);
         let text = b"a".repeat(10_000);
         assert!(!matches(&[pattern, b"b".to_vec()].concat(), &text));
     }
 
     #[test]
-    fn a_long_match_can_be_broken_off() {
+    fn long_match_can_be_cancelled() {
         let (pattern, text) = ([&b"*"[..], &b"a".repeat(5_000), b"b"].concat(), b"a".repeat(10_000));
         for most in [0, 1, 10] {
             let asked = Cell::new(0);
@@ -152,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_all_matches_begin_with() {
+    fn literal_prefix_stops_at_first_special_byte() {
         for (pattern, prefix) in [("user:*", "user:"), ("*", ""), ("a[b]", "a"), (r"a\*", "a"), ("abc", "abc")] {
             assert_eq!(literal_prefix(pattern.as_bytes()), prefix.as_bytes());
         }

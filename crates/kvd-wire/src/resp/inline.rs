@@ -1,13 +1,13 @@
-//! A line that someone typed, split into words as a shell would: the quoting of Redis. And the lines that no client of ours
-//! types, by which HTTP is known.
+//! Splits inline commands into words with Redis's quoting rules, and detects HTTP requests that were sent to the RESP
+//! port.
 
 use std::iter::Peekable;
 use std::slice::Iter;
 
-/// The words of a line; none when a quote is not closed, or closed in the middle of a word.
+/// Splits a line into words. Returns `None` if a quote is unclosed or closes in the middle of a word.
 ///
-/// In double quotes `\n \r \t \b \a` and `\xHH` stand for a byte, and any other byte behind a backslash for itself; in single
-/// quotes only `\'` is special.
+/// Double quotes support the escapes `\n \r \t \b \a` and `\xHH`, and a backslash before any other byte yields that
+/// byte. Single quotes support only `\'`.
 pub(super) fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut words = Vec::new();
     let mut rest = line.iter().peekable();
@@ -32,7 +32,7 @@ pub(super) fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     }
 }
 
-/// Up to the closing quote.
+/// Appends the bytes up to the closing quote to `word`.
 fn quoted(quote: u8, rest: &mut Peekable<Iter<'_, u8>>, word: &mut Vec<u8>) -> Option<()> {
     loop {
         let byte = *rest.next()?;
@@ -49,7 +49,7 @@ fn quoted(quote: u8, rest: &mut Peekable<Iter<'_, u8>>, word: &mut Vec<u8>) -> O
     }
 }
 
-/// What stands behind a backslash in double quotes.
+/// Decodes the escape sequence that follows a backslash in double quotes.
 fn escaped(rest: &mut Peekable<Iter<'_, u8>>) -> Option<u8> {
     let byte = *rest.next()?;
     if byte == b'x' {
@@ -74,7 +74,8 @@ fn is_space(byte: u8) -> bool {
     byte.is_ascii_whitespace() || byte == 0x0b
 }
 
-/// Whether this is how a request of HTTP begins: a web page must not get to say anything here.
+/// Returns whether the line looks like part of an HTTP request. Rejecting these prevents cross-protocol attacks from
+/// web pages.
 pub(super) fn is_http(words: &[Vec<u8>]) -> bool {
     let Some(first) = words.first() else { return false };
     first.eq_ignore_ascii_case(b"post")
@@ -111,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn http_is_known_by_its_lines() {
+    fn http_requests_are_detected() {
         for line in ["GET / HTTP/1.1", "POST", "post /x", "Host: localhost", "PRI * HTTP/2.0"] {
             assert!(is_http(&words(line.as_bytes()).unwrap()), "{line}");
         }

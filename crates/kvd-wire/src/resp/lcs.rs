@@ -1,41 +1,41 @@
-//! LCS: the longest text that two values have in common, with gaps. Of several equally long ones it is the one that Redis finds.
-//! Knows nothing of keys, nor on which thread it runs.
+//! Computes the longest common subsequence of two values for the LCS command. Ties are broken in the same way as in
+//! Redis.
 
 use super::encode::Output;
 
-/// What the table of one comparison may take, in bytes.
+/// The maximum size of the dynamic programming table, in bytes.
 pub const TABLE_BYTES_MAX: usize = 64 << 20;
 
-/// What is asked of two values.
+/// The options of the LCS command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lcs {
-    /// The length alone.
+    /// LEN: return only the length.
     pub length: bool,
-    /// Where the pieces are, and not what they say.
+    /// IDX: return the positions of the matches instead of their text.
     pub places: bool,
-    /// Shortest piece that is told of.
+    /// MINMATCHLEN: the minimum length of a reported match.
     pub piece_bytes_min: usize,
-    /// How long each piece is, too.
+    /// WITHMATCHLEN: also return the length of each match.
     pub piece_lengths: bool,
 }
 
-/// What two values have in common.
+/// The longest common subsequence of two values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Common {
     text: Vec<u8>,
-    /// From the last to the first.
+    /// The contiguous matches, from last to first.
     pieces: Vec<Piece>,
 }
 
-/// The same bytes in both values.
+/// A contiguous run of bytes that occurs in both values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Piece {
-    /// Where it begins in each.
+    /// The start offset in each of the two values.
     begins: [usize; 2],
     len: usize,
 }
 
-/// What it takes to compare two values, in bytes; none when that is too much.
+/// Returns the size in bytes of the table needed to compare two values, or `None` if it exceeds the limit.
 pub fn table_bytes(a: &[u8], b: &[u8]) -> Option<usize> {
     if a.is_empty() || b.is_empty() {
         return Some(0);
@@ -44,13 +44,13 @@ pub fn table_bytes(a: &[u8], b: &[u8]) -> Option<usize> {
     Some(bytes).filter(|bytes| *bytes <= TABLE_BYTES_MAX)
 }
 
-/// Compares two values, with as much memory as [`table_bytes`] says.
+/// Computes the longest common subsequence, allocating the amount of memory that [`table_bytes`] returns.
 pub fn compare(a: &[u8], b: &[u8]) -> Common {
     if a.is_empty() || b.is_empty() {
         return Common { text: Vec::new(), pieces: Vec::new() };
     }
     let width = b.len() + 1;
-    // How much the first bytes of `a`, by row, and of `b`, by column, have in common.
+    // The entry at (row, column) is the LCS length of `a[..row]` and `b[..column]`.
     let mut table = vec![0_u32; (a.len() + 1) * width];
     for (row, byte) in a.iter().enumerate() {
         let (above, below) = table[row * width..].split_at_mut(width);
@@ -81,7 +81,7 @@ pub fn compare(a: &[u8], b: &[u8]) -> Common {
 }
 
 impl Lcs {
-    /// Writes of it what was asked for.
+    /// Writes the LCS reply in the form that the options select.
     pub fn tell(&self, output: &mut Output, common: &Common) {
         if self.length {
             return output.count(common.text.len());
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_comparison_takes_no_more_than_its_memory() {
+    fn table_size_is_limited() {
         let most = vec![b'a'; TABLE_BYTES_MAX / size_of::<u32>() / 2];
         assert_eq!(table_bytes(&most[1..], b"a"), Some(TABLE_BYTES_MAX));
         assert_eq!(compare(&most[1..], b"a").text, b"a");

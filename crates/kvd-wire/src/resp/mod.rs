@@ -1,20 +1,20 @@
-//! The Redis protocol: bytes to commands and replies to bytes, without I/O.
+//! The Redis protocol (RESP): parses requests and encodes replies, without performing I/O.
 //!
-//! | file | what it owns |
+//! | Module | Purpose |
 //! |---|---|
-//! | `parse`, `inline` | bytes to requests, however they arrive |
-//! | `plain_get` | the most frequent request, read without them |
-//! | `commands` | the one table of commands, and how the arguments of each become commands for the store |
-//! | `docs`, `syntax` | what COMMAND says of them |
-//! | `reply`, `error` | the store's replies and refusals, as Redis would give them |
-//! | `encode`, `answers` | the shapes of RESP2 and RESP3: written, and taken apart again |
-//! | `glob`, `number` | patterns and numbers, as Redis reads them |
-//! | `compare` | value digests, and the comparisons of SET and DELEX |
-//! | `events` | keyspace notifications |
-//! | `bits`, `lcs` | the bits of values; what two values have in common |
+//! | `parse`, `inline` | Incremental request parsing |
+//! | `plain_get` | A fast path for GET that bypasses the parser |
+//! | `commands` | The command table, and translation into store commands |
+//! | `docs`, `syntax` | Replies to COMMAND and its subcommands |
+//! | `reply`, `error` | Conversion of store results and errors into Redis replies |
+//! | `encode`, `answers` | Encoding and decoding of RESP2 and RESP3 replies |
+//! | `glob`, `number` | Redis-compatible glob matching and number parsing |
+//! | `compare` | Value digests, and the comparisons of SET and DELEX |
+//! | `events` | Keyspace notifications |
+//! | `bits`, `lcs` | Bitmap operations and longest common subsequence |
 //!
-//! What a connection remembers, and what only a server can answer (INFO, CLIENT, SCAN, ..), is the server's: it gets those as
-//! an [`Action`](commands::Action).
+//! The server keeps the connection state and handles commands such as INFO, CLIENT and SCAN, which it receives as an
+//! [`Action`](commands::Action).
 
 pub mod answers;
 pub mod bits;

@@ -1,6 +1,6 @@
-//! Numbers as Redis reads them in requests: one spelling each, nothing around them.
+//! Parses numbers in requests with the same strict rules as Redis.
 
-/// A decimal integer without plus sign, leading zeros or spaces.
+/// Parses a decimal integer. A plus sign, leading zeros and spaces are rejected.
 pub(super) fn integer(text: &[u8]) -> Option<i64> {
     let (is_negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
@@ -11,14 +11,15 @@ pub(super) fn integer(text: &[u8]) -> Option<i64> {
         [b'1'..=b'9', ..] if digits.len() <= 19 => {}
         _ => return None,
     }
-    // 19 digits fit.
+    // 19 decimal digits cannot overflow a `u64`.
     let value = digits
         .iter()
         .try_fold(0_u64, |value, digit| digit.is_ascii_digit().then(|| value * 10 + u64::from(digit - b'0')))?;
     if is_negative { 0_i64.checked_sub_unsigned(value) } else { i64::try_from(value).ok() }
 }
 
-/// A line that is a number of up to three digits, as lengths mostly are, and how long it is with its end.
+/// Parses a line of up to three digits, which covers most length prefixes. Returns the number and the length of the
+/// line including CRLF.
 #[inline]
 pub(super) fn short_line(text: &[u8]) -> Option<(i64, usize)> {
     let number = |digits: &[u8]| digits.iter().fold(0, |number, digit| number * 10 + i64::from(digit - b'0'));
@@ -30,8 +31,8 @@ pub(super) fn short_line(text: &[u8]) -> Option<(i64, usize)> {
     }
 }
 
-/// A decimal number, with or without fraction and exponent; infinities are numbers here, and what they lead to is refused
-/// elsewhere.
+/// Validates a decimal number with an optional fraction and exponent. Infinity is accepted here, and a non-finite
+/// result is rejected later.
 pub(super) fn decimal(text: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(text).ok()?;
     text.parse::<f64>().is_ok_and(|number| !number.is_nan()).then_some(text)
@@ -42,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_integer_has_one_spelling() {
+    fn only_canonical_integers_are_accepted() {
         for value in [0, 1, -1, 10, i64::MAX, i64::MIN, -9, 1_000_000] {
             assert_eq!(integer(value.to_string().as_bytes()), Some(value));
         }
@@ -54,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_line_is_read_as_any_other() {
+    fn short_line_agrees_with_integer_parser() {
         for number in 0..1_000_i64 {
             let line = format!("{number}\r\nmore");
             assert_eq!(short_line(line.as_bytes()), Some((number, line.len() - 4)));
@@ -67,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_decimal_is_a_number() {
+    fn decimals_are_validated() {
         for text in ["3.0e3", ".5", "-1", "5.", "inf"] {
             assert_eq!(decimal(text.as_bytes()), Some(text));
         }

@@ -1,12 +1,12 @@
-//! Bytes to requests: arrays of bulk strings, and lines that people type. Owns how far it has come in a request of which part
-//! has arrived, so that no byte is looked at twice; knows nothing of sockets or of what a request means.
+//! An incremental parser for RESP requests, both arrays of bulk strings and inline commands. It keeps its position in a
+//! partially received request, so it never scans a byte twice.
 //!
-//! | what comes | where it goes |
+//! | Input | Handling |
 //! |---|---|
-//! | a short argument | stays in the read buffer, and is named by its place there |
-//! | one of [`LARGE_BYTES`] or more | into memory of its own, which the store shares: most of it straight from the socket |
-//! | a line with quotes | its arguments are copied |
-//! | the rest of a request for which there is no memory | is passed over |
+//! | A short argument | Stays in the read buffer and is referenced by its range |
+//! | An argument of at least [`LARGE_BYTES`] | Is read, mostly straight from the socket, into a buffer that the store shares |
+//! | An inline command | Its arguments are copied |
+//! | A request that does not fit in memory | Is discarded |
 
 use std::ops::Range;
 
@@ -20,45 +20,48 @@ use super::requests::{Argument, KEPT_ARGUMENTS};
 
 pub use super::requests::{Request, Requests};
 
-/// From this length on, in bytes, an argument gets memory of its own: what the store shares instead of copying must not hold a
-/// whole read buffer.
+/// Arguments of at least this many bytes get their own allocation. The store shares large values instead of copying
+/// them, and a shared value must not keep an entire read buffer alive.
 pub const LARGE_BYTES: usize = 16 << 10;
 
-/// Memory for a large argument, in bytes, before anything of it has come.
+/// The initial allocation for a large argument, in bytes, before any of its data has arrived.
 const FIRST_BYTES: usize = 64 << 10;
 
-/// After that it may take so many times what has come. Each step copies what has come, so there are at most two.
+/// The maximum ratio of a large argument's committed memory to the bytes received so far. Growing the buffer copies it,
+/// so it grows at most twice.
 const GROWTH_MAX: usize = 16;
 
-/// The system may back so many bytes of a large area at once.
+/// The huge page size: the most memory that the OS commits at once when a large allocation is touched.
 const PAGE_BYTES_MAX: usize = 2 << 20;
 
-/// Most keys of a command, a transaction or a script, unless the user has set a limit.
+/// The maximum number of keys in a command, transaction or script, unless the user configures a limit.
 pub const KEYS_MAX_DEFAULT: usize = 1 << 21;
 
-/// Most arguments of a request: that many keys with their values, the command's name, and options.
+/// The maximum number of arguments in a request. It allows for the maximum number of key-value pairs, the command name
+/// and options.
 const ARGUMENTS_MAX: usize = 2 * KEYS_MAX_DEFAULT + 16;
 
-/// The same from a client that is not known, which has to say who it is and nothing else.
+/// The maximum number of arguments from an unauthenticated client, which only needs to authenticate.
 const STRANGER_ARGUMENTS_MAX: usize = 10;
 
-/// Longest argument of such a client, in bytes.
+/// The maximum argument length for an unauthenticated client, in bytes.
 const STRANGER_BULK_BYTES_MAX: usize = 16 << 10;
 
-/// Longest line, in bytes, as in Redis: a request that was typed, or a length.
+/// The maximum length of an inline command or length line, in bytes, as in Redis.
 const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// What a command on one value has beside it, in bytes: its name, two keys, and options.
+/// The size allowance for everything in a single-value command except the value: the command name, two keys and
+/// options.
 const BESIDE_VALUE_BYTES_MAX: usize = 2 * KEY_BYTES_CEILING + 1024;
 
-/// What can't be a request. The connection has no way to go on: it is answered, where there is an answer, and closed.
+/// An unrecoverable parse error. The server sends the error reply, if there is one, and closes the connection.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// In Redis' words.
+    /// Invalid RESP. The message follows Redis's wording.
     #[error("ERR Protocol error: {0}")]
     Malformed(String),
-    /// HTTP or TLS: someone was led here who means another protocol. Not answered.
-    #[error("this is no Redis protocol")]
+    /// The client is speaking HTTP or TLS. No reply is sent.
+    #[error("the client is not using the Redis protocol")]
     OtherProtocol,
 }
 
@@ -66,44 +69,42 @@ fn malformed(what: impl Into<String>) -> ProtocolError {
     ProtocolError::Malformed(what.into())
 }
 
-/// Reads the requests of one connection.
+/// The request parser for one connection.
 pub struct Parser {
-    /// Most arguments of a request.
     arguments_max: usize,
-    /// Longest argument, in bytes.
     bulk_bytes_max: usize,
-    /// Most bytes of one request.
     request_bytes_max: usize,
-    /// The place in the input of the next byte.
+    /// The offset in the input of the next byte to parse.
     at: usize,
-    /// How far the end of the line that begins at `at` was looked for.
+    /// The offset up to which the current line has been searched for a newline.
     searched: usize,
-    /// Arguments that the request under way still lacks; 0 between requests.
+    /// The number of arguments that the current request still needs. 0 between requests.
     missing: usize,
-    /// The length of the argument under way, once it is known.
+    /// The length of the current argument, once its length line has been parsed.
     bulk: Option<usize>,
-    /// The argument under way, if it is a large one.
+    /// The buffer of the current argument, if that argument is large.
     large: Option<Vec<u8>>,
-    /// The request under way is passed over.
+    /// Whether the current request is being discarded.
     is_skipping: bool,
-    /// Bytes of the arguments that the request under way has announced so far.
+    /// The sum of the argument lengths that the current request has declared so far.
     announced: usize,
-    /// Bytes of its large arguments that are whole.
+    /// The total size of the current request's complete large arguments.
     kept: usize,
-    /// Bytes of its large arguments that the input still has, too.
+    /// The number of large-argument bytes that were copied from the input and are still in it.
     copied: usize,
-    /// The end of the last whole request in the input.
+    /// The offset in the input at which the last complete request ends.
     consumed: usize,
-    /// Of whole requests, then of the one under way.
+    /// The arguments of the complete requests, followed by those of the current request.
     arguments: Vec<Argument>,
-    /// Where each whole request ends in `arguments`.
+    /// The index in `arguments` at which each complete request ends.
     ends: Vec<usize>,
 }
 
-/// How many bytes a large argument of `len` bytes can take now. Only when much of it has come is there memory for all of it.
+/// Grows the buffer of a `len`-byte argument if it is full, and returns its free capacity. The full length is reserved
+/// only after enough data has arrived.
 fn room(large: &mut Vec<u8>, len: usize) -> usize {
     if large.len() == large.capacity() && large.len() < len {
-        // Of a large area the system backs one page at a time.
+        // The OS commits a large allocation one page at a time, so compare against at most one huge page.
         let is_earned = large.len() * GROWTH_MAX >= len.min(PAGE_BYTES_MAX);
         let wanted = if is_earned { len } else { PAGE_BYTES_MAX / GROWTH_MAX };
         large.reserve_exact(wanted - large.len());
@@ -112,7 +113,6 @@ fn room(large: &mut Vec<u8>, len: usize) -> usize {
 }
 
 impl Parser {
-    /// For a connection that begins.
     pub fn new(limits: &Limits) -> Parser {
         let mut parser = Parser {
             arguments_max: 0,
@@ -135,52 +135,54 @@ impl Parser {
         parser
     }
 
-    /// From the next request on the client may send what any may.
+    /// Applies the size limits for an authenticated client, starting with the next request.
     #[inline]
     pub fn trust(&mut self, limits: &Limits) {
         if self.arguments_max == ARGUMENTS_MAX {
             return;
         }
         self.arguments_max = ARGUMENTS_MAX;
-        // What is stored can be asked for, whatever the limits are by now.
+        // Always accept the longest possible key, so that stored keys stay accessible after the limits are lowered.
         self.bulk_bytes_max = limits.value_bytes_max.max(KEY_BYTES_CEILING);
         let with_value = limits.value_bytes_max.saturating_add(BESIDE_VALUE_BYTES_MAX);
         self.request_bytes_max = limits.batch_bytes_max.max(with_value);
     }
 
-    /// From the next request on the client may send as much as it takes to say who it is.
+    /// Applies the small size limits for an unauthenticated client, starting with the next request.
     pub fn distrust(&mut self) {
         self.arguments_max = STRANGER_ARGUMENTS_MAX;
         self.bulk_bytes_max = STRANGER_BULK_BYTES_MAX;
         self.request_bytes_max = STRANGER_ARGUMENTS_MAX * STRANGER_BULK_BYTES_MAX;
     }
 
-    /// Whether part of a request has come.
+    /// Returns whether a request has been partially received.
     pub fn is_amid_request(&self, input: &[u8]) -> bool {
         self.missing > 0 || self.at < input.len()
     }
 
-    /// Room for the rest of a large argument, to be filled before anything else is read.
+    /// Returns the buffer for the rest of the current large argument. The caller must fill it before reading any other
+    /// input.
     pub fn large(&mut self) -> Option<Limit<&mut Vec<u8>>> {
         let (large, len) = (self.large.as_mut()?, self.bulk?);
         let missing = room(large, len);
         (missing > 0).then(|| large.limit(missing))
     }
 
-    /// Bytes that the request under way takes beside the input: what may be backed by memory, not what has come.
+    /// Returns the memory that the current request uses outside the input buffer. This counts memory that the OS may
+    /// have committed, not just the bytes received.
     pub fn kept_bytes(&self) -> usize {
         let backed = |large: &Vec<u8>| large.len().next_multiple_of(PAGE_BYTES_MAX).min(large.capacity());
         self.kept + self.large.as_ref().map_or(0, backed) + self.arguments.len() * size_of::<Argument>() - self.copied
     }
 
-    /// Bytes of the arguments that the request under way has announced so far, and of the last one among them; none once it is
-    /// passed over.
+    /// Returns the total argument length that the current request has declared, and the length of its current argument.
+    /// Returns `None` while the request is being discarded.
     pub fn announced(&self) -> Option<(usize, usize)> {
         (!self.is_skipping).then(|| (self.announced, self.bulk.unwrap_or(0)))
     }
 
-    /// Passes over the request under way, what has come of it and the rest. Not before [`take`](Parser::take), which hands over
-    /// those before it.
+    /// Discards the current request, including the part that has not arrived yet. Call [`take`](Parser::take) first to
+    /// remove the complete requests before it.
     pub fn skip(&mut self) {
         let come = self.large.take().map_or(0, |large| large.len());
         self.bulk = self.bulk.map(|len| len - come);
@@ -188,11 +190,11 @@ impl Parser {
         self.arguments = Vec::new();
     }
 
-    /// Goes on where it stopped in `input`, which is what was there the last time and what has come since, until `requests_max`
-    /// requests are whole. Returns whether more bytes are needed for one more.
+    /// Resumes parsing until `requests_max` requests are complete. Returns `true` if it stopped because it needs more
+    /// input.
     ///
-    /// # Errors
-    /// [`ProtocolError`]; requests before it are whole all the same.
+    /// `input` must be the previous input followed by any new bytes. After an error, the requests that were already
+    /// complete remain valid.
     pub fn parse(&mut self, input: &[u8], requests_max: usize) -> Result<bool, ProtocolError> {
         while self.ends.len() < requests_max {
             if !self.request(input)? {
@@ -202,7 +204,7 @@ impl Parser {
         Ok(false)
     }
 
-    /// Hands the whole requests over, with their part of the input.
+    /// Moves the complete requests, and their part of `input`, into `requests`.
     pub fn take(&mut self, input: &mut BytesMut, requests: &mut Requests) {
         requests.input = input.split_to(self.consumed).freeze();
         requests.arguments.clear();
@@ -229,7 +231,7 @@ impl Parser {
         self.consumed = 0;
     }
 
-    /// One request. Returns whether it, or a line without one, is whole.
+    /// Parses one request. Returns whether it consumed a complete request or an empty line.
     fn request(&mut self, input: &[u8]) -> Result<bool, ProtocolError> {
         if self.missing == 0 {
             match input.get(self.at) {
@@ -238,7 +240,7 @@ impl Parser {
                     let Some(count) = self.number(input, "too big mbulk count string")? else { return Ok(false) };
                     let count = count.filter(|count| *count <= self.arguments_max as i64);
                     let count = count.ok_or_else(|| malformed("invalid multibulk length"))?;
-                    // None, or less, is no request.
+                    // As in Redis, ignore an array with a zero or negative length.
                     self.missing = usize::try_from(count).unwrap_or(0);
                     if self.missing == 0 {
                         self.consumed = self.at;
@@ -268,7 +270,7 @@ impl Parser {
         (self.announced, self.kept, self.copied) = (0, 0, 0);
     }
 
-    /// How long the next argument is, once that has come.
+    /// Parses the length line of the next argument, or returns `None` if the line is incomplete.
     #[inline(always)]
     fn bulk_len(&mut self, input: &[u8]) -> Result<Option<usize>, ProtocolError> {
         match input.get(self.at) {
@@ -331,7 +333,7 @@ impl Parser {
         Ok(true)
     }
 
-    /// Goes past what has come of a request that is not wanted. Returns whether that was the rest of it.
+    /// Discards the available bytes of a skipped request. Returns whether the request has ended.
     #[cold]
     fn pass_over(&mut self, input: &[u8]) -> Result<bool, ProtocolError> {
         self.consumed = self.at;
@@ -361,7 +363,7 @@ impl Parser {
         Ok(true)
     }
 
-    /// A request typed into a line, as into telnet.
+    /// Parses an inline command, such as one typed into telnet.
     fn typed(&mut self, input: &[u8]) -> Result<bool, ProtocolError> {
         let Some(end) = self.line_end(input, "too big inline request")? else { return Ok(false) };
         let line = self.at..end - usize::from(input[..end].ends_with(b"\r") && end > self.at);
@@ -379,7 +381,8 @@ impl Parser {
         Ok(true)
     }
 
-    /// The number behind the first byte of a line, once that is whole; the inner None is that it is none. Goes past the line.
+    /// Consumes a length line and parses the number after its type byte. Returns `None` if the line is incomplete, and
+    /// `Some(None)` if the number is invalid.
     fn number(&mut self, input: &[u8], too_long: &str) -> Result<Option<Option<i64>>, ProtocolError> {
         if let Some((number, len)) = number::short_line(&input[self.at + 1..]) {
             self.at += 1 + len;
@@ -388,16 +391,16 @@ impl Parser {
         Ok(self.line(input, too_long)?.map(|line| number::integer(&input[line])))
     }
 
-    /// What stands behind the first byte of a line, and goes past the line.
+    /// Consumes a line and returns the range of its text after the type byte.
     fn line(&mut self, input: &[u8], too_long: &str) -> Result<Option<Range<usize>>, ProtocolError> {
         let Some(end) = self.line_end(input, too_long)? else { return Ok(None) };
         let text = self.at + 1..end;
         self.at = end + 1;
-        // Without its carriage return it is no number either.
+        // If the carriage return is missing, return an empty range so that the number is rejected.
         Ok(Some(if input[text.clone()].ends_with(b"\r") { text.start..text.end - 1 } else { text.start..text.start }))
     }
 
-    /// Where the line that begins at `at` has its newline.
+    /// Returns the offset of the newline that ends the line starting at `at`.
     fn line_end(&mut self, input: &[u8], too_long: &str) -> Result<Option<usize>, ProtocolError> {
         let from = self.searched.max(self.at);
         let found = input[from..].iter().position(|byte| *byte == b'\n').map(|offset| from + offset);

@@ -1,9 +1,9 @@
-//! A GET as client libraries write it, read without the parser. Most requests are such. Whatever is not surely one, or has not
-//! arrived whole, is left to `parse`.
+//! A fast path that recognizes a GET in the encoding that client libraries use, without the general parser. Any other
+//! or incomplete request is left to `parse`.
 
 use super::number::short_line;
 
-/// The key of the GET that `input` begins with, and the length of that request. Keys of up to 999 bytes.
+/// Returns the key and the request length if `input` starts with a complete GET whose key has at most 999 bytes.
 #[inline]
 pub fn read(input: &[u8]) -> Option<(&[u8], usize)> {
     let (begin, rest) = input.split_first_chunk()?;

@@ -1,5 +1,4 @@
-//! The store's replies, as Redis would give them. What is told of a reply depends on the command that was asked for: its
-//! [`ReplyFormat`].
+//! Converts store results into Redis replies. Each command selects its conversion with a [`ReplyFormat`].
 
 use bytes::Bytes;
 use kvd_types::{Entry, Error, Expiry, Now, RECORD_OVERHEAD_BYTES, Reply, Transferred};
@@ -9,21 +8,20 @@ use super::encode::Output;
 use super::error::{self, refusal};
 use super::number;
 
-/// Longest value that Redis keeps in one piece with its header, in bytes.
+/// The maximum length of a value that Redis stores with the `embstr` encoding, in bytes.
 const EMBEDDED_BYTES_MAX: usize = 44;
 
-/// What is told of a reply.
+/// Selects how a store result is converted into a Redis reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplyFormat {
-    /// The value, or nothing.
+    /// The value, or null if the key is missing.
     Value,
-    /// Many values.
+    /// An array of values.
     Values,
-    /// OK.
     Ok,
-    /// OK, or nothing when the condition did not hold.
+    /// OK, or null if the condition failed.
     Set,
-    /// 1, or 0 when the condition did not hold.
+    /// 1, or 0 if the condition failed.
     SetIfAbsent,
     /// 1 if a key was deleted, or 0 if it was absent or the condition did not hold.
     Deleted,
@@ -31,60 +29,55 @@ pub enum ReplyFormat {
     Digest,
     /// The value's length.
     Length,
-    /// Part of the value; negative places count from its end.
+    /// An inclusive byte range of the value. Negative indexes count from the end.
     Range {
-        /// The first byte.
         start: i64,
-        /// The last one.
         end: i64,
     },
-    /// The value as a number.
+    /// The value as an integer reply.
     Integer,
-    /// The value as text, where it is a sum of fractions.
+    /// The result of INCRBYFLOAT as a bulk string.
     Float,
-    /// How many keys there were.
+    /// The number of keys that were found or deleted.
     Count,
-    /// How many of these keys there were; one reply for each.
+    /// The number of keys that exist, computed from one store result per key.
     Found {
-        /// How many were asked for.
         keys: usize,
     },
-    /// Whether anything was changed.
+    /// 1 if the key was modified, and 0 otherwise.
     Changed,
-    /// When the key goes: -1 for never, -2 without a key.
+    /// The key's expiry, -1 if it has none, or -2 if the key is missing.
     Expiry {
-        /// Rounded to seconds, instead of milliseconds.
+        /// Whether to round to seconds instead of returning milliseconds.
         in_seconds: bool,
-        /// As a time, instead of how long from now.
+        /// Whether to return a Unix timestamp instead of the remaining time.
         is_absolute: bool,
     },
-    /// The type of the value.
     Type,
-    /// How Redis would keep the value.
+    /// The encoding that Redis would use for the value.
     Encoding,
-    /// How much memory key and value take.
+    /// The estimated memory usage of the key and its value.
     Memory {
-        /// The key's length.
         key_bytes: usize,
     },
-    /// For how long nobody has asked for it: not tracked.
+    /// Always 0, because kvd does not track idle time.
     IdleTime,
-    /// How many share the value: one.
+    /// Always 1, because values are not shared between keys.
     ReferenceCount,
-    /// How often it is asked for: not tracked.
+    /// An error, because kvd does not track access frequency.
     Frequency,
-    /// The value that the first of two commands found.
+    /// The key's previous value, as read by the first of two store commands.
     Previous,
-    /// OK, if there was a key to rename.
+    /// OK, or an error if the source key is missing.
     Renamed,
-    /// Whether the new name was free.
+    /// 1 if the key was renamed, or 0 if the destination already exists.
     RenamedIfAbsent,
-    /// Whether a copy was made.
+    /// 1 if the key was copied or moved, and 0 otherwise.
     Copied,
 }
 
 impl ReplyFormat {
-    /// How many replies it is told from.
+    /// Returns the number of store results that this format consumes.
     pub fn replies(self) -> usize {
         match self {
             ReplyFormat::Found { keys } => keys,
@@ -94,7 +87,7 @@ impl ReplyFormat {
     }
 }
 
-/// Writes the answer to one request, told from what `next` gives, as often as the shape wants.
+/// Writes the reply to one request, calling `next` for each store result that the format needs.
 pub fn write(output: &mut Output, shape: ReplyFormat, now: Now, mut next: impl FnMut() -> Result<Reply, Error>) {
     let told = match shape {
         ReplyFormat::Found { keys } => found(keys, next).map(|found| output.count(found)),
@@ -116,14 +109,14 @@ fn refuse(output: &mut Output, shape: ReplyFormat, error: &Error) {
 }
 
 fn found(keys: usize, mut next: impl FnMut() -> Result<Reply, Error>) -> Result<usize, Error> {
-    // All are taken, also when one of them is a refusal: what follows is another request's.
+    // Consume all results even after an error, so that none is mistaken for a result of the next request.
     let replies: Vec<_> = (0..keys).map(|_| next()).collect();
     replies.into_iter().try_fold(0, |found, reply| Ok(found + usize::from(entry_of(&reply?).is_some())))
 }
 
 fn previous(first: Result<Reply, Error>, second: Result<Reply, Error>) -> Result<Option<Entry>, Error> {
     match second {
-        // SET with NX and GET: it is told what kept it from being set.
+        // A failed condition is not an error for SET with NX and GET. The reply is the existing value.
         Ok(_) | Err(Error::PreconditionFailed { .. }) => Ok(entry_of(&first?).cloned()),
         Err(error) => Err(error),
     }
@@ -166,11 +159,11 @@ fn tell(output: &mut Output, shape: ReplyFormat, now: Now, reply: Reply) {
             outcome => output.integer(i64::from(outcome == Transferred::Done)),
         },
         ReplyFormat::Copied => output.integer(i64::from(transferred(&reply) == Transferred::Done)),
-        ReplyFormat::Found { .. } | ReplyFormat::Previous => unreachable!("told from several replies"),
+        ReplyFormat::Found { .. } | ReplyFormat::Previous => unreachable!("these formats use several results"),
     }
 }
 
-/// What the key holds, where a reply tells of one key.
+/// Returns the entry in a single-key result.
 fn entry_of(reply: &Reply) -> Option<&Entry> {
     match reply {
         Reply::Got { entry, .. } | Reply::Modified { entry, .. } => entry.as_ref(),
@@ -178,7 +171,7 @@ fn entry_of(reply: &Reply) -> Option<&Entry> {
     }
 }
 
-/// A value, or nothing.
+/// Writes the entry's value, or null if there is no entry.
 pub fn value(output: &mut Output, entry: Option<&Entry>) {
     match entry {
         Some(entry) => output.value(&entry.value),
@@ -187,12 +180,12 @@ pub fn value(output: &mut Output, entry: Option<&Entry>) {
 }
 
 fn values(output: &mut Output, reply: &Reply) {
-    let Reply::MultiGot { entries, .. } = reply else { unreachable!("many values are asked for by one command") };
+    let Reply::MultiGot { entries, .. } = reply else { unreachable!("an array of values comes from a multi-get") };
     output.array(entries.len());
     entries.iter().for_each(|entry| value(output, entry.as_ref()));
 }
 
-/// Where the key is missing, so is what would be told of it.
+/// Calls `tell` to write the reply if the key exists, and otherwise writes null.
 fn of_key(output: &mut Output, entry: Option<&Entry>, tell: impl FnOnce(&mut Output, &Entry)) {
     match entry {
         Some(entry) => tell(output, entry),
@@ -206,20 +199,21 @@ fn count(reply: &Reply) -> usize {
         Reply::MultiGot { entries, .. } => entries.iter().flatten().count(),
         Reply::Deleted { found, .. } => usize::from(*found),
         Reply::MultiDeleted { deleted, .. } => *deleted,
-        _ => unreachable!("keys are counted by these commands alone"),
+        _ => unreachable!("only gets and deletes count keys"),
     }
 }
 
 fn transferred(reply: &Reply) -> Transferred {
     match reply {
         Reply::Transferred { outcome, .. } => *outcome,
-        // From a key to itself: it was only looked at.
+        // A rename of a key to itself is executed as a read.
         Reply::Got { entry: Some(_), .. } => Transferred::TargetExists,
         _ => Transferred::NoSource,
     }
 }
 
-/// What `told_ms` says of it, with Redis' way of rounding.
+/// Returns the reply to a TTL command. `told_ms` converts the expiry to milliseconds, which are rounded to seconds as
+/// in Redis if `in_seconds` is set.
 fn expiry(entry: Option<&Entry>, in_seconds: bool, told_ms: impl FnOnce(Expiry) -> u64) -> i64 {
     let Some(entry) = entry else { return -2 };
     let Some(expiry) = entry.expiry else { return -1 };
@@ -238,7 +232,7 @@ fn encoding(value: &[u8]) -> &'static str {
     }
 }
 
-/// The bytes from `start` to `end`, both included; negative ones count from the end.
+/// Returns the bytes from `start` to `end` inclusive. Negative indexes count from the end.
 fn range(value: &Bytes, start: i64, end: i64) -> Bytes {
     let len = value.len() as i64;
     if start < 0 && end < 0 && start > end {
@@ -254,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_are_those_of_redis() {
+    fn ranges_match_redis() {
         let value = Bytes::from_static(b"This is a string");
         for (start, end, expected) in [
             (0, 3, "This"),

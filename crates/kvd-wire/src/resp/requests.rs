@@ -1,4 +1,4 @@
-//! Requests that have come whole: their arguments, where those lie, and what they take in memory. Knows nothing of how they came.
+//! Stores the arguments of parsed requests and accounts for their memory.
 
 use std::ops::Range;
 
@@ -7,51 +7,47 @@ use kvd_types::Database;
 
 use super::parse::LARGE_BYTES;
 
-/// Arguments for which memory is kept from one read to the next.
+/// The maximum capacity of the argument list that is retained between reads.
 pub(super) const KEPT_ARGUMENTS: usize = 4 << 10;
 
-/// Where an argument is.
+/// The storage of one argument.
 #[derive(Clone, Debug)]
 pub(super) enum Argument {
-    /// In the input.
+    /// A range of the shared input buffer.
     Here(Range<usize>),
-    /// In memory of its own.
+    /// A separate allocation.
     Own(Bytes),
 }
 
-/// Whole requests, in the order in which they came.
+/// A list of complete requests in arrival order.
 #[derive(Debug, Default)]
 pub struct Requests {
-    /// Where their short arguments are.
+    /// The buffer that holds the short arguments.
     pub(super) input: Bytes,
     pub(super) arguments: Vec<Argument>,
-    /// Where each ends in `arguments`.
+    /// The index in `arguments` at which each request ends.
     pub(super) ends: Vec<usize>,
 }
 
 impl Requests {
-    /// How many.
     pub fn len(&self) -> usize {
         self.ends.len()
     }
 
-    /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.ends.is_empty()
     }
 
-    /// The one at this position.
     pub fn get(&self, index: usize) -> Request<'_> {
         let begin = index.checked_sub(1).map_or(0, |before| self.ends[before]);
         Request { input: &self.input, arguments: &self.arguments[begin..self.ends[index]], database: Database::ZERO }
     }
 
-    /// All of them.
     pub fn iter(&self) -> impl Iterator<Item = Request<'_>> {
         (0..self.len()).map(|index| self.get(index))
     }
 
-    /// Gives their memory back, so that the next read can use it.
+    /// Removes all requests and releases the input buffer, so that the next read can reuse it.
     pub fn clear(&mut self) {
         self.input = Bytes::new();
         self.arguments.clear();
@@ -59,20 +55,22 @@ impl Requests {
         self.ends.clear();
     }
 
-    /// Holds one request with copies of these arguments, and no other. It uses the memory of the one before, if that is free.
+    /// Replaces the contents with a single request that holds copies of `arguments`. The previous buffer is reused if
+    /// it is not shared.
     pub fn only(&mut self, arguments: &[&[u8]]) -> Request<'_> {
         self.copy(arguments, &[arguments.len()]);
         self.get(0)
     }
 
-    /// The same for several requests. `ends` says where each ends in `arguments`.
+    /// Replaces the contents with copies of several requests. `ends` holds the index in `arguments` at which each
+    /// request ends.
     pub fn copy(&mut self, arguments: &[&[u8]], ends: &[usize]) {
         let mut input = std::mem::take(&mut self.input).try_into_mut().unwrap_or_default();
         input.clear();
         input.reserve(arguments.iter().map(|argument| argument.len()).filter(|len| *len < LARGE_BYTES).sum());
         self.clear();
         self.arguments.extend(arguments.iter().map(|argument| {
-            // The store keeps a large value's memory: it must not hold that of other arguments.
+            // The store retains a large value's allocation, so that allocation must not include other arguments.
             if argument.len() >= LARGE_BYTES {
                 return Argument::Own(Bytes::copy_from_slice(argument));
             }
@@ -83,7 +81,8 @@ impl Requests {
         self.ends.extend_from_slice(ends);
     }
 
-    /// Adds a request without a copy, if it was read together with the others. It holds their read buffer.
+    /// Appends a request, without copying if it comes from the same read buffer as the others. This keeps the read
+    /// buffer alive.
     pub fn share(&mut self, request: &Request<'_>) {
         if self.is_empty() {
             self.input = request.input.clone();
@@ -102,7 +101,7 @@ impl Requests {
         self.ends.iter_mut().for_each(|end| *end -= arguments);
     }
 
-    /// Adds a request, copied but for its large arguments, which are shared: it holds no read buffer.
+    /// Appends a request without retaining its read buffer. Short arguments are copied and large arguments are shared.
     pub fn push(&mut self, request: &Request<'_>) {
         let own = |index| match &request.arguments[index] {
             Argument::Own(bytes) => Argument::Own(bytes.clone()),
@@ -122,29 +121,28 @@ pub struct Request<'r> {
 }
 
 impl<'r> Request<'r> {
-    /// The same request of a client that has selected this database.
+    /// Returns this request with its keys in `database`.
     #[must_use]
     pub fn in_database(self, database: Database) -> Request<'r> {
         Request { database, ..self }
     }
 
-    /// The request that its arguments from this position on are. There must be one.
+    /// Returns the nested request that starts at argument `index`, which must exist.
     pub(super) fn inner(&self, index: usize) -> Request<'r> {
         Request { arguments: &self.arguments[index..], ..*self }
     }
 
-    /// Where its keys are.
     pub fn database(&self) -> Database {
         self.database
     }
 
-    /// Arguments, the name included; at least one.
-    #[expect(clippy::len_without_is_empty, reason = "it is never empty")]
+    /// Returns the number of arguments including the command name, which is at least 1.
+    #[expect(clippy::len_without_is_empty, reason = "a request is never empty")]
     pub fn len(&self) -> usize {
         self.arguments.len()
     }
 
-    /// The argument at this position; 0 is the name.
+    /// Returns argument `index`. The command name is at index 0.
     pub fn get(&self, index: usize) -> &'r [u8] {
         match &self.arguments[index] {
             Argument::Here(range) => &self.input[range.clone()],
@@ -152,7 +150,7 @@ impl<'r> Request<'r> {
         }
     }
 
-    /// The same, shared with the request.
+    /// Returns argument `index` as `Bytes` that share the request's memory.
     pub fn value(&self, index: usize) -> Bytes {
         match &self.arguments[index] {
             Argument::Here(range) => self.input.slice(range.clone()),
@@ -160,24 +158,24 @@ impl<'r> Request<'r> {
         }
     }
 
-    /// The arguments from this position on.
+    /// Returns the arguments from position `index` onward.
     pub fn from(&self, index: usize) -> impl ExactSizeIterator<Item = &'r [u8]> + use<'r> {
         let request = *self;
         (index.min(self.len())..self.len()).map(move |index| request.get(index))
     }
 
-    /// Bytes of all its arguments.
+    /// Returns the total length of the arguments in bytes.
     pub fn bytes(&self) -> usize {
         self.from(0).map(<[u8]>::len).sum()
     }
 
-    /// What it takes in memory once it is kept: each argument has a place, and most an allocation of their own.
+    /// Estimates the memory needed to retain the request, including per-argument bookkeeping and allocation overhead.
     pub fn kept_bytes(&self) -> usize {
         const ALLOCATION_BYTES: usize = 16;
         self.bytes() + self.len() * (size_of::<Argument>() + ALLOCATION_BYTES)
     }
 
-    /// Bytes of the short ones.
+    /// Returns the total length of the short arguments in bytes.
     pub fn short_bytes(&self) -> usize {
         let short = |argument: &Argument| match argument {
             Argument::Here(range) => range.len(),

@@ -1,21 +1,22 @@
-//! The arguments of a command as people write them down, `key [NX|XX] [EX seconds]`, read into what COMMAND DOCS tells of them.
-//! Capitals are words to be typed, small letters stand for something, brackets for what may be left out, dots for more of the
-//! same.
+//! Parses a command synopsis such as `key [NX|XX] [EX seconds]` into the argument tree that COMMAND DOCS reports.
+//!
+//! Upper-case words are literal tokens, lower-case words are placeholders, brackets mark optional parts, and `...`
+//! marks repetition.
 
-/// One argument, or several that belong together.
+/// A single argument or a group of arguments.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Argument {
     pub(super) name: String,
     pub(super) kind: Kind,
-    /// What is typed before it, or, of a word, instead of it.
+    /// The literal keyword that precedes the argument. For a pure token, this is the entire argument.
     pub(super) token: Option<&'static str>,
     pub(super) is_optional: bool,
     pub(super) is_multiple: bool,
-    /// What it is made of, or the choice there is.
+    /// The members of a block, or the alternatives of a choice.
     pub(super) arguments: Vec<Argument>,
 }
 
-/// What an argument is.
+/// The argument types of COMMAND DOCS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Key,
@@ -23,16 +24,16 @@ pub(super) enum Kind {
     Integer,
     UnixTime,
     Pattern,
-    /// A word to be typed.
+    /// A literal keyword without a value.
     Token,
-    /// One of its arguments.
+    /// A choice between the nested arguments.
     OneOf,
-    /// All of its arguments.
+    /// A sequence of nested arguments.
     Block,
 }
 
 impl Kind {
-    /// As COMMAND DOCS has it.
+    /// Returns the type's name as COMMAND DOCS reports it.
     pub(super) fn name(self) -> &'static str {
         match self {
             Kind::Key => "key",
@@ -46,7 +47,7 @@ impl Kind {
         }
     }
 
-    /// Of what is called so.
+    /// Infers an argument's type from its placeholder name.
     fn of(name: &str) -> Kind {
         match name {
             "key" | "key1" | "key2" | "newkey" | "source" | "destination" => Kind::Key,
@@ -59,23 +60,23 @@ impl Kind {
     }
 }
 
-/// Reads what the table has. That it can be read is a test's to say.
+/// Parses a synopsis from the command table. Panics if it is malformed; a unit test parses every entry.
 pub(super) fn parse(syntax: &'static str) -> Vec<Argument> {
     let mut rest = Rest { words: split(syntax), at: 0 };
     let mut alternatives = rest.alternatives();
-    assert!(rest.peek().is_none(), "a bracket too many in {syntax}");
+    assert!(rest.peek().is_none(), "unmatched closing bracket in {syntax}");
     if alternatives.len() > 1 {
         return vec![one_of(alternatives)];
     }
     let mut whole = alternatives.remove(0);
-    // Here what is repeated is the last one.
+    // At the top level, `...` applies only to the last argument.
     if let Some(last) = whole.arguments.last_mut() {
         last.is_multiple |= whole.is_multiple;
     }
     whole.arguments
 }
 
-/// Words and punctuation.
+/// Splits a synopsis into words and punctuation.
 fn split(syntax: &'static str) -> Vec<&'static str> {
     let mut words = Vec::new();
     let mut rest = syntax;
@@ -95,7 +96,7 @@ fn split(syntax: &'static str) -> Vec<&'static str> {
     words
 }
 
-/// What has not been read yet.
+/// A cursor over the tokens of a synopsis.
 struct Rest {
     words: Vec<&'static str>,
     at: usize,
@@ -112,7 +113,7 @@ impl Rest {
         Some(word)
     }
 
-    /// What stands between bars, each as a block, up to a closing bracket or the end.
+    /// Parses `|`-separated alternatives up to a closing bracket or the end, and returns each as a block.
     fn alternatives(&mut self) -> Vec<Argument> {
         let mut alternatives = vec![self.sequence()];
         while self.next_if(|word| word == "|").is_some() {
@@ -140,7 +141,7 @@ impl Rest {
         Argument { is_multiple, arguments, ..leaf(&name, Kind::Block, None) }
     }
 
-    /// A word to be typed, with what stands for its value.
+    /// Parses a literal keyword and the placeholders that follow it.
     fn token(&mut self, token: &'static str) -> Argument {
         let is_value = |word: &str| !is_token(word) && word.starts_with(|c: char| c.is_ascii_lowercase());
         let values: Vec<_> = std::iter::from_fn(|| self.next_if(is_value)).collect();
@@ -164,7 +165,7 @@ fn leaf(name: &str, kind: Kind, token: Option<&'static str>) -> Argument {
     Argument { name, kind, token, is_optional: false, is_multiple: false, arguments: Vec::new() }
 }
 
-/// A choice, or the one thing there is.
+/// Combines alternatives into a choice, or returns the only alternative.
 fn one_of(mut alternatives: Vec<Argument>) -> Argument {
     if alternatives.len() == 1 {
         return alone(alternatives.remove(0));
@@ -175,7 +176,7 @@ fn one_of(mut alternatives: Vec<Argument>) -> Argument {
     Argument { arguments, ..choice }
 }
 
-/// A block of one is that one.
+/// Unwraps a block that contains a single argument.
 fn alone(mut block: Argument) -> Argument {
     if block.arguments.len() != 1 {
         return block;
@@ -189,7 +190,7 @@ mod tests {
     use super::*;
     use crate::resp::commands::RECORDS;
 
-    /// As it was written.
+    /// Formats parsed arguments as a synopsis again.
     fn written(arguments: &[Argument]) -> String {
         let all: Vec<_> = arguments.iter().map(one_written).collect();
         all.join(" ")
@@ -212,14 +213,14 @@ mod tests {
     }
 
     #[test]
-    fn every_syntax_of_the_table_is_read_whole() {
+    fn every_synopsis_round_trips() {
         for record in RECORDS {
             assert_eq!(written(&parse(record.syntax)), record.syntax, "{}", record.name);
         }
     }
 
     #[test]
-    fn kinds_choices_and_blocks_are_told_apart() {
+    fn argument_kinds_choices_and_blocks_are_parsed() {
         let arguments = parse("key value [NX|IFEQ comparison-value] [key value...]");
         let [key, value, choice, more] = &arguments[..] else { panic!("{arguments:?}") };
         assert_eq!((key.kind, value.kind, choice.kind, more.kind), (Kind::Key, Kind::String, Kind::OneOf, Kind::Block));

@@ -1,4 +1,4 @@
-//! What a request asks of the connection or the server, where it is no command for the store. Knows nothing of how it is done.
+//! Parsed Redis commands that the connection or server handles, because they do not map directly to a store command.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,165 +12,118 @@ use crate::resp::bits::{Bits, Operator};
 use crate::resp::encode::Protocol;
 use crate::resp::lcs::Lcs;
 
-/// What only the server can do or answer.
+/// A parsed Redis command that the connection or server handles.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action<'r> {
-    /// PING, with what is to come back.
+    /// PING, with the optional message to echo.
     Ping(Option<&'r [u8]>),
-    /// ECHO.
     Echo(&'r [u8]),
-    /// HELLO.
     Hello(Hello<'r>),
-    /// AUTH: the password, and of whom.
     Auth(Credentials<'r>),
-    /// SELECT.
     Select(Database),
-    /// SWAPDB.
     SwapDb(Database, Database),
-    /// READONLY: reads need not be the newest.
+    /// READONLY, which allows the connection to read stale data.
     ReadOnly,
-    /// READWRITE.
     ReadWrite,
-    /// QUIT.
     Quit,
-    /// RESET.
     Reset,
-    /// ACL WHOAMI.
     AclWhoami,
-    /// CLIENT ID.
     ClientId,
-    /// CLIENT GETNAME.
     ClientGetName,
-    /// CLIENT SETNAME.
     ClientSetName(&'r [u8]),
-    /// CLIENT SETINFO.
     ClientSetInfo(ClientAttribute, &'r [u8]),
-    /// CLIENT INFO.
     ClientInfo,
-    /// CLIENT KILL.
     ClientKill(Kill<'r>),
-    /// CLIENT LIST: all, or those with these numbers.
+    /// CLIENT LIST, optionally restricted to the given client IDs.
     ClientList(Option<Vec<i64>>),
-    /// CLIENT LIST TYPE: the subscribers, or all others.
+    /// CLIENT LIST TYPE, which lists either the subscribers or all other clients.
     ClientListOfType {
-        /// Which of the two.
         is_subscriber: bool,
     },
     /// CLIENT TRACKING, CACHING, GETREDIR, TRACKINGINFO.
     Tracking(Tracking<'r>),
     /// The subscribe and unsubscribe commands, PUBSUB.
     Messages(Messages<'r>),
-    /// PUBLISH or SPUBLISH.
     Publish {
         /// [`Naming::Channel`] or [`Naming::Shard`].
         naming: Naming,
-        /// Where to.
         channel: &'r [u8],
-        /// What.
         message: Bytes,
     },
-    /// CLIENT NO-EVICT: nothing to do, connections are not evicted.
+    /// CLIENT NO-EVICT, which has no effect because kvd never evicts connections.
     ClientNoEvict,
-    /// CLIENT REPLY.
     ClientReply(ReplyMode),
     /// CLUSTER, and ASKING.
     Cluster(Cluster),
-    /// COMMAND, or COMMAND INFO of these names.
+    /// COMMAND, or COMMAND INFO with the given command names.
     CommandInfo(Option<Vec<&'r [u8]>>),
-    /// COMMAND COUNT.
     CommandCount,
-    /// COMMAND DOCS, of all or of these names.
+    /// COMMAND DOCS, optionally restricted to the given command names.
     CommandDocs(Option<Vec<&'r [u8]>>),
-    /// COMMAND GETKEYS of a command with these keys.
+    /// COMMAND GETKEYS, with the keys already extracted.
     CommandKeys(Vec<&'r [u8]>),
     /// COMMAND LIST.
     CommandList(CommandFilter<'r>),
-    /// MODULE LIST.
     ModuleList,
-    /// WAIT.
     Wait(Wait),
-    /// HELP of this command.
+    /// The HELP subcommand of the named command.
     Help(&'static str),
-    /// INFO, of these sections or of the default ones.
+    /// INFO, with the requested sections. An empty list selects the default sections.
     Info(Vec<&'r [u8]>),
-    /// CONFIG GET of these patterns.
+    /// CONFIG GET, with glob patterns for the setting names.
     ConfigGet(Vec<&'r [u8]>),
-    /// CONFIG SET of these pairs.
+    /// CONFIG SET, with name-value pairs.
     ConfigSet(Vec<(&'r [u8], &'r [u8])>),
-    /// DBSIZE.
     DbSize,
-    /// MONITOR.
     Monitor,
-    /// ROLE.
     Role,
-    /// SLOWLOG GET.
     SlowLogGet,
-    /// SLOWLOG LEN.
     SlowLogLen,
-    /// SLOWLOG RESET.
     SlowLogReset,
-    /// TIME.
     Time,
-    /// LASTSAVE.
     LastSave,
-    /// SAVE.
     Save,
-    /// BGSAVE.
     BgSave,
-    /// SHUTDOWN.
     Shutdown,
-    /// KEYS of a pattern.
+    /// KEYS, with a glob pattern.
     Keys(&'r [u8]),
-    /// SCAN.
     Scan(Scan<'r>),
-    /// RANDOMKEY.
     RandomKey,
-    /// LCS of two values.
     Lcs([Key<'r>; 2], Lcs),
-    /// A command on the bits of one value.
+    /// A bitmap command on one key.
     Bits(Key<'r>, Bits),
-    /// BITOP: the key that gets the result, and the keys that it is made of.
+    /// BITOP, with the operator, the destination key and the source keys.
     BitOp(Operator, Key<'r>, Vec<Key<'r>>),
     /// SET or DELEX with IFNE, IFDEQ or IFDNE.
     Conditional(Box<Conditional<'r>>),
-    /// EVAL and its kin.
+    /// EVAL, EVALSHA and their read-only variants.
     Eval(Eval<'r>),
-    /// SCRIPT LOAD of this text.
+    /// SCRIPT LOAD, with the script's source.
     ScriptLoad(&'r [u8]),
-    /// SCRIPT EXISTS of these SHA-1 sums.
+    /// SCRIPT EXISTS, with the SHA-1 digests to look up.
     ScriptExists(Vec<&'r [u8]>),
-    /// SCRIPT FLUSH.
     ScriptFlush,
-    /// SCRIPT KILL.
     ScriptKill,
-    /// MULTI.
     Multi,
-    /// EXEC.
     Exec,
-    /// DISCARD.
     Discard,
-    /// WATCH of these keys.
     Watch(Vec<Key<'r>>),
-    /// UNWATCH.
     Unwatch,
 }
 
-/// Which replies a client receives.
+/// The CLIENT REPLY mode, which controls the replies that a client receives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplyMode {
-    /// All replies.
     #[default]
     On,
-    /// No replies.
     Off,
-    /// All replies except the next.
+    /// Suppresses only the next reply.
     Skip,
 }
 
 /// Selects the commands that COMMAND LIST returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandFilter<'r> {
-    /// All commands.
     All,
     /// The commands of a module. kvd has no modules.
     Module,
@@ -189,72 +142,66 @@ pub struct Wait {
     pub timeout: Option<Duration>,
 }
 
-/// What HELLO asks for.
+/// The arguments of HELLO.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Hello<'r> {
-    /// Another protocol.
     pub protocol: Option<Protocol>,
-    /// Who it is.
     pub credentials: Option<Credentials<'r>>,
-    /// The connection's name.
     pub name: Option<&'r [u8]>,
 }
 
-/// Who someone claims to be.
+/// The user name and password from AUTH or HELLO.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Credentials<'r> {
-    /// None for the default user.
+    /// `None` for the default user.
     pub user: Option<&'r [u8]>,
-    /// Not looked at where there are no tokens.
+    /// Ignored if the server has no tokens.
     pub password: &'r [u8],
 }
 
-/// Without what no log shows.
+/// Omits the password so that it cannot appear in logs.
 impl fmt::Debug for Credentials<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credentials").field("user", &self.user).finish_non_exhaustive()
     }
 }
 
-/// Which connections are to end: those of which all is true that is said.
+/// The filters of CLIENT KILL. A connection is closed only if it matches all of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Kill<'r> {
-    /// The client's address, as CLIENT LIST has it.
+    /// The client's address, as CLIENT LIST shows it.
     pub address: Option<&'r [u8]>,
-    /// Ours.
+    /// The server-side address of the connection.
     pub local: Option<&'r [u8]>,
-    /// Its number.
     pub id: Option<i64>,
-    /// The name by which the client is known.
+    /// The name of the authenticated user.
     pub user: Option<&'r [u8]>,
-    /// A type is wanted that no connection has.
+    /// Set if the TYPE filter names a client type that kvd does not have, so nothing matches.
     pub is_of_other_type: bool,
-    /// Whether it has subscriptions.
+    /// Matches only subscribers if true, and only other clients if false.
     pub is_subscriber: Option<bool>,
-    /// The one that asks may be among them.
+    /// Whether the calling connection can be closed too (`SKIPME no`).
     pub with_self: bool,
-    /// One was named by its address alone: that it is not there is an error.
+    /// Set for the legacy form `CLIENT KILL addr`, which fails if no connection matches.
     pub is_named: bool,
 }
 
-/// What a client library says of itself.
+/// An attribute that a client library sets with CLIENT SETINFO.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAttribute {
-    /// Its name.
     LibName,
-    /// Its version.
     LibVersion,
 }
 
-/// Part of a walk over the keys.
+/// The arguments of SCAN.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scan<'r> {
-    /// Where to go on; 0 at the begin.
+    /// The position to resume from. 0 starts a new scan.
     pub cursor: u64,
-    /// Which keys are wanted.
+    /// The glob pattern of the MATCH option.
     pub pattern: Option<&'r [u8]>,
-    /// About how many are to be looked at.
+    /// The approximate number of keys to examine.
     pub count: usize,
-    /// Whether only keys of a type are wanted that no key has.
+    /// Set if the TYPE option names a type other than string, so no key matches.
     pub is_of_other_type: bool,
 }

@@ -1,4 +1,4 @@
-//! Commands on the bits of values: how their arguments become an [`Action`].
+//! Parses the arguments of bitmap commands into an [`Action`].
 
 use super::{Action, Built, CommandSpec, Flags, action, integer, is, key, keys_from};
 use crate::resp::bits::{Access, Bits, Field, Operator, Overflow, Span};
@@ -14,18 +14,18 @@ fn bits<'r>(request: &Request<'r>, bits: Bits) -> Built<'r> {
     action(Action::Bits(key(request, 1)?, bits))
 }
 
-/// An offset that is given in units of so many bits. As in Redis, it fits 32 bits.
+/// Parses an offset in multiples of `unit` bits, and returns it in bits. As in Redis, the result must fit in 32 bits.
 fn offset(text: &[u8], unit: u32) -> Result<u64, RespError> {
     let units = number::integer(text).and_then(|units| u32::try_from(units).ok());
     Ok(units.and_then(|units| units.checked_mul(unit)).ok_or(BAD_OFFSET)?.into())
 }
 
-/// What a word stands for, of these.
+/// Returns the value in `choices` whose name matches `word`, ignoring case.
 fn choice<T: Copy>(word: &[u8], choices: &[(&str, T)]) -> Option<T> {
     choices.iter().find(|(name, _)| is(word, name)).map(|(_, meaning)| *meaning)
 }
 
-/// GETBIT and SETBIT.
+/// Parses GETBIT and SETBIT.
 pub(super) fn bit<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let offset = offset(request.get(2), 1)?;
     let access = match request.from(3).next().map(number::integer) {
@@ -36,7 +36,7 @@ pub(super) fn bit<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'
     bits(request, Bits::One(Field { offset, width: 1, is_signed: false, access, overflow: Overflow::Wrap }))
 }
 
-/// `[start [end [BYTE|BIT]]]`, from the argument `first` on.
+/// Parses `[start [end [BYTE|BIT]]]`, starting at argument `first`.
 fn span(request: &Request<'_>, first: usize) -> Result<Span, RespError> {
     if request.len() > first + 3 {
         return Err(error::SYNTAX.into());
@@ -70,7 +70,7 @@ pub(super) fn bitop<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built
     action(Action::BitOp(operator, key(request, 2)?, keys_from(request, 3)?))
 }
 
-/// BITFIELD and BITFIELD_RO.
+/// Parses BITFIELD and BITFIELD_RO.
 pub(super) fn bitfield<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let (mut fields, mut overflow, mut at) = (Vec::new(), Overflow::Wrap, 2);
     while at < request.len() {
@@ -92,7 +92,7 @@ pub(super) fn bitfield<'r>(record: &'static CommandSpec, request: &Request<'r>) 
     bits(request, fields)
 }
 
-/// `GET type offset`, `SET type offset value` or `INCRBY type offset increment`, from the argument `at` on.
+/// Parses `GET type offset`, `SET type offset value` or `INCRBY type offset increment`, starting at argument `at`.
 fn field(request: &Request<'_>, at: usize, overflow: Overflow) -> Result<Field, RespError> {
     let (sign, digits) = request.get(at + 1).split_first().ok_or(BAD_TYPE)?;
     let (is_signed, width) = match (sign, number::integer(digits)) {

@@ -1,26 +1,20 @@
-//! CLUSTER and ASKING: how their arguments become an [`Action`]. Knows nothing of nodes.
+//! Parses CLUSTER and ASKING into an [`Action`].
 
 use kvd_types::slot;
 
 use super::{Action, Built, CommandSpec, action};
 use crate::resp::parse::Request;
 
-/// What a client of Redis Cluster asks.
+/// A Redis Cluster command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cluster {
-    /// ASKING.
     Asking,
-    /// CLUSTER INFO.
     Info,
-    /// CLUSTER KEYSLOT, of a key in this slot.
+    /// CLUSTER KEYSLOT, with the key's hash slot already computed.
     KeySlot(u16),
-    /// CLUSTER MYID.
     MyId,
-    /// CLUSTER NODES.
     Nodes,
-    /// CLUSTER SHARDS.
     Shards,
-    /// CLUSTER SLOTS.
     Slots,
 }
 

@@ -1,5 +1,5 @@
-//! Parses the conditions of SET, DELEX and DELIFEQ. A condition that the engine knows becomes part of the command, and any other
-//! becomes a [`Conditional`].
+//! Parses the conditions of SET, DELEX and DELIFEQ. A condition that the engine supports becomes part of the store
+//! command. Any other condition becomes a [`Conditional`].
 
 use kvd_types::{Command, Condition, Delete, Key};
 
@@ -12,11 +12,9 @@ use crate::resp::reply::ReplyFormat;
 /// A write of one key that happens only if a comparison with the key's current value passes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Conditional<'r> {
-    /// The key that is compared and written.
     pub key: Key<'r>,
-    /// The test that must pass.
     pub comparison: Comparison,
-    /// The unconditional set or delete.
+    /// The unconditional set or delete to execute if the comparison passes.
     pub write: Command<'r>,
     /// [`ReplyFormat::Set`], [`ReplyFormat::Deleted`], or [`ReplyFormat::Previous`] for SET with GET.
     pub shape: ReplyFormat,
@@ -24,9 +22,9 @@ pub struct Conditional<'r> {
 
 /// A parsed condition.
 pub(super) enum Test {
-    /// The engine evaluates it.
+    /// A condition that the engine evaluates.
     Native(Condition),
-    /// The server evaluates it.
+    /// A comparison that the server evaluates.
     Compared(Comparison),
 }
 

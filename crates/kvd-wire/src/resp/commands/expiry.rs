@@ -1,4 +1,4 @@
-//! Commands on the time at which a key goes, and how such times are written. Which mistake is told first follows Redis 7.
+//! Parses the expiry commands and their time arguments. Errors are reported in the same order as in Redis 7.
 
 use kvd_types::{Command, Condition, ExpiryCondition, Modify, Rule, Ttl};
 
@@ -8,12 +8,12 @@ use crate::resp::number;
 use crate::resp::parse::Request;
 use crate::resp::reply::ReplyFormat;
 
-/// How a time is given.
+/// The unit and reference point of an expiry argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Moment {
     /// The unit, in milliseconds.
     unit_ms: i64,
-    /// Counted from 1970 instead of from now.
+    /// Whether the argument is a Unix timestamp rather than a duration.
     is_absolute: bool,
 }
 
@@ -22,11 +22,11 @@ pub(super) const IN_MILLISECONDS: Moment = Moment { unit_ms: 1, is_absolute: fal
 const AT_SECONDS: Moment = Moment { unit_ms: 1_000, is_absolute: true };
 const AT_MILLISECONDS: Moment = Moment { unit_ms: 1, is_absolute: true };
 
-/// A time to live beyond it would end after the end of time, whenever it begins in this century.
+/// The largest accepted TTL. Adding it to any Unix time in this century does not overflow an `i64`.
 pub(super) const TTL_MS_MAX: i64 = i64::MAX - (1 << 42);
 
 impl Moment {
-    /// The one that an option of SET or GETEX stands for.
+    /// Returns the time format for the option EX, PX, EXAT or PXAT.
     pub(super) fn named(word: &[u8]) -> Option<Moment> {
         let names = [("ex", IN_SECONDS), ("px", IN_MILLISECONDS), ("exat", AT_SECONDS), ("pxat", AT_MILLISECONDS)];
         names.into_iter().find(|(name, _)| is(word, name)).map(|(_, moment)| moment)
@@ -38,14 +38,14 @@ impl Moment {
         ms.ok_or_else(|| error::expire_time(record.name))
     }
 
-    /// A time to come, for a value that is set.
+    /// Parses the expiry option of a command such as SET. The number must be positive.
     pub(super) fn ttl(self, record: &'static CommandSpec, text: &[u8]) -> Result<Ttl, RespError> {
         let ms = self.milliseconds(record, text)?;
         let ms = u64::try_from(ms).ok().filter(|ms| *ms > 0).ok_or_else(|| error::expire_time(record.name))?;
         Ok(if self.is_absolute { Ttl::At(ms) } else { Ttl::Ms(ms) })
     }
 
-    /// Any time: one that has passed deletes the key.
+    /// Parses the time argument of a command such as EXPIRE. A time in the past is allowed and deletes the key.
     fn any(self, record: &'static CommandSpec, text: &[u8]) -> Result<Ttl, RespError> {
         let ms = self.milliseconds(record, text)?;
         Ok(match u64::try_from(ms) {
@@ -73,7 +73,7 @@ fn set_expiry<'r>(record: &'static CommandSpec, request: &Request<'r>, moment: M
     }
     let only = match (nx, xx, gt, lt) {
         (true, ..) => ExpiryCondition::Absent,
-        // A key without an expiry never goes: nothing is later.
+        // GT never matches a key without an expiry, so adding XX makes no difference.
         (_, _, true, _) => ExpiryCondition::Later,
         (_, true, _, true) => ExpiryCondition::PresentAndEarlier,
         (_, false, _, true) => ExpiryCondition::Earlier,

@@ -1,4 +1,4 @@
-//! Commands on keys, whatever they hold: their arguments, and the store's command that each becomes.
+//! Translates generic key commands, such as DEL, EXISTS and RENAME, into store commands.
 
 use kvd_types::{Command, Databases, Delete, Transfer};
 
@@ -22,7 +22,7 @@ pub(super) fn exists<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Buil
     one(Command::MultiGet { keys: keys_from(request, 1)?, require_all: false }, ReplyFormat::Count)
 }
 
-/// A get that shows nothing: the keys count as used.
+/// Implements TOUCH as one get per key, which marks each key as recently used.
 pub(super) fn touch<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     if request.len() == 2 {
         return one(Command::Get { key: key(request, 1)? }, ReplyFormat::Count);
@@ -59,7 +59,7 @@ pub(super) fn object_freq<'r>(_: &'static CommandSpec, request: &Request<'r>) ->
 pub(super) fn memory_usage<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     match request.len() {
         3 => {}
-        // Of a value that is one piece nothing is sampled.
+        // SAMPLES is validated but ignored, because a string has no elements to sample.
         5 if is(request.get(3), "samples") && integer(request, 4)? >= 0 => {}
         _ => return Err(error::SYNTAX.into()),
     }
@@ -77,7 +77,7 @@ pub(super) fn renamenx<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Bu
 fn transfer<'r>(request: &Request<'r>, replace: bool, shape: ReplyFormat) -> Built<'r> {
     let (from, to) = (key(request, 1)?, key(request, 2)?);
     if from == to {
-        // Nothing to do but to look whether it is there.
+        // Renaming a key to itself only needs to check that the key exists.
         return one(Command::Peek { key: from }, shape);
     }
     one(Command::Transfer(Transfer { from, to, replace, keep: false }), shape)
@@ -120,7 +120,7 @@ pub(super) fn flushdb<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Bui
     flush(request, request.database().into())
 }
 
-/// Both ways of flushing are one: memory is freed in the background.
+/// Parses FLUSHDB or FLUSHALL. SYNC and ASYNC are equivalent, because memory is always freed in the background.
 fn flush<'r>(request: &Request<'r>, databases: Databases) -> Built<'r> {
     if request.len() > 2 || !request.from(1).all(|word| is(word, "async") || is(word, "sync")) {
         return Err(error::SYNTAX.into());

@@ -1,31 +1,31 @@
-//! Commands on channels, and CLIENT TRACKING: how their arguments become an [`Action`].
+//! Parses pub/sub commands and CLIENT TRACKING into an [`Action`].
 
 use super::{Action, Built, CommandSpec, action, integer, is};
 use crate::resp::error;
 use crate::resp::parse::Request;
 
-/// The length of a channel's name, which bounds the time to compare it with a pattern.
+/// The maximum length of a channel name. The limit bounds the cost of pattern matching.
 const CHANNEL_BYTES_MAX: usize = 64 << 10;
 
-/// How a subscription names its channels.
+/// The kind of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Naming {
-    /// One channel, by its name.
+    /// A single channel.
     Channel,
     /// All channels that match a glob.
     Pattern,
-    /// One shard channel, by its name. Shard channels have their own namespace, which no pattern matches.
+    /// A single shard channel. Shard channels have their own namespace, which patterns do not match.
     Shard,
 }
 
-/// A change of subscriptions, or a question about them.
+/// A pub/sub command that changes or inspects subscriptions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Messages<'r> {
     /// SUBSCRIBE, PSUBSCRIBE, SSUBSCRIBE.
     Subscribe(Naming, Vec<&'r [u8]>),
-    /// UNSUBSCRIBE, PUNSUBSCRIBE, SUNSUBSCRIBE; without names, from all.
+    /// UNSUBSCRIBE, PUNSUBSCRIBE or SUNSUBSCRIBE. An empty list removes all subscriptions of that kind.
     Unsubscribe(Naming, Vec<&'r [u8]>),
-    /// PUBSUB CHANNELS or SHARDCHANNELS of a pattern.
+    /// PUBSUB CHANNELS or SHARDCHANNELS, with a glob pattern.
     Channels(Naming, &'r [u8]),
     /// PUBSUB NUMSUB or SHARDNUMSUB.
     CountSubscribers(Naming, Vec<&'r [u8]>),
@@ -33,45 +33,40 @@ pub enum Messages<'r> {
     CountPatterns,
 }
 
-/// A command about a client's own cache.
+/// A client-side caching command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Tracking<'r> {
-    /// CLIENT TRACKING ON.
     On(TrackingOptions<'r>),
-    /// CLIENT TRACKING OFF.
     Off,
-    /// CLIENT CACHING, YES or NO.
+    /// CLIENT CACHING, where `true` means YES.
     Caching(bool),
-    /// CLIENT GETREDIR.
     GetRedirect,
-    /// CLIENT TRACKINGINFO.
     Info,
 }
 
-/// Which keys a client is told about.
+/// Selects the keys for which a client receives invalidation messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TrackingMode {
-    /// The keys that it has read.
+    /// Every key that the client reads.
     #[default]
     Reads,
-    /// The keys that it has read right after CLIENT CACHING YES.
+    /// Only keys that the client reads directly after CLIENT CACHING YES.
     OptIn,
-    /// The keys that it has read, except right after CLIENT CACHING NO.
+    /// Every key that the client reads, except directly after CLIENT CACHING NO.
     OptOut,
-    /// All keys with its prefixes.
+    /// Every key that matches one of the client's prefixes (BCAST).
     Broadcast,
 }
 
 /// The options of CLIENT TRACKING ON.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TrackingOptions<'r> {
-    /// Which keys.
     pub mode: TrackingMode,
-    /// For a broadcast.
+    /// The key prefixes to track in broadcast mode.
     pub prefixes: Vec<&'r [u8]>,
     /// The ID of the connection that gets the invalidations.
     pub redirect: Option<i64>,
-    /// The connection is not told about its own writes.
+    /// Suppresses invalidations for the connection's own writes.
     pub no_loop: bool,
 }
 
@@ -175,10 +170,10 @@ fn channel(name: &[u8]) -> Result<&[u8], error::RespError> {
     if name.len() <= CHANNEL_BYTES_MAX {
         return Ok(name);
     }
-    Err(format!("ERR a channel's name has at most {CHANNEL_BYTES_MAX} bytes, this one has {}", name.len()).into())
+    Err(format!("ERR channel name cannot be longer than {CHANNEL_BYTES_MAX} bytes, got {}", name.len()).into())
 }
 
-/// Whether an argument is the first of two words.
+/// Returns `true` if `argument` is `first`, `false` if it is `second`, and a syntax error otherwise.
 fn either(argument: &[u8], first: &str, second: &str) -> Result<bool, &'static str> {
     if is(argument, first) || is(argument, second) { Ok(is(argument, first)) } else { Err(error::SYNTAX) }
 }

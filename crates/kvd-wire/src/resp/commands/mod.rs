@@ -1,13 +1,13 @@
-//! Commands: the record of each, how a request finds its record, and what it means. A command of data becomes commands for the
-//! store; any other becomes an [`Action`], which a server carries out.
+//! Looks up Redis commands and parses their arguments into a [`Plan`]. Data commands become store commands. All other
+//! commands become an [`Action`], which the server executes.
 //!
-//! | file | what it owns |
+//! | Module | Purpose |
 //! |---|---|
-//! | `table` | one record for each command: COMMAND, its documentation and the dispatch come from it |
-//! | `strings`, `keys`, `expiry`, `bits`, `scripts`, `messages`, `cluster`, `others` | how arguments become a [`Plan`] |
-//! | `conditional` | the conditions of SET, DELEX and DELIFEQ |
-//! | `action` | what only a server can do |
-//! | `missing` | commands on types that kvd doesn't have |
+//! | `table` | The command table, which drives dispatch, COMMAND and COMMAND DOCS |
+//! | `strings`, `keys`, `expiry`, `bits`, `scripts`, `messages`, `cluster`, `others` | Argument parsing |
+//! | `conditional` | The conditions of SET, DELEX and DELIFEQ |
+//! | `action` | Commands that the server handles itself |
+//! | `missing` | Errors for unsupported data types |
 
 mod action;
 mod bits;
@@ -35,66 +35,63 @@ pub use messages::{Messages, Naming, Tracking, TrackingMode, TrackingOptions};
 pub use scripts::Eval;
 pub use table::RECORDS;
 
-/// Everything that is known of a command. One that belongs to another is named after it: `client|id`.
+/// The metadata and parser of one command. A subcommand's name includes its parent, as in `client|id`.
 #[derive(Debug)]
 pub struct CommandSpec {
-    /// In lower case.
+    /// The command name in lower case.
     pub name: &'static str,
-    /// Arguments, those of the name included; at least so many, if negative.
+    /// The number of arguments, including the command name. A negative value -N means at least N.
     pub arity: i8,
-    /// What kind of command it is.
     pub flags: Flags,
-    /// Which arguments are keys.
     pub keys: KeyArguments,
-    /// To whom it belongs.
     pub group: Group,
-    /// The version of Redis that had it first.
+    /// The Redis version that introduced the command.
     pub since: &'static str,
-    /// Of what its time depends on.
+    /// The time complexity that COMMAND DOCS reports.
     pub complexity: &'static str,
-    /// Its arguments as people write them down: `key [NX|XX] [EX seconds]`.
+    /// The argument synopsis, such as `key [NX|XX] [EX seconds]`.
     pub syntax: &'static str,
-    /// What it does, in a line.
+    /// The one-line description that COMMAND DOCS and HELP show.
     pub summary: &'static str,
     build: Build,
 }
 
-/// How a command's arguments become what it means.
+/// A function that parses a command's arguments into a plan.
 type Build = for<'r> fn(&'static CommandSpec, &Request<'r>) -> Built<'r>;
 
-/// What a request means, or why it means nothing.
+/// The result of parsing a request's arguments.
 pub type Built<'r> = Result<Plan<'r>, RespError>;
 
-/// What is true of a command.
+/// A set of command flags, most of which COMMAND INFO reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flags(u16);
 
 impl Flags {
-    /// It may change data.
+    /// The command may modify data.
     pub const WRITE: Flags = Flags(1);
-    /// It looks at data and changes none.
+    /// The command reads data and does not modify it.
     pub const READ: Flags = Flags(1 << 1);
-    /// It may need memory.
+    /// The command may increase memory usage.
     pub const DENYOOM: Flags = Flags(1 << 2);
-    /// It is about the server.
+    /// The command is administrative.
     pub const ADMIN: Flags = Flags(1 << 3);
-    /// It is not for scripts.
+    /// The command is not allowed in scripts.
     pub const NOSCRIPT: Flags = Flags(1 << 4);
-    /// It is answered while the store is loading.
+    /// The command is allowed while the store is loading.
     pub const LOADING: Flags = Flags(1 << 5);
-    /// It is answered by a replica that has lost its source.
+    /// The command is allowed on a replica that has lost contact with its leader.
     pub const STALE: Flags = Flags(1 << 6);
-    /// It takes constant or logarithmic time.
+    /// The command runs in constant or logarithmic time.
     pub const FAST: Flags = Flags(1 << 7);
-    /// Clients that have not said who they are may use it, too.
+    /// The command is allowed before authentication.
     pub const NO_AUTH: Flags = Flags(1 << 8);
-    /// It can't be queued.
+    /// The command cannot be queued in a MULTI block.
     pub const NO_MULTI: Flags = Flags(1 << 9);
-    /// It runs a script. Its second argument says how many keys follow.
+    /// The command runs a script, and its second argument is the number of keys.
     pub const MOVABLE_KEYS: Flags = Flags(1 << 10);
-    /// It is carried out at once after MULTI, too.
+    /// The command executes immediately, even inside a MULTI block.
     pub const NOW: Flags = Flags(1 << 11);
-    /// It has subcommands.
+    /// The command has subcommands.
     pub const CONTAINER: Flags = Flags(1 << 12);
 
     const NAMES: [&'static str; 11] = [
@@ -115,30 +112,32 @@ impl Flags {
         Flags(self.0 | other.0)
     }
 
-    /// Whether all of `flags` are true.
+    /// Returns whether all of `flags` are set.
     pub fn has(self, flags: Flags) -> bool {
         self.0 & flags.0 == flags.0
     }
 
-    /// As Redis names them. [`Flags::NOW`] and [`Flags::CONTAINER`] have no name.
+    /// Returns the Redis names of the flags that are set. [`Flags::NOW`] and [`Flags::CONTAINER`] are internal and have
+    /// no name.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         Flags::NAMES.into_iter().enumerate().filter(move |(bit, _)| self.0 >> bit & 1 == 1).map(|(_, name)| name)
     }
 }
 
-/// Which arguments are keys, counted from the name on, which is 0.
+/// The positions of a command's key arguments. The command name is at position 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyArguments {
-    /// The first one; 0 if there is none.
+    /// The position of the first key, or 0 if the command has no keys.
     pub first: i8,
-    /// The last one; from the end, if negative. It is 0 if the argument before the first key gives the number of keys.
+    /// The position of the last key, counted from the end if negative. It is 0 if the argument before the first key
+    /// gives the number of keys.
     pub last: i8,
-    /// From one to the next.
+    /// The distance between consecutive keys.
     pub step: i8,
 }
 
 impl KeyArguments {
-    /// The keys of a request.
+    /// Returns the key arguments of `request`.
     pub fn of<'r>(self, request: &Request<'r>) -> impl Iterator<Item = &'r [u8]> + use<'r> {
         let [first, last, step] = [self.first, self.last, self.step].map(|at| usize::from(at.unsigned_abs()));
         let last = if self.is_counted() {
@@ -165,35 +164,26 @@ impl KeyArguments {
     const PAIRS: KeyArguments = KeyArguments { first: 1, last: -1, step: 2 };
     const COUNTED_PAIRS: KeyArguments = KeyArguments { first: 2, last: 0, step: 2 };
     const FROM_SECOND: KeyArguments = KeyArguments { first: 2, last: -1, step: 1 };
-    /// Behind a subcommand.
+    /// A single key that follows a subcommand name.
     const SECOND: KeyArguments = KeyArguments { first: 2, last: 2, step: 1 };
 }
 
-/// To whom a command belongs.
+/// The group under which the Redis documentation lists a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Group {
-    /// Values.
     String,
-    /// Keys, whatever they hold.
     Generic,
-    /// Channels.
     PubSub,
-    /// The connection.
     Connection,
-    /// The server.
     Server,
-    /// Many commands as one.
     Transactions,
-    /// The bits of values.
     Bitmap,
-    /// Lua scripts.
     Scripting,
-    /// Which node serves which keys.
     Cluster,
 }
 
 impl Group {
-    /// As COMMAND DOCS has it.
+    /// Returns the group's name as COMMAND DOCS reports it.
     pub fn name(self) -> &'static str {
         match self {
             Group::String => "string",
@@ -209,58 +199,51 @@ impl Group {
     }
 }
 
-/// What a request means.
+/// A parsed request that is ready to execute.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Plan<'r> {
-    /// GET, and nothing around it: there is none that is asked for more often.
+    /// A plain GET. It has its own variant because it is the most frequent command.
     Get(Key<'r>),
-    /// Something to be asked of the store, and what is told of its replies.
+    /// Store commands to execute, and the format of the reply.
     Data(Commands<'r>, ReplyFormat),
-    /// Something that the server does.
+    /// A command that the server handles itself.
     Action(Action<'r>),
 }
 
-/// Commands for the store that take effect together.
+/// The store commands for one request, which take effect atomically.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Commands<'r> {
-    /// One alone.
     One(Command<'r>),
-    /// Some, of which one that fails doesn't keep the others from being carried out.
+    /// Several commands. If one fails, the others are still executed.
     Several(Vec<Command<'r>>),
 }
 
 impl CommandSpec {
-    /// What `request`, which found this record, means.
-    ///
-    /// # Errors
-    /// [`RespError`].
+    /// Parses the arguments of `request`, which must be a request for this command.
     pub fn plan<'r>(&'static self, request: &Request<'r>) -> Built<'r> {
         (self.build)(self, request)
     }
 
-    /// Returns whether it is PUBLISH or SPUBLISH.
+    /// Returns whether the command is PUBLISH or SPUBLISH.
     pub fn publishes(&self) -> bool {
         matches!(self.name, "publish" | "spublish")
     }
 
-    /// Returns whether it subscribes or unsubscribes.
+    /// Returns whether the command subscribes or unsubscribes.
     pub fn changes_subscriptions(&self) -> bool {
         self.group == Group::PubSub && self.flags.has(Flags::NO_MULTI)
     }
 
-    /// The command it belongs to, if it is a subcommand.
+    /// Returns the name of the parent command if this is a subcommand.
     pub fn container(&self) -> Option<&'static str> {
         self.name.split_once('|').map(|(container, _)| container)
     }
 }
 
-/// The record of what `request` asks for.
-///
-/// # Errors
-/// There is none, or it wants another number of arguments.
+/// Looks up the command that `request` names. Fails if the command is unknown or has the wrong number of arguments.
 #[inline]
 pub fn find(request: &Request<'_>) -> Result<&'static CommandSpec, RespError> {
-    // Most requests are these, and are spared the index.
+    // GET and SET are the most frequent commands, so they skip the hash lookup.
     match (request.get(0), request.len()) {
         (b"GET" | b"get", 2) => Ok(GET),
         (b"SET" | b"set", 3..) => Ok(const { named(b"set") }),
@@ -268,10 +251,9 @@ pub fn find(request: &Request<'_>) -> Result<&'static CommandSpec, RespError> {
     }
 }
 
-/// The record of GET.
 pub const GET: &CommandSpec = named(b"get");
 
-/// The record with this name of three letters, for the compiler.
+/// Looks up a command with a three-letter name at compile time.
 const fn named(name: &[u8; 3]) -> &'static CommandSpec {
     let mut at = 0;
     while !matches!(RECORDS[at].name.as_bytes(), [a, b, c] if *a == name[0] && *b == name[1] && *c == name[2]) {
@@ -294,20 +276,20 @@ fn find_other(request: &Request<'_>) -> Result<&'static CommandSpec, RespError> 
     Ok(record)
 }
 
-/// The refusal of a command that the server does not have.
+/// Returns the error for an unknown or unsupported command.
 #[cold]
 pub fn unknown(request: &Request<'_>) -> RespError {
     missing::refusal(request.get(0)).unwrap_or_else(|| error::unknown_command(request.get(0), request.from(1)))
 }
 
-/// Longer than all names, in bytes.
+/// An upper bound on the length of a command name, including its subcommand.
 const NAME_BYTES_MAX: usize = 24;
 
-/// Places of the index: so many that most names have one to themselves.
+/// The number of slots in the command hash table. It is large enough that most names do not collide.
 const PLACES: usize = 512;
 
-/// The position in [`RECORDS`] of the name that belongs in each place, plus 1; 0 where there is none. A name whose place is taken
-/// has the next free one.
+/// A hash table of command names with linear probing. Each slot holds an index into [`RECORDS`] plus 1, or 0 if it is
+/// empty.
 static INDEX: [u8; PLACES] = {
     let mut index = [0; PLACES];
     let mut at = 0;
@@ -323,18 +305,18 @@ static INDEX: [u8; PLACES] = {
     index
 };
 
-/// Where a name belongs in the index, however it is capitalised.
+/// Returns the hash table slot for `name`, ignoring case.
 const fn place(name: &[u8]) -> usize {
     let (mut hash, mut at) = (name.len(), 0);
     while at < name.len() {
-        // The bit by which small letters differ from capitals.
+        // Setting bit 0x20 converts an ASCII letter to lower case.
         hash = hash.wrapping_mul(31).wrapping_add((name[at] | 0x20) as usize);
         at += 1;
     }
     (hash ^ hash >> 8) % PLACES
 }
 
-/// The record with this name, however it is capitalised; that of a subcommand has `sub` as well.
+/// Looks up a command, or its subcommand `sub`, ignoring case.
 pub fn lookup(name: &[u8], sub: Option<&[u8]>) -> Option<&'static CommandSpec> {
     let Some(sub) = sub else {
         return if name.contains(&b'|') { None } else { indexed(name) };
@@ -363,7 +345,7 @@ fn indexed(name: &[u8]) -> Option<&'static CommandSpec> {
 }
 
 impl CommandSpec {
-    /// The records of its subcommands, which follow it.
+    /// Returns the command's subcommands, which directly follow it in the sorted table.
     pub fn subcommands(&self) -> impl Iterator<Item = &'static CommandSpec> {
         let begin = RECORDS.partition_point(|record| record.name <= self.name);
         let name = self.name;
@@ -371,29 +353,27 @@ impl CommandSpec {
     }
 }
 
-/// The argument as a key.
+/// Returns argument `index` as a key in the request's database.
 #[inline]
 fn key<'r>(request: &Request<'r>, index: usize) -> Result<Key<'r>, RespError> {
     let key = Key::new(request.get(index)).map_err(|error| format!("ERR {error}"))?;
     Ok(key.in_database(request.database()))
 }
 
-/// The database with this number.
 fn database(number: i64) -> Result<Database, RespError> {
     u8::try_from(number).ok().and_then(Database::new).ok_or(error::DB_OUT_OF_RANGE.into())
 }
 
-/// All arguments from `index` on as keys.
+/// Returns all arguments from position `index` onward as keys.
 fn keys_from<'r>(request: &Request<'r>, index: usize) -> Result<Vec<Key<'r>>, RespError> {
     (index..request.len()).map(|index| key(request, index)).collect()
 }
 
-/// The argument as an integer.
 fn integer(request: &Request<'_>, index: usize) -> Result<i64, RespError> {
     super::number::integer(request.get(index)).ok_or(error::NOT_AN_INTEGER.into())
 }
 
-/// One command, and what is told of its reply.
+/// Returns a plan with a single store command and the given reply format.
 fn one<'r>(command: Command<'r>, shape: ReplyFormat) -> Built<'r> {
     Ok(Plan::Data(Commands::One(command), shape))
 }
@@ -402,7 +382,7 @@ fn action(action: Action<'_>) -> Built<'_> {
     Ok(Plan::Action(action))
 }
 
-/// Whether an argument is this word, which is given in lower case.
+/// Returns whether `argument` equals `word`, ignoring ASCII case.
 fn is(argument: &[u8], word: &str) -> bool {
     argument.eq_ignore_ascii_case(word.as_bytes())
 }
@@ -412,7 +392,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_is_in_order_and_names_are_found_however_they_are_written() {
+    fn table_is_sorted_and_lookup_ignores_case() {
         assert!(RECORDS.is_sorted_by(|a, b| a.name < b.name), "sort the table by name");
         for record in RECORDS {
             assert_eq!(record.name, record.name.to_ascii_lowercase());

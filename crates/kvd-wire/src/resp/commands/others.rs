@@ -1,4 +1,4 @@
-//! Commands on the connection, the server and transactions, and walks over the keys: how their arguments become an [`Action`].
+//! Parses connection, server, transaction and key scan commands into an [`Action`].
 
 use std::time::Duration;
 
@@ -11,16 +11,16 @@ use crate::resp::error;
 use crate::resp::number;
 use crate::resp::parse::Request;
 
-/// Keys that SCAN looks at when nobody says how many.
+/// The default COUNT of SCAN.
 const SCAN_COUNT: usize = 10;
 
-/// Longest text that a client can have kept about itself, in bytes.
+/// The maximum length of a client name, library name or library version, in bytes.
 const CLIENT_TEXT_BYTES_MAX: usize = 256;
 
-/// Commands that can be asked about by name at once: more than there are.
+/// The maximum number of names in one COMMAND INFO or COMMAND DOCS request. It exceeds the number of commands.
 const NAMES_MAX: usize = 256;
 
-/// Commands that are an action by their name alone.
+/// Defines the parsers for commands that take no arguments.
 macro_rules! plain {
     ($($name:ident $action:ident;)*) => {
         $(pub(super) fn $name<'r>(_: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
@@ -53,7 +53,7 @@ plain! {
     unwatch Unwatch;
 }
 
-/// A command that has subcommands, without one.
+/// Rejects a container command that was sent without a subcommand.
 pub(super) fn container<'r>(record: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
     Err(error::arity(record.name))
 }
@@ -128,7 +128,8 @@ pub(super) fn read_write<'r>(_: &'static CommandSpec, _: &Request<'r>) -> Built<
     action(Action::ReadWrite)
 }
 
-/// A name that CLIENT LIST can show in a line of words.
+/// Validates a client name. CLIENT LIST separates fields with spaces, so the name must be printable and contain no
+/// spaces.
 fn client_name(name: &[u8]) -> Result<&[u8], error::RespError> {
     if !is_printable(name) {
         return Err(error::BAD_CLIENT_NAME.into());
@@ -137,12 +138,13 @@ fn client_name(name: &[u8]) -> Result<&[u8], error::RespError> {
     Ok(name)
 }
 
-/// It is kept for as long as the connection is there, and shown in every list.
+/// Limits the length of a client attribute, which is stored for the life of the connection and shown in every CLIENT
+/// LIST.
 fn check_client_text(what: &str, text: &[u8]) -> Result<(), error::RespError> {
     if text.len() <= CLIENT_TEXT_BYTES_MAX {
         return Ok(());
     }
-    Err(format!("ERR {what} cannot be longer than {CLIENT_TEXT_BYTES_MAX} bytes, this is {}", text.len()).into())
+    Err(format!("ERR {what} cannot be longer than {CLIENT_TEXT_BYTES_MAX} bytes, got {}", text.len()).into())
 }
 
 fn is_printable(text: &[u8]) -> bool {
@@ -170,7 +172,8 @@ pub(super) fn client_setinfo<'r>(_: &'static CommandSpec, request: &Request<'r>)
     action(Action::ClientSetInfo(attribute, value))
 }
 
-/// Whether clients of a type have subscriptions; none for a type that no connection has.
+/// Parses a client type and returns whether it means subscribers. Returns `None` for the replication types, which no
+/// kvd connection has.
 fn is_subscriber(name: &[u8]) -> Result<Option<bool>, error::RespError> {
     const TYPES: [&str; 5] = ["master", "slave", "replica", "pubsub", "normal"];
     if !TYPES.into_iter().any(|known| is(name, known)) {
@@ -276,11 +279,11 @@ pub(super) fn command_list<'r>(_: &'static CommandSpec, request: &Request<'r>) -
     action(Action::CommandList(filter))
 }
 
-/// The names after the subcommand; none for all.
+/// Returns the command names that follow the subcommand, or `None` if there are none, which selects all commands.
 fn names<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Result<Option<Vec<&'r [u8]>>, error::RespError> {
     let count = request.len() - 2;
     if count > NAMES_MAX {
-        return Err(format!("ERR '{}' takes at most {NAMES_MAX} names, this request has {count}", record.name).into());
+        return Err(format!("ERR '{}' takes at most {NAMES_MAX} names, got {count}", record.name).into());
     }
     Ok((count > 0).then(|| request.from(2).collect()))
 }
@@ -335,12 +338,13 @@ pub(super) fn bgsave<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Buil
     }
 }
 
-/// However it is asked for, the end is in order: what is to be on disk is put there.
+/// Parses SHUTDOWN. Its options are validated but ignored: the server always shuts down gracefully and flushes pending
+/// writes to disk.
 pub(super) fn shutdown<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     const WORDS: [&str; 4] = ["save", "nosave", "now", "force"];
     let says = |known| request.from(1).any(|word| is(word, known));
     if request.len() == 2 && says("abort") {
-        // Whoever is still answered is not being shut down.
+        // A server that still accepts commands is not shutting down, so there is nothing to abort.
         return Err("ERR No shutdown in progress.".into());
     }
     let is_known = request.from(1).all(|word| WORDS.into_iter().any(|known| is(word, known)));

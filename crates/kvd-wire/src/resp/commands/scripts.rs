@@ -1,36 +1,35 @@
-//! EVAL and SCRIPT: how their arguments become an [`Action`]. Knows nothing of Lua.
+//! Parses EVAL and SCRIPT commands into an [`Action`].
 
 use super::{Action, Built, CommandSpec, Flags, action, integer, is};
 use crate::resp::parse::Request;
 
-/// A script that is to run.
+/// A request to run a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Eval<'r> {
-    /// Its text, or the SHA-1 of that in hexadecimal.
+    /// The script's source, or its SHA-1 digest in hexadecimal.
     pub script: &'r [u8],
-    /// `script` is a SHA-1.
+    /// Whether `script` is a digest rather than source code.
     pub is_digest: bool,
-    /// It must not write.
     pub is_read_only: bool,
-    /// The keys, then the other arguments.
+    /// The keys, followed by the other arguments.
     words: Vec<&'r [u8]>,
-    /// How many of `words` are keys.
+    /// The number of keys at the start of `words`.
     keys: usize,
 }
 
 impl<'r> Eval<'r> {
-    /// The keys that it declares: KEYS.
+    /// Returns the declared keys, which the script sees as KEYS.
     pub fn keys(&self) -> &[&'r [u8]] {
         &self.words[..self.keys]
     }
 
-    /// The other arguments: ARGV.
+    /// Returns the non-key arguments, which the script sees as ARGV.
     pub fn arguments(&self) -> &[&'r [u8]] {
         &self.words[self.keys..]
     }
 }
 
-/// EVAL, EVALSHA and their read-only forms.
+/// Parses EVAL, EVALSHA and their read-only variants.
 pub(super) fn eval<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let keys = usize::try_from(integer(request, 2)?).map_err(|_| "ERR Number of keys can't be negative")?;
     if keys > request.len() - 3 {

@@ -1,5 +1,5 @@
-//! Commands on values: their arguments, and the store's command that each becomes. Which options go together, and which mistake
-//! is told first, follows Redis 7.
+//! Translates string commands into store commands. The allowed option combinations and the order of errors follow
+//! Redis 7.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -15,7 +15,7 @@ use crate::resp::number;
 use crate::resp::parse::Request;
 use crate::resp::reply::ReplyFormat;
 
-/// Two commands of one key that take effect together; what is told is the value that the first found.
+/// Returns a plan that atomically reads `key` and then executes `then`. The reply is the key's previous value.
 fn with_previous<'r>(key: &Key<'r>, then: Command<'r>) -> Built<'r> {
     let get = Command::Get { key: key.clone() };
     Ok(Plan::Data(Commands::Several(vec![get, then]), ReplyFormat::Previous))
@@ -92,16 +92,17 @@ pub(super) fn set<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Bu
     one(Command::Set(set), ReplyFormat::Set)
 }
 
-/// What an option of SET or GETEX says of the expiry.
+/// An expiry option of SET or GETEX.
 enum Expiry {
-    /// A word that needs no time: KEEPTTL, PERSIST.
+    /// An option without an argument: KEEPTTL or PERSIST.
     Plain(Ttl),
-    /// With the argument that has the time.
+    /// A time format and the position of its argument.
     Moment(Moment, usize),
 }
 
 impl Expiry {
-    /// The option at `at`, if it is one and goes with what was said `before` it. `plain` is the command's word without a time.
+    /// Parses the expiry option at position `at`. Returns `None` if there is no such option or it conflicts with the
+    /// earlier option `before`. `plain` is the command's argument-less option and its meaning.
     fn said(request: &Request<'_>, at: usize, before: &Option<Expiry>, plain: (&str, Ttl)) -> Option<Expiry> {
         let word = request.get(at);
         if is(word, plain.0) {
@@ -116,7 +117,7 @@ impl Expiry {
         fits.then_some(Expiry::Moment(moment, at + 1))
     }
 
-    /// Arguments behind the word.
+    /// Returns the number of arguments that follow the option name.
     fn values(&self) -> usize {
         usize::from(matches!(self, Expiry::Moment(..)))
     }
@@ -170,7 +171,7 @@ pub(super) fn getex<'r>(record: &'static CommandSpec, request: &Request<'r>) -> 
     with_previous(&key, Command::Modify(Modify { key: key.clone(), rule, condition: Condition::Always }))
 }
 
-/// Pairs of key and value. Of a key that is named twice the last value counts.
+/// Parses key-value pairs. If a key occurs more than once, its last value is used.
 fn pairs<'r>(
     record: &'static CommandSpec,
     request: &Request<'r>,
@@ -234,7 +235,7 @@ pub(super) fn append<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Buil
 pub(super) fn setrange<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let offset = usize::try_from(integer(request, 2)?).map_err(|_| error::OFFSET_OUT_OF_RANGE)?;
     if request.get(3).is_empty() {
-        // Nothing is written, wherever that would be.
+        // An empty SETRANGE writes nothing at any offset, so only return the current length.
         return one(Command::Peek { key: key(request, 1)? }, ReplyFormat::Length);
     }
     modify(request, Rule::SetRange { offset, bytes: request.value(3) }, ReplyFormat::Length)

@@ -1,5 +1,5 @@
-//! The table of commands, in order of their names: `name arity [flags] keys group since complexity`, then the syntax of the
-//! arguments, a summary, and who reads them. What is not here is an unknown command.
+//! The table of supported commands, sorted by name. Each entry has the form `name arity [flags] keys group since
+//! complexity`, followed by the argument syntax, a summary and the parser function.
 
 use super::{
     CommandSpec, Flags, Group, KeyArguments, bits, cluster, conditional, expiry, keys, messages, others, scripts,
@@ -24,7 +24,6 @@ macro_rules! records {
     };
 }
 
-/// All commands.
 pub static RECORDS: &[CommandSpec] = records! {
     "acl" -2 [CONTAINER] NONE Server "6.0.0" "Depends on subcommand."
         "" "A container for Access List Control commands." others::container;
@@ -35,26 +34,26 @@ pub static RECORDS: &[CommandSpec] = records! {
     "append" 3 [WRITE DENYOOM FAST] ONE String "2.0.0" "O(N) with N being the length of the value"
         "key value" "Appends to the value of a key. Creates the key if it doesn't exist." strings::append;
     "asking" 1 [NOSCRIPT FAST NO_MULTI] NONE Cluster "3.0.0" "O(1)"
-        "" "Changes nothing: kvd never answers ASK." cluster::asking;
+        "" "Has no effect, because kvd never sends ASK redirections." cluster::asking;
     "auth" -2 [NOSCRIPT LOADING STALE FAST NO_AUTH] NONE Connection "1.0.0" "O(1)"
         "[username] password" "Authenticates the connection." others::auth;
     "bgsave" -1 [ADMIN NOSCRIPT] NONE Server "1.0.0" "O(1)"
-        "[SCHEDULE]" "Has a snapshot made, and doesn't wait for it." others::bgsave;
+        "[SCHEDULE]" "Starts a snapshot in the background." others::bgsave;
     "bitcount" -2 [READ] ONE Bitmap "2.6.0" "O(N)"
-        "key [start end [BYTE|BIT]]" "Counts the bits of a value that are set." bits::bitcount;
+        "key [start end [BYTE|BIT]]" "Counts the set bits in a value." bits::bitcount;
     "bitfield" -2 [WRITE DENYOOM] ONE Bitmap "3.2.0" "O(N) with N being the length of the value"
         "key [GET encoding offset] [OVERFLOW WRAP|SAT|FAIL] [SET encoding offset value] [INCRBY encoding offset increment]"
         "Reads, sets and increments integers inside a value." bits::bitfield;
     "bitfield_ro" -2 [READ FAST] ONE Bitmap "6.0.0" "O(1) for each field"
         "key [GET encoding offset]" "Reads integers inside a value." bits::bitfield;
     "bitop" -4 [WRITE DENYOOM] FROM_SECOND Bitmap "2.6.0" "O(N)"
-        "operation destkey key..." "Combines values bit by bit, by AND, OR, XOR or NOT, and stores the result." bits::bitop;
+        "operation destkey key..." "Combines values with bitwise AND, OR, XOR or NOT, and stores the result." bits::bitop;
     "bitpos" -3 [READ] ONE Bitmap "2.8.7" "O(N)"
-        "key bit [start [end [BYTE|BIT]]]" "Finds the first bit of a value that is 1, or 0." bits::bitpos;
+        "key bit [start [end [BYTE|BIT]]]" "Finds the first set or clear bit in a value." bits::bitpos;
     "client" -2 [CONTAINER] NONE Connection "2.4.0" "Depends on subcommand."
         "" "A container for client connection commands." others::container;
     "client|caching" 3 [NOSCRIPT LOADING STALE] NONE Connection "6.0.0" "O(1)"
-        "YES|NO" "Says whether the keys of the next command are tracked." messages::caching;
+        "YES|NO" "Controls whether the keys of the next command are tracked." messages::caching;
     "client|getname" 2 [NOSCRIPT LOADING STALE] NONE Connection "2.6.9" "O(1)"
         "" "Returns the name of the connection." others::client_getname;
     "client|getredir" 2 [NOSCRIPT LOADING STALE] NONE Connection "6.0.0" "O(1)"
@@ -71,7 +70,7 @@ pub static RECORDS: &[CommandSpec] = records! {
     "client|list" -2 [ADMIN NOSCRIPT LOADING STALE] NONE Connection "2.4.0" "O(N) where N is the number of client connections"
         "[TYPE NORMAL|MASTER|REPLICA|PUBSUB] [ID client-id...]" "Lists open connections." others::client_list;
     "client|no-evict" 3 [ADMIN NOSCRIPT LOADING STALE] NONE Connection "7.0.0" "O(1)"
-        "ON|OFF" "Sets the client eviction mode of the connection. No connection is evicted." others::client_no_evict;
+        "ON|OFF" "Has no effect, because kvd never evicts connections." others::client_no_evict;
     "client|reply" 3 [NOSCRIPT LOADING STALE NO_MULTI] NONE Connection "3.2.0" "O(1)"
         "ON|OFF|SKIP" "Turns replies on or off, or skips the next reply." others::client_reply;
     "client|setinfo" 4 [NOSCRIPT LOADING STALE] NONE Connection "7.2.0" "O(1)"
@@ -84,19 +83,19 @@ pub static RECORDS: &[CommandSpec] = records! {
     "client|trackinginfo" 2 [NOSCRIPT LOADING STALE] NONE Connection "6.2.0" "O(1)"
         "" "Returns the tracking options of the connection." messages::trackinginfo;
     "cluster" -2 [CONTAINER] NONE Cluster "3.0.0" "Depends on subcommand."
-        "" "A container for questions about a store with partitions." others::container;
+        "" "A container for commands that describe a partitioned store." others::container;
     "cluster|help" 2 [LOADING STALE] NONE Cluster "5.0.0" "O(1)"
         "" "Returns helpful text about the different subcommands." others::help;
     "cluster|info" 2 [NOSCRIPT STALE NO_MULTI] NONE Cluster "3.0.0" "O(N) where N is the number of partitions"
-        "" "Returns the state of a store with partitions." cluster::info;
+        "" "Returns the state of a partitioned store." cluster::info;
     "cluster|keyslot" 3 [NOSCRIPT STALE NO_MULTI] NONE Cluster "3.0.0" "O(N) where N is the length of the name"
         "name" "Returns the hash slot of a key." cluster::keyslot;
     "cluster|myid" 2 [NOSCRIPT STALE NO_MULTI] NONE Cluster "3.0.0" "O(1)"
         "" "Returns the ID of this node." cluster::myid;
     "cluster|nodes" 2 [NOSCRIPT STALE NO_MULTI] NONE Cluster "3.0.0" "O(N) where N is the number of partitions"
-        "" "Returns the nodes, and the slots that each leads." cluster::nodes;
+        "" "Returns the nodes and the slots for which each node is the leader." cluster::nodes;
     "cluster|shards" 2 [NOSCRIPT STALE NO_MULTI] NONE Cluster "7.0.0" "O(N) where N is the number of partitions"
-        "" "Returns the slots that each node leads." cluster::shards;
+        "" "Returns the slots for which each node is the leader." cluster::shards;
     "cluster|slots" 2 [NOSCRIPT STALE NO_MULTI] NONE Cluster "3.0.0" "O(N) where N is the number of partitions"
         "" "Returns the slots of each partition, and its leader." cluster::slots;
     "command" -1 [LOADING STALE CONTAINER] NONE Server "2.8.13" "O(N) where N is the total number of commands"
@@ -130,7 +129,7 @@ pub static RECORDS: &[CommandSpec] = records! {
     "decrby" 3 [WRITE DENYOOM FAST] ONE String "1.0.0" "O(1)"
         "key decrement" "Decrements a number from the integer value of a key." strings::decrby;
     "del" -2 [WRITE] ALL Generic "1.0.0" "O(N) where N is the number of keys"
-        "key..." "Deletes one or more keys, all or none." keys::del;
+        "key..." "Deletes one or more keys atomically." keys::del;
     "delex" -2 [WRITE FAST] ONE String "8.4.0" "O(N) where N is the length of the value"
         "key [IFEQ comparison-value|IFNE comparison-value|IFDEQ digest|IFDNE digest]"
         "Deletes a key if its value passes a comparison." conditional::delex;
@@ -145,11 +144,11 @@ pub static RECORDS: &[CommandSpec] = records! {
     "eval" -3 [NOSCRIPT STALE MOVABLE_KEYS] NONE Scripting "2.6.0" "Depends on the script."
         "script numkeys [key...] [arg...]" "Runs a Lua script as one transaction." scripts::eval;
     "eval_ro" -3 [READ NOSCRIPT STALE MOVABLE_KEYS] NONE Scripting "7.0.0" "Depends on the script."
-        "script numkeys [key...] [arg...]" "Runs a Lua script that must not write." scripts::eval;
+        "script numkeys [key...] [arg...]" "Runs a read-only Lua script." scripts::eval;
     "evalsha" -3 [NOSCRIPT STALE MOVABLE_KEYS] NONE Scripting "2.6.0" "Depends on the script."
-        "sha1 numkeys [key...] [arg...]" "Runs a known script as one transaction." scripts::eval;
+        "sha1 numkeys [key...] [arg...]" "Runs a cached Lua script as one transaction." scripts::eval;
     "evalsha_ro" -3 [READ NOSCRIPT STALE MOVABLE_KEYS] NONE Scripting "7.0.0" "Depends on the script."
-        "sha1 numkeys [key...] [arg...]" "Runs a known script that must not write." scripts::eval;
+        "sha1 numkeys [key...] [arg...]" "Runs a cached read-only Lua script." scripts::eval;
     "exec" 1 [NOSCRIPT LOADING STALE NOW] NONE Transactions "1.2.0" "Depends on commands in the transaction"
         "" "Executes all commands in a transaction." others::exec;
     "exists" -2 [READ FAST] ALL Generic "1.0.0" "O(N) where N is the number of keys"
@@ -200,7 +199,7 @@ pub static RECORDS: &[CommandSpec] = records! {
     "memory|usage" -3 [READ] SECOND Server "4.0.0" "O(1)"
         "key [SAMPLES count]" "Estimates the memory usage of a key." keys::memory_usage;
     "mget" -2 [READ FAST] ALL String "1.0.0" "O(N) where N is the number of keys"
-        "key..." "Returns the string values of one or more keys, all of one revision." strings::mget;
+        "key..." "Returns the string values of one or more keys, read at a single revision." strings::mget;
     "module" -2 [CONTAINER] NONE Server "4.0.0" "Depends on subcommand."
         "" "A container for module commands." others::container;
     "module|help" 2 [LOADING STALE] NONE Server "5.0.0" "O(1)"
@@ -210,9 +209,9 @@ pub static RECORDS: &[CommandSpec] = records! {
     "monitor" 1 [ADMIN NOSCRIPT LOADING STALE NO_MULTI] NONE Server "1.0.0" "O(1)"
         "" "Shows the requests of all clients as they arrive." others::monitor;
     "move" 3 [WRITE FAST] ONE Generic "1.0.0" "O(1)"
-        "key db" "Moves a key to a database that doesn't have it." keys::move_;
+        "key db" "Moves a key to another database, unless the key already exists there." keys::move_;
     "mset" -3 [WRITE DENYOOM] PAIRS String "1.0.1" "O(N) where N is the number of keys"
-        "key value [key value...]" "Sets the string values of one or more keys, all or none." strings::mset;
+        "key value [key value...]" "Sets the string values of one or more keys atomically." strings::mset;
     "msetex" -4 [WRITE DENYOOM] COUNTED_PAIRS String "8.4.0" "O(N) where N is the number of keys"
         "numkeys key value [key value...] [NX|XX] \
          [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]"
@@ -226,13 +225,13 @@ pub static RECORDS: &[CommandSpec] = records! {
     "object|encoding" 3 [READ] SECOND Generic "2.2.3" "O(1)"
         "key" "Returns the internal encoding that Redis would use for a value." keys::object_encoding;
     "object|freq" 3 [READ] SECOND Generic "4.0.0" "O(1)"
-        "key" "Not tracked." keys::object_freq;
+        "key" "Returns an error for an existing key, because kvd does not track access frequency." keys::object_freq;
     "object|help" 2 [LOADING STALE] NONE Generic "6.2.0" "O(1)"
         "" "Returns helpful text about the different subcommands." others::help;
     "object|idletime" 3 [READ] SECOND Generic "2.2.3" "O(1)"
-        "key" "Not tracked: 0 for every key that exists." keys::object_idletime;
+        "key" "Returns 0 for an existing key, because kvd does not track idle time." keys::object_idletime;
     "object|refcount" 3 [READ] SECOND Generic "2.2.3" "O(1)"
-        "key" "Returns the reference count of a value: 1." keys::object_refcount;
+        "key" "Returns the reference count of a value, which is always 1." keys::object_refcount;
     "persist" 2 [WRITE FAST] ONE Generic "2.2.0" "O(1)"
         "key" "Removes the expiration time of a key." expiry::persist;
     "pexpire" -3 [WRITE FAST] ONE Generic "2.6.0" "O(1)"
@@ -253,7 +252,7 @@ pub static RECORDS: &[CommandSpec] = records! {
     "publish" 3 [STALE FAST] NONE PubSub "2.0.0" "O(N) where N is the number of receivers and of all patterns"
         "channel message" "Sends a message to the subscribers of a channel." messages::publish;
     "pubsub" -2 [CONTAINER] NONE PubSub "2.8.0" "Depends on subcommand."
-        "" "A container for questions about subscriptions." others::container;
+        "" "A container for commands that inspect subscriptions." others::container;
     "pubsub|channels" -2 [LOADING STALE] NONE PubSub "2.8.0" "O(N) where N is the number of all channels"
         "[pattern]" "Returns the channels that have subscribers." messages::channels;
     "pubsub|help" 2 [LOADING STALE] NONE PubSub "6.2.0" "O(1)"
@@ -267,15 +266,15 @@ pub static RECORDS: &[CommandSpec] = records! {
     "pubsub|shardnumsub" -2 [LOADING STALE] NONE PubSub "7.0.0" "O(N) where N is the number of shard channels"
         "[shardchannel...]" "Returns how many subscribers each shard channel has." messages::numsub;
     "punsubscribe" -1 [NOSCRIPT LOADING STALE NO_MULTI] NONE PubSub "2.0.0" "O(N) where N is the number of patterns"
-        "[pattern...]" "Ends the subscriptions to these patterns, or to all." messages::punsubscribe;
+        "[pattern...]" "Unsubscribes from the given patterns, or from all patterns." messages::punsubscribe;
     "quit" -1 [NOSCRIPT LOADING STALE FAST NO_AUTH NOW] NONE Connection "1.0.0" "O(1)"
         "" "Closes the connection." others::quit;
     "randomkey" 1 [READ] NONE Generic "1.0.0" "O(1)"
         "" "Returns a random key name from the database." others::randomkey;
     "readonly" 1 [LOADING STALE FAST NO_MULTI] NONE Connection "3.0.0" "O(1)"
-        "" "Reads from a member of a cluster may be old from here on." others::read_only;
+        "" "Allows stale reads from a cluster member on this connection." others::read_only;
     "readwrite" 1 [LOADING STALE FAST NO_MULTI] NONE Connection "3.0.0" "O(1)"
-        "" "Reads from a member of a cluster are the newest from here on." others::read_write;
+        "" "Restores up-to-date reads from a cluster member on this connection." others::read_write;
     "rename" 3 [WRITE] TWO Generic "1.0.0" "O(1)"
         "key newkey" "Renames a key and overwrites the destination." keys::rename;
     "renamenx" 3 [WRITE FAST] TWO Generic "1.0.0" "O(1)"
@@ -283,31 +282,31 @@ pub static RECORDS: &[CommandSpec] = records! {
     "reset" 1 [NOSCRIPT LOADING STALE FAST NO_AUTH NOW] NONE Connection "6.2.0" "O(1)"
         "" "Resets the connection." others::reset;
     "role" 1 [NOSCRIPT LOADING STALE FAST] NONE Server "2.8.12" "O(1)"
-        "" "Returns the replication role: master, without replicas." others::role;
+        "" "Returns the replication role, which is always master with no replicas." others::role;
     "save" 1 [ADMIN NOSCRIPT NO_MULTI] NONE Server "1.0.0" "O(N) where N is the total number of keys"
-        "" "Has a snapshot made, and waits for it." others::save;
+        "" "Takes a snapshot and waits for it to finish." others::save;
     "scan" -2 [READ] NONE Generic "2.8.0" "O(1) for every call. O(N) for a complete iteration"
         "cursor [MATCH pattern] [COUNT count] [TYPE type]" "Iterates over the key names in the database." others::scan;
     "script" -2 [CONTAINER] NONE Scripting "2.6.0" "Depends on subcommand."
-        "" "A container for commands on known scripts." others::container;
+        "" "A container for script cache commands." others::container;
     "script|exists" -3 [NOSCRIPT] NONE Scripting "2.6.0" "O(N) where N is the number of scripts"
-        "sha1..." "Tells of each script whether it is known." scripts::exists;
-    "script|flush" -2 [NOSCRIPT] NONE Scripting "2.6.0" "O(N) where N is the number of known scripts"
-        "[ASYNC|SYNC]" "Forgets all scripts." scripts::flush;
+        "sha1..." "Determines whether scripts are in the script cache." scripts::exists;
+    "script|flush" -2 [NOSCRIPT] NONE Scripting "2.6.0" "O(N) where N is the number of cached scripts"
+        "[ASYNC|SYNC]" "Removes all scripts from the script cache." scripts::flush;
     "script|help" 2 [LOADING STALE] NONE Scripting "5.0.0" "O(1)"
         "" "Returns helpful text about the different subcommands." others::help;
     "script|kill" 2 [NOSCRIPT] NONE Scripting "2.6.0" "O(1)"
-        "" "Ends all scripts that take long. They change nothing." scripts::kill;
+        "" "Stops all long-running scripts and discards their writes." scripts::kill;
     "script|load" 3 [NOSCRIPT STALE] NONE Scripting "2.6.0" "O(N) with N being the length of the script"
-        "script" "Makes a script known, and returns its SHA-1." scripts::load;
+        "script" "Adds a script to the script cache and returns its SHA-1 digest." scripts::load;
     "select" 2 [LOADING STALE FAST] NONE Connection "1.0.0" "O(1)"
         "index" "Changes the selected database: 0 to 15." others::select;
     "set" -3 [WRITE DENYOOM] ONE String "1.0.0" "O(1)"
         "key value [NX|XX|IFEQ comparison-value|IFNE comparison-value|IFDEQ digest|IFDNE digest] [GET] \
          [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]"
-        "Sets the string value of a key, whatever it was." strings::set;
+        "Sets the string value of a key, replacing any existing value." strings::set;
     "setbit" 4 [WRITE DENYOOM] ONE Bitmap "2.2.0" "O(N) with N being the length of the value"
-        "key offset value" "Sets one bit of a value, and returns what it was." bits::bit;
+        "key offset value" "Sets one bit of a value and returns the previous bit." bits::bit;
     "setex" 4 [WRITE DENYOOM] ONE String "2.0.0" "O(1)"
         "key seconds value" "Sets the string value and expiration time of a key." strings::setex;
     "setnx" 3 [WRITE DENYOOM FAST] ONE String "1.0.0" "O(1)"
@@ -315,11 +314,11 @@ pub static RECORDS: &[CommandSpec] = records! {
     "setrange" 4 [WRITE DENYOOM] ONE String "2.2.0" "O(N) with N being the length of the value"
         "key offset value" "Overwrites a part of a string value with another by an offset." strings::setrange;
     "shutdown" -1 [ADMIN NOSCRIPT LOADING STALE NO_MULTI] NONE Server "1.0.0" "O(N) when saving, where N is the number of keys"
-        "[NOSAVE|SAVE] [NOW] [FORCE]" "Ends the server in order." others::shutdown;
+        "[NOSAVE|SAVE] [NOW] [FORCE]" "Shuts down the server gracefully." others::shutdown;
     "slowlog" -2 [CONTAINER] NONE Server "2.2.12" "Depends on subcommand."
         "" "A container for slow log commands." others::container;
     "slowlog|get" -2 [ADMIN LOADING STALE] NONE Server "2.2.12" "O(1)"
-        "[count]" "Returns the slow log's entries: none, no command is timed." others::slowlog_get;
+        "[count]" "Returns an empty list, because kvd does not keep a slow log." others::slowlog_get;
     "slowlog|help" 2 [LOADING STALE] NONE Server "6.2.0" "O(1)"
         "" "Returns helpful text about the different subcommands." others::help;
     "slowlog|len" 2 [ADMIN LOADING STALE] NONE Server "2.2.12" "O(1)"
@@ -339,7 +338,7 @@ pub static RECORDS: &[CommandSpec] = records! {
     "sunsubscribe" -1 [NOSCRIPT LOADING STALE NO_MULTI] NONE PubSub "7.0.0" "O(N) where N is the number of shard channels"
         "[shardchannel...]" "Unsubscribes from the given shard channels, or from all." messages::unsubscribe;
     "swapdb" 3 [WRITE] NONE Server "4.0.0" "O(N) where N is the number of keys in both databases"
-        "index1 index2" "Gives each of two databases the keys of the other." others::swapdb;
+        "index1 index2" "Swaps the contents of two databases." others::swapdb;
     "time" 1 [LOADING STALE FAST] NONE Server "2.6.0" "O(1)"
         "" "Returns the server time." others::time;
     "touch" -2 [READ FAST] ALL Generic "3.2.1" "O(N) where N is the number of keys"
@@ -349,9 +348,9 @@ pub static RECORDS: &[CommandSpec] = records! {
     "type" 2 [READ FAST] ONE Generic "1.0.0" "O(1)"
         "key" "Determines the type of value stored at a key." keys::type_;
     "unlink" -2 [WRITE FAST] ALL Generic "4.0.0" "O(N) where N is the number of keys"
-        "key..." "Deletes one or more keys, all or none." keys::del;
+        "key..." "Deletes one or more keys atomically." keys::del;
     "unsubscribe" -1 [NOSCRIPT LOADING STALE NO_MULTI] NONE PubSub "2.0.0" "O(N) where N is the number of channels"
-        "[channel...]" "Ends the subscriptions to these channels, or to all." messages::unsubscribe;
+        "[channel...]" "Unsubscribes from the given channels, or from all channels." messages::unsubscribe;
     "unwatch" 1 [NOSCRIPT LOADING STALE FAST] NONE Transactions "2.2.0" "O(1)"
         "" "Forgets about watched keys of a transaction." others::unwatch;
     "wait" 3 [] NONE Generic "3.0.0" "O(1)"
