@@ -135,7 +135,7 @@ fn client_names_and_library_info_are_limited() {
         ("CLIENT SETINFO lib-ver", "lib-ver"),
     ] {
         let refused = connection.tell(&format!("{begin} {over}"));
-        assert_eq!(refused, format!("(error) ERR {what} cannot be longer than 256 bytes, this is 257"), "{begin}");
+        assert_eq!(refused, format!("(error) ERR {what} cannot be longer than 256 bytes, got 257"), "{begin}");
         assert!(!connection.tell(&format!("{begin} {fits}")).starts_with("(error)"), "{begin}");
     }
     assert_eq!(connection.tell("CLIENT LIST").matches(&fits).count(), 3);
@@ -149,7 +149,7 @@ fn command_introspection_replies_are_limited() {
         assert!(matches!(connection.tell(&format!("COMMAND {command}{}", " set".repeat(256))).get(..1), Some("[")));
         let refused = connection.tell(&format!("COMMAND {command}{}", " set".repeat(257)));
         let name = format!("command|{}", command.to_ascii_lowercase());
-        assert_eq!(refused, format!("(error) ERR '{name}' takes at most 256 names, this request has 257"));
+        assert_eq!(refused, format!("(error) ERR '{name}' takes at most 256 names, got 257"));
     }
 
     connection.tell("MULTI");

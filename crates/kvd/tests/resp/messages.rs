@@ -96,7 +96,7 @@ fn subscriptions_above_a_limit_are_rejected_entirely() {
     for (command, count, length, refusal) in [
         ("PSUBSCRIBE", 10_001, 1, "at most 10000 patterns"),
         ("PSUBSCRIBE", 2, 1_025, "at most 1024 bytes"),
-        ("SUBSCRIBE", 2, 70_000, "at most 65536 bytes"),
+        ("SUBSCRIBE", 2, 70_000, "longer than 65536 bytes"),
         ("SUBSCRIBE", 40, 60_000, "OOM the subscriptions"),
     ] {
         let names = (0..count).map(|number| format!("{number}{}", "n".repeat(length)));

@@ -18,7 +18,7 @@ from suites import KNOWN, SUITES
 PART_SECONDS_MAX = 600
 
 # Client libraries strip the leading "ERR".
-MISSING_TYPE = re.compile(r"kvd has no (hashes|sets|lists|sorted sets|streams)")
+MISSING_TYPE = re.compile(r"kvd does not support (hashes|sets|lists|sorted sets|streams)")
 
 Result = collections.namedtuple("Result", "state text")
 NOT_RUN = Result("not run", "")
