@@ -1,15 +1,15 @@
-//! What is to be known of the past: every commit there was, and from them what a history has that goes so far back. As simple as
-//! can be, so that a store's answers can be compared with it. Knows effects and revisions alone.
+//! A reference model of key history. It records every commit and computes the versions that a store with a given
+//! history depth must retain, so that tests can compare the store's responses with it.
 
 use std::collections::BTreeMap;
 
 use kvd_types::{Effect, Entry, Error, Expiry, HistoryItem, Key, Reason, Revision};
 
-/// All commits of a store, of those that survived.
+/// All commits of a store, except those lost in crashes.
 #[derive(Clone, Debug, Default)]
 pub struct Chronicle {
     commits: BTreeMap<u64, Commit>,
-    /// Revisions that were passed over: behind the first, before the second.
+    /// The ranges of revisions that were skipped at restarts. Both bounds are exclusive.
     jumps: Vec<(u64, u64)>,
 }
 
@@ -19,41 +19,40 @@ struct Commit {
     effects: Vec<Effect<'static>>,
 }
 
-/// How far a history goes back.
+/// The retention limits of key history.
 #[derive(Clone, Copy, Debug)]
 pub struct Depth {
-    /// Versions beside the newest.
+    /// The number of versions retained per key, in addition to the newest.
     pub older: usize,
-    /// Deletions after which one is forgotten.
+    /// The number of recent deletions that are retained.
     pub deletions: usize,
 }
 
-/// A version of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Version {
     revision: Revision,
     time_ms: u64,
-    /// What it has; or why nothing.
+    /// The entry, or the reason why the key was deleted.
     content: Result<Entry, Reason>,
 }
 
-/// What is kept of a key.
+/// The retained history of a key.
 struct Kept {
-    /// Newest first.
     versions: Vec<Version>,
-    /// Whether older ones were pushed out.
+    /// Whether older versions were dropped because of the depth limit.
     is_cut: bool,
-    /// Of keys without a version it is known from here on that they had none.
+    /// The oldest revision at which a key without retained versions is known to have been absent.
     begin: u64,
 }
 
 impl Chronicle {
-    /// A commit, at this time; 0 for one that is not kept.
+    /// Records a commit. `time_ms` is 0 if the commit time is not stored.
     pub fn commit(&mut self, revision: Revision, time_ms: u64, effects: Vec<Effect<'static>>) {
         self.commits.insert(revision.0, Commit { time_ms, effects });
     }
 
-    /// At a start the store was found with nothing newer than `last`, and went on after `next`. May be told again.
+    /// Records a restart that recovered the commits up to `last` and resumed after revision `next`. The call is
+    /// idempotent.
     pub fn resume(&mut self, last: Revision, next: Revision) {
         let is_lost = |revision: u64| last.0 < revision && revision <= next.0;
         self.commits.retain(|revision, _| !is_lost(*revision));
@@ -63,7 +62,7 @@ impl Chronicle {
     }
 
     fn kept(&self, key: &Key<'_>, depth: Depth, newest: Revision) -> Kept {
-        // A deletion that is not seen yet is not forgotten either.
+        // A deletion cannot be dropped before it is visible.
         let forgotten = self.forgotten(depth).min(newest.0);
         let cleared = self.cleared(newest);
         let mut kept = Kept { versions: Vec::new(), is_cut: false, begin: forgotten.max(cleared) };
@@ -80,7 +79,7 @@ impl Chronicle {
         kept
     }
 
-    /// All versions of a key after a clear, newest first.
+    /// Returns all versions of a key since revision `cleared`, newest first.
     fn versions(&self, key: &Key<'_>, cleared: u64, newest: Revision) -> impl Iterator<Item = Version> {
         self.commits.range(cleared..=newest.0).rev().flat_map(move |(revision, commit)| {
             let revision = Revision(*revision);
@@ -99,7 +98,7 @@ impl Chronicle {
         })
     }
 
-    /// The newest deletion that is forgotten.
+    /// Returns the revision of the newest deletion that is no longer retained.
     fn forgotten(&self, depth: Depth) -> u64 {
         let is_deletion = |effect: &&Effect<'_>| matches!(effect, Effect::Delete { .. });
         let deletions: Vec<u64> = self
@@ -110,7 +109,7 @@ impl Chronicle {
         deletions.len().checked_sub(depth.deletions + 1).map_or(0, |at| deletions[at])
     }
 
-    /// The newest clear.
+    /// Returns the revision of the most recent clear.
     fn cleared(&self, newest: Revision) -> u64 {
         let clears = self
             .commits
@@ -119,7 +118,7 @@ impl Chronicle {
         clears.map(|(revision, _)| *revision).max().unwrap_or(0)
     }
 
-    /// The versions of a key, newest first, for a reader of the commits up to `newest`.
+    /// Returns the versions of a key as of revision `newest`, newest first.
     pub fn history(&self, key: &Key<'_>, depth: Depth, newest: Revision) -> Vec<HistoryItem> {
         let item = |version: Version| HistoryItem {
             revision: version.revision,
@@ -130,10 +129,8 @@ impl Chronicle {
         self.kept(key, depth, newest).versions.into_iter().map(item).collect()
     }
 
-    /// What a key had at a revision, for a reader of the commits up to `newest`.
-    ///
-    /// # Errors
-    /// It is not known.
+    /// Returns the key's entry at `revision`, as seen by a reader at `newest`. Fails if that revision is in the future
+    /// or is no longer retained.
     pub fn at(
         &self,
         key: &Key<'_>,
@@ -156,8 +153,8 @@ impl Chronicle {
 }
 
 impl Chronicle {
-    /// Whether a store may have let go of what it would need to say that the key had nothing at a revision before its oldest
-    /// version: as many as are kept are newer than a deletion that is forgotten. It was pushed out, or forgotten before.
+    /// Returns whether the key's retained history is at the depth limit. In that case a store may be unable to prove
+    /// that the key was absent before its oldest retained version.
     pub fn may_be_cut(&self, key: &Key<'_>, depth: Depth, newest: Revision) -> bool {
         self.kept(key, depth, newest).versions.len() > depth.older
     }
@@ -187,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn the_chronicle_knows_what_is_pushed_out_forgotten_cleared_and_passed_over() {
+    fn model_tracks_dropped_versions_clears_and_skipped_revisions() {
         let mut chronicle = Chronicle::default();
         let history = [
             put("a"),
@@ -209,12 +206,12 @@ mod tests {
             match revision {
                 3 => assert_eq!(revisions(&chronicle, "a", 3), [3, 2, 1]),
                 5 => {
-                    assert_eq!(revisions(&chronicle, "a", 5), [5, 3, 2], "one is pushed out");
+                    assert_eq!(revisions(&chronicle, "a", 5), [5, 3, 2], "the oldest version is dropped");
                     assert_eq!((at(&chronicle, "a", 4, 5), at(&chronicle, "a", 1, 5)), (Ok(None), dropped(1)));
                     assert_eq!(at(&chronicle, "b", 3, 5), Ok(None));
                 }
                 6 => {
-                    assert_eq!(revisions(&chronicle, "a", 6), [5], "the deletion of revision 3 is forgotten");
+                    assert_eq!(revisions(&chronicle, "a", 6), [5], "the deletion at revision 3 is dropped");
                     assert_eq!((at(&chronicle, "a", 2, 6), at(&chronicle, "a", 4, 6)), (dropped(2), Ok(None)));
                     assert_eq!(at(&chronicle, "b", 1, 6), dropped(1));
                 }

@@ -1,6 +1,6 @@
-//! Crashes at every call of a workload: power cuts and kills, with any part of what was not synced surviving, on disks that are
-//! full or fail at times. Owns where a life ends and what becomes of the disk; what is done in a life, and what must be there in
-//! the next one, is the workload's to say.
+//! Crash testing on a simulated disk. Injects a power cut or a process kill at every I/O call of a workload, optionally
+//! with a full or failing disk. Any subset of the unsynced writes may survive. The workload defines the operations and
+//! checks the recovered state.
 
 use std::io::ErrorKind;
 
@@ -9,49 +9,43 @@ use rand::{RngExt, SeedableRng};
 
 use crate::disk::{Call, Geometry, SimDisk};
 
-/// What fails now and then.
+/// The I/O calls that are chosen at random to fail.
 const FAILING: [Call; 8] =
     [Call::Write, Call::Sync, Call::Sync, Call::SyncDir, Call::Rename, Call::Allocate, Call::Truncate, Call::Remove];
 
-/// Power cuts of one crash that are only looked at: a start, and nothing after it. That costs a tenth of a life.
+/// The number of extra disk images per crash that are only recovered and checked. This is much cheaper than running the
+/// workload on them.
 const LOOKS: u64 = 6;
 
-/// What a process does with its disk, drawn from a seed: the same in each life, but for what it finds.
+/// A sequence of storage operations that is generated from a seed and repeated after each crash.
 pub trait Workload: Sized {
-    /// Knows what must be there.
+    /// Tracks the state that must survive a crash.
     type Oracle: Clone + Default;
 
-    /// The workload of this seed.
     fn new(seed: u64) -> Self;
 
-    /// What the disk is made of.
     fn geometry(&self) -> Geometry;
 
-    /// Starts, compares what is there with what the oracle knows, and works.
-    ///
-    /// # Errors
-    /// Why it ended before its time.
+    /// Recovers from the disk, checks the result against the oracle, and runs the operations.
     fn live(&mut self, disk: &SimDisk, oracle: &mut Self::Oracle) -> Result<(), Ended>;
 
-    /// The same as it is now, in whose lives nothing is done after the start.
+    /// Returns a copy of this workload that only recovers and checks, without running any operations.
     fn idle(&self) -> Self;
 }
 
-/// Why a life ended before its time.
+/// The reason why a run of a workload stopped early.
 #[derive(Debug)]
 pub enum Ended {
-    /// The power went, or a call failed.
+    /// The power was cut, or an I/O call failed.
     Dead,
-    /// The disk has no room to start.
+    /// The disk does not have enough space for recovery.
     Full,
-    /// A promise was broken.
+    /// A durability guarantee was violated.
     Broken(String),
 }
 
-/// Cuts the power at every call of workloads from `seed` on, until `images` were recovered from.
-///
-/// # Errors
-/// The first promise that was broken, with the seed to begin with.
+/// Crash-tests the workloads of consecutive seeds until at least `images` disk images have been recovered. Returns the
+/// number of images, or the first violation and its seed.
 pub fn explore<W: Workload>(seed: u64, images: u64) -> Result<u64, String> {
     let mut done = 0;
     for seed in seed.. {
@@ -63,10 +57,8 @@ pub fn explore<W: Workload>(seed: u64, images: u64) -> Result<u64, String> {
     Ok(done)
 }
 
-/// Cuts the power at every call of the workload of this seed. Returns how many images were recovered from.
-///
-/// # Errors
-/// The first promise that was broken.
+/// Cuts the power at every I/O call of one seed's workload. Returns the number of recovered images, or the first
+/// violation.
 pub fn workload<W: Workload>(seed: u64) -> Result<u64, String> {
     let calls = {
         let mut workload = W::new(seed);
@@ -78,7 +70,8 @@ pub fn workload<W: Workload>(seed: u64) -> Result<u64, String> {
     (0..=calls).map(crash).sum()
 }
 
-/// A life that ends at the call `cut`, and up to two more that end anywhere. Returns how often a store was recovered.
+/// Crashes the workload at I/O call `cut`, then restarts it up to twice with random faults. Returns the number of
+/// recoveries.
 fn crash<W: Workload>(seed: u64, cut: u64) -> Result<u64, String> {
     let mut workload = W::new(seed);
     let mut random = SmallRng::seed_from_u64(seed ^ cut << 32);
@@ -107,7 +100,7 @@ fn crash<W: Workload>(seed: u64, cut: u64) -> Result<u64, String> {
             }
         }
         if random.random_range(0..4) == 0 {
-            // The process alone was killed: the next one reads what never reached the disk.
+            // Simulate a process kill: the next process still sees the unsynced writes in the page cache.
             disk.restart();
         } else {
             disk = disk.after_power_cut(random.random());

@@ -1,6 +1,5 @@
-//! What a store may hold after a crash. The oracle knows every commit that was tried, which of them were acknowledged,
-//! and says whether what recovery found is one of the states that were promised. The replica is a store as simple as the
-//! rule of replay allows. Both know effects and revisions alone, no file.
+//! Checks durability after a crash. `Oracle` records all attempted and acknowledged commits and verifies that the
+//! recovered state is an allowed prefix of them. `Replica` is a minimal store that implements journal replay.
 
 use std::collections::BTreeMap;
 
@@ -8,51 +7,46 @@ use bytes::Bytes;
 use kvd_journal::{Entry, Error, Group, Load, ReplayProgress, Snapshot};
 use kvd_types::{ContentType, Effect, Epoch, Revision};
 
-/// What a key has.
+/// The current entry of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
-    /// The commit it comes from.
     pub revision: Revision,
-    /// Its value.
     pub value: Bytes,
-    /// Stored with it.
     pub content_type: Option<ContentType>,
-    /// When it goes.
+    /// The expiry deadline, in milliseconds.
     pub expires_at_ms: Option<u64>,
 }
 
-/// All keys.
 pub type State = BTreeMap<Vec<u8>, Version>;
 
-/// A store that is built by replay.
+/// A minimal store that is built by replaying the journal.
 #[derive(Clone, Debug, Default)]
 pub struct Replica {
-    /// What it holds.
     pub state: State,
 }
 
-/// What was promised to whom.
+/// Tracks which commits must survive a crash and which may survive it.
 #[derive(Clone, Debug, Default)]
 pub struct Oracle {
-    /// What the store resumed with, or nothing.
+    /// The state when the store last resumed. It is empty at first.
     base: State,
-    /// The newest commits that recoveries have found since then.
+    /// The last revision found by each recovery since the store resumed.
     found: Vec<u64>,
-    /// Commits since then, refused ones not among them.
+    /// The commits attempted since the store resumed, excluding rejected ones.
     tried: BTreeMap<u64, Vec<Effect<'static>>>,
-    /// The newest revision that someone was told is safe.
+    /// The newest revision that was acknowledged as durable.
     acknowledged: u64,
-    /// The newest revision that was ever given.
+    /// The highest revision ever assigned.
     given: u64,
 }
 
 impl Replica {
-    /// Puts a key as a snapshot has it.
+    /// Inserts an entry from a snapshot.
     pub fn load(&mut self, key: &[u8], version: Version) {
         self.state.insert(key.to_vec(), version);
     }
 
-    /// Applies a batch: an effect counts if its revision is above the key's, and a clear takes only what is older.
+    /// Replays a commit. Each effect, including a clear, applies only to keys with an older revision.
     pub fn apply(&mut self, revision: Revision, effects: &[Effect<'_>]) {
         for effect in effects {
             match effect {
@@ -67,7 +61,6 @@ impl Replica {
     }
 }
 
-/// What a directory holds, by the rule of replay and nothing else.
 impl Load for Replica {
     fn begin(&mut self, _epoch: Epoch, snapshot: Option<&Snapshot>) -> Result<(), Error> {
         self.state.clear();
@@ -90,37 +83,32 @@ impl Load for Replica {
 }
 
 impl Oracle {
-    /// A commit got its revision; from now on it may survive.
-    ///
-    /// # Panics
-    /// When the revision was given before.
+    /// Records that a commit was assigned a revision, after which it may survive a crash. Panics if the revision is
+    /// reused.
     pub fn tried(&mut self, revision: Revision, effects: Vec<Effect<'static>>) {
         assert!(revision.0 > self.given, "revision {revision} is given twice, {} was given already", self.given);
         self.given = revision.0;
         self.tried.insert(revision.0, effects);
     }
 
-    /// All commits up to this one are promised to survive.
+    /// Records that all commits up to this revision must survive a crash.
     pub fn acknowledged(&mut self, revision: Revision) {
         self.acknowledged = self.acknowledged.max(revision.0);
     }
 
-    /// The newest revision that was promised to survive.
+    /// Returns the newest revision that must survive a crash.
     pub fn promised(&self) -> Revision {
         Revision(self.acknowledged)
     }
 
-    /// Recovery found this state, and `last` as the newest revision. Until the store has resumed, a further crash may
-    /// still leave more or less than that.
-    ///
-    /// # Errors
-    /// What was promised otherwise.
+    /// Checks the recovered state, whose newest revision is `last`. Until the store resumes, another crash may still
+    /// recover more or fewer commits.
     pub fn recovered(&mut self, last: Revision, found: &State) -> Result<(), String> {
         if last.0 < self.acknowledged {
             return Err(format!("the newest revision is {last}, but {} was acknowledged", self.acknowledged));
         }
-        // A revision that was never given is that of a resumption which a crash has ended: it went on from what was
-        // found then.
+        // A revision that was never assigned comes from a restart that was interrupted by a crash. The state must then
+        // match an earlier recovery.
         let ends = if last.0 > self.given { self.found.clone() } else { vec![last.0] };
         let mut told = format!("revision {last} was never given");
         for end in ends {
@@ -135,13 +123,8 @@ impl Oracle {
         Err(told)
     }
 
-    /// The store goes on after this revision, and that and all it found is durable.
-    ///
-    /// # Errors
-    /// Later ones were given.
-    ///
-    /// # Panics
-    /// Before anything was recovered.
+    /// Records that the store resumed after revision `last`, which makes the recovered state durable. Fails if a later
+    /// revision was already assigned. Must follow a call to `recovered`.
     pub fn resumed(&mut self, last: Revision) -> Result<(), String> {
         if last.0 < self.given {
             return Err(format!("revisions go on after {last}, but {} was given already", self.given));
@@ -162,7 +145,7 @@ impl Oracle {
     }
 }
 
-/// In order, each effect is simply the newest.
+/// Applies an effect unconditionally. The caller must apply effects in revision order.
 fn apply(state: &mut State, revision: Revision, effect: &Effect<'_>) {
     match effect {
         Effect::Put { key, value, content_type, expires_at_ms } => {
@@ -209,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_leaves_alone_what_is_newer() {
+    fn replay_does_not_overwrite_newer_entries() {
         let newer = |key| (9, put(key, "new"));
         assert_eq!(state_of(&[newer("a"), (5, put("a", "old"))]), state_of(&[newer("a")]));
         assert_eq!(state_of(&[newer("a"), (5, delete("a"))]), state_of(&[newer("a")]));
@@ -220,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oracle_allows_each_prefix_from_what_was_acknowledged_on() {
+    fn oracle_accepts_any_prefix_with_all_acknowledged_commits() {
         let history = [put("a", "1"), put("b", "2"), delete("a")];
         for kept in 0..=3 {
             let mut oracle = Oracle::default();
@@ -235,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oracle_sees_holes_and_what_comes_back() {
+    fn oracle_detects_gaps_and_resurrected_commits() {
         let mut oracle = Oracle::default();
         oracle.tried(Revision(1), vec![put("a", "1")]);
         oracle.tried(Revision(2), vec![put("b", "2")]);
@@ -244,6 +227,6 @@ mod tests {
         assert!(oracle.clone().resumed(Revision(1)).is_err(), "revision 2 was given");
         oracle.resumed(Revision(10)).unwrap();
         let both = state_of(&[(1, put("a", "1")), (2, put("b", "2"))]);
-        assert!(oracle.recovered(Revision(10), &both).is_err(), "what was lost stays lost");
+        assert!(oracle.recovered(Revision(10), &both).is_err(), "a lost commit must not reappear");
     }
 }

@@ -1,62 +1,56 @@
-//! A stream of server-sent events, read block by block as slowly as a test likes. Understands the stream's framing; what events
-//! say is the test's business.
+//! A blocking reader of server-sent events. It reads only on demand, so tests can simulate slow clients.
 
 use std::net::SocketAddr;
 
 use crate::raw_http::{RawConnection, RawResponse};
 
-/// An answer that is a stream of events.
+/// An HTTP response that streams server-sent events.
 #[derive(Debug)]
 pub struct EventStream {
     connection: RawConnection,
     head: RawResponse,
-    /// Received and not yet part of a block that was given out.
+    /// The received bytes that have not been returned in a block yet.
     text: Vec<u8>,
-    /// So many bytes of it have no end of a block.
+    /// The length of the prefix of `text` that is known to contain no block terminator.
     searched: usize,
-    /// The stream has ended; whether in order.
+    /// `Some(true)` after a clean end of the stream, and `Some(false)` after a broken connection.
     ended: Option<bool>,
 }
 
-/// What stands between two empty lines.
+/// A group of lines in an event stream, terminated by an empty line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Block {
-    /// The comments, one after the other.
+    /// All comment lines, concatenated.
     pub comment: String,
-    /// The place to come back to.
+    /// The event ID from which a client can resume.
     pub id: Option<u64>,
-    /// The same in a watch of several partitions.
+    /// The event ID in a watch of several partitions.
     pub ids: Option<String>,
-    /// What kind of event it is.
     pub event: Option<String>,
-    /// What it tells. Without it there is no event.
+    /// The payload. A block without data is not an event.
     pub data: Option<String>,
 }
 
 impl EventStream {
-    /// Asks for a stream. `headers` are lines, each ended by a newline.
-    ///
-    /// # Panics
-    /// When the answer is something else.
+    /// Requests an event stream. Each line of `headers` must end with a newline. Panics on any other kind of response.
     pub fn open(address: SocketAddr, target: &str, headers: &str) -> EventStream {
         let mut connection = RawConnection::open(address);
         let headers = headers.replace('\n', "\r\n");
         connection.send(format!("GET {target} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n").as_bytes());
         let head = connection.read_head();
         assert_eq!((head.status, head.header("content-type")), (200, Some("text/event-stream")), "{head:?}");
-        assert_eq!(head.header("transfer-encoding"), Some("chunked"), "its end can be told from a broken connection");
+        assert_eq!(head.header("transfer-encoding"), Some("chunked"), "chunked encoding distinguishes a clean end \
+             from a broken connection");
         EventStream { connection, head, text: Vec::new(), searched: 0, ended: None }
     }
 
-    /// The head of the answer.
+    /// Returns the status and headers of the response.
     pub fn head(&self) -> &RawResponse {
         &self.head
     }
 
-    /// The next block; none at the end of the stream. What is left of a block that was cut is thrown away.
-    ///
-    /// # Panics
-    /// When the server is silent for a minute, or sends what is no such block.
+    /// Returns the next complete block, or `None` at the end of the stream. Panics if the block is malformed or the
+    /// server sends nothing for a minute.
     pub fn next_block(&mut self) -> Option<Block> {
         loop {
             let end = self.text[self.searched..].windows(2).position(|pair| pair == b"\n\n");
@@ -72,7 +66,7 @@ impl EventStream {
             if self.ended.is_some() {
                 return None;
             }
-            // An end may begin with the last byte.
+            // The terminator may start at the last byte received.
             self.searched = self.text.len().saturating_sub(1);
             match self.connection.read_chunk() {
                 Some(chunk) if chunk.is_empty() => self.ended = Some(true),
@@ -82,10 +76,7 @@ impl EventStream {
         }
     }
 
-    /// The next block with data.
-    ///
-    /// # Panics
-    /// When the stream ends before.
+    /// Returns the next block that has data. Panics if the stream ends first.
     pub fn next_event(&mut self) -> Block {
         loop {
             let block = self.next_block().expect("an event follows");
@@ -95,10 +86,7 @@ impl EventStream {
         }
     }
 
-    /// Whether the end, which was reached, was told, and nothing was left of a block.
-    ///
-    /// # Panics
-    /// When it was not reached.
+    /// Returns whether the stream ended cleanly, without a partial block. Panics if it has not ended.
     pub fn has_ended_in_order(&self) -> bool {
         self.ended.expect("the end was reached") && self.text.is_empty()
     }

@@ -1,5 +1,5 @@
-/* Preloaded into a server by faults.rs: its disk fails, its system clock stands and its sockets are, as the environment says. What std asks of the C library is answered here;
- * what goes to the kernel directly is answered by a filter of system calls. */
+/* A fault injection library that faults.rs preloads into a server. Environment variables select disk, clock and socket faults.
+ * Calls to libc are intercepted here, and direct system calls are intercepted by a seccomp filter. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -20,7 +20,7 @@
 
 #define SLOW_SYNC_US 60000
 
-/* Of a segment of the journal, finished or not. */
+/* Returns whether fd is a journal segment, including one that is still being created. */
 static int is_journal(int fd)
 {
     char link[64], name[4096];
@@ -32,7 +32,7 @@ static int is_journal(int fd)
     return strstr(name, "journal") != NULL;
 }
 
-/* Waits as long as someone holds the pipe open for writing; not at all when it is gone. */
+/* Blocks while another process has the FIFO open for writing. Returns immediately if the FIFO does not exist. */
 static void wait_at(const char *pipe)
 {
     char byte;
@@ -44,8 +44,8 @@ static void wait_at(const char *pipe)
     close(gate);
 }
 
-/* Fails for the journal while the file FAULTS_SYNC_WHILE is there; is slow while FAULTS_SLOW_WHILE is; waits at the pipe
- * FAULTS_SYNC_GATE. */
+/* Journal syncs fail while the file FAULTS_SYNC_WHILE exists. Syncs are slow while FAULTS_SLOW_WHILE exists, and block on the
+ * FIFO FAULTS_SYNC_GATE. */
 int fdatasync(int fd)
 {
     const char *gate = getenv("FAULTS_SYNC_GATE");
@@ -62,7 +62,7 @@ int fdatasync(int fd)
     return (int)syscall(SYS_fdatasync, fd);
 }
 
-/* Refuses a bound on unsent bytes where there is FAULTS_UNSENT, as some sandboxes do. */
+/* If FAULTS_UNSENT is set, rejects the option that limits unsent bytes, as some sandboxes do. */
 int setsockopt(int socket, int level, int name, const void *value, socklen_t length)
 {
     if (level == IPPROTO_TCP && name == TCP_NOTSENT_LOWAT && getenv("FAULTS_UNSENT") != NULL) {
@@ -72,7 +72,7 @@ int setsockopt(int socket, int level, int name, const void *value, socklen_t len
     return (int)syscall(SYS_setsockopt, socket, level, name, value, length);
 }
 
-/* The file FAULTS_CLOCK has how far the system clock is ahead, in milliseconds. */
+/* The system clock offset in milliseconds, from the file FAULTS_CLOCK. */
 static const volatile long long *ahead_ms;
 
 int clock_gettime(clockid_t clock, struct timespec *time)
@@ -98,7 +98,7 @@ __attribute__((constructor)) static void set_clock(void)
     close(file);
 }
 
-/* Writes at offset FAULTS_WRITE_FROM of any file or behind it fail, for good; from FAULTS_FULL_FROM on for want of space. */
+/* Makes writes to any file fail permanently at or after offset FAULTS_WRITE_FROM, or with ENOSPC from FAULTS_FULL_FROM. */
 __attribute__((constructor)) static void begin(void)
 {
     const char *full = getenv("FAULTS_FULL_FROM");
@@ -109,7 +109,7 @@ __attribute__((constructor)) static void begin(void)
     struct sock_filter filter[] = {
         BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, nr)),
         BPF_JUMP(BPF_JMP | BPF_JEQ | BPF_K, SYS_pwritev, 0, 3),
-        /* The lower half of the offset, where bytes are in little-endian order. */
+        /* Load the low 32 bits of the offset, assuming little-endian byte order. */
         BPF_STMT(BPF_LD | BPF_W | BPF_ABS, offsetof(struct seccomp_data, args[3])),
         BPF_JUMP(BPF_JMP | BPF_JGE | BPF_K, offset, 0, 1),
         BPF_STMT(BPF_RET | BPF_K, SECCOMP_RET_ERRNO | (full != NULL ? ENOSPC : EIO)),

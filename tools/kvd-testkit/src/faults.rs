@@ -1,6 +1,5 @@
-//! A disk that fails, a system clock that is set and sockets that lack an option, under a real server: calls of the process are
-//! answered by a library that is built by the C compiler and preloaded, so that the server has no seam for it. Knows nothing of
-//! what the server does then.
+//! Injects disk failures, clock changes and socket errors into a real server. A C library, loaded with `LD_PRELOAD`,
+//! intercepts the libc calls, so the server needs no test hooks.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -12,26 +11,20 @@ use tempfile::TempDir;
 
 use crate::server::Launch;
 
-/// Sets the system clock of the processes that go by this file.
-///
-/// # Panics
-/// When it can't be written.
+/// Sets the clock offset of all processes whose `FAULTS_CLOCK` names this file.
 pub fn set_clock_in(file: &Path, ahead_s: i64) {
     let file = File::options().write(true).create(true).truncate(false).open(file).expect("a file can be made");
     file.write_all_at(&(1_000 * ahead_s).to_ne_bytes(), 0).expect("a file can be written");
 }
 
-/// The library, and the switch that it looks at.
+/// The compiled fault injection library and its control files.
 #[derive(Debug)]
 pub struct Faults {
     dir: TempDir,
 }
 
 impl Faults {
-    /// Builds the library.
-    ///
-    /// # Panics
-    /// When there is no C compiler.
+    /// Compiles the library with `cc`.
     pub fn build() -> Faults {
         let dir = tempfile::tempdir().expect("a temporary directory can be made");
         let faults = Faults { dir };
@@ -44,7 +37,7 @@ impl Faults {
         faults
     }
 
-    /// The library, for processes that are started otherwise.
+    /// Returns the path of the library, for processes that are not started through `Launch`.
     pub fn library(&self) -> PathBuf {
         self.dir.path().join("faults.so")
     }
@@ -67,71 +60,59 @@ impl Faults {
         Launch { env, ..Launch::with(args) }
     }
 
-    /// A server whose journal can't be synced from [`break_syncs`](Faults::break_syncs) to [`mend_syncs`](Faults::mend_syncs).
+    /// Configures a server whose journal syncs fail between calls to `break_syncs` and `mend_syncs`.
     pub fn of_syncs(&self, args: &[&str]) -> Launch {
         self.preload(args, "FAULTS_SYNC_WHILE", self.switch().display().to_string())
     }
 
-    /// A server that can't write at this offset of any file, nor behind it.
+    /// Configures a server whose writes fail at or after this offset of any file.
     pub fn of_writes_from(&self, offset: u32, args: &[&str]) -> Launch {
         self.preload(args, "FAULTS_WRITE_FROM", offset.to_string())
     }
 
-    /// A server whose disk has no space for that, although it had promised it.
+    /// Configures a server whose writes fail with "no space" at or after this offset, even if the space was
+    /// preallocated.
     pub fn of_full_writes_from(&self, offset: u32, args: &[&str]) -> Launch {
         self.preload(args, "FAULTS_FULL_FROM", offset.to_string())
     }
 
-    /// A server that does not come to the end of its start before [`hold`](Faults::hold) has let it.
-    ///
-    /// # Panics
-    /// When a pipe can't be made.
+    /// Configures a server whose startup blocks until the file returned by `hold` is closed.
     pub fn of_start(&self, args: &[&str]) -> Launch {
         mkfifoat(CWD, self.gate(), Mode::RUSR | Mode::WUSR).expect("a pipe can be made");
         self.preload(args, "FAULTS_SYNC_GATE", self.gate().display().to_string())
     }
 
-    /// Waits until a server begins its journal, its data being read, and keeps it there as long as the file is open.
-    ///
-    /// # Panics
-    /// When there is no such server.
+    /// Waits until the server has loaded its data and is opening its journal. The server stays blocked until the
+    /// returned file is closed.
     pub fn hold(&self) -> File {
-        // Opening a pipe waits for its other end.
+        // Opening a FIFO blocks until the other end is opened.
         let held = File::options().write(true).open(self.gate()).expect("a server was launched to be held");
         fs::remove_file(self.gate()).expect("the next sync is not held");
         held
     }
 
-    /// A server whose system sets no bound on unsent bytes of a connection.
+    /// Configures a server that cannot set the socket option that limits unsent bytes.
     pub fn of_unsent_bytes(&self, args: &[&str]) -> Launch {
         self.preload(args, "FAULTS_UNSENT", "refused".to_owned())
     }
 
-    /// A server whose system clock is as far ahead as [`set_clock`](Faults::set_clock) says.
+    /// Configures a server whose system clock is controlled by `set_clock`.
     pub fn of_clock(&self, args: &[&str]) -> Launch {
         self.preload(args, "FAULTS_CLOCK", self.clock().display().to_string())
     }
 
-    /// Sets the system clock, before a server starts or while it runs; `ahead_s` is below 0 where it is set back.
-    ///
-    /// # Panics
-    /// When a file can't be written.
+    /// Shifts the server's system clock by `ahead_s` seconds, which may be negative. Works before and after the server
+    /// starts.
     pub fn set_clock(&self, ahead_s: i64) {
         set_clock_in(&self.clock(), ahead_s);
     }
 
-    /// From now on syncs fail.
-    ///
-    /// # Panics
-    /// When a file can't be written.
+    /// Makes all later syncs fail.
     pub fn break_syncs(&self) {
         fs::write(self.switch(), "").expect("a file can be written");
     }
 
-    /// From now on syncs succeed.
-    ///
-    /// # Panics
-    /// When they did all along.
+    /// Lets syncs succeed again after `break_syncs`.
     pub fn mend_syncs(&self) {
         fs::remove_file(self.switch()).expect("syncs were failing");
     }

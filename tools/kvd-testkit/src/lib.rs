@@ -1,7 +1,5 @@
-//! What the tests of several crates share: real `kvd` processes to test against, clients of HTTP and of the Redis protocol that
-//! send exactly the bytes they are given, a reader of event streams, a disk that loses power, and checkers of recorded histories,
-//! of what is left after a crash and of what is told of the past. For tests only: whatever goes wrong is a panic that says what
-//! it was.
+//! Shared test support: real `kvd` processes, raw HTTP and RESP clients, an event stream reader, a simulated disk, and
+//! checkers for consistency, durability and key history. Most functions panic on failure.
 //!
 //! ```no_run
 //! use kvd_testkit::{RawConnection, Server};

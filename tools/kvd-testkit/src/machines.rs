@@ -1,6 +1,5 @@
-//! Several machines on this one, for what crosses a network: each has an address, processes, and /etc, /run and /var/lib of its
-//! own. A switch connects them with each other and with the test. All of it is gone with the test's process. Knows nothing of
-//! what runs on them.
+//! Simulates several machines on one host with Linux namespaces. Each machine has its own IP address, processes, /etc,
+//! /run and /var/lib. A bridge connects the machines and the test. Everything is removed when the test process exits.
 
 use std::env;
 use std::fs::{self, File, Permissions};
@@ -17,61 +16,57 @@ use tempfile::TempDir;
 use crate::mount::not_tested;
 use crate::server::binary;
 
-/// Set where machines can be made.
+/// The environment variable that marks a process as running inside the test network.
 const INSIDE: &str = "KVD_TEST_NETWORK";
 
-/// What a machine has for itself.
+/// The directories that are private to each machine.
 const OWN: [&str; 3] = ["etc", "run", "var/lib"];
 
-/// Where scripts begin there.
+/// The home and working directory of scripts on a machine.
 const HOME: &str = "/var/lib/user";
 
-/// Copies from another machine, whose directories it knows, in the place of one that asks by the network.
+/// A stand-in for `scp` that copies directly from another machine's directories.
 const SCP: &str = r#"#!/bin/sh
 set -e
 [ "$#" = 3 ] && [ "$1" = -r ]
 exec cp -r "$KVD_TEST_MACHINES/${2%%:*}${2#*:}" "$3"
 "#;
 
-/// A network, with the test in it.
+/// A private network that connects the test and its machines.
 #[derive(Debug)]
 pub struct Network(TempDir);
 
-/// A machine in it.
 #[derive(Debug)]
 pub struct Machine {
-    /// Ends with its input, and all that runs there with it.
+    /// The process that holds the namespaces. It exits when its stdin closes, which kills all processes on the machine.
     keeper: Child,
     address: Ipv4Addr,
-    /// What others see as its directories.
+    /// The host directory that backs the machine's private directories.
     dir: PathBuf,
     all: PathBuf,
 }
 
 impl Network {
-    /// Has the test that calls this, `name`, run in a network of its own: in another process, where this gives it. None to the
-    /// first process, which has nothing more to do.
+    /// Reruns the calling test, `name`, in a child process with a private network. Returns the network in the child and
+    /// `None` in the parent.
     ///
-    /// # Panics
-    /// When the test has failed there. Where the system allows no such network, that is said ([`not_tested`]).
+    /// Panics if the child fails. Calls [`not_tested`] if the system does not allow the namespaces.
     pub fn enter(name: &str) -> Option<Network> {
         if env::var_os(INSIDE).is_some() {
             return Some(Network::new());
         }
         match again_inside() {
             Ok(mut test) => {
-                let run = test.args(["--exact", name, "--nocapture"]).output().expect("what was run before can be run");
+                let run = test.args(["--exact", name, "--nocapture"]).output().expect("the test binary can be run");
                 assert!(run.status.success(), "{}", said(&run));
             }
-            Err(refusals) => not_tested(&format!("{name}, for want of a network of its own: {refusals}")),
+            Err(refusals) => not_tested(&format!("{name}: cannot create a network namespace: {refusals}")),
         }
         None
     }
 
-    /// The same for a program that is no test: it runs again with its arguments.
-    ///
-    /// # Errors
-    /// To the first process: how the other one has ended, or why there is none.
+    /// Reruns the current program with the same arguments in a private network. The child gets the network. The parent
+    /// gets `Err` with the child's exit status, or with the reason why it could not start.
     pub fn enter_program() -> Result<Network, io::Result<ExitStatus>> {
         if env::var_os(INSIDE).is_some() {
             return Ok(Network::new());
@@ -86,7 +81,8 @@ impl Network {
         let scp = network.0.path().join("scp");
         fs::write(&scp, SCP).expect("a file can be written");
         fs::set_permissions(&scp, Permissions::from_mode(0o755)).expect("its mode can be set");
-        // Without a word on its own address a bridge changes that when a cable comes or goes, and others don't learn of it.
+        // Set a fixed MAC address. Otherwise the bridge changes its address when links are added or removed, and ARP
+        // caches go stale.
         let script = "ip link add name switch address 02:00:00:00:00:fe type bridge &&
             ip address add 10.0.0.254/24 dev switch &&
             ip link set dev switch up && ip link set dev lo up";
@@ -94,18 +90,13 @@ impl Network {
         network
     }
 
-    /// Runs a script in the network itself, beside the machines; `$DIR` is a directory for what it leaves.
-    ///
-    /// # Panics
-    /// When it fails.
+    /// Runs a script in the network's namespace, outside all machines, and panics if it fails. `$DIR` is a scratch
+    /// directory.
     pub fn run(&self, script: &str) -> String {
         succeeds(Command::new("sh").args(["-c", script]).env("DIR", self.0.path()))
     }
 
-    /// A machine with the address 10.0.0.NUMBER.
-    ///
-    /// # Panics
-    /// When the system does not give it.
+    /// Creates a machine with the address 10.0.0.NUMBER.
     pub fn machine(&self, number: u8) -> Machine {
         let address = Ipv4Addr::new(10, 0, 0, number);
         let (all, dir) = (self.0.path().to_owned(), self.0.path().join(address.to_string()));
@@ -119,8 +110,8 @@ impl Network {
         let mut keeper = command.spawn().expect("unshare can be run");
         let mut line = String::new();
         let stdout = keeper.stdout.take().expect("stdout is piped");
-        BufReader::new(stdout).read_line(&mut line).expect("what it says can be read");
-        assert_eq!(line, "made\n", "the machine has no directories of its own");
+        BufReader::new(stdout).read_line(&mut line).expect("its output can be read");
+        assert_eq!(line, "made\n", "cannot mount the machine's directories");
         let machine = Machine { keeper, address, dir, all };
         let (pid, cable) = (machine.keeper.id(), format!("cable{number}"));
         let script = format!(
@@ -133,7 +124,7 @@ impl Network {
     }
 }
 
-/// A command that runs this program in a network of its own, or why there is none.
+/// Returns a command that runs this program in new namespaces, or the reason why the system does not allow them.
 fn again_inside() -> Result<Command, String> {
     let unshare = |way: &[&str]| {
         let mut command = Command::new("unshare");
@@ -141,14 +132,14 @@ fn again_inside() -> Result<Command, String> {
         command.stdin(Stdio::null());
         command
     };
-    // Root in a container may have networks where it may have no users of its own, and the other way round.
+    // Some containers allow only user namespaces, and others allow only root's network namespaces, so try both.
     let ways: [&[&str]; 2] = [&["--user", "--map-root-user"], &[]];
     let mut refusals = String::new();
     for way in ways {
         match unshare(way).args(["ip", "link", "add", "name", "switch", "type", "bridge"]).output() {
             Ok(Output { status, .. }) if status.success() => {
                 let mut again = unshare(way);
-                again.arg(env::current_exe().expect("what runs is a file")).env(INSIDE, "1");
+                again.arg(env::current_exe().expect("the current executable has a path")).env(INSIDE, "1");
                 return Ok(again);
             }
             Ok(refusal) => refusals += &said(&refusal),
@@ -159,33 +150,28 @@ fn again_inside() -> Result<Command, String> {
 }
 
 impl Machine {
-    /// Where others reach it.
     pub fn address(&self) -> Ipv4Addr {
         self.address
     }
 
-    /// One of its files, as the test reaches it: in a directory that it has for itself, or where scripts begin.
+    /// Returns the host path of a file in one of the machine's private directories. Relative paths start at its home
+    /// directory.
     pub fn path(&self, path: &str) -> PathBuf {
-        self.dir.join(Path::new(HOME).join(path).strip_prefix("/").expect("it begins there"))
+        self.dir.join(Path::new(HOME).join(path).strip_prefix("/").expect("the path is absolute"))
     }
 
-    /// Its `/proc`, as the test reaches it.
+    /// Returns the host path of the machine's `/proc`.
     pub fn processes(&self) -> PathBuf {
         ["/proc", &self.keeper.id().to_string(), "root", "proc"].iter().collect()
     }
 
-    /// Runs a script there, as root. The workspace's binaries are found by their names. Returns what it has said.
-    ///
-    /// # Panics
-    /// When it fails.
+    /// Runs a script on the machine as root, with the workspace's binaries in `PATH`. Returns its output, and panics if
+    /// it fails.
     pub fn run(&self, script: &str) -> String {
         succeeds(&mut self.command(script))
     }
 
-    /// The same, where it is expected to fail.
-    ///
-    /// # Panics
-    /// When it succeeds.
+    /// Runs a script that must fail, and returns its output.
     pub fn refuses(&self, script: &str) -> String {
         let output = self.command(script).output().expect("nsenter can be run");
         assert!(!output.status.success(), "{script}: {}", said(&output));
@@ -204,24 +190,22 @@ impl Machine {
         command
     }
 
-    /// Calls `connect` in the machine's network. A connection that it opens stays there.
-    ///
-    /// # Panics
-    /// When `connect` does.
+    /// Calls `connect` in the machine's network namespace. Sockets that it opens remain in that namespace.
     pub fn within<T: Send>(&self, connect: impl FnOnce() -> T + Send) -> T {
-        let network = File::open(format!("/proc/{}/ns/net", self.keeper.id())).expect("the machine is there");
+        let network = File::open(format!("/proc/{}/ns/net", self.keeper.id())).expect("the machine is running");
         let connecting = || {
-            move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network)).expect("root may go there");
+            move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network)).expect("root can enter the \
+                 namespace");
             connect()
         };
-        // The network is that of a thread.
-        std::thread::scope(|scope| scope.spawn(connecting).join()).expect("see above")
+        // Network namespaces are per thread, so use a temporary thread.
+        std::thread::scope(|scope| scope.spawn(connecting).join()).expect("`connect` does not panic")
     }
 }
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        // What can't be killed is gone already.
+        // These calls fail only if the process has already exited.
         drop(self.keeper.kill());
         drop(self.keeper.wait());
     }

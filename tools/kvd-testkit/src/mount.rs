@@ -1,38 +1,33 @@
-//! What a test can ask of the system beyond files: a file system of its own, and a process that permissions hold for even where
-//! the tests run as root. Where the system does not give it, that is said aloud: a test that tests nothing must not look like one
-//! that has passed. Knows nothing of servers.
+//! Provides private file systems, and processes that obey file permissions even when the tests run as root. If the
+//! system does not support these features, the skipped test is reported prominently.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// Says that something is not tested here, where no test runner hides it. With `KVD_TEST_ALL` in the environment it is a failure.
-///
-/// # Panics
-/// With `KVD_TEST_ALL`.
+/// Reports a skipped test in a way that the test runner does not capture. Panics if `KVD_TEST_ALL` is set.
 pub fn not_tested(what: &str) {
     assert!(std::env::var_os("KVD_TEST_ALL").is_none(), "not tested: {what}");
-    // Not by a macro, whose output nobody who runs the tests would see. If it can't be written, nobody is listening.
+    // Write to stderr directly, because the test runner captures `eprintln!`. A write error cannot be reported
+    // anywhere.
     let _ = writeln!(std::io::stderr(), "\n!! NOT TESTED HERE: {what}\n");
 }
 
-/// A small file system in memory in place of a directory, seen by the processes that are started under it; it is gone with this.
+/// A small tmpfs that is mounted over a directory in a private mount namespace. It is removed on drop.
 #[derive(Debug)]
 pub struct Mount {
-    /// Has the file system, and waits for its input to end.
+    /// The process that keeps the namespace alive until its stdin closes.
     keeper: Child,
     at: PathBuf,
-    /// What runs a command where the file system is seen.
+    /// The command prefix that enters the mount namespace.
     under: Vec<String>,
 }
 
 impl Mount {
-    /// Mounts one of `megabytes` at `at`: in namespaces of its own, which any user may have on most systems.
-    ///
-    /// # Errors
-    /// The system does not allow it, in its words.
+    /// Mounts a tmpfs of `megabytes` at `at`. Most systems allow this without root. Otherwise, returns the system's
+    /// error message.
     pub fn new(at: &Path, megabytes: u32) -> Result<Mount, String> {
-        // Root in a container may mount where it may have no users of its own, and the other way round.
+        // Some containers allow only user namespaces, and others allow only root's mount namespaces, so try both.
         let ways: [&[&str]; 2] = [&["--user", "--map-root-user", "--mount"], &["--mount"]];
         let mut refusals = Vec::new();
         for way in ways {
@@ -67,21 +62,18 @@ impl Mount {
         Ok(Mount { keeper, at: at.to_owned(), under })
     }
 
-    /// What a command is to be started by, to see the file system.
+    /// Returns the command prefix that runs a program with this file system mounted.
     pub fn under(&self) -> Vec<String> {
         self.under.clone()
     }
 
-    /// Where this process sees it.
+    /// Returns the path through which the test process can access the file system.
     pub fn path(&self) -> PathBuf {
         let root = PathBuf::from(format!("/proc/{}/root", self.keeper.id()));
         root.join(self.at.strip_prefix("/").expect("an absolute path"))
     }
 
-    /// Lets nobody write to it from now on; nobody may have a file open for that.
-    ///
-    /// # Panics
-    /// When somebody has.
+    /// Remounts the file system read-only. Panics if a file is open for writing.
     pub fn make_read_only(&self) {
         let mut command = Command::new(&self.under[0]);
         command.args(&self.under[1..]).args(["mount", "-o", "remount,ro"]).arg(&self.at);
@@ -92,16 +84,15 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // The file system goes with the last process that sees it. What can't be killed is gone already.
+        // The file system is removed when its last process exits. These calls fail only if the process has already
+        // exited.
         drop(self.keeper.kill());
         drop(self.keeper.wait());
     }
 }
 
-/// What a command is to be started by, so that it can't write where it has no permission: root can, unless it gives that up.
-///
-/// # Errors
-/// That can't be had here, in the system's words.
+/// Returns a command prefix that drops root's ability to bypass file permissions. Fails if the system does not allow
+/// that.
 pub fn without_override() -> Result<Vec<String>, String> {
     if !rustix::process::geteuid().is_root() {
         return Ok(Vec::new());

@@ -1,5 +1,4 @@
-//! A cluster of real servers on this machine, usually with partitions.
-//! Each node has a loopback address of its own for the others.
+//! Runs a cluster of real servers on this host, with or without partitions. The nodes communicate over loopback.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -14,34 +13,28 @@ use serde_json::Value;
 
 use crate::{Launch, Server};
 
-/// Longer than anything of a test takes; after that it hangs.
+/// The time after which a wait is considered to hang.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Between two looks at the nodes.
+/// The polling interval.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// The servers, in the order in which they have joined.
+/// The servers of a cluster, in the order in which they joined.
 #[derive(Debug)]
 pub struct Nodes {
     launch: Launch,
     servers: Vec<Server>,
-    /// Where the others reach each.
+    /// The peer address of each node.
     addresses: Vec<String>,
 }
 
 impl Nodes {
-    /// Starts so many nodes, and waits until the replicas are in their places.
-    ///
-    /// # Panics
-    /// When they don't come to that.
+    /// Starts a partitioned cluster and waits until all replicas are placed.
     pub fn start(partitions: u16, nodes: usize) -> Nodes {
         Nodes::start_with(partitions, nodes, &[])
     }
 
-    /// The same with further flags of `kvd serve`, for all of them.
-    ///
-    /// # Panics
-    /// As above.
+    /// Starts a partitioned cluster with extra `kvd serve` flags and waits until all replicas are placed.
     pub fn start_with(partitions: u16, nodes: usize, args: &[&str]) -> Nodes {
         let started = Nodes::init(&[&format!("--partitions={partitions}")], nodes, args);
         started.settle();
@@ -49,17 +42,11 @@ impl Nodes {
     }
 
     /// Starts a cluster without partitions.
-    ///
-    /// # Panics
-    /// When a member does not become ready.
     pub fn unpartitioned(members: usize) -> Nodes {
         Nodes::unpartitioned_with(members, &[])
     }
 
-    /// Starts a cluster without partitions, with further flags of `kvd serve`.
-    ///
-    /// # Panics
-    /// When a member does not become ready.
+    /// Starts a cluster without partitions, with extra `kvd serve` flags.
     pub fn unpartitioned_with(members: usize, args: &[&str]) -> Nodes {
         Nodes::init(&[], members, args)
     }
@@ -78,10 +65,7 @@ impl Nodes {
         started
     }
 
-    /// Has one more node join. Its replicas are yet to come.
-    ///
-    /// # Panics
-    /// When it does not become ready.
+    /// Adds a node, without waiting for replicas to move to it.
     pub fn add(&mut self) {
         let (mut launch, address) = (self.launch.clone(), address());
         launch.args.extend(["--cluster", &address, "--join", &self.addresses.join(",")].map(str::to_owned));
@@ -94,15 +78,11 @@ impl Nodes {
         self.addresses.push(address);
     }
 
-    /// Where the other nodes reach this one.
     pub fn peer_address(&self, node: usize) -> &str {
         &self.addresses[node]
     }
 
-    /// What a node answers to `GET /v1/partitions`. It is asked as its owner, so tokens don't matter.
-    ///
-    /// # Panics
-    /// When it does not answer that.
+    /// Returns a node's response to `GET /v1/partitions`. Uses the admin socket, so no token is needed.
     pub fn places(&self, node: usize) -> Value {
         self.get(node, "/v1/partitions")
     }
@@ -111,23 +91,17 @@ impl Nodes {
         let mut socket =
             UnixStream::connect(self.servers[node].data_dir().join("kvd.admin.sock")).expect("the node runs");
         let asked = write!(socket, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-        let answer = asked.and_then(|()| io::read_to_string(socket)).expect("the node answers");
+        let answer = asked.and_then(|()| io::read_to_string(socket)).expect("the node responds");
         let body = answer.split_once("\r\n\r\n").filter(|(head, _)| head.starts_with("HTTP/1.1 200"));
         body.and_then(|(_, body)| serde_json::from_str(body).ok()).unwrap_or_else(|| panic!("{answer}"))
     }
 
-    /// Waits until a node tells this of the partitions, and returns what it tells.
-    ///
-    /// # Panics
-    /// When it never does.
+    /// Waits until a node's response to `GET /v1/partitions` meets a condition, and returns that response.
     pub fn until(&self, node: usize, is_so: impl Fn(&Value) -> bool) -> Value {
         self.poll(node, "/v1/partitions", is_so)
     }
 
     /// Waits until a node's response to `GET /v1/health` meets a condition, and returns that response.
-    ///
-    /// # Panics
-    /// When it never does.
     pub fn until_health(&self, node: usize, is_so: impl Fn(&Value) -> bool) -> Value {
         self.poll(node, "/v1/health", is_so)
     }
@@ -144,10 +118,7 @@ impl Nodes {
         }
     }
 
-    /// Waits until the newest node finds all nodes with their share of replicas and leads, and no node leaving.
-    ///
-    /// # Panics
-    /// When it never does.
+    /// Waits until the newest node reports that replicas and leaders are balanced and that no node is leaving.
     pub fn settle(&self) -> Value {
         self.until(self.servers.len() - 1, is_settled)
     }
@@ -169,11 +140,11 @@ fn is_settled(places: &Value) -> bool {
     partitions.iter().all(is_placed) && nodes.iter().all(has_its_share)
 }
 
-/// An address that no other node of any test has.
+/// Returns a peer address that is unique among all running tests.
 fn address() -> String {
     static COUNT: AtomicU32 = AtomicU32::new(0);
-    let count = COUNT.fetch_add(1, Ordering::Relaxed); // no partner: a count that stands for nothing but itself
-    // A process ID has 22 bits. The ports are below those that the system gives out.
+    let count = COUNT.fetch_add(1, Ordering::Relaxed); // no partner: the counter guards no other data
+    // A process ID has 22 bits, so it fits into the loopback address. The ports are below the ephemeral range.
     format!("{}:{}", Ipv4Addr::from_bits(0x7f40_0000 + std::process::id()), 17_490 + count)
 }
 
@@ -192,10 +163,10 @@ impl DerefMut for Nodes {
 }
 
 impl Drop for Nodes {
-    /// The logs go with the servers, and only they tell an election from a hand-over.
+    /// Prints the servers' logs if the test is failing, because they are deleted with the servers.
     fn drop(&mut self) {
         if std::thread::panicking() {
-            // A test that fails already has no better place for this error.
+            // The test is already failing, so ignore write errors.
             let _ = self.servers.iter().try_for_each(|server| writeln!(io::stderr(), "{}", server.log()));
         }
     }

@@ -1,15 +1,14 @@
-//! HTTP/1.1 as bytes, for requests that no HTTP library would send: broken, hostile, or exact to the byte. Understands
-//! of answers only their framing.
+//! A raw HTTP/1.1 client for malformed or byte-exact requests that an HTTP library would not send.
 
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
 
 use crate::socket::Socket;
 
-/// Most headers of an answer.
+/// The maximum number of headers in a response.
 const HEADERS_MAX: usize = 64;
 
-/// A connection to a server: a [`Socket`] that reads answers.
+/// A [`Socket`] that parses HTTP responses.
 #[derive(Debug)]
 pub struct RawConnection(Socket);
 
@@ -27,40 +26,27 @@ impl DerefMut for RawConnection {
     }
 }
 
-/// An answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RawResponse {
-    /// The status code.
     pub status: u16,
-    /// Names as they were sent, in order.
+    /// The headers in order, with the original case of their names.
     pub headers: Vec<(String, Vec<u8>)>,
-    /// The body, whole.
     pub body: Vec<u8>,
 }
 
 impl RawConnection {
-    /// Connects.
-    ///
-    /// # Panics
-    /// When nobody listens there.
     pub fn open(address: SocketAddr) -> RawConnection {
         RawConnection(Socket::connect(address))
     }
 
-    /// Reads the answer to any request but HEAD. Answers of pipelined requests are read one by one; interim ones (1xx)
-    /// are answers without a body.
+    /// Reads the next response, including interim (1xx) responses. Use `read_head_response` for HEAD requests.
     ///
-    /// # Panics
-    /// When the server closes the connection before the end of the answer, is silent for a minute, or frames the answer
-    /// in a way that this client does not know (chunks).
+    /// Panics if the response is truncated or chunked, or if the server sends nothing for a minute.
     pub fn read_response(&mut self) -> RawResponse {
         self.read(false)
     }
 
-    /// Reads the answer to HEAD, which has no body whatever its headers say.
-    ///
-    /// # Panics
-    /// As [`read_response`](RawConnection::read_response).
+    /// Reads the response to a HEAD request, which never has a body.
     pub fn read_head_response(&mut self) -> RawResponse {
         self.read(true)
     }
@@ -68,7 +54,8 @@ impl RawConnection {
     fn read(&mut self, to_head: bool) -> RawResponse {
         let mut response = self.read_head();
         let bodyless = to_head || response.status < 200 || matches!(response.status, 204 | 304);
-        assert!(bodyless || response.header("transfer-encoding").is_none(), "the answer comes in chunks: {response:?}");
+        assert!(bodyless || response.header("transfer-encoding").is_none(), "unexpected chunked response: \
+             {response:?}");
         let length = response.header("content-length").map(|length| length.parse().expect("a length is a number"));
         response.body = match length {
             _ if bodyless => Vec::new(),
@@ -78,7 +65,7 @@ impl RawConnection {
         response
     }
 
-    /// The status line and the headers of an answer, whose body is still to be read.
+    /// Reads the status line and headers of a response, but not its body.
     pub(crate) fn read_head(&mut self) -> RawResponse {
         loop {
             if let Some(response) = self.take_head() {
@@ -88,13 +75,13 @@ impl RawConnection {
         }
     }
 
-    /// The next chunk of a body that comes in chunks: empty for the last one. None when the connection closes before.
+    /// Reads the next chunk of a chunked body. The last chunk is empty. Returns `None` if the connection closes first.
     pub(crate) fn read_chunk(&mut self) -> Option<Vec<u8>> {
         loop {
             let parsed = httparse::parse_chunk_size(&self.received).expect("chunks have sizes");
             if let httparse::Status::Complete((begin, size)) = parsed {
                 let end = begin + usize::try_from(size).expect("a chunk fits memory");
-                // It ends with an empty line.
+                // Each chunk is followed by CRLF.
                 if self.received.len() >= end + 2 {
                     let chunk = self.received[begin..end].to_vec();
                     self.received.drain(..end + 2);
@@ -107,13 +94,13 @@ impl RawConnection {
         }
     }
 
-    /// The status line and the headers, once they are there.
+    /// Parses the status line and headers if they have been received completely.
     fn take_head(&mut self) -> Option<RawResponse> {
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let mut head = httparse::Response::new(&mut headers);
         let parsed = head
             .parse(&self.received)
-            .unwrap_or_else(|error| panic!("no HTTP answer ({error}): {:?}", self.received.escape_ascii().to_string()));
+            .unwrap_or_else(|error| panic!("invalid HTTP response ({error}): {:?}", self.received.escape_ascii().to_string()));
         let httparse::Status::Complete(length) = parsed else { return None };
         let response = RawResponse {
             status: head.code.expect("a complete head has a status"),
@@ -134,19 +121,13 @@ impl RawConnection {
 }
 
 impl RawResponse {
-    /// The first header of this name, as text.
-    ///
-    /// # Panics
-    /// When it isn't UTF-8.
+    /// Returns the first header with this name. Panics if it is not UTF-8.
     pub fn header(&self, name: &str) -> Option<&str> {
         let (_, value) = self.headers.iter().find(|(header, _)| header.eq_ignore_ascii_case(name))?;
         Some(std::str::from_utf8(value).expect("our headers are text"))
     }
 
-    /// The body as text.
-    ///
-    /// # Panics
-    /// When it isn't UTF-8.
+    /// Returns the body as text. Panics if it is not UTF-8.
     pub fn text(&self) -> &str {
         std::str::from_utf8(&self.body).expect("the body is text")
     }
@@ -160,7 +141,7 @@ mod tests {
 
     use super::*;
 
-    /// A connection to somebody who answers with these bytes, whatever is asked, and closes.
+    /// Connects to a mock server that sends these bytes and closes the connection.
     fn answered(bytes: &'static [u8]) -> RawConnection {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let connection = RawConnection::open(listener.local_addr().unwrap());
@@ -169,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_in_a_row_are_told_apart_by_their_framing() {
+    fn consecutive_responses_are_split_by_their_framing() {
         let mut connection = answered(
             b"HTTP/1.1 100 Continue\r\n\r\n\
               HTTP/1.1 200 OK\r\nContent-Length: 3\r\nETag: \"x\"\r\n\r\nabc\
@@ -189,7 +170,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "the connection closed 2 bytes before the end of the body")]
-    fn a_body_that_is_cut_short_is_no_answer() {
+    fn truncated_body_panics() {
         answered(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nabc").read_response();
     }
 }

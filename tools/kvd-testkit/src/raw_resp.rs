@@ -1,5 +1,5 @@
-//! The Redis protocol as bytes, for requests that no client library would send, and scripts of commands with their answers.
-//! Understands of answers their shapes alone.
+//! A raw Redis protocol client for requests that a client library would not send, and a runner for scripts of commands
+//! and expected replies.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -7,7 +7,7 @@ use std::ops::{Deref, DerefMut};
 
 use crate::socket::Socket;
 
-/// A connection to a server: a [`Socket`] that reads answers.
+/// A [`Socket`] that parses RESP replies.
 #[derive(Debug)]
 pub struct RespConnection(Socket);
 
@@ -25,33 +25,27 @@ impl DerefMut for RespConnection {
     }
 }
 
-/// An answer, in RESP2 or RESP3.
+/// A RESP2 or RESP3 reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// A word such as OK.
     Simple(String),
-    /// An error, with its code.
     Error(String),
-    /// A number.
     Integer(i64),
-    /// Bytes.
     Bulk(Vec<u8>),
-    /// Text that people read, with its format.
+    /// A verbatim string, including its format prefix.
     Verbatim(Vec<u8>),
-    /// Nothing.
     Null,
-    /// Some things.
     Array(Vec<Answer>),
-    /// Some things that answer no request.
+    /// An out-of-band push message.
     Push(Vec<Answer>),
-    /// Some things in no order.
     Set(Vec<Answer>),
-    /// Some pairs, one after the other.
+    /// A map, stored as alternating keys and values.
     Map(Vec<Answer>),
 }
 
 impl fmt::Display for Answer {
-    /// In a line: `OK`, `(error) ERR ..`, `(integer) 1`, `"text"`, `(nil)`, `[..]`, `{..}`, `~[..]`, `>[..]`, `=".."`.
+    /// Formats the reply on one line: `OK`, `(error) ERR ..`, `(integer) 1`, `"text"`, `(nil)`, `[..]`, `{..}`,
+    /// `~[..]`, `>[..]` or `=".."`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut all = |open: &str, items: &[Answer], close: &str| {
             let items: Vec<_> = items.iter().map(ToString::to_string).collect();
@@ -73,44 +67,28 @@ impl fmt::Display for Answer {
 }
 
 impl RespConnection {
-    /// Connects.
-    ///
-    /// # Panics
-    /// When nobody listens there.
     pub fn open(address: SocketAddr) -> RespConnection {
         RespConnection(Socket::connect(address))
     }
 
-    /// Sends one command and reads its answer.
-    ///
-    /// # Panics
-    /// When the connection is closed.
+    /// Sends one command and reads its reply.
     pub fn ask<A: AsRef<[u8]>>(&mut self, arguments: &[A]) -> Answer {
         self.send(&request(arguments));
         self.read()
     }
 
-    /// The same of a line of words, as it is shown.
-    ///
-    /// # Panics
-    /// When the connection is closed.
+    /// Splits a line into arguments, sends them as a command, and returns the formatted reply.
     pub fn tell(&mut self, line: &str) -> String {
         self.ask(&words(line)).to_string()
     }
 
-    /// Reads one answer.
-    ///
-    /// # Panics
-    /// When the server closes the connection before its end, is silent for a minute, or sends what is no answer.
+    /// Reads one reply. Panics if it is invalid or truncated, or if the server sends nothing for a minute.
     pub fn read(&mut self) -> Answer {
         let answer = self.wait_for_answer();
         answer.unwrap_or_else(|| panic!("the connection closed after {:?}", self.received.escape_ascii().to_string()))
     }
 
-    /// Reads one answer, if the server does not close the connection instead.
-    ///
-    /// # Panics
-    /// As [`read`](RespConnection::read).
+    /// Reads one reply, or returns `None` if the server closes the connection.
     pub fn wait_for_answer(&mut self) -> Option<Answer> {
         loop {
             if let Some((answer, len)) = parse(&self.received) {
@@ -124,7 +102,7 @@ impl RespConnection {
     }
 }
 
-/// The bytes of one command.
+/// Encodes a command as a RESP array.
 pub fn request<A: AsRef<[u8]>>(arguments: &[A]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", arguments.len()).into_bytes();
     for argument in arguments {
@@ -136,12 +114,12 @@ pub fn request<A: AsRef<[u8]>>(arguments: &[A]) -> Vec<u8> {
     bytes
 }
 
-/// An answer and its length, once it is whole.
+/// Parses a reply and returns it with its length in bytes, or `None` if it is incomplete.
 fn parse(bytes: &[u8]) -> Option<(Answer, usize)> {
     let end = bytes.windows(2).position(|pair| pair == b"\r\n")?;
     let text = String::from_utf8_lossy(&bytes[1..end]).into_owned();
     let mut at = end + 2;
-    let number = || text.parse::<i64>().unwrap_or_else(|_| panic!("no number in an answer: {text:?}"));
+    let number = || text.parse::<i64>().unwrap_or_else(|_| panic!("expected a number in the reply, found {text:?}"));
     let answer = match bytes[0] {
         b'+' => Answer::Simple(text),
         b'-' => Answer::Error(text),
@@ -151,7 +129,7 @@ fn parse(bytes: &[u8]) -> Option<(Answer, usize)> {
             Err(_) => Answer::Null,
             Ok(len) => {
                 let content = bytes.get(at..at + len)?.to_vec();
-                assert_eq!(bytes.get(at + len..at + len + 2)?, b"\r\n", "a string is longer than it says");
+                assert_eq!(bytes.get(at + len..at + len + 2)?, b"\r\n", "a string exceeds its declared length");
                 at += len + 2;
                 if kind == b'$' { Answer::Bulk(content) } else { Answer::Verbatim(content) }
             }
@@ -173,12 +151,12 @@ fn parse(bytes: &[u8]) -> Option<(Answer, usize)> {
                 }
             }
         },
-        other => panic!("no answer of RESP begins with {:?}", char::from(other)),
+        other => panic!("unknown RESP type {:?}", char::from(other)),
     };
     Some((answer, at))
 }
 
-/// A line split at spaces; in double quotes `\xHH`, `\n`, `\r`, `\"` and `\\` stand for a byte.
+/// Splits a line at spaces. Double-quoted strings support the escapes `\xHH`, `\n`, `\r`, `\"` and `\\`.
 fn words(line: &str) -> Vec<Vec<u8>> {
     let (mut words, mut word, mut is_quoted) = (Vec::new(), None::<Vec<u8>>, false);
     let mut rest = line.bytes();
@@ -190,7 +168,7 @@ fn words(line: &str) -> Vec<Vec<u8>> {
             }
             b' ' if !is_quoted => words.extend(word.take()),
             b'\\' if is_quoted => {
-                let mut next = || rest.next().expect("a backslash has something behind it");
+                let mut next = || rest.next().expect("a character follows the backslash");
                 let escaped = match next() {
                     b'n' => b'\n',
                     b'r' => b'\r',
@@ -211,19 +189,20 @@ fn words(line: &str) -> Vec<Vec<u8>> {
     words
 }
 
-/// Runs a script against a server: each line that begins with a name and `>` is a command that the connection of this name sends,
-/// the next line is what it is answered, or `...` for whatever. `#` begins a comment. Where `is_redis`, commands of names with a
-/// capital are left out: there we differ, and say so. The command `...` sends nothing, and reads a push.
+/// Runs a script against a server, and panics with a list of all unexpected replies.
 ///
-/// # Panics
-/// An answer is another one. All such are shown.
+/// A line `NAME> COMMAND` sends a command on the named connection. The next line is the expected reply, or `...` to
+/// accept any reply. The command `...` sends nothing and reads a push message. Lines that start with `#` are comments.
+///
+/// An uppercase letter in `NAME` marks a command where kvd differs from Redis. Such commands are skipped if `is_redis`
+/// is set.
 pub fn run_script(address: SocketAddr, script: &str, is_redis: bool) {
     let mut connections = std::collections::BTreeMap::new();
     let mut wrong = String::new();
     let mut lines = (1..).zip(script.lines()).filter(|(_, line)| !line.trim().is_empty() && !line.starts_with('#'));
     while let Some((number, line)) = lines.next() {
-        let (name, command) = line.split_once("> ").unwrap_or_else(|| panic!("line {number} is no command: {line}"));
-        let (_, expected) = lines.next().unwrap_or_else(|| panic!("line {number} has no answer"));
+        let (name, command) = line.split_once("> ").unwrap_or_else(|| panic!("line {number} is not a command: {line}"));
+        let (_, expected) = lines.next().unwrap_or_else(|| panic!("line {number} has no expected reply"));
         if is_redis && name.contains(|c: char| c.is_ascii_uppercase()) {
             continue;
         }
@@ -231,7 +210,7 @@ pub fn run_script(address: SocketAddr, script: &str, is_redis: bool) {
         let connection = connections.entry(name).or_insert_with(|| RespConnection::open(address));
         let shown = if command == "..." { connection.read().to_string() } else { connection.tell(command) };
         if shown != expected && expected != "..." {
-            wrong += &format!("line {number}: {command}\n  expected {expected}\n  answered {shown}\n");
+            wrong += &format!("line {number}: {command}\n  expected {expected}\n  received {shown}\n");
         }
     }
     assert!(wrong.is_empty(), "\n{wrong}");

@@ -1,5 +1,4 @@
-//! Real processes: the binaries under test, and `kvd` servers on free ports with data directories of their own. Knows
-//! of a server only its startup line and its signals.
+//! Locates the binaries under test, and runs `kvd` servers on free ports with temporary data directories.
 
 use std::env;
 use std::fs::{self, File};
@@ -14,44 +13,39 @@ use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// Longer than any stop of a test takes, in seconds; a server that is still there by then hangs.
+/// The time in seconds after which a stopping server is considered to hang.
 const EXIT_TIMEOUT_S: u64 = 60;
 
 /// A running `kvd serve`, killed when this is dropped.
 #[derive(Debug)]
 pub struct Server {
     child: Child,
-    /// Open for the server's life, although it writes nothing after the startup line.
+    /// The server's stdout, which stays open although nothing is written after the startup line.
     stdout: BufReader<ChildStdout>,
     address: SocketAddr,
     launch: Launch,
-    /// None where the Redis protocol is not served.
+    /// The RESP address, or `None` if the Redis protocol is disabled.
     resp_address: Option<SocketAddr>,
-    /// Holds the data directory, and the log beside it.
+    /// The temporary directory that contains the data directory and the log.
     dir: TempDir,
 }
 
-/// How a server is started.
+/// The options for starting a server.
 #[derive(Clone, Debug, Default)]
 pub struct Launch {
-    /// Flags of `kvd serve`.
+    /// Extra flags for `kvd serve`.
     pub args: Vec<String>,
-    /// Variables of its environment.
     pub env: Vec<(String, String)>,
-    /// A command that runs another, which it is started by.
+    /// A wrapper command, such as `nsenter`, that runs the server.
     pub under: Vec<String>,
 }
 
 impl Launch {
-    /// With these flags.
     pub fn with(args: &[&str]) -> Launch {
         Launch { args: args.iter().map(|arg| (*arg).to_owned()).collect(), ..Launch::default() }
     }
 
-    /// A command that runs one of the workspace's binaries in this way, flags excluded.
-    ///
-    /// # Panics
-    /// As [`binary`].
+    /// Returns a command that runs a workspace binary with this wrapper and environment, but without `args`.
     pub fn command(&self, name: &str) -> Command {
         let binary = binary(name);
         let mut command = match &self.under[..] {
@@ -62,7 +56,7 @@ impl Launch {
                 command
             }
         };
-        // Neither the caller's environment nor a kvd.toml of the machine may change what is tested.
+        // Isolate the test from the caller's environment and from any kvd.toml on the host.
         for (variable, _) in env::vars_os().filter(|(variable, _)| variable.as_encoded_bytes().starts_with(b"KVD_")) {
             command.env_remove(variable);
         }
@@ -73,31 +67,23 @@ impl Launch {
 }
 
 impl Server {
-    /// Starts a server on a free port of 127.0.0.1 and waits until it is ready.
-    ///
-    /// # Panics
-    /// When it does not become ready; shows its log.
+    /// Starts a server on a free port of 127.0.0.1 and waits until it is ready. Panics with its log if it fails to
+    /// start.
     pub fn start() -> Server {
         Server::start_with(&[])
     }
 
-    /// As [`start`](Server::start), with further arguments: flags of `kvd serve`.
-    ///
-    /// # Panics
-    /// When it does not become ready; shows its log.
+    /// Starts a server with extra `kvd serve` flags.
     pub fn start_with(args: &[&str]) -> Server {
         Server::launched(Launch::with(args))
     }
 
-    /// As [`start`](Server::start), in this way.
-    ///
-    /// # Panics
-    /// When it does not become ready; shows its log.
+    /// Starts a server with these launch options.
     pub fn launched(launch: Launch) -> Server {
         Server::prepared(launch, |_| {})
     }
 
-    /// The same after `prepare` was given the data directory, which is not there yet.
+    /// Calls `prepare` with the path of the data directory, which does not exist yet, and then starts a server.
     pub(crate) fn prepared(launch: Launch, prepare: impl FnOnce(&Path)) -> Server {
         let dir = tempfile::tempdir().expect("a temporary directory can be made");
         prepare(&data_dir(dir.path()));
@@ -105,112 +91,81 @@ impl Server {
         Server { child, stdout, address, launch, resp_address, dir }
     }
 
-    /// How it is started.
     pub fn launch(&self) -> &Launch {
         &self.launch
     }
 
-    /// The same, for [`restart`](Server::restart) to go by: to be changed while it is not running.
+    /// Returns the launch options, so that they can be changed before a [`restart`](Server::restart).
     pub fn launch_mut(&mut self) -> &mut Launch {
         &mut self.launch
     }
 
-    /// `kvd serve` once more on its data directory, where it is expected not to start.
-    ///
-    /// # Panics
-    /// When it can't be run, or serves.
+    /// Runs `kvd serve` again on this data directory, expects it to exit, and returns its output.
     pub fn failing_start(&self) -> Output {
         let mut command = serve(self.dir.path(), &self.launch);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("kvd can be run");
         wait_for_exit(&mut child);
-        child.wait_with_output().expect("what it said can be read")
+        child.wait_with_output().expect("the output can be read")
     }
 
-    /// The address where it serves REST.
+    /// Returns the address of the REST API.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// The address where it serves the Redis protocol.
-    ///
-    /// # Panics
-    /// When it was started with `--resp off`.
+    /// Returns the address of the Redis protocol. Panics if the server was started with `--resp off`.
     pub fn resp_address(&self) -> SocketAddr {
         self.resp_address.expect("the Redis protocol is served")
     }
 
-    /// The address as `kvcli --url` takes it.
+    /// Returns the URL to pass to `kvcli --url`.
     pub fn url(&self) -> String {
         format!("http://{}", self.address)
     }
 
-    /// The process.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Its `--data-dir`.
     pub fn data_dir(&self) -> PathBuf {
         data_dir(self.dir.path())
     }
 
-    /// Everything it has logged, earlier lives included.
-    ///
-    /// # Panics
-    /// When the log can't be read.
+    /// Returns the server's log, including the lines from before any restart.
     pub fn log(&self) -> String {
         fs::read_to_string(log_file(self.dir.path())).expect("the server's log can be read")
     }
 
-    /// Sends a signal and does not wait.
-    ///
-    /// # Panics
-    /// When the process has ended already.
+    /// Sends a signal without waiting for the server to react.
     pub fn signal(&self, signal: Signal) {
         kill_process(pid_of(&self.child), signal).expect("the server is running");
     }
 
-    /// Ends it in order (SIGTERM) and waits for that.
-    ///
-    /// # Panics
-    /// When it doesn't end.
+    /// Sends SIGTERM and waits for the server to exit.
     pub fn stop(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
         self.wait()
     }
 
-    /// Waits for a server that was told to end by [`signal`](Server::signal).
-    ///
-    /// # Panics
-    /// When it doesn't end.
+    /// Waits for the server to exit after a [`signal`](Server::signal).
     pub fn wait(&mut self) -> ExitStatus {
         wait_for_exit(&mut self.child)
     }
 
-    /// What it has written to standard output after its startup line; to be asked when it has ended.
-    ///
-    /// # Panics
-    /// When that can't be read.
+    /// Returns everything written to stdout after the startup line. Call this after the server has exited.
     pub fn further_output(&mut self) -> String {
         let mut output = String::new();
         self.stdout.read_to_string(&mut output).expect("the server's output can be read");
         output
     }
 
-    /// Ends it as a crash does (SIGKILL).
-    ///
-    /// # Panics
-    /// When it can't be killed.
+    /// Kills the server with SIGKILL to simulate a crash.
     pub fn kill(&mut self) {
         self.child.kill().expect("the server can be killed");
         self.child.wait().expect("the server can be waited for");
     }
 
-    /// Starts it again after [`stop`](Server::stop) or [`kill`](Server::kill), with the same arguments and data
-    /// directory, and another port.
-    ///
-    /// # Panics
-    /// When it does not become ready; shows its log.
+    /// Restarts a stopped or killed server with the same arguments and data directory, on new ports.
     pub fn restart(&mut self) {
         let Spawned { child, stdout, address, resp_address } = spawn(self.dir.path(), &self.launch);
         (self.child, self.stdout, self.address, self.resp_address) = (child, stdout, address, resp_address);
@@ -219,38 +174,32 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended before; what can't be killed now is of no more use to the test.
+        // Ignore errors, because the server may have exited already.
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
-/// Where cargo put one of the workspace's binaries.
-///
-/// # Panics
-/// When it isn't there: cargo builds the binaries of the crate under test, but not those of the others.
+/// Returns the path of a workspace binary. Panics if it is missing, which can happen because cargo builds only the
+/// binaries of the crate under test.
 pub fn binary(name: &str) -> PathBuf {
     let test = env::current_exe().expect("the running test is a file");
-    // target/debug/deps/test-0123 and target/debug/kvd
+    // The test is target/debug/deps/test-0123, and the binary is target/debug/kvd.
     let found = test.ancestors().skip(1).take(2).map(|dir| dir.join(name)).find(|path| path.is_file());
     found.unwrap_or_else(|| {
-        panic!("there is no `{name}` beside {}: build it with `cargo build -p {name}`", test.display())
+        panic!("cannot find `{name}` near {}: build it with `cargo build -p {name}`", test.display())
     })
 }
 
-/// Waits for a process that was told to end.
-///
-/// # Panics
-/// When it is still there after a minute.
+/// Waits for a process to exit. Panics after one minute.
 pub fn wait_for_exit(child: &mut Child) -> ExitStatus {
     let handle = pidfd_open(pid_of(child), PidfdFlags::empty()).expect("the process has not been waited for");
     let limit = Timespec::try_from(Duration::from_secs(EXIT_TIMEOUT_S)).expect("a minute fits");
     let ended = poll(&mut [PollFd::new(&handle, PollFlags::IN)], Some(&limit)).expect("a process can be polled");
-    assert_eq!(ended, 1, "process {} has not ended {EXIT_TIMEOUT_S} s after it was told to", child.id());
+    assert_eq!(ended, 1, "process {} did not exit within {EXIT_TIMEOUT_S} s", child.id());
     child.wait().expect("the process can be waited for")
 }
 
-/// A server that is ready.
 struct Spawned {
     child: Child,
     stdout: BufReader<ChildStdout>,
@@ -279,7 +228,7 @@ fn spawn(dir: &Path, launch: &Launch) -> Spawned {
         drop(child.kill());
         let status = child.wait().expect("the server can be waited for");
         let log = fs::read_to_string(log_file(dir)).unwrap_or_default();
-        panic!("kvd did not become ready ({status}); it said {line:?} and logged:\n{log}")
+        panic!("kvd did not become ready ({status}); it printed {line:?} and logged:\n{log}")
     });
     Spawned { child, stdout, address, resp_address: address_in(&line, "resp") }
 }

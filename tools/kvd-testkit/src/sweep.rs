@@ -1,5 +1,5 @@
-//! Long runs over seeds, as long as someone asks for: on several threads, with a word on the progress, and to be gone on with
-//! where one was ended. Knows nothing of what is tried.
+//! Runs a randomised test over consecutive seeds on several threads. Long runs report their progress and can be
+//! resumed.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -9,14 +9,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How often the progress is told, to a terminal and to a file.
+/// The intervals between progress reports on a terminal and in a file.
 const PERIODS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
 
-/// Tries one seed after the other, from `KVD_CRASH_SEED` on, until there were as many cases as the variable `wanted` says, or
-/// `default`. `KVD_CRASH_THREADS` do so, else one. Returns a sentence with what was done.
+/// Calls `one` for consecutive seeds, starting at `KVD_CRASH_SEED`, on `KVD_CRASH_THREADS` threads. Both default to 1.
+/// Stops after the number of cases in the environment variable `wanted`, or after `default` cases.
 ///
-/// # Errors
-/// What was found, with the seed to begin with.
+/// Returns a summary, or the first failure and its seed.
 pub fn sweep(
     what: &str,
     wanted: &str,
@@ -30,25 +29,25 @@ pub fn sweep(
     let has_ended = AtomicBool::new(false);
     let lock = || state.lock().unwrap_or_else(PoisonError::into_inner);
     let work = || {
-        // Relaxed, all: figures, and a sign that needs no order.
+        // Relaxed throughout: the counter and the stop flag guard no other data.
         while cases.load(Ordering::Relaxed) < wanted_cases && !has_ended.load(Ordering::Relaxed) {
             let seed = lock().take();
-            // The hook has told what and where; here it is known with which seed.
+            // The panic hook has already printed the message. Catch the panic to report its seed.
             let ended = catch_unwind(AssertUnwindSafe(|| one(seed)));
             match ended.unwrap_or_else(|_| Err("it panicked, see above".to_owned())) {
-                Ok(more) => drop(cases.fetch_add(more, Ordering::Relaxed)), // as above
+                Ok(more) => drop(cases.fetch_add(more, Ordering::Relaxed)), // Relaxed: guards no data
                 Err(error) => {
                     found
                         .lock()
                         .unwrap_or_else(PoisonError::into_inner)
                         .get_or_insert(format!("KVD_CRASH_SEED={seed}: {error}"));
-                    has_ended.store(true, Ordering::Relaxed); // as above
+                    has_ended.store(true, Ordering::Relaxed); // Relaxed: guards no data
                 }
             }
             let mut state = lock();
             state.running.remove(&seed);
             if is_long {
-                state.tell(what, cases.load(Ordering::Relaxed), wanted_cases); // as above
+                state.tell(what, cases.load(Ordering::Relaxed), wanted_cases); // Relaxed: guards no data
             }
         }
     };
@@ -61,10 +60,10 @@ pub fn sweep(
     }
     let (next, seconds) = (lock().next, begun.elapsed().as_secs());
     let done = cases.into_inner();
-    Ok(format!("{done} {what} of seeds {first} to {}, in {seconds} s: no promise was broken", next - 1))
+    Ok(format!("{done} {what} of seeds {first} to {}, in {seconds} s: no violations", next - 1))
 }
 
-/// Seeds under way.
+/// The next seed, the seeds in progress, and the time of the last progress report.
 struct State {
     next: u64,
     running: BTreeSet<u64>,
@@ -79,20 +78,21 @@ impl State {
         seed
     }
 
-    /// On one line of a terminal, and one after the other in a file.
+    /// Reports progress. A terminal shows one updating line, and a file gets one line per report.
     fn tell(&mut self, what: &str, done: u64, wanted: u64) {
         let (mut out, seed) = (std::io::stderr(), self.running.first().copied().unwrap_or(self.next));
         let (period, begin, end) = if out.is_terminal() { (PERIODS[0], "\r", "") } else { (PERIODS[1], "", "\n") };
         if self.told.elapsed() >= period {
             self.told = Instant::now();
-            // Nobody who reads it is no reason to end.
-            let _ = write!(out, "{begin}{done} of {wanted} {what}; to go on from here: KVD_CRASH_SEED={seed}{end}");
+            // A closed stderr must not stop the run.
+            let _ = write!(out, "{begin}{done} of {wanted} {what}; to resume, set KVD_CRASH_SEED={seed}{end}");
         }
     }
 }
 
 fn number(name: &str, default: u64) -> u64 {
-    env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is a number, not {text:?}")))
+    env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("expected a number in {name}, \
+         found {text:?}")))
 }
 
 #[cfg(test)]
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_found_ends_it_and_names_its_seed() {
+    fn failure_stops_the_sweep_and_reports_its_seed() {
         let one = |seed| if seed < 3 { Ok(1) } else { Err("a hole".to_owned()) };
         assert_eq!(sweep("cases", "KVD_NOT_SET", 100, one), Err("KVD_CRASH_SEED=3: a hole".to_owned()));
         let one = |seed| if seed < 3 { Ok(1) } else { panic!("this panic is a part of the test") };

@@ -1,5 +1,4 @@
-//! A terminal to run commands on, so that a test sees what a person sees, and types what a person types. Knows nothing of the
-//! commands.
+//! Runs commands on a pseudoterminal, so that tests can type input and check what a user would see.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -13,41 +12,35 @@ use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 
-/// Columns of the terminal: as wide as documentation is.
+/// The terminal width, which matches the examples in the documentation.
 const COLUMNS: u16 = 120;
 
-/// Longer than any program of a test takes to show something, in seconds.
+/// The time in seconds after which a silent program is considered to hang.
 const PATIENCE_S: u64 = 60;
 
-/// Runs `command` with standard output and standard error on a new terminal, and returns what was shown there.
-///
-/// # Panics
-/// When there is no terminal to be had, the command can't be run, or it shows something that isn't UTF-8.
+/// Runs `command` with stdout and stderr on a new terminal, and returns its output.
 pub fn on_terminal(mut command: Command) -> String {
     let (screen, terminal) = open();
     let other = terminal.try_clone().expect("a file can be cloned");
     let mut child = command.stdout(terminal).stderr(other).spawn().expect("the command can be run");
-    // The screen ends when nobody holds the terminal any more: we must not, either.
+    // Close our handles to the terminal. Reading reaches the end only after all handles are closed.
     drop(command);
     let bytes = read_to_end(screen);
     child.wait().expect("the command can be waited for");
     shown(bytes)
 }
 
-/// A program that runs on a terminal of its own and reads what is typed there; killed when this is dropped.
+/// An interactive program on its own terminal. It is killed on drop.
 #[derive(Debug)]
 pub struct Typist {
     child: Child,
     screen: File,
-    /// What was shown and no wait has taken yet.
+    /// The output that has not been returned to the test yet.
     shown: Vec<u8>,
 }
 
 impl Typist {
-    /// Runs `command` with everything on a new terminal.
-    ///
-    /// # Panics
-    /// When there is no terminal to be had, or the command can't be run.
+    /// Starts `command` with stdin, stdout and stderr on a new terminal.
     pub fn start(mut command: Command) -> Typist {
         let (screen, terminal) = open();
         let other = || terminal.try_clone().expect("a file can be cloned");
@@ -56,46 +49,35 @@ impl Typist {
         Typist { child, screen: screen.into(), shown: Vec::new() }
     }
 
-    /// Types something; a line ends with `\n`.
-    ///
-    /// # Panics
-    /// When the terminal takes nothing.
+    /// Types text into the terminal. Use `\n` for the Enter key.
     pub fn type_in(&mut self, text: &str) {
         self.screen.write_all(text.as_bytes()).expect("a terminal takes what is typed");
     }
 
-    /// Does what a terminal does at Ctrl-C while the program doesn't read from it.
-    ///
-    /// # Panics
-    /// When the program has ended.
+    /// Sends SIGINT, as Ctrl-C does when the terminal is not in raw mode.
     pub fn interrupt(&self) {
         kill_process(Pid::from_child(&self.child), Signal::INT).expect("the program is running");
     }
 
-    /// Waits until `text` is shown; returns everything up to its end that no earlier call has returned.
-    ///
-    /// # Panics
-    /// When it isn't shown within a minute, or before the program ends.
+    /// Waits until `text` appears, and returns the new output up to and including it. Panics if the program exits first
+    /// or is silent for a minute.
     pub fn wait_for(&mut self, text: &str) -> String {
         loop {
             if let Some(at) = self.shown.windows(text.len()).position(|window| window == text.as_bytes()) {
                 return shown(self.shown.drain(..at + text.len()).collect());
             }
-            assert!(self.read_more(), "`{text}` is not shown, but {:?}", String::from_utf8_lossy(&self.shown));
+            assert!(self.read_more(), "expected `{text}` on the terminal, found {:?}", String::from_utf8_lossy(&self.shown));
         }
     }
 
-    /// Waits for the program's end; returns how it ended and what no wait has returned.
-    ///
-    /// # Panics
-    /// When it doesn't end within a minute.
+    /// Waits for the program to exit, and returns its status and remaining output.
     pub fn finish(mut self) -> (ExitStatus, String) {
         while self.read_more() {}
         let status = crate::wait_for_exit(&mut self.child);
         (status, shown(std::mem::take(&mut self.shown)))
     }
 
-    /// False when nothing more will come.
+    /// Reads more output. Returns false if the terminal is closed.
     fn read_more(&mut self) -> bool {
         let limit = Timespec::try_from(Duration::from_secs(PATIENCE_S)).expect("a minute fits");
         let ready =
@@ -114,7 +96,7 @@ impl Typist {
 
 impl Drop for Typist {
     fn drop(&mut self) {
-        // It may have ended before.
+        // Ignore errors, because the program may have exited already.
         drop(self.child.kill());
         drop(self.child.wait());
     }
@@ -124,7 +106,7 @@ fn shown(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).expect("only text is shown on a terminal").replace("\r\n", "\n")
 }
 
-/// EIO is how Linux says that the last holder of the terminal is gone.
+/// Returns whether the error is EIO, which Linux reports after the other side of the terminal is closed.
 fn is_end(error: &io::Error) -> bool {
     error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error())
 }
@@ -146,7 +128,7 @@ fn read_to_end(screen: OwnedFd) -> Vec<u8> {
     match File::from(screen).read_to_end(&mut shown) {
         Ok(_) => {}
         Err(error) if is_end(&error) => {}
-        Err(error) => panic!("the terminal can't be read: {error}"),
+        Err(error) => panic!("cannot read the terminal: {error}"),
     }
     shown
 }

@@ -1,4 +1,4 @@
-//! What the members hold at the end of a run, compared with what the writers were told and with each other.
+//! Compares each member's data after a round with the acknowledged writes and with the other members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,15 +14,16 @@ use crate::time::until;
 /// The keys of a run on one member, with their values and versions.
 type Contents = BTreeMap<String, (String, Etag)>;
 
-/// Each member by itself must have what was acknowledged, and nothing of what was refused. All members must have the same.
-/// `revisions` are those that other clients were told for their writes, by partition: none may come twice.
+/// Checks that the members are identical and have all acknowledged writes and no rejected ones. Also checks that no
+/// revision was reused, including the other workloads' `revisions`, which are pairs of partition and revision.
 pub(crate) fn check_members(
     group: &Group,
     ground: &Ground,
     written: &[Written],
     revisions: Vec<(usize, u64)>,
 ) -> Result<(), String> {
-    // A write of unknown outcome may arrive between two lists, and a key may expire there. A lost write is never retried.
+    // Retry if the members differ, because a write with an unknown outcome or an expiry can happen between two
+    // listings. A lost write fails immediately.
     let contents = until(SETTLE, || {
         let all = list_all(group, ground)?;
         for (at, found) in all.iter().enumerate() {
@@ -65,7 +66,7 @@ pub(crate) fn check_members(
     }
 }
 
-/// Lists every member once it has applied the newest commit of each partition.
+/// Lists the keys of every member after it has applied the newest commit of each partition.
 fn list_all(group: &Group, ground: &Ground) -> Result<Vec<Contents>, String> {
     let (client, mut newest) = (ground.rest(&ground.addresses), Vec::new());
     for key in ground.all().map(|partition| ground.key(partition, "newest")) {
@@ -80,7 +81,7 @@ fn list_all(group: &Group, ground: &Ground) -> Result<Vec<Contents>, String> {
     (0..group.size()).map(list).collect()
 }
 
-/// A local read comes from the member's own replica, where it has one.
+/// Lists a member's keys with local reads, which use the member's own replica if it has one.
 fn list(
     group: &Group,
     ground: &Ground,
@@ -104,14 +105,14 @@ fn list(
     Ok(found)
 }
 
-/// The same of a system that is asked key by key, by a member that takes writes.
+/// Checks the writes to Redis or etcd by reading each key from a member that accepts writes.
 pub(crate) fn check_keys(ground: &Ground, written: &[Written]) -> Result<(), String> {
     let mut clients: Vec<Box<dyn Client>> =
         ground.addresses.iter().map(|address| ground.which.client(*address)).collect();
     clients.retain_mut(|client| client.set(&[("settled".to_owned(), "1".to_owned())])[0].is_ok());
     compare("the cluster", written, |key| {
         let found = clients.iter_mut().find_map(|client| client.get(key).ok());
-        found.ok_or_else(|| format!("{key} can't be read"))
+        found.ok_or_else(|| format!("cannot read {key}"))
     })
 }
 
@@ -128,7 +129,7 @@ fn compare(
             }
         }
         if let Some(key) = client.refused.iter().find(|key| matches!(get(key), Ok(Some(_)))) {
-            return Err(format!("{place} has {key}, which was refused"));
+            return Err(format!("{place} has {key}, although the write was rejected"));
         }
     }
     if lost == 0 { Ok(()) } else { Err(format!("{place} has lost {lost} acknowledged writes, {example} among them")) }

@@ -1,4 +1,4 @@
-//! A cluster beside one of etcd: on the same machine, with the same caps on the processors, in turns.
+//! Benchmarks a kvd cluster against an etcd cluster. They run alternately on the same host with the same CPU limits.
 
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
@@ -17,33 +17,31 @@ use crate::time::pass;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Where the binaries under test are
+    /// The directory of the binaries under test
     #[arg(long, default_value = "target/release")]
     bin_dir: PathBuf,
-    /// Seconds for each figure
+    /// The duration of each measurement
     #[arg(long, default_value_t = 3)]
     seconds: u64,
-    /// How often each is taken; the median counts
+    /// The number of repetitions; the median is reported
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// How often the leader is killed
+    /// The number of times to kill the leader
     #[arg(long, default_value_t = 20)]
     failovers: usize,
-    /// Share of a core that each member may take, in percent
+    /// The CPU limit of each member, in percent of a core
     #[arg(long, default_value_t = 33)]
     percent: u32,
-    /// Only requests a second, and only those whose names have this
+    /// Measure only the throughput of the workloads whose names contain this text
     #[arg(long)]
     only: Option<String>,
 }
 
-/// Members of each cluster.
 const MEMBERS: u8 = 3;
 
-/// Keys that are set before anything is measured.
+/// The number of keys that are loaded before the benchmark.
 const KEYS: u64 = 10_000;
 
-/// Bytes of a value.
 const VALUE_BYTES: usize = 100;
 
 pub(crate) fn median(mut figures: Vec<f64>) -> f64 {
@@ -51,12 +49,12 @@ pub(crate) fn median(mut figures: Vec<f64>) -> f64 {
     figures[figures.len() / 2]
 }
 
-/// Measures, and prints tables in Markdown.
+/// Runs the benchmarks and prints Markdown tables.
 pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     let mut lab = Lab::on_disk(network, Some(options.percent));
     (0..2 * MEMBERS).for_each(|_| lab.add());
     let mut groups = Vec::new();
-    // Two clusters on machines of their own; only one works at a time.
+    // Each cluster has its own machines, and only one cluster is under load at a time.
     for which in [Which::Etcd, Which::Kvd] {
         let machines = lab.machines.drain(..usize::from(MEMBERS)).collect();
         let group = Group { lab: lab.with(machines), which, setup: Setup::of(&options.bin_dir) };
@@ -75,7 +73,7 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
         ("local reads, 64 clients", Work::ReadLocally, 64, 5.0),
     ];
     anstream::println!(
-        "| a second | etcd | kvd | ratio | target | p99 of etcd | of kvd |\n|---|---|---|---|---|---|---|"
+        "| requests per second | etcd | kvd | ratio | target | etcd p99 | kvd p99 |\n|---|---|---|---|---|---|---|"
     );
     let is_meant = |name: &str| options.only.as_ref().is_none_or(|only| name.contains(only));
     for (name, work, clients, target) in works.into_iter().filter(|(name, ..)| is_meant(name)) {
@@ -109,13 +107,13 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
         all / one
     );
 
-    anstream::println!("\n| without a write | median | p99 |\n|---|---|---|");
+    anstream::println!("\n| write outage | median | p99 |\n|---|---|---|");
     for group in [etcd, kvd] {
         failovers(group, options.failovers, false);
     }
     failovers(kvd, options.failovers, true);
     let phases = one_is_gone(kvd);
-    anstream::println!("\n| writes of kvd, 16 clients | a second | p99 | p99.9 | longest |\n|---|---|---|---|---|");
+    anstream::println!("\n| kvd writes, 16 clients | per second | p99 | p99.9 | longest |\n|---|---|---|---|---|");
     for (name, load) in phases {
         let quantile = |quantile| load.quantile_ms(quantile);
         let (rate, longest) = (load.rate(), quantile(1.0));
@@ -134,16 +132,16 @@ fn measure(group: &Group, members: &[Ipv4Addr], work: Work, clients: usize, seco
     thread::scope(|scope| {
         let load = scope.spawn(|| load::run(group.which, &clients, work, VALUE_BYTES, None, &is_over));
         pass(Duration::from_secs(seconds));
-        is_over.store(true, Ordering::Relaxed); // no partner: soon is enough
+        is_over.store(true, Ordering::Relaxed); // no partner: the flag guards no data
         load.join().expect("it does not panic")
     })
 }
 
-/// How long no write is answered when the leader is killed, or stopped in order.
+/// Measures how long writes are unavailable after the leader is killed or shut down gracefully.
 fn failovers(group: &Group, count: usize, is_planned: bool) {
     let mut gaps: Histogram<u64> = Histogram::new(3).expect("three digits are allowed");
     for _ in 0..count {
-        let leader = group.leader().expect("some member leads");
+        let leader = group.leader().expect("the cluster has a leader");
         let others: Vec<Ipv4Addr> = group
             .addresses()
             .into_iter()
@@ -162,8 +160,8 @@ fn failovers(group: &Group, count: usize, is_planned: bool) {
                 group.kill(leader)
             }
             pass(Duration::from_secs(5).saturating_sub(begun.elapsed()));
-            is_over.store(true, Ordering::Relaxed); // as above
-            // The longest time in which no client had an answer.
+            is_over.store(true, Ordering::Relaxed); // Relaxed: the flag guards no data
+            // The outage is the longest gap between responses to any client.
             let mut answered = answered.join().expect("it does not panic");
             answered.sort_unstable();
             answered.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(Duration::MAX)
@@ -173,7 +171,7 @@ fn failovers(group: &Group, count: usize, is_planned: bool) {
         group.settle().expect("the members come back");
     }
     let name = match (group.which, is_planned) {
-        (Which::Kvd, true) => "kvd, leader stopped in order",
+        (Which::Kvd, true) => "kvd, leader stopped gracefully",
         (Which::Kvd, false) => "kvd, leader killed",
         _ => "etcd, leader killed",
     };
@@ -181,9 +179,9 @@ fn failovers(group: &Group, count: usize, is_planned: bool) {
     anstream::println!("| {name}, {count} times | {:.2} s | {:.2} s |", seconds(0.5), seconds(0.99));
 }
 
-/// Writes while all members are there, while a follower is gone, comes back, and gets a snapshot.
+/// Measures writes with all members up, and then while a follower is down, restarts, and rejoins from a snapshot.
 fn one_is_gone(group: &Group) -> Vec<(&'static str, Load)> {
-    let leader = group.leader().expect("some member leads");
+    let leader = group.leader().expect("the cluster has a leader");
     let gone = (0..usize::from(MEMBERS)).find(|at| *at != leader).expect("there are others");
     let members: Vec<Ipv4Addr> =
         group.addresses().into_iter().enumerate().filter(|(at, _)| *at != gone).map(|(_, address)| address).collect();
@@ -196,14 +194,14 @@ fn one_is_gone(group: &Group) -> Vec<(&'static str, Load)> {
             let begun = Instant::now();
             work();
             pass(Duration::from_secs(6).saturating_sub(begun.elapsed()));
-            is_over.store(true, Ordering::Relaxed); // as above
+            is_over.store(true, Ordering::Relaxed); // Relaxed: the flag guards no data
             load.join().expect("it does not panic")
         })
     };
     vec![
-        ("all are there", phase(&|| {})),
-        ("one is killed", phase(&|| group.kill(gone))),
-        ("it comes back", phase(&|| group.start(&[gone]).expect("the member starts"))),
-        ("it joins anew, with a snapshot", phase(&|| group.leave_and_join(gone, || Ok(())).expect("the member joins"))),
+        ("all members up", phase(&|| {})),
+        ("one follower killed", phase(&|| group.kill(gone))),
+        ("the follower restarts", phase(&|| group.start(&[gone]).expect("the member starts"))),
+        ("the follower rejoins from a snapshot", phase(&|| group.leave_and_join(gone, || Ok(())).expect("the member joins"))),
     ]
 }

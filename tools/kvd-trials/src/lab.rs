@@ -1,4 +1,4 @@
-//! The machines, the links between them, and what goes wrong there. Knows nothing of what runs on them.
+//! Manages the simulated machines, and injects network, disk, clock and CPU faults into them.
 
 use std::fs;
 use std::path::PathBuf;
@@ -8,23 +8,23 @@ use kvd_testkit::{Faults, Machine, Network};
 
 use crate::logs::Logs;
 
-/// The size of a machine's disk, which is in memory and takes only as much as is used.
+/// The size limit of a machine's disk. It is a tmpfs, so only the used space takes memory.
 const DISK: &str = "10g";
 
-/// Processors are shared out anew after so long: a member that has had its share waits no longer.
+/// The cgroup CPU period, which is the longest time that a throttled member waits.
 const PERIOD_US: u32 = 5_000;
 
-/// The kernel takes no smaller share of a period, so a small cap has a longer period.
+/// The smallest CPU quota that the kernel accepts. Low limits therefore need a longer period.
 const QUOTA_MIN_US: u32 = 1_000;
 
-/// Machines that come and go, by their numbers.
+/// A set of simulated machines on one network.
 pub(crate) struct Lab {
     pub(crate) network: Arc<Network>,
     library: Arc<Faults>,
     pub(crate) machines: Vec<Machine>,
-    /// Figures want a real disk.
+    /// Whether the machines use the real disk, as benchmarks require, instead of a tmpfs.
     is_on_disk: bool,
-    /// The share of a core that each machine may take, in percent.
+    /// The CPU limit of each machine, in percent of a core.
     percent: Option<u32>,
     /// Distinguishes this lab's cgroups from those of concurrent processes. Process IDs cannot, because each has a namespace.
     id: u32,
@@ -32,12 +32,10 @@ pub(crate) struct Lab {
     pub(crate) logs: Option<Logs>,
 }
 
-/// What can be switched on a machine, as files that the library of faults looks at.
+/// A disk fault that is enabled by creating a control file for the fault injection library.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Switch {
-    /// Syncs fail.
     SyncFails,
-    /// Syncs take long.
     SlowSync,
 }
 
@@ -52,7 +50,7 @@ impl Switch {
 
 impl Lab {
     pub(crate) fn new(network: Network) -> Lab {
-        // A link that takes time: who is on this bridge reaches the others by way of a program.
+        // Create the slow bridge, whose traffic reaches the main bridge through wirefilter with a delay.
         network.run(
             "ip tuntap add dev slow-in mode tap && ip tuntap add dev slow-out mode tap &&
             ip link add name slow type bridge && ip link set slow-in master slow && ip link set slow-out master switch &&
@@ -71,22 +69,22 @@ impl Lab {
         }
     }
 
-    /// Machines for figures, with the disk that there is, and perhaps a share of a core.
+    /// Creates a lab for benchmarks, with the real disk and an optional CPU limit.
     pub(crate) fn on_disk(network: Network, percent: Option<u32>) -> Lab {
         Lab { is_on_disk: true, percent, ..Lab::new(network) }
     }
 
-    /// The same network with these machines.
+    /// Returns a lab with these machines on the same network.
     pub(crate) fn with(&self, machines: Vec<Machine>) -> Lab {
         Lab { network: Arc::clone(&self.network), library: Arc::clone(&self.library), machines, logs: None, ..*self }
     }
 
-    /// What a script begins with whose programs get no more of the processors than they may.
+    /// Returns a script prefix that applies the lab's CPU limit.
     pub(crate) fn capped(&self, at: usize) -> String {
         self.percent.map_or(String::new(), |percent| self.cap_script(at, "$$", Some(percent)))
     }
 
-    /// Gives a running process a share of a core, or lifts its cap. `process` are a script's words for its number.
+    /// Sets or removes the CPU limit of a running process. `process` is a shell expression for its PID.
     pub(crate) fn cap(&self, at: usize, process: &str, percent: Option<u32>) {
         self.note(at, &format!("CPU limit in percent: {percent:?}"));
         self.machines[at].run(&self.cap_script(at, process, percent));
@@ -112,7 +110,6 @@ impl Lab {
         )
     }
 
-    /// One machine more.
     pub(crate) fn add(&mut self) {
         let number = self.machines.len() as u8 + 1;
         let machine = self.network.machine(number);
@@ -143,7 +140,7 @@ impl Lab {
         format!("cable{}", self.machines[at].address().octets()[3])
     }
 
-    /// What a script begins with whose programs are to meet faults.
+    /// Returns a script prefix that preloads the fault injection library.
     pub(crate) fn faulty(&self) -> String {
         format!(
             "export LD_PRELOAD={} FAULTS_SYNC_WHILE=/run/faults/sync-fails FAULTS_SLOW_WHILE=/run/faults/slow-sync
@@ -162,18 +159,18 @@ impl Lab {
         if is_on {
             fs::write(file, "").expect("a file can be written");
         } else {
-            // It may be off.
+            // The file does not exist if the fault is already off.
             drop(fs::remove_file(file));
         }
     }
 
-    /// Sets a machine's clock, so many seconds ahead.
+    /// Sets a machine's clock offset in seconds.
     pub(crate) fn set_clock(&self, at: usize, ahead_s: i64) {
         self.note(at, &format!("clock offset: {ahead_s} s"));
         kvd_testkit::set_clock_in(&self.switch_file(at, "clock"), ahead_s);
     }
 
-    /// Nothing comes from `from` to `to`, or only some of it.
+    /// Drops this percentage of the packets from `from` to `to`.
     pub(crate) fn cut(&self, from: usize, to: usize, lost_of_100: u32) {
         let chance =
             if lost_of_100 < 100 { format!("numgen random mod 100 '<' {lost_of_100} ") } else { String::new() };

@@ -1,5 +1,5 @@
-//! Clients that each ask again as soon as they are answered, or at a steady rate, on one thread: how many answers
-//! there are, and how late they come.
+//! A single-threaded load generator that measures throughput and latency. Its clients run in a closed loop or at a
+//! fixed rate.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -18,65 +18,64 @@ use tokio::task::{JoinSet, LocalSet};
 use crate::systems::{Connection, Which};
 use crate::time::wait;
 
-/// What is asked.
+/// The kind of request that the clients send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
     Write,
-    /// The newest.
+    /// A linearizable read.
     Read,
-    /// What the member has that is asked.
+    /// A read from the member's local replica.
     ReadLocally,
-    /// [`MANY`] keys in one commit.
+    /// An atomic write of [`MANY`] keys.
     WriteMany(Protocol),
-    /// [`MANY`] keys of one moment.
+    /// An atomic read of [`MANY`] keys.
     ReadMany(Protocol),
 }
 
-/// How kvd is asked. etcd has one protocol.
+/// The protocol used with kvd. It is ignored for etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
     Redis,
     Rest,
 }
 
-/// Keys of a request that has several.
+/// The number of keys in a multi-key request.
 pub(crate) const MANY: usize = 10;
 
 const MISSING: &str = "a key that was set is missing";
 
 impl Work {
-    /// Of one request.
+    /// Returns the number of keys in one request.
     fn keys(self) -> usize {
         if matches!(self, Work::WriteMany(_) | Work::ReadMany(_)) { MANY } else { 1 }
     }
 }
 
 fn is_over(ended: &AtomicBool) -> bool {
-    ended.load(Ordering::Relaxed) // no partner: soon is enough
+    ended.load(Ordering::Relaxed) // no partner: the flag guards no data
 }
 
-/// One client: whom it asks, and the numbers of its keys. Where a request has several keys, their numbers stand together.
+/// The member and the key numbers that one client uses. A multi-key request takes consecutive entries of `keys`.
 #[derive(Clone, Copy)]
 pub(crate) struct Target<'a> {
     pub(crate) member: Ipv4Addr,
     pub(crate) keys: &'a [u64],
 }
 
-/// So many clients that share the members evenly, and ask for any of the keys.
+/// Distributes the clients evenly over the members. Each client uses all keys.
 pub(crate) fn spread<'a>(members: &[Ipv4Addr], clients: usize, keys: &'a [u64]) -> Vec<Target<'a>> {
     members.iter().cycle().take(clients).map(|member| Target { member: *member, keys }).collect()
 }
 
-/// The key with this number.
 pub(crate) fn key(number: u64) -> String {
     format!("key{number}")
 }
 
-/// What was answered.
+/// The results of a load run.
 pub(crate) struct Load {
-    /// When each answer came, and how long it took. The quickest is first.
+    /// The completion time and latency of each response, sorted by latency.
     answers: Vec<(Instant, Duration)>,
-    /// When a request failed, and why.
+    /// The time and error of each failed request.
     pub(crate) failures: Vec<(Instant, String)>,
     elapsed: Duration,
 }
@@ -90,13 +89,13 @@ impl Load {
         self.count() as f64 / self.elapsed.as_secs_f64()
     }
 
-    /// Not a number without an answer.
+    /// Returns a latency quantile in milliseconds, or NaN if there were no responses.
     pub(crate) fn quantile_ms(&self, quantile: f64) -> f64 {
         let rank = (quantile * self.count() as f64).ceil() as usize;
         self.answers.get(rank.saturating_sub(1)).map_or(f64::NAN, |(_, took)| took.as_secs_f64() * 1_000.0)
     }
 
-    /// The part that has ended in this time.
+    /// Returns the results of the requests that finished in this interval.
     pub(crate) fn within(&self, time: &Range<Instant>) -> Load {
         Load {
             answers: self.answers.iter().filter(|(at, _)| time.contains(at)).copied().collect(),
@@ -132,9 +131,9 @@ impl Line {
         }
     }
 
-    /// A command of the Redis protocol.
+    /// Sends a RESP command and waits for its reply.
     async fn ask(&mut self, words: &[&str]) -> io::Result<()> {
-        let Line::Kvd(stream, buffer) = self else { unreachable!("this line has another protocol") };
+        let Line::Kvd(stream, buffer) = self else { unreachable!("this connection does not use RESP") };
         buffer.clear();
         buffer.extend(format!("*{}\r\n", words.len()).as_bytes());
         for word in words {
@@ -152,13 +151,13 @@ impl Line {
         }
     }
 
-    /// There are as many keys as the work takes.
+    /// Sends one request. `keys` must have the length that `work` requires.
     async fn work(&mut self, work: Work, keys: &[String], value: &str) -> io::Result<()> {
         let (key, names) = (keys[0].as_str(), keys.iter().map(String::as_str));
         match (self, work) {
             (Line::Etcd(connection), Work::Write) => connection.put(key, value).await,
             (Line::Etcd(connection), Work::WriteMany(_)) => connection.put_many(keys, value).await,
-            (Line::Etcd(_), Work::ReadMany(_)) => unreachable!("no figure reads several keys of etcd"),
+            (Line::Etcd(_), Work::ReadMany(_)) => unreachable!("no benchmark reads several keys from etcd"),
             (Line::Etcd(connection), read) => connection.get(key, read == Work::ReadLocally).await.map(drop),
             (Line::Rest(client), Work::WriteMany(_)) => {
                 let set = |key| Set::new(Key::new(str::as_bytes(key)).expect("it is short"), value.to_owned());
@@ -178,14 +177,14 @@ impl Line {
     }
 }
 
-/// What follows the first answer of the Redis protocol, once that answer is whole.
+/// Returns the bytes after the first RESP reply, or `None` if that reply is incomplete.
 fn behind_answer(bytes: &[u8]) -> io::Result<Option<&[u8]>> {
     let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else { return Ok(None) };
     let (line, mut rest) = (String::from_utf8_lossy(&bytes[..end]), &bytes[end + 1..]);
     let count = || line[1..].trim_end().parse::<usize>().map_err(|_| io::Error::other(MISSING));
     match bytes[0] {
         b'-' => Err(io::Error::other(line.into_owned())),
-        // A value stands behind the line with its length.
+        // A bulk string's contents follow its length line.
         b'$' => Ok(rest.get(count()? + 2..)),
         b'*' => {
             for _ in 0..count()? {
@@ -200,16 +199,16 @@ fn behind_answer(bytes: &[u8]) -> io::Result<Option<&[u8]>> {
 
 /// Sets all keys once.
 pub(crate) fn fill(which: Which, members: &[Ipv4Addr], keys: u64, value_bytes: usize) {
-    let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be had");
+    let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be created");
     let value = "v".repeat(value_bytes);
     runtime.block_on(async {
         let mut clients = JoinSet::new();
         for client in 0..64 {
             let (member, value) = (members[client % members.len()], value.clone());
             clients.spawn(async move {
-                let mut line = Line::open(which, member, Work::Write).await.expect("the cluster is there");
+                let mut line = Line::open(which, member, Work::Write).await.expect("the cluster is available");
                 for number in (client as u64..keys).step_by(64) {
-                    line.work(Work::Write, &[key(number)], &value).await.expect("the cluster is there");
+                    line.work(Work::Write, &[key(number)], &value).await.expect("the cluster is available");
                 }
             });
         }
@@ -217,7 +216,7 @@ pub(crate) fn fill(which: Which, members: &[Ipv4Addr], keys: u64, value_bytes: u
     });
 }
 
-/// Has clients ask until it is over. Each comes back where its connection ends. `rate` is for all of them, in requests a second.
+/// Runs the clients until `ended` is set, reconnecting after errors. `rate` is the total number of requests per second.
 pub(crate) fn run(
     which: Which,
     clients: &[Target<'_>],
@@ -226,13 +225,13 @@ pub(crate) fn run(
     rate: Option<u32>,
     ended: &AtomicBool,
 ) -> Load {
-    let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be had");
+    let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be created");
     let (value, begun) = (&"v".repeat(value_bytes), Instant::now());
     let asking = clients.iter().enumerate().map(|(client, Target { member, keys })| async move {
         let mut random = SmallRng::seed_from_u64(client as u64);
         let (mut answers, mut failures, mut line) = (Vec::new(), Vec::new(), None);
         for turn in (client as u32..).step_by(clients.len()).take_while(|_| !is_over(ended)) {
-            // Counted from the first try, however often it has to come back.
+            // Latency is measured from the first attempt, so it includes retries.
             let asked = match rate {
                 Some(rate) => at_its_time(begun + Duration::from_secs(1) * turn / rate).await,
                 None => Instant::now(),
@@ -270,16 +269,18 @@ pub(crate) fn run(
     load
 }
 
-/// Waits until a request is due. Returns from when its time counts: a slow answer before it counts, and a late timer does not.
+/// Waits until a request is due, and returns the start time for its latency. Delay caused by an earlier slow response
+/// is included, which avoids coordinated omission, but timer delay is not.
 async fn at_its_time(due: Instant) -> Instant {
     let Some(left) = due.checked_duration_since(Instant::now()) else { return due };
     wait(left).await;
     Instant::now()
 }
 
-/// When writes were answered, counted from the begin: one client for each member, which gives up what takes long.
+/// Writes through each member with a short timeout, and returns the times of the successful responses relative to the
+/// start.
 pub(crate) fn answers(which: Which, members: &[Ipv4Addr], ended: &AtomicBool) -> Vec<Duration> {
-    let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be had");
+    let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be created");
     let begun = Instant::now();
     runtime.block_on(async {
         let asking = members.iter().map(|member| async move {

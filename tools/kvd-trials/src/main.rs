@@ -41,7 +41,7 @@ use clap::{Parser, Subcommand};
 use kvd_testkit::Network;
 use kvd_types::Partitions;
 
-/// Clusters on several machines that are one.
+/// Run fault tests and benchmarks on clusters of simulated machines
 #[derive(Parser)]
 struct Arguments {
     #[command(subcommand)]
@@ -52,11 +52,11 @@ struct Arguments {
 enum Command {
     /// Inject faults under load, and check the responses and the recovery
     Faults(trial::Options),
-    /// Measure a cluster beside one of etcd
+    /// Benchmark a cluster against etcd
     Figures(figures::Options),
-    /// Measure how a store with partitions grows with its nodes
+    /// Measure how a partitioned store scales with the number of nodes
     Partitions(scaling::Options),
-    /// Change the version of one member after the other, while clients write and read
+    /// Perform a rolling upgrade under load
     Upgrade(upgrade::Options),
 }
 
@@ -74,11 +74,11 @@ fn main() -> ExitCode {
         Ok(network) => network,
         Err(Ok(status)) => return status.code().map_or(ExitCode::FAILURE, |code| ExitCode::from(code as u8)),
         Err(Err(error)) => {
-            anstream::eprintln!("error: there are no networks to be had here: {error}");
+            anstream::eprintln!("error: cannot create a network namespace: {error}");
             return ExitCode::FAILURE;
         }
     };
-    // Clients ask until they are told to end, which nobody would do any more.
+    // Exit on any panic. Otherwise the client threads would wait forever for the stop signal.
     let told = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         told(panic);

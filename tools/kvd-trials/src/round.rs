@@ -20,16 +20,16 @@ use crate::systems::Which;
 use crate::time::{pass, until};
 use crate::{contents, preload};
 
-/// Clients of each kind.
+/// The number of clients per workload.
 const CLIENTS: u32 = 3;
 
-/// Clients of each kind in each active partition of a partitioned store.
+/// The number of clients per workload in each active partition of a partitioned store.
 const CLIENTS_OF_PARTITION: u32 = 2;
 
-/// Clients of each active partition, at each node, that read only every few seconds.
+/// The number of infrequent readers per node and active partition.
 const SELDOM_OF_NODE: usize = 4;
 
-/// The ID of the first such client, which is above the IDs of all other clients.
+/// The ID of the first infrequent reader, which is above the IDs of all other clients.
 const FIRST_SELDOM: u32 = 1_000_000;
 
 /// Requests that only some rounds include.
@@ -176,7 +176,7 @@ impl<'scope> Asking<'scope> {
         let ids = |kind: u32, asks: bool| {
             (1..=count).filter(move |_| asks).map(move |id| partition as u32 * 100 + kind * 10 + id)
         };
-        // Redis promises nothing of reads from its replicas.
+        // Redis does not guarantee consistent reads from its replicas.
         let (has_reads, is_kvd) = (ground.which != Which::Redis, ground.which == Which::Kvd);
         let members = ground.addresses.repeat(if ground.partitions.is_some() { SELDOM_OF_NODE } else { 0 });
         let seldom = (FIRST_SELDOM..)
@@ -224,7 +224,8 @@ impl Answers {
         of_keys.chain(of_transactions).collect()
     }
 
-    /// Returns how many counts and how many writes under the lock were acknowledged.
+    /// Checks one partition's results. Returns the numbers of acknowledged script increments and of writes under the
+    /// script's lock.
     fn check(
         self,
         ground: &Ground,

@@ -130,10 +130,10 @@ impl Group {
         if self.which != Which::Redis {
             return answers.try_for_each(|answer| answer);
         }
-        // A replica of Redis takes no writes.
+        // Redis replicas reject writes, so exactly one member must accept them.
         match answers.flatten().count() {
             1 => Ok(()),
-            taken => Err(format!("{taken} members take writes")),
+            taken => Err(format!("{taken} members accept writes")),
         }
     }
 
@@ -161,16 +161,16 @@ impl Group {
     }
 }
 
-/// Whether no replica has yet to move.
+/// Checks that all replicas have reached their assigned nodes.
 fn are_placed(PartitionsAnswer { nodes, partitions }: &PartitionsAnswer) -> Result<(), String> {
     let copies = nodes.len().min(3);
     if let Some(place) = partitions
         .iter()
         .find(|place| !place.is_settled() || place.wanted.len() != copies || place.replicas.len() != copies)
     {
-        return Err(format!("a partition is not in its place: {place:?}"));
+        return Err(format!("a partition has not reached its desired placement: {place:?}"));
     }
-    // The layout may not know of a new node yet. An old node may not have deleted a replica yet.
+    // The layout may not include a new node yet, and an old node may not have deleted a replica yet.
     let all = copies * partitions.len();
     let even = all / nodes.len()..=all.div_ceil(nodes.len());
     let has_its_share = |node: &PartitionNode| {

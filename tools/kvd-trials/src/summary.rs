@@ -9,7 +9,6 @@ use std::process::Command;
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
-/// All that was tried.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Summary {
     /// The totals of the runs without partitions.
@@ -20,7 +19,7 @@ struct Summary {
     runs: Vec<Run>,
 }
 
-/// Of kvd without a planted mistake.
+/// The totals of the kvd runs without an injected bug.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Sums {
     rounds: u64,
@@ -40,11 +39,11 @@ impl Sums {
     }
 }
 
-/// One cluster, and the rounds of faults that it met.
+/// The record of one run: a cluster and the faults injected into it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Run {
     pub(crate) system: String,
-    /// The mistake in it.
+    /// The name of the injected bug.
     pub(crate) planted: Option<String>,
     pub(crate) members: u8,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -61,17 +60,17 @@ pub(crate) struct Run {
     pub(crate) seed: u64,
     pub(crate) rounds: u64,
     pub(crate) seconds: u64,
-    /// Writes that were answered with success, and those of which nobody knows.
+    /// The number of acknowledged writes.
     pub(crate) acknowledged: u64,
     pub(crate) unknown: u64,
-    /// Across partitions: transfers that were acknowledged, and reads of all accounts whose sum was checked.
+    /// The number of acknowledged cross-partition transfers.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) transfers: u64,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) checked_sums: u64,
-    /// How often there was each fault.
+    /// The number of injections of each fault.
     pub(crate) faults: BTreeMap<String, u64>,
-    /// What was found wrong, at the end.
+    /// The violation that stopped the run, if any.
     pub(crate) flaw: Option<String>,
 }
 
@@ -79,7 +78,7 @@ fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
-/// The commit that is tried, with a mark if there is more.
+/// Returns the current git commit, with a suffix if `crates` has uncommitted changes.
 pub(crate) fn commit() -> String {
     let git = |arguments: &[&str]| {
         let output = Command::new("git").args(arguments).output().ok()?;

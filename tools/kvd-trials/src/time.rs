@@ -1,4 +1,4 @@
-//! Time that passes while members fail, and between two questions of a client.
+//! Sleep and retry helpers. This is the only file in the crate that may sleep.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -7,10 +7,7 @@ pub(crate) fn pass(duration: Duration) {
     thread::sleep(duration);
 }
 
-/// Repeats an attempt until it succeeds.
-///
-/// # Errors
-/// That of the last attempt, once `patience` has passed.
+/// Retries `attempt` until it succeeds. Returns the last error if the time limit passes.
 pub(crate) fn until<T>(patience: Duration, mut attempt: impl FnMut() -> Result<T, String>) -> Result<T, String> {
     let begun = Instant::now();
     loop {
@@ -21,7 +18,7 @@ pub(crate) fn until<T>(patience: Duration, mut attempt: impl FnMut() -> Result<T
     }
 }
 
-/// Lets time pass in a runtime.
+/// Sleeps asynchronously.
 pub(crate) async fn wait(duration: Duration) {
     tokio::time::sleep(duration).await;
 }

@@ -1,5 +1,5 @@
-//! `cargo xtask budgets`: whether the release builds are as small as they are to be, and kvcli as quick. Sizes are true on any
-//! machine, times on one that does nothing else.
+//! `cargo xtask budgets` checks the size of the release binaries, their number of dependencies, and kvcli's startup
+//! time. The timing is reliable only on an idle machine.
 
 use std::collections::HashSet;
 use std::fs;
@@ -12,17 +12,17 @@ use anyhow::{Context, ensure};
 
 /// The size budget of each program as `make install` installs it, without symbols.
 const BYTES_MAX: [(&str, u64); 2] = [("kvd", 24_000_000), ("kvcli", 11_000_000)];
-/// Most crates that both are made of. Lua and its binding take 11 of them.
+/// The limit on the number of crates in both programs. Lua and its binding account for 11.
 const CRATES_MAX: usize = 210;
-/// Most milliseconds from the start of `kvcli get` to its end, answer included.
+/// The time limit in milliseconds for a complete `kvcli get`, including the request.
 const START_MS_MAX: f64 = 5.0;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Where the release builds of kvd and kvcli are
+    /// The directory of the release builds of kvd and kvcli
     #[arg(long, default_value = "target/release")]
     bin_dir: PathBuf,
-    /// How often kvcli is started; the median counts
+    /// The number of times to run kvcli; the median is reported
     #[arg(long, default_value_t = 500)]
     starts: usize,
 }
@@ -54,12 +54,12 @@ fn installed_bytes(path: &Path) -> anyhow::Result<u64> {
     Ok(fs::metadata(stripped.path())?.len())
 }
 
-/// Ended when dropped: it keeps nothing.
+/// An in-memory server that is killed on drop.
 struct Server(Child);
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // One that has ended already is no news here.
+        // Ignore errors, because the server may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -88,7 +88,7 @@ fn start_ms(options: &Options) -> anyhow::Result<f64> {
     let mut line = String::new();
     BufReader::new(server.0.stdout.take().expect("stdout is piped")).read_line(&mut line)?;
     let startup: serde_json::Value = serde_json::from_str(&line).context("kvd did not become ready")?;
-    let url = format!("http://{}", startup["listen"][0].as_str().context("kvd listens nowhere")?);
+    let url = format!("http://{}", startup["listen"][0].as_str().context("kvd reported no listen address")?);
     let kvcli = |words: &[&str]| -> anyhow::Result<f64> {
         let mut command = Command::new(options.bin_dir.join("kvcli"));
         command.args(words).args(["--url", &url]).stdout(Stdio::null());

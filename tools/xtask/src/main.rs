@@ -1,5 +1,4 @@
-//! The repository's own programs: `cargo xtask COMMAND`. What a library or cargo itself already does is not here;
-//! the Makefile names the commands that people type.
+//! Development tasks, run as `cargo xtask COMMAND` and usually through the Makefile.
 
 mod budgets;
 mod mistakes;
@@ -12,20 +11,20 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-/// The repository's own programs.
+/// Run development tasks for this repository.
 #[derive(Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask")]
 enum Command {
-    /// Check the style rules that a program can check.
+    /// Check the project's style rules.
     #[command(after_help = tidy::help())]
     Tidy,
-    /// Check the sizes of the release builds, and how fast kvcli starts.
+    /// Check the size of the release builds and kvcli's startup time.
     Budgets(budgets::Options),
     /// Write the bill of materials and the licences of the release builds.
     Parts(parts::Options),
-    /// Run a model checker on the engine, with the mistakes in it that its tests must find.
+    /// Run a model checker on the engine, including the injected bugs that its tests must find.
     Mistakes(mistakes::Options),
-    /// Run clients of Redis against kvd: redis-cli, redis-py, redis-benchmark.
+    /// Test kvd with redis-cli, redis-py and redis-benchmark.
     TestClients(test_clients::Options),
 }
 

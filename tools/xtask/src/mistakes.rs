@@ -1,5 +1,6 @@
-//! `cargo xtask mistakes`: the engine under a model checker. The engine's hottest files have nothing in them for tests alone:
-//! what plants mistakes there is in `crates/kvd-engine/mistakes.patch`, and is applied to a copy of the sources.
+//! `cargo xtask mistakes` runs the engine's tests under a model checker. The injected bugs are kept in
+//! `crates/kvd-engine/mistakes.patch` and applied to a copy of the sources, so the engine's hot paths contain no test
+//! code.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -16,15 +17,15 @@ const PATCH: &str = "crates/kvd-engine/mistakes.patch";
 #[derive(clap::Args)]
 pub(crate) struct Options {
     checker: Checker,
-    /// Only tests with this in their name
+    /// Run only the tests whose names contain this text
     tests: Option<String>,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Checker {
-    /// The engine's kernels, every schedule: takes minutes
+    /// Explore every schedule of the engine's synchronization primitives (takes minutes)
     Loom,
-    /// Whole operations, random schedules: takes seconds
+    /// Explore random schedules of complete operations (takes seconds)
     Shuttle,
 }
 
@@ -35,11 +36,11 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
     for (path, bytes) in files {
         write(&staged.path().join(path), &bytes)?;
     }
-    // git looks for a repository above, and would take the patch for one of that.
+    // Stop git from finding an enclosing repository and applying the patch relative to it.
     let mut apply = Command::new("git");
     apply.arg("apply").arg(root.join(PATCH)).current_dir(staged.path()).env("GIT_CEILING_DIRECTORIES", env::temp_dir());
     let is_applied = apply.status().context("cannot run git")?.success();
-    ensure!(is_applied, "{PATCH} is not of these sources any more: CONTRIBUTING.md says how to mend it");
+    ensure!(is_applied, "{PATCH} no longer applies; see CONTRIBUTING.md for how to update it");
     let copy = target.join("mistakes");
     replace(staged.path(), &copy)?;
     let (name, profile) = match options.checker {
@@ -53,7 +54,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
     Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Makes `to` the same as `from`. What is the same already is left alone, so that cargo doesn't build it again.
+/// Mirrors `from` to `to`. Unchanged files are not touched, so cargo does not rebuild them.
 fn replace(from: &Path, to: &Path) -> anyhow::Result<()> {
     let wanted = files_below(from)?;
     for path in files_below(to)?.difference(&wanted) {
@@ -75,7 +76,7 @@ fn write(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// All files in a directory and below, relative to it; none where there is no such directory.
+/// Lists the files under `root` recursively, as relative paths. A missing directory counts as empty.
 fn files_below(root: &Path) -> anyhow::Result<BTreeSet<PathBuf>> {
     let (mut files, mut open) = (BTreeSet::new(), vec![root.to_owned()]);
     while let Some(directory) = open.pop() {

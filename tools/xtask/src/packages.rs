@@ -1,11 +1,11 @@
-//! Other people's tools, from Debian's packages. Installs what is missing and tells so; without the rights to, says what to type.
+//! Installs missing Debian packages. Without root, it prints the installation command instead.
 
 use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
 use procfs::process::Process;
 
-/// Installs those of `packages` that are missing; `who` needs them.
+/// Installs the missing `packages`. `who` is a phrase for messages, such as "these tests need".
 pub(crate) fn install_missing(packages: &[&str], who: &str) -> anyhow::Result<()> {
     let missing: Vec<&str> = packages.iter().copied().filter(|package| version(package).is_none()).collect();
     if missing.is_empty() {
@@ -21,7 +21,7 @@ pub(crate) fn install_missing(packages: &[&str], who: &str) -> anyhow::Result<()
     Ok(())
 }
 
-/// The version of an installed package.
+/// Returns a package's version, or `None` if it is not installed.
 fn version(package: &str) -> Option<String> {
     let output = Command::new("dpkg-query").args(["--show", "--showformat=${Version}", package]).output().ok()?;
     let version = String::from_utf8(output.stdout).ok()?;

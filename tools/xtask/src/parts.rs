@@ -1,5 +1,5 @@
-//! `cargo xtask parts`: what the released programs are made of. A bill of materials is for programs that look for known
-//! vulnerabilities; the licences have to come with every copy.
+//! `cargo xtask parts` writes the software bill of materials, for vulnerability scanners, and the licence texts that
+//! must accompany the released binaries.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs;
@@ -10,15 +10,15 @@ use anyhow::{Context, ensure};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// The Lua that mlua compiles into the server. Its source is in a build dependency, which [`linked`] leaves out.
+/// The version of Lua that mlua compiles into the server. Its source is in a build dependency, which [`linked`] omits.
 const LUA_VERSION: &str = "5.1.5";
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// The target that the programs are built for
+    /// The target triple of the binaries
     #[arg(long)]
     target: String,
-    /// Where `kvd.cdx.json`, `licences.txt` and `licences-of-rust.html` are written
+    /// The output directory for `kvd.cdx.json`, `licences.txt` and `licences-of-rust.html`
     dir: PathBuf,
 }
 
@@ -34,7 +34,7 @@ struct Package {
     version: String,
     license: Option<String>,
     manifest_path: PathBuf,
-    /// None for the packages of this repository.
+    /// The package's source, or `None` for a workspace package.
     source: Option<String>,
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
     let mut parts: Vec<Package> = metadata.packages.into_iter().filter(is_part).collect();
     ensure!(
         parts.len() == linked.len(),
-        "cargo tree names {} packages, cargo metadata {} of them",
+        "cargo tree lists {} packages, but cargo metadata has only {} of them",
         linked.len(),
         parts.len()
     );
@@ -77,7 +77,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The packages whose code gets into the programs, as `NAME vVERSION`.
+/// Returns the packages that are linked into the binaries, as `NAME vVERSION`.
 fn linked(target: &str) -> anyhow::Result<HashSet<String>> {
     let edges = ["tree", "--locked", "--edges", "normal,no-proc-macro", "--prefix", "none", "--format", "{p}"];
     let tree = output("cargo", &[&edges[..], &["--target", target, "-p", "kvd", "-p", "kvcli"]].concat())?;
@@ -88,7 +88,7 @@ fn linked(target: &str) -> anyhow::Result<HashSet<String>> {
     Ok(names.collect())
 }
 
-/// A bill of materials in CycloneDX.
+/// Builds a bill of materials in CycloneDX format.
 fn materials(parts: &[Package]) -> anyhow::Result<Value> {
     let lock: Lock = toml::from_str(&fs::read_to_string("Cargo.lock")?)?;
     let mut components = vec![
@@ -101,7 +101,7 @@ fn materials(parts: &[Package]) -> anyhow::Result<Value> {
         system_part("libgcc", output("gcc", &["-dumpfullversion"])?.trim(), "GPL-3.0-or-later WITH GCC-exception-3.1"),
         system_part(
             "rust",
-            output("rustc", &["--version"])?.split(' ').nth(1).context("rustc says no version")?,
+            output("rustc", &["--version"])?.split(' ').nth(1).context("rustc printed no version")?,
             "MIT OR Apache-2.0",
         ),
     ];
@@ -127,7 +127,7 @@ fn materials(parts: &[Package]) -> anyhow::Result<Value> {
     }))
 }
 
-/// A part that is no crate, such as the C library of a static program.
+/// Describes a component that is not a crate, such as the statically linked C library.
 fn system_part(name: &str, version: &str, licence: &str) -> Value {
     let url = format!("pkg:generic/{name}@{version}");
     json!({
@@ -136,15 +136,16 @@ fn system_part(name: &str, version: &str, licence: &str) -> Value {
     })
 }
 
-/// Some write the `OR` of SPDX as a slash.
+/// Returns a package's SPDX licence expression, replacing the legacy slash with `OR`.
 fn licence(part: &Package) -> anyhow::Result<String> {
     Ok(part.license.as_ref().with_context(|| format!("{} names no licence", part.name))?.replace('/', " OR "))
 }
 
-/// The licences of all parts, each text once.
+/// Lists the licences of all components, including each distinct text once.
 fn licences(parts: &[Package], lua_licence: String) -> anyhow::Result<String> {
     let mut of_text: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    let mut all = String::from("The programs kvd and kvcli have these parts. The texts of their licences follow.\n\n");
+    let mut all = String::from("kvd and kvcli include the following components. Their licence texts follow the \
+         list.\n\n");
     for part in parts {
         let name = format!("{} {}", part.name, part.version);
         all.push_str(&format!("{name}: {}\n", licence(part)?));
@@ -155,8 +156,9 @@ fn licences(parts: &[Package], lua_licence: String) -> anyhow::Result<String> {
     all.push_str(&format!("Lua {LUA_VERSION}: MIT\n"));
     of_text.insert(lua_licence, vec![format!("Lua {LUA_VERSION}")]);
     all.push_str("the standard library of Rust: MIT OR Apache-2.0, see licences-of-rust.html\n");
-    all.push_str("libgcc: GPL-3.0-or-later, with the exception for programs that GCC has linked it with\n");
-    all.push_str("the GNU C Library: LGPL-2.1-or-later; `make dist` links the programs with another one\n");
+    all.push_str("libgcc: GPL-3.0-or-later, with the GCC Runtime Library Exception\n");
+    all.push_str("the GNU C Library: LGPL-2.1-or-later; use `make dist` to relink the programs with another \
+         version\n");
     of_text.insert(fs::read_to_string("dist/LGPL-2.1")?, vec!["the GNU C Library".to_owned()]);
     for (text, names) in of_text {
         all.push_str(&format!("\n{}\n{}\n\n{text}\n", "=".repeat(80), names.join(", ")));
@@ -164,7 +166,7 @@ fn licences(parts: &[Package], lua_licence: String) -> anyhow::Result<String> {
     Ok(all)
 }
 
-/// Lua has its licence in a comment at the end of `lua.h`.
+/// Extracts Lua's licence from the comment at the end of `lua.h`.
 fn lua_licence(packages: &[Package]) -> anyhow::Result<String> {
     let package = packages.iter().find(|package| package.name == "lua-src").context("no package lua-src")?;
     let path = package.manifest_path.with_file_name(format!("lua-{LUA_VERSION}/lua.h"));
@@ -176,7 +178,7 @@ fn lua_licence(packages: &[Package]) -> anyhow::Result<String> {
     Ok(lines.join("\n"))
 }
 
-/// The texts that a package has about its licence, and about those of what it contains.
+/// Collects a package's licence and notice files, including those of vendored code.
 fn texts(dir: &Path) -> anyhow::Result<Vec<String>> {
     let mut texts = Vec::new();
     let entries = fs::read_dir(dir).with_context(|| format!("cannot list {}", dir.display()))?;

@@ -1,6 +1,5 @@
-//! `cargo xtask test-clients`: the clients that people use with Redis, against the real server. redis-cli and redis-py run
-//! scripted sessions, redis-benchmark its tests, in RESP2 and RESP3, then some of them over TLS; none may see an error. A lock,
-//! a limiter and a subscriber of three libraries must work. Installs what is missing.
+//! `cargo xtask test-clients` tests a real server with redis-cli, redis-py and redis-benchmark, over RESP2, RESP3 and
+//! TLS. It also tests a lock, a rate limiter and a subscriber from three Python libraries. Missing tools are installed.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -13,28 +12,28 @@ use serde::Deserialize;
 
 use crate::packages;
 
-/// The newest protocol needs a client that speaks it, which Debian's package does not.
+/// The Python packages to install with pip. Debian's redis-py is too old for RESP3.
 const PACKAGES: [&str; 3] = ["redis>=5,<9", "limits==5.8.0", "coredis==5.7.0"];
 
 const LIBRARIES: &str = "crates/kvd/tests/clients/three_libraries.py";
 
 const SESSIONS: &str = "crates/kvd/tests/clients/redis_py.py";
 
-/// The same over TLS, with tokens.
+/// The script that tests the clients with TLS and tokens.
 const SECURE: &str = "crates/kvd/tests/clients/secure.sh";
 
-/// Requests of each of redis-benchmark's tests.
+/// The number of requests in each redis-benchmark test.
 const REQUESTS: &str = "20000";
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Where the build of kvd is
+    /// The directory of the kvd binary
     #[arg(long, default_value = "target/debug")]
     bin_dir: PathBuf,
 }
 
 pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
-    // Any installation will do: Debian's is for machines without one.
+    // Use any existing installation, and install the Debian package only as a fallback.
     let is_there = |program: &str, arguments: &[&str]| {
         Command::new(program).args(arguments).output().is_ok_and(|output| output.status.success())
     };
@@ -61,13 +60,13 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
     for more in [&["-P", "1"][..], &["-P", "16"], &["-P", "64", "-r", "10000", "-3"], &["-c", "200", "-d", "4096"]] {
         redis_benchmark(&server, more)?;
     }
-    anstream::println!("redis-cli, redis-py and redis-benchmark found no difference");
+    anstream::println!("redis-cli, redis-py and redis-benchmark passed");
     let mut secure = Command::new("bash");
     finished(secure.arg(SECURE).args([&options.bin_dir, &work.join("secure"), &python]), SECURE)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// A Python that has the libraries.
+/// Returns the interpreter of a virtual environment that has the client libraries, creating it if needed.
 fn python(work: &Path) -> anyhow::Result<PathBuf> {
     let environment = work.join("python");
     let python = environment.join("bin/python");
@@ -84,13 +83,13 @@ fn python(work: &Path) -> anyhow::Result<PathBuf> {
     Ok(python)
 }
 
-/// Commands in redis-cli's own ways of asking, and what it prints.
+/// Runs redis-cli in its various modes and checks its output.
 fn redis_cli(server: &Server) -> anyhow::Result<()> {
     let cli = |more: &[&str], input: &[u8]| -> anyhow::Result<Vec<u8>> {
         let mut command = Command::new("redis-cli");
         command.args(["-h", "127.0.0.1", "-p", &server.port()]).args(more);
         let output = with_input(&mut command, input)?;
-        ensure!(output.status.success(), "redis-cli {more:?} ended with {}", output.status);
+        ensure!(output.status.success(), "redis-cli {more:?} failed with {}", output.status);
         Ok(output.stdout)
     };
     let binary: Vec<u8> = (0..=255).collect();
@@ -128,7 +127,7 @@ fn redis_cli(server: &Server) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Its tests of what we have; it prints errors and goes on.
+/// Runs redis-benchmark on the supported commands. Its output is searched for errors, because it continues after them.
 fn redis_benchmark(server: &Server, more: &[&str]) -> anyhow::Result<()> {
     let mut command = Command::new("redis-benchmark");
     command
@@ -142,7 +141,7 @@ fn redis_benchmark(server: &Server, more: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs it to its end with this input.
+/// Runs a command with this input and captures its output.
 fn with_input(command: &mut Command, input: &[u8]) -> anyhow::Result<Output> {
     let name = command.get_program().to_string_lossy().into_owned();
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -155,20 +154,20 @@ fn with_input(command: &mut Command, input: &[u8]) -> anyhow::Result<Output> {
     Ok(output)
 }
 
-/// Runs it to its end, its output shown.
+/// Runs a command with inherited output, and fails if the command fails.
 fn finished(command: &mut Command, name: &str) -> anyhow::Result<()> {
     let status = command.status().with_context(|| format!("cannot run {name}"))?;
     ensure!(status.success(), "{name} failed ({status})");
     Ok(())
 }
 
-/// A server on a free port, ended when dropped.
+/// A server on a free port that is killed on drop.
 struct Server {
     child: Child,
     address: SocketAddr,
 }
 
-/// What it prints first.
+/// The server's JSON startup line.
 #[derive(Deserialize)]
 struct Startup {
     resp: Vec<SocketAddr>,
@@ -196,11 +195,11 @@ impl Server {
         let mut line = String::new();
         let stdout = child.stdout.take().expect("stdout is piped");
         BufReader::new(stdout).read_line(&mut line)?;
-        // From here on the child is ended whatever happens.
+        // Create the guard now, so that the child is killed if parsing fails.
         let mut server = Server { child, address: ([0, 0, 0, 0], 0).into() };
         let startup: Startup =
-            serde_json::from_str(&line).with_context(|| format!("kvd did not say where it listens: {line:?}"))?;
-        server.address = *startup.resp.first().with_context(|| format!("kvd serves no RESP: {line:?}"))?;
+            serde_json::from_str(&line).with_context(|| format!("kvd printed an invalid startup line: {line:?}"))?;
+        server.address = *startup.resp.first().with_context(|| format!("kvd reported no RESP address: {line:?}"))?;
         Ok(server)
     }
 
@@ -211,7 +210,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // What it holds is thrown away, so it need not end in order.
+        // The data is discarded, so a graceful shutdown is unnecessary.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

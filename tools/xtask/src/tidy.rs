@@ -1,6 +1,6 @@
-//! `cargo xtask tidy`: the style rules of CONTRIBUTING.md that a program can check. Reads what git tracks or would
-//! track, changes nothing. The table here is the whole list; each rule is one function, beside a test that plants a
-//! violation. What rustfmt, clippy or rustdoc check is left to them.
+//! `cargo xtask tidy` checks the style rules in CONTRIBUTING.md that rustfmt, clippy and rustdoc do not cover. It reads
+//! all files that git does not ignore, and modifies nothing. Each rule is one function, with a test that injects a
+//! violation.
 
 mod code;
 mod cycles;
@@ -17,30 +17,30 @@ use tree::Tree;
 pub(crate) use tree::sources;
 
 struct Rule {
-    /// How CONTRIBUTING.md and the output name it.
+    /// The name used in CONTRIBUTING.md and in the output.
     name: &'static str,
-    /// What must hold, in one line.
+    /// A one-line description of the rule.
     promise: &'static str,
     check: fn(&Tree) -> Vec<Violation>,
 }
 
 const RULES: &[Rule] = &[
-    rule("lexes", "every .rs file can be read as Rust", code::lexes),
-    rule("opening", "every .rs file opens with //!: what it owns and what it does not know", code::opening),
+    rule("lexes", "every .rs file can be tokenized", code::lexes),
+    rule("opening", "every .rs file starts with a //! comment", code::opening),
     rule("length", "no .rs file is longer than 500 lines", text::length),
     rule("width", "no line of a .rs file is wider than 130 characters", text::width),
     rule("whitespace", "no trailing whitespace, no tab in .rs, one newline at the end", text::whitespace),
-    rule("unfinished", "nothing is left unfinished: no placeholder macro, no marker for later", code::unfinished),
-    rule("unsafe", "unsafe stands in the files that may have it, each with its SAFETY", code::unsafe_),
+    rule("unfinished", "no placeholder macros or to-do markers", code::unfinished),
+    rule("unsafe", "unsafe appears only in allowed files, with a SAFETY comment", code::unsafe_),
     rule("ordering", "every atomic ordering has a comment that names its partner", code::ordering),
-    rule("sleep", "nothing sleeps to wait for something", code::sleeping),
-    rule("ignore", "an ignored test says why", code::ignore),
-    rule("layers", "crates depend downwards only", layers::dependencies),
-    rule("versions", "versions of dependencies stand in the root Cargo.toml alone", layers::versions),
+    rule("sleep", "only allowed files call sleep", code::sleeping),
+    rule("ignore", "every ignored test has a reason", code::ignore),
+    rule("layers", "crates depend only on lower layers", layers::dependencies),
+    rule("versions", "dependency versions appear only in the root Cargo.toml", layers::versions),
     rule("cycles", "no two modules of a crate use each other", cycles::cycles),
-    rule("boundaries", "a module does not name what it must not know", layers::boundaries),
-    rule("places", "no path of one machine, no host of a package registry", text::places),
-    rule("links", "relative links in Markdown lead somewhere", docs::links),
+    rule("boundaries", "modules do not use the names that are forbidden in their layer", layers::boundaries),
+    rule("places", "no machine-specific paths or package registry hosts", text::places),
+    rule("links", "relative links in Markdown resolve", docs::links),
     rule("decisions", "ARCHITECTURE.md links every decision record", docs::decisions),
     rule("targets", "every make target that a document names exists", docs::targets),
     rule("contributing", "CONTRIBUTING.md names every rule of this table", contributing),
@@ -50,13 +50,12 @@ const fn rule(name: &'static str, promise: &'static str, check: fn(&Tree) -> Vec
     Rule { name, promise, check }
 }
 
-/// One place that breaks a rule.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Violation {
     path: String,
-    /// Counted from 1.
+    /// The 1-based line number.
     line: usize,
-    /// What to do about it.
+    /// A description of how to fix the violation.
     advice: String,
 }
 
@@ -66,13 +65,13 @@ impl Violation {
     }
 }
 
-/// The table of rules, for `--help`.
+/// Returns the list of rules for `--help`.
 pub(crate) fn help() -> String {
     let lines = RULES.iter().map(|rule| format!("  {:13} {}\n", rule.name, rule.promise));
     format!("Rules:\n{}", lines.collect::<String>())
 }
 
-/// Checks the tree that the current directory belongs to.
+/// Checks the repository that contains the current directory.
 pub(crate) fn run() -> anyhow::Result<ExitCode> {
     let tree = Tree::of_repository()?;
     let mut out = io::stdout().lock();
@@ -85,7 +84,7 @@ pub(crate) fn run() -> anyhow::Result<ExitCode> {
         writeln!(out, "{path}:{line}: {rule}: {advice}")?;
     }
     if found.is_empty() {
-        writeln!(out, "tidy: {} files keep {} rules", tree.files.len(), RULES.len())?;
+        writeln!(out, "tidy: {} files pass {} rules", tree.files.len(), RULES.len())?;
         return Ok(ExitCode::SUCCESS);
     }
     writeln!(out, "tidy: {} violations; CONTRIBUTING.md explains the rules", found.len())?;
@@ -108,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rule_that_contributing_does_not_name_is_found() {
+    fn undocumented_rule_is_reported() {
         let all: String = RULES.iter().map(|rule| format!("`{}`\n", rule.name)).collect();
         assert_eq!(contributing(&Tree::of([("CONTRIBUTING.md", all.as_str())])), []);
         let found = contributing(&Tree::of([("CONTRIBUTING.md", all.replace("`sleep`", "").as_str())]));

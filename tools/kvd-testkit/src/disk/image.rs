@@ -1,5 +1,5 @@
-//! What is on a simulated disk: files as a process sees them, as they are durable, and what lies between. Owns what a
-//! power cut may do to them; knows nothing of calls that fail.
+//! The contents of a simulated disk: the files as a process sees them, their durable state, and the unsynced changes.
+//! Computes the possible outcomes of a power cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -9,18 +9,17 @@ use rand::{RngExt, SeedableRng};
 
 use super::Geometry;
 
-/// All files.
 #[derive(Clone)]
 pub(super) struct Image {
     geometry: Geometry,
-    /// Bytes that files may take.
+    /// The size of the disk in bytes.
     pub(super) capacity: u64,
-    /// Never removed, since a process may have it open.
+    /// Inodes are never freed, because a process may still have a removed file open.
     inodes: Vec<Inode>,
-    /// As a process sees them.
+    /// The directory as a process sees it.
     names: Names,
     durable_names: Names,
-    /// What processes did to the names since the last sync, in order.
+    /// The directory changes since the last sync, in order.
     unsynced: Vec<Renaming>,
 }
 
@@ -30,27 +29,26 @@ type Names = BTreeMap<String, usize>;
 struct Inode {
     live: Vec<u8>,
     durable: Vec<u8>,
-    /// Since the last sync, in order.
+    /// The writes since the last sync, in order.
     unsynced: Vec<Write>,
-    /// Pages that take room.
+    /// The pages that occupy disk space.
     pages: BTreeSet<usize>,
 }
 
-/// Bytes on their way to the disk.
 #[derive(Clone)]
 pub(super) struct Write {
     pub(super) offset: usize,
     pub(super) bytes: Vec<u8>,
 }
 
-/// A change of names: `gone` goes, then `name` is given.
+/// A directory change that removes the entry `gone` and then adds the entry `name`.
 #[derive(Clone)]
 struct Renaming {
     gone: Option<String>,
     name: Option<(String, usize)>,
 }
 
-/// How much of what is not synced survives.
+/// Selects which unsynced changes survive a power cut.
 #[derive(Clone, Copy)]
 enum Survival {
     Nothing,
@@ -80,7 +78,7 @@ impl Image {
 
     pub(super) fn check_name(&self, inode: usize) -> io::Result<()> {
         let has_name = self.names.values().any(|named| *named == inode);
-        has_name.then_some(()).ok_or_else(|| io::Error::other("it has no name any more"))
+        has_name.then_some(()).ok_or_else(|| io::Error::other("the file has been removed"))
     }
 
     pub(super) fn file(&self, name: &str) -> io::Result<&Vec<u8>> {
@@ -132,7 +130,7 @@ impl Image {
     }
 
     pub(super) fn sync_names(&mut self) {
-        // Only what is still unsynced: as with pages, the kernel takes for clean what a sync has failed on.
+        // Changes whose sync failed are not retried, because the kernel marks them as clean.
         for renaming in std::mem::take(&mut self.unsynced) {
             renaming.apply(&mut self.durable_names);
         }
@@ -185,15 +183,15 @@ impl Image {
     pub(super) fn sync(&mut self, inode: usize) {
         let page = self.geometry.page;
         let inode = &mut self.inodes[inode];
-        // Only what is still unsynced: pages whose sync has failed are clean for the kernel, and stay as they are on the
-        // disk.
+        // Writes whose sync failed are not retried: the kernel marks their pages as clean, so the disk keeps the old
+        // contents.
         inode.durable.truncate(inode.live.len());
         grow(&mut inode.durable, inode.live.len());
         let touched: BTreeSet<usize> = inode.unsynced.iter().flat_map(|write| write.pages(page)).collect();
         for write in std::mem::take(&mut inode.unsynced) {
             write.apply(&mut inode.durable, 0);
         }
-        // A page that is written again is written as a whole.
+        // A page that is dirtied again is written back in full.
         for at in touched {
             let range = at * page..((at + 1) * page).min(inode.live.len());
             if !range.is_empty() {
@@ -206,7 +204,7 @@ impl Image {
         self.inodes[inode].unsynced.clear();
     }
 
-    /// The same files, all durable.
+    /// Returns a copy in which the current contents of all files are durable.
     pub(super) fn settled(&self) -> Image {
         let mut image = Image::new(self.geometry);
         image.capacity = self.capacity;
@@ -252,7 +250,7 @@ impl Inode {
             let end = (begin + geometry.page).min(bytes.len());
             let writes: Vec<&Write> =
                 self.unsynced.iter().filter(|write| write.pages(geometry.page).contains(&page)).collect();
-            // A page is written back as it is at some moment: it has the first so many writes.
+            // Writeback can happen at any time, so the page on disk reflects a prefix of its writes.
             let after = |count: usize| {
                 let mut page = bytes[begin..end].to_vec();
                 writes[..count].iter().for_each(|write| write.apply(&mut page, begin));
@@ -280,7 +278,7 @@ impl Inode {
     }
 }
 
-/// Makes `bytes` at least `len` long. Not by `resize`, which without optimisation takes most of a test's time.
+/// Extends `bytes` to at least `len` bytes. Avoids `resize`, which is very slow in debug builds.
 fn grow(bytes: &mut Vec<u8>, len: usize) {
     if let Some(more) = len.checked_sub(bytes.len()) {
         bytes.extend_from_slice(&vec![0; more]);
@@ -292,7 +290,7 @@ impl Write {
         self.offset / page..(self.offset + self.bytes.len()).div_ceil(page)
     }
 
-    /// Writes what falls into `bytes`, which begin at `begin` of the file.
+    /// Applies the part of this write that overlaps `bytes`, a slice of the file that starts at offset `begin`.
     fn apply(&self, bytes: &mut [u8], begin: usize) {
         let from = self.offset.max(begin);
         let to = (self.offset + self.bytes.len()).min(begin + bytes.len());

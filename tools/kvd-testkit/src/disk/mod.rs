@@ -1,19 +1,16 @@
-//! A disk that loses power. It has two images of everything: the *live* one, which a process reads, and the *durable*
-//! one, which is there after a power cut; between them lies what was written and not synced, and of that any part may
-//! survive. It can also fail the Nth call, be unreadable in places, and be full. Deterministic: the same calls and the same seed
-//! give the same bytes.
+//! A deterministic simulated disk for crash tests. It keeps a *live* image, which a process reads, and a *durable*
+//! image, which survives a power cut. Any subset of the unsynced changes may also survive. The disk can fail the Nth
+//! call, have unreadable ranges, and run out of space.
 //!
-//! | a process does | the durable image, after a power cut |
+//! | Operation | State after a power cut |
 //! |---|---|
-//! | writes | each page has its old bytes, or those after some of the writes; or each sector of the page one of two such states |
-//! | allocates, truncates | the old length or the new one |
-//! | releases room | as after a write of zeros; the room may be taken again |
-//! | syncs a file | has its bytes and its length |
-//! | makes, renames, removes a file | each of these happened or did not, whatever happened to those before |
-//! | syncs the directory | has its names |
-//! | syncs, and is told that it failed | never gets what was written before, also if a later sync succeeds |
-//!
-//! Knows nothing of what is in the files.
+//! | write | each page reflects a prefix of its writes, or is torn between two such states at sector boundaries |
+//! | allocate, truncate | the old or the new length |
+//! | release space | as after writing zeros; the space can be reused |
+//! | sync a file | its contents and length are durable |
+//! | create, rename, remove | each change survives or is lost independently of the others |
+//! | sync the directory | its entries are durable |
+//! | failed sync | the earlier writes are lost, even if a later sync succeeds |
 
 mod image;
 
@@ -25,45 +22,30 @@ use image::{Image, Write};
 use kvd_journal::{Disk, DiskFile, DiskLock};
 use rustix::io::Errno;
 
-/// What a process can ask of a disk.
+/// A kind of I/O call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
-    /// Take the directory.
     Lock,
-    /// List its files.
     List,
-    /// Make a file.
     Create,
-    /// Open one.
     Open,
-    /// Rename one.
     Rename,
-    /// Remove one.
     Remove,
-    /// Cut one.
     Truncate,
-    /// Sync the directory.
     SyncDir,
-    /// Ask for a length.
     Size,
-    /// Read.
     Read,
-    /// Write.
     Write,
-    /// Take room.
     Allocate,
-    /// Give it back.
     Release,
-    /// Sync a file.
     Sync,
 }
 
-/// How a call fails.
+/// The error that an injected failure returns.
 #[derive(Clone, Copy, Debug)]
 pub enum Failure {
-    /// With an error of this kind, as the journal sees most.
     Kind(ErrorKind),
-    /// With this one of the system's, where std has no kind for it.
+    /// An OS error that has no matching `ErrorKind`.
     System(Errno),
 }
 
@@ -88,16 +70,16 @@ impl From<Failure> for io::Error {
     }
 }
 
-/// The units that a disk works in, in bytes.
+/// The page and sector sizes of a disk, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct Geometry {
-    /// What is written back at once.
+    /// The unit of writeback.
     pub page: usize,
-    /// What is never torn.
+    /// The largest unit that is written atomically.
     pub sector: usize,
 }
 
-/// A simulated disk; clones are the same one.
+/// A simulated disk. Clones share the same state.
 #[derive(Clone)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
@@ -107,41 +89,37 @@ struct State {
     image: Image,
     locked: bool,
     calls: u64,
-    /// Bytes that were asked for and read.
     bytes_read: u64,
-    /// The call at which the power goes.
+    /// The index of the call during which the power is cut.
     cut_at: Option<u64>,
     dead: bool,
-    /// A call has failed as it was told to.
+    /// Whether an injected failure has occurred.
     failed: bool,
-    /// Calls that are to fail: which, how many of that kind before, and how.
+    /// The pending injected failures: the kind of call, the number of such calls to skip first, and the error.
     faults: Vec<(Call, u64, Failure)>,
-    /// Bytes that can't be read: of which inode, and which.
+    /// The unreadable byte ranges, by inode.
     spoilt: Vec<(usize, Range<u64>)>,
 }
 
-/// What becomes of a call.
+/// The outcome of an I/O call.
 enum Fate {
     Done,
-    /// The power goes in the middle of it.
+    /// The power is cut during the call.
     Cut,
-    /// The power is gone.
+    /// The power was cut before the call.
     Dead,
     Fails(Failure),
 }
 
 impl SimDisk {
-    /// An empty disk with pages of 4 KiB and sectors of 512 bytes.
+    /// Creates an empty disk with 4 KiB pages and 512-byte sectors.
     pub fn new() -> SimDisk {
         SimDisk::with_geometry(Geometry { page: 4096, sector: 512 })
     }
 
-    /// An empty disk.
-    ///
-    /// # Panics
-    /// When a page is not a multiple of a sector.
+    /// Creates an empty disk. The page size must be a multiple of the sector size.
     pub fn with_geometry(geometry: Geometry) -> SimDisk {
-        assert!(geometry.page.is_multiple_of(geometry.sector), "a page is whole sectors");
+        assert!(geometry.page.is_multiple_of(geometry.sector), "the page size must be a multiple of the sector size");
         SimDisk::of(Image::new(geometry))
     }
 
@@ -160,28 +138,27 @@ impl SimDisk {
         SimDisk { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Calls so far.
     pub fn calls(&self) -> u64 {
         self.state().calls
     }
 
-    /// Bytes read so far.
     pub fn bytes_read(&self) -> u64 {
         self.state().bytes_read
     }
 
-    /// Cuts the power during the call `calls` from now; what it does may be lost like everything that was not synced.
+    /// Cuts the power after `calls` more calls. The effect of the interrupted call may be lost, like any unsynced
+    /// change.
     pub fn cut_power_after(&self, calls: u64) {
         let mut state = self.state();
         state.cut_at = Some(state.calls + calls);
     }
 
-    /// Whether the power is cut.
+    /// Returns whether the power has been cut.
     pub fn is_dead(&self) -> bool {
         self.state().dead
     }
 
-    /// Whether a call has failed as it was told to.
+    /// Returns whether an injected failure has occurred.
     pub fn has_failed(&self) -> bool {
         self.state().failed
     }
@@ -191,74 +168,63 @@ impl SimDisk {
         self.state().faults.push((call, nth, failure.into()));
     }
 
-    /// From now on these bytes of a file can't be read, nor anything together with them.
-    ///
-    /// # Panics
-    /// When there is no such file.
+    /// Makes every later read that overlaps this range of the file fail.
     pub fn spoil(&self, name: &str, bytes: Range<u64>) {
         let mut state = self.state();
         let inode = state.image.inode(name).expect("the file exists");
         state.spoilt.push((inode, bytes));
     }
 
-    /// Gives the disk room for this many bytes.
     pub fn set_capacity(&self, bytes: u64) {
         self.state().image.capacity = bytes;
     }
 
-    /// Cuts a file to `len` bytes, as somebody else may.
-    ///
-    /// # Errors
-    /// There is no such file.
+    /// Truncates a file to `len` bytes, as another program might.
     pub fn truncate(&self, name: &str, len: u64) -> io::Result<()> {
         let inode = self.state().image.inode(name)?;
         self.file(inode).truncate(len)
     }
 
-    /// Bytes that files take, in whole pages.
+    /// Returns the used disk space in bytes, rounded up to full pages for each file.
     pub fn used(&self) -> u64 {
         self.state().image.used()
     }
 
-    /// The disk after a power cut: of what was not synced, `seed` says what survived.
+    /// Returns the disk as it is after a power cut. `seed` selects which unsynced changes survive.
     #[must_use]
     pub fn after_power_cut(&self, seed: u64) -> SimDisk {
         SimDisk::of(self.state().image.after_power_cut(seed))
     }
 
-    /// The disk as the next process finds it when this one was killed: nothing is lost, and nothing became durable.
+    /// Simulates a process restart. Unsynced changes remain visible but do not become durable.
     pub fn restart(&self) {
         let mut state = self.state();
         (state.dead, state.failed, state.locked, state.cut_at) = (false, false, false, None);
         state.faults.clear();
     }
 
-    /// A disk of its own in the same state, as the next process finds it when this one was killed.
+    /// Returns an independent copy of the disk that preserves its unsynced changes, as after a process kill.
     #[must_use]
     pub fn fork(&self) -> SimDisk {
         SimDisk::of(self.state().image.clone())
     }
 
-    /// A disk of its own with the same live files, all durable.
+    /// Returns an independent copy of the disk in which the current contents of all files are durable.
     #[must_use]
     pub fn copy(&self) -> SimDisk {
         SimDisk::of(self.state().image.settled())
     }
 
-    /// The names of all files, sorted.
+    /// Returns the sorted names of all files.
     pub fn names(&self) -> Vec<String> {
         self.state().image.names()
     }
 
-    /// The bytes of a file.
-    ///
-    /// # Panics
-    /// When there is none.
     pub fn bytes(&self, name: &str) -> Vec<u8> {
         self.state().image.file(name).expect("the file exists").clone()
     }
 
-    /// Puts these bytes on the disk as a file, durably.
+    /// Creates a durable file with these contents.
     pub fn put(&self, name: &str, bytes: Vec<u8>) {
         self.state().image.put(name, bytes);
     }
@@ -267,7 +233,7 @@ impl SimDisk {
         self.state.lock().expect("no call panics")
     }
 
-    /// Runs a call that changes nothing by itself.
+    /// Runs an I/O call that does not modify the disk.
     fn look<T>(&self, call: Call, run: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.state();
         match state.fate(call) {
@@ -277,7 +243,7 @@ impl SimDisk {
         }
     }
 
-    /// Runs a call that leaves something unsynced: when the power goes meanwhile, it may have happened.
+    /// Runs an I/O call that modifies the disk. If the power is cut during the call, the change may still survive.
     fn change<T>(&self, call: Call, run: impl FnOnce(&mut Image) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.state();
         match state.fate(call) {
@@ -345,7 +311,7 @@ impl Disk for SimDisk {
         })
     }
 
-    /// Has one holder, too: no test looks at one disk twice at the same time.
+    /// Takes the exclusive lock, because no test needs two concurrent readers.
     fn lock_shared(&self) -> io::Result<Box<dyn DiskLock>> {
         self.lock()
     }
@@ -431,7 +397,7 @@ impl DiskFile for SimFile {
             Fate::Dead => return Err(power_cut()),
             Fate::Cut => Some(power_cut()),
             Fate::Fails(kind) => {
-                // A write that fails has come part of the way.
+                // A failed write is applied partially.
                 bytes.truncate(bytes.len() / 2);
                 Some(kind.into())
             }

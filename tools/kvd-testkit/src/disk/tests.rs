@@ -1,5 +1,4 @@
-//! The simulated disk keeps what was synced, loses what was not, and does each of the things that it says a power cut
-//! may do.
+//! Tests that the simulated disk keeps synced data and produces every documented outcome of a power cut.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +8,7 @@ fn write(file: &dyn DiskFile, offset: u64, bytes: &[u8]) {
     file.write_at(offset, &mut [IoSlice::new(bytes)]).unwrap();
 }
 
-/// Everything that a power cut may leave, by the name and bytes of files.
+/// Returns the distinct sets of files that a power cut can leave.
 fn outcomes(disk: &SimDisk) -> BTreeSet<Vec<(String, Vec<u8>)>> {
     let files = |disk: SimDisk| disk.names().into_iter().map(|name| (name.clone(), disk.bytes(&name))).collect();
     (0..30_000).map(|seed| files(disk.after_power_cut(seed))).collect()
@@ -20,11 +19,11 @@ fn contents(disk: &SimDisk, name: &str) -> BTreeSet<Vec<u8>> {
 }
 
 #[test]
-fn what_was_synced_stays_and_nothing_else_is_certain() {
+fn only_synced_data_is_guaranteed_to_survive() {
     let disk = SimDisk::new();
     let file = disk.create("a").unwrap();
     write(&*file, 0, b"one");
-    assert_eq!(outcomes(&disk).len(), 4, "no file, an empty one, zeros, a whole one");
+    assert_eq!(outcomes(&disk).len(), 4, "no file, an empty file, zeros, or the complete file");
     disk.sync_dir().unwrap();
     assert_eq!(outcomes(&disk).len(), 3);
     file.sync().unwrap();
@@ -34,7 +33,7 @@ fn what_was_synced_stays_and_nothing_else_is_certain() {
 }
 
 #[test]
-fn a_name_whose_sync_failed_is_not_synced_by_a_later_one() {
+fn failed_directory_sync_is_not_retried() {
     let disk = SimDisk::new();
     disk.create("a").unwrap();
     disk.fail(Call::SyncDir, 0, ErrorKind::Other);
@@ -66,7 +65,7 @@ fn pages_are_lost_in_any_order_and_sectors_are_torn() {
 }
 
 #[test]
-fn names_are_lost_one_by_one() {
+fn directory_changes_are_lost_independently() {
     let disk = SimDisk::new();
     disk.put("old", b"1".to_vec());
     disk.put("other", b"2".to_vec());
@@ -79,7 +78,7 @@ fn names_are_lost_one_by_one() {
 }
 
 #[test]
-fn a_sync_that_failed_does_not_come_true_later() {
+fn failed_file_sync_is_not_retried() {
     let disk = SimDisk::new();
     disk.put("a", b"....".to_vec());
     let file = disk.state().image.inode("a").map(|inode| disk.file(inode)).unwrap();
@@ -92,7 +91,7 @@ fn a_sync_that_failed_does_not_come_true_later() {
 }
 
 #[test]
-fn the_nth_call_fails_and_a_failed_write_may_have_begun() {
+fn nth_call_fails_and_failed_write_is_partial() {
     let disk = SimDisk::new();
     let file = disk.create("a").unwrap();
     disk.fail(Call::Write, 1, ErrorKind::StorageFull);
@@ -103,7 +102,7 @@ fn the_nth_call_fails_and_a_failed_write_may_have_begun() {
 }
 
 #[test]
-fn after_the_cut_no_call_succeeds_until_the_next_process() {
+fn all_calls_fail_between_power_cut_and_restart() {
     let disk = SimDisk::new();
     let lock = disk.lock().unwrap();
     assert_eq!(disk.lock().err().map(|error| error.kind()), Some(ErrorKind::WouldBlock));
@@ -119,7 +118,7 @@ fn after_the_cut_no_call_succeeds_until_the_next_process() {
 }
 
 #[test]
-fn a_full_disk_takes_nothing_and_gives_room_back() {
+fn full_disk_rejects_writes_until_space_is_freed() {
     let disk = SimDisk::with_geometry(Geometry { page: 4, sector: 2 });
     disk.set_capacity(8);
     let file = disk.create("a").unwrap();

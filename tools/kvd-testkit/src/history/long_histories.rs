@@ -1,5 +1,5 @@
-//! Histories as long as those of a real run, of clients that overlap all the time: accepted when they are right, and judged
-//! when they are wrong in one place or everywhere. Times of a checker that grow faster than a history would hang these.
+//! Runs both checkers on long, highly concurrent histories. These tests would hang if a checker scaled badly with the
+//! length of the history.
 
 use std::collections::HashMap;
 
@@ -9,7 +9,7 @@ use super::{Record, Version};
 
 const PROCESSES: u64 = 8;
 
-/// Numbers that look random and are the same each time (splitmix64).
+/// A deterministic pseudorandom number generator (SplitMix64).
 struct Dice(u64);
 
 impl Dice {
@@ -21,7 +21,7 @@ impl Dice {
     }
 }
 
-/// Operations that take effect one after the other, of processes that mostly have one open each.
+/// Generates operations that take effect sequentially but whose intervals overlap across processes.
 fn run<T>(count: u64, dice: &mut Dice, mut take_effect: impl FnMut(&mut Dice, u64) -> T) -> Vec<Record<T>> {
     let mut free = [0; PROCESSES as usize];
     let mut records = Vec::new();
@@ -60,7 +60,7 @@ fn key_history(count: u64, keys: u64, tells_revisions: bool) -> Vec<Record<KeyOp
         };
         KeyOperation { key, operation }
     });
-    // Now and then an answer is lost.
+    // Drop an occasional response.
     history.iter_mut().step_by(1_009).for_each(|record| record.responded = None);
     history
 }
@@ -77,7 +77,7 @@ fn transactions(count: u64, keys: u64, commits_only_one_key_at_once: bool) -> Ve
                 reads.push((key, state.get(&key).copied()));
             }
         }
-        // The rest of the commit before comes only now, after these reads.
+        // Apply the rest of the previous commit only after these reads, which makes it non-atomic.
         state.extend(torn.drain(..));
         let is_writer = dice.below(2) == 0;
         let (mut outcome, mut writes, mut read_revision) = (Outcome::Committed { revision: None }, Vec::new(), None);
@@ -102,7 +102,7 @@ fn transactions(count: u64, keys: u64, commits_only_one_key_at_once: bool) -> Ve
 }
 
 #[test]
-fn a_hundred_thousand_operations_on_keys_are_judged() {
+fn linearizability_checker_handles_100_000_operations() {
     let mut history = key_history(100_000, 30, false);
     linearizable::assert_linearizable(&history);
     linearizable::assert_linearizable(&key_history(20_000, 1, true));
@@ -119,7 +119,7 @@ fn a_hundred_thousand_operations_on_keys_are_judged() {
 }
 
 #[test]
-fn twenty_thousand_transactions_are_judged() {
+fn serializability_checker_handles_20_000_transactions() {
     let mut history = transactions(20_000, 30, false);
     serializable::assert_serializable(&history);
     let two_reads =
@@ -133,7 +133,7 @@ fn twenty_thousand_transactions_are_judged() {
 }
 
 #[test]
-fn a_store_that_is_wrong_all_the_time_is_told_by_short_cycles() {
+fn frequent_anomalies_are_reported_as_short_cycles() {
     let found = serializable::check(&transactions(20_000, 30, true)).unwrap_err();
     let cycles = found.0.iter().filter(|anomaly| anomaly.kind == Kind::ReadSkew || anomaly.kind == Kind::LostUpdate);
     assert!(cycles.clone().count() > 0, "{found}");

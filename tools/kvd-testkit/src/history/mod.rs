@@ -1,17 +1,16 @@
-//! Histories: what concurrent clients asked a store and were answered, and whether a store that keeps its promises could
-//! have answered so. Knows nothing of kvd: an adapter records, in the vocabulary of this module.
+//! Records the operations of concurrent clients and checks them for consistency. The checkers do not depend on kvd.
 //!
-//! Each thread records into a [`Process`] of its own; [`merge`] makes one history of them.
+//! Each thread records into its own [`Process`], and [`merge`] combines the records into one history.
 //!
-//! | promise | checker |
+//! | Guarantee | Checker |
 //! |---|---|
 //! | single keys are linearizable | [`linearizable::check`] |
-//! | transactions are strictly serializable, in the order of their revisions | [`serializable::check`] |
-//! | the same across partitions, where revisions order only the versions of one key | [`serializable::check_by_key`] |
+//! | transactions are strictly serializable in revision order | [`serializable::check`] |
+//! | transactions across partitions are strictly serializable | [`serializable::check_by_key`] |
 //!
-//! Neither checker accuses a correct store, whatever was not answered or can't be known; what each may overlook instead
-//! is said where it stands. Both want **values that are written once**: a read then says by itself which write it saw.
-//! Stores begin empty; what a test fills in beforehand is part of its history.
+//! The checkers have no false positives, even with unknown outcomes. Each documents the violations that it can miss.
+//! **Write each value only once**, so that a read identifies the write that it observed. The store is assumed to start
+//! empty, so record any initial writes too.
 //!
 //! ```
 //! use std::thread;
@@ -55,12 +54,11 @@ pub mod serializable;
 
 pub use record::{Invocation, LogicalClock, Process, Record, merge};
 
-/// What a read found under a key.
+/// A value returned by a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Version {
-    /// The value.
     pub value: u64,
-    /// The revision of the commit that wrote it, if the answer said it.
+    /// The revision of the commit that wrote the value, if the response included it.
     pub revision: Option<u64>,
 }
 
@@ -70,7 +68,7 @@ impl std::fmt::Display for Version {
     }
 }
 
-/// ` @ 7`, or nothing for a revision that isn't known.
+/// Formats a revision as ` @ 7`, or as an empty string if it is unknown.
 fn at(revision: Option<u64>) -> String {
     revision.map(|revision| format!(" @ {revision}")).unwrap_or_default()
 }

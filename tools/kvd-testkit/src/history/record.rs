@@ -1,41 +1,38 @@
-//! Recording: operations with the instants of their invocation and response, by one logical clock. Knows nothing of
-//! what an operation is, and takes no lock and no system call between the two instants.
+//! Records operations with their invocation and response times on a shared logical clock. Recording takes no lock and
+//! makes no system call between the two timestamps.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A clock that orders the instants of all processes as they happened. A tick is a full barrier between the operations
-/// around it, so a recorded history can hide what only a weakly ordered machine would do: that is for loom to find.
+/// A logical clock that totally orders the events of all processes. Each tick is a full memory barrier, so recording
+/// can hide bugs that need weak memory ordering. The loom tests cover those bugs.
 #[derive(Debug, Default)]
 pub struct LogicalClock {
-    /// The next instant; every process increments it.
     next: AtomicU64,
 }
 
 impl LogicalClock {
-    /// A clock that starts at 0.
     pub fn new() -> LogicalClock {
         LogicalClock::default()
     }
 
-    /// An instant, later than all that were given before.
+    /// Returns a timestamp that is greater than all earlier ones.
     pub fn tick(&self) -> u64 {
-        // SeqCst, paired with the ticks of all processes: one order, in which no operation of a store moves across a tick.
+        // SeqCst, paired with the ticks of all other processes: no operation of the store can be reordered across a
+        // tick.
         self.next.fetch_add(1, Ordering::SeqCst)
     }
 }
 
-/// An operation that was recorded.
+/// An operation with its invocation and response times.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record<T> {
-    /// Who asked.
     pub process: u32,
-    /// The instant just before the operation was handed to the store.
+    /// The time just before the request was sent.
     pub invoked: u64,
-    /// The instant just after the answer; none when the outcome is unknown, and then the operation may take effect at
-    /// any time after its invocation, or never.
+    /// The time just after the response arrived, or `None` if the outcome is unknown. In that case the operation may
+    /// take effect at any time after its invocation, or never.
     pub responded: Option<u64>,
-    /// What was asked and answered.
     pub operation: T,
 }
 
@@ -46,57 +43,53 @@ impl<T: fmt::Display> fmt::Display for Record<T> {
     }
 }
 
-/// The beginning of an operation, to be handed back at its end.
+/// A token for a pending operation. Pass it to `respond` or `give_up`.
 #[derive(Debug)]
-#[must_use = "an operation that is not recorded may be one whose effect others see"]
+#[must_use = "an unrecorded operation may still have effects that other clients observe"]
 pub struct Invocation {
     invoked: u64,
 }
 
-/// One client: a thread, a task or a connection. Its operations take effect in the order of their invocations; it may
-/// have several open at once only where the store promises that, as for pipelined requests on one connection.
+/// One client, such as a thread, task or connection. Its operations must take effect in invocation order, so they may
+/// overlap only if the store guarantees that order, as it does for pipelined requests.
 #[derive(Debug)]
 pub struct Process<T, C> {
     id: u32,
-    /// Shared by all processes of a history.
+    /// The clock that all processes of a history share.
     clock: C,
-    /// In the order of the responses.
+    /// The completed operations, in response order.
     records: Vec<Record<T>>,
 }
 
 impl<T, C: Fn() -> u64> Process<T, C> {
-    /// A process without operations. The clock's instants must order the operations of all processes as they happened,
-    /// and no two may be equal: `|| clock.tick()` with a shared [`LogicalClock`], or a counter that a model checker's
-    /// scheduler knows.
+    /// Creates a process. The clock must return unique timestamps that order the events of all processes. Use `||
+    /// clock.tick()` with a shared [`LogicalClock`], or a counter that is visible to the model checker.
     pub fn new(id: u32, clock: C) -> Process<T, C> {
         Process { id, clock, records: Vec::new() }
     }
 
-    /// To be called just before an operation is handed to the store.
+    /// Starts an operation. Call this just before sending the request.
     pub fn invoke(&mut self) -> Invocation {
         Invocation { invoked: (self.clock)() }
     }
 
-    /// To be called when the operation was answered; makes `operation` of the answer afterwards, so that nothing but
-    /// the operation lies between the instants.
+    /// Records a completed operation. Call this just after the response arrives.
     pub fn respond(&mut self, invocation: Invocation, operation: T) {
         let responded = Some((self.clock)());
         self.records.push(Record { process: self.id, invoked: invocation.invoked, responded, operation });
     }
 
-    /// To be called when there is no answer, or none that says whether it was done: the connection broke, the server was
-    /// killed, the outcome was reported as unknown.
+    /// Records an operation with an unknown outcome, for example after a broken connection or a server crash.
     pub fn give_up(&mut self, invocation: Invocation, operation: T) {
         self.records.push(Record { process: self.id, invoked: invocation.invoked, responded: None, operation });
     }
 
-    /// What was recorded.
     pub fn into_records(self) -> Vec<Record<T>> {
         self.records
     }
 }
 
-/// One history of what several processes recorded, by instants of invocation.
+/// Merges the records of several processes into one history, sorted by invocation time.
 pub fn merge<T>(processes: impl IntoIterator<Item = Vec<Record<T>>>) -> Vec<Record<T>> {
     let mut history: Vec<Record<T>> = processes.into_iter().flatten().collect();
     history.sort_by_key(|record| record.invoked);
@@ -111,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn instants_of_threads_are_all_different_and_grow_in_each() {
+    fn timestamps_are_unique_and_increase_per_thread() {
         let clock = LogicalClock::new();
         let record = |id| {
             let mut process = Process::new(id, || clock.tick());
@@ -138,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn any_closure_is_a_clock_and_an_operation_may_have_no_response() {
+    fn custom_clock_and_missing_response_are_recorded() {
         let now = Cell::new(10);
         let mut process = Process::new(3, || now.replace(now.get() + 5));
         let (first, second) = (process.invoke(), process.invoke());

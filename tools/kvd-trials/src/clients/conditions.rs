@@ -1,4 +1,4 @@
-//! Keys that are set, deleted and read by REST, under conditions, with their revisions.
+//! A REST workload of conditional sets, conditional deletes and reads that records revisions.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ pub(super) fn name(ground: &Ground, partition: usize, key: u64) -> String {
     ground.key(partition, &format!("c/{key}"))
 }
 
-/// Asks until the run is over, and tells what was answered.
+/// Sends random requests until the run is over, and returns their history.
 pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<KeyOperation>> {
     let mut random = SmallRng::seed_from_u64(id.into());
     let mut process = Process::new(id, || ground.clock.tick());
@@ -66,7 +66,7 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<KeyO
         match (operation, &error) {
             (Some(operation), None) => process.respond(invocation, KeyOperation { key, operation }),
             (Some(operation), Some(_)) => process.give_up(invocation, KeyOperation { key, operation }),
-            // Nothing was done.
+            // The request had no effect, so it is not recorded.
             (None, _) => {}
         }
         if let Some(error) = error {
@@ -78,7 +78,8 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<KeyO
     process.into_records()
 }
 
-/// The answer to a write, if it counts for something; and the error, if there is none.
+/// Classifies a write's result. Returns the response to record, unless the write certainly failed, and the error,
+/// unless it was a failed precondition.
 fn answered(written: Result<Option<u64>, Error>) -> (Option<Answer>, Option<Error>) {
     match written {
         Ok(revision) => (Some(Answer::Done { revision }), None),

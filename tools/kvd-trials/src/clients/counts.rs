@@ -1,6 +1,6 @@
-//! Whether the numbers that a counter gave out fit together. Judges by the order of events alone, never by time.
+//! Checks the values that a counter returned, using only the logical order of events.
 
-/// A number, with the ticks of the logical clock before its request and after its answer.
+/// A counter value, with the logical times of its request and response.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Count {
     pub(crate) number: i64,
@@ -8,11 +8,11 @@ pub(crate) struct Count {
     pub(crate) answered: u64,
 }
 
-/// What clients were told by a counter that starts at 1.
+/// The values that clients received from a counter that starts at 1.
 #[derive(Default)]
 pub(crate) struct Counts {
     pub(crate) given: Vec<Count>,
-    /// Requests that may have taken a number.
+    /// The number of requests with an unknown outcome.
     pub(crate) unknown: usize,
 }
 
@@ -22,7 +22,8 @@ impl Counts {
         self.unknown += other.unknown;
     }
 
-    /// A lost count shows as a number that comes twice or too late. A request that ran twice shows as a number that is too high.
+    /// Checks the values. A lost increment causes a duplicate or decreasing value, and a repeated request causes a
+    /// value that is too high.
     pub(crate) fn check(mut self, name: &str) -> Result<(), String> {
         self.given.sort_by_key(|count| count.number);
         let requests = (self.given.len() + self.unknown) as i64;

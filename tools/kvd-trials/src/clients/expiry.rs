@@ -12,16 +12,13 @@ use crate::time::pass;
 /// How late a key may expire, once the cluster has responded for that long without a pause.
 const LATE: Duration = Duration::from_millis(2_500);
 
-/// Between two looks at a key.
+/// The polling interval for a key.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// An answer that took longer came from a cluster that was not there for a while.
+/// A response that takes longer than this indicates that the cluster was temporarily unavailable.
 const PROMPT: Duration = Duration::from_millis(400);
 
-/// Sets and reads such keys until the run is over. Returns how many there were.
-///
-/// # Errors
-/// What was wrong with one.
+/// Sets keys with a TTL and checks when they expire, until the run is over. Returns the number of keys.
 pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Result<u64, String> {
     let mut random = SmallRng::seed_from_u64(u64::from(id) << 32 | ground.clock.tick());
     let mut client = ground.rest(&[ground.any(&mut random)]);
@@ -41,7 +38,7 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Result<u64, Str
         }
         keys += 1;
         let set = Instant::now();
-        // The cluster's clock runs a tenth slower while it is ahead of the members' clocks.
+        // The cluster's clock runs 10% slower while it is ahead of the members' clocks.
         let (first, last) = (asked + ttl, set + ttl.mul_f32(1.1));
         let (mut gone, mut has_committed) = (None::<Instant>, false);
         while !ground.is_over() && gone.is_none_or(|gone| gone.elapsed() < Duration::from_millis(500)) {

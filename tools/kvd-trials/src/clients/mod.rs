@@ -1,19 +1,19 @@
-//! What clients ask while members fail, and whether the answers fit together.
+//! The workloads that run during faults, and the checks of their results.
 //!
-//! | file | who | what must be true |
+//! | Module | Workload | Invariant |
 //! |---|---|---|
-//! | `writes` | set keys of their own, many at once | what was acknowledged is on every member, what was refused on none |
-//! | `registers` | set and get a few keys | linearizable |
-//! | `conditions` | the same by REST, with conditions and deletes | linearizable |
-//! | `watches` | watch those keys, in all partitions at once | each commit comes once, in the order of its partition |
-//! | `transactions` | read and write several keys at once | strictly serializable |
-//! | `expiry` | set keys with a TTL | they expire neither early nor much too late, and do not come back |
-//! | `locks` | compete for `SET NX PX` locks | none is granted twice within its TTL |
-//! | `scripts` | count, and take a lock, by scripts | one holder at a time; no number is lost or given twice (`counts`) |
-//! | `across` | read and write keys of several partitions at once | all or nothing, and strictly serializable |
+//! | `writes` | batches of unique keys | every member has all acknowledged writes and no rejected ones |
+//! | `registers` | sets and gets of a few keys | linearizability |
+//! | `conditions` | conditional REST sets and deletes | linearizability |
+//! | `watches` | a watch of those keys | each commit is delivered once, in partition order |
+//! | `transactions` | multi-key reads and writes | strict serializability |
+//! | `expiry` | keys with a TTL | keys expire on time and do not reappear |
+//! | `locks` | `SET NX PX` locks | no lock is granted twice within its TTL |
+//! | `scripts` | a counter and a lock in Lua | mutual exclusion, and no lost or repeated increments |
+//! | `across` | cross-partition requests | atomicity and strict serializability |
 //!
-//! `writes` spreads its keys over all partitions, and `across` over the active ones. Every other client stays in one active
-//! partition, which has its own history. A store without partitions counts as partition 0.
+//! `writes` spreads its keys over all partitions, and `across` over the active ones. Every other client stays in one
+//! active partition, which has its own history. A store without partitions counts as partition 0.
 
 pub(crate) mod across;
 pub(crate) mod conditions;
@@ -44,14 +44,14 @@ use rand::{RngExt, SeedableRng as _};
 use crate::systems::Which;
 use crate::time::pass;
 
-/// What the clients of a run share.
+/// The state that all clients of a round share.
 pub(crate) struct Ground {
     pub(crate) which: Which,
     pub(crate) addresses: Vec<Ipv4Addr>,
-    /// What all keys of the run begin with.
+    /// The prefix of all keys in the round.
     pub(crate) prefix: String,
     pub(crate) partitions: Option<Partitions>,
-    /// What a key ends with that is to be in a partition, by its number.
+    /// For each partition, a key suffix that maps to that partition.
     tags: Vec<String>,
     /// The partitions in which every kind of client runs, in random order.
     pub(crate) active: Vec<usize>,
@@ -61,13 +61,13 @@ pub(crate) struct Ground {
     pub(crate) slowest: Mutex<Duration>,
     pub(crate) clock: LogicalClock,
     pub(crate) is_over: AtomicBool,
-    /// When a write was answered last, and the longest time without an answer.
+    /// The time of the last acknowledged write, and the longest gap between acknowledged writes.
     pub(crate) newest: Mutex<(Instant, Duration)>,
-    /// How many requests have failed, and why the first one has.
+    /// The number of failed requests, and the first error.
     pub(crate) failures: Mutex<(u64, Option<String>)>,
 }
 
-/// Between two questions of a client that need not be fast.
+/// The delay between the requests of a rate-limited client.
 const PAUSE: Duration = Duration::from_millis(3);
 
 /// Every write must end in a response within this time.
@@ -113,12 +113,12 @@ impl Ground {
         }
     }
 
-    /// The numbers of all partitions.
+    /// Returns the range of partition numbers.
     pub(crate) fn all(&self) -> Range<usize> {
         0..self.tags.len()
     }
 
-    /// A key of this run in a partition.
+    /// Returns a key for this round that maps to `partition`.
     pub(crate) fn key(&self, partition: usize, name: &str) -> String {
         format!("{}{name}{}", self.prefix, self.tags[partition])
     }
@@ -140,7 +140,6 @@ impl Ground {
         self.partitions.map_or(0, |partitions| partitions.of(key.as_bytes()).into())
     }
 
-    /// A request has failed.
     pub(crate) fn note_failure(&self, why: &dyn Debug) {
         let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         failures.0 += 1;
@@ -148,10 +147,10 @@ impl Ground {
     }
 
     pub(crate) fn is_over(&self) -> bool {
-        self.is_over.load(Ordering::Relaxed) // no partner: some time after it was stored
+        self.is_over.load(Ordering::Relaxed) // no partner: the flag guards no data
     }
 
-    /// A write was answered.
+    /// Records that a write was acknowledged.
     pub(crate) fn note_answer(&self) {
         let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         let (answered, longest) = *newest;
@@ -162,23 +161,23 @@ impl Ground {
         self.addresses[random.random_range(0..self.addresses.len())]
     }
 
-    /// A client of kvd by REST: of one member, or of all.
+    /// Returns a REST client for these members.
     pub(crate) fn rest(&self, addresses: &[Ipv4Addr]) -> blocking::Client {
         let (first, others) = addresses.split_first().expect("there are members");
         let url = |address: &Ipv4Addr| format!("http://{address}:7480");
         let builder = Client::builder(&url(first)).connect_timeout(Duration::from_millis(500)).request_timeout(TIMEOUT);
         let builder = others.iter().fold(builder, |builder, address| builder.or(&url(address)));
-        blocking::Client::new(builder.build().expect("these are addresses")).expect("a runtime can be had")
+        blocking::Client::new(builder.build().expect("the URLs are valid")).expect("a runtime can be created")
     }
 
-    /// Lets others have their turn: what is recorded is checked, which takes longer the more there is.
-    /// More partitions have more clients, so each of them pauses longer.
+    /// Pauses between requests to keep the history small enough to check quickly. The pause grows with the number of
+    /// active partitions, because each adds clients.
     pub(crate) fn pause(&self) {
         pass(PAUSE * self.active.len() as u32);
     }
 }
 
-/// Numbers that are written once: whoever writes, and a count.
+/// Combines a client ID and a sequence number into a unique value.
 pub(crate) fn unique(client: u32, count: u64) -> u64 {
     u64::from(client) << 32 | count
 }

@@ -1,4 +1,4 @@
-//! A few keys that several clients set and get, in any system.
+//! A workload of concurrent sets and gets on a few keys. It works with every system under test.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -14,10 +14,10 @@ use crate::time::pass;
 
 const KEYS: u64 = 4;
 
-/// Between two gets of a client that asks seldom, on average: longer than a failover.
+/// The average delay between the reads of an infrequent reader. It is longer than a failover.
 const SELDOM: Duration = Duration::from_secs(4);
 
-/// Asks until the run is over, and tells what was answered.
+/// Sends random requests until the run is over, and returns their history.
 pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<KeyOperation>> {
     let mut random = SmallRng::seed_from_u64(id.into());
     let mut process = Process::new(id, || ground.clock.tick());
@@ -39,7 +39,7 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<KeyO
                 Err(Failure::Unknown(_)) => {
                     process.give_up(invocation, KeyOperation { key, operation: set(Answer::Refused) });
                 }
-                // Should a reader see it all the same, nobody has written it.
+                // Rejected writes are not recorded, so the checker reports any read that returns their value.
                 Err(Failure::Refused(_)) => {}
             }
             outcome.err()
@@ -55,8 +55,9 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<KeyO
     process.into_records()
 }
 
-/// Gets a key now and then at one member, on a connection that stays open. A paused leader ends its lead a moment after it wakes,
-/// so only a request that waits there already can get an old value. Busy clients sent theirs before the successor took a write.
+/// Reads occasionally from one member over a persistent connection, to detect stale reads. A paused leader steps down
+/// just after it resumes, so only requests that are already queued can get a stale value. Busy clients cannot detect
+/// this, because they queue their requests before the new leader accepts a write.
 pub(crate) fn ask_seldom(ground: &Ground, partition: usize, id: u32, member: Ipv4Addr) -> Vec<Record<KeyOperation>> {
     let mut random = SmallRng::seed_from_u64(u64::from(id) << 32 | ground.clock.tick());
     let mut process = Process::new(id, || ground.clock.tick());

@@ -1,7 +1,7 @@
-//! A counter in database 1 and a lock in database 0, both made of scripts, at any member.
+//! A Lua workload with a counter in database 1 and a lock in database 0.
 //!
-//! The lock gives out fencing tokens and guards a sum, which its holder reads with one request and writes with another. A slow
-//! holder loses its lease and writes nothing, which is no flaw.
+//! The lock issues fencing tokens and protects a sum, which its holder reads and writes in separate requests. A slow
+//! holder may lose its lease, in which case it writes nothing.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -33,16 +33,17 @@ const RELEASE: Script = Script {
     sha1: "7fea0f1f64689a11fdde6b6d908ada26665d7920",
 };
 
-/// How long a mended, idle cluster may take to count once and to grant the lock once.
+/// The time that a repaired, idle cluster may take to increment the counter and grant the lock once.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What clients were told.
+/// The script results that a client has recorded.
 #[derive(Default)]
 pub(crate) struct Told {
     counter: Counts,
     tokens: Counts,
     sums: Counts,
-    /// The token of a holder, and another one that was the newest while it held the lock.
+    /// Evidence of two simultaneous lock holders: the holder's fencing token and a different token that was the newest
+    /// at that time.
     overlap: Option<(i64, i64)>,
     last_failure: Option<Failure>,
 }
@@ -51,17 +52,17 @@ pub(super) fn connect(address: Ipv4Addr, database: u8) -> Resp {
     Resp::new((address, 6679).into()).in_database(database)
 }
 
-/// Whether the version of this member knows scripts.
+/// Returns whether this member's version supports scripts.
 pub(crate) fn are_known(address: Ipv4Addr) -> Result<bool, String> {
     match connect(address, 1).get("probe") {
         Ok(_) => Ok(true),
-        // Scripts and databases came in the same version.
+        // Scripts and numbered databases were added in the same version.
         Err(Failure::Refused(text)) if text.contains("DB index is out of range") => Ok(false),
-        Err(failure) => Err(format!("{address} does not answer: {failure:?}")),
+        Err(failure) => Err(format!("{address} is not responding: {failure:?}")),
     }
 }
 
-/// Counts and locks until the run is over.
+/// Increments the counter and takes the lock repeatedly until the run is over.
 pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Told {
     ask_until(ground, partition, id, |_| ground.is_over())
 }
@@ -87,7 +88,7 @@ fn ask_until(ground: &Ground, partition: usize, id: u32, is_done: impl Fn(&Told)
     told
 }
 
-/// Sends a request that may take a number, and notes its outcome.
+/// Sends a request that may increment a counter, and records its outcome.
 fn take(
     ground: &Ground,
     counts: &mut Counts,
@@ -130,14 +131,15 @@ fn add_under_lock(
     take(ground, &mut told.sums, release).map(drop)
 }
 
-/// Checks what the clients were told. Returns how many counts and how many writes under the lock were acknowledged.
+/// Checks the clients' results. Returns the numbers of acknowledged increments and of acknowledged writes under the
+/// lock.
 pub(crate) fn check(ground: &Ground, partition: usize, clients: Vec<Told>) -> Result<(usize, usize), String> {
-    // One more client shows a loss of the last counts. It also fails a run in which no script ever worked.
+    // Run one more client to detect whether the last increments were lost, and to verify that scripts work at all.
     let begun = Instant::now();
     let has_both = |told: &Told| !told.counter.given.is_empty() && !told.sums.given.is_empty();
     let mut all = ask_until(ground, partition, 0, |told| has_both(told) || begun.elapsed() > PATIENCE);
     if !has_both(&all) {
-        return Err(format!("the counter or the lock does not work after all was mended: {:?}", all.last_failure));
+        return Err(format!("the counter or the lock does not work after the faults were repaired: {:?}", all.last_failure));
     }
     for told in clients {
         all.counter.add(told.counter);

@@ -1,4 +1,4 @@
-//! Several keys that are read and written at once, by REST.
+//! A REST workload of multi-key reads, writes and transactions within one partition.
 
 use kvd_client::{Error, Key, OpResult, Set, Txn};
 use kvd_testkit::history::serializable::{Mode, Outcome, Transaction};
@@ -27,7 +27,7 @@ pub(super) fn transaction(
     Transaction { mode: Mode::OneShot, outcome, read_revision, reads, writes }
 }
 
-/// Asks until the run is over, and tells what was answered.
+/// Sends random transactions until the run is over, and returns their history.
 pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<Transaction>> {
     let mut random = SmallRng::seed_from_u64(id.into());
     let mut process = Process::new(id, || ground.clock.tick());
@@ -64,7 +64,7 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<Tran
                 (done, Vec::new())
             }
             _ => {
-                let (written, read) = keys.split_first().expect("there is one at least");
+                let (written, read) = keys.split_first().expect("the list is not empty");
                 let asked = read.iter().fold(Txn::new(), |txn, key| txn.get(name(key)));
                 let answer = client.transaction(&asked.set(name(written), value.to_string()));
                 let writes = vec![(*written, Some(value))];

@@ -1,5 +1,5 @@
-//! One watch of the keys of `conditions`, in all partitions. Marks tell where it begins and ends: a mark is one key in each
-//! partition, which is written until the watch has told of it.
+//! Watches the keys of the `conditions` workload in all partitions. Marker keys delimit the watched period: one marker
+//! per partition is rewritten until the watch delivers it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,37 +17,34 @@ use crate::time::until;
 const BEGIN: &str = "c/begin";
 const END: &str = "c/end";
 
-/// Longer than a watch takes to find a member again.
+/// An upper bound on the time that a watch needs to reconnect.
 const PATIENCE: Duration = Duration::from_secs(70);
 
-/// After so long a mark is written again.
+/// The interval at which an undelivered marker is rewritten.
 const REPEAT: Duration = Duration::from_millis(250);
 
-/// A key, and its value if it has one from then on.
+/// A key and its new value, or `None` if it was removed.
 type Change = (String, Option<String>);
 
-/// What a watch has told of one partition.
+/// The events that a watch delivered for one partition.
 #[derive(Clone, Default)]
 pub(crate) struct Told {
-    /// By their revisions: keys, and their values if they have one.
+    /// The revision and changes of each commit.
     commits: Vec<(u64, Vec<Change>)>,
-    /// Where something may be missing: behind so many commits, since what came next was not kept any more.
+    /// The indexes in `commits` before which events may be missing because the server no longer retained them.
     gaps: Vec<usize>,
 }
 
-/// A watch on a thread of its own. No scope waits for that thread, so a watch that hangs is a flaw and not a run without end.
+/// A watch on an unscoped thread, so that a hanging watch fails the run instead of blocking it.
 pub(crate) struct Watcher {
     ground: Arc<Ground>,
-    /// Has a message when the first mark was told, and is closed when the thread ends.
+    /// Receives a message when the start markers have arrived, and disconnects when the thread exits.
     marked: Receiver<()>,
     thread: JoinHandle<Result<Vec<Told>, String>>,
 }
 
 impl Watcher {
-    /// Returns when the watch is open in all partitions.
-    ///
-    /// # Errors
-    /// The watch tells nothing.
+    /// Starts the watch and waits until it delivers events from all active partitions.
     pub(crate) fn begin(ground: &Arc<Ground>) -> Result<Watcher, String> {
         let (shared, (has_begun, marked)) = (Arc::clone(ground), mpsc::channel());
         let thread = thread::spawn(move || watch(&shared, &has_begun));
@@ -56,10 +53,7 @@ impl Watcher {
         Ok(watcher)
     }
 
-    /// Returns what the watch has told, by partition.
-    ///
-    /// # Errors
-    /// The watch has failed, or hangs.
+    /// Stops the watch and returns its events by partition. Fails if the watch failed or hangs.
     pub(crate) fn end(self) -> Result<Vec<Told>, String> {
         self.mark(END)?;
         self.thread.join().expect("it does not panic")
@@ -70,11 +64,11 @@ impl Watcher {
         until(PATIENCE, || {
             for partition in self.ground.active.iter().copied() {
                 let written = client.set(self.ground.key(partition, name), "1");
-                written.map_err(|error| format!("nothing can be written: {error}"))?;
+                written.map_err(|error| format!("cannot write a marker: {error}"))?;
             }
             match self.marked.recv_timeout(REPEAT) {
                 Ok(()) | Err(RecvTimeoutError::Disconnected) => Ok(()),
-                Err(RecvTimeoutError::Timeout) => Err(format!("a watch does not tell of {name} in all partitions")),
+                Err(RecvTimeoutError::Timeout) => Err(format!("the watch did not deliver {name} in all partitions")),
             }
         })
     }
@@ -89,7 +83,7 @@ fn watch(ground: &Ground, has_begun: &Sender<()>) -> Result<Vec<Told>, String> {
     let (mut watch, mut told) = (open(), vec![Told::default(); ground.all().len()]);
     let note_gap = |told: &mut [Told]| told.iter_mut().for_each(|told| told.gaps.push(told.commits.len()));
     while !end.is_empty() {
-        let commit = match watch.next().expect("it has no end") {
+        let commit = match watch.next().expect("a watch never ends") {
             Ok(Watched::Commit(commit)) => commit,
             Ok(Watched::Lagged(_)) => {
                 note_gap(&mut told);
@@ -104,13 +98,13 @@ fn watch(ground: &Ground, has_begun: &Sender<()>) -> Result<Vec<Told>, String> {
                 ground.note_failure(&error);
                 continue;
             }
-            Err(error) => return Err(format!("the watch can't go on: {error}")),
+            Err(error) => return Err(format!("the watch failed: {error}")),
         };
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let events = commit.events.iter().filter_map(|event| match event {
             WatchEvent::Set { key, value, .. } => Some((text(key.as_bytes()), Some(text(value)))),
             WatchEvent::Removed { key, .. } => Some((text(key.as_bytes()), None)),
-            // The end of the run before. It names no partition.
+            // This event comes from the previous round's cleanup and does not identify a partition.
             WatchEvent::Cleared => None,
         });
         let events: Vec<Change> = events.collect();
@@ -124,7 +118,7 @@ fn watch(ground: &Ground, has_begun: &Sender<()>) -> Result<Vec<Told>, String> {
     Ok(told)
 }
 
-/// Whether the watch has told each commit of a partition once, in order, as it was acknowledged.
+/// Checks that the watch delivered each acknowledged set in a partition exactly once and in order.
 pub(crate) fn check(
     ground: &Ground,
     partition: usize,
@@ -132,10 +126,10 @@ pub(crate) fn check(
     history: &[Record<KeyOperation>],
 ) -> Result<(), String> {
     if let Some(pair) = told.commits.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
-        return Err(format!("a watch told of revision {} after {}", pair[1].0, pair[0].0));
+        return Err(format!("the watch delivered revision {} after {}", pair[1].0, pair[0].0));
     }
     let by_revision: BTreeMap<u64, _> = told.commits.iter().map(|(revision, events)| (*revision, events)).collect();
-    // Between the last commit before a gap and the first behind it anything may be missing.
+    // Any revision between the commits on either side of a gap may be missing.
     let unknown = told.gaps.iter().map(|at| {
         let before = at.checked_sub(1).map_or(0, |before| told.commits[before].0);
         before..told.commits.get(*at).map_or(u64::MAX, |behind| behind.0)
@@ -149,7 +143,7 @@ pub(crate) fn check(
         }
         let expected = (conditions::name(ground, partition, key), Some(value.to_string()));
         if !by_revision.get(&revision).is_some_and(|events| events.contains(&expected)) {
-            return Err(format!("a watch did not tell that {} was set at revision {revision}", expected.0));
+            return Err(format!("the watch did not report that {} was set at revision {revision}", expected.0));
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Many writes at once, each of a key of its own: what was acknowledged must be there in the end, and what was refused must not.
+//! Writes batches of unique keys. Afterwards, every acknowledged write must exist and no rejected write may exist.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,16 +10,15 @@ use super::Ground;
 use crate::systems::Failure;
 use crate::time::pass;
 
-/// Writes that are sent together.
+/// The number of writes in a batch.
 const BATCH: u64 = 16;
 
-/// Between two of them: a run is long, and its keys are all compared.
+/// The delay between batches, which limits the number of keys to compare afterwards.
 const PAUSE: Duration = Duration::from_millis(15);
 
-/// What has become of a client's writes.
+/// The outcomes of one client's writes.
 #[derive(Default)]
 pub(crate) struct Written {
-    /// Their values by their keys.
     pub(crate) acknowledged: BTreeMap<String, String>,
     pub(crate) refused: Vec<String>,
     pub(crate) unknown: u64,

@@ -1,5 +1,5 @@
-//! A partition without a majority beside healthy ones: two nodes are killed that share some partitions, but not all. The healthy
-//! partitions must serve at every other node, also while requests wait there for the rest. The rest must refuse.
+//! Kills two nodes so that some partitions lose their quorum and others do not. The healthy partitions must keep
+//! serving on every surviving node, even while requests to the other partitions wait. Those requests must fail.
 
 use std::net::Ipv4Addr;
 use std::thread;
@@ -14,19 +14,16 @@ use crate::settle::SETTLE;
 use crate::systems::Failure;
 use crate::time::{pass, until};
 
-/// With fewer nodes the nodes' own group would lose its majority too.
+/// The smallest cluster in which the nodes' own Raft group survives the loss of two nodes.
 pub(super) const NODES_MIN: usize = 5;
 
-/// How long a healthy partition may take once it has a leader. A request waits longer for a partition that has none.
+/// The latency limit for a healthy partition. It is shorter than the time that a request waits for a leader.
 const SERVE: Duration = Duration::from_secs(8);
 
-/// Between two rounds of questions to the healthy partitions.
+/// The delay between probes of the healthy partitions.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Kills two nodes, asks all partitions, and starts both again.
-///
-/// # Errors
-/// A healthy partition has not served, or another one has not refused.
+/// Kills two nodes, checks that exactly the partitions with a quorum serve requests, and restarts the nodes.
 pub(super) fn lose(group: &Group, ground: &Ground, random: &mut SmallRng) -> Result<(), String> {
     let places = group.places()?;
     let split = |pair: &[usize; 2]| -> (Vec<usize>, Vec<usize>) {
@@ -44,7 +41,7 @@ pub(super) fn lose(group: &Group, ground: &Ground, random: &mut SmallRng) -> Res
     let all_serve = |patience| {
         each(&healthy).into_iter().try_for_each(|(partition, node)| {
             until(patience, || serves(ground, partition, node))
-                .map_err(|why| format!("partition {partition} has a majority, and does not serve at {node}: {why}"))
+                .map_err(|why| format!("partition {partition} has a quorum but is unavailable at {node}: {why}"))
         })
     };
 
@@ -75,7 +72,7 @@ enum Question {
 
 const QUESTIONS: [Question; 4] = [Question::RestSet, Question::RestGet, Question::RespSet, Question::RespGet];
 
-/// A failure is `Refused` only if the node says that it has no leader.
+/// Sends one probe. The failure is `Refused` only if the node reports that the partition has no leader.
 fn ask(ground: &Ground, partition: usize, node: Ipv4Addr, question: Question) -> Result<(), Failure> {
     let key = ground.key(partition, "majority");
     let of_rest = |error: kvd_client::Error| match error.code() {
@@ -103,7 +100,8 @@ fn serves(ground: &Ground, partition: usize, node: Ipv4Addr) -> Result<(), Strin
     })
 }
 
-/// The last replica may believe for a moment that it leads. Then the outcome is unknown, and the question is repeated.
+/// Checks that a partition without a quorum rejects a probe. Unknown outcomes are retried, because the last replica may
+/// briefly still consider itself the leader.
 fn refuses(ground: &Ground, partition: usize, node: Ipv4Addr, question: Question) -> Result<(), String> {
     let is_answered = until(SETTLE, || match ask(ground, partition, node, question) {
         Ok(()) => Ok(true),
@@ -112,9 +110,9 @@ fn refuses(ground: &Ground, partition: usize, node: Ipv4Addr, question: Question
     });
     match is_answered {
         Ok(false) => Ok(()),
-        Ok(true) => Err(format!("partition {partition} has no majority, and serves {question:?} at {node}")),
+        Ok(true) => Err(format!("partition {partition} has no quorum but served {question:?} at {node}")),
         Err(why) => {
-            Err(format!("partition {partition} has no majority, and does not refuse {question:?} at {node}: {why}"))
+            Err(format!("partition {partition} has no quorum but did not reject {question:?} at {node}: {why}"))
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::lab::Switch;
 use crate::settle::SETTLE;
 use crate::time::{pass, until};
 
-/// Transfers in one round. Each is a chance for a lock to expire early.
+/// The number of leadership transfers in a round. Each transfer could make a lock expire early.
 const TRANSFERS: usize = 3;
 
 impl Injection<'_> {

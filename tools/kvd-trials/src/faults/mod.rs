@@ -1,5 +1,5 @@
-//! The faults: which of them a cluster can meet, and how each is injected and repaired. A lasting fault also checks that the
-//! status reports it and that writes continue. The caller checks the recovery.
+//! Defines the faults, the clusters that they apply to, and how each is injected and repaired. A lasting fault also
+//! checks that the status reports it and that writes continue. The caller checks the recovery.
 
 mod disk;
 mod majority;

@@ -1,6 +1,5 @@
-//! Requests of ten keys that lie in one, two and ten partitions, beside a transaction of etcd on the same machines; and what
-//! writes across partitions cost the requests of single keys. No node has a cap. Each round measures every case once, so the
-//! cases alternate.
+//! Benchmarks ten-key requests that span one, two and ten partitions against an etcd transaction, and measures how
+//! cross-partition writes slow down single-key requests. Nodes have no CPU limit. Each round measures every case once.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -23,52 +22,51 @@ use crate::time::{pass, until};
 
 const NODES: usize = 3;
 
-/// Also in a tiny run, since a request has keys of ten.
+/// The number of partitions, even with `--smoke`, because a request may span ten.
 const PARTITIONS: u16 = 12;
 
 const VALUE_BYTES: usize = 100;
 
-/// For throughput, and for a steady rate.
+/// The number of clients in the throughput and fixed-rate measurements.
 const CLIENTS: usize = 32;
 
-/// A steady rate of writes is that of the gets, divided by this.
+/// The ratio of the fixed read rate to the fixed write rate.
 const GETS_FOR_A_WRITE: u32 = 10;
 
-/// Clients of one kind.
+/// A group of clients that run the same workload.
 #[derive(Clone, Copy)]
 struct Asking<'a> {
     which: Which,
     work: Work,
     keys: &'a [u64],
     clients: usize,
-    /// A second; none for full speed.
+    /// The requests per second, or `None` for no limit.
     rate: Option<u32>,
 }
 
-/// A line of the table.
 struct Row<'a> {
     name: String,
-    /// The clients whose latency counts, and those whose throughput counts.
+    /// The workloads for the latency measurement and the throughput measurement.
     cases: [Asking<'a>; 2],
-    /// Clients that ask meanwhile.
+    /// The background load.
     beside: Option<Asking<'a>>,
 }
 
-/// One case in one round.
+/// The result of one case in one round.
 #[derive(Serialize)]
 struct Figure {
     a_second: f64,
     median_ms: f64,
     p99_ms: f64,
-    /// What the clients beside it have reached.
+    /// The requests per second of the background load.
     beside_a_second: Option<f64>,
     stolen_percent: f64,
-    /// With those of the clients beside it.
+    /// The number of failed requests, including those of the background load.
     failed: usize,
     first_failure: Option<String>,
 }
 
-/// What was measured of a row, in each round.
+/// The results of one table row in all rounds.
 #[derive(Serialize)]
 struct Rounds<'a> {
     name: &'a str,
@@ -89,7 +87,7 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
     let before = ticks()?;
     for round in 0..plan.rounds {
         for (row, rounds) in rows.iter().zip(&mut measured) {
-            // The load before may have cost a leader its lead.
+            // The previous load may have caused an election.
             store.settle()?;
             rounds.latency.push(one(store, plan, round, row.cases[0], row.beside)?);
             rounds.throughput.push(one(store, plan, round, row.cases[1], row.beside)?);
@@ -111,7 +109,7 @@ fn start_etcd(store: &Store) -> anyhow::Result<()> {
     until(SETTLE, || store.group.addresses().into_iter().try_for_each(serves)).map_err(anyhow::Error::msg)
 }
 
-/// The numbers of the keys of many requests, each of them in so many partitions. Few keys are in two requests.
+/// Returns the key numbers for many requests that each span `partitions` partitions. The requests rarely share a key.
 fn requests(store: &Store, keys: u64, partitions: usize) -> Vec<u64> {
     let (mut random, mut numbers) = (SmallRng::seed_from_u64(0), Vec::new());
     let mut unused: Vec<_> = store.split(0..keys).into_values().map(|keys| keys.into_iter().cycle()).collect();
@@ -144,10 +142,10 @@ fn rows<'a>(plan: &Plan, spreads: &'a [(usize, Vec<u64>); 3], all: &'a [u64]) ->
         let asking = full(Which::Kvd, work, all);
         let cases = [Asking { rate: Some(rate), ..asking }, asking];
         rows.push(Row { name: format!("{name} alone"), cases, beside: None });
-        // Writes in one partition show how much of the cost any write has.
+        // Single-partition writes are the baseline that shows the cost of any background write.
         for (partitions, keys) in &spreads[..2] {
             let beside = Some(Asking { rate: Some(writes_a_second), ..full(Which::Kvd, mset, keys) });
-            rows.push(Row { name: format!("{name} beside MSETs in {partitions} of the partitions"), cases, beside });
+            rows.push(Row { name: format!("{name} during MSETs in {partitions} of the partitions"), cases, beside });
         }
     }
     rows
@@ -161,21 +159,21 @@ fn one(
     beside: Option<Asking<'_>>,
 ) -> anyhow::Result<Figure> {
     let (mut members, is_over) = (store.group.addresses(), AtomicBool::new(false));
-    // A single client asks another member in each round: of etcd's members only one leads.
+    // Rotate the members each round, so that a single client does not always use etcd's leader or always a follower.
     members.rotate_left(round % NODES);
     let ask = |Asking { which, work, keys, clients, rate }| {
         load::run(which, &load::spread(&members, clients, keys), work, VALUE_BYTES, rate, &is_over)
     };
     let (whole, other, time, before, after) = thread::scope(|scope| {
         let (whole, other) = (scope.spawn(|| ask(case)), scope.spawn(|| beside.map(ask)));
-        // The clients connect meanwhile.
+        // Give the clients time to connect.
         pass(plan.window / 10);
         let (begun, before) = (Instant::now(), ticks());
-        // There are many cases, and all rounds are to end within three minutes.
+        // Keep the window short, so that all cases and rounds finish within three minutes.
         pass(plan.window * 11 / 20);
         let (time, after) = (begun..Instant::now(), ticks());
-        is_over.store(true, Ordering::Relaxed); // no partner: soon is enough
-        (whole.join().expect("it does not panic"), other.join().expect("as above"), time, before, after)
+        is_over.store(true, Ordering::Relaxed); // no partner: the flag guards no data
+        (whole.join().expect("it does not panic"), other.join().expect("the load does not panic"), time, before, after)
     });
     let load = whole.within(&time);
     let failures = || whole.failures.iter().chain(other.iter().flat_map(|other| &other.failures));
@@ -193,10 +191,10 @@ fn one(
 fn print(plan: &Plan, measured: &[Rounds<'_>], stolen: f64) {
     let (gets, writes) = (plan.gets_a_second, plan.gets_a_second / GETS_FOR_A_WRITE);
     anstream::println!(
-        "{NODES} nodes, {PARTITIONS} partitions, {} keys, values of {VALUE_BYTES} bytes, medians of {}. Latency is that of one \
-         client for {MANY} keys, of {gets} GETs a second, and of {writes} SETs a second. The MSETs beside those are to be \
-         {writes} a second. The host took {stolen:.1}% of the processors.\n\n\
-         | at any node | median | p99 | a second, {CLIENTS} clients | MSETs beside those | failed |\n|---|---|---|---|---|---|",
+        "{NODES} nodes, {PARTITIONS} partitions, {} keys, values of {VALUE_BYTES} bytes, medians of {}. Latency is \
+         measured with one client for {MANY} keys, at {gets} GETs per second, and at {writes} SETs per second. The \
+         target rate of background MSETs is {writes} per second. CPU steal was {stolen:.1}%.\n\n| at any node | \
+         median | p99 | per second, {CLIENTS} clients | background MSETs | failed |\n|---|---|---|---|---|---|",
         plan.across_keys,
         plan.rounds
     );

@@ -1,4 +1,4 @@
-//! How many keys a store takes at each size until its first refusal, with the same memory for each node.
+//! Measures how many keys fit into clusters of different sizes, with the same memory limit on each node.
 
 use std::time::Duration;
 
@@ -11,17 +11,17 @@ use crate::time::pass;
 
 const VALUE_BYTES: usize = 1_000;
 
-/// Keys that are written together, of all partitions. The count is exact to that.
+/// The number of keys written at a time across all partitions, which is the resolution of the result.
 const CHUNK: u64 = 480;
 
-/// After so long the nodes have shared their memory out anew: they report twice a second.
+/// The time that the nodes need to redistribute their memory. They report twice a second.
 const SHARING: Duration = Duration::from_millis(1_500);
 
 #[derive(Serialize)]
 struct Figure {
     nodes: usize,
     keys: usize,
-    /// Of the node that has the most.
+    /// The highest resident memory of any node.
     resident_bytes: u64,
 }
 
@@ -44,8 +44,8 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
         figures.push(Figure { nodes: *size, keys, resident_bytes });
     }
     anstream::println!(
-        "{} partitions, --max-memory {}MiB for each node, values of {VALUE_BYTES} bytes:\n\n\
-         | nodes | keys until the first refusal | by doubling | resident memory of a node |\n|---|---|---|---|",
+        "{} partitions, --max-memory {}MiB for each node, values of {VALUE_BYTES} bytes:\n\n| nodes | keys until \
+         memory is full | growth per doubling | resident memory of a node |\n|---|---|---|---|",
         plan.partitions,
         plan.memory_mib
     );

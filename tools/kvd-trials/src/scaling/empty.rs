@@ -1,4 +1,5 @@
-//! What a node without keys takes: alone, and as one of three. In both cases it holds a replica of every partition.
+//! Measures the resource usage of an empty node in clusters of one and three nodes. In both cases it holds a replica of
+//! every partition.
 
 use serde_json::{Value, json};
 
@@ -9,8 +10,8 @@ use super::usage::{self, Busy};
 pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
     store.begin(plan.empty_partitions, "", "")?;
     anstream::println!(
-        "An empty node with {} partitions, the highest figure of any node:\n\n\
-         | nodes | disk (limit 150 MB) | resident memory (limit 100 MB) | idle CPU |\n|---|---|---|---|",
+        "An empty node with {} partitions, maximum over all nodes:\n\n| nodes | disk (limit 150 MB) | resident \
+         memory (limit 100 MB) | idle CPU |\n|---|---|---|---|",
         plan.empty_partitions
     );
     let mut figures = Vec::new();

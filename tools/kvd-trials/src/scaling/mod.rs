@@ -1,14 +1,14 @@
-//! The figures of a store with partitions. Each part prints a table in Markdown, and returns its raw data.
+//! Benchmarks of a partitioned store. Each benchmark prints a Markdown table and returns its raw data.
 //!
-//! | file | what it owns |
+//! | Module | Purpose |
 //! |---|---|
-//! | `throughput` | requests a second at each size, with the same cap for each node |
-//! | `capacity` | keys at each size, with the same memory for each node |
-//! | `moving` | a node joins, and gets its replicas while the others serve |
-//! | `empty` | what a node without keys takes |
-//! | `across` | requests with keys of several partitions, and what they cost the other requests |
-//! | `store` | a store that grows, and its keys |
-//! | `usage` | what its servers take of processors, memory and disk |
+//! | `throughput` | requests per second by cluster size, with a fixed CPU limit per node |
+//! | `capacity` | keys by cluster size, with a fixed memory limit per node |
+//! | `moving` | latency while replicas move to a new node |
+//! | `empty` | the resource usage of an empty node |
+//! | `across` | cross-partition requests and their effect on other requests |
+//! | `store` | starting, growing and filling the cluster |
+//! | `usage` | measuring CPU, memory and disk usage |
 
 mod across;
 mod capacity;
@@ -33,22 +33,22 @@ use crate::summary;
 
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Where the binaries under test are
+    /// The directory of the binaries under test
     #[arg(long, default_value = "target/release")]
     bin_dir: PathBuf,
-    /// Only these parts
+    /// Run only these benchmarks
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Part>,
-    /// A tiny run, which shows that the command works. Its figures say nothing
+    /// Run a quick smoke test, whose results are not meaningful
     #[arg(long)]
     smoke: bool,
-    /// Numbers of nodes, rising: 1,3,6,12, or 1,4 with --smoke
+    /// The cluster sizes, in ascending order [default: 1,3,6,12, or 1,4 with --smoke]
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u8).range(1..=200))]
     sizes: Vec<u8>,
-    /// Share of a core that each node may take for its throughput, in percent: 8, or 20 with --smoke
+    /// The CPU limit of each node in the throughput benchmark, in percent of a core [default: 8, or 20 with --smoke]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100))]
     percent: Option<u32>,
-    /// A file for the raw data. Parts that are not measured stay as they are there
+    /// Write the raw data to this file, keeping the results of benchmarks that are not run
     #[arg(long)]
     out: Option<PathBuf>,
 }
@@ -62,29 +62,30 @@ enum Part {
     Across,
 }
 
-/// How much is measured.
+/// The parameters of the benchmarks.
 #[derive(Serialize)]
 struct Plan {
-    /// Numbers of nodes, rising.
+    /// The cluster sizes, in ascending order.
     sizes: Vec<usize>,
     partitions: u16,
-    /// Of a core, for each node.
+    /// The CPU limit of each node, in percent of a core.
     percent: u32,
-    /// How often each throughput is taken; the median counts.
+    /// The number of repetitions. The median is reported.
     rounds: usize,
-    /// For each figure of throughput.
+    /// The duration of each throughput measurement.
     window: Duration,
-    /// The same at all sizes, so that a partition gets its writes in batches of the same size.
+    /// The number of clients. It is the same for all cluster sizes, so that each partition's write batches have the
+    /// same size.
     clients: usize,
-    /// `--max-memory` of each node, for the capacity.
+    /// The `--max-memory` of each node in the capacity benchmark.
     memory_mib: u64,
-    /// Of keys and values, to the node that joins.
+    /// The amount of data that moves to the joining node.
     moved_bytes: u64,
-    /// During the move, and beside writes across partitions.
+    /// The fixed read rate in the `move` and `across` benchmarks.
     gets_a_second: u32,
-    /// Of an empty node.
+    /// The number of partitions in the `empty` benchmark.
     empty_partitions: u16,
-    /// That requests across partitions draw from.
+    /// The number of keys in the `across` benchmark.
     across_keys: u64,
 }
 
@@ -125,10 +126,10 @@ impl Plan {
     }
 }
 
-/// Measures one part after the other.
+/// Runs the selected benchmarks in order.
 pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     let (plan, commit) = (Plan::of(options), summary::commit());
-    ensure!(plan.sizes.is_sorted_by(|less, more| less < more), "--sizes must rise");
+    ensure!(plan.sizes.is_sorted_by(|less, more| less < more), "--sizes must be in ascending order");
     let mut store =
         Store::new(network, &options.bin_dir, plan.sizes.iter().copied().fold(moving::NODES + 1, usize::max));
     for part in Part::value_variants().iter().filter(|part| options.only.is_empty() || options.only.contains(part)) {
@@ -150,18 +151,19 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Puts one part into the file, in place of an older one.
+/// Saves one benchmark's results in the file, replacing its earlier results.
 fn record(file: &Path, name: String, part: Value) -> anyhow::Result<()> {
     let mut parts: Map<String, Value> = match fs::read(file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Map::new(),
-        text => serde_json::from_slice(&text?).with_context(|| format!("{} has no figures", file.display()))?,
+        text => serde_json::from_slice(&text?).with_context(|| format!("{} is not a results file", file.display()))?,
     };
     parts.insert(name, part);
     fs::write(file, serde_json::to_string_pretty(&parts)? + "\n")
-        .with_context(|| format!("can't write {}", file.display()))
+        .with_context(|| format!("cannot write {}", file.display()))
 }
 
-/// How a figure has grown from the size before, if the nodes have doubled since.
+/// Formats the ratio of a result to the result for the previous cluster size. Returns an empty string unless the size
+/// doubled.
 fn by_doubling(sizes: &[usize], at: usize, figure: impl Fn(usize) -> f64) -> String {
     match at.checked_sub(1).filter(|before| 2 * sizes[*before] == sizes[at]) {
         Some(before) => format!("{:.2}", figure(at) / figure(before)),

@@ -1,4 +1,5 @@
-//! A fourth node joins three full ones, and gets its replicas while clients read and write at a steady rate. No node has a cap.
+//! Measures latency under a fixed load while a fourth node joins a loaded three-node cluster and receives replicas.
+//! Nodes have no CPU limit.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -14,26 +15,26 @@ use crate::load::{self, Load, Work};
 use crate::systems::Which;
 use crate::time::pass;
 
-/// Before the move. Each of them holds all keys.
+/// The number of nodes before the move. Each of them holds all keys.
 pub(super) const NODES: usize = 3;
 
 const VALUE_BYTES: usize = 1_000;
 
-/// Of each kind.
+/// The number of readers, and also the number of writers.
 const CLIENTS: usize = 30;
 
 const GETS_FOR_A_SET: u32 = 10;
 
-/// A node that takes more of a core still works on the keys that it was given.
+/// A node whose CPU usage exceeds this percentage is still processing the initial data.
 const QUIET_PERCENT: f64 = 15.0;
 
-/// How long that may last.
+/// The time limit for the nodes to become idle.
 const QUIET_PATIENCE: Duration = Duration::from_secs(60);
 
 pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
     store.begin(plan.partitions, "", "")?;
     store.grow(NODES)?;
-    // The new node gets three of four partitions.
+    // The new node receives three quarters of the partitions.
     let keys = plan.moved_bytes * (NODES as u64 + 1) / NODES as u64 / VALUE_BYTES as u64;
     store.fill(keys, VALUE_BYTES)?;
     wait_for_quiet(store)?;
@@ -50,8 +51,8 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
         let (joins, second) = (Instant::now(), ticks());
         let grown = store.grow(NODES + 1);
         let times = grown.and_then(|()| Ok(([steady..joins, joins..Instant::now()], [first?, second?, ticks()?])));
-        is_over.store(true, Ordering::Relaxed); // no partner: soon is enough
-        (gets.join().expect("it does not panic"), sets.join().expect("as above"), times)
+        is_over.store(true, Ordering::Relaxed); // no partner: the flag guards no data
+        (gets.join().expect("it does not panic"), sets.join().expect("the load does not panic"), times)
     });
     let (times, ticks) = times?;
     let stolen = [0, 1].map(|at| stolen_percent(ticks[at], ticks[at + 1]));
@@ -63,10 +64,10 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
     let ratio = gets[1].quantile_ms(0.99) / gets[0].quantile_ms(0.99);
 
     anstream::println!(
-        "{:.0} MB moved to a fourth node in {seconds:.1} s, from its start until all leaders were in place. \
-         The p99 of gets was {ratio:.2} times that before (target at most 1.5). \
-         {failed} requests failed{}. The host took {:.1}% of the processors before, and {:.1}% during the move.\n\n\
-         | at any node | a second | median | p99 | p99.9 | longest |\n|---|---|---|---|---|---|",
+        "{:.0} MB moved to a fourth node in {seconds:.1} s, from its start until all leaders were in place. The p99 \
+         of gets was {ratio:.2} times the baseline (target at most 1.5). {failed} requests failed{}. CPU steal was \
+         {:.1}% before and {:.1}% during the move.\n\n| at any node | per second | median | p99 | p99.9 | longest \
+         |\n|---|---|---|---|---|---|",
         bytes as f64 / 1e6,
         first_failure.map_or(String::new(), |why| format!(", the first with: {}", why.trim_end())),
         stolen[0],
@@ -82,7 +83,7 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
     }))
 }
 
-/// Snapshots of the new keys would make the time before the move look worse, and the move better.
+/// Waits until the nodes are idle, because snapshots of the initial data would inflate the baseline latency.
 fn wait_for_quiet(store: &Store) -> anyhow::Result<()> {
     let begun = Instant::now();
     store.group.lab.machines[0].run("sync --file-system /var/lib/kvd");
@@ -92,7 +93,7 @@ fn wait_for_quiet(store: &Store) -> anyhow::Result<()> {
     store.settle()
 }
 
-/// Prints a line of the table, and returns its figures.
+/// Prints a table row and returns its raw data.
 fn row(name: &str, load: &Load) -> Value {
     let (rate, [median, p99, p999, longest]) =
         (load.rate(), [0.5, 0.99, 0.999, 1.0].map(|quantile| load.quantile_ms(quantile)));

@@ -1,4 +1,4 @@
-//! A store with partitions that begins on one machine and grows, and the keys that it is filled with.
+//! Starts a partitioned store on one machine, adds nodes to it, and fills it with keys.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,24 +20,23 @@ use crate::time::until;
 /// How long replicas may take to move.
 const MOVE: Duration = Duration::from_secs(400);
 
-/// Keys that are written together, of all partitions.
+/// The number of keys written at a time across all partitions.
 const CHUNK: u64 = 2_400;
 
-/// Clients that fill a store.
+/// The number of clients that load the initial data.
 const WRITERS: usize = 4;
 
-/// The library of faults makes each look at the clock a system call.
+/// Disables the fault injection library, which turns every clock read into a system call.
 const WITHOUT_FAULTS: &str = "env -u LD_PRELOAD";
 
 pub(super) struct Store {
-    /// Has the machines of the nodes.
     pub(super) group: Group,
-    /// The other machines, the next one last.
+    /// The unused machines, as a stack.
     spare: Vec<Machine>,
 }
 
 impl Store {
-    /// Machines for so many nodes. None runs yet.
+    /// Creates `nodes_max` machines without starting any server.
     pub(super) fn new(network: Network, bin_dir: &Path, nodes_max: usize) -> Store {
         let mut lab = Lab::on_disk(network, None);
         (0..nodes_max).for_each(|_| lab.add());
@@ -45,7 +44,7 @@ impl Store {
         Store { group: Group { lab, which: Which::Kvd, setup: Setup::of(bin_dir) }, spare }
     }
 
-    /// Ends the store that is there, and begins an empty one on one node. `wrapper` and `flags` are those of [`Setup`].
+    /// Replaces the current store with an empty one on a single node. See [`Setup`] for `wrapper` and `flags`.
     pub(super) fn begin(&mut self, partitions: u16, wrapper: &str, flags: &str) -> anyhow::Result<()> {
         (0..self.group.size()).for_each(|at| self.group.kill(at));
         while let Some(last) = self.group.size().checked_sub(1) {
@@ -53,26 +52,26 @@ impl Store {
             self.spare.extend(self.group.lab.machines.pop());
         }
         let setup = &mut self.group.setup;
-        setup.partitions = Some(Partitions::new(partitions).context("no store has so many partitions")?);
+        setup.partitions = Some(Partitions::new(partitions).context("invalid number of partitions")?);
         (setup.wrapper, setup.flags) = (format!("{WITHOUT_FAULTS} {wrapper}"), flags.to_owned());
         self.group.lab.machines.extend(self.spare.pop());
         Which::Kvd.begin(&self.group.lab, &self.group.setup).map_err(anyhow::Error::msg)?;
         self.settle()
     }
 
-    /// Has nodes join until there are so many, and waits until the replicas have moved.
+    /// Adds nodes until the cluster has `size` nodes, and waits until the replicas have moved.
     pub(super) fn grow(&mut self, size: usize) -> anyhow::Result<()> {
         for at in self.group.size()..size {
-            self.group.lab.machines.push(self.spare.pop().context("there is no further machine")?);
+            self.group.lab.machines.push(self.spare.pop().context("no spare machine is left")?);
             self.group.join(at, 0).map_err(anyhow::Error::msg)?;
         }
         self.settle()
     }
 
-    /// Waits until all replicas and leaders are in their places.
+    /// Waits until all replicas and leaders are placed.
     pub(super) fn settle(&self) -> anyhow::Result<()> {
         until(MOVE, || self.group.is_settled())
-            .map_err(|why| anyhow!("{} nodes don't settle: {why}", self.group.size()))
+            .map_err(|why| anyhow!("the cluster of {} nodes did not stabilize: {why}", self.group.size()))
     }
 
     /// Prints the end of each node's log.
@@ -83,20 +82,20 @@ impl Store {
         }
     }
 
-    /// Gives each node this share of a core, or lifts the caps.
+    /// Sets or removes the CPU limit of every node.
     pub(super) fn cap(&self, percent: Option<u32>) {
         (0..self.group.size()).for_each(|at| self.group.lab.cap(at, Which::Kvd.process(), percent));
     }
 
-    /// The numbers of keys, by their partitions.
+    /// Groups key numbers by partition.
     pub(super) fn split(&self, numbers: Range<u64>) -> BTreeMap<u16, Vec<u64>> {
         let (partitions, mut split) =
-            (self.group.setup.partitions.expect("it has begun"), BTreeMap::<_, Vec<_>>::new());
+            (self.group.setup.partitions.expect("the store has been started"), BTreeMap::<_, Vec<_>>::new());
         numbers.for_each(|number| split.entry(partitions.of(load::key(number).as_bytes())).or_default().push(number));
         split
     }
 
-    /// Sets the first so many keys.
+    /// Writes the keys numbered `0..keys`.
     pub(super) fn fill(&self, keys: u64, value_bytes: usize) -> Result<(), Error> {
         let write = |writer: usize| {
             let client = self.group.client(writer % self.group.size());

@@ -1,5 +1,5 @@
-//! Single-key requests a second at each size. All nodes share one core, each with the same cap, and the clients have another
-//! core. In each round a new store grows through all sizes, so the sizes alternate.
+//! Measures single-key throughput by cluster size. All nodes share one core with equal CPU limits, and the clients use
+//! another core. Each round grows a new store through all sizes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -21,7 +21,7 @@ const KEYS: u64 = 12_000;
 
 const VALUE_BYTES: usize = 100;
 
-/// What is measured: its name, and whether clients go straight to the leaders.
+/// The workloads: a name, a request kind, and whether clients connect directly to the leaders.
 const WORKS: [(&str, Work, bool); 4] = [
     ("GET at the leader", Work::Read, true),
     ("SET at the leader", Work::Write, true),
@@ -29,13 +29,13 @@ const WORKS: [(&str, Work, bool); 4] = [
     ("SET at any node", Work::Write, false),
 ];
 
-/// One size in one round.
+/// The results for one cluster size in one round.
 #[derive(Serialize)]
 struct Round {
     nodes: usize,
-    /// Of a core, by a node without clients.
+    /// The CPU usage of an idle node, in percent of a core.
     idle_percent: f64,
-    /// In the order of `WORKS`.
+    /// The results, in the order of `WORKS`.
     works: Vec<Figure>,
 }
 
@@ -44,9 +44,10 @@ struct Figure {
     work: &'static str,
     a_second: f64,
     p99_ms: f64,
-    /// Of all nodes together, with what they take when idle.
+    /// The CPU time per request across all nodes, including their idle overhead.
     cpu_us_a_request: f64,
-    /// Of a core. Far below the cap, something else than the cap has set the limit.
+    /// The CPU usage per node, in percent of a core. A value far below the limit means that the bottleneck is
+    /// elsewhere.
     node_percent: f64,
     clients_percent: f64,
     failed: usize,
@@ -61,7 +62,7 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
     let [of_clients, .., of_nodes] = cores[..] else { bail!("the nodes and the clients need a core each") };
     let mut own = CpuSet::new();
     own.set(of_clients);
-    // The threads of the clients inherit it.
+    // The client threads inherit this affinity.
     sched_setaffinity(None, &own)?;
     let mut rounds = Vec::new();
     for _ in 0..plan.rounds {
@@ -82,7 +83,7 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
 }
 
 fn one(store: &Store, plan: &Plan, (name, work, is_direct): (&'static str, Work, bool)) -> anyhow::Result<Figure> {
-    // The load before may have cost a leader its lead.
+    // The previous load may have caused an election.
     store.settle()?;
     store.cap(Some(plan.percent));
     let (addresses, all, split) = (store.group.addresses(), Vec::from_iter(0..KEYS), store.split(0..KEYS));
@@ -99,10 +100,10 @@ fn one(store: &Store, plan: &Plan, (name, work, is_direct): (&'static str, Work,
     let is_over = AtomicBool::new(false);
     let (whole, busy) = thread::scope(|scope| {
         let load = scope.spawn(|| load::run(Which::Kvd, &clients, work, VALUE_BYTES, None, &is_over));
-        // The clients connect meanwhile.
+        // Give the clients time to connect.
         pass(plan.window / 3);
         let busy = Busy::during(&store.group, plan.window);
-        is_over.store(true, Ordering::Relaxed); // no partner: soon is enough
+        is_over.store(true, Ordering::Relaxed); // no partner: the flag guards no data
         (load.join().expect("it does not panic"), busy)
     });
     store.cap(None);
@@ -123,9 +124,9 @@ fn one(store: &Store, plan: &Plan, (name, work, is_direct): (&'static str, Work,
 fn print(plan: &Plan, rounds: &[Round]) {
     let of_size = |at: usize| rounds.iter().filter(move |round| round.nodes == plan.sizes[at]);
     anstream::println!(
-        "{} partitions, {}% of a core for each node, {} clients, values of {VALUE_BYTES} bytes, medians of {}:\n\n\
-         | work | nodes | a second | by doubling (target 1.7) | CPU a request | CPU of a node | of the clients | p99 | failed |\n\
-         |---|---|---|---|---|---|---|---|---|",
+        "{} partitions, {}% of a core for each node, {} clients, values of {VALUE_BYTES} bytes, medians of {}:\n\n| \
+         workload | nodes | per second | growth per doubling (target 1.7) | CPU per request | node CPU | client CPU \
+         | p99 | failed |\n|---|---|---|---|---|---|---|---|---|",
         plan.partitions,
         plan.percent,
         plan.clients,

@@ -1,4 +1,4 @@
-//! What servers take of processors, memory and disk, as the kernel counts it.
+//! Reads the servers' CPU, memory and disk usage from the kernel.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,17 +12,16 @@ use kvd_testkit::Machine;
 use crate::group::Group;
 use crate::time::pass;
 
-/// What was taken of the processors in some time.
+/// The CPU usage during an interval.
 pub(super) struct Busy {
     pub(super) time: Range<Instant>,
-    /// Of a core, by each node.
+    /// The usage of each node, in percent of a core.
     pub(super) percents: Vec<f64>,
-    /// The same by this program, which makes the load.
+    /// The usage of the load generator, in percent of a core.
     pub(super) own_percent: f64,
 }
 
 impl Busy {
-    /// Measures for so long.
     pub(super) fn during(group: &Group, duration: Duration) -> anyhow::Result<Busy> {
         let mut processes = group.lab.machines.iter().map(process).collect::<anyhow::Result<Vec<_>>>()?;
         processes.push("/proc/self".into());
@@ -39,7 +38,7 @@ impl Busy {
         Ok(Busy { time, percents, own_percent })
     }
 
-    /// Of a core, by all nodes together.
+    /// Returns the total usage of all nodes, in percent of a core.
     pub(super) fn percent(&self) -> f64 {
         self.percents.iter().sum()
     }
@@ -49,25 +48,26 @@ impl Busy {
     }
 }
 
-/// The directory of a machine's server in `/proc`.
+/// Returns the `/proc` directory of a machine's server.
 fn process(machine: &Machine) -> anyhow::Result<PathBuf> {
     let pid = fs::read_to_string(machine.path("/var/lib/kvd/kvd.pid")).context("a server has no pid file")?;
     Ok(machine.processes().join(pid.lines().next().context("a pid file is empty")?))
 }
 
-/// How long each thread has run. The sum for a process comes in ticks of 10 ms, which is too coarse for an idle one.
+/// Returns each thread's CPU time in nanoseconds. The per-process total has a resolution of 10 ms, which is too coarse
+/// for an idle server.
 fn run_ns(process: &Path) -> anyhow::Result<BTreeMap<PathBuf, u64>> {
     let mut threads = BTreeMap::new();
-    for thread in fs::read_dir(process.join("task")).context("a server is gone")? {
+    for thread in fs::read_dir(process.join("task")).context("a server has exited")? {
         let thread = thread?.path();
         let text = match fs::read_to_string(thread.join("schedstat")) {
-            // The thread has just ended.
+            // The thread has just exited.
             Err(error) if error.kind() == io::ErrorKind::NotFound || !thread.exists() => continue,
             text => text?,
         };
         threads.insert(thread, first_number(&text)?);
     }
-    anyhow::ensure!(!threads.is_empty(), "this kernel does not tell how long threads run");
+    anyhow::ensure!(!threads.is_empty(), "this kernel does not report per-thread CPU time");
     Ok(threads)
 }
 
@@ -75,24 +75,24 @@ fn first_number(text: &str) -> anyhow::Result<u64> {
     text.split_whitespace().next().and_then(|word| word.parse().ok()).with_context(|| format!("{text:?} has no number"))
 }
 
-/// The ticks of all processors so far, and those of them that the host of a virtual machine has given to others.
+/// Returns the total CPU ticks and the steal ticks from `/proc/stat`.
 pub(super) fn ticks() -> anyhow::Result<[u64; 2]> {
     let stat = fs::read_to_string("/proc/stat")?;
     let ticks: Vec<u64> = stat.split_whitespace().skip(1).take(8).map(first_number).collect::<anyhow::Result<_>>()?;
     Ok([ticks.iter().sum(), ticks[7]])
 }
 
-/// The host's share of the processors between two readings of [`ticks`].
+/// Returns the percentage of CPU time that the hypervisor stole between two readings of [`ticks`].
 pub(super) fn stolen_percent(before: [u64; 2], after: [u64; 2]) -> f64 {
     100.0 * (after[1] - before[1]) as f64 / (after[0] - before[0]) as f64
 }
 
 pub(super) fn resident_bytes(machine: &Machine) -> anyhow::Result<u64> {
     let status = fs::read_to_string(process(machine)?.join("status"))?;
-    Ok(1_024 * first_number(status.split_once("VmRSS:").context("a server has no memory")?.1)?)
+    Ok(1_024 * first_number(status.split_once("VmRSS:").context("the process status has no VmRSS")?.1)?)
 }
 
-/// The blocks of the data directory, also those that are only reserved.
+/// Returns the disk usage of the data directory, including preallocated blocks.
 pub(super) fn disk_bytes(machine: &Machine) -> anyhow::Result<u64> {
     first_number(&machine.run("du --summarize --block-size=1 /var/lib/kvd"))
 }

@@ -1,4 +1,4 @@
-//! A client of etcd, by gRPC: calls are HTTP/2, and of the messages here are those few fields that are needed.
+//! A minimal gRPC client for etcd. It uses HTTP/2 directly and encodes only the protobuf fields that it needs.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(12);
 /// A connection to one member.
 pub(crate) struct Connection(SendRequest<Bytes>);
 
-/// Bytes behind their length, as field `number` of a message.
+/// Appends a length-delimited protobuf field.
 fn field(message: &mut Vec<u8>, number: u8, bytes: &[u8]) {
     message.push(number << 3 | 2);
     let mut len = bytes.len();
@@ -41,7 +41,7 @@ fn number(message: &mut &[u8]) -> Option<u64> {
     }
 }
 
-/// The bytes of a field, if the message has it.
+/// Returns the first length-delimited protobuf field with this number.
 fn find(mut message: &[u8], wanted: u64) -> Option<&[u8]> {
     while !message.is_empty() {
         let tag = number(&mut message)?;
@@ -71,7 +71,7 @@ impl Connection {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let (sender, connection) = h2::client::handshake(stream).await.map_err(io::Error::other)?;
-        // Its end is told to whoever asks next.
+        // If the connection fails, the next request reports the error.
         tokio::spawn(async { drop(connection.await) });
         Ok(Connection(sender))
     }
@@ -96,7 +96,7 @@ impl Connection {
         let status = status.or_else(|| trailers?.get("grpc-status").cloned());
         match status {
             Some(status) if status == "0" && answer.len() >= 5 => Ok(answer.split_off(5)),
-            status => Err(io::Error::other(format!("etcd answers with status {status:?}"))),
+            status => Err(io::Error::other(format!("etcd returned status {status:?}"))),
         }
     }
 
@@ -104,7 +104,7 @@ impl Connection {
         self.call("Put", &put_request(key, value)).await.map(drop)
     }
 
-    /// One transaction without conditions.
+    /// Writes the keys in one unconditional transaction.
     pub(crate) async fn put_many(&mut self, keys: &[String], value: &str) -> io::Result<()> {
         let mut message = Vec::new();
         for key in keys {
@@ -113,10 +113,10 @@ impl Connection {
             field(&mut message, 2, &operation);
         }
         let answer = self.call("Txn", &message).await?;
-        find(&answer, 3).map(drop).ok_or_else(|| io::Error::other("etcd has carried out no operation"))
+        find(&answer, 3).map(drop).ok_or_else(|| io::Error::other("etcd executed no operation"))
     }
 
-    /// `is_local`: what this member has.
+    /// Reads a key. With `is_local`, the member serves the read from its own copy.
     pub(crate) async fn get(&mut self, key: &str, is_local: bool) -> io::Result<Option<String>> {
         let mut message = Vec::new();
         field(&mut message, 1, key.as_bytes());
@@ -129,7 +129,7 @@ impl Connection {
     }
 }
 
-/// The same for callers that wait.
+/// A blocking etcd client.
 pub(crate) struct Etcd {
     address: SocketAddr,
     runtime: Runtime,
@@ -138,7 +138,7 @@ pub(crate) struct Etcd {
 
 impl Etcd {
     pub(crate) fn new(address: SocketAddr) -> Etcd {
-        let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be had");
+        let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be created");
         Etcd { address, runtime, connection: None }
     }
 
@@ -159,7 +159,7 @@ impl Etcd {
                     Ok(answer)
                 }
                 Ok(Err(error)) => Err(Failure::Unknown(error.to_string())),
-                Err(_) => Err(Failure::Unknown("no answer".to_owned())),
+                Err(_) => Err(Failure::Unknown("no response".to_owned())),
             }
         })
     }

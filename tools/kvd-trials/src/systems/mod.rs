@@ -1,4 +1,4 @@
-//! What is tried: how a member is started on a machine, and what clients say to it.
+//! Starts the members of kvd, Redis and etcd clusters, and provides a common client interface for them.
 
 mod etcd;
 pub(crate) mod resp;
@@ -20,25 +20,25 @@ pub(crate) const IS_STOPPED: &str = "{ kvd status --data-dir /var/lib/kvd >/dev/
 /// The marker that a start script prints if the start has failed.
 const START_FAILED: &str = "(start failed)";
 
-/// A system.
+/// A system under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Which {
     Kvd,
-    /// With sentinels, which choose another primary.
+    /// Redis with Sentinel for failover.
     Redis,
     Etcd,
 }
 
-/// How the members of kvd are started.
+/// The options for starting kvd members.
 #[derive(Clone, Default)]
 pub(crate) struct Setup {
     pub(crate) bin_dir: PathBuf,
-    /// The name of a planted mistake.
+    /// The name of the bug to inject.
     pub(crate) plant: Option<String>,
     pub(crate) partitions: Option<Partitions>,
     /// A command that runs `kvd start`, such as `taskset`.
     pub(crate) wrapper: String,
-    /// Further flags of `kvd start`.
+    /// Extra flags for `kvd start`.
     pub(crate) flags: String,
     /// Shell commands that run before `kvd start`, in the same shell.
     pub(crate) prelude: String,
@@ -52,12 +52,12 @@ impl Setup {
     }
 }
 
-/// Why there is no answer.
+/// A failed request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// Nothing was done.
+    /// The request had no effect.
     Refused(String),
-    /// Maybe it was done.
+    /// The request may have taken effect.
     Unknown(String),
 }
 
@@ -70,14 +70,14 @@ impl From<kvd_client::Error> for Failure {
 
 /// A client that sets keys and gets them.
 pub(crate) trait Client: Send {
-    /// Sets each of these by itself, and returns what has become of each.
+    /// Sets each key with a separate request, and returns each outcome.
     fn set(&mut self, items: &[(String, String)]) -> Vec<Result<(), Failure>>;
 
     fn get(&mut self, key: &str) -> Result<Option<String>, Failure>;
 }
 
 impl Which {
-    /// A client of the member at this address. Connects when it is asked.
+    /// Returns a client for the member at this address. It connects on first use.
     pub(crate) fn client(self, address: Ipv4Addr) -> Box<dyn Client> {
         match self {
             Which::Kvd => Box::new(Resp::new((address, 6679).into())),
@@ -86,7 +86,7 @@ impl Which {
         }
     }
 
-    /// Has machines begin as a cluster.
+    /// Creates a new cluster on all machines of the lab.
     pub(crate) fn begin(self, lab: &Lab, setup: &Setup) -> Result<(), String> {
         match self {
             Which::Kvd => {
@@ -125,7 +125,7 @@ impl Which {
         }
     }
 
-    /// Starts a member; `join` is one that is there, for a new one.
+    /// Starts a member. For a new member, `join` is the existing member to join through.
     pub(crate) fn start(self, lab: &Lab, setup: &Setup, at: usize, join: Option<usize>) -> Result<(), String> {
         lab.note(at, if join.is_some() { "start with --join" } else { "start" });
         let machine = &lab.machines[at];
@@ -138,7 +138,7 @@ impl Which {
                     machine.run(&format!("scp -r {}:/etc/kvd /etc", lab.machines[other].address()));
                 }
                 let planted = plant.as_ref().map_or(String::new(), |bug| format!("export KVD_PLANTED={bug}\n"));
-                // The first version did not find its own address.
+                // Pass `--cluster` explicitly, because the oldest version cannot detect its own address.
                 let join =
                     join.map(|other| format!("--join {}:7490 --cluster {address}:7490", lab.machines[other].address()));
                 let join = join.unwrap_or_default();
@@ -172,7 +172,7 @@ impl Which {
         if output.contains(START_FAILED) { Err(format!("{address} did not start: {}", output.trim())) } else { Ok(()) }
     }
 
-    /// A script's words for the process of a member.
+    /// Returns a shell expression for the PID of a machine's member.
     pub(crate) fn process(self) -> &'static str {
         match self {
             Which::Kvd => "$(head -1 /var/lib/kvd/kvd.pid)",
@@ -181,8 +181,8 @@ impl Which {
     }
 }
 
-/// What a script begins with that runs these binaries.
+/// Returns a script prefix that puts these binaries on the `PATH`.
 pub(crate) fn path(bin_dir: &Path) -> String {
-    let bin_dir = bin_dir.canonicalize().expect("the directory of the binaries is there");
+    let bin_dir = bin_dir.canonicalize().expect("the directory of the binaries exists");
     format!("export PATH={}:$PATH\n", bin_dir.display())
 }

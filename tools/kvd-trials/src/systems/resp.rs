@@ -1,4 +1,4 @@
-//! A client of the Redis protocol that says of each command whether it was carried out, as far as that can be known.
+//! A RESP client that classifies each command as executed, rejected, or of unknown outcome.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -9,7 +9,7 @@ use crate::clients::TIMEOUT;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Refusals that say that nothing was done.
+/// The error prefixes which guarantee that the command had no effect.
 const NOTHING_DONE: [&str; 7] =
     ["CLUSTERDOWN", "READONLY", "LOADING", "OOM", "MASTERDOWN", "NOREPLICAS", "MISCONF the disk is full"];
 
@@ -23,17 +23,16 @@ pub(crate) struct Resp {
 /// A script that returns a number.
 pub(crate) struct Script {
     pub(crate) text: &'static str,
-    /// What SCRIPT LOAD answers to the text.
+    /// The SHA-1 digest of `text`.
     pub(crate) sha1: &'static str,
 }
 
-/// An answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// OK.
+    /// A simple string, such as OK.
     Done,
     Number(i64),
-    /// Also the nothing that EXEC answers when a watched key has changed.
+    /// A bulk string or null. EXEC returns null if a watched key has changed.
     Value(Option<String>),
     List(Vec<Answer>),
     Error(String),
@@ -48,7 +47,7 @@ impl Resp {
         Resp { database, connection: None, ..self }
     }
 
-    /// Runs a script as libraries do: by its digest, and by its text if the server does not know the digest.
+    /// Runs a script with EVALSHA, and falls back to EVAL if the server does not have it cached.
     pub(crate) fn eval(&mut self, script: &Script, keys: &[&str], arguments: &[&str]) -> Result<i64, Failure> {
         let count = keys.len().to_string();
         let mut ask = |name, script| self.ask(&[[&[name, script, count.as_str()], keys, arguments].concat()]).remove(0);
@@ -59,41 +58,40 @@ impl Resp {
         match answer {
             Answer::Number(number) => Ok(number),
             Answer::Error(text) => Err(failure(text)),
-            other => panic!("a script that returns a number was answered with {other:?}"),
+            other => panic!("expected a number from the script, found {other:?}"),
         }
     }
 
-    /// Sends one command. An error is a failure.
+    /// Sends one command, and converts an error reply to a `Failure`.
     pub(crate) fn command(&mut self, words: Vec<&str>) -> Result<Answer, Failure> {
         accepted(self.ask(&[words]).remove(0)?)
     }
 
-    /// MGET.
     pub(crate) fn get_many(&mut self, keys: &[String]) -> Result<Vec<Option<String>>, Failure> {
         let value = |answer| match answer {
             Answer::Value(value) => value,
-            other => panic!("MGET was answered with {other:?} for a key"),
+            other => panic!("unexpected element in the MGET reply: {other:?}"),
         };
         match self.command(["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect())? {
             Answer::List(values) if values.len() == keys.len() => Ok(values.into_iter().map(value).collect()),
-            other => panic!("MGET of {} keys was answered with {other:?}", keys.len()),
+            other => panic!("unexpected reply to MGET of {} keys: {other:?}", keys.len()),
         }
     }
 
-    /// MSET of one value.
+    /// Sets all keys to the same value with MSET.
     pub(crate) fn set_many(&mut self, keys: &[String], value: &str) -> Result<(), Failure> {
         self.command(["MSET"].into_iter().chain(keys.iter().flat_map(|key| [key, value])).collect()).map(drop)
     }
 
     /// Runs commands between MULTI and EXEC. Returns false if a watched key has changed.
     pub(crate) fn exec(&mut self, mut commands: Vec<Vec<&str>>) -> Result<bool, Failure> {
-        // Sent alone: after a refused MULTI each command would run by itself.
+        // Do not pipeline MULTI: if it were rejected, the commands would run outside a transaction.
         self.command(vec!["MULTI"])?;
         commands.push(vec!["EXEC"]);
         match accepted(self.ask(&commands).pop().expect("EXEC is among them")?)? {
             Answer::List(answers) if answers.iter().all(|answer| !matches!(answer, Answer::Error(_))) => Ok(true),
             Answer::Value(None) => Ok(false),
-            other => Err(Failure::Unknown(format!("EXEC was answered with {other:?}"))),
+            other => Err(Failure::Unknown(format!("unexpected reply to EXEC: {other:?}"))),
         }
     }
 
@@ -115,7 +113,7 @@ impl Resp {
         Ok(self.connection.as_mut().expect("it was just opened"))
     }
 
-    /// Sends commands together, and returns their answers. Without an answer the connection is given up.
+    /// Pipelines the commands and returns their replies. Drops the connection after an I/O error.
     pub(crate) fn ask(&mut self, commands: &[Vec<&str>]) -> Vec<Result<Answer, Failure>> {
         let count = commands.len();
         let connection = match self.open() {
@@ -162,7 +160,7 @@ fn read(connection: &mut BufReader<TcpStream>) -> io::Result<Answer> {
             bytes.truncate(len);
             Ok(Answer::Value(Some(String::from_utf8(bytes).map_err(io::Error::other)?)))
         }
-        _ => Err(io::Error::other(format!("an answer that was not expected: {line}"))),
+        _ => Err(io::Error::other(format!("unexpected reply: {line}"))),
     }
 }
 
@@ -188,7 +186,7 @@ impl Client for Resp {
         let done = |answer| match answer? {
             Answer::Done => Ok(()),
             Answer::Error(text) => Err(failure(text)),
-            Answer::Value(_) | Answer::Number(_) | Answer::List(_) => Err(Failure::Unknown("a value".to_owned())),
+            Answer::Value(_) | Answer::Number(_) | Answer::List(_) => Err(Failure::Unknown("unexpected reply to SET".to_owned())),
         };
         answers.into_iter().map(done).collect()
     }
@@ -197,7 +195,7 @@ impl Client for Resp {
         match self.ask(&[vec!["GET", key]]).remove(0)? {
             Answer::Value(value) => Ok(value),
             Answer::Error(text) => Err(Failure::Refused(text)),
-            Answer::Done | Answer::Number(_) | Answer::List(_) => Err(Failure::Refused("no value".to_owned())),
+            Answer::Done | Answer::Number(_) | Answer::List(_) => Err(Failure::Refused("unexpected reply to GET".to_owned())),
         }
     }
 }

@@ -1,58 +1,59 @@
-//! Rules on Rust code: what a file opens with, what must not stand in it, and what needs a comment that says why.
+//! Rules for Rust code: module comments, forbidden constructs, and constructs that need an explanatory comment.
 
 use super::rust::RustSource;
 use super::{Tree, Violation};
 
-/// Files that may have `unsafe`, each with what it is needed for.
+/// The files that may use `unsafe`, each with a justification.
 const UNSAFE_FILES: &[(&str, &str)] = &[
-    ("crates/kvd-alloc/src/lib.rs", "an allocator is nothing else"),
+    ("crates/kvd-alloc/src/lib.rs", "implements an allocator"),
     ("crates/kvd-alloc/src/recent.rs", "freed blocks are linked through their own memory"),
     ("crates/kvd-engine/src/index/bucket.rs", "threads that wait for a bucket's lock park on its address"),
     ("crates/kvd-engine/src/index/mod.rs", "the index frees its root when it is dropped"),
-    ("crates/kvd-engine/src/index/record.rs", "a record is one allocation of parts of any size"),
-    ("crates/kvd-engine/src/index/root.rs", "roots are found by their address, and freed by epochs"),
-    ("crates/kvd-engine/src/index/search.rs", "the slots of a bucket are compared at once"),
-    ("crates/kvd-engine/src/index/segment.rs", "a segment is one allocation, found by one word"),
-    ("crates/kvd-engine/src/index/table.rs", "the directory is found by one word"),
-    ("crates/kvd-engine/src/index/version.rs", "nodes are reached through words, and freed by epochs"),
-    ("crates/kvd-engine/src/index/word.rs", "a word holds an address beside other bits"),
-    ("crates/kvd-engine/src/prefetch.rs", "asking the processor to fetch a line"),
-    ("crates/kvd-engine/src/memory/reclaim.rs", "frees what readers can no longer reach"),
+    ("crates/kvd-engine/src/index/record.rs", "a record is a single variable-sized allocation"),
+    ("crates/kvd-engine/src/index/root.rs", "roots are accessed through raw pointers and use epoch-based reclamation"),
+    ("crates/kvd-engine/src/index/search.rs", "compares all slots of a bucket at once"),
+    ("crates/kvd-engine/src/index/segment.rs", "a segment is a single allocation behind a one-word pointer"),
+    ("crates/kvd-engine/src/index/table.rs", "the directory is behind a one-word pointer"),
+    ("crates/kvd-engine/src/index/version.rs", "nodes are accessed through tagged pointers and use epoch-based \
+         reclamation"),
+    ("crates/kvd-engine/src/index/word.rs", "implements tagged pointers"),
+    ("crates/kvd-engine/src/prefetch.rs", "issues prefetch instructions"),
+    ("crates/kvd-engine/src/memory/reclaim.rs", "frees memory that readers can no longer reach"),
 ];
 
-/// Files that may sleep, each with why nothing better than time can be waited for.
+/// The files that may sleep, each with the reason why it cannot wait for an event instead.
 const SLEEP_FILES: &[(&str, &str)] = &[
-    ("crates/kvd-client/src/retry.rs", "the pause before another attempt: nothing tells when it will succeed"),
-    ("crates/kvd-cluster/src/joining.rs", "other machines that are not there yet: nothing tells when they are"),
-    ("crates/kvd-cluster/src/proposer.rs", "most members may never answer: nothing tells that"),
+    ("crates/kvd-client/src/retry.rs", "backs off between retries"),
+    ("crates/kvd-cluster/src/joining.rs", "polls for members that have not started yet"),
+    ("crates/kvd-cluster/src/proposer.rs", "times out when a quorum does not respond"),
     (
         "crates/kvd-cluster/src/transfer.rs",
         "a broken connection: nothing signals when the other member is reachable again",
     ),
-    ("crates/kvd-cluster/tests/members/time.rs", "members change by themselves, and the network is late"),
-    ("tools/kvd-testkit/src/nodes.rs", "replicas move by themselves: nothing tells a client when they are done"),
-    ("tools/kvd-trials/src/time.rs", "faults last for some time, and clients pause"),
-    ("crates/kvd/src/server/member.rs", "the end of patience with answers of a member that leads no more"),
-    ("crates/kvd/src/server/throttle.rs", "a rest that leaves time to others, and waits for nothing"),
-    ("crates/kvd/src/server/listener.rs", "out of file descriptors: nothing tells when there is one again"),
+    ("crates/kvd-cluster/tests/members/time.rs", "polls members and simulates network delay"),
+    ("tools/kvd-testkit/src/nodes.rs", "polls until replicas have moved"),
+    ("tools/kvd-trials/src/time.rs", "times faults and paces clients"),
+    ("crates/kvd/src/server/member.rs", "times out responses from a former leader"),
+    ("crates/kvd/src/server/throttle.rs", "throttles background work"),
+    ("crates/kvd/src/server/listener.rs", "backs off when file descriptors run out"),
     (
         "crates/kvd/src/server/unix_socket.rs",
-        "a directory that is locked by another program: a lock can't be waited for with an end",
+        "polls a directory lock, because file locks have no timeout",
     ),
-    ("crates/kvd/src/server/worker.rs", "the end of patience with requests under way when the server stops"),
+    ("crates/kvd/src/server/worker.rs", "times out in-flight requests at shutdown"),
 ];
 
 pub(super) fn lexes(tree: &Tree) -> Vec<Violation> {
     tree.named(".rs")
         .filter(|(file, _)| file.rust.is_none())
-        .map(|(file, _)| file.violation(1, "cannot be read as Rust: cargo build says where"))
+        .map(|(file, _)| file.violation(1, "cannot tokenize this file; run cargo build for details"))
         .collect()
 }
 
 pub(super) fn opening(tree: &Tree) -> Vec<Violation> {
     tree.named(".rs")
         .filter(|(_, text)| !text.starts_with("//! "))
-        .map(|(file, _)| file.violation(1, "open with //!: what it owns, and what it does not know"))
+        .map(|(file, _)| file.violation(1, "start the file with a //! comment that says what the module does"))
         .collect()
 }
 
@@ -62,7 +63,7 @@ pub(super) fn unfinished(tree: &Tree) -> Vec<Violation> {
     for (file, source) in tree.rust() {
         for name in ["todo", "unimplemented", "dbg"] {
             for at in source.find(&[name, "!"]) {
-                let advice = format!("{name}! is no code: write it, or refuse the case with a clear error");
+                let advice = format!("remove {name}!: implement the case, or reject it with a clear error");
                 found.push(file.violation(source.tokens[at].line, advice));
             }
         }
@@ -71,7 +72,7 @@ pub(super) fn unfinished(tree: &Tree) -> Vec<Violation> {
         for (index, line) in text.lines().enumerate() {
             let is_marker = |word: &str| MARKERS.contains(&word);
             if line.split(|c: char| !c.is_alphanumeric() && c != '_').any(is_marker) {
-                let advice = "do it now, or open an issue: the tree holds no marks for later";
+                let advice = "to-do markers are not allowed: finish the work or open an issue";
                 found.push(file.violation(index + 1, advice));
             }
         }
@@ -88,20 +89,21 @@ fn unsafe_outside(allowed: &[(&str, &str)], tree: &Tree) -> Vec<Violation> {
     for (file, source) in tree.rust() {
         for at in source.find(&["unsafe"]) {
             let line = source.tokens[at].line;
-            // What an unsafe fn asks of its callers stands in its documentation, which clippy checks.
+            // An unsafe fn states its requirements in its doc comment, which clippy checks.
             let needs_comment = source.text(at + 1) != "fn";
             if !is_allowed(allowed, &file.path) {
-                let advice = "find a safe way; else add the file to UNSAFE_FILES in xtask, and why";
+                let advice = "use safe code, or add the file and a reason to UNSAFE_FILES in xtask";
                 found.push(file.violation(line, advice));
             } else if needs_comment && !source.comment_on(at).contains("SAFETY:") {
-                found.push(file.violation(line, "say in a SAFETY: comment above it which facts make it sound"));
+                found.push(file.violation(line, "add a SAFETY: comment that explains why this is sound"));
             }
         }
     }
     found
 }
 
-/// A comment serves its statement and further ones on the lines directly below, so one may explain a row of loads.
+/// Requires a comment on each atomic ordering. One comment also covers the atomic operations on the directly following
+/// lines.
 pub(super) fn ordering(tree: &Tree) -> Vec<Violation> {
     const ORDERINGS: [&str; 5] = ["Relaxed", "Acquire", "Release", "AcqRel", "SeqCst"];
     let mut found = Vec::new();
@@ -134,7 +136,7 @@ fn sleeping_outside(allowed: &[(&str, &str)], tree: &Tree) -> Vec<Violation> {
     let mut found = stale(tree, allowed, &["sleep", "("]);
     for (file, source) in tree.rust().filter(|(file, _)| !is_allowed(allowed, &file.path)) {
         for at in source.find(&["sleep", "("]) {
-            let advice = "wait for the event itself; else add the file to SLEEP_FILES in xtask, and why";
+            let advice = "wait for an event instead, or add the file and a reason to SLEEP_FILES in xtask";
             found.push(file.violation(source.tokens[at].line, advice));
         }
     }
@@ -155,14 +157,14 @@ fn is_allowed(allowed: &[(&str, &str)], path: &str) -> bool {
     allowed.iter().any(|(file, _)| *file == path)
 }
 
-/// An allowance that is no longer used would let the next one in unseen.
+/// Reports unused allowlist entries, because they would let new uses go unnoticed.
 fn stale(tree: &Tree, allowed: &[(&str, &str)], pattern: &[&str]) -> Vec<Violation> {
     let uses = |path: &str| tree.rust().any(|(file, source)| file.path == path && uses(source, pattern));
     allowed
         .iter()
         .filter(|(path, _)| !uses(path))
         .map(|(path, _)| {
-            Violation::new(path, 1, format!("has no {} any more: take it off the list in xtask", pattern[0]))
+            Violation::new(path, 1, format!("no longer uses {}: remove it from the allowlist in xtask", pattern[0]))
         })
         .collect()
 }
@@ -180,20 +182,20 @@ mod tests {
     }
 
     #[test]
-    fn code_that_does_not_lex_is_found() {
+    fn untokenizable_file_is_reported() {
         assert_eq!(lines(lexes, "fn f() {}\n"), [0; 0]);
         assert_eq!(lines(lexes, "fn f() {\n"), [1]);
     }
 
     #[test]
-    fn a_file_without_an_opening_is_found() {
+    fn missing_module_comment_is_reported() {
         assert_eq!(lines(opening, "//! Owns a.\n"), [0; 0]);
         assert_eq!(lines(opening, "use std::fs;\n//! Owns a.\n"), [1]);
         assert_eq!(lines(opening, "//!\n"), [1]);
     }
 
     #[test]
-    fn placeholders_and_marks_for_later_are_found() {
+    fn placeholders_and_markers_are_reported() {
         let mark = concat!("FIX", "ME");
         assert_eq!(lines(unfinished, &format!("fn f() {{ todo!() }}\n// {mark}: later\n")), [1, 2]);
         assert_eq!(lines(unfinished, "fn f() {\n    dbg!(1);\n    unimplemented!() }\n"), [3, 2]);
@@ -201,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn unsafe_outside_its_files_or_without_safety_is_found() {
+    fn disallowed_or_uncommented_unsafe_is_reported() {
         let code = "fn f() {\n    unsafe { g() }\n}\n";
         let safe = "fn f() {\n    // SAFETY: g asks nothing.\n    unsafe { g() }\n}\n";
         let allowed = [("crates/x/src/a.rs", "a test")];
@@ -212,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ordering_without_a_comment_is_found() {
+    fn uncommented_ordering_is_reported() {
         let in_fn = |body: &str| format!("fn f() {{\n{body}\n}}\n");
         let bare = in_fn("a.load(Ordering::Acquire);");
         let on_it = in_fn("a.load(Ordering::Acquire); // pairs with the store in g");
@@ -227,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sleep_is_found() {
+    fn sleep_is_reported() {
         let code = "fn f() {\n    thread::sleep(SECOND);\n}\n";
         assert_eq!(lines(|tree| sleeping_outside(&[], tree), code), [2]);
         assert_eq!(lines(|tree| sleeping_outside(&[("crates/x/src/a.rs", "a test")], tree), code), [0; 0]);
@@ -235,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ignored_test_without_a_reason_is_found() {
+    fn ignored_test_without_reason_is_reported() {
         assert_eq!(lines(ignore, "#[test]\n#[ignore]\nfn f() {}\n"), [2]);
         assert_eq!(lines(ignore, "#[test]\n#[ignore = \"takes an hour: make soak\"]\nfn f() {}\n"), [0; 0]);
     }

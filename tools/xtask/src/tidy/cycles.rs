@@ -1,5 +1,4 @@
-//! Which modules of a crate use which: no two may use each other, directly or through others. So of each file a reader knows what
-//! it may touch: what stands below it.
+//! Detects direct and indirect dependency cycles between the modules of a crate.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +6,7 @@ use super::layers::dead_folders;
 use super::rust::RustSource;
 use super::{Tree, Violation};
 
-/// Sources whose top-level modules are in layers. Files of one folder are one module.
+/// The source directories whose top-level modules must be acyclic. A subdirectory counts as one module.
 const LAYERED: &[&str] = &[
     "crates/kvd-engine/src/",
     "crates/kvd-wire/src/",
@@ -19,7 +18,7 @@ const LAYERED: &[&str] = &[
 /// Folders that only group modules by topic. Each file in them is a module of its own.
 const TOPICS: &[&str] = &["command", "commit", "durability", "memory", "txn"];
 
-/// A module's uses of others, each with the first place where it stands.
+/// The modules that a module uses, each with the file and line of the first use.
 type Uses = BTreeMap<String, (String, usize)>;
 
 pub(super) fn cycles(tree: &Tree) -> Vec<Violation> {
@@ -42,7 +41,8 @@ fn in_folder(tree: &Tree, folder: &str) -> Vec<Violation> {
     for (module, uses) in &modules {
         for (used, (path, line)) in uses {
             if used != module && leads_to(&modules, used, module) {
-                let advice = format!("{module} uses {used}, which uses {module} again: move what both need below them");
+                let advice = format!("{module} and {used} depend on each other: move the shared code to a separate \
+                     module");
                 found.push(Violation::new(path, *line, advice));
             }
         }

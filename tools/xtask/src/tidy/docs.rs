@@ -1,5 +1,4 @@
-//! Rules on documents: what they point to exists. Markdown is read by pulldown-cmark; what a document says is for
-//! people to judge.
+//! Checks that the links and make targets in Markdown files exist.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +13,7 @@ pub(super) fn links(tree: &Tree) -> Vec<Violation> {
             let (path, fragment) = link.split_once('#').unwrap_or((&link, ""));
             let target = if path.is_empty() { Some(file.path.clone()) } else { resolve(&file.path, path) };
             let Some(target) = target.filter(|target| exists(tree, target)) else {
-                found.push(file.violation(line, format!("{link} leads nowhere: mend or remove the link")));
+                found.push(file.violation(line, format!("{link} is broken: fix or remove the link")));
                 continue;
             };
             let is_document = target.ends_with(".md") && !fragment.is_empty();
@@ -32,7 +31,7 @@ pub(super) fn decisions(tree: &Tree) -> Vec<Violation> {
     let linked: BTreeSet<String> = links.iter().filter_map(|(_, link)| resolve(INDEX, link)).collect();
     tree.named(".md")
         .filter(|(file, _)| file.path.starts_with("docs/decisions/") && !linked.contains(&file.path))
-        .map(|(file, _)| file.violation(1, format!("link it from {INDEX}, where readers look for it")))
+        .map(|(file, _)| file.violation(1, format!("add a link to this record in {INDEX}")))
         .collect()
 }
 
@@ -43,7 +42,7 @@ pub(super) fn targets(tree: &Tree) -> Vec<Violation> {
     let mut found = Vec::new();
     for (file, text) in tree.named(".md") {
         for (line, command) in make_commands(text) {
-            // Beyond the targets stand variables and what the shell makes of the rest.
+            // Stop at the first variable assignment or shell syntax after the targets.
             let names = command
                 .split_whitespace()
                 .skip(1)
@@ -56,7 +55,7 @@ pub(super) fn targets(tree: &Tree) -> Vec<Violation> {
     found
 }
 
-/// Destinations without a scheme, each with its line.
+/// Returns the relative link destinations and their line numbers.
 fn relative_links(text: &str) -> Vec<(usize, String)> {
     let mut links = Vec::new();
     for (event, range) in Parser::new_ext(text, Options::all()).into_offset_iter() {
@@ -70,7 +69,7 @@ fn relative_links(text: &str) -> Vec<(usize, String)> {
     links
 }
 
-/// Commands that begin with `make`, in code spans and code blocks, each with its line.
+/// Returns the `make` commands in code spans and code blocks, with their line numbers.
 fn make_commands(text: &str) -> Vec<(usize, String)> {
     let mut commands = Vec::new();
     let mut in_block = false;
@@ -90,7 +89,7 @@ fn make_commands(text: &str) -> Vec<(usize, String)> {
     prompts_cut.filter(|(_, command)| command.starts_with("make ")).collect()
 }
 
-/// The anchors that headings get: lower case, words joined by hyphens.
+/// Returns the anchors of all headings, in lowercase with hyphens for spaces.
 fn headings(text: &str) -> BTreeSet<String> {
     let mut anchors = BTreeSet::new();
     let mut heading: Option<String> = None;
@@ -114,7 +113,8 @@ fn anchor(heading: &str) -> String {
     kept.chars().filter(|c| c.is_alphanumeric() || matches!(c, '-' | '_')).collect()
 }
 
-/// `link` as it stands in the document `from`, as a path from the root; none when it leaves the repository.
+/// Resolves a link in the document `from` to a path from the repository root. Returns `None` if it points outside the
+/// repository.
 fn resolve(from: &str, link: &str) -> Option<String> {
     let mut parts: Vec<&str> = from.split('/').collect();
     parts.pop();
@@ -130,7 +130,7 @@ fn resolve(from: &str, link: &str) -> Option<String> {
     Some(parts.join("/"))
 }
 
-/// Whether git has a file, or files below a directory, of that name.
+/// Returns whether the repository has a file or a non-empty directory at this path.
 fn exists(tree: &Tree, path: &str) -> bool {
     tree.files
         .iter()
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_leads_nowhere_is_found() {
+    fn broken_link_is_reported() {
         let good = "[a](../b.md) [dir](../docs) [out](https://example.com/x) [here](#two-words) [b](../b.md#b)\n\n\
                     # Two `words`\n";
         assert_eq!(lines(links, &[("docs/a.md", good), ("b.md", "# B\n")]), [0; 0]);
@@ -159,14 +159,14 @@ mod tests {
     }
 
     #[test]
-    fn a_decision_that_architecture_does_not_link_is_found() {
+    fn unlinked_decision_record_is_reported() {
         let record = ("docs/decisions/0001-a.md", "# A\n");
         assert_eq!(lines(decisions, &[record, ("ARCHITECTURE.md", "[A](docs/decisions/0001-a.md)\n")]), [0; 0]);
         assert_eq!(lines(decisions, &[record, ("ARCHITECTURE.md", "docs/decisions/0001-a.md\n")]), [1]);
     }
 
     #[test]
-    fn a_make_target_that_does_not_exist_is_found() {
+    fn unknown_make_target_is_reported() {
         let makefile = ("Makefile", "test: build\n\tcargo test\nrun:\n");
         let good = "Run `make test`, and make sense.\n\n```console\n$ make run test PREFIX=/usr\n```\n";
         assert_eq!(lines(targets, &[makefile, ("README.md", good)]), [0; 0]);

@@ -1,5 +1,5 @@
-//! Who may know whom: between crates by their manifests, between modules by the words they use. The drawing is in
-//! ARCHITECTURE.md; this is the same drawing for a program.
+//! Enforces the layering described in ARCHITECTURE.md. Crates are checked through their manifests, and modules through
+//! the identifiers that they use.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use toml::{Table, Value};
 
 use super::{Tree, Violation};
 
-/// Our crates, and which of them each may depend on.
+/// The workspace crates and their allowed dependencies.
 const GRAPH: &[(&str, &[&str])] = &[
     ("kvd-types", &[]),
     ("kvd-alloc", &[]),
@@ -42,13 +42,13 @@ const GRAPH: &[(&str, &[&str])] = &[
     ("xtask", &[]),
 ];
 
-/// What tests may use beside: the tools, and a client to talk to the server with.
+/// The crates that are always allowed as dev-dependencies.
 const FOR_TESTS: &[&str] = &["kvd-testkit", "kvd-client"];
 
-/// What the code of some modules must not name, outside their tests.
+/// A set of names that certain modules must not use outside tests.
 struct Boundary {
     modules: &'static [&'static str],
-    /// Single words, or paths with `::`.
+    /// The forbidden identifiers or `::` paths.
     names: &'static [&'static str],
     why: &'static str,
 }
@@ -57,17 +57,18 @@ const BOUNDARIES: &[Boundary] = &[
     Boundary {
         modules: &["crates/kvd-engine/src/", "crates/kvd-journal/src/"],
         names: &["Instant", "SystemTime", "getrandom", "RandomState", "env", "net"],
-        why: "engine and journal have no clock, no randomness, no environment and no network: let the caller pass it in",
+        why: "the engine and journal must not access clocks, randomness, the environment or the network: pass the \
+             value in",
     },
     Boundary {
         modules: &["crates/kvd-engine/src/index/"],
         names: &["kvd_journal", "Condition"],
-        why: "the index does not know what surrounds it: `commit` and `load` bring it together with others",
+        why: "the index must not depend on higher layers: combine them in `commit` or `load`",
     },
     Boundary {
         modules: &["crates/kvd/src/server/rest/", "crates/kvd/src/server/resp/"],
         names: &[". inside"],
-        why: "a session comes to the store and to control by `Shared::enter`, which asks whether its client may",
+        why: "sessions must access the store and control through `Shared::enter`, which checks authorization",
     },
     Boundary {
         modules: &["crates/kvd-types/src/", "crates/kvd-wire/src/"],
@@ -82,11 +83,11 @@ const BOUNDARIES: &[Boundary] = &[
             "Instant",
             "SystemTime",
         ],
-        why: "types and wire do no I/O, start no thread and read no clock",
+        why: "kvd-types and kvd-wire must not do I/O, start threads or read clocks",
     },
 ];
 
-/// This file, in the tree that it checks.
+/// The path of this file in the repository.
 const RULES: &str = "tools/xtask/src/tidy/layers.rs";
 
 pub(super) fn dependencies(tree: &Tree) -> Vec<Violation> {
@@ -94,15 +95,15 @@ pub(super) fn dependencies(tree: &Tree) -> Vec<Violation> {
     let mut found = Vec::new();
     for manifest in manifests(tree) {
         let Some(below) = graph.get(manifest.package.as_str()) else {
-            found.push(manifest.violation("name", "draw this crate into ARCHITECTURE.md, and into GRAPH in xtask"));
+            found.push(manifest.violation("name", "add this crate to ARCHITECTURE.md and to GRAPH in xtask"));
             continue;
         };
         for (section, name, _) in &manifest.dependencies {
-            // A crate's tests ask for a feature of its own by naming it.
+            // A crate may depend on itself to enable a feature for its tests.
             let is_tool = FOR_TESTS.contains(&name.as_str()) || *name == manifest.package;
             let for_tests = section == "dev-dependencies" && is_tool;
             if graph.contains_key(name.as_str()) && !below.contains(&name.as_str()) && !for_tests {
-                let advice = format!("{} must not know {name}: see the drawing in ARCHITECTURE.md", manifest.package);
+                let advice = format!("{} must not depend on {name}: see ARCHITECTURE.md", manifest.package);
                 found.push(manifest.violation(name, &advice));
             }
         }
@@ -140,11 +141,12 @@ pub(super) fn boundaries(tree: &Tree) -> Vec<Violation> {
     found
 }
 
-/// What a rule names and is not there: what it guarded has moved. `rules` is the rule's own file, which other trees don't have.
+/// Reports directories that a rule lists but that no longer exist. The check is skipped for test trees, which lack the
+/// rule's source file `rules`.
 pub(super) fn dead_folders(tree: &Tree, rules: &'static str, folders: &[&str]) -> Vec<Violation> {
     let is_dead = |folder: &&&str| !tree.files.iter().any(|file| file.path.starts_with(**folder));
     let dead = folders.iter().filter(is_dead).filter(|_| tree.text(rules).is_some());
-    dead.map(|folder| Violation::new(rules, 1, format!("there is no {folder}: drop it, or name where it is now")))
+    dead.map(|folder| Violation::new(rules, 1, format!("{folder} does not exist: remove or update the entry")))
         .collect()
 }
 
@@ -152,19 +154,19 @@ struct Manifest<'a> {
     path: &'a str,
     text: &'a str,
     package: String,
-    /// Section, name and value of each; those for one platform only are among them.
+    /// The section, name and value of each dependency, including platform-specific ones.
     dependencies: Vec<(String, String, Value)>,
 }
 
 impl Manifest<'_> {
-    /// On the line that begins with `word`.
+    /// Creates a violation at the first line that starts with `word`.
     fn violation(&self, word: &str, advice: &str) -> Violation {
         let line = self.text.lines().position(|line| line.starts_with(word)).map_or(1, |index| index + 1);
         Violation::new(self.path, line, advice)
     }
 }
 
-/// The manifests of packages; cargo has refused those that do not parse.
+/// Returns the package manifests. Invalid manifests are skipped, because cargo already rejects them.
 fn manifests(tree: &Tree) -> impl Iterator<Item = Manifest<'_>> {
     tree.named("Cargo.toml").filter_map(|(file, text)| {
         let table: Table = text.parse().ok()?;
@@ -192,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dependency_upwards_is_found() {
+    fn dependency_on_higher_layer_is_reported() {
         let check = |package, rest| check_manifest(dependencies, package, rest);
         assert_eq!(check("kvd", "[dependencies]\nkvd-engine.workspace = true\nbytes.workspace = true\n"), [0; 0]);
         assert_eq!(check("kvcli", "[dependencies]\nkvd-engine.workspace = true\n"), [4]);
@@ -203,14 +205,14 @@ mod tests {
     }
 
     #[test]
-    fn a_version_outside_the_root_is_found() {
+    fn version_outside_root_manifest_is_reported() {
         let check = |rest| check_manifest(versions, "kvd", rest);
         assert_eq!(check("[dependencies]\nbytes = { workspace = true, features = [\"std\"] }\n"), [0; 0]);
         assert_eq!(check("[dependencies]\nbytes = \"1\"\n"), [4]);
     }
 
     #[test]
-    fn a_word_across_a_boundary_is_found() {
+    fn forbidden_name_is_reported() {
         let lines = |path, text| -> Vec<usize> {
             boundaries(&Tree::of([(path, text)])).into_iter().map(|violation| violation.line).collect()
         };

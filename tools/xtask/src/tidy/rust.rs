@@ -1,5 +1,5 @@
-//! A Rust file as a flat row of tokens beside its comments, so that a rule never takes a word in a string or a comment
-//! for code, or the other way round. proc-macro2 does the lexing; what the tokens mean is for the rules.
+//! Splits a Rust file into a flat list of tokens and its comments, using proc-macro2. This keeps rules from confusing
+//! code with strings or comments.
 
 use std::ops::Range;
 
@@ -7,15 +7,15 @@ use proc_macro2::{Delimiter, Span, TokenStream, TokenTree};
 
 pub(super) struct RustSource {
     pub(super) tokens: Vec<Token>,
-    /// For each line the comment on it, empty where there is none. Doc comments are attributes, so they are not here.
+    /// The comment on each line, or an empty string. Doc comments are tokenized as attributes and are not included.
     comments: Vec<String>,
 }
 
 pub(super) struct Token {
     pub(super) text: String,
-    /// Counted from 1.
+    /// The 1-based line number.
     pub(super) line: usize,
-    /// Whether it is compiled for tests only.
+    /// Whether the token is compiled only for tests.
     pub(super) test: bool,
     range: Range<usize>,
 }
@@ -27,7 +27,7 @@ impl Token {
 }
 
 impl RustSource {
-    /// None for what does not lex.
+    /// Tokenizes a file, or returns `None` if that fails.
     pub(super) fn parse(path: &str, text: &str) -> Option<RustSource> {
         let mut tokens = Vec::new();
         flatten(text.parse().ok()?, &mut tokens);
@@ -37,25 +37,25 @@ impl RustSource {
         Some(source)
     }
 
-    /// Where `pattern` begins: consecutive tokens with exactly these texts.
+    /// Returns the start index of each token sequence that matches `pattern` exactly.
     pub(super) fn find(&self, pattern: &[&str]) -> impl Iterator<Item = usize> {
         let same = move |window: &[Token]| window.iter().zip(pattern).all(|(token, text)| token.text == *text);
         self.tokens.windows(pattern.len()).enumerate().filter(move |(_, window)| same(window)).map(|(at, _)| at)
     }
 
-    /// The text of the token at `at`, or nothing past the end.
+    /// Returns the text of the token at `at`, or an empty string past the end.
     pub(super) fn text(&self, at: usize) -> &str {
         self.tokens.get(at).map_or("", |token| &token.text)
     }
 
-    /// The first line of the statement that the token at `at` belongs to.
+    /// Returns the first line of the statement that contains the token at `at`.
     pub(super) fn statement_line(&self, at: usize) -> usize {
         let ends = |token: &Token| matches!(token.text.as_str(), ";" | "{" | "}");
         let begin = self.tokens[..at].iter().rposition(ends).map_or(0, |end| end + 1);
         self.tokens[begin].line
     }
 
-    /// The comments in and directly above the statement that the token at `at` belongs to.
+    /// Returns the comments in and directly above the statement that contains the token at `at`.
     pub(super) fn comment_on(&self, at: usize) -> String {
         let (first, last) = (self.statement_line(at), self.tokens[at].line);
         let code_above = self.tokens[..at].iter().rev().map(|token| token.line).find(|&line| line < first).unwrap_or(0);
@@ -80,7 +80,7 @@ impl RustSource {
         }
     }
 
-    /// Just past the item that begins at `begin`: past its body in braces, or past its semicolon.
+    /// Returns the index after the closing brace or semicolon of the item that starts at `begin`.
     fn item_end(&self, begin: usize) -> usize {
         let mut depth = 0_usize;
         for (at, token) in self.tokens.iter().enumerate().skip(begin) {
@@ -122,7 +122,7 @@ fn flatten(stream: TokenStream, tokens: &mut Vec<Token>) {
     }
 }
 
-/// What is left of each line when all tokens are taken out.
+/// Extracts each line's comment by blanking out all tokens.
 fn comments(text: &str, tokens: &[Token]) -> Vec<String> {
     let mut left = text.as_bytes().to_vec();
     for token in tokens {
@@ -163,14 +163,14 @@ fn after() { sleep(6) }
     }
 
     #[test]
-    fn code_is_told_from_strings_comments_and_docs() {
+    fn strings_and_comments_are_not_code() {
         let source = RustSource::parse("crates/x/src/lib.rs", SOURCE).unwrap();
         let sleeps = lines_of(&source, &["sleep", "("]);
         assert_eq!(sleeps, [(6, false), (13, false), (19, true), (21, false)]);
     }
 
     #[test]
-    fn a_comment_belongs_to_the_statement_it_is_on_or_just_above() {
+    fn comment_attaches_to_same_or_next_line() {
         let source = RustSource::parse("crates/x/src/lib.rs", SOURCE).unwrap();
         let comments: Vec<String> = source.find(&["sleep"]).map(|at| source.comment_on(at)).collect();
         assert_eq!(comments[..2], ["/* block */", "// first line // second line"]);
@@ -178,7 +178,7 @@ fn after() { sleep(6) }
     }
 
     #[test]
-    fn a_test_is_known_by_its_attribute_or_its_path() {
+    fn test_code_is_detected_by_attribute_or_path() {
         let tests = |path, text| lines_of(&RustSource::parse(path, text).unwrap(), &["here"]);
         assert_eq!(tests("crates/x/src/a.rs", "#[cfg(not(test))] fn f() { here }"), [(1, false)]);
         assert_eq!(tests("crates/x/src/a.rs", "#[cfg(test)] use a::{b}; fn f() { here }"), [(1, false)]);
@@ -187,7 +187,7 @@ fn after() { sleep(6) }
     }
 
     #[test]
-    fn what_does_not_lex_is_no_source() {
+    fn invalid_source_is_rejected() {
         assert!(RustSource::parse("crates/x/src/a.rs", "fn f( {").is_none());
     }
 }

@@ -1,4 +1,4 @@
-//! Rules on files as plain lines: their form, and words that have no place in any of them.
+//! Line-based rules: file length, line width, whitespace, and forbidden paths and hosts.
 
 use super::{Tree, Violation};
 
@@ -11,7 +11,7 @@ pub(super) fn length(tree: &Tree) -> Vec<Violation> {
         .filter(|(_, lines)| *lines > RS_LINES_MAX)
         .map(|(file, lines)| {
             let advice =
-                format!("{lines} lines are two ideas or more: give each its own file of at most {RS_LINES_MAX}");
+                format!("{lines} lines: split the file into files of at most {RS_LINES_MAX} lines");
             file.violation(lines, advice)
         })
         .collect()
@@ -25,7 +25,7 @@ pub(super) fn width(tree: &Tree) -> Vec<Violation> {
 }
 
 pub(super) fn whitespace(tree: &Tree) -> Vec<Violation> {
-    // Recorded output is what it is.
+    // Skip test fixtures, whose recorded output must stay exact.
     let ours = || tree.texts().filter(|(file, _)| file.path.ends_with(".rs") || !file.path.contains("/tests/"));
     let mut found = each_line(ours(), |path, line| {
         if line.ends_with([' ', '\t', '\r']) {
@@ -41,7 +41,8 @@ pub(super) fn whitespace(tree: &Tree) -> Vec<Violation> {
     found
 }
 
-/// What is true on one machine only, and the hosts that a mirror would replace. Cargo.lock is cargo's own.
+/// Reports machine-specific paths, and registry hosts that would bypass a mirror. Cargo.lock is exempt because cargo
+/// generates it.
 pub(super) fn places(tree: &Tree) -> Vec<Violation> {
     const PATHS: [&str; 3] = [concat!("/work", "/"), concat!("/root", "/"), concat!("/home", "/")];
     const HOSTS: [&str; 7] = [
@@ -55,14 +56,14 @@ pub(super) fn places(tree: &Tree) -> Vec<Violation> {
     ];
     each_line(tree.texts().filter(|(file, _)| file.path != "Cargo.lock"), |_, line| {
         if let Some(path) = PATHS.iter().find(|path| line.contains(**path)) {
-            return Some(format!("{path} is a path of one machine: make it relative, or let it be given"));
+            return Some(format!("{path} is machine-specific: use a relative or configurable path"));
         }
         let host = HOSTS.iter().find(|host| line.contains(**host))?;
-        Some(format!("{host} is a registry's host: name the package, and let the client know where it is"))
+        Some(format!("{host} is a registry host: name only the package, and let the package manager locate it"))
     })
 }
 
-/// One violation for each line for which `advice(path, line)` has some.
+/// Returns a violation for each line where `advice(path, line)` returns a message.
 fn each_line<'a>(
     files: impl Iterator<Item = (&'a super::tree::File, &'a str)>,
     advice: impl Fn(&str, &str) -> Option<String>,
@@ -94,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_of_121_characters_is_found() {
+    fn line_of_131_characters_is_reported() {
         let text = format!("{}\n{}\n", "é".repeat(130), "é".repeat(131));
         assert_eq!(lines(width, "a.rs", &text), [2]);
         assert_eq!(lines(width, "a.md", &text), [0; 0]);
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_of_one_machine_and_a_registry_host_are_found() {
+    fn machine_paths_and_registry_hosts_are_reported() {
         let text =
             format!("see /var/lib/kvd\nsee {}x\nfrom index.{}\n", concat!("/home", "/"), concat!("crates", ".io"));
         assert_eq!(lines(places, "README.md", &text), [2, 3]);

@@ -1,5 +1,4 @@
-//! The files that the rules look at, each read once. Knows git as the one who says which files there are, and no
-//! rule.
+//! Loads the repository's files once for all rules, using git to list them.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -10,22 +9,22 @@ use anyhow::{Context, ensure};
 use super::Violation;
 use super::rust::RustSource;
 
-/// All files of the repository, or of a test that plants a violation.
+/// The files of the repository or of a test fixture.
 pub(super) struct Tree {
     pub(super) files: Vec<File>,
 }
 
 pub(super) struct File {
-    /// Relative to the root of the repository, with `/`.
+    /// The path from the repository root, separated by `/`.
     pub(super) path: String,
-    /// None for files that are not UTF-8, which no rule looks into.
+    /// The contents, or `None` if they are not UTF-8.
     pub(super) text: Option<String>,
-    /// None for what is not Rust, and for Rust that does not lex.
+    /// The tokens, or `None` if the file is not valid Rust.
     pub(super) rust: Option<RustSource>,
 }
 
 impl Tree {
-    /// Everything that git tracks or would track; what it ignores is nobody's business.
+    /// Loads all files that git tracks or does not ignore.
     pub(super) fn of_repository() -> anyhow::Result<Tree> {
         let mut files: Vec<File> = sources()?.1.into_iter().map(|(path, bytes)| File::new(&path, bytes)).collect();
         files.sort_by(|a, b| a.path.cmp(&b.path));
@@ -37,22 +36,21 @@ impl Tree {
         Tree { files: files.into_iter().map(|(path, text)| File::new(path, text.into())).collect() }
     }
 
-    /// The text of one file.
     pub(super) fn text(&self, path: &str) -> Option<&str> {
         self.files.iter().find(|file| file.path == path)?.text.as_deref()
     }
 
-    /// Files with text, whatever they are.
+    /// Returns all UTF-8 files and their contents.
     pub(super) fn texts(&self) -> impl Iterator<Item = (&File, &str)> {
         self.files.iter().filter_map(|file| Some((file, file.text.as_deref()?)))
     }
 
-    /// Files of Rust, as tokens and comments.
+    /// Returns all Rust files and their tokens.
     pub(super) fn rust(&self) -> impl Iterator<Item = (&File, &RustSource)> {
         self.files.iter().filter_map(|file| Some((file, file.rust.as_ref()?)))
     }
 
-    /// Files whose name ends in `suffix`, with their text.
+    /// Returns the UTF-8 files whose names end with `suffix`.
     pub(super) fn named(&self, suffix: &str) -> impl Iterator<Item = (&File, &str)> {
         self.texts().filter(move |(file, _)| file.path.ends_with(suffix))
     }
@@ -70,10 +68,10 @@ impl File {
     }
 }
 
-/// The path of a file below the root, and its contents.
+/// A file's path from the repository root, and its contents.
 type Source = (String, Vec<u8>);
 
-/// The root of the repository, and all files that git tracks or would track.
+/// Returns the repository root and all files that git tracks or does not ignore.
 pub(crate) fn sources() -> anyhow::Result<(PathBuf, Vec<Source>)> {
     let root = String::from_utf8(git(&["rev-parse", "--show-toplevel"])?)?;
     let root = PathBuf::from(root.trim_end());
@@ -84,7 +82,7 @@ pub(crate) fn sources() -> anyhow::Result<(PathBuf, Vec<Source>)> {
         let path = str::from_utf8(name).context("a file name is not UTF-8")?;
         match fs::read(root.join(path)) {
             Ok(bytes) => files.push((path.to_owned(), bytes)),
-            // Deleted, and the deletion not yet added: soon git will not name it either.
+            // The file was deleted, but the deletion is not staged yet.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error).with_context(|| format!("cannot read {path}")),
         }
@@ -93,7 +91,7 @@ pub(crate) fn sources() -> anyhow::Result<(PathBuf, Vec<Source>)> {
 }
 
 fn git(args: &[&str]) -> anyhow::Result<Vec<u8>> {
-    let output = Command::new("git").args(args).output().context("cannot run git, which names the files to check")?;
+    let output = Command::new("git").args(args).output().context("cannot run git to list the files")?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "git {}: {}", args.join(" "), stderr.trim_end());
     Ok(output.stdout)

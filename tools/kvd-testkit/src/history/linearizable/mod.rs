@@ -1,10 +1,9 @@
-//! Linearizability of single keys: whether there is one order of a key's operations, in accord with their intervals, in
-//! which each answer is right. Owns the vocabulary and the report; the search is below. Knows one key at a time: what
-//! holds between keys is for [`serializable`](super::serializable).
+//! A linearizability checker for single keys. It searches for an order of each key's operations that respects real time
+//! and explains every response. [`serializable`](super::serializable) checks operations on several keys.
 //!
-//! Revisions count where they were answered: along the order those of writes grow, and a read's is that of the write it
-//! saw. A condition on a revision that was refused proves nothing while no answer has said the version's revision. Expiry
-//! is not modelled: a key that may expire is none for this checker.
+//! If responses include revisions, the revisions of writes must increase along the order, and a read must report the
+//! revision of the write that it observed. A failed revision condition is always accepted while the current revision is
+//! unknown. Expiry is not modelled, so keys must not have a TTL.
 
 mod search;
 #[cfg(test)]
@@ -17,96 +16,81 @@ use search::{Step, search};
 
 use super::{Record, Version, at};
 
-/// At most so many earlier operations are shown with a violation.
+/// The maximum number of recent operations that a violation report shows.
 const SHOWN_EARLIER_MAX: usize = 6;
 
-/// An operation on one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyOperation {
-    /// The key, as a number that the test gives it.
+    /// A numeric key ID chosen by the test.
     pub key: u64,
-    /// What was asked and answered.
     pub operation: Operation,
 }
 
-/// What is asked of a key, and the answer. In a record without a response the answer doesn't count.
+/// A request and its result. The result is ignored if the record has no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// A read.
     Get {
-        /// What was found; none when the key was absent.
+        /// The version that was read, or `None` if the key was absent.
         found: Option<Version>,
-        /// The answer's claim that it is not older than this revision, if it made one: whatever was committed up to it
-        /// comes before the read.
+        /// The minimum revision that the response reported, if any. All commits up to this revision precede the read.
         at_least: Option<u64>,
     },
-    /// A write, done exactly if its condition holds.
+    /// A write that takes effect if and only if its condition holds.
     Set {
-        /// What to write. Values should be written once for each key: then the search is fast.
+        /// The new value. The search is fastest if each value is written only once per key.
         value: u64,
-        /// When to write.
         condition: Condition,
-        /// What was answered.
         answer: Answer,
     },
-    /// A removal, done exactly if its condition holds and the key exists.
+    /// A delete that takes effect if and only if the key exists and the condition holds.
     Delete {
-        /// When to remove.
         condition: Condition,
-        /// What was answered; [`Answer::Refused`] also when there was nothing to remove.
+        /// The result. Deleting a missing key counts as `Answer::Refused`.
         answer: Answer,
     },
 }
 
-/// What a write asks of the key.
+/// The precondition of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// Nothing.
     Always,
-    /// The key must be absent.
     Absent,
-    /// The key must exist.
     Exists,
-    /// The key's version must be of this revision.
+    /// The key must have this revision.
     Revision(u64),
 }
 
-/// How a write ended.
+/// The result of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// Done.
     Done {
-        /// The commit's revision, if the answer said it.
+        /// The commit's revision, if the response included it.
         revision: Option<u64>,
     },
-    /// Nothing was changed.
+    /// The write had no effect.
     Refused,
 }
 
-/// Operations on one key that no order explains.
+/// A set of operations on one key that cannot be linearized.
 #[derive(Clone, Debug)]
 pub struct Violation {
-    /// The key.
     pub key: u64,
-    /// The first operation, by responses, that can't be explained together with all that had responded before.
+    /// The first operation, in response order, that contradicts the operations completed before it.
     pub operation: Record<KeyOperation>,
-    /// What the key could be just before that response, after all that had responded.
+    /// The possible states of the key just before the failing operation's response.
     pub states: Vec<String>,
-    /// The other operations whose intervals meet that operation's.
+    /// The operations that overlap the failing operation in time.
     pub concurrent: Vec<Record<KeyOperation>>,
-    /// The last operations before them, and whatever wrote what the operation saw.
+    /// The most recent earlier operations, and the write of the value that the failing operation read.
     pub earlier: Vec<Record<KeyOperation>>,
 }
 
-/// Looks for an order for each key. Cost: about linear in the operations, and exponential in the writes that overlap each
-/// other without a revision and without a read that tells their order.
+/// Checks that the history of each key is linearizable, and returns the violation for the lowest failing key.
 ///
-/// # Errors
-/// The violation of the first key, by number, that has one.
+/// The cost is roughly linear in the number of operations, but exponential in the number of concurrent writes whose
+/// order no revision or read reveals.
 ///
-/// # Panics
-/// When more than 64 operations on one key are open at once, or more than 128 writes of one key have an unknown outcome
-/// and are seen by no read.
+/// Panics if a key has more than 64 concurrent operations, or more than 128 unobserved writes with an unknown outcome.
 pub fn check(history: &[Record<KeyOperation>]) -> Result<(), Box<Violation>> {
     let mut keys: BTreeMap<u64, Vec<Record<KeyOperation>>> = BTreeMap::new();
     for record in history {
@@ -120,10 +104,7 @@ pub fn check(history: &[Record<KeyOperation>]) -> Result<(), Box<Violation>> {
     Ok(())
 }
 
-/// As [`check`], for tests.
-///
-/// # Panics
-/// When there is a violation; shows it. Also as [`check`].
+/// Runs [`check`] and panics with a report if it finds a violation.
 pub fn assert_linearizable(history: &[Record<KeyOperation>]) {
     check(history).unwrap_or_else(|violation| panic!("{violation}"));
 }
@@ -151,9 +132,9 @@ fn report(key: u64, records: &[Record<KeyOperation>], steps: &[Step], dead: sear
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "key {} is not linearizable; nothing explains\n    {}", self.key, self.operation)?;
-        writeln!(f, "for before its response the key can only have been")?;
+        writeln!(f, "possible states of the key before its response:")?;
         self.states.iter().try_for_each(|state| writeln!(f, "    {state}"))?;
-        for (title, records) in [("beside it ran", &self.concurrent), ("earlier", &self.earlier)] {
+        for (title, records) in [("concurrent", &self.concurrent), ("earlier", &self.earlier)] {
             if !records.is_empty() {
                 writeln!(f, "{title}")?;
                 records.iter().try_for_each(|record| writeln!(f, "    {record}"))?;

@@ -1,34 +1,34 @@
-//! The search for an order of one key's operations. Owns the sequential meaning of an operation and the set of
-//! configurations; knows nothing of other keys or of reports.
+//! Searches for a linearization of one key's operations, using Lowe's just-in-time algorithm.
 //!
-//! It walks through the invocations and responses by time and keeps every *configuration* that explains the responses so
-//! far: a state of the key, and which open operations have taken effect. Only a response extends configurations: the
-//! operation must have taken effect by then, perhaps after others that are open. So the memory of the search is a window:
-//! whatever has responded has done so in all configurations, and is forgotten.
+//! The search processes invocations and responses in time order. It keeps every *configuration* that explains the
+//! responses so far: a state of the key, and the set of pending operations that have taken effect. At each response,
+//! the operation must take effect, possibly after other pending operations. It is then complete in all configurations
+//! and can be discarded.
 //!
-//! | why it stays small | |
-//! |---|---|
-//! | a read or a refusal that holds takes effect at once | taking it later could only be harder |
-//! | values that no read found are all [`Content::Unseen`] | nobody can tell them apart |
-//! | a write without response whose value was found gets that reader's response | it was done by then |
-//! | of two that differ only in which other writes without response they used, the one with fewer is kept | it can do more |
+//! These optimizations keep the set of configurations small:
+//!
+//! - A matching read or rejected write takes effect immediately, because delaying it never helps.
+//! - All values that no read returned are indistinguishable, so they become [`Content::Unseen`].
+//! - A write without a response must have completed by the first response that returned its value.
+//! - If two configurations differ only in the writes without a response that they used, the one that used a subset is
+//!   kept.
 //!
 //! # Source
-//! J. Wing and C. Gong, Testing and Verifying Concurrent Objects, 1993; G. Lowe, Testing for Linearizability, 2017, whose
-//! just-in-time algorithm this is.
+//! J. Wing and C. Gong, Testing and Verifying Concurrent Objects, 1993; G. Lowe, Testing for Linearizability, 2017.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
 
 use super::{Answer, Condition, KeyOperation, Operation, Record};
 
-/// An operation as the search sees it.
+/// An operation, preprocessed for the search.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Step {
-    /// Its place in the key's records.
+    /// The index of the operation in the key's records.
     pub(super) record: usize,
     invoked: u64,
-    /// None for a write that may have been done at any time or never; otherwise it was done by then.
+    /// The time by which the operation took effect, or `None` for a write that may take effect at any later time or
+    /// never.
     pub(super) responded: Option<u64>,
     action: Action,
 }
@@ -40,7 +40,7 @@ enum Action {
         revision: Option<u64>,
         at_least: Option<u64>,
     },
-    /// `content` is what the key becomes.
+    /// A set or delete. `content` is the key's new content.
     Write {
         content: Content,
         condition: Condition,
@@ -49,27 +49,26 @@ enum Action {
 }
 
 impl Action {
-    /// Whether it changes nothing but what is known of the state.
+    /// Returns whether the action leaves the key unchanged.
     fn is_passive(self) -> bool {
         matches!(self, Action::Get { .. } | Action::Write { answer: Answer::Refused, .. })
     }
 }
 
-/// What a key holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Content {
     Absent,
     Value(u64),
-    /// A value that no read of the history found.
+    /// Any value that no read in the history returned.
     Unseen,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct State {
     content: Content,
-    /// That of the version; none for an absent key, and while no answer has said it.
+    /// The key's revision, or `None` if the key is absent or no response has revealed the revision yet.
     revision: Option<u64>,
-    /// While no answer has said it: it is above this. Otherwise 0.
+    /// An exclusive lower bound for the revision while it is unknown, and 0 otherwise.
     above: u64,
     /// All later commits of this key have higher revisions.
     floor: u64,
@@ -78,24 +77,24 @@ struct State {
 #[derive(Clone, Copy, Debug)]
 struct Configuration {
     state: State,
-    /// A bit for each open operation with a response that has taken effect, by slot.
+    /// The pending operations that have taken effect, as a bit set indexed by slot.
     done: u64,
-    /// A bit for each write without response that was used, by its place in [`Search::optional`].
+    /// The writes without a response that have taken effect, as a bit set indexed like [`Search::optional`].
     used: u128,
 }
 
-/// Where the search ended: no configuration survives the response of a step.
+/// The point where the search failed: no configuration explains the response of `step`.
 #[derive(Debug)]
 pub(super) struct DeadEnd {
     pub(super) step: usize,
-    /// The states before.
+    /// The possible states of the key before that response.
     pub(super) states: Vec<String>,
 }
 
-/// The steps of one key's records, which are in the order of their invocations.
+/// Converts one key's records, which must be sorted by invocation time, to search steps.
 pub(super) fn prepare(records: &[Record<KeyOperation>]) -> Vec<Step> {
     let mut writers: HashMap<u64, usize> = HashMap::new();
-    // By value found: the first response that shows it.
+    // Maps each value to the time of the first response that returned it.
     let mut found_by: HashMap<u64, u64> = HashMap::new();
     for record in records {
         match (record.operation.operation, record.responded) {
@@ -134,13 +133,12 @@ pub(super) fn prepare(records: &[Record<KeyOperation>]) -> Vec<Step> {
     steps
 }
 
-/// What is known of the answer of a write that has taken effect.
+/// Returns the result of a write, assuming success at an unknown revision if it has no response.
 fn known(record: &Record<KeyOperation>, answer: Answer) -> Answer {
     if record.responded.is_some() { answer } else { Answer::Done { revision: None } }
 }
 
-/// # Errors
-/// There is no order.
+/// Searches for a linearization, and returns the failing step if none exists.
 pub(super) fn search(steps: &[Step]) -> Result<(), DeadEnd> {
     let invocations = steps.iter().enumerate().map(|(index, step)| (step.invoked, false, index));
     let responses = steps.iter().enumerate().filter_map(|(index, step)| Some((step.responded?, true, index)));
@@ -168,9 +166,9 @@ pub(super) fn search(steps: &[Step]) -> Result<(), DeadEnd> {
 
 struct Search<'a> {
     steps: &'a [Step],
-    /// Open operations that have a response, with their slots.
+    /// The slots and step indexes of the pending operations that will receive a response.
     open: Vec<(u32, usize)>,
-    /// Writes without response, so far.
+    /// The writes invoked so far that never receive a response.
     optional: Vec<usize>,
 }
 
@@ -189,7 +187,7 @@ impl Search<'_> {
         self.open.push((taken.trailing_ones(), index));
     }
 
-    /// The configurations in which `index` has taken effect, without it.
+    /// Completes the operation `index`. Returns the configurations in which it has taken effect, with its slot cleared.
     fn respond(&mut self, configurations: &[Configuration], index: usize) -> Vec<Configuration> {
         let at = self.open.iter().position(|&(_, open)| open == index).expect("a response follows its invocation");
         let (slot, _) = self.open.swap_remove(at);
@@ -229,7 +227,7 @@ impl Search<'_> {
         for (place, &index) in self.optional.iter().enumerate() {
             let action = self.steps[index].action;
             let is_free = |place: usize| before.used & 1 << place == 0;
-            // Of several that are alike the first will do.
+            // Identical writes are interchangeable, so try only the first unused one.
             let is_alike = |&(place, &other): &(usize, &usize)| is_free(place) && self.steps[other].action == action;
             if !is_free(place) || self.optional[..place].iter().enumerate().any(|other| is_alike(&other)) {
                 continue;
@@ -240,7 +238,8 @@ impl Search<'_> {
         }
     }
 
-    /// Lets take effect what holds and changes nothing, and queues what is new.
+    /// Applies all pending operations that match the state without changing it, and queues the configuration if it is
+    /// new.
     fn explore(&self, mut configuration: Configuration, seen: &mut Frontier, queue: &mut VecDeque<Configuration>) {
         for &(slot, open) in &self.open {
             let action = self.steps[open].action;
@@ -254,15 +253,15 @@ impl Search<'_> {
     }
 }
 
-/// Configurations, of which none can do all that another can.
+/// A set of configurations in which none subsumes another.
 #[derive(Default)]
 struct Frontier {
-    /// Which optional writes were used: sets of which none contains another.
+    /// For each state, the minimal sets of optional writes that lead to it.
     used: HashMap<(State, u64), Vec<u128>>,
 }
 
 impl Frontier {
-    /// Whether it is of use.
+    /// Adds a configuration. Returns false if an existing configuration subsumes it.
     fn insert(&mut self, configuration: Configuration) -> bool {
         let alternatives = self.used.entry((configuration.state, configuration.done)).or_default();
         if alternatives.iter().any(|used| used & configuration.used == *used) {
@@ -280,7 +279,7 @@ impl Frontier {
     }
 }
 
-/// The state after an operation, if its answer is right in this one.
+/// Returns the state after an action, or `None` if the action's result is impossible in `state`.
 fn apply(action: Action, state: State) -> Option<State> {
     match action {
         Action::Get { found, revision, at_least } => {
@@ -306,7 +305,7 @@ fn apply(action: Action, state: State) -> Option<State> {
     }
 }
 
-/// The state, if its version can be of this revision.
+/// Refines the state with an observed revision, or returns `None` if they conflict.
 fn of_revision(state: State, revision: Option<u64>) -> Option<State> {
     match (state.revision, revision) {
         (_, None) => Some(state),
@@ -333,7 +332,7 @@ fn may_fail(condition: Condition, state: State) -> bool {
         Condition::Always => false,
         Condition::Absent => state.content != Content::Absent,
         Condition::Exists => state.content == Content::Absent,
-        // A version of unknown revision may be of any other.
+        // If the key's revision is unknown, the condition may fail.
         Condition::Revision(revision) => state.content == Content::Absent || state.revision != Some(revision),
     }
 }

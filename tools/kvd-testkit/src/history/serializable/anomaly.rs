@@ -1,4 +1,4 @@
-//! Anomalies: their names, and how one is told to a person. Knows nothing of how they are found.
+//! Classifies serializability anomalies and formats their reports.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -8,72 +8,69 @@ use super::graph::{PROCESS, REALTIME, REVISION, RW, WR, WW};
 use super::versions::{Versions, final_writes};
 use super::{Record, Transaction};
 
-/// At most so many anomalies of one kind are shown.
+/// The maximum number of anomalies of each kind that a report shows.
 const SHOWN_PER_KIND_MAX: usize = 4;
 
-/// What was found in a history; at least one.
+/// A non-empty list of the anomalies found in a history.
 #[derive(Clone, Debug)]
 pub struct Anomalies(pub Vec<Anomaly>);
 
-/// Something that a store which keeps its promises does not do.
+/// A violation of strict serializability.
 #[derive(Clone, Debug)]
 pub struct Anomaly {
-    /// What it is.
     pub kind: Kind,
-    /// The orders without which it would be none, for cycles: strongest last.
+    /// The orders that the cycle needs in addition to data dependencies, weakest first.
     pub orders: Vec<Order>,
-    /// The transactions in question, as places in the history. The explanation calls them T1, T2 and so on.
+    /// The history indexes of the transactions involved. The explanation calls them T1, T2 and so on.
     pub transactions: Vec<usize>,
-    /// What happened, in lines.
     pub explanation: String,
 }
 
-/// The kinds of anomalies. Those that are cycles need no order in themselves; an [`Order`] says what else they need.
+/// The kind of an anomaly, following Adya's classification where it applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
     /// G0: two transactions overwrite each other's writes.
     DirtyWrite,
-    /// G1a: a read of what was never committed.
+    /// G1a: a read of an aborted write.
     AbortedRead,
-    /// G1b: a read of what its own transaction overwrote.
+    /// G1b: a read of a value that its writer overwrote before committing.
     IntermediateRead,
     /// G1c: transactions that each depend on the other's writes.
     CircularInformationFlow,
-    /// G-single: of two transactions that read a version and overwrote it, both committed.
+    /// G-single: two committed transactions both read and overwrote the same version.
     LostUpdate,
-    /// G-single: one transaction sees some of another's effects, or of what came before them, and not the rest. With
-    /// an order: a stale read.
+    /// G-single: a transaction sees only part of another transaction's effects or predecessors. If the cycle needs an
+    /// `Order`, this is a stale read.
     ReadSkew,
-    /// G2: transactions that each overwrite what another read.
+    /// G2: each transaction overwrites a value that another one read.
     WriteSkew,
     /// G2: readers that see the same writes in different orders.
     LongFork,
-    /// No dependency, but revisions that run against real time: a commit with a lower revision than one that had been
-    /// seen, or a view of an older state.
+    /// The revision order contradicts real time: a commit or snapshot has a lower revision than one that was observed
+    /// earlier.
     RevisionOrder,
-    /// A read of a value that nobody wrote.
+    /// A read of a value that no transaction wrote.
     UnwrittenValue,
-    /// Two commits of one revision.
+    /// Two commits have the same revision.
     RevisionReused,
-    /// A read that was told another revision of a version than its writer or other readers.
+    /// A read reported a different revision for a version than its writer or another reader did.
     WrongRevision,
-    /// A read that is not of the state at the revision it claims.
+    /// A read does not match the state at the revision that it reports.
     WrongState,
 }
 
-/// An order that transactions must keep beside their dependencies.
+/// An order that transactions must respect in addition to their data dependencies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Order {
-    /// That of one process.
+    /// The order of invocations within one process.
     Process,
-    /// That of responses before invocations.
+    /// A transaction that completes before another one starts must precede it.
     Realtime,
-    /// That of revisions.
     Revision,
 }
 
 impl Anomaly {
-    /// One that is no cycle.
+    /// Creates an anomaly that is not a cycle.
     pub(super) fn direct(history: &[Record<Transaction>], kind: Kind, transactions: &[usize], text: String) -> Anomaly {
         let transactions = transactions.to_vec();
         let explanation = format!("{}  {text}\n", cast(history, &transactions));
@@ -100,7 +97,8 @@ impl Anomaly {
         Anomaly { kind: kind_of(history, cycle), orders, transactions, explanation }
     }
 
-    /// The name in the literature, with the orders it needs: `G-single-realtime`.
+    /// Returns the anomaly's name in the literature, with a suffix for each order that it needs, such as
+    /// `G-single-realtime`.
     pub fn name(&self) -> String {
         let name = match self.kind {
             Kind::DirtyWrite => "G0",
@@ -161,7 +159,7 @@ fn kind_of(history: &[Record<Transaction>], cycle: &[Hop]) -> Kind {
     }
 }
 
-/// The transactions by their names, a line for each.
+/// Lists the transactions as T1, T2 and so on, one per line.
 fn cast(history: &[Record<Transaction>], transactions: &[usize]) -> String {
     let lines = transactions.iter().enumerate();
     lines.map(|(place, &transaction)| format!("  T{} = {}\n", place + 1, history[transaction])).collect()
@@ -191,7 +189,7 @@ fn reason(history: &[Record<Transaction>], versions: &Versions, hop: &Hop, from:
                 let claim = history[transaction].operation.read_revision;
                 versions.revision(transaction).or(claim).map_or("none".to_owned(), |revision| revision.to_string())
             };
-            format!("it is of revision {}, T{to} of {} (revision)", place(hop.from), place(hop.to))
+            format!("it has revision {}, and T{to} has {} (revision)", place(hop.from), place(hop.to))
         }
     }
 }

@@ -1,17 +1,17 @@
-//! Cycles of the graph: of each part that hangs together a shortest one, of the kinds of edges that say most. Knows
-//! nothing of what a cycle is called.
+//! Finds a short cycle in each strongly connected component of the dependency graph, preferring the edge kinds that
+//! indicate the most severe anomaly.
 
 use std::collections::VecDeque;
 
 use super::graph::{Edge, Edges, Graph, PROCESS, REALTIME, REVISION, RW, WR, WW};
 
-/// At most so many parts of the graph are reported.
+/// The maximum number of components to report.
 const CYCLES_MAX: usize = 8;
 
-/// From so many nodes or edges of a part a shortest cycle is looked for.
+/// The maximum number of starting nodes or edges to try in each component.
 const STARTS_MAX: usize = 64;
 
-/// Kinds of edges, in the order in which cycles are looked for: what needs fewer orders is worse and easier to explain.
+/// The sets of edge kinds to search, in order. A cycle that needs fewer orders is more severe and easier to explain.
 const LEVELS: [Edges; 20] = {
     let orders = [0, PROCESS, PROCESS | REALTIME, REVISION, PROCESS | REALTIME | REVISION];
     let dependencies = [0, WW, WW | WR, WW | WR | RW];
@@ -26,7 +26,7 @@ const LEVELS: [Edges; 20] = {
 
 const ALL: Edges = LEVELS[19];
 
-/// From a transaction to the next of a cycle.
+/// An edge of a cycle between two transactions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Hop {
     pub(super) from: usize,
@@ -35,17 +35,17 @@ pub(super) struct Hop {
     pub(super) key: u64,
 }
 
-/// The nodes that a search may enter, and by which edges.
+/// A subgraph that is restricted to one component and to certain kinds of edges.
 struct Scope<'a> {
     graph: &'a Graph,
-    /// For each node, the number of the part it belongs to.
+    /// The component number of each node.
     parts: &'a [usize],
     part: usize,
     kinds: Edges,
 }
 
 impl Graph {
-    /// One cycle for each part that hangs together; none if there is no cycle.
+    /// Returns one cycle for each strongly connected component, up to `CYCLES_MAX`.
     pub(super) fn cycles(&self) -> Vec<Vec<Hop>> {
         let mut parts = vec![0; self.edges.len()];
         let whole = Scope { graph: self, parts: &parts, part: 0, kinds: ALL };
@@ -70,7 +70,7 @@ impl Scope<'_> {
         self.graph.edges[node].iter().filter(enters)
     }
 
-    /// A short cycle, with a single `rw` edge if there is one such.
+    /// Returns a short cycle, preferring one with exactly one `rw` edge.
     fn cycle(&self, nodes: &[usize]) -> Option<Vec<Hop>> {
         let smallest = self.components(nodes).into_iter().min_by_key(Vec::len)?;
         let mut parts = vec![0; self.graph.edges.len()];
@@ -93,11 +93,11 @@ impl Scope<'_> {
         Some(cycles.min_by_key(Vec::len).expect("each node of a component lies on a cycle"))
     }
 
-    /// A path with the fewest hops, at least one.
+    /// Returns a shortest non-empty path between two nodes.
     fn path(&self, from: usize, to: usize) -> Option<Vec<Hop>> {
         let mut came_by: Vec<Option<(usize, Edge)>> = vec![None; self.graph.edges.len()];
         let mut queue = VecDeque::from([from]);
-        // A chain is walked through before the next hop, so that its length doesn't count.
+        // Auxiliary nodes go to the front of the queue, so they do not count towards the path length.
         while let Some(node) = queue.pop_front() {
             for &edge in self.edges(node) {
                 if came_by[edge.to].is_some() {
@@ -132,13 +132,13 @@ impl Scope<'_> {
         hops
     }
 
-    /// Sets of nodes of which each leads to each other, by Tarjan's algorithm; those of one node are left out.
+    /// Returns the strongly connected components with more than one node, using Tarjan's algorithm.
     fn components(&self, nodes: &[usize]) -> Vec<Vec<usize>> {
         const NEW: usize = usize::MAX;
         let size = self.graph.edges.len();
         let (mut number, mut low, mut is_on_stack) = (vec![NEW; size], vec![0; size], vec![false; size]);
         let (mut stack, mut components, mut next) = (Vec::new(), Vec::new(), 0);
-        // Nodes that are being visited, with how many of their edges were followed.
+        // The depth-first search stack: each node and the number of its edges followed so far.
         let mut visits: Vec<(usize, usize)> = Vec::new();
         for &root in nodes {
             if number[root] == NEW {
@@ -156,7 +156,7 @@ impl Scope<'_> {
                         continue;
                     }
                     if number[edge.to] == NEW {
-                        // To come back to this very edge, which then takes over what was found behind it.
+                        // Revisit this edge after the child is finished, to pick up the child's low-link value.
                         visits.extend([(node, place + 1), (edge.to, 0)]);
                         descends = true;
                         break;
@@ -179,7 +179,7 @@ impl Scope<'_> {
     }
 }
 
-/// At most [`STARTS_MAX`] of these, from everywhere.
+/// Returns at most [`STARTS_MAX`] evenly spaced elements.
 fn spread<T>(all: &[T]) -> impl Iterator<Item = &T> {
     all.iter().step_by(all.len().div_ceil(STARTS_MAX).max(1))
 }

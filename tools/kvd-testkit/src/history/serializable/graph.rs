@@ -1,12 +1,10 @@
-//! The graph of dependencies and orders, drawn in linear size. Knows what an edge means; finding cycles is the file
-//! beside it.
-//!
-//! Orders hold between all pairs, but are drawn through two chains of nodes that are no transactions:
+//! Builds the dependency graph of a history. The real-time and revision orders relate all pairs of transactions, so
+//! they are encoded as two chains of auxiliary nodes to keep the graph linear in size:
 //!
 //! ```text
-//!   A --> barrier ----------> barrier --> C      A responded before C was invoked; so did B, after A
+//!   A --> barrier ----------> barrier --> C      A and then B responded before C was invoked
 //!               B ----------^
-//!   commit 5 --> mark 5 --> mark 9 --> commit 12   all of revision 5 come before mark 5, and all above it after
+//!   commit 5 --> mark 5 --> mark 9 --> commit 12   mark 5 follows revision 5 and precedes all later revisions
 //! ```
 
 use std::collections::{BTreeMap, HashMap};
@@ -15,7 +13,7 @@ use super::placement::{Seen, takes_part};
 use super::versions::Versions;
 use super::{Mode, Record, Transaction, response};
 
-/// A set of kinds of edges.
+/// A bit set of edge kinds.
 pub(super) type Edges = u8;
 
 pub(super) const WW: Edges = 1;
@@ -29,11 +27,11 @@ pub(super) const REVISION: Edges = 32;
 pub(super) struct Edge {
     pub(super) to: usize,
     pub(super) kind: Edges,
-    /// The key that a dependency is about.
     pub(super) key: u64,
 }
 
-/// Nodes below `transactions` are transactions, by their places in the history; those above stand in chains.
+/// The dependency graph. The first `transactions` nodes are transactions in history order, and the rest are auxiliary
+/// nodes.
 #[derive(Debug)]
 pub(super) struct Graph {
     pub(super) transactions: usize,
@@ -85,8 +83,8 @@ impl Graph {
         }
     }
 
-    /// A reader that saw one write of a commit saw its other writes too, or later ones. This orders versions whose revisions
-    /// nobody told, such as the missing half of a commit of unknown outcome. Holds only where no transaction deletes.
+    /// Adds edges for atomic visibility: a reader that saw one write of a commit also saw its other writes or later
+    /// versions. This orders versions with unknown revisions. It is valid only if no transaction deletes a key.
     fn draw_whole_commits(&mut self, history: &[Record<Transaction>], seen: &[Vec<Seen>]) {
         for (reader, seen) in seen.iter().enumerate() {
             for writer in seen.iter().filter_map(|read| read.written_by) {
@@ -118,7 +116,7 @@ impl Graph {
             let invoked = history[transaction].invoked;
             events.push((invoked, false, transaction));
             if let Some(responded) = response(&history[transaction]) {
-                assert!(invoked <= responded, "a response lies before its invocation: {}", history[transaction]);
+                assert!(invoked <= responded, "a response precedes its invocation: {}", history[transaction]);
                 events.push((responded, true, transaction));
             }
         }
@@ -138,7 +136,7 @@ impl Graph {
     }
 
     fn draw_revisions(&mut self, history: &[Record<Transaction>], versions: &Versions, parties: &[usize]) {
-        // By revision: its commit, and the readers that claim it.
+        // Maps each revision to its commit and to the readers that report it.
         let mut levels: BTreeMap<u64, (Option<usize>, Vec<usize>)> = BTreeMap::new();
         for &party in parties {
             match (versions.revision(party), history[party].operation.read_revision) {
@@ -154,7 +152,8 @@ impl Graph {
                 if let Some(before) = before {
                     self.draw(before, party, REVISION, 0);
                 }
-                // What another reader claims may have lasted to any later revision.
+                // Only interactive transactions are pinned to their read revision. Other reads may still be valid at
+                // later revisions.
                 if commit == Some(party) || matches!(history[party].operation.mode, Mode::View | Mode::Update) {
                     self.draw(party, mark, REVISION, 0);
                 }

@@ -1,29 +1,28 @@
-//! Strict serializability of transactions, in the order of their revisions: finds anomalies by name. Owns the vocabulary
-//! and the walk through the steps; each step is a file below. Knows no scans: a read names its key.
+//! Checks that transactions are strictly serializable in revision order, by finding cycles in their dependency graph.
+//! Range scans are not supported.
 //!
-//! The store gives each commit a store-wide revision and promises that their order is *the* order: what comes before in a
-//! dependency, in one process or in real time has the lower one. So the checker knows the order of the versions of each
-//! key, and what is left to find is a contradiction: a cycle.
+//! The store assigns each commit a store-wide revision that must agree with data dependencies, process order and real
+//! time. Revisions therefore give the version order of each key, and any cycle is a violation.
 //!
-//! | edge | from | to |
+//! | Edge | From | To |
 //! |---|---|---|
-//! | `ww` | writer of a version | writer of the key's next version |
-//! | `wr` | writer of a version | who read it |
-//! | `rw` | who read a version, or an absence | writer of the next version |
-//! | `process` | a transaction | the next that its process invoked |
-//! | `realtime` | a transaction | those invoked after its response |
-//! | `revision` | a commit | those with higher revisions; also to and from views that claim one |
+//! | `ww` | the writer of a version | the writer of the key's next version |
+//! | `wr` | the writer of a version | its readers |
+//! | `rw` | the reader of a version or an absence | the writer of the next version |
+//! | `process` | a transaction | the next transaction of the same process |
+//! | `realtime` | a transaction | the transactions invoked after its response |
+//! | `revision` | a commit or snapshot | the commits and snapshots with higher revisions |
 //!
-//! **Absences** have no number, so which one a read saw is to be found out. For that, transactions are given positions in
-//! the order of revisions: a commit has its own, a reader with a claim has that, and any other gets, in the order of
-//! invocations, the lowest at which all that it read held and that is not before the position of whoever had responded.
-//! If the store kept its promises, these positions are all right at once, since each is the lowest possible: edges that are
-//! drawn by them accuse nobody wrongly. If there is no such position, every choice closes a cycle.
+//! **Absent keys** have no revision, so the checker must infer which absence a read observed. It gives each transaction
+//! a position in the revision order. A commit uses its own revision, and a reader uses its reported revision. Every
+//! other transaction, in invocation order, gets the lowest position at which all its reads are valid and that does not
+//! precede any completed transaction. Because each position is minimal, the resulting edges cause no false positives.
+//! If no position fits, every choice creates a cycle.
 //!
-//! **What is not known accuses nobody.** A transaction of unknown outcome takes part as a writer when somebody read a value
-//! of it; its revision is what readers were told. A commit whose revision nobody told has `wr` edges only; and where such
-//! a one may have deleted a key, absences of that key say nothing. A version is known by its value: a test writes each
-//! value once for each key.
+//! **Unknown outcomes** cause no false positives either. Such a transaction counts as a writer once another transaction
+//! reads one of its values, and it takes the revision that the reader reported. A commit with an unknown revision has
+//! only `wr` edges. If it may have deleted a key, reads of that key as absent are ignored. Versions are identified by
+//! value, so a test must write each value only once per key.
 //!
 //! ```
 //! use kvd_testkit::history::serializable::{Kind, Mode, Outcome, Transaction, check};
@@ -45,7 +44,8 @@
 //! ```
 //!
 //! # Source
-//! A. Adya, Weak Consistency, 1999, for the anomalies; K. Kingsbury and P. Alvaro, Elle, 2020, for finding them as cycles.
+//! A. Adya, Weak Consistency, 1999, for the anomalies; K. Kingsbury and P. Alvaro, Elle, 2020, for finding them as
+//! cycles.
 
 mod anomaly;
 mod cycles;
@@ -64,87 +64,76 @@ use versions::Versions;
 
 use super::{Record, Version, at};
 
-/// What a transaction asked and was answered.
+/// The reads, writes and outcome of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transaction {
-    /// What the store promises for its reads.
     pub mode: Mode,
-    /// How it ended.
     pub outcome: Outcome,
-    /// The revision that its reads are said to be of.
+    /// The revision that the store reported for the reads.
     pub read_revision: Option<u64>,
-    /// Keys and what was found there; none for an absent key. Reads of the transaction's own writes don't belong here.
+    /// The keys read and their versions, or `None` for an absent key. Omit reads of the transaction's own writes.
     pub reads: Vec<(u64, Option<Version>)>,
-    /// Keys and their new values, none for a delete, in the order of the program: the last of a key is what it commits. A
-    /// delete that found nothing belongs here only if it got a revision with the others.
+    /// The keys written and their values in program order, or `None` for a delete. Include a delete of a missing key
+    /// only if the transaction received a revision.
     pub writes: Vec<(u64, Option<u64>)>,
 }
 
-/// What the store promises for the reads of a transaction.
+/// The kind of a transaction, which determines the guarantees for its reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// Read-only, over several requests. Its reads are of one state, which is that of `read_revision` and not older than
-    /// its begin.
+    /// An interactive read-only transaction. It reads a snapshot at `read_revision`, which is at least as recent as its
+    /// start.
     View,
-    /// Reads and writes over several requests. Its reads are of one state, also when it is aborted in the end, and hold
-    /// when it commits. `read_revision` as for a view.
+    /// An interactive read-write transaction. It reads a snapshot at `read_revision` even if it aborts, and its reads
+    /// are still valid when it commits.
     Update,
-    /// One request that does all: a command, a batch, a multi-get. As [`Mode::Update`], but `read_revision` is only one at
-    /// which its reads held: there may be newer ones, of other keys.
+    /// A single request, such as a batch or a multi-get. It is like [`Mode::Update`], except that newer commits to
+    /// other keys may exist after `read_revision`.
     OneShot,
-    /// Reads request by request, and a commit that is refused if they no longer hold, as `WATCH` and `EXEC`: nothing is
-    /// promised of its reads unless it commits.
+    /// An optimistic transaction, as with `WATCH` and `EXEC`. Its reads are guaranteed to be consistent only if it
+    /// commits.
     Optimistic,
-    /// A read of the past at `read_revision`, which is all that is promised.
+    /// A read of the past state at `read_revision`, with no other guarantee.
     Historic,
 }
 
-/// How a transaction ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It is done.
     Committed {
-        /// The commit's revision, if it wrote and the answer said it.
+        /// The commit's revision, if the transaction wrote and the response included it.
         revision: Option<u64>,
     },
-    /// It was refused or given up, and changed nothing.
+    /// The transaction was rejected or rolled back, and had no effect.
     Aborted,
-    /// Nobody knows, and it may still commit. The same holds for every record without response.
+    /// The transaction may have committed or may still commit. Every record without a response is treated this way.
     Unknown,
 }
 
-/// Looks for anomalies; of cycles that hang together the one that needs the least to be seen. Cost: about linear.
+/// Checks a history in roughly linear time. On failure, returns at least one anomaly, but not necessarily all of them.
 ///
-/// # Errors
-/// The anomalies, at least one and not all.
-///
-/// # Panics
-/// When two transactions write the same value to the same key, or an instant of response lies before its invocation.
+/// Panics if two transactions write the same value to the same key, or if a response precedes its invocation.
 pub fn check(history: &[Record<Transaction>]) -> Result<(), Anomalies> {
     judge(history, Versions::of(history))
 }
 
-/// As [`check`], where revisions order only the versions of one key, as in a store with partitions. `written` has the keys and
-/// versions that writers were told; reads tell of the others. The checker may overlook that a read missed a version whose
-/// revision nobody told.
+/// Checks a history in which revisions order only the versions of each key, as in a partitioned store. `written` lists
+/// the versions that the write responses reported. The check can miss a stale read if the newer version's revision is
+/// unknown.
 ///
-/// # Errors
-/// As [`check`].
-///
-/// # Panics
-/// As [`check`]; also when a transaction deletes, or has a revision as a whole. Absences after deletes are told apart by an
-/// order of all commits, and here is none.
+/// Panics like [`check`], and also if a transaction deletes a key or has a store-wide revision. Deletes are unsupported
+/// because distinguishing absences requires a total order of commits.
 pub fn check_by_key(history: &[Record<Transaction>], written: &[(u64, Version)]) -> Result<(), Anomalies> {
     for Record { operation, .. } in history {
         let has_revision = matches!(operation.outcome, Outcome::Committed { revision: Some(_) });
         let deletes = operation.writes.iter().any(|(_, value)| value.is_none());
-        assert!(!has_revision && !deletes && operation.read_revision.is_none(), "can't be checked by key: {operation}");
+        assert!(!has_revision && !deletes && operation.read_revision.is_none(), "cannot be checked by key: \
+             {operation}");
     }
     judge(history, Versions::by_key(history, written))
 }
 
 fn judge(history: &[Record<Transaction>], (versions, mut found): (Versions, Vec<Anomaly>)) -> Result<(), Anomalies> {
-    // The order of versions means nothing when two commits have the same place in it.
+    // The version order is undefined if two commits share a revision.
     if found.iter().all(|anomaly| anomaly.kind != Kind::RevisionReused) {
         found.extend(versions.wrong_states(history));
         let graph = Graph::of(history, &versions, &place(history, &versions));
@@ -153,20 +142,17 @@ fn judge(history: &[Record<Transaction>], (versions, mut found): (Versions, Vec<
     if found.is_empty() { Ok(()) } else { Err(Anomalies(found)) }
 }
 
-/// As [`check`], for tests.
-///
-/// # Panics
-/// When there is an anomaly; shows what was found. Also as [`check`].
+/// Runs [`check`] and panics with a report if it finds an anomaly.
 pub fn assert_serializable(history: &[Record<Transaction>]) {
     check(history).unwrap_or_else(|anomalies| panic!("{anomalies}"));
 }
 
-/// The outcome, as far as the record supports it.
+/// Returns the transaction's outcome, which is unknown if it has no response.
 fn outcome(record: &Record<Transaction>) -> Outcome {
     if record.responded.is_some() { record.operation.outcome } else { Outcome::Unknown }
 }
 
-/// When it was over; none when it may not be.
+/// Returns the time at which the transaction finished, or `None` if it may still take effect.
 fn response(record: &Record<Transaction>) -> Option<u64> {
     record.responded.filter(|_| outcome(record) != Outcome::Unknown)
 }

@@ -1,22 +1,22 @@
-//! Placement: which version, and which absence, each transaction read. Gives readers positions in the order of revisions,
-//! as the module above describes; knows nothing of cycles.
+//! Determines which version or absence each read observed, by assigning readers a position in the revision order. The
+//! parent module describes the method.
 
 use std::collections::HashMap;
 
 use super::versions::{Absence, Sight, Versions};
 use super::{Mode, Outcome, Record, Transaction, outcome, response};
 
-/// What a read depends on.
+/// The transactions that a read depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Seen {
     pub(super) key: u64,
-    /// Who wrote the version, or deleted the key; none for the beginning of the history.
+    /// The transaction that wrote the version or deleted the key, or `None` for the initial state.
     pub(super) written_by: Option<usize>,
-    /// Who wrote the next.
+    /// The transaction that wrote the next version.
     pub(super) overwritten_by: Option<usize>,
 }
 
-/// Whether the store promises anything of a transaction that has a place in the order of all.
+/// Returns whether the transaction must appear in the serial order.
 pub(super) fn takes_part(record: &Record<Transaction>, is_writer: bool) -> bool {
     let is_committed = is_writer || matches!(outcome(record), Outcome::Committed { .. });
     match record.operation.mode {
@@ -26,7 +26,7 @@ pub(super) fn takes_part(record: &Record<Transaction>, is_writer: bool) -> bool 
     }
 }
 
-/// What each transaction read; nothing for those that take no part.
+/// Returns the read dependencies of each transaction. They are empty for transactions outside the serial order.
 pub(super) fn place(history: &[Record<Transaction>], versions: &Versions) -> Vec<Vec<Seen>> {
     let mut events = Vec::with_capacity(history.len() * 2);
     for (index, record) in history.iter().enumerate() {
@@ -55,7 +55,7 @@ pub(super) fn place(history: &[Record<Transaction>], versions: &Versions) -> Vec
     seen
 }
 
-/// Whether somebody read a version without a revision: then positions are lower bounds, and no more.
+/// Returns whether any read observed a version with an unknown revision. If so, positions are only lower bounds.
 fn is_partial(history: &[Record<Transaction>], versions: &Versions) -> bool {
     history.iter().enumerate().any(|(reader, record)| {
         let mut hits = record.operation.reads.iter().filter_map(|&(key, found)| Some((key, found?.value)));
@@ -70,12 +70,12 @@ struct Placement<'a> {
 }
 
 impl<'a> Placement<'a> {
-    /// The transaction's position, at least `bound`, and what it saw.
+    /// Returns the transaction's position, which is at least `bound`, and its read dependencies.
     fn place(&mut self, reader: usize, bound: u64) -> (u64, Vec<Seen>) {
         let record = &self.history[reader];
         let mut seen = Vec::with_capacity(record.operation.reads.len());
         let mut absent: Vec<(u64, &'a [Absence])> = Vec::new();
-        // The revisions at which all values that it found were there.
+        // The range of revisions in which all values that the transaction read were current.
         let (mut begin, mut end) = (0, u64::MAX);
         for &(key, found) in &record.operation.reads {
             let chain = self.versions.chains().get(&key);
@@ -93,7 +93,7 @@ impl<'a> Placement<'a> {
                 _ => {}
             }
         }
-        // An absence that begins at or before this, for those whose place is known.
+        // If the transaction's position is known, it observed the last absence that starts at or before this revision.
         let fixed = match self.versions.revision(reader) {
             Some(revision) => Some(revision.saturating_sub(1)),
             None => record.operation.read_revision,
@@ -105,7 +105,8 @@ impl<'a> Placement<'a> {
             if self.is_partial && fixed.is_none() && candidates.count() > 1 {
                 continue;
             }
-            // Without a position any absence will do; the last is what a stale read saw.
+            // If no position fits, any absence yields a cycle. Choose the latest one, which is what a stale read would
+            // see.
             let at = fixed.or(position).unwrap_or(lowest);
             let place = absences.partition_point(|absence| absence.begin <= at).saturating_sub(1);
             let Absence { deleted_by, written_by, .. } = absences[place];
@@ -116,7 +117,7 @@ impl<'a> Placement<'a> {
     }
 }
 
-/// The lowest revision from `lowest` to before `end` at which all keys are absent.
+/// Returns the lowest revision in `lowest..end` at which all the keys are absent.
 fn lowest_common(lowest: u64, end: u64, absent: &[(u64, &[Absence])]) -> Option<u64> {
     let mut position = lowest;
     loop {

@@ -1,31 +1,31 @@
-//! Versions: who wrote what with which revision, and what a read therefore saw. Finds the anomalies that need no cycle.
-//! Knows nothing of the order of transactions beside revisions.
+//! Indexes the versions of each key by writer and revision, and detects the anomalies that are not cycles.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::placement::takes_part;
 use super::{Anomaly, Kind, Mode, Outcome, Record, Transaction, Version, outcome};
 
-/// What is known of all versions of a history. Transactions are meant by their places in it.
+/// An index of all versions in a history. Transactions are identified by their index in the history.
 #[derive(Debug)]
 pub(super) struct Versions {
     chains: HashMap<u64, Chain>,
-    /// By key and value.
+    /// Maps each key and value to its write.
     writes: HashMap<(u64, u64), Write>,
     /// For each transaction, whether it is known to have committed writes.
     is_writer: Vec<bool>,
-    /// For each transaction, the revision of its commit as it was answered, or else as readers were told.
+    /// The commit revision of each transaction, taken from its response or else from its readers.
     revisions: Vec<Option<u64>>,
-    /// By transaction and key: the revision of this version alone. Where commits have revisions, that is an anomaly already.
+    /// The revisions of individual versions, by transaction and key. If revisions are store-wide, an entry here
+    /// indicates an anomaly.
     of_keys: HashMap<(usize, u64), u64>,
-    /// Whether revisions order only the versions of one key. Then no commit has one.
+    /// Whether revisions order only the versions of each key. If so, commits have no revision of their own.
     pub(super) is_by_key: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Write {
     transaction: usize,
-    /// Whether the transaction leaves this value in the key.
+    /// Whether this is the transaction's last write to the key.
     is_final: bool,
 }
 
@@ -33,9 +33,9 @@ struct Write {
 #[derive(Debug, Default)]
 pub(super) struct Chain {
     pub(super) versions: Vec<KeyVersion>,
-    /// Disjoint, in order.
+    /// The disjoint ranges in which the key is absent, in order.
     pub(super) absences: Vec<Absence>,
-    /// The first invocation of a delete that may have been committed at any time since.
+    /// The earliest invocation time of a delete whose revision is unknown.
     pub(super) unplaced_delete: Option<u64>,
 }
 
@@ -43,34 +43,34 @@ pub(super) struct Chain {
 pub(super) struct KeyVersion {
     pub(super) revision: u64,
     pub(super) writer: usize,
-    /// None for a delete.
+    /// The value, or `None` for a delete.
     pub(super) value: Option<u64>,
 }
 
-/// Revisions at which a key is absent: from `begin`, to before `end`. Further deletes don't end it.
+/// The revision range `begin..end` in which a key is absent. Repeated deletes do not split the range.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Absence {
     pub(super) begin: u64,
     pub(super) end: u64,
-    /// Who deleted the key; none at the beginning of the history.
+    /// The transaction that deleted the key, or `None` for the initial state.
     pub(super) deleted_by: Option<usize>,
-    /// Who wrote it again.
+    /// The transaction that created the key afterwards.
     pub(super) written_by: Option<usize>,
 }
 
-/// What a read that found a value saw.
+/// The version that a successful read observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sight {
-    /// A version, by its place in the key's chain.
+    /// The version at this index of the key's chain.
     Placed(usize),
-    /// A version of this transaction, whose revision nobody told.
+    /// A version with an unknown revision, written by this transaction.
     Unplaced(usize),
-    /// Nothing that orders transactions: a write of its own, or something that is an anomaly by itself.
+    /// A read that adds no dependency, because it observed its own write or is already an anomaly.
     Nothing,
 }
 
 impl Versions {
-    /// The versions, and what is wrong with them.
+    /// Indexes a history with store-wide revisions, and returns the anomalies found along the way.
     pub(super) fn of(history: &[Record<Transaction>]) -> (Versions, Vec<Anomaly>) {
         let mut versions = Versions::new(history, false);
         for (index, record) in history.iter().enumerate() {
@@ -81,7 +81,7 @@ impl Versions {
         versions.complete(history)
     }
 
-    /// The same where revisions order only the versions of one key. `written` is what writers were told.
+    /// Indexes a history with per-key revisions. `written` lists the versions that the write responses reported.
     pub(super) fn by_key(history: &[Record<Transaction>], written: &[(u64, Version)]) -> (Versions, Vec<Anomaly>) {
         let mut versions = Versions::new(history, true);
         for &(key, Version { value, revision }) in written {
@@ -102,7 +102,7 @@ impl Versions {
         }
     }
 
-    /// Adds what readers were told, and puts the versions in order.
+    /// Adds the revisions that readers reported, and sorts the versions of each key.
     fn complete(mut self, history: &[Record<Transaction>]) -> (Versions, Vec<Anomaly>) {
         let mut found = Vec::new();
         for reader in 0..history.len() {
@@ -117,7 +117,6 @@ impl Versions {
         self.is_writer[transaction]
     }
 
-    /// The revision of a transaction's commit.
     pub(super) fn revision(&self, transaction: usize) -> Option<u64> {
         self.revisions[transaction].filter(|_| self.is_writer[transaction])
     }
@@ -126,7 +125,7 @@ impl Versions {
         &self.chains
     }
 
-    /// What `reader` saw when it found this value.
+    /// Returns the version that `reader` observed when it read this value.
     pub(super) fn sight(&self, reader: usize, key: u64, value: u64) -> Sight {
         let Some(&Write { transaction, is_final: true }) = self.writes.get(&(key, value)) else {
             return Sight::Nothing;
@@ -137,7 +136,7 @@ impl Versions {
         let Some(revision) = self.revision_of_key(transaction, key) else { return Sight::Unplaced(transaction) };
         let versions = &self.chains[&key].versions;
         let place = versions.partition_point(|version| version.revision < revision);
-        // Two commits of one revision are an anomaly; nothing else is looked for then.
+        // The writer can differ only if a revision was reused, and then the remaining checks are skipped.
         if versions[place].writer == transaction { Sight::Placed(place) } else { Sight::Nothing }
     }
 
@@ -145,7 +144,7 @@ impl Versions {
         self.of_keys.get(&(transaction, key)).copied().or(self.revision(transaction))
     }
 
-    /// Takes from a transaction's reads what they say of others.
+    /// Infers the outcomes and revisions of other transactions from the reads of `reader`.
     fn learn(&mut self, history: &[Record<Transaction>], reader: usize) -> Vec<Anomaly> {
         let mut found = Vec::new();
         for &(key, version) in &history[reader].operation.reads {
@@ -180,7 +179,7 @@ impl Versions {
                 false => *self.revisions[transaction].get_or_insert(told),
             };
             if own != told {
-                let text = format!("T1 was told that {key} = {value} is of revision {told}, but T2 wrote it at {own}");
+                let text = format!("T1 read {key} = {value} with revision {told}, but T2 wrote it at {own}");
                 report(Kind::WrongRevision, &[reader, transaction], text);
                 self.of_keys.entry((transaction, key)).or_insert(told);
             }
@@ -189,7 +188,7 @@ impl Versions {
     }
 
     fn reused(&self, history: &[Record<Transaction>]) -> Vec<Anomaly> {
-        // By revision, and by key where each has its own.
+        // Group the writers by revision, and also by key if revisions are per key.
         let mut owners: BTreeMap<(u64, Option<u64>), BTreeSet<usize>> = BTreeMap::new();
         for transaction in 0..history.len() {
             if let Some(revision) = self.revision(transaction) {
@@ -230,7 +229,7 @@ impl Versions {
         }
     }
 
-    /// Reads that are not of the state at the revision they claim.
+    /// Finds reads that do not match the state at their reported revision.
     pub(super) fn wrong_states(&self, history: &[Record<Transaction>]) -> Vec<Anomaly> {
         let claims =
             history.iter().enumerate().filter_map(|(index, record)| Some((index, record.operation.read_revision?)));
@@ -266,7 +265,7 @@ impl Versions {
 }
 
 impl Chain {
-    /// Whether an absence that this transaction read may come from a delete without a revision.
+    /// Returns whether `reader` may have observed a delete with an unknown revision.
     pub(super) fn may_be_deleted(&self, reader: &Record<Transaction>) -> bool {
         self.unplaced_delete.is_some_and(|since| reader.responded.is_none_or(|responded| since <= responded))
     }
@@ -293,7 +292,7 @@ fn writes_of(history: &[Record<Transaction>]) -> HashMap<(u64, u64), Write> {
     writes
 }
 
-/// What a transaction leaves in its keys.
+/// Returns the last value that the transaction wrote to each key.
 pub(super) fn final_writes(transaction: &Transaction) -> BTreeMap<u64, Option<u64>> {
     transaction.writes.iter().copied().collect()
 }

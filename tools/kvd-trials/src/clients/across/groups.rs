@@ -1,5 +1,5 @@
-//! The keys of one prefix lie in all partitions. One client gives them all one value, while another one deletes them all. A
-//! reader must find the same in each.
+//! Checks the atomicity of cross-partition sets and deletes. One client sets a group of keys to the same value, another
+//! deletes the group, and a reader must always find all keys equal.
 
 use kvd_client::{Delete, Key};
 
@@ -18,7 +18,8 @@ pub(super) fn set(ground: &Ground, id: u32) {
     Session::repeat(ground, id, 3 * PAUSE, |session, turn| session.set_many(&keys, &turn.to_string()).map(|_| true));
 }
 
-/// Deletes the keys until the run is over: by their prefix if that is allowed, and every third time by their names.
+/// Deletes the keys until the run is over. With `by_prefix`, two of every three deletes use the prefix instead of the
+/// key names.
 pub(super) fn delete(ground: &Ground, id: u32, by_prefix: bool) {
     let keys = keys(ground);
     Session::repeat(ground, id, 6 * PAUSE, |session, turn| {
@@ -42,7 +43,7 @@ pub(super) fn read(ground: &Ground, id: u32) -> Result<(), String> {
     checked
 }
 
-/// Whether the keys are alike when all is mended.
+/// Checks that all keys are equal after the faults are repaired.
 pub(super) fn check(ground: &Ground) -> Result<(), String> {
     are_alike(Session::insist(ground, "read the group", |session| session.get_many(&keys(ground)))?)
 }

@@ -1,6 +1,6 @@
-//! One history of all partitions: transactions of several keys, and gets and sets of single ones among the same keys. Only the
-//! revisions in ETags are recorded, which order the versions of one key. The Redis protocol tells none, so the checker learns
-//! those of its writes from readers by REST.
+//! Records one history of single-key and multi-key operations across all partitions, and checks that it is strictly
+//! serializable. Revisions come from ETags and order only the versions of each key. RESP replies have no revisions, so
+//! the checker infers them from REST reads.
 
 use kvd_client::{Etag, OpResult, Txn};
 use kvd_testkit::history::serializable::{self, Outcome, Transaction};
@@ -13,18 +13,18 @@ use crate::clients::transactions::{transaction, version};
 use crate::clients::{Ground, unique};
 use crate::systems::{Client as _, Failure};
 
-/// Of one request.
+/// The maximum number of keys in a request.
 const KEYS_MAX: usize = 4;
 
-/// What clients were told.
+/// The operations that a client has recorded.
 #[derive(Default)]
 pub(super) struct Told {
     records: Vec<Record<Transaction>>,
-    /// Keys, and the versions that their writers were told.
+    /// The keys and versions that the write responses reported.
     written: Vec<(u64, Version)>,
 }
 
-/// What a request has found in each key that it read, and the ETag of each key that it wrote.
+/// The versions that a request read, and the ETags of the keys that it wrote.
 type Answer = (Vec<Option<Version>>, Vec<Option<Etag>>);
 
 /// The keys that a request reads, those that it writes, and their new value.
@@ -38,7 +38,7 @@ fn names(ground: &Ground) -> Vec<String> {
     super::keys(ground, "h/", KEYS_MAX.max(ground.active.len() + 1))
 }
 
-/// Asks until the run is over, and tells what was answered.
+/// Sends random requests until the run is over, and returns their history.
 pub(super) fn ask(ground: &Ground, id: u32) -> Told {
     let (names, mut told) = (names(ground), Told::default());
     let mut keys = Vec::from_iter(0..names.len() as u64);
@@ -50,7 +50,7 @@ pub(super) fn ask(ground: &Ground, id: u32) -> Told {
             0 | 1 => (keys, &[][..]),
             2 => (&[][..], keys),
             3 => (keys, keys),
-            // Write skew shows only where a transaction reads keys that it does not write.
+            // Write skew can occur only if a transaction reads keys that it does not write.
             _ => keys.split_at(keys.len() / 2),
         };
         let request = Request { reads, writes, value: unique(id, turn) };
@@ -90,7 +90,7 @@ impl Request<'_> {
                     match result {
                         OpResult::Got(item) => answer.0.push(version(&item.found)),
                         OpResult::Set(item) => answer.1.push(item.etag),
-                        other => panic!("gets and sets were answered with {other:?}"),
+                        other => panic!("unexpected result for a get or set: {other:?}"),
                     }
                 }
                 answer
@@ -117,7 +117,7 @@ impl Told {
         let outcome = send();
         match &outcome {
             Ok((found, tags)) => {
-                assert_eq!(found.len(), request.reads.len(), "each key that is read has an answer");
+                assert_eq!(found.len(), request.reads.len(), "each read has a result");
                 let reads = request.reads.iter().copied().zip(found.iter().copied()).collect();
                 process.respond(invocation, transaction(Outcome::Committed { revision: None }, None, reads, writes));
                 let versions = tags.iter().map(|tag| tagged(request.value, *tag));
@@ -135,7 +135,7 @@ impl Told {
     }
 }
 
-/// Checks what the clients were told, with one more read of all keys, which shows a loss of the last writes.
+/// Checks the clients' histories. A final read of all keys detects whether the last writes were lost.
 pub(super) fn check(ground: &Ground, clients: impl IntoIterator<Item = Told>) -> Result<(), String> {
     let (names, mut last) = (names(ground), Told::default());
     let request = Request { reads: &Vec::from_iter(0..names.len() as u64), writes: &[], value: 0 };
@@ -156,11 +156,10 @@ mod tests {
     use super::*;
     use crate::systems::Which;
 
-    /// Keys 0 and 1 get the value 1, and then 2. The revisions of the two keys have nothing to do with each other.
+    /// The revisions at which keys 0 and 1 are set to 1 and then to 2. Each key has an independent sequence.
     const REVISIONS: [[u64; 2]; 2] = [[7, 3], [9, 7]];
 
-    /// Checks a read of both keys that finds these values. The second write has this outcome, and runs during the read if its
-    /// outcome is unknown.
+    /// Checks a history of two writes and a read that returns `found`. `second` is the outcome of the second write.
     fn read_after(second: Result<(), Failure>, found: [Option<u64>; 2]) -> Result<(), String> {
         let (ground, mut told) = (Ground::new(Which::Kvd, None, Vec::new(), 0), Told::default());
         let tag = |value: u64, key: usize| {
@@ -177,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn torn_stale_and_refused_reads_are_found_and_whole_ones_pass() {
+    fn torn_stale_and_aborted_reads_are_detected() {
         let (unknown, refused) = (Err(Failure::Unknown(String::new())), Err(Failure::Refused(String::new())));
         for (second, found, is_right) in [
             (Ok(()), [Some(2), Some(2)], true),

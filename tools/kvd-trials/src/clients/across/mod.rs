@@ -1,12 +1,11 @@
-//! Clients whose requests have keys of several partitions. Each kind has keys of its own, so a request that waits for a partition
-//! holds no key of another kind.
+//! Clients that send cross-partition requests. Each workload has its own keys, so a blocked request cannot hold locks
+//! that another workload needs.
 //!
-//! | file | who | what must be true |
+//! | Module | Workload | Invariant |
 //! |---|---|---|
-//! | `transfers` | move amounts between accounts, and read all accounts | the sum is always the same |
-//! | `history` | read and write one key or several | strictly serializable |
-//! | `groups` | set, delete and read the keys of one prefix | all keys have the same value, or none has one |
-//! | `session` | any of them: its connections, and its pace | |
+//! | `transfers` | transfers between accounts | the total is constant |
+//! | `history` | reads and writes of one or more keys | strict serializability |
+//! | `groups` | sets and deletes of all keys with a prefix | the keys are all equal or all absent |
 
 mod groups;
 mod history;
@@ -18,19 +17,16 @@ use std::thread;
 pub(crate) use self::transfers::open;
 use super::Ground;
 
-/// What was acknowledged.
+/// The numbers of acknowledged cross-partition requests.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Tally {
     pub(crate) transfers: u64,
-    /// Reads of all accounts.
+    /// The number of reads of all accounts.
     pub(crate) sums: u64,
 }
 
-/// Asks until the run is over, and checks the answers. The accounts must be [`open`]. With `holds_all` some clients export and
-/// delete by prefix, which holds all keys of all partitions.
-///
-/// # Errors
-/// What was wrong.
+/// Runs all cross-partition workloads until the run is over, and checks the results. Call [`open`] first. With
+/// `holds_all`, clients also export and delete by prefix, which locks all keys in all partitions.
 pub(crate) fn ask(ground: &Ground, holds_all: bool) -> Result<Tally, String> {
     thread::scope(|scope| {
         let moving = [71, 72].map(|id| scope.spawn(move || transfers::transfer(ground, id)));
@@ -41,19 +37,19 @@ pub(crate) fn ask(ground: &Ground, holds_all: bool) -> Result<Tally, String> {
         let watching = scope.spawn(|| groups::read(ground, 93));
 
         let transfers = moving.map(|client| client.join().expect("it does not panic")).iter().sum();
-        let sums = summing.join().expect("as above")?;
-        watching.join().expect("as above")?;
-        history::check(ground, recording.map(|client| client.join().expect("as above")))?;
+        let sums = summing.join().expect("the client does not panic")?;
+        watching.join().expect("the client does not panic")?;
+        history::check(ground, recording.map(|client| client.join().expect("the client does not panic")))?;
         transfers::check(ground)?;
         groups::check(ground)?;
         if transfers == 0 || sums == 0 {
-            return Err(format!("{transfers} transfers were made and {sums} sums were read, which shows nothing"));
+            return Err(format!("too few requests succeeded: {transfers} transfers and {sums} reads of all accounts"));
         }
         Ok(Tally { transfers, sums })
     })
 }
 
-/// So many keys under a prefix. Neighbours are in different partitions.
+/// Returns `count` keys with this prefix. Consecutive keys are in different partitions.
 fn keys(ground: &Ground, prefix: &str, count: usize) -> Vec<String> {
     (0..count).map(|at| ground.key(ground.active[at % ground.active.len()], &format!("{prefix}{at}"))).collect()
 }

@@ -1,4 +1,4 @@
-//! The connections of one client by both protocols, and its pace. Knows nothing of what the client asks.
+//! Manages a client's REST and RESP connections and its request rate.
 
 use std::time::{Duration, Instant};
 
@@ -11,13 +11,15 @@ use crate::settle::SETTLE;
 use crate::systems::{Failure, Resp};
 use crate::time::{pass, until};
 
-/// Between two turns, on average. A request across partitions makes several commits, and a starved leader loses its lead.
+/// The average delay between requests. Cross-partition requests need several commits each, and an overloaded leader
+/// would lose leadership.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
 
-/// After so many turns a client goes to any node, so that all nodes are asked.
+/// The number of requests after which a client reconnects to a random node.
 const TURNS_AT_A_NODE: u64 = 16;
 
-/// How long a client goes on after a run in which it had no success. A short run may have had no time without a fault.
+/// The extra time that a client gets if none of its requests has succeeded. A short run may have had a fault
+/// throughout.
 const GRACE: Duration = Duration::from_secs(15);
 
 pub(super) struct Session {
@@ -33,14 +35,14 @@ impl Session {
         Session { random, rest, resp }
     }
 
-    /// Takes turns until the run is over. Each turn gets its number, and says whether it counts. Returns how many have counted.
+    /// Calls `turn` with an increasing number until the run is over. Returns how many calls returned `Ok(true)`.
     pub(super) fn repeat(
         ground: &Ground,
         id: u32,
         pause: Duration,
         mut turn: impl FnMut(&mut Session, u64) -> Result<bool, Failure>,
     ) -> u64 {
-        // The clock's instant gives each run other choices.
+        // Mix in the clock, so that each run makes different choices.
         let mut session = Session::new(ground, u64::from(id) << 32 | ground.clock.tick());
         let (mut counted, mut over) = (0, None);
         for number in 1.. {
@@ -57,7 +59,7 @@ impl Session {
         counted
     }
 
-    /// Repeats a request until a node answers it, before the faults or after them.
+    /// Retries a request on random nodes until it succeeds. Use this only while no fault is active.
     pub(super) fn insist<T>(
         ground: &Ground,
         what: &str,
@@ -65,11 +67,12 @@ impl Session {
     ) -> Result<T, String> {
         until(SETTLE, || {
             let outcome = request(&mut Session::new(ground, ground.clock.tick()));
-            outcome.inspect_err(|failure| ground.note_failure(failure)).map_err(|why| format!("can't {what}: {why:?}"))
+            outcome.inspect_err(|failure| ground.note_failure(failure)).map_err(|why| format!("cannot {what}: \
+                 {why:?}"))
         })
     }
 
-    /// Reads keys at once, by either protocol. Returns the request's name too.
+    /// Reads the keys atomically over a random protocol. Returns the command's name and the values.
     pub(super) fn get_many(&mut self, keys: &[String]) -> Result<(&'static str, Vec<Option<String>>), Failure> {
         if self.random.random() {
             return Ok(("MGET", self.resp.get_many(keys)?));
@@ -78,7 +81,7 @@ impl Session {
         Ok(("mget", items.map(|item| Some(String::from_utf8_lossy(&item.found?.value).into_owned())).collect()))
     }
 
-    /// Gives keys one value at once, by either protocol. Only REST has an answer.
+    /// Sets the keys atomically over a random protocol. Returns the response if REST was used.
     pub(super) fn set_many(
         &mut self,
         keys: &[String],

@@ -1,5 +1,5 @@
-//! Amounts move between accounts in different partitions, in every way that promises all or nothing. A reader of all accounts
-//! must always find the same sum, whatever became of a transfer.
+//! The bank test: transfers amounts between accounts in different partitions, using every kind of atomic request. The
+//! total must stay constant, whether or not a transfer succeeds.
 
 use kvd_client::{Condition, Error, ExportOptions, Mode, Txn, blocking};
 use rand::RngExt;
@@ -14,10 +14,10 @@ const PREFIX: &str = "a/";
 
 const ACCOUNTS_OF_PARTITION: usize = 2;
 
-/// Of each account at the begin. An account may be overdrawn.
+/// The initial balance of each account. Balances may become negative.
 const BALANCE: i64 = 1_000;
 
-/// One in so many sums comes from an export.
+/// Every Nth read of all accounts uses an export.
 const SUMS_FOR_AN_EXPORT: u64 = 10;
 
 const TRANSFER: Script = Script {
@@ -26,10 +26,10 @@ const TRANSFER: Script = Script {
     sha1: "114bf4ede3e07e0e6a6eeb16696c57ca14136c55",
 };
 
-/// Two accounts, and what is added to each.
+/// Two accounts and the amount to add to each.
 type Transfer = [(String, i64); 2];
 
-/// Returns false if another transfer came between its reads and its writes.
+/// A method of performing a transfer. It returns false if it conflicted with another transfer.
 type Way = fn(&mut Session, &Transfer) -> Result<bool, Failure>;
 
 const WAYS: [Way; 6] = [by_increments, by_etags, by_open_transaction, by_multi, by_watch, by_script];
@@ -38,7 +38,7 @@ fn accounts(ground: &Ground) -> Vec<String> {
     super::keys(ground, PREFIX, ACCOUNTS_OF_PARTITION * ground.active.len())
 }
 
-/// Gives each account its balance.
+/// Sets each account to its initial balance.
 pub(crate) fn open(ground: &Ground) -> Result<(), String> {
     let open = |session: &mut Session| session.set_many(&accounts(ground), &BALANCE.to_string()).map(drop);
     Session::insist(ground, "open the accounts", open)
@@ -56,7 +56,7 @@ pub(super) fn transfer(ground: &Ground, id: u32) -> u64 {
     })
 }
 
-/// A missing account counts as empty, which shows in the sum.
+/// Parses a balance. A missing account counts as 0, which makes the total wrong.
 fn balance(value: Option<impl AsRef<[u8]>>) -> i64 {
     value.map_or(0, |value| String::from_utf8_lossy(value.as_ref()).parse().expect("only transfers write there"))
 }
@@ -68,7 +68,7 @@ fn by_increments(session: &mut Session, transfer: &Transfer) -> Result<bool, Fai
 
 fn by_etags(session: &mut Session, transfer: &Transfer) -> Result<bool, Failure> {
     let mut txn = Txn::new();
-    // One by one, so that only the checks make the reads fit together.
+    // Read the accounts separately, so that only the ETag checks make the reads consistent.
     for (account, by) in transfer {
         let found = session.rest.get(account)?;
         let tag = found.as_ref().map(|found| found.meta.etag.expect("it is committed"));
@@ -83,11 +83,11 @@ fn by_open_transaction(session: &mut Session, transfer: &Transfer) -> Result<boo
         tx.set(account, (balance(tx.get(account)?.map(|found| found.bytes)) + by).to_string()).map(drop)
     };
     let tx = session.rest.begin(Mode::ReadWrite)?;
-    // The server ends a transaction that a failure leaves open.
+    // If a failure leaves the transaction open, the server discards it.
     unless("conflict", transfer.iter().try_for_each(|part| add(&tx, part)).and_then(|()| tx.commit()))
 }
 
-/// A refusal with this code is no failure.
+/// Maps success to `true` and an error with this code to `false`.
 fn unless<T>(code: &str, outcome: Result<T, Error>) -> Result<bool, Failure> {
     match outcome {
         Ok(_) => Ok(true),
@@ -134,11 +134,11 @@ fn export(ground: &Ground, session: &Session) -> Result<Vec<Option<String>>, Fai
         Ok([_, items @ .., last]) if last["end"] == true => {
             Ok(items.iter().map(|item| item["value"].as_str().map(str::to_owned)).collect())
         }
-        _ => Err(Failure::Refused(format!("an export is not whole: {}", String::from_utf8_lossy(&file)))),
+        _ => Err(Failure::Refused(format!("an export is truncated: {}", String::from_utf8_lossy(&file)))),
     }
 }
 
-/// Whether the sum holds when all is mended.
+/// Checks the total after the faults are repaired.
 pub(super) fn check(ground: &Ground) -> Result<(), String> {
     let accounts = accounts(ground);
     let (_, values) = Session::insist(ground, "read the accounts", |session| session.get_many(&accounts))?;

@@ -1,6 +1,4 @@
-//! Which histories of one key are linearizable: small ones by name, and random ones beside a search through all orders
-//! that knows no short cut. A checker that accepts too much would hide a broken store, one that accuses a correct store
-//! would be switched off.
+//! Tests the linearizability checker on small named histories, for both false positives and false negatives.
 
 mod properties;
 
@@ -8,7 +6,7 @@ use super::*;
 
 const LOST: u64 = 0;
 
-/// An operation with its interval; `LOST` is the end of one without response.
+/// Builds a record. Pass `LOST` as `responded` for an operation without a response.
 fn op(invoked: u64, responded: u64, operation: Operation) -> Record<KeyOperation> {
     let responded = (responded != LOST).then_some(responded);
     Record { process: 0, invoked, responded, operation: KeyOperation { key: 7, operation } }
@@ -53,13 +51,13 @@ fn delete_at(revision: u64) -> Operation {
 }
 
 #[test]
-fn histories_that_some_order_explains_are_accepted() {
+fn linearizable_histories_are_accepted() {
     use Condition::{Absent, Exists, Revision};
     let cases: &[(&str, &[Record<KeyOperation>])] = &[
         ("nothing", &[]),
-        ("one after the other", &[op(1, 2, miss()), op(3, 4, set(1)), op(5, 6, get(1)), op(7, 8, delete(true))]),
+        ("sequential operations", &[op(1, 2, miss()), op(3, 4, set(1)), op(5, 6, get(1)), op(7, 8, delete(true))]),
         (
-            "a read beside a write may see either",
+            "a read concurrent with a write may see either state",
             &[op(1, 9, set(1)), op(2, 3, miss()), op(4, 5, get(1)), op(6, 7, get(1))],
         ),
         ("two writes in either order", &[op(1, 9, set(1)), op(2, 8, set(2)), op(10, 11, get(1)), op(12, 13, get(1))]),
@@ -73,7 +71,7 @@ fn histories_that_some_order_explains_are_accepted() {
         ),
         ("a lost read says nothing", &[op(1, LOST, get(5)), op(2, 3, set(2))]),
         (
-            "a lost write that nobody read explains a refusal",
+            "an unobserved lost write explains a failed condition",
             &[op(1, LOST, set(1)), op(2, 3, set_if(2, Absent, false))],
         ),
         (
@@ -87,7 +85,7 @@ fn histories_that_some_order_explains_are_accepted() {
             ],
         ),
         (
-            "writes on conditions",
+            "conditional writes",
             &[
                 op(1, 2, set_if(1, Exists, false)),
                 op(3, 4, set_if(2, Absent, true)),
@@ -101,12 +99,12 @@ fn histories_that_some_order_explains_are_accepted() {
             ],
         ),
         (
-            "a write on a condition takes the only turn that fits",
+            "a conditional write has only one valid position",
             &[op(1, 9, set_if(1, Absent, true)), op(2, 8, delete(true)), op(3, 7, set_at(3, 5)), op(10, 11, get(1))],
         ),
         ("revisions along the order", &[op(1, 9, set_at(1, 20)), op(2, 8, set_at(2, 10)), op(10, 11, get_at(1, 20))]),
         (
-            "a revision that only reads say",
+            "a revision that only reads report",
             &[
                 op(1, 2, set_at(1, 4)),
                 op(3, 4, set(2)),
@@ -150,7 +148,7 @@ fn histories_that_some_order_explains_are_accepted() {
 }
 
 #[test]
-fn histories_that_no_order_explains_are_found() {
+fn non_linearizable_histories_are_rejected() {
     use Condition::{Absent, Exists, Revision};
     let cases: &[(&str, &[Record<KeyOperation>])] = &[
         ("a value from nowhere", &[op(1, 2, set(1)), op(3, 4, get(2))]),
@@ -165,24 +163,24 @@ fn histories_that_no_order_explains_are_found() {
             "two readers disagree on the order",
             &[op(1, 20, set(1)), op(2, 19, set(2)), op(3, 4, get(1)), op(5, 6, get(2)), op(7, 8, get(1))],
         ),
-        ("two created it", &[op(1, 9, set_if(1, Absent, true)), op(2, 8, set_if(2, Absent, true))]),
-        ("two deleted it", &[op(1, 2, set(1)), op(3, 9, delete(true)), op(4, 8, delete(true))]),
+        ("two successful creations", &[op(1, 9, set_if(1, Absent, true)), op(2, 8, set_if(2, Absent, true))]),
+        ("two successful deletes", &[op(1, 2, set(1)), op(3, 9, delete(true)), op(4, 8, delete(true))]),
         ("nothing to delete", &[op(1, 2, set(1)), op(3, 4, delete(false))]),
         ("deleted from nothing", &[op(1, 2, delete(true))]),
         ("one lost write for two deletes", &[op(1, LOST, set(1)), op(3, 4, delete(true)), op(5, 6, delete(true))]),
         ("refused without a reason", &[op(1, 2, set_if(1, Absent, false))]),
-        ("done without what it asked", &[op(1, 2, set_if(1, Exists, true))]),
+        ("success despite a false condition", &[op(1, 2, set_if(1, Exists, true))]),
         (
-            "two changed one revision",
+            "two successful updates of one revision",
             &[op(1, 2, set_at(1, 5)), op(3, 9, set_if(2, Revision(5), true)), {
                 op(4, 8, set_if(3, Revision(5), true))
             }],
         ),
         ("refused at the right revision", &[op(1, 2, set_at(1, 5)), op(3, 4, set_if(2, Revision(5), false))]),
-        ("a revision given twice", &[op(1, 9, set_at(1, 5)), op(2, 8, set_at(2, 5))]),
-        ("a revision that shrinks", &[op(1, 2, set_at(1, 5)), op(3, 4, set_at(2, 4))]),
+        ("a reused revision", &[op(1, 9, set_at(1, 5)), op(2, 8, set_at(2, 5))]),
+        ("a decreasing revision", &[op(1, 2, set_at(1, 5)), op(3, 4, set_at(2, 4))]),
         (
-            "a revision that shrinks over a delete",
+            "a revision reused after a delete",
             &[op(1, 2, set_at(1, 5)), op(3, 4, delete_at(6)), op(5, 6, set_at(2, 6))],
         ),
         (
@@ -198,7 +196,7 @@ fn histories_that_no_order_explains_are_found() {
 }
 
 #[test]
-fn a_violation_shows_what_the_key_was_and_what_ran_beside_it() {
+fn violation_shows_possible_states_and_concurrent_operations() {
     let mut history = vec![op(1, 2, set_at(1, 1)), op(90, 99, get(3))];
     history.extend((2..30).map(|value| op(value * 2, value * 2 + 1, set_at(value, value))));
     history.extend([op(80, 95, set_at(40, 40)), op(97, 120, set_at(41, 41)), op(130, 131, get(41))]);
@@ -207,10 +205,10 @@ fn a_violation_shows_what_the_key_was_and_what_ran_beside_it() {
     let shown = check(&history).unwrap_err().to_string();
     let expected = "key 7 is not linearizable; nothing explains
     process 0 [90..99] get -> 3
-for before its response the key can only have been
+possible states of the key before its response:
     a value that no read found @ 29
     a value that no read found @ 40
-beside it ran
+concurrent
     process 0 [80..95] set 40 -> done @ 40
     process 0 [97..120] set 41 -> done @ 41
 earlier
@@ -222,6 +220,6 @@ earlier
     process 0 [56..57] set 28 -> done @ 28
     process 0 [58..59] set 29 -> done @ 29
 ";
-    // After the response of `set 40`, only its value is left.
+    // Once `set 40` has completed, the state at revision 29 is no longer possible.
     assert_eq!(shown, expected.replace("    a value that no read found @ 29\n", ""));
 }

@@ -1,5 +1,5 @@
-//! Random histories of one key: those of a correct store are accepted, damaged ones are rejected, and small ones are judged
-//! as by a search through all orders that knows no short cut.
+//! Property tests of the linearizability checker. It must accept correct histories, reject corrupted ones, and agree
+//! with a brute-force search on small ones.
 
 use std::collections::HashMap;
 
@@ -9,11 +9,11 @@ use proptest::sample::Index;
 
 use super::*;
 
-/// What a random client asks: which operation, whether the answer says the revision, whether it is lost, and how far its
-/// interval reaches before and after the instant of its effect.
+/// A random operation: its kind, whether the response includes the revision, whether the response is lost, and how far
+/// its interval extends before and after its linearization point.
 type Draft = (u8, bool, bool, u64, u64);
 
-/// A correct store's history of these, each taking effect at a multiple of 10.
+/// Executes the operations on a correct store, at times that are multiples of 10, and returns the history.
 fn execute(drafts: &[Draft]) -> Vec<Record<KeyOperation>> {
     let (mut current, mut last): (Option<(u64, u64)>, u64) = (None, 0);
     let mut history = Vec::new();
@@ -51,7 +51,7 @@ fn drafts(count: std::ops::Range<usize>, reach: u64) -> impl Strategy<Value = Ve
     vec((any::<u8>(), any::<bool>(), proptest::bool::weighted(0.03), 0..reach, 0..reach), count)
 }
 
-/// Whether some order explains the history, by trying them all. Conditions on revisions are not among its operations.
+/// Checks linearizability by trying every order. Does not support revision conditions.
 fn brute_force(history: &[Record<KeyOperation>]) -> bool {
     fn extend(history: &[Record<KeyOperation>], order: &mut Vec<usize>) -> bool {
         let is_left = |index: &usize| !order.contains(index);
@@ -71,7 +71,7 @@ fn brute_force(history: &[Record<KeyOperation>]) -> bool {
 }
 
 fn explains(history: &[Record<KeyOperation>], order: &[usize]) -> bool {
-    // First what each read saw; by that the revisions of all versions; then whether these grow.
+    // First check the results and collect the revision of each version. Then check that the revisions increase.
     let mut current = None;
     let mut revisions: HashMap<usize, u64> = HashMap::new();
     for &index in order {
@@ -127,7 +127,8 @@ fn explains(history: &[Record<KeyOperation>], order: &[usize]) -> bool {
     })
 }
 
-/// Any answers at all, of few values and revisions, so that many are right.
+/// Generates operations with arbitrary results. Values and revisions come from small ranges, so many histories are
+/// valid.
 fn arbitrary_operation() -> impl Strategy<Value = Operation> {
     let revision = || proptest::option::weighted(0.3, 1..5u64);
     let answer =
@@ -147,13 +148,13 @@ fn arbitrary_operation() -> impl Strategy<Value = Operation> {
 
 proptest! {
     #[test]
-    fn what_a_correct_store_answers_is_accepted(drafts in drafts(0..120, 60)) {
+    fn correct_histories_are_accepted(drafts in drafts(0..120, 60)) {
         let history = execute(&drafts);
         prop_assert!(check(&history).is_ok(), "{}", check(&history).unwrap_err());
     }
 
     #[test]
-    fn a_value_that_was_overwritten_before_the_read_began_is_rejected(drafts in drafts(20..60, 40), pick in any::<Index>()) {
+    fn stale_read_is_rejected(drafts in drafts(20..60, 40), pick in any::<Index>()) {
         let mut history = execute(&drafts);
         let writes: Vec<_> = history.iter().filter_map(|record| match record.operation.operation {
             Operation::Set { value, answer: Answer::Done { .. }, .. } => Some((record.invoked, record.responded?, value)),
@@ -168,7 +169,7 @@ proptest! {
     }
 
     #[test]
-    fn a_right_answer_with_a_wrong_revision_is_rejected(drafts in drafts(20..60, 40), pick in any::<Index>()) {
+    fn correct_value_with_wrong_revision_is_rejected(drafts in drafts(20..60, 40), pick in any::<Index>()) {
         let mut history = execute(&drafts);
         let written: Vec<u64> = history.iter().filter_map(|record| match record.operation.operation {
             Operation::Set { value, answer: Answer::Done { revision: Some(_) }, .. } if record.responded.is_some() => Some(value),
@@ -191,7 +192,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn the_search_agrees_with_trying_all_orders(
+    fn search_agrees_with_brute_force(
         drafts in vec((arbitrary_operation(), proptest::bool::weighted(0.15), 0..30u64, 0..30u64), 0..7),
     ) {
         let turns = drafts.into_iter().zip((0..).map(|turn| 100 + turn * 10));

@@ -1,4 +1,4 @@
-//! Each anomaly that a store may show, in the fewest transactions, and the name that it must be given.
+//! Tests that a minimal example of each anomaly is detected and correctly named.
 
 use super::*;
 
@@ -160,7 +160,7 @@ fn anomalies() -> Vec<(&'static str, &'static str, Kind, Vec<Record<Transaction>
             vec![both(2), tx(1, 3, 90).write(1, 11).commit(2), tx(2, 5, 6).read(1, 11), tx(3, 7, 8).read(1, 10)],
         ),
         (
-            "stale read of a commit without an answer",
+            "stale read of a commit without a response",
             "G-single-realtime",
             Kind::ReadSkew,
             vec![tx(0, 1, 2).write(1, 10).write(2, 20).lost(), tx(2, 5, 6).read_at(1, 10, 7), tx(3, 7, 8).absent(2)],
@@ -234,7 +234,7 @@ fn anomalies() -> Vec<(&'static str, &'static str, Kind, Vec<Record<Transaction>
             vec![tx(0, 1, 2).write(1, 10).commit(5), tx(1, 3, 4).write(2, 20).commit(5)],
         ),
         (
-            "a revision given twice, as readers were told",
+            "a reused revision that only readers report",
             "revision-reused",
             Kind::RevisionReused,
             vec![tx(0, 1, 2).write(1, 10).commit(5), tx(1, 3, 4).write(2, 20).lost(), tx(2, 5, 6).read_at(2, 20, 5)],

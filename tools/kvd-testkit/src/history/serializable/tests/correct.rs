@@ -1,9 +1,9 @@
-//! Histories of a correct store that look like anomalies, most of all where something is not known.
+//! Tests valid histories that resemble anomalies, mostly because an outcome or a revision is unknown.
 
 use super::*;
 
 #[test]
-fn what_only_looks_like_an_anomaly_is_accepted() {
+fn valid_histories_are_accepted() {
     let cases: Vec<(&str, Vec<Record<Transaction>>)> = vec![
         ("nothing", vec![]),
         ("readers of an empty store", vec![tx(1, 1, 2).absent(1), tx(1, 3, 4).mode(Mode::View).claims(0).absent(1)]),
@@ -80,7 +80,7 @@ fn what_only_looks_like_an_anomaly_is_accepted() {
             ],
         ),
         (
-            "a commit whose revision nobody told",
+            "a commit with an unknown revision",
             vec![
                 both(2),
                 tx(1, 3, 4).read(1, 10).write(1, 11),
@@ -93,7 +93,8 @@ fn what_only_looks_like_an_anomaly_is_accepted() {
             vec![
                 tx(1, 3, 90).write(1, 10).commit(1),
                 tx(1, 4, 91).delete(1).write(2, 20).commit(2),
-                // It comes after the delete, by what it read; its reader comes after it, but was invoked before.
+                // This transaction follows the delete because it read key 2. Its own reader follows it but was invoked
+                // earlier.
                 tx(2, 6, 92).read(2, 20).write(3, 30),
                 tx(3, 5, 93).absent(1).read(3, 30),
             ],
@@ -128,7 +129,7 @@ fn what_only_looks_like_an_anomaly_is_accepted() {
             ],
         ),
         (
-            "a view beside a commit",
+            "a read-only transaction concurrent with a commit",
             vec![
                 both(2),
                 tx(1, 3, 90).write(1, 11).commit(2),
@@ -164,7 +165,7 @@ fn what_only_looks_like_an_anomaly_is_accepted() {
                 tx(1, 6, 81).absent(1),
             ],
         ),
-        ("a transaction that says what it read of its own", vec![tx(1, 1, 2).write(1, 10).read(1, 10).commit(1)]),
+        ("a transaction that reads its own write", vec![tx(1, 1, 2).write(1, 10).read(1, 10).commit(1)]),
     ];
     for (story, history) in cases {
         check(&history).unwrap_or_else(|found| panic!("{story}:\n{found}"));

@@ -1,5 +1,4 @@
-//! Small histories of transactions: each anomaly by its name, and the correct ones that look most like them. A store
-//! that loses an update, tears a commit or answers from the past must be named; one that kept its promises must not.
+//! Builders for small transaction histories, and tests of the anomaly reports.
 
 mod anomalies;
 mod correct;
@@ -7,7 +6,7 @@ mod properties;
 
 use super::*;
 
-/// A one-shot transaction that is committed and has done nothing yet.
+/// Returns an empty, committed one-shot transaction.
 fn tx(process: u32, invoked: u64, responded: u64) -> Record<Transaction> {
     let outcome = Outcome::Committed { revision: None };
     let operation =
@@ -15,7 +14,7 @@ fn tx(process: u32, invoked: u64, responded: u64) -> Record<Transaction> {
     Record { process, invoked, responded: Some(responded), operation }
 }
 
-/// The rest of a transaction, in words.
+/// Builder methods for transaction records.
 trait Tell: Sized {
     fn with(self, change: impl FnOnce(&mut Record<Transaction>)) -> Self;
 
@@ -71,13 +70,13 @@ impl Tell for Record<Transaction> {
     }
 }
 
-/// Keys 1 and 2 from the beginning.
+/// Returns a transaction that initializes keys 1 and 2.
 fn both(responded: u64) -> Record<Transaction> {
     tx(0, 1, responded).write(1, 10).write(2, 20).commit(1)
 }
 
 #[test]
-fn a_cycle_is_told_with_its_transactions_and_the_reason_for_each_edge() {
+fn cycle_report_explains_each_edge() {
     let history = [
         both(2),
         tx(1, 3, 90).delete(1).commit(7),
@@ -101,7 +100,7 @@ fn a_cycle_is_told_with_its_transactions_and_the_reason_for_each_edge() {
 }
 
 #[test]
-fn a_cycle_has_as_few_transactions_as_can_be_however_much_happened_meanwhile() {
+fn reported_cycle_is_minimal() {
     let mut history = vec![both(2), tx(1, 3, 4).write(1, 11).commit(2)];
     history.extend((5..50).map(|turn| tx(2, turn * 2, turn * 2 + 1).read(1, 11)));
     history.push(tx(3, 200, 201).read(1, 10));
@@ -111,6 +110,6 @@ fn a_cycle_has_as_few_transactions_as_can_be_however_much_happened_meanwhile() {
 
 #[test]
 #[should_panic(expected = "10 is written to 1 by two transactions")]
-fn values_that_say_nothing_are_refused() {
+fn duplicate_values_panic() {
     drop(check(&[both(2), tx(1, 3, 4).write(1, 10).commit(2)]));
 }

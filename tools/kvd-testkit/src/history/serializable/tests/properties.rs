@@ -1,5 +1,5 @@
-//! Random histories of transactions: those of a correct store are accepted, damaged ones are rejected, and small ones are
-//! judged as by a search through all orders, which knows neither positions nor cycles.
+//! Property tests of the serializability checker. It must accept correct histories, reject corrupted ones, and agree
+//! with a brute-force search on small ones.
 
 use std::collections::HashMap;
 
@@ -11,8 +11,8 @@ use super::*;
 
 const KEYS: u64 = 4;
 
-/// A random transaction: what it is, which keys it reads, which it writes or deletes, whether revisions are told, and how
-/// far its interval reaches before and after the instant of its effect.
+/// A random transaction: its kind, the keys that it reads, writes and deletes, whether its revisions are reported, and
+/// how far its interval extends before and after its commit point.
 type Draft = (u8, u8, u8, u8, bool, u64, u64);
 
 fn drafts(count: std::ops::Range<usize>) -> impl Strategy<Value = Vec<Draft>> {
@@ -24,14 +24,15 @@ fn keys_of(bits: u8) -> impl Iterator<Item = u64> {
     (0..KEYS).filter(move |key| bits & 1 << key != 0)
 }
 
-/// A correct store's history of these, each taking effect at a multiple of 10. With `is_told` all is answered.
+/// Executes the transactions on a correct store and returns the history. With `is_told`, all outcomes and revisions are
+/// known.
 fn execute(drafts: &[Draft], is_told: bool) -> Vec<Record<Transaction>> {
     let mut state: HashMap<u64, (u64, u64)> = HashMap::new();
     let mut last = 0;
     let mut history = Vec::new();
     for (&(kind, reads, writes, deletes, says, before, after), turn) in drafts.iter().zip(100u64..) {
         let says = says || is_told;
-        // Each has a process of its own: those of one process must keep their order.
+        // Use a separate process for each transaction, so that no process order applies.
         let mut record = tx(turn as u32, turn * 10 - before, turn * 10 + after);
         for key in keys_of(reads) {
             record = match state.get(&key) {
@@ -56,7 +57,7 @@ fn execute(drafts: &[Draft], is_told: bool) -> Vec<Record<Transaction>> {
             (true, 3..8) => record.mode(Mode::Update).claims(last),
             (true, _) => record,
         };
-        // Of two that are lost, one was done.
+        // Half of the transactions with an unknown outcome take effect.
         let is_done =
             is_writer && record.operation.outcome != Outcome::Aborted && (kind < 128 || response(&record).is_some());
         if is_done {
@@ -74,7 +75,7 @@ fn execute(drafts: &[Draft], is_told: bool) -> Vec<Record<Transaction>> {
     history
 }
 
-/// Commits with what they wrote to a key, in the order of their revisions.
+/// Returns the commits that wrote a key and their values, in revision order.
 fn writers(history: &[Record<Transaction>], key: u64) -> Vec<(u64, usize, Option<u64>)> {
     let mut writers: Vec<_> = history
         .iter()
@@ -90,14 +91,14 @@ fn writers(history: &[Record<Transaction>], key: u64) -> Vec<(u64, usize, Option
 
 proptest! {
     #[test]
-    fn what_a_correct_store_answers_is_accepted(drafts in drafts(0..80), is_told in any::<bool>()) {
+    fn correct_histories_are_accepted(drafts in drafts(0..80), is_told in any::<bool>()) {
         let history = execute(&drafts, is_told);
         let found = check(&history);
         prop_assert!(found.is_ok(), "{}", found.unwrap_err());
     }
 
     #[test]
-    fn a_version_that_was_overwritten_before_the_read_began_is_rejected(drafts in drafts(30..80), pick in any::<Index>()) {
+    fn stale_read_is_rejected(drafts in drafts(30..80), pick in any::<Index>()) {
         let mut history = execute(&drafts, true);
         let mut stale = Vec::new();
         for key in 0..KEYS {
@@ -109,7 +110,7 @@ proptest! {
             }
         }
         let &(reader, key, value) = pick.get(&stale);
-        // An absence may come back; then the read is not stale.
+        // The key may be deleted again later, so reading it as absent is not necessarily stale.
         prop_assume!(value.is_some());
         let transaction = &mut history[reader].operation;
         transaction.reads.retain(|(read, _)| *read != key);
@@ -118,7 +119,7 @@ proptest! {
     }
 
     #[test]
-    fn a_key_that_is_absent_but_never_was_since_is_rejected(drafts in drafts(30..80), pick in any::<Index>()) {
+    fn missed_existing_key_is_rejected(drafts in drafts(30..80), pick in any::<Index>()) {
         let mut history = execute(&drafts, true);
         let mut wrong = Vec::new();
         for key in 0..KEYS {
@@ -126,7 +127,7 @@ proptest! {
             for (reader, record) in history.iter().enumerate() {
                 let before = |&&(_, writer, _): &&(u64, usize, Option<u64>)| history[writer].responded < Some(record.invoked);
                 let since = writers.iter().rev().skip_while(|writer| !before(writer)).count();
-                // The last write that was over, and all that may have been done since.
+                // Consider the last completed write and all writes that may have followed it.
                 let from = since.saturating_sub(1);
                 let is_present = since > 0 && writers[from..].iter().all(|(_, _, value)| value.is_some());
                 wrong.extend(is_present.then_some((reader, key)));
@@ -141,7 +142,7 @@ proptest! {
     }
 
     #[test]
-    fn half_of_a_commit_is_rejected(drafts in drafts(30..80), pick in any::<Index>()) {
+    fn partially_visible_commit_is_rejected(drafts in drafts(30..80), pick in any::<Index>()) {
         let mut history = execute(&drafts, true);
         let mut halves = Vec::new();
         for (writer, record) in history.iter().enumerate() {
@@ -162,7 +163,7 @@ proptest! {
     }
 
     #[test]
-    fn a_revision_that_is_off_by_one_is_rejected(drafts in drafts(30..80), pick in any::<Index>(), at_commit in any::<bool>()) {
+    fn off_by_one_revision_is_rejected(drafts in drafts(30..80), pick in any::<Index>(), at_commit in any::<bool>()) {
         let mut history = execute(&drafts, true);
         let mut revisions: Vec<&mut u64> = Vec::new();
         for record in &mut history {
@@ -173,7 +174,7 @@ proptest! {
                 _ => revisions.extend(reads.iter_mut().filter_map(|(_, found)| found.as_mut()?.revision.as_mut())),
             }
         }
-        // The last commit may well be given a higher one, if nobody says that he saw it.
+        // Skip the last commit: raising its revision is valid if no reader reports it.
         revisions.truncate(revisions.len().saturating_sub(usize::from(at_commit)));
         prop_assume!(!revisions.is_empty());
         let at = pick.index(revisions.len());
@@ -182,9 +183,8 @@ proptest! {
     }
 }
 
-/// A transaction of a small history with any answers: which keys it reads and whose writes it is said to have seen there,
-/// its writes, whether it has a revision or claims one, whether its outcome is known, whether its reads were told
-/// revisions, and how far its interval reaches.
+/// A transaction with arbitrary results: the keys that it reads and the writers that it observes, its writes, whether
+/// it has a revision, whether its outcome is known, whether its reads report revisions, and the extent of its interval.
 type Guess = (Vec<(u64, usize)>, Vec<(u64, bool)>, bool, bool, bool, u64, u64);
 
 fn guesses(unknown: f64) -> impl Strategy<Value = Vec<Guess>> {
@@ -231,9 +231,9 @@ fn guessed(guesses: &[Guess]) -> Vec<Record<Transaction>> {
     history
 }
 
-/// Whether some order explains the history, by trying them all.
+/// Checks strict serializability by trying every order.
 fn brute_force(history: &[Record<Transaction>]) -> bool {
-    // Revisions as they were answered or as anybody was told.
+    // Collect each commit's revision from its own response or from its readers.
     let mut revisions: Vec<Option<u64>> = history
         .iter()
         .map(|record| match outcome(record) {
@@ -296,13 +296,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
-    fn the_checker_agrees_with_trying_all_orders_when_all_is_known(guesses in guesses(0.0)) {
+    fn checker_agrees_with_brute_force_when_all_outcomes_are_known(guesses in guesses(0.0)) {
         let history = guessed(&guesses);
         prop_assert_eq!(check(&history).is_ok(), brute_force(&history), "{}", shown(&history));
     }
 
     #[test]
-    fn the_checker_accuses_nobody_whom_some_order_explains(guesses in guesses(0.3)) {
+    fn checker_has_no_false_positives_with_unknown_outcomes(guesses in guesses(0.3)) {
         let history = guessed(&guesses);
         prop_assert!(check(&history).is_ok() || !brute_force(&history), "{}{}", shown(&history), check(&history).unwrap_err());
     }
