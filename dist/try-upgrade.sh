@@ -39,5 +39,5 @@ fi
 if [[ $only != release ]]; then
     build_commit "$first"
     cargo build --profile quick --locked -p kvd -p kvcli --features kvd/next --target-dir "$target/next"
-    upgrade --logs 'an entry of the next version' --versions "$target/release-$first/quick,$current,$target/next/quick"
+    upgrade --logs 'entry of the next version' --versions "$target/release-$first/quick,$current,$target/next/quick"
 fi
