@@ -21,7 +21,7 @@ pub enum Error {
     BadUrl {
         /// The URL as the caller supplied it.
         url: String,
-        /// What is wrong with the URL and how to fix it.
+        /// A description of the problem and how to fix it.
         reason: &'static str,
     },
     /// The blocking client could not set up its runtime or signal handler, for example because file descriptors ran
@@ -128,7 +128,7 @@ pub enum Error {
         address: String,
         /// Whether the request was a write. If so, it may or may not have been applied.
         is_write: bool,
-        /// What is wrong with the response.
+        /// A description of the problem with the response.
         reason: String,
     },
 }

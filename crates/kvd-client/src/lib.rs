@@ -64,7 +64,7 @@
 //!
 //! | Task | Methods |
 //! |---|---|
-//! | Read, write or delete keys | [`get`](Client::get), [`set`](Client::set), [`delete`](Client::delete), and their `_many` forms |
+//! | Read, write or delete | [`get`](Client::get), [`set`](Client::set), [`delete`](Client::delete), and their `_many` forms |
 //! | Use a condition, TTL or content type | [`set_with`](Client::set_with), [`delete_with`](Client::delete_with) |
 //! | Modify a value atomically | [`increment`](Client::increment), [`append`](Client::append) |
 //! | Manage expiry | [`expire`](Client::expire), [`persist`](Client::persist), [`ttl`](Client::ttl) |

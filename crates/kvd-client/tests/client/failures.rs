@@ -1,5 +1,5 @@
-//! When no answer comes, callers must know what that means: whether anything was sent, whether a write may have happened, and
-//! whether trying again is safe. The worst a client can do is to send a write twice, or to call an unknown outcome a failure.
+//! Tests that a failed request reports whether it was sent, whether a write may have been applied, and whether a retry
+//! is safe. The client must never send a write twice or report an unknown outcome as a definite failure.
 
 use std::net::TcpListener;
 use std::time::Duration;
@@ -12,18 +12,18 @@ fn client(fake: &Fake) -> Client {
 }
 
 #[tokio::test]
-async fn no_server_is_not_reachable_and_nothing_was_sent() {
+async fn unreachable_server_is_a_retryable_error() {
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let error = Client::new(&format!("http://{closed}")).unwrap().set("k", "v").await.unwrap_err();
     assert!(matches!(error, Error::NotReachable { .. }), "{error:?}");
     assert!(error.is_retryable() && !error.outcome_is_unknown());
-    assert_eq!(error.to_string(), format!("no kvd server can be reached at http://{closed}"));
+    assert_eq!(error.to_string(), format!("cannot reach a kvd server at http://{closed}"));
     let cause = std::error::Error::source(&error).unwrap().to_string();
     assert!(cause.contains("refused"), "{cause}");
 }
 
 #[tokio::test]
-async fn a_write_whose_connection_dies_has_an_unknown_outcome_and_is_sent_once() {
+async fn write_on_lost_connection_has_unknown_outcome_and_is_not_resent() {
     let fake = Fake::start(vec![vec![Then::Close], vec![created()]]);
     let error = client(&fake).set("k", "v").await.unwrap_err();
     assert!(matches!(error, Error::ConnectionLost { is_write: true, .. }), "{error:?}");
@@ -33,7 +33,7 @@ async fn a_write_whose_connection_dies_has_an_unknown_outcome_and_is_sent_once()
 }
 
 #[tokio::test]
-async fn a_write_that_dies_on_a_kept_alive_connection_is_sent_once_too() {
+async fn write_on_lost_pooled_connection_is_not_resent() {
     let fake = Fake::start(vec![vec![value("v"), Then::Close], vec![created()]]);
     let client = client(&fake);
     client.get("k").await.unwrap();
@@ -44,7 +44,7 @@ async fn a_write_that_dies_on_a_kept_alive_connection_is_sent_once_too() {
 }
 
 #[tokio::test]
-async fn a_read_whose_connection_dies_may_be_repeated() {
+async fn read_on_lost_connection_is_retryable() {
     let fake = Fake::start(vec![vec![Then::Close]]);
     let error = client(&fake).get("k").await.unwrap_err();
     assert!(matches!(error, Error::ConnectionLost { is_write: false, .. }), "{error:?}");
@@ -52,11 +52,11 @@ async fn a_read_whose_connection_dies_may_be_repeated() {
 }
 
 #[tokio::test]
-async fn a_connection_that_the_server_closed_between_requests_is_replaced() {
+async fn closed_idle_connection_is_replaced() {
     let fake = Fake::start(vec![vec![value("v")], vec![created()]]);
     let client = client(&fake);
     client.get("k").await.unwrap();
-    // The runtime must look at its sockets after the close, or the client can't know of it.
+    // The runtime must poll its sockets after the close, or the client cannot notice it.
     tokio::task::spawn_blocking(move || fake.closed.recv()).await.unwrap().unwrap();
     tokio::task::yield_now().await;
     assert!(client.set("k", "v").await.unwrap().created);
@@ -65,17 +65,17 @@ async fn a_connection_that_the_server_closed_between_requests_is_replaced() {
 }
 
 #[tokio::test]
-async fn an_answer_that_takes_too_long_is_a_timeout() {
+async fn slow_response_times_out() {
     let fake = Fake::start(vec![vec![Then::Hang]]);
     let client = Client::builder(&fake.url).request_timeout(Duration::from_millis(20)).build().unwrap();
     let error = client.delete("k").await.unwrap_err();
     assert!(matches!(error, Error::Timeout { is_write: true, .. }), "{error:?}");
     assert!(error.outcome_is_unknown());
-    assert!(error.to_string().contains("did not answer within 20ms; whether the change was made is not known"));
+    assert!(error.to_string().contains("did not respond within 20ms; the write may or may not have been applied"));
 }
 
 #[tokio::test]
-async fn an_answer_cut_short_is_a_lost_connection_not_a_short_value() {
+async fn truncated_response_is_a_lost_connection() {
     let cut = b"HTTP/1.1 200 OK\r\netag: \"e1b2c3d4-42\"\r\ncontent-length: 10\r\n\r\nhalf".to_vec();
     let fake = Fake::start(vec![vec![Then::Answer(cut)]]);
     let error = client(&fake).get("k").await.unwrap_err();
@@ -83,10 +83,10 @@ async fn an_answer_cut_short_is_a_lost_connection_not_a_short_value() {
 }
 
 #[tokio::test]
-async fn something_that_is_no_kvd_is_told_apart() {
+async fn response_from_another_service_is_rejected() {
     for (bytes, part) in [
-        (answer("200 OK", "", "<html>"), "entity tag"),
-        (answer("200 OK", "etag: \"abc\"\r\n", "<html>"), "entity tag"),
+        (answer("200 OK", "", "<html>"), "ETag header"),
+        (answer("200 OK", "etag: \"abc\"\r\n", "<html>"), "ETag header"),
         (Then::Answer(b"SSH-2.0-OpenSSH_9.9\r\n".to_vec()), "HTTP"),
     ] {
         let fake = Fake::start(vec![vec![bytes]]);
@@ -97,7 +97,7 @@ async fn something_that_is_no_kvd_is_told_apart() {
 }
 
 #[tokio::test]
-async fn only_a_404_of_kvd_means_that_the_key_is_missing() {
+async fn only_404_with_revision_means_missing_key() {
     let revision = "kvd-revision: 7\r\n";
     let fake = Fake::start(vec![vec![
         answer("404 Not Found", "content-type: text/html\r\n", "<html>"),
@@ -112,15 +112,15 @@ async fn only_a_404_of_kvd_means_that_the_key_is_missing() {
 }
 
 #[tokio::test]
-async fn a_refusal_without_reasons_is_told_by_its_status() {
+async fn error_without_problem_details_reports_its_status() {
     let fake = Fake::start(vec![vec![answer("414 URI Too Long", "", "")]]);
     let error = client(&fake).get("k").await.unwrap_err();
     assert_eq!((error.status().unwrap().as_u16(), error.code()), (414, None));
-    assert_eq!(error.to_string(), "the server answered 414 URI Too Long");
+    assert_eq!(error.to_string(), "the server returned 414 URI Too Long");
 }
 
 #[tokio::test]
-async fn a_failure_behind_which_a_write_may_have_happened_says_so() {
+async fn server_errors_report_whether_the_outcome_is_unknown() {
     let json = "content-type: application/problem+json\r\n";
     let problem = |status: u16, code: &str| {
         format!(
@@ -148,7 +148,7 @@ async fn a_failure_behind_which_a_write_may_have_happened_says_so() {
 }
 
 #[tokio::test]
-async fn a_refusal_brings_its_reasons() {
+async fn error_response_exposes_problem_details() {
     let problem = r#"{"type":"about:blank","title":"Precondition failed","status":412,"code":"precondition-failed",
         "retryable":false,"detail":"1 of 1 items failed their condition; nothing was changed","request_id":"r1",
         "errors":[{"key":"k","have":"e1b2c3d4-50"}]}"#;

@@ -1,4 +1,5 @@
-//! The client against a scripted server: what it sends, and what it makes of answers that are missing, broken or foreign.
+//! Tests the client against a scripted server: the requests that it sends, and how it handles missing, broken or
+//! non-kvd responses.
 
 mod failures;
 mod members;

@@ -1,5 +1,5 @@
-//! Several addresses: a server that can't do anything now costs a request nothing but time, and no write is ever sent to a second
-//! server where the first one may have carried it out.
+//! Tests failover between several addresses. An unavailable server only delays a request, and a write is never resent
+//! if the first server may have executed it.
 
 use std::net::TcpListener;
 
@@ -7,7 +7,7 @@ use crate::support::{Fake, Then, answer, created, value};
 use futures_util::stream;
 use kvd_client::{Client, Error, Import, WatchOptions, Watched};
 
-/// The URL of a server that is gone.
+/// Returns a URL on which no server is listening.
 fn gone() -> String {
     format!("http://{}", TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap())
 }
@@ -28,12 +28,12 @@ fn lines(fake: &Fake) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn the_next_server_is_asked_where_one_is_gone_or_did_nothing() {
+async fn client_fails_over_from_unreachable_or_unavailable_servers() {
     for code in ["loading", "closed", "no-leader"] {
         let (first, second) = (Fake::ready(vec![vec![refusal(code)]]), Fake::ready(vec![vec![created(), value("v")]]));
         let client = client(&[&first.url, &gone(), &second.url]);
         client.set("k", "v").await.unwrap();
-        // A clone knows which one has answered.
+        // A clone shares the choice of preferred server.
         assert_eq!(client.clone().get("k").await.unwrap().unwrap().bytes, "v");
         assert_eq!(lines(&first), ["PUT /v1/keys/k"]);
         assert_eq!(lines(&second), ["PUT /v1/keys/k", "GET /v1/keys/k"]);
@@ -41,14 +41,14 @@ async fn the_next_server_is_asked_where_one_is_gone_or_did_nothing() {
 }
 
 #[tokio::test]
-async fn an_answer_to_head_needs_no_reason() {
+async fn head_fails_over_on_503_without_a_body() {
     let first = Fake::ready(vec![vec![Then::Answer(b"HTTP/1.1 503 Service Unavailable\r\n\r\n".to_vec())]]);
     let second = Fake::ready(vec![vec![value("")]]);
     assert!(client(&[&first.url, &second.url]).head("k").await.unwrap().is_some());
 }
 
 #[tokio::test]
-async fn a_refusal_that_another_server_would_repeat_is_the_answer() {
+async fn non_transient_error_does_not_fail_over() {
     let (first, second) = (Fake::ready(vec![vec![refusal("memory-full")]]), Fake::ready(vec![vec![created()]]));
     let error = client(&[&first.url, &second.url]).set("k", "v").await.unwrap_err();
     assert_eq!((error.code(), error.to_string().as_str()), (Some("memory-full"), "it is memory-full"));
@@ -56,7 +56,7 @@ async fn a_refusal_that_another_server_would_repeat_is_the_answer() {
 }
 
 #[tokio::test]
-async fn a_write_that_may_have_happened_is_not_sent_elsewhere_but_the_next_request_is() {
+async fn write_with_unknown_outcome_is_not_resent_but_next_request_fails_over() {
     let (first, second) = (Fake::ready(vec![vec![Then::Close]]), Fake::ready(vec![vec![value("v")]]));
     let client = client(&[&first.url, &second.url]);
     let error = client.set("k", "v").await.unwrap_err();
@@ -66,10 +66,11 @@ async fn a_write_that_may_have_happened_is_not_sent_elsewhere_but_the_next_reque
 }
 
 #[tokio::test]
-async fn a_commit_whose_answer_got_lost_is_asked_for_elsewhere() {
+async fn lost_commit_is_resent_to_another_server() {
     let commit = r#"{"revision":43}"#;
     let first = Fake::ready(vec![vec![Then::Close]]);
-    // The first one was the leader. That the second one did nothing says nothing of what the first one did.
+    // The first server was the leader. A transient error from the second server does not reveal whether the first one
+    // committed.
     let committed = answer("200 OK", "content-type: application/json\r\n", commit);
     let second = Fake::ready(vec![vec![refusal("no-leader"), committed]]);
     let tx = client(&[&first.url, &second.url]).within(&"0".repeat(32)).unwrap();
@@ -78,14 +79,14 @@ async fn a_commit_whose_answer_got_lost_is_asked_for_elsewhere() {
 }
 
 #[tokio::test]
-async fn where_none_is_left_the_error_names_all_with_their_reasons() {
+async fn error_lists_every_server_when_all_fail() {
     let (one, other) = (gone(), gone());
     let error = client(&[&one, &other]).set("k", "v").await.unwrap_err();
     let Error::NotReachable { source, .. } = &error else { panic!("{error:?}") };
     let refused = "Connection refused (os error 111)";
     assert_eq!(
         format!("{error}: {source}"),
-        format!("no kvd server can be reached at {one}: {refused}; {other}: {refused}")
+        format!("cannot reach a kvd server at {one}: {refused}; {other}: {refused}")
     );
 
     let there = Fake::ready(vec![vec![refusal("no-leader")]]);
@@ -93,12 +94,12 @@ async fn where_none_is_left_the_error_names_all_with_their_reasons() {
     assert!(error.is_retryable() && !error.outcome_is_unknown() && error.code() == Some("no-leader"), "{error:?}");
     assert_eq!(
         error.to_string(),
-        format!("no server can do this now: {}: it is no-leader; {one}: {refused}", there.url)
+        format!("no server can handle the request now: {}: it is no-leader; {one}: {refused}", there.url)
     );
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_at_the_next_server() {
+async fn watch_resumes_on_the_next_server() {
     let stream = |revision: u64| {
         let head = "HTTP/1.1 200 OK\r\nkvd-store: e1b2c3d4\r\nkvd-revision: 40\r\nconnection: close\r\n\r\n";
         let data = format!(r#"{{"revision":{revision},"events":[{{"op":"delete","key":"k"}}]}}"#);
@@ -116,7 +117,7 @@ async fn a_watch_goes_on_at_the_next_server() {
 }
 
 #[tokio::test]
-async fn a_file_that_can_be_sent_once_goes_to_a_server_that_is_there() {
+async fn import_probes_for_a_ready_server_first() {
     let there = Fake::start(vec![vec![answer("200 OK", "", ""), refusal("memory-full"), Then::Close]]);
     let file = stream::iter([Ok("{}".into())]);
     let error = client(&[&gone(), &there.url]).import(Import::default(), file).await.unwrap_err();

@@ -1,5 +1,5 @@
-//! What goes over the wire. Keys are any bytes, and URLs are rewritten by whoever handles them: `..` and `//` vanish, `%2F`
-//! becomes a slash. So each key must arrive in a form that nobody touches, on a connection that is used again.
+//! Tests the requests that the client sends. Proxies and URL libraries normalize `..`, `//` and `%2F`, so each key must
+//! be encoded in a form that they leave unchanged.
 
 use crate::support::{Fake, Seen, Then, created, value};
 use kvd_client::{Client, Command, Condition, ContentType, Epoch, Etag, Key, Revision, Set, Ttl, Txn, blocking};
@@ -11,7 +11,7 @@ async fn seen_of_get(key: &[u8]) -> Seen {
 }
 
 #[tokio::test]
-async fn every_key_travels_in_the_form_that_survives() {
+async fn keys_are_encoded_to_survive_url_normalization() {
     for (key, line) in [
         (&b"plain"[..], "GET /v1/keys/plain HTTP/1.1"),
         (b"a/b", "GET /v1/keys/a/b HTTP/1.1"),
@@ -31,23 +31,23 @@ async fn every_key_travels_in_the_form_that_survives() {
 }
 
 #[tokio::test]
-async fn a_key_too_long_for_a_url_travels_in_a_batch_of_one() {
+async fn key_too_long_for_a_url_is_sent_in_a_batch() {
     let key = vec![b'k'; 65_536];
     let seen = seen_of_get(&key).await;
     assert_eq!(seen.line, "POST /v1/mget HTTP/1.1");
     assert!(seen.headers.contains(&"content-type: application/cbor".to_owned()), "{:?}", seen.headers);
-    assert!(seen.body.windows(key.len()).any(|part| part == key), "the key's bytes, as they are");
+    assert!(seen.body.windows(key.len()).any(|part| part == key), "the body contains the unescaped key");
 }
 
 #[tokio::test]
-async fn a_key_above_64_kib_is_refused_before_anything_is_sent() {
+async fn key_over_64_kib_is_rejected_before_sending() {
     let client = Client::new("http://127.0.0.1:1").unwrap();
     let error = client.get(vec![0; 65_537]).await.unwrap_err();
-    assert_eq!(error.to_string(), "a key has at most 65536 bytes, this one has 65537");
+    assert_eq!(error.to_string(), "a key may have at most 65536 bytes, found 65537");
 }
 
 #[tokio::test]
-async fn conditions_travel_as_headers_or_in_a_batch() {
+async fn conditions_are_sent_as_headers_or_in_a_batch() {
     let etag = Etag { epoch: Epoch(0xe1b2_c3d4), revision: Revision(7) };
     for (condition, expected) in [
         (Condition::Always, None),
@@ -74,7 +74,7 @@ async fn conditions_travel_as_headers_or_in_a_batch() {
 }
 
 #[test]
-fn an_empty_value_is_sent_with_its_length_and_connections_are_kept() {
+fn empty_value_has_content_length_and_connection_is_reused() {
     let fake = Fake::start(vec![vec![created(), value(""), value("v")]]);
     let client = blocking::Client::new(Client::new(&fake.url).unwrap()).unwrap();
     assert!(client.set("k", "").unwrap().created);
@@ -87,7 +87,7 @@ fn an_empty_value_is_sent_with_its_length_and_connections_are_kept() {
 }
 
 #[tokio::test]
-async fn each_verb_has_its_request() {
+async fn each_method_sends_the_expected_request() {
     async fn seen<F: Future<Output = ()>>(call: impl FnOnce(Client) -> F) -> (String, Seen) {
         let fake = Fake::start(vec![vec![Then::Close]]);
         call(Client::new(&fake.url).unwrap()).await;
@@ -125,7 +125,7 @@ async fn each_verb_has_its_request() {
 }
 
 #[tokio::test]
-async fn a_time_to_live_travels_as_a_header_and_comes_back_as_one() {
+async fn ttl_is_sent_and_received_in_a_header() {
     for (ttl, expected) in [
         (Ttl::Default, None),
         (Ttl::None, Some("kvd-ttl: none")),

@@ -1,47 +1,47 @@
-//! A server that says what a test wants it to say, byte for byte, and remembers what it was sent.
+//! A mock HTTP server that sends scripted responses and records the requests that it receives.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 
-/// What a connection does with the next request.
+/// The mock server's reaction to the next request on a connection.
 #[derive(Clone, Debug)]
 pub(crate) enum Then {
-    /// Answers with these bytes.
+    /// Responds with these bytes.
     Answer(Vec<u8>),
-    /// Closes without a word.
+    /// Closes the connection without responding.
     Close,
-    /// Says nothing until the test is over.
+    /// Never responds.
     Hang,
 }
 
-/// A request as it arrived.
+/// A recorded request.
 #[derive(Debug)]
 pub(crate) struct Seen {
-    /// Which connection it came on, counted from 0.
+    /// The zero-based index of the connection on which the request arrived.
     pub(crate) connection: usize,
-    /// `GET /v1/keys/a HTTP/1.1`
+    /// The request line, such as `GET /v1/keys/a HTTP/1.1`.
     pub(crate) line: String,
-    /// In lower case, `name: value`.
+    /// The header lines in lower case, formatted as `name: value`.
     pub(crate) headers: Vec<String>,
-    /// The body.
     pub(crate) body: Vec<u8>,
 }
 
-/// The server. It ends with the test's process.
+/// The mock server. Its thread exits with the test process at the latest.
 #[derive(Debug)]
 pub(crate) struct Fake {
-    /// `http://127.0.0.1:port`
+    /// The server's URL, in the form `http://127.0.0.1:port`.
     pub(crate) url: String,
-    /// Requests in the order they came.
+    /// The recorded requests in arrival order.
     pub(crate) seen: Receiver<Seen>,
-    /// A word for each connection that has been closed.
+    /// Receives one message for each connection that the server closes.
     pub(crate) closed: Receiver<()>,
 }
 
 impl Fake {
-    /// Serves one connection after the other, each along its script, then closes it and in the end the listener.
+    /// Starts a server that accepts one connection at a time, runs that connection's script and closes it. It stops
+    /// listening after the last script.
     pub(crate) fn start(connections: Vec<Vec<Then>>) -> Fake {
         Fake::launch(connections, None)
     }
@@ -76,7 +76,7 @@ fn serve(stream: &TcpStream, connection: usize, script: Vec<Then>, readyz: Optio
                 None => break seen,
             }
         };
-        // The test may have seen enough.
+        // The test may already have dropped the receiver.
         let _ = sender.send(seen);
         match then {
             Then::Answer(bytes) => writer.write_all(&bytes).unwrap(),
@@ -105,18 +105,18 @@ fn read(reader: &mut BufReader<&TcpStream>, connection: usize) -> Option<Seen> {
     Some(Seen { connection, line: lines.remove(0), headers, body })
 }
 
-/// An answer with a body and headers.
+/// Builds a response with the given status, headers and body.
 pub(crate) fn answer(status: &str, headers: &str, body: &str) -> Then {
     let head = format!("HTTP/1.1 {status}\r\n{headers}content-length: {}\r\n\r\n", body.len());
     Then::Answer([head.as_bytes(), body.as_bytes()].concat())
 }
 
-/// A value at revision 42.
+/// Builds the response to a GET of a value at revision 42.
 pub(crate) fn value(body: &str) -> Then {
     answer("200 OK", "etag: \"e1b2c3d4-42\"\r\nkvd-revision: 42\r\n", body)
 }
 
-/// A set that created a key at revision 42.
+/// Builds the response to a PUT that created a key at revision 42.
 pub(crate) fn created() -> Then {
     answer("201 Created", "etag: \"e1b2c3d4-42\"\r\nkvd-revision: 42\r\n", "")
 }

@@ -1,5 +1,5 @@
-//! Interactive transactions, where things go wrong: a conflict must run the body again, and nothing else may; an answer to a
-//! commit that got lost must neither become a second commit nor be called a failure.
+//! Tests failure handling in interactive transactions. Only a conflict may rerun the body. A lost commit response must
+//! neither cause a second commit nor be reported as a definite failure.
 
 use std::cell::Cell;
 
@@ -39,7 +39,7 @@ fn conflict() -> Then {
     problem(409, "conflict", true)
 }
 
-/// What was asked for, as `METHOD path`, and in which transaction.
+/// Returns the recorded requests as `METHOD path`, followed by `inside` if they carried the transaction ID.
 fn lines(fake: &Fake) -> Vec<String> {
     let shown = |seen: crate::support::Seen| {
         let line = seen.line.trim_end_matches(" HTTP/1.1").replace(ID, "ID");
@@ -49,12 +49,12 @@ fn lines(fake: &Fake) -> Vec<String> {
     fake.seen.try_iter().map(shown).collect()
 }
 
-/// Copies a key in a transaction, and counts how often it was tried.
+/// Copies a key in a transaction, and counts how many times the body runs.
 async fn copy(client: &Client, runs: &Cell<u32>) -> Result<u32, Error> {
     client
         .update(|tx| async move {
             runs.set(runs.get() + 1);
-            let value = tx.get("a").await?.expect("the script has it");
+            let value = tx.get("a").await?.expect("the mock server returns a value");
             tx.set("b", value.bytes).await?;
             Ok(runs.get())
         })
@@ -62,7 +62,7 @@ async fn copy(client: &Client, runs: &Cell<u32>) -> Result<u32, Error> {
 }
 
 #[tokio::test]
-async fn an_update_begins_runs_inside_and_commits() {
+async fn update_begins_runs_body_and_commits() {
     let fake = Fake::start(vec![vec![begun(), value("v"), created(), committed()]]);
     let runs = Cell::new(0);
     assert_eq!(copy(&client(&fake), &runs).await.unwrap(), 1);
@@ -71,7 +71,7 @@ async fn an_update_begins_runs_inside_and_commits() {
 }
 
 #[tokio::test]
-async fn a_conflict_at_the_commit_or_before_it_runs_the_body_again_in_a_new_transaction() {
+async fn conflict_reruns_body_in_a_new_transaction() {
     let at_commit = vec![begun(), value("v"), created(), conflict(), begun(), value("v"), created(), committed()];
     let before = vec![begun(), value("v"), conflict(), aborted(), begun(), value("v"), created(), committed()];
     for script in [at_commit, before] {
@@ -82,7 +82,7 @@ async fn a_conflict_at_the_commit_or_before_it_runs_the_body_again_in_a_new_tran
 }
 
 #[tokio::test]
-async fn a_conflict_is_not_tried_for_ever() {
+async fn conflict_retries_are_limited() {
     let once = [begun(), value("v"), created(), conflict()];
     let fake = Fake::start(vec![once.iter().cycle().take(4 * 30).cloned().collect()]);
     let runs = Cell::new(0);
@@ -92,7 +92,7 @@ async fn a_conflict_is_not_tried_for_ever() {
 }
 
 #[tokio::test]
-async fn an_error_of_the_body_rolls_back_and_is_not_tried_again() {
+async fn body_error_aborts_without_retry() {
     let fake = Fake::start(vec![vec![begun(), problem(413, "limit-exceeded", false), aborted()]]);
     let runs = Cell::new(0);
     let error = copy(&client(&fake), &runs).await.unwrap_err();
@@ -101,7 +101,7 @@ async fn an_error_of_the_body_rolls_back_and_is_not_tried_again() {
 }
 
 #[tokio::test]
-async fn a_commit_whose_answer_gets_lost_is_asked_for_again_and_the_body_does_not_run_again() {
+async fn lost_commit_is_resent_without_rerunning_body() {
     for again in [
         vec![committed()],
         vec![problem(409, "tx-busy", true), committed()],
@@ -120,35 +120,35 @@ async fn a_commit_whose_answer_gets_lost_is_asked_for_again_and_the_body_does_no
 }
 
 #[tokio::test]
-async fn a_lost_commit_that_was_a_conflict_runs_the_body_again() {
+async fn resent_commit_that_conflicts_reruns_body() {
     let again = vec![conflict(), begun(), value("v"), created(), committed()];
     let fake = Fake::start(vec![vec![begun(), value("v"), created(), Then::Close], again]);
     assert_eq!(copy(&client(&fake), &Cell::new(0)).await.unwrap(), 2);
 }
 
 #[tokio::test]
-async fn a_commit_that_nobody_knows_of_any_more_has_an_unknown_outcome() {
+async fn lost_commit_of_forgotten_transaction_has_unknown_outcome() {
     let gone = problem(410, "transaction-ended", false);
     let fake = Fake::start(vec![vec![begun(), value("v"), created(), Then::Close], vec![gone.clone()]]);
     let runs = Cell::new(0);
     let error = copy(&client(&fake), &runs).await.unwrap_err();
     assert!(matches!(error, Error::ConnectionLost { is_write: true, .. }) && error.outcome_is_unknown(), "{error:?}");
     assert_eq!(runs.get(), 1);
-    // Without a loss before it, it is the answer: the transaction was idle for too long.
+    // If no response was lost, 410 is definite: the transaction was idle for too long.
     let fake = Fake::start(vec![vec![begun(), value("v"), created(), gone]]);
     let error = copy(&client(&fake), &runs).await.unwrap_err();
     assert_eq!((error.code(), error.outcome_is_unknown()), (Some("transaction-ended"), false));
 }
 
 #[tokio::test]
-async fn a_server_with_too_many_transactions_is_asked_again() {
+async fn begin_is_retried_when_too_many_transactions_are_open() {
     let full = problem(429, "too-many-transactions", true);
     let fake = Fake::start(vec![vec![full.clone(), full, begun(), value("v"), created(), committed()]]);
     assert_eq!(copy(&client(&fake), &Cell::new(0)).await.unwrap(), 1);
 }
 
 #[tokio::test]
-async fn a_view_reads_inside_and_leaves_nothing_open() {
+async fn view_reads_in_a_transaction_and_aborts_it() {
     let fake = Fake::start(vec![vec![begun(), value("v"), value("w"), aborted()]]);
     let both = client(&fake)
         .view(|tx| async move {
@@ -163,7 +163,7 @@ async fn a_view_reads_inside_and_leaves_nothing_open() {
 }
 
 #[tokio::test]
-async fn an_append_inside_is_a_read_and_a_write() {
+async fn append_in_a_transaction_reads_then_writes() {
     let fake = Fake::start(vec![vec![begun(), value("ab"), created(), aborted()]]);
     let tx = client(&fake).begin(Mode::ReadWrite).await.unwrap();
     assert_eq!(tx.append("a", "cd").await.unwrap(), 4);
@@ -181,7 +181,7 @@ async fn an_update_can_be_spawned() {
     let spawned = tokio::spawn(async move {
         client
             .update(|tx| async move {
-                let value = tx.get("a").await?.expect("the script has it");
+                let value = tx.get("a").await?.expect("the mock server returns a value");
                 tx.set("b", value.bytes).await
             })
             .await
@@ -190,14 +190,14 @@ async fn an_update_can_be_spawned() {
 }
 
 #[test]
-fn the_blocking_client_does_the_same() {
+fn blocking_update_retries_after_conflict() {
     let script = vec![begun(), value("v"), created(), conflict(), begun(), value("v"), created(), committed()];
     let fake = Fake::start(vec![script]);
     let client = blocking::Client::new(client(&fake)).unwrap();
     let mut runs = 0;
     let outcome: Result<(), Error> = client.update(|tx| {
         runs += 1;
-        let value = tx.get("a")?.expect("the script has it");
+        let value = tx.get("a")?.expect("the mock server returns a value");
         tx.set("b", value.bytes).map(drop)
     });
     outcome.unwrap();
@@ -205,7 +205,7 @@ fn the_blocking_client_does_the_same() {
 }
 
 #[tokio::test]
-async fn a_transaction_goes_on_by_its_id_and_what_is_no_id_is_not_sent() {
+async fn transaction_is_attached_by_id_and_malformed_ids_are_rejected() {
     let fake = Fake::start(vec![vec![begun(), value("v"), aborted()]]);
     let client = client(&fake);
     let id = client.begin(Mode::ReadOnly).await.unwrap().id();
@@ -219,7 +219,7 @@ async fn a_transaction_goes_on_by_its_id_and_what_is_no_id_is_not_sent() {
 }
 
 #[tokio::test]
-async fn a_transaction_knows_from_answers_that_it_is_over() {
+async fn has_ended_reflects_server_responses() {
     let busy = || problem(409, "tx-busy", true);
     let gone = || problem(410, "transaction-ended", false);
     for (answers, is_over) in [

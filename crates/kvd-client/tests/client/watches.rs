@@ -1,5 +1,5 @@
-//! A watch must bring every event once, whatever breaks: it is resumed behind the last event that came whole, and says so when
-//! something is lost.
+//! Tests that a watch delivers each event exactly once. It resumes after the last complete event, and reports when
+//! events were lost.
 
 use crate::support::{Fake, Then, answer};
 use kvd_client::{Client, Error, Revision, WatchOptions, Watched};
@@ -7,7 +7,7 @@ use kvd_client::{Client, Error, Revision, WatchOptions, Watched};
 const HEAD: &str = "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\nkvd-store: e1b2c3d4\r\nkvd-revision: 40\r\n\
                     connection: close\r\n\r\n";
 
-/// A stream that ends behind these events.
+/// Builds a stream that closes after the given events.
 fn stream(events: &str) -> Vec<Then> {
     vec![Then::Answer(format!("{HEAD}{events}").into_bytes())]
 }
@@ -34,11 +34,11 @@ fn asked(fake: &Fake) -> Vec<(String, Option<String>)> {
 }
 
 #[tokio::test]
-async fn a_stream_that_breaks_is_resumed_behind_the_last_event_that_came_whole() {
+async fn broken_stream_resumes_after_last_complete_event() {
     let half = commit(43, "c");
     let events = [
         format!(": hello\nid: 40\n\n{}{}", commit(41, "a"), commit(42, "b")),
-        // Cut off within an event: its id has come, its data not.
+        // This stream is cut off after an event's ID but before its data.
         half[..half.find("data").unwrap()].to_owned(),
         format!("{}id: 50\n\n", commit(43, "c")),
         commit(51, "d"),
@@ -53,7 +53,7 @@ async fn a_stream_that_breaks_is_resumed_behind_the_last_event_that_came_whole()
 }
 
 #[tokio::test]
-async fn a_stream_that_breaks_before_its_first_event_goes_on_where_it_began() {
+async fn stream_broken_before_first_event_resumes_at_its_start() {
     let fake = Fake::start(vec![stream(""), stream(&commit(41, "a"))]);
     let mut watch = Client::new(&fake.url).unwrap().watch(WatchOptions::default());
     assert_eq!(revisions(&mut watch, 1).await, [41]);
@@ -64,19 +64,19 @@ async fn a_stream_that_breaks_before_its_first_event_goes_on_where_it_began() {
 }
 
 #[tokio::test]
-async fn a_reader_that_is_too_slow_is_told_and_goes_on_with_what_is_kept() {
+async fn slow_watcher_is_notified_and_resumes_at_oldest_revision() {
     let lagged = "event: lagged\ndata: {\"revision\":41,\"oldest\":90}\n\n";
     let fake = Fake::start(vec![stream(&(commit(41, "a") + lagged)), stream(&commit(90, "b"))]);
     let mut watch = Client::new(&fake.url).unwrap().watch(WatchOptions::default());
     assert_eq!(revisions(&mut watch, 1).await, [41]);
-    let Watched::Lagged(lagged) = watch.next().await.unwrap() else { panic!("not told") };
+    let Watched::Lagged(lagged) = watch.next().await.unwrap() else { panic!("expected a lagged event") };
     assert_eq!((lagged.revision, lagged.oldest), (Revision(41), Revision(90)));
     assert_eq!(revisions(&mut watch, 1).await, [90]);
     assert_eq!(asked(&fake)[1], ("GET /v1/watch?prefix=&from=90".to_owned(), None));
 }
 
 #[tokio::test]
-async fn what_is_no_longer_kept_and_a_server_that_was_never_there_are_errors_at_once() {
+async fn purged_revision_and_unreachable_server_fail_immediately() {
     let body =
         r#"{"type":"about:blank","title":"t","status":410,"code":"snapshot-too-old","retryable":false,"detail":"d"}"#;
     let gone = answer("410 Gone", "content-type: application/problem+json\r\n", body);
@@ -92,7 +92,7 @@ async fn what_is_no_longer_kept_and_a_server_that_was_never_there_are_errors_at_
 }
 
 #[tokio::test]
-async fn a_stream_does_not_go_on_in_another_store() {
+async fn watch_does_not_resume_on_a_different_store() {
     let other = format!("{}{}", HEAD.replace("e1b2c3d4", "0a0b0c0d"), commit(42, "not ours"));
     let unnamed = format!("{}{}", HEAD.replace("kvd-store", "store"), commit(42, "whose?"));
     let [other, unnamed] = [other, unnamed].map(|text| vec![Then::Answer(text.into_bytes())]);
@@ -105,12 +105,12 @@ async fn a_stream_does_not_go_on_in_another_store() {
         assert_eq!((watched.as_str(), found.as_str()), ("e1b2c3d4", "0a0b0c0d"));
     }
     assert!(matches!(watch.next().await, Err(Error::BadAnswer { .. })));
-    // The one that was watched is back.
+    // The original store is available again.
     assert_eq!(revisions(&mut watch, 1).await, [42]);
 }
 
 #[tokio::test]
-async fn an_event_that_is_none_of_kvds_is_an_error() {
+async fn malformed_event_is_an_error() {
     let fake = Fake::start(vec![stream("id: 1\nevent: commit\ndata: nonsense\n\n")]);
     let mut watch = Client::new(&fake.url).unwrap().watch(WatchOptions::default());
     assert!(matches!(watch.next().await, Err(Error::BadAnswer { is_write: false, .. })));

@@ -1,4 +1,4 @@
-//! Clients read the replies and error texts of scripts, so these must be those of Redis.
+//! Tests that script replies and error texts match those of Redis, because clients depend on them.
 
 use kvd_script::{Digest, Failure, Script};
 
@@ -6,7 +6,7 @@ use crate::rig::{LARGE, Rig, SMALL};
 
 /// Each script in the file is followed by the reply of redis-server 7.4.7.
 #[test]
-fn scripts_get_the_recorded_answers_of_redis() {
+fn script_replies_match_recorded_redis_replies() {
     let mut rig = Rig::new(SMALL);
     let lines: Vec<&str> = include_str!("answers.txt").lines().collect();
     let differences: Vec<String> = lines
@@ -36,7 +36,7 @@ fn the_clock_advances_during_a_run() {
 }
 
 #[test]
-fn a_wide_run_handles_the_values_that_overflow_a_normal_run() {
+fn wide_run_handles_argument_counts_that_overflow_a_normal_run() {
     let mut rig = Rig::new(LARGE);
     for count in (7_960..8_000).step_by(3) {
         for (call, expected) in [
@@ -93,7 +93,7 @@ fn every_type_of_reply_passes_through_a_script() {
 }
 
 #[test]
-fn the_host_gets_commands_and_log_lines() {
+fn host_receives_commands_and_log_lines() {
     let mut rig = Rig::new(SMALL);
     let script = "redis.pcall('x', KEYS[1], ARGV[1], 4, 5, 6, 7, 8, 0.5) redis.setresp(3) redis.call('ping')
                   redis.log(redis.LOG_WARNING, 'a', 1)";
@@ -102,7 +102,7 @@ fn the_host_gets_commands_and_log_lines() {
 }
 
 #[test]
-fn an_error_names_its_line_and_is_one_line() {
+fn error_is_a_single_line_with_the_line_number() {
     let mut rig = Rig::new(SMALL);
     assert!(rig.show("#!lua\n\nreturn redis.call('x')").ends_with("on @user_script:3."));
     assert!(rig.show("\nerror('a\\r\\nb')").starts_with("-ERR user_script:2: a  b script: "));
@@ -112,7 +112,7 @@ fn an_error_names_its_line_and_is_one_line() {
 }
 
 #[test]
-fn the_first_line_can_have_flags() {
+fn shebang_flags_are_parsed() {
     for (text, expected) in [
         ("return 1", Ok(false)),
         ("#!lua flags=\n", Ok(false)),
@@ -127,7 +127,7 @@ fn the_first_line_can_have_flags() {
 }
 
 #[test]
-fn a_digest_is_read_in_any_case() {
+fn digest_parsing_ignores_case() {
     let hex = "a9993e364706816aba3e25717850c26c9cd0d89d";
     assert_eq!(Digest::of(b"abc").to_string(), hex);
     assert_eq!(Digest::parse(hex.to_uppercase().as_bytes()), Some(Digest::of(b"abc")));

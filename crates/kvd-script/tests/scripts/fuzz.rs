@@ -1,12 +1,12 @@
-//! Seeded random input for our own parsers and for the functions that replace Lua's. Stock Lua is the reference
-//! where it has the function. Otherwise what was encoded must decode again.
+//! Fuzzes kvd's own parsers and its replacements for Lua's library functions with seeded random input. Functions that
+//! exist in stock Lua are compared against it, and codecs are checked by round trip.
 
 use fastrand::Rng;
 use mlua::{Lua, LuaString};
 
 use crate::rig::{LARGE, Rig, bulk};
 
-/// Prints values, so that equal tables give equal text.
+/// Lua code that formats values deterministically, so that equal tables produce equal text.
 const SHOW: &str = "local function show(...)
       local text = ''
       for i = 1, select('#', ...) do
@@ -21,7 +21,7 @@ const SHOW: &str = "local function show(...)
       return text
     end";
 
-/// Joins random pieces. `|` separates the pieces to choose from.
+/// Concatenates pieces chosen at random from the `|`-separated list `pieces`.
 fn mix(rng: &mut Rng, pieces: &str, count_max: usize) -> Vec<u8> {
     let pieces: Vec<&str> = pieces.split('|').collect();
     (0..rng.usize(..=count_max)).flat_map(|_| pieces[rng.usize(..pieces.len())].bytes()).collect()
@@ -77,7 +77,7 @@ fn strings_and_numbers_are_formatted_as_in_lua() {
 }
 
 #[test]
-fn tables_change_as_in_lua() {
+fn table_functions_match_lua() {
     let body = "local t, i, j = {ARGV[1]:byte(1, -1)}, ARGV[2], ARGV[3]
         table.sort(t, i < j and function(a, b) return a > b end or nil)
         return show(pcall(table.concat, t, '-', i, j)) .. show(unpack(t, i, j)) .. show(table.remove(t, j))
@@ -114,7 +114,7 @@ fn holds(body: &str) {
 }
 
 #[test]
-fn json_decodes_to_what_was_encoded() {
+fn json_round_trips() {
     holds(
         "local v = value(0) local json = cjson.encode({v})
         assert(show(cjson.decode(json)[1]) == show(v), json)
@@ -124,7 +124,7 @@ fn json_decodes_to_what_was_encoded() {
 }
 
 #[test]
-fn message_pack_unpacks_to_what_was_packed() {
+fn message_pack_round_trips() {
     holds(
         "local v = value(0) local packed = cmsgpack.pack({v})
         assert(show(cmsgpack.unpack(packed)[1]) == show(v))
@@ -134,7 +134,7 @@ fn message_pack_unpacks_to_what_was_packed() {
 }
 
 #[test]
-fn records_unpack_to_what_was_packed() {
+fn struct_pack_round_trips() {
     holds(
         "local fields = {{'b', -random(128)}, {'xH', random(65535)}, {'i3', -random(2^23)}, {'I', 2^32 - random(9)},
           {'l', -2^random(63)}, {'f', random(99) / 4}, {'d', random()}, {'s', 'text'}, {'c2', 'ab'}, {'I9', 2^63}}
@@ -169,7 +169,7 @@ fn every_function_survives_odd_arguments() {
         end
         return 1";
     let mut rig = Rig::new(LARGE);
-    // `table.insert` at a position far below 1 is a very long loop.
+    // `table.insert` loops for a very long time if the position is far below 1, so shorten the deadline.
     rig.time = std::time::Duration::from_millis(200);
     for seed in 0..200 {
         rig.seed = seed;

@@ -1,4 +1,5 @@
-//! Scripts that would run for ever, fill the memory or overflow the stack must end, whatever they do to catch that.
+//! Tests that a script is stopped if it loops forever, exhausts its memory or overflows the stack, even if it tries to
+//! catch the error.
 
 use std::time::Duration;
 
@@ -6,7 +7,7 @@ use kvd_script::{Failure, Script};
 
 use crate::rig::{LARGE, Rig, SMALL};
 
-/// Ways to call `f` and to go on after its error.
+/// Lua snippets that call `f`, most of which try to continue after it fails.
 const CATCHERS: [&str; 8] = [
     "f()",
     "pcall(f)",
@@ -19,7 +20,7 @@ const CATCHERS: [&str; 8] = [
 ];
 
 #[test]
-fn no_script_can_catch_the_end_of_its_run() {
+fn scripts_cannot_catch_termination() {
     let mut rig = Rig::new(SMALL);
     for (body, failure) in [
         ("while true do end", Failure::Time),
@@ -37,7 +38,8 @@ fn no_script_can_catch_the_end_of_its_run() {
             let script = format!("local function f() {body} end {catcher} redis.call('ping')");
             assert_eq!(rig.run(&script, &[]), Err(failure.clone()), "{script}");
             assert!(!rig.host.borrow().seen.concat().contains("ping"), "{script}");
-            assert_eq!(rig.interpreter.memory_bytes() == 0, failure == Failure::Memory, "only that drops the state");
+            assert_eq!(rig.interpreter.memory_bytes() == 0, failure == Failure::Memory, "only a memory failure \
+                 drops the Lua state");
             rig.time = long;
             assert_eq!(rig.show("return 1"), ":1");
         }
@@ -81,7 +83,8 @@ fn long_calls_are_interrupted() {
     ] {
         assert_eq!(rig.show(&format!("{data} return stop({call})")), "Stopped", "{call}");
     }
-    assert_eq!(rig.show(&format!("{data} return stop(string.rep, '', 2^50)")), "$0", "a short call ends by itself");
+    assert_eq!(rig.show(&format!("{data} return stop(string.rep, '', 2^50)")), "$0", "a short call finishes without \
+         interruption");
     rig.time = Duration::ZERO;
     assert_eq!(rig.show("the compiler does not get to this error"), "Time");
 }
@@ -109,7 +112,7 @@ fn buffers_outside_lua_are_bounded() {
 }
 
 #[test]
-fn garbage_does_not_count() {
+fn garbage_does_not_count_toward_memory_limit() {
     let mut rig = Rig::new(SMALL);
     for round in 0..10 {
         assert_eq!(rig.run("return #ARGV[1]", &[&vec![round; 850_000]]), Ok(b":850000\r\n".to_vec()));
@@ -119,7 +122,7 @@ fn garbage_does_not_count() {
 }
 
 #[test]
-fn compiled_scripts_are_kept_within_bounds() {
+fn compiled_script_cache_is_bounded() {
     let mut rig = Rig::new(SMALL);
     for number in 0..2000 {
         let script = Script::new(format!("return '{number:01000}'").as_bytes()).unwrap();
@@ -129,14 +132,14 @@ fn compiled_scripts_are_kept_within_bounds() {
 }
 
 #[test]
-fn a_small_interpreter_compiles_a_long_text_only_under_a_deadline() {
+fn small_interpreter_compiles_long_scripts_only_with_a_deadline() {
     let script = Script::new(format!("return #'{}'", "x".repeat(9000)).as_bytes()).unwrap();
     assert_eq!(Rig::new(SMALL).interpreter.compile(&script), Err(Failure::Time));
     assert_eq!(Rig::new(LARGE).interpreter.compile(&script), Ok(()));
     assert_eq!(Rig::new(SMALL).run(script.text(), &[]), Ok(b":9000\r\n".to_vec()));
 }
 
-/// Each limit makes another allocation fail.
+/// Each memory limit causes a different allocation to fail.
 #[test]
 fn memory_can_run_out_anywhere() {
     let script = "local kept = {}
@@ -183,9 +186,10 @@ fn deep_nesting_fits_a_stack_of_two_mebibytes() {
     std::thread::Builder::new().stack_size(2 << 20).spawn(test).unwrap().join().unwrap();
 }
 
-/// The hook collects garbage between nested calls, where Lua forgets how many registers the function has.
+/// The hook collects garbage between nested calls, at a point where Lua does not record how many registers the function
+/// uses.
 #[test]
-fn a_collection_keeps_the_registers_of_a_wide_function() {
+fn garbage_collection_preserves_registers_of_a_large_frame() {
     let script = format!(
         "local type, ballast, sum = type, ('x'):rep(6e5), 0
          for round = 1, 400 do

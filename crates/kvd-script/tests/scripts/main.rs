@@ -1,4 +1,4 @@
-//! A script must get the answers that Redis gives. It must not hang or crash the server, or affect the next script.
+//! Tests that scripts behave as in Redis, and that a script cannot hang or crash the server or affect the next script.
 
 mod answers;
 mod fuzz;

@@ -1,4 +1,4 @@
-//! An interpreter with a host that has a few commands and no data.
+//! A test harness: an interpreter with a mock host that supports a few commands and stores no data.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -13,7 +13,7 @@ pub(crate) const LARGE: usize = 16 << 20;
 
 #[derive(Default)]
 pub(crate) struct Recorder {
-    /// Commands and log lines.
+    /// The commands and log lines that the script has produced.
     pub(crate) seen: Vec<String>,
     stop: Arc<AtomicBool>,
 }
@@ -88,12 +88,12 @@ impl Rig {
         let mut reply = b"earlier".to_vec();
         let method = if self.is_wide { Interpreter::run_wide } else { Interpreter::run };
         let result = method(&mut self.interpreter, &script, &run, &mut reply);
-        let added = reply.strip_prefix(b"earlier").expect("earlier replies stay");
+        let added = reply.strip_prefix(b"earlier").expect("earlier replies are preserved");
         assert_eq!(added.is_empty(), result.is_err());
         result.map(|()| added.to_vec())
     }
 
-    /// The reply or the failure as one line, with a space for each line end of RESP.
+    /// Runs a script and returns its reply or failure as one line, with each CRLF replaced by a space.
     pub(crate) fn show(&mut self, text: &str) -> String {
         match self.run(text, &[]) {
             Ok(reply) => String::from_utf8_lossy(&reply).replace("\r\n", " ").trim_end().to_owned(),

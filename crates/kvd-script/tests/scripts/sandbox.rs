@@ -1,4 +1,5 @@
-//! Clients share an interpreter. A script must reach nothing outside it, and leave nothing in it.
+//! Tests the Lua sandbox. Clients share an interpreter, so a script must not access anything outside it or leave any
+//! state behind.
 
 use kvd_script::Failure;
 

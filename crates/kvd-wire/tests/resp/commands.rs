@@ -1,4 +1,5 @@
-//! What each command means to the store, and what is told when its arguments are wrong: a table.
+//! Table-driven tests of how each Redis command is translated into store commands, and of the errors for invalid
+//! arguments.
 
 use bytes::Bytes;
 use kvd_types::{
@@ -81,7 +82,7 @@ fn values_are_read_and_written() {
 }
 
 #[test]
-fn what_asks_for_the_previous_value_is_two_commands_at_once() {
+fn commands_that_return_the_previous_value_read_then_write() {
     let previous = |then| Ok((vec![get("k"), then], ReplyFormat::Previous));
     assert_eq!(data("GETSET k v"), previous(Command::Set(set("k", "v"))));
     assert_eq!(data("GETDEL k"), previous(Command::Delete(Delete::new(key("k")))));
@@ -93,7 +94,7 @@ fn what_asks_for_the_previous_value_is_two_commands_at_once() {
 }
 
 #[test]
-fn many_sets_are_one_command_and_the_last_value_of_a_key_counts() {
+fn mset_is_one_command_and_keeps_the_last_duplicate() {
     let sets = |condition: Condition| {
         let sets = [("b", "2"), ("a", "3")];
         let sets = sets.map(|(name, value)| Set { condition: condition.clone(), ..set(name, value) });
@@ -131,7 +132,7 @@ fn keys_are_counted_moved_and_removed() {
 }
 
 #[test]
-fn expiry_is_set_asked_for_and_taken_away() {
+fn expiry_commands_are_parsed() {
     use ExpiryCondition::{Absent, Always, Earlier, Later, Present, PresentAndEarlier};
     for (line, ttl, only) in [
         ("EXPIRE k 10", Ttl::Ms(10_000), Always),
@@ -156,7 +157,7 @@ fn expiry_is_set_asked_for_and_taken_away() {
 }
 
 #[test]
-fn wrong_arguments_are_told_in_the_words_of_redis() {
+fn invalid_arguments_return_redis_errors() {
     for (line, refusal) in [
         ("NOSUCH a b", "ERR unknown command 'NOSUCH', with args beginning with: 'a' 'b' "),
         ("NOSUCH a b c", "ERR unknown command 'NOSUCH', with args beginning with: 'a' 'b' 'c' "),
@@ -212,11 +213,11 @@ fn wrong_arguments_are_told_in_the_words_of_redis() {
         assert_eq!(refused(line), refusal, "{line}");
     }
     let long = "k".repeat(65_537);
-    assert_eq!(refused(&format!("GET {long}")), "ERR a key has at most 65536 bytes, this one has 65537");
+    assert_eq!(refused(&format!("GET {long}")), "ERR a key may have at most 65536 bytes, found 65537");
 }
 
 #[test]
-fn walks_and_the_connection_are_for_the_server() {
+fn scan_and_connection_commands_become_actions() {
     let planned = |line: &str, expected: Action<'_>| {
         let requests = requests(line);
         let request = requests.get(0);

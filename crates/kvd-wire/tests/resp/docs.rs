@@ -1,4 +1,4 @@
-//! What COMMAND says: read back, it tells what the table has.
+//! Tests that the replies to COMMAND are well formed and agree with the command table.
 
 use bytes::Buf;
 use kvd_wire::resp::commands::{Flags, RECORDS, lookup};
@@ -12,7 +12,7 @@ fn written(protocol: Protocol, write: impl FnOnce(&mut Output)) -> String {
     String::from_utf8(output.copy_to_bytes(length).to_vec()).unwrap()
 }
 
-/// How many things a well-formed answer has at its top, and what is behind it.
+/// Skips one well-formed reply and returns the text that follows it.
 fn skip(text: &str) -> &str {
     let (head, mut rest) = text.split_once("\r\n").unwrap();
     let number = || head[1..].parse::<usize>().unwrap();
@@ -29,7 +29,7 @@ fn skip(text: &str) -> &str {
 }
 
 #[test]
-fn every_command_is_described_in_whole_answers() {
+fn every_command_is_described_in_a_well_formed_reply() {
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
         for text in [
             written(protocol, |output| docs::info(output, None)),
@@ -46,7 +46,7 @@ fn every_command_is_described_in_whole_answers() {
 }
 
 #[test]
-fn one_command_looks_as_in_redis() {
+fn command_info_and_docs_match_redis() {
     let info = written(Protocol::Resp3, |output| docs::info(output, Some(&[b"get", b"nosuch"])));
     let expected = "*2 *10 $3 get :2 ~2 +readonly +fast :1 :1 :1 ~3 +@read +@string +@fast *0 *1 %3 $5 flags ~2 +RO +access \
         $12 begin_search %2 $4 type $5 index $4 spec %1 $5 index :1 $9 find_keys %2 $4 type $5 range $4 spec %3 $7 lastkey :0 \
@@ -63,7 +63,7 @@ fn one_command_looks_as_in_redis() {
 }
 
 #[test]
-fn keys_are_where_the_table_says() {
+fn key_positions_match_the_syntax() {
     for (name, keys) in
         [("get", (1, 1, 1)), ("mset", (1, -1, 2)), ("del", (1, -1, 1)), ("rename", (1, 2, 1)), ("ping", (0, 0, 0))]
     {
@@ -71,7 +71,7 @@ fn keys_are_where_the_table_says() {
         assert_eq!((found.first, found.last, found.step), keys, "{name}");
     }
     for record in RECORDS {
-        // A syntax with keys has keys in the table, and the other way round.
+        // A command's syntax mentions keys if and only if its table entry declares keys.
         let words: Vec<_> = record.syntax.split([' ', '.', '[', ']']).collect();
         let has_keys = ["key", "key1", "source"].iter().any(|key| words.contains(key));
         assert_eq!(has_keys, record.keys.first > 0 || record.flags.has(Flags::MOVABLE_KEYS), "{}", record.name);

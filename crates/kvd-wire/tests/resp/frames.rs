@@ -1,5 +1,5 @@
-//! Bytes to requests: however they are cut, the same requests come out; what is none is told in Redis' words; nothing makes the
-//! parser panic.
+//! Tests the RESP request parser. The result must not depend on how the input is split, invalid input must produce
+//! Redis's errors, and no input may cause a panic.
 
 use bytes::{BufMut, BytesMut};
 use kvd_types::Limits;
@@ -12,7 +12,7 @@ use proptest::test_runner::RngSeed;
 
 use crate::resp::support::{bytes, limits, read};
 
-/// The words of all requests, and the error.
+/// Parses `input` and returns each request as a line of text, together with any error.
 fn shown(input: &[u8]) -> (Vec<String>, Option<String>) {
     let (requests, error) = read(&[input]);
     let line = |words: &Vec<Vec<u8>>| {
@@ -23,7 +23,7 @@ fn shown(input: &[u8]) -> (Vec<String>, Option<String>) {
 }
 
 #[test]
-fn requests_are_read_in_both_forms_one_after_the_other() {
+fn array_and_inline_requests_can_be_pipelined() {
     let (requests, error) = shown(
         b"*2\r\n$3\r\nGET\r\n$1\r\na\r\n*1\r\n$4\r\nPING\r\nSET \"a b\" 'c' \"\\x00\"\r\n\r\n\n*0\r\n*-1\r\nPING\n\
           *3\r\n$3\r\nSET\r\n$0\r\n\r\n$2\r\n\r\n\r\n",
@@ -33,7 +33,7 @@ fn requests_are_read_in_both_forms_one_after_the_other() {
 }
 
 #[test]
-fn what_is_no_request_is_told_in_the_words_of_redis_after_what_came_before() {
+fn malformed_input_returns_redis_error_after_earlier_requests() {
     for (bytes, error) in [
         (&b"*1\r\n+PING\r\n"[..], "expected '$', got '+'"),
         (b"*1\r\n$-1\r\n", "invalid bulk length"),
@@ -61,7 +61,7 @@ fn what_is_no_request_is_told_in_the_words_of_redis_after_what_came_before() {
 }
 
 #[test]
-fn other_protocols_are_known_by_how_they_begin() {
+fn http_and_tls_are_detected() {
     for bytes in [
         &b"\x16\x03\x01\x02\x00\x01"[..],
         b"GET / HTTP/1.1\r\n",
@@ -74,13 +74,13 @@ fn other_protocols_are_known_by_how_they_begin() {
 }
 
 #[test]
-fn a_large_value_counts_with_the_memory_that_it_may_take_so_far() {
+fn large_value_is_accounted_by_committed_memory() {
     let mut parser = Parser::new(&Limits::DEFAULT);
     assert_eq!(parser.parse(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$67108864\r\n", 1), Ok(true));
     let mut come = 0;
     for (until, expected) in [(1, 64 << 10), (600_000, 2 << 20), (3_000_000, 4 << 20), (64 << 20, 64 << 20)] {
         while come < until {
-            let mut rest = parser.large().expect("it is not whole");
+            let mut rest = parser.large().expect("the value is still incomplete");
             let some = rest.remaining_mut().min(until - come);
             rest.put_bytes(b'x', some);
             come += some;
@@ -91,19 +91,19 @@ fn a_large_value_counts_with_the_memory_that_it_may_take_so_far() {
 }
 
 #[test]
-fn a_large_value_takes_at_most_16_times_what_has_come_of_it() {
+fn large_value_uses_at_most_16_times_the_received_bytes() {
     for len in [100_000, 1 << 20, (1 << 20) + 1, 2 << 20, 64 << 20] {
         let mut parser = Parser::new(&Limits::DEFAULT);
         assert_eq!(parser.parse(format!("*1\r\n${len}\r\n").as_bytes(), 1), Ok(true));
         for come in (4 << 10..len.min(3 << 20)).step_by(4 << 10) {
-            parser.large().expect("it is not whole").put_bytes(b'x', 4 << 10);
+            parser.large().expect("the value is still incomplete").put_bytes(b'x', 4 << 10);
             assert!(parser.kept_bytes() <= 16 * come, "{} for {come} of {len}", parser.kept_bytes());
         }
     }
 }
 
 #[test]
-fn one_request_is_bounded_as_a_whole() {
+fn total_request_size_is_limited() {
     let large = format!("${}\r\n{}\r\n", 90_000, "x".repeat(90_000));
     let (requests, error) = shown(format!("*4\r\n{large}{large}{large}").as_bytes());
     assert_eq!((requests.len(), error.as_deref()), (0, Some("ERR Protocol error: too big request")));
@@ -113,11 +113,11 @@ fn one_request_is_bounded_as_a_whole() {
 }
 
 #[test]
-fn a_request_that_is_passed_over_ends_where_it_would() {
+fn skipped_request_ends_at_the_right_byte() {
     let refused =
         format!("*5\r\n$4\r\nMSET\r\n$1\r\na\r\n$90000\r\n{}\r\n$1\r\nb\r\n$5\r\n\r\n$1\r\r\n", "x".repeat(90_000));
     let behind = bytes("GET a");
-    // Wherever it is when there turns out to be no memory for it, and however the rest comes.
+    // Vary the offset at which the request is skipped, and the size of the chunks in which the rest arrives.
     for known_at in [22, 30, 32, 35, 40, 50_000, 90_033, 90_040, 90_048] {
         for piece in [1, 7, 4_096, 200_000] {
             let stream = [refused.as_bytes(), &behind].concat();
@@ -134,18 +134,18 @@ fn a_request_that_is_passed_over_ends_where_it_would() {
                 assert_eq!(parser.parse(&input, 3), Ok(true), "{known_at}");
                 parser.take(&mut input, &mut requests);
                 all.extend(requests.iter().map(|request| request.from(0).collect::<Vec<_>>().concat()));
-                assert!(input.len() < 100, "what is passed over is not kept");
+                assert!(input.len() < 100, "skipped bytes are not retained");
             }
             assert_eq!((all, input.len(), parser.is_amid_request(&input)), (vec![b"GETa".to_vec()], 0, false));
         }
     }
 }
 
-/// Requests as they come, and what they are.
+/// Generates an encoded stream of requests together with their arguments.
 fn streams() -> impl Strategy<Value = (Vec<u8>, Vec<Vec<Vec<u8>>>)> {
     let word = prop_oneof![
         8 => vec(any::<u8>(), 0..20),
-        // Around the length from which an argument has memory of its own.
+        // Lengths near the threshold at which an argument gets its own allocation.
         1 => (16_380_usize..16_390, any::<u8>()).prop_map(|(len, byte)| vec![byte; len]),
         1 => (60_000_usize..70_000).prop_map(|len| vec![b'\n'; len]),
     ];
@@ -168,7 +168,7 @@ fn fits(requests: &[Vec<Vec<u8>>]) -> bool {
     requests.iter().all(|words| bytes(words) <= limits().batch_bytes_max)
 }
 
-/// The same bytes in pieces.
+/// Splits `bytes` into chunks at the given positions.
 fn cut<'b>(bytes: &'b [u8], cuts: &[Index]) -> Vec<&'b [u8]> {
     let mut places: Vec<_> = cuts.iter().map(|cut| cut.index(bytes.len() + 1)).collect();
     places.sort_unstable();
@@ -185,7 +185,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn however_the_bytes_are_cut_the_requests_are_the_same((bytes, requests) in streams(), cuts in vec(any::<Index>(), 0..20)) {
+    fn parsing_is_independent_of_chunking((bytes, requests) in streams(), cuts in vec(any::<Index>(), 0..20)) {
         let (read, error) = read(&cut(&bytes, &cuts));
         prop_assert_eq!(error, None);
         prop_assert!(read == requests);
@@ -209,7 +209,7 @@ proptest! {
 }
 
 #[test]
-fn every_cut_of_a_short_stream_gives_the_same() {
+fn every_split_of_a_short_stream_parses_identically() {
     let stream = [bytes("SET a b"), b"PING \"x\"\r\n".to_vec(), bytes("GET a"), b"*0\r\n".to_vec()].concat();
     let whole = read(&[&stream[..]]);
     for first in 0..=stream.len() {
@@ -223,7 +223,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 20_000, rng_seed: RngSeed::Fixed(28), ..ProptestConfig::default() })]
 
     #[test]
-    fn a_plain_get_is_what_the_parser_reads_in_the_same_bytes(
+    fn get_fast_path_agrees_with_the_parser(
         name in select(&["GET", "get"][..]),
         key in prop_oneof![vec(select(&b"a\r\n$*0"[..]), 0..12), vec(any::<u8>(), 98..102), vec(Just(b'k'), 998..1002)],
         (at, byte, is_cut) in (any::<Index>(), select(&b"\r\n$*-0129gG"[..]), any::<bool>()),

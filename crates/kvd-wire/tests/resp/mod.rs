@@ -1,4 +1,4 @@
-//! The Redis protocol without a socket: bytes to requests, requests to commands, replies to bytes.
+//! Tests RESP request parsing, command translation and reply encoding without a socket.
 
 mod commands;
 mod docs;

@@ -1,4 +1,4 @@
-//! Replies of the store, as Redis gives them.
+//! Tests the conversion of store results into Redis replies.
 
 use bytes::Bytes;
 use kvd_types::{Entry, Error, Expiry, ItemFailure, Limit, LimitExceeded, Reply, Revision, Transferred};
@@ -42,7 +42,7 @@ fn set() -> Result<Reply, Error> {
 }
 
 #[test]
-fn each_reply_is_told_as_its_command_wants() {
+fn each_reply_format_is_encoded_as_in_redis() {
     let exceeded = LimitExceeded { limit: Limit::ValueBytes, max: 1, actual: Some(2), item: None };
     let many = || {
         let entries = vec![Some(entry("a", None)), None, Some(entry("", None))];
@@ -98,7 +98,7 @@ fn each_reply_is_told_as_its_command_wants() {
 }
 
 #[test]
-fn the_previous_value_is_told_whether_or_not_the_condition_held() {
+fn previous_value_is_returned_even_if_the_condition_fails() {
     for (replies, expected) in [
         (vec![got("old"), set()], "$3\r\nold\r\n"),
         (vec![missing(), set()], "$-1\r\n"),
@@ -111,8 +111,8 @@ fn the_previous_value_is_told_whether_or_not_the_condition_held() {
 }
 
 #[test]
-fn an_expiry_is_told_in_the_unit_that_was_asked_for() {
-    // The store's time is 1,000,000.
+fn expiry_is_returned_in_the_requested_unit() {
+    // The store's clock reads 1,000,000 ms.
     let until = |at| vec![Ok(Reply::Got { entry: Some(entry("x", Some(at))), revision: REVISION })];
     let shape = |in_seconds, is_absolute| ReplyFormat::Expiry { in_seconds, is_absolute };
     for (shape, replies, expected) in [

@@ -1,4 +1,4 @@
-//! What these tests share: requests read from bytes, and answers written to them.
+//! Helpers that parse RESP requests and encode replies for the tests.
 
 use bytes::{Buf, BytesMut};
 use kvd_types::{Command, Error, Limits, Now, Reply};
@@ -7,19 +7,19 @@ use kvd_wire::resp::encode::{Output, Protocol};
 use kvd_wire::resp::parse::{Parser, ProtocolError, Requests};
 use kvd_wire::resp::reply::{self, ReplyFormat};
 
-/// Limits small enough to be met.
+/// Returns limits that are small enough for tests to reach.
 pub(crate) fn limits() -> Limits {
     Limits { key_bytes_max: 100, value_bytes_max: 100_000, batch_bytes_max: 200_000, ..Limits::DEFAULT }
 }
 
-/// The arguments of all whole requests in what arrives piece by piece, and what was wrong in the end.
+/// Feeds `pieces` to a parser one at a time. Returns the arguments of all complete requests, and any protocol error.
 pub(crate) fn read(pieces: &[&[u8]]) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError>) {
     let mut parser = Parser::new(&limits());
     let (mut input, mut requests, mut all) = (BytesMut::new(), Requests::default(), Vec::new());
     for piece in pieces {
         let mut piece = *piece;
         while !piece.is_empty() {
-            // As a socket does: first what is large, then the rest.
+            // Like the server's read loop, fill a pending large argument before the input buffer.
             match parser.large() {
                 Some(mut rest) => {
                     use bytes::BufMut;
@@ -48,7 +48,7 @@ pub(crate) fn read(pieces: &[&[u8]]) -> (Vec<Vec<Vec<u8>>>, Option<ProtocolError
     (all, None)
 }
 
-/// The bytes of a command whose words have spaces between them; `_` stands for an empty one.
+/// Encodes a space-separated command as a RESP array. `_` denotes an empty argument.
 pub(crate) fn bytes(line: &str) -> Vec<u8> {
     let words: Vec<&str> = line.split(' ').map(|word| if word == "_" { "" } else { word }).collect();
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
@@ -58,7 +58,7 @@ pub(crate) fn bytes(line: &str) -> Vec<u8> {
     bytes
 }
 
-/// One request.
+/// Parses a space-separated command into a list with one request.
 pub(crate) fn requests(line: &str) -> Requests {
     let mut parser = Parser::new(&limits());
     let (mut input, mut requests) = (BytesMut::from(&bytes(line)[..]), Requests::default());
@@ -68,7 +68,7 @@ pub(crate) fn requests(line: &str) -> Requests {
     requests
 }
 
-/// What a request means to the store: its commands and what is told, or the refusal.
+/// Returns the store commands and reply format for a command line, or its error.
 pub(crate) fn data(line: &str) -> Result<(Vec<Command<'static>>, ReplyFormat), String> {
     let requests = requests(line);
     let request = requests.get(0);
@@ -83,7 +83,7 @@ pub(crate) fn data(line: &str) -> Result<(Vec<Command<'static>>, ReplyFormat), S
     }
 }
 
-/// The refusal of a request.
+/// Returns the error for a command line that must be rejected.
 pub(crate) fn refused(line: &str) -> String {
     let requests = requests(line);
     let request = requests.get(0);
@@ -91,12 +91,12 @@ pub(crate) fn refused(line: &str) -> String {
     planned.expect_err(line).into_owned()
 }
 
-/// How replies are told in RESP2.
+/// Encodes store results as a RESP2 reply in the given format.
 pub(crate) fn told(shape: ReplyFormat, replies: Vec<Result<Reply, Error>>) -> String {
     let mut output = Output::new(Protocol::Resp2);
     let mut replies = replies.into_iter();
     reply::write(&mut output, shape, Now::at(1_000_000), || replies.next().unwrap());
-    assert_eq!(replies.next(), None, "all replies are told of");
+    assert_eq!(replies.next(), None, "every store result is consumed");
     let length = output.len();
     String::from_utf8(output.copy_to_bytes(length).to_vec()).unwrap()
 }

@@ -1,4 +1,4 @@
-//! What a client is told: exact bytes, exact headers. Scripts are written against these, so they stand here as they go out.
+//! Tests the exact headers and bodies of responses, because users' scripts depend on them.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use kvd_wire::rest::response::{ResponseBuilder, StoreContext};
 
 use crate::rest::support::{EPOCH, STORE, batch, etag, key, refusal, run, status_and_code, with_request};
 
-/// Status, headers and body as they would be read off the wire.
+/// Formats a response's status, headers and body as text.
 fn written(response: &Response<Bytes>) -> String {
     let headers: String =
         response.headers().iter().map(|(name, value)| format!("{name}: {}\n", value.to_str().unwrap())).collect();
@@ -36,7 +36,7 @@ fn answered(line: &str, reply: Reply) -> Response<Bytes> {
 }
 
 #[test]
-fn a_value_is_sent_as_it_was_stored_and_can_do_no_harm_in_a_browser() {
+fn value_is_returned_unchanged_with_browser_security_headers() {
     let response = answered("GET /v1/keys/a", hit(entry(b"<script>\xff", Some("text/html; charset=utf-8"), 42)));
     let expected = "200
 content-type: text/html; charset=utf-8
@@ -63,7 +63,7 @@ fn a_value_is_never_copied() {
 }
 
 #[test]
-fn the_tag_in_a_header_is_that_of_the_store() {
+fn etag_contains_the_store_epoch() {
     for epoch in [0, 1, 0x0fed_cba9, u32::MAX] {
         let epoch = kvd_types::Epoch(epoch);
         let (command, response_builder) = run("GET /v1/keys/a", &[]);
@@ -75,7 +75,7 @@ fn the_tag_in_a_header_is_that_of_the_store() {
 }
 
 #[test]
-fn head_answers_as_get_does_but_for_the_body() {
+fn head_matches_get_without_the_body() {
     let get = answered("GET /v1/keys/a", hit(entry(b"12345", Some("text/plain"), 42)));
     let head = answered("HEAD /v1/keys/a", hit(entry(b"12345", Some("text/plain"), 42)));
     assert!(head.body().is_empty());
@@ -93,7 +93,7 @@ fn head_answers_as_get_does_but_for_the_body() {
 }
 
 #[test]
-fn a_write_of_one_key_is_answered_without_a_body() {
+fn single_key_write_has_no_response_body() {
     let put = |created| {
         let value = Bytes::from_static(b"1");
         let reply = Reply::Set { revision: Revision(57), created };
@@ -130,14 +130,14 @@ kvd-revision: 9
     }
 }
 
-/// The answer to a batch.
+/// Returns the response to a batch request, given the store's reply.
 fn batched(line: &str, format: Format, body: &[u8], reply: Reply) -> Response<Bytes> {
     let (command, response_builder) = batch(line, format, body).unwrap();
     response_builder.respond(STORE, &command, reply).unwrap()
 }
 
 #[test]
-fn a_multi_get_answers_in_the_order_of_the_request() {
+fn multi_get_preserves_request_order() {
     let entries = vec![Some(entry(b"1", Some("text/plain"), 57)), Some(entry(b"\xff", None, 3)), None];
     let reply = Reply::MultiGot { revision: Revision(57), entries };
     let body = br#"{"items":[{"key":"a"},{"key_b64":"AP8="},{"key":"b"}]}"#;
@@ -171,7 +171,7 @@ fn a_multi_get_in_cbor_has_definite_lengths_and_byte_strings() {
 }
 
 #[test]
-fn a_multi_set_and_a_multi_delete_say_what_they_did() {
+fn multi_set_and_multi_delete_report_counts() {
     let body = br#"{"items":[{"key":"a","value":"1"},{"key_b64":"AP8=","value":"2"}]}"#;
     let reply = Reply::MultiSet { revision: Revision(57), created: 2, replaced: 0 };
     let expected = concat!(
@@ -186,9 +186,9 @@ fn a_multi_set_and_a_multi_delete_say_what_they_did() {
 }
 
 #[test]
-fn the_answer_is_in_the_format_the_client_prefers() {
+fn response_uses_the_preferred_format() {
     let (json, cbor) = ("application/json", "application/cbor");
-    // What the body is in, Accept, what the answer is in.
+    // The columns are the request's content type, its Accept headers, and the expected response type.
     let table: &[(&str, &[&str], &str)] = &[
         (json, &[], json),
         (cbor, &[], cbor),
@@ -288,7 +288,7 @@ fn info() -> InfoAnswer {
 }
 
 #[test]
-fn stats_have_every_field_of_the_contract() {
+fn stats_contain_every_documented_field() {
     let expected = concat!(
         r#"{"keys":3,"value_bytes":9,"key_bytes":12,"ops":{"get":7,"set":3,"delete":1,"total":11},"expires":1,"#,
         r#""hits":5,"misses":2,"delete_misses":0,"rejected":0,"expired":0,"evicted":0,"expiry_lag_ms":0,"#,
@@ -307,7 +307,7 @@ fn stats_have_every_field_of_the_contract() {
 }
 
 #[test]
-fn info_tells_version_and_limits() {
+fn info_reports_version_and_limits() {
     let expected = concat!(
         r#"{"version":"0.1.0","api":1,"epoch":"e1b2c3d4","revision":57,"limits":{"key_bytes_max":1,"value_bytes_max":2,"#,
         r#""batch_items_max":3,"transaction_ops_max":11,"batch_bytes_max":4,"inbound_bytes_max":5,"header_bytes_max":6,"#,
@@ -325,7 +325,7 @@ fn info_tells_version_and_limits() {
 }
 
 #[test]
-fn an_item_can_be_written_by_itself() {
+fn single_item_round_trips() {
     let meta = ItemMeta { etag: Some(etag(57)), size: 2, ttl_ms: None, content_type: None };
     let found = Some(Found { meta, value: Bytes::from_static(b"hi") });
     let item = GetItem { key: key("a"), found };
@@ -338,7 +338,7 @@ fn an_item_can_be_written_by_itself() {
 }
 
 #[test]
-fn a_client_understands_a_newer_server_and_not_a_broken_one() {
+fn decoding_ignores_unknown_fields_and_rejects_malformed_items() {
     let newer = r#"{"key":"a","found":false,"ttl_ms":5,"more":{"x":[1]}}"#;
     assert_eq!(GetItem::decode(Format::Json, newer.as_bytes()), Ok(GetItem { key: key("a"), found: None }));
     let broken = [
@@ -357,7 +357,7 @@ fn a_client_understands_a_newer_server_and_not_a_broken_one() {
 }
 
 #[test]
-fn an_answer_that_does_not_fit_its_command_is_our_own_error() {
+fn mismatched_reply_is_an_internal_error() {
     let response_builder = ResponseBuilder::default();
     let reply = Reply::MultiGot { revision: Revision(1), entries: vec![] };
     let problem = response_builder.respond(STORE, &Command::Get { key: key("a") }, reply).unwrap_err();

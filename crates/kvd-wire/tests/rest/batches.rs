@@ -1,5 +1,5 @@
-//! A batch is one body that says many things. Each must arrive as it was meant, in both formats; and a body that is wrong
-//! anywhere is refused as a whole, with a pointer to where.
+//! Tests batch bodies in JSON and CBOR. Valid items must be decoded exactly, and one invalid item rejects the entire
+//! body with a JSON pointer to the error.
 
 use bytes::Bytes;
 use http::Method;
@@ -25,7 +25,7 @@ fn get(names: &[&[u8]], require_all: bool) -> Command<'static> {
 }
 
 #[test]
-fn the_bodies_of_the_contract_are_understood() {
+fn documented_json_bodies_are_parsed() {
     let body = br#"{"items":[
         {"key":"a","value":"1","content_type":"text/plain"},
         {"key_b64":"AAE=","value_b64":"//8=","if":{"etag":"e1b2c3d4-42"}},
@@ -50,7 +50,7 @@ fn the_bodies_of_the_contract_are_understood() {
 }
 
 #[test]
-fn the_same_bodies_are_understood_in_cbor() {
+fn cbor_bodies_are_parsed() {
     // {"items": [{"key": h'61', "value": h'ff00', "if": {"exists": true}}]}
     let body = b"\xa1\x65items\x81\xa3\x63key\x41a\x65value\x42\xff\x00\x62if\xa1\x66exists\xf5";
     let sets = vec![Set { condition: Condition::Exists, ..set("a", b"\xff\x00") }];
@@ -73,7 +73,7 @@ fn base64_is_read_in_both_alphabets_with_and_without_padding() {
 }
 
 #[test]
-fn every_condition_of_an_item_is_understood() {
+fn every_item_condition_is_parsed() {
     let table = [
         (r#"{"etag":"e1b2c3d4-42"}"#, Condition::AnyOf(vec![etag(42)])),
         (r#"{"revision":0}"#, Condition::Revision(Revision(0))),
@@ -101,16 +101,16 @@ fn keys_are_borrowed_from_the_body_and_values_are_not() {
         let Operation::Batch(batch) = request.operation else { panic!() };
         let Command::MultiSet { sets } = batch.command(body, &mut request.response_builder).unwrap() else { panic!() };
         let inside = |bytes: &[u8]| body.as_ptr_range().contains(&bytes.as_ptr());
-        assert!(inside(sets[0].key.as_bytes()), "a key costs no allocation");
+        assert!(inside(sets[0].key.as_bytes()), "a key is borrowed without allocating");
         assert!(!inside(sets[1].key.as_bytes()));
         assert!(!inside(&sets[0].value), "a value must not keep the body in memory");
     });
 }
 
-/// The refusal of a body: code and pointer.
+/// Returns the status, code, JSON pointer and problem for a body that must be rejected.
 fn refused(line: &str, format: Format, body: &[u8]) -> (u16, String, String, Problem) {
     match batch(line, format, body) {
-        Ok((command, _)) => panic!("{line} {} is taken as {command:?}", body.escape_ascii()),
+        Ok((command, _)) => panic!("{line} {} was accepted as {command:?}", body.escape_ascii()),
         Err(problem) => {
             let pointer = problem.errors().first().and_then(|error| error.pointer.clone()).unwrap_or_default();
             (problem.status().as_u16(), problem.code().to_owned(), pointer, problem)
@@ -119,7 +119,7 @@ fn refused(line: &str, format: Format, body: &[u8]) -> (u16, String, String, Pro
 }
 
 #[test]
-fn a_broken_item_is_refused_with_a_pointer_to_it() {
+fn invalid_item_is_rejected_with_a_pointer() {
     let table = [
         ("mset", r#"{"items":[{"key":"a","value":"1"},{"value":"2"}]}"#, "#/items/1"),
         ("mset", r#"{"items":[{"key":"a","key_b64":"YQ==","value":"1"}]}"#, "#/items/0"),
@@ -200,7 +200,7 @@ fn an_item_has_its_own_time_to_live() {
 }
 
 #[test]
-fn what_is_no_json_at_all_is_a_malformed_body() {
+fn invalid_json_is_a_malformed_body() {
     let table: &[&[u8]] = &[
         b"",
         b" ",
@@ -222,41 +222,41 @@ fn what_is_no_json_at_all_is_a_malformed_body() {
         assert!(problem.detail().starts_with("the body is not application/json: "), "{}", problem.detail());
     }
     let deep = [b"{\"items\":".repeat(200), b"[".repeat(100_000)].concat();
-    assert_eq!(refused("POST /v1/mset", Json, &deep).0, 422, "refused at the first level that should not be there");
+    assert_eq!(refused("POST /v1/mset", Json, &deep).0, 422, "rejected at the first unexpected nesting level");
 }
 
 #[test]
-fn a_byte_order_mark_before_json_is_passed_over() {
+fn json_byte_order_mark_is_ignored() {
     let plain = command("POST /v1/mget", Json, b"{\"keys\":[\"a\"]}");
     assert_eq!(command("POST /v1/mget", Json, b"\xef\xbb\xbf{\"keys\":[\"a\"]}"), plain);
 }
 
 #[test]
-fn cbor_may_say_that_it_is_that() {
+fn cbor_self_describe_tag_is_accepted() {
     assert_eq!(command("POST /v1/mget", Cbor, b"\xd9\xd9\xf7\xa1\x64keys\x81\x41a"), get(&[b"a"], false));
     let (status, code, ..) = refused("POST /v1/mget", Cbor, b"\xd9\xd9\xf7");
     assert_eq!((status, &*code), (400, "malformed-body"));
 }
 
 #[test]
-fn cbor_has_one_shape_and_nothing_after_it() {
+fn malformed_or_indefinite_cbor_is_rejected() {
     let table: &[(&str, &[u8])] = &[
         ("nothing", b""),
         ("a map that lacks its value", b"\xa1\x65items"),
-        ("a string that is cut", b"\xa1\x65ite"),
-        ("something after the item", b"\xa1\x65items\x80\x00"),
+        ("a truncated string", b"\xa1\x65ite"),
+        ("trailing data", b"\xa1\x65items\x80\x00"),
         ("an array of indefinite length", b"\xa1\x65items\x9f\xff"),
         ("a map of indefinite length", b"\xbf\x65items\x80\xff"),
-        ("a key in pieces", b"\xa1\x64keys\x81\x5f\x41a\xff"),
-        ("a name in pieces", b"\xa1\x7f\x65items\xff\x80"),
+        ("a chunked key", b"\xa1\x64keys\x81\x5f\x41a\xff"),
+        ("a chunked field name", b"\xa1\x7f\x65items\xff\x80"),
         ("a break", b"\xff"),
-        ("a name that is no UTF-8", b"\xa1\x65item\xff\x80"),
+        ("a field name with invalid UTF-8", b"\xa1\x65item\xff\x80"),
         ("nine levels", b"\xa1\x65items\x81\x81\x81\x81\x81\x81\x81\x81\x00"),
-        ("an array that says 2^64-1 items", b"\xa1\x65items\x9b\xff\xff\xff\xff\xff\xff\xff\xff"),
-        ("a byte string that says 2^63 bytes", b"\xa1\x64keys\x81\x5b\x80\x00\x00\x00\x00\x00\x00\x00"),
+        ("an array that declares 2^64-1 items", b"\xa1\x65items\x9b\xff\xff\xff\xff\xff\xff\xff\xff"),
+        ("a byte string that declares 2^63 bytes", b"\xa1\x64keys\x81\x5b\x80\x00\x00\x00\x00\x00\x00\x00"),
         ("a reserved length", b"\x1c"),
         ("JSON", b"{\"items\":[]}"),
-        ("a tag and nothing", b"\xc1"),
+        ("a tag without content", b"\xc1"),
     ];
     for (what, body) in table {
         let (status, code, _, problem) = refused("POST /v1/mget", Cbor, body);
@@ -268,11 +268,11 @@ fn cbor_has_one_shape_and_nothing_after_it() {
 }
 
 #[test]
-fn cbor_of_another_schema_is_refused_with_a_pointer() {
+fn cbor_with_wrong_schema_is_rejected_with_a_pointer() {
     let table: &[(&str, &str, &[u8], &str)] = &[
         ("no map", "mget", b"\x80", "#"),
         ("null", "mget", b"\xf6", "#"),
-        ("nothing asked", "mget", b"\xa0", "#"),
+        ("an empty map", "mget", b"\xa0", "#"),
         ("a field twice", "mget", b"\xa2\x64keys\x80\x64keys\x80", "#"),
         ("an unknown field", "mget", b"\xa1\x61x\x80", "#/x"),
         ("a number for a name", "mget", b"\xa1\x01\x80", "#"),
@@ -295,7 +295,7 @@ fn cbor_of_another_schema_is_refused_with_a_pointer() {
 }
 
 #[test]
-fn too_many_items_are_refused_while_they_are_read() {
+fn item_limit_is_enforced_while_parsing() {
     let limits = Limits { batch_items_max: 3, ..Limits::DEFAULT };
     let decode = |target: &str, format: Format, body: &[u8]| {
         let (uri, headers) = (target.parse().unwrap(), headers(&[("content-type", format.content_type())]));
@@ -304,7 +304,7 @@ fn too_many_items_are_refused_while_they_are_read() {
         batch.command(body, &mut request.response_builder).map(drop)
     };
     assert_eq!(decode("/v1/mget", Json, br#"{"keys":["a","b","c"]}"#), Ok(()));
-    // What follows the fourth item is never looked at.
+    // Parsing stops at the fourth item, so the garbage after it is never read.
     let bodies: [(&str, Format, &[u8]); 4] = [
         ("/v1/mget", Json, br#"{"keys":["a","b","c","d",garbage"#),
         ("/v1/mget", Json, br#"{"items":[{"key":"a"},{"key":"b"},{"key":"c"},{"key":"d"},garbage"#),
@@ -320,7 +320,7 @@ fn too_many_items_are_refused_while_they_are_read() {
 }
 
 #[test]
-fn a_key_longer_than_any_is_refused_by_its_limit() {
+fn oversized_key_exceeds_the_key_limit() {
     let body = format!(r#"{{"items":[{{"key":"a"}},{{"key":"{}"}}]}}"#, "k".repeat(65_537));
     let (status, code, pointer, problem) = refused("POST /v1/mget", Json, body.as_bytes());
     assert_eq!((status, code.as_str(), pointer.as_str()), (413, "limit-exceeded", "#/items/1"));
@@ -329,7 +329,7 @@ fn a_key_longer_than_any_is_refused_by_its_limit() {
 }
 
 #[test]
-fn an_error_repeats_little_of_what_it_is_about() {
+fn error_quotes_only_a_short_part_of_the_input() {
     let body = format!(r#"{{"{}":1}}"#, "x".repeat(100_000));
     let (_, code, pointer, problem) = refused("POST /v1/mget", Json, body.as_bytes());
     assert_eq!((code.as_str(), pointer.as_str()), ("invalid-item", "#"));
@@ -337,7 +337,7 @@ fn an_error_repeats_little_of_what_it_is_about() {
 }
 
 #[test]
-fn a_body_comes_in_a_format_that_is_known() {
+fn body_must_have_a_supported_content_type() {
     let json = br#"{"keys":["a"]}"#;
     let accepted = [
         None,
@@ -366,7 +366,8 @@ fn a_body_comes_in_a_format_that_is_known() {
     for content_type in refused {
         let problem = refusal("POST /v1/mset", &[("content-type", content_type)]);
         assert_eq!(status_and_code(&problem), (415, "unsupported-media-type"), "{content_type}");
-        assert!(problem.detail().contains(&format!("`{content_type}`")), "what arrived is not in {}", problem.detail());
+        assert!(problem.detail().contains(&format!("`{content_type}`")), "the received content type is missing from \
+             {}", problem.detail());
     }
     for line in ["POST /v1/mget", "PUT /v1/keys/a", "POST /v1/tx"] {
         let problem = refusal(line, &[("content-encoding", "gzip")]);
@@ -377,7 +378,7 @@ fn a_body_comes_in_a_format_that_is_known() {
 }
 
 #[test]
-fn an_empty_batch_is_for_the_store_to_judge() {
+fn empty_batch_is_passed_to_the_store() {
     assert_eq!(command("POST /v1/mget", Json, br#"{"keys":[]}"#), get(&[], false));
     assert_eq!(command("POST /v1/mset", Json, br#"{"items":[]}"#), Command::MultiSet { sets: vec![] });
     assert_eq!(
@@ -387,15 +388,15 @@ fn an_empty_batch_is_for_the_store_to_judge() {
 }
 
 #[test]
-fn only_short_values_of_a_command_that_passes_lie_in_the_body() {
+fn only_command_in_borrows_short_values_from_the_body() {
     let sets = vec![set("short", "v".repeat((16 << 10) - 1)), set("large", "v".repeat(16 << 10))];
     for format in [Json, Cbor] {
         let body = Bytes::from(encode_request(&Command::MultiSet { sets: sets.clone() }, format).unwrap().body);
         with_request("POST /v1/mset", &[("content-type", format.content_type())], |request| {
             let mut request = request.unwrap();
-            let Operation::Batch(batch) = request.operation else { panic!("it is a batch") };
+            let Operation::Batch(batch) = request.operation else { panic!("expected a batch") };
             let lie_in_body = |command| {
-                let Ok(Command::MultiSet { sets: read }) = command else { panic!("it is a set") };
+                let Ok(Command::MultiSet { sets: read }) = command else { panic!("expected a multi-set") };
                 assert_eq!(read, sets);
                 read.iter().map(|set| body.as_ptr_range().contains(&set.value.as_ptr())).collect::<Vec<_>>()
             };

@@ -1,5 +1,5 @@
-//! Two clients that change one key must not lose each other's change. Conditions of writes go to the store as they were
-//! meant; those of reads are judged against the version that was read. A condition is never quietly dropped.
+//! Tests conditional requests, which prevent lost updates. Write conditions are passed to the store, and read
+//! conditions are evaluated against the version that was read. A condition is never silently ignored.
 
 use bytes::Bytes;
 use kvd_types::{Command, Condition, Entry, Reply, Revision};
@@ -16,7 +16,7 @@ fn condition_of(command: Command<'_>) -> Condition {
     }
 }
 
-/// The condition of a PUT, which must be that of a DELETE too.
+/// Returns the condition that the headers produce for a PUT, and checks that a DELETE gets the same condition.
 fn of_write(lines: &[(&str, &str)]) -> Condition {
     let put = with_request("PUT /v1/keys/a", lines, |request| match request.unwrap().operation {
         Operation::Put(put) => condition_of(put.command(Bytes::new())),
@@ -27,7 +27,7 @@ fn of_write(lines: &[(&str, &str)]) -> Condition {
 }
 
 #[test]
-fn the_condition_of_a_write_is_what_its_header_says() {
+fn write_condition_is_parsed_from_headers() {
     let (one, two) = (etag(42), etag(7));
     let table = [
         ("If-Match", "*", Condition::Exists),
@@ -35,13 +35,13 @@ fn the_condition_of_a_write_is_what_its_header_says() {
         ("If-Match", "\"e1b2c3d4-42\"", Condition::AnyOf(vec![one])),
         ("If-Match", "\"e1b2c3d4-42\", \"e1b2c3d4-7\"", Condition::AnyOf(vec![one, two])),
         ("If-Match", ",\"e1b2c3d4-42\" ,, \"e1b2c3d4-7\",", Condition::AnyOf(vec![one, two])),
-        // Of another server: matches no version, but is a condition all the same.
+        // An ETag that kvd did not issue matches no version, but the request is still conditional.
         ("If-Match", "\"abc\"", Condition::AnyOf(vec![])),
         ("If-Match", "\"\"", Condition::AnyOf(vec![])),
         ("If-Match", "\"a,b\"", Condition::AnyOf(vec![])),
         ("If-Match", "\"\u{e4}\"", Condition::AnyOf(vec![])),
         ("If-Match", "\"E1B2C3D4-42\"", Condition::AnyOf(vec![])),
-        // Weak tags never match strongly, and always match weakly.
+        // Weak ETags never match in a strong comparison (If-Match), but can match in a weak comparison (If-None-Match).
         ("If-Match", "W/\"e1b2c3d4-42\"", Condition::AnyOf(vec![])),
         ("If-None-Match", "W/\"e1b2c3d4-42\"", Condition::NoneOf(vec![one])),
         ("If-None-Match", "\"e1b2c3d4-42\", \"x\"", Condition::NoneOf(vec![one])),
@@ -55,7 +55,7 @@ fn the_condition_of_a_write_is_what_its_header_says() {
 }
 
 #[test]
-fn a_condition_that_is_not_understood_is_refused() {
+fn malformed_condition_is_rejected() {
     for name in ["If-Match", "If-None-Match"] {
         for value in
             ["", ",", "e1b2c3d4-42", "\"e1b2c3d4-42", "\"a\" \"b\"", "\"a\"b", "*, \"a\"", "w/\"a\"", "\"a b\""]
@@ -70,7 +70,7 @@ fn a_condition_that_is_not_understood_is_refused() {
     for line in ["PUT /v1/keys/a", "DELETE /v1/keys/a"] {
         assert_eq!(status_and_code(&refusal(line, &both)), (400, "bad-header"));
     }
-    // A batch is many keys: a header can't say which one it means.
+    // A batch has many keys, so a condition header would be ambiguous.
     for line in ["POST /v1/mset", "POST /v1/mdelete", "POST /v1/mget"] {
         for condition in both {
             assert_eq!(status_and_code(&refusal(line, &[condition])), (400, "bad-header"), "{line}");
@@ -79,7 +79,7 @@ fn a_condition_that_is_not_understood_is_refused() {
 }
 
 #[test]
-fn a_client_writes_the_header_that_the_server_reads() {
+fn condition_headers_round_trip() {
     let table = [
         Condition::Exists,
         Condition::Absent,
@@ -100,7 +100,7 @@ fn a_client_writes_the_header_that_the_server_reads() {
 }
 
 #[test]
-fn the_condition_of_a_read_is_judged_against_the_version_read() {
+fn read_condition_is_evaluated_against_the_version_read() {
     let ours = "\"e1b2c3d4-42\"";
     let table: &[(&[(&str, &str)], u16)] = &[
         (&[("if-none-match", ours)], 304),
@@ -143,8 +143,8 @@ fn the_condition_of_a_read_is_judged_against_the_version_read() {
 }
 
 #[test]
-fn a_missing_key_is_missing_whatever_the_condition() {
-    // RFC 9110, section 13.2.1: conditions count only where the answer would be a success.
+fn missing_key_is_404_regardless_of_condition() {
+    // RFC 9110, section 13.2.1: conditions apply only if the response would otherwise be successful.
     for lines in [[("if-match", "\"e1b2c3d4-42\"")], [("if-none-match", "*")], [("range", "bytes=0-1")]] {
         let (command, answer) = run("GET /v1/keys/a", &lines);
         let problem = answer.respond(STORE, &command, Reply::Got { entry: None, revision: Revision(9) }).unwrap_err();

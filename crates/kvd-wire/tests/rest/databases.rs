@@ -1,4 +1,5 @@
-//! `?db=`: no route about keys takes the field and then works in database 0, and a bad number is refused by name.
+//! Tests the `db` query parameter. Every key route must use the selected database, and an invalid number must be
+//! rejected.
 
 use kvd_types::{Database, Databases};
 use kvd_wire::rest::body::Format;
@@ -57,7 +58,7 @@ fn databases(line: &str, body: &'static str) -> Databases {
 }
 
 #[test]
-fn every_route_about_keys_works_in_the_database_that_it_names() {
+fn every_key_route_uses_the_selected_database() {
     for (line, body) in ROUTES {
         for database in Database::all() {
             assert_eq!(databases(&format!("{line}db={database}"), body), database.into(), "{line}");
@@ -71,7 +72,7 @@ fn every_route_about_keys_works_in_the_database_that_it_names() {
 }
 
 #[test]
-fn a_database_is_refused_where_it_would_be_ignored() {
+fn database_is_rejected_where_it_would_be_ignored() {
     for line in ["GET /v1/stats?db=1", "DELETE /v1/keys?all=true&db=all", "GET /v1/watch?db=all"] {
         assert_eq!(status_and_code(&refusal(line, &[])), (400, "bad-query"), "{line}");
     }
@@ -80,7 +81,7 @@ fn a_database_is_refused_where_it_would_be_ignored() {
 }
 
 #[test]
-fn a_client_names_the_database_only_where_it_matters() {
+fn client_adds_db_parameter_only_where_needed() {
     for (selection, method, url, added) in [
         ("0", "GET", "/v1/keys/a", ""),
         ("3", "GET", "/v1/keys/a", "?db=3"),

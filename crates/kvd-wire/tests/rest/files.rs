@@ -1,5 +1,5 @@
-//! An export is a file that people keep and trust: what it held must come back, whatever the keys and values, and a file that was
-//! cut, mended by hand or put together must be refused with its line, never taken for less than it is.
+//! Tests export and import files. Any keys and values must round-trip. A truncated, badly edited or concatenated file
+//! must be rejected with a line number, and never accepted as complete.
 
 use kvd_types::{Condition, Databases, Entry, Expiry, Key, Now, PageItem, Revision, Set, Ttl};
 use kvd_wire::rest::body::Format;
@@ -27,7 +27,7 @@ fn entry(value: &[u8]) -> Entry {
     Entry { value: value.to_vec().into(), content_type: None, expiry: None, revision: Revision(3) }
 }
 
-/// Shows the reader a file, so many more bytes each time. Returns what is to be set, and why it went no further.
+/// Feeds `file` to an import reader `step` bytes at a time. Returns the decoded sets and any error.
 fn read(import: Import, file: &[u8], step: usize) -> (Vec<Set<'static>>, Option<Problem>) {
     let mut reader = ImportReader::new(import);
     let (mut behind, mut end, mut all) = (0, 0, Vec::new());
@@ -60,7 +60,7 @@ fn set_without_key(set: Set<'_>) -> Set<'static> {
 
 proptest! {
     #[test]
-    fn what_was_exported_is_what_is_imported(
+    fn export_round_trips_through_import(
         items in vec((keys(), entries()), 0..8),
         format in formats(),
         sorted in any::<bool>(),
@@ -69,7 +69,7 @@ proptest! {
         let file = written(&items, sorted, format);
         prop_assert_eq!(format_of(file[0]), format);
         prop_assert_eq!(items_at_end(format, &file), Some(items.len() as u64));
-        // Long keys byte by byte take too long to wait for.
+        // Feeding long keys in small steps would be too slow.
         let step = if file.len() > 10_000 { usize::MAX / 2 } else { step };
         let (sets, decode_error) = read(Import { format, ..Import::default() }, &file, step);
         prop_assert_eq!(decode_error, None);
@@ -85,25 +85,25 @@ proptest! {
 }
 
 #[test]
-fn a_file_is_what_the_protocol_shows() {
+fn export_matches_the_documented_format() {
     let expiring = Entry { expiry: Some(Expiry::Wall(1_763_841_600_000)), ..entry(b"1") };
     let items = [(key("a"), expiring), (key(b"\x00\xff"), entry(b"\xff")), (key("z"), entry(&[0; 4]))];
     let expected = concat!(
         "{\"kvd_export\":1,\"revision\":57}\n",
         "{\"key\":\"a\",\"value\":\"1\",\"expires_at_ms\":1763841600000}\n",
         "{\"key_b64\":\"AP8=\",\"value_b64\":\"/w==\"}\n",
-        // Shorter than four times \u0000.
+        // Base64 is used because it is shorter than four `\u0000` escapes.
         "{\"key\":\"z\",\"value_b64\":\"AAAAAA==\"}\n",
         "{\"end\":true,\"items\":3}\n",
     );
     assert_eq!(String::from_utf8(written(&items, false, Format::Json)).unwrap(), expected);
-    // Sorted, it holds nothing that another store with the same data would not have.
+    // A sorted export omits the revision, so that stores with identical data produce identical files.
     let sorted = expected.replace(",\"revision\":57", "");
     assert_eq!(String::from_utf8(written(&items, true, Format::Json)).unwrap(), sorted);
 }
 
 #[test]
-fn a_file_of_cbor_may_say_that_it_is_that() {
+fn cbor_file_may_start_with_self_describe_tag() {
     let items = [(key("a"), entry(b"1"))];
     let file = [b"\xd9\xd9\xf7", &written(&items, true, Format::Cbor)[..]].concat();
     assert_eq!(format_of(file[0]), Format::Cbor);
@@ -112,19 +112,19 @@ fn a_file_of_cbor_may_say_that_it_is_that() {
 }
 
 #[test]
-fn a_file_that_was_cut_anywhere_is_refused() {
+fn file_truncated_at_any_byte_is_rejected() {
     let items =
         [(key("a"), entry(b"1")), (key("b"), entry(b"{\"end\":true,\"items\":1}\n")), (key("c"), entry(b"\xff"))];
     for format in [Format::Json, Format::Cbor] {
         let import = Import { format, ..Import::default() };
         let file = written(&items, true, format);
         assert_eq!(read(import, &file, 7).1, None);
-        // Without its last newline it has everything.
+        // A JSON file is still complete without its final newline.
         let whole = if format == Format::Json { file.len() - 1 } else { file.len() };
         for length in 0..whole {
             let (sets, decode_error) = read(import, &file[..length], usize::MAX / 2);
             let decode_error =
-                decode_error.unwrap_or_else(|| panic!("{length} bytes of {format:?} are taken for whole"));
+                decode_error.unwrap_or_else(|| panic!("{length} bytes of {format:?} were accepted as complete"));
             assert_eq!(decode_error.code(), "incomplete-file", "{length}: {decode_error:?}");
             assert!(sets.len() <= items.len());
             assert_eq!(items_at_end(format, &file[..length]), None, "{length} bytes of {format:?}");
@@ -133,39 +133,39 @@ fn a_file_that_was_cut_anywhere_is_refused() {
 }
 
 #[test]
-fn what_is_wrong_is_named_with_its_line() {
+fn import_errors_include_the_line_number() {
     let begin = "{\"kvd_export\":1}\n";
     let item = "{\"key\":\"a\",\"value\":\"1\"}\n";
     let end = "{\"end\":true,\"items\":1}\n";
     let table = [
         (String::new(), 0, "incomplete-file", "the file is empty"),
-        (format!("{item}{end}"), 0, "invalid-item", "line 1: no export begins like this"),
-        (format!("{{\"kvd_export\":2}}\n{item}{end}"), 0, "invalid-item", "line 1: the file is of version 2"),
-        (format!("{begin}{item}"), 1, "incomplete-file", "the file ends without its last record"),
+        (format!("{item}{end}"), 0, "invalid-item", "line 1: not an export file"),
+        (format!("{{\"kvd_export\":2}}\n{item}{end}"), 0, "invalid-item", "line 1: the file has format version 2"),
+        (format!("{begin}{item}"), 1, "incomplete-file", "the file is truncated: its last record"),
         (
             format!("{begin}{item}{item}{end}"),
             2,
             "incomplete-file",
-            "line 4: the last record says that the file has 1 items, and 2",
+            "line 4: the last record declares 1 items, but the file contains 2",
         ),
         (
             format!("{begin}{item}{end}{begin}{item}{end}"),
             1,
             "invalid-item",
-            "line 4: something follows the last record",
+            "line 4: unexpected data after the end record",
         ),
-        (format!("{begin}{item}{{\"key\":\"b\"}}\n{end}"), 1, "invalid-item", "line 3: this item has exactly one of"),
+        (format!("{begin}{item}{{\"key\":\"b\"}}\n{end}"), 1, "invalid-item", "line 3: expected exactly one of"),
         (format!("{begin}\n{item}{{\"key\":\"b\",\n{end}"), 1, "malformed-body", "line 4: not application/json"),
         (
             format!("{begin}{{\"key\":\"b\",\"value\":\"\",\"ttl\":\"1s\",\"expires_at_ms\":1}}\n{end}"),
             0,
             "invalid-item",
-            "line 2: `ttl` and `expires_at_ms` exclude each other",
+            "line 2: `ttl` and `expires_at_ms` cannot be used together",
         ),
     ];
     for (file, items, code, detail) in table {
         let (sets, decode_error) = read(Import::default(), file.as_bytes(), 11);
-        let decode_error = decode_error.unwrap_or_else(|| panic!("{file} is taken"));
+        let decode_error = decode_error.unwrap_or_else(|| panic!("{file} was accepted"));
         assert_eq!((sets.len(), decode_error.code()), (items, code), "{file}{decode_error:?}");
         assert!(decode_error.detail().starts_with(detail), "{file}{decode_error:?}");
     }
@@ -174,7 +174,7 @@ fn what_is_wrong_is_named_with_its_line() {
 }
 
 #[test]
-fn a_key_that_no_store_can_have_is_refused_where_it_stands() {
+fn oversized_key_is_rejected_with_its_line() {
     let item = |len: usize| format!("{{\"key\":\"{}\",\"value\":\"\"}}\n", "k".repeat(len));
     let file = format!("{{\"kvd_export\":1}}\n{}{}", item(65_536), item(65_537));
     let mut reader = ImportReader::new(Import::default());
@@ -185,7 +185,7 @@ fn a_key_that_no_store_can_have_is_refused_where_it_stands() {
 }
 
 #[test]
-fn a_mode_is_a_condition_and_the_first_items_can_be_passed_over() {
+fn import_mode_sets_the_condition_and_skip_omits_items() {
     let file = written(&[(key("a"), entry(b"1")), (key("b"), entry(b"2"))], true, Format::Json);
     for (mode, condition) in [
         (ImportMode::Upsert, Condition::Always),
@@ -204,22 +204,22 @@ fn a_mode_is_a_condition_and_the_first_items_can_be_passed_over() {
 }
 
 #[test]
-fn a_refusal_says_how_many_items_are_done() {
+fn import_error_reports_processed_items() {
     let problem = Problem::busy().after_items(2_000);
     assert_eq!(problem.items_done(), Some(2_000));
-    assert!(problem.detail().ends_with("; items done before that: 2000, go on with skip=2000"), "{problem:?}");
+    assert!(problem.detail().ends_with("; items processed before the error: 2000, resume with skip=2000"), "{problem:?}");
     let read = kvd_wire::rest::body::Message::decode(Format::Json, problem.respond("r1").body());
     assert_eq!(read.map(|read: Problem| read.items_done()), Ok(Some(2_000)));
 }
 
 #[test]
-fn what_a_client_asks_for_is_what_is_understood() {
+fn export_and_import_urls_round_trip() {
     for prefix in [key(""), key("user/&é"), key(b"\x00\xff")] {
         for (sorted, format) in [(false, Format::Json), (true, Format::Cbor)] {
             let asked = Export { prefix: prefix.clone(), all_databases: false, sorted, format };
             let accept = [("accept", format.sequence_type())];
             with_request(&format!("GET {}", asked.url()), &accept, |request| {
-                let Operation::Export(export) = request.unwrap().operation else { panic!("no export") };
+                let Operation::Export(export) = request.unwrap().operation else { panic!("expected an export") };
                 assert_eq!(export, asked);
             });
         }
@@ -227,14 +227,14 @@ fn what_a_client_asks_for_is_what_is_understood() {
     for mode in [ImportMode::Upsert, ImportMode::Insert, ImportMode::Replace] {
         let asked = Import { mode, skip: 7, format: Format::Cbor };
         with_request(&format!("POST {}", asked.url()), &[("content-type", "application/cbor-seq")], |request| {
-            let Operation::Import(import, None) = request.unwrap().operation else { panic!("no import") };
+            let Operation::Import(import, None) = request.unwrap().operation else { panic!("expected an import") };
             assert_eq!(import, asked);
         });
     }
 }
 
 #[test]
-fn the_format_is_negotiated_and_nothing_is_guessed() {
+fn file_format_is_negotiated_strictly() {
     let table = [
         ("", Format::Json),
         ("*/*", Format::Json),
@@ -245,7 +245,7 @@ fn the_format_is_negotiated_and_nothing_is_guessed() {
     for (accept, format) in table {
         let accept: &[(&str, &str)] = if accept.is_empty() { &[] } else { &[("accept", accept)] };
         with_request("GET /v1/export", accept, |request| {
-            let Operation::Export(export) = request.unwrap().operation else { panic!("no export") };
+            let Operation::Export(export) = request.unwrap().operation else { panic!("expected an export") };
             assert_eq!(export.format, format, "{accept:?}");
             let head = export.head(EPOCH, Revision(57), Databases::NONE);
             assert_eq!(head.headers()["content-type"], format.sequence_type());

@@ -1,4 +1,4 @@
-//! A key's history in HTTP: what is asked, to the field; what is told, to the byte; and what is refused, and how.
+//! Tests the requests, responses and errors of the key history routes.
 
 use kvd_types::{
     Command, Condition, Entry, Error, Expiry, HistoryItem, KEY_HEAD_BYTES_MAX, Reason, Reply, Revision, Rollback,
@@ -11,12 +11,12 @@ use kvd_wire::rest::response::ResponseBuilder;
 
 use crate::rest::support::{STORE, decode, etag, key, refusal, run, status_and_code, with_request};
 
-/// The command of a rollback with this body, and how it is to be answered.
+/// Parses a rollback request and returns its command and response builder.
 fn rollback(line: &str, lines: &[(&str, &str)], body: &[u8]) -> Result<(Command<'static>, ResponseBuilder), Problem> {
     with_request(line, lines, |request| {
         let Request { operation, response_builder, .. } =
             request.unwrap_or_else(|problem| panic!("{line}: {problem:?}"));
-        let Operation::Rollback(rollback) = operation else { panic!("{line} is no rollback") };
+        let Operation::Rollback(rollback) = operation else { panic!("{line} is not a rollback") };
         Ok((rollback.command(body)?.into_owned(), response_builder))
     })
 }
@@ -33,7 +33,7 @@ fn items() -> Vec<HistoryItem> {
 }
 
 #[test]
-fn a_revision_is_named_in_the_query() {
+fn rev_parameter_selects_a_revision() {
     for (line, bytes, revision) in [
         ("GET /v1/keys/a/b?rev=41", &b"a/b"[..], 41),
         ("HEAD /v1/k64/AP8?rev=0", b"\x00\xff", 0),
@@ -67,7 +67,7 @@ fn a_revision_is_named_in_the_query() {
 }
 
 #[test]
-fn a_key_has_its_two_forms_below_each_verb() {
+fn history_routes_accept_every_key_form() {
     for (target, bytes) in
         [("/v1/history/a%2F/b", &b"a//b"[..]), ("/v1/history64/AP8", b"\x00\xff"), ("/v1/history/", b"")]
     {
@@ -95,7 +95,7 @@ fn a_key_has_its_two_forms_below_each_verb() {
 }
 
 #[test]
-fn an_old_version_is_answered_as_a_value_is() {
+fn old_version_is_returned_like_a_value() {
     let entry = |value: &'static str| Entry {
         value: value.into(),
         content_type: None,
@@ -110,7 +110,7 @@ fn an_old_version_is_answered_as_a_value_is() {
     assert_eq!((whole.status().as_u16(), &whole.body()[..]), (200, &b"hello"[..]));
     assert_eq!(whole.headers()["etag"], "\"e1b2c3d4-41\"");
     assert_eq!(whole.headers()["kvd-revision"], "41");
-    assert!(!whole.headers().contains_key("kvd-ttl"), "its time is not counted from now");
+    assert!(!whole.headers().contains_key("kvd-ttl"), "an old version has no remaining TTL");
     let part = response_builder(&[("Range", "bytes=1-2")]).unwrap();
     assert_eq!((part.status().as_u16(), &part.body()[..]), (206, &b"el"[..]));
     assert_eq!(response_builder(&[("If-None-Match", "\"e1b2c3d4-41\"")]).unwrap().status(), 304);
@@ -118,7 +118,7 @@ fn an_old_version_is_answered_as_a_value_is() {
         status_and_code(&response_builder(&[("If-Match", "\"e1b2c3d4-45\"")]).unwrap_err()),
         (412, "precondition-failed")
     );
-    // No version then.
+    // The key did not exist at this revision.
     let (command, response_builder) = run("GET /v1/keys/a?rev=40", &[]);
     let problem =
         response_builder.respond(STORE, &command, Reply::Got { entry: None, revision: Revision(40) }).unwrap_err();
@@ -128,7 +128,7 @@ fn an_old_version_is_answered_as_a_value_is() {
 }
 
 #[test]
-fn a_history_is_told_newest_first() {
+fn history_is_returned_newest_first() {
     let (command, response_builder) = run("GET /v1/history/a", &[]);
     let response = response_builder
         .respond(STORE, &command, Reply::History { revision: Revision(60), versions: items() })
@@ -152,7 +152,7 @@ fn a_history_is_told_newest_first() {
 }
 
 #[test]
-fn a_rollback_says_where_to_in_its_body() {
+fn rollback_reads_target_revision_from_body() {
     let wanted = |condition| Command::Rollback(Rollback { key: key("a"), to: Revision(41), condition });
     let (command, response_builder) = rollback("POST /v1/rollback/a", &[], br#"{"to_revision":41}"#).unwrap();
     assert_eq!(command, wanted(Condition::Always));
@@ -175,7 +175,7 @@ fn a_rollback_says_where_to_in_its_body() {
 }
 
 #[test]
-fn a_rollback_that_names_no_revision_is_refused() {
+fn rollback_without_valid_revision_is_rejected() {
     for (body, status, code) in [
         (&b""[..], 400, "malformed-body"),
         (b"41", 422, "invalid-item"),
@@ -200,7 +200,7 @@ fn a_rollback_that_names_no_revision_is_refused() {
 }
 
 #[test]
-fn what_is_not_known_has_its_own_code() {
+fn history_errors_have_their_own_codes() {
     let (command, response_builder) = run("GET /v1/keys/a?rev=41", &[]);
     let (revision, newest) = (Revision(41), Revision(40));
     for (error, status, code) in [
@@ -214,19 +214,19 @@ fn what_is_not_known_has_its_own_code() {
         assert_eq!((problem.detail(), problem.code()), (&*error.to_string(), error.code()));
         assert!(!problem.is_retryable() && !error.is_retryable());
     }
-    assert!(Error::HistoryOff.to_string().contains("--history N"), "it says what to do");
-    // A condition that did not hold tells what is there.
+    assert!(Error::HistoryOff.to_string().contains("--history N"), "the message explains how to enable history");
+    // A failed condition reports the key's current ETag.
     let (command, response_builder) =
         rollback("POST /v1/rollback/a", &[("If-Match", "*")], br#"{"to_revision":41}"#).unwrap();
     let failures = vec![kvd_types::ItemFailure { index: 0, have: Some(etag(57)) }];
     let problem = response_builder.command_error(&command, Error::PreconditionFailed { failures, total: 1 });
     assert_eq!(problem.status(), 412);
-    let [error] = problem.errors() else { panic!("one key") };
+    let [error] = problem.errors() else { panic!("expected exactly one error") };
     assert_eq!((&error.pointer, &error.key, error.have), (&None, &Some(key("a")), Some(Some(etag(57)))));
 }
 
 #[test]
-fn nothing_of_it_is_in_batches() {
+fn history_commands_have_no_batch_form() {
     use kvd_wire::rest::body::{NoBatchForm, encode_request};
     let command = Command::Rollback(Rollback { key: key("a"), to: Revision(1), condition: Condition::Always });
     for command in

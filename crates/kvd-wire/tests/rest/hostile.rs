@@ -1,5 +1,5 @@
-//! Bytes from outside can't crash the server: no head, no body, no text makes a parser panic, and neither does a body that
-//! was good before something damaged it. Whether what they answer is right, is held elsewhere.
+//! Tests that no request head, body or text makes a parser panic, including valid bodies with random corruption. Other
+//! files test that the results are correct.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version};
@@ -47,7 +47,7 @@ proptest! {
     }
 
     #[test]
-    fn no_head_makes_a_parser_panic(
+    fn no_request_head_makes_a_parser_panic(
         method in select(&["GET", "HEAD", "PUT", "DELETE", "POST", "PATCH"][..]),
         route in select(&[
             "/v1/keys/", "/v1/k64/", "/v1/keys", "/v1/ttl/", "/v1/incr64/", "/v1/txn", "/v1/tx/", "/v1/mget",
@@ -91,7 +91,7 @@ proptest! {
     }
 }
 
-/// Every message that a client reads.
+/// Tries to decode `body` as each response type that a client reads.
 fn read_as_answers(format: Format, body: &[u8]) {
     let _ = MultiGetAnswer::decode(format, body);
     let _ = MultiSetAnswer::decode(format, body);

@@ -1,5 +1,5 @@
-//! Whatever bytes a client has for a key, the server must work on exactly those. Clients, libraries and proxies rewrite
-//! paths, so the form of a key is chosen such that there is nothing to rewrite.
+//! Tests that any key reaches the server unchanged. Libraries and proxies normalize paths, so the client encodes each
+//! key in a form that normalization does not alter.
 
 use http::Uri;
 use kvd_types::{Command, Key};
@@ -11,10 +11,10 @@ use crate::rest::support::run;
 
 proptest! {
     #[test]
-    fn every_key_arrives_by_the_form_its_client_chooses(key in keys()) {
+    fn every_key_round_trips_through_its_url_form(key in keys()) {
         let command = match form_for(&key) {
             KeyForm::Path(path) | KeyForm::Base64(path) => {
-                prop_assert!(path.len() < 65_000, "leaves room for the rest of a request's head");
+                prop_assert!(path.len() < 65_000, "the rest of the request head must still fit");
                 run(&format!("GET {path}"), &[]).0
             }
             KeyForm::Body => {
@@ -26,7 +26,7 @@ proptest! {
     }
 
     #[test]
-    fn a_path_form_has_nothing_that_a_url_library_touches(key in keys()) {
+    fn path_form_is_unaffected_by_url_normalization(key in keys()) {
         if let KeyForm::Path(path) = form_for(&key) {
             let raw = path.strip_prefix("/v1/keys/").unwrap();
             prop_assert!(raw.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~/%".contains(&byte)), "{raw}");
@@ -36,10 +36,10 @@ proptest! {
     }
 
     #[test]
-    fn a_key_has_one_base64url_spelling(text in "[-_A-Za-z0-9]{0,12}") {
+    fn base64url_key_encoding_is_canonical(text in "[-_A-Za-z0-9]{0,12}") {
         if let Ok(key) = decode_base64url(&text) {
             let form = form_for(&key);
-            // A short key of plain text is sent as a path; the others come back as they were spelled.
+            // A short text key is sent as a path. Any other key must re-encode to the original text.
             if let KeyForm::Base64(path) = form {
                 prop_assert_eq!(path, format!("/v1/k64/{text}"));
             }
@@ -48,7 +48,7 @@ proptest! {
 }
 
 #[test]
-fn the_form_of_a_key_is_the_one_the_contract_says() {
+fn key_forms_match_the_documentation() {
     let table: &[(&[u8], Option<&str>)] = &[
         (b"a", Some("/v1/keys/a")),
         (b"dir/file.txt", Some("/v1/keys/dir/file.txt")),
@@ -84,7 +84,7 @@ fn the_form_of_a_key_is_the_one_the_contract_says() {
 }
 
 #[test]
-fn the_longest_key_in_a_url_leaves_room_for_the_longest_host() {
+fn longest_url_key_fits_with_the_longest_host() {
     let KeyForm::Base64(path) = form_for(&Key::new(vec![0xff; 47 * 1024]).unwrap()) else { panic!() };
     let proxied = format!("http://{}:65535{path}", "h".repeat(253));
     assert_eq!(proxied.parse::<Uri>().unwrap().path(), path);

@@ -1,4 +1,4 @@
-//! A walk over the keys is many requests, and each must ask exactly what its client meant: which prefix, how many, from where.
+//! Tests the query parameters, cursors and responses of key listings, and deletion by prefix.
 
 use kvd_types::{
     Command, Cursor, Entry, Epoch, Expiry, Key, List, ListSorted, ListValues, Page, PageItem, Reply, Revision,
@@ -22,7 +22,7 @@ fn plain() -> List<'static> {
 }
 
 #[test]
-fn a_list_asks_what_its_query_says() {
+fn list_query_is_parsed() {
     let table = [
         ("/v1/keys", plain()),
         ("/v1/keys?", plain()),
@@ -43,7 +43,7 @@ fn a_list_asks_what_its_query_says() {
 }
 
 #[test]
-fn a_query_that_is_not_understood_is_refused() {
+fn invalid_query_is_rejected() {
     let table = [
         ("/v1/keys?prefix=%zz", "bad-query"),
         ("/v1/keys?prefix=a&prefix=a", "bad-query"),
@@ -85,11 +85,11 @@ fn a_query_that_is_not_understood_is_refused() {
     }
     assert_eq!(status_and_code(&refusal("POST /v1/mset?enc=base64", &[])), (400, "bad-query"));
     let many = refusal("GET /v1/keys?a&b&c&d&e&f&g&h&i&j&k&l&m&n&o&p&q", &[]);
-    assert_eq!(many.detail(), "a query has at most 16 fields");
+    assert_eq!(many.detail(), "a query can have at most 16 parameters");
 }
 
 #[test]
-fn a_client_writes_the_query_that_the_server_reads() {
+fn list_query_round_trips() {
     for prefix in [&b""[..], b"a", b"a/b c+d&e=f#g%h", "\u{1f600}".as_bytes(), b"\xff\x00"] {
         for values in [ListValues::None, ListValues::Meta, ListValues::Full] {
             for limit in [None, Some(1), Some(10_000)] {
@@ -101,7 +101,7 @@ fn a_client_writes_the_query_that_the_server_reads() {
 }
 
 #[test]
-fn a_cursor_comes_back_as_it_was_given() {
+fn cursor_round_trips() {
     let places = [(0, 0), (0xe1b2_c3d4, 1), (u32::MAX, u64::MAX), (7, 0x0123_4567_89ab_cdef)];
     for (epoch, next_hash) in places {
         let cursor = Cursor { epoch: Epoch(epoch), next_hash, is_keyed: epoch == 7 };
@@ -115,7 +115,7 @@ fn a_cursor_comes_back_as_it_was_given() {
 }
 
 #[test]
-fn a_page_tells_as_much_as_was_asked() {
+fn page_has_the_requested_level_of_detail() {
     let table = [
         ("values=none", r#"{"key":"a"}"#),
         (
@@ -153,7 +153,7 @@ fn sorted(target: &str) -> ListSorted<'static> {
 }
 
 #[test]
-fn a_sorted_list_asks_what_its_query_says() {
+fn sorted_list_query_is_parsed() {
     let plain = ListSorted {
         prefix: Key::empty(),
         delimiter: None,
@@ -192,7 +192,7 @@ fn a_sorted_list_asks_what_its_query_says() {
 }
 
 #[test]
-fn a_sorted_page_has_items_and_what_other_keys_begin_with() {
+fn sorted_page_has_items_and_common_prefixes() {
     let answer_to = |target: &str, page: SortedPage| {
         let (command, answer) = run(&format!("GET {target}"), &[]);
         answer.respond(STORE, &command, Reply::SortedPage(page))
@@ -223,9 +223,10 @@ fn a_sorted_page_has_items_and_what_other_keys_begin_with() {
     );
     assert_eq!(response.body(), expected);
     let read: ListAnswer = decode(&answer_to("/v1/keys?sort=key", meta).unwrap());
-    assert_eq!(read.prefixes, None, "there is no delimiter to have any by");
+    assert_eq!(read.prefixes, None, "a listing without a delimiter has no common prefixes");
 
-    // The next page is asked for by a URL: what fits none is left to it, as long as something stays. Else the cursor is long.
+    // The cursor must fit in a URL, so an overlong last key is deferred to the next page. If it is the only item, the
+    // page gets a long cursor instead.
     let long = "x".repeat(60_000);
     let page = SortedPage { items: vec![item("a"), item(&long)], prefixes: vec![], after: Some(key(&long)), ..page };
     let read: ListAnswer = decode(&answer_to("/v1/keys?sort=key&values=none", page.clone()).unwrap());
@@ -236,7 +237,7 @@ fn a_sorted_page_has_items_and_what_other_keys_begin_with() {
 }
 
 #[test]
-fn deleting_many_keys_must_be_meant() {
+fn bulk_delete_requires_an_explicit_prefix_or_all() {
     let asked = |target: &str| {
         with_request(&format!("DELETE {target}"), &[], |request| match request.unwrap().operation {
             Operation::DeletePrefix(prefix) => Some(prefix.into_owned()),

@@ -1,4 +1,4 @@
-//! The REST contract of docs/rest.md, from the outside: each file holds one of its promises.
+//! Black-box tests of the REST protocol that docs/rest.md specifies. Each file covers one area.
 
 mod answers;
 mod batches;

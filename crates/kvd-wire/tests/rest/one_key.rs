@@ -1,5 +1,5 @@
-//! What can be wanted of one key besides its value: a time to live, its expiry alone, an increment, what it held before a write
-//! and what it holds after. Each says in the answer what was asked for, and what can't be meant is refused.
+//! Tests single-key features beyond get and set: TTLs, increments, and returning the previous or new value from a
+//! write.
 
 use bytes::Bytes;
 use kvd_types::{
@@ -15,7 +15,7 @@ use kvd_wire::rest::ttl;
 
 use crate::rest::support::{STORE, etag, key, refusal, run, status_and_code, with_request};
 
-/// The command of a PUT with the value `1`.
+/// Parses a PUT request and returns its command with the value `1`.
 fn put(line: &str, lines: &[(&str, &str)]) -> (Command<'static>, ResponseBuilder) {
     with_request(line, lines, |request| {
         let request = request.unwrap_or_else(|problem| panic!("{line} {lines:?}: {problem:?}"));
@@ -29,7 +29,7 @@ fn entry(value: &'static str, expires_at_ms: Option<u64>) -> Entry {
 }
 
 #[test]
-fn a_put_has_the_time_to_live_that_it_says() {
+fn put_accepts_a_ttl() {
     let table = [
         ("1ms", Ttl::Ms(1)),
         ("30s", Ttl::Ms(30_000)),
@@ -68,7 +68,7 @@ fn a_put_has_the_time_to_live_that_it_says() {
         assert_eq!(status_and_code(&problem), (400, "bad-header"), "{text}");
         let problem = refusal(&format!("PUT /v1/keys/a?ttl={}", text.replace(' ', "%20")), &[]);
         assert_eq!(status_and_code(&problem), (400, "bad-query"), "{text}");
-        assert!(problem.detail().contains("one of the units ms s m h d"), "{}", problem.detail());
+        assert!(problem.detail().contains("a unit (ms, s, m, h or d)"), "{}", problem.detail());
     }
     assert_eq!(status_and_code(&refusal("PUT /v1/keys/a?ttl=1s", &[("kvd-ttl", "1s")])), (400, "bad-header"));
     let twice = [("kvd-ttl", "1s"), ("kvd-ttl", "1s")];
@@ -77,7 +77,7 @@ fn a_put_has_the_time_to_live_that_it_says() {
 }
 
 #[test]
-fn a_value_says_how_long_it_has_left() {
+fn get_reports_remaining_ttl() {
     for (expires_at_ms, header) in
         [(None, None), (Some(STORE.now.wall_ms() + 29), Some("29ms")), (Some(0), Some("0ms"))]
     {
@@ -90,7 +90,7 @@ fn a_value_says_how_long_it_has_left() {
 }
 
 #[test]
-fn an_expiry_is_asked_and_told_alone() {
+fn ttl_routes_read_and_change_expiry() {
     let expire = |ttl, condition| {
         let rule = Rule::Expire { ttl, only: ExpiryCondition::Always };
         Command::Modify(Modify { key: key("a b"), rule, condition })
@@ -155,7 +155,7 @@ fn an_expiry_is_asked_and_told_alone() {
 }
 
 #[test]
-fn an_increment_answers_the_sum() {
+fn increment_returns_the_sum() {
     let modify = |by, condition| Command::Modify(Modify { key: key("n"), rule: Rule::Increment { by }, condition });
     assert_eq!(run("POST /v1/incr/n", &[]).0, modify(1, Condition::Always));
     assert_eq!(run("POST /v1/incr64/bg?by=-9223372036854775808", &[]).0, modify(i64::MIN, Condition::Always));
@@ -189,7 +189,7 @@ fn an_increment_answers_the_sum() {
 }
 
 #[test]
-fn a_write_can_answer_what_was_there_before() {
+fn write_can_return_the_previous_value() {
     let set = Command::Set(Set { condition: Condition::Exists, ..Set::new(key("a"), "1") });
     let both = |write: Command<'static>| {
         Command::Transaction(Transaction {
@@ -211,7 +211,8 @@ fn a_write_can_answer_what_was_there_before() {
     let response = answer.respond(STORE, &command, reply).unwrap();
     assert_eq!((response.status().as_u16(), response.body()), (200, &Bytes::from("old")));
     let header = |name: &str| response.headers().get(name).map(|value| value.to_str().unwrap());
-    // The tag is that of the new version, to go on with; the rest is the old value's.
+    // The ETag and revision describe the new version, for use in later conditions. The other headers describe the old
+    // value.
     assert_eq!(
         (header("etag"), header("kvd-revision"), header("kvd-ttl")),
         (Some("\"e1b2c3d4-60\""), Some("60"), Some("5ms"))
@@ -220,7 +221,7 @@ fn a_write_can_answer_what_was_there_before() {
     let response = answer.respond(STORE, &command, written(None, Reply::Set { revision, created: true })).unwrap();
     assert_eq!((response.status().as_u16(), &response.headers()["etag"]), (201, &"\"e1b2c3d4-60\"".parse().unwrap()));
 
-    // One key was asked for: the refusal is that of one key.
+    // The request named a single key, so the error must not expose the internal transaction.
     let failures = vec![ItemFailure { index: 0, have: Some(etag(9)) }];
     let failed = |error| Error::OperationFailed { index: 1, error: Box::new(error) };
     let problem = answer.command_error(&command, failed(Error::PreconditionFailed { failures, total: 1 }));
@@ -242,7 +243,7 @@ fn a_write_can_answer_what_was_there_before() {
 }
 
 #[test]
-fn a_write_can_answer_what_is_there_now() {
+fn write_can_return_the_new_value() {
     let prefer = ("prefer", "respond-async, Return=\"representation\"; x=1");
     let (command, answer) = put("PUT /v1/keys/a?ttl=keep", &[prefer]);
     let Command::Transaction(transaction) = &command else { panic!("{command:?}") };
@@ -263,7 +264,7 @@ fn a_write_can_answer_what_is_there_now() {
             (&"\"e1b2c3d4-57\"".parse().unwrap(), &"5ms".parse().unwrap())
         );
     }
-    // Of a key that is deleted nothing is left to show, and a batch says all there is.
+    // A DELETE ignores the preference, because there is no new value to return.
     assert!(matches!(run("DELETE /v1/keys/a", &[prefer]).0, Command::Delete(_)));
     for (line, lines) in [
         ("PUT /v1/keys/a?return=old", &[][..]),
@@ -274,13 +275,13 @@ fn a_write_can_answer_what_is_there_now() {
     ] {
         assert_eq!(status_and_code(&refusal(line, lines)), (400, "bad-query"), "{line}");
     }
-    // What is only preferred gives way to what is asked for.
+    // The `return` query parameter takes precedence over the Prefer header.
     let previous = put("PUT /v1/keys/a?return=previous", &[prefer]).0;
     assert_eq!(previous, put("PUT /v1/keys/a?return=previous", &[]).0);
 }
 
 #[test]
-fn a_client_names_a_key_below_a_verb_as_it_does_below_keys() {
+fn verb_routes_use_the_same_key_forms() {
     let table = [
         ("a/b c", KeyForm::Path("/v1/incr/a/b%20c".to_owned())),
         ("", KeyForm::Base64("/v1/incr64/-".to_owned())),

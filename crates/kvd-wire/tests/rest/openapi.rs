@@ -1,5 +1,5 @@
-//! openapi.json is what programs write clients from, so it may neither promise what is not there nor leave out what is: every
-//! path, method and problem code is walked from both sides.
+//! Tests that openapi.json, from which users generate clients, matches the implementation. Every path, method and
+//! problem code is checked in both directions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ fn document() -> Value {
     serde_json::from_slice(&openapi::document()).unwrap()
 }
 
-/// Every path with the methods that it is said to take.
+/// Returns every documented path with its documented methods.
 fn paths() -> BTreeMap<String, Vec<Method>> {
     let methods = |item: &Value| {
         METHODS.into_iter().filter(|method| item.get(method.as_str().to_lowercase()).is_some()).collect()
@@ -26,7 +26,7 @@ fn paths() -> BTreeMap<String, Vec<Method>> {
     document()["paths"].as_object().unwrap().iter().map(|(path, item)| (path.clone(), methods(item))).collect()
 }
 
-/// A request for a path: with a key or id, and what else must be there.
+/// Returns a request target for `path`, with placeholders and required parameters filled in.
 fn target(method: &Method, path: &str) -> String {
     let key = if path.contains("64/") { "YQ" } else { "a" };
     let target = path.replace("{key}", key).replace("{id}", &"0".repeat(32));
@@ -39,7 +39,7 @@ fn target(method: &Method, path: &str) -> String {
     }
 }
 
-/// Everything that a request can ask for; of lists, gets and deletions the plain kind.
+/// The names of all operations. Only the plain variants of list, get and delete are included.
 const OPERATIONS: [&str; 33] = [
     "get",
     "delete",
@@ -77,7 +77,7 @@ const OPERATIONS: [&str; 33] = [
 ];
 
 #[test]
-fn every_path_takes_the_methods_it_says_and_no_other() {
+fn every_path_accepts_exactly_its_documented_methods() {
     let mut seen = BTreeSet::new();
     for (path, methods) in paths() {
         for method in METHODS {
@@ -97,15 +97,15 @@ fn every_path_takes_the_methods_it_says_and_no_other() {
             assert_eq!(allowed, said, "{path}");
         }
     }
-    assert_eq!(seen, BTreeSet::from(OPERATIONS), "everything that can be asked for stands in the document");
+    assert_eq!(seen, BTreeSet::from(OPERATIONS), "every operation is documented");
 }
 
-/// `KVD_BLESS=1` writes the table anew.
+/// Set `KVD_BLESS=1` to regenerate the table in docs/rest.md.
 #[test]
 fn the_manual_has_the_table_of_all_routes() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/rest.md");
     let page = std::fs::read_to_string(path).unwrap();
-    let begin = page.find("| method and path |").expect("the table has its place");
+    let begin = page.find("| Method and path |").expect("docs/rest.md contains the route table");
     let end = begin + page[begin..].find("\n\n").unwrap() + 1;
     if std::env::var_os("KVD_BLESS").is_some() {
         std::fs::write(path, format!("{}{}{}", &page[..begin], openapi::table(), &page[end..])).unwrap();
@@ -114,7 +114,7 @@ fn the_manual_has_the_table_of_all_routes() {
     }
 }
 
-/// What a `$ref` names.
+/// Resolves a `$ref`, or returns `value` if it is not a reference.
 fn resolved<'d>(document: &'d Value, value: &'d Value) -> &'d Value {
     match value["$ref"].as_str() {
         Some(path) => document.pointer(path.trim_start_matches('#')).unwrap_or_else(|| panic!("{path} is missing")),
@@ -122,7 +122,7 @@ fn resolved<'d>(document: &'d Value, value: &'d Value) -> &'d Value {
     }
 }
 
-/// Values that a schema allows, as text.
+/// Returns sample values that a schema allows, as text.
 fn samples(schema: &Value) -> Vec<String> {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let listed = ["examples", "enum"].iter().filter_map(|name| schema[*name].as_array()).flatten().map(text);
@@ -140,7 +140,7 @@ fn samples(schema: &Value) -> Vec<String> {
     samples
 }
 
-/// The query fields and headers of a parameter, in each way that it may be given.
+/// Returns sample query parameters or headers for each way to supply a parameter.
 fn given(parameter: &Value) -> Vec<(bool, String, String)> {
     let is_header = parameter["in"] == "header";
     let one = |name: &str, schema: &Value| {
@@ -152,9 +152,9 @@ fn given(parameter: &Value) -> Vec<(bool, String, String)> {
     }
 }
 
-/// Whoever goes by the document is not refused for it.
+/// A request that follows the OpenAPI document must not be rejected.
 #[test]
-fn the_server_takes_whatever_the_document_allows() {
+fn server_accepts_every_documented_parameter() {
     let document = document();
     let mut tried = 0;
     for (path, item) in document["paths"].as_object().unwrap() {
@@ -171,7 +171,8 @@ fn the_server_takes_whatever_the_document_allows() {
                 let others: Vec<_> = others.map(|(_, given)| given.clone()).collect();
                 requests.extend(given(parameter).into_iter().map(|one| [others.clone(), vec![one]].concat()));
             }
-            // All at once, but for what the document says in words: one condition on a write, old values outside of transactions.
+            // Also send all parameters together, except for combinations that the descriptions forbid, such as two
+            // conditions on a write or an old revision inside a transaction.
             let is_together = |parameter: &&&&Value| {
                 let is_left_out = parameter["name"] == "Kvd-Tx" || parameter["name"] == "If-None-Match";
                 !is_left_out && parameter["name"] != "Kvd-Key" && parameter["name"] != "cursor"
@@ -186,7 +187,7 @@ fn the_server_takes_whatever_the_document_allows() {
                 let headers = request.iter().filter(|(is_header, name, _)| *is_header && name != "Kvd-Key");
                 let headers: Vec<_> = headers.map(|(_, name, value)| (name.as_str(), value.as_str())).collect();
                 if line.contains("cursor=") {
-                    // Only what a page gave is one.
+                    // Only a cursor from a previous page is valid, so a sample value cannot be used.
                     continue;
                 }
                 with_request(&line, &headers, |parsed| {
@@ -199,7 +200,7 @@ fn the_server_takes_whatever_the_document_allows() {
     assert!(tried > 200, "only {tried}");
 }
 
-/// Documents that a schema allows: each field in each way that it may be given, once.
+/// Generates documents that a schema allows, covering each variant of each field once.
 fn documents(document: &Value, schema: &Value) -> Vec<Value> {
     let schema = resolved(document, schema);
     if let Some(value) = schema.get("const") {
@@ -222,7 +223,7 @@ fn documents(document: &Value, schema: &Value) -> Vec<Value> {
 fn objects(document: &Value, schema: &Value) -> Vec<Value> {
     let names =
         |value: &Value| value.as_array().unwrap().iter().map(|name| name.as_str().unwrap().to_owned()).collect();
-    // Sets of fields of which exactly one is there.
+    // Groups of fields from which exactly one must be present.
     let alternatives = schema["allOf"].as_array().into_iter().flatten().chain([schema]);
     let alternatives = alternatives.filter_map(|part| part["oneOf"].as_array());
     let alternatives: Vec<Vec<String>> = alternatives
@@ -248,7 +249,7 @@ fn objects(document: &Value, schema: &Value) -> Vec<Value> {
 }
 
 #[test]
-fn the_server_takes_the_bodies_that_the_document_allows() {
+fn server_accepts_every_documented_body() {
     let document = document();
     let mut tried = 0;
     for path in ["/v1/mget", "/v1/mset", "/v1/mdelete", "/v1/txn"] {
@@ -263,7 +264,7 @@ fn the_server_takes_the_bodies_that_the_document_allows() {
 }
 
 #[test]
-fn every_name_in_the_document_leads_somewhere() {
+fn every_reference_resolves() {
     fn walk(document: &Value, value: &Value) {
         resolved(document, value);
         match value {
@@ -277,7 +278,7 @@ fn every_name_in_the_document_leads_somewhere() {
 }
 
 #[test]
-fn every_problem_code_stands_with_its_status() {
+fn every_problem_code_is_documented_with_its_status() {
     let document = document();
     let mut written = BTreeSet::new();
     for (name, response) in document["components"]["responses"].as_object().unwrap() {
@@ -292,7 +293,7 @@ fn every_problem_code_stands_with_its_status() {
 }
 
 #[test]
-fn the_figures_of_the_server_are_those_it_answers() {
+fn stats_schema_matches_the_response() {
     fn compare(schema: &Value, answer: &Value, path: &str) {
         let Some(answer) = answer.as_object() else { return };
         if let Some(each) = schema.get("additionalProperties").filter(|each| each.is_object()) {

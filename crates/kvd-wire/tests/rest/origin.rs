@@ -1,12 +1,12 @@
-//! A server on loopback trusts whoever connects, and a browser connects for whatever page it shows. So a page of another
-//! site must not get in: not by our address, not by a name of its own that points to us, not by any method.
+//! Tests the protection against cross-site requests and DNS rebinding. A server on loopback trusts every connection,
+//! and a browser connects on behalf of any page, so requests from other sites must be rejected for every method.
 
 use http::{Method, Uri, Version};
 use kvd_wire::rest::origin::{Admission, HostAllowlist};
 
 use crate::rest::support::{headers, status_and_code};
 
-/// 0 when the request is let in, else the status.
+/// Returns 0 if the request is admitted, and otherwise the error status.
 fn check(access: &HostAllowlist, method: &str, target: &str, lines: &[(&str, &str)]) -> u16 {
     check_version(Version::HTTP_11, access, method, target, lines)
 }
@@ -29,7 +29,7 @@ fn access() -> HostAllowlist {
 }
 
 #[test]
-fn only_hosts_that_are_ours_are_answered() {
+fn only_allowed_hosts_are_served() {
     let table = [
         ("localhost", 0),
         ("localhost:7480", 0),
@@ -47,7 +47,7 @@ fn only_hosts_that_are_ours_are_answered() {
         ("[fd00:0::5]:7480", 0),
         ("[fd00::6]", 0),
         ("localhost:", 0),
-        // DNS rebinding: the page's own name, pointing here.
+        // DNS rebinding: the attacker's host name resolves to this server.
         ("evil.example:7480", 421),
         ("evil.example", 421),
         ("localhost.evil.example:7480", 421),
@@ -60,13 +60,13 @@ fn only_hosts_that_are_ours_are_answered() {
         ("0x7f.0.0.1", 421),
         ("2130706433", 421),
         ("local%68ost", 421),
-        // It needs a name: an address leads where it says, as that of a pod does.
+        // DNS rebinding needs a host name, so any IP address, such as a pod's, is accepted.
         ("10.0.0.6:7480", 0),
         ("0.0.0.0:7480", 0),
         ("[::]:7480", 0),
         ("[::2]:7480", 0),
         ("192.168.0.1", 0),
-        // What is no host at all.
+        // Malformed Host headers.
         ("", 400),
         (":7480", 400),
         ("::1", 400),
@@ -92,7 +92,7 @@ fn a_request_names_exactly_one_host() {
     assert_eq!(check(&access, "GET", "/", &[]), 400);
     assert_eq!(check(&access, "GET", "/", &[("host", "localhost"), ("host", "localhost")]), 400);
     assert_eq!(check(&access, "GET", "/", &[("host", "localhost"), ("host", "evil.example")]), 400);
-    // The target's host counts alone.
+    // The host in an absolute request target overrides the Host header.
     let absolute = "http://127.0.0.1:7480/v1/keys/a";
     for host in ["127.0.0.1:7480", "127.0.0.1", "localhost:7480", "evil.example"] {
         assert_eq!(check(&access, "GET", absolute, &[("host", host)]), 0, "{host}");
@@ -107,7 +107,7 @@ fn a_request_names_exactly_one_host() {
 }
 
 #[test]
-fn before_http_1_1_a_probe_needs_no_host() {
+fn http_1_0_probe_needs_no_host() {
     let check = |target, lines| check_version(Version::HTTP_10, &access(), "GET", target, lines);
     assert_eq!((check("/healthz", &[]), check("/readyz", &[])), (0, 0));
     assert_eq!((check("http://localhost/v1/keys/a", &[]), check("http://evil.example/", &[])), (0, 421));
@@ -118,7 +118,7 @@ fn before_http_1_1_a_probe_needs_no_host() {
 }
 
 #[test]
-fn a_page_of_another_site_is_kept_out() {
+fn cross_site_requests_are_rejected() {
     let host = ("host", "127.0.0.1:7480");
     type Lines = &'static [(&'static str, &'static str)];
     let table: &[(&str, Lines, u16)] = &[
@@ -157,7 +157,7 @@ fn a_page_of_another_site_is_kept_out() {
 }
 
 #[test]
-fn a_configured_host_that_is_none_is_an_error() {
+fn invalid_configured_host_is_an_error() {
     for host in [
         "",
         "http://db.example",

@@ -1,5 +1,5 @@
-//! Most requests are GETs that ask for a value and nothing else, and go a short road. It must lead where the long one does: what
-//! is taken for a plain GET means the same to `request`, and the answers are the same.
+//! Tests the fast path for plain GET requests. It must interpret a request in the same way as the general parser in
+//! `request`, and produce an identical response.
 
 use bytes::Buf;
 use http::header::{CONTENT_LENGTH, DATE};
@@ -24,7 +24,7 @@ fn access() -> HostAllowlist {
     HostAllowlist::new(["db.example"]).unwrap()
 }
 
-/// The key of a plain GET that takes all of `text`.
+/// Returns the key if `text` is exactly one plain GET request.
 fn plain(text: &str) -> Option<Key<'_>> {
     match Reader::default().read(text.as_bytes(), &access()) {
         Next::Get(key, length, _) => {
@@ -36,7 +36,7 @@ fn plain(text: &str) -> Option<Key<'_>> {
 }
 
 #[test]
-fn who_asks_comes_along() {
+fn authorization_header_is_returned() {
     let said = |headers: &str| match Reader::default()
         .read(format!("GET /v1/keys/a HTTP/1.1\r\n{HOST}{headers}\r\n").as_bytes(), &access())
     {
@@ -45,11 +45,12 @@ fn who_asks_comes_along() {
     };
     assert_eq!(said(""), Some(None));
     assert_eq!(said("authorization: Bearer x\r\n"), Some(Some(b"Bearer x".to_vec())));
-    assert_eq!(said("Authorization: a\r\nAuthorization: b\r\n"), None, "which one counts is for others to judge");
+    assert_eq!(said("Authorization: a\r\nAuthorization: b\r\n"), None, "duplicate headers are left to the general \
+         parser");
 }
 
 #[test]
-fn what_clients_send_is_plain() {
+fn typical_client_requests_use_the_fast_path() {
     for headers in [
         "Host: localhost\r\n",
         "Host: db.example:7480\r\nUser-Agent: curl/8\r\nAccept: */*\r\n",
@@ -66,16 +67,17 @@ fn what_clients_send_is_plain() {
 }
 
 #[test]
-fn what_has_not_come_whole_may_become_one() {
+fn partial_request_is_incomplete() {
     let whole = format!("GET /v1/keys/a HTTP/1.1\r\n{HOST}\r\n");
     for length in 0..whole.len() {
         assert!(matches!(Reader::default().read(&whole.as_bytes()[..length], &access()), Next::Incomplete), "{length}");
     }
     let endless = format!("GET /v1/keys/a HTTP/1.1\r\n{HOST}X: {}", "x".repeat(10_000));
-    assert!(matches!(Reader::default().read(endless.as_bytes(), &access()), Next::Other), "it never ends");
+    assert!(matches!(Reader::default().read(endless.as_bytes(), &access()), Next::Other), "an overlong head leaves \
+         the fast path");
 }
 
-/// Requests near a plain GET, and near the border.
+/// Generates requests that are plain GETs or differ from one only slightly.
 fn requests() -> impl Strategy<Value = String> {
     const TARGETS: &[&str] = &[
         "/v1/keys/a",
@@ -152,13 +154,13 @@ fn requests() -> impl Strategy<Value = String> {
     )
 }
 
-/// What was read, in words that compare.
+/// Returns the reader's result as text, so that results can be compared.
 fn read(reader: &mut Reader, input: &[u8]) -> String {
     format!("{:?}", reader.read(input, &access()))
 }
 
 #[test]
-fn headers_that_were_seen_are_read_alike() {
+fn cached_headers_give_the_same_result() {
     let mut reader = Reader::default();
     for headers in [
         HOST,
@@ -182,9 +184,10 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(20_000))]
 
     #[test]
-    fn requests_before_change_nothing(texts in vec(requests(), 2..5), repeated in 0..2_usize) {
+    fn earlier_requests_do_not_affect_the_result(texts in vec(requests(), 2..5), repeated in 0..2_usize) {
         let mut reader = Reader::default();
-        // With the headers of the one before it, a request is read by comparison.
+        // A request that repeats the previous request's headers is matched against the cached headers instead of being
+        // parsed.
         for pair in texts.windows(2) {
             let (line, headers) = (pair[1].split_once('\n').unwrap().0, pair[repeated].split_once('\n').unwrap().1);
             let text = format!("{line}\n{headers}");
@@ -195,18 +198,18 @@ proptest! {
     }
 
     #[test]
-    fn a_plain_get_means_the_same_on_the_long_road(text in requests()) {
+    fn fast_path_and_general_parser_agree(text in requests()) {
         let Some(short) = plain(&text) else { return Ok(()) };
         let mut headers = [httparse::EMPTY_HEADER; 16];
         let mut head = httparse::Request::new(&mut headers);
         prop_assert!(head.parse(text.as_bytes()).unwrap().is_complete());
-        prop_assert_eq!(head.version, Some(1), "others end after one request");
+        prop_assert_eq!(head.version, Some(1), "HTTP/1.0 connections close after one request");
         let (method, uri): (Method, Uri) = (head.method.unwrap().parse().unwrap(), head.path.unwrap().parse().unwrap());
         let mut headers = HeaderMap::new();
         for header in head.headers.iter() {
             headers.append(header.name.parse::<HeaderName>().unwrap(), HeaderValue::from_bytes(header.value).unwrap());
         }
-        // What ends the request elsewhere, or the connection with it.
+        // These headers change the request's framing or the state of the connection.
         for framing in ["content-length", "transfer-encoding", "upgrade", "expect"] {
             prop_assert!(!headers.contains_key(framing));
         }
@@ -219,7 +222,7 @@ proptest! {
     }
 
     #[test]
-    fn answers_are_those_of_the_long_road(entry in entries()) {
+    fn fast_path_response_matches_the_general_path(entry in entries()) {
         let date = HeaderValue::from_static("Thu, 01 Jan 1970 00:00:00 GMT");
         let heads = HeadWriter::new(EPOCH, date.clone());
         let found = Reply::Got { revision: entry.revision, entry: Some(entry.clone()) };
@@ -243,7 +246,7 @@ proptest! {
             let long = ResponseBuilder::default().respond(STORE, &Command::Get { key: Key::empty() }, reply);
             let mut long = long.unwrap_or_else(|problem| problem.respond("id"));
             caching::set_cache_control(&Method::GET, &HeaderMap::new(), long.headers_mut());
-            // These two hyper adds.
+            // On the general path, hyper adds Content-Length and Date.
             let body = long.body().len();
             long.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(body));
             long.headers_mut().insert(DATE, date.clone());

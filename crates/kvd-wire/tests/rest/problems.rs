@@ -1,5 +1,5 @@
-//! A refusal must tell a script what to do (status, code, retryable) and a person what was wrong and where. The codes are a
-//! contract: this file compares them with docs/rest.md, and walks every error the store can give.
+//! Tests error responses. Each must give programs a status, code and retry flag, and give people the cause and
+//! location. The codes are compared with docs/rest.md, and every store error is covered.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ fn limit(limit: Limit, item: Option<usize>) -> LimitExceeded {
     LimitExceeded { limit, max: 10, actual: Some(11), item }
 }
 
-/// Every error of the store, with the status and code it is to have.
+/// Returns every store error with its expected status and code.
 fn errors() -> Vec<(Error, u16, &'static str)> {
     let failures = vec![ItemFailure { index: 0, have: Some(etag(50)) }, ItemFailure { index: 1, have: None }];
     vec![
@@ -61,7 +61,7 @@ fn every_error_of_the_store_has_its_status_and_code() {
 }
 
 #[test]
-fn every_refusal_of_the_session_has_its_status_and_code() {
+fn every_session_error_has_its_status_and_code() {
     let table = [
         (Problem::incomplete_body(), 400, "malformed-body", false),
         (Problem::request_timeout(), 408, "request-timeout", true),
@@ -85,7 +85,7 @@ fn every_refusal_of_the_session_has_its_status_and_code() {
 }
 
 #[test]
-fn the_protocol_document_lists_exactly_the_codes_there_are() {
+fn manual_lists_exactly_the_existing_codes() {
     let document = include_str!("../../../../docs/rest.md");
     let section = document.split_once("## Problem codes").unwrap().1.split("\n## ").next().unwrap();
     let mut documented: BTreeMap<(String, u16), (String, bool)> = BTreeMap::new();
@@ -102,7 +102,7 @@ fn the_protocol_document_lists_exactly_the_codes_there_are() {
 }
 
 #[test]
-fn a_failed_condition_names_item_key_and_what_is_there() {
+fn failed_condition_reports_item_key_and_current_etag() {
     let body = br#"{"items":[{"key":"a","value":"1"},{"key_b64":"AP8=","value":"1","if":{"absent":true}},
         {"key":"c","value":"1","if":{"exists":true}}]}"#;
     let (command, answer) = batch("POST /v1/mset", Format::Json, body).unwrap();
@@ -137,7 +137,7 @@ fn an_error_points_into_the_array_that_the_client_sent() {
 }
 
 #[test]
-fn the_second_of_two_equal_keys_is_pointed_at() {
+fn duplicate_key_error_points_to_the_second_occurrence() {
     let body = br#"{"items":[{"key":"a","value":"1"},{"key":"b","value":"1"},{"key_b64":"YQ==","value":"2"}]}"#;
     let (command, answer) = batch("POST /v1/mset", Format::Json, body).unwrap();
     let problem = answer.command_error(&command, Error::DuplicateKey { first: 0, second: 2 });
@@ -153,24 +153,24 @@ fn a_request_of_one_key_has_no_pointer() {
     let problem = answer.command_error(&command, Error::PreconditionFailed { failures, total: 1 });
     let [error] = problem.errors() else { panic!() };
     assert_eq!((&error.pointer, &error.key, error.have), (&None, &Some(key("a")), Some(None)));
-    assert_eq!(problem.detail(), "the key's condition does not hold; nothing was changed");
+    assert_eq!(problem.detail(), "the condition on the key was not met; nothing was changed");
 }
 
 #[test]
-fn a_limit_is_named_with_what_it_allows_and_what_came() {
+fn limit_error_reports_name_maximum_and_actual_value() {
     let limits = Limits { value_bytes_max: 3, ..Limits::DEFAULT };
     let (command, answer) = batch("POST /v1/mset", Format::Json, br#"{"items":[{"key":"a","value":"1234"}]}"#).unwrap();
     let exceeded = limits.check(&command).unwrap_err();
     let expected = concat!(
         r#"{"type":"urn:kvd:problem:limit-exceeded","title":"Limit exceeded","status":413,"code":"limit-exceeded","#,
-        r#""retryable":false,"detail":"value_bytes_max is 3, this request comes to 4 in item 0","request_id":"r1","#,
+        r#""retryable":false,"detail":"value_bytes_max is 3, but this request has 4 in item 0","request_id":"r1","#,
         r##""limit_name":"value_bytes_max","limit":3,"actual":4,"errors":[{"pointer":"#/items/0"}]}"##,
     );
     assert_eq!(answer.command_error(&command, exceeded.into()).respond("r1").body(), expected);
 }
 
 #[test]
-fn a_client_reads_back_what_the_server_refused_with() {
+fn problem_details_round_trip() {
     let set = |name: &[u8]| Set { condition: Condition::Absent, ..Set::new(key(name), "1") };
     let delete = Delete { key: Key::empty(), condition: Condition::Always };
     let commands = [
@@ -188,14 +188,14 @@ fn a_client_reads_back_what_the_server_refused_with() {
                 (read.status(), read.code(), read.detail(), read.is_retryable(), read.limit(), read.errors()),
                 (sent.status(), sent.code(), sent.detail(), sent.is_retryable(), sent.limit(), sent.errors()),
             );
-            // Neither JSON nor CBOR loses anything.
+            // The problem also round-trips through CBOR.
             assert_eq!(Problem::decode(Format::Cbor, &read.encode(Format::Cbor, false)), Ok(read));
         }
     }
 }
 
 #[test]
-fn what_is_no_problem_is_not_read_as_one() {
+fn other_bodies_are_not_decoded_as_problems() {
     for body in ["", "<html>", "{}", "[]", r#"{"type":"about:blank","title":"x","status":404}"#] {
         assert!(Problem::decode(Format::Json, body.as_bytes()).is_err(), "{body}");
     }

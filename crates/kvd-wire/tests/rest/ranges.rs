@@ -1,5 +1,5 @@
-//! A reader may ask for one part of a value and must get exactly that part, named exactly; or be told that there is none;
-//! or get the whole. Never the wrong bytes under the right name.
+//! Tests range requests. The response is the requested bytes with a matching Content-Range, a 416 error, or the entire
+//! value.
 
 use bytes::Bytes;
 use kvd_types::{Entry, Reply, Revision};
@@ -11,7 +11,7 @@ fn entry(value: &'static [u8]) -> Reply {
     Reply::Got { entry: Some(entry), revision: Revision(42) }
 }
 
-/// Status, Content-Range and body of the answer.
+/// Returns the status, Content-Range header and body of the response.
 fn get(line: &str, lines: &[(&str, &str)], value: &'static [u8]) -> (u16, String, Bytes) {
     let (command, answer) = run(line, lines);
     let response = answer.respond(STORE, &command, entry(value)).unwrap_or_else(|problem| {
@@ -23,7 +23,7 @@ fn get(line: &str, lines: &[(&str, &str)], value: &'static [u8]) -> (u16, String
 }
 
 #[test]
-fn one_range_is_answered_with_exactly_that_part() {
+fn single_range_returns_exactly_those_bytes() {
     let table: &[(&str, u16, &str, &[u8])] = &[
         ("bytes=0-3", 206, "bytes 0-3/10", b"0123"),
         ("bytes=0-0", 206, "bytes 0-0/10", b"0"),
@@ -59,14 +59,14 @@ fn one_range_is_answered_with_exactly_that_part() {
 }
 
 #[test]
-fn nothing_has_no_part_but_its_end() {
+fn empty_value_satisfies_only_suffix_ranges() {
     for (range, status) in [("bytes=0-", 416), ("bytes=0-0", 416), ("bytes=-0", 416), ("bytes=-5", 200)] {
         assert_eq!(get("GET /v1/keys/a", &[("range", range)], b"").0, status, "{range}");
     }
 }
 
 #[test]
-fn a_range_of_another_version_is_answered_with_the_whole() {
+fn if_range_mismatch_returns_the_entire_value() {
     let table = [
         ("\"e1b2c3d4-42\"", 206),
         ("\"e1b2c3d4-41\"", 200),
@@ -83,13 +83,13 @@ fn a_range_of_another_version_is_answered_with_the_whole() {
 }
 
 #[test]
-fn head_knows_no_ranges() {
+fn head_ignores_ranges() {
     let (status, content_range, body) = get("HEAD /v1/keys/a", &[("range", "bytes=50-60")], b"0123456789");
     assert_eq!((status, content_range.as_str(), body.len()), (200, "", 0));
 }
 
 #[test]
-fn a_part_shares_the_bytes_of_the_value() {
+fn range_shares_the_value_without_copying() {
     let value = Bytes::from(vec![7; 100]);
     let entry = Entry { value: value.clone(), content_type: None, expiry: None, revision: Revision(1) };
     let (command, answer) = run("GET /v1/keys/a", &[("range", "bytes=10-19")]);

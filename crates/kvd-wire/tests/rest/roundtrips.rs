@@ -1,4 +1,5 @@
-//! Client and server use one schema: what one side writes, the other reads, for arbitrary bytes and in both formats.
+//! Property tests that requests and responses round-trip between client and server, with arbitrary bytes, in JSON and
+//! CBOR.
 
 use kvd_types::{
     Command, Condition, Delete, Entry, Etag, Key, LIST_ITEMS_MAX, ListValues, Page, PageItem, Reply, Revision,
@@ -16,14 +17,14 @@ use crate::rest::support::{EPOCH, STORE, batch, decode, run};
 
 proptest! {
     #[test]
-    fn every_batch_is_read_as_it_was_written(command in commands(), format in formats()) {
+    fn every_batch_round_trips(command in commands(), format in formats()) {
         let request = encode_request(&command, format).unwrap();
         let (read, _) = batch(&format!("POST {}", request.path), format, &request.body).unwrap();
         prop_assert_eq!(read, command);
     }
 
     #[test]
-    fn a_single_command_travels_as_a_batch_of_one(set in sets(), delete in deletes(), format in formats()) {
+    fn single_command_is_encoded_as_a_batch_of_one(set in sets(), delete in deletes(), format in formats()) {
         let read = |command: &Command<'_>| {
             let request = encode_request(command, format).unwrap();
             batch(&format!("POST {}", request.path), format, &request.body).unwrap().0
@@ -37,7 +38,7 @@ proptest! {
     }
 
     #[test]
-    fn every_answer_is_read_as_it_was_written(
+    fn every_response_round_trips(
         items in vec((keys(), proptest::option::of(entries())), 0..4),
         counts in any::<(u32, u32, u64)>(),
         cursor in proptest::option::of("\\PC{0,20}"),
@@ -95,7 +96,7 @@ proptest! {
     }
 
     #[test]
-    fn an_answer_to_a_command_has_its_keys_and_values(command in commands(), entry in entries(), format in formats()) {
+    fn multi_get_response_has_the_requested_keys_and_values(command in commands(), entry in entries(), format in formats()) {
         let (Command::MultiGet { keys, .. }, request) = (&command, encode_request(&command, format).unwrap()) else {
             return Ok(());
         };
@@ -111,7 +112,7 @@ proptest! {
     }
 
     #[test]
-    fn a_page_is_read_as_the_store_gave_it(key in keys(), entry in entries(), format in formats()) {
+    fn list_page_round_trips(key in keys(), entry in entries(), format in formats()) {
         let lines = [("accept", format.content_type())];
         let url = for_list(b"", Some(LIST_ITEMS_MAX), None, ListValues::Full);
         let (command, answer) = run(&format!("GET {url}"), &lines);
@@ -125,7 +126,7 @@ proptest! {
 }
 
 #[test]
-fn what_only_headers_can_express_has_no_batch_form() {
+fn header_only_conditions_have_no_batch_form() {
     let tag = Etag { epoch: EPOCH, revision: Revision(1) };
     for condition in [Condition::NoneOf(vec![tag]), Condition::AnyOf(vec![tag, tag]), Condition::AnyOf(vec![])] {
         let command = Command::Delete(Delete { key: Key::empty(), condition });

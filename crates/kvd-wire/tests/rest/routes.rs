@@ -1,5 +1,5 @@
-//! A path is read exactly once: what a client meant as a key must arrive as that key, byte for byte, and what this version
-//! does not do is refused by name instead of being taken for something else.
+//! Tests routing. A key in a path is decoded exactly once, and unsupported features are rejected explicitly instead of
+//! being misinterpreted.
 
 use bytes::Bytes;
 use kvd_types::{Command, Delete, Limit};
@@ -9,7 +9,7 @@ use kvd_wire::rest::request::{Operation, check_unused_body};
 use crate::rest::support::{key, operation_name, refusal, run, status_and_code, with_request};
 
 #[test]
-fn a_key_in_a_path_is_decoded_once_and_kept_as_it_is() {
+fn path_key_is_decoded_once_without_normalization() {
     let table: &[(&str, &[u8])] = &[
         ("/v1/keys/a", b"a"),
         ("/v1/keys/", b""),
@@ -55,20 +55,20 @@ fn a_key_that_needs_no_decoding_is_borrowed() {
 }
 
 #[test]
-fn what_is_no_key_is_refused_with_its_place() {
+fn malformed_key_is_rejected_with_its_position() {
     let table = [
         ("/v1/keys/%", "the % at byte 0 "),
         ("/v1/keys/a%2", "the % at byte 1 "),
         ("/v1/keys/ab%zz", "the % at byte 2 "),
         ("/v1/keys/%%41", "the % at byte 0 "),
         ("/v1/keys/%41%4", "the % at byte 3 "),
-        ("/v1/k64/", "the empty key is written -"),
-        ("/v1/k64/YQ==", "not base64url"),
-        ("/v1/k64/YR", "not base64url"),
-        ("/v1/k64/Y", "not base64url"),
-        ("/v1/k64/+/8", "not base64url"),
-        ("/v1/k64/Y%51", "not base64url"),
-        ("/v1/k64/YQ/", "not base64url"),
+        ("/v1/k64/", "write the empty key as -"),
+        ("/v1/k64/YQ==", "expected base64url"),
+        ("/v1/k64/YR", "expected base64url"),
+        ("/v1/k64/Y", "expected base64url"),
+        ("/v1/k64/+/8", "expected base64url"),
+        ("/v1/k64/Y%51", "expected base64url"),
+        ("/v1/k64/YQ/", "expected base64url"),
     ];
     for (target, detail) in table {
         let problem = refusal(&format!("GET {target}"), &[]);
@@ -78,7 +78,7 @@ fn what_is_no_key_is_refused_with_its_place() {
 }
 
 #[test]
-fn every_route_takes_its_methods_and_names_them_to_others() {
+fn every_route_accepts_its_methods_and_lists_them_in_405() {
     let table = [
         ("/v1/keys/a", "GET, HEAD, PUT, DELETE"),
         ("/v1/k64/YQ", "GET, HEAD, PUT, DELETE"),
@@ -130,7 +130,7 @@ fn every_route_takes_its_methods_and_names_them_to_others() {
 }
 
 #[test]
-fn each_route_is_the_operation_it_says() {
+fn each_route_maps_to_its_operation() {
     let operation = |line: &str| {
         with_request(line, &[], |request| {
             let operation = request.unwrap().operation;
@@ -164,7 +164,7 @@ fn each_route_is_the_operation_it_says() {
         ("POST /v1/mdelete", "batch", Some(Limit::BatchBytes)),
         ("GET /v1/watch", "watch", None),
         ("GET /v1/export", "export", None),
-        // Read bit by bit: nothing bounds the whole.
+        // An import is streamed, so its total size has no limit.
         ("POST /v1/import", "import", None),
         ("GET /v1/stats", "stats", None),
         ("GET /metrics", "metrics", None),
@@ -192,7 +192,8 @@ fn a_put_stores_the_content_type_it_was_given() {
         })
     };
     assert_eq!(stored(&[]), None);
-    assert_eq!(stored(&[("content-type", "application/octet-stream")]), None, "the default costs no byte");
+    assert_eq!(stored(&[("content-type", "application/octet-stream")]), None, "the default content type is not \
+         stored");
     assert_eq!(stored(&[("content-type", "text/html; charset=utf-8")]).as_deref(), Some("text/html; charset=utf-8"));
     for content_type in ["", "text/\u{e4}", "a\tb", &"x".repeat(256)] {
         let problem = refusal("PUT /v1/keys/a", &[("content-type", content_type)]);
@@ -201,7 +202,7 @@ fn a_put_stores_the_content_type_it_was_given() {
 }
 
 #[test]
-fn a_path_that_leads_nowhere_is_not_a_missing_key() {
+fn unknown_route_is_not_reported_as_a_missing_key() {
     for target in ["/", "/v1", "/v1/", "/v1/keysa", "/v1/Keys/a", "/v2/keys/a", "/v1/mget/", "/V1/keys/a", "/v1/k64"] {
         let problem = refusal(&format!("GET {target}"), &[]);
         assert_eq!(status_and_code(&problem), (404, "no-such-route"), "{target}");
@@ -209,7 +210,7 @@ fn a_path_that_leads_nowhere_is_not_a_missing_key() {
 }
 
 #[test]
-fn the_server_as_a_whole_says_which_methods_it_has() {
+fn options_asterisk_lists_the_supported_methods() {
     with_request("OPTIONS *", &[], |request| {
         let request = request.unwrap();
         assert!(matches!(request.operation, Operation::Options));
@@ -223,7 +224,7 @@ fn the_server_as_a_whole_says_which_methods_it_has() {
 }
 
 #[test]
-fn a_body_that_is_encoded_underway_is_refused_unless_it_arrives_as_it_was() {
+fn only_chunked_and_identity_encodings_are_accepted() {
     let put = |name, values: &[&str]| {
         let lines: Vec<_> = values.iter().map(|value| (name, *value)).collect();
         with_request("PUT /v1/keys/a", &lines, |request| request.err())
@@ -247,7 +248,7 @@ fn a_body_that_is_encoded_underway_is_refused_unless_it_arrives_as_it_was() {
 }
 
 #[test]
-fn what_a_later_version_brings_is_refused_by_name() {
+fn unsupported_header_is_rejected_explicitly() {
     let headers = [("PUT /v1/keys/a", "Content-Range", "bytes 0-1/2")];
     for (line, name, value) in headers {
         assert_eq!(status_and_code(&refusal(line, &[(name, value)])), (400, "unsupported"), "{line} {name}");
@@ -255,7 +256,7 @@ fn what_a_later_version_brings_is_refused_by_name() {
 }
 
 #[test]
-fn headers_of_others_are_left_alone() {
+fn unrelated_headers_are_ignored() {
     let table = [
         ("Prefer", "return=minimal"),
         ("X-Anything", "at all"),
@@ -270,7 +271,7 @@ fn headers_of_others_are_left_alone() {
 }
 
 #[test]
-fn a_body_where_none_belongs_is_refused() {
+fn unexpected_body_is_rejected() {
     for line in [
         "GET /v1/keys/a",
         "DELETE /v1/keys?all=true",
@@ -287,7 +288,7 @@ fn a_body_where_none_belongs_is_refused() {
 }
 
 #[test]
-fn a_deletion_may_bring_a_body_that_says_nothing() {
+fn delete_accepts_an_empty_json_body() {
     with_request("DELETE /v1/keys/a", &[("Content-Length", "2")], |request| assert!(request.unwrap().has_unused_body));
     with_request("DELETE /v1/keys/a", &[("Content-Length", "0")], |request| assert!(!request.unwrap().has_unused_body));
     for nothing in ["", "{}", " { }\r\n"] {
@@ -300,7 +301,7 @@ fn a_deletion_may_bring_a_body_that_says_nothing() {
 }
 
 #[test]
-fn what_keeps_caches_of_browsers_out_is_passed_over_where_something_is_read() {
+fn cache_busting_parameter_is_ignored_on_reads() {
     assert_eq!(run("GET /v1/keys/a?_=1700000000000", &[]).0, Command::Get { key: key("a") });
     assert_eq!(run("HEAD /v1/keys/a?_", &[]).0, Command::Get { key: key("a") });
     assert_eq!(run("GET /v1/keys?_=1&prefix=a", &[]).0, run("GET /v1/keys?prefix=a", &[]).0);
@@ -316,7 +317,7 @@ fn what_keeps_caches_of_browsers_out_is_passed_over_where_something_is_read() {
 }
 
 #[test]
-fn a_key_longer_than_any_is_refused() {
+fn oversized_key_is_rejected() {
     let ceiling = kvd_types::KEY_BYTES_CEILING;
     assert_eq!(decode(&"k".repeat(ceiling)).unwrap().len(), ceiling);
     assert!(matches!(decode(&"k".repeat(ceiling + 1)), Err(BadKey::TooLong(_))));

@@ -1,4 +1,4 @@
-//! Arbitrary keys, values, commands and answers for the property tests.
+//! Proptest strategies for keys, values, commands and entries.
 
 use bytes::Bytes;
 use kvd_types::{
@@ -10,7 +10,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-/// Text as people and libraries get wrong, arbitrary bytes, and long keys.
+/// Generates keys from error-prone URL characters, arbitrary bytes, and long byte strings.
 pub(crate) fn keys() -> impl Strategy<Value = Key<'static>> {
     const PIECES: &[&str] =
         &["a", "/", ".", "..", "%", "2F", "+", " ", "?", "#", "\0", "\u{7f}", "\u{e4}", "\u{1f600}", "=", "&"];
@@ -54,7 +54,7 @@ pub(crate) fn deletes() -> impl Strategy<Value = Delete<'static>> {
     (keys(), conditions()).prop_map(|(key, condition)| Delete { key, condition })
 }
 
-/// What a transaction can be made of.
+/// Generates operations that a transaction can contain.
 fn operations() -> impl Strategy<Value = Command<'static>> {
     let durations = prop_oneof![Just(Ttl::None), (1..3_153_600_000_000_u64).prop_map(Ttl::Ms)];
     let rules = prop_oneof![
@@ -75,7 +75,7 @@ fn operations() -> impl Strategy<Value = Command<'static>> {
 }
 
 pub(crate) fn transactions() -> impl Strategy<Value = Command<'static>> {
-    let checks = (keys(), conditions().prop_filter("a check asks something", |asked| *asked != Condition::Always))
+    let checks = (keys(), conditions().prop_filter("a check needs a condition", |asked| *asked != Condition::Always))
         .prop_map(|(key, condition)| Check { key, condition });
     (vec(checks, 0..3), vec(operations(), 1..4), proptest::option::of(vec(operations(), 0..3))).prop_map(
         |(checks, commands, otherwise)| {
@@ -84,7 +84,7 @@ pub(crate) fn transactions() -> impl Strategy<Value = Command<'static>> {
     )
 }
 
-/// Every command that has a batch form, as the batch it becomes.
+/// Generates every kind of batch command.
 pub(crate) fn commands() -> impl Strategy<Value = Command<'static>> {
     prop_oneof![
         (vec(keys(), 0..4), any::<bool>()).prop_map(|(keys, require_all)| Command::MultiGet { keys, require_all }),

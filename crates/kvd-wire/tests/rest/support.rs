@@ -1,4 +1,4 @@
-//! What the tests of this crate share: a request written in one line, and its parts.
+//! Helpers that build and parse REST requests from a one-line description.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri};
 use kvd_types::{Command, Epoch, Etag, Key, Limits, Now, Revision};
@@ -7,10 +7,10 @@ use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::request::{Operation, Request, parse};
 use kvd_wire::rest::response::{ResponseBuilder, StoreContext};
 
-/// The store that answers here.
+/// The epoch of the test store.
 pub(crate) const EPOCH: Epoch = Epoch(0xe1b2_c3d4);
 
-/// And how it stands when it answers.
+/// The test store's epoch and current time.
 pub(crate) const STORE: StoreContext = StoreContext { epoch: EPOCH, now: Now::at(1_000_000) };
 
 pub(crate) fn etag(revision: u64) -> Etag {
@@ -29,7 +29,7 @@ pub(crate) fn headers(lines: &[(&str, &str)]) -> HeaderMap {
     map
 }
 
-/// Parses a request such as `GET /v1/keys/a` and hands it to `then`.
+/// Parses a request such as `GET /v1/keys/a` and passes the result to `then`.
 pub(crate) fn with_request<T>(
     line: &str,
     lines: &[(&str, &str)],
@@ -40,10 +40,10 @@ pub(crate) fn with_request<T>(
     then(parse(&method.parse::<Method>().unwrap(), &uri, &headers(lines), &Limits::DEFAULT))
 }
 
-/// The refusal of a request's head.
+/// Returns the error for a request head that must be rejected.
 pub(crate) fn refusal(line: &str, lines: &[(&str, &str)]) -> Problem {
     with_request(line, lines, |request| match request {
-        Ok(request) => panic!("{line} {lines:?} is taken as {:?}", request.operation),
+        Ok(request) => panic!("{line} {lines:?} was accepted as {:?}", request.operation),
         Err(problem) => problem,
     })
 }
@@ -52,7 +52,8 @@ pub(crate) fn status_and_code(problem: &Problem) -> (u16, &str) {
     (problem.status().as_u16(), problem.code())
 }
 
-/// What a request asks for, in a word. A new kind of request has none yet, and none in openapi.json.
+/// Returns a short name for an operation. The match is exhaustive, so a new operation must be added here, and then to
+/// openapi.json.
 pub(crate) fn operation_name(operation: &Operation<'_>) -> &'static str {
     match operation {
         Operation::Run(Command::Get { .. }) => "get",
@@ -96,7 +97,7 @@ pub(crate) fn operation_name(operation: &Operation<'_>) -> &'static str {
     }
 }
 
-/// The command of a request without a body, and how it is to be answered.
+/// Parses a request without a body and returns its command and response builder.
 pub(crate) fn run(line: &str, lines: &[(&str, &str)]) -> (Command<'static>, ResponseBuilder) {
     with_request(line, lines, |request| {
         let Request { operation, response_builder, .. } =
@@ -108,17 +109,17 @@ pub(crate) fn run(line: &str, lines: &[(&str, &str)]) -> (Command<'static>, Resp
     })
 }
 
-/// The command in a batch body, and how it is to be answered.
+/// Parses a batch request and returns its command and response builder.
 pub(crate) fn batch(line: &str, format: Format, body: &[u8]) -> Result<(Command<'static>, ResponseBuilder), Problem> {
     with_request(line, &[("content-type", format.content_type())], |request| {
         let Request { operation, mut response_builder, .. } =
             request.unwrap_or_else(|problem| panic!("{line}: {problem:?}"));
-        let Operation::Batch(batch) = operation else { panic!("{line} is no batch") };
+        let Operation::Batch(batch) = operation else { panic!("{line} is not a batch") };
         Ok((batch.command(body, &mut response_builder)?.into_owned(), response_builder))
     })
 }
 
-/// Reads an answer of ours back, whatever it was written in.
+/// Decodes a response body according to its Content-Type.
 pub(crate) fn decode<M: Message>(response: &http::Response<bytes::Bytes>) -> M {
     let content_type = response.headers()["content-type"].to_str().unwrap();
     let formats = [Format::Json, Format::Cbor];

@@ -1,5 +1,5 @@
-//! A transaction is one body that says what must be true, what is to be done, and what else. It must arrive as it was meant, its
-//! answer must say what came of each operation, and what is wrong with it must be pointed at.
+//! Tests transaction requests: parsing of checks, operations and the else branch, the result of each operation, and
+//! JSON pointers in errors.
 
 use bytes::Bytes;
 use kvd_types::{
@@ -30,7 +30,7 @@ fn transaction(commands: Vec<Command<'static>>) -> Transaction<'static> {
 }
 
 #[test]
-fn the_body_of_the_contract_is_understood() {
+fn documented_transaction_body_is_parsed() {
     let body = br#"{"mode":"read-write","checks":[{"key":"a","revision":41},{"key_b64":"AAE=","absent":true}],
         "ops":[{"op":"set","key":"a","value":"2","ttl":"30s"},{"op":"get","key":"b"},
                {"op":"delete","key":"c","if":{"exists":true}},{"op":"incr","key":"n","by":-2},{"op":"incr","key":"n"},
@@ -54,14 +54,14 @@ fn the_body_of_the_contract_is_understood() {
     let otherwise = Some(vec![Command::Get { key: key("a") }]);
     let expected = Command::Transaction(Transaction { checks, otherwise, ..transaction(commands) });
     assert_eq!(batch("POST /v1/txn", Json, body).unwrap().0, expected);
-    // {"ops": [{"op": "get", "key": h'ff'}]}: no mode is read-write.
+    // The CBOR encoding of {"ops": [{"op": "get", "key": h'ff'}]}. The mode defaults to read-write.
     let body = b"\xa1\x63ops\x81\xa2\x62op\x63get\x63key\x41\xff";
     let expected = Command::Transaction(transaction(vec![Command::Get { key: key(b"\xff") }]));
     assert_eq!(batch("POST /v1/txn", Cbor, body).unwrap().0, expected);
 }
 
 #[test]
-fn what_is_wrong_with_a_transaction_is_pointed_at() {
+fn invalid_transaction_is_rejected_with_a_pointer() {
     let table = [
         ("{}", "#", "invalid-item"),
         ("[]", "#", "invalid-item"),
@@ -133,7 +133,7 @@ fn what_is_wrong_with_a_transaction_is_pointed_at() {
 }
 
 #[test]
-fn too_many_operations_are_refused_while_they_are_read() {
+fn operation_limit_is_enforced_while_parsing() {
     let limits = Limits { transaction_ops_max: 2, ..Limits::DEFAULT };
     let decode = |body: &[u8]| {
         let uri = "/v1/txn".parse().unwrap();
@@ -181,7 +181,7 @@ fn answered(body: &[u8], format: Format, reply: Reply) -> Result<http::Response<
 }
 
 #[test]
-fn each_operation_answers_with_its_own_fields() {
+fn each_operation_has_its_own_result_fields() {
     let body = br#"{"checks":[{"key":"a","exists":true}],
         "ops":[{"op":"get","key":"a"},{"op":"get","key":"b"},{"op":"set","key":"a","value":"1"},
                {"op":"delete","key":"a"},{"op":"incr","key":"n"},{"op":"append","key":"l","value":"x"},
@@ -217,7 +217,7 @@ fn each_operation_answers_with_its_own_fields() {
     );
     assert_eq!(response.body(), expected);
     assert_eq!((response.status().as_u16(), &response.headers()["kvd-revision"]), (200, &59.into()));
-    // A client reads it back, whatever it was written in, with each result as what it is.
+    // In either format, the client decodes each result as the correct variant.
     let read = TransactionAnswer::decode(Json, response.body()).unwrap();
     assert!(read.is_committed());
     let kinds: Vec<&str> = read.results.iter().map(kind).collect();
@@ -238,7 +238,7 @@ fn each_operation_answers_with_its_own_fields() {
     let read = TransactionAnswer::decode(Json, response.body()).unwrap();
     assert!(!read.is_committed());
     assert_eq!(read.failed_checks, [0]);
-    // One reply too few is our own error.
+    // A missing store reply is an internal error.
     let reply = Reply::Transaction { revision, failed_checks: vec![], replies: vec![] };
     assert_eq!(status_and_code(&answered(body, Json, reply).unwrap_err()), (500, "internal"));
 }
@@ -255,7 +255,7 @@ fn kind(result: &OpResult<'_>) -> &'static str {
 }
 
 #[test]
-fn a_refused_transaction_points_to_the_check_or_operation() {
+fn failed_transaction_points_to_the_check_or_operation() {
     let body = br#"{"checks":[{"key":"a","exists":true},{"key":"b","revision":1}],
         "ops":[{"op":"get","key":"a"},{"op":"incr","key":"n"}],"else":[{"op":"set","key":"e","value":"1"}]}"#;
     let (command, answer) = batch("POST /v1/txn", Json, body).unwrap();
@@ -284,14 +284,14 @@ fn a_refused_transaction_points_to_the_check_or_operation() {
     }
     let problem = answer.command_error(&command, failed(1, condition(Some(etag(9)))));
     assert_eq!((problem.errors()[0].have, &problem.errors()[0].detail), (Some(Some(etag(9))), &None));
-    // What the transaction itself has set has no version yet.
+    // A value that the transaction itself wrote has no ETag yet.
     let problem = answer.command_error(&command, failed(1, condition(Some(etag(0)))));
     let item = &problem.errors()[0];
-    assert_eq!((item.have, item.detail.as_deref()), (None, Some("it was set by this transaction")));
+    assert_eq!((item.have, item.detail.as_deref()), (None, Some("the key was set by this transaction")));
 }
 
 #[test]
-fn an_open_transaction_is_begun_named_and_ended() {
+fn interactive_transaction_routes_are_parsed() {
     for format in [Json, Cbor] {
         for mode in [Mode::ReadOnly, Mode::ReadWrite] {
             with_request("POST /v1/tx", &[("content-type", format.content_type())], |request| {
@@ -346,7 +346,7 @@ fn an_open_transaction_is_begun_named_and_ended() {
 }
 
 #[test]
-fn every_route_of_data_runs_in_a_transaction_and_no_other() {
+fn only_data_routes_accept_a_transaction_id() {
     let id: TransactionId = ID.parse().unwrap();
     let named = [("kvd-tx", ID)];
     let inside = [
@@ -390,7 +390,7 @@ fn every_route_of_data_runs_in_a_transaction_and_no_other() {
 }
 
 #[test]
-fn what_a_transaction_can_not_do_is_told_apart() {
+fn unsupported_operations_and_conflicts_have_distinct_codes() {
     let what = Error::NotInTransaction { what: "no" };
     for line in ["GET /v1/keys", "GET /v1/keys?sort=key"] {
         let (command, answer) = run(line, &[]);

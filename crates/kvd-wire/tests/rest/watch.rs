@@ -1,5 +1,5 @@
-//! What is watched, and how commits become events: the pieces of an event together are the message that a client reads, wherever
-//! they are cut; a place is asked for by `from`, and by where one was before.
+//! Tests watch requests and the encoding of commits as server-sent events. An event that is encoded in chunks must
+//! equal the message that the client decodes.
 
 use bytes::Bytes;
 use kvd_types::{ContentType, Effect, Key, Reason, Revision};
@@ -16,13 +16,13 @@ fn watch(line: &str, lines: &[(&str, &str)]) -> Watch<'static> {
     with_request(line, lines, |request| {
         let request = request.unwrap_or_else(|problem| panic!("{line} {lines:?}: {problem:?}"));
         assert_eq!(request.response_builder.is_head(), line.starts_with("HEAD"));
-        let Operation::Watch(watch) = request.operation else { panic!("{line} is no watch") };
+        let Operation::Watch(watch) = request.operation else { panic!("{line} is not a watch") };
         Watch { filter: watch.filter.into_owned(), ..watch }
     })
 }
 
 #[test]
-fn what_is_watched_is_said_in_the_query() {
+fn watch_filter_is_parsed_from_the_query() {
     let all = Filter::Prefix(Key::empty());
     let table = [
         ("/v1/watch", all.clone()),
@@ -49,7 +49,7 @@ fn what_is_watched_is_said_in_the_query() {
 }
 
 #[test]
-fn what_a_client_asks_for_is_what_is_understood() {
+fn watch_url_round_trips() {
     for filter in [
         Filter::Prefix(Key::empty()),
         Filter::Prefix(key("a/&=+é")),
@@ -64,31 +64,32 @@ fn what_a_client_asks_for_is_what_is_understood() {
 }
 
 #[test]
-fn a_place_is_asked_for_by_from_and_who_was_there_goes_on() {
+fn start_revision_comes_from_query_or_last_event_id() {
     let from = |target: &str, lines: &[(&str, &str)]| watch(&format!("GET {target}"), lines).from.map(|from| from.0);
     assert_eq!(from("/v1/watch", &[]), None);
     assert_eq!(from("/v1/watch?from=57", &[]), Some(57));
     assert_eq!(from("/v1/watch?from=0", &[]), Some(0));
     assert_eq!(from("/v1/watch", &[("Last-Event-ID", "57")]), Some(58));
-    assert_eq!(from("/v1/watch?from=3", &[("last-event-id", "57")]), Some(58), "who comes back asks the same URL");
+    assert_eq!(from("/v1/watch?from=3", &[("last-event-id", "57")]), Some(58), "a reconnecting client reuses its \
+         original URL");
     assert_eq!(from("/v1/watch", &[("Last-Event-ID", "18446744073709551615")]), Some(u64::MAX));
 }
 
 #[test]
-fn what_says_nothing_is_refused() {
+fn invalid_watch_query_is_rejected() {
     let table = [
-        ("/v1/watch?from=", "`from` is a revision"),
-        ("/v1/watch?from=-1", "`from` is a revision"),
-        ("/v1/watch?from=+1", "`from` is a revision"),
-        ("/v1/watch?from=18446744073709551616", "`from` is a revision"),
-        ("/v1/watch?from=1&from=1", "comes twice"),
-        ("/v1/watch?prefix=a&key=a", "`key` and `prefix` exclude each other"),
-        ("/v1/watch?prefix=a&prefix_b64=YQ", "`prefix` and `prefix_b64` exclude each other"),
-        ("/v1/watch?key=a&key_b64=YQ", "`key` and `key_b64` exclude each other"),
-        ("/v1/watch?key_b64=YQ==", "`key_b64`: not base64url"),
-        ("/v1/watch?key=%zz", "query field `key`: the % at byte 0"),
-        ("/v1/watch?enc=hex", "`enc` can only be base64"),
-        ("/v1/watch?limit=1", "this route has no query field `limit`"),
+        ("/v1/watch?from=", "`from` must be a decimal revision number"),
+        ("/v1/watch?from=-1", "`from` must be a decimal revision number"),
+        ("/v1/watch?from=+1", "`from` must be a decimal revision number"),
+        ("/v1/watch?from=18446744073709551616", "`from` must be a decimal revision number"),
+        ("/v1/watch?from=1&from=1", "duplicate query parameter `from`"),
+        ("/v1/watch?prefix=a&key=a", "`key` and `prefix` cannot be used together"),
+        ("/v1/watch?prefix=a&prefix_b64=YQ", "`prefix` and `prefix_b64` cannot be used together"),
+        ("/v1/watch?key=a&key_b64=YQ", "`key` and `key_b64` cannot be used together"),
+        ("/v1/watch?key_b64=YQ==", "`key_b64`: expected base64url"),
+        ("/v1/watch?key=%zz", "query parameter `key`: the % at byte 0"),
+        ("/v1/watch?enc=hex", "`enc` must be `base64`"),
+        ("/v1/watch?limit=1", "unknown query parameter `limit` for this route"),
     ];
     for (target, detail) in table {
         let problem = refusal(&format!("GET {target}"), &[]);
@@ -104,7 +105,7 @@ fn what_says_nothing_is_refused() {
 }
 
 #[test]
-fn a_client_that_wants_something_else_than_events_is_told_so() {
+fn accept_header_must_allow_event_streams() {
     for accept in
         ["*/*", "text/*", "text/event-stream", "application/json;q=0.9, TEXT/Event-Stream;q=0.1", "text/html, */*"]
     {
@@ -117,7 +118,7 @@ fn a_client_that_wants_something_else_than_events_is_told_so() {
     }
 }
 
-/// The text of a commit, made in as many steps as it takes. Returns also the longest step.
+/// Encodes a commit in chunks, and returns its text and the length of the longest chunk.
 fn text_of(revision: u64, effects: &[Effect<'_>], base64: bool) -> (String, usize) {
     let mut text = CommitEncoder::new(etag(revision), base64);
     let (mut all, mut longest) = (Vec::new(), 0);
@@ -134,7 +135,7 @@ fn text_of(revision: u64, effects: &[Effect<'_>], base64: bool) -> (String, usiz
     (String::from_utf8(all).unwrap(), longest)
 }
 
-/// The same, as a client reads it.
+/// Returns the commit as a client should decode it.
 fn commit_of(revision: u64, effects: &[Effect<'_>]) -> WatchCommit {
     let event = |effect: &Effect<'_>| match effect.clone().into_owned() {
         Effect::Put { key, value, content_type, expires_at_ms } => {
@@ -177,7 +178,7 @@ fn a_commit_is_one_event() {
     assert_eq!(text_of(57, &effects, false).0, expected);
     let cleared = "id: 58\nevent: commit\ndata: {\"revision\":58,\"events\":[{\"op\":\"clear\"}]}\n\n";
     assert_eq!(text_of(58, &[Effect::Clear(kvd_types::Database::ZERO)], false).0, cleared);
-    assert_eq!(text_of(59, &[], false).0, "", "a commit with nothing to show is no event");
+    assert_eq!(text_of(59, &[], false).0, "", "a commit without changes produces no event");
     assert!(!CommitEncoder::new(etag(1), false).has_begun());
 }
 
@@ -186,7 +187,7 @@ fn put(value: Vec<u8>) -> Effect<'static> {
 }
 
 #[test]
-fn no_piece_of_a_large_value_is_large() {
+fn large_value_is_encoded_in_small_chunks() {
     let large = 3 << 20;
     let text = "é\u{1f511}x".repeat(large / 7);
     let broken_late = [text.as_bytes(), &b"\xc3"[..]].concat();
@@ -204,7 +205,7 @@ fn no_piece_of_a_large_value_is_large() {
 fn effect() -> impl Strategy<Value = Effect<'static>> {
     let text = vec(select(&["a", "\"", "\\", "\n", "\u{1}", "\u{e4}", "\u{20ac}", "\u{1f511}"][..]), 0..9);
     let part = prop_oneof![text.prop_map(|parts| parts.concat().into_bytes()), vec(any::<u8>(), 0..9)];
-    // Around the sizes at which values are cut.
+    // Include sizes near the boundaries at which values are split into chunks.
     let value = (part, prop_oneof![3 => 0_usize..4, 1 => 5_000_usize..40_000]);
     let value = value.prop_map(|(part, times)| part.repeat(times));
     let content_type = prop_oneof![Just(None), Just(Some(ContentType::new(b"text/plain; x=\"1\"").unwrap()))];
@@ -222,7 +223,7 @@ fn effect() -> impl Strategy<Value = Effect<'static>> {
 
 proptest! {
     #[test]
-    fn pieces_are_the_message(revision in 0..1_u64 << 53, effects in vec(effect(), 1..5), base64 in any::<bool>()) {
+    fn chunked_encoding_equals_the_message(revision in 0..1_u64 << 53, effects in vec(effect(), 1..5), base64 in any::<bool>()) {
         let (text, _) = text_of(revision, &effects, base64);
         let commit = commit_of(revision, &effects);
         prop_assert_eq!(data(&text).as_bytes(), commit.encode(Format::Json, base64));
@@ -234,7 +235,7 @@ proptest! {
 }
 
 #[test]
-fn a_place_is_an_id_without_data_and_the_end_of_a_slow_watch_an_event() {
+fn position_and_lagged_events_are_encoded() {
     let mut text = Vec::new();
     write_position("quiet", Revision(57), &mut text);
     write_lagged(WatchLagged { revision: Revision(57), oldest: Revision(90) }, &mut text);
@@ -248,7 +249,7 @@ fn a_place_is_an_id_without_data_and_the_end_of_a_slow_watch_an_event() {
 }
 
 #[test]
-fn a_client_understands_a_newer_server_and_not_a_broken_one() {
+fn decoding_ignores_unknown_fields_and_rejects_malformed_events() {
     let decode = |text: &str| WatchCommit::decode(Format::Json, text.as_bytes());
     let newer = r#"{"revision":5,"by":"x","events":[{"op":"delete","key":"a","more":[1]}]}"#;
     let removed = WatchEvent::Removed { key: key("a"), reason: Reason::Asked };
