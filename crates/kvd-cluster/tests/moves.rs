@@ -1,6 +1,8 @@
-//! A model of how a partition's replicas move, explored in all orders of steps. It calls the real decisions. Nodes learn of a new
-//! layout at different times, reports are of any age, and a request to enter may arrive late. No voter's data may be deleted,
-//! three voters remain, and the replicas can always come to rest where the last layout has them.
+//! An exhaustively explored model of moving a partition's replicas, which calls the real decision functions.
+//!
+//! Nodes learn of a new layout at different times, status reports can be arbitrarily stale, and join requests can
+//! arrive late. No voter's data may be deleted, three voters must remain, and the replicas must always be able to
+//! converge on the last layout.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -9,14 +11,14 @@ use kvd_cluster::{LeaderStep, MemberInfo, OwnStep, ReplicaStatus, leader_step, o
 
 const NODES: [&str; 4] = ["a", "b", "c", "d"];
 
-/// Node 3 takes the place and the lead of node 0, and gives them back.
+/// Node 3 takes over the replica and the leadership from node 0, and then returns both.
 const LAYOUTS: [[usize; 3]; 3] = [[0, 1, 2], [3, 1, 2], [0, 1, 2]];
 
-/// Nodes 1 and 2 always stay, and never lead.
+/// The nodes whose replicas move. Nodes 1 and 2 always keep their replicas and never lead.
 const MOVING: [usize; 2] = [0, 3];
 
 #[derive(Clone, Copy, PartialEq)]
-enum Mistake {
+enum Bug {
     None,
     AsksOnlyBeforeClosing,
     RemovesAtOnce,
@@ -25,12 +27,12 @@ enum Mistake {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Replica {
     id: u64,
-    /// By its own log, which may be behind.
+    /// Whether the replica is a voter according to its own log, which may be stale.
     votes: bool,
     phase: Phase,
 }
 
-/// The steps of a drop.
+/// The phases of deleting a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Hash)]
 enum Phase {
     Open,
@@ -41,13 +43,13 @@ enum Phase {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct State {
-    /// By number: the node, and whether it votes.
+    /// Maps each member ID to its node and whether it is a voter.
     members: BTreeMap<u64, (usize, bool)>,
     leader: u64,
     replicas: [Option<Replica>; 4],
-    /// The layout that each node goes by.
+    /// The index of the layout that each node currently uses.
     layouts: [usize; 4],
-    /// Requests to enter that are under way.
+    /// In-flight join requests.
     entering: BTreeSet<(u64, usize)>,
 }
 
@@ -80,7 +82,7 @@ impl State {
             && self.replicas[3].is_none()
     }
 
-    /// The same with the numbers counted from 0 in their order, so that there are finitely many states.
+    /// Renumbers the member IDs from 0, preserving their order, which keeps the state space finite.
     fn renumbered(mut self) -> State {
         let own = self.replicas.iter().flatten().map(|replica| replica.id);
         let ids: BTreeSet<u64> =
@@ -92,7 +94,7 @@ impl State {
         State { leader: new(self.leader), ..self }
     }
 
-    fn next(&self, mistake: Mistake) -> Vec<State> {
+    fn next(&self, mistake: Bug) -> Vec<State> {
         let mut next = Vec::new();
         let mut step = |change: &dyn Fn(&mut State)| {
             let mut state = self.clone();
@@ -104,7 +106,7 @@ impl State {
             self.own_steps(node, mistake, &mut step);
         }
         for &(id, node) in &self.entering {
-            // The leader adds a learner, gives it a vote once it has answered, or gives up.
+            // The leader adds a learner, promotes it once it has responded, or abandons the request.
             step(&|state| _ = state.entering.remove(&(id, node)));
             match self.members.get(&id) {
                 None if self.members.len() < 5 => step(&|state| _ = state.members.insert(id, (node, false))),
@@ -117,7 +119,7 @@ impl State {
             id,
             address: NODES[node].to_owned(),
             is_leader: id == self.leader,
-            is_voter: is_voter || mistake == Mistake::RemovesAtOnce,
+            is_voter: is_voter || mistake == Bug::RemovesAtOnce,
             behind: Some(0),
             last_contact: self.runs(id, node).then_some(Duration::ZERO),
             clock_ahead_ms: None,
@@ -133,7 +135,7 @@ impl State {
         next
     }
 
-    fn own_steps(&self, node: usize, mistake: Mistake, step: &mut impl FnMut(&dyn Fn(&mut State))) {
+    fn own_steps(&self, node: usize, mistake: Bug, step: &mut impl FnMut(&dyn Fn(&mut State))) {
         let is_wanted = LAYOUTS[self.layouts[node]].contains(&node);
         let Some(replica) = self.replicas[node] else {
             if own_step(is_wanted, None) == Some(OwnStep::Copy) {
@@ -144,7 +146,7 @@ impl State {
         };
         let mut set = |replica: Option<Replica>| step(&|state| state.replicas[node] = replica);
         let listed = self.members.get(&replica.id).map(|member| member.1);
-        let is_out = listed.is_none() || mistake == Mistake::AsksOnlyBeforeClosing;
+        let is_out = listed.is_none() || mistake == Bug::AsksOnlyBeforeClosing;
         match replica.phase {
             Phase::Open => {}
             Phase::Asked => return set(Some(Replica { phase: Phase::Closed, ..replica })),
@@ -153,9 +155,9 @@ impl State {
             Phase::AskedAgain => return set(None),
         }
         if let Some(is_voter) = listed {
-            set(Some(Replica { votes, ..replica }));
+            set(Some(Replica { votes: is_voter, ..replica }));
         }
-        // The report is new, or of before the replica has entered.
+        // The status report is either current or predates the replica's join.
         for reported in [listed, None] {
             match own_step(is_wanted, Some(ReplicaStatus { votes: replica.votes, listed: reported })) {
                 Some(OwnStep::Enter) if self.entering.iter().all(|one| one.1 != node) => {
@@ -170,8 +172,8 @@ impl State {
     }
 }
 
-/// All states, each with those that lead to it; or one that is not safe.
-fn explore(mistake: Mistake) -> Result<HashMap<State, Vec<State>>, Box<State>> {
+/// Returns all reachable states with their predecessors, or the first unsafe state.
+fn explore(mistake: Bug) -> Result<HashMap<State, Vec<State>>, Box<State>> {
     let (mut found, mut open) = (HashMap::from([(State::first(), Vec::new())]), vec![State::first()]);
     while let Some(state) = open.pop() {
         if !state.is_safe() {
@@ -188,20 +190,20 @@ fn explore(mistake: Mistake) -> Result<HashMap<State, Vec<State>>, Box<State>> {
 }
 
 #[test]
-fn three_voters_keep_their_data_and_the_replicas_can_come_to_rest() {
-    let mut states = explore(Mistake::None).unwrap();
+fn three_voters_keep_their_data_and_replicas_converge() {
+    let mut states = explore(Bug::None).unwrap();
     assert!(states.keys().any(|state| state.members[&state.leader].0 == 3 && state.replicas[0].is_none()));
     let is_end = |state: &&State| state.is_at_rest() && MOVING.iter().all(|node| state.layouts[*node] == 2);
     let mut open: Vec<State> = states.keys().filter(is_end).cloned().collect();
     while let Some(state) = open.pop() {
         open.extend(states.remove(&state).into_iter().flatten());
     }
-    assert_eq!(states.keys().next(), None, "it is stuck");
+    assert_eq!(states.keys().next(), None, "this state cannot reach the final layout");
 }
 
 #[test]
-fn planted_mistakes_are_found() {
-    for mistake in [Mistake::AsksOnlyBeforeClosing, Mistake::RemovesAtOnce] {
+fn injected_bugs_are_detected() {
+    for mistake in [Bug::AsksOnlyBeforeClosing, Bug::RemovesAtOnce] {
         assert!(explore(mistake).is_err());
     }
 }

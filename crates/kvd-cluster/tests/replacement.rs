@@ -22,7 +22,8 @@ enum Scenario {
     Wiped,
     /// The current leader reaches the restored member before any candidate or deposed leader does.
     Restored,
-    /// Anybody may reach it first. A restored directory looks like a restart, so no rule can prevent a loss then.
+    /// Any member may reach the restored member first. A restored directory looks like a restart, so no rule can
+    /// prevent data loss in this case.
     RestoredUnnoticed,
 }
 

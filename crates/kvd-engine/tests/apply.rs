@@ -1,5 +1,5 @@
-//! A second engine follows the first by its commits: under load it equals it at every revision, and its readers see each commit
-//! whole.
+//! Tests a second engine that applies the commits of the first. Under load it must match the source at every revision,
+//! and its readers must see each commit atomically.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,18 +13,18 @@ const KEYS: u64 = 12;
 const WRITERS: u64 = 3;
 const WRITES: u64 = 1_500;
 
-/// Three numbers in a row have one name, in three databases.
+/// Maps a number to a key. Three consecutive numbers share a name, in three different databases.
 fn key(number: u64) -> Key<'static> {
     let database = Database::new([0, 1, 15][number as usize % 3]).unwrap();
     Key::new(format!("k{}", number / 3).into_bytes()).unwrap().in_database(database)
 }
 
-/// Two keys of two databases, which are only written together.
+/// Returns two keys in different databases that are always written together.
 fn pair() -> [Key<'static>; 2] {
     [key(KEYS), key(KEYS + 1)]
 }
 
-/// What a key holds: a revision is that of the commit, in both stores.
+/// Executes a read command and returns its entry. Revisions are the same in both stores.
 fn held(engine: &Engine, worker: &mut Worker, command: Command<'_>) -> Option<Entry> {
     match engine.execute(worker, &command).unwrap() {
         Reply::Got { entry, .. } => entry,
@@ -32,7 +32,7 @@ fn held(engine: &Engine, worker: &mut Worker, command: Command<'_>) -> Option<En
     }
 }
 
-/// Applies what the other store has committed since. Returns whether its watch has ended.
+/// Applies the source's new commits. Returns whether the watch has ended.
 fn follow(watch: &mut Watch, to: &Engine, worker: &mut Worker, mut applied: impl FnMut(&mut Worker, Revision)) -> bool {
     let mut context = Context::from_waker(Waker::noop());
     while let Poll::Ready(commits) = watch.poll_commits(&mut context, 100) {
@@ -49,7 +49,7 @@ fn follow(watch: &mut Watch, to: &Engine, worker: &mut Worker, mut applied: impl
     false
 }
 
-/// One of many kinds of writes, by a number that looks random.
+/// Performs a write whose kind and key are selected by the pseudo-random `number`.
 fn write(engine: &Engine, worker: &mut Worker, number: u64) {
     let (key, text) = (key(number % KEYS), number.to_string());
     let command = match number / KEYS % 6 {
@@ -63,7 +63,7 @@ fn write(engine: &Engine, worker: &mut Worker, number: u64) {
 }
 
 #[test]
-fn a_follower_equals_the_store_at_every_revision() {
+fn follower_matches_the_source_at_every_revision() {
     let from = Engine::open(Config { history: 1_000_000, watch_bytes: u64::MAX, ..Config::default() });
     let to = Engine::open(Config::default());
     let mut watch = from.watch(None).unwrap();
@@ -82,20 +82,20 @@ fn a_follower_equals_the_store_at_every_revision() {
         scope.spawn(|| {
             let mut worker = to.worker();
             let pair = pair();
-            // Relaxed: the end alone is told, a turn later is as good.
+            // Relaxed: this is only a stop flag, and seeing it late is harmless.
             while !is_over.load(Ordering::Relaxed) {
                 let read = Command::MultiGet { keys: pair.to_vec(), require_all: false };
                 let Ok(Reply::MultiGot { entries, .. }) = to.execute(&mut worker, &read) else {
-                    panic!("it is refused")
+                    panic!("the multi-get failed")
                 };
-                assert_eq!(entries[0], entries[1], "a commit is seen whole");
+                assert_eq!(entries[0], entries[1], "a commit must be visible atomically");
             }
         });
         scope.spawn(|| {
             let (mut other, mut worker) = (from.worker(), to.worker());
             let mut compared = 0;
             loop {
-                // Acquire: pairs with the store behind the last write.
+                // Acquire: pairs with the store after the last write.
                 let was_written = is_written.load(Ordering::Acquire);
                 from.flush(0).unwrap();
                 follow(&mut watch, &to, &mut worker, |worker, revision| {
@@ -111,7 +111,7 @@ fn a_follower_equals_the_store_at_every_revision() {
                 }
             }
             assert_eq!(compared, from.revision().0);
-            is_over.store(true, Ordering::Relaxed); // as above
+            is_over.store(true, Ordering::Relaxed); // a stop flag that publishes no data
         });
         writers.into_iter().for_each(|writer| writer.join().unwrap());
         is_written.store(true, Ordering::Release); // pairs with the load above
@@ -128,13 +128,13 @@ fn a_follower_equals_the_store_at_every_revision() {
     assert_eq!(sizes(&from), sizes(&to));
 }
 
-/// Every key with what it holds and when it goes by the system clock.
+/// Returns every key with its revision, value and wall-clock expiry time.
 fn all(engine: &Engine) -> BTreeMap<Key<'static>, (Revision, Vec<u8>, Option<u64>)> {
     let items = |database| {
         let list =
             List { prefix: Key::empty().in_database(database), limit: 1_000, cursor: None, values: ListValues::Full };
         let Ok(Reply::Page(page)) = engine.execute(&mut engine.worker(), &Command::List(list)) else {
-            panic!("it is refused")
+            panic!("the list command failed")
         };
         assert_eq!(page.cursor, None);
         page.items
@@ -147,7 +147,7 @@ fn all(engine: &Engine) -> BTreeMap<Key<'static>, (Revision, Vec<u8>, Option<u64
 }
 
 #[test]
-fn what_time_memory_and_a_clear_remove_is_followed() {
+fn expiry_eviction_and_clears_are_replicated() {
     let limits = Config { memory_bytes_max: 1 << 20, memory_policy: MemoryPolicy::Evict, ..Config::default() };
     let (from, to) = (Engine::open(limits), Engine::open(Config::default()));
     let (mut worker, mut other, mut watch) = (from.worker(), to.worker(), from.watch(None).unwrap());
@@ -170,7 +170,7 @@ fn what_time_memory_and_a_clear_remove_is_followed() {
     equal(75..76);
     for number in 100..200 {
         from.execute(&mut worker, &Command::Set(Set::new(key(number), vec![1; 50_000]))).unwrap();
-        // At once: of a small store few commits are kept.
+        // Compare after every write, because a small store retains only a few commits for watches.
         equal(1..100);
     }
     assert!(from.stats().operations.evicted > 0);
@@ -182,7 +182,7 @@ fn what_time_memory_and_a_clear_remove_is_followed() {
 }
 
 #[test]
-fn a_commit_that_does_not_fit_changes_nothing() {
+fn inapplicable_commit_changes_nothing() {
     let engine = Engine::open(Config::default());
     let mut worker = engine.worker();
     let put = || Effect::Put { key: key(1), value: "1".into(), content_type: None, expires_at_ms: None };

@@ -1,58 +1,60 @@
-//! A get takes nothing: the release build's machine code of a get, of a batch of gets and of the command that the server gives,
-//! pin included, has no locked instruction, no exchange with memory and no fence. The test builds it, disassembles it, and
-//! follows its calls; so a library or a compiler that brings one in is found. What is not on the way of a get is named, and so is
-//! what must be met on it.
+//! Checks that reads use no locked instruction, memory exchange or fence in a release build.
+//!
+//! The test builds and disassembles `examples/get.rs` and follows the calls of a get, a batched get and a get command,
+//! including the pin. This catches such instructions even if a library or the compiler introduces them. The tables
+//! below list the functions to skip and the functions that must be reached.
 #![cfg(all(target_arch = "x86_64", not(any(kvd_loom, kvd_shuttle))))]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Functions that are not looked into, by a part of their name, and why.
+/// The functions that the check skips, as a substring of the symbol name and a reason.
 const NOT_FOLLOWED: &[(&str, &str)] = &[
-    ("fence_without_membarrier", "runs only where the system has no membarrier"),
-    ("run_other", "another command than a get"),
-    ("5Trash9hand_over", "what this worker's own writes have retired, when it is enough"),
-    ("9Collector18collect_in_passing", "as above"),
-    ("panic", "the end of the process"),
-    ("expect_failed", "the end of the process"),
-    ("unwrap_failed", "the end of the process"),
+    ("fence_without_membarrier", "runs only on systems without membarrier"),
+    ("run_other", "handles commands other than get"),
+    ("5Trash6submit", "submits a full batch of memory retired by this worker's writes"),
+    ("9Collector18collect_in_passing", "frees memory retired by writes"),
+    ("panic", "aborts the request"),
+    ("expect_failed", "aborts the request"),
+    ("unwrap_failed", "aborts the request"),
     ("_Unwind_Resume", "after a panic"),
-    ("assert_failed", "the end of the process"),
-    ("7raw_vec12handle_error", "no memory for the answer: the end of the process"),
-    ("18handle_alloc_error", "as above"),
+    ("assert_failed", "aborts the request"),
+    ("7raw_vec12handle_error", "out of memory: aborts the process"),
+    ("18handle_alloc_error", "out of memory: aborts the process"),
 ];
 
-/// Functions that may call what only the run knows, by a part of their name, and why. All of it is about the bytes of a value.
+/// The functions that may make indirect calls, as a substring of the symbol name and a reason. All of these calls
+/// manage a value's bytes.
 const CALLS_BY_ADDRESS: &[(&str, &str)] = &[
-    ("6Record5entry", "a value of 16 KiB or more is shared, by a count that lies with it"),
-    ("drop_in_place", "an answer that nobody gets, after a panic"),
+    ("6Record5entry", "values of 16 KiB or more are shared by reference counting"),
+    ("drop_in_place", "drops a reply during unwinding"),
 ];
 
-/// One way to ask for keys.
-struct Way {
-    /// The example's function.
+/// A read path to check.
+struct ReadPath {
+    /// The entry function in the example.
     begin: &'static str,
-    /// Functions that are met, or the test has looked at something else.
+    /// Functions that must be reached, which confirms that the test inspects the right code.
     meets: &'static [&'static str],
-    /// Instructions that are met, by how they begin.
+    /// Prefixes of instructions that must appear.
     runs: &'static [&'static str],
 }
 
-/// The comparison of all slots of a bucket at once stands for the look that finds a key; a full bucket, and a key with older
-/// versions, are looked at slowly.
-const WAYS: &[Way] = &[
-    Way {
+/// The read paths. `pcmpeq`, the SIMD comparison of a bucket's slots, identifies the fast lookup. Full buckets and keys
+/// with older versions take the slow path.
+const READ_PATHS: &[ReadPath] = &[
+    ReadPath {
         begin: "kvd_assembly_get",
         meets: &["fence_without_membarrier", "get_slowly", "6Bucket4find", "6Record14value_by_flags"],
         runs: &["pcmpeq"],
     },
-    Way {
+    ReadPath {
         begin: "kvd_assembly_many",
         meets: &["fence_without_membarrier", "get_slowly", "6Bucket4find", "6Record14value_by_flags"],
         runs: &["pcmpeq", "prefetch"],
     },
-    Way {
+    ReadPath {
         begin: "kvd_assembly_execute",
         meets: &["fence_without_membarrier", "get_slowly", "6Bucket4find", "6Record5entry", "run_other"],
         runs: &["pcmpeq"],
@@ -62,25 +64,26 @@ const WAYS: &[Way] = &[
 type Functions = BTreeMap<String, Vec<String>>;
 
 #[test]
-fn a_get_runs_no_locked_instruction_and_no_fence() {
+#[ignore = "needs a release build: make test-full"]
+fn get_uses_no_locked_instruction_or_fence() {
     let functions = disassemble(&build());
-    for way in WAYS {
+    for way in READ_PATHS {
         let (met, forbidden) = follow(&functions, way.begin);
-        assert!(forbidden.is_empty(), "{} comes by: {forbidden:#?}", way.begin);
+        assert!(forbidden.is_empty(), "{} reaches forbidden instructions: {forbidden:#?}", way.begin);
         for part in way.meets {
-            assert!(met.iter().any(|name| name.contains(part)), "{} does not meet {part}: {met:#?}", way.begin);
+            assert!(met.iter().any(|name| name.contains(part)), "{} does not reach {part}: {met:#?}", way.begin);
         }
         for instruction in way.runs {
             let runs = |name: &String| functions.get(name).is_some_and(|lines| has(lines, instruction));
             assert!(met.iter().any(runs), "{} does not run {instruction}", way.begin);
         }
     }
-    // What is looked for is found where it must be: a commit locks its bucket.
+    // Check the detector itself: a commit locks its bucket, so the write path must contain a locked instruction.
     let (_, forbidden) = follow(&functions, "run_other");
     assert!(forbidden.iter().any(|found| found.contains("lock cmpxchg")), "{forbidden:#?}");
 }
 
-/// The functions that `begin` leads to, itself among them, and the instructions there that a get must not run.
+/// Returns the functions reachable from `begin`, including itself, and the forbidden instructions in them.
 fn follow(functions: &Functions, begin: &str) -> (BTreeSet<String>, Vec<String>) {
     let begin = functions.keys().find(|name| name.contains(begin)).expect("the example has the function");
     let (mut met, mut forbidden, mut to_do) = (BTreeSet::new(), Vec::new(), vec![begin.clone()]);
@@ -88,7 +91,7 @@ fn follow(functions: &Functions, begin: &str) -> (BTreeSet<String>, Vec<String>)
         if !met.insert(name.clone()) || name != *begin && is_one_of(NOT_FOLLOWED, &name) {
             continue;
         }
-        // What the C library has (memory, comparing and copying bytes) is not in the program.
+        // C library functions, such as allocation, `memcmp` and `memcpy`, are not part of the binary.
         let Some(lines) = functions.get(&name) else { continue };
         for line in lines {
             if is_forbidden(line) || calls_by_address(line) && !is_one_of(CALLS_BY_ADDRESS, &name) {
@@ -108,7 +111,7 @@ fn has(lines: &[String], instruction: &str) -> bool {
     lines.iter().any(|line| line.starts_with(instruction))
 }
 
-/// A call of a function that the disassembly has no name for.
+/// Returns whether the line is a call whose target has no symbol name.
 fn calls_by_address(line: &str) -> bool {
     line.starts_with("call") && called(line).is_none()
 }
@@ -119,7 +122,7 @@ fn is_forbidden(line: &str) -> bool {
     matches!(instruction, "lock" | "mfence" | "lfence" | "sfence") || instruction.starts_with("xchg") && with_memory
 }
 
-/// The function that a call or a jump out of this one leads to.
+/// Returns the function that a call or jump instruction targets.
 fn called(line: &str) -> Option<String> {
     let instruction = line.split_whitespace().next()?;
     if !(instruction.starts_with("call") || instruction.starts_with('j')) {
@@ -139,10 +142,10 @@ fn build() -> PathBuf {
     target.join("release/examples/get")
 }
 
-/// The instructions of each function.
+/// Returns the instructions of each function in the program.
 fn disassemble(program: &PathBuf) -> Functions {
     let output = Command::new("objdump").args(["--disassemble", "--no-show-raw-insn"]).arg(program).output();
-    let output = output.expect("objdump comes with the C compiler's binutils");
+    let output = output.expect("objdump (from binutils) must be installed");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let mut functions = BTreeMap::new();
     let mut lines: &mut Vec<String> = functions.entry(String::new()).or_default();

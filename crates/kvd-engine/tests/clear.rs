@@ -1,9 +1,8 @@
-//! Emptying a large store: one commit, whatever it holds. What was there goes on being shown to readers that began before, is
-//! counted, and its memory comes back in slices; when there is no room for it the reader is told.
+//! Tests clearing a large store. A clear is a single commit regardless of size. Older readers still see the cleared
+//! data, whose memory is accounted for and later freed in slices. If that memory is needed, those readers get an error.
 
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, Visibility, Worker};
-use kvd_testkit::scaled;
 use kvd_types::*;
 
 fn key(number: usize) -> Key<'static> {
@@ -20,7 +19,7 @@ fn fill(engine: &Engine, worker: &mut Worker, keys: usize, value: &Bytes) {
 fn clear(engine: &Engine, worker: &mut Worker) -> u64 {
     match engine.execute(worker, &Command::Clear) {
         Ok(Reply::Cleared { deleted, .. }) => deleted,
-        other => panic!("a clear is not refused: {other:?}"),
+        other => panic!("the clear failed: {other:?}"),
     }
 }
 
@@ -29,8 +28,9 @@ fn is_found(engine: &Engine, worker: &mut Worker, number: usize) -> bool {
 }
 
 #[test]
-fn a_million_keys_go_at_once_and_their_memory_in_slices() {
-    let key_count: usize = scaled(1_000_000);
+#[ignore = "slow: make test-full"]
+fn clear_removes_all_keys_at_once_and_frees_memory_in_slices() {
+    let key_count: usize = 1_000_000;
     let engine = Engine::open(Config::default());
     let mut worker = engine.worker();
     fill(&engine, &mut worker, key_count, &Bytes::from(vec![b'v'; 300]));
@@ -52,15 +52,15 @@ fn a_million_keys_go_at_once_and_their_memory_in_slices() {
     while engine.maintain(&mut worker) {}
     let list = List { prefix: Key::empty(), limit: 1_000, cursor: None, values: ListValues::None };
     let page = view.list(&engine, &mut worker, &list).unwrap();
-    assert!(page.items.len() == 1_000 && page.cursor.is_some(), "a page of what was before");
+    assert!(page.items.len() == 1_000 && page.cursor.is_some(), "the view must list the keys from before the clear");
     assert_eq!(engine.stats().totals.history_bytes, full.memory_bytes());
 
     drop(view);
-    // Each slice gives some back, and none all: freeing a gigabyte at once would stall whoever does it.
+    // Each slice frees only part of the memory, because freeing a gigabyte at once would stall the thread.
     let mut left = Vec::new();
     while engine.maintain(&mut worker) {
         let totals = engine.stats().totals;
-        assert_eq!(totals.history_bytes, 0, "nobody reads there");
+        assert_eq!(totals.history_bytes, 0, "no reader needs the cleared data");
         left.push(totals.retired_bytes);
     }
     assert!(left.len() > 2 && left.is_sorted_by(|before, after| before >= after), "{left:?} bytes after each slice");
@@ -70,7 +70,7 @@ fn a_million_keys_go_at_once_and_their_memory_in_slices() {
 }
 
 #[test]
-fn a_clear_makes_room_by_and_by_and_readers_lose_what_does_not_fit() {
+fn cleared_data_is_reclaimed_under_memory_pressure_and_readers_fail() {
     const KEYS: usize = 5_000;
     let engine = Engine::open(Config { memory_bytes_max: 8 << 20, ..Config::default() });
     let mut worker = engine.worker();
@@ -80,7 +80,7 @@ fn a_clear_makes_room_by_and_by_and_readers_lose_what_does_not_fit() {
     assert!(update.get(&engine, &mut worker, &key(1)).unwrap().is_some());
     assert_eq!(clear(&engine, &mut worker), KEYS as u64);
     assert!(view.get(&engine, &mut worker, &key(1)).unwrap().is_some());
-    // What was cleared and what comes don't fit together: as many as there were fit only when the old ones go.
+    // The cleared and the new keys do not fit in memory together, so refilling forces the cleared keys to be freed.
     fill(&engine, &mut worker, KEYS, &value);
     let too_old = |error: Error| assert!(matches!(error, Error::SnapshotTooOld { .. }), "{error}");
     too_old(view.get(&engine, &mut worker, &key(1)).unwrap_err());
@@ -94,7 +94,7 @@ fn a_clear_makes_room_by_and_by_and_readers_lose_what_does_not_fit() {
 }
 
 #[test]
-fn clears_one_after_the_other_under_views_keep_each_state() {
+fn each_view_keeps_its_state_across_successive_clears() {
     let engine = Engine::open(Config::default());
     let mut worker = engine.worker();
     let mut views = Vec::new();
@@ -105,7 +105,7 @@ fn clears_one_after_the_other_under_views_keep_each_state() {
         while engine.maintain(&mut worker) {}
     }
     let held = engine.stats().totals.history_bytes;
-    // The oldest last: one in the middle keeps nothing of the others.
+    // Drop the oldest view last, so that views in the middle of the chain are released first.
     views.rotate_left(1);
     let mut last = held;
     while !views.is_empty() {
@@ -125,10 +125,10 @@ fn clears_one_after_the_other_under_views_keep_each_state() {
     assert_eq!(engine.stats().totals.retired_bytes, 0);
 }
 
-/// Thousands of cleared states that someone may read, or that wait for the disk together, are a chain that must not be gone
-/// through by recursion, and only those that someone reads stay.
+/// Thousands of cleared states that are pinned by a reader or waiting for fsync form a chain. The chain must not be
+/// traversed recursively, and only states that a reader needs may be retained.
 #[test]
-fn many_clears_in_a_row_are_let_go() {
+fn many_successive_clears_are_freed() {
     const CLEARS: usize = 30_000;
     for visibility in [Visibility::Immediate, Visibility::WhenDurable] {
         let engine = Engine::open(Config { visibility, ..Config::default() });

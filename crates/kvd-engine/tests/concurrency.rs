@@ -1,6 +1,5 @@
-//! The engine under threads: a commit of many keys is seen as a whole or not at all, of two writers with one condition
-//! exactly one wins, and a walk meets every key that stays. Threads begin together at a barrier and end when the work is
-//! done; nothing depends on who is faster.
+//! Multi-threaded engine tests: multi-key commits are atomic, exactly one of several conditional writers wins, and a
+//! scan returns every key that exists throughout. The results do not depend on the relative speed of the threads.
 
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,12 +18,12 @@ fn set<'a>(name: &'a str, value: &str, condition: Condition) -> Set<'a> {
     Set { condition, ..Set::new(key(name), Bytes::copy_from_slice(value.as_bytes())) }
 }
 
-/// Tells the others to stop when it goes, in a panic too: a test that fails must not hang.
+/// Sets a stop flag when dropped, so that a panicking test does not hang.
 struct StopAtEnd<'a>(&'a AtomicBool);
 
 impl Drop for StopAtEnd<'_> {
     fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed); // only tells when to stop, as the loads do
+        self.0.store(true, Ordering::Relaxed); // a stop flag that publishes no data
     }
 }
 
@@ -59,15 +58,15 @@ fn a_reader_never_sees_half_a_commit() {
                 let mut worker = engine.worker();
                 let mut last = Revision(0);
                 barrier.wait();
-                // Relaxed: only tells when to stop.
+                // Relaxed: the stop flag publishes no data.
                 while !done.load(Ordering::Relaxed) {
                     let command = Command::MultiGet { keys: names.map(key).into(), require_all: false };
                     let Ok(Reply::MultiGot { revision, entries }) = engine.execute(&mut worker, &command) else {
-                        panic!("a multi-get of missing keys is no error")
+                        panic!("a multi-get of missing keys must succeed")
                     };
                     assert_eq!(entries[0], entries[1], "a mix of two commits at {revision}");
                     assert!(entries.iter().flatten().all(|entry| entry.revision <= revision));
-                    assert!(revision >= last, "revisions went back");
+                    assert!(revision >= last, "the revision decreased");
                     last = revision;
                 }
             });
@@ -79,13 +78,13 @@ fn a_reader_never_sees_half_a_commit() {
 }
 
 #[test]
-fn of_many_writers_with_one_condition_exactly_one_wins() {
+fn exactly_one_conditional_writer_wins() {
     const WRITERS: usize = 4;
     const ROUNDS: usize = 2_000;
     let engine = Engine::open(Config::default());
     let barrier = Barrier::new(WRITERS);
     engine.execute(&mut engine.worker(), &Command::Set(set("k", "", Condition::Always))).unwrap();
-    // Nothing panics between two barriers, where the others would wait for ever: what was answered is looked at afterwards.
+    // Check the results afterwards: a panic between two barriers would block the other threads forever.
     let answers: Vec<Result<Reply, Error>> = thread::scope(|scope| {
         let writer = || {
             let mut worker = engine.worker();
@@ -113,7 +112,7 @@ fn of_many_writers_with_one_condition_exactly_one_wins() {
 }
 
 #[test]
-fn a_walk_meets_every_key_that_stays_exactly_once() {
+fn scan_returns_every_stable_key_exactly_once() {
     let engine = Engine::open(Config { segment_buckets_max: 2, ..Config::default() });
     let stable: Vec<String> = (0..2_000).map(|n| format!("stable{n}")).collect();
     let mut worker = engine.worker();
@@ -123,11 +122,11 @@ fn a_walk_meets_every_key_that_stays_exactly_once() {
     let done = AtomicBool::new(false);
     thread::scope(|scope| {
         let _stop = StopAtEnd(&done);
-        // Makes the tables grow and shrink all the time.
+        // This thread keeps the tables growing and shrinking.
         scope.spawn(|| {
             let mut worker = engine.worker();
             let names: Vec<String> = (0..20_000).map(|n| format!("passing{n}")).collect();
-            // Relaxed: only tells when to stop.
+            // Relaxed: the stop flag publishes no data.
             while !done.load(Ordering::Relaxed) {
                 for name in &names {
                     engine.execute(&mut worker, &Command::Set(set(name, "", Condition::Always))).unwrap();
@@ -161,7 +160,7 @@ fn a_walk_meets_every_key_that_stays_exactly_once() {
 }
 
 #[test]
-fn sizes_are_exact_after_threads_fought_over_few_keys() {
+fn sizes_are_exact_after_contended_writes() {
     let engine = Engine::open(Config::default());
     thread::scope(|scope| {
         for thread in 0..4usize {
@@ -211,6 +210,6 @@ fn batches_of_new_keys_fill_shared_buckets() {
         }
         let totals = engine.stats().totals;
         assert_eq!((totals.keys, totals.key_bytes, totals.value_bytes, totals.record_bytes), (0, 0, 0, 0));
-        assert!(totals.index_bytes < 100_000, "the index keeps {} bytes for nothing", totals.index_bytes);
+        assert!(totals.index_bytes < 100_000, "the empty index still uses {} bytes", totals.index_bytes);
     }
 }

@@ -1,5 +1,5 @@
-//! A store that is full and evicts: every write that can fit succeeds, what goes is gone by a commit that the journal knows, the
-//! sizes are exact and memory stays in its limit. What is used stays, and a scan takes away little but itself.
+//! Tests eviction in a full store. Every write that can fit must succeed, evictions must be journalled as commits, size
+//! totals must be exact, and memory must stay within the limit. Frequently used keys must survive a scan.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -15,7 +15,8 @@ use proptest::prelude::*;
 
 const MAX: u64 = 1 << 20;
 
-/// What a worker may have retired and not handed over, and what a write adds to the index.
+/// The allowed excess over the limit: a worker's retired memory that is not yet submitted, plus the index growth of one
+/// write.
 const MARGIN: u64 = (256 << 10) + (64 << 10);
 
 fn full_store(config: Config) -> Engine {
@@ -34,7 +35,7 @@ fn is_there(engine: &Engine, worker: &mut Worker, number: u64) -> bool {
     engine.get_with(worker, key(number).as_bytes(), |found| found.is_some())
 }
 
-/// What the journal was told, as a store.
+/// The state obtained by replaying the journalled commits.
 #[derive(Default)]
 struct Replayed {
     entries: BTreeMap<Vec<u8>, (Bytes, Revision)>,
@@ -54,7 +55,7 @@ impl Replayed {
                     }
                     Effect::Delete { key, reason } => {
                         let gone = self.entries.remove(key.as_bytes());
-                        assert!(gone.is_some(), "{key:?} goes by {reason:?} and is not there");
+                        assert!(gone.is_some(), "{key:?} was deleted ({reason:?}) but does not exist");
                         self.evicted += u64::from(reason == Reason::Evicted);
                     }
                     Effect::Clear(_) => self.entries.clear(),
@@ -91,7 +92,7 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    // The last length is shared and not copied.
+    // Values in the last size range are shared rather than copied.
     let bytes = || prop_oneof![6 => 0usize..500, 3 => 500usize..10_000, 1 => 16_384usize..60_000];
     let number = || 0u64..400;
     prop_oneof![
@@ -108,7 +109,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(scaled(24)))]
 
     #[test]
-    fn what_is_evicted_is_gone_by_a_commit(
+    fn evictions_are_journalled_and_memory_stays_within_the_limit(
         steps in vec(step(), 1..500),
         segment_buckets_max in 1usize..8,
         with_view in any::<bool>(),
@@ -117,13 +118,13 @@ proptest! {
         let engine = full_store(Config { segment_buckets_max, journal: true, ..Config::default() });
         let mut worker = engine.worker();
         let mut replayed = Replayed::default();
-        // Nearly full from the begin.
+        // Start with a nearly full store.
         for number in 0..400 {
             set(&engine, &mut worker, number, 2_000).unwrap();
         }
-        // What waits for the journal is inside the limit, and here it would wait for ever.
+        // Commits queued for the journal count towards the limit, and this test has no flusher to drain them.
         replayed.apply(&engine.seal().1);
-        // It keeps versions from being freed, until it loses them.
+        // An open view keeps old versions alive until memory pressure revokes it.
         let view = with_view.then(|| engine.view().unwrap());
         if is_rekeyed {
             engine.rekey(&mut worker);
@@ -153,7 +154,7 @@ proptest! {
                 }
             }
             for number in numbers {
-                prop_assert!(is_there(&engine, &mut worker, number), "what was just written is there");
+                prop_assert!(is_there(&engine, &mut worker, number), "a key that was just written must exist");
             }
             let used = engine.stats().totals.memory_bytes();
             prop_assert!(used <= MAX + MARGIN, "{} bytes of {}", used, MAX);
@@ -165,19 +166,19 @@ proptest! {
 }
 
 #[test]
-fn what_is_used_stays_while_others_come_and_go() {
+fn hot_keys_survive_a_scan() {
     const HOT: u64 = 500;
     let engine = full_store(Config::default());
     let (mut worker, mut background) = (engine.worker(), engine.worker());
     for number in 0..HOT {
         set(&engine, &mut worker, number, 500).unwrap();
-        // Often enough to be told from what comes once.
+        // Read the key often enough to distinguish it from keys that are used once.
         for _ in 0..4 {
             is_there(&engine, &mut worker, number);
         }
     }
     for scanned in 0..20_000 {
-        // A key that comes once, as a scan through a cache brings it; and one of those that come again.
+        // Access one new key, as a scan through a cache would, and one hot key.
         assert!(!is_there(&engine, &mut worker, HOT + scanned));
         set(&engine, &mut worker, HOT + scanned, 500).unwrap();
         is_there(&engine, &mut worker, scanned % HOT);
@@ -190,9 +191,9 @@ fn what_is_used_stays_while_others_come_and_go() {
     assert!(engine.stats().operations.evicted > 18_000);
 }
 
-/// To ask about a key is not to use it, whatever is asked; to read it in a transaction is.
+/// Peeking at a key does not count as an access for eviction, but reading it in a transaction does.
 #[test]
-fn what_is_only_asked_about_goes_before_what_is_read() {
+fn peeked_keys_are_evicted_before_read_keys() {
     const EACH: u64 = 300;
     let engine = full_store(Config::default());
     let mut worker = engine.worker();
@@ -214,7 +215,7 @@ fn what_is_only_asked_about_goes_before_what_is_read() {
 }
 
 #[test]
-fn nothing_goes_ahead_for_what_is_too_much_without_any_key() {
+fn background_eviction_does_nothing_if_buffers_alone_exceed_the_limit() {
     let buffers = Buffers::default();
     let engine = full_store(Config { buffers: buffers.clone(), ..Config::default() });
     let mut worker = engine.worker();
@@ -228,7 +229,7 @@ fn nothing_goes_ahead_for_what_is_too_much_without_any_key() {
     while engine.maintain(&mut worker) {}
     assert_eq!(engine.stats().totals.keys, keys);
 
-    // What can be made room for is.
+    // Eviction resumes once it can bring usage below the limit.
     buffers.remove(MAX / 2);
     while engine.maintain(&mut worker) {}
     let left = engine.stats().totals.keys;
@@ -236,12 +237,12 @@ fn nothing_goes_ahead_for_what_is_too_much_without_any_key() {
 }
 
 #[test]
-fn keys_that_were_just_set_are_not_the_first_to_go() {
+fn new_keys_are_not_evicted_first() {
     let engine = full_store(Config::default());
     let mut worker = engine.worker();
     for number in 0..10_000 {
         set(&engine, &mut worker, number, 500).unwrap();
-        // All that are there are used, so that only their age speaks for the new ones.
+        // Read all keys equally often, so that only recency favours the new ones.
         for back in [1, 10, 50] {
             is_there(&engine, &mut worker, number.saturating_sub(back));
         }
@@ -251,7 +252,7 @@ fn keys_that_were_just_set_are_not_the_first_to_go() {
 }
 
 #[test]
-fn large_values_make_room_for_many_small_ones() {
+fn large_value_is_evicted_for_many_small_ones() {
     let engine = full_store(Config::default());
     let mut worker = engine.worker();
     set(&engine, &mut worker, 0, 400 << 10).unwrap();
@@ -263,7 +264,7 @@ fn large_values_make_room_for_many_small_ones() {
 }
 
 #[test]
-fn what_can_never_fit_is_refused_and_evicts_nothing() {
+fn value_that_cannot_fit_is_rejected_without_evicting() {
     let buffers = Buffers::default();
     let engine = full_store(Config { buffers: buffers.clone(), ..Config::default() });
     let mut worker = engine.worker();
@@ -272,7 +273,7 @@ fn what_can_never_fit_is_refused_and_evicts_nothing() {
     }
     let refused = set(&engine, &mut worker, 1_000, 2 << 20);
     assert!(matches!(refused, Err(Error::NeverFits { most, .. }) if most < MAX), "{refused:?}");
-    // What surrounds the store is inside its limit.
+    // Buffers outside the store count towards its limit.
     buffers.add(MAX - (200 << 10));
     let refused = set(&engine, &mut worker, 1_000, 300 << 10);
     assert!(matches!(refused, Err(Error::MemoryFull { .. })), "{refused:?}");
@@ -284,7 +285,7 @@ fn what_can_never_fit_is_refused_and_evicts_nothing() {
 }
 
 #[test]
-fn the_thread_beside_evicts_before_writers_have_to() {
+fn background_eviction_keeps_memory_free_for_writers() {
     let engine = full_store(Config::default());
     let (mut worker, mut background) = (engine.worker(), engine.worker());
     for number in 0..3_000 {
@@ -294,13 +295,13 @@ fn the_thread_beside_evicts_before_writers_have_to() {
         let slack = MAX - engine.stats().totals.memory_bytes();
         assert!(slack >= MAX / 128, "{slack} bytes are free");
         set(&engine, &mut worker, 10_000 + number, 500).unwrap();
-        assert!(engine.stats().operations.evicted <= before + 16, "a few for what came");
+        assert!(engine.stats().operations.evicted <= before + 16, "only a few keys are evicted per write");
     }
 }
 
-/// Readers that see a commit only later hold back what was evicted until then: it is not taken for too little.
+/// Evicted versions stay in memory until their commit is visible. That delay must not cause further evictions.
 #[test]
-fn what_is_not_visible_yet_is_not_evicted_again() {
+fn pending_evictions_do_not_trigger_more_evictions() {
     let engine = full_store(Config { visibility: Visibility::WhenDurable, journal: true, ..Config::default() });
     let mut worker = engine.worker();
     let mut evicted = 0;
@@ -308,7 +309,8 @@ fn what_is_not_visible_yet_is_not_evicted_again() {
         match set(&engine, &mut worker, number, 500) {
             Ok(_) => {}
             Err(Error::MemoryFull { .. }) => {
-                // Who takes what is queued has not come yet: for a store with a journal the writer does that itself.
+                // The queued commits have not been flushed yet. With a real journal, the writer would flush them
+                // itself.
                 let (sealed, _) = engine.seal();
                 engine.make_visible(sealed);
                 set(&engine, &mut worker, number, 500).unwrap();
@@ -327,15 +329,15 @@ fn what_is_not_visible_yet_is_not_evicted_again() {
     assert!(engine.stats().totals.keys > 1_000, "{} keys are left", engine.stats().totals.keys);
 }
 
-/// Threads that write at the limit beside some that read and one that cleans up: no write is refused, values are those of their
-/// keys, memory is in its limit, and what the journal was told is what is there.
+/// Runs writers, readers and a maintenance thread at the memory limit. No write may be rejected, values must match
+/// their keys, memory must stay within the limit, and the journal must match the store.
 #[test]
-fn threads_at_the_limit() {
+fn concurrent_writes_succeed_at_the_memory_limit() {
     const WRITES: u64 = 1_500;
     let engine = full_store(Config { journal: true, ..Config::default() });
     let (running, most_used) = (AtomicBool::new(true), AtomicU64::new(0));
     let batches = Mutex::new(Vec::new());
-    // Writers themselves: what is queued is inside the limit, too.
+    // The writers drain the commit queue themselves, because it counts towards the limit.
     let take_queued = || batches.lock().unwrap().extend(engine.seal().1);
     thread::scope(|scope| {
         let writers = [0, 1].map(|writer| {
@@ -348,7 +350,7 @@ fn threads_at_the_limit() {
                     if at % 16 == 0 {
                         take_queued();
                         let used = engine.stats().totals.memory_bytes();
-                        most_used.fetch_max(used, Ordering::Relaxed); // a figure
+                        most_used.fetch_max(used, Ordering::Relaxed); // a statistic that publishes no data
                     }
                     if at % 5 == 0 {
                         engine.execute(&mut worker, &Command::Delete(Delete::new(key(number)))).unwrap();

@@ -1,6 +1,6 @@
-//! A storm: very many keys that expire together. To readers all are missing at once; they are removed a segment at a time, each
-//! by one short commit, with reads and writes in between. In the end all are gone, the journal has been told of each once, and
-//! the counters are exact.
+//! Tests mass expiry. Readers see all the keys disappear at once. The keys are then removed in one short commit per
+//! index segment, interleaved with reads and writes. Each removal must be journalled once, and the counters must be
+//! exact.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -8,7 +8,7 @@ use std::thread;
 use kvd_engine::{Config, Engine, Worker};
 use kvd_types::*;
 
-/// Keys of a segment at most: 63 buckets of 7.
+/// The maximum number of keys in an index segment: 63 buckets of 7 slots.
 const SEGMENT_KEYS: usize = 63 * 7;
 
 fn key(number: u32) -> Key<'static> {
@@ -27,7 +27,7 @@ fn fill(engine: &Engine, worker: &mut Worker, keys: u32, value_bytes: usize) {
 }
 
 #[test]
-fn a_storm_is_removed_in_short_commits_with_gets_and_sets_between() {
+fn mass_expiry_uses_short_commits_interleaved_with_requests() {
     const KEYS: u32 = 200_000;
     let engine = Engine::open(Config { journal: true, ..Config::default() });
     let (mut client, mut sweeper) = (engine.worker(), engine.worker());
@@ -40,21 +40,25 @@ fn a_storm_is_removed_in_short_commits_with_gets_and_sets_between() {
     engine.tick(1_500);
     let is_there =
         |client: &mut Worker, number| engine.get_with(client, key(number).as_bytes(), |found| found.is_some());
-    assert!((0..KEYS).step_by(97).all(|number| !is_there(&mut client, number)), "missing at once");
+    assert!(
+        (0..KEYS).step_by(97).all(|number| !is_there(&mut client, number)),
+        "expired keys must be missing \
+         immediately"
+    );
     let (mut removed, mut back) = (BTreeSet::new(), 0);
     let mut lag_ms = 0;
     while removed.len() + back < KEYS as usize {
         lag_ms = engine.sweep(&mut sweeper, 1).max(lag_ms);
         let (_, batches) = engine.seal();
-        assert!(batches.len() <= 1, "a commit for a segment");
+        assert!(batches.len() <= 1, "at most one commit per segment");
         let effects = batches.first().map(|batch| batch.effects()).unwrap_or_default();
         assert!(effects.len() <= SEGMENT_KEYS, "{} keys in one commit", effects.len());
         for effect in effects {
             let Effect::Delete { key, reason: Reason::Expired } = effect else { panic!("{effect:?}") };
             let number = u32::from_le_bytes(key.as_bytes().try_into().unwrap());
-            assert!(removed.insert(number), "{number} went twice");
+            assert!(removed.insert(number), "{number} was removed twice");
         }
-        // A client that goes on meanwhile: it reads, and sets a key again whose removal may be still to come.
+        // Meanwhile a client reads, and sets a key whose removal may still be pending.
         assert!(is_there(&mut client, KEYS));
         let again = (0..KEYS).rev().step_by(1_009).nth(back).filter(|number| !removed.contains(number));
         if let Some(number) = again {
@@ -75,9 +79,10 @@ fn a_storm_is_removed_in_short_commits_with_gets_and_sets_between() {
     assert!(left < full.memory_bytes() / 10, "{left} bytes are left of {}", full.memory_bytes());
 }
 
-/// What is removed and not freed yet is counted, also while a sweep goes on: others would take the memory for free.
+/// Removed keys must count towards memory usage until they are freed, even during a sweep. Otherwise writers would
+/// treat that memory as available.
 #[test]
-fn memory_of_a_storm_counts_until_it_is_free() {
+fn expired_keys_count_towards_memory_until_freed() {
     const VALUE_BYTES: usize = 1_000;
     let engine = Engine::open(Config::default());
     let (mut reader, mut sweeper) = (engine.worker(), engine.worker());
@@ -86,7 +91,7 @@ fn memory_of_a_storm_counts_until_it_is_free() {
     engine.tick(1_500);
     let full = engine.stats().totals.memory_bytes();
     let least = thread::scope(|scope| {
-        // As long as somebody reads nothing can be freed.
+        // Nothing can be freed while a read is in progress.
         engine.get_with(&mut reader, b"", |_| {
             let sweep = scope.spawn(|| engine.sweep(&mut sweeper, usize::MAX));
             let mut least = full;
@@ -96,7 +101,7 @@ fn memory_of_a_storm_counts_until_it_is_free() {
             least
         })
     });
-    // What a worker may keep to itself, and one commit; what the index shrinks by is a part of it.
+    // Allow for a worker's unsubmitted retired memory, one commit, and the shrinking of the index.
     let margin = (256 << 10) + (SEGMENT_KEYS * (VALUE_BYTES + 100)) as u64 + (2 << 20);
     assert!(least + margin > full, "{least} bytes were counted of {full}");
     assert_eq!(engine.stats().totals.keys, 0);

@@ -1,6 +1,6 @@
-//! Keys that were chosen to fall together: they are noticed, placed by a hash that nobody can choose for, and found all the
-//! while; keys that nobody chose never raise that alarm. Who chooses is taken to know the order of the fast hash, and in one
-//! test even its secrets.
+//! Tests the defence against hash flooding. Colliding keys must trigger a rehash with a keyed hash function and stay
+//! readable throughout, and ordinary keys must never trigger it. The adversary is assumed to know the order of the fast
+//! hash, and in one test even its secrets.
 
 use std::hash::Hasher;
 
@@ -11,10 +11,10 @@ use siphasher::sip::SipHasher13;
 
 const HASH_KEY: [u64; 2] = [7, 11];
 
-/// Keys to choose from.
+/// The number of candidates from which colliding keys are selected.
 const CANDIDATES: usize = 1_000_000;
 
-/// Keys that nobody has chosen, in each test. The choosing takes a million more without an alarm.
+/// The number of ordinary keys per test. `chosen` also checks that a million ordinary keys trigger no rehash.
 const UNCHOSEN: usize = 100_000;
 
 fn open(segment_buckets_max: usize) -> (Engine, Worker) {
@@ -44,7 +44,7 @@ fn assert_found(engine: &Engine, worker: &mut Worker, keys: &[Key<'static>]) {
     }
 }
 
-/// The first keys in order of hash, page by page.
+/// Lists up to `most` keys in hash order, page by page.
 fn list(engine: &Engine, worker: &mut Worker, most: usize) -> Vec<Key<'static>> {
     let (mut keys, mut cursor) = (Vec::new(), None);
     while keys.len() < most {
@@ -60,16 +60,16 @@ fn list(engine: &Engine, worker: &mut Worker, most: usize) -> Vec<Key<'static>> 
     keys
 }
 
-/// The keys of a million whose hashes begin with the most zeros.
+/// Returns the `most` candidate keys whose hashes have the most leading zeros.
 fn chosen(most: usize) -> Vec<Key<'static>> {
     let (engine, mut worker) = open(63);
     let keys: Vec<_> = (0..CANDIDATES).map(candidate).collect();
     keys.chunks(1_000).for_each(|keys| multi_set(&engine, &mut worker, keys));
-    assert_eq!(engine.stats().rekeyed, 0, "nobody has chosen them yet");
+    assert_eq!(engine.stats().rekeyed, 0, "ordinary keys must not trigger a rehash");
     list(&engine, &mut worker, most)
 }
 
-/// All that there is about keys that were put into a store and are to be there.
+/// Asserts that exactly `keys` are readable, counted and listed.
 fn assert_whole(engine: &Engine, worker: &mut Worker, keys: &[Key<'static>]) {
     assert_found(engine, worker, keys);
     assert_eq!(engine.stats().totals.keys, keys.len() as u64);
@@ -80,7 +80,8 @@ fn assert_whole(engine: &Engine, worker: &mut Worker, keys: &[Key<'static>]) {
 }
 
 #[test]
-fn keys_chosen_by_their_order_are_noticed_and_found() {
+#[ignore = "slow: make test-full"]
+fn keys_with_adjacent_hashes_trigger_a_rehash_and_stay_readable() {
     let keys = chosen(2_000);
     for segment_buckets_max in [1, 8, 63] {
         let (engine, mut worker) = open(segment_buckets_max);
@@ -100,7 +101,8 @@ fn keys_chosen_by_their_order_are_noticed_and_found() {
     }
 }
 
-/// So many keys of one hash, of all its 64 bits: the fast hash multiplies by their first half, xor a secret, and here that is 0.
+/// Returns `count` keys with the same 64-bit hash. The fast hash multiplies by the key's first half XOR a secret, which
+/// is 0 for these keys.
 fn keys_of_one_hash(count: u64) -> Vec<Key<'static>> {
     let mut seed = SipHasher13::new_with_keys(HASH_KEY[0], HASH_KEY[1]);
     seed.write(b"seed of the fast hash");
@@ -109,7 +111,7 @@ fn keys_of_one_hash(count: u64) -> Vec<Key<'static>> {
 }
 
 #[test]
-fn keys_of_one_hash_are_noticed_and_found() {
+fn keys_with_equal_hashes_trigger_a_rehash_and_stay_readable() {
     let keys = keys_of_one_hash(2_000);
     let unchosen: Vec<_> = (0..20_000).map(candidate).collect();
     for batch in [1, 100, 2_000] {
@@ -125,14 +127,14 @@ fn keys_of_one_hash_are_noticed_and_found() {
 }
 
 #[test]
-fn unchosen_keys_one_by_one_raise_no_alarm() {
+fn ordinary_keys_do_not_trigger_a_rehash() {
     let (engine, mut worker) = open(63);
     (0..UNCHOSEN).for_each(|number| set(&engine, &mut worker, &candidate(number)));
     assert_eq!(engine.stats().rekeyed, 0);
 }
 
 #[test]
-fn batches_of_unchosen_keys_raise_no_alarm() {
+fn batches_of_ordinary_keys_do_not_trigger_a_rehash() {
     for segment_buckets_max in [1, 63] {
         let (engine, mut worker) = open(segment_buckets_max);
         let keys: Vec<_> = (0..UNCHOSEN).map(|number| candidate(CANDIDATES + number)).collect();
@@ -141,9 +143,9 @@ fn batches_of_unchosen_keys_raise_no_alarm() {
     }
 }
 
-/// Whoever goes through a list and deletes what it names leaves the rest close together.
+/// Deleting keys in listing order leaves the remaining hashes clustered, which must not be mistaken for flooding.
 #[test]
-fn deletions_in_order_of_hash_raise_no_alarm() {
+fn deletions_in_hash_order_do_not_trigger_a_rehash() {
     for keys in [1_000, 5_000, 50_000] {
         for at_once in [1, 100, 1_000, 5_000] {
             let (engine, mut worker) = open(63);
@@ -154,7 +156,7 @@ fn deletions_in_order_of_hash_raise_no_alarm() {
             for (round, deleted) in listed.chunks(at_once).enumerate() {
                 let deletes = deleted.iter().cloned().map(Delete::new).collect();
                 engine.execute(&mut worker, &Command::MultiDelete { deletes, require_all: true }).unwrap();
-                // One new key for twenty that go: where there is room, and where there is not.
+                // Add one key for every twenty deleted, in both the emptied and the full hash ranges.
                 let new = (round * at_once / 20..(round + 1) * at_once / 20).map(|n| candidate(CANDIDATES + n));
                 new.for_each(|key| set(&engine, &mut worker, &key));
             }

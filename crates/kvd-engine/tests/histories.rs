@@ -1,19 +1,18 @@
-//! The promises about what many threads see together, held by recorded histories: each thread notes what it asked and what it
-//! was told, and a checker searches for one order of all of it that explains every answer. Single keys must be linearizable,
-//! transactions strictly serialisable. Segments are tiny, so that keys move while they are read.
+//! Records the requests and responses of concurrent threads, and checks that single-key operations are linearizable and
+//! transactions are strictly serialisable. Index segments are tiny, so that keys move while they are being read.
 
 use std::thread;
 
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, Worker};
-use kvd_testkit::history::linearizable::{self, Answer, KeyOperation, Operation};
+use kvd_testkit::history::linearizable::{self, KeyOperation, Operation, WriteResult};
 use kvd_testkit::history::serializable::{self, Mode, Outcome, Transaction};
 use kvd_testkit::history::{LogicalClock, Process, Version, linearizable as single, merge};
 use kvd_types::*;
 
 const THREADS: u64 = 4;
 
-/// A walk through numbers that look random, different for each seed and the same each time.
+/// A deterministic pseudo-random generator (a linear congruential generator).
 struct Numbers(u64);
 
 impl Numbers {
@@ -36,7 +35,7 @@ fn version(entry: &Entry) -> Version {
     Version { value, revision: Some(entry.revision.0) }
 }
 
-/// Runs one client per thread and gives back what they recorded.
+/// Runs one client per thread and returns their merged histories.
 fn record<T: Send>(
     client: impl Fn(u64, &LogicalClock) -> Vec<kvd_testkit::history::Record<T>> + Sync,
 ) -> Vec<kvd_testkit::history::Record<T>> {
@@ -59,16 +58,16 @@ fn one_key(engine: &Engine, worker: &mut Worker, numbers: &mut Numbers, key_numb
         0 => {
             let set = Set { condition: condition.0, ..Set::new(key, value(unique)) };
             let answer = match engine.execute(worker, &Command::Set(set)) {
-                Ok(Reply::Set { revision, .. }) => Answer::Done { revision: Some(revision.0) },
-                Err(Error::PreconditionFailed { .. }) => Answer::Refused,
+                Ok(Reply::Set { revision, .. }) => WriteResult::Done { revision: Some(revision.0) },
+                Err(Error::PreconditionFailed { .. }) => WriteResult::Refused,
                 other => panic!("{other:?}"),
             };
             Operation::Set { value: unique, condition: condition.1, answer }
         }
         1 => {
             let answer = match engine.execute(worker, &Command::Delete(Delete::new(key))) {
-                Ok(Reply::Deleted { revision, found: true }) => Answer::Done { revision: Some(revision.0) },
-                Ok(Reply::Deleted { found: false, .. }) => Answer::Refused,
+                Ok(Reply::Deleted { revision, found: true }) => WriteResult::Done { revision: Some(revision.0) },
+                Ok(Reply::Deleted { found: false, .. }) => WriteResult::Refused,
                 other => panic!("{other:?}"),
             };
             Operation::Delete { condition: single::Condition::Always, answer }
@@ -91,7 +90,7 @@ fn single_keys_are_linearizable() {
         let mut numbers = Numbers(id);
         let mut process = Process::new(id as u32, || clock.tick());
         for n in 0..OPERATIONS {
-            // A few keys that all threads fight over, and strangers that make segments split and merge.
+            // Use a few contended keys, plus unrelated keys that make segments split and merge.
             let key_number = numbers.below(12);
             let stranger = key(1_000 + numbers.below(100));
             let command = match numbers.below(2) {
@@ -109,7 +108,7 @@ fn single_keys_are_linearizable() {
     linearizable::assert_linearizable(&records);
 }
 
-/// Values written by a transaction, `None` for a delete.
+/// The values that a transaction wrote, with `None` for a delete.
 type Writes = Vec<(u64, Option<u64>)>;
 
 fn committed(
@@ -132,12 +131,12 @@ fn transaction(engine: &Engine, worker: &mut Worker, numbers: &mut Numbers, uniq
             let writes: Writes = keys.iter().map(|number| (*number, Some(unique))).collect();
             let sets = keys.iter().map(|number| Set::new(key(*number), value(unique))).collect();
             let Ok(Reply::MultiSet { revision, .. }) = engine.execute(worker, &Command::MultiSet { sets }) else {
-                panic!("an mset without conditions is carried out")
+                panic!("an unconditional mset must succeed")
             };
             committed(Some(revision), Mode::OneShot, vec![], writes)
         }
         2 => {
-            // One key: a delete of many doesn't tell which were there.
+            // Delete only one key, because a multi-delete does not report which keys existed.
             let number = keys[0];
             let delete = Command::Delete(Delete::new(key(number)));
             let Ok(Reply::Deleted { revision, found }) = engine.execute(worker, &delete) else { panic!("refused") };
@@ -187,7 +186,7 @@ fn transaction(engine: &Engine, worker: &mut Worker, numbers: &mut Numbers, uniq
     }
 }
 
-/// Reads all keys and writes the first, if the last is there; otherwise it reads alone.
+/// Runs a transaction that reads all `keys`, and also writes the first key if the last one exists.
 fn one_shot(engine: &Engine, worker: &mut Worker, keys: &[u64], unique: u64) -> Transaction {
     let gets = || keys.iter().map(|number| Command::Get { key: key(*number) });
     let set = Command::Set(Set::new(key(keys[0]), value(unique)));
@@ -199,7 +198,7 @@ fn one_shot(engine: &Engine, worker: &mut Worker, keys: &[u64], unique: u64) -> 
         on_failure: OnFailure::Abort,
     });
     let Ok(Reply::Transaction { revision, failed_checks, replies }) = engine.execute(worker, &command) else {
-        panic!("it has another branch")
+        panic!("a transaction with an else branch must succeed")
     };
     let read = |(number, reply): (&u64, &Result<Reply, Error>)| match reply {
         Ok(Reply::Got { entry, .. }) => (*number, entry.as_ref().map(version)),
@@ -233,6 +232,6 @@ fn transactions_are_strictly_serialisable() {
         while engine.maintain(&mut engine.worker()) {}
         let totals = engine.stats().totals;
         assert!(totals.retired_bytes == 0, "{totals:?}");
-        assert!(history > 0 || totals.history_bytes == 0, "versions that nobody reads were kept: {totals:?}");
+        assert!(history > 0 || totals.history_bytes == 0, "unreachable versions were kept: {totals:?}");
     }
 }

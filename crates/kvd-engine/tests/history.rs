@@ -1,11 +1,12 @@
-//! History against a chronicle of all commits: whatever sets, deletes, expiries, clears and rollbacks come, beside views that
-//! keep versions of their own and growing segments, each key's history and its value at each revision are what the commits
-//! say, as far back as they are kept; a rollback is a new version; and history takes as much memory as it says. The commits are
-//! told by the journal's queue, which knows nothing of versions.
+//! Checks key history against a chronicle of all commits, built from the journal queue.
+//!
+//! Under random sets, deletes, expiries, clears, rollbacks, open views and index growth, each key's history and its
+//! value at each retained revision must match the chronicle. A rollback must create a new version, and history memory
+//! must be accounted exactly.
 
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, View, Visibility, Worker};
-use kvd_testkit::chronicle::{Chronicle, Depth};
+use kvd_testkit::chronicle::{Depth, HistoryModel};
 use kvd_testkit::scaled;
 use kvd_types::*;
 use proptest::collection::vec;
@@ -38,7 +39,7 @@ struct World {
     engine: Engine,
     worker: Worker,
     depth: Depth,
-    chronicle: Chronicle,
+    chronicle: HistoryModel,
     last: Revision,
     now_ms: u64,
     views: Vec<View>,
@@ -62,7 +63,7 @@ impl World {
             worker: engine.worker(),
             engine,
             depth: Depth { older, deletions },
-            chronicle: Chronicle::default(),
+            chronicle: HistoryModel::default(),
             last: Revision(0),
             now_ms: 0,
             views: Vec::new(),
@@ -74,7 +75,7 @@ impl World {
         self.engine.execute(&mut self.worker, command)
     }
 
-    /// What was committed, as the journal has it.
+    /// Adds the queued journal commits to the chronicle.
     fn chronicle(&mut self) {
         let (last, batches) = self.engine.seal();
         for batch in batches {
@@ -113,7 +114,7 @@ impl World {
             Step::Clear => {
                 self.run(&Command::Clear).unwrap();
             }
-            // Keys that move are counted as deleted again: with few deletions kept others are forgotten the sooner.
+            // Rehashing counts moved deletions again, which would drop other deletions early if few are retained.
             Step::Rekey if self.depth.deletions > 1_000 => self.engine.rekey(&mut self.worker),
             Step::Maintain => while self.engine.maintain(&mut self.worker) {},
             Step::BeginView => self.views.push(self.engine.view().unwrap()),
@@ -147,7 +148,7 @@ impl World {
                 self.chronicle();
                 let new = self.chronicle.at(&key, revision, self.depth, revision).unwrap().unwrap();
                 let expected = Entry { expiry: None, revision, ..old };
-                assert_eq!(new, expected, "value and content type come back, the expiry does not");
+                assert_eq!(new, expected, "a rollback restores the value and content type, but not the expiry");
             }
         }
     }
@@ -210,7 +211,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(scaled(512)))]
 
     #[test]
-    fn every_history_is_the_chronicles(
+    fn history_matches_the_chronicle(
         steps in vec(step(), 0..50),
         older in 1usize..4,
         (deletions, is_durable) in prop_oneof![
@@ -222,7 +223,7 @@ proptest! {
         for step in steps {
             world.step(step);
         }
-        // Without its keys a store has no history.
+        // After a clear, no history memory may remain.
         world.step(Step::EndViews);
         world.step(Step::Clear);
         world.step(Step::Sync);
@@ -232,7 +233,7 @@ proptest! {
     }
 }
 
-/// A store that keeps history, and a worker of it.
+/// Opens a store that keeps `history` older versions per key.
 fn open(history: usize) -> (Engine, Worker) {
     let engine = Engine::open(Config { history, ..Config::default() });
     engine.tick(1);
@@ -248,7 +249,7 @@ fn delete(engine: &Engine, worker: &mut Worker, number: u8) {
 }
 
 #[test]
-fn without_history_each_command_says_so() {
+fn history_commands_fail_when_history_is_off() {
     let (engine, mut worker) = open(0);
     set(&engine, &mut worker, 1, "1");
     let rollback = Rollback { key: key(1), to: Revision(1), condition: Condition::Always };
@@ -259,23 +260,23 @@ fn without_history_each_command_says_so() {
     ] {
         assert_eq!(engine.execute(&mut worker, &command), Err(Error::HistoryOff));
     }
-    assert_eq!(engine.stats().operations.rejected, 1, "a rollback is a write, the others are none");
+    assert_eq!(engine.stats().operations.rejected, 1, "only the rollback counts as a rejected write");
 }
 
 #[test]
-fn a_store_without_history_pays_nothing_for_it() {
+fn disabled_history_uses_no_memory() {
     let record_bytes = |history| {
         let (engine, mut worker) = open(history);
         set(&engine, &mut worker, 5, "value");
         engine.stats().totals
     };
     let (without, with) = (record_bytes(0), record_bytes(1));
-    assert_eq!((without.record_bytes, without.history_bytes), (10, 0), "as short as ever");
-    assert_eq!((with.record_bytes, with.history_bytes), (16, 0), "the time of the version");
+    assert_eq!((without.record_bytes, without.history_bytes), (10, 0), "the record has no timestamp");
+    assert_eq!((with.record_bytes, with.history_bytes), (16, 0), "the record includes a timestamp");
 }
 
 #[test]
-fn each_kept_version_is_counted_until_it_goes() {
+fn retained_versions_are_counted_until_dropped() {
     let (engine, mut worker) = open(2);
     let node = 32;
     let record = |value: u64| 16 + 5 + value;
@@ -287,7 +288,7 @@ fn each_kept_version_is_counted_until_it_goes() {
     set(&engine, &mut worker, 5, vec![1; 40]);
     assert_eq!(held(&engine), 2 * node + record(10) + record(20));
     set(&engine, &mut worker, 5, vec![1; 80]);
-    assert_eq!(held(&engine), 3 * node + record(20) + record(40), "the third node says that there was more");
+    assert_eq!(held(&engine), 3 * node + record(20) + record(40), "the third node marks the history as truncated");
     delete(&engine, &mut worker, 5);
     assert_eq!(held(&engine), 3 * node + record(40) + record(80));
     let totals = engine.stats().totals;
@@ -296,7 +297,7 @@ fn each_kept_version_is_counted_until_it_goes() {
 }
 
 #[test]
-fn a_clear_is_remembered_while_keys_move() {
+fn clear_is_remembered_during_a_rehash() {
     let (engine, mut worker) = open(5);
     set(&engine, &mut worker, 1, "1");
     engine.execute(&mut worker, &Command::Clear).unwrap();
@@ -314,7 +315,7 @@ fn a_clear_is_remembered_while_keys_move() {
 }
 
 #[test]
-fn a_rollback_is_a_set_and_never_the_old_version_itself() {
+fn rollback_creates_a_new_version() {
     let (engine, mut worker) = open(5);
     set(&engine, &mut worker, 1, "one");
     set(&engine, &mut worker, 1, "two");
@@ -322,7 +323,11 @@ fn a_rollback_is_a_set_and_never_the_old_version_itself() {
     let rollback = |condition| Command::Rollback(Rollback { key: key(1), to: Revision(1), condition });
     assert_eq!(engine.execute(&mut worker, &rollback(tag(2))), Ok(Reply::RolledBack { revision: Revision(3) }));
     let refused = engine.execute(&mut worker, &rollback(tag(1)));
-    assert!(matches!(refused, Err(Error::PreconditionFailed { .. })), "the old version's tag is not the new one's");
+    assert!(
+        matches!(refused, Err(Error::PreconditionFailed { .. })),
+        "the old version's ETag must not match the \
+         new version"
+    );
     let Ok(Reply::Got { entry: Some(entry), .. }) = engine.execute(&mut worker, &Command::Get { key: key(1) }) else {
         panic!("it has a value")
     };
@@ -332,7 +337,7 @@ fn a_rollback_is_a_set_and_never_the_old_version_itself() {
 }
 
 #[test]
-fn a_get_of_the_past_is_a_get_and_a_history_is_none() {
+fn get_at_counts_as_a_read_but_history_does_not() {
     let (engine, mut worker) = open(1);
     set(&engine, &mut worker, 1, "1");
     for (revision, hits, misses) in [(1, 1, 0), (0, 1, 1), (7, 1, 1)] {
@@ -364,26 +369,26 @@ fn histories_of_deleted_keys_are_bounded() {
         !versions.is_empty()
     };
     assert!((9_900..10_000).all(has_history) && !(0..9_900).any(has_history));
-    // The index does not remember them either.
+    // The index must also have released the dropped keys.
     while engine.maintain(&mut worker) {}
     assert!(engine.stats().totals.index_bytes < 64 << 10, "{:?}", engine.stats().totals);
 }
 
 #[test]
-fn histories_of_deleted_keys_go_when_memory_is_short() {
+fn histories_of_deleted_keys_are_dropped_under_memory_pressure() {
     let max = 4 << 20;
     let engine = Engine::open(Config { history: 1, memory_bytes_max: max, ..Config::default() });
     let mut worker = engine.worker();
     let numbered = |number: u64| Key::new(number.to_le_bytes().to_vec()).unwrap();
     for number in 0..1_000 {
         let set = Set::new(numbered(number), vec![7; 50_000]);
-        engine.execute(&mut worker, &Command::Set(set)).expect("what was deleted makes room");
+        engine.execute(&mut worker, &Command::Set(set)).expect("the histories of deleted keys are reclaimed");
         engine.execute(&mut worker, &Command::Delete(Delete::new(numbered(number)))).unwrap();
         assert!(engine.stats().totals.memory_bytes() <= max + (256 << 10), "{:?}", engine.stats().totals);
     }
     let asked = engine.execute(&mut worker, &Command::GetAt { key: numbered(0), revision: Revision(1) });
-    assert_eq!(asked, Err(Error::VersionDropped { revision: Revision(1) }), "it is told that there was something");
-    // Keys that are there keep theirs, and are not made to give them up.
+    assert_eq!(asked, Err(Error::VersionDropped { revision: Revision(1) }), "the read must report a dropped version");
+    // Live keys keep their history even under memory pressure, so writes eventually fail.
     let full = (0..1_000).any(|number| {
         let set = Set::new(numbered(number % 10), vec![number as u8; 250_000]);
         matches!(engine.execute(&mut worker, &Command::Set(set)), Err(Error::MemoryFull { .. }))

@@ -1,6 +1,6 @@
-//! Memory: a write that does not fit is refused and nothing of it happens, deletes still work, and room comes back. When what
-//! transactions keep takes too much, the oldest is told so; it never mistakes a version that had to go for a missing key. Large
-//! values are shared, not copied, and what goes is freed.
+//! Tests the memory limit. A write that does not fit is rejected without effect, while deletes still work. Under memory
+//! pressure the oldest transaction fails with an error instead of seeing keys as missing. Large values are shared
+//! rather than copied, and are freed after deletion.
 
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, MemoryPolicy};
@@ -15,7 +15,7 @@ fn set(number: usize, size: usize) -> Command<'static> {
 }
 
 #[test]
-fn a_full_store_refuses_writes_takes_deletes_and_recovers() {
+fn full_store_rejects_writes_accepts_deletes_and_recovers() {
     let engine = Engine::open(Config { memory_bytes_max: 1 << 20, ..Config::default() });
     let mut worker = engine.worker();
     let mut stored = 0;
@@ -45,7 +45,7 @@ fn a_full_store_refuses_writes_takes_deletes_and_recovers() {
 }
 
 #[test]
-fn what_an_empty_store_has_no_room_for_is_refused_for_good_and_nothing_goes_for_it() {
+fn write_that_can_never_fit_is_rejected_without_evicting() {
     const MAX: u64 = 1 << 20;
     for memory_policy in [MemoryPolicy::Reject, MemoryPolicy::Evict] {
         let engine = Engine::open(Config { memory_bytes_max: MAX, memory_policy, ..Config::default() });
@@ -72,7 +72,7 @@ fn what_an_empty_store_has_no_room_for_is_refused_for_good_and_nothing_goes_for_
         }
         engine.execute(&mut worker, &fits).unwrap();
 
-        // What a transaction holds already is not there for its next write.
+        // A transaction's buffered writes reduce the capacity for its next write.
         let mut update = engine.update().unwrap();
         update.execute(&engine, &mut worker, &set(1, 0)).unwrap();
         let refused = update.execute(&engine, &mut worker, &set(2, value_len)).unwrap_err();
@@ -90,7 +90,7 @@ fn the_limit_can_change_while_the_store_is_used() {
     engine.set_memory_limit(1 << 20);
     let refused = engine.execute(&mut worker, &set(0, 1_001)).unwrap_err();
     assert!(matches!(refused, Error::MemoryFull { max: 1_048_576, .. }), "{refused}");
-    assert_eq!(engine.stats().totals.keys, 2_000, "what is there stays");
+    assert_eq!(engine.stats().totals.keys, 2_000, "existing keys must be kept");
     engine.set_memory_limit(8 << 20);
     engine.execute(&mut worker, &set(0, 1_001)).unwrap();
     engine.set_memory_limit(u64::MAX);
@@ -98,7 +98,7 @@ fn the_limit_can_change_while_the_store_is_used() {
 }
 
 #[test]
-fn a_view_whose_versions_had_to_go_says_so() {
+fn view_fails_once_its_versions_are_reclaimed() {
     let engine = Engine::open(Config { memory_bytes_max: 4 << 20, ..Config::default() });
     let mut worker = engine.worker();
     for number in 0..1_000 {
@@ -107,7 +107,7 @@ fn a_view_whose_versions_had_to_go_says_so() {
     let view = engine.view().unwrap();
     let mut update = engine.update().unwrap();
     assert!(update.get(&engine, &mut worker, &key(7)).unwrap().is_some());
-    // Deletes alone: to a reader that looked at the store without its pin the keys would just be missing.
+    // Delete the keys, so that a reader that ignored its revoked pin would wrongly see them as missing.
     for round in 0..4 {
         for number in 0..1_000 {
             engine.execute(&mut worker, &Command::Delete(Delete::new(key(number)))).unwrap();
@@ -122,7 +122,7 @@ fn a_view_whose_versions_had_to_go_says_so() {
             Err(error) => assert!(matches!(error, Error::SnapshotTooOld { .. }), "{error}"),
         }
     }
-    // More than fits: the versions of the view and the update have to make room.
+    // Exceed the limit, which forces the versions pinned by the view and the update to be reclaimed.
     for number in 2_000..8_000 {
         if engine.execute(&mut worker, &set(number, 1_000)).is_err() {
             break;
@@ -136,7 +136,7 @@ fn a_view_whose_versions_had_to_go_says_so() {
 }
 
 #[test]
-fn more_transactions_than_there_may_be_are_refused() {
+fn transactions_above_the_limit_are_rejected() {
     let engine = Engine::open(Config { transactions_max: 2, ..Config::default() });
     let first = engine.view().unwrap();
     let _second = engine.update().unwrap();
@@ -154,16 +154,16 @@ fn large_values_are_shared_and_freed() {
     let Ok(Reply::Got { entry: Some(entry), .. }) = engine.execute(&mut worker, &Command::Get { key: key(1) }) else {
         panic!("it was set")
     };
-    assert_eq!(entry.value.as_ptr(), value.as_ptr(), "handed out as it was handed in");
+    assert_eq!(entry.value.as_ptr(), value.as_ptr(), "the value must not be copied");
     engine.execute(&mut worker, &Command::Delete(Delete::new(key(1)))).unwrap();
     drop(entry);
     while engine.maintain(&mut worker) {}
-    assert!(value.is_unique(), "the store let go of it");
+    assert!(value.is_unique(), "the store must have released the value");
     assert_eq!(engine.stats().totals.retired_bytes, 0);
 }
 
 #[test]
-fn a_writer_frees_what_it_overwrites_without_any_other_thread() {
+fn writer_frees_overwritten_values_without_a_maintenance_thread() {
     for (size, writes) in [(64, 30_000), (10_000, 1_000), (1 << 20, 20)] {
         let engine = Engine::open(Config::default());
         let mut worker = engine.worker();
@@ -176,7 +176,7 @@ fn a_writer_frees_what_it_overwrites_without_any_other_thread() {
 }
 
 #[test]
-fn keys_and_values_of_every_length_class_come_back() {
+fn keys_and_values_of_every_length_class_round_trip() {
     let engine = Engine::open(Config::default());
     let mut worker = engine.worker();
     let content_type = ContentType::new(b"text/plain; charset=utf-8").unwrap();
@@ -202,8 +202,8 @@ fn keys_and_values_of_every_length_class_come_back() {
 }
 
 #[test]
-#[should_panic(expected = "with the engine that began it")]
-fn a_transaction_of_another_engine_is_refused() {
+#[should_panic(expected = "must use the engine that started it")]
+fn transaction_panics_if_used_with_another_engine() {
     let (engine, other) = (Engine::open(Config::default()), Engine::open(Config::default()));
     let view = engine.view().unwrap();
     let _ = view.get(&other, &mut other.worker(), &key(1));
@@ -268,7 +268,7 @@ fn without_count_limits() -> Engine {
 }
 
 #[test]
-fn a_large_commit_that_fails_gives_its_share_of_the_index_back() {
+fn failed_large_commit_releases_its_index_memory() {
     let engine = without_count_limits();
     let mut worker = engine.worker();
     engine.execute(&mut worker, &set(0, 1)).unwrap();
@@ -292,7 +292,7 @@ fn a_large_delete_finishes_while_its_keys_expire_and_others_are_inserted() {
     let delete = Command::MultiDelete { deletes, require_all: false };
     std::thread::scope(|scope| {
         let deleting = scope.spawn(|| engine.execute(&mut engine.worker(), &delete).unwrap());
-        // Each millisecond expires one key. The revision of the insert that follows tells whether the delete came later.
+        // One key expires each millisecond. The revision of the following insert shows whether the delete came later.
         let mut revisions = Vec::new();
         while !deleting.is_finished() && revisions.len() < KEYS / 2 {
             engine.tick(revisions.len() as u64 + 1);

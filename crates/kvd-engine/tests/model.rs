@@ -1,5 +1,5 @@
-//! The engine against a model: whatever commands come, one after the other, the replies, the sizes and the counters are those
-//! of a sorted map with a revision. Few keys, so that overwrites, duplicates and conditions that hold are common.
+//! Checks the engine against a sorted map with a revision counter. For random command sequences, all replies, sizes and
+//! counters must match. The key space is small, so that overwrites, duplicates and satisfied conditions are common.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use proptest::prelude::*;
 #[derive(Default)]
 struct Model {
     entries: BTreeMap<Key<'static>, Entry>,
-    /// The databases that ever had a key.
+    /// The databases that have ever contained a key.
     written: Databases,
     revision: u64,
     operations: Operations,
@@ -45,7 +45,7 @@ impl Model {
         if failures.is_empty() { Ok(()) } else { Err(Error::PreconditionFailed { failures, total: items.len() }) }
     }
 
-    /// How many of the keys had a value.
+    /// Applies the sets as one commit. Returns the number of replaced keys.
     fn put(&mut self, sets: &[Set<'_>]) -> usize {
         self.revision += 1;
         self.operations.sets += sets.len() as u64;
@@ -175,7 +175,7 @@ impl Model {
     }
 }
 
-/// All pages of a walk, in byte order of the keys. Fails if a page is too long or of another revision.
+/// Lists all pages and returns the entries sorted by key. Panics if a page is too long or has the wrong revision.
 fn walk(engine: &Engine, worker: &mut Worker, prefix: &Key<'_>, limit: usize) -> Vec<(Key<'static>, Entry)> {
     let mut items = Vec::new();
     let mut cursor = None;
@@ -183,7 +183,7 @@ fn walk(engine: &Engine, worker: &mut Worker, prefix: &Key<'_>, limit: usize) ->
         let prefix = prefix.borrow();
         let list = List { prefix, limit, cursor, values: ListValues::Full };
         let Ok(Reply::Page(page)) = engine.execute(worker, &Command::List(list)) else {
-            panic!("a list is never refused")
+            panic!("the list command failed")
         };
         assert!(page.items.len() <= limit);
         assert_eq!(page.revision, engine.revision());
@@ -252,7 +252,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(scaled(512)))]
 
     #[test]
-    fn every_reply_size_and_counter_is_the_models(commands in vec(command(), 0..80), segment_buckets_max in 1usize..4) {
+    fn replies_sizes_and_counters_match_the_model(commands in vec(command(), 0..80), segment_buckets_max in 1usize..4) {
         let engine = Engine::open(Config { segment_buckets_max, ..Config::default() });
         let mut worker = engine.worker();
         let mut model = Model::default();
@@ -279,7 +279,7 @@ proptest! {
 }
 
 #[test]
-fn what_a_worker_counted_stays_when_it_is_gone() {
+fn counters_survive_dropping_a_worker() {
     let engine = Engine::open(Config::default());
     for _ in 0..3 {
         let key = Key::new(b"absent").unwrap();
@@ -289,7 +289,7 @@ fn what_a_worker_counted_stays_when_it_is_gone() {
 }
 
 #[test]
-fn a_closed_store_refuses_everything() {
+fn closed_store_rejects_commands() {
     let engine = Engine::open(Config::default());
     engine.close();
     let key = Key::new(b"k").unwrap();
@@ -297,7 +297,7 @@ fn a_closed_store_refuses_everything() {
 }
 
 #[test]
-fn a_cursor_of_another_store_is_refused() {
+fn cursor_from_another_store_is_rejected() {
     let engine = Engine::open(Config::default());
     let cursor = Some(Cursor { epoch: Epoch(1), next_hash: 0, is_keyed: false });
     let list = List { prefix: Key::empty(), limit: 1, cursor, values: ListValues::Meta };

@@ -1,5 +1,5 @@
-//! Who holds a read point: transactions, which are bounded, and commands for the length of one call, which are not. However many
-//! there are, each keeps the state it reads, and nothing is kept when they are gone.
+//! Tests pinned revisions. Transactions hold pins and are limited in number, while single commands hold a pin for one
+//! call and are not limited. Each pin keeps its state readable, and nothing is retained once all pins are released.
 
 use std::sync::mpsc;
 use std::thread;
@@ -20,7 +20,7 @@ fn is_too_many(begun: &Result<View, Error>) -> bool {
 }
 
 #[test]
-fn lists_take_no_transactions_place() {
+fn lists_do_not_count_towards_the_transaction_limit() {
     let engine = Engine::open(Config { transactions_max: 1, ..Config::default() });
     for number in 0..5_000 {
         set(&engine, &mut engine.worker(), &format!("k{number}"), "v");
@@ -51,13 +51,13 @@ fn lists_take_no_transactions_place() {
 }
 
 #[test]
-fn a_transaction_that_was_ended_gives_its_place_up_once() {
+fn revoked_transaction_releases_its_slot_only_once() {
     const HELD: usize = 1_000;
     let engine = Engine::open(Config { transactions_max: 1, memory_bytes_max: 4 << 20, ..Config::default() });
     let mut worker = engine.worker();
     set(&engine, &mut worker, "k", "v");
     let ended = engine.view().unwrap();
-    // What it keeps, and then so much that this has to go.
+    // Write data for a view to pin. Later writes create enough memory pressure to revoke that view.
     let value = "v".repeat(1_000);
     for number in 0..HELD {
         set(&engine, &mut worker, &format!("held{number}"), &value);
@@ -74,15 +74,15 @@ fn a_transaction_that_was_ended_gives_its_place_up_once() {
         set(&engine, &mut worker, &format!("new{number}"), &value);
         number += 1;
     }
-    let view = engine.view().expect("the one before was ended");
+    let view = engine.view().expect("the previous view was revoked");
     drop(ended);
-    assert!(is_too_many(&engine.view()), "one is open still");
+    assert!(is_too_many(&engine.view()), "one transaction is still open");
     drop(view);
     engine.view().unwrap();
 }
 
 #[test]
-fn hundreds_of_read_points_are_each_kept() {
+fn hundreds_of_views_each_keep_their_state() {
     const VIEWS: usize = 400;
     let engine = Engine::open(Config::default());
     let mut worker = engine.worker();
@@ -92,7 +92,7 @@ fn hundreds_of_read_points_are_each_kept() {
         set(&engine, &mut worker, "k", &number.to_string());
         views.push((number, engine.view().unwrap()));
     }
-    // A worker that is new to so many.
+    // Use a fresh worker, which has not yet seen this many pins.
     let mut worker = engine.worker();
     for value in ["one", "two", "three"] {
         let sets = vec![Set::new(key("k"), value), Set::new(key("both"), value)];
@@ -101,10 +101,10 @@ fn hundreds_of_read_points_are_each_kept() {
     let held = engine.stats().totals.history_bytes;
     while !views.is_empty() {
         for (number, view) in &views {
-            let entry = view.get(&engine, &mut worker, &key("k")).unwrap().expect("it is there at each of them");
+            let entry = view.get(&engine, &mut worker, &key("k")).unwrap().expect("the key exists in every view");
             assert_eq!(entry.value, number.to_string());
         }
-        // Every third goes, those in the middle too, until there is none.
+        // Drop every third view, including some in the middle, until none is left.
         views = views.into_iter().enumerate().filter(|(at, _)| at % 3 != 0).map(|(_, view)| view).collect();
         while engine.maintain(&mut worker) {}
     }
@@ -113,7 +113,7 @@ fn hundreds_of_read_points_are_each_kept() {
 }
 
 #[test]
-fn readers_see_a_group_of_commits_when_all_of_it_is_on_disk() {
+fn group_becomes_visible_only_when_all_of_it_is_durable() {
     let visibility = Visibility::WhenDurable;
     let engine = Engine::open(Config { visibility, journal: true, ..Config::default() });
     let mut worker = engine.worker();
@@ -132,7 +132,7 @@ fn readers_see_a_group_of_commits_when_all_of_it_is_on_disk() {
             other => panic!("{other:?}"),
         })
     };
-    // The disk had room for the first of two.
+    // Only the first of the group's two commits has reached the disk.
     engine.make_visible(Revision(sealed.0 - 1));
     assert_eq!((read(), engine.revision()), (["1", "1"].map(str::to_owned), Revision(1)));
     engine.make_visible(sealed);

@@ -1,5 +1,5 @@
-//! A store that is full and refuses: whatever writes come, of a refused one nothing has happened, deletes are always carried out,
-//! memory stays in its limit, and what fits is taken. Times to live, history and readers come in between.
+//! Tests a full store under the reject policy. A rejected write has no effect, deletes always succeed, memory stays
+//! within the limit, and writes that fit are accepted. The workload includes TTLs, history and open views.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +12,12 @@ use proptest::prelude::*;
 
 const MAX: u64 = 1 << 20;
 
-/// What a worker may have retired and not handed over, and what a write adds to the index.
+/// The allowed excess over the limit: a worker's retired memory that is not yet submitted, plus the index growth of one
+/// write.
 const MARGIN: u64 = (256 << 10) + (64 << 10);
 
-/// What a key takes beside its value, at most: its name, a content type that there may be, the record, its part of the index.
+/// An upper bound on the bytes per key excluding the value: the name, the content type, the record header and the index
+/// slot.
 const BYTES_PER_KEY: u64 = 640;
 
 const KEYS: u8 = 100;
@@ -32,10 +34,10 @@ enum Write {
 #[derive(Clone, Debug)]
 enum Step {
     Alone(Write),
-    /// All of them or none.
+    /// Writes that run in one transaction.
     Together(Vec<Write>),
     MultiSet(BTreeMap<u8, usize>),
-    /// To what the key had so many commits ago.
+    /// Rolls a key back by `back` revisions.
     Rollback {
         key: u8,
         back: u64,
@@ -54,7 +56,7 @@ struct Stored {
     expires_at_ms: Option<u64>,
 }
 
-/// What is stored, expired or not.
+/// The expected contents of the store, including expired keys that have not been swept.
 #[derive(Clone, Default)]
 struct Model {
     stored: BTreeMap<u8, Stored>,
@@ -65,7 +67,7 @@ fn key(number: u8) -> Key<'static> {
     Key::new(vec![b'k', number]).unwrap()
 }
 
-/// Values of one step are told from those of others.
+/// Returns a value whose bytes identify the step that wrote it.
 fn value(step: usize, len: usize) -> Vec<u8> {
     vec![step as u8; len]
 }
@@ -123,13 +125,13 @@ impl Model {
         }
     }
 
-    /// Most that a write brings.
+    /// Returns an upper bound on the bytes that a write allocates.
     fn brings(&self, write: Write) -> u64 {
         let len = |key| self.stored.get(&key).map_or(0, |stored| stored.value.len());
         let value_len = match write {
             Write::Set { len, .. } => len,
             Write::Append { key, len: more } => len(key) + more,
-            // A large value stays where it is.
+            // Changing the expiry does not copy a large value.
             Write::Expire { key, .. } => Some(len(key)).filter(|len| *len < SHARED_BYTES).unwrap_or(0),
             Write::Delete { .. } => return 0,
             Write::Transfer { from, .. } => len(from),
@@ -141,7 +143,7 @@ impl Model {
         self.stored.values().map(|stored| stored.value.len() as u64).sum()
     }
 
-    /// Whether so much more fits, beyond doubt.
+    /// Returns whether `brought` more bytes are certain to fit.
     fn has_room(&self, brought: u64) -> bool {
         self.value_bytes() + self.stored.len() as u64 * BYTES_PER_KEY + brought <= MAX
     }
@@ -158,26 +160,30 @@ impl Model {
     }
 }
 
-/// The engine and what it should be.
+/// An engine together with its model.
 struct World {
     engine: Engine,
     worker: Worker,
     model: Model,
-    /// What was stored at each revision; none for those inside a sweep.
+    /// The model at each revision, or `None` for the intermediate revisions of a sweep.
     states: Vec<Option<Model>>,
-    /// Whether older versions take room that the model doesn't know of.
+    /// Whether older versions use memory that the model does not track.
     keeps_versions: bool,
 }
 
 impl World {
-    /// Carries a command out that brings so much at most, and makes of the model what `then` says if it was not refused.
+    /// Executes a command that allocates at most `brought` bytes. If it succeeds, applies `then` to the model.
     fn execute(&mut self, command: &Command<'_>, brought: u64, then: impl FnOnce(&mut Model)) {
         let before = self.engine.stats();
         match self.engine.execute(&mut self.worker, command) {
             Ok(_) => then(&mut self.model),
             Err(Error::MemoryFull { needed, used, max }) => {
                 assert!(used + needed > max);
-                assert!(self.keeps_versions || !self.model.has_room(brought), "{brought} more fit: {command:?}");
+                assert!(
+                    self.keeps_versions || !self.model.has_room(brought),
+                    "{brought} more bytes fit, but the \
+                     write was rejected: {command:?}"
+                );
                 let after = self.engine.stats();
                 assert_eq!((after.revision, after.totals.keys), (before.revision, before.totals.keys));
             }
@@ -199,13 +205,13 @@ impl World {
                 let transaction = Transaction { checks: vec![], commands, otherwise: None, on_failure };
                 let mut model = self.model.clone();
                 let mut brings = |write: &Write| {
-                    // Room is made by what is there before, and by what those before it brought.
+                    // The engine reserves memory based on both the stored state and the transaction's earlier writes.
                     let brings = self.model.brings(*write) + model.brings(*write);
                     model.write(*write, at);
                     brings
                 };
                 let brought = writes.iter().map(&mut brings).sum();
-                // An expired key that is set and deleted again is not changed: it stays until the sweep.
+                // An expired key that is set and then deleted is left unchanged, so it remains until the sweep.
                 for (key, expired) in self.model.stored.iter().filter(|(key, _)| self.model.alive(**key).is_none()) {
                     model.stored.entry(*key).or_insert_with(|| expired.clone());
                 }
@@ -226,7 +232,7 @@ impl World {
                 let old = state.stored.get(number).cloned();
                 let rollback = Rollback { key: key(*number), to, condition: Condition::Always };
                 self.execute(&Command::Rollback(rollback), 0, |model| {
-                    let value = old.expect("there was a value to go back to").value;
+                    let value = old.expect("the target revision has a value").value;
                     model.stored.insert(*number, Stored { value, expires_at_ms: None });
                 });
             }
@@ -239,7 +245,7 @@ impl World {
                 let now_ms = self.model.now_ms;
                 self.model.stored.retain(|_, stored| stored.expires_at_ms.is_none_or(|at| at > now_ms));
             }
-            Step::View => unreachable!("begun by its keeper"),
+            Step::View => unreachable!("views are opened by the caller"),
             Step::Maintain => while self.engine.maintain(&mut self.worker) {},
         }
         self.engine.seal();
@@ -255,7 +261,7 @@ impl World {
 }
 
 fn len() -> impl Strategy<Value = usize> {
-    // The last is shared and not copied.
+    // Values in the last size range are shared rather than copied.
     prop_oneof![4 => 0usize..500, 4 => 500usize..10_000, 2 => SHARED_BYTES..100_000]
 }
 
@@ -287,7 +293,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(scaled(64)))]
 
     #[test]
-    fn a_refused_write_has_not_happened_and_what_fits_is_taken(
+    fn rejected_writes_have_no_effect_and_writes_that_fit_succeed(
         steps in vec(step(), 1..200),
         history in prop_oneof![2 => Just(0usize), 1 => 1usize..3],
         journal in any::<bool>(),
@@ -297,7 +303,7 @@ proptest! {
         let (worker, model) = (engine.worker(), Model::default());
         let (states, keeps_versions) = (vec![Some(model.clone())], history > 0 || with_views);
         let mut world = World { engine, worker, model, states, keeps_versions };
-        // Nearly full from the begin.
+        // Start with a nearly full store.
         for key in 0..KEYS {
             world.step(0, &Step::Alone(Write::Set { key, len: 9_000, ttl: Ttl::None }));
         }
@@ -311,18 +317,18 @@ proptest! {
         }
         world.model.assert_is(&world.engine, &mut world.worker);
         drop(view);
-        // Deletes bring all of it back, history included.
+        // Deleting all keys must free all memory, including history.
         for key in 0..KEYS {
             world.step(0, &Step::Alone(Write::Delete { key }));
         }
         world.step(0, &Step::Sweep);
         world.step(0, &Step::Alone(Write::Set { key: 0, len: 900_000, ttl: Ttl::None }));
-        prop_assert_eq!(world.model.stored.len(), 1, "what fits an empty store is taken");
+        prop_assert_eq!(world.model.stored.len(), 1, "a value that fits an empty store must be accepted");
     }
 }
 
 #[test]
-fn a_large_value_takes_no_room_for_another_expiry() {
+fn changing_the_expiry_of_a_large_value_needs_no_memory() {
     let engine = Engine::open(Config { memory_bytes_max: MAX, ..Config::default() });
     let mut worker = engine.worker();
     let value = Bytes::from(vec![b'v'; 900_000]);
@@ -336,5 +342,5 @@ fn a_large_value_takes_no_room_for_another_expiry() {
         engine.execute(&mut worker, &Command::Transaction(transaction)).unwrap();
     }
     let refused = engine.execute(&mut worker, &command(Write::Append { key: 1, len: 1 }, 0));
-    assert!(matches!(refused, Err(Error::MemoryFull { .. })), "that is another value: {refused:?}");
+    assert!(matches!(refused, Err(Error::MemoryFull { .. })), "an append must copy the value: {refused:?}");
 }

@@ -1,5 +1,5 @@
-//! Many keys that move to the keyed hash while the store is in use, by real threads and in slices: they are found all the
-//! while, they end when their time comes, and nobody looks at what is freed, which AddressSanitizer and valgrind see.
+//! Tests incremental rehashing to the keyed hash with real threads. Keys must stay readable and expire on time. Run
+//! under AddressSanitizer or valgrind, these tests also detect use after free.
 
 use std::sync::mpsc;
 use std::thread;
@@ -21,9 +21,9 @@ fn value_is(engine: &Engine, worker: &mut Worker, number: usize, value: &str) ->
         .get_with(worker, key(number).as_bytes(), |found| found.is_some_and(|found| found.value() == value.as_bytes()))
 }
 
-/// Some buckets have moved, and what they held was overwritten there and freed, when the sweep comes by.
+/// The sweep runs after some buckets have moved and their records have been overwritten and freed in the new table.
 #[test]
-fn the_sweep_looks_at_keys_where_they_are() {
+fn sweep_follows_rehashed_keys() {
     const KEYS: usize = 10_000;
     let engine = Engine::open(Config::default());
     let mut worker = engine.worker();
@@ -31,22 +31,22 @@ fn the_sweep_looks_at_keys_where_they_are() {
         multi_set(&engine, &mut worker, first..first + 1_000, "ends", Ttl::At(10));
     }
     engine.rekey(&mut worker);
-    assert!(engine.maintain(&mut worker), "a slice is not all");
+    assert!(engine.maintain(&mut worker), "one slice must not finish the rehash");
     multi_set(&engine, &mut worker, 0..KEYS, "ends later", Ttl::At(20));
     engine.tick(10);
     engine.sweep(&mut worker, usize::MAX);
-    assert_eq!(engine.stats().totals.keys, KEYS as u64, "none has ended");
+    assert_eq!(engine.stats().totals.keys, KEYS as u64, "no key has expired yet");
     while engine.maintain(&mut worker) {}
     assert!((0..KEYS).all(|number| value_is(&engine, &mut worker, number, "ends later")));
     engine.tick(20);
     for _ in 0..2 {
         engine.sweep(&mut worker, usize::MAX);
     }
-    assert_eq!(engine.stats().totals.keys, 0, "all have ended");
+    assert_eq!(engine.stats().totals.keys, 0, "all keys have expired");
     assert_eq!(engine.stats().operations.expired, KEYS as u64);
 }
 
-/// A walk in pages, which meets at least `least` keys, unless their order changes meanwhile.
+/// Lists all keys page by page and asserts that there are at least `least`, unless the cursor becomes stale.
 fn walk(engine: &Engine, worker: &mut Worker, least: usize) {
     let (mut met, mut cursor) = (0, None);
     loop {
@@ -54,19 +54,19 @@ fn walk(engine: &Engine, worker: &mut Worker, least: usize) {
         match engine.execute(worker, &Command::List(list)) {
             Ok(Reply::Page(page)) => (met, cursor) = (met + page.items.len(), page.cursor),
             Err(Error::StaleCursor) => return,
-            other => panic!("a list is not refused otherwise: {other:?}"),
+            other => panic!("unexpected reply to a list: {other:?}"),
         }
         if cursor.is_none() {
             break;
         }
     }
-    assert!(met >= least, "a walk met {met} keys, of {least} that are always there");
+    assert!(met >= least, "the scan returned {met} keys, but {least} always exist");
 }
 
-/// The move goes on with this thread's commits, two buckets with each, and between two of them a reader has taken a step. Then a
-/// walk comes, which ends it. Steps are handed over: whoever panics ends the others.
+/// Each commit on this thread rehashes two buckets, and a reader takes one step between commits. A scan then finishes
+/// the rehash. The threads synchronise through a channel, so a panic in one stops the others.
 #[test]
-fn threads_find_what_moves_and_lose_nothing() {
+fn concurrent_readers_find_all_keys_during_a_rehash() {
     const STABLE: usize = 20_000;
     const PASSING: usize = 20;
     const SLICES: usize = 300;
@@ -87,7 +87,7 @@ fn threads_find_what_moves_and_lose_nothing() {
                 }
             }
         });
-        // New keys come for a while, and go again: tables grow and shrink while keys move.
+        // Insert and then delete extra keys, so that the tables grow and shrink during the rehash.
         let mut slice = |at: usize| {
             let (at, goes) = (at % SLICES % (SLICES / 2), at % SLICES >= SLICES / 2);
             let numbers = STABLE + at * PASSING..STABLE + (at + 1) * PASSING;
@@ -97,11 +97,11 @@ fn threads_find_what_moves_and_lose_nothing() {
             } else {
                 multi_set(engine, &mut worker, numbers, "passes", Ttl::None);
             }
-            steps.recv().expect("the reader goes on");
+            steps.recv().expect("the reader is still running");
         };
         engine.rekey(&mut engine.worker());
         (0..SLICES).for_each(&mut slice);
-        assert!(engine.maintain(&mut engine.worker()), "keys are moving still");
+        assert!(engine.maintain(&mut engine.worker()), "the rehash must still be in progress");
         let walker = scope.spawn(|| {
             let mut worker = engine.worker();
             (0..3).for_each(|_| walk(engine, &mut worker, STABLE));

@@ -1,6 +1,7 @@
-//! Lists in the order of the keys' bytes: the index has no such order, so names are found by walks over all keys, and serve many
-//! pages. However a list is cut into pages, each key or folder comes once and in order; what others do meanwhile moves nothing
-//! that stays. What is left for the next page is counted, and the list is the same without it.
+//! Tests sorted listings. The index is unordered, so a listing scans all keys and caches names for later pages.
+//!
+//! Each key or common prefix must appear once and in order, for any page size and despite concurrent writes. The cache
+//! counts towards memory usage, and dropping it must not change the results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +27,7 @@ fn page(engine: &Engine, worker: &mut Worker, list: ListSorted<'static>) -> Sort
     }
 }
 
-/// Names of a page in their order, and whether each is a folder.
+/// Returns the names on a page in order, each with a flag that is true for a common prefix.
 fn names(page: &SortedPage) -> Vec<(Vec<u8>, bool)> {
     let items = page.items.iter().map(|item| (item.key.as_bytes().to_vec(), false));
     let mut names: Vec<_> = items.chain(page.prefixes.iter().map(|name| (name.as_bytes().to_vec(), true))).collect();
@@ -35,7 +36,7 @@ fn names(page: &SortedPage) -> Vec<(Vec<u8>, bool)> {
     names
 }
 
-/// All names of a walk in pages of `limit`.
+/// Collects the names from all pages of a listing.
 fn walk(
     mut list: ListSorted<'static>,
     mut next: impl FnMut(ListSorted<'static>) -> SortedPage,
@@ -47,7 +48,12 @@ fn walk(
         all.extend(names(&page));
         match page.after {
             Some(after) => {
-                assert_eq!(Some(after.as_bytes()), all.last().map(|(name, _)| &**name), "it goes on where it ended");
+                assert_eq!(
+                    Some(after.as_bytes()),
+                    all.last().map(|(name, _)| &**name),
+                    "the cursor must be the \
+                     last name on the page"
+                );
                 (list.after, list.rest) = (Some(after), page.rest);
             }
             None => return all,
@@ -55,7 +61,7 @@ fn walk(
     }
 }
 
-/// What a walk is to show.
+/// Returns the names that a listing of `keys` should produce.
 fn expected(keys: impl Iterator<Item = Vec<u8>>, prefix: &[u8], delimiter: Option<&[u8]>) -> Vec<(Vec<u8>, bool)> {
     let place = |key: Vec<u8>| {
         let rest = key.strip_prefix(prefix)?;
@@ -74,7 +80,7 @@ fn bytes() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn every_walk_shows_each_name_once_and_in_order(
+    fn listing_returns_each_name_once_and_in_order(
         keys in btree_map(bytes(), prop::option::of(1_u64..3), 0..60),
         prefix in bytes(),
         delimiter in prop::option::of(vec(prop::sample::select(&b"ab/"[..]), 1..3)),
@@ -84,7 +90,7 @@ proptest! {
         let engine = Engine::open(tiny());
         let mut worker = engine.worker();
         for (name, ttl) in &keys {
-            // Times to live of 1 have passed, those of 2 have not.
+            // After the tick below, a TTL of 1 ms has expired and a TTL of 2 ms has not.
             let ttl = ttl.map_or(Ttl::None, Ttl::Ms);
             engine.execute(&mut worker, &Command::Set(Set { ttl, ..Set::new(key(name), "v") })).unwrap();
         }
@@ -104,7 +110,7 @@ proptest! {
         };
         let view = engine.view().unwrap();
         prop_assert_eq!(&walk(list.clone(), |list| page(&engine, &mut worker, list)), &expected);
-        // In a view the walk is of one state, whatever happens meanwhile.
+        // A listing in a view is unaffected by concurrent writes.
         let mut turn = 0_u32;
         let shown = walk(list, |list| {
             turn += 1;
@@ -123,7 +129,7 @@ proptest! {
 }
 
 #[test]
-fn what_stays_comes_once_while_others_come_and_go() {
+fn stable_keys_are_listed_once_during_concurrent_writes() {
     let engine = Engine::open(tiny());
     let stable: Vec<Vec<u8>> = (0..300).map(|n| format!("stable/{n:04}").into_bytes()).collect();
     let mut worker = engine.worker();
@@ -134,7 +140,7 @@ fn what_stays_comes_once_while_others_come_and_go() {
     thread::scope(|scope| {
         let churn = scope.spawn(|| {
             let mut worker = engine.worker();
-            // Relaxed, both sides: only tells when to stop.
+            // Relaxed: the stop flag publishes no data.
             for n in (0_u64..).take_while(|_| !ended.load(Ordering::Relaxed)) {
                 let name = key(format!("stable/{:04}-{}", n % 311, n % 7));
                 let command =
@@ -163,7 +169,7 @@ fn what_stays_comes_once_while_others_come_and_go() {
                 shown.into_iter().map(|(name, _)| name).filter(|name| name.len() == stable[0].len()).collect();
             assert_eq!(stayed, stable);
         }
-        ended.store(true, Ordering::Relaxed); // only tells when to stop, as the load does
+        ended.store(true, Ordering::Relaxed); // a stop flag that publishes no data
         churn.join().unwrap();
     });
 }
@@ -175,7 +181,7 @@ fn a_page_is_bounded_in_bytes_and_has_at_least_one_item() {
     let engine = Engine::open(Config { limits, ..tiny() });
     let mut worker = engine.worker();
     let sizes = BTreeMap::from([("a", 1), ("b", 40 * MIB), ("c", 40 * MIB), ("d", 90 * MIB), ("e", 1), ("f", 1)]);
-    // In an order that has to give up what was kept already.
+    // Insert in an order that forces the page builder to drop items it has already collected.
     for name in ["f", "d", "c", "e", "b", "a"] {
         engine.execute(&mut worker, &Command::Set(Set::new(key(name), vec![b'x'; sizes[name]]))).unwrap();
     }
@@ -191,11 +197,11 @@ fn a_page_is_bounded_in_bytes_and_has_at_least_one_item() {
         pages
     };
     assert_eq!(pages(ListValues::Full), ["ab", "c", "d", "ef"]);
-    assert_eq!(pages(ListValues::Meta), ["abcdef"], "large values are shared, and cost a page nothing");
+    assert_eq!(pages(ListValues::Meta), ["abcdef"], "large values are shared, so metadata pages do not count them");
 }
 
 #[test]
-fn an_update_refuses_them_as_it_does_lists() {
+fn sorted_listing_is_rejected_in_an_update_and_above_the_limit() {
     let engine = Engine::open(tiny());
     let mut worker = engine.worker();
     let list = ListSorted {
@@ -213,7 +219,7 @@ fn an_update_refuses_them_as_it_does_lists() {
     assert!(matches!(too_many, Err(Error::LimitExceeded(_))), "{too_many:?}");
 }
 
-/// An engine with so many keys, and what is counted beside it.
+/// Returns an engine with `keys` keys, and the counter of its buffer memory.
 fn filled(config: Config, keys: usize) -> (Engine, Buffers) {
     let buffers = Buffers::default();
     let engine = Engine::open(Config { buffers: buffers.clone(), ..config });
@@ -229,7 +235,7 @@ fn all(limit: usize) -> ListSorted<'static> {
 }
 
 #[test]
-fn a_list_takes_a_few_walks_however_many_pages_it_has() {
+fn listing_needs_few_scans_regardless_of_page_count() {
     const KEYS: usize = 100_000;
     let (engine, buffers) = filled(Config::default(), KEYS);
     let mut worker = engine.worker();
@@ -237,33 +243,33 @@ fn a_list_takes_a_few_walks_however_many_pages_it_has() {
         let before = engine.stats().listed;
         assert_eq!(walk(all(limit), |list| page(&engine, &mut worker, list)).len(), KEYS);
         let looks = (engine.stats().listed - before) as usize;
-        assert!(looks <= 3 * KEYS, "{looks} looks at {KEYS} keys for {} pages", KEYS / limit);
+        assert!(looks <= 3 * KEYS, "examined {looks} entries for {KEYS} keys and {} pages", KEYS / limit);
     }
-    assert_eq!(buffers.bytes(), 0, "nothing is left of a list that was read to its end");
+    assert_eq!(buffers.bytes(), 0, "a finished listing must release its cache");
 
-    // A cursor of a server that kept nothing is as good, but for the cost.
+    // A cursor without a cache entry gives the same result, at the cost of another scan.
     let after = Some(key("00099989"));
     assert_eq!(names(&page(&engine, &mut worker, ListSorted { after, ..all(100) })).len(), 10);
 }
 
 #[test]
-fn what_is_left_of_a_list_is_counted_and_may_go() {
+fn list_cache_is_counted_and_can_be_dropped() {
     let memory_bytes_max = 16 << 20;
     let (engine, buffers) = filled(Config { memory_bytes_max, ..Config::default() }, 10_000);
     let mut worker = engine.worker();
     let first = page(&engine, &mut worker, all(10));
     let left = buffers.bytes();
-    assert!((100_000..600_000).contains(&left), "{left} bytes are left of one page");
+    assert!((100_000..600_000).contains(&left), "{left} bytes are cached after one page");
     let next = || ListSorted { after: first.after.clone(), rest: first.rest, ..all(10) };
 
-    // Many lists that nobody goes on with: the oldest give way.
+    // Abandon many listings, so that the oldest cache entries are evicted.
     for _ in 0..10 {
         page(&engine, &mut worker, all(10));
     }
     assert!(buffers.bytes() <= memory_bytes_max / 16, "{}", buffers.bytes());
     assert_eq!(names(&page(&engine, &mut worker, next()))[0].0, b"00000010");
 
-    // All were asked for since nobody has looked.
+    // The first call only marks the listings as idle, and the second call drops them.
     engine.forget_idle_lists();
     assert!(buffers.bytes() > 0);
     engine.forget_idle_lists();
@@ -272,7 +278,7 @@ fn what_is_left_of_a_list_is_counted_and_may_go() {
 }
 
 #[test]
-fn a_write_that_needs_the_memory_takes_it_from_lists() {
+fn writes_reclaim_memory_from_the_list_cache() {
     let (engine, buffers) = filled(Config { memory_bytes_max: 16 << 20, ..Config::default() }, 50_000);
     let mut worker = engine.worker();
     page(&engine, &mut worker, all(10));
@@ -284,7 +290,7 @@ fn a_write_that_needs_the_memory_takes_it_from_lists() {
 }
 
 #[test]
-fn a_page_shows_what_is_there_when_it_is_asked_for() {
+fn page_reflects_the_state_at_the_time_of_its_request() {
     let engine = Engine::open(tiny());
     let mut worker = engine.worker();
     let set = |worker: &mut Worker, name: &str| {
@@ -301,7 +307,8 @@ fn a_page_shows_what_is_there_when_it_is_asked_for() {
     };
     let first = folders(&mut worker, None, None);
     assert_eq!(first.prefixes, ["0/", "1/", "2/"].map(key));
-    // One folder goes, and of the others all but one key, whichever led to them.
+    // Delete one prefix completely, and all but one key of three others, which probably includes the key that was
+    // cached for them.
     (0..9).for_each(|n| delete(&mut worker, &format!("4/{n}")));
     for folder in [3, 5, 6] {
         (0..8).for_each(|n| delete(&mut worker, &format!("{folder}/{n}")));
@@ -309,13 +316,13 @@ fn a_page_shows_what_is_there_when_it_is_asked_for() {
     let second = folders(&mut worker, first.after.clone(), first.rest);
     assert_eq!(second.prefixes, ["3/", "5/", "6/"].map(key));
 
-    // Asked for again, with the same cursor, it shows what came meanwhile as well.
+    // Repeating the request with the same cursor also returns keys added since.
     set(&mut worker, "4/new");
     assert_eq!(folders(&mut worker, first.after, first.rest).prefixes, ["3/", "4/", "5/"].map(key));
 }
 
 #[test]
-fn a_walk_that_nobody_waits_for_ends() {
+fn abandoned_scan_stops_early() {
     const KEYS: usize = 100_000;
     let (engine, buffers) = filled(Config::default(), KEYS);
     let mut worker = engine.worker();
@@ -326,14 +333,14 @@ fn a_walk_that_nobody_waits_for_ends() {
     drop(waiter);
     assert_eq!(engine.execute(&mut worker, &Command::ListSorted(all(10))), Err(Error::Abandoned));
     let looks = engine.stats().listed - before;
-    assert!(looks < KEYS as u64 / 2, "{looks} looks at {KEYS} keys");
+    assert!(looks < KEYS as u64 / 2, "examined {looks} of {KEYS} keys");
     engine.forget_idle_lists();
     engine.forget_idle_lists();
     assert_eq!(buffers.bytes(), 0);
 }
 
 #[test]
-fn a_worker_that_keeps_what_it_has_shown_goes_on_after_any_name_without_another_walk() {
+fn worker_that_keeps_returned_names_resumes_without_rescanning() {
     let engine = Engine::open(Config::default());
     let mut worker = engine.worker();
     worker.keep_shown_names();
@@ -343,13 +350,13 @@ fn a_worker_that_keeps_what_it_has_shown_goes_on_after_any_name_without_another_
     let (prefix, delimiter, values) = (key(""), Some(key("/")), ListValues::None);
     let mut list = ListSorted { prefix, delimiter, limit: 3, after: None, rest: None, values };
     let mut pages = Vec::new();
-    // Only the first name of each page is taken.
+    // Consume only the first name of each page.
     loop {
         let shown = page(&engine, &mut worker, list.clone());
         let Some((first, _)) = names(&shown).into_iter().next() else { break };
         pages.push(String::from_utf8(names(&shown).into_iter().flat_map(|(name, _)| name).collect()).unwrap());
         (list.after, list.rest) = (Some(key(first)), shown.rest);
-        // A second walk would find it.
+        // A second scan would return this key.
         engine.execute(&mut worker, &Command::Set(Set::new(key("z"), "v"))).unwrap();
     }
     assert_eq!(pages, ["ab/c", "b/cd", "cde", "de", "e"]);

@@ -1,6 +1,8 @@
-//! Time, versions and transactions against a model: whatever sets with an expiry, deletes, ticks, sweeps, views and updates come,
-//! one after the other, every view keeps showing the state it began with, an expired key is missing at once and counted until
-//! it is swept, and the journal's queue replays to what is stored. Segments are tiny, so that keys move in between.
+//! Checks expiry, versions and transactions against a model.
+//!
+//! Under random operations, each view must keep its initial state, an expired key must be missing immediately but
+//! counted until it is swept, and the journal queue must replay to the stored data. Index segments are tiny, so that
+//! keys move often.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +42,7 @@ struct Stored {
 
 type State = BTreeMap<Vec<u8>, Stored>;
 
-/// Keys that an update has read, and the revisions it found.
+/// The keys that a transaction has read, with the revision that it found for each.
 type Reads = BTreeMap<Vec<u8>, Option<u64>>;
 
 fn key(number: u8) -> Key<'static> {
@@ -57,20 +59,20 @@ fn stored(entry: Entry) -> Stored {
     Stored { value: entry.value, expires_at_ms, revision: entry.revision.0 }
 }
 
-/// The engine and what it should be.
+/// An engine together with its model.
 struct World {
     engine: Engine,
     worker: Worker,
     durable: bool,
-    /// The newest commits.
+    /// The state after the latest commit.
     state: State,
-    /// The states of all revisions, for those that become visible later.
+    /// The state at each revision, needed because commits can become visible later.
     history: Vec<State>,
     now_ms: u64,
-    /// The time at which the newest group was sealed, and that by which readers judge.
+    /// The time at which the newest group was sealed. `readers_ms` is the time that readers use for expiry.
     sealed_ms: u64,
     readers_ms: u64,
-    /// Whether keys may be moving to the keyed hash.
+    /// Whether a rehash may be in progress.
     is_rekeying: bool,
     sealed: usize,
     visible: usize,
@@ -127,7 +129,7 @@ impl World {
         self.state.insert(key.as_bytes().to_vec(), Stored { value, expires_at_ms, revision: self.revision() });
     }
 
-    /// The keys of `keys` that are alive, deleted.
+    /// Deletes those of `keys` that exist and have not expired, and returns their number.
     fn remove(&mut self, keys: &[Key<'_>]) -> usize {
         let before = self.state.len();
         for key in keys {
@@ -179,21 +181,22 @@ impl World {
             Step::Tick { ms } => {
                 self.now_ms += ms;
                 self.engine.tick(self.now_ms);
-                // Time never goes back.
+                // A tick to an earlier time must be ignored.
                 self.engine.tick(self.now_ms.saturating_sub(1));
             }
             Step::Sweep => {
-                // While keys move some are passed over: a second sweep, when all have moved, finds them.
+                // A sweep can skip keys during a rehash, so sweep again after the rehash has finished.
                 self.engine.sweep(&mut self.worker, usize::MAX);
                 while self.engine.maintain(&mut self.worker) {}
                 self.engine.sweep(&mut self.worker, usize::MAX);
                 if self.is_rekeying {
-                    // What moves meanwhile may be passed over until it has moved.
+                    // Keys that were moving may have been skipped.
                     while self.engine.maintain(&mut self.worker) {}
                     self.is_rekeying = false;
                     self.engine.sweep(&mut self.worker, usize::MAX);
                 }
-                // A sweep is a commit for each segment with expired keys: how many is the index's business.
+                // A sweep makes one commit per segment with expired keys, so take the number of commits from the
+                // engine.
                 let now_ms = self.now_ms;
                 self.state.retain(|_, stored| stored.expires_at_ms.is_none_or(|at| at > now_ms));
                 let revision = self.engine.stats().revision.0 as usize;
@@ -264,7 +267,7 @@ impl World {
                     }
                     self.journal.extend(batch.effects());
                 }
-                assert_eq!(self.replayed, self.history[self.sealed], "the journal replays to what is stored");
+                assert_eq!(self.replayed, self.history[self.sealed], "the journal must replay to the stored data");
             }
             Step::Sync if self.durable => {
                 self.engine.make_visible(Revision(self.sealed as u64));
@@ -278,7 +281,7 @@ impl World {
     }
 
     fn check(&mut self) {
-        // While a commit waits for the disk, readers' time stands still.
+        // Reader time does not advance while a commit waits for fsync.
         if self.visible + 1 == self.history.len() {
             self.readers_ms = self.now_ms;
         }
@@ -324,7 +327,11 @@ fn apply(state: &mut State, effect: &Effect<'_>, revision: u64) {
             let stored = Stored { value: value.clone(), expires_at_ms: *expires_at_ms, revision };
             state.insert(key.as_bytes().to_vec(), stored);
         }
-        Effect::Delete { key, .. } => assert!(state.remove(key.as_bytes()).is_some(), "only what is there goes"),
+        Effect::Delete { key, .. } => assert!(
+            state.remove(key.as_bytes()).is_some(),
+            "only an existing key can be \
+             deleted"
+        ),
         Effect::Clear(_) => state.clear(),
     }
 }
@@ -369,12 +376,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(scaled(1_024)))]
 
     #[test]
-    fn every_state_is_the_models(steps in vec(step(), 0..60), durable in any::<bool>(), history in 0usize..3) {
+    fn every_state_matches_the_model(steps in vec(step(), 0..60), durable in any::<bool>(), history in 0usize..3) {
         let mut world = World::new(durable, history);
         for step in &steps {
             world.step(step);
         }
-        // When nobody reads below the newest any more, nothing old is left.
+        // Once no reader uses an older revision, no old versions may remain.
         world.views.clear();
         world.update = None;
         world.step(&Step::Seal);

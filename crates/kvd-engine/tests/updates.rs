@@ -1,5 +1,5 @@
-//! What an update remembers, and what it says of itself: it is bounded as a batch is, reads its own writes as they will be when
-//! it has committed, is counted as a batch is, and keeps no version that its own commit replaces.
+//! Tests read-write transactions (`Update`). They have the same limits and counters as batches, read their own writes
+//! as those will be committed, and do not pin the versions that their own commit replaces.
 
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, Update, Worker};
@@ -13,7 +13,7 @@ fn set(name: &str, ttl: Ttl) -> Set<'static> {
     Set { ttl, ..Set::new(key(name), "v") }
 }
 
-/// By either clock: nobody has set one.
+/// Returns the expiry time in milliseconds. Both clocks agree, because these tests never set the system clock.
 fn ends_at(expiry: Option<Expiry>) -> Option<u64> {
     expiry.map(|expiry| Now::default().wall_ms_at(expiry))
 }
@@ -27,7 +27,7 @@ fn open(limits: Limits) -> (Engine, Worker) {
 fn broken(result: Result<impl std::fmt::Debug, Error>) -> Limit {
     match result {
         Err(Error::LimitExceeded(exceeded)) => exceeded.limit,
-        other => panic!("a limit is broken, and this was answered: {other:?}"),
+        other => panic!("expected a limit error, found {other:?}"),
     }
 }
 
@@ -43,7 +43,7 @@ fn keys_read_and_written_together_are_bounded() {
     assert_eq!(broken(update.get(&engine, &mut worker, &key("r3"))), Limit::BatchItems);
     assert_eq!(broken(update.set(set("w2", Ttl::None))), Limit::BatchItems);
     assert_eq!(broken(update.delete(key("w2"))), Limit::BatchItems);
-    // What it knows already takes no more room, and what was refused has left nothing.
+    // Keys that are already tracked do not count again, and the rejected operations have had no effect.
     update.get(&engine, &mut worker, &key("r1")).unwrap();
     update.set(set("r2", Ttl::None)).unwrap();
     update.delete(key("both")).unwrap();
@@ -62,7 +62,8 @@ fn bytes_of_keys_and_of_values_to_be_written_are_bounded() {
     assert_eq!(broken(put(&mut update, "k2", 49)), Limit::BatchBytes);
     assert_eq!(broken(update.get(&engine, &mut worker, &key("k3"))), Limit::BatchBytes);
     assert_eq!(broken(put(&mut update, &"k".repeat(21), 0)), Limit::KeyBytes);
-    // A shorter value instead of the one before makes room, and so does a delete. A read of an own write takes none away.
+    // Replacing a buffered value with a shorter one frees capacity, as does a delete. Reading a buffered write uses
+    // none.
     put(&mut update, "k2", 40).unwrap();
     update.set(Set { ttl: Ttl::Keep, ..Set::new(key("k3"), "666666") }).unwrap();
     assert!(update.get(&engine, &mut worker, &key("k3")).unwrap().is_some());
@@ -74,9 +75,10 @@ fn bytes_of_keys_and_of_values_to_be_written_are_bounded() {
     assert_eq!(engine.stats().totals.value_bytes, 40 + 6 + 46);
 }
 
-/// Time is 1,000. What the store has of `k`, what an update writes, and with which expiry it then reads `k`, if at all.
+/// Each case gives the stored TTL of `k`, the transaction's writes, and the expiry that a read of `k` then returns, if
+/// the key exists. The current time is 1,000 ms.
 #[test]
-fn an_own_write_is_read_as_it_will_be() {
+fn buffered_write_reads_as_it_will_be_committed() {
     type Case = (Option<Ttl>, &'static [Option<Ttl>], Option<Option<u64>>);
     let cases: &[Case] = &[
         (None, &[Some(Ttl::None)], Some(None)),
@@ -106,7 +108,7 @@ fn an_own_write_is_read_as_it_will_be() {
             engine.execute(&mut worker, &Command::Set(set("k", *ttl))).unwrap();
         }
         engine.tick(1_000);
-        // Once with a look at the key between the writes and the commit, once without.
+        // Run each case twice: once reading the key inside the transaction, and once after committing it.
         let write = |update: &mut Update| {
             for write in *writes {
                 match write {
@@ -120,7 +122,7 @@ fn an_own_write_is_read_as_it_will_be() {
         let before = engine.stats().operations;
         let seen = update.get(&engine, &mut worker, &key("k")).unwrap().map(|entry| ends_at(entry.expiry));
         assert_eq!(seen, *expected, "read before the commit: {case:?}");
-        assert_eq!(engine.stats().operations.gets(), before.gets() + 1, "one key was asked for: {case:?}");
+        assert_eq!(engine.stats().operations.gets(), before.gets() + 1, "one key was read: {case:?}");
         drop(update);
         let mut update = engine.update().unwrap();
         write(&mut update);
@@ -130,7 +132,7 @@ fn an_own_write_is_read_as_it_will_be() {
     }
 }
 
-/// To read an own write back that keeps an expiry is to read the store.
+/// Reading a buffered write that keeps the stored expiry adds the key to the read set.
 #[test]
 fn an_expiry_that_was_seen_and_changed_is_a_conflict() {
     let (engine, mut worker) = open(Limits::DEFAULT);
@@ -148,7 +150,7 @@ fn an_expiry_that_was_seen_and_changed_is_a_conflict() {
 }
 
 #[test]
-fn an_update_is_counted_as_a_batch_is() {
+fn update_counts_operations_like_a_batch() {
     let (engine, mut worker) = open(Limits::DEFAULT);
     engine.execute(&mut worker, &Command::Set(set("there", Ttl::None))).unwrap();
     let mut update = engine.update().unwrap();
@@ -159,7 +161,7 @@ fn an_update_is_counted_as_a_batch_is() {
     let counted = engine.stats().operations;
     assert_eq!((counted.sets, counted.deletes, counted.delete_misses, counted.rejected), (2, 2, 1, 0));
 
-    // Without a change there is no commit, and a delete that found nothing all the same.
+    // A transaction without changes makes no commit, but its delete miss is still counted.
     let mut update = engine.update().unwrap();
     update.delete(key("nothing")).unwrap();
     update.commit(&engine, &mut worker).unwrap();
@@ -178,7 +180,7 @@ fn an_update_is_counted_as_a_batch_is() {
 }
 
 #[test]
-fn a_commit_keeps_no_version_for_itself() {
+fn commit_does_not_retain_versions_for_its_own_transaction() {
     let (engine, mut worker) = open(Limits::DEFAULT);
     for name in ["k1", "k2"] {
         engine.execute(&mut worker, &Command::Set(set(name, Ttl::None))).unwrap();
@@ -191,7 +193,7 @@ fn a_commit_keeps_no_version_for_itself() {
     assert_eq!((revision, worker.position().revision()), (Revision(3), Revision(3)));
     assert_eq!(engine.stats().totals.history_bytes, 0);
 
-    // Who else reads below keeps its versions.
+    // Versions that another reader needs are still retained.
     let view = engine.view().unwrap();
     let mut update = engine.update().unwrap();
     update.delete(key("k1")).unwrap();
@@ -201,7 +203,7 @@ fn a_commit_keeps_no_version_for_itself() {
 }
 
 #[test]
-fn a_time_to_live_counts_from_the_commit_whichever_way_it_is_given() {
+fn relative_ttl_starts_at_the_commit() {
     let (engine, mut worker) = open(Limits::DEFAULT);
     engine.tick(1_000);
     engine.execute(&mut worker, &Command::Set(Set::new(key("k"), "v"))).unwrap();

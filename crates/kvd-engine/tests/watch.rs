@@ -1,6 +1,6 @@
-//! Watching: whoever reads a store's commits can build the store from them. Each commit comes once, in order, whole; a watch
-//! that is too slow, or asks for what is gone, is told so and shown nothing wrong; what is kept for it is bounded. Threads end
-//! when the work is done; nothing depends on who is faster.
+//! Tests watches. A watch receives each commit once, in order and atomically, so it can rebuild the store. A watch that
+//! lags or requests discarded commits gets an error rather than wrong data, and the retained commits are bounded in
+//! size.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -26,12 +26,12 @@ fn key(name: impl AsRef<[u8]>) -> Key<'static> {
 
 fn set(engine: &Engine, worker: &mut Worker, name: &str, value: impl Into<bytes::Bytes>) -> Revision {
     let Ok(Reply::Set { revision, .. }) = engine.execute(worker, &Command::Set(Set::new(key(name), value))) else {
-        panic!("a set is carried out")
+        panic!("the set failed")
     };
     revision
 }
 
-/// What is there without waiting.
+/// Polls the watch once without blocking.
 fn poll(watch: &mut Watch, most: usize) -> Option<Result<Vec<Change>, NotRetained>> {
     match watch.poll_commits(&mut Context::from_waker(Waker::noop()), most) {
         Poll::Ready(commits) => Some(commits),
@@ -39,7 +39,7 @@ fn poll(watch: &mut Watch, most: usize) -> Option<Result<Vec<Change>, NotRetaine
     }
 }
 
-/// Everything that is there: revisions and effects.
+/// Returns the revision and effects of every available commit.
 fn drain(watch: &mut Watch) -> Vec<(u64, Vec<Effect<'static>>)> {
     let mut seen = Vec::new();
     while let Some(commits) = poll(watch, 3) {
@@ -59,11 +59,16 @@ fn delete(name: &str, reason: Reason) -> Effect<'static> {
     Effect::Delete { key: key(name), reason }
 }
 
-/// All that a store holds, expired or not.
+/// Returns the contents of the store by listing it.
 fn contents(engine: &Engine) -> State {
     let mut worker = engine.worker();
     let list = List { prefix: Key::empty(), limit: 10_000, cursor: None, values: ListValues::Full };
-    let Ok(Reply::Page(page)) = engine.execute(&mut worker, &Command::List(list)) else { panic!("a list") };
+    let Ok(Reply::Page(page)) = engine.execute(&mut worker, &Command::List(list)) else {
+        panic!(
+            "the list command \
+         failed"
+        )
+    };
     assert!(page.cursor.is_none(), "there are few keys");
     let version = |entry: Entry| {
         let Entry { value, content_type, expiry, revision } = entry;
@@ -73,7 +78,7 @@ fn contents(engine: &Engine) -> State {
     page.items.into_iter().map(|item| (item.key.as_bytes().to_vec(), version(item.entry))).collect()
 }
 
-/// Wakes a thread that waits.
+/// A waker that unparks a thread.
 struct Unpark(Thread);
 
 impl Wake for Unpark {
@@ -82,7 +87,7 @@ impl Wake for Unpark {
     }
 }
 
-/// Waits for the next commits; none when there will be no more.
+/// Blocks until there are new commits. Returns an empty list once the watch has ended.
 fn wait(watch: &mut Watch, most: usize) -> Result<Vec<Change>, NotRetained> {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut commits = pin!(poll_fn(|context| watch.poll_commits(context, most)));
@@ -94,7 +99,7 @@ fn wait(watch: &mut Watch, most: usize) -> Result<Vec<Change>, NotRetained> {
     }
 }
 
-/// Hands commits on until told to stop, as a server's thread does.
+/// Publishes commits to watches until `stop` is set, as the server's flusher thread does.
 fn relay(engine: &Engine, stop: &AtomicBool) {
     // Acquire: pairs with the store that stops it.
     while !stop.load(Ordering::Acquire) {
@@ -104,7 +109,7 @@ fn relay(engine: &Engine, stop: &AtomicBool) {
     engine.flush(0).unwrap();
 }
 
-/// Commits of every kind, and time.
+/// Makes random commits of every kind and advances the clock.
 fn write_at_random(engine: &Engine, seed: u64, steps: u32) {
     let (mut worker, mut random) = (engine.worker(), SmallRng::seed_from_u64(seed));
     for _ in 0..steps {
@@ -145,7 +150,7 @@ fn write_at_random(engine: &Engine, seed: u64, steps: u32) {
     }
 }
 
-/// Three threads write at random, one hands on, and `watch` is called on another until it ends.
+/// Runs `watch` on its own thread, concurrently with three random writers and a flusher.
 fn beside_writers<T: Send>(engine: &Engine, steps: u32, watch: impl FnOnce(Watch) -> T + Send) -> T {
     let stop = AtomicBool::new(false);
     let begun = engine.watch(None).unwrap();
@@ -172,18 +177,18 @@ fn a_store_can_be_rebuilt_from_its_commits() {
             loop {
                 let commits = wait(&mut watch, 7).unwrap();
                 if commits.is_empty() {
-                    assert_eq!(watch.place(), engine.revision(), "it ends when it has seen all");
+                    assert_eq!(watch.place(), engine.revision(), "the watch ends only after it has seen all commits");
                     return replica.state;
                 }
                 for commit in commits {
                     assert_eq!(commit.revision().0, watch.place().0 + 1);
-                    assert!(commit.revision() <= engine.revision(), "ahead of readers");
+                    assert!(commit.revision() <= engine.revision(), "the watch is ahead of readers");
                     watch.advance_past(commit.revision());
                     replica.apply(commit.revision(), &commit.effects());
                 }
             }
         });
-        // So that what has expired shows in neither.
+        // Exclude expired keys, which the listing does not return.
         let now_ms = engine.now().wall_ms();
         let alive = |state: State| -> State {
             state.into_iter().filter(|(_, version)| version.expires_at_ms.is_none_or(|at| at > now_ms)).collect()
@@ -193,7 +198,7 @@ fn a_store_can_be_rebuilt_from_its_commits() {
 }
 
 #[test]
-fn with_little_kept_a_watch_sees_every_commit_or_is_told_that_it_does_not() {
+fn lagging_watch_gets_an_error_instead_of_missing_commits() {
     let engine = Engine::open(Config { watch_bytes: 4 * KIB, ..Config::default() });
     let (seen, lagged) = beside_writers(&engine, 3_000, |mut watch| {
         let (mut seen, mut lagged) = (0, 0);
@@ -219,7 +224,7 @@ fn with_little_kept_a_watch_sees_every_commit_or_is_told_that_it_does_not() {
 }
 
 #[test]
-fn commits_are_shown_as_what_they_did() {
+fn watch_reports_the_effects_of_each_commit() {
     let engine = Engine::open(Config::default());
     let mut worker = engine.worker();
     let mut watch = engine.watch(None).unwrap();
@@ -234,7 +239,7 @@ fn commits_are_shown_as_what_they_did() {
     ];
     engine.execute(&mut worker, &Command::MultiSet { sets }).unwrap();
     engine.execute(&mut worker, &Command::Delete(Delete::new(key("a")))).unwrap();
-    // Changes nothing, and so is no commit.
+    // This delete changes nothing, so it makes no commit.
     engine.execute(&mut worker, &Command::Delete(Delete::new(key("a")))).unwrap();
     let unseen = Command::Set(Set { condition: Condition::Absent, ..Set::new(key("c"), "4") });
     engine.execute(&mut worker, &unseen).unwrap_err();
@@ -245,7 +250,7 @@ fn commits_are_shown_as_what_they_did() {
     update.delete(key("c")).unwrap();
     update.commit(&engine, &mut worker).unwrap();
     engine.execute(&mut worker, &Command::Clear).unwrap();
-    assert!(poll(&mut watch, 1).is_none(), "nothing was handed on yet");
+    assert!(poll(&mut watch, 1).is_none(), "nothing has been published yet");
     assert_eq!(engine.flush(0).unwrap().commits, 6);
     let content_type = Some(ContentType::new(b"text/plain").unwrap());
     let expiring = Effect::Put { key: key("b"), value: "2".into(), content_type, expires_at_ms: Some(5) };
@@ -265,7 +270,7 @@ fn commits_are_shown_as_what_they_did() {
 }
 
 #[test]
-fn what_is_not_wanted_is_passed_over() {
+fn filtered_effects_are_skipped() {
     let engine = Engine::open(Config::default());
     let mut worker = engine.worker();
     let mut watch = engine.watch(None).unwrap();
@@ -300,8 +305,8 @@ fn a_store_without_a_journal_queues_nothing_until_someone_watches() {
     assert_eq!(engine.stats().totals.watch_bytes, 0);
     let old = engine.watch(Some(Revision(5))).err().unwrap();
     assert_eq!(old, NotRetained { wanted: Revision(5), oldest: Revision(12), newest: Revision(11) });
-    assert!(old.to_string().contains("the commits from 5 on are not kept any more, only those from 12 on"), "{old}");
-    // That it was asked is enough: who asks again finds all since.
+    assert!(old.to_string().contains("revision 5 is no longer retained, the oldest is 12"), "{old}");
+    // Even a failed watch request starts retention, so a retry finds all later commits.
     set(&engine, &mut worker, "a", "2");
     engine.flush(0).unwrap();
     let mut watch = engine.watch(Some(Revision(12))).unwrap();
@@ -310,17 +315,17 @@ fn a_store_without_a_journal_queues_nothing_until_someone_watches() {
 }
 
 #[test]
-fn a_place_that_never_was_is_refused() {
+fn watch_from_a_future_revision_is_rejected() {
     let engine = Engine::open(Config { journal: true, ..Config::default() });
     let mut worker = engine.worker();
-    assert!(engine.watch(Some(Revision(0))).is_ok(), "0 stands for the first");
+    assert!(engine.watch(Some(Revision(0))).is_ok(), "0 means the first revision");
     assert!(engine.watch(Some(Revision(1))).is_ok(), "the next one");
     assert!(engine.watch(Some(Revision(2))).is_err());
     set(&engine, &mut worker, "a", "1");
-    // Seen by readers, and not handed on yet.
+    // The commit is visible to readers but not yet published to watches.
     assert!(engine.watch(Some(Revision(2))).is_ok());
     let error = engine.watch(Some(Revision(1_000))).err().unwrap();
-    assert!(error.to_string().contains("there was no commit 1000 yet, the newest is 1"), "{error}");
+    assert!(error.to_string().contains("revision 1000 does not exist yet, the newest is 1"), "{error}");
     assert!(engine.watch(Some(Revision(u64::MAX))).is_err());
     engine.flush(0).unwrap();
     let mut watch = engine.watch(Some(Revision(0))).unwrap();
@@ -328,7 +333,7 @@ fn a_place_that_never_was_is_refused() {
 }
 
 #[test]
-fn what_is_kept_is_bounded_and_at_least_what_was_promised() {
+fn retained_commits_stay_close_to_the_configured_size() {
     let engine = Engine::open(Config { journal: true, watch_bytes: 64 * KIB, ..Config::default() });
     let mut worker = engine.worker();
     let mut slow = engine.watch(None).unwrap();
@@ -349,7 +354,7 @@ fn what_is_kept_is_bounded_and_at_least_what_was_promised() {
         assert!(engine.watch(Some(Revision(error.oldest.0 - 1))).is_err());
     }
     assert_eq!(engine.stats().watching.lagged, 1);
-    // One that is larger stays for as long as what follows it does.
+    // A commit larger than the limit is retained until the commits after it reach the limit.
     let large = set(&engine, &mut worker, "large", vec![0; 1 << 20]);
     for _ in 0..3 {
         set(&engine, &mut worker, "small", "1");
@@ -366,12 +371,12 @@ fn what_is_kept_is_bounded_and_at_least_what_was_promised() {
 }
 
 #[test]
-fn under_a_memory_limit_an_eighth_is_kept_at_most_and_no_write_is_refused_for_it() {
+fn retention_uses_at_most_an_eighth_of_the_memory_limit_and_rejects_no_write() {
     const LIMIT: u64 = 4 << 20;
     let engine = Engine::open(Config { journal: true, memory_bytes_max: LIMIT, ..Config::default() });
     let mut worker = engine.worker();
     for n in 0..1_000 {
-        // The same few keys: what is stored stays, what is kept for watches would not.
+        // Overwrite a few keys, so that only the retained commits could grow.
         set(&engine, &mut worker, &(n % 4).to_string(), vec![0; 500_000]);
         engine.flush(0).unwrap();
     }
@@ -381,7 +386,7 @@ fn under_a_memory_limit_an_eighth_is_kept_at_most_and_no_write_is_refused_for_it
 }
 
 #[test]
-fn watches_end_when_they_have_seen_all() {
+fn ended_watches_deliver_remaining_commits_first() {
     let engine = Engine::open(Config::default());
     let mut worker = engine.worker();
     let (mut ahead, mut behind) = (engine.watch(None).unwrap(), engine.watch(None).unwrap());
@@ -401,7 +406,7 @@ fn watches_end_when_they_have_seen_all() {
 }
 
 #[test]
-fn nothing_is_kept_over_a_restart_and_a_place_in_what_was_skipped_is_refused() {
+fn restart_discards_retained_commits_and_rejects_skipped_revisions() {
     let disk = SimDisk::new();
     let options = Options { epoch: Epoch(1), entropy: 2, segment_bytes: 4096, policy: Policy::Always };
     let open = || Engine::recover(Config::default(), Arc::new(disk.clone()), options, 0, 1, &|_| {}).unwrap().0;
@@ -419,7 +424,7 @@ fn nothing_is_kept_over_a_restart_and_a_place_in_what_was_skipped_is_refused() {
     engine.finish(0).unwrap();
     drop((watch, worker, engine));
 
-    // After a stop in order who had seen all goes on.
+    // After a clean shutdown, a watch that had seen all commits can resume.
     let engine = open();
     assert!(engine.watch(Some(Revision(3))).is_err());
     let mut watch = engine.watch(Some(Revision(4))).unwrap();
@@ -441,11 +446,11 @@ fn nothing_is_kept_over_a_restart_and_a_place_in_what_was_skipped_is_refused() {
     };
     inside_is_refused(&engine, &[4, 6, last - 1, last], last + 1);
     assert!(engine.watch(Some(Revision(last + 1))).is_ok());
-    // Who had seen all that is left has missed nothing.
+    // A watch that had seen all surviving commits has missed nothing and can resume.
     assert_eq!(engine.watch(Some(Revision(5))).unwrap().place(), Revision(last));
     drop(engine);
 
-    // Once more, with nothing in between.
+    // Crash again without any commit in between.
     disk.restart();
     let engine = open();
     let newest = last + REVISION_JUMP;
@@ -457,11 +462,11 @@ fn nothing_is_kept_over_a_restart_and_a_place_in_what_was_skipped_is_refused() {
     for watch in &mut watches {
         assert_eq!(drain(watch), [(newest + 1, vec![put("a", "3")])]);
     }
-    // The first commit after it has come is kept: who comes late goes on there, too.
+    // The first commit after the jump is retained, so a late watch can still resume from before the jump.
     assert_eq!(drain(&mut engine.watch(Some(Revision(5))).unwrap()).len(), 1);
     drop((watches, engine));
 
-    // With a commit in between, the jump before it is over.
+    // After a commit and another crash, a watch can no longer resume across the earlier jump.
     disk.restart();
     let engine = open();
     assert!(engine.watch(Some(Revision(5))).is_err());

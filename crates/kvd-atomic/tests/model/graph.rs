@@ -1,10 +1,11 @@
-//! Finds circles among numbered states. It does not know what a state or a step means.
+//! Cycle detection in a graph of numbered states.
 
-/// For each state, the states that one step leads to.
+/// An adjacency list: the successors of each state.
 pub(crate) type Successors = [Vec<usize>];
 
-/// Takes away states that no step leads to, after Kahn: only a circle can keep states back.
-pub(crate) fn has_circle(successors: &Successors) -> bool {
+/// Detects a cycle with Kahn's algorithm: repeatedly removes states without incoming edges, and checks whether any
+/// remain.
+pub(crate) fn has_cycle(successors: &Successors) -> bool {
     let mut incoming = vec![0_usize; successors.len()];
     successors.iter().flatten().for_each(|to| incoming[*to] += 1);
     let mut free: Vec<usize> = (0..successors.len()).filter(|at| incoming[*at] == 0).collect();
@@ -27,7 +28,8 @@ pub(crate) fn reversed(successors: &Successors) -> Vec<Vec<usize>> {
     predecessors
 }
 
-/// The strongly connected parts of two or more states, among the states that are `is_in`, after Kosaraju.
+/// Returns the strongly connected components of two or more states, using Kosaraju's algorithm. Only states marked in
+/// `is_in` are considered.
 pub(crate) fn connected_parts(successors: &Successors, predecessors: &Successors, is_in: &[bool]) -> Vec<Vec<usize>> {
     let (mut is_new, mut order) = (is_in.to_vec(), vec![]);
     for root in 0..successors.len() {

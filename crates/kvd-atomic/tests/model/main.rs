@@ -1,7 +1,8 @@
-//! A write across partitions meets lost messages, new leaders and other writes, in any order.
-//! The protocol promises that the write happens wholly or not at all, that all answers fit one order, and that no request waits
-//! for ever. These tests visit every state of small cases to check that. They run two models of the protocol, not the crate's
-//! code: whoever changes the protocol changes the models too.
+//! Model checking of the cross-partition commit protocol under message loss, leader changes and concurrent writes.
+//!
+//! The protocol guarantees that writes are atomic, that responses are strictly serialisable, and that no request waits
+//! forever. These tests explore every state of small cases. They run two models rather than the crate's code, so update
+//! the models whenever the protocol changes.
 
 mod graph;
 mod safety;
@@ -10,7 +11,7 @@ mod waiting;
 
 use violation::{Flaw, Violation};
 
-/// No case needs more partitions.
+/// The largest number of partitions that any case uses.
 const PARTITIONS: usize = 3;
 
 #[track_caller]
@@ -22,7 +23,12 @@ fn assert_sound(name: &str, outcome: Result<(), Violation>) {
 
 #[track_caller]
 fn assert_found(name: &str, outcome: Result<(), Violation>, expected: Flaw) {
-    let Err(Violation { flaw, evidence }) = outcome else { panic!("{name}: the search has missed the mistake") };
+    let Err(Violation { flaw, evidence }) = outcome else {
+        panic!(
+            "{name}: the search did not detect the injected \
+         bug"
+        )
+    };
     assert_eq!(flaw, expected, "{name}\n{evidence}");
 }
 
@@ -34,17 +40,17 @@ fn operations_are_atomic_and_strictly_serialisable_in_small_cases() {
 }
 
 #[test]
-fn every_planted_mistake_is_found() {
-    for (case, flaw) in safety::cases::planted() {
+fn every_injected_bug_is_detected() {
+    for (case, flaw) in safety::cases::injected_bugs() {
         assert_found(case.name, safety::explore(&case), flaw);
     }
-    for (case, flaw) in waiting::cases::planted() {
+    for (case, flaw) in waiting::cases::injected_bugs() {
         assert_found(case.name, waiting::explore(&case), flaw);
     }
 }
 
 #[test]
-fn the_waiting_rules_give_every_request_its_turn() {
+fn lock_rules_are_free_of_deadlock_and_starvation() {
     for case in waiting::cases::small() {
         assert_sound(case.name, waiting::explore(&case));
     }
@@ -52,7 +58,7 @@ fn the_waiting_rules_give_every_request_its_turn() {
 
 #[test]
 #[ignore = "takes minutes without optimisation: make models"]
-fn the_promises_hold_in_large_cases() {
+fn guarantees_hold_in_large_cases() {
     for case in safety::cases::large() {
         assert_sound(case.name, safety::explore(&case));
     }

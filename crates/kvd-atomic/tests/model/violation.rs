@@ -1,28 +1,28 @@
-//! What a search reports when a model breaks a promise.
+//! The violations that a model search can report.
 
-/// The promise that is broken.
+/// The kind of guarantee that was violated.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Flaw {
-    /// A hold or a decision stays for ever.
+    /// A prepared lock or a decision is never removed.
     Leftover,
-    /// A client waits for ever.
+    /// A client never receives a response.
     Unanswered,
-    /// A decided change is missing or is made twice, or a change is made that no home has decided.
+    /// A decided change is missing or applied twice, or a change is applied without a decision.
     NotAtomic,
-    /// No order that is true to real time explains the answers and the last values.
+    /// No order that respects real time explains the responses and the final values.
     NotSerialisable,
-    /// A run goes round in a circle without any further fault.
+    /// A run loops forever without any further fault.
     Endless,
-    /// The case never reaches the situation that it exists for.
+    /// The case never reaches the situation that it is meant to test.
     CaseMissesItsPoint,
-    /// No request can take a step.
+    /// No request can make progress.
     Deadlock,
-    /// Other requests pass one request for ever, in a fair run.
+    /// A request is overtaken by other requests forever, even under fair scheduling.
     Starvation,
 }
 
 pub(crate) struct Violation {
     pub(crate) flaw: Flaw,
-    /// For the reader of a failed test: the state, and the steps to it if the search knows them.
+    /// A description of the failing state and, if known, the steps that lead to it.
     pub(crate) evidence: String,
 }

@@ -1,5 +1,5 @@
-//! Members that are stopped, cut off, and lose their power, while clients write and read. Whatever was acknowledged is there, on
-//! every member, at its revision; and no read that was confirmed is older than what was acknowledged before it.
+//! Stops members, partitions the network and cuts power while clients read and write. Every acknowledged write must be
+//! present at its revision on every member, and a linearizable read must see all writes acknowledged before it.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,38 +18,39 @@ use crate::members::group::{Group, read, read_at, write};
 use crate::members::network::Network;
 use crate::members::time::pass;
 
-/// A mistake is planted in the whole process: no other test runs beside that.
-pub(crate) static PLANTING: RwLock<()> = RwLock::const_new(());
+/// Injected bugs affect the whole process, so a test that injects one locks this exclusively, and all other tests take
+/// a read lock.
+pub(crate) static INJECTION_LOCK: RwLock<()> = RwLock::const_new(());
 
-/// Faults in a run.
+/// The number of faults per run.
 const FAULTS: usize = 12;
 
-/// Longer than any run takes.
+/// The time after which a run is considered hung.
 const RUN_MAX: Duration = Duration::from_secs(60);
 
-/// Clients that write keys of their own.
+/// The number of clients that write random keys.
 const WRITERS: u64 = 3;
 
-/// What was acknowledged: revision, key and value.
+/// The acknowledged writes, as revision, key and value.
 type Acknowledged = Arc<Mutex<Vec<(Revision, String, String)>>>;
 
 struct Clients {
     network: Network,
     acknowledged: Acknowledged,
-    /// A number that only grows, in a key that one client writes.
+    /// The last acknowledged value of a counter key that a single client increments.
     counted: Arc<AtomicU64>,
     is_over: Arc<AtomicBool>,
-    /// What a reader has found wrong.
+    /// The first violation that a reader detected.
     flaw: Arc<Mutex<Option<String>>>,
 }
 
 impl Clients {
     fn is_over(&self) -> bool {
-        self.is_over.load(Ordering::Relaxed) // no partner: some time after it was stored
+        self.is_over.load(Ordering::Relaxed) // a stop flag that publishes no data
     }
 
     fn end(&self) {
-        self.is_over.store(true, Ordering::Relaxed); // as above
+        self.is_over.store(true, Ordering::Relaxed); // a stop flag that publishes no data
     }
 
     fn counted(&self) -> u64 {
@@ -65,7 +66,7 @@ impl Drop for Over {
     }
 }
 
-/// Any member that takes itself for the leader; there may be two.
+/// Returns a random member that considers itself the leader. There may be two.
 fn leader(network: &Network, random: &mut SmallRng) -> Option<Arc<Cluster>> {
     let mut leaders: Vec<_> = network.members().into_iter().filter(|member| member.is_leader()).collect();
     if leaders.is_empty() { None } else { Some(leaders.swap_remove(random.random_range(0..leaders.len()))) }
@@ -116,7 +117,7 @@ async fn read_count(clients: Arc<Clients>) {
             pass(1).await;
             continue;
         }
-        // Whichever it is: all find the newest.
+        // A linearizable read must return the latest value on any member.
         let member = members.swap_remove(random.random_range(0..members.len()));
         drop(members);
         let before = clients.counted();
@@ -141,7 +142,7 @@ async fn fault(group: &mut Group, random: &mut SmallRng) {
     let one = ids[random.random_range(0..ids.len())];
     match random.random_range(0..12) {
         0..3 => {
-            // Cut off: no question comes in or out, or only one of both.
+            // Isolate the member in one or both directions.
             let ways = random.random_range(1..4);
             for other in ids.iter().filter(|other| **other != one) {
                 if ways & 1 > 0 {
@@ -165,7 +166,7 @@ async fn fault(group: &mut Group, random: &mut SmallRng) {
         8 => {
             let leader = group.leader().await;
             let to = group.running[&one].cluster.id();
-            // Refused where that one is cut off, or leads.
+            // The transfer fails if the target is isolated or is already the leader.
             let _ = group.running[&leader].cluster.transfer(to).await;
         }
         9 => group.network.heal(),
@@ -178,7 +179,7 @@ async fn fault(group: &mut Group, random: &mut SmallRng) {
     group.reopen().await;
 }
 
-/// Runs a cluster through faults. Returns how many writes were acknowledged.
+/// Runs a cluster through random faults. Returns the number of acknowledged writes.
 async fn run(seed: u64) -> Result<usize, String> {
     let mut group = Group::of_three(seed).await;
     let clients = Arc::new(Clients {
@@ -188,7 +189,7 @@ async fn run(seed: u64) -> Result<usize, String> {
         is_over: Arc::default(),
         flaw: Arc::default(),
     });
-    // Also where a member panics, as a mistake may have it.
+    // Stop the clients even if an injected bug makes a member panic.
     let _over = Over(Arc::clone(&clients));
     let mut tasks: Vec<_> =
         (1..=WRITERS).map(|client| tokio::spawn(write_keys(Arc::clone(&clients), client))).collect();
@@ -226,8 +227,8 @@ fn check(group: &Group, acknowledged: &[(Revision, String, String)]) -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn nothing_acknowledged_is_lost_whatever_fails() {
-    let _alone = PLANTING.read().await;
+async fn acknowledged_writes_survive_random_faults() {
+    let _alone = INJECTION_LOCK.read().await;
     let seeds = std::env::var("KVD_CLUSTER_RUNS").map_or(2, |runs| runs.parse().expect("a number of runs"));
     let mut acknowledged = 0;
     for seed in 0..seeds {
@@ -237,11 +238,11 @@ async fn nothing_acknowledged_is_lost_whatever_fails() {
     assert!(acknowledged > 0);
 }
 
-/// Whether some run finds the mistake: it tells a flaw, a member panics, or it has no end.
+/// Asserts that some run detects the injected bug through a violation, a panic or a timeout.
 fn is_caught(bug: Fault) {
     let runtime = Builder::new_multi_thread().worker_threads(4).enable_all().build().unwrap();
     let is_found = runtime.block_on(async {
-        let _alone = PLANTING.write().await;
+        let _alone = INJECTION_LOCK.write().await;
         inject(Some(bug));
         let mut is_found = false;
         for seed in 0..10 {
@@ -254,22 +255,22 @@ fn is_caught(bug: Fault) {
         inject(None);
         is_found
     });
-    // Threads of a member with a mistake may wait for ever.
+    // With a bug injected, a member's threads may block forever.
     runtime.shutdown_background();
-    assert!(is_found, "{bug:?} is not found");
+    assert!(is_found, "{bug:?} was not detected");
 }
 
 #[test]
-fn an_answer_before_most_members_have_the_write_is_found() {
+fn detects_acknowledgement_before_quorum() {
     is_caught(Fault::VisibleBeforeQuorum);
 }
 
 #[test]
-fn a_read_that_nobody_confirms_is_found() {
+fn detects_read_without_leadership_confirmation() {
     is_caught(Fault::ReadUnconfirmed);
 }
 
 #[test]
-fn a_store_that_keeps_what_was_not_decided_is_found() {
+fn detects_uncommitted_writes_that_are_not_discarded() {
     is_caught(Fault::UncommittedKept);
 }

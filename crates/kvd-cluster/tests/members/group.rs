@@ -1,11 +1,11 @@
-//! A group of members in one process, each with a simulated disk: how they are started, stopped and lost.
+//! An in-process Raft group on simulated disks, with helpers to start, stop and crash its members.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use kvd_cluster::{Cluster, Peer, Settings, found, join};
+use kvd_cluster::{Cluster, Peer, Settings, bootstrap, join};
 use kvd_engine::{Config, Engine, Schedule};
 use kvd_journal::{Disk, Error, Options, Policy};
 use kvd_testkit::disk::SimDisk;
@@ -14,8 +14,8 @@ use kvd_types::{Command, Database, Epoch, Key, Reply, Revision, Set};
 use crate::members::network::{Network, address};
 use crate::members::time;
 
-/// Short, so that leaders change often.
-const PATIENCE: Duration = Duration::from_millis(150);
+/// A short election timeout, so that leaders change often.
+const ELECTION_TIMEOUT: Duration = Duration::from_millis(150);
 
 pub(crate) fn options(life: u64) -> Options {
     Options { epoch: Epoch(7), entropy: life, segment_bytes: 1 << 20, policy: Policy::Always }
@@ -29,7 +29,6 @@ fn peer(id: u64) -> Peer {
     Peer { address: address(id) }
 }
 
-/// A member that runs.
 pub(crate) struct Running {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) engine: Engine,
@@ -44,12 +43,12 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    /// One member, whose store was one by itself before.
-    pub(crate) async fn found(seed: u64, disk: SimDisk) -> Group {
-        Group::found_with(seed, disk, PATIENCE).await
+    /// Bootstraps a single-member cluster from the standalone store on `disk`.
+    pub(crate) async fn bootstrap(seed: u64, disk: SimDisk) -> Group {
+        Group::bootstrap_with(seed, disk, ELECTION_TIMEOUT).await
     }
 
-    pub(crate) async fn found_with(seed: u64, disk: SimDisk, election_timeout: Duration) -> Group {
+    pub(crate) async fn bootstrap_with(seed: u64, disk: SimDisk, election_timeout: Duration) -> Group {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         bootstrap(&shared, config(), options(1), peer(1), 1_000).unwrap();
         drop(shared);
@@ -60,9 +59,8 @@ impl Group {
         group
     }
 
-    /// Three of them.
     pub(crate) async fn of_three(seed: u64) -> Group {
-        let mut group = Group::found(seed, SimDisk::new()).await;
+        let mut group = Group::bootstrap(seed, SimDisk::new()).await;
         for id in [2, 3] {
             group.add(id).await;
         }
@@ -80,55 +78,57 @@ impl Group {
             1,
             &|_| {},
         ) {
-            // Some task of the life before still has it for a moment.
+            // A task of the previous instance may briefly still hold the directory lock.
             Err(Error::InUse { .. }) => None,
             opened => Some(opened.unwrap()),
         };
         let member = time::until("the directory", open).await;
         let engine = member.engine.clone();
         let settings = Settings { election_timeout: self.election_timeout, kept_entries: 20, newest_bytes: 16 << 20 };
-        let cluster = Cluster::start(member, disk, self.network.carrier(id), settings, Box::new(|_| {})).await.unwrap();
+        let cluster =
+            Cluster::start(member, disk, self.network.transport(id), settings, Box::new(|_| {})).await.unwrap();
         self.network.join(id, &cluster);
         self.running.insert(id, Running { cluster, engine });
     }
 
-    /// Ends a member in order.
+    /// Shuts a member down cleanly.
     pub(crate) async fn stop(&mut self, id: u64) {
         self.network.leave(id);
         let Running { cluster, engine } = self.running.remove(&id).unwrap();
         drop(engine);
-        // Whoever asks it something has it for a moment.
-        time::until("the last question to a member", async || (Arc::strong_count(&cluster) == 1).then_some(())).await;
+        // In-flight requests briefly hold references to the member.
+        time::until("the member's last request to finish", async || (Arc::strong_count(&cluster) == 1).then_some(()))
+            .await;
         cluster.shutdown().await;
     }
 
-    /// Cuts a member's power: what was not synced is gone or torn.
+    /// Cuts a member's power, so that unsynced data is lost or torn.
     pub(crate) async fn lose_power(&mut self, id: u64, seed: u64) {
-        // At once: what it tells others from here on must not come from its disk.
+        // Fail the disk first, so that the member cannot acknowledge anything else as durable while it stops.
         self.disks[&id].cut_power_after(0);
         self.stop(id).await;
         let disk = self.disks[&id].after_power_cut(seed);
         self.disks.insert(id, disk);
     }
 
-    /// A new member, with a snapshot of the leader.
+    /// Adds a new voter, initialised from the leader's snapshot.
     pub(crate) async fn add(&mut self, id: u64) {
         let disk = SimDisk::new();
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let members: Vec<String> = self.running.keys().map(|id| peer(*id).address).collect();
-        join(self.network.carrier(id), &members, &shared, options(1), 1_000, || {}).await.unwrap();
+        join(self.network.transport(id), &members, &shared, options(1), 1_000, || {}).await.unwrap();
         drop(shared);
         self.disks.insert(id, disk);
         self.start(id).await;
         self.running[&id].cluster.join_as_voter(peer(id), &members).await.unwrap();
     }
 
-    /// The files of a member.
+    /// Returns the names of a member's files.
     pub(crate) fn names(&self, id: u64) -> Vec<String> {
         self.disks[&id].names()
     }
 
-    /// Has a member make a snapshot, and shorten its log by that.
+    /// Makes a member take a snapshot and purge its log.
     pub(crate) async fn snapshot(&self, id: u64) {
         let Running { cluster, engine } = &self.running[&id];
         let engine = engine.clone();
@@ -137,13 +137,13 @@ impl Group {
             schedule.take_snapshot(&engine, &mut engine.worker(), &|| true, &|| 0).map(drop)
         };
         match tokio::task::spawn_blocking(make).await.unwrap() {
-            // Another member leads: there may be none.
+            // If leadership has changed, the snapshot may have been abandoned.
             Ok(()) | Err(Error::LeadershipChanged) => cluster.on_snapshot_taken().await,
             Err(error) => panic!("a snapshot: {error}"),
         }
     }
 
-    /// Opens the stores again for which another member's snapshot has come. Returns how many.
+    /// Restarts the members that have received a snapshot from another member. Returns their number.
     pub(crate) async fn reopen(&mut self) -> usize {
         let is_replaced = |member: &Running| member.cluster.is_replaced().now_or_never().is_some();
         let replaced = self.running.iter().filter(|(_, member)| is_replaced(member));
@@ -155,18 +155,19 @@ impl Group {
         replaced.len()
     }
 
-    /// The member that leads, when there is one.
+    /// Waits until there is a leader and returns its ID.
     pub(crate) async fn leader(&self) -> u64 {
         let leads = async || self.running.iter().find(|(_, member)| member.cluster.is_leader()).map(|(id, _)| *id);
         time::until("a leader", leads).await
     }
 
-    /// Waits until all members have what the leader has.
+    /// Waits until all members have caught up with the leader.
     pub(crate) async fn settle(&mut self) {
         let mut has_written = false;
         let is_settled = async || {
             self.reopen().await;
-            // Only once: followers learn of a commit after the leader, so each further write would leave them behind again.
+            // Write only once: followers learn of a commit after the leader, so each further write would leave them
+            // behind again.
             if !has_written {
                 let leader = self.leader().await;
                 write(&self.running[&leader].engine, "settled", "1").await.ok()?;
@@ -176,29 +177,31 @@ impl Group {
             let states: Vec<_> = states.collect();
             states.iter().all(|state| *state == states[0]).then_some(())
         };
-        time::until("one state of all members", is_settled).await;
+        time::until("all members to converge", is_settled).await;
     }
 }
 
-/// `name@3` is a key of database 3.
+/// Parses a key name. `name@3` denotes a key in database 3.
 fn key(name: &str) -> Key<'static> {
     let (name, database) =
         name.split_once('@').map_or((name, Database::ZERO), |(name, at)| (name, at.parse().unwrap()));
     Key::new(name.as_bytes().to_vec()).unwrap().in_database(database)
 }
 
-/// Writes by a member, and waits until that is decided.
+/// Writes a key through a member and waits until the write is committed.
 pub(crate) async fn write(engine: &Engine, name: &str, value: &str) -> Result<Revision, kvd_types::Error> {
     let (position, revision) = {
         let mut worker = engine.worker();
         let set = Set::new(key(name), value.to_owned());
-        let Reply::Set { revision, .. } = engine.execute(&mut worker, &Command::Set(set))? else { panic!("a set") };
+        let Reply::Set { revision, .. } = engine.execute(&mut worker, &Command::Set(set))? else {
+            panic!("expected a Set reply")
+        };
         (worker.position(), revision)
     };
     engine.reached(position).await.map(|()| revision)
 }
 
-/// What readers of a member see.
+/// Reads a key from a member's local state.
 pub(crate) fn read(engine: &Engine, name: &str) -> Option<String> {
     let mut worker = engine.worker();
     engine.get_with(&mut worker, name.as_bytes(), |found| {
@@ -206,7 +209,7 @@ pub(crate) fn read(engine: &Engine, name: &str) -> Option<String> {
     })
 }
 
-/// What a key had at a revision.
+/// Returns the value of a key at a past revision.
 pub(crate) fn read_at(engine: &Engine, name: &str, revision: Revision) -> Option<String> {
     match engine.execute(&mut engine.worker(), &Command::GetAt { key: key(name), revision }) {
         Ok(Reply::Got { entry, .. }) => entry.map(|entry| String::from_utf8(entry.value.to_vec()).unwrap()),

@@ -1,4 +1,4 @@
-//! Members in one process: real stores, logs and openraft, on simulated disks and a simulated network.
+//! In-process cluster tests that run the real engine, log and openraft on simulated disks and a simulated network.
 
 mod faults;
 mod group;
@@ -12,8 +12,8 @@ use kvd_types::Revision;
 use crate::members::group::{Group, read, read_at, write};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_becomes_a_cluster_and_keeps_what_it_has() {
-    let _alone = faults::PLANTING.read().await;
+async fn standalone_store_keeps_its_data_when_converted_to_a_cluster() {
+    let _alone = faults::INJECTION_LOCK.read().await;
     let disk = SimDisk::new();
     {
         let options = group::options(0);
@@ -26,7 +26,7 @@ async fn a_store_becomes_a_cluster_and_keeps_what_it_has() {
         engine.close();
         engine.finish(0).unwrap();
     }
-    let mut group = Group::found(1, disk).await;
+    let mut group = Group::bootstrap(1, disk).await;
     let leader = group.leader().await;
     assert_eq!(read(&group.running[&leader].engine, "before").as_deref(), Some("1"));
     assert_eq!(write(&group.running[&leader].engine, "after", "2").await, Ok(Revision(2)));
@@ -47,7 +47,7 @@ async fn a_store_becomes_a_cluster_and_keeps_what_it_has() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_far_behind_gets_a_snapshot() {
-    let _alone = faults::PLANTING.read().await;
+    let _alone = faults::INJECTION_LOCK.read().await;
     let mut group = Group::of_three(2).await;
     let leader = group.leader().await;
     let behind = [1, 2, 3].into_iter().find(|id| *id != leader).unwrap();
@@ -60,7 +60,7 @@ async fn a_member_far_behind_gets_a_snapshot() {
         group.snapshot(leader).await;
     }
     let names = group.names(leader);
-    time::until("a log without its begin", async || (group.names(leader) != names).then_some(())).await;
+    time::until("the log to be purged", async || (group.names(leader) != names).then_some(())).await;
     write(&group.running[&leader].engine, "key@15", "by log").await.unwrap();
     let revision = write(&group.running[&leader].engine, "key", "newest").await.unwrap();
     group.start(behind).await;

@@ -1,4 +1,4 @@
-//! A network in memory: questions and answers that are late, lost, or cut off in one direction.
+//! An in-memory network that can delay, drop or block messages in either direction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,18 +12,18 @@ use rand::{RngExt, SeedableRng};
 
 use crate::members::time;
 
-/// The members, and what becomes of a message. Clones are the same network.
+/// A handle to the simulated network. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Network(Arc<Mutex<State>>);
 
 struct State {
     members: BTreeMap<u64, Weak<Cluster>>,
-    /// From whom to whom nothing comes.
+    /// The blocked links, as (sender, receiver).
     cut: BTreeSet<(u64, u64)>,
-    /// Of a hundred messages, so many are lost.
+    /// The percentage of messages that are lost.
     lost_of_100: u32,
     late_us_max: u64,
-    /// Added to the way of every message.
+    /// A fixed delay added to every message.
     delay: Duration,
     random: SmallRng,
 }
@@ -50,12 +50,11 @@ impl Network {
         self.state().members.insert(id, Arc::downgrade(member));
     }
 
-    /// All that are there.
     pub(crate) fn members(&self) -> Vec<Arc<Cluster>> {
         self.state().members.values().filter_map(Weak::upgrade).collect()
     }
 
-    /// Lets the address of the machine `id` reach another machine's member, as a stale DNS record does.
+    /// Routes the address of machine `id` to another machine's member, as a stale DNS record would.
     pub(crate) fn misdirect(&self, id: u64, to: u64) {
         let mut state = self.state();
         let member = state.members[&to].clone();
@@ -66,7 +65,7 @@ impl Network {
         self.state().members.remove(&id);
     }
 
-    /// Nothing comes from one to the other any more.
+    /// Blocks all messages from `from` to `to`.
     pub(crate) fn cut(&self, from: u64, to: u64) {
         self.state().cut.insert((from, to));
     }
@@ -79,19 +78,19 @@ impl Network {
         self.state().delay = one_way;
     }
 
-    /// All is as it should be.
+    /// Restores all links and stops dropping messages.
     pub(crate) fn heal(&self) {
         let mut state = self.state();
         state.cut.clear();
         state.lost_of_100 = 0;
     }
 
-    /// What this member asks by.
-    pub(crate) fn carrier(&self, id: u64) -> Arc<dyn Transport> {
+    /// Returns the transport through which member `id` sends requests.
+    pub(crate) fn transport(&self, id: u64) -> Arc<dyn Transport> {
         Arc::new(From { network: self.clone(), id })
     }
 
-    /// A message's way: how long it takes, in microseconds, if it comes.
+    /// Returns a message's delay in microseconds, or `None` if the message is lost.
     fn send(&self, from: u64, to: u64) -> Option<u64> {
         let mut state = self.state();
         let late_us_max = state.late_us_max;
@@ -111,7 +110,7 @@ impl Network {
         Ok(answer)
     }
 
-    /// One that is lost is waited for in vain.
+    /// Waits for a message to be delivered. Never returns if the message is lost.
     async fn pass(&self, from: u64, to: u64) {
         match self.send(from, to) {
             Some(late_us) => time::be_late(late_us).await,
@@ -120,7 +119,6 @@ impl Network {
     }
 }
 
-/// Where a member is reached here.
 pub(crate) fn address(id: u64) -> String {
     format!("member {id}")
 }
@@ -135,7 +133,7 @@ struct From {
 }
 
 impl Transport for From {
-    fn ask(&self, _: u64, peer: &Peer, _: Kind, question: Bytes, within: Duration) -> ResponseFuture {
+    fn request(&self, _: u64, peer: &Peer, _: Kind, question: Bytes, within: Duration) -> ResponseFuture {
         let (network, from, to) = (self.network.clone(), self.id, number(&peer.address));
         Box::pin(async move {
             let asked = tokio::time::timeout(within, network.ask(from, to, question)).await;

@@ -10,12 +10,12 @@ use kvd_journal::Disk;
 use kvd_testkit::disk::{Call, SimDisk};
 use kvd_types::{Command, Key, Set};
 
-use crate::members::faults::PLANTING;
+use crate::members::faults::INJECTION_LOCK;
 use crate::members::group::{Group, config, options, read, write};
 use crate::members::time::until;
 
 async fn group_of(size: u64) -> Group {
-    let mut group = Group::found_with(size, SimDisk::new(), Duration::from_secs(1)).await;
+    let mut group = Group::bootstrap_with(size, SimDisk::new(), Duration::from_secs(1)).await;
     for machine in 2..=size {
         group.add(machine).await;
     }
@@ -30,7 +30,7 @@ impl Group {
         (leader, self.running.keys().copied().filter(|machine| *machine != leader).collect())
     }
 
-    /// Writes at whichever member leads, until the write is acknowledged.
+    /// Retries a write on the current leader until it is acknowledged.
     async fn put(&self, key: &str, value: &str) {
         until("an acknowledged write", async || {
             write(&self.running[&self.leader().await].engine, key, value).await.ok()
@@ -57,11 +57,11 @@ impl Group {
         until(code, async || self.has_alarm(machine, code).then_some(())).await;
     }
 
-    /// Takes away a machine's free space, and writes until its log is full.
+    /// Removes a machine's free disk space and writes until its log reports a full disk.
     async fn fill(&self, machine: u64) {
         self.disks[&machine].set_capacity(self.disks[&machine].used());
         let is_full = async || {
-            // The leader refuses this write if it is the one with the full disk.
+            // This write fails if the full disk is the leader's.
             let _ = write(&self.running[&self.leader().await].engine, "filler", &"x".repeat(50_000)).await;
             self.running[&machine].cluster.own_alarm().filter(|alarm| alarm.code == "disk-full")
         };
@@ -83,7 +83,7 @@ impl Group {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_gets_a_snapshot_over_a_slow_link_while_newer_ones_are_taken() {
-    let _alone = PLANTING.read().await;
+    let _alone = INJECTION_LOCK.read().await;
     let mut group = group_of(3).await;
     let (leader, followers) = group.roles().await;
     group.stop(followers[0]).await;
@@ -104,7 +104,7 @@ async fn a_follower_gets_a_snapshot_over_a_slow_link_while_newer_ones_are_taken(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_gets_a_snapshot_from_a_leader_that_joined_while_it_was_away() {
-    let _alone = PLANTING.read().await;
+    let _alone = INJECTION_LOCK.read().await;
     let mut group = group_of(3).await;
     let (_, followers) = group.roles().await;
     group.stop(followers[0]).await;
@@ -118,8 +118,8 @@ async fn a_follower_gets_a_snapshot_from_a_leader_that_joined_while_it_was_away(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_costs_the_leadership_and_the_member_resumes_when_space_is_freed() {
-    let _alone = PLANTING.read().await;
+async fn leader_with_a_full_disk_steps_down_and_resumes_when_space_is_freed() {
+    let _alone = INJECTION_LOCK.read().await;
     let mut group = group_of(3).await;
     let full = group.leader().await;
     group.fill(full).await;
@@ -133,7 +133,7 @@ async fn a_full_disk_costs_the_leadership_and_the_member_resumes_when_space_is_f
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_that_no_follower_can_store_ends_in_an_error() {
-    let _alone = PLANTING.read().await;
+    let _alone = INJECTION_LOCK.read().await;
     let mut group = group_of(3).await;
     let (_, followers) = group.roles().await;
     group.fill(followers[0]).await;
@@ -148,7 +148,7 @@ async fn a_write_that_no_follower_can_store_ends_in_an_error() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_has_failed_is_replaced() {
-    let _alone = PLANTING.read().await;
+    let _alone = INJECTION_LOCK.read().await;
     let group = group_of(3).await;
     let failed = group.leader().await;
     group.disks[&failed].fail(Call::Sync, 0, std::io::ErrorKind::Other);
@@ -159,7 +159,7 @@ async fn a_leader_whose_disk_has_failed_is_replaced() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_connected_members_of_five_elect_a_leader_although_one_still_hears_the_old_one() {
-    let _alone = PLANTING.read().await;
+    let _alone = INJECTION_LOCK.read().await;
     let mut group = group_of(5).await;
     let (old, followers) = group.roles().await;
     group.stop(followers[0]).await;
@@ -173,7 +173,7 @@ async fn three_connected_members_of_five_elect_a_leader_although_one_still_hears
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_next_leader_completes_an_interrupted_membership_change() {
-    let _alone = PLANTING.read().await;
+    let _alone = INJECTION_LOCK.read().await;
     let mut group = group_of(4).await;
     let (leader, followers) = group.roles().await;
     // One follower gets the joint configuration. It cannot commit, and only that follower can win the next election.
@@ -192,21 +192,21 @@ async fn the_next_leader_completes_an_interrupted_membership_change() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_is_not_replaced_because_its_address_reaches_another_voter() {
-    let _alone = PLANTING.read().await;
+    let _alone = INJECTION_LOCK.read().await;
     let mut group = group_of(3).await;
     let (_, followers) = group.roles().await;
     group.stop(followers[0]).await;
     group.network.misdirect(followers[0], followers[1]);
     let leader = group.running[&group.leader().await].cluster.clone();
     let is_long_silent = |member: &MemberInfo| member.last_contact.is_some_and(|heard| heard > Duration::from_secs(2));
-    until("several turns of the supervisor", async || leader.members().iter().any(is_long_silent).then_some(())).await;
+    until("several supervisor cycles", async || leader.members().iter().any(is_long_silent).then_some(())).await;
     group.start(followers[0]).await;
     group.become_healthy(3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_whose_data_differs_raises_an_alarm() {
-    let _alone = PLANTING.read().await;
+    let _alone = INJECTION_LOCK.read().await;
     let mut group = group_of(3).await;
     let (leader, followers) = group.roles().await;
     group.put("key", "right").await;
@@ -234,7 +234,7 @@ async fn a_member_whose_data_differs_raises_an_alarm() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_does_not_replace_committed_entries_that_the_cluster_has_lost() {
-    let _alone = PLANTING.read().await;
+    let _alone = INJECTION_LOCK.read().await;
     let mut group = group_of(3).await;
     let (first, followers) = group.roles().await;
     group.stop(followers[1]).await;
@@ -287,7 +287,7 @@ async fn two_leaders_of_one_term() -> (Group, u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_halts_if_its_entries_are_from_another_leader_of_the_same_term() {
-    let _alone = PLANTING.read().await;
+    let _alone = INJECTION_LOCK.read().await;
     for moves_on in [false, true] {
         let (mut group, first) = two_leaders_of_one_term().await;
         if moves_on {

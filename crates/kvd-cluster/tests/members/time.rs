@@ -1,8 +1,8 @@
-//! Time that passes while members do what they do.
+//! Helpers for sleeping and polling in cluster tests.
 
 use std::time::{Duration, Instant};
 
-/// After so long something is wrong.
+/// The time after which polling fails the test.
 const DEADLINE: Duration = Duration::from_secs(40);
 
 pub(crate) async fn pass(ms: u64) {
@@ -13,14 +13,14 @@ pub(crate) async fn be_late(us: u64) {
     tokio::time::sleep(Duration::from_micros(us)).await;
 }
 
-/// Looks again and again until there is something. Says what it waits for, should that never come.
+/// Polls `look` until it returns a value. Panics with the description `what` on timeout.
 pub(crate) async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
     let begun = Instant::now();
     loop {
         if let Some(found) = look().await {
             return found;
         }
-        assert!(begun.elapsed() < DEADLINE, "{what}: not after {DEADLINE:?}");
+        assert!(begun.elapsed() < DEADLINE, "timed out after {DEADLINE:?} waiting for {what}");
         pass(2).await;
     }
 }

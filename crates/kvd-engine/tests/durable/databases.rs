@@ -1,5 +1,6 @@
-//! Several databases on a disk that loses power, fails and fills up: every key comes back in its own database, and a commit over
-//! several comes back whole. A file with another database than 0 says so in its version; no other file changes.
+//! Tests multiple databases on a disk that loses power, fails and fills up. Every key must be recovered into its own
+//! database, and commits that span databases must be atomic. Only files that contain a database other than 0 use the
+//! newer format version.
 
 use std::collections::BTreeSet;
 
@@ -18,13 +19,13 @@ use crate::durable::life::{open, open_with, options};
 
 const KEYS: u8 = 12;
 
-/// Three numbers in a row have one name, in three databases.
+/// Maps a number to a key. Three consecutive numbers share a name, in three different databases.
 fn key(number: u8) -> Key<'static> {
     let database = Database::new([0, 1, 15][usize::from(number % 3)]).unwrap();
     Key::new(vec![number / 3]).unwrap().in_database(database)
 }
 
-/// The oracle has one key space, in which a key is its number.
+/// Builds an effect for the oracle, which has a single key space in which each key is identified by its number.
 fn effect(number: u8, value: Option<Vec<u8>>) -> Effect<'static> {
     let key = Key::new(vec![number]).unwrap();
     match value {
@@ -33,12 +34,12 @@ fn effect(number: u8, value: Option<Vec<u8>>) -> Effect<'static> {
     }
 }
 
-/// What a store holds, for the oracle.
+/// Returns the store's contents in the oracle's format.
 fn state(engine: &Engine, worker: &mut Worker) -> State {
     let (mut state, mut counts) = (State::new(), [0; Database::COUNT]);
     for number in 0..KEYS {
         let Ok(Reply::Got { entry, .. }) = engine.execute(worker, &Command::Get { key: key(number) }) else {
-            panic!("a get is not refused")
+            panic!("the get failed")
         };
         if let Some(Entry { value, revision, .. }) = entry {
             state.insert(vec![number], Version { revision, value, content_type: None, expires_at_ms: None });
@@ -49,7 +50,7 @@ fn state(engine: &Engine, worker: &mut Worker) -> State {
     state
 }
 
-/// A file that has another database than 0, and that an older kvd would not refuse by its version.
+/// Returns a file that contains a database other than 0 but has a format version that an older kvd would accept.
 fn unmarked_file(disk: &SimDisk) -> Option<String> {
     let database = |effect: &Effect<'_>| match effect {
         Effect::Put { key, .. } | Effect::Delete { key, .. } => key.database(),
@@ -81,7 +82,7 @@ struct Workload {
 }
 
 impl Workload {
-    /// A write, and what it does if it becomes a commit.
+    /// Returns a random write and the effects that it has if it commits.
     fn write(&mut self) -> (Command<'static>, Vec<Effect<'static>>) {
         let random = &mut self.random;
         let numbers: BTreeSet<u8> = (0..random.random_range(1..4)).map(|_| random.random_range(0..KEYS)).collect();
@@ -108,7 +109,7 @@ impl Workload {
     }
 }
 
-/// Begins a snapshot, walks one bucket of it, or ends it.
+/// Starts a snapshot, advances it by one bucket, or finishes it.
 fn go_on(engine: &Engine, worker: &mut Worker, run: Option<SnapshotRun>) -> Result<Option<SnapshotRun>, JournalError> {
     let Some(mut run) = run else { return engine.begin_snapshot(worker) };
     if run.advance(worker, 1)? { Ok(Some(run)) } else { run.finish(0).map(|_| None) }
@@ -140,7 +141,8 @@ impl crash::Workload for Workload {
         }
         let config = Config { history: self.history, ..Config::default() };
         let threads = [1, 1, 1, 3][self.random.random_range(0..4)];
-        // On a copy first: the oracle must know what a start has found, also if the power goes before that start ends.
+        // Recover a copy first: the oracle must know the recovered state even if the power fails during the real
+        // recovery.
         let copy = disk.copy();
         copy.set_capacity(u64::MAX);
         let (engine, report) = open_with(config.clone(), &copy, options(self.policy), 0, threads).unwrap();
@@ -184,8 +186,8 @@ impl crash::Workload for Workload {
 
 #[test]
 fn all_databases_survive_every_crash() {
-    let told = sweep("images of several databases", "KVD_CRASH_IMAGES", scaled(4_000), crash::workload::<Workload>);
-    println!("{}", told.unwrap_or_else(|what| panic!("{what}")));
+    let summary = sweep("images of several databases", "KVD_CRASH_IMAGES", scaled(4_000), crash::workload::<Workload>);
+    println!("{}", summary.unwrap_or_else(|what| panic!("{what}")));
 }
 
 #[test]

@@ -1,5 +1,6 @@
-//! Evicting stores on disks that lose power: a key that was found missing stays missing until someone sets it again, and what
-//! comes back is what the journal holds. One thread, and `fsync always`, so that what a reader was shown is promised to stay.
+//! Tests eviction on disks that lose power. A key that a reader found missing must stay missing until it is set again,
+//! and recovery must restore what the journal contains. The tests use one thread and `fsync always`, so everything that
+//! a reader saw is durable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::durable::life::{options, replica};
 
 const KEYS: u64 = 24;
 
-/// Some ten of the values fit.
+/// A memory limit that holds about ten values.
 const MEMORY_BYTES: u64 = 16 << 10;
 const VALUE_BYTES: usize = 1_200;
 
@@ -27,17 +28,18 @@ const VALUE_BYTES: usize = 1_200;
 struct Evicting {
     random: SmallRng,
     steps: usize,
-    /// Names the next value: each is written once.
+    /// The counter that makes every written value unique.
     next: u64,
-    /// What a reader may be shown of each key: what it was shown last, and what was written since.
+    /// The values that a read of each key may return: the last value read, and those written since.
     possible: BTreeMap<u64, Possible>,
 }
 
 #[derive(Clone, Default)]
 struct Possible {
-    /// None before anything was set.
+    /// The result of the last read, or `None` if the key was missing.
     seen: Option<u64>,
-    /// By position of the commit; all ones for one whose outcome is not known.
+    /// The values written since the last read, with their revisions. The revision is `u64::MAX` if the outcome is
+    /// unknown.
     written: Vec<(Revision, u64)>,
 }
 
@@ -56,7 +58,7 @@ fn read(engine: &Engine, worker: &mut Worker, number: u64) -> Option<u64> {
 }
 
 impl Evicting {
-    /// A reader is shown a key. Missing is always possible: it may have been evicted.
+    /// Reads a key and checks the result. A missing key is always allowed, because it may have been evicted.
     fn look(&mut self, engine: &Engine, worker: &mut Worker, number: u64) -> Result<(), Ended> {
         let found = read(engine, worker, number);
         let visible = engine.revision();
@@ -84,7 +86,7 @@ impl Evicting {
         match result {
             Ok(_) | Err(Error::DiskFull { .. }) => Ok(()),
             Err(_) if disk.is_dead() || disk.has_failed() => Err(Ended::Dead),
-            Err(error) => Err(Ended::Broken(format!("a write that fits is refused: {error}"))),
+            Err(error) => Err(Ended::Broken(format!("a write that fits was rejected: {error}"))),
         }
     }
 }
@@ -107,7 +109,7 @@ impl crash::Workload for Evicting {
         let dead = |error: kvd_journal::Error| match error {
             _ if disk.is_dead() || disk.has_failed() => Ended::Dead,
             kvd_journal::Error::DiskFull { .. } => Ended::Full,
-            error => Ended::Broken(format!("a start fails: {error}")),
+            error => Ended::Broken(format!("recovery failed: {error}")),
         };
         let (_, state) = replica(disk, options).map_err(dead)?;
         let engine = open(disk, options).map_err(dead)?;
@@ -132,7 +134,7 @@ impl crash::Workload for Evicting {
                     engine.maintain(&mut worker);
                 }
             }
-            // Without what a start has replayed and the next write frees.
+            // Exclude memory retired during replay, which the next write frees.
             let totals = engine.stats().totals;
             let used = totals.memory_bytes() - totals.retired_bytes;
             if used > 2 * MEMORY_BYTES {
@@ -151,27 +153,27 @@ impl crash::Workload for Evicting {
 }
 
 #[test]
-fn what_was_found_evicted_stays_so_in_every_crash() {
-    let told = sweep("images of a store that evicts", "KVD_CRASH_IMAGES", scaled(2_000), crash::workload::<Evicting>);
-    println!("{}", told.unwrap_or_else(|what| panic!("{what}")));
+fn observed_evictions_survive_every_crash() {
+    let summary = sweep("images of a store that evicts", "KVD_CRASH_IMAGES", scaled(2_000), crash::workload::<Evicting>);
+    println!("{}", summary.unwrap_or_else(|what| panic!("{what}")));
 }
 
 #[test]
-fn an_eviction_that_the_journal_does_not_know_of_is_found() {
+fn detects_eviction_missing_from_the_journal() {
     inject(Some(Fault::EvictionNotJournalled));
-    let found = crash::explore::<Evicting>(1, 50_000).expect_err("the mistake is found");
-    // What was evicted is back: it is seen, or counted, or it does not fit.
-    let shows = ["after it was found", "and the journal has", "are allowed"];
+    let found = crash::explore::<Evicting>(1, 50_000).expect_err("the injected bug must be detected");
+    // An evicted key that reappears is either read, counted, or exceeds the memory limit.
+    let shows = ["after it was found", "and the journal has", "bytes of memory, but the limit is"];
     assert!(shows.iter().any(|text| found.contains(text)), "{found}");
 }
 
 #[test]
-fn a_full_store_on_disk_takes_every_write_and_keeps_what_fits() {
+fn full_durable_store_accepts_every_write_by_evicting() {
     let disk = SimDisk::new();
     let engine = open(&disk, Options { segment_bytes: 64 << 10, ..options(Policy::Always) }).unwrap();
     let mut worker = engine.worker();
     for number in 0..500_u64 {
-        // Nobody else brings commits to the disk, so that evicted versions could go: the writer does.
+        // There is no flusher thread, so the writer must flush commits itself before evicted versions can be freed.
         let set = Set::new(key(number), vec![7; VALUE_BYTES]);
         engine.execute(&mut worker, &Command::Set(set)).unwrap();
         let totals = engine.stats().totals;

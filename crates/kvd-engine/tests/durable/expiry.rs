@@ -1,6 +1,8 @@
-//! Times to live where somebody sets the system clock, before, while and after the store runs, by hours and by years, in both
-//! directions. A moment comes when the system clock says so; a duration passes however the clock is set; and what a start finds
-//! on disk goes by the system clock as it was when the last sync was reported.
+//! Tests TTLs while the system clock is stepped forwards and backwards by hours or years, before, during and after a
+//! run.
+//!
+//! An absolute expiry time follows the system clock. A relative TTL elapses regardless of clock changes. After a
+//! restart, expiry times use the system clock as of the last reported fsync.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,16 +24,16 @@ const KEYS: u8 = 6;
 const HOUR_MS: u64 = 3_600_000;
 const YEAR_MS: u64 = 365 * 24 * HOUR_MS;
 
-/// By so much, in ms, a time to live may be wrong on disk.
+/// The maximum allowed error of an expiry time on disk, in milliseconds.
 const WRONG_MS_MAX: u64 = 1_000;
 
 #[derive(Clone, Copy, Debug)]
 enum Write {
     Set(u8, Lifetime),
-    /// Keeps the expiry, if there is something.
+    /// Appends to a key, keeping its expiry if the key exists.
     Append(u8),
     Expire(u8, Lifetime),
-    /// The second gets what the first has.
+    /// Copies the first key to the second.
     Copy(u8, u8),
 }
 
@@ -41,7 +43,7 @@ enum Lifetime {
     Forever,
     Keep,
     For(u64),
-    /// The system clock is to go on by so much, or by less than nothing.
+    /// An absolute expiry time, as an offset in milliseconds from the system clock. May be negative.
     Until(i64),
 }
 
@@ -49,14 +51,14 @@ enum Lifetime {
 enum Step {
     Alone(Write),
     Together(Vec<Write>),
-    /// Time passes.
+    /// Advances time by this many milliseconds.
     Pass(u64),
-    /// Somebody sets the system clock, by so much.
+    /// Steps the system clock by this many milliseconds.
     Set(i64),
     Sweep,
     Flush,
     Snapshot,
-    /// A stop in order or a crash, and a start when the system clock has gone on by so much, or was set back.
+    /// A clean shutdown or a crash, followed by a start with the system clock moved by `wall_by_ms`.
     Restart {
         is_crash: bool,
         wall_by_ms: i64,
@@ -64,7 +66,7 @@ enum Step {
     },
 }
 
-/// When each key that is stored goes.
+/// The expiry of each stored key.
 type Ends = BTreeMap<u8, Option<Expiry>>;
 
 fn key(number: u8) -> Key<'static> {
@@ -95,7 +97,7 @@ fn command(write: Write, now: Now) -> Command<'static> {
     }
 }
 
-/// The store as it should be.
+/// The expected state of the store.
 struct Model {
     ends: Ends,
     now: Now,
@@ -123,7 +125,7 @@ impl Model {
             Write::Expire(number, lifetime) => {
                 let Some(before) = self.alive(number) else { return };
                 self.ends.insert(number, end(lifetime, Some(before)));
-                // One that has passed removes the key at once.
+                // An expiry time in the past deletes the key immediately.
                 if self.alive(number).is_none() {
                     self.ends.remove(&number);
                 }
@@ -136,7 +138,7 @@ impl Model {
         }
     }
 
-    /// What files have: every expiry by the system clock as it stands now.
+    /// Returns the expiries as they are stored on disk: converted to the current system clock.
     fn on_disk(&self) -> Ends {
         let by_wall = |end: &Option<Expiry>| end.map(|expiry| Expiry::Wall(self.now.wall_ms_at(expiry)));
         self.ends.iter().map(|(number, end)| (*number, by_wall(end))).collect()
@@ -223,7 +225,7 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
             Step::Set(by_ms) => {
                 model.now.offset_ms += by_ms;
                 engine.tick_to(model.now);
-                // So near, both clocks say the same.
+                // The engine treats offsets this close as equal.
                 prop_assert!(engine.now().offset_ms.abs_diff(model.now.offset_ms) < 2);
                 model.now = engine.now();
             }
@@ -238,7 +240,12 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
                 let reported = engine.revision();
                 engine.flush(model.now.elapsed_ms).unwrap();
                 if engine.has_outdated_times() {
-                    prop_assert_eq!(engine.revision(), reported, "no sync is reported before the disk is right");
+                    prop_assert_eq!(
+                        engine.revision(),
+                        reported,
+                        "an fsync must not be reported while expiry times \
+                         on disk are outdated"
+                    );
                     snapshot(&engine, &mut worker, model.now);
                 }
                 prop_assert_eq!(engine.revision(), engine.stats().revision);
@@ -246,7 +253,7 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
                     engine.close();
                     engine.finish(model.now.elapsed_ms).unwrap();
                 }
-                // The directory is in use as long as they are there.
+                // The engine and its worker keep the directory locked.
                 drop((worker, engine));
                 disk = disk.after_power_cut(7);
                 let on_disk = model.on_disk();
@@ -263,14 +270,15 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
                     };
                     let wrong_ms = at_ms.abs_diff(wanted);
                     prop_assert!(wrong_ms <= WRONG_MS_MAX, "{number} goes at {at_ms}, and should at {wanted}");
-                    // Within that, what was found counts.
+                    // Within that tolerance, the model adopts the recovered expiry.
                     model.ends.extend(found.map(|end| (number, end)));
                 }
             }
         }
         for number in 0..KEYS {
             let found = stored_expiry(&engine, &mut worker, number);
-            // Readers' time stands still while a commit waits for the disk, and so does what they see.
+            // Reader time does not advance while a commit waits for fsync, so compare only when all commits are
+            // visible.
             if engine.revision() == engine.stats().revision {
                 prop_assert_eq!(found, model.alive(number), "key {} at {:?}", number, model.now);
             }
@@ -288,23 +296,23 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(scaled(512)))]
 
     #[test]
-    fn keys_go_when_they_should_however_the_clock_is_set(steps in vec(step(), 1..60)) {
+    fn keys_expire_on_time_despite_clock_changes(steps in vec(step(), 1..60)) {
         run(steps)?;
     }
 }
 
 #[test]
-fn durations_that_stay_wrong_on_disk_are_found() {
+fn detects_uncorrected_expiry_times_on_disk() {
     inject(Some(Fault::DurationsNotCorrected));
     let mut runner =
         TestRunner::new(ProptestConfig { cases: 2_000, failure_persistence: None, ..ProptestConfig::default() });
-    let found = runner.run(&vec(step(), 1..60), run).expect_err("the mistake is found").to_string();
-    assert!(found.contains("and should at"), "it shows itself otherwise: {found}");
+    let found = runner.run(&vec(step(), 1..60), run).expect_err("the injected bug must be detected").to_string();
+    assert!(found.contains("and should at"), "unexpected symptom: {found}");
 }
 
-/// Readers' time moves with what they see.
+/// Reader time advances together with the visible revision.
 #[test]
-fn a_key_that_gets_more_time_just_before_its_end_is_never_missing() {
+fn key_renewed_just_before_expiry_is_never_missing() {
     let visibility = kvd_engine::Visibility::WhenDurable;
     let engine = Engine::open(Config { visibility, journal: true, ..Config::default() });
     let mut worker = engine.worker();
@@ -326,7 +334,7 @@ fn a_key_that_gets_more_time_just_before_its_end_is_never_missing() {
 }
 
 #[test]
-fn after_the_clock_was_set_neither_readers_nor_watches_see_a_commit_before_a_snapshot() {
+fn commits_after_a_clock_change_stay_invisible_until_a_snapshot() {
     let disk = SimDisk::new();
     let model = Model { ends: Ends::new(), now: Now::at(10 * YEAR_MS), default_ttl_ms: None };
     let (engine, mut worker) = open(&disk, &model);

@@ -1,5 +1,5 @@
-//! A disk that fails or is full while a store is in use: what is refused, what is of unknown outcome, what goes on, and that
-//! a full disk recovers by itself.
+//! Tests a disk that fails or fills up under a running store: which writes are rejected, which have an unknown outcome,
+//! what keeps working, and that the store resumes once space is freed.
 
 use std::io::ErrorKind;
 use std::pin::pin;
@@ -29,26 +29,27 @@ fn holds(engine: &Engine, worker: &mut Worker, name: &str) -> bool {
     engine.get_with(worker, name.as_bytes(), |found| found.is_some())
 }
 
-/// Counts how often it is woken.
+/// A waker that counts its wake-ups.
 #[derive(Default)]
 struct Woken(AtomicUsize);
 
 impl Wake for Woken {
     fn wake(self: Arc<Self>) {
-        self.0.fetch_add(1, Ordering::Relaxed); // only one thread looks
+        self.0.fetch_add(1, Ordering::Relaxed); // only one thread accesses the counter
     }
 }
 
-/// The flusher as it is told to be: it wakes for commits, and when a round says that the next one is due.
+/// Simulates a flusher that follows the contract: it runs after each commit, and at the time that the previous flush
+/// returned.
 #[test]
-fn an_interval_is_the_longest_that_a_commit_waits_for_the_disk() {
+fn commits_are_synced_within_the_fsync_interval() {
     let disk = SimDisk::new();
     let (engine, _) = open(&disk, options(Policy::Interval(1000)), 1).unwrap();
     let mut worker = engine.worker();
     let mut due_ms = None;
     let mut waiting = Vec::new();
     for now_ms in 1..20_000 {
-        // Few, so that after each sync some come too early for the next.
+        // Write rarely, so that some commits arrive soon after an fsync and must wait for the next one.
         if now_ms % 883 == 0 {
             waiting.push((now_ms, set(&engine, &mut worker, "a", 1).unwrap()));
         } else if due_ms != Some(now_ms) {
@@ -63,13 +64,13 @@ fn an_interval_is_the_longest_that_a_commit_waits_for_the_disk() {
 }
 
 #[test]
-fn an_answer_waits_for_the_disk_and_is_woken() {
+fn response_waits_for_fsync_and_is_woken() {
     let disk = SimDisk::new();
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     let mut worker = engine.worker();
     let revision = set(&engine, &mut worker, "a", 1).unwrap();
     assert_eq!(worker.position().revision(), revision);
-    assert!(!holds(&engine, &mut worker, "a"), "it is not on disk");
+    assert!(!holds(&engine, &mut worker, "a"), "the write is not durable yet");
     let woken = Arc::new(Woken::default());
     let waker = Waker::from(Arc::clone(&woken));
     let mut context = Context::from_waker(&waker);
@@ -81,15 +82,15 @@ fn an_answer_waits_for_the_disk_and_is_woken() {
     }
     drop(given_up);
     assert_eq!(engine.flush(1).unwrap().commits, 1);
-    assert_eq!(woken.0.load(Ordering::Relaxed), 1, "once, and nobody who has gone"); // as above
+    assert_eq!(woken.0.load(Ordering::Relaxed), 1, "only the remaining waiter is woken, and only once"); // only one thread accesses the counter
     assert_eq!(answer.as_mut().poll(&mut context), Poll::Ready(Ok(())));
     assert_eq!(engine.wait(revision.into()), Ok(()));
     assert!(holds(&engine, &mut worker, "a"));
-    assert_eq!(worker.position().revision(), revision, "a get that shows a value changes nothing here");
+    assert_eq!(worker.position().revision(), revision, "a successful get does not change the position");
 }
 
 #[test]
-fn reads_wait_for_nothing_and_refusals_do() {
+fn rejected_writes_wait_for_fsync_but_reads_do_not() {
     let disk = SimDisk::new();
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     let mut worker = engine.worker();
@@ -107,7 +108,7 @@ fn reads_wait_for_nothing_and_refusals_do() {
 }
 
 #[test]
-fn after_a_failed_sync_nothing_is_taken_and_reads_go_on() {
+fn failed_fsync_rejects_writes_but_serves_reads() {
     for call in [Call::Sync, Call::Write] {
         let disk = SimDisk::new();
         let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
@@ -119,25 +120,25 @@ fn after_a_failed_sync_nothing_is_taken_and_reads_go_on() {
         assert!(matches!(engine.flush(2), Err(JournalError::Io { .. })));
         assert_eq!(engine.wait(unknown.into()), Err(Error::OutcomeUnknown));
         assert_eq!(set(&engine, &mut worker, "c", 1), Err(Error::JournalFailed));
-        assert_eq!(worker.position().revision(), Revision(0), "a refusal that looked at nothing");
+        assert_eq!(worker.position().revision(), Revision(0), "the rejection does not depend on any data");
         let clear = engine.execute(&mut worker, &Command::Clear);
         assert_eq!(clear, Err(Error::JournalFailed));
         assert!(holds(&engine, &mut worker, "a"));
-        assert!(!holds(&engine, &mut worker, "b"), "readers don't see what may be lost");
+        assert!(!holds(&engine, &mut worker, "b"), "readers must not see writes that can be lost");
         assert!(engine.durability().unwrap().failure.is_some());
-        assert!(engine.flush(3).is_err() && engine.mark(3).is_err(), "nothing is tried again");
+        assert!(engine.flush(3).is_err() && engine.mark(3).is_err(), "the fsync must not be retried");
         engine.close();
-        assert!(engine.finish(4).is_err(), "that is no stop in order");
+        assert!(engine.finish(4).is_err(), "the shutdown must not count as clean");
         drop((engine, worker));
         disk.restart();
         let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
         assert!(holds(&engine, &mut engine.worker(), "a"));
-        assert!(!holds(&engine, &mut engine.worker(), "c"), "it was refused");
+        assert!(!holds(&engine, &mut engine.worker(), "c"), "the write was rejected");
     }
 }
 
 #[test]
-fn readers_who_see_what_may_be_lost_are_found() {
+fn detects_readers_seeing_writes_that_can_be_lost() {
     let sees_it = || {
         let disk = SimDisk::new();
         let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
@@ -149,12 +150,12 @@ fn readers_who_see_what_may_be_lost_are_found() {
     };
     assert!(!sees_it());
     inject(Some(Fault::FailureShowsAll));
-    assert!(sees_it(), "the mistake is found");
+    assert!(sees_it(), "the injected bug must be detected");
 }
 
 #[test]
-fn after_a_failed_sync_of_the_directory_by_a_snapshot_nothing_is_taken() {
-    // The snapshot's name; all names, before the second one's purge.
+fn failed_directory_fsync_during_a_snapshot_rejects_writes() {
+    // Fail the fsync of the first snapshot's name, or the directory fsync before the second snapshot's purge.
     for nth in [0, 2] {
         let disk = SimDisk::new();
         let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
@@ -176,17 +177,17 @@ fn after_a_failed_sync_of_the_directory_by_a_snapshot_nothing_is_taken() {
         assert!(engine.durability().unwrap().failure.is_some_and(|cause| cause.contains("durable")));
         assert_eq!(set(&engine, &mut worker, "after", 1), Err(Error::JournalFailed));
         assert!(snapshot(&mut worker).is_err());
-        assert!(holds(&engine, &mut worker, "before"), "reads go on");
+        assert!(holds(&engine, &mut worker, "before"), "reads must still work");
     }
 }
 
 #[test]
-fn a_panic_of_who_writes_the_journal_is_a_failure_like_any_other() {
+fn panic_in_the_journal_writer_fails_the_journal() {
     let is_due = Arc::new(AtomicBool::new(false));
     let due = Arc::clone(&is_due);
     let meanwhile = Arc::new(move || {
-        let is_due = due.load(Ordering::Relaxed); // one thread at a time
-        assert!(!is_due, "as if there were a mistake");
+        let is_due = due.load(Ordering::Relaxed); // the threads run one after another
+        assert!(!is_due, "simulated bug");
     });
     let busy = Busy { disk: SimDisk::new(), meanwhile };
     let (engine, _) =
@@ -195,24 +196,24 @@ fn a_panic_of_who_writes_the_journal_is_a_failure_like_any_other() {
     set(&engine, &mut worker, "a", 1).unwrap();
     engine.flush(1).unwrap();
     let unknown = set(&engine, &mut worker, "b", 1).unwrap();
-    is_due.store(true, Ordering::Relaxed); // one thread at a time
+    is_due.store(true, Ordering::Relaxed); // the threads run one after another
     let beside = engine.clone();
     std::thread::spawn(move || beside.flush(2)).join().unwrap_err();
-    is_due.store(false, Ordering::Relaxed); // as above
+    is_due.store(false, Ordering::Relaxed); // the threads run one after another
     assert_eq!(engine.wait(unknown.into()), Err(Error::OutcomeUnknown));
     assert_eq!(set(&engine, &mut worker, "c", 1), Err(Error::JournalFailed));
     assert!(holds(&engine, &mut worker, "a") && !holds(&engine, &mut worker, "b"));
     assert!(engine.durability().unwrap().failure.is_some());
     engine.close();
-    assert!(engine.finish(3).is_err(), "that is no stop in order");
+    assert!(engine.finish(3).is_err(), "the shutdown must not count as clean");
     drop((engine, worker));
     let (engine, _) = open(&busy.disk, options(Policy::Always), 1).unwrap();
     assert!(holds(&engine, &mut engine.worker(), "a"));
 }
 
 #[test]
-fn a_snapshot_leaves_a_damaged_journal_behind() {
-    // In a record, and in the header, which is read to see what may go.
+fn snapshot_supersedes_a_damaged_segment() {
+    // Damage a record, or the header, which the purge reads to decide what it can delete.
     for damage in [5000..5001, 0..1] {
         let disk = SimDisk::new();
         let options = kvd_journal::Options { segment_bytes: 1 << 20, ..options(Policy::Always) };
@@ -225,7 +226,7 @@ fn a_snapshot_leaves_a_damaged_journal_behind() {
         };
         assert_eq!(snapshot("before").damaged, []);
         let damaged = disk.names().into_iter().rfind(|name| name.ends_with(".journal")).unwrap();
-        disk.spoil(&damaged, damage);
+        disk.make_unreadable(&damaged, damage);
         let purged = snapshot("at once");
         assert!(purged.damaged.iter().any(|(file, _)| *file == damaged), "{purged:?}");
         let killed = disk.fork();
@@ -237,7 +238,7 @@ fn a_snapshot_leaves_a_damaged_journal_behind() {
 }
 
 #[test]
-fn a_snapshot_takes_the_place_of_what_someone_has_removed() {
+fn snapshot_replaces_externally_deleted_files() {
     let files = |disk: &SimDisk, suffix: &str| {
         disk.names().into_iter().filter(|name| name.ends_with(suffix)).collect::<Vec<_>>()
     };
@@ -277,7 +278,7 @@ fn a_snapshot_takes_the_place_of_what_someone_has_removed() {
 }
 
 #[test]
-fn a_journal_that_is_removed_is_missed_also_where_nothing_is_written() {
+fn deleted_segment_is_detected_without_writes() {
     for policy in [Policy::Always, Policy::Off] {
         let disk = SimDisk::new();
         let (engine, _) = open(&disk, options(policy), 1).unwrap();
@@ -285,13 +286,13 @@ fn a_journal_that_is_removed_is_missed_also_where_nothing_is_written() {
         engine.mark(1).unwrap();
         engine.mark(2).unwrap();
         disk.names().iter().for_each(|name| disk.remove(name).unwrap());
-        assert!(engine.lost_file().is_none(), "there is nothing yet");
-        assert_eq!(disk.names().len(), 1, "it goes on in another one");
+        assert!(engine.lost_file().is_none(), "the store has no data yet");
+        assert_eq!(disk.names().len(), 1, "the journal continues in a new segment");
     }
 }
 
 #[test]
-fn nothing_is_durable_behind_a_removed_journal_until_a_snapshot_is() {
+fn writes_after_a_deleted_segment_are_not_durable_until_a_snapshot() {
     let disk = SimDisk::new();
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     let mut worker = engine.worker();
@@ -303,7 +304,7 @@ fn nothing_is_durable_behind_a_removed_journal_until_a_snapshot_is() {
     for name in ["during", "after"] {
         set(&engine, &mut worker, name, 1).unwrap();
         engine.flush(2).unwrap();
-        assert!(!holds(&engine, &mut worker, name), "a start would not find it");
+        assert!(!holds(&engine, &mut worker, name), "recovery would not find this write");
         assert!(open(&disk.fork(), options(Policy::Always), 1).is_err());
     }
     assert!(schedule.is_due(&engine, 1_000));
@@ -319,7 +320,7 @@ fn nothing_is_durable_behind_a_removed_journal_until_a_snapshot_is() {
 }
 
 #[test]
-fn a_full_disk_refuses_takes_deletes_and_recovers_by_itself() {
+fn full_disk_rejects_writes_accepts_deletes_and_recovers() {
     for policy in [Policy::Always, Policy::Interval(1)] {
         let disk = SimDisk::new();
         let (engine, _) = open(&disk, options(policy), 1).unwrap();
@@ -335,7 +336,7 @@ fn a_full_disk_refuses_takes_deletes_and_recovers_by_itself() {
         assert!(matches!(refused, Error::DiskFull { .. }), "{refused}");
         assert!(count > 5 && engine.durability().unwrap().is_full);
         assert!(matches!(set(&engine, &mut worker, "refused", 1000), Err(Error::DiskFull { .. })));
-        engine.execute(&mut worker, &Command::Delete(Delete::new(key("a")))).expect("there is room kept for it");
+        engine.execute(&mut worker, &Command::Delete(Delete::new(key("a")))).expect("space is reserved for deletes");
         engine.flush(5).unwrap();
         assert!(!holds(&engine, &mut worker, "a") && !holds(&engine, &mut worker, "refused"));
         disk.set_capacity(u64::MAX);
@@ -352,15 +353,15 @@ fn a_full_disk_refuses_takes_deletes_and_recovers_by_itself() {
 }
 
 #[test]
-fn a_write_that_the_disk_has_no_space_for_is_of_unknown_outcome_until_there_is() {
+fn unwritten_commit_has_an_unknown_outcome_until_space_is_freed() {
     let disk = SimDisk::new();
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     let mut worker = engine.worker();
-    let under_way = set(&engine, &mut worker, "under way", 1).unwrap();
+    let under_way = set(&engine, &mut worker, "in flight", 1).unwrap();
     disk.fail(Call::Write, 0, ErrorKind::StorageFull);
     engine.flush(1).unwrap();
-    assert_eq!(engine.wait(under_way.into()), Err(Error::OutcomeUnknown), "nobody is left waiting");
-    assert!(!holds(&engine, &mut worker, "under way"));
+    assert_eq!(engine.wait(under_way.into()), Err(Error::OutcomeUnknown), "waiters must be released");
+    assert!(!holds(&engine, &mut worker, "in flight"));
     assert!(matches!(set(&engine, &mut worker, "refused", 1), Err(Error::DiskFull { .. })));
     let durability = engine.durability().unwrap();
     assert!(durability.is_full && matches!(durability.pause, Some(Pause::Unwritten(_))), "{durability:?}");
@@ -374,27 +375,27 @@ fn a_write_that_the_disk_has_no_space_for_is_of_unknown_outcome_until_there_is()
 }
 
 #[test]
-fn the_reason_for_an_unknown_outcome_is_known_before_the_client_is_told() {
+fn pause_reason_is_set_before_waiters_are_woken() {
     struct Asks(Engine, AtomicBool);
     impl Wake for Asks {
         fn wake(self: Arc<Self>) {
             let is_known = matches!(self.0.durability().unwrap().pause, Some(Pause::Unwritten(_)));
-            self.1.store(is_known, Ordering::Relaxed); // one thread stores and loads
+            self.1.store(is_known, Ordering::Relaxed); // only one thread accesses the flag
         }
     }
     let disk = SimDisk::new();
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
-    let under_way = set(&engine, &mut engine.worker(), "under way", 1).unwrap();
+    let under_way = set(&engine, &mut engine.worker(), "in flight", 1).unwrap();
     let asks = Arc::new(Asks(engine.clone(), AtomicBool::new(false)));
     let (waker, reached) = (Waker::from(Arc::clone(&asks)), pin!(engine.reached(under_way.into())));
     assert!(reached.poll(&mut Context::from_waker(&waker)).is_pending());
     disk.fail(Call::Write, 0, ErrorKind::StorageFull);
     engine.flush(1).unwrap();
-    assert!(asks.1.load(Ordering::Relaxed)); // as above
+    assert!(asks.1.load(Ordering::Relaxed)); // only one thread accesses the flag
 }
 
 #[test]
-fn a_shortage_of_open_files_refuses_and_is_over_with_the_next_write() {
+fn running_out_of_file_descriptors_rejects_writes_temporarily() {
     let disk = SimDisk::new();
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     let mut worker = engine.worker();
@@ -410,7 +411,7 @@ fn a_shortage_of_open_files_refuses_and_is_over_with_the_next_write() {
 }
 
 #[test]
-fn a_start_without_room_can_be_read_and_takes_writes_when_there_is_some() {
+fn start_on_a_full_disk_serves_reads_and_accepts_writes_once_space_is_freed() {
     let disk = SimDisk::new();
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     set(&engine, &mut engine.worker(), "before", 1).unwrap();
@@ -423,7 +424,7 @@ fn a_start_without_room_can_be_read_and_takes_writes_when_there_is_some() {
     assert!(holds(&engine, &mut worker, "before"));
     assert!(matches!(engine.durability().unwrap().pause, Some(Pause::Space(_))));
     assert!(matches!(set(&engine, &mut worker, "refused", 1), Err(Error::DiskFull { .. })));
-    // Some room for others is none for a snapshot: the disk does not know its revision.
+    // A little free space is not enough for a snapshot, because the journal has not recorded the current revision yet.
     disk.set_capacity(disk.used() + 4096);
     let refused = schedule.take_snapshot(&engine, &mut worker, &|| true, &|| 0).unwrap_err();
     assert!(matches!(refused, JournalError::DiskFull { .. }), "{refused}");
@@ -441,11 +442,11 @@ fn a_start_without_room_can_be_read_and_takes_writes_when_there_is_some() {
 }
 
 #[test]
-fn a_commit_larger_than_the_journal_takes_is_refused_by_its_size() {
+fn commit_above_the_journal_size_limit_is_rejected() {
     let disk = SimDisk::new();
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     let mut worker = engine.worker();
-    // One value, many times: it is never copied.
+    // All keys share one buffer, so the value is never copied.
     let value = bytes::Bytes::from(vec![0; 60 << 20]);
     let set = |number: usize| Set::new(Key::new(format!("{number}").into_bytes()).unwrap(), value.clone());
     let sets = (0..40).map(set).collect();
@@ -455,7 +456,7 @@ fn a_commit_larger_than_the_journal_takes_is_refused_by_its_size() {
 }
 
 #[test]
-fn a_large_commit_finds_room_beside_small_ones() {
+fn large_and_small_commits_can_alternate() {
     let disk = SimDisk::new();
     let (engine, _) = open(&disk, options(Policy::Interval(100)), 1).unwrap();
     let mut worker = engine.worker();
@@ -474,7 +475,7 @@ fn a_large_commit_finds_room_beside_small_ones() {
 }
 
 #[test]
-fn a_store_that_was_only_read_since_its_start_can_be_read_on_a_full_disk() {
+fn idle_store_can_restart_on_a_full_disk_and_serve_reads() {
     let disk = SimDisk::new();
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     set(&engine, &mut engine.worker(), "a", 1).unwrap();
@@ -483,7 +484,7 @@ fn a_store_that_was_only_read_since_its_start_can_be_read_on_a_full_disk() {
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     engine.mark(1).unwrap();
     drop(engine);
-    // Others have taken the room that the segment gives back, too.
+    // Other processes have also used the space that the segment releases.
     disk.set_capacity(0);
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     assert_eq!(engine.stats().totals.keys, 1);

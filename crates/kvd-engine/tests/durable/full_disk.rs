@@ -1,5 +1,6 @@
-//! A small disk is not left full of what was overwritten: with room for some times the data it takes writes for ever, refused for
-//! a few looks at the schedule at most; and one that is full of data takes writes again once keys are deleted.
+//! Tests that obsolete data does not fill a small disk. A disk a few times larger than the data must accept writes
+//! indefinitely, with only brief rejections. A disk that is full of live data must accept writes again after keys are
+//! deleted.
 
 use std::cell::Cell;
 use std::io::ErrorKind;
@@ -17,39 +18,39 @@ use rand::{RngExt, SeedableRng};
 
 use crate::durable::life::{key, open_with, options};
 
-/// Looks at the schedule, a second apart, while writes are refused.
-const LOOKS_MAX: usize = 5;
+/// The maximum number of snapshot schedule checks, one per second, during which a write may be rejected.
+const RETRIES_MAX: usize = 5;
 
-/// A store with a schedule of snapshots.
-struct Small {
+/// A store on a small disk, with its snapshot schedule.
+struct SmallDiskStore {
     engine: Engine,
     worker: Worker,
     schedule: Schedule,
     now_ms: u64,
 }
 
-impl Small {
-    fn new(disk: &SimDisk, history: usize, segment_bytes: u64, policy: Policy) -> Small {
+impl SmallDiskStore {
+    fn new(disk: &SimDisk, history: usize, segment_bytes: u64, policy: Policy) -> SmallDiskStore {
         let config = Config { history, ..Config::default() };
         let (engine, _) = open_with(config, disk, Options { segment_bytes, ..options(policy) }, 0, 1).unwrap();
         let schedule = Schedule::new(1 << 30, Duration::from_secs(3600), 0);
-        Small { worker: engine.worker(), engine, schedule, now_ms: 0 }
+        SmallDiskStore { worker: engine.worker(), engine, schedule, now_ms: 0 }
     }
 
-    /// What the threads of a server do in a second.
-    fn look(&mut self) {
+    /// Simulates one second of the server's background work: flushing, and taking a snapshot if one is due.
+    fn tick(&mut self) {
         self.now_ms += 1000;
         self.engine.flush(0).unwrap();
         if self.schedule.is_due(&self.engine, self.now_ms) {
             let clock = Cell::new(self.now_ms);
             let now_ms = || clock.replace(clock.get() + 50);
-            // One that does not fit now may fit at the next look.
+            // A snapshot that does not fit now may fit at the next check.
             let _ = self.schedule.take_snapshot(&self.engine, &mut self.worker, &|| true, &now_ms);
         }
         self.engine.flush(0).unwrap();
     }
 
-    fn told(&self, disk: &SimDisk) -> String {
+    fn describe(&self, disk: &SimDisk) -> String {
         let (segments, others): (Vec<_>, Vec<_>) = disk
             .names()
             .into_iter()
@@ -60,12 +61,13 @@ impl Small {
         format!("{count} segments of {bytes} bytes, {others:?}, {free} bytes left, {durability:?}")
     }
 
-    /// Writes, however often it is refused. Returns how many looks that took; none when it was too many.
-    fn insist(&mut self, command: &Command<'_>) -> Option<usize> {
-        for looks in 0..=LOOKS_MAX {
+    /// Retries a write while the disk is full. Returns the number of schedule checks needed, or `None` after
+    /// `RETRIES_MAX`.
+    fn write_with_retries(&mut self, command: &Command<'_>) -> Option<usize> {
+        for looks in 0..=RETRIES_MAX {
             match self.engine.execute(&mut self.worker, command) {
                 Ok(_) => return Some(looks),
-                Err(Error::DiskFull { .. }) => self.look(),
+                Err(Error::DiskFull { .. }) => self.tick(),
                 Err(error) => panic!("{error}"),
             }
         }
@@ -77,7 +79,7 @@ fn set(number: usize, len: usize) -> Command<'static> {
     Command::Set(Set::new(key(&format!("key{number}")), vec![7; len]))
 }
 
-/// Older versions that are kept of each key: mostly none.
+/// Picks the number of older versions to keep per key, which is often zero.
 fn history(random: &mut SmallRng) -> usize {
     [0, 0, 1, 5][random.random_range(0..4)]
 }
@@ -91,31 +93,31 @@ fn overwrite(seed: u64) -> Result<u64, String> {
     let disk = SimDisk::new();
     let capacity = 4 * data + (2 << 20);
     disk.set_capacity(capacity);
-    let mut store = Small::new(&disk, history, segment_bytes, policy);
+    let mut store = SmallDiskStore::new(&disk, history, segment_bytes, policy);
     let writes = 4 * capacity / len as u64;
     for number in 0..writes {
         let command = set(random.random_range(0..count), len);
-        store.insist(&command).ok_or_else(|| {
-            format!("write {number} of {count} keys, {len} bytes each, is refused: {}", store.told(&disk))
+        store.write_with_retries(&command).ok_or_else(|| {
+            format!("write {number} of {count} keys, {len} bytes each, was rejected: {}", store.describe(&disk))
         })?;
         if random.random_range(0..20) == 0 {
-            store.look();
+            store.tick();
         }
     }
     Ok(writes)
 }
 
 #[test]
-fn nothing_is_seen_of_commits_that_the_disk_takes_in_part() {
+fn partially_written_commits_are_not_visible() {
     let disk = SimDisk::new();
-    let mut store = Small::new(&disk, 0, 64 << 20, Policy::Always);
+    let mut store = SmallDiskStore::new(&disk, 0, 64 << 20, Policy::Always);
     let mut watch = store.engine.watch(None).unwrap();
     let both =
         |len: usize| Command::MultiSet { sets: ["x", "y"].map(|name| Set::new(key(name), vec![7; len])).to_vec() };
     let mut execute = |command: &Command<'_>| store.engine.execute(&mut store.worker, command).unwrap();
     execute(&both(1));
     store.engine.flush(0).unwrap();
-    // Each of them is written by itself.
+    // These commits are large enough to be written separately.
     execute(&both(3 << 20));
     execute(&Command::Set(Set::new(key("x"), vec![7; 6 << 20])));
     disk.fail(Call::Write, 1, ErrorKind::StorageFull);
@@ -137,65 +139,67 @@ fn nothing_is_seen_of_commits_that_the_disk_takes_in_part() {
 }
 
 #[test]
-fn a_full_disk_is_left_alone_where_nothing_changes() {
+fn idle_store_does_not_rewrite_a_full_disk() {
     let disk = SimDisk::new();
     disk.set_capacity(10 << 20);
-    let mut store = Small::new(&disk, 0, 64 << 20, Policy::Always);
-    let count = (0..).take_while(|number| store.insist(&set(*number, 50_000)).is_some()).count();
-    (0..20).for_each(|_| store.look());
+    let mut store = SmallDiskStore::new(&disk, 0, 64 << 20, Policy::Always);
+    let count = (0..).take_while(|number| store.write_with_retries(&set(*number, 50_000)).is_some()).count();
+    (0..20).for_each(|_| store.tick());
     let files = disk.names();
-    (0..1000).for_each(|_| store.look());
+    (0..1000).for_each(|_| store.tick());
     assert_eq!(disk.names(), files, "{count} keys");
 }
 
 #[test]
-fn a_disk_with_room_for_some_times_the_data_takes_writes_for_ever() {
-    let told = sweep("writes to small disks", "KVD_SMALL_DISK_WRITES", scaled(15_000), overwrite);
-    println!("{}", told.unwrap_or_else(|what| panic!("{what}")));
+fn disk_a_few_times_the_data_size_accepts_writes_indefinitely() {
+    let summary = sweep("writes to small disks", "KVD_SMALL_DISK_WRITES", scaled(15_000), overwrite);
+    println!("{}", summary.unwrap_or_else(|what| panic!("{what}")));
 }
 
-/// New keys until the disk is full for good. Then someone else makes room, or keys are deleted; where these are remembered, all
-/// are cleared.
+/// Adds keys until the disk stays full, then enlarges the disk or deletes keys, and checks that writes succeed again.
+/// With history enabled it also clears the store, because deleted versions are retained.
 fn fill_and_delete(seed: u64) -> Result<u64, String> {
     let mut random = SmallRng::seed_from_u64(seed);
     let (len, segment_bytes) = (random.random_range(1 << 10..100 << 10), 1 << random.random_range(12..27));
     let disk = SimDisk::new();
     disk.set_capacity(random.random_range(2 << 20..16 << 20));
     let history = history(&mut random);
-    let mut store = Small::new(&disk, history, segment_bytes, Policy::Interval(100));
+    let mut store = SmallDiskStore::new(&disk, history, segment_bytes, Policy::Interval(100));
     let mut count = 0;
-    while store.insist(&set(count, len)).is_some() {
+    while store.write_with_retries(&set(count, len)).is_some() {
         count += 1;
     }
     if random.random() {
         disk.set_capacity((2 << 20) + 4 * (count * len * (history + 1)) as u64);
         store
-            .insist(&set(0, len))
-            .ok_or_else(|| format!("full of {count} keys, with more room: {}", store.told(&disk)))?;
+            .write_with_retries(&set(0, len))
+            .ok_or_else(|| format!("full of {count} keys, after adding disk space: {}", store.describe(&disk)))?;
         return Ok(count as u64);
     }
-    // What is left must not keep the disk full either.
+    // The remaining keys must be few enough not to keep the disk full.
     let deleted = random.random_range(count / 2..=count);
     for number in 0..deleted {
         let delete = Command::Delete(Delete::new(key(&format!("key{number}"))));
         store
-            .insist(&delete)
-            .ok_or_else(|| format!("delete {number} of {deleted} is refused: {}", store.told(&disk)))?;
+            .write_with_retries(&delete)
+            .ok_or_else(|| format!("delete {number} of {deleted} was rejected: {}", store.describe(&disk)))?;
         if random.random_range(0..20) == 0 {
-            store.look();
+            store.tick();
         }
     }
     if history > 0 {
-        store.insist(&Command::Clear).ok_or_else(|| format!("a clear is refused: {}", store.told(&disk)))?;
+        store
+            .write_with_retries(&Command::Clear)
+            .ok_or_else(|| format!("the clear was rejected: {}", store.describe(&disk)))?;
     }
     store
-        .insist(&set(0, len))
-        .ok_or_else(|| format!("full of {count} keys, {deleted} of them deleted: {}", store.told(&disk)))?;
+        .write_with_retries(&set(0, len))
+        .ok_or_else(|| format!("full of {count} keys, {deleted} of them deleted: {}", store.describe(&disk)))?;
     Ok(count as u64)
 }
 
 #[test]
-fn a_disk_that_is_full_of_data_takes_deletes_and_then_writes() {
-    let told = sweep("keys on full disks", "KVD_SMALL_DISK_WRITES", scaled(10_000), fill_and_delete);
-    println!("{}", told.unwrap_or_else(|what| panic!("{what}")));
+fn disk_full_of_data_accepts_deletes_and_then_writes() {
+    let summary = sweep("keys on full disks", "KVD_SMALL_DISK_WRITES", scaled(10_000), fill_and_delete);
+    println!("{}", summary.unwrap_or_else(|what| panic!("{what}")));
 }

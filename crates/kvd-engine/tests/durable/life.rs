@@ -1,6 +1,7 @@
-//! One life of a store, from its start until the power goes or it stops: commands, time, sweeps, transactions, rounds of the
-//! flusher and snapshots in any order, on one thread, with someone who watches. Each answer is told to the oracle when the store
-//! says that it may leave.
+//! The crash-test workload: one run of a store, from recovery until a power cut or shutdown.
+//!
+//! It executes commands, clock ticks, expiry sweeps, transactions, flushes and snapshots in random order on one thread,
+//! with a watch attached. Each response is reported to the oracle once the store allows it to be sent.
 
 mod past;
 mod snapshot;
@@ -12,7 +13,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, Watch, Worker};
 use kvd_journal::{Error as JournalError, Options, Policy, Recovery, Report};
-use kvd_testkit::chronicle::Chronicle;
+use kvd_testkit::chronicle::HistoryModel;
 use kvd_testkit::crash::{self, Ended};
 use kvd_testkit::disk::{Geometry, SimDisk};
 use kvd_testkit::durability::{Oracle, Replica, State, Version};
@@ -22,11 +23,12 @@ use rand::{RngExt, SeedableRng};
 
 use crate::durable::model::{Expected, Model, is_alive};
 
-/// The first few are used most, so that they meet; all of them are some buckets of one segment.
+/// The keys in use. The first few are hot, so that operations conflict. All keys fit in a few buckets of one index
+/// segment.
 pub(crate) const KEYS: [&str; 21] =
     ["", "a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l", "m", "n", "o", "p", "q", "r", "s", "t"];
 
-/// How many are used most.
+/// The number of hot keys.
 const HOT_KEYS: usize = 6;
 
 pub(crate) fn key(name: &str) -> Key<'static> {
@@ -37,32 +39,32 @@ pub(crate) fn options(policy: Policy) -> Options {
     Options { epoch: Epoch(0xe90c_0001), entropy: 0x0123_4567_89ab_cdef, segment_bytes: 4096, policy }
 }
 
-/// What a workload is like, drawn from its seed.
+/// The parameters of a workload, derived from its seed.
 #[derive(Clone)]
 pub(crate) struct Workload {
     options: Options,
     geometry: Geometry,
     random: SmallRng,
     steps: usize,
-    /// The store's time when each commit was made, of all lives.
+    /// The store's time at each commit, across all restarts.
     times: BTreeMap<Revision, u64>,
-    /// Older versions kept of each key, in every life.
+    /// The number of older versions kept per key, which is the same after every restart.
     history: usize,
-    /// All commits of all lives that survived.
-    chronicle: Chronicle,
+    /// All commits that have survived, across all restarts.
+    chronicle: HistoryModel,
 }
 
-/// What was learnt is a broken promise, with these words.
+/// Reports a violated guarantee with the given message.
 fn broken<T>(what: String) -> Result<T, Ended> {
     Err(Ended::Broken(what))
 }
 
-/// A store in use.
-struct Life<'w> {
+/// One run of a store between two restarts.
+struct StoreRun<'w> {
     random: &'w mut SmallRng,
     times: &'w mut BTreeMap<Revision, u64>,
     history: usize,
-    chronicle: &'w mut Chronicle,
+    chronicle: &'w mut HistoryModel,
     disk: &'w SimDisk,
     oracle: &'w mut Oracle,
     policy: Policy,
@@ -71,11 +73,11 @@ struct Life<'w> {
     watch: Watch,
     model: Model,
     now_ms: u64,
-    /// Answers: when they may leave, and the revision that they tell of.
+    /// Pending responses: the revision that must be visible before each is sent, and the revision that it reveals.
     answers: Vec<(Revision, Revision)>,
 }
 
-/// What a directory holds, by the rule of replay and nothing else.
+/// Replays a directory into a plain map, independently of the engine.
 pub(crate) fn replica(disk: &SimDisk, options: Options) -> Result<(Report, State), JournalError> {
     let mut replica = Replica::default();
     let replayed = Recovery::open(Arc::new(disk.fork()), options)?.load(&mut replica)?;
@@ -96,7 +98,7 @@ pub(crate) fn open_with(
     Engine::recover(config, Arc::new(disk.clone()), options, now_ms, threads, &|_| {})
 }
 
-/// Whether the store holds exactly this, sizes included, for readers at `now_ms`.
+/// Checks that the store's contents and size totals match `state` for a reader at `now_ms`.
 pub(crate) fn compare(engine: &Engine, worker: &mut Worker, state: &State, now_ms: u64) -> Result<(), String> {
     let totals = engine.stats().totals;
     let keys = state.keys().map(|key| key.len() as u64);
@@ -118,7 +120,7 @@ pub(crate) fn compare(engine: &Engine, worker: &mut Worker, state: &State, now_m
 
 fn get(engine: &Engine, worker: &mut Worker, key: &Key<'_>) -> Option<Version> {
     let Ok(Reply::Got { entry, .. }) = engine.execute(worker, &Command::Get { key: key.borrow() }) else {
-        panic!("a get is not refused");
+        panic!("the get failed");
     };
     let version = |entry: Entry| {
         let Entry { value, content_type, expiry, revision } = entry;
@@ -138,7 +140,7 @@ impl crash::Workload for Workload {
         let options = Options { entropy: random.random(), ..options(policy) };
         let steps = random.random_range(5..40);
         let history = [0, 0, 1, 3][random.random_range(0..4)];
-        let (times, chronicle) = (BTreeMap::new(), Chronicle::default());
+        let (times, chronicle) = (BTreeMap::new(), HistoryModel::default());
         Workload { options, geometry: Geometry { page, sector }, random, steps, times, history, chronicle }
     }
 
@@ -152,41 +154,41 @@ impl crash::Workload for Workload {
             _ if disk.is_dead() || disk.has_failed() => Ended::Dead,
             error => Ended::Broken(format!("{what}: {error}")),
         };
-        let (report, state) = replica(disk, self.options).map_err(|error| ended("recovery refuses", error))?;
+        let (report, state) = replica(disk, self.options).map_err(|error| ended("recovery failed", error))?;
         if !report.snapshots_damaged.is_empty() {
             return broken(format!("snapshots are damaged: {:?}", report.snapshots_damaged));
         }
         oracle.recovered(report.last, &state).map_err(Ended::Broken)?;
         let config = Config { history: self.history, ..Config::default() };
         let threads = [1, 1, 1, 3][self.random.random_range(0..4)];
-        // The system clock stands where it stood.
+        // Restart with the system clock at its last value.
         let now_ms = report.now_ms.max(self.times.get(&report.last).copied().unwrap_or_default());
-        let (engine, found) =
-            open_with(config, disk, self.options, now_ms, threads).map_err(|error| ended("the start fails", error))?;
+        let (engine, found) = open_with(config, disk, self.options, now_ms, threads)
+            .map_err(|error| ended("the engine failed to start", error))?;
         if found != report {
-            return broken(format!("a start finds {found:?}, not {report:?}"));
+            return broken(format!("the engine recovered {found:?}, expected {report:?}"));
         }
         let last = engine.stats().revision;
         if engine.durability().expect("it has a journal").durable < last {
-            // The disk has no room for a journal. Readers see what was found.
+            // The disk has no space for a new segment. Readers see the recovered data, so it counts as acknowledged.
             oracle.acknowledged(report.last);
             if self.random.random() {
                 return Err(Ended::Full);
             }
             disk.set_capacity(u64::MAX);
-            engine.flush(0).map_err(|error| ended("a late begin fails", error))?;
+            engine.flush(0).map_err(|error| ended("the delayed journal start failed", error))?;
         }
         oracle.resumed(last).map_err(Ended::Broken)?;
         let mut worker = engine.worker();
         compare(&engine, &mut worker, &state, now_ms).map_err(Ended::Broken)?;
-        // A start that a crash has ended may have gone on after what it found.
+        // An earlier start that crashed may already have skipped revisions.
         report.jumps.iter().for_each(|jump| self.chronicle.resume(jump.from, jump.to));
         self.chronicle.resume(report.last, last);
         if self.history > 0 {
             past::compare_past(&engine, &mut worker, &self.chronicle, past::depth(self.history), last)
                 .map_err(Ended::Broken)?;
         }
-        let mut life = Life {
+        let mut life = StoreRun {
             random: &mut self.random,
             times: &mut self.times,
             history: self.history,
@@ -194,7 +196,7 @@ impl crash::Workload for Workload {
             disk,
             oracle,
             policy: self.options.policy,
-            watch: engine.watch(None).expect("the next commit is to come"),
+            watch: engine.watch(None).expect("watching from the next commit succeeds"),
             engine,
             worker,
             model: Model::new(last, state),
@@ -208,7 +210,7 @@ impl crash::Workload for Workload {
         }
         for _ in 0..self.steps {
             let stepped = life.step();
-            // Also when the power went: what is to be seen now could be seen a moment before.
+            // Check the watch even after a power cut: whatever is visible now was also visible just before the cut.
             life.watch()?;
             stepped?;
             life.answer();
@@ -221,7 +223,7 @@ impl crash::Workload for Workload {
     }
 }
 
-impl Life<'_> {
+impl StoreRun<'_> {
     fn step(&mut self) -> Result<(), Ended> {
         match self.random.random_range(0..100) {
             0..45 => self.write()?,
@@ -241,7 +243,7 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// Answers leave that may.
+    /// Reports to the oracle the responses that may now be sent.
     fn answer(&mut self) {
         if self.policy == Policy::Always {
             let visible = self.engine.revision();
@@ -275,7 +277,7 @@ impl Life<'_> {
 
     fn run(&mut self, command: &Command<'static>) -> Result<(), Ended> {
         let expected = self.model.expect(command, self.now_ms);
-        let told = self.model.told(command);
+        let told = self.model.revealed_revision(command);
         let result = self.engine.execute(&mut self.worker, command);
         let revision = match &result {
             Ok(
@@ -287,7 +289,7 @@ impl Life<'_> {
                 | Reply::Transaction { revision, .. }
                 | Reply::Cleared { revision, .. },
             ) => *revision,
-            Ok(other) => panic!("{other:?} answers no write"),
+            Ok(other) => panic!("unexpected reply to a write: {other:?}"),
             Err(Error::PreconditionFailed { .. } | Error::OperationFailed { .. }) => Revision(0),
             Err(error) => return self.refused(error),
         };
@@ -297,7 +299,7 @@ impl Life<'_> {
             Expected::Effects(effects) if result.is_ok() => {
                 return self.committed(revision, effects);
             }
-            _ => return broken(format!("{command:?} is answered by {result:?}")),
+            _ => return broken(format!("unexpected result for {command:?}: {result:?}")),
         }
         self.answers.push((self.worker.position().revision(), told));
         Ok(())
@@ -309,7 +311,7 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// A commit that nobody is told of.
+    /// Records a commit without queueing a response for it.
     fn note(&mut self, revision: Revision, effects: Vec<Effect<'static>>) -> Result<(), Ended> {
         if revision.0 != self.model.last().0 + 1 {
             return broken(format!("a commit has revision {revision} after {}", self.model.last()));
@@ -321,12 +323,12 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// A write that had no condition that could refuse it.
+    /// Handles an error from a write that no condition could have rejected.
     fn refused(&self, error: &Error) -> Result<(), Ended> {
         match error {
             Error::JournalFailed if self.disk.is_dead() || self.disk.has_failed() => Err(Ended::Dead),
             Error::DiskFull { .. } if self.engine.durability().expect("it has a journal").is_full => Ok(()),
-            error => broken(format!("a write is refused: {error}")),
+            error => broken(format!("a write was rejected: {error}")),
         }
     }
 
@@ -340,22 +342,22 @@ impl Life<'_> {
             return match () {
                 () if self.disk.is_dead() || self.disk.has_failed() => Err(Ended::Dead),
                 () if effects.is_empty() || full => Ok(()),
-                () => broken("the sweep leaves what has expired".to_owned()),
+                () => broken("the sweep did not remove expired keys".to_owned()),
             };
         }
         self.committed(last, effects)
     }
 
-    /// A transaction that reads one key and writes another, alone.
+    /// Runs an uncontended transaction that reads one key and writes another.
     fn update(&mut self) -> Result<(), Ended> {
         let (read, set) = (self.key(), Set { condition: Condition::Always, ..self.set() });
-        let mut update = self.engine.update().expect("few are open");
+        let mut update = self.engine.update().expect("few transactions are open");
         let begun = update.revision();
         self.answers.push((update.position().revision(), begun));
-        let found = update.get(&self.engine, &mut self.worker, &read).expect("no memory is short");
+        let found = update.get(&self.engine, &mut self.worker, &read).expect("there is no memory limit");
         let expected = self.model.alive(read.as_bytes(), self.now_ms);
         if begun != self.model.last() || found.map(|entry| entry.revision) != expected.map(|version| version.revision) {
-            return broken(format!("an update at {begun} reads {read:?} otherwise"));
+            return broken(format!("an update at {begun} read the wrong version of {read:?}"));
         }
         update.set(set.clone()).expect("it is small");
         let Expected::Effects(effects) = self.model.expect(&Command::Set(set), self.now_ms) else {
@@ -367,17 +369,17 @@ impl Life<'_> {
         }
     }
 
-    /// A read shows the state that is visible, and leaves at once.
+    /// Checks that a read returns the visible state. Its response is sent immediately.
     fn read(&mut self) -> Result<(), Ended> {
         let key = self.key();
         let found = get(&self.engine, &mut self.worker, &key);
         let visible = self.engine.revision();
         let Some(state) = self.model.at(visible) else {
-            return broken(format!("readers see revision {visible}, which was never given"));
+            return broken(format!("readers see revision {visible}, which was never assigned"));
         };
         let now_ms = self.engine.readers_now().wall_ms();
         if now_ms > self.now_ms || visible == self.model.last() && now_ms < self.now_ms {
-            return broken(format!("readers judge by {now_ms} at {}", self.now_ms));
+            return broken(format!("reader time is {now_ms} at {}", self.now_ms));
         }
         let expected = state.get(key.as_bytes()).filter(|version| is_alive(version, now_ms));
         if found.as_ref() != expected {
@@ -389,10 +391,10 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// Who watches sees each commit once, in order; and what it has seen, a reader has.
+    /// Checks that the watch sees each commit once and in order. A commit delivered to a watch counts as acknowledged.
     fn watch(&mut self) -> Result<(), Ended> {
         while let Poll::Ready(commits) = self.watch.poll_commits(&mut Context::from_waker(Waker::noop()), 3) {
-            for commit in commits.expect("far more is kept than is written here") {
+            for commit in commits.expect("the change feed retains more than this test writes") {
                 let (revision, place) = (commit.revision(), self.watch.place());
                 if revision.0 != place.0 + 1 || self.model.at(revision).is_none() {
                     return broken(format!("commit {revision} is shown after {place}"));
@@ -410,7 +412,7 @@ impl Life<'_> {
         self.unless_dead(self.engine.flush(self.now_ms))
     }
 
-    /// A failure is final, unless it was a snapshot's alone; either way reads go on, and the life ends.
+    /// Ends the run on any error, and reports a violation unless the disk has failed or lost power.
     fn unless_dead<T>(&self, result: Result<T, JournalError>) -> Result<(), Ended> {
         match result {
             Ok(_) => Ok(()),
@@ -425,7 +427,7 @@ impl Life<'_> {
             self.unless_dead(self.engine.finish(self.now_ms))?;
             self.answer();
             if !self.answers.is_empty() && self.policy == Policy::Always {
-                return broken("answers wait after a stop in order".to_owned());
+                return broken("responses are still pending after a clean shutdown".to_owned());
             }
         }
         Ok(())

@@ -1,6 +1,5 @@
-//! What a start loads: the same store from one thread and from several, clears among the commits; that of the older snapshot
-//! where the newest is damaged; an index that was made for more keys than came shrinks like any other; and no more than the
-//! memory that is allowed.
+//! Tests loading at startup: the result is the same for any number of threads, a damaged snapshot falls back to the
+//! previous one, an oversized index shrinks, and the memory limit is enforced.
 
 use std::sync::Arc;
 
@@ -26,7 +25,6 @@ fn set(engine: &Engine, number: u64, value: Vec<u8>) {
     run(engine, Command::Set(Set::new(numbered(number), value)));
 }
 
-/// Makes a snapshot.
 fn snapshot(engine: &Engine) {
     let mut worker = engine.worker();
     let mut run = engine.begin_snapshot(&mut worker).unwrap().unwrap();
@@ -34,13 +32,13 @@ fn snapshot(engine: &Engine) {
     run.finish(1).unwrap();
 }
 
-/// Ends the engine in order.
+/// Shuts the engine down cleanly.
 fn end(engine: &Engine) {
     engine.close();
     engine.finish(1).unwrap();
 }
 
-/// Whether the store has exactly these keys, with their values and revisions.
+/// Asserts that the store has exactly the keys, values and revisions in `state`.
 fn is(engine: &Engine, state: &State) {
     let totals = engine.stats().totals;
     let bytes = state.values().map(|version| version.value.len() as u64).sum::<u64>();
@@ -55,7 +53,7 @@ fn is(engine: &Engine, state: &State) {
 }
 
 #[test]
-fn several_threads_load_what_one_does() {
+fn parallel_load_matches_single_threaded_load() {
     let disk = SimDisk::new();
     let options = kvd_journal::Options { segment_bytes: 1 << 20, ..options(Policy::Off) };
     let (engine, _) = open(&disk, options, 1).unwrap();
@@ -88,7 +86,7 @@ fn several_threads_load_what_one_does() {
 }
 
 #[test]
-fn behind_a_damaged_snapshot_is_the_store_of_the_older_one() {
+fn damaged_snapshot_falls_back_to_the_previous_one() {
     let disk = SimDisk::new();
     let options = kvd_journal::Options { segment_bytes: 8 << 20, ..options(Policy::Off) };
     let (engine, _) = open(&disk, options, 1).unwrap();
@@ -113,11 +111,11 @@ fn behind_a_damaged_snapshot_is_the_store_of_the_older_one() {
     }
 }
 
-/// Writes one byte of a record's body in a snapshot, and its checksums anew.
+/// Overwrites one byte of a snapshot record's body and recomputes its checksums.
 fn forge(file: &mut [u8], record: usize, at: usize, byte: u8) {
     file[record + 48 + at] = byte;
     let number = |at: usize| u32::from_le_bytes(file[at..at + 4].try_into().unwrap());
-    // Epoch, R0 and secret stand in the header as in the salt.
+    // The header stores the epoch, the starting revision (R0) and the secret in the same layout as the checksum salt.
     let salt = crc32c::crc32c_append(crc32c::crc32c(&file[12..28]), &(record as u64).to_le_bytes());
     let body = record + 48..record + 48 + (number(record + 8) as usize).next_multiple_of(8);
     let sum = crc32c::crc32c_append(salt, &file[body]);
@@ -127,7 +125,7 @@ fn forge(file: &mut [u8], record: usize, at: usize, byte: u8) {
 }
 
 #[test]
-fn a_snapshot_whose_tail_can_not_be_read_is_damaged_though_its_checksums_are_right() {
+fn snapshot_with_valid_checksums_but_a_malformed_tail_is_damaged() {
     let disk = SimDisk::new();
     let (engine, _) = open(&disk, options(Policy::Off), 1).unwrap();
     let mut worker = engine.worker();
@@ -149,8 +147,8 @@ fn a_snapshot_whose_tail_can_not_be_read_is_damaged_though_its_checksums_are_rig
         }
     };
     inspect(&disk, &newest, &mut look).unwrap();
-    // The kind of its first effect.
-    forge(&mut bytes, tail.expect("a commit came meanwhile"), 16, 9);
+    // Corrupt the type byte of the first effect.
+    forge(&mut bytes, tail.expect("a commit was made during the snapshot"), 16, 9);
     disk.put(&newest, bytes);
     for threads in [1, 3] {
         let (engine, report) = open(&disk.fork(), options(Policy::Off), threads).unwrap();
@@ -161,7 +159,7 @@ fn a_snapshot_whose_tail_can_not_be_read_is_damaged_though_its_checksums_are_rig
 }
 
 #[test]
-fn an_index_that_was_made_for_more_keys_shrinks() {
+fn presized_index_shrinks_when_keys_are_deleted() {
     const KEYS: u64 = 20_000;
     let disk = SimDisk::new();
     let options = kvd_journal::Options { segment_bytes: 4 << 20, ..options(Policy::Off) };
@@ -180,7 +178,7 @@ fn an_index_that_was_made_for_more_keys_shrinks() {
 }
 
 #[test]
-fn more_than_the_memory_that_is_allowed_stops_the_start() {
+fn start_fails_if_the_data_exceeds_the_memory_limit() {
     let disk = SimDisk::new();
     let options = kvd_journal::Options { segment_bytes: 4 << 20, ..options(Policy::Off) };
     let open = |disk: &SimDisk, memory_bytes_max, threads| {
@@ -191,7 +189,7 @@ fn more_than_the_memory_that_is_allowed_stops_the_start() {
     (0..2_000).for_each(|number| set(&engine, number, vec![1; 1_000]));
     engine.flush(1).unwrap();
     let totals = engine.stats().totals;
-    // Commits kept for watches are not loaded.
+    // Commits retained for watches are not loaded.
     let used = totals.memory_bytes() - totals.watch_bytes;
     let journal_alone = disk.fork();
     snapshot(&engine);
@@ -199,7 +197,7 @@ fn more_than_the_memory_that_is_allowed_stops_the_start() {
     for (disk, is_told_before) in [(&disk, true), (&journal_alone, false)] {
         let names = disk.names();
         for threads in [1, 3] {
-            // As it was when it was full; a little less; much less.
+            // The data loads with a limit equal to its earlier usage, but not with lower limits.
             assert_eq!(open(&disk.fork(), used, threads).unwrap().0.stats().totals.keys, 2_000);
             for max in [used / 2, used / 10] {
                 let refused = disk.fork();
@@ -215,7 +213,7 @@ fn more_than_the_memory_that_is_allowed_stops_the_start() {
 }
 
 #[test]
-fn a_full_store_whose_keys_change_during_its_snapshot_comes_back() {
+fn full_store_recovers_from_a_snapshot_taken_during_heavy_eviction() {
     for (value_bytes, keys, buckets) in [(100, 6_000, 48), (4 << 10, 250, 1)] {
         let disk = SimDisk::new();
         let options = kvd_journal::Options { segment_bytes: 4 << 20, ..options(Policy::Off) };
@@ -228,7 +226,7 @@ fn a_full_store_whose_keys_change_during_its_snapshot_comes_back() {
         (0..keys).for_each(|number| set(&engine, number, vec![1; value_bytes]));
         let mut worker = engine.worker();
         let mut run = engine.begin_snapshot(&mut worker).unwrap().unwrap();
-        // Everything is another key several times over while it walks.
+        // Eviction replaces all keys several times while the snapshot scans the index.
         let mut next = keys;
         while run.advance(&mut worker, buckets).unwrap() {
             (0..keys / 10).for_each(|number| set(&engine, next + number, vec![2; value_bytes]));
@@ -246,7 +244,7 @@ fn a_full_store_whose_keys_change_during_its_snapshot_comes_back() {
 }
 
 #[test]
-fn a_closed_journal_says_so() {
+fn closed_journal_returns_a_closed_error() {
     let disk = SimDisk::new();
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     set(&engine, 1, vec![1]);
@@ -255,7 +253,7 @@ fn a_closed_journal_says_so() {
     end(&engine);
     let after = [engine.flush(2).map(drop), engine.mark(2), engine.finish(2), run.finish(2).map(drop)];
     for result in after {
-        let error = result.expect_err("nothing is written any more");
+        let error = result.expect_err("a closed journal accepts no writes");
         assert_eq!(error.code(), "closed", "{error}");
     }
 }

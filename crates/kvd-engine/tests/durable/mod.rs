@@ -1,6 +1,8 @@
-//! A whole store on a disk that loses power, fails and fills up: what was answered is there afterwards, what was refused is not,
-//! nothing has a hole, no revision is given twice, no read or refusal tells of what is lost, and the sizes are exact. Each
-//! mistake that can be planted where the store meets its disk breaks one of these promises.
+//! Tests the engine and its journal on a disk that loses power, fails and fills up.
+//!
+//! Acknowledged writes must survive and rejected writes must not appear. Recovery must leave no gaps, no revision may
+//! be assigned twice, no response may reveal a write that is later lost, and size totals must be exact. Each injected
+//! durability bug violates one of these guarantees.
 
 mod crash;
 mod databases;
@@ -8,10 +10,10 @@ mod eviction;
 mod expiry;
 mod failures;
 mod full_disk;
+mod injected_bugs;
 mod life;
 mod load;
 mod model;
 mod past;
-mod planted;
 mod read_your_writes;
 mod start;

@@ -1,26 +1,25 @@
-//! What the store should hold, as simple as can be: a map for each revision. Knows what commands mean; nothing of how they are
-//! carried out.
+//! A reference model of the store that keeps one plain map per revision.
 
 use std::collections::BTreeMap;
 
 use kvd_testkit::durability::{State, Version};
 use kvd_types::*;
 
-/// All revisions of one life, newest last.
+/// The states of one run of the store.
 pub(crate) struct Model {
-    /// Beginning with what was recovered.
+    /// The state at each revision, oldest first, starting with the recovered state.
     states: Vec<(Revision, State)>,
-    /// The newest commit that each key was changed by, its absence included.
+    /// The revision that last wrote or deleted each key.
     changed: BTreeMap<Vec<u8>, Revision>,
-    /// The newest clear, or what the life began with.
+    /// The revision of the last clear, or the recovered revision if there was none.
     all_changed: Revision,
 }
 
-/// What a command is to do.
+/// The expected outcome of a command.
 pub(crate) enum Expected {
-    /// A condition does not hold.
+    /// The command is rejected because a condition fails.
     Refused,
-    /// A commit with these effects; without any, none.
+    /// The command commits these effects. If there are none, it makes no commit.
     Effects(Vec<Effect<'static>>),
 }
 
@@ -30,21 +29,21 @@ impl Model {
     }
 
     pub(crate) fn last(&self) -> Revision {
-        self.states.last().expect("it begins with one").0
+        self.states.last().expect("the recovered state is always present").0
     }
 
     pub(crate) fn newest(&self) -> &State {
-        &self.states.last().expect("it begins with one").1
+        &self.states.last().expect("the recovered state is always present").1
     }
 
-    /// The state that readers see whose newest commit is `revision`.
+    /// Returns the state that a reader at `revision` sees.
     pub(crate) fn at(&self, revision: Revision) -> Option<&State> {
         let at = self.states.binary_search_by_key(&revision, |(revision, _)| *revision).ok()?;
         Some(&self.states[at].1)
     }
 
-    /// What an answer tells of that was judged by the newest version of these keys.
-    pub(crate) fn told(&self, command: &Command<'_>) -> Revision {
+    /// Returns the newest revision that a response to `command` reveals.
+    pub(crate) fn revealed_revision(&self, command: &Command<'_>) -> Revision {
         let of = |key: &Key<'_>| self.changed.get(key.as_bytes()).copied().unwrap_or_default().max(self.all_changed);
         match command {
             Command::Set(set) => of(&set.key),
@@ -59,7 +58,7 @@ impl Model {
         }
     }
 
-    /// What a write is to do at this time.
+    /// Returns the expected outcome of a write at time `now_ms`.
     pub(crate) fn expect(&self, command: &Command<'_>, now_ms: u64) -> Expected {
         let mut effects = Vec::new();
         match command {
@@ -81,12 +80,12 @@ impl Model {
             Command::Transfer(transfer) => self.transfer(transfer, now_ms, &mut effects),
             Command::Transaction(transaction) => return self.expect_transaction(transaction, now_ms),
             Command::Clear => effects.push(Effect::Clear(kvd_types::Database::ZERO)),
-            _ => panic!("no write"),
+            _ => panic!("not a write command"),
         }
         Expected::Effects(effects)
     }
 
-    /// One command after the other on a state of its own; what differs in the end is the commit.
+    /// Runs the transaction's commands in order on a scratch copy, and returns their net effects.
     fn expect_transaction(&self, transaction: &Transaction<'_>, now_ms: u64) -> Expected {
         let holds = transaction.checks.iter().all(|check| self.holds(&check.key, &check.condition, now_ms));
         let branch = if holds { Some(&transaction.commands) } else { transaction.otherwise.as_ref() };
@@ -107,7 +106,7 @@ impl Model {
         Expected::Effects(last.into_iter().filter(differs).map(|(_, effect)| effect).collect())
     }
 
-    /// The sweep removes what has expired, all at once: the store is one segment.
+    /// Returns the effects of a sweep. The store has one index segment, so a single commit removes all expired keys.
     pub(crate) fn expect_sweep(&self, now_ms: u64) -> Vec<Effect<'static>> {
         let expired = self.newest().iter().filter(|(_, version)| !is_alive(version, now_ms));
         let delete = |key: &Vec<u8>| Effect::Delete { key: Key::new(key.clone()).unwrap(), reason: Reason::Expired };
@@ -152,7 +151,7 @@ impl Model {
     }
 
     fn append(&self, modify: &Modify<'_>, now_ms: u64) -> Option<Effect<'static>> {
-        let Rule::Append { bytes } = &modify.rule else { panic!("another rule is not used here") };
+        let Rule::Append { bytes } = &modify.rule else { panic!("the model supports only append") };
         let alive = self.alive(modify.key.as_bytes(), now_ms);
         let old = alive.map_or(&b""[..], |version| &version.value);
         let key = modify.key.borrow().into_owned();
@@ -164,7 +163,7 @@ impl Model {
         })
     }
 
-    /// Any target is replaced.
+    /// Adds the effects of a rename or copy, which always replaces the destination.
     fn transfer(&self, transfer: &Transfer<'_>, now_ms: u64, effects: &mut Vec<Effect<'static>>) {
         let (from, to) = (transfer.from.borrow().into_owned(), transfer.to.borrow().into_owned());
         let Some(source) = self.alive(from.as_bytes(), now_ms).filter(|_| from != to) else { return };
@@ -175,7 +174,7 @@ impl Model {
         }
     }
 
-    /// Whether its condition holds.
+    /// Adds the effect of a set. Returns whether its condition holds.
     fn put(&self, set: &Set<'_>, now_ms: u64, effects: &mut Vec<Effect<'static>>) -> bool {
         let alive = self.alive(set.key.as_bytes(), now_ms);
         let holds = self.holds(&set.key, &set.condition, now_ms);

@@ -1,6 +1,5 @@
-//! The past after a start: what each key had, at each revision, is what it was before, by whatever road it comes back: the
-//! journal alone, a snapshot that was made under load with its tail, several threads, a kill; and with other settings than
-//! before.
+//! Tests that key history survives a restart: from the journal alone, from a snapshot taken under load, with several
+//! loader threads, after a crash, and with changed history settings.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +12,7 @@ use kvd_types::*;
 
 use crate::durable::life::{KEYS, key, open_with, options};
 
-/// A store with this history, in a directory.
+/// Opens a store on `disk` with the given history limits.
 fn start(disk: &SimDisk, history: usize, history_deleted_max: usize) -> (Engine, Worker) {
     let config = Config { history, history_deleted_max, ..Config::default() };
     let (engine, _) = open_with(config, disk, options(Policy::Always), 0, 2).unwrap();
@@ -50,10 +49,10 @@ fn versions(engine: &Engine, worker: &mut Worker, name: &Key<'_>) -> Vec<History
     }
 }
 
-/// A key's history, and what it had at each revision.
+/// A key's history, and the result of reading the key at each revision.
 type WholePast = (Vec<HistoryItem>, Vec<Result<Reply, Error>>);
 
-/// What all keys had at all revisions up to `newest`.
+/// Returns the history of every key and its value at each revision up to `newest`.
 fn all_past(engine: &Engine, worker: &mut Worker, newest: u64) -> Vec<WholePast> {
     let past = |name: &&str| {
         let at = |revision, worker: &mut Worker| {
@@ -66,7 +65,7 @@ fn all_past(engine: &Engine, worker: &mut Worker, newest: u64) -> Vec<WholePast>
 }
 
 #[test]
-fn what_was_answered_before_a_stop_or_a_kill_is_answered_after_it() {
+fn history_is_unchanged_after_a_shutdown_or_crash() {
     for has_snapshot in [false, true] {
         for is_killed in [false, true] {
             let disk = SimDisk::new();
@@ -78,7 +77,7 @@ fn what_was_answered_before_a_stop_or_a_kill_is_answered_after_it() {
                 }
             }
             engine.tick(9);
-            // Five deletions, of which two are remembered; one key is back.
+            // Delete five keys, of which only two deletions are retained. One key is set again below.
             for name in &KEYS[..5] {
                 delete(&engine, &mut worker, name);
             }
@@ -112,7 +111,7 @@ fn what_was_answered_before_a_stop_or_a_kill_is_answered_after_it() {
 }
 
 #[test]
-fn other_depths_count_from_a_start_on() {
+fn changed_history_depth_applies_after_a_restart() {
     let disk = SimDisk::new();
     let dropped = |revision| Err(Error::VersionDropped { revision: Revision(revision) });
     let at = |engine: &Engine, worker: &mut Worker, revision| {
@@ -131,27 +130,27 @@ fn other_depths_count_from_a_start_on() {
         set(&engine, &mut worker, "a", value);
     }
     assert_eq!(revisions(&engine, &mut worker), [5, 4, 3, 2]);
-    assert_eq!(at(&engine, &mut worker, 1), Ok(None), "it had none");
+    assert_eq!(at(&engine, &mut worker, 1), Ok(None), "the key did not exist yet");
     snapshot(&engine, &mut worker);
     stop(engine, worker);
-    // Less: what is too much is dropped, and that is known.
+    // A lower depth drops the excess versions, and reading them reports that they were dropped.
     let (engine, mut worker) = start(&disk, 1, 10);
     assert_eq!(revisions(&engine, &mut worker), [5, 4]);
     assert_eq!((at(&engine, &mut worker, 4), at(&engine, &mut worker, 3)), (Ok(Some(4)), dropped(3)));
     stop(engine, worker);
-    // More: as much as the snapshot has, which is from before.
+    // A higher depth restores all versions in the snapshot, which was taken before the depth was lowered.
     let (engine, mut worker) = start(&disk, 5, 10);
     assert_eq!(revisions(&engine, &mut worker), [5, 4, 3, 2]);
     set(&engine, &mut worker, "a", "6");
     assert_eq!((revisions(&engine, &mut worker), at(&engine, &mut worker, 1)), (vec![6, 5, 4, 3, 2], Ok(None)));
     stop(engine, worker);
-    // Off: no history, and no snapshot with one.
+    // With history off, none is loaded and the next snapshot contains none.
     let (engine, mut worker) = start(&disk, 0, 10);
     assert_eq!(at(&engine, &mut worker, 5), Err(Error::HistoryOff));
     set(&engine, &mut worker, "a", "7");
     snapshot(&engine, &mut worker);
     stop(engine, worker);
-    // On again: nothing is known of before.
+    // With history on again, earlier versions are unknown.
     let (engine, mut worker) = start(&disk, 5, 10);
     assert_eq!(revisions(&engine, &mut worker), [7]);
     assert_eq!(versions(&engine, &mut worker, &key("a"))[0].time_ms, None, "no time was kept");
@@ -164,7 +163,7 @@ fn other_depths_count_from_a_start_on() {
 }
 
 #[test]
-fn revisions_that_a_crash_passed_over_are_not_known() {
+fn revisions_skipped_after_a_crash_cannot_be_read() {
     let disk = SimDisk::new();
     let (engine, mut worker) = start(&disk, 1, 10);
     set(&engine, &mut worker, "a", "1");
@@ -182,7 +181,7 @@ fn revisions_that_a_crash_passed_over_are_not_known() {
             assert!(matches!(ask(&engine, revision), Ok(Reply::Got { entry: Some(_), .. })), "{revision}");
         }
         if has_snapshot {
-            // Twice, so that the journal from before is gone.
+            // Take two snapshots, so that the earlier journal is purged.
             for _ in 0..2 {
                 set(&engine, &mut worker, "b", "");
                 snapshot(&engine, &mut worker);
@@ -193,12 +192,12 @@ fn revisions_that_a_crash_passed_over_are_not_known() {
 }
 
 #[test]
-fn what_a_crash_passed_over_before_history_was_kept_is_not_known() {
+fn revisions_skipped_before_history_was_enabled_cannot_be_read() {
     let disk = SimDisk::new();
     let (engine, mut worker) = start(&disk, 0, 10);
     set(&engine, &mut worker, "a", "1");
     drop((engine, worker));
-    // So often that the journal from before is gone.
+    // Take enough snapshots to purge the earlier journal.
     for _ in 0..3 {
         let (engine, mut worker) = start(&disk, 0, 10);
         set(&engine, &mut worker, "b", "");
@@ -216,7 +215,7 @@ fn what_a_crash_passed_over_before_history_was_kept_is_not_known() {
         for revision in [1, jump + 4] {
             assert!(
                 matches!(ask(revision), Ok(Reply::Got { entry: Some(_), .. })),
-                "{revision} is its own, or the newest"
+                "{revision} is the key's own revision or the latest one"
             );
         }
         if has_snapshot {
@@ -227,7 +226,7 @@ fn what_a_crash_passed_over_before_history_was_kept_is_not_known() {
 }
 
 #[test]
-fn a_past_that_does_not_fit_into_memory_can_be_left_out() {
+fn loading_history_can_be_skipped_if_it_exceeds_memory() {
     let disk = SimDisk::new();
     let options = Options { segment_bytes: 1 << 20, ..options(Policy::Off) };
     let start = |disk: &SimDisk, history, history_loaded, threads| {
@@ -256,7 +255,7 @@ fn a_past_that_does_not_fit_into_memory_can_be_left_out() {
         let is_there = |found| matches!(found, Ok(Reply::Got { entry, .. }) if entry.is_some());
         assert!(is_there(ask(KEYS[1], 992)), "{:?}", ask(KEYS[1], 992).map(drop));
         assert!(!is_there(ask(KEYS[0], 1_001)));
-        // From here on it is kept.
+        // New versions are recorded from here on.
         set(&engine, &mut worker, KEYS[1], "new");
         assert_eq!(versions(&engine, &mut worker, &key(KEYS[1])).len(), 2);
         stop(engine, worker);
@@ -264,7 +263,7 @@ fn a_past_that_does_not_fit_into_memory_can_be_left_out() {
 }
 
 #[test]
-fn a_snapshot_under_load_and_its_journal_bring_back_the_past() {
+fn history_is_restored_from_a_snapshot_taken_under_load() {
     const COUNT: u64 = 3_000;
     let numbered = |number: u64| Key::new(number.to_le_bytes().to_vec()).unwrap();
     let dir = tempfile::tempdir().unwrap();
@@ -324,21 +323,21 @@ fn a_snapshot_under_load_and_its_journal_bring_back_the_past() {
         let (engine, report) = start(threads);
         assert!(report.clean && report.snapshot.is_some(), "{report:?}");
         assert!(past(&engine) == expected);
-        assert_eq!(engine.stats().totals.history_bytes, held, "to the byte");
+        assert_eq!(engine.stats().totals.history_bytes, held, "history size must match exactly");
         engine.close();
         engine.finish(10_000).unwrap();
     }
 }
 
 #[test]
-fn a_past_that_memory_was_short_for_does_not_stop_the_start() {
+fn history_dropped_under_memory_pressure_does_not_prevent_a_restart() {
     let config = |history_deleted_max, memory_bytes_max| Config {
         history: 1,
         history_deleted_max,
         memory_bytes_max,
         ..Config::default()
     };
-    // Forgotten for want of memory; forgotten because it was so long ago.
+    // Deletions are dropped either by the memory limit or by the limit on retained deletions.
     for history_deleted_max in [100_000, 10] {
         for has_snapshot in [false, true] {
             let disk = SimDisk::new();
@@ -358,12 +357,13 @@ fn a_past_that_memory_was_short_for_does_not_stop_the_start() {
                 let disk = disk.fork();
                 let (engine, _) = open_with(config(), &disk, options(Policy::Off), 0, threads).unwrap();
                 let totals = engine.stats().totals;
-                // An eighth more than the limit, and what each thread has retired and not handed over yet.
+                // Allow an eighth over the limit, plus the retired memory that each thread has not yet submitted for
+                // reclamation.
                 let most = (1 << 20) + (1 << 17) + threads as u64 * (256 << 10);
                 assert!(totals.keys == 0 && totals.memory_bytes() <= most, "{totals:?}");
                 let mut worker = engine.worker();
                 let newest = Key::new(999_u64.to_le_bytes().to_vec()).unwrap();
-                assert_eq!(versions(&engine, &mut worker, &newest).len(), 2, "the newest deletions are remembered");
+                assert_eq!(versions(&engine, &mut worker, &newest).len(), 2, "the newest deletions must be retained");
             }
         }
     }

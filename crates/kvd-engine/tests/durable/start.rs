@@ -1,5 +1,5 @@
-//! Starts: a store that is large comes back the same however many threads load it, from a snapshot made under load, with what
-//! went on beside it; threads commit, wait and are answered while a flusher runs.
+//! Tests restarts and the flusher thread. A large store must be restored exactly from a snapshot taken under load, with
+//! any number of loader threads, and concurrent writers must be acknowledged by a running flusher.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,13 +18,18 @@ fn numbered(number: u64) -> Key<'static> {
     Key::new(number.to_le_bytes().to_vec()).unwrap()
 }
 
-/// Every key with what it has, in order; and the sizes.
+/// Returns all entries sorted by key, and the size totals.
 fn contents(engine: &Engine) -> (Vec<(Key<'static>, Entry)>, [u64; 3]) {
     let mut worker = engine.worker();
     let (mut all, mut cursor) = (Vec::new(), None);
     loop {
         let list = List { prefix: Key::new(b"").unwrap(), limit: 10_000, cursor, values: ListValues::Full };
-        let Ok(Reply::Page(page)) = engine.execute(&mut worker, &Command::List(list)) else { panic!("a list") };
+        let Ok(Reply::Page(page)) = engine.execute(&mut worker, &Command::List(list)) else {
+            panic!(
+                "the list command \
+             failed"
+            )
+        };
         all.extend(page.items.into_iter().map(|item| (item.key, item.entry)));
         cursor = page.cursor;
         if cursor.is_none() {
@@ -36,18 +41,24 @@ fn contents(engine: &Engine) -> (Vec<(Key<'static>, Entry)>, [u64; 3]) {
 }
 
 #[test]
-fn a_snapshot_under_load_and_its_journal_bring_back_the_store() {
+fn store_is_restored_from_a_snapshot_taken_under_load() {
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(dir.path()).unwrap());
     let options = Options { segment_bytes: 1 << 20, ..options(Policy::Interval(5)) };
     let start = |threads| {
         let progress = AtomicU64::new(0);
         let told = |loading: kvd_engine::Loading| {
-            progress.fetch_max(loading.entries, Ordering::Relaxed); // a figure
+            progress.fetch_max(loading.entries, Ordering::Relaxed); // a statistic that publishes no data
         };
         let disk = Arc::clone(&disk);
         let (engine, report) = Engine::recover(Config::default(), disk, options, 1, threads, &told).unwrap();
-        assert_eq!(progress.load(Ordering::Relaxed), report.snapshot_entries, "the progress ends where it should"); // as above
+        // the loader threads have finished
+        assert_eq!(
+            progress.load(Ordering::Relaxed),
+            report.snapshot_entries,
+            "progress must reach the number of \
+             snapshot entries"
+        );
         (engine, report)
     };
     let (engine, _) = start(1);
@@ -88,7 +99,7 @@ fn a_snapshot_under_load_and_its_journal_bring_back_the_store() {
         // Acquire: pairs with the store above.
         while !stop.load(Ordering::Acquire) || snapshots < 3 {
             let mut run = engine.begin_snapshot(&mut worker).unwrap().unwrap();
-            assert!(engine.begin_snapshot(&mut worker).unwrap().is_none(), "one at a time");
+            assert!(engine.begin_snapshot(&mut worker).unwrap().is_none(), "only one snapshot may be in progress");
             while run.advance(&mut worker, 100).unwrap() {}
             run.finish(3).unwrap();
             snapshots += 1;
@@ -126,7 +137,7 @@ fn a_flusher_that_waits_for_many_commits_wakes_with_the_last() {
 }
 
 #[test]
-fn threads_are_answered_by_a_flusher_that_sleeps_when_idle() {
+fn sleeping_flusher_wakes_to_acknowledge_concurrent_writers() {
     let disk = SimDisk::new();
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     let running = AtomicBool::new(true);
@@ -162,7 +173,7 @@ fn threads_are_answered_by_a_flusher_that_sleeps_when_idle() {
 }
 
 #[test]
-fn a_cursor_from_before_a_restart_is_refused() {
+fn cursor_from_before_a_restart_is_rejected() {
     let disk = SimDisk::new();
     let page = |engine: &Engine, cursor| {
         let list = List { prefix: Key::new(b"").unwrap(), limit: 1, cursor, values: ListValues::None };
@@ -177,7 +188,7 @@ fn a_cursor_from_before_a_restart_is_refused() {
         let disk = Arc::new(disk.clone());
         let (engine, _) = Engine::recover(config, disk, options(Policy::Always), 0, 1, &|_| {}).unwrap();
         if cursor.is_some() {
-            // The order of the walk is another one: going on would leave keys out.
+            // The scan order has changed, so continuing with the old cursor would skip keys.
             assert_eq!(page(&engine, cursor), Err(Error::StaleCursor));
         }
         let mut worker = engine.worker();
@@ -192,7 +203,7 @@ fn a_cursor_from_before_a_restart_is_refused() {
     }
 }
 
-/// A disk on which something happens during each sync of a file.
+/// A disk that runs a callback during each fsync of a file.
 #[derive(Clone)]
 pub(crate) struct Busy {
     pub(crate) disk: SimDisk,
@@ -291,7 +302,7 @@ impl DiskFile for BusyFile {
     }
 }
 
-/// A commit comes while the one before is synced. Returns whether readers see it then.
+/// Makes a commit during the fsync of the previous one. Returns whether it is visible after that fsync.
 fn is_seen_too_early() -> bool {
     let engine: Arc<std::sync::OnceLock<Engine>> = Arc::default();
     let committer = Arc::clone(&engine);
@@ -312,8 +323,8 @@ fn is_seen_too_early() -> bool {
 }
 
 #[test]
-fn what_comes_during_a_sync_is_not_seen_after_it() {
+fn commit_made_during_an_fsync_is_not_published_by_it() {
     assert!(!is_seen_too_early());
     inject(Some(Fault::VisibleIsLast));
-    assert!(is_seen_too_early(), "the mistake is found");
+    assert!(is_seen_too_early(), "the injected bug must be detected");
 }

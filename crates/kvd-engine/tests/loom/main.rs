@@ -1,11 +1,11 @@
-//! The engine under a checker of all interleavings, and of all values that weakly ordered loads may return: small models with a
-//! few threads and one or two operations each, where a loss of order would show. Each model is also run with a mistake planted
-//! that it must find. Only in a build with `--cfg kvd_loom`: there a bucket has two slots, and splits above one key.
+//! Loom models of the engine, which explore thread interleavings and the values that weakly ordered loads may return.
 //!
-//! Interleavings are bounded by preemptions: threads are descheduled at any step, but in one run only so often.
+//! Each model has a few threads with one or two operations each, and many also run with an injected bug that they must
+//! detect. The tests need `--cfg kvd_loom`, which gives each bucket two slots and splits it above one key. The number
+//! of preemptions per execution is bounded.
 //!
-//! Who reads has a thread of its own, and the model's own thread, if it does anything, writes: a thread that yields for others to
-//! begin is not given what it saw before, and so never the old values of its own setup.
+//! Readers run on spawned threads, and the model's main thread writes. Loom never returns stale values from a thread's
+//! own setup to that thread, so a reader on the main thread would miss those cases.
 #![cfg(kvd_loom)]
 
 mod roots;
@@ -22,17 +22,17 @@ use kvd_engine::{Config, Engine, Fault, Found, Visibility, Worker, inject};
 use kvd_types::*;
 use loom::thread::{self, JoinHandle};
 
-/// What a model found: nothing, or which promise was broken.
+/// The result of a model: success, or a description of the violated invariant.
 type Verdict = Result<(), String>;
 
-/// How a broken promise is told from a model that could not be run.
-const BROKEN: &str = "broken promise";
+/// The panic message prefix that distinguishes a violated invariant from other failures.
+const BROKEN: &str = "invariant violated";
 
-/// The checker's own word for memory that is looked at by a thread to which nobody has published it.
+/// Loom's message for an access to memory that was not published to the accessing thread.
 const UNPUBLISHED: &str = "Causality violation";
 
-/// Explores a model. The verdict becomes a panic only when everything of the run is gone, since what is dropped in a panic
-/// would ask the checker for more.
+/// Explores all executions of a model. A violation panics only after the model has returned, because destructors that
+/// run during unwinding would call back into loom.
 fn explore(name: &str, preemptions: usize, model: fn() -> Verdict) -> Verdict {
     let mut builder = loom::model::Builder::new();
     builder.preemption_bound = Some(preemptions);
@@ -40,42 +40,46 @@ fn explore(name: &str, preemptions: usize, model: fn() -> Verdict) -> Verdict {
     let (begin, runs) = (Instant::now(), Arc::new(AtomicUsize::new(0)));
     let counted = Arc::clone(&runs);
     let run = move || {
-        counted.fetch_add(1, Ordering::Relaxed); // a count, on one thread
+        counted.fetch_add(1, Ordering::Relaxed); // only one OS thread accesses the counter
         model().unwrap_or_else(|promise| panic!("{BROKEN}: {promise}"));
     };
     let result = catch_unwind(AssertUnwindSafe(|| builder.check(run)));
-    let runs = runs.load(Ordering::Relaxed); // a count, on one thread
+    let runs = runs.load(Ordering::Relaxed); // only one OS thread accesses the counter
     report(&format!("{name}: {runs} executions, {:.1} s", begin.elapsed().as_secs_f32()));
-    assert!(runs > 1 || result.is_err(), "{name}: a model without interleavings promises nothing");
+    assert!(runs > 1 || result.is_err(), "{name}: the model has only one execution, so it checks nothing");
     result.map_err(|panic| match panic.downcast::<String>() {
         Ok(message) => *message,
         Err(_) => "no message".to_owned(),
     })
 }
 
-#[expect(clippy::print_stderr, reason = "how large a model is, for people who run it with --nocapture")]
+#[expect(clippy::print_stderr, reason = "prints the size of each model under --nocapture")]
 fn report(line: &str) {
     eprintln!("{line}");
 }
 
-/// The promise holds in every interleaving.
+/// Asserts that the model succeeds in every interleaving.
 fn holds(preemptions: usize, model: fn() -> Verdict) {
     if let Err(message) = explore("holds", preemptions, model) {
         panic!("{message}");
     }
 }
 
-/// The model notices that `bug` was planted, by the promise it is about.
+/// Asserts that the model detects the injected `bug` through a violated invariant or a causality violation.
 fn catches(bug: Fault, preemptions: usize, model: fn() -> Verdict) {
     inject(Some(bug));
     let verdict = explore(&format!("{bug:?}"), preemptions, model);
     inject(None);
-    let message = verdict.expect_err("the planted mistake was not found");
-    assert!(message.starts_with(BROKEN) || message.contains(UNPUBLISHED), "{bug:?} was found by accident: {message}");
+    let message = verdict.expect_err("the injected bug was not found");
+    assert!(
+        message.starts_with(BROKEN) || message.contains(UNPUBLISHED),
+        "{bug:?} caused an unrelated failure: \
+         {message}"
+    );
 }
 
-/// As `catches`, for stores that don't publish; `test` is who calls. In a process of its own: the checker panics inside the
-/// engine, and may panic again in what is dropped then, which ends the process. Either way it has found the mistake.
+/// Like `catches` for `RelaxedPublish`, but reruns the calling test, named `test`, in a child process. Loom panics
+/// inside the engine and may panic again during unwinding, which aborts the process. Both outcomes count as detection.
 fn catches_apart(test: &str, preemptions: usize, model: fn() -> Verdict) {
     const CHILD: &str = "KVD_LOOM_CHILD";
     if std::env::var_os(CHILD).is_some() {
@@ -102,7 +106,8 @@ fn revision_of(found: Option<Found<'_>>) -> u64 {
     found.map_or(0, |found| found.revision().0)
 }
 
-/// A thread's engine and worker. Made before any thread begins, so that making it is not part of the interleavings.
+/// A thread's engine handle and worker. It is created before the threads start, so that its setup is not part of the
+/// interleavings.
 struct Client {
     engine: Engine,
     worker: Worker,
@@ -113,7 +118,7 @@ impl Client {
         Client { engine: engine.clone(), worker: engine.worker() }
     }
 
-    /// Runs `body` on a thread of its own, and gives the client back: its end is not part of the interleavings either.
+    /// Runs `body` on a new thread. The client is returned so that dropping it is not part of the interleavings.
     fn spawn<R: 'static>(mut self, body: impl FnOnce(&mut Client) -> R + 'static) -> JoinHandle<(Client, R)> {
         thread::spawn(move || {
             let result = body(&mut self);
@@ -130,7 +135,7 @@ impl Client {
         match self.execute(&Command::Set(set)) {
             Ok(Reply::Set { revision, .. }) => Some(revision.0),
             Err(Error::PreconditionFailed { .. }) => None,
-            other => panic!("a set is done or its condition fails: {other:?}"),
+            other => panic!("unexpected reply to a set: {other:?}"),
         }
     }
 
@@ -142,16 +147,16 @@ impl Client {
         let sets = names.iter().map(|name| Set::new(key(name), "v")).collect();
         match self.execute(&Command::MultiSet { sets }) {
             Ok(Reply::MultiSet { revision, .. }) => revision.0,
-            other => panic!("a multi-set has no condition: {other:?}"),
+            other => panic!("unexpected reply to a multi-set: {other:?}"),
         }
     }
 
-    /// The key's revision; 0 if it is absent.
+    /// Returns the key's revision, or 0 if the key is absent.
     fn get(&mut self, name: &str) -> u64 {
         self.engine.get_with(&mut self.worker, name.as_bytes(), revision_of)
     }
 
-    /// One get after the other, under one pin.
+    /// Reads the keys in order under a single pin, and returns their revisions.
     fn get_each<const N: usize>(&mut self, names: [&str; N]) -> [u64; N] {
         let mut revisions = [0; N];
         let keys = names.map(str::as_bytes);
@@ -159,7 +164,7 @@ impl Client {
         revisions
     }
 
-    /// All of one revision, which comes first.
+    /// Reads the keys atomically. Returns the read revision and each key's revision.
     fn multi_get(&mut self, names: &[&str]) -> (u64, Vec<u64>) {
         let keys = names.iter().map(|name| key(name)).collect();
         match self.execute(&Command::MultiGet { keys, require_all: false }) {
@@ -167,12 +172,12 @@ impl Client {
                 let of = |entry: Option<Entry>| entry.map_or(0, |entry| entry.revision.0);
                 (revision.0, entries.into_iter().map(of).collect())
             }
-            other => panic!("a multi-get of missing keys is no error: {other:?}"),
+            other => panic!("unexpected reply to a multi-get: {other:?}"),
         }
     }
 }
 
-/// A store in which `x` has revision 1 and `y` has 2, settled, and so many clients.
+/// Returns `N` clients and a store with `x` at revision 1, `y` at revision 2, and no pending maintenance.
 fn store<const N: usize>(config: Config) -> (Engine, [Client; N]) {
     let engine = Engine::open(config);
     let mut clients = std::array::from_fn(|_| Client::new(&engine));
@@ -185,7 +190,7 @@ fn store<const N: usize>(config: Config) -> (Engine, [Client; N]) {
     (engine, clients)
 }
 
-/// Two commits, of one key each, and two readers that look at the keys in opposite orders.
+/// Races two single-key commits with two readers that read the keys in opposite orders.
 fn two_commits_and_two_readers() -> Verdict {
     let (_engine, [x_writer, x_reader, y_reader, mut main]) = store(Config::default());
     let x_writer = x_writer.spawn(|client| client.set("x"));
@@ -203,7 +208,7 @@ fn two_commits_and_two_readers() -> Verdict {
     })
 }
 
-/// The same with one reader, who goes back.
+/// Races two single-key commits with one reader that reads `x`, `y` and `x` again.
 fn two_commits_and_a_reader() -> Verdict {
     let (_engine, [x_writer, reader, mut main]) = store(Config::default());
     let x_writer = x_writer.spawn(|client| client.set("x"));
@@ -233,7 +238,7 @@ fn commits_of_many_that_do_not_publish_are_found() {
     catches_apart("commits_of_many_that_do_not_publish_are_found", 2, a_commit_of_two_keys_and_gets_in_order);
 }
 
-/// A commit of two keys, and gets of both, one after the other.
+/// Races a two-key commit with consecutive gets of both keys.
 fn a_commit_of_two_keys_and_gets(names: [&'static str; 2]) -> Verdict {
     let (_engine, [reader, mut main]) = store(Config::default());
     let reader = reader.spawn(move |client| client.get_each(names));
@@ -251,13 +256,13 @@ fn a_commit_of_two_keys_and_gets_against_order() -> Verdict {
 }
 
 #[test]
-fn gets_see_a_commit_of_two_keys_as_a_whole() {
+fn gets_see_a_two_key_commit_atomically() {
     holds(1, a_commit_of_two_keys_and_gets_in_order);
     holds(1, a_commit_of_two_keys_and_gets_against_order);
 }
 
-/// A commit of two keys and a multi-get of both, in all interleavings, but without values that come late: the model's own thread
-/// reads. With them two passes over two keys are millions of runs; the models of gets have them.
+/// Races a two-key commit with a multi-get. The main thread reads, which excludes stale loads: with them, two passes
+/// over two keys would need millions of executions. The single-get models cover stale loads.
 fn a_commit_of_two_keys_and_a_multi_get() -> Verdict {
     let (_engine, [writer, mut main]) = store(Config::default());
     let writer = writer.spawn(|client| client.multi_set(&["x", "y"]));
@@ -269,12 +274,12 @@ fn a_commit_of_two_keys_and_a_multi_get() -> Verdict {
 }
 
 #[test]
-fn a_multi_get_is_of_one_revision() {
+fn multi_get_reads_one_revision() {
     holds(1, a_commit_of_two_keys_and_a_multi_get);
     catches(Fault::SingleCollect, 2, a_commit_of_two_keys_and_a_multi_get);
 }
 
-/// Two commits of one key that are not visible at once, who makes them visible, and a get.
+/// Races two commits of one key under delayed visibility with a flusher and a get.
 fn two_commits_that_become_visible_later() -> Verdict {
     let config = Config { visibility: Visibility::WhenDurable, ..Config::default() };
     let (engine, [reader, mut main]) = store(config);
@@ -287,28 +292,28 @@ fn two_commits_that_become_visible_later() -> Verdict {
     main.set("x");
     flusher.join().unwrap();
     let (_reader, [before, x, after]) = reader.join().unwrap();
-    // Up to revision 2 the newest of `x` is 1.
+    // At revision 2, the newest version of `x` is revision 1.
     let least = if before == 2 { 1 } else { before };
     promise(least <= x && x <= after, || format!("x at {x}, where {before} to {after} was visible"))
 }
 
 #[test]
-fn a_get_is_of_what_is_visible_while_it_runs() {
+fn get_returns_a_version_that_was_visible_during_the_call() {
     holds(3, two_commits_that_become_visible_later);
 }
 
 #[test]
-fn a_revision_loaded_before_the_old_version_is_found() {
+fn detects_revision_loaded_before_the_old_version() {
     catches(Fault::RevisionBeforeOld, 3, two_commits_that_become_visible_later);
 }
 
 #[test]
-fn a_version_dropped_while_its_group_is_synced_is_found() {
+fn detects_version_pruned_while_its_group_is_synced() {
     catches(Fault::PruneIgnoresSealed, 3, two_commits_that_become_visible_later);
 }
 
-/// A new key that splits the segment, beside a write and gets of the key that is there. `set` writes that key. Three threads: one
-/// preemption is what ends in a minute.
+/// Races an insert that splits the segment with a write (`set`) and gets of the existing key. With three threads, more
+/// than one preemption takes too long.
 fn a_split(set: fn(&mut Client) -> u64) -> Verdict {
     let engine = Engine::open(Config { segment_buckets_max: 1, ..Config::default() });
     let [mut main, writer, reader] = std::array::from_fn(|_| Client::new(&engine));
@@ -338,16 +343,16 @@ fn a_split_loses_nothing() {
 }
 
 #[test]
-fn a_reader_that_ignores_where_keys_went_is_found() {
+fn detects_reader_that_ignores_moved_keys() {
     catches(Fault::IgnoreMoved, 1, a_split_beside_a_commit_of_many);
 }
 
 #[test]
-fn a_split_loses_nothing_of_a_larger_commit() {
+fn split_loses_no_key_of_a_multi_key_commit() {
     holds(1, a_split_beside_a_commit_of_many);
 }
 
-/// A value that tells when the store has freed it. Large enough to be shared with the store instead of copied.
+/// A value that sets a flag when it is freed. It is large enough for the store to share it rather than copy it.
 struct Watched(Arc<AtomicBool>);
 
 static LARGE: [u8; 16 << 10] = [b'v'; 16 << 10];
@@ -360,11 +365,11 @@ impl AsRef<[u8]> for Watched {
 
 impl Drop for Watched {
     fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed); // one thread runs all of a model
+        self.0.store(true, Ordering::Relaxed); // loom runs the model on one OS thread
     }
 }
 
-/// A key that is overwritten, and what it held freed, beside a get that looks at what it held for a while.
+/// Overwrites a key and reclaims memory while a get is still using the old value.
 fn memory_under_a_reader() -> Verdict {
     let engine = Engine::open(Config::default());
     let [mut main, reader] = std::array::from_fn(|_| Client::new(&engine));
@@ -375,7 +380,7 @@ fn memory_under_a_reader() -> Verdict {
     let reader = reader.spawn(move |client| {
         client.engine.get_with(&mut client.worker, b"x", |found| {
             let is_old = revision_of(found) == 1;
-            let is_freed = || is_old && seen.load(Ordering::Relaxed); // one thread runs all of a model
+            let is_freed = || is_old && seen.load(Ordering::Relaxed); // loom runs the model on one OS thread
             let before = is_freed();
             thread::yield_now();
             before || is_freed()
@@ -386,21 +391,22 @@ fn memory_under_a_reader() -> Verdict {
     while engine.maintain(&mut main.worker) {}
     let (_reader, seen_freed) = reader.join().unwrap();
     while engine.maintain(&mut main.worker) {}
-    promise(!seen_freed, || "a value was freed while it was looked at".to_owned())?;
-    promise(freed.load(Ordering::Relaxed), || "a value that nobody looks at was not freed".to_owned()) // as above
+    promise(!seen_freed, || "a value was freed while it was being read".to_owned())?;
+    // loom runs the model on one OS thread
+    promise(freed.load(Ordering::Relaxed), || "an unreachable value was not freed".to_owned())
 }
 
 #[test]
-fn memory_freed_one_epoch_early_is_found() {
+fn detects_memory_freed_one_epoch_early() {
     catches(Fault::FreedEarly, 3, memory_under_a_reader);
 }
 
 #[test]
-fn what_a_reader_looks_at_is_not_freed() {
+fn value_is_not_freed_while_being_read() {
     holds(3, memory_under_a_reader);
 }
 
-/// Two writers of one key that must not exist.
+/// Races two writers that each set the same key only if it is absent.
 fn two_writers_of_one_absent_key() -> Verdict {
     let engine = Engine::open(Config::default());
     let clients: [Client; 2] = std::array::from_fn(|_| Client::new(&engine));
@@ -412,11 +418,11 @@ fn two_writers_of_one_absent_key() -> Verdict {
 }
 
 #[test]
-fn of_two_writers_of_an_absent_key_one_wins() {
+fn exactly_one_set_if_absent_wins() {
     holds(3, two_writers_of_one_absent_key);
 }
 
-/// A store at time 10 whose `x` ends at 20.
+/// Returns a store at time 10 in which `x` expires at time 20.
 fn store_with_an_end<const N: usize>() -> (Engine, [Client; N]) {
     let engine = Engine::open(Config::default());
     let mut clients = std::array::from_fn(|_| Client::new(&engine));
@@ -426,7 +432,7 @@ fn store_with_an_end<const N: usize>() -> (Engine, [Client; N]) {
     (engine, clients)
 }
 
-/// A key whose time comes, beside a write on the condition that it exists.
+/// Races a key's expiry with a write that requires the key to exist.
 fn a_write_to_what_exists_and_the_end() -> Verdict {
     let (engine, [writer, reader]) = store_with_an_end();
     let writer = writer.spawn(|client| client.set_if("x", Condition::Exists, Ttl::None));
@@ -436,11 +442,11 @@ fn a_write_to_what_exists_and_the_end() -> Verdict {
     });
     writer.join().unwrap();
     let (_reader, seen) = reader.join().unwrap();
-    promise(seen[0] != 0 || seen[1] == 0, || format!("x had ended, and came back at {seen:?}"))
+    promise(seen[0] != 0 || seen[1] == 0, || format!("x expired and then reappeared: {seen:?}"))
 }
 
 #[test]
-fn what_has_ended_does_not_exist_for_a_condition() {
+fn expired_key_fails_an_exists_condition() {
     holds(3, a_write_to_what_exists_and_the_end);
     catches(Fault::NoExpiryRecheck, 3, a_write_to_what_exists_and_the_end);
 }

@@ -1,8 +1,9 @@
-//! The chain of roots that clears leave: what readers take of it beside a clear, and beside who cuts it. Knows nothing of keys
-//! that move from one root to the next: their buckets are locked by address, in memory that lies elsewhere in each execution, and
-//! the checker needs the same order in all of them. That is for shuttle.
+//! Models readers of the chain of index roots that clears create, racing with clears and with pruning of the chain.
+//!
+//! Keys that move between roots are tested with shuttle instead. Their buckets are locked in address order, which
+//! varies between executions, and loom requires a deterministic order.
 
-use kvd_engine::{Bug, Config, Visibility};
+use kvd_engine::{Config, Fault, Visibility};
 use kvd_types::{Command, Reply};
 
 use super::{Client, Verdict, catches, catches_apart, holds, promise, store};
@@ -10,11 +11,11 @@ use super::{Client, Verdict, catches, catches_apart, holds, promise, store};
 fn clear(client: &mut Client) -> u64 {
     match client.execute(&Command::Clear) {
         Ok(Reply::Cleared { revision, .. }) => revision.0,
-        other => panic!("a clear is not refused: {other:?}"),
+        other => panic!("the clear failed: {other:?}"),
     }
 }
 
-/// A clear that cuts its predecessor off at once, a key that comes after it, and gets of both keys.
+/// Races gets with a clear, which unlinks the previous root immediately, and a subsequent set.
 fn a_clear_and_gets() -> Verdict {
     let (_engine, [reader, mut main]) = store(Config::default());
     let reader = reader.spawn(|client| client.get_each(["x", "y", "x"]));
@@ -25,7 +26,7 @@ fn a_clear_and_gets() -> Verdict {
     promise(y == 2 || x_again == 0, || format!("y at {y} of 2 and {new}, then x at {x_again} was there"))
 }
 
-/// A clear, who cuts off what nobody reads when the view on it is given up, and a reader beside.
+/// Races a view with a clear and with the maintenance that prunes the old root once the view is dropped.
 fn a_clear_a_cut_and_a_view() -> Verdict {
     let (engine, [reader, mut main]) = store(Config::default());
     let reader = reader.spawn(|client| {
@@ -45,7 +46,7 @@ fn a_clear_a_cut_and_a_view() -> Verdict {
     promise(last == 0 || last == 1 && at < cleared, || format!("x at {last} after a view of {at}"))
 }
 
-/// A clear that becomes visible later, who makes it so and cuts, and a get.
+/// Races a get with the thread that makes a clear visible and prunes the old root.
 fn a_clear_that_becomes_visible_later() -> Verdict {
     let config = Config { visibility: Visibility::WhenDurable, ..Config::default() };
     let (engine, [reader, mut main]) = store(config);
@@ -59,7 +60,7 @@ fn a_clear_that_becomes_visible_later() -> Verdict {
     promise(seen == 0 || before < 3, || format!("x at {seen} was there while {before} was visible"))
 }
 
-/// A set that is under way while the store is cleared: it comes before or after.
+/// Races a set with a clear. The set must be ordered entirely before or after the clear.
 fn a_clear_and_a_set() -> Verdict {
     let (_engine, [writer, mut main]) = store(Config::default());
     let writer = writer.spawn(|client| client.set("x"));
@@ -70,24 +71,24 @@ fn a_clear_and_a_set() -> Verdict {
 }
 
 #[test]
-fn gets_see_a_clear_as_a_whole() {
+fn gets_see_a_clear_atomically() {
     holds(2, a_clear_and_gets);
 }
 
 #[test]
-fn a_view_is_one_state_beside_a_clear_and_a_cut() {
+fn view_is_consistent_during_a_clear_and_pruning() {
     holds(3, a_clear_a_cut_and_a_view);
 }
 
 #[test]
-fn a_get_is_of_what_is_visible_beside_a_clear() {
+fn get_returns_the_visible_state_during_a_clear() {
     holds(4, a_clear_that_becomes_visible_later);
 }
 
 #[test]
 fn a_set_comes_before_a_clear_or_after_it() {
     holds(3, a_clear_and_a_set);
-    catches(Bug::RootNotChecked, 2, a_clear_and_a_set);
+    catches(Fault::RootNotChecked, 2, a_clear_and_a_set);
 }
 
 #[test]

@@ -1,12 +1,13 @@
-//! The sweep beside a set with an end: the sweep takes the segment's bound away before it looks, the set lowers it after it has
-//! stored. Whichever way they meet, a later sweep must find the key. Knows nothing of what an expired key looks like to readers.
+//! Races the expiry sweep with a set that has a TTL. The sweep resets the segment's earliest-expiry bound before
+//! scanning, and the set lowers that bound after storing its key. In every interleaving, a later sweep must find the
+//! key.
 
 use kvd_engine::{Config, Engine};
 use kvd_types::{Condition, Ttl};
 
 use super::{Client, Verdict, holds, promise};
 
-/// Of another bucket than the one that the sweep locks.
+/// A key outside the bucket that the sweep locks.
 const KEY: &str = "a";
 
 fn a_set_beside_a_sweep() -> Verdict {
@@ -16,7 +17,7 @@ fn a_set_beside_a_sweep() -> Verdict {
     writer.set(KEY);
     writer.set_if("gone", Condition::Always, Ttl::At(20));
     engine.tick(20);
-    // Its key goes, the bound stays: the sweep beside the set takes it away.
+    // This sweep removes the expired key but keeps the bound, which the concurrent sweep below then resets.
     engine.sweep(&mut sweeper.worker, 1);
     let writer = writer.spawn(|client| client.set_if(KEY, Condition::Always, Ttl::At(30)));
     let sweeper = sweeper.spawn(|client| client.engine.sweep(&mut client.worker, 1));
@@ -27,10 +28,10 @@ fn a_set_beside_a_sweep() -> Verdict {
         engine.sweep(&mut sweeper.worker, 1);
     });
     let keys = engine.stats().totals.keys;
-    promise(keys == 0, || format!("{keys} keys have ended and are never swept"))
+    promise(keys == 0, || format!("{keys} expired keys are never swept"))
 }
 
 #[test]
-fn a_key_that_ends_is_found_however_its_set_met_the_sweep() {
+fn key_set_during_a_sweep_is_swept_later() {
     holds(2, a_set_beside_a_sweep);
 }

@@ -1,11 +1,12 @@
-//! Views and updates beside commits: each reads one state, and an update commits only if that still holds.
+//! Races transactions with commits. Each transaction must read one consistent state, and a read-write transaction may
+//! commit only if its reads are still valid.
 
-use kvd_engine::{Bug, Config, Engine};
+use kvd_engine::{Config, Engine, Fault};
 use kvd_types::Set;
 
 use super::{Client, Verdict, catches, holds, key, promise, store};
 
-/// A view begun after a get, beside an overwrite.
+/// Races a get followed by a view with an overwrite.
 fn a_get_and_then_a_view() -> Verdict {
     let (_engine, [reader, mut main]) = store(Config::default());
     let reader = reader.spawn(|client| {
@@ -22,12 +23,12 @@ fn a_get_and_then_a_view() -> Verdict {
 }
 
 #[test]
-fn a_view_is_one_state_and_none_before_what_was_seen() {
+fn view_is_consistent_and_not_older_than_an_earlier_get() {
     holds(3, a_get_and_then_a_view);
-    catches(Bug::PinWithoutSeq, 3, a_get_and_then_a_view);
+    catches(Fault::PinWithoutSeq, 3, a_get_and_then_a_view);
 }
 
-/// An update that reads two keys which are only written together.
+/// Reads two keys in a read-write transaction while both are overwritten in one commit.
 fn an_update_beside_a_commit_of_two_keys() -> Verdict {
     let (_engine, [reader, mut main]) = store(Config::default());
     let reader = reader.spawn(|client| {
@@ -43,10 +44,10 @@ fn an_update_beside_a_commit_of_two_keys() -> Verdict {
 #[test]
 fn an_update_reads_one_state() {
     holds(2, an_update_beside_a_commit_of_two_keys);
-    catches(Bug::UpdateReadsNewest, 2, an_update_beside_a_commit_of_two_keys);
+    catches(Fault::UpdateReadsNewest, 2, an_update_beside_a_commit_of_two_keys);
 }
 
-/// Two updates: each finds the other's key absent and creates its own.
+/// Tests write skew: each of two transactions creates its key if the other's key is absent.
 fn two_updates_that_exclude_each_other() -> Verdict {
     fn create(client: &mut Client, own: &'static str, other: &str) -> bool {
         let engine = client.engine.clone();
@@ -67,7 +68,7 @@ fn two_updates_that_exclude_each_other() -> Verdict {
 }
 
 #[test]
-fn updates_that_exclude_each_other_do() {
+fn updates_prevent_write_skew() {
     holds(2, two_updates_that_exclude_each_other);
-    catches(Bug::AbsentNotRead, 2, two_updates_that_exclude_each_other);
+    catches(Fault::AbsentNotRead, 2, two_updates_that_exclude_each_other);
 }

@@ -1,9 +1,8 @@
-//! Stories of one client alone: mistakes that need no schedule, only the right commands in the right order. Knows nothing of
-//! other threads.
+//! Single-threaded scenarios for bugs that depend only on the order of commands, not on the schedule.
 
 use std::hash::Hasher;
 
-use kvd_engine::{Bug, Config, Engine, Visibility};
+use kvd_engine::{Config, Engine, Fault, Visibility};
 use kvd_types::{Command, Cursor, Key, List, ListValues, Reply, Set};
 use rapidhash::v3::RapidSecrets;
 use siphasher::sip::SipHasher13;
@@ -15,7 +14,7 @@ const X: u64 = 1;
 const Y: u64 = 2;
 const END_MS: u64 = 10;
 
-/// A key that comes again while a view keeps what it held before it was deleted.
+/// Recreates a deleted key while a view still pins its old value.
 fn deleted_and_back_under_a_view() {
     let engine = open(Visibility::Immediate, 1);
     let mut client = Client::new(&engine);
@@ -29,7 +28,7 @@ fn deleted_and_back_under_a_view() {
     Journal::of(&engine).check(&seen);
 }
 
-/// Commits of one new key and all known ones: the new one finds its bucket full now and then.
+/// Commits one new key together with all existing keys, so that the new key's bucket is sometimes full.
 fn new_keys_into_full_buckets() {
     let engine = open(Visibility::Immediate, 63);
     let mut client = Client::new(&engine);
@@ -40,7 +39,7 @@ fn new_keys_into_full_buckets() {
     Journal::of(&engine);
 }
 
-/// An update that has read a key whose time then comes.
+/// Lets a key expire after a read-write transaction has read it.
 fn an_update_across_a_tick() {
     let engine = open(Visibility::Immediate, 1);
     let mut client = Client::new(&engine);
@@ -49,13 +48,13 @@ fn an_update_across_a_tick() {
     assert!(client.read(&mut update, X).is_some());
     engine.tick(END_MS);
     update.set(put(Y, 1)).unwrap();
-    assert_eq!(client.commit(update), None, "what it has read has expired since");
+    assert_eq!(client.commit(update), None, "the key that it read has expired");
     client.sweep();
     drop(client);
     Journal::of(&engine);
 }
 
-/// A key that is overwritten after its end, and before the sweep.
+/// Overwrites an expired key before it is swept.
 fn overwritten_after_its_end() {
     let engine = open(Visibility::Immediate, 1);
     let mut client = Client::new(&engine);
@@ -66,14 +65,14 @@ fn overwritten_after_its_end() {
     Journal::of(&engine);
 }
 
-/// All keys by pages of `limit`, with what is done after the first of them.
+/// Lists all keys in pages of `limit`, and calls `after_first` after the first page.
 fn pages(client: &mut Client, limit: usize, after_first: impl FnOnce(&mut Client)) -> Vec<Key<'static>> {
     let (mut keys, mut cursor, mut after_first): (Vec<_>, Option<Cursor>, _) = (Vec::new(), None, Some(after_first));
     loop {
         let list = List { prefix: Key::new(b"").unwrap(), limit, cursor, values: ListValues::None };
-        let Ok(Reply::Page(page)) = client.execute(&Command::List(list)) else { panic!("a list is not refused") };
+        let Ok(Reply::Page(page)) = client.execute(&Command::List(list)) else { panic!("the list command failed") };
         keys.extend(page.items.into_iter().map(|item| item.key));
-        assert!(keys.len() < 1_000, "the list has no end");
+        assert!(keys.len() < 1_000, "the listing does not terminate");
         cursor = page.cursor;
         if cursor.is_none() {
             return keys;
@@ -84,7 +83,7 @@ fn pages(client: &mut Client, limit: usize, after_first: impl FnOnce(&mut Client
     }
 }
 
-/// The directory is doubled between two pages, and halved.
+/// Doubles the index directory between two pages of one listing, and halves it during another.
 fn pages_of_a_directory_that_changes() {
     let engine = open(Visibility::Immediate, 1);
     let mut client = Client::new(&engine);
@@ -102,13 +101,13 @@ fn pages_of_a_directory_that_changes() {
     for listed in [grown, shrunk] {
         for number in &stable {
             let times = listed.iter().filter(|key| **key == crate::client::key(*number)).count();
-            assert_eq!(times, 1, "k{number} was there all the time");
+            assert_eq!(times, 1, "k{number} existed throughout the listing");
         }
     }
 }
 
-/// So many keys that have one hash, of all 64 bits: the fast hash multiplies by their first half, xor a secret, and here that
-/// is 0. Whoever does not know the key of the hash function can't do the same.
+/// Returns `count` keys with the same 64-bit hash. The fast hash multiplies by the key's first half XOR a secret, which
+/// is 0 for these keys. This requires knowing the hash key.
 fn keys_of_one_hash(hash_key: [u64; 2], count: u64) -> Vec<Key<'static>> {
     let mut seed = SipHasher13::new_with_keys(hash_key[0], hash_key[1]);
     seed.write(b"seed of the fast hash");
@@ -116,7 +115,7 @@ fn keys_of_one_hash(hash_key: [u64; 2], count: u64) -> Vec<Key<'static>> {
     (0..count).map(|number| Key::new([first_half, number.to_le_bytes()].concat()).unwrap()).collect()
 }
 
-/// Keys of one hash, in pages shorter than they are many.
+/// Lists keys with equal hashes, using a page size smaller than their number.
 fn pages_of_equal_hashes() {
     let engine = Engine::open(Config::default());
     let mut client = Client::new(&engine);
@@ -130,22 +129,22 @@ fn pages_of_equal_hashes() {
     listed.sort();
     equal.extend([crate::client::key(X), crate::client::key(Y)]);
     equal.sort();
-    assert_eq!(listed, equal, "each comes once");
-    assert!(on_one_page, "these keys have one hash no more: see how the fast hash is seeded");
+    assert_eq!(listed, equal, "each key must be listed once");
+    assert!(on_one_page, "the keys no longer collide: check how the fast hash is seeded");
 }
 
 #[test]
-fn a_key_that_comes_again_is_found_and_its_past_too() {
+fn recreated_key_and_its_old_version_are_both_readable() {
     passes_once(deleted_and_back_under_a_view);
 }
 
 #[test]
-fn new_keys_find_room_beside_those_that_change() {
+fn new_keys_get_slots_in_full_buckets() {
     passes_once(new_keys_into_full_buckets);
 }
 
 #[test]
-fn an_update_conflicts_with_time() {
+fn update_conflicts_with_expiry() {
     passes_once(an_update_across_a_tick);
 }
 
@@ -155,41 +154,41 @@ fn an_expired_key_that_is_overwritten_counts_once() {
 }
 
 #[test]
-fn pages_go_on_where_they_ended_whatever_the_directory_does() {
+fn paging_survives_directory_resizing() {
     passes_once(pages_of_a_directory_that_changes);
 }
 
 #[test]
-fn a_page_does_not_end_between_keys_of_one_hash() {
+fn page_does_not_end_between_keys_with_equal_hashes() {
     passes_once(pages_of_equal_hashes);
 }
 
 #[test]
-fn a_second_slot_for_a_key_that_comes_again_is_caught() {
-    catches(Bug::SecondSlot, deleted_and_back_under_a_view);
+fn detects_second_slot_for_a_recreated_key() {
+    catches(Fault::SecondSlot, deleted_and_back_under_a_view);
 }
 
 #[test]
-fn room_that_each_key_makes_for_itself_is_caught() {
-    catches(Bug::RoomForEachAlone, new_keys_into_full_buckets);
+fn detects_slots_reserved_per_key() {
+    catches(Fault::SlotsReservedPerKey, new_keys_into_full_buckets);
 }
 
 #[test]
-fn expiry_that_an_update_does_not_see_is_caught() {
-    catches(Bug::ExpiredNotSeen, an_update_across_a_tick);
+fn detects_update_that_ignores_expiry() {
+    catches(Fault::ExpiredNotSeen, an_update_across_a_tick);
 }
 
 #[test]
-fn sizes_by_what_the_reply_says_are_caught() {
-    catches(Bug::CountedByReply, overwritten_after_its_end);
+fn detects_sizes_derived_from_the_reply() {
+    catches(Fault::CountedByReply, overwritten_after_its_end);
 }
 
 #[test]
-fn a_cursor_that_is_a_place_is_caught() {
-    catches(Bug::CursorIsPlace, pages_of_a_directory_that_changes);
+fn detects_cursor_that_stores_a_directory_position() {
+    catches(Fault::CursorIsPlace, pages_of_a_directory_that_changes);
 }
 
 #[test]
-fn a_page_that_ends_between_keys_of_one_hash_is_caught() {
-    catches(Bug::PageEndsBetweenEqual, pages_of_equal_hashes);
+fn detects_page_ending_between_equal_hashes() {
+    catches(Fault::PageEndsBetweenEqual, pages_of_equal_hashes);
 }

@@ -1,13 +1,14 @@
-//! Attempts beside each other and beside single commands. An attempt that commits has seen one state, whatever its scope.
+//! Races optimistic transactions with each other and with single commands. A transaction that commits must have read
+//! one consistent state, in either scope.
 
-use kvd_engine::{Abort, Attempt, Bug, Engine, Scope, Visibility};
+use kvd_engine::{Abort, Engine, Fault, OptimisticTxn, Scope, Visibility};
 use kvd_types::{Command, Database, Reply};
 
 use crate::client::{Client, increment, key, open, open_with_two_far_apart, put, spawn};
 use crate::run::{catches, passes};
 
-/// Runs `work` until it commits.
-fn repeat<T>(engine: &Engine, scope: Scope, work: impl Fn(&mut Attempt) -> Result<T, Abort>) -> T {
+/// Retries `work` until it commits.
+fn repeat<T>(engine: &Engine, scope: Scope, work: impl Fn(&mut OptimisticTxn) -> Result<T, Abort>) -> T {
     let mut attempt = engine.attempt();
     loop {
         attempt.begin(scope).unwrap();
@@ -19,7 +20,7 @@ fn repeat<T>(engine: &Engine, scope: Scope, work: impl Fn(&mut Attempt) -> Resul
     }
 }
 
-fn has(engine: &Engine, attempt: &mut Attempt, number: u64) -> Result<bool, Abort> {
+fn has(engine: &Engine, attempt: &mut OptimisticTxn, number: u64) -> Result<bool, Abort> {
     Ok(matches!(attempt.execute(engine, &Command::Get { key: key(number) })??, Reply::Got { entry: Some(_), .. }))
 }
 
@@ -35,7 +36,7 @@ fn increments() {
     assert_eq!(Client::new(&engine).get(1).unwrap().0, 2, "an increment was lost");
 }
 
-/// Each creates its key if the other's is absent: only one may.
+/// Tests write skew: each thread creates its key if the other's key is absent, and only one may succeed.
 fn write_skew_by_creation() {
     let (engine, x, y) = open_with_two_far_apart();
     let creators = [(x, y), (y, x)].map(|(mine, other)| {
@@ -48,17 +49,17 @@ fn write_skew_by_creation() {
     assert_eq!(creators.map(|creator| u8::from(creator.join().unwrap())).iter().sum::<u8>(), 1);
 }
 
-/// Two keys go together, while an attempt only reads them.
+/// Clears two keys while a read-only optimistic transaction reads them.
 fn reads_beside_a_clear() {
     let engine = open(Visibility::Immediate, 1);
     Client::new(&engine).multi_set(&[(1, 1), (2, 2)]);
     let clear = spawn(&engine, |client| client.execute(&Command::Clear).unwrap());
     let seen = repeat(&engine, Scope::Brief, |attempt| Ok((has(&engine, attempt, 1)?, has(&engine, attempt, 2)?)));
-    assert_eq!(seen.0, seen.1, "a mix of two states was told");
+    assert_eq!(seen.0, seen.1, "the transaction read two different states");
     clear.join().unwrap();
 }
 
-/// A key that is set before a swap goes with it.
+/// Races a set with a database swap. A key that is set before the swap must move with it.
 fn set_beside_a_swap() {
     let engine = open(Visibility::Immediate, 1);
     Client::new(&engine).set(1, 1);
@@ -69,27 +70,27 @@ fn set_beside_a_swap() {
 }
 
 #[test]
-fn attempts_take_effect_one_after_the_other() {
+fn optimistic_transactions_are_serialisable() {
     [increments, write_skew_by_creation, reads_beside_a_clear, set_beside_a_swap].into_iter().for_each(passes);
 }
 
 #[test]
-fn a_read_that_is_not_checked_is_caught() {
-    catches(Bug::ReadNotChecked, increments);
-    catches(Bug::ReadNotChecked, reads_beside_a_clear);
+fn detects_unvalidated_read() {
+    catches(Fault::ReadNotChecked, increments);
+    catches(Fault::ReadNotChecked, reads_beside_a_clear);
 }
 
 #[test]
-fn an_absence_that_is_not_checked_is_caught() {
-    catches(Bug::AbsentNotRead, write_skew_by_creation);
+fn detects_unvalidated_absence() {
+    catches(Fault::AbsentNotRead, write_skew_by_creation);
 }
 
 #[test]
-fn a_commit_that_locks_only_its_writes_is_caught() {
-    catches(Bug::ReadSetUnlocked, write_skew_by_creation);
+fn detects_commit_that_locks_only_its_writes() {
+    catches(Fault::ReadSetUnlocked, write_skew_by_creation);
 }
 
 #[test]
-fn a_swap_that_overlooks_a_new_key_is_caught() {
-    catches(Bug::WholeNotChecked, set_beside_a_swap);
+fn detects_swap_that_misses_a_new_key() {
+    catches(Fault::WholeNotChecked, set_beside_a_swap);
 }

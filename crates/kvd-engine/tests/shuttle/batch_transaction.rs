@@ -1,7 +1,7 @@
-//! What looks before it writes, by one command: no look is out of date when the write happens, whoever comes in between. Knows
-//! nothing of expiry.
+//! Tests read-modify-write commands and one-shot transactions. Their reads must still be current when they write, in
+//! every interleaving.
 
-use kvd_engine::{Bug, Visibility};
+use kvd_engine::{Fault, Visibility};
 use kvd_types::*;
 
 use crate::client::{Client, Journal, increment, key, open, open_with_two_far_apart, spawn};
@@ -10,7 +10,7 @@ use crate::run::{catches, passes};
 const X: u64 = 1;
 const Y: u64 = 2;
 
-/// Every increment counts, and no two have the same sum.
+/// Checks that no concurrent increment is lost and that each returns a different sum.
 fn increments() {
     let engine = open(Visibility::Immediate, 1);
     let adder = |by: i64| spawn(&engine, move |client| [client.increment(X, by).0, client.increment(X, by).0]);
@@ -23,7 +23,7 @@ fn increments() {
     Journal::of(&engine);
 }
 
-/// The value grows between the look that the room is estimated by, and the lock.
+/// Races appends, so that a value can grow between the size estimate and the lock.
 fn appends() {
     let engine = open(Visibility::Immediate, 1);
     let append = |digit: &'static str| {
@@ -42,7 +42,7 @@ fn appends() {
     Journal::of(&engine);
 }
 
-/// One of the two keys has the value, at each revision.
+/// Renames a key back and forth. Exactly one of the two names must have the value at every revision.
 fn transfers() {
     let (engine, x, y) = open_with_two_far_apart();
     Client::new(&engine).set(x, 7);
@@ -65,7 +65,7 @@ fn transfers() {
     }
 }
 
-/// Each creates its key if neither is there: one alone may.
+/// Tests write skew: each thread creates its key if the other's key is absent, and only one may succeed.
 fn write_skew_by_checks() {
     let (engine, x, y) = open_with_two_far_apart();
     let create = |mine: u64, other: u64| spawn(&engine, move |client| client.set_if_absent(&[other], &[(mine, 1)]));
@@ -75,7 +75,8 @@ fn write_skew_by_checks() {
     Journal::of(&engine);
 }
 
-/// A branch that reads and writes beside one that is refused: what it read is the state before its commit.
+/// Races a read-modify-write transaction with a writer. The transaction must read the state immediately before its own
+/// commit.
 fn reads_are_of_the_commit() {
     let engine = open(Visibility::Immediate, 1);
     Client::new(&engine).multi_set(&[(X, 1), (Y, 1)]);
@@ -99,7 +100,7 @@ fn reads_are_of_the_commit() {
     });
     writer.join().unwrap();
     let (revision, [x, y, x_after, y_after]) = reader.join().unwrap();
-    assert_eq!((x, x_after, y_after), (y, x + 10, y + 10), "two states");
+    assert_eq!((x, x_after, y_after), (y, x + 10, y + 10), "the transaction read two different states");
     let journal = Journal::of(&engine);
     let before = journal.state(revision - 1);
     assert_eq!((before[&X].0, before[&Y].0), (x, y));
@@ -111,17 +112,17 @@ fn every_increment_counts() {
 }
 
 #[test]
-fn an_append_that_outgrows_its_room_begins_again() {
+fn append_retries_if_it_outgrows_its_reservation() {
     passes(appends);
 }
 
 #[test]
-fn a_transfer_is_seen_whole_or_not_at_all() {
+fn transfer_is_atomic() {
     passes(transfers);
 }
 
 #[test]
-fn of_two_that_check_for_absence_one_is_refused() {
+fn absence_checks_prevent_write_skew() {
     passes(write_skew_by_checks);
 }
 
@@ -131,16 +132,16 @@ fn a_transaction_reads_the_state_it_changes() {
 }
 
 #[test]
-fn a_rule_that_is_applied_before_the_lock_is_caught() {
-    catches(Bug::RuleBeforeLock, increments);
+fn detects_rule_applied_before_locking() {
+    catches(Fault::RuleBeforeLock, increments);
 }
 
 #[test]
-fn checks_that_are_judged_before_the_locks_are_caught() {
-    catches(Bug::ChecksBeforeLock, write_skew_by_checks);
+fn detects_checks_evaluated_before_locking() {
+    catches(Fault::ChecksBeforeLock, write_skew_by_checks);
 }
 
 #[test]
-fn a_transfer_that_is_committed_key_by_key_is_caught() {
-    catches(Bug::CommitKeyByKey, transfers);
+fn detects_transfer_committed_key_by_key() {
+    catches(Fault::CommitKeyByKey, transfers);
 }

@@ -1,7 +1,7 @@
-//! The store emptied beside everything else: a clear is a commit like any other, so what is in memory at the end, and what each
-//! reader was shown, is what the journal's replay has. Knows nothing of how a root follows another.
+//! Races clears with all other operations. A clear is an ordinary commit, so the final contents and every read must
+//! match a replay of the journal.
 
-use kvd_engine::{Batch, Bug, Engine, Visibility};
+use kvd_engine::{Batch, Engine, Fault, Visibility};
 use kvd_types::{Error, Revision};
 
 use crate::client::{Client, Found, Journal, open, open_with_two_far_apart, put, spawn};
@@ -18,7 +18,8 @@ fn open_with_both(visibility: Visibility) -> (Engine, Vec<Batch>) {
     (engine, batches)
 }
 
-/// What an update found of X, and the revision of its commit.
+/// Runs a transaction that reads X and writes Y. Returns the value read and the commit's revision, or `None` on a
+/// conflict.
 fn update(client: &mut Client) -> Option<(Found, u64)> {
     let mut update = client.engine.update().unwrap();
     let read = client.read(&mut update, X);
@@ -45,9 +46,14 @@ fn writes_beside_a_clear(visibility: Visibility) {
     engine.make_visible(sealed);
     batches.extend(group);
     let journal = Journal::after(&engine, batches);
-    assert_eq!(deleted, journal.state(at - 1).len() as u64, "how many keys went");
+    assert_eq!(deleted, journal.state(at - 1).len() as u64, "the number of cleared keys");
     for (read, revision) in updates.into_iter().flatten() {
-        assert_eq!(read, journal.state(revision - 1).get(&X).copied(), "what an update has read held at its commit");
+        assert_eq!(
+            read,
+            journal.state(revision - 1).get(&X).copied(),
+            "an update's reads must be valid at its \
+             commit"
+        );
     }
 }
 
@@ -59,7 +65,7 @@ fn writes_beside_a_clear_seen_when_durable() {
     writes_beside_a_clear(Visibility::WhenDurable);
 }
 
-/// A set that is under way when the store is cleared comes before or after, and is where the journal says.
+/// Races sets with a clear. Each set must take effect in the order that the journal records.
 fn a_set_beside_a_clear() {
     let (engine, batches) = open_with_both(Visibility::Immediate);
     let writer = spawn(&engine, |client| (client.set(X, 2), client.multi_set(&[(Y, 3), (3, 3)])));
@@ -69,7 +75,7 @@ fn a_set_beside_a_clear() {
     Journal::after(&engine, batches);
 }
 
-/// Each reader sees one state, before the clear or after it.
+/// Checks that each reader sees one consistent state, from either before or after the clear.
 fn reads_beside_a_clear(visibility: Visibility) {
     let (engine, mut batches) = open_with_both(visibility);
     let writer = spawn(&engine, |client| {
@@ -92,7 +98,7 @@ fn reads_beside_a_clear(visibility: Visibility) {
     let reader = spawn(&engine, |client| {
         let (before, bound) = client.get_bounded(X);
         let (seen, page) = (client.multi_get(&[X, Y, 3]), client.page(None));
-        assert!(bound <= seen.revision && seen.revision <= page.revision.0, "what a client sees only gets newer");
+        assert!(bound <= seen.revision && seen.revision <= page.revision.0, "a client's reads must be monotonic");
         (before, seen, page)
     });
     batches.extend(writer.join().unwrap());
@@ -101,7 +107,7 @@ fn reads_beside_a_clear(visibility: Visibility) {
     let journal = Journal::after(&engine, batches);
     views.iter().chain([&seen]).for_each(|seen| journal.check(seen));
     [&viewed, &page].into_iter().for_each(|page| journal.check_page(page));
-    assert!(x.is_none_or(|(_, revision)| revision <= seen.revision), "X was newer before");
+    assert!(x.is_none_or(|(_, revision)| revision <= seen.revision), "an earlier read saw a newer X");
 }
 
 fn reads_beside_a_clear_seen_at_once() {
@@ -112,7 +118,7 @@ fn reads_beside_a_clear_seen_when_durable() {
     reads_beside_a_clear(Visibility::WhenDurable);
 }
 
-/// A multi-get of keys that come again after each clear: what is missing is missing at the revision that it says.
+/// Races multi-gets with clears and re-inserts. A key reported missing must be missing at the reported revision.
 fn absences_beside_clears() {
     let (engine, batches) = open_with_both(Visibility::Immediate);
     let writer = spawn(&engine, |client| {
@@ -127,7 +133,7 @@ fn absences_beside_clears() {
     seen.iter().for_each(|seen| journal.check(seen));
 }
 
-/// Where nothing was deleted, the key was missing at the revision that is told.
+/// Checks that when a delete finds nothing, the key was missing at the reported revision.
 fn a_delete_of_nothing_beside_a_clear() {
     let (engine, x, _) = open_with_two_far_apart();
     let writer = spawn(&engine, move |client| {
@@ -145,7 +151,7 @@ fn a_delete_of_nothing_beside_a_clear() {
     assert_eq!(journal.state(many).get(&x), None, "there at revision {many}");
 }
 
-/// Clears beside each other: every key that went is counted by one of them.
+/// Races two clears. Each removed key must be counted by exactly one of them.
 fn clears_beside_each_other() {
     let (engine, batches) = open_with_both(Visibility::Immediate);
     let clear = || {
@@ -164,13 +170,13 @@ fn clears_beside_each_other() {
     writer.join().unwrap();
     let journal = Journal::after(&engine, batches);
     for ((at, deleted), seen) in &clears {
-        assert_eq!(*deleted, journal.state(at - 1).len() as u64, "how many keys went");
+        assert_eq!(*deleted, journal.state(at - 1).len() as u64, "the number of cleared keys");
         assert!(journal.state(*at).is_empty(), "a clear leaves nothing");
         journal.check(seen);
     }
 }
 
-/// A clear that comes when the store is being closed has happened or not.
+/// Races a clear with closing the store. The clear must take effect completely or not at all.
 fn a_clear_beside_the_close() {
     let (engine, mut batches) = open_with_both(Visibility::Immediate);
     let clearer = spawn(&engine, |client| client.execute(&kvd_types::Command::Clear).map(drop));
@@ -184,10 +190,10 @@ fn a_clear_beside_the_close() {
         Ok(()) => assert_eq!(engine.revision(), Revision(2)),
         Err(error) => {
             assert_eq!((error, engine.revision()), (Error::Closed, Revision(1)));
-            assert!(x.is_some() && y.is_some(), "what was refused was seen");
+            assert!(x.is_some() && y.is_some(), "a rejected clear was visible");
         }
     }
-    assert!(x.is_some() || y.is_none(), "Y was seen after X had gone");
+    assert!(x.is_some() || y.is_none(), "Y was visible after X had been cleared");
     let (mut client, last) = (Client::new(&engine), engine.revision().0);
     assert_eq!(client.get_once(X), journal.state(last).get(&X).copied());
     assert_eq!(engine.stats().totals.keys, journal.state(last).len() as u64);
@@ -195,7 +201,7 @@ fn a_clear_beside_the_close() {
     assert_eq!(engine.stats().totals.history_bytes, 0);
 }
 
-/// A clear while the keys move to the other hash, in both of its orders, with a view on what was before.
+/// Races a clear with a rehash, while a view reads the earlier state.
 fn a_clear_beside_rekeying() {
     let (engine, batches) = open_with_both(Visibility::Immediate);
     Client::new(&engine).multi_set(&[(3, 1), (4, 1), (5, 1), (6, 1), (7, 1)]);
@@ -222,16 +228,16 @@ fn a_clear_beside_rekeying() {
     journal.check_page(&page);
     assert_eq!(engine.stats().rekeyed, 1);
     Client::new(&engine).rekey();
-    assert_eq!(engine.stats().rekeyed, 1, "the fast hash does not come back");
+    assert_eq!(engine.stats().rekeyed, 1, "a clear must not restore the fast hash");
 }
 
 #[test]
-fn memory_is_the_journal_after_writes_beside_a_clear() {
+fn writes_during_a_clear_match_the_journal() {
     passes(writes_beside_a_clear_seen_at_once);
 }
 
 #[test]
-fn memory_is_the_journal_after_writes_beside_a_clear_that_is_seen_later() {
+fn writes_during_a_clear_match_the_journal_with_delayed_visibility() {
     passes(writes_beside_a_clear_seen_when_durable);
 }
 
@@ -241,41 +247,41 @@ fn a_set_comes_before_a_clear_or_after_it() {
 }
 
 #[test]
-fn readers_see_one_state_beside_a_clear() {
+fn reads_during_a_clear_are_consistent() {
     passes(reads_beside_a_clear_seen_at_once);
 }
 
 #[test]
-fn readers_see_one_state_beside_a_clear_that_is_seen_later() {
+fn reads_during_a_clear_are_consistent_with_delayed_visibility() {
     passes(reads_beside_a_clear_seen_when_durable);
 }
 
 #[test]
-fn a_multi_get_says_a_revision_at_which_it_holds_beside_clears() {
+fn multi_get_during_clears_reports_a_valid_revision() {
     passes(absences_beside_clears);
 }
 
 #[test]
-fn a_delete_says_a_revision_at_which_its_key_was_missing() {
+fn delete_reports_a_revision_at_which_its_key_was_missing() {
     passes(a_delete_of_nothing_beside_a_clear);
 }
 
 #[test]
-fn every_key_that_goes_is_counted_by_one_clear() {
+fn each_cleared_key_is_counted_once() {
     passes(clears_beside_each_other);
 }
 
 #[test]
-fn a_clear_that_is_refused_leaves_everything() {
+fn rejected_clear_has_no_effect() {
     passes(a_clear_beside_the_close);
 }
 
 #[test]
-fn a_clear_and_keys_that_move_do_not_disturb_each_other() {
+fn clear_and_rehash_can_run_concurrently() {
     passes(a_clear_beside_rekeying);
 }
 
 #[test]
-fn a_root_that_is_not_checked_again_is_caught() {
-    catches(Bug::RootNotChecked, a_set_beside_a_clear);
+fn detects_root_that_is_not_revalidated() {
+    catches(Fault::RootNotChecked, a_set_beside_a_clear);
 }

@@ -1,5 +1,5 @@
-//! A client of the engine in numbers, and the judge: what the journal's queue says was committed, replayed revision by
-//! revision. Owns the translation and the comparison; knows nothing of schedules.
+//! A test client that uses numbers as keys and values, and a checker that replays the journal queue to get the expected
+//! state at each revision.
 
 use std::collections::BTreeMap;
 
@@ -13,15 +13,15 @@ use shuttle::thread::{self, JoinHandle};
 /// A value and the revision of the commit that wrote it.
 pub(crate) type Found = Option<(u64, u64)>;
 
-/// Keys with their values.
+/// A map from each key to its value and revision.
 pub(crate) type State = BTreeMap<u64, (u64, u64)>;
 
-/// An empty store of tiny segments with a journal.
+/// Opens an empty store with a journal queue and the given segment size.
 pub(crate) fn open(visibility: Visibility, segment_buckets_max: usize) -> Engine {
     Engine::open(Config { visibility, segment_buckets_max, journal: true, ..Config::default() })
 }
 
-/// A store of several segments, and two keys that are in different ones and absent: the first and the last by hash.
+/// Returns a store with several segments, and two absent keys that hash to the first and the last segment.
 pub(crate) fn open_with_two_far_apart() -> (Engine, u64, u64) {
     let engine = open(Visibility::Immediate, 1);
     let mut client = Client::new(&engine);
@@ -35,7 +35,7 @@ pub(crate) fn open_with_two_far_apart() -> (Engine, u64, u64) {
     (engine, x, y)
 }
 
-/// A thread with a client of its own.
+/// Spawns a thread that runs `story` with its own client.
 pub(crate) fn spawn<T: Send + 'static>(
     engine: &Engine,
     story: impl FnOnce(&mut Client) -> T + Send + 'static,
@@ -49,7 +49,6 @@ pub(crate) struct Client {
     pub(crate) worker: Worker,
 }
 
-/// A key's name.
 pub(crate) fn key(number: u64) -> Key<'static> {
     Key::new(format!("k{number}").into_bytes()).unwrap()
 }
@@ -66,7 +65,7 @@ pub(crate) fn put(key_number: u64, value: u64) -> Set<'static> {
     Set::new(key(key_number), value.to_string())
 }
 
-/// A put that goes at `at` ms.
+/// Returns a set command whose key expires at time `at`, in milliseconds.
 pub(crate) fn put_until(key_number: u64, value: u64, at: u64) -> Set<'static> {
     Set { ttl: Ttl::At(at), ..put(key_number, value) }
 }
@@ -96,13 +95,13 @@ impl Client {
         self.get_bounded(number).0
     }
 
-    /// What one look finds: a get that misses takes a second one.
+    /// Reads a key with a single lookup. A regular get that misses performs a second lookup.
     pub(crate) fn get_once(&mut self, number: u64) -> Found {
         let found = |found: Option<kvd_engine::Found<'_>>| found.map(|found| found.entry());
         self::found(self.engine.get_with(&mut self.worker, key(number).as_bytes(), found))
     }
 
-    /// Some gets, one after the other, as one batch.
+    /// Reads several keys in order, as one batch.
     pub(crate) fn get_batch(&mut self, numbers: &[u64]) -> Vec<Found> {
         let keys: Vec<Key<'static>> = numbers.iter().map(|number| key(*number)).collect();
         let keys: Vec<&[u8]> = keys.iter().map(Key::as_bytes).collect();
@@ -112,18 +111,18 @@ impl Client {
         all
     }
 
-    /// What a get finds, and the revision that it is not older than.
+    /// Reads a key. Also returns a revision that the result is at least as new as.
     pub(crate) fn get_bounded(&mut self, number: u64) -> (Found, u64) {
         match self.execute(&Command::Get { key: key(number) }).unwrap() {
             Reply::Got { entry, revision } => (found(entry), revision.0),
-            other => panic!("no answer to a get: {other:?}"),
+            other => panic!("unexpected reply to a get: {other:?}"),
         }
     }
 
     pub(crate) fn try_set(&mut self, set: Set<'static>) -> Result<u64, Error> {
         match self.execute(&Command::Set(set))? {
             Reply::Set { revision, .. } => Ok(revision.0),
-            other => panic!("no answer to a set: {other:?}"),
+            other => panic!("unexpected reply to a set: {other:?}"),
         }
     }
 
@@ -134,14 +133,14 @@ impl Client {
     pub(crate) fn delete(&mut self, number: u64) -> (u64, bool) {
         match self.execute(&Command::Delete(Delete::new(key(number)))).unwrap() {
             Reply::Deleted { revision, found } => (revision.0, found),
-            other => panic!("no answer to a delete: {other:?}"),
+            other => panic!("unexpected reply to a delete: {other:?}"),
         }
     }
 
     pub(crate) fn try_multi_set(&mut self, sets: Vec<Set<'static>>) -> Result<u64, Error> {
         match self.execute(&Command::MultiSet { sets })? {
             Reply::MultiSet { revision, .. } => Ok(revision.0),
-            other => panic!("no answer to a multi-set: {other:?}"),
+            other => panic!("unexpected reply to a multi-set: {other:?}"),
         }
     }
 
@@ -153,22 +152,22 @@ impl Client {
         let deletes = keys.iter().map(|number| Delete::new(key(*number))).collect();
         match self.execute(&Command::MultiDelete { deletes, require_all: false }).unwrap() {
             Reply::MultiDeleted { revision, .. } => revision.0,
-            other => panic!("no answer to a multi-delete: {other:?}"),
+            other => panic!("unexpected reply to a multi-delete: {other:?}"),
         }
     }
 
-    /// A multi-get, for the judge.
+    /// Runs a multi-get and returns the result in the form that `Journal::check` takes.
     pub(crate) fn multi_get(&mut self, keys: &[u64]) -> Seen {
         let command = Command::MultiGet { keys: keys.iter().map(|number| key(*number)).collect(), require_all: false };
         match self.execute(&command).unwrap() {
             Reply::MultiGot { revision, entries } => {
                 Seen { revision: revision.0, keys: keys.iter().copied().zip(entries.into_iter().map(found)).collect() }
             }
-            other => panic!("no answer to a multi-get: {other:?}"),
+            other => panic!("unexpected reply to a multi-get: {other:?}"),
         }
     }
 
-    /// What a view shows of these keys, for the judge.
+    /// Reads keys through a view and returns the result in the form that `Journal::check` takes.
     pub(crate) fn look(&mut self, view: &View, keys: &[u64]) -> Seen {
         let mut look =
             |number: &u64| (*number, found(view.get(&self.engine, &mut self.worker, &key(*number)).unwrap()));
@@ -179,29 +178,29 @@ impl Client {
         found(update.get(&self.engine, &mut self.worker, &key(number)).unwrap())
     }
 
-    /// Commits. None when there was a conflict.
+    /// Commits the transaction and returns its revision, or `None` on a conflict.
     pub(crate) fn commit(&mut self, update: Update) -> Option<u64> {
         match update.commit(&self.engine, &mut self.worker) {
             Ok(Revision(revision)) => Some(revision),
             Err(Error::Conflict { .. }) => None,
-            Err(other) => panic!("a commit fails by conflicts alone: {other}"),
+            Err(other) => panic!("a commit may fail only with a conflict: {other}"),
         }
     }
 
-    /// Adds to a number. Returns the sum, and the commit's revision.
+    /// Increments a key. Returns the new value and the commit's revision.
     pub(crate) fn increment(&mut self, number: u64, by: i64) -> (u64, u64) {
         match self.execute(&increment(number, by)).unwrap() {
             Reply::Modified { entry, revision, changed: true } => (found(entry).unwrap().0, revision.0),
-            other => panic!("no answer to an increment: {other:?}"),
+            other => panic!("unexpected reply to an increment: {other:?}"),
         }
     }
 
-    /// The same inside an update.
+    /// Increments a key inside a read-write transaction.
     pub(crate) fn increment_inside(&mut self, update: &mut Update, number: u64, by: i64) {
         update.execute(&self.engine, &mut self.worker, &increment(number, by)).unwrap();
     }
 
-    /// Sets some keys if all of these are absent. None if one is not.
+    /// Applies `sets` if all keys in `absent` are missing. Returns the revision, or `None` if one of them exists.
     pub(crate) fn set_if_absent(&mut self, absent: &[u64], sets: &[(u64, u64)]) -> Option<u64> {
         let transaction = Transaction {
             checks: absent.iter().map(|number| Check { key: key(*number), condition: Condition::Absent }).collect(),
@@ -212,17 +211,22 @@ impl Client {
         match self.execute(&Command::Transaction(transaction)) {
             Ok(Reply::Transaction { revision, .. }) => Some(revision.0),
             Err(Error::PreconditionFailed { .. }) => None,
-            other => panic!("no answer to a transaction: {other:?}"),
+            other => panic!("unexpected reply to a transaction: {other:?}"),
         }
     }
 
-    /// All keys, page by page.
+    /// Lists all keys in pages of `limit`.
     pub(crate) fn list(&mut self, limit: usize) -> Vec<u64> {
         let (mut keys, mut cursor) = (Vec::new(), None);
         loop {
             let prefix = Key::new(b"").unwrap();
             let list = List { prefix, limit, cursor, values: ListValues::Full };
-            let Reply::Page(page) = self.execute(&Command::List(list)).unwrap() else { panic!("no answer to a list") };
+            let Reply::Page(page) = self.execute(&Command::List(list)).unwrap() else {
+                panic!(
+                    "unexpected reply to \
+                 a list"
+                )
+            };
             keys.extend(page.items.iter().map(|item| number(&item.key)));
             match page.cursor {
                 Some(next) => cursor = Some(next),
@@ -231,7 +235,7 @@ impl Client {
         }
     }
 
-    /// All keys and values as one page, for the judge: it must have all keys of its revision.
+    /// Lists all keys and values in a single page, for `Journal::check_page`.
     pub(crate) fn page(&mut self, view: Option<&View>) -> Page {
         let (prefix, limit) = (Key::new(b"").unwrap(), 1_000);
         let list = List { prefix, limit, cursor: None, values: ListValues::Full };
@@ -239,28 +243,29 @@ impl Client {
             Some(view) => view.list(&self.engine, &mut self.worker, &list).unwrap(),
             None => match self.execute(&Command::List(list)).unwrap() {
                 Reply::Page(page) => page,
-                other => panic!("no answer to a list: {other:?}"),
+                other => panic!("unexpected reply to a list: {other:?}"),
             },
         }
     }
 
-    /// Empties the store: the revision, and how many keys went.
+    /// Clears the store. Returns the revision and the number of deleted keys.
     pub(crate) fn clear(&mut self) -> (u64, u64) {
         match self.execute(&Command::Clear).unwrap() {
             Reply::Cleared { revision, deleted } => (revision.0, deleted),
-            other => panic!("no answer to a clear: {other:?}"),
+            other => panic!("unexpected reply to a clear: {other:?}"),
         }
     }
 
-    /// Begins to move all keys to the keyed hash, and does not leave it to others.
+    /// Starts a rehash to the keyed hash and runs it to completion.
     pub(crate) fn rekey(&mut self) {
         self.engine.rekey(&mut self.worker);
         self.maintain();
     }
 
-    /// Removes every key whose time has come.
+    /// Removes all expired keys.
     pub(crate) fn sweep(&mut self) {
-        // A sweep goes on where the last one ended, and ends with the last segment: two meet them all.
+        // A sweep resumes where the previous one stopped and ends at the last segment, so two sweeps cover all
+        // segments.
         for _ in 0..2 {
             self.engine.sweep(&mut self.worker, usize::MAX);
         }
@@ -271,7 +276,7 @@ impl Client {
     }
 }
 
-/// What a reader was shown as the state of one revision.
+/// The values that a reader saw, and the revision at which it saw them.
 pub(crate) struct Seen {
     pub(crate) revision: u64,
     pub(crate) keys: Vec<(u64, Found)>,
@@ -279,26 +284,22 @@ pub(crate) struct Seen {
 
 impl Seen {
     pub(crate) fn of(&self, number: u64) -> Found {
-        self.keys.iter().find(|(key, _)| *key == number).expect("it was asked for").1
+        self.keys.iter().find(|(key, _)| *key == number).expect("the key was read").1
     }
 }
 
-/// What the journal was given: the state at each revision.
+/// The state at each revision, according to the journal queue.
 pub(crate) struct Journal {
     states: Vec<State>,
 }
 
 impl Journal {
-    /// Replays the batches, which begin at revision 1 and have no gap.
+    /// Replays the batches, which must start at revision 1 and have no gaps.
     pub(crate) fn replay(batches: &[Batch]) -> Journal {
         let mut states = vec![State::new()];
         for (before, batch) in batches.iter().enumerate() {
             let revision = before as u64 + 1;
-            assert_eq!(
-                batch.revision,
-                Revision(revision),
-                "the journal has a gap, or its order is not that of commits"
-            );
+            assert_eq!(batch.revision, Revision(revision), "the journal has a gap or is out of order");
             let mut state = states[before].clone();
             for effect in &batch.effects() {
                 match effect {
@@ -306,7 +307,7 @@ impl Journal {
                         state.insert(number(key), (value_of(value), revision));
                     }
                     Effect::Delete { key, .. } => {
-                        state.remove(&number(key)).expect("only what is there is deleted");
+                        state.remove(&number(key)).expect("only an existing key can be deleted");
                     }
                     Effect::Clear(_) => state.clear(),
                 }
@@ -316,12 +317,13 @@ impl Journal {
         Journal { states }
     }
 
-    /// At the end of a story in which nothing expired: takes the queue, and compares memory, counters and pins with it.
+    /// Replays the journal queue and asserts that the store's contents and counters match it. Call this at the end of a
+    /// scenario, when no expired keys remain.
     pub(crate) fn of(engine: &Engine) -> Journal {
         Journal::after(engine, Vec::new())
     }
 
-    /// As `of`, when some of the queue was taken before.
+    /// Like `of`, but includes `batches` that were taken from the queue earlier.
     pub(crate) fn after(engine: &Engine, mut batches: Vec<Batch>) -> Journal {
         let (sealed, rest) = engine.seal();
         engine.make_visible(sealed);
@@ -332,12 +334,12 @@ impl Journal {
     }
 
     fn compare(&self, engine: &Engine) {
-        let last = self.states.last().expect("there is the empty one");
+        let last = self.states.last().expect("the initial state is always present");
         let mut client = Client::new(engine);
         client.maintain();
         assert_eq!(engine.revision().0, self.states.len() as u64 - 1, "the newest revision");
         for number in self.states.iter().flat_map(State::keys) {
-            assert_eq!(client.get(*number), last.get(number).copied(), "k{number} in memory is not as in the journal");
+            assert_eq!(client.get(*number), last.get(number).copied(), "k{number} in memory differs from the journal");
         }
         let mut listed = client.list(1_000);
         listed.sort_unstable();
@@ -346,24 +348,24 @@ impl Journal {
         assert_eq!(totals.keys, last.len() as u64, "the count of keys");
         let value_bytes: usize = last.values().map(|(value, _)| value.to_string().len()).sum();
         assert_eq!(totals.value_bytes, value_bytes as u64, "the bytes of values");
-        assert_eq!(totals.history_bytes, 0, "nobody reads, so nothing is kept");
+        assert_eq!(totals.history_bytes, 0, "no old versions may remain without readers");
     }
 
-    /// The keys there were after that revision.
+    /// Returns the state at `revision`.
     pub(crate) fn state(&self, revision: u64) -> &State {
         &self.states[usize::try_from(revision).unwrap()]
     }
 
-    /// Whether the page has all that there was at its revision.
+    /// Asserts that the page contains exactly the keys that existed at its revision.
     pub(crate) fn check_page(&self, page: &Page) {
         let listed: State =
             page.items.iter().map(|item| (number(&item.key), found(Some(item.entry.clone())).unwrap())).collect();
-        assert_eq!(page.items.len(), listed.len(), "a key came twice");
+        assert_eq!(page.items.len(), listed.len(), "a key was listed twice");
         assert!(page.cursor.is_none(), "there are few keys");
         assert_eq!(&listed, self.state(page.revision.0), "the list at revision {}", page.revision);
     }
 
-    /// Whether that is what there was at that revision.
+    /// Asserts that `seen` matches the state at its revision.
     pub(crate) fn check(&self, seen: &Seen) {
         let state = self.state(seen.revision);
         for (number, found) in &seen.keys {
@@ -371,9 +373,9 @@ impl Journal {
         }
     }
 
-    /// Whether one state, of any revision, holds all that was seen.
+    /// Asserts that `seen` matches the state at some revision.
     pub(crate) fn check_any(&self, seen: &Seen) {
         let holds = |state: &State| seen.keys.iter().all(|(number, found)| *found == state.get(number).copied());
-        assert!(self.states.iter().any(holds), "{:?} never was", seen.keys);
+        assert!(self.states.iter().any(holds), "{:?} matches no revision", seen.keys);
     }
 }

@@ -1,12 +1,12 @@
-//! Commits over two databases beside a clear: each comes whole before it or whole after it. Knows nothing of roots.
+//! Races commits that span two databases with a clear. Each commit must be ordered entirely before or after the clear.
 
-use kvd_engine::{Bug, Visibility};
+use kvd_engine::{Fault, Visibility};
 use kvd_types::{Command, Database, Databases, Key, OnFailure, Reply, Revision, Set, Transaction};
 
 use crate::client::{Client, key, open, spawn};
 use crate::run::{catches, passes};
 
-/// One name in two databases.
+/// Returns the same key name in two databases.
 fn both() -> [Key<'static>; 2] {
     [0, 1].map(|number| key(1).in_database(Database::new(number).unwrap()))
 }
@@ -20,7 +20,7 @@ fn set(client: &mut Client, keys: [Key<'_>; 2]) -> Revision {
     commit(client, &Command::MultiSet { sets: keys.map(|key| Set::new(key, "v")).to_vec() })
 }
 
-/// Which of the two keys are there, read under their locks or without.
+/// Returns which of the two keys exist, reading them either under their locks or lock-free.
 fn found(client: &mut Client, is_locked: bool) -> [bool; 2] {
     let mut read = Command::MultiGet { keys: both().to_vec(), require_all: false };
     if is_locked {
@@ -31,11 +31,11 @@ fn found(client: &mut Client, is_locked: bool) -> [bool; 2] {
         Reply::Transaction { mut replies, .. } => replies.remove(0).unwrap(),
         reply => reply,
     };
-    let Reply::MultiGot { entries, .. } = reply else { panic!("{reply:?} answers no multi-get") };
+    let Reply::MultiGot { entries, .. } = reply else { panic!("unexpected reply to a multi-get: {reply:?}") };
     [entries[0].is_some(), entries[1].is_some()]
 }
 
-/// The writers name the keys in opposite orders.
+/// Races a clear of the second database with two writers that list the keys in opposite orders.
 fn writers_beside_a_clear_of_the_second() {
     let engine = open(Visibility::Immediate, 1);
     let mut client = Client::new(&engine);
@@ -70,15 +70,15 @@ fn readers_beside_a_clear_of_all() {
 }
 
 #[test]
-fn a_commit_over_two_databases_is_not_lost_in_a_cleared_one() {
+fn two_database_commit_is_not_lost_in_a_concurrent_clear() {
     passes(writers_beside_a_clear_of_the_second);
-    catches(Bug::OtherRootsNotChecked, writers_beside_a_clear_of_the_second);
+    catches(Fault::OtherRootsNotChecked, writers_beside_a_clear_of_the_second);
 }
 
 #[test]
-fn a_clear_of_all_takes_a_database_that_just_got_its_first_key() {
+fn clear_of_all_databases_includes_a_newly_used_one() {
     passes(the_first_write_beside_a_clear_of_all);
-    catches(Bug::NewDatabaseNotCleared, the_first_write_beside_a_clear_of_all);
+    catches(Fault::NewDatabaseNotCleared, the_first_write_beside_a_clear_of_all);
 }
 
 #[test]

@@ -1,9 +1,9 @@
-//! Readers beside writers where a commit is seen only when the journal has it on disk: at any moment readers see exactly the
-//! state at VISIBLE, whatever is overwritten above it. A thread plays the journal's writer. Knows nothing of files.
+//! Races readers with writers when commits become visible only once they are durable. Readers must always see exactly
+//! the state at the visible revision, regardless of newer commits. One thread acts as the flusher.
 
 use std::time::Duration;
 
-use kvd_engine::{Batch, Bug, Engine, Visibility};
+use kvd_engine::{Batch, Engine, Fault, Visibility};
 use shuttle::future::block_on;
 
 use crate::client::{Client, Journal, Seen, open, spawn};
@@ -12,7 +12,8 @@ use crate::run::{catches, passes};
 const X: u64 = 1;
 const Y: u64 = 2;
 
-/// Some groups of commits, one after the other. After each nobody else moves VISIBLE, so what is found is the state at it.
+/// Seals and publishes `groups` groups of commits, and reads `keys` after each. No other thread advances the visible
+/// revision, so each read must match that revision.
 fn flush(client: &mut Client, groups: usize, keys: &[u64]) -> (Vec<Batch>, Vec<Seen>) {
     let (mut batches, mut seen) = (Vec::new(), Vec::new());
     for _ in 0..groups {
@@ -26,7 +27,7 @@ fn flush(client: &mut Client, groups: usize, keys: &[u64]) -> (Vec<Batch>, Vec<S
     (batches, seen)
 }
 
-/// A store with X of revision 1, which is visible.
+/// Opens a store in which X is visible at revision 1.
 fn open_with_x() -> (Engine, Vec<Batch>) {
     let engine = open(Visibility::WhenDurable, 1);
     Client::new(&engine).set(X, 1);
@@ -35,7 +36,7 @@ fn open_with_x() -> (Engine, Vec<Batch>) {
     (engine, batches)
 }
 
-/// A key that is written several times in each group.
+/// Writes one key several times per group.
 fn hot_key() {
     let (engine, mut batches) = open_with_x();
     let writer = spawn(&engine, |client| {
@@ -60,7 +61,7 @@ fn hot_key() {
     at_visible.iter().chain(&viewed).for_each(|seen| journal.check(seen));
 }
 
-/// A key that always exists: no get misses it, and none goes back.
+/// Checks that gets of a key that always exists never miss it and never go backwards.
 fn get_beside_overwrites() {
     let (engine, mut batches) = open_with_x();
     let writer = spawn(&engine, |client| {
@@ -80,7 +81,8 @@ fn get_beside_overwrites() {
     Journal::after(&engine, batches);
 }
 
-/// The same in batches of gets, of two keys that are only written together: who finds one new finds the next new too.
+/// Checks batched gets of two keys that are always written together. Once one key is seen updated, later reads must be
+/// at least as new.
 fn batches_beside_overwrites() {
     let engine = open(Visibility::WhenDurable, 1);
     Client::new(&engine).multi_set(&[(X, 1), (Y, 1)]);
@@ -102,7 +104,7 @@ fn batches_beside_overwrites() {
     Journal::after(&engine, batches);
 }
 
-/// A get in the chain of a key while VISIBLE passes it and what is behind is dropped.
+/// Races a get that traverses a key's version chain with the publishing and pruning of that chain.
 fn get_beside_settling() {
     let (engine, mut batches) = open_with_x();
     Client::new(&engine).set(X, 2);
@@ -113,7 +115,8 @@ fn get_beside_settling() {
     Journal::after(&engine, batches);
 }
 
-/// A multi-get beside a VISIBLE that moves without any bucket being touched: X comes with revision 1 and goes with 2.
+/// Races a multi-get with a visible revision that advances without touching any bucket. X is created at revision 1 and
+/// deleted at revision 2.
 fn multi_get_beside_visible() {
     let engine = open(Visibility::WhenDurable, 1);
     let mut client = Client::new(&engine);
@@ -133,7 +136,7 @@ fn multi_get_beside_visible() {
 }
 
 #[test]
-fn readers_see_exactly_what_is_on_disk_of_a_hot_key() {
+fn readers_see_exactly_the_durable_state_of_a_hot_key() {
     passes(hot_key);
 }
 
@@ -143,36 +146,36 @@ fn a_get_never_misses_a_key_that_is_only_overwritten() {
 }
 
 #[test]
-fn a_batch_of_gets_never_goes_back() {
+fn batched_gets_are_monotonic() {
     passes(batches_beside_overwrites);
 }
 
 #[test]
-fn a_get_never_misses_a_key_that_is_settled() {
+fn get_never_misses_a_key_during_pruning() {
     passes(get_beside_settling);
 }
 
 #[test]
-fn a_multi_get_says_a_revision_at_which_it_holds_while_visible_moves() {
+fn multi_get_reports_a_valid_revision_while_visibility_advances() {
     passes(multi_get_beside_visible);
 }
 
 #[test]
-fn settling_that_forgets_the_sealed_group_is_caught() {
-    catches(Bug::SettleForgetsSealed, hot_key);
+fn detects_pruning_that_ignores_the_sealed_group() {
+    catches(Fault::PruneIgnoresSealed, hot_key);
 }
 
 #[test]
-fn a_visible_that_is_remembered_for_a_batch_is_caught() {
-    catches(Bug::VisibleRemembered, batches_beside_overwrites);
+fn detects_visible_revision_cached_for_a_batch() {
+    catches(Fault::VisibleRemembered, batches_beside_overwrites);
 }
 
 #[test]
-fn a_revision_loaded_before_the_old_version_is_caught() {
-    catches(Bug::RevisionBeforeOld, get_beside_settling);
+fn detects_revision_loaded_before_the_old_version() {
+    catches(Fault::RevisionBeforeOld, get_beside_settling);
 }
 
-/// An answer waits for a flusher that goes by when it finds nothing: the wake-up must reach it.
+/// Makes writers wait for a flusher that sleeps when idle. No wake-up may be lost.
 fn answers_beside_a_flusher() {
     let engine = open(Visibility::WhenDurable, 1);
     let writers = [X, Y].map(|key| {
@@ -201,6 +204,6 @@ fn no_wake_up_is_lost() {
 }
 
 #[test]
-fn a_look_before_the_lock_is_caught() {
-    catches(Bug::CheckedThenRegistered, answers_beside_a_flusher);
+fn detects_check_before_waiter_registration() {
+    catches(Fault::CheckedThenRegistered, answers_beside_a_flusher);
 }

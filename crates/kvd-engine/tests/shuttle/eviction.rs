@@ -1,5 +1,5 @@
-//! Writers in a store that is full and evicts, beside readers: every write succeeds, what is evicted does not come back by
-//! itself, and the journal knows of all of it.
+//! Races writers and readers in a full store that evicts. Every write must succeed, evicted keys must not reappear, and
+//! every eviction must be journalled.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::run::passes;
 
 const MEMORY_BYTES: u64 = 10_000;
 
-/// Some seven of them fit, beside what is queued.
+/// A value size at which about seven values fit, in addition to the queued commits.
 const VALUE_BYTES: usize = 1_000;
 
 fn open() -> Engine {
@@ -19,12 +19,13 @@ fn open() -> Engine {
     Engine::open(Config { memory_bytes_max, memory_policy, segment_buckets_max: 1, journal: true, ..Config::default() })
 }
 
-/// Some sets, and what is queued after each: that is inside the limit, too.
+/// Sets the keys and returns their commits. The queue is drained after each set, because it counts towards the memory
+/// limit.
 fn write(client: &mut Client, numbers: impl Iterator<Item = u64>) -> Vec<Batch> {
     let mut batches = Vec::new();
     for number in numbers {
         let set = Set::new(key(number), vec![number as u8; VALUE_BYTES]);
-        client.execute(&Command::Set(set)).expect("others make room");
+        client.execute(&Command::Set(set)).expect("eviction frees enough memory");
         batches.extend(client.engine.seal().1);
     }
     batches
@@ -34,7 +35,7 @@ fn is_there(client: &mut Client, number: u64) -> bool {
     client.engine.get_with(&mut client.worker, key(number).as_bytes(), |found| found.is_some())
 }
 
-/// Two writers, each of more than fits, and the thread that evicts ahead; a reader of a key that nobody writes any more.
+/// Races two writers that exceed the limit, the background evictor, and a reader of a key that is not written again.
 fn writers_at_the_limit() {
     let engine = open();
     let mut client = Client::new(&engine);
@@ -45,7 +46,7 @@ fn writers_at_the_limit() {
     });
     let reader = spawn(&engine, |client| {
         let seen = [0; 3].map(|number| is_there(client, number));
-        assert!(seen.is_sorted_by(|before, after| before >= after), "it came back: {seen:?}");
+        assert!(seen.is_sorted_by(|before, after| before >= after), "an evicted key reappeared: {seen:?}");
     });
     for writer in writers {
         batches.extend(writer.join().unwrap());
@@ -60,9 +61,15 @@ fn writers_at_the_limit() {
         assert_eq!(batch.revision.0, at as u64 + 1, "revisions have no gaps");
         for effect in batch.effects() {
             match effect {
-                Effect::Put { key, .. } => assert!(replayed.insert(key, batch.revision).is_none(), "each comes once"),
-                Effect::Delete { key, .. } => assert!(replayed.remove(&key).is_some(), "only what is there goes"),
-                Effect::Clear(_) => panic!("nobody clears"),
+                Effect::Put { key, .. } => {
+                    assert!(replayed.insert(key, batch.revision).is_none(), "each key is set once")
+                }
+                Effect::Delete { key, .. } => assert!(
+                    replayed.remove(&key).is_some(),
+                    "only an existing key can be \
+                     deleted"
+                ),
+                Effect::Clear(_) => panic!("unexpected clear"),
             }
         }
     }
@@ -75,6 +82,6 @@ fn writers_at_the_limit() {
 }
 
 #[test]
-fn writers_make_room_for_each_other() {
+fn concurrent_writers_succeed_by_evicting() {
     passes(writers_at_the_limit);
 }

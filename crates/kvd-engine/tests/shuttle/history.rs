@@ -1,7 +1,7 @@
-//! The past beside who changes the present: a rollback is a commit like any other, with a revision of its own, and what is told
-//! of a revision is what was there. Knows nothing of files.
+//! Races history reads and rollbacks with writers. A rollback is an ordinary commit with its own revision, and a read
+//! at a past revision must return that revision's state.
 
-use kvd_engine::{Bug, Config, Engine, Visibility};
+use kvd_engine::{Config, Engine, Fault, Visibility};
 use kvd_types::{Command, Condition, Epoch, Error, Etag, Reply, Revision, Rollback};
 
 use crate::client::{Client, Journal, key, put_if, spawn};
@@ -10,7 +10,7 @@ use crate::run::{catches, passes};
 const X: u64 = 1;
 const Y: u64 = 2;
 
-/// A store that keeps so many older versions.
+/// Opens a store that keeps `history` older versions per key.
 fn open(history: usize) -> Engine {
     let visibility = Visibility::Immediate;
     Engine::open(Config { visibility, history, segment_buckets_max: 1, journal: true, ..Config::default() })
@@ -20,11 +20,11 @@ fn roll_back(client: &mut Client, number: u64, to: u64) -> u64 {
     let rollback = Rollback { key: key(number), to: Revision(to), condition: Condition::Always };
     match client.execute(&Command::Rollback(rollback)) {
         Ok(Reply::RolledBack { revision }) => revision.0,
-        other => panic!("no answer to a rollback: {other:?}"),
+        other => panic!("unexpected reply to a rollback: {other:?}"),
     }
 }
 
-/// An old value comes back beside who still holds its tag, and who looks at two keys at once.
+/// Races a rollback with a writer that holds the old version's ETag, and with multi-gets.
 fn rollback_beside_readers() {
     let engine = open(4);
     let first = Client::new(&engine).set(X, 1);
@@ -38,7 +38,7 @@ fn rollback_beside_readers() {
     let reader = spawn(&engine, |client| [client.multi_get(&[X, Y]), client.multi_get(&[Y, X])]);
     let (over, back) = writer.join().unwrap();
     match owner.join().unwrap() {
-        Ok(revision) => assert!(revision < over, "a tag of revision {first} was taken for that of {back}"),
+        Ok(revision) => assert!(revision < over, "the ETag of revision {first} matched the rollback at {back}"),
         Err(error) => assert!(matches!(error, Error::PreconditionFailed { .. }), "{error}"),
     }
     let seen = reader.join().unwrap();
@@ -47,7 +47,7 @@ fn rollback_beside_readers() {
     assert_eq!(journal.state(back)[&X], (1, back));
 }
 
-/// Readers of the past beside a writer, and beside a view that keeps a version from before history begins.
+/// Races history reads with a writer, while a view pins a version older than the retained history.
 fn the_past_beside_a_writer() {
     let engine = open(1);
     let mut client = Client::new(&engine);
@@ -81,27 +81,27 @@ fn the_past_beside_a_writer() {
         let expected = journal.state(revision).get(&X).map(|(_, written)| *written);
         assert_eq!(found, expected, "at revision {revision}");
     }
-    // The newest commit and the one before it, all of one key here.
+    // All commits here write X, so its history is the two newest revisions.
     let revisions: Vec<u64> = versions.iter().map(|version| version.revision.0).collect();
     assert_eq!(revisions, [newest.0, newest.0 - 1]);
 }
 
 #[test]
-fn a_rollback_is_a_new_version_for_everyone() {
+fn rollback_is_a_new_version_for_all_clients() {
     passes(rollback_beside_readers);
 }
 
 #[test]
-fn what_is_told_of_a_revision_was_there() {
+fn reads_at_past_revisions_are_correct() {
     passes(the_past_beside_a_writer);
 }
 
 #[test]
-fn a_rollback_that_brings_the_old_version_back_is_caught() {
-    catches(Bug::RollbackReinstalls, rollback_beside_readers);
+fn detects_rollback_that_reinstalls_the_old_version() {
+    catches(Fault::RollbackReinstalls, rollback_beside_readers);
 }
 
 #[test]
-fn a_past_that_is_read_without_the_lock_is_caught() {
-    catches(Bug::PastUnlocked, the_past_beside_a_writer);
+fn detects_history_read_without_the_lock() {
+    catches(Fault::PastUnlocked, the_past_beside_a_writer);
 }

@@ -1,10 +1,12 @@
-//! The engine under chosen schedules: small stories of two or three threads on a real store, run again and again with the
-//! threads interleaved differently. What is promised: no schedule breaks a story as the engine is, and each mistake that can
-//! be planted into it breaks one, so these tests can fail. Knows nothing of weakly ordered memory: that is loom's.
+//! Randomised schedule testing of the engine with shuttle.
+//!
+//! Each scenario runs a few threads on a real store under many interleavings. No schedule may fail with the unmodified
+//! engine, and each injected bug must fail at least one, which shows that the scenarios are effective. Weak memory
+//! ordering is covered by the loom tests.
 //!
 //! ```text
 //! RUSTFLAGS="--cfg kvd_shuttle" cargo test -p kvd-engine --test shuttle
-//! KVD_SCHEDULES=100 RUSTFLAGS="--cfg kvd_shuttle" cargo test -p kvd-engine --test shuttle      a hundred times as many
+//! KVD_SCHEDULES=100 RUSTFLAGS="--cfg kvd_shuttle" cargo test -p kvd-engine --test shuttle   # 100 times more schedules
 //! ```
 #![cfg(kvd_shuttle)]
 

@@ -1,7 +1,7 @@
-//! What SEQ holds together: the journal's order is that of revisions, and the sizes are those of the revision they come with.
-//! And memory that runs short: a reader whose versions had to go is told so. Knows nothing of what is in a value.
+//! Tests the sequencer's invariants: the journal is in revision order, and size totals match the revision reported with
+//! them. Also tests that a reader gets an error once its versions are reclaimed under memory pressure.
 
-use kvd_engine::{Bug, Config, Engine, Visibility};
+use kvd_engine::{Config, Engine, Fault, Visibility};
 use kvd_types::{Command, Error, Set};
 
 use crate::client::{Client, Journal, key, open, open_with_two_far_apart, spawn};
@@ -10,7 +10,7 @@ use crate::run::{catches, passes};
 const X: u64 = 1;
 const Y: u64 = 2;
 
-/// Two writers, who don't meet in a bucket: the journal has their commits in order.
+/// Races two writers that use different buckets. The journal must have their commits in revision order.
 fn two_writers() {
     let (engine, x, y) = open_with_two_far_apart();
     let first = spawn(&engine, move |client| (client.set(x, 1), client.multi_set(&[(x, 2), (3, 2)]), client.delete(x)));
@@ -20,7 +20,7 @@ fn two_writers() {
     Journal::of(&engine);
 }
 
-/// Sizes that are asked for beside writers and a clear: those of the revision that comes with them.
+/// Reads statistics during writes and a clear. The sizes must match the revision reported with them.
 fn sizes_beside_writers() {
     let engine = open(Visibility::Immediate, 1);
     Client::new(&engine).multi_set(&[(X, 1), (3, 333)]);
@@ -43,7 +43,7 @@ fn sizes_beside_writers() {
     }
 }
 
-/// A view of keys that go, in a store that has no room to keep them: it shows them, or says that it can't.
+/// Reads a deleted key through a view under memory pressure. The view must return the key or an error.
 fn a_view_that_loses_its_versions() {
     let engine = Engine::open(Config { memory_bytes_max: 128 << 10, ..Config::default() });
     let mut client = Client::new(&engine);
@@ -52,21 +52,21 @@ fn a_view_that_loses_its_versions() {
     let view = engine.view().unwrap();
     let writer = spawn(&engine, move |client| {
         client.delete(X);
-        // Refused while what had to go is still being looked at.
+        // The write may be rejected while the reclaimed version is still being read.
         let result = client.execute(&set(Y, 100_000));
         assert!(matches!(result, Ok(_) | Err(Error::MemoryFull { .. })), "{result:?}");
     });
     let reader = spawn(&engine, move |client| {
         for _ in 0..2 {
             match view.get(&client.engine, &mut client.worker, &key(X)) {
-                Ok(entry) => assert!(entry.is_some(), "a key whose versions had to go looked missing"),
+                Ok(entry) => assert!(entry.is_some(), "a key whose version was reclaimed appeared to be missing"),
                 Err(error) => assert_eq!(error, Error::SnapshotTooOld { revision: view.revision() }),
             }
         }
     });
     writer.join().unwrap();
     reader.join().unwrap();
-    client.execute(&set(3, 20_000)).expect("there is room without what the view kept");
+    client.execute(&set(3, 20_000)).expect("the write fits once the view's versions are freed");
 }
 
 #[test]
@@ -75,26 +75,26 @@ fn the_journal_is_in_order() {
 }
 
 #[test]
-fn sizes_are_those_of_their_revision() {
+fn sizes_match_their_revision() {
     passes(sizes_beside_writers);
 }
 
 #[test]
-fn a_view_shows_its_state_or_says_that_it_is_gone() {
+fn view_returns_its_state_or_an_error() {
     passes(a_view_that_loses_its_versions);
 }
 
 #[test]
-fn a_commit_that_is_queued_late_is_caught() {
-    catches(Bug::QueuedOutsideSeq, two_writers);
+fn detects_commit_queued_outside_the_sequencer() {
+    catches(Fault::QueuedOutsideSeq, two_writers);
 }
 
 #[test]
-fn sizes_that_change_late_are_caught() {
-    catches(Bug::CountedOutsideSeq, sizes_beside_writers);
+fn detects_sizes_updated_outside_the_sequencer() {
+    catches(Fault::CountedOutsideSeq, sizes_beside_writers);
 }
 
 #[test]
-fn a_mark_that_is_not_looked_at_after_the_read_is_caught() {
-    catches(Bug::RevokedNotSeen, a_view_that_loses_its_versions);
+fn detects_revocation_not_checked_after_the_read() {
+    catches(Fault::RevokedNotSeen, a_view_that_loses_its_versions);
 }

@@ -1,7 +1,7 @@
-//! Readers beside writers, where commits are seen at once: a multi-get or a view shows the state of its revision, and what one
-//! client sees only gets newer. Knows nothing of durability, time or transactions that write.
+//! Races readers with writers when commits are visible immediately. A multi-get or a view must return the state at its
+//! revision, and each client's reads must be monotonic.
 
-use kvd_engine::{Bug, Visibility};
+use kvd_engine::{Fault, Visibility};
 
 use crate::client::{Client, Journal, open, spawn};
 use crate::run::{catches, passes};
@@ -9,7 +9,7 @@ use crate::run::{catches, passes};
 const X: u64 = 1;
 const Y: u64 = 2;
 
-/// A client gets a key, then begins a view: the view is not older.
+/// Checks that a view opened after a get is at least as new as that get.
 fn get_then_view() {
     let engine = open(Visibility::Immediate, 2);
     let writer = spawn(&engine, |client| {
@@ -29,7 +29,7 @@ fn get_then_view() {
     Journal::of(&engine).check(&seen);
 }
 
-/// A view shows the same again and again, whatever is overwritten and deleted meanwhile, and whoever cleans up.
+/// Checks that a view's reads are repeatable during overwrites, deletes and maintenance.
 fn view_beside_overwrite_and_delete() {
     let engine = open(Visibility::Immediate, 1);
     let writer = spawn(&engine, |client| {
@@ -54,7 +54,7 @@ fn view_beside_overwrite_and_delete() {
     seen.iter().for_each(|seen| journal.check(seen));
 }
 
-/// Someone settles a key late, with read points that were looked up before the key's newest versions were written.
+/// Prunes a key using a list of pins that was collected before the key's newest versions were written.
 fn view_beside_late_settling() {
     let engine = open(Visibility::Immediate, 1);
     let mut client = Client::new(&engine);
@@ -75,7 +75,7 @@ fn view_beside_late_settling() {
     Journal::of(&engine).check(&seen);
 }
 
-/// Who sees one key of a commit sees them all.
+/// Checks that a reader that sees one key of a commit also sees all the others.
 fn multi_set_is_one_step() {
     let engine = open(Visibility::Immediate, 1);
     let writer = spawn(&engine, |client| {
@@ -95,7 +95,7 @@ fn multi_set_is_one_step() {
     Journal::of(&engine).check_any(&seen);
 }
 
-/// X and Y take turns: a multi-get finds at least one.
+/// Alternates X and Y so that one always exists. A multi-get must find at least one of them.
 fn one_of_two_is_always_there() {
     let engine = open(Visibility::Immediate, 1);
     Client::new(&engine).set(X, 1);
@@ -117,7 +117,7 @@ fn one_of_two_is_always_there() {
     seen.iter().for_each(|seen| journal.check_any(seen));
 }
 
-/// The revision that a multi-get says is one at which all it found held, what was missing too.
+/// Checks that a multi-get's results, including missing keys, match the revision that it reports.
 fn multi_get_says_its_revision() {
     let engine = open(Visibility::Immediate, 1);
     let writer = spawn(&engine, |client| {
@@ -133,7 +133,8 @@ fn multi_get_says_its_revision() {
     seen.iter().for_each(|seen| journal.check(seen));
 }
 
-/// X comes and goes between two looks at it: that it was absent both times does not say that it was in between.
+/// Creates and deletes X between the two passes of a multi-get (an ABA case). Being absent in both passes does not
+/// prove that X was absent in between.
 fn absent_before_and_after() {
     let engine = open(Visibility::Immediate, 1);
     let writer = spawn(&engine, |client| {
@@ -146,7 +147,7 @@ fn absent_before_and_after() {
     Journal::of(&engine).check(&seen);
 }
 
-/// Two writers, one reader: gets of one client only get newer, across keys.
+/// Checks that one client's reads are monotonic across keys, with two concurrent writers.
 fn what_a_client_sees_only_gets_newer() {
     let engine = open(Visibility::Immediate, 1);
     let first = spawn(&engine, |client| {
@@ -167,9 +168,9 @@ fn what_a_client_sees_only_gets_newer() {
     let (y, x, both) = reader.join().unwrap();
     let journal = Journal::of(&engine);
     journal.check(&both);
-    assert!(y.is_none_or(|(_, revision)| revision <= both.revision), "Y was newer before");
-    assert!(x.is_none_or(|(_, revision)| revision <= both.revision), "X was newer before");
-    assert!(y <= both.of(Y) && x <= both.of(X), "a key went back");
+    assert!(y.is_none_or(|(_, revision)| revision <= both.revision), "an earlier read saw a newer Y");
+    assert!(x.is_none_or(|(_, revision)| revision <= both.revision), "an earlier read saw a newer X");
+    assert!(y <= both.of(Y) && x <= both.of(X), "a key reverted to an older version");
 }
 
 #[test]
@@ -178,71 +179,71 @@ fn a_view_is_as_new_as_the_get_before_it() {
 }
 
 #[test]
-fn a_view_keeps_its_state_beside_overwrites_and_deletes() {
+fn view_keeps_its_state_during_overwrites_and_deletes() {
     passes(view_beside_overwrite_and_delete);
 }
 
 #[test]
-fn a_view_keeps_its_state_beside_late_settling() {
+fn view_keeps_its_state_during_delayed_pruning() {
     passes(view_beside_late_settling);
 }
 
 #[test]
-fn a_commit_of_many_keys_is_one_step() {
+fn multi_key_commit_is_atomic() {
     passes(multi_set_is_one_step);
 }
 
 #[test]
-fn a_multi_get_never_misses_both_of_two_that_take_turns() {
+fn multi_get_never_misses_both_of_two_alternating_keys() {
     passes(one_of_two_is_always_there);
 }
 
 #[test]
-fn a_multi_get_says_a_revision_at_which_it_holds() {
+fn multi_get_reports_a_valid_revision() {
     passes(multi_get_says_its_revision);
 }
 
 #[test]
-fn a_multi_get_notices_a_key_that_came_and_went() {
+fn multi_get_notices_a_key_created_and_deleted_between_passes() {
     passes(absent_before_and_after);
 }
 
 #[test]
-fn a_client_never_sees_time_go_back() {
+fn reads_of_one_client_are_monotonic() {
     passes(what_a_client_sees_only_gets_newer);
 }
 
 #[test]
-fn a_view_begun_outside_seq_is_caught() {
-    catches(Bug::PinWithoutSeq, get_then_view);
+fn detects_view_pinned_outside_the_sequencer() {
+    catches(Fault::PinWithoutSeq, get_then_view);
 }
 
 #[test]
-fn a_view_begun_outside_seq_is_caught_by_what_it_loses() {
-    catches(Bug::PinWithoutSeq, view_beside_overwrite_and_delete);
+fn detects_view_pinned_outside_the_sequencer_by_lost_versions() {
+    catches(Fault::PinWithoutSeq, view_beside_overwrite_and_delete);
 }
 
 #[test]
-fn a_version_that_goes_because_nobody_needed_it_before_is_caught() {
-    catches(Bug::NeedNotChecked, view_beside_overwrite_and_delete);
+fn detects_version_pruned_using_stale_pins() {
+    catches(Fault::NeedNotChecked, view_beside_overwrite_and_delete);
 }
 
 #[test]
-fn a_single_collect_is_caught() {
-    catches(Bug::SingleCollect, one_of_two_is_always_there);
+fn detects_multi_get_with_a_single_pass() {
+    catches(Fault::SingleCollect, one_of_two_is_always_there);
 }
 
 #[test]
-fn absence_compared_by_emptiness_is_caught() {
-    catches(Bug::AbsentByEmptiness, absent_before_and_after);
+fn detects_absence_compared_by_empty_slot() {
+    catches(Fault::AbsentByEmptiness, absent_before_and_after);
 }
 
 #[test]
-fn keys_of_one_commit_that_appear_one_by_one_are_caught() {
-    catches(Bug::CommitKeyByKey, multi_set_is_one_step);
+fn detects_commit_published_key_by_key() {
+    catches(Fault::CommitKeyByKey, multi_set_is_one_step);
 }
 
 #[test]
-fn a_revision_published_outside_seq_is_caught() {
-    catches(Bug::RevisionOutsideSeq, what_a_client_sees_only_gets_newer);
+fn detects_revision_published_outside_the_sequencer() {
+    catches(Fault::RevisionOutsideSeq, what_a_client_sees_only_gets_newer);
 }

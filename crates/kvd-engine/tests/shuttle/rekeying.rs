@@ -1,7 +1,7 @@
-//! Keys moving to the table of the keyed hash beside everything else: none is lost, none comes twice, what a reader sees stays
-//! one state, and older versions are let go of by the new hash as they were by the old. Knows nothing of how buckets move.
+//! Races a rehash to the keyed hash with all other operations. No key may be lost or duplicated, reads must stay
+//! consistent, and old versions must still be pruned after their keys have moved.
 
-use kvd_engine::{Bug, Engine, Visibility};
+use kvd_engine::{Engine, Fault, Visibility};
 use kvd_types::{Command, Cursor, Error, Key, List, ListValues, Reply};
 
 use crate::client::{Client, Journal, open, put, put_until, spawn};
@@ -18,7 +18,7 @@ fn open_with_stable_keys(visibility: Visibility) -> Engine {
     engine
 }
 
-/// Commits of every kind, of keys that have moved, that are moving and that have not.
+/// Makes commits of every kind to keys before, during and after their move.
 fn writes_beside_rekeying(visibility: Visibility) {
     let engine = open_with_stable_keys(visibility);
     let rekeyer = spawn(&engine, |client| client.rekey());
@@ -42,7 +42,12 @@ fn writes_beside_rekeying(visibility: Visibility) {
     let updated = updater.join().unwrap();
     let journal = Journal::of(&engine);
     if let Some((read, revision)) = updated {
-        assert_eq!(read, journal.state(revision - 1).get(&X).copied(), "what an update has read held at its commit");
+        assert_eq!(
+            read,
+            journal.state(revision - 1).get(&X).copied(),
+            "an update's reads must be valid at its \
+             commit"
+        );
     }
 }
 
@@ -54,7 +59,7 @@ fn writes_beside_rekeying_seen_when_durable() {
     writes_beside_rekeying(Visibility::WhenDurable);
 }
 
-/// A key that always exists is always found, and only gets newer.
+/// Checks that a key that always exists is always found, and that its reads are monotonic.
 fn gets_beside_rekeying() {
     let engine = open_with_stable_keys(Visibility::Immediate);
     let rekeyer = spawn(&engine, |client| client.rekey());
@@ -62,7 +67,7 @@ fn gets_beside_rekeying() {
     let reader = spawn(&engine, |client| {
         let x = [client.get_once(X), client.get_once(X), client.multi_get(&[Y, X]).of(X)];
         assert!(x.iter().all(Option::is_some), "a key that always exists was missing");
-        assert!(x.is_sorted(), "a key went back: {x:?}");
+        assert!(x.is_sorted(), "a key reverted to an older version: {x:?}");
         for number in STABLE {
             assert!(client.get_once(number).is_some(), "k{number} always exists, and was missing");
         }
@@ -73,7 +78,7 @@ fn gets_beside_rekeying() {
     Journal::of(&engine);
 }
 
-/// Views and multi-gets of keys that come and go while they move.
+/// Checks views and multi-gets of keys that are created and deleted during the rehash.
 fn states_beside_rekeying(visibility: Visibility) {
     let engine = open_with_stable_keys(visibility);
     let mut client = Client::new(&engine);
@@ -115,12 +120,13 @@ fn states_beside_rekeying_seen_when_durable() {
     states_beside_rekeying(Visibility::WhenDurable);
 }
 
-/// A walk in small pages. A cursor of the old order is refused, or goes on in it: nothing is missed and nothing comes twice.
+/// Lists all keys in small pages. A cursor from the old hash order must either be rejected or continue without gaps and
+/// duplicates.
 fn walk(client: &mut Client) -> Result<Vec<Key<'static>>, Error> {
     let (mut keys, mut cursor): (Vec<_>, Option<Cursor>) = (Vec::new(), None);
     loop {
         let list = List { prefix: Key::new(b"").unwrap(), limit: 2, cursor, values: ListValues::None };
-        let Reply::Page(page) = client.execute(&Command::List(list))? else { panic!("no answer to a list") };
+        let Reply::Page(page) = client.execute(&Command::List(list))? else { panic!("unexpected reply to a list") };
         keys.extend(page.items.into_iter().map(|item| item.key));
         let Some(next) = page.cursor else { return Ok(keys) };
         cursor = Some(next);
@@ -142,8 +148,8 @@ fn walks_beside_rekeying() {
             Ok(mut keys) => {
                 keys.sort();
                 let stable = STABLE.map(crate::client::key);
-                assert!(keys.windows(2).all(|pair| pair[0] != pair[1]), "a key came twice: {keys:?}");
-                assert!(stable.iter().all(|key| keys.contains(key)), "a key that stays was missed: {keys:?}");
+                assert!(keys.windows(2).all(|pair| pair[0] != pair[1]), "a key was listed twice: {keys:?}");
+                assert!(stable.iter().all(|key| keys.contains(key)), "a stable key was not listed: {keys:?}");
             }
             Err(error) => assert_eq!(error, Error::StaleCursor),
         }
@@ -151,7 +157,7 @@ fn walks_beside_rekeying() {
     Journal::of(&engine);
 }
 
-/// Segments split and merge in both tables while keys move from one to the other.
+/// Splits and merges segments in both tables during the rehash.
 fn splits_beside_rekeying() {
     let engine = open_with_stable_keys(Visibility::Immediate);
     let rekeyer = spawn(&engine, |client| client.rekey());
@@ -170,7 +176,7 @@ fn splits_beside_rekeying() {
     Journal::of(&engine);
 }
 
-/// Keys that are deleted and let go of just before their bucket moves.
+/// Deletes and prunes keys just before their bucket moves.
 fn deletes_beside_rekeying() {
     let engine = open_with_stable_keys(Visibility::WhenDurable);
     let writer = spawn(&engine, |client| {
@@ -191,7 +197,7 @@ fn deletes_beside_rekeying() {
     Journal::after(&engine, batches);
 }
 
-/// Keys that end, beside the clock, the sweep and writes that renew them: at last all are gone that had ended.
+/// Races a rehash with expiry, sweeps and writes that renew keys. All expired keys must eventually be removed.
 fn ends_beside_rekeying() {
     let engine = open_with_stable_keys(Visibility::Immediate);
     let mut client = Client::new(&engine);
@@ -215,13 +221,13 @@ fn ends_beside_rekeying() {
     client.maintain();
     client.sweep();
     for number in [X, Y, 10, 11] {
-        assert_eq!(client.get(number), None, "k{number} has ended");
+        assert_eq!(client.get(number), None, "k{number} has expired");
     }
     drop(client);
     Journal::of(&engine);
 }
 
-/// What is kept for readers is counted sensibly all the time.
+/// Checks that the byte count of old versions stays plausible throughout the rehash.
 fn counts_beside_rekeying() {
     let engine = open_with_stable_keys(Visibility::Immediate);
     let view = engine.view().unwrap();
@@ -245,61 +251,61 @@ fn counts_beside_rekeying() {
 }
 
 #[test]
-fn memory_is_the_journal_after_writes_beside_rekeying() {
+fn writes_during_a_rehash_match_the_journal() {
     passes(writes_beside_rekeying_seen_at_once);
 }
 
 #[test]
-fn memory_is_the_journal_after_writes_beside_rekeying_that_are_seen_later() {
+fn writes_during_a_rehash_match_the_journal_with_delayed_visibility() {
     passes(writes_beside_rekeying_seen_when_durable);
 }
 
 #[test]
-fn a_get_finds_what_moves() {
+fn get_finds_keys_during_a_rehash() {
     passes(gets_beside_rekeying);
 }
 
 #[test]
-fn readers_see_one_state_beside_rekeying() {
+fn reads_during_a_rehash_are_consistent() {
     passes(states_beside_rekeying_seen_at_once);
 }
 
 #[test]
-fn readers_see_one_state_beside_rekeying_and_a_journal() {
+fn reads_during_a_rehash_are_consistent_with_delayed_visibility() {
     passes(states_beside_rekeying_seen_when_durable);
 }
 
 #[test]
-fn a_walk_is_whole_or_refused() {
+fn scan_during_a_rehash_is_complete_or_rejected() {
     passes(walks_beside_rekeying);
 }
 
 #[test]
-fn splits_and_moves_do_not_disturb_each_other() {
+fn splits_and_rehash_can_run_concurrently() {
     passes(splits_beside_rekeying);
 }
 
 #[test]
-fn deletes_and_moves_do_not_disturb_each_other() {
+fn deletes_and_rehash_can_run_concurrently() {
     passes(deletes_beside_rekeying);
 }
 
 #[test]
-fn what_has_ended_goes_wherever_it_is() {
+fn expired_keys_are_swept_in_both_tables() {
     passes(ends_beside_rekeying);
 }
 
 #[test]
-fn what_is_kept_is_counted_while_it_moves() {
+fn old_versions_are_counted_during_a_rehash() {
     passes(counts_beside_rekeying);
 }
 
 #[test]
-fn a_reader_that_stops_at_a_bucket_that_moved_is_caught() {
-    catches(Bug::MovedTakenForMissing, gets_beside_rekeying);
+fn detects_reader_that_stops_at_a_moved_bucket() {
+    catches(Fault::MovedTakenForMissing, gets_beside_rekeying);
 }
 
 #[test]
-fn a_bucket_marked_before_its_keys_are_stored_is_caught() {
-    catches(Bug::MovedBeforeStored, gets_beside_rekeying);
+fn detects_bucket_marked_moved_before_its_keys_are_stored() {
+    catches(Fault::MovedBeforeStored, gets_beside_rekeying);
 }

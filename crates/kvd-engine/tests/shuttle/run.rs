@@ -1,31 +1,30 @@
-//! Running a story: under many schedules, all of which must pass, or with a mistake planted, which one must uncover. Owns the
-//! schedulers, the numbers of schedules and their seed; knows nothing of what a story is about.
+//! Runs a scenario under many schedules. All schedules must pass, or, with an injected bug, at least one must fail.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kvd_engine::{Bug, plant};
+use kvd_engine::{Fault, inject};
 use shuttle::scheduler::{PctScheduler, RandomScheduler, Schedule, Scheduler, Task, TaskId};
 use shuttle::{Config, Runner};
 
-/// Where the choices of schedules begin: the same in each run, so that a failure comes again.
+/// A fixed scheduler seed, which makes failures reproducible.
 const SEED: u64 = 0x6b76_6400;
 
-/// Changes of priority in one run of the scheduler that gives threads priorities.
+/// The depth of the PCT scheduler, which bounds the priority changes per execution.
 const PCT_DEPTH: usize = 4;
 
-/// Schedules of each kind that are tried with a planted mistake before it counts as not found.
+/// The number of schedules per scheduler after which an injected bug counts as undetected.
 const CAUGHT_SCHEDULES_MAX: usize = 30_000;
 
-/// A story's own number of schedules, of each kind: some seconds for all stories together.
+/// The default number of schedules per scenario and scheduler.
 const SCHEDULES: usize = 1_000;
 
-/// Threads run for a while before another has its turn: a random choice at each step hardly ever lets one of them go through a
-/// whole commit between two loads of another.
+/// A scheduler that runs each thread for a burst of steps. Choosing randomly at every step would almost never fit a
+/// complete commit between two loads of another thread.
 struct Bursts {
     random: RandomScheduler,
-    /// Schedules so far: each has bursts of another length.
+    /// The number of schedules so far, which selects the burst length.
     schedules: u32,
 }
 
@@ -49,47 +48,47 @@ impl Scheduler for Bursts {
     }
 }
 
-/// Runs a story under many schedules.
+/// Asserts that a scenario passes under many schedules.
 pub(crate) fn passes(story: fn()) {
     let times = std::env::var("KVD_SCHEDULES").ok();
-    let times = times.map_or(1, |times| times.parse().expect("KVD_SCHEDULES says how many times as many schedules"));
+    let times = times.map_or(1, |times| times.parse().expect("KVD_SCHEDULES must be an integer multiplier"));
     run(story, SCHEDULES * times);
 }
 
-/// Runs a story of one thread, which has one schedule.
+/// Runs a single-threaded scenario, which has only one schedule.
 pub(crate) fn passes_once(story: fn()) {
     run(story, 1);
 }
 
-/// Runs a story with `bug` planted until it fails, as it must.
-pub(crate) fn catches(bug: Bug, story: fn()) {
+/// Asserts that a scenario fails under some schedule with `bug` injected.
+pub(crate) fn catches(bug: Fault, story: fn()) {
     let runs = Arc::new(AtomicUsize::new(0));
     let counted = {
         let runs = Arc::clone(&runs);
         move || {
-            runs.fetch_add(1, Ordering::Relaxed); // only one thread runs
+            runs.fetch_add(1, Ordering::Relaxed); // shuttle runs all tasks on one OS thread
             story();
         }
     };
-    plant(Some(bug));
+    inject(Some(bug));
     let outcome = catch_unwind(AssertUnwindSafe(|| run(counted, CAUGHT_SCHEDULES_MAX)));
-    plant(None);
-    let runs = runs.load(Ordering::Relaxed); // as above
+    inject(None);
+    let runs = runs.load(Ordering::Relaxed); // shuttle runs all tasks on one OS thread
     assert!(outcome.is_err(), "{bug:?} was not caught in {runs} schedules");
     report(bug, runs);
 }
 
-#[expect(clippy::print_stderr, reason = "how hard a mistake was to find is for whoever runs this")]
-fn report(bug: Bug, runs: usize) {
+#[expect(clippy::print_stderr, reason = "reports how many schedules it took to detect a bug")]
+fn report(bug: Fault, runs: usize) {
     eprintln!("{bug:?} was caught in schedule {runs}");
 }
 
 fn run(story: impl Fn() + Send + Sync + 'static, schedules: usize) {
     let story = Arc::new(story);
     let mut config = Config::new();
-    // An unoptimised engine and its assertions need more than the default.
+    // A debug build of the engine needs more than the default stack size.
     config.stack_size = 256 << 10;
-    // What weaker orderings do is for loom.
+    // Shuttle warns that it treats all orderings as SeqCst. The loom tests cover weaker orderings.
     config.silence_warnings = true;
     let bursts = Bursts { random: RandomScheduler::new_from_seed(SEED, schedules), schedules: 0 };
     let by_bursts = Arc::clone(&story);

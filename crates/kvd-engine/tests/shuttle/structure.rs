@@ -1,5 +1,5 @@
-//! The index while it grows and shrinks, in segments of one bucket: no key is lost, none comes twice, and sizes are those of
-//! what is stored. Knows nothing of how segments are split.
+//! Tests the index while it grows and shrinks, using one-bucket segments. No key may be lost or duplicated, and size
+//! totals must be exact.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,7 @@ use crate::run::passes;
 
 const X: u64 = 1;
 
-/// Two writers fill the same buckets, many keys in one commit.
+/// Races two writers whose multi-key commits fill the same buckets.
 fn multi_sets_into_tiny_segments() {
     let engine = open(Visibility::Immediate, 1);
     Client::new(&engine).multi_set(&[(1, 1), (2, 1), (3, 1), (4, 1)]);
@@ -31,14 +31,15 @@ fn multi_sets_into_tiny_segments() {
     Journal::of(&engine);
 }
 
-/// Gets and sets of one key while its segment is split and merged: by the checker of histories.
+/// Checks that gets and sets of one key are linearizable while its segment splits and merges.
 fn splits_beside_gets_and_sets() {
     let engine = open(Visibility::Immediate, 1);
     Client::new(&engine).multi_set(&[(2, 1), (3, 1), (4, 1), (5, 1)]);
     let clock = Arc::new(AtomicU64::new(0));
     let process = |id: u32| {
         let clock = Arc::clone(&clock);
-        Process::new(id, move || clock.fetch_add(1, Ordering::SeqCst)) // one order for all; only one thread runs
+        // SeqCst gives all events one order; shuttle uses one OS thread
+        Process::new(id, move || clock.fetch_add(1, Ordering::SeqCst))
     };
     let growing = spawn(&engine, |client| {
         client.multi_set(&[(10, 1), (11, 1), (12, 1)]);
@@ -71,7 +72,7 @@ fn splits_beside_gets_and_sets() {
     Journal::of(&engine);
 }
 
-/// A walk in small pages beside splits and merges.
+/// Lists keys in small pages while segments split and merge.
 fn walk_beside_splits_and_merges() {
     let engine = open(Visibility::Immediate, 1);
     Client::new(&engine).multi_set(&[(1, 1), (2, 1), (3, 1), (4, 1)]);
@@ -84,8 +85,13 @@ fn walk_beside_splits_and_merges() {
     let mut listed = reader.join().unwrap();
     listed.sort_unstable();
     let stays = |number: &u64| *number < 10;
-    assert_eq!(listed.iter().copied().filter(stays).collect::<Vec<_>>(), [1, 2, 3, 4], "what stays comes once");
-    assert!(listed.windows(2).all(|pair| pair[0] != pair[1]), "a key came twice: {listed:?}");
+    assert_eq!(
+        listed.iter().copied().filter(stays).collect::<Vec<_>>(),
+        [1, 2, 3, 4],
+        "each stable key must be \
+         listed once"
+    );
+    assert!(listed.windows(2).all(|pair| pair[0] != pair[1]), "a key was listed twice: {listed:?}");
     Journal::of(&engine);
 }
 
@@ -100,6 +106,6 @@ fn a_key_is_found_while_its_segment_splits() {
 }
 
 #[test]
-fn a_walk_meets_every_key_that_stays_once() {
+fn scan_returns_every_stable_key_once() {
     passes(walk_beside_splits_and_merges);
 }

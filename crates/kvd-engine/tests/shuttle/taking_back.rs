@@ -1,7 +1,7 @@
-//! Commits that are taken back beside readers and writers, and others that get their revisions: nobody is shown what went, and
-//! memory is what was decided. Knows nothing of the store that decides.
+//! Races readers and writers with the discarding of uncommitted writes, after which a new leader's commits reuse their
+//! revisions. No reader may see a discarded write, and the store must end up with exactly the committed state.
 
-use kvd_engine::{Batch, Bug, Engine, Visibility};
+use kvd_engine::{Batch, Engine, Fault, Visibility};
 use kvd_types::{Command, Delete, Effect, Error, Key, Revision};
 use shuttle::future::block_on;
 
@@ -16,7 +16,7 @@ fn effect(number: u64, value: u64) -> Effect<'static> {
     Effect::Put { key: key(number), value, content_type: None, expires_at_ms: None }
 }
 
-/// A store with X and Y of revision 1, which readers see.
+/// Opens a store in which X and Y are visible at revision 1.
 fn open_with_both() -> (Engine, Vec<Batch>) {
     let engine = open(Visibility::WhenDurable, 1);
     Client::new(&engine).multi_set(&[(X, 1), (Y, 1)]);
@@ -25,13 +25,13 @@ fn open_with_both() -> (Engine, Vec<Batch>) {
     (engine, batches)
 }
 
-/// Makes what there is now visible, and takes back what comes after it. Then another store's commits come. Returns what was
-/// decided.
+/// Publishes the commits made so far, discards any later ones, and then applies `others` from a new leader. Returns the
+/// published batches.
 fn take_back_the_second_group(client: &mut Client, others: &[&[Effect<'_>]]) -> Vec<Batch> {
     let (sealed, decided) = client.engine.seal();
     client.engine.make_visible(sealed);
     let (_, lost) = client.engine.seal();
-    client.engine.take_back(&mut client.worker, &lost);
+    client.engine.discard_uncommitted(&mut client.worker, &lost);
     assert_eq!(client.engine.revision(), sealed);
     for (revision, effects) in (sealed.0 + 1..).zip(others) {
         client.engine.apply(&mut client.worker, Revision(revision), effects).unwrap();
@@ -39,7 +39,7 @@ fn take_back_the_second_group(client: &mut Client, others: &[&[Effect<'_>]]) -> 
     decided
 }
 
-/// Refused only because another store decides.
+/// Executes the commands, which may fail only because leadership was lost.
 fn try_all(client: &mut Client, commands: &[Command<'_>]) {
     for command in commands {
         let result = client.execute(command);
@@ -64,7 +64,7 @@ fn writes_beside_taking_back() {
     seen.iter().for_each(|seen| journal.check(seen));
 }
 
-/// A clear among what goes, with commits before it and after it.
+/// Discards a sequence of commits that has a clear in the middle.
 fn a_clear_taken_back() {
     let (engine, mut batches) = open_with_both();
     let writer = spawn(&engine, |client| {
@@ -83,12 +83,12 @@ fn a_clear_taken_back() {
     seen.iter().for_each(|seen| journal.check(seen));
 }
 
-/// One look at a key while a commit of it is taken back, and another one gets its revision.
+/// Races gets of a key with the discarding of its commit and the reuse of that commit's revision.
 fn a_get_beside_the_same_revision() {
     let (engine, mut batches) = open_with_both();
     Client::new(&engine).set(X, 2);
     let taker = spawn(&engine, |client| {
-        client.engine.take_back(&mut client.worker, &[]);
+        client.engine.discard_uncommitted(&mut client.worker, &[]);
         client.engine.apply(&mut client.worker, Revision(2), &[effect(X, 3)]).unwrap();
         let (sealed, batches) = client.engine.seal();
         client.engine.make_visible(sealed);
@@ -102,7 +102,7 @@ fn a_get_beside_the_same_revision() {
     Journal::after(&engine, batches);
 }
 
-/// An update that has read what went can neither read on nor commit.
+/// Checks that a transaction that has read a discarded write can neither read inconsistent data nor commit durably.
 fn an_update_beside_taking_back() {
     let (engine, mut batches) = open_with_both();
     Client::new(&engine).set(X, 2);
@@ -114,7 +114,7 @@ fn an_update_beside_taking_back() {
             assert_eq!(one, other, "an update reads one state");
         }
         update.set(put(Y, 5)).unwrap();
-        // It may still get a revision, and lose it again.
+        // The commit may still get a revision and then be discarded.
         let _ = update.commit(&client.engine, &mut client.worker);
     });
     let taker = spawn(&engine, |client| take_back_all(client));
@@ -123,7 +123,7 @@ fn an_update_beside_taking_back() {
     Journal::after(&engine, batches);
 }
 
-/// The answer to a commit that may be taken back, when another commit gets its revision.
+/// Waits for a write to be acknowledged while it may be discarded and its revision reused.
 fn an_answer_beside_taking_back() {
     let (engine, mut batches) = open_with_both();
     let writer = spawn(&engine, |client| {
@@ -139,62 +139,62 @@ fn an_answer_beside_taking_back() {
     let is_told = writer.join().unwrap();
     batches.extend(taker.join().unwrap());
     let found = Client::new(&engine).get(X);
-    assert!(!is_told || found == Some((2, 2)), "a write was answered that is not there: {found:?}");
+    assert!(!is_told || found == Some((2, 2)), "an acknowledged write is missing: {found:?}");
     Journal::after(&engine, batches);
 }
 
 fn take_back_all(client: &mut Client) -> Vec<Batch> {
-    client.engine.take_back(&mut client.worker, &[]);
+    client.engine.discard_uncommitted(&mut client.worker, &[]);
     client.engine.apply(&mut client.worker, Revision(2), &[effect(X, 3)]).unwrap();
     Vec::new()
 }
 
 #[test]
-fn memory_is_what_was_decided() {
+fn store_matches_the_committed_writes() {
     passes(writes_beside_taking_back);
 }
 
 #[test]
-fn a_clear_is_taken_back_with_the_commits_around_it() {
+fn clear_is_discarded_with_the_surrounding_commits() {
     passes(a_clear_taken_back);
 }
 
 #[test]
-fn no_get_finds_what_was_taken_back() {
+fn get_never_returns_a_discarded_write() {
     passes(a_get_beside_the_same_revision);
 }
 
 #[test]
-fn no_update_goes_on_with_what_was_taken_back() {
+fn update_cannot_continue_after_reading_a_discarded_write() {
     passes(an_update_beside_taking_back);
 }
 
 #[test]
-fn no_answer_tells_of_what_was_taken_back() {
+fn discarded_write_is_never_acknowledged() {
     passes(an_answer_beside_taking_back);
 }
 
 #[test]
-fn an_answer_that_waits_for_a_revision_alone_is_caught() {
-    catches(Bug::ReignForgotten, an_answer_beside_taking_back);
+fn detects_acknowledgement_that_ignores_the_leadership_epoch() {
+    catches(Fault::EpochNotChecked, an_answer_beside_taking_back);
 }
 
 #[test]
-fn a_revision_given_again_too_early_is_caught() {
-    catches(Bug::TakenBackAtOnce, a_get_beside_the_same_revision);
+fn detects_revision_reused_before_readers_finish() {
+    catches(Fault::DiscardSkipsReaderWait, a_get_beside_the_same_revision);
 }
 
 #[test]
-fn a_forgotten_key_is_caught() {
-    catches(Bug::TakingBackForgetsKey, writes_beside_taking_back);
+fn detects_discard_that_skips_a_key() {
+    catches(Fault::DiscardSkipsKey, writes_beside_taking_back);
 }
 
 #[test]
-fn sizes_that_stay_are_caught() {
-    catches(Bug::TakenBackUncounted, writes_beside_taking_back);
+fn detects_discard_that_keeps_sizes() {
+    catches(Fault::DiscardKeepsSizes, writes_beside_taking_back);
 }
 
 #[test]
-fn a_clear_that_stays_is_caught() {
-    catches(Bug::ClearStays, a_clear_taken_back);
+fn detects_discard_that_keeps_a_clear() {
+    catches(Fault::ClearStays, a_clear_taken_back);
 }

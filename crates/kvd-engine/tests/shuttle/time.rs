@@ -1,6 +1,6 @@
-//! Keys that expire beside clocks that move: time is part of the one order of commits. A tick is a step of its own thread.
+//! Races expiry with commits. Clock ticks run on their own thread and must be ordered consistently with commits.
 
-use kvd_engine::{Bug, Visibility};
+use kvd_engine::{Fault, Visibility};
 use kvd_types::{Condition, Effect, Error, Now, Set, Ttl};
 
 use crate::client::{Client, Journal, open, open_with_two_far_apart, put, put_if, put_until, spawn};
@@ -11,7 +11,8 @@ const EXPIRING: u64 = 2;
 const END_MS: u64 = 10;
 const HOUR_MS: u64 = 3_600_000;
 
-/// A commit of two keys whose condition may end while it is under way: all of it, or nothing and no revision.
+/// Races a two-key commit with the expiry of a key that its condition requires. The commit must apply completely, or
+/// have no effect and use no revision.
 fn refused_by_time() {
     let engine = open(Visibility::Immediate, 1);
     let mut client = Client::new(&engine);
@@ -32,10 +33,10 @@ fn refused_by_time() {
         }
         Err(Error::PreconditionFailed { .. }) => {
             assert_eq!((client.get(X), client.get(EXPIRING)), (Some((1, 1)), None));
-            assert_eq!(seen, (1, 1), "what was refused was seen");
+            assert_eq!(seen, (1, 1), "a rejected write was visible");
             assert_eq!(engine.revision().0, 2, "a revision was used up");
         }
-        Err(other) => panic!("refused by its condition alone: {other}"),
+        Err(other) => panic!("only the condition may fail: {other}"),
     }
     client.set(X, 3);
     client.sweep();
@@ -43,8 +44,8 @@ fn refused_by_time() {
     Journal::of(&engine);
 }
 
-/// What a condition found alive had not expired at the commit: a mark that is set after the tick comes later. The mark is in
-/// another bucket, or it would have to wait for the commit.
+/// Checks that a key that passes an exists condition is unexpired at the commit: a marker written after the tick must
+/// get a later revision. The marker is in another bucket, so that it does not wait for the commit's lock.
 fn alive_at_the_commit() {
     let (engine, expiring, mark) = open_with_two_far_apart();
     let mut client = Client::new(&engine);
@@ -55,13 +56,13 @@ fn alive_at_the_commit() {
         client.set(mark, 1)
     });
     let (marked, set) = (clock.join().unwrap(), writer.join().unwrap());
-    assert!(set.is_none_or(|revision| revision < marked), "set if it exists, after its end");
+    assert!(set.is_none_or(|revision| revision < marked), "a set-if-exists succeeded after the key expired");
     client.sweep();
     drop(client);
     Journal::of(&engine);
 }
 
-/// The same of what an update has read.
+/// Checks that a key read by a transaction is still unexpired when that transaction commits.
 fn alive_at_the_end_of_an_update() {
     let (engine, expiring, mark) = open_with_two_far_apart();
     let mut client = Client::new(&engine);
@@ -77,13 +78,17 @@ fn alive_at_the_end_of_an_update() {
         client.set(mark, 1)
     });
     let (marked, updated) = (clock.join().unwrap(), updater.join().unwrap());
-    assert!(updated.is_none_or(|revision| revision < marked), "committed when what it has read had expired");
+    assert!(
+        updated.is_none_or(|revision| revision < marked),
+        "the update committed after a key that it read had \
+         expired"
+    );
     client.sweep();
     drop(client);
     Journal::of(&engine);
 }
 
-/// A key that gets a new value before the old one's end is there all the time.
+/// Checks that a key that is overwritten before it expires is never missing.
 fn renewed_in_time() {
     let engine = open(Visibility::Immediate, 1);
     Client::new(&engine).try_set(put_until(X, 1, END_MS)).unwrap();
@@ -101,7 +106,7 @@ fn renewed_in_time() {
     Journal::of(&engine);
 }
 
-/// The same where readers don't see the new value before it is on disk.
+/// Like `renewed_in_time`, but the new value becomes visible only after an fsync.
 fn renewed_before_a_sync() {
     let engine = open(Visibility::WhenDurable, 1);
     Client::new(&engine).try_set(put_until(X, 1, END_MS)).unwrap();
@@ -120,8 +125,8 @@ fn renewed_before_a_sync() {
     reader.join().unwrap();
 }
 
-/// A duration beside a system clock that is set: the journal has its end by the clock as it stands, or the store knows that the
-/// disk is wrong.
+/// Races a relative TTL with a system clock change. Either the journalled expiry uses the new clock, or the store must
+/// know that the times on disk are outdated.
 fn given_while_the_clock_is_set() {
     let engine = open(Visibility::Immediate, 1);
     let writer = spawn(&engine, |client| client.try_set(Set { ttl: Ttl::Ms(END_MS), ..put(X, 1) }).unwrap());
@@ -133,10 +138,10 @@ fn given_while_the_clock_is_set() {
     let effects: Vec<Effect<'_>> = engine.seal().1.iter().flat_map(kvd_engine::Batch::effects).collect();
     let [Effect::Put { expires_at_ms, .. }] = &effects[..] else { panic!("one commit of one key: {effects:?}") };
     let is_right = *expires_at_ms == Some(HOUR_MS + END_MS);
-    assert!(is_right || engine.has_outdated_times(), "a wrong end is on disk: {expires_at_ms:?}");
+    assert!(is_right || engine.has_outdated_times(), "a wrong expiry time was journalled: {expires_at_ms:?}");
 }
 
-/// Segments that split while the sweep is in them: the keys that end later are found by a later sweep.
+/// Splits segments during a sweep. A later sweep must still find the keys that expire later.
 fn swept_beside_splits() {
     let engine = open(Visibility::Immediate, 1);
     let mut client = Client::new(&engine);
@@ -160,17 +165,17 @@ fn swept_beside_splits() {
 }
 
 #[test]
-fn a_commit_that_time_refuses_leaves_nothing() {
+fn commit_rejected_by_expiry_has_no_effect() {
     passes(refused_by_time);
 }
 
 #[test]
-fn what_is_judged_alive_is_alive_at_the_commit() {
+fn key_that_passes_a_condition_is_unexpired_at_the_commit() {
     passes(alive_at_the_commit);
 }
 
 #[test]
-fn what_an_update_has_read_is_alive_at_the_commit() {
+fn key_read_by_an_update_is_unexpired_at_the_commit() {
     passes(alive_at_the_end_of_an_update);
 }
 
@@ -185,41 +190,41 @@ fn a_key_that_is_renewed_before_a_sync_never_misses() {
 }
 
 #[test]
-fn no_wrong_end_stays_on_disk() {
+fn wrong_expiry_time_never_stays_on_disk() {
     passes(given_while_the_clock_is_set);
 }
 
 #[test]
-fn readers_who_judge_by_the_newest_time_are_caught() {
-    catches(Bug::ReadersAtNow, renewed_before_a_sync);
+fn detects_readers_using_the_latest_time() {
+    catches(Fault::ReadersAtNow, renewed_before_a_sync);
 }
 
 #[test]
-fn a_clock_that_is_not_checked_again_is_caught() {
-    catches(Bug::ClockNotChecked, given_while_the_clock_is_set);
+fn detects_clock_that_is_not_rechecked() {
+    catches(Fault::ClockNotChecked, given_while_the_clock_is_set);
 }
 
 #[test]
-fn the_sweep_finds_what_moves_while_it_looks() {
+fn sweep_finds_keys_moved_by_concurrent_splits() {
     passes(swept_beside_splits);
 }
 
 #[test]
-fn taking_back_all_but_one_slot_is_caught() {
-    catches(Bug::UndoForgetsSlot, refused_by_time);
+fn detects_undo_that_skips_a_slot() {
+    catches(Fault::UndoForgetsSlot, refused_by_time);
 }
 
 #[test]
-fn expiry_that_is_not_checked_again_is_caught() {
-    catches(Bug::NoExpiryRecheck, alive_at_the_commit);
+fn detects_expiry_that_is_not_rechecked() {
+    catches(Fault::NoExpiryRecheck, alive_at_the_commit);
 }
 
 #[test]
-fn expiry_that_is_not_checked_again_is_caught_in_an_update() {
-    catches(Bug::NoExpiryRecheck, alive_at_the_end_of_an_update);
+fn detects_expiry_that_is_not_rechecked_in_an_update() {
+    catches(Fault::NoExpiryRecheck, alive_at_the_end_of_an_update);
 }
 
 #[test]
-fn time_loaded_after_the_slot_is_caught() {
-    catches(Bug::NowAfterSlot, renewed_in_time);
+fn detects_time_loaded_after_the_slot() {
+    catches(Fault::NowAfterSlot, renewed_in_time);
 }

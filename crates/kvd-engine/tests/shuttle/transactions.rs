@@ -1,10 +1,10 @@
-//! Transactions that read and write, beside each other and beside single commands: their reads are of one state, which still
-//! holds when they commit. Knows nothing of expiry.
+//! Races read-write transactions with each other and with single commands. Each must read one consistent state, and its
+//! reads must still be valid when it commits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kvd_engine::{Bug, Visibility};
+use kvd_engine::{Fault, Visibility};
 use kvd_testkit::history::serializable::{Mode, Outcome, Transaction, assert_serializable};
 use kvd_testkit::history::{Process, Version, merge};
 
@@ -14,7 +14,7 @@ use crate::run::{catches, passes};
 const X: u64 = 1;
 const Y: u64 = 2;
 
-/// Each creates its key if the other's is absent: only one may.
+/// Tests write skew: each thread creates its key if the other's key is absent, and only one may succeed.
 fn write_skew_by_creation() {
     let (engine, x, y) = open_with_two_far_apart();
     let create = |mine: u64, other: u64| {
@@ -35,7 +35,7 @@ fn write_skew_by_creation() {
     Journal::of(&engine);
 }
 
-/// A sum that transfers keep: whoever looks inside an update finds it.
+/// Runs concurrent transfers between two keys. Every transaction must see the same total.
 fn constant_sum() {
     let engine = open(Visibility::Immediate, 1);
     Client::new(&engine).multi_set(&[(X, 60), (Y, 40)]);
@@ -59,7 +59,7 @@ fn constant_sum() {
     Journal::of(&engine);
 }
 
-/// A rule inside an update looks at the key: of two that looked at the same version one is in conflict, and begins again.
+/// Races two increments inside transactions. If both read the same version, one must conflict and retry.
 fn increments_inside_updates() {
     let engine = open(Visibility::Immediate, 1);
     let adder = || {
@@ -79,13 +79,14 @@ fn increments_inside_updates() {
     Journal::of(&engine);
 }
 
-/// T1 reads x and writes y, T2 writes x, R reads both: by the checker of histories.
+/// Checks serialisability when one transaction reads X and writes Y, a second thread writes X, and a third reads both.
 fn reads_hold_at_the_commit() {
     let engine = open(Visibility::Immediate, 1);
     let clock = Arc::new(AtomicU64::new(0));
     let process = |id: u32| {
         let clock = Arc::clone(&clock);
-        Process::new(id, move || clock.fetch_add(1, Ordering::SeqCst)) // one order for all; only one thread runs
+        // SeqCst gives all events one order; shuttle uses one OS thread
+        Process::new(id, move || clock.fetch_add(1, Ordering::SeqCst))
     };
     let version = |found: Found| found.map(|(value, revision)| Version { value, revision: Some(revision) });
     let (mut one, mut two, mut three) = (process(1), process(2), process(3));
@@ -128,7 +129,7 @@ fn reads_hold_at_the_commit() {
 }
 
 #[test]
-fn of_two_that_ask_for_absence_one_is_refused() {
+fn reads_of_absent_keys_prevent_write_skew() {
     passes(write_skew_by_creation);
 }
 
@@ -143,26 +144,26 @@ fn every_increment_inside_an_update_counts() {
 }
 
 #[test]
-fn what_an_update_has_read_holds_when_it_commits() {
+fn reads_of_an_update_are_valid_at_its_commit() {
     passes(reads_hold_at_the_commit);
 }
 
 #[test]
-fn a_read_set_that_is_not_locked_is_caught() {
-    catches(Bug::ReadSetUnlocked, write_skew_by_creation);
+fn detects_unlocked_read_set() {
+    catches(Fault::ReadSetUnlocked, write_skew_by_creation);
 }
 
 #[test]
-fn absence_that_is_not_remembered_is_caught() {
-    catches(Bug::AbsentNotRead, write_skew_by_creation);
+fn detects_untracked_absence() {
+    catches(Fault::AbsentNotRead, write_skew_by_creation);
 }
 
 #[test]
-fn a_rule_that_does_not_remember_absence_is_caught() {
-    catches(Bug::AbsentNotRead, increments_inside_updates);
+fn detects_rule_that_does_not_track_absence() {
+    catches(Fault::AbsentNotRead, increments_inside_updates);
 }
 
 #[test]
-fn an_update_that_reads_the_newest_is_caught() {
-    catches(Bug::UpdateReadsNewest, constant_sum);
+fn detects_update_that_reads_the_latest_state() {
+    catches(Fault::UpdateReadsNewest, constant_sum);
 }

@@ -1,11 +1,11 @@
-//! Who watches beside who writes: each commit after its place once, in order, none before readers see it, and no wake-up is lost;
-//! also where nothing was queued until it came. Knows nothing of how commits are kept.
+//! Races watches with writers. A watch must receive each commit once, in order, and not before readers can see it. No
+//! wake-up may be lost, even for the first watch of a store that was not queueing commits.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use kvd_engine::{Bug, Config, Engine, Visibility, Watch};
+use kvd_engine::{Config, Engine, Fault, Visibility, Watch};
 use kvd_types::{Effect, Revision};
 use shuttle::future::block_on;
 
@@ -15,7 +15,7 @@ use crate::run::{catches, passes};
 const X: u64 = 1;
 const Y: u64 = 2;
 
-/// Takes in some commits. Returns for each the keys that were on it.
+/// Consumes commits from a watch and returns the keys that each commit changed.
 fn take_in(engine: &Engine, watch: &mut Watch, commits: Vec<kvd_engine::Change>) -> Vec<Vec<u64>> {
     let keys = |effect: Effect<'_>| match effect {
         Effect::Put { key: named, .. } | Effect::Delete { key: named, .. } => {
@@ -29,15 +29,15 @@ fn take_in(engine: &Engine, watch: &mut Watch, commits: Vec<kvd_engine::Change>)
     };
     let mut seen = Vec::new();
     for commit in commits {
-        assert_eq!(commit.revision(), Revision(watch.place().0 + 1), "the next one, once");
+        assert_eq!(commit.revision(), Revision(watch.place().0 + 1), "commits must arrive once and in order");
         assert!(commit.revision() <= engine.revision(), "a watch is ahead of readers");
-        watch.saw(commit.revision());
+        watch.advance_past(commit.revision());
         seen.push(commit.effects().into_iter().map(keys).collect());
     }
     seen
 }
 
-/// A watch that waits beside two writers and a flusher, which sleeps when it finds nothing.
+/// Races a waiting watch with two writers and a flusher that sleeps when idle.
 fn watching_beside_writers() {
     let engine = open(Visibility::WhenDurable, 1);
     let mut watch = engine.watch(Some(Revision(1))).unwrap();
@@ -66,7 +66,7 @@ fn watching_beside_writers() {
     assert_eq!(seen, [[X], [Y]]);
 }
 
-/// The first watch of a store without a journal, beside commits of every kind, and someone else who hands commits on.
+/// Starts the first watch of a store without a journal while other threads commit and flush.
 fn the_first_watch() {
     let engine = Engine::open(Config { segment_buckets_max: 1, ..Config::default() });
     let writer = spawn(&engine, |client| {
@@ -84,11 +84,11 @@ fn the_first_watch() {
     engine.flush(0).unwrap();
     let mut seen = Vec::new();
     while let Poll::Ready(commits) = watch.poll_commits(&mut Context::from_waker(Waker::noop()), 1) {
-        let commits = commits.expect("all is kept that came after it began");
+        let commits = commits.expect("all commits since the watch started are retained");
         seen.extend(take_in(&engine, &mut watch, commits));
     }
     let all = [vec![X], vec![X, Y], vec![0], vec![Y]];
-    assert_eq!(seen, all[usize::try_from(begun).unwrap()..], "begun after {begun}");
+    assert_eq!(seen, all[usize::try_from(begun).unwrap()..], "the watch started after {begun}");
 }
 
 #[test]
@@ -97,8 +97,8 @@ fn a_watch_sees_what_readers_see_and_is_woken() {
 }
 
 #[test]
-fn a_look_for_commits_before_the_lock_is_caught() {
-    catches(Bug::CheckedThenRegistered, watching_beside_writers);
+fn detects_check_for_commits_before_registration() {
+    catches(Fault::CheckedThenRegistered, watching_beside_writers);
 }
 
 #[test]
@@ -107,6 +107,6 @@ fn the_first_watch_of_a_store_misses_nothing() {
 }
 
 #[test]
-fn a_commit_that_does_not_look_whether_someone_watches_is_caught() {
-    catches(Bug::QueueNotChecked, the_first_watch);
+fn detects_commit_that_misses_a_new_watch() {
+    catches(Fault::QueueNotChecked, the_first_watch);
 }

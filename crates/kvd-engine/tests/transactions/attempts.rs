@@ -1,5 +1,6 @@
-//! Random commands on an attempt, while others commit. An attempt that commits leaves what its commands would have left one by
-//! one after the others. Commands that were taken back, and an attempt in conflict, leave nothing.
+//! Runs random commands in an optimistic transaction while other clients commit. If it commits, the result must equal
+//! running its commands after the others. Commands rolled back to a savepoint, and transactions that conflict, must
+//! have no effect.
 
 use kvd_engine::{Abort, Config, Engine, Scope};
 use kvd_testkit::scaled;
@@ -9,7 +10,7 @@ use proptest::prelude::*;
 
 use crate::transactions::strategies::{KEYS, VALUE_BYTES_MAX, command, key_of};
 
-/// What the keys hold, without revisions.
+/// Returns the entries of all keys, with their revisions zeroed.
 fn contents(engine: &Engine) -> Vec<Option<Entry>> {
     let mut worker = engine.worker();
     let entry = |number| engine.get_with(&mut worker, key_of(number).as_bytes(), |found| Some(found?.entry()));
@@ -20,7 +21,7 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(25), ..ProptestConfig::with_cases(scaled(512)) })]
 
     #[test]
-    fn an_attempt_is_a_transaction_at_its_commit_or_nothing(
+    fn optimistic_transaction_applies_atomically_at_commit_or_not_at_all(
         first in vec(command(), 0..10),
         mut kept in vec(command(), 1..8),
         taken_back in vec(command(), 0..4),
@@ -47,7 +48,7 @@ proptest! {
         let begun = engine.revision();
         others.iter().for_each(on_both);
         match attempt.commit() {
-            // A long attempt without writes takes effect at its begin.
+            // A long transaction without writes is serialised at its start.
             Ok(position) if scope == Scope::Long && position.revision() == begun => {}
             Ok(_) => {
                 let (checks, on_failure) = (Vec::new(), OnFailure::Continue);

@@ -1,5 +1,5 @@
-//! Random commands, transactions among them, one after the other: every answer, counter and size is the model's, and the effects
-//! replay to what is stored. Segments are tiny, and time moves.
+//! Runs random commands and one-shot transactions against a model. Replies, counters and sizes must match, and the
+//! journalled effects must replay to the stored data. Index segments are tiny, and the clock advances.
 
 use kvd_engine::{Config, Engine, Worker};
 use kvd_testkit::scaled;
@@ -30,12 +30,12 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The engine, and what it should be.
+/// An engine together with its model.
 struct World {
     engine: Engine,
     worker: Worker,
     model: Model,
-    /// What the journal was given, replayed.
+    /// The state obtained by replaying the journal queue.
     replayed: State,
 }
 
@@ -62,12 +62,13 @@ impl World {
             }
             Step::Sweep => {
                 while self.engine.maintain(&mut self.worker) {}
-                // A sweep goes on where the last one ended, and ends with the last segment: two meet them all.
+                // A sweep resumes where the previous one stopped and ends at the last segment, so two sweeps cover all
+                // segments.
                 for _ in 0..2 {
                     self.engine.sweep(&mut self.worker, usize::MAX);
                 }
                 self.model.operations.expired += self.model.sweep();
-                // A commit for each segment in which something had expired.
+                // A sweep makes one commit per segment with expired keys, so take the revision from the engine.
                 self.model.revision = self.engine.stats().revision.0;
             }
             Step::Rekey => self.engine.rekey(&mut self.worker),
@@ -98,7 +99,7 @@ impl World {
                         self.replayed.insert(key.as_bytes().to_vec(), entry);
                     }
                     Effect::Delete { key, .. } => {
-                        assert!(self.replayed.remove(key.as_bytes()).is_some(), "only what is there goes");
+                        assert!(self.replayed.remove(key.as_bytes()).is_some(), "only an existing key can be deleted");
                     }
                     Effect::Clear(_) => self.replayed.clear(),
                 }
@@ -119,7 +120,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(scaled(1_024)))]
 
     #[test]
-    fn every_answer_is_the_models(
+    fn every_reply_matches_the_model(
         steps in vec(step(), 0..40),
         default_ttl_ms in prop::option::of(5u64..30),
         history in 0usize..2,

@@ -1,4 +1,5 @@
-//! Transactions case by case: what a branch sees and answers, what undoes it, what is refused, and what an answer must wait for.
+//! Example-based transaction tests: what a branch reads and returns, what aborts it, which commands are rejected, and
+//! which revision a response waits for.
 
 use kvd_engine::{Config, Engine, Visibility, Worker};
 use kvd_types::*;
@@ -50,7 +51,7 @@ impl Client {
         self.execute(Command::Transaction(transaction))
     }
 
-    /// The revision, and the answers.
+    /// Runs the commands as one transaction, and returns its revision and replies.
     fn replies(&mut self, commands: Vec<Command<'static>>) -> (u64, Vec<Result<Reply, Error>>) {
         match self.run(all(commands)).unwrap() {
             Reply::Transaction { revision, failed_checks, replies } if failed_checks.is_empty() => {
@@ -77,7 +78,7 @@ fn got(value: Option<&str>, written: u64, revision: u64) -> Result<Reply, Error>
 }
 
 #[test]
-fn each_command_sees_those_before_it_and_the_commit_has_one_revision() {
+fn commands_see_earlier_writes_and_share_one_revision() {
     let mut client = Client::new(Config::default());
     client.execute(set("old", "1")).unwrap();
     let (revision, replies) =
@@ -92,12 +93,12 @@ fn each_command_sees_those_before_it_and_the_commit_has_one_revision() {
 }
 
 #[test]
-fn what_changes_nothing_is_no_commit() {
+fn transaction_without_changes_makes_no_commit() {
     let mut client = Client::new(Config::default());
     client.execute(set("old", "1")).unwrap();
     let (revision, replies) = client.replies(vec![]);
     assert_eq!((revision, replies.len(), client.worker.position().revision()), (1, 0, Revision(1)));
-    // Set and gone again; an increment by nothing; nothing to delete.
+    // None of these changes anything: a set followed by a delete, an increment by zero, and a delete of a missing key.
     let commands = vec![set("new", "x"), get("new"), delete("new"), increment("old", 0), delete("none"), get("old")];
     let (revision, replies) = client.replies(commands);
     assert_eq!(revision, 1);
@@ -142,14 +143,14 @@ fn checks_choose_the_branch() {
 }
 
 #[test]
-fn a_command_that_fails_undoes_all_or_goes_by_itself() {
+fn failed_command_aborts_the_transaction_or_is_skipped() {
     let mut client = Client::new(Config::default());
     client.execute(set("text", "abc")).unwrap();
     let commands = || vec![set("k", "1"), increment("text", 1), set("l", "1")];
     let failed = client.run(all(commands()));
     assert_eq!(failed, Err(Error::OperationFailed { index: 1, error: Box::new(Error::NotAnInteger) }));
     assert_eq!((client.value("k"), client.value("l")), (None, None));
-    // It looked at the newest state, and its answer tells of that.
+    // The failed transaction read the latest state, so its response must wait for that revision.
     assert_eq!((client.engine.stats().revision, client.worker.position().revision()), (Revision(1), Revision(1)));
     assert_eq!(client.engine.stats().operations.rejected, 3);
 
@@ -163,7 +164,7 @@ fn a_command_that_fails_undoes_all_or_goes_by_itself() {
 }
 
 #[test]
-fn what_names_no_keys_is_refused() {
+fn commands_without_explicit_keys_are_rejected_in_transactions() {
     let mut client = Client::new(Config::default());
     let list = List { prefix: Key::empty(), limit: 1, cursor: None, values: ListValues::Meta };
     let others = [Command::Clear, Command::List(list), Command::Transaction(all(vec![]))];
@@ -184,7 +185,7 @@ fn what_names_no_keys_is_refused() {
 }
 
 #[test]
-fn a_transfer_takes_value_type_and_expiry_along() {
+fn transfer_preserves_value_content_type_and_expiry() {
     let mut client = Client::new(Config::default());
     let content_type = Some(ContentType::new(b"text/plain").unwrap());
     let from = Set { content_type, ttl: Ttl::At(50), ..Set::new(key("from"), "v") };
@@ -210,13 +211,19 @@ fn a_transfer_takes_value_type_and_expiry_along() {
     assert_eq!((counted.sets, counted.deletes, counted.gets()), (3, 1, 2));
 }
 
-/// Under `always` a write waits for itself, and what looked at the newest commits for them.
+/// With `fsync always`, a write's response waits for its own commit, and any response based on the latest commits waits
+/// for those.
 #[test]
-fn an_answer_waits_for_what_it_tells_of() {
+fn response_waits_for_the_commits_that_it_reveals() {
     let mut client = Client::new(Config { visibility: Visibility::WhenDurable, ..Config::default() });
     client.execute(set("k", "1")).unwrap();
     let (revision, _) = client.replies(vec![get("k")]);
-    assert_eq!((revision, client.worker.position().revision()), (1, Revision(1)), "a transaction reads the newest");
+    assert_eq!(
+        (revision, client.worker.position().revision()),
+        (1, Revision(1)),
+        "a transaction reads the latest \
+         state"
+    );
     client.execute(Command::Peek { key: key("k") }).unwrap();
     assert_eq!(client.worker.position().revision(), Revision(0), "a peek reads what is visible");
     client.execute(increment("k", 1)).unwrap();
@@ -230,7 +237,7 @@ fn an_answer_waits_for_what_it_tells_of() {
 }
 
 #[test]
-fn the_default_time_to_live_is_for_values_that_say_nothing() {
+fn default_ttl_applies_only_when_none_is_given() {
     let mut client = Client::new(Config { default_ttl_ms: Some(10), ..Config::default() });
     client.engine.tick(100);
     let with = |name: &str, ttl| Command::Set(Set { ttl, ..Set::new(key(name), "1") });
@@ -253,7 +260,7 @@ fn the_default_time_to_live_is_for_values_that_say_nothing() {
 }
 
 #[test]
-fn a_view_carries_out_what_reads() {
+fn view_executes_reads_and_rejects_writes() {
     let mut client = Client::new(Config::default());
     client.execute(set("k", "1")).unwrap();
     let view = client.engine.view().unwrap();

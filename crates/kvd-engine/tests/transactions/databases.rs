@@ -1,5 +1,5 @@
-//! Keys of one name in several databases never meet: not in transactions, lists, history, the sweep or eviction. A commit over
-//! two databases is one commit, and waits for no other in a circle.
+//! Tests that keys with the same name in different databases are independent in transactions, listings, history, expiry
+//! and eviction. A write that spans two databases is a single commit and cannot deadlock.
 
 use kvd_engine::{Config, Engine, MemoryPolicy};
 use kvd_types::*;
@@ -33,7 +33,7 @@ fn transfer(from: u8, to: u8) -> Command<'static> {
 }
 
 #[test]
-fn a_key_that_moves_both_ways_is_always_in_one_database() {
+fn key_moved_concurrently_in_both_directions_is_always_in_one_database() {
     let engine = &Engine::open(Config::default());
     set(engine, key(1, "k"), "v");
     run(engine, transfer(1, 2)).unwrap();
@@ -44,7 +44,7 @@ fn a_key_that_moves_both_ways_is_always_in_one_database() {
                 for _ in 0..2_000 {
                     run(engine, transfer(from, to)).unwrap();
                     let both = Command::MultiGet { keys: vec![key(from, "k"), key(to, "k")], require_all: false };
-                    let Ok(Reply::MultiGot { entries, .. }) = run(engine, both) else { panic!("it is refused") };
+                    let Ok(Reply::MultiGot { entries, .. }) = run(engine, both) else { panic!("the multi-get failed") };
                     assert_eq!(entries.iter().flatten().count(), 1);
                 }
             });
@@ -53,7 +53,7 @@ fn a_key_that_moves_both_ways_is_always_in_one_database() {
 }
 
 #[test]
-fn an_update_is_in_conflict_only_with_the_database_that_it_has_read() {
+fn update_conflicts_only_with_a_database_that_it_read() {
     for (cleared, is_conflict) in [(0, false), (1, true), (2, false)] {
         let engine = Engine::open(Config::default());
         let mut worker = engine.worker();
@@ -71,12 +71,12 @@ fn an_update_is_in_conflict_only_with_the_database_that_it_has_read() {
         assert!(engine.stats().totals.history_bytes > 0);
         drop(view);
         while engine.maintain(&mut worker) {}
-        assert_eq!(engine.stats().totals.history_bytes, 0, "what the view has kept goes in every database");
+        assert_eq!(engine.stats().totals.history_bytes, 0, "the view's versions must be freed in every database");
     }
 }
 
 #[test]
-fn cursors_and_kept_names_serve_their_own_database_alone() {
+fn cursors_and_cached_listings_are_scoped_to_one_database() {
     let engine = Engine::open(Config::default());
     for (number, name) in [(1, "a"), (1, "c"), (2, "a"), (2, "b/1"), (2, "c")] {
         set(&engine, key(number, name), "v");
@@ -88,7 +88,12 @@ fn cursors_and_kept_names_serve_their_own_database_alone() {
     assert_eq!(list(2), Err(Error::StaleCursor));
     let sorted = |number, after, rest| {
         let list = ListSorted { prefix: key(number, ""), delimiter: Some(key(0, "/")), after, rest, limit: 1, values };
-        let Ok(Reply::SortedPage(page)) = run(&engine, Command::ListSorted(list)) else { panic!("it is refused") };
+        let Ok(Reply::SortedPage(page)) = run(&engine, Command::ListSorted(list)) else {
+            panic!(
+                "the list command \
+             failed"
+            )
+        };
         page
     };
     let first = sorted(1, None, None);
@@ -98,7 +103,7 @@ fn cursors_and_kept_names_serve_their_own_database_alone() {
 }
 
 #[test]
-fn a_clear_ends_the_history_of_its_own_database_alone() {
+fn clear_drops_only_the_history_of_its_own_database() {
     let engine = Engine::open(Config { history: 3, ..Config::default() });
     for (number, value) in [(1, "one"), (2, "two"), (1, "new"), (2, "new")] {
         set(&engine, key(number, "k"), value);
@@ -114,7 +119,7 @@ fn a_clear_ends_the_history_of_its_own_database_alone() {
 }
 
 #[test]
-fn one_round_of_the_sweep_goes_through_every_database() {
+fn one_sweep_cycle_covers_every_database() {
     let engine = Engine::open(Config { segment_buckets_max: 1, ..Config::default() });
     let mut worker = engine.worker();
     for (number, ttl) in [(0, Ttl::None), (3, Ttl::Ms(5)), (4, Ttl::Ms(50)), (15, Ttl::Ms(5))] {
@@ -134,7 +139,7 @@ fn one_round_of_the_sweep_goes_through_every_database() {
 }
 
 #[test]
-fn eviction_takes_unused_keys_of_any_database_and_spares_a_small_busy_one() {
+fn eviction_spans_databases_and_spares_a_small_busy_one() {
     const MAX: u64 = 1 << 20;
     let engine =
         Engine::open(Config { memory_bytes_max: MAX, memory_policy: MemoryPolicy::Evict, ..Config::default() });
@@ -144,7 +149,7 @@ fn eviction_takes_unused_keys_of_any_database_and_spares_a_small_busy_one() {
         for name in 0..count {
             set(&engine, key(number, &name.to_string()), &value);
             assert!(get(&engine, key(2, "busy")).is_some());
-            // As a server does: it fits the counts of uses to the number of keys.
+            // Run maintenance as the server does, which resizes the frequency sketch to the number of keys.
             engine.maintain(&mut engine.worker());
         }
     }
@@ -154,7 +159,7 @@ fn eviction_takes_unused_keys_of_any_database_and_spares_a_small_busy_one() {
 }
 
 #[test]
-fn while_other_databases_are_refused_nothing_of_a_commit_happens() {
+fn commit_to_a_disallowed_database_has_no_effect() {
     let engine = Engine::open(Config::default());
     engine.allow_databases(false);
     set(&engine, key(0, "k"), "v");

@@ -1,6 +1,8 @@
-//! Random commands inside an update, while others commit: each answer is that of the model at the update's revision, and it
-//! commits if nothing that an answer has told of was changed. No
-//! condition holds for the revision or tag of an own write. A command that is refused leaves nothing.
+//! Runs random commands in a read-write transaction while other clients commit.
+//!
+//! Each reply must match the model at the transaction's revision, and the transaction must commit unless a key that it
+//! observed has changed. Revision and ETag conditions never match the transaction's own writes. A rejected command has
+//! no effect.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +15,7 @@ use proptest::prelude::*;
 use crate::transactions::model::{Model, keys_written};
 use crate::transactions::strategies::{KEYS, VALUE_BYTES_MAX, command, key_of};
 
-/// Keys whose version is another than it was, if it is there in either.
+/// Returns the keys whose live version differs between the two models.
 fn changed(before: &Model, after: &Model) -> BTreeSet<Vec<u8>> {
     let revision = |model: &Model, key: &Key<'_>| model.alive(key.as_bytes()).map(|entry| entry.revision);
     let is_changed = |key: &Key<'_>| revision(before, key) != revision(after, key);
@@ -24,7 +26,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(scaled(1_024)))]
 
     #[test]
-    fn an_update_answers_as_the_model_and_commits_if_that_still_holds(
+    fn update_matches_the_model_and_commits_unless_its_reads_changed(
         first in vec(command(), 0..12),
         inside in vec(command(), 0..12),
         others in vec(command(), 0..3),
@@ -42,7 +44,7 @@ proptest! {
         let mut update = engine.update().unwrap();
         let begun = model.clone();
         let mut run = begun.run(begun.revision);
-        // The commit's is not known yet.
+        // The commit's revision is not known yet.
         run.own_revision = Revision(0);
         for command in &inside {
             let answer = update.execute(&engine, &mut worker, command);

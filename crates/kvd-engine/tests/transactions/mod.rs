@@ -1,12 +1,12 @@
-//! What looks before it writes: rules, transfers, one-shot transactions, and commands inside open transactions. Whatever comes,
-//! the answers, the counters, the sizes and what the journal is given are those of a model as simple as can be.
+//! Tests operations that read before they write: modify rules, transfers, one-shot transactions and interactive
+//! transactions. Replies, counters, sizes and journalled effects must match a simple model.
 
 mod attempts;
 mod batch_transaction;
+mod capacity;
 mod cases;
 mod databases;
 mod interactive;
 mod model;
-mod room;
 mod rules;
 mod strategies;

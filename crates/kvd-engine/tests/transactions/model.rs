@@ -1,5 +1,5 @@
-//! What the store should hold and answer: a map, time, and one way to carry out a command, alone or as one of many. Knows what
-//! commands mean; nothing of how they are carried out.
+//! A reference model for the transaction tests: a map and a clock, with one code path for single commands and
+//! transactions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kvd_engine::Operations;
 use kvd_types::*;
 
-/// Keys with what they hold, those included whose time has come and that were not swept.
+/// All stored entries, including expired ones that have not been swept.
 pub(crate) type State = BTreeMap<Vec<u8>, Entry>;
 
 #[derive(Clone)]
@@ -20,17 +20,17 @@ pub(crate) struct Model {
     pub(crate) operations: Operations,
 }
 
-/// Commands under way, on top of a state.
+/// A transaction in progress on top of the model's state.
 pub(crate) struct Run<'m> {
     model: &'m Model,
-    /// What answers have for a revision that tell of no own write.
+    /// The revision reported by replies that do not involve the transaction's own writes.
     pub(crate) revision: Revision,
-    /// The same for own writes, and for those that do.
+    /// The revision reported for the transaction's own writes.
     pub(crate) own_revision: Revision,
-    /// What keys are to hold; none for nothing.
+    /// The buffered writes, with `None` for a delete.
     pub(crate) own: BTreeMap<Vec<u8>, Option<Entry>>,
     pub(crate) counted: Operations,
-    /// Keys of the state that an answer tells of.
+    /// The read set: the stored keys that some reply depends on.
     pub(crate) looked_at: BTreeSet<Vec<u8>>,
 }
 
@@ -48,7 +48,7 @@ impl Model {
         Run { model: self, revision, own_revision: revision, own, counted, looked_at }
     }
 
-    /// Carries out a command by itself.
+    /// Executes a command and commits its effects.
     pub(crate) fn execute(&mut self, command: &Command<'_>) -> Result<Reply, Error> {
         let result = self.limits.check(command).map_err(Error::from).and_then(|()| match command {
             Command::Transaction(transaction) => self.transaction(transaction),
@@ -88,7 +88,7 @@ impl Model {
             Err(Error::PreconditionFailed { failures, .. }) => failures,
             _ => Vec::new(),
         };
-        // Positions of `otherwise` count on.
+        // Command indexes in `otherwise` continue after those of the main branch.
         let (branch, first) = match otherwise {
             _ if failed_checks.is_empty() => (commands, 0),
             Some(otherwise) => (otherwise, commands.len()),
@@ -108,7 +108,8 @@ impl Model {
             }
             Ok(replies)
         };
-        // A failure that undoes everything tells of versions without a revision.
+        // Do a dry run with revision 0, because the error of an aborted transaction reports its own writes without a
+        // revision.
         carry_out(&mut self.run(0))?;
         let revision = self.revision_of(|run| drop(carry_out(run)));
         let mut run = self.run(revision);
@@ -119,7 +120,7 @@ impl Model {
         Ok(Reply::Transaction { revision: Revision(revision), failed_checks, replies })
     }
 
-    /// The next one if anything changes, else the newest.
+    /// Returns the next revision if `carry_out` changes anything, and the current revision otherwise.
     fn revision_of(&self, carry_out: impl Fn(&mut Run<'_>)) -> u64 {
         let mut run = self.run(0);
         carry_out(&mut run);
@@ -148,7 +149,7 @@ impl Model {
         sum.rejected += rejected;
     }
 
-    /// What has expired goes. Returns how many keys went.
+    /// Removes expired keys and returns their number.
     pub(crate) fn sweep(&mut self) -> u64 {
         let before = self.state.len();
         let now_ms = self.now_ms;

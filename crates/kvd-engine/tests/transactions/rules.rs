@@ -1,11 +1,10 @@
-//! What rules make of values, case by case: integers in one spelling and exact to their last, fractions as people write them,
-//! bytes added and overwritten.
+//! Example-based tests of the modify rules: exact integer increments, decimal increments, appends and range overwrites.
 
 use kvd_engine::{Config, Engine};
 use kvd_types::*;
 use proptest::prelude::*;
 
-/// What a key that holds `value` holds after `rule`.
+/// Applies `rule` to a key that holds `value`, and returns the new value.
 fn apply(value: Option<&str>, rule: Rule) -> Result<Option<String>, Error> {
     let limits = Limits { value_bytes_max: 400, ..Limits::DEFAULT };
     let engine = Engine::open(Config { limits, ..Config::default() });
@@ -23,7 +22,7 @@ fn apply(value: Option<&str>, rule: Rule) -> Result<Option<String>, Error> {
         Ok(Reply::Got { entry, revision }) => (entry, revision),
         other => panic!("{other:?}"),
     };
-    assert_eq!(stored, entry, "the answer is what is stored");
+    assert_eq!(stored, entry, "the reply must match the stored entry");
     assert!(changed || entry.as_ref().map(|entry| &entry.value[..]) == value.map(str::as_bytes));
     Ok(entry.map(|entry| String::from_utf8(entry.value.to_vec()).unwrap()))
 }
@@ -33,7 +32,7 @@ fn increment(value: Option<&str>, by: i64) -> Result<String, Error> {
 }
 
 #[test]
-fn an_increment_is_exact_at_the_edges() {
+fn increment_is_exact_at_the_i64_limits() {
     let (max, min) = (i64::MAX, i64::MIN);
     let cases = [
         (None, 5, Ok("5")),
@@ -54,7 +53,7 @@ fn an_increment_is_exact_at_the_edges() {
 }
 
 #[test]
-fn an_integer_has_one_spelling() {
+fn only_canonical_integers_can_be_incremented() {
     let others =
         ["", "-", "-0", "+1", "01", "-01", " 1", "1 ", "1\n", "0x1", "1.0", "1e3", "one", "9223372036854775808"];
     for value in others {
@@ -63,7 +62,7 @@ fn an_integer_has_one_spelling() {
 }
 
 #[test]
-fn fractions_come_out_as_people_write_them() {
+fn float_increments_give_short_decimal_results() {
     let cases = [
         (None, 0.5, "0.5"),
         (Some("0.1"), 0.2, "0.3"),
@@ -87,9 +86,9 @@ fn fractions_come_out_as_people_write_them() {
     }
 }
 
-/// What redis-server 7.0 answers on x86-64.
+/// The expected values are those of redis-server 7.0 on x86-64.
 #[test]
-fn more_decimals_than_17_are_rounded_as_redis_does() {
+fn results_are_rounded_to_17_decimals_as_in_redis() {
     let cases = [
         ("0", 0.024390243902439025, "0.02439024390243902"),
         ("0.02439024390243902", -0.024390243902439025, "0"),
@@ -114,7 +113,7 @@ fn more_decimals_than_17_are_rounded_as_redis_does() {
     }
 }
 
-/// As above.
+/// The expected values are those of redis-server 7.0 on x86-64.
 #[test]
 fn an_increment_keeps_each_digit() {
     let cases = [
@@ -132,7 +131,7 @@ fn an_increment_keeps_each_digit() {
 }
 
 #[test]
-fn hundred_tenths_are_ten() {
+fn adding_a_tenth_100_times_gives_ten() {
     let mut value = "0".to_owned();
     for n in 1..=100 {
         value = apply(Some(&value), Rule::IncrementFloat { by: 0.1 }).unwrap().unwrap();
@@ -142,7 +141,7 @@ fn hundred_tenths_are_ten() {
 }
 
 proptest! {
-    /// Amounts in hundredths add up as integers do.
+    /// Amounts with two decimal places must add up exactly.
     #[test]
     fn hundredths_add_up(a in -1_000_000_000_000i64..1_000_000_000_000, b in -1_000_000_000_000i64..1_000_000_000_000) {
         let text = |hundredths: i64| {
@@ -158,7 +157,7 @@ proptest! {
 }
 
 #[test]
-fn what_is_no_finite_number_is_refused() {
+fn non_finite_and_malformed_numbers_are_rejected() {
     for value in ["", " 1", "1 ", "x", "nan", "inf", "-inf", "infinity", "1e400", "1,5", "0x1p3"] {
         let sum = apply(Some(value), Rule::IncrementFloat { by: 1.0 });
         assert_eq!(sum, Err(Error::NotANumber), "{value:?}");
@@ -167,7 +166,7 @@ fn what_is_no_finite_number_is_refused() {
     assert_eq!(apply(Some(&max), Rule::IncrementFloat { by: f64::MAX }), Err(Error::Overflow));
     assert_eq!(apply(Some("1"), Rule::IncrementFloat { by: f64::INFINITY }), Err(Error::Overflow));
     assert_eq!(apply(Some("1"), Rule::IncrementFloat { by: f64::NAN }), Err(Error::Overflow));
-    // The largest keep every digit.
+    // The largest finite values must round-trip exactly.
     for edge in [f64::MAX, f64::MIN] {
         let kept = apply(Some(&edge.to_string()), Rule::IncrementFloat { by: 0.0 }).unwrap().unwrap();
         assert_eq!(kept.parse::<f64>().unwrap(), edge);
@@ -175,7 +174,7 @@ fn what_is_no_finite_number_is_refused() {
 }
 
 #[test]
-fn bytes_are_added_and_overwritten() {
+fn append_and_set_range_modify_bytes() {
     let append = |value, bytes: &'static str| apply(value, Rule::Append { bytes: bytes.into() }).map(Option::unwrap);
     assert_eq!(append(None, "").as_deref(), Ok(""));
     assert_eq!(append(None, "ab").as_deref(), Ok("ab"));

@@ -1,4 +1,4 @@
-//! Random commands on few keys, so that they meet, with values that are numbers often enough.
+//! Proptest strategies for commands. They use few keys, so that commands overlap, and values that are often numbers.
 
 use bytes::Bytes;
 use kvd_types::*;
@@ -7,7 +7,7 @@ use proptest::prelude::*;
 
 pub(crate) const KEYS: u8 = 7;
 
-/// Longer values are refused: few appends lead there.
+/// A value size limit small enough for a few appends to reach it.
 pub(crate) const VALUE_BYTES_MAX: usize = 24;
 
 pub(crate) fn key_of(number: u8) -> Key<'static> {
@@ -95,7 +95,7 @@ fn transfer() -> impl Strategy<Value = Command<'static>> {
         .prop_map(|(from, to, replace, keep)| Command::Transfer(Transfer { from, to, replace, keep }))
 }
 
-/// A command that names its keys.
+/// Generates a command that lists its keys explicitly, and so is allowed in a transaction.
 pub(crate) fn command() -> impl Strategy<Value = Command<'static>> {
     prop_oneof![
         2 => key().prop_map(|key| Command::Get { key }),

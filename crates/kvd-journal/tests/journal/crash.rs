@@ -1,6 +1,8 @@
-//! Power cuts and kills: at every call of random workloads, also during recovery, with any part of what was not synced
-//! surviving, on disks that are full or fail at times. The oracle says what must be there. `KVD_CRASH_IMAGES` and
-//! `KVD_CRASH_SEED` make it longer, or begin elsewhere; a failure names the seed to begin with.
+//! Simulates power cuts and process kills at every disk call of random workloads, including during recovery.
+//!
+//! Any subset of unsynced data may survive, and some disks fill up or fail. An oracle checks the recovered state.
+//! `KVD_CRASH_IMAGES` sets the number of crash images and `KVD_CRASH_SEED` the first seed. A failure prints the seed
+//! that reproduces it.
 
 use std::io::ErrorKind;
 
@@ -15,11 +17,11 @@ use kvd_types::Effect;
 use crate::run::Workload;
 use crate::support::{Store, options, put, recover};
 
-/// A commit that is acknowledged.
+/// Appends and fsyncs a commit, and reports it to the oracle as acknowledged.
 fn commit(store: &mut Store, oracle: &mut Oracle, effect: Effect<'static>) -> Result<(), Error> {
     let effects = [effect];
     let reserved = store.reserve(&effects)?.expect("the disk is large");
-    let batch = store.give(reserved, &effects);
+    let batch = store.assign_revision(reserved, &effects);
     oracle.tried(store.last, effects.to_vec());
     store.writer.append(vec![batch], 0)?;
     store.writer.sync()?;
@@ -27,16 +29,14 @@ fn commit(store: &mut Store, oracle: &mut Oracle, effect: Effect<'static>) -> Re
     Ok(())
 }
 
-/// A process is killed at each call of a rotation, and then the power goes at each call of the next start: what that
-/// start has only seen must not be what it relies on.
-///
-/// # Errors
-/// The first promise that was broken.
+/// Kills the process at each disk call of a segment rotation, then cuts the power at each call of the next start. That
+/// start must not rely on data that is visible but not durable. Returns the number of images checked, or the first
+/// violation.
 pub(crate) fn kill_then_cut() -> Result<u64, String> {
     let rotate = |disk: &SimDisk, oracle: &mut Oracle| -> Result<(), Error> {
         let mut store = Store::open(disk, options(Policy::Always))?;
         oracle.recovered(store.report.last, &store.replica.state).expect("the first start finds nothing");
-        oracle.resumed(store.last).expect("nothing was given");
+        oracle.resumed(store.last).expect("no revision has been assigned");
         while !store.writer.ensure_space(|| 0)? {
             let key = format!("key{}", store.last);
             commit(&mut store, oracle, put(&key, vec![7; 1000]))?;
@@ -50,7 +50,7 @@ pub(crate) fn kill_then_cut() -> Result<u64, String> {
         if rotate(&disk, &mut oracle).is_ok() {
             break;
         }
-        // What the next start sees, and may have made durable when it is cut.
+        // The state that the next start sees, and may make durable before the power cut.
         let (seen, replica) = recover(&disk.fork(), options(Policy::Always)).map_err(|error| error.to_string())?;
         oracle.recovered(seen.report().last, &replica.state)?;
         for cut in 0.. {
@@ -73,10 +73,8 @@ pub(crate) fn kill_then_cut() -> Result<u64, String> {
     Ok(images)
 }
 
-/// The power goes at each call while snapshots are made and what they replace is removed.
-///
-/// # Errors
-/// The first promise that was broken.
+/// Cuts the power at each disk call while snapshots are taken and old files are purged. Returns the number of images
+/// checked, or the first violation.
 pub(crate) fn purge_then_cut() -> Result<u64, String> {
     let purge = |disk: &SimDisk, oracle: &mut Oracle| -> Result<(), Error> {
         let mut store = Store::open(disk, options(Policy::Always))?;
@@ -108,27 +106,25 @@ pub(crate) fn purge_then_cut() -> Result<u64, String> {
             return Ok(images);
         }
     }
-    unreachable!("a workload has an end")
+    unreachable!("the workload is finite")
 }
 
-/// The directory fails to sync at one call of a life, and the next process makes snapshots, purges and has its power cut at any
-/// call. Then the newest snapshot rots: there must be a way back.
-///
-/// # Errors
-/// The first promise that was broken.
+/// Fails one directory fsync, then cuts the power at each disk call while the next process takes snapshots and purges.
+/// Recovery must succeed even if the newest snapshot is then corrupted. Returns the number of images checked, or the
+/// first violation.
 pub(crate) fn fail_then_purge_then_cut() -> Result<u64, String> {
     let purge = |disk: &SimDisk, oracle: &mut Oracle| -> Result<(), Error> {
         let (replayed, replica) = recover(disk, options(Policy::Always))?;
         let report = replayed.report().clone();
-        // Before it resumes: a power cut may end that.
-        oracle.recovered(report.last, &replica.state).expect("all that was acknowledged is there");
+        // Update the oracle before resuming, because the power may fail during the resume.
+        oracle.recovered(report.last, &replica.state).expect("all acknowledged writes are recovered");
         let mut store = Store::of(replayed.resume(0)?, replica, report);
-        oracle.resumed(store.last).expect("no revision is given twice");
+        oracle.resumed(store.last).expect("no revision is assigned twice");
         for round in 0..2 {
             for key in 0..5 {
                 commit(&mut store, oracle, put(&format!("key{key}"), vec![round; 1000]))?;
             }
-            // The second finds nothing new, and less that it could fall back on.
+            // The second snapshot has no new commits, which leaves the purge with fewer fallbacks.
             for _ in 0..2 {
                 store.snapshot()?;
                 store.writer.snapshots().purge()?;
@@ -152,7 +148,7 @@ pub(crate) fn fail_then_purge_then_cut() -> Result<u64, String> {
                 let what = |what: String| format!("sync {fail} failed, cut at {cut}, seed {seed}: {what}");
                 let image = again.after_power_cut(seed);
                 let newest = image.names().into_iter().rfind(|name| name.ends_with(".snapshot"));
-                image.put(&newest.expect("one was never removed"), b"no snapshot".to_vec());
+                image.put(&newest.expect("at least one snapshot is kept"), b"no snapshot".to_vec());
                 let (replayed, replica) =
                     recover(&image, options(Policy::Always)).map_err(|error| what(error.to_string()))?;
                 oracle.clone().recovered(replayed.report().last, &replica.state).map_err(what)?;
@@ -163,11 +159,11 @@ pub(crate) fn fail_then_purge_then_cut() -> Result<u64, String> {
             }
         }
     }
-    unreachable!("a workload has an end")
+    unreachable!("the workload is finite")
 }
 
 #[test]
-fn a_start_relies_on_nothing_that_it_has_only_seen() {
+fn start_does_not_rely_on_unsynced_files() {
     let images = kill_then_cut().unwrap_or_else(|what| panic!("{what}"));
     assert!(images > 10_000, "{images}");
 }
@@ -179,13 +175,13 @@ fn a_purge_removes_nothing_that_may_be_needed() {
 }
 
 #[test]
-fn a_purge_leaves_a_way_back_whatever_earlier_processes_failed_to_sync() {
+fn purge_keeps_a_fallback_after_an_earlier_fsync_failure() {
     let images = fail_then_purge_then_cut().unwrap_or_else(|what| panic!("{what}"));
     assert!(images > 3_000, "{images}");
 }
 
 #[test]
-fn what_was_acknowledged_survives_every_crash() {
-    let told = sweep("images of a journal", "KVD_CRASH_IMAGES", scaled(100_000), workload::<Workload>);
-    println!("{}", told.unwrap_or_else(|what| panic!("{what}")));
+fn acknowledged_writes_survive_every_crash() {
+    let summary = sweep("images of a journal", "KVD_CRASH_IMAGES", scaled(100_000), workload::<Workload>);
+    println!("{}", summary.unwrap_or_else(|what| panic!("{what}")));
 }

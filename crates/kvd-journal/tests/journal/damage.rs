@@ -1,5 +1,5 @@
-//! Damage: every bit of every byte of small files is flipped, and every file is cut at every length. What opens then is
-//! what was there, or what a power cut could have left, where there might have been one; everything else is refused.
+//! Flips every bit of small files and truncates them at every length. Recovery must return the original state, return a
+//! state that a power cut could have left, or fail.
 
 use std::sync::Arc;
 
@@ -13,21 +13,19 @@ use proptest::sample::Index;
 
 use crate::support::{self, Store, delete, options, put};
 
-/// The states of a store after each of its commits, and the disk that it left.
-struct Left {
+/// The disk that a store left behind, and the store's state after each commit.
+struct DiskImage {
     disk: SimDisk,
     states: Vec<(Revision, State)>,
 }
 
-impl Left {
+impl DiskImage {
     fn newest(&self) -> Revision {
         self.states.last().unwrap().0
     }
 
-    /// What opens in place of what was left: its newest revision. None when it is refused.
-    ///
-    /// # Panics
-    /// When it is a state that never was.
+    /// Recovers `disk` and returns its last revision, or `None` if recovery reports damage. Panics if the recovered
+    /// state never existed.
     fn open(&self, disk: &SimDisk, what: &str) -> Option<Revision> {
         match support::recover(disk, options(Policy::Always)) {
             Ok((replayed, replica)) => {
@@ -41,7 +39,8 @@ impl Left {
         }
     }
 
-    /// Opens the disk with each damage to each file; `cut` says where the newest revision may be less than what was left.
+    /// Recovers the disk with every bit flip and truncation of every file. `cut` returns whether damage at an offset
+    /// may lose the newest commits.
     fn try_all(&self, cut: impl Fn(&str, usize) -> bool) -> usize {
         let mut tried = 0;
         for name in self.disk.names() {
@@ -71,8 +70,8 @@ impl Left {
     }
 }
 
-/// A store with two snapshots, segments before and after, and a few commits at its end.
-fn leave(end: impl FnOnce(&mut Store)) -> Left {
+/// Builds a store with two snapshots, segments before and after them, and a few trailing commits.
+fn leave(end: impl FnOnce(&mut Store)) -> DiskImage {
     let disk = SimDisk::new();
     let mut states = vec![(Revision(0), State::new())];
     let mut end = Some(end);
@@ -91,14 +90,14 @@ fn leave(end: impl FnOnce(&mut Store)) -> Left {
             end(&mut store);
         }
     }
-    Left { disk, states }
+    DiskImage { disk, states }
 }
 
 fn last_segment(disk: &SimDisk) -> String {
     disk.names().into_iter().rfind(|name| name.ends_with(".journal")).unwrap()
 }
 
-/// Where the last record of the last segment begins.
+/// Returns the offset of the last record in the last segment.
 fn last_record(disk: &SimDisk) -> usize {
     let mut last = 0;
     inspect(disk, &last_segment(disk), &mut |part| {
@@ -111,14 +110,14 @@ fn last_record(disk: &SimDisk) -> usize {
 }
 
 #[test]
-fn no_flipped_bit_and_no_cut_loses_anything_after_a_mark() {
+fn damage_never_silently_loses_commits_before_a_mark() {
     let left = leave(|store| assert!(store.writer.mark(5).unwrap()));
     let tried = left.try_all(|_, _| false);
     assert!(tried > 50_000, "{tried}");
 }
 
 #[test]
-fn without_a_mark_only_the_last_group_can_be_taken_for_torn() {
+fn without_a_mark_only_the_last_group_can_be_treated_as_torn() {
     let left = leave(|_| {});
     let (segment, begin) = (last_segment(&left.disk), last_record(&left.disk));
     left.try_all(|name, at| name == segment && at >= begin);
@@ -126,7 +125,7 @@ fn without_a_mark_only_the_last_group_can_be_taken_for_torn() {
 
 proptest! {
     #[test]
-    fn no_run_of_other_bytes_becomes_wrong_data(
+    fn overwritten_bytes_never_produce_wrong_data(
         file in any::<Index>(), at in any::<Index>(), bytes in vec(any::<u8>(), 1..600), zeros in any::<bool>(),
     ) {
         let left = leave(|_| {});
@@ -143,8 +142,8 @@ proptest! {
     }
 }
 
-/// A disk whose last segment has this part zeroed.
-fn zeroed(left: &Left, at: usize, len: usize) -> SimDisk {
+/// Returns a copy of the disk with `len` bytes at offset `at` of the last segment zeroed.
+fn zeroed(left: &DiskImage, at: usize, len: usize) -> SimDisk {
     let (name, disk) = (last_segment(&left.disk), left.disk.copy());
     let mut bytes = disk.bytes(&name);
     bytes[at..at + len].fill(0);
@@ -153,7 +152,7 @@ fn zeroed(left: &Left, at: usize, len: usize) -> SimDisk {
 }
 
 #[test]
-fn whole_sectors_that_are_lost_in_the_middle_are_damage() {
+fn zeroed_bytes_in_the_middle_of_a_segment_are_damage() {
     let left = leave(|store| assert!(store.writer.mark(5).unwrap()));
     for at in (0..last_record(&left.disk) - 8).step_by(8) {
         assert_eq!(left.open(&zeroed(&left, at, 8), "a word of zeros"), None.or(untouched(&left, at)), "at {at}");
@@ -161,15 +160,19 @@ fn whole_sectors_that_are_lost_in_the_middle_are_damage() {
 }
 
 #[test]
-fn what_the_disk_can_not_read_is_damaged_and_no_more_than_that() {
+fn unreadable_bytes_are_treated_as_damage() {
     let left = leave(|store| assert!(store.writer.mark(5).unwrap()));
     for name in left.disk.names() {
         for at in (0..left.disk.bytes(&name).len() as u64).step_by(8) {
             let (disk, what) = (left.disk.copy(), format!("{name} is unreadable at {at}"));
-            disk.spoil(&name, at..at + 1);
+            disk.make_unreadable(&name, at..at + 1);
             let last = left.open(&disk, &what);
             assert!(last.is_none_or(|last| last == left.newest()), "{what}: only revision {last:?} is left");
-            assert!(last.is_some() || name.ends_with(".journal"), "{what}: the older snapshot has it all");
+            assert!(
+                last.is_some() || name.ends_with(".journal"),
+                "{what}: recovery must fall back to the older \
+                 snapshot"
+            );
             let mut bytes = 0;
             match inspect(&disk, &name, &mut |part| bytes += part.bytes) {
                 Ok(()) => assert_eq!(bytes, left.disk.bytes(&name).len() as u64, "{what}"),
@@ -179,14 +182,14 @@ fn what_the_disk_can_not_read_is_damaged_and_no_more_than_that() {
     }
 }
 
-/// The newest revision where these bytes were zeros all along.
-fn untouched(left: &Left, at: usize) -> Option<Revision> {
+/// Returns the newest revision if the 8 bytes at `at` were already zero, so that zeroing them changes nothing.
+fn untouched(left: &DiskImage, at: usize) -> Option<Revision> {
     let bytes = left.disk.bytes(&last_segment(&left.disk));
     bytes[at..at + 8].iter().all(|byte| *byte == 0).then(|| left.newest())
 }
 
 #[test]
-fn what_was_lost_after_the_last_sync_is_cut_and_reported() {
+fn torn_tail_after_the_last_fsync_is_truncated_and_reported() {
     let left = leave(|store| {
         store.commit(&[put("lost", "1")]);
         store.commit(&[put("found", "2")]);
@@ -209,8 +212,8 @@ fn what_was_lost_after_the_last_sync_is_cut_and_reported() {
 }
 
 #[test]
-fn segments_whose_revisions_do_not_meet_are_damage() {
-    // Two histories of one store, whose first segments end at the same byte: one commit, or two of half the size.
+fn revision_gap_between_segments_is_damage() {
+    // Build two histories of one store whose first segments have the same length: one commit, or two of half the size.
     let history = |commits: &[[&str; 2]]| {
         let disk = SimDisk::new();
         let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
@@ -218,7 +221,7 @@ fn segments_whose_revisions_do_not_meet_are_damage() {
         let mut batches = Vec::new();
         for effects in &effects {
             let reserved = store.reserve(effects).unwrap().unwrap();
-            batches.push(store.give(reserved, effects));
+            batches.push(store.assign_revision(reserved, effects));
         }
         store.writer.append(batches, 0).unwrap();
         store.writer.close(0).unwrap();
@@ -226,11 +229,11 @@ fn segments_whose_revisions_do_not_meet_are_damage() {
         disk
     };
     let (one, two) = (history(&[["key", &"v".repeat(31)]]), history(&[["key", ""], ["yek", ""]]));
-    let [first, second] = &one.names()[..] else { panic!("two lives, two segments") };
+    let [first, second] = &one.names()[..] else { panic!("two starts create two segments") };
     assert_eq!(one.bytes(first).len(), two.bytes(first).len());
     one.put(second, two.bytes(second));
     let error = support::recover(&one, options(Policy::Always)).err().unwrap();
-    assert!(error.to_string().contains("it begins after revision 2, the segment before ends at 1"), "{error}");
+    assert!(error.to_string().contains("it starts after revision 2, but the previous segment ends at 1"), "{error}");
 }
 
 #[test]
@@ -256,7 +259,7 @@ fn files_of_two_stores_are_damage() {
                 let salvaged = kvd_journal::salvage(&mixed, Arc::new(SimDisk::new()), 1);
                 assert!(matches!(salvaged, Err(Error::TwoStores { .. })), "{name}: {salvaged:?}");
             }
-            // What comes before the newest snapshot is not looked at.
+            // Recovery does not read files older than the newest snapshot.
             Ok((replayed, _)) => {
                 assert_eq!((replayed.report().last, name < ours.names()[2]), (Revision(2), true), "{name}")
             }
@@ -265,7 +268,7 @@ fn files_of_two_stores_are_damage() {
 }
 
 #[test]
-fn a_stop_in_order_with_something_behind_it_was_none() {
+fn data_after_the_shutdown_mark_makes_the_shutdown_unclean() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     store.commit(&[put("key", "1")]);
@@ -278,15 +281,15 @@ fn a_stop_in_order_with_something_behind_it_was_none() {
 }
 
 #[test]
-fn a_cut_that_looks_at_no_synced_is_found() {
+fn detects_truncation_that_ignores_the_synced_offset() {
     inject(Some(Fault::CutAnyway));
     let left = leave(|store| assert!(store.writer.mark(5).unwrap()));
     let last = left.open(&zeroed(&left, last_record(&left.disk) - 8, 8), "a word of zeros");
-    assert!(last.is_some_and(|last| last < left.newest()), "the mistake loses what was acknowledged");
+    assert!(last.is_some_and(|last| last < left.newest()), "the injected bug must lose acknowledged writes");
 }
 
 #[test]
-fn a_damaged_newest_snapshot_leaves_a_way_back() {
+fn recovery_falls_back_if_the_newest_snapshot_is_damaged() {
     let left = leave(|store| {
         store.snapshot().unwrap();
         let purged = store.writer.snapshots().purge().unwrap();
@@ -303,7 +306,7 @@ fn a_damaged_newest_snapshot_leaves_a_way_back() {
 }
 
 #[test]
-fn keeping_only_the_newest_snapshot_is_found() {
+fn detects_purge_that_keeps_only_the_newest_snapshot() {
     inject(Some(Fault::PurgeToNewest));
     let left = leave(|store| {
         store.snapshot().unwrap();
@@ -311,7 +314,7 @@ fn keeping_only_the_newest_snapshot_is_found() {
     });
     let newest = left.disk.names().into_iter().rfind(|name| name.ends_with(".snapshot")).unwrap();
     left.disk.put(&newest, Vec::new());
-    assert_eq!(left.open(&left.disk, "no way back"), None);
+    assert_eq!(left.open(&left.disk, "no fallback snapshot"), None);
 }
 
 #[test]
@@ -321,19 +324,19 @@ fn a_missing_file_is_damage() {
         let disk = left.disk.copy();
         kvd_journal::Disk::remove(&disk, &name).unwrap();
         if let Some(last) = left.open(&disk, &format!("without {name}")) {
-            // Older files are not needed; the last segment's commits are.
+            // Recovery may succeed without an older file, but must never lose commits.
             assert_eq!(last, left.newest(), "without {name}");
         }
     }
 }
 
 #[test]
-fn records_of_another_store_place_or_time_do_not_pass() {
+fn records_from_another_offset_or_file_are_rejected() {
     let ours = leave(|_| {});
     let name = last_segment(&ours.disk);
     let begin = last_record(&ours.disk);
     let bytes = ours.disk.bytes(&name);
-    // A record that was valid at another place of the same file, as a value may bring it.
+    // Copy a valid record to another offset of the same file, as a stored value could.
     let mut forged = bytes.clone();
     let record: Vec<u8> = bytes[begin..].iter().copied().take(200).collect();
     let to = begin + 400;
@@ -341,7 +344,7 @@ fn records_of_another_store_place_or_time_do_not_pass() {
     let disk = ours.disk.copy();
     disk.put(&name, forged);
     assert_eq!(ours.open(&disk, "a forged record"), Some(ours.newest()));
-    // The same commits, written by another start of the same store: other secrets.
+    // Use a segment of the same store written by another start, which has a different checksum secret.
     let theirs = SimDisk::new();
     let mut other = kvd_journal::Options { entropy: 7, ..options(Policy::Always) };
     for life in 0..3 {

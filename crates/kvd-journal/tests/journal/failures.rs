@@ -1,6 +1,5 @@
-//! Calls that fail: the first failed write or sync ends the journal until restart, whatever comes after. What was
-//! durable by then is there after the restart, and nothing was acknowledged that is not. A start that can't be done says
-//! why, and changes nothing.
+//! Tests failing disk calls. The first failed write or fsync disables the journal until restart, and all acknowledged
+//! writes survive that restart. A failed start reports its cause and changes nothing.
 
 use std::io::ErrorKind;
 
@@ -11,7 +10,7 @@ use kvd_types::Revision;
 
 use crate::support::{self, Store, options, put};
 
-/// A store with one durable commit and one that is appended.
+/// Opens a store with one durable commit and one that is appended but not synced.
 fn store(disk: &SimDisk) -> Store {
     let mut store = Store::open(disk, options(Policy::Always)).unwrap();
     store.commit(&[put("durable", "1")]);
@@ -28,7 +27,7 @@ fn is_shut(store: &mut Store) {
 }
 
 #[test]
-fn a_failed_sync_is_final() {
+fn failed_fsync_is_permanent() {
     let disk = SimDisk::new();
     let mut store = store(&disk);
     let before = store.writer.durable();
@@ -38,7 +37,7 @@ fn a_failed_sync_is_final() {
     assert_eq!(store.writer.durable(), before);
     is_shut(&mut store);
     drop(store);
-    // The process restarts and sees what the disk does not have. From then on it is there.
+    // The restarted process reads the unsynced commit from the page cache, so it must make that commit durable.
     let store = Store::open(&disk, options(Policy::Always)).unwrap();
     let seen = store.replica.state.clone();
     assert!(seen.contains_key(&b"durable"[..]) && seen.contains_key(&b"unknown"[..]));
@@ -47,7 +46,7 @@ fn a_failed_sync_is_final() {
 }
 
 #[test]
-fn a_sync_that_is_tried_again_is_found() {
+fn detects_retried_fsync() {
     inject(Some(Fault::SyncRetried));
     let disk = SimDisk::new();
     let mut store = store(&disk);
@@ -56,18 +55,18 @@ fn a_sync_that_is_tried_again_is_found() {
     store.writer.sync().unwrap();
     let promised = store.writer.durable();
     let replayed = support::recover(&disk.after_power_cut(3), options(Policy::Always)).unwrap().0;
-    assert!(replayed.report().last < promised, "the mistake acknowledges what the disk does not have");
+    assert!(replayed.report().last < promised, "the injected bug must acknowledge data that is not on disk");
 }
 
 #[test]
-fn a_failed_write_is_final_and_half_of_it_is_cut() {
+fn failed_write_is_permanent_and_its_partial_record_is_truncated() {
     let disk = SimDisk::new();
     let mut store = store(&disk);
     store.writer.sync().unwrap();
     let effects = [put("half", vec![7; 500])];
     let reserved = store.reserve(&effects).unwrap().unwrap();
     let before = store.replica.state.clone();
-    let batch = store.give(reserved, &effects);
+    let batch = store.assign_revision(reserved, &effects);
     disk.fail(Call::Write, 0, ErrorKind::Other);
     assert!(matches!(store.writer.append(vec![batch], 0), Err(Error::Io { action: "write", .. })));
     is_shut(&mut store);
@@ -78,7 +77,7 @@ fn a_failed_write_is_final_and_half_of_it_is_cut() {
 }
 
 #[test]
-fn each_call_of_a_start_can_fail_and_the_next_start_is_as_good() {
+fn start_succeeds_after_any_call_of_the_previous_start_failed() {
     let calls = [Call::Lock, Call::List, Call::Create, Call::Open, Call::Rename, Call::Truncate, Call::SyncDir];
     for call in calls.into_iter().chain([Call::Size, Call::Read, Call::Write, Call::Allocate, Call::Sync]) {
         for nth in 0..3 {
@@ -99,9 +98,9 @@ fn each_call_of_a_start_can_fail_and_the_next_start_is_as_good() {
     }
 }
 
-/// The next process sees the segment's name, and no sync of its own makes that durable.
+/// The next process sees the segment's name, but its own fsyncs do not make that name durable.
 #[test]
-fn a_segment_whose_name_can_not_be_made_durable_is_not_built_upon() {
+fn segment_with_an_unsynced_name_is_not_relied_on() {
     let by_start = |disk: &SimDisk| {
         drop(store(disk));
         disk.fail(Call::SyncDir, 0, ErrorKind::Other);
@@ -118,7 +117,7 @@ fn a_segment_whose_name_can_not_be_made_durable_is_not_built_upon() {
     for fail in [&by_start as &dyn Fn(&SimDisk) -> Error, &by_rotation] {
         let disk = SimDisk::new();
         let error = fail(&disk);
-        assert!(matches!(error, Error::Io { action: "make the name durable of", .. }), "{error}");
+        assert!(matches!(error, Error::Io { action: "fsync the directory entry of", .. }), "{error}");
         let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
         store.commit(&[put("acknowledged", "3")]);
         store.writer.sync().unwrap();
@@ -130,7 +129,7 @@ fn a_segment_whose_name_can_not_be_made_durable_is_not_built_upon() {
 }
 
 #[test]
-fn a_rotation_that_fails_is_final_unless_the_disk_is_full() {
+fn failed_rotation_is_permanent_unless_the_disk_is_full() {
     for (call, kind, is_final) in [
         (Call::Allocate, ErrorKind::StorageFull, false),
         (Call::Create, ErrorKind::QuotaExceeded, false),
@@ -146,7 +145,7 @@ fn a_rotation_that_fails_is_final_unless_the_disk_is_full() {
         }
         disk.fail(call, 0, kind);
         if !is_final {
-            // Where there is no room for a segment of the usual size, smaller ones are tried.
+            // Also fail the retries with smaller segments that follow when a full-size segment does not fit.
             disk.fail(call, 1, kind);
             disk.fail(call, 2, kind);
         }
@@ -161,7 +160,7 @@ fn a_rotation_that_fails_is_final_unless_the_disk_is_full() {
 }
 
 #[test]
-fn a_snapshot_that_fails_leaves_no_trace_and_no_harm() {
+fn failed_snapshot_leaves_no_file_and_the_journal_continues() {
     let calls = [Call::Create, Call::Write, Call::Sync, Call::Rename, Call::Read];
     for (call, kind) in calls.into_iter().flat_map(|call| [(call, ErrorKind::Other), (call, ErrorKind::StorageFull)]) {
         let disk = SimDisk::new();
@@ -179,9 +178,9 @@ fn a_snapshot_that_fails_leaves_no_trace_and_no_harm() {
     }
 }
 
-/// One sync of all at the end would keep the disk from everyone else.
+/// A single large fsync at the end would stall all other I/O on the disk.
 #[test]
-fn a_large_snapshot_is_put_on_disk_on_the_way() {
+fn large_snapshot_is_synced_incrementally() {
     let disk = SimDisk::new();
     let mut store = store(&disk);
     let names = disk.names();
@@ -190,7 +189,7 @@ fn a_large_snapshot_is_put_on_disk_on_the_way() {
     let value = vec![7; 4 << 20].into();
     let version = Version { revision: store.last, value, content_type: None, expires_at_ms: None };
     let mut add = |index: usize| snapshot.add(&support::entry(format!("key{index}").as_bytes(), &version));
-    assert!((0..3).all(|index| add(index).is_ok()), "it is not synced for less than 16 MiB");
+    assert!((0..3).all(|index| add(index).is_ok()), "no fsync is expected below 16 MiB");
     let error = add(3).unwrap_err();
     assert!(matches!(error, Error::Io { action: "sync", .. }), "{error}");
     drop(snapshot);
@@ -198,9 +197,10 @@ fn a_large_snapshot_is_put_on_disk_on_the_way() {
     store.snapshot().unwrap();
 }
 
-/// What a failed sync of the directory was about is not asked for again: a later one says nothing of it.
+/// A failed directory fsync is not retried, because a later success does not prove that the earlier changes are
+/// durable.
 #[test]
-fn a_snapshot_whose_name_can_not_be_made_durable_is_final_and_nothing_is_removed_for_it() {
+fn failed_directory_fsync_of_a_snapshot_is_permanent_and_stops_purges() {
     for (kind, nth) in
         [ErrorKind::Other, ErrorKind::StorageFull].into_iter().flat_map(|kind| [(kind, 0), (kind, 1), (kind, 2)])
     {
@@ -211,7 +211,7 @@ fn a_snapshot_whose_name_can_not_be_made_durable_is_final_and_nothing_is_removed
         store.writer.sync().unwrap();
         let before = store.replica.state.clone();
         let snapshots = store.writer.snapshots();
-        // Of the second snapshot's name, of all names before a purge, and of what it has removed.
+        // Fail the fsync of the second snapshot's name, the one before the purge, or the one after the purge.
         disk.fail(Call::SyncDir, nth, kind);
         let error = store.snapshot().and_then(|()| snapshots.purge().map(drop)).unwrap_err();
         assert!(matches!(error, Error::Io { .. }), "{nth} {kind}: {error}");
@@ -229,7 +229,7 @@ fn a_snapshot_whose_name_can_not_be_made_durable_is_final_and_nothing_is_removed
 }
 
 #[test]
-fn batches_out_of_order_are_refused_and_if_not_they_are_damage() {
+fn out_of_order_batches_are_rejected_on_append_and_on_recovery() {
     let append = |disk: &SimDisk, order: &[u64]| {
         let mut store = store(disk);
         let last = store.last.0;
@@ -258,7 +258,7 @@ fn batches_out_of_order_are_refused_and_if_not_they_are_damage() {
 }
 
 #[test]
-fn a_batch_needs_the_room_that_was_reserved_for_it() {
+fn batch_larger_than_its_reservation_is_rejected() {
     let disk = SimDisk::new();
     let mut store = store(&disk);
     let small = Encoded::new(&[put("key", "")]).unwrap();
@@ -269,7 +269,7 @@ fn a_batch_needs_the_room_that_was_reserved_for_it() {
 }
 
 #[test]
-fn a_second_store_on_the_directory_is_refused() {
+fn second_store_on_the_same_directory_is_rejected() {
     let disk = SimDisk::new();
     let first = store(&disk);
     let error = Store::open(&disk, options(Policy::Always)).err().unwrap();
@@ -281,9 +281,9 @@ fn a_second_store_on_the_directory_is_refused() {
 #[test]
 fn errors_say_what_to_do() {
     for (kind, code, advice) in [
-        (ErrorKind::ReadOnlyFilesystem, "read-only", "Mount it for writing"),
-        (ErrorKind::PermissionDenied, "permission-denied", "to the user that kvd runs as"),
-        (ErrorKind::StorageFull, "disk-full", "Free that much"),
+        (ErrorKind::ReadOnlyFilesystem, "read-only", "Mount the file system read-write"),
+        (ErrorKind::PermissionDenied, "permission-denied", "the user that runs kvd the owner"),
+        (ErrorKind::StorageFull, "disk-full", "Free at least that much disk space"),
     ] {
         let disk = SimDisk::new();
         disk.fail(Call::Create, 0, kind);
@@ -294,7 +294,7 @@ fn errors_say_what_to_do() {
 }
 
 #[test]
-fn a_newer_format_is_refused_by_name() {
+fn newer_format_is_rejected_with_the_file_name() {
     for suffix in [".journal", ".snapshot"] {
         let disk = SimDisk::new();
         store(&disk).snapshot().unwrap();

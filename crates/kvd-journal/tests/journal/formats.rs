@@ -1,5 +1,6 @@
-//! Each version of the format, as files that are kept: they open for ever, and what is written today is the same to the byte.
-//! `KVD_FIXTURES=write` makes them anew; do that for a new format, in a new directory.
+//! Golden-file tests for each on-disk format version. The fixtures must always open, and the current writer must
+//! reproduce them byte for byte. `KVD_FIXTURES=write` regenerates them; use it only to add a directory for a new
+//! format.
 
 use std::fs;
 use std::path::PathBuf;
@@ -24,7 +25,7 @@ fn options_of(life: u64) -> Options {
     Options { entropy: 0xfeed_0000 + life, ..options(Policy::Always) }
 }
 
-/// Everything that format 1 has.
+/// Writes a directory that uses every feature of format 1.
 fn plain() -> SimDisk {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options_of(1)).unwrap();
@@ -46,7 +47,8 @@ fn plain() -> SimDisk {
     store.writer.mark(store.now_ms).unwrap();
     store.commit(&[put("copied", "into the next segment")]);
     drop(store);
-    // Not stopped in order: a jump. Then a snapshot with a tail, a clear among it, and a stop in order.
+    // The unclean shutdown causes a revision jump. Then write a snapshot whose tail contains a clear, and shut down
+    // cleanly.
     let mut store = Store::open(&disk, options_of(2)).unwrap();
     store.commit(&[put("large", vec![b'x'; 600])]);
     let mut snapshot = store.writer.snapshots().begin(store.last).unwrap();
@@ -62,7 +64,7 @@ fn plain() -> SimDisk {
     disk
 }
 
-/// What the snapshot of format 2 has, but for its tail.
+/// Returns the contents of the format 2 snapshot, excluding its tail.
 fn histories() -> Vec<History<'static>> {
     let put = |value: &'static str, content_type: Option<&str>, expires_at_ms| Content::Put {
         value: value.into(),
@@ -86,7 +88,7 @@ fn histories() -> Vec<History<'static>> {
     ]
 }
 
-/// Everything that format 2 has beside that.
+/// Writes a directory that uses every feature that format 2 adds.
 fn with_history() -> SimDisk {
     let disk = SimDisk::new();
     let mut store = Store::open_with_history(&disk, options_of(1)).unwrap();
@@ -102,14 +104,14 @@ fn with_history() -> SimDisk {
     snapshot.set_past(past());
     snapshot.finish(store.last, store.writer.durable(), 1_700_000_001_000).unwrap();
     drop(store);
-    // Where history is not kept any more, what is copied into the next segment has its times still.
+    // Even with history disabled, commits copied into the next segment keep their timestamps.
     let recovery = Recovery::open(Arc::new(disk.clone()), options_of(2)).unwrap();
     let replayed = recovery.load(&mut Commits::default()).unwrap();
     replayed.resume(1_700_000_001_000).unwrap().close(1_700_000_002_000).unwrap();
     disk
 }
 
-/// Everything that format 3 has beside that.
+/// Writes a directory that uses every feature that format 3 adds.
 fn replicated() -> SimDisk {
     let disk = SimDisk::new();
     let recovery = Recovery::open(Arc::new(disk.clone()), options_of(1)).unwrap().replicate();
@@ -144,7 +146,7 @@ fn past() -> HistoryMetadata {
     HistoryMetadata { begins: Revision(1), jumps: vec![Jump { from: Revision(0), to: Revision(1) }] }
 }
 
-/// Each part of each file, as text.
+/// Formats every part of every file as text.
 fn dump(disk: &SimDisk) -> String {
     let mut text = String::new();
     for name in disk.names() {
@@ -155,7 +157,7 @@ fn dump(disk: &SimDisk) -> String {
     text
 }
 
-/// A commit is shown as revision and effects, with its time between them where that is kept.
+/// Formats a part. A commit is printed as its revision, its timestamp or term if it has one, and its effects.
 fn shown(part: &Inspected) -> String {
     let PartContents::Group { synced, now_ms, batches } = &part.what else { return format!("{:?}", part.what) };
     let commit = |Commit { revision, term, time_ms, effects }: &Commit| match time_ms {
@@ -179,7 +181,7 @@ fn fixtures(format: u32) -> SimDisk {
     disk
 }
 
-/// What is written today is what is kept, to the byte, and says what it said.
+/// Asserts that the files on `disk` match the fixtures byte for byte, and that they decode to the stored dump.
 fn is_kept(format: u32, disk: &SimDisk) {
     let directory = directory(format);
     if std::env::var("KVD_FIXTURES").is_ok_and(|value| value == "write") {
@@ -192,23 +194,23 @@ fn is_kept(format: u32, disk: &SimDisk) {
     let kept = fixtures(format);
     assert_eq!(disk.names(), kept.names());
     for name in disk.names() {
-        assert!(disk.bytes(&name) == kept.bytes(&name), "{name} is not what it was:\n{}", dump(disk));
+        assert!(disk.bytes(&name) == kept.bytes(&name), "{name} differs from the fixture:\n{}", dump(disk));
     }
     assert_eq!(dump(&kept), fs::read_to_string(directory.join(DUMP)).unwrap());
 }
 
 #[test]
-fn todays_writer_writes_format_1_to_the_byte() {
+fn writer_reproduces_the_format_1_fixture() {
     is_kept(1, &plain());
 }
 
 #[test]
-fn todays_writer_writes_format_2_to_the_byte() {
+fn writer_reproduces_the_format_2_fixture() {
     is_kept(2, &with_history());
 }
 
 #[test]
-fn todays_writer_writes_format_3_to_the_byte() {
+fn writer_reproduces_the_format_3_fixture() {
     is_kept(3, &replicated());
 }
 
@@ -219,13 +221,13 @@ fn format_1_opens() {
     let report = replayed.report();
     assert!(report.clean && report.cut.is_none() && report.snapshots_damaged.is_empty());
     assert_eq!((report.last, report.now_ms), (Revision(8 + (1 << 24)), 1_700_000_002_000));
-    // The snapshot doesn't say what was before the segments that it needs.
+    // A format 1 snapshot does not record revision jumps from before its oldest required segment.
     let unknown = Jump::unknown_before(Revision(3));
     assert_eq!(report.jumps, [unknown, Jump { from: Revision(4), to: Revision(4 + (1 << 24)) }]);
     assert_eq!(replica.state.keys().collect::<Vec<_>>(), [&b"last"[..]]);
     assert_eq!(replica.state[&b"last"[..]].value, "2");
     drop(replayed);
-    // Without the snapshot too: the journal is whole.
+    // The journal is complete, so recovery also works without the snapshot.
     let snapshot = disk.names().into_iter().find(|name| name.ends_with(".snapshot")).unwrap();
     disk.remove(&snapshot).unwrap();
     let (replayed, without) = support::recover(&disk, options(Policy::Always)).unwrap();
@@ -244,7 +246,7 @@ fn format_2_opens() {
     assert_eq!(found.commits, [commit]);
     assert_eq!(replayed.report().jumps, [past().jumps[0], Jump { from: Revision(3), to: Revision(3 + (1 << 24)) }]);
     drop(replayed);
-    // Who wants no history finds the keys that have a value.
+    // A reader that ignores history gets only the keys that currently have a value.
     let (_, replica) = support::recover(&disk, options(Policy::Always)).unwrap();
     assert_eq!(replica.state.keys().collect::<Vec<_>>(), [&b"a"[..], b"tail"]);
 }
@@ -273,7 +275,7 @@ fn format_3_opens() {
     assert_eq!(found, expected);
 }
 
-/// Commits in other databases than 0.
+/// Returns commits that affect databases other than 0.
 fn commits_in_databases() -> [Vec<Effect<'static>>; 3] {
     let [one, last] = [1, 15].map(|number| Database::new(number).unwrap());
     let put = |database| Effect::Put {
@@ -298,14 +300,14 @@ fn recovery(disk: &SimDisk, format: u32) -> Recovery {
     }
 }
 
-/// Appends those commits to a directory of format 1, 2 or 3.
+/// Appends the commits of `commits_in_databases` to a directory of format 1, 2 or 3.
 fn append_in_databases(disk: &SimDisk, format: u32) -> Writer {
     let mut writer = recovery(disk, format).load(&mut Commits::default()).unwrap().resume(1_700_000_003_000).unwrap();
     for effects in commits_in_databases() {
         let revision = Revision(writer.last().0 + 1);
         let mut encoded = Encoded::at((format == 2).then_some(1_700_000_003_000), &effects).unwrap();
         if format == 3 {
-            // As a follower gets it.
+            // Round-trip the entry through its wire encoding, as on a follower.
             encoded = Encoded::parse(&Encoded::entry(b"a round", [(revision, &encoded)]).unwrap().to_bytes()).unwrap();
         }
         let reservation = writer.room().reserve(encoded.size(), Purpose::Write, writer.last()).unwrap();
@@ -316,7 +318,8 @@ fn append_in_databases(disk: &SimDisk, format: u32) -> Writer {
     writer
 }
 
-/// Everything that databases add to format 1, 2 or 3. The snapshot has the first commit as a key, the others as its tail.
+/// Writes a directory that uses everything that multiple databases add to format 1, 2 or 3. The snapshot holds the
+/// first commit as an entry and the others as its tail.
 fn with_databases(format: u32) -> SimDisk {
     let disk = SimDisk::new();
     let writer = append_in_databases(&disk, format);
@@ -344,20 +347,20 @@ fn with_databases(format: u32) -> SimDisk {
     disk
 }
 
-/// The effects of each commit that a start replays.
+/// Returns the effects of each commit that recovery replays.
 fn replayed(disk: &SimDisk, format: u32) -> Vec<Vec<Effect<'static>>> {
     let mut found = Commits::default();
     recovery(disk, format).load(&mut found).unwrap();
     found.commits.into_iter().map(|commit| commit.effects).collect()
 }
 
-/// The versions of the files whose names end so.
+/// Returns the format versions of the files whose names end with `end`.
 fn versions(disk: &SimDisk, end: &str) -> Vec<u32> {
     disk.names().iter().filter(|name| name.ends_with(end)).map(|name| u32::from(disk.bytes(name)[8])).collect()
 }
 
 #[test]
-fn formats_4_to_6_are_written_to_the_byte_and_open() {
+fn formats_4_to_6_match_their_fixtures_and_open() {
     for format in 1..=3 {
         is_kept(format + 3, &with_databases(format));
         let disk = fixtures(format + 3);
@@ -367,7 +370,7 @@ fn formats_4_to_6_are_written_to_the_byte_and_open() {
 }
 
 #[test]
-fn an_older_directory_takes_other_databases_and_keeps_what_it_has() {
+fn older_directory_accepts_other_databases_and_keeps_its_data() {
     for format in 1..=3 {
         let disk = fixtures(format);
         let mut expected = replayed(&disk, format);

@@ -1,4 +1,5 @@
-//! Journals and snapshots with history: which files are of format 2, and that what is out of place in them is damage.
+//! Tests journals and snapshots with history: which files use format 2, and that history records in a format 1 file
+//! count as damage.
 
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use kvd_types::Revision;
 
 use crate::support::{Commits, Store, key, options, put};
 
-/// The version in the header of each file, by name.
+/// Returns the format version in each file's header, ordered by file name.
 fn formats(disk: &SimDisk) -> Vec<u32> {
     disk.names().iter().map(|name| u32::from_le_bytes(disk.bytes(name)[8..12].try_into().unwrap())).collect()
 }
@@ -18,7 +19,7 @@ fn policy() -> Options {
 }
 
 #[test]
-fn only_what_has_history_is_of_format_2() {
+fn only_files_with_history_use_format_2() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, policy()).unwrap();
     store.commit(&[put("a", "1")]);
@@ -36,17 +37,17 @@ fn only_what_has_history_is_of_format_2() {
     drop(store);
     assert_eq!(formats(&disk), [1, 1, 2], "the second segment's commits have times");
     assert_eq!(times(&disk), [Some(7)]);
-    // Nothing says that the commit is durable: it is copied, and what it is copied into has its time.
+    // The commit is not known to be durable, so recovery copies it, with its timestamp, into the new segment.
     let store = Store::open(&disk, policy()).unwrap();
     store.writer.close(0).unwrap();
     assert_eq!(formats(&disk), [1, 1, 2, 2]);
     assert_eq!(times(&disk), [Some(7)]);
     Store::open(&disk, policy()).unwrap().writer.close(0).unwrap();
-    assert_eq!(formats(&disk), [1, 1, 2, 2, 1], "nothing is copied: back to what every kvd reads");
+    assert_eq!(formats(&disk), [1, 1, 2, 2, 1], "nothing is copied, so the new segment uses format 1");
 }
 
 #[test]
-fn a_jump_is_told_by_the_journal_and_by_snapshots() {
+fn revision_jumps_are_recorded_in_the_journal_and_in_snapshots() {
     let disk = SimDisk::new();
     let jump = Jump { from: Revision(1), to: Revision(1 + (1 << 24)) };
     let mut store = Store::open_with_history(&disk, policy()).unwrap();
@@ -58,7 +59,7 @@ fn a_jump_is_told_by_the_journal_and_by_snapshots() {
     let second = Jump { from: jump.to, to: Revision(jump.to.0 + (1 << 24)) };
     assert_eq!(store.report.jumps, [jump]);
     assert_eq!(store.last, second.to);
-    // Two snapshots, so that the journal before them goes.
+    // Take two snapshots, so that the earlier journal is purged.
     for _ in 0..2 {
         let revision = store.commit(&[put("a", "2")]);
         store.writer.sync().unwrap();
@@ -91,5 +92,5 @@ fn records_of_format_2_in_a_file_of_format_1_are_damage() {
     bytes[28..32].copy_from_slice(&sum.to_le_bytes());
     disk.put(&name, bytes);
     let report = Store::open_with_history(&disk, policy()).unwrap().report;
-    assert_eq!(report.snapshots_damaged.len(), 1, "the journal alone has it all");
+    assert_eq!(report.snapshots_damaged.len(), 1, "the snapshot is damaged, so recovery uses only the journal");
 }

@@ -1,5 +1,6 @@
-//! Room: a full disk refuses before anything has happened, deletes have the last of it, and it recovers by itself.
-//! Nobody gets room twice, and nobody runs further ahead of the disk than a restart jumps.
+//! Tests disk space reservations. A full disk rejects a write before it has any effect, the last space is kept for
+//! deletes, and the journal resumes once space is freed. Space is never reserved twice, and unsynced revisions never
+//! exceed the jump made after a crash.
 
 use std::sync::Arc;
 
@@ -12,16 +13,16 @@ use kvd_types::{Effect, Revision};
 use crate::support::{self, Store, delete, options, put};
 
 fn refused(store: &mut Store, effects: &[Effect<'static>]) -> ReserveError {
-    store.reserve(effects).unwrap().map(drop).expect_err("it is refused")
+    store.reserve(effects).unwrap().map(drop).expect_err("the reservation must be rejected")
 }
 
-/// Commits values until one is refused.
+/// Commits values until a reservation is rejected.
 fn fill(store: &mut Store) -> ReserveError {
     loop {
         let effects = [put(&format!("key{}", store.last), vec![7; 300])];
         match store.reserve(&effects).unwrap() {
             Ok(reserved) => {
-                let batch = store.give(reserved, &effects);
+                let batch = store.assign_revision(reserved, &effects);
                 store.writer.append(vec![batch], 0).unwrap();
                 store.writer.sync().unwrap();
             }
@@ -31,7 +32,7 @@ fn fill(store: &mut Store) -> ReserveError {
 }
 
 #[test]
-fn a_full_disk_refuses_and_loses_nothing() {
+fn full_disk_rejects_writes_and_loses_nothing() {
     let disk = SimDisk::new();
     disk.set_capacity(40 << 10);
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
@@ -40,14 +41,14 @@ fn a_full_disk_refuses_and_loses_nothing() {
     assert!(matches!(store.writer.ensure_space(|| 0), Err(Error::DiskFull { .. })));
     let there = store.replica.state.clone();
     drop(store);
-    // What was cut off the end of segments may be back after a power cut.
+    // Space truncated from the end of segments may be allocated again after a power cut.
     disk.set_capacity(80 << 10);
     let store = Store::open(&disk.after_power_cut(1), options(Policy::Always)).unwrap();
     assert_eq!(store.replica.state, there);
 }
 
 #[test]
-fn deletes_have_the_last_of_the_room() {
+fn last_free_space_is_reserved_for_deletes() {
     let disk = SimDisk::new();
     disk.set_capacity(40 << 10);
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
@@ -66,14 +67,14 @@ fn deletes_have_the_last_of_the_room() {
         .count();
     assert!(deletes >= 5, "{deletes}");
     assert!(matches!(refused(&mut store, &[delete("key0")]), ReserveError::DiskFull { .. }));
-    // Even then it stops in order.
+    // A clean shutdown must succeed even now.
     store.writer.close(0).unwrap();
     let replayed = support::recover(&disk, options(Policy::Always)).unwrap().0;
     assert!(replayed.report().clean);
 }
 
 #[test]
-fn room_comes_back_without_a_restart() {
+fn writes_resume_without_a_restart_when_space_is_freed() {
     let disk = SimDisk::new();
     disk.set_capacity(40 << 10);
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
@@ -89,7 +90,7 @@ fn room_comes_back_without_a_restart() {
 }
 
 #[test]
-fn a_purge_makes_room() {
+fn purge_frees_disk_space() {
     let disk = SimDisk::new();
     disk.set_capacity(64 << 10);
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
@@ -103,7 +104,7 @@ fn a_purge_makes_room() {
 }
 
 #[test]
-fn room_that_is_found_missing_at_the_write_is_found() {
+fn detects_reservation_without_allocated_space() {
     inject(Some(Fault::UnreservedRoom));
     let disk = SimDisk::new();
     disk.set_capacity(40 << 10);
@@ -111,11 +112,11 @@ fn room_that_is_found_missing_at_the_write_is_found() {
     let is_found = (0..1000).any(|_| {
         let effects = [put("key", vec![7; 300])];
         let reserved = store.reserve(&effects).unwrap().unwrap();
-        let batch = store.give(reserved, &effects);
+        let batch = store.assign_revision(reserved, &effects);
         store.writer.append(vec![batch], 0).unwrap();
         store.writer.has_unwritten()
     });
-    assert!(is_found, "a commit is not written, where a reservation should have been refused");
+    assert!(is_found, "the injected bug must cause a failed write instead of a rejected reservation");
 }
 
 #[test]
@@ -131,7 +132,7 @@ fn a_batch_larger_than_a_segment_gets_one_that_fits() {
 }
 
 #[test]
-fn one_batch_that_is_too_large_keeps_no_other_waiting() {
+fn oversized_batch_does_not_block_smaller_ones() {
     let disk = SimDisk::new();
     disk.set_capacity(64 << 10);
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
@@ -142,7 +143,7 @@ fn one_batch_that_is_too_large_keeps_no_other_waiting() {
 }
 
 #[test]
-fn what_was_reserved_fits_also_when_a_segment_ends_meanwhile() {
+fn reservations_stay_valid_across_segment_rotation() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     let mut waiting = Vec::new();
@@ -152,7 +153,7 @@ fn what_was_reserved_fits_also_when_a_segment_ends_meanwhile() {
         waiting.push((reserved, effects));
     }
     for (reserved, effects) in waiting {
-        let batch = store.give(reserved, &effects);
+        let batch = store.assign_revision(reserved, &effects);
         store.writer.append(vec![batch], 0).unwrap();
     }
     store.writer.sync().unwrap();
@@ -162,7 +163,7 @@ fn what_was_reserved_fits_also_when_a_segment_ends_meanwhile() {
 }
 
 #[test]
-fn room_that_is_given_back_is_all_there_again() {
+fn dropped_reservations_return_their_space() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     let free = store.writer.room().free_bytes();
@@ -170,12 +171,12 @@ fn room_that_is_given_back_is_all_there_again() {
         drop(store.reserve(&[put("key", vec![7; 300])]).unwrap().unwrap());
     }
     assert_eq!(store.writer.room().free_bytes(), free);
-    // Two commits in one group take less than each for itself.
+    // Two commits in one group use less space than their separate reservations.
     let effects = [put("key", "")];
     let batches: Vec<Batch> = (0..2)
         .map(|_| {
             let reserved = store.reserve(&effects).unwrap().unwrap();
-            store.give(reserved, &effects)
+            store.assign_revision(reserved, &effects)
         })
         .collect();
     store.writer.append(batches, 0).unwrap();
@@ -183,14 +184,14 @@ fn room_that_is_given_back_is_all_there_again() {
 }
 
 #[test]
-fn no_room_is_lost_and_none_is_invented() {
+fn free_space_accounting_is_exact() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     for round in 0..200_usize {
         if round % 7 == 0 {
             store.writer.mark(round as u64).unwrap();
         }
-        // Now and then one that is larger than a segment.
+        // Occasionally write a commit that is larger than a segment.
         let len = if round % 29 == 0 { 9_000 } else { 37 * (round % 23) };
         store.commit(&[put("key", vec![7; len])]);
         drop(store.reserve(&[put("undone", vec![7; len])]).unwrap());
@@ -201,14 +202,14 @@ fn no_room_is_lost_and_none_is_invented() {
         assert_eq!(
             store.writer.room().free_bytes(),
             unused - 48,
-            "round {round}: all but the last mark's place is free"
+            "round {round}: all unused space is free except that of the final mark"
         );
     }
-    assert!(disk.names().len() > 20, "segments have ended meanwhile");
+    assert!(disk.names().len() > 20, "the test must have rotated segments");
 }
 
 #[test]
-fn nobody_runs_further_ahead_of_the_disk_than_a_restart_jumps() {
+fn unsynced_revisions_never_exceed_the_crash_jump() {
     let disk = SimDisk::new();
     let store = Store::open(&disk, options(Policy::Off)).unwrap();
     let room = store.writer.room();
@@ -219,7 +220,7 @@ fn nobody_runs_further_ahead_of_the_disk_than_a_restart_jumps() {
 }
 
 #[test]
-fn many_committers_never_get_more_than_there_is() {
+fn concurrent_reservations_never_exceed_the_free_space() {
     let disk = SimDisk::new();
     let store = Store::open(&disk, options(Policy::Always)).unwrap();
     let room = store.writer.room();

@@ -1,14 +1,14 @@
-//! The journal's promises, on a disk that loses power, fails and fills up: what was acknowledged is there, what was
-//! refused is not, nothing has a hole, no revision is given twice, and damage never becomes wrong data.
+//! Tests the journal's guarantees on a disk that loses power, fails and fills up. Acknowledged writes survive, rejected
+//! writes do not appear, recovery leaves no gaps, no revision is assigned twice, and damage never produces wrong data.
 
 mod crash;
 mod damage;
 mod failures;
 mod formats;
+mod full_disk;
 mod history;
+mod injected_bugs;
 mod journal_space;
-mod no_room;
-mod planted;
 mod real;
 mod replicated;
 mod rot;

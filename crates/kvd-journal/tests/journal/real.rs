@@ -1,5 +1,5 @@
-//! On a real directory: the same promises as far as a process that ends can show them, and errors as the operating
-//! system makes them.
+//! Tests the journal in a real directory, with real operating system errors. Power cuts cannot be simulated here, so
+//! these tests cover only process exits.
 
 use std::fs;
 
@@ -35,7 +35,7 @@ fn a_real_directory_keeps_what_was_committed() {
 }
 
 #[test]
-fn a_group_of_more_parts_than_one_call_takes_is_written_whole() {
+fn group_with_more_buffers_than_one_writev_accepts_is_written_completely() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path()).unwrap();
     let large = kvd_journal::Options { segment_bytes: 1 << 20, ..options(Policy::Always) };
@@ -44,7 +44,7 @@ fn a_group_of_more_parts_than_one_call_takes_is_written_whole() {
     for index in 0..3_000 {
         let effects = [put(&format!("key{index}"), "value")];
         let reserved = store.reserve(&effects).unwrap().unwrap();
-        batches.push(store.give(reserved, &effects));
+        batches.push(store.assign_revision(reserved, &effects));
     }
     store.writer.append(batches, 0).unwrap();
     let there = store.replica.state.clone();
@@ -53,7 +53,7 @@ fn a_group_of_more_parts_than_one_call_takes_is_written_whole() {
 }
 
 #[test]
-fn a_directory_that_is_missing_or_in_use_is_told() {
+fn missing_or_locked_directory_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let error = RealDisk::open(dir.path().join("no")).unwrap_err();
     assert!(matches!(error, Error::Io { action: "open", .. }) && error.to_string().contains("Create the directory"));

@@ -1,5 +1,5 @@
-//! A replicated log in the journal: entries with terms, an end that is taken back and written anew, and a vote, through power
-//! cuts, full disks and failures. A model says which log may be there: the one before or the one after what was under way.
+//! Tests the journal as a Raft log, with terms, suffix truncation and a persistent vote, under power cuts, full disks
+//! and I/O errors. The recovered log must match the model either before or after the interrupted operation.
 
 use std::sync::Arc;
 
@@ -18,29 +18,29 @@ use rand::{RngExt, SeedableRng};
 
 use crate::support::{self, Commits, entry, options, put};
 
-/// An entry: its term, and what it does.
+/// A log entry's term and effects.
 type Entry = (u32, Vec<Effect<'static>>);
 
-/// What a member knows of its log.
+/// The expected state of a member's log.
 #[derive(Clone, Default)]
 pub(crate) struct Model {
-    /// Index 1 first.
+    /// The entries, starting at index 1.
     log: Vec<Entry>,
-    /// How many of them are on disk.
+    /// The number of durable entries.
     durable: usize,
-    /// How many are committed, and in a snapshot.
+    /// The number of entries that are committed and included in a snapshot.
     committed: usize,
-    /// After how many it was being cut.
+    /// The target length of a truncation that is in progress.
     truncating: Option<usize>,
-    /// Votes that may be there, newest last, and the first of them that may.
+    /// The saved votes, oldest first. Recovery may return any of them from index `vote` on.
     votes: Vec<Bytes>,
     vote: usize,
-    /// The log of another member, whose snapshot of it was coming, or is there.
+    /// The log covered by a snapshot from another member, and whether that snapshot has been fully received.
     arriving: Option<(Vec<Entry>, bool)>,
 }
 
 impl Model {
-    /// What a start has found.
+    /// Checks the entries returned by recovery against the model.
     fn recovered(&mut self, last: usize, found: &[Commit]) -> Result<(), String> {
         match self.arriving.take() {
             Some((log, _)) if log.len() == last && found.is_empty() => {
@@ -78,21 +78,21 @@ impl Model {
         }
         self.log.truncate(last);
         (self.durable, self.truncating) = (last, None);
-        // There is none before the first.
+        // Index 0 is a placeholder for "no vote".
         self.vote = usize::from(vote.is_some());
         self.votes = [Bytes::new()].into_iter().chain(vote.cloned()).collect();
         Ok(())
     }
 }
 
-/// Opens the log without going on in it.
+/// Replays the log without resuming it for writing.
 fn load(disk: &SimDisk, options: Options) -> Result<(Replayed, Vec<Commit>), Error> {
     let mut found = Commits::default();
     let replayed = Recovery::open(Arc::new(disk.clone()), options)?.replicate().load(&mut found)?;
     Ok((replayed, found.commits))
 }
 
-/// A member of a cluster, drawn from a seed.
+/// The workload of a cluster member, derived from a seed.
 #[derive(Clone)]
 pub(crate) struct Member {
     options: Options,
@@ -116,7 +116,7 @@ impl crash::Workload for Member {
 
     fn live(&mut self, disk: &SimDisk, model: &mut Model) -> Result<(), Ended> {
         let (replayed, found) =
-            load(disk, self.options).map_err(|error| ended(disk, format!("recovery refuses: {error}")))?;
+            load(disk, self.options).map_err(|error| ended(disk, format!("recovery failed: {error}")))?;
         model.recovered(replayed.report().last.0 as usize, &found).map_err(Ended::Broken)?;
         let mut writer = replayed.resume(0).map_err(|error| match error {
             Error::DiskFull { .. } => Ended::Full,
@@ -126,7 +126,7 @@ impl crash::Workload for Member {
             return Err(Ended::Full);
         }
         model.resumed(writer.last().0 as usize, writer.hard_state()).map_err(Ended::Broken)?;
-        // A candidate is asked for the term of its last entry, whatever snapshots have made unnecessary.
+        // Elections need the term of the last entry, so it must stay readable regardless of purges.
         let before_last = model.log.len().saturating_sub(1).max(model.committed.min(model.log.len()));
         let newest = read(disk, before_last, &writer).map_err(|error| ended(disk, error.to_string()))?;
         if newest != model.log[before_last..] {
@@ -135,7 +135,7 @@ impl crash::Workload for Member {
         for _ in 0..self.steps {
             match self.step(&mut writer, model) {
                 Ok(()) | Err(Error::DiskFull { .. }) => {}
-                // It starts again.
+                // The member restarts after receiving a snapshot.
                 Err(Error::Closed) => return Ok(()),
                 Err(error) => return Err(ended(disk, format!("a step fails: {error}"))),
             }
@@ -188,7 +188,7 @@ impl Member {
         for _ in 0..self.random.random_range(1..4) {
             let key = format!("key{}", self.random.random_range(0..4));
             let effects = match self.random.random_range(0..4) {
-                // What a new leader begins with.
+                // An empty entry, like the first entry of a new leader.
                 0 => Vec::new(),
                 _ => vec![put(&key, vec![self.random.random(); self.random.random_range(0..600)])],
             };
@@ -213,7 +213,7 @@ impl Member {
         Ok(())
     }
 
-    /// Takes back some entries, but the first `kept`.
+    /// Truncates the log at a random index, keeping at least the first `kept` entries.
     fn truncate(&mut self, writer: &mut Writer, model: &mut Model, kept: usize) -> Result<(), Error> {
         let last = self.random.random_range(kept..=model.log.len());
         model.truncating = Some(last);
@@ -224,7 +224,7 @@ impl Member {
         Ok(())
     }
 
-    /// A longer log's snapshot comes from another member. The next start goes on behind it.
+    /// Receives a snapshot of a longer log from another member. The next start resumes after that snapshot.
     fn receive(&mut self, writer: &mut Writer, model: &mut Model) -> Result<(), Error> {
         let other = SimDisk::new();
         let (replayed, _) = load(&other, self.options)?;
@@ -237,7 +237,7 @@ impl Member {
         let mut snapshot = leader.snapshots().begin_replicated(leader.last(), false)?;
         snapshot.set_shared(shared());
         snapshot.finish(leader.last(), leader.durable(), 0)?;
-        let sent = leader.snapshots().newest()?.expect("it was made");
+        let sent = leader.snapshots().newest()?.expect("the snapshot was just taken");
         let mut bytes = vec![0; sent.file_bytes()? as usize];
         sent.read_file(0, &mut bytes)?;
         let mut arriving = writer.snapshots().receive()?;
@@ -248,7 +248,7 @@ impl Member {
         Err(Error::Closed)
     }
 
-    /// Of all that is there, and what comes meanwhile: from now on it is committed.
+    /// Takes a snapshot of the entire log, including entries appended meanwhile, which then count as committed.
     fn snapshot(&mut self, writer: &mut Writer, model: &mut Model) -> Result<(), Error> {
         let mut replica = kvd_testkit::durability::Replica::default();
         for (index, (_, effects)) in model.log.iter().enumerate() {
@@ -268,7 +268,7 @@ impl Member {
         }
         writer.sync()?;
         model.durable = model.log.len();
-        // If it fails for want of room there is none, and nothing that it would have held is committed.
+        // If the disk is full, no snapshot is created and its entries do not count as committed.
         let committed = std::mem::replace(&mut model.committed, model.log.len());
         let made = snapshot.finish(writer.last(), writer.durable(), 0);
         made.inspect_err(|error| {
@@ -280,12 +280,12 @@ impl Member {
     }
 }
 
-/// What members know beside the keys.
+/// Returns placeholder cluster metadata for a snapshot.
 fn shared() -> SharedState {
     SharedState { revision: Revision(7), note: "members".into() }
 }
 
-/// The entries after this one, while the log is in use.
+/// Reads the entries after index `after` while the log is open for writing.
 fn read(disk: &SimDisk, after: usize, writer: &Writer) -> Result<Vec<Entry>, Error> {
     let mut read = Vec::new();
     between(disk, Revision(after as u64), writer.last(), &mut |commit| {
@@ -301,22 +301,28 @@ fn ended(disk: &SimDisk, what: String) -> Ended {
 
 #[test]
 fn a_log_and_its_vote_survive_every_crash() {
-    let told = sweep("images of a replicated log", "KVD_CRASH_IMAGES", scaled(30_000), workload::<Member>);
-    println!("{}", told.unwrap_or_else(|what| panic!("{what}")));
+    let summary = sweep("images of a replicated log", "KVD_CRASH_IMAGES", scaled(30_000), workload::<Member>);
+    println!("{}", summary.unwrap_or_else(|what| panic!("{what}")));
 }
 
 #[test]
-fn alone_a_member_does_not_start() {
+fn member_directory_cannot_be_opened_standalone() {
     let disk = SimDisk::new();
     load(&disk, options(Policy::Always)).unwrap().0.resume(0).unwrap().close(0).unwrap();
-    let error = support::recover(&disk, options(Policy::Always)).err().expect("it would forget its votes");
+    let error = support::recover(&disk, options(Policy::Always)).err().expect(
+        "a standalone server would lose the \
+         vote",
+    );
     assert_eq!(error.code(), "replicated");
-    let error = check(Arc::new(disk), &mut Commits::default()).err().expect("it says whether a start would succeed");
+    let error = check(Arc::new(disk), &mut Commits::default()).err().expect(
+        "the check must fail if a start would \
+         fail",
+    );
     assert_eq!(error.code(), "replicated");
 }
 
 #[test]
-fn what_is_kept_comes_to_the_disk_with_the_next_entry() {
+fn staged_hard_state_is_persisted_with_the_next_entry() {
     let disk = SimDisk::new();
     let mut writer = load(&disk, options(Policy::Off)).unwrap().0.resume(0).unwrap();
     writer.save_hard_state("a vote".into()).unwrap();

@@ -1,6 +1,6 @@
-//! Damage to what random workloads have left, after a stop in order: one flipped bit, a file that is cut, a run of zeros or of
-//! another file's bytes. Everything is there, or the start is refused: nothing else may open. `KVD_DAMAGED_FILES` makes it
-//! longer, `KVD_CRASH_SEED` begins elsewhere.
+//! Corrupts the files that random workloads leave after a clean shutdown, by flipping a bit, truncating, zeroing a
+//! range or copying bytes from another file. Recovery must either restore everything or fail. `KVD_DAMAGED_FILES` sets
+//! the number of cases and `KVD_CRASH_SEED` the first seed.
 
 use kvd_journal::{Error, PartContents, Policy, inspect};
 use kvd_testkit::crash::Workload as _;
@@ -15,21 +15,21 @@ use rand::{RngExt, SeedableRng};
 use crate::run::Workload;
 use crate::support::{Store, options, put, recover};
 
-/// Damages tried on each file of a workload.
+/// The number of corruptions tried per file.
 const TRIED: u64 = 2_000;
 
-/// What a workload has left.
-struct Left {
+/// The disk and final state that a workload left behind.
+struct DiskImage {
     disk: SimDisk,
     last: Revision,
     state: State,
-    /// The last segment, and where its last record begins: the mark of the stop. Who loses that and what is before it has lost
-    /// what a power cut may lose.
+    /// The last segment and the offset of its shutdown mark. Overwriting the mark together with earlier records would
+    /// be indistinguishable from a power cut.
     mark: (String, usize),
 }
 
-impl Left {
-    fn of(seed: u64) -> Left {
+impl DiskImage {
+    fn of(seed: u64) -> DiskImage {
         let mut workload = Workload::new(seed);
         let disk = SimDisk::with_geometry(workload.geometry());
         workload.live(&disk, &mut Oracle::default()).expect("nothing fails");
@@ -37,18 +37,18 @@ impl Left {
         store.commit(&[put("last", "1")]);
         let (last, state) = (store.last, store.replica.state.clone());
         store.writer.close(store.now_ms).expect("nothing fails");
-        let segment = disk.names().into_iter().rfind(|name| name.ends_with(".journal")).expect("there is one");
+        let segment = disk.names().into_iter().rfind(|name| name.ends_with(".journal")).expect("a segment exists");
         let mut mark = 0;
         let mut look = |part: kvd_journal::Inspected| {
             if let PartContents::Mark { clean: true, .. } = part.what {
                 mark = part.offset as usize;
             }
         };
-        inspect(&disk, &segment, &mut look).expect("it is whole");
-        Left { disk, last, state, mark: (segment, mark) }
+        inspect(&disk, &segment, &mut look).expect("the segment is intact");
+        DiskImage { disk, last, state, mark: (segment, mark) }
     }
 
-    /// Damages a file. Returns how.
+    /// Corrupts a file at offset `at`, and returns a description of the corruption.
     fn hurt(&self, name: &str, at: usize, random: &mut SmallRng, names: &[String]) -> &'static str {
         let mut bytes = self.disk.bytes(name);
         let end = if name == self.mark.0 { self.mark.1 } else { bytes.len() };
@@ -77,13 +77,11 @@ impl Left {
     }
 }
 
-/// Returns how many files were damaged.
-///
-/// # Errors
-/// What opened instead of what was there.
+/// Corrupts the files of one workload in many ways. Returns the number of cases, or an error if recovery returned a
+/// wrong state.
 fn damage(seed: u64) -> Result<u64, String> {
-    let left = Left::of(seed);
-    let Left { disk, last, state, .. } = &left;
+    let left = DiskImage::of(seed);
+    let DiskImage { disk, last, state, .. } = &left;
     let mut random = SmallRng::seed_from_u64(seed);
     let names = disk.names();
     for name in &names {
@@ -106,8 +104,8 @@ fn damage(seed: u64) -> Result<u64, String> {
 }
 
 #[test]
-fn damage_to_what_any_workload_left_is_refused_or_does_no_harm() {
-    let told =
+fn damage_to_what_any_workload_left_is_detected_or_harmless() {
+    let summary =
         sweep("damaged files", "KVD_DAMAGED_FILES", scaled(20_000), damage).unwrap_or_else(|what| panic!("{what}"));
-    println!("{told}");
+    println!("{summary}");
 }

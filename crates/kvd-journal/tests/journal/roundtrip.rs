@@ -1,5 +1,5 @@
-//! What was committed is what comes back, by whatever road: from the journal, over rotations and restarts, as batches or
-//! record by record. And `durable` moves when the policy says so.
+//! Tests that commits are read back unchanged, across rotations and restarts, through replay and through inspection.
+//! Also tests that `durable` advances according to the fsync policy.
 
 use bytes::Bytes;
 use kvd_journal::{Commit, Options, PartContents, Policy, REVISION_JUMP, between, inspect};
@@ -33,7 +33,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn every_commit_comes_back_in_order(lives in vec(vec(commit(), 0..20), 1..4)) {
+    fn every_commit_is_replayed_in_order(lives in vec(vec(commit(), 0..20), 1..4)) {
         let disk = SimDisk::new();
         let mut committed = Vec::new();
         for commits in &lives {
@@ -61,7 +61,7 @@ proptest! {
 }
 
 #[test]
-fn every_part_of_a_file_can_be_looked_at() {
+fn inspect_covers_every_byte_of_a_file() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     let revision = store.commit(&[put("key", "value")]);
@@ -101,7 +101,7 @@ fn every_part_of_a_file_can_be_looked_at() {
 }
 
 #[test]
-fn looking_goes_on_behind_what_is_bad() {
+fn inspect_continues_after_a_damaged_record() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     for _ in 0..3 {
@@ -128,7 +128,7 @@ fn looking_goes_on_behind_what_is_bad() {
 }
 
 #[test]
-fn the_policy_says_when_to_sync() {
+fn fsync_follows_the_policy() {
     let due = |policy, times: [u64; 4]| {
         let mut store = Store::open(&SimDisk::new(), options(policy)).unwrap();
         times.map(|now_ms| {
@@ -142,7 +142,7 @@ fn the_policy_says_when_to_sync() {
 }
 
 #[test]
-fn nothing_is_synced_twice_and_nothing_said_twice() {
+fn redundant_fsyncs_and_marks_are_skipped() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     store.commit(&[put("key", "")]);
@@ -155,7 +155,7 @@ fn nothing_is_synced_twice_and_nothing_said_twice() {
 }
 
 #[test]
-fn only_an_unclean_stop_jumps() {
+fn revisions_jump_only_after_an_unclean_shutdown() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     store.commit(&[put("key", "")]);
@@ -172,7 +172,7 @@ fn only_an_unclean_stop_jumps() {
 }
 
 #[test]
-fn the_time_of_the_last_record_is_found() {
+fn recovery_reports_the_time_of_the_last_record() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     store.now_ms = 1_000;
@@ -184,13 +184,13 @@ fn the_time_of_the_last_record_is_found() {
 }
 
 #[test]
-fn a_segment_of_which_nothing_is_needed_is_not_searched() {
+fn segment_without_requested_commits_is_not_read() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, Options { segment_bytes: 1 << 20, ..options(Policy::Always) }).unwrap();
     store.commit(&[put("key", "value")]);
     store.writer.leave_segment().unwrap();
     let before = disk.bytes_read();
-    between(&disk, store.last, store.last, &mut |_| unreachable!("there is none")).unwrap();
-    // Its writer may be about to write the first record: half of that would look like damage.
+    between(&disk, store.last, store.last, &mut |_| unreachable!("the range is empty")).unwrap();
+    // The writer may be writing the segment's first record, and a partial record would look like damage.
     assert!(disk.bytes_read() - before < 1 << 10, "only headers are read");
 }

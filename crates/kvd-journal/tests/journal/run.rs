@@ -1,5 +1,6 @@
-//! One life of a store, from its start until the power goes or it stops: recovery, then commits, syncs, marks,
-//! rotations, snapshots and purges in any order, each told to the oracle before and after.
+//! The crash-test workload: one run of a journal, from recovery until a power cut or shutdown. It performs commits,
+//! fsyncs, marks, rotations, snapshots and purges in random order, and reports attempted and acknowledged commits to
+//! the oracle.
 
 use bytes::Bytes;
 use kvd_journal::{Error, Options, Policy, ReserveError};
@@ -12,10 +13,10 @@ use rand::{RngExt, SeedableRng};
 
 use crate::support::{self, Store, entry, key};
 
-/// Few, so that they meet. A commit names each at most once.
+/// A small set of keys, so that commits overlap. A commit uses each key at most once.
 const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", ""];
 
-/// What a workload is like, drawn from its seed.
+/// The parameters of a workload, derived from its seed.
 #[derive(Clone)]
 pub(crate) struct Workload {
     options: Options,
@@ -30,7 +31,7 @@ impl crash::Workload for Workload {
     fn new(seed: u64) -> Workload {
         let mut random = SmallRng::seed_from_u64(seed);
         let policy = [Policy::Always, Policy::Interval(20), Policy::Off][random.random_range(0..3)];
-        // Small pages, so that what is lost ends in the middle of a record as often as between two.
+        // Use small pages, so that lost data ends inside a record as often as between records.
         let (page, sector) = [(64, 16), (256, 64), (512, 512), (4096, 512)][random.random_range(0..4)];
         let options = Options { entropy: random.random(), ..support::options(policy) };
         let steps = random.random_range(5..40);
@@ -43,7 +44,7 @@ impl crash::Workload for Workload {
 
     fn live(&mut self, disk: &SimDisk, oracle: &mut Oracle) -> Result<(), Ended> {
         let (replayed, replica) =
-            support::recover(disk, self.options).map_err(|error| ended(disk, "recovery refuses", &error))?;
+            support::recover(disk, self.options).map_err(|error| ended(disk, "recovery failed", &error))?;
         let report = replayed.report().clone();
         if !report.snapshots_damaged.is_empty() {
             return Err(Ended::Broken(format!("snapshots are damaged: {:?}", report.snapshots_damaged)));
@@ -54,13 +55,13 @@ impl crash::Workload for Workload {
             error => ended(disk, "resume fails", &error),
         })?;
         if !writer.has_begun() {
-            // Readers were shown what is there.
+            // Readers can see the recovered data, so it counts as acknowledged.
             oracle.acknowledged(report.last);
             if self.random.random() {
                 return Err(Ended::Full);
             }
             disk.set_capacity(u64::MAX);
-            writer.ensure_space(|| 0).map_err(|error| ended(disk, "a late begin fails", &error))?;
+            writer.ensure_space(|| 0).map_err(|error| ended(disk, "the delayed journal start failed", &error))?;
         }
         oracle.resumed(writer.last()).map_err(Ended::Broken)?;
         let mut store = Store::of(writer, replica, report);
@@ -100,19 +101,19 @@ impl Workload {
         Ok(())
     }
 
-    /// A group of commits.
+    /// Appends a group of random commits.
     fn commit(&mut self, store: &mut Store, oracle: &mut Oracle) -> Result<(), Error> {
         let mut batches = Vec::new();
         for _ in 0..self.random.random_range(1..4) {
             let effects = self.effects();
             match store.reserve(&effects)? {
                 Ok(reserved) if self.random.random_range(0..10) > 0 => {
-                    batches.push(store.give(reserved, &effects));
+                    batches.push(store.assign_revision(reserved, &effects));
                     oracle.tried(store.last, effects);
                 }
-                // Taken back before it has a revision, or refused.
+                // The commit was abandoned before it got a revision, or was rejected.
                 Ok(_) | Err(ReserveError::DiskFull { .. }) => {}
-                Err(refused) => panic!("no other reason: {refused}"),
+                Err(refused) => panic!("unexpected rejection: {refused}"),
             }
         }
         store.writer.append(batches, store.now_ms)?;
@@ -150,7 +151,7 @@ impl Workload {
         }
     }
 
-    /// A fuzzy one: commits go on while it walks the keys.
+    /// Takes a fuzzy snapshot: commits continue while it scans the keys.
     fn snapshot(&mut self, store: &mut Store, oracle: &mut Oracle) -> Result<(), Error> {
         let mut snapshot = store.writer.snapshots().begin(store.last)?;
         let mut keys = KEYS.to_vec();
@@ -175,7 +176,7 @@ impl Workload {
     }
 }
 
-/// Nothing of it has happened, and the store goes on.
+/// Maps a full disk to `None`, because the operation had no effect and the store can continue.
 fn unless_full<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     match result {
         Err(Error::DiskFull { .. }) => Ok(None),

@@ -1,5 +1,5 @@
-//! Saving what is whole of a damaged directory: the new one opens, with the state that the store had at the revision that is
-//! named, as late a one as can be, and goes on after every revision that was ever given.
+//! Tests salvaging a damaged directory. The new directory must open with the store's state at the reported revision,
+//! which must be as recent as possible, and must never reuse a revision.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use rand::{RngExt, SeedableRng};
 
 use crate::support::{Store, delete, options, put, recover};
 
-/// A store with several segments and, for some seeds, snapshots, restarts and kills; what it had at each revision, and the newest
-/// that was given.
+/// Builds a store with several segments and, for some seeds, snapshots, restarts and crashes. Returns its disk, its
+/// state at each revision, and the last assigned revision.
 fn used(random: &mut SmallRng) -> (SimDisk, BTreeMap<Revision, State>, Revision) {
     let (disk, mut states) = (SimDisk::new(), BTreeMap::new());
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
@@ -54,7 +54,7 @@ fn used(random: &mut SmallRng) -> (SimDisk, BTreeMap<Revision, State>, Revision)
 }
 
 #[test]
-fn what_lies_before_the_damage_is_saved() {
+fn data_before_the_damage_is_salvaged() {
     let (mut lost, mut saved_all) = (0, 0);
     for seed in 0..100 {
         let mut random = SmallRng::seed_from_u64(seed);
@@ -73,23 +73,23 @@ fn what_lies_before_the_damage_is_saved() {
             }
             disk.put(&name, bytes);
             if is_unreadable {
-                disk.spoil(&name, at as u64..at as u64 + 512);
+                disk.make_unreadable(&name, at as u64..at as u64 + 512);
             }
             if random.random_range(0..4) == 0 {
                 disk.remove(&name).unwrap();
             }
-            // Also after a loss that a power cut explains.
+            // A normal start also succeeds if the loss looks like a power cut.
             let started = recover(&disk, options(Policy::Always)).ok().map(|(replayed, _)| replayed.report().last);
             let to = SimDisk::new();
             let case = format!("seed {seed}, {name} from byte {at} on");
             match salvage(&disk, Arc::new(to.clone()), seed) {
-                // Damage before the first commit, which may be in the second segment.
+                // The damage precedes the first commit, which may be in the second segment.
                 Err(Error::NothingIntact { .. }) => {
                     let is_first =
                         ["00000000000000000001.", "00000000000000000002."].iter().any(|first| name.starts_with(first));
                     assert!(started.is_none() && is_first, "{case}");
                 }
-                // Damage to the version in a header is not told from that.
+                // A damaged version field cannot be distinguished from a newer format.
                 Err(Error::NewerFormat { .. }) => {}
                 Err(error) => panic!("{case}: {error}"),
                 Ok(saved) => {
@@ -117,7 +117,7 @@ fn what_lies_before_the_damage_is_saved() {
 }
 
 #[test]
-fn damage_to_what_a_snapshot_has_costs_nothing() {
+fn damage_to_commits_covered_by_a_snapshot_loses_nothing() {
     let disk = SimDisk::new();
     let options = Options { segment_bytes: 1 << 20, ..options(Policy::Always) };
     let mut store = Store::open(&disk, options).unwrap();
@@ -140,7 +140,7 @@ fn damage_to_what_a_snapshot_has_costs_nothing() {
 }
 
 #[test]
-fn after_an_error_the_new_directory_is_as_before() {
+fn failed_salvage_leaves_the_destination_empty() {
     let (disk, to) = (SimDisk::new(), SimDisk::new());
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     store.commit(&[put("key", vec![7; 3000])]);
@@ -154,9 +154,9 @@ fn after_an_error_the_new_directory_is_as_before() {
 }
 
 #[test]
-fn files_of_two_histories_of_one_store_come_to_an_end() {
+fn salvage_terminates_on_files_from_diverged_copies() {
     for seed in 0..200 {
-        // Both went on from the same copy, and one's files were copied over the other's.
+        // Two stores diverge from the same copy, and then some files of one overwrite those of the other.
         let mut random = SmallRng::seed_from_u64(seed);
         let first = SimDisk::new();
         live(&first, &mut random);
@@ -178,7 +178,7 @@ fn files_of_two_histories_of_one_store_come_to_an_end() {
     }
 }
 
-/// Some starts of a store, with commits of any size.
+/// Starts a store a few times and makes commits of random sizes.
 fn live(disk: &SimDisk, random: &mut SmallRng) {
     for _ in 0..random.random_range(1..4) {
         let mut store = Store::open(disk, options(Policy::Always)).unwrap();

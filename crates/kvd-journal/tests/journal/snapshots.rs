@@ -1,5 +1,5 @@
-//! Snapshots: entries and tail are exactly one state, chunks can be loaded by many threads, and what is purged is not
-//! needed.
+//! Tests snapshots: the entries and the tail together form one consistent state, chunks can be loaded in parallel, and
+//! purges delete only files that are not needed.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use kvd_types::{Effect, Epoch, Revision};
 use crate::support::{self, Store, delete, entry, options, put};
 
 #[test]
-fn a_clear_in_the_tail_spares_what_came_after_it() {
+fn clear_in_the_tail_does_not_remove_later_writes() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     store.commit(&[put("old", "1"), put("gone", "1")]);
@@ -58,7 +58,7 @@ fn chunks_are_loaded_by_many_threads() {
     assert_eq!(threads.replica.state, there);
 }
 
-/// Loads each chunk on a thread of its own.
+/// A loader that reads each chunk on its own thread.
 #[derive(Default)]
 struct Threads {
     chunks_count: usize,
@@ -87,9 +87,9 @@ impl Load for Threads {
     }
 }
 
-/// Damage to what is read first, in the middle and last of the newest snapshot.
+/// Damages the start, the middle and the end of the newest snapshot in turn.
 #[test]
-fn what_was_loaded_of_a_damaged_snapshot_is_void() {
+fn data_loaded_from_a_damaged_snapshot_is_discarded() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     store.commit(&[put("gone", "1"), put("stays", "1")]);
@@ -121,7 +121,7 @@ fn what_was_loaded_of_a_damaged_snapshot_is_void() {
     }
 }
 
-/// What a snapshot costs to read: all of it once at a start, nothing at the purge after that.
+/// A snapshot is read in full once, either at startup or by the first purge that verifies it.
 #[test]
 fn a_snapshot_is_read_once() {
     let disk = SimDisk::new();
@@ -134,7 +134,8 @@ fn a_snapshot_is_read_once() {
     let store = Store::open(&disk, options(Policy::Always)).unwrap();
     let newest = disk.names().into_iter().rfind(|name| name.ends_with(".snapshot")).unwrap();
     let size = disk.bytes(&newest).len();
-    // The newest was loaded; the one before is read now, and known at the next purge.
+    // The newest snapshot was verified at startup. The first purge reads the previous one, and the second purge reads
+    // nothing.
     for expected in [1, 0] {
         let before = disk.bytes_read();
         store.writer.snapshots().purge().unwrap();
@@ -144,7 +145,7 @@ fn a_snapshot_is_read_once() {
 }
 
 #[test]
-fn a_purge_keeps_two_ways_back() {
+fn purge_keeps_two_snapshots() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     let fill = |store: &mut Store| {
@@ -156,7 +157,7 @@ fn a_purge_keeps_two_ways_back() {
     fill(&mut store);
     store.snapshot().unwrap();
     let purged = store.writer.snapshots().purge().unwrap();
-    assert!(purged.removed.is_empty(), "one snapshot is no way back: {purged:?}");
+    assert!(purged.removed.is_empty(), "a single snapshot has no fallback, so nothing may be purged: {purged:?}");
     for _ in 0..3 {
         fill(&mut store);
         store.snapshot().unwrap();
@@ -200,7 +201,7 @@ fn the_first_purge_after_a_start_does_not_disturb_a_snapshot_in_progress() {
 }
 
 #[test]
-fn a_damaged_snapshot_is_no_way_back_for_a_purge() {
+fn purge_does_not_count_a_damaged_snapshot_as_a_fallback() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     for index in 0..3 {
@@ -213,14 +214,18 @@ fn a_damaged_snapshot_is_no_way_back_for_a_purge() {
     disk.put(&newest, b"no snapshot".to_vec());
     let purged = store.writer.snapshots().purge().unwrap();
     assert_eq!(purged.damaged[0].0, newest);
-    assert!(purged.removed.iter().all(|name| name.ends_with(".journal")), "two whole ones stay: {purged:?}");
+    assert!(
+        purged.removed.iter().all(|name| name.ends_with(".journal")),
+        "two intact snapshots must remain: \
+         {purged:?}"
+    );
     let there = store.replica.state.clone();
     drop(store);
     assert_eq!(support::recover(&disk, options(Policy::Always)).unwrap().1.state, there);
 }
 
 #[test]
-fn a_purge_that_was_interrupted_leaves_gaps_that_nobody_needs() {
+fn gaps_left_by_an_interrupted_purge_are_harmless() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     for _ in 0..3 {
@@ -234,7 +239,7 @@ fn a_purge_that_was_interrupted_leaves_gaps_that_nobody_needs() {
     let purged = disk.copy();
     let names = disk.names();
     let oldest = names.iter().find(|name| name.ends_with(".journal")).unwrap();
-    // A segment from before, as if its removal were lost, with a gap behind it.
+    // Restore an old segment followed by a gap, as if its deletion had been lost.
     let number: u64 = oldest.trim_end_matches(".journal").parse().unwrap();
     purged.put(&format!("{:020}.journal", number - 2), disk.bytes(oldest));
     assert_eq!(support::recover(&purged, options(Policy::Always)).unwrap().1.state, there);

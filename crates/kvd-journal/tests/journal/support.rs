@@ -1,4 +1,4 @@
-//! A store that is all journal: what the engine will do around this crate, without an index.
+//! A minimal store for the journal tests. It drives the journal as the engine does, but keeps its data in a plain map.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub(crate) fn delete(name: &str) -> Effect<'static> {
     Effect::Delete { key: key(name), reason: Reason::Asked }
 }
 
-/// What a directory holds, without going on in it.
+/// Replays a directory without resuming it for writing.
 pub(crate) fn recover<D: Disk + Clone + 'static>(disk: &D, options: Options) -> Result<(Replayed, Replica), Error> {
     recover_from(Recovery::open(Arc::new(disk.clone()), options)?)
 }
@@ -40,11 +40,11 @@ fn recover_from(recovery: Recovery) -> Result<(Replayed, Replica), Error> {
     Ok((replayed, replica))
 }
 
-/// What a directory holds, as commits.
+/// A loader that collects a directory's commits.
 #[derive(Default)]
 pub(crate) struct Commits {
     pub(crate) past: Option<HistoryMetadata>,
-    /// Of the snapshot.
+    /// The key histories in the snapshot.
     pub(crate) histories: Vec<History<'static>>,
     pub(crate) commits: Vec<Commit>,
 }
@@ -72,10 +72,10 @@ pub(crate) struct Store {
     pub(crate) writer: Writer,
     pub(crate) replica: Replica,
     pub(crate) report: Report,
-    /// The newest revision given.
+    /// The last assigned revision.
     pub(crate) last: Revision,
     pub(crate) now_ms: u64,
-    /// Whether commits have their time.
+    /// Whether commits are written with timestamps.
     keeps_history: bool,
 }
 
@@ -84,7 +84,7 @@ impl Store {
         Store::resume(recover(disk, options)?)
     }
 
-    /// The same where history is kept.
+    /// Opens a store with history enabled.
     pub(crate) fn open_with_history(disk: &SimDisk, options: Options) -> Result<Store, Error> {
         let recovery = Recovery::open(Arc::new(disk.clone()), options)?;
         let store = Store::resume(recover_from(recovery.keep_history())?)?;
@@ -101,7 +101,8 @@ impl Store {
         Store { writer, replica, report, last, now_ms, keeps_history: false }
     }
 
-    /// Room for a commit, made if need be; `Ok(Err(..))` when it is refused.
+    /// Reserves disk space for a commit, allocating more if needed. Returns `Ok(Err(..))` if the reservation is
+    /// rejected.
     pub(crate) fn reserve(
         &mut self,
         effects: &[Effect<'static>],
@@ -110,7 +111,7 @@ impl Store {
         let only_deletes = effects.iter().all(|effect| matches!(effect, Effect::Delete { .. } | Effect::Clear(_)));
         let purpose = if only_deletes { Purpose::Delete } else { Purpose::Write };
         let room = self.writer.room();
-        // Another one's wish that was too large may cost a round.
+        // An earlier oversized request can use up one attempt.
         for _ in 0..3 {
             let reserved = room.reserve(encoded.size(), purpose, self.last);
             let Err(ReserveError::Wait { .. }) = reserved else {
@@ -121,25 +122,25 @@ impl Store {
                 Err(error) => return Err(error),
             }
         }
-        panic!("there is room, or the disk is full: nobody waits for ever");
+        panic!("a reservation must eventually succeed or report a full disk");
     }
 
-    /// The commit gets its revision: from here on nothing refuses it.
-    pub(crate) fn give(&mut self, reserved: (Encoded, Reservation), effects: &[Effect<'static>]) -> Batch {
+    /// Assigns the commit its revision, after which it can no longer be rejected.
+    pub(crate) fn assign_revision(&mut self, reserved: (Encoded, Reservation), effects: &[Effect<'static>]) -> Batch {
         self.last.0 += 1;
         self.replica.apply(self.last, effects);
         Batch { revision: self.last, term: 0, encoded: reserved.0, reservation: reserved.1 }
     }
 
-    /// A commit, appended and not synced.
+    /// Appends a commit without syncing it.
     pub(crate) fn commit(&mut self, effects: &[Effect<'static>]) -> Revision {
         let reserved = self.reserve(effects).unwrap().unwrap();
-        let batch = self.give(reserved, effects);
+        let batch = self.assign_revision(reserved, effects);
         self.writer.append(vec![batch], self.now_ms).unwrap();
         self.last
     }
 
-    /// A snapshot of what is there.
+    /// Takes a snapshot of the current state.
     pub(crate) fn snapshot(&mut self) -> Result<(), Error> {
         let mut snapshot = self.writer.snapshots().begin(self.last)?;
         for (key, version) in &self.replica.state {

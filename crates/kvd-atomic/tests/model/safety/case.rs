@@ -1,8 +1,8 @@
-//! What one search is given: the operations, the faults that may happen, and perhaps a planted mistake.
+//! The input of a safety search: the operations, the possible faults and an optional injected bug.
 
 use super::operation::Operation;
 
-/// The safety mistakes of `src/planted.rs`, which explains them, and four more.
+/// The safety bugs documented in `src/failpoints.rs`, plus four that exist only in the model.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Bug {
     None,
@@ -18,11 +18,11 @@ pub(super) enum Bug {
     CheckPassesHolds,
     /// A `Decide` may arrive twice.
     DecideRepeated,
-    /// A leader answers a `Decide` without changes, and does not confirm that it still leads.
+    /// A leader responds to a `Decide` that has no changes without confirming its leadership.
     DecideUnconfirmed,
-    /// A leader answers the second reading, and does not confirm that it still leads.
+    /// A leader validates an optimistic read without confirming its leadership.
     CheckUnconfirmed,
-    /// No hold asks its home whether home still needs it.
+    /// Prepared locks never query their primary partition for the transaction's status.
     NobodyAsks,
 }
 
@@ -30,35 +30,33 @@ pub(super) enum Bug {
 pub(super) enum Fault {
     /// A partition gets a new leader.
     Leader,
-    /// A deposed leader takes or sends one message.
+    /// A deposed leader receives or sends one message.
     Deposed,
-    /// A message or an answer is lost, or a coordinator stops waiting for a late one.
+    /// A message or response is lost, or a coordinator times out while waiting for it.
     Loss,
     /// A message arrives twice.
     Twice,
-    /// A lease runs out although the coordinator lives.
+    /// A lease expires although its coordinator is alive.
     Lease,
-    /// A coordinator dies.
+    /// A coordinator crashes.
     Death,
-    /// A store refuses a commit.
+    /// A store rejects a commit.
     Refusal,
 }
 
 pub(super) const FAULT_KINDS: usize = Fault::Refusal as usize + 1;
 
 pub(crate) struct Case {
-    /// Shown when a test fails.
     pub(crate) name: &'static str,
-    /// One for each client, the oldest first.
+    /// One operation per client, oldest first.
     pub(super) operations: Vec<Operation>,
-    /// Each entry can happen once.
+    /// The possible faults. Each entry can occur once.
     pub(super) faults: Vec<Fault>,
-    /// So many of `faults` can happen in one run.
+    /// The maximum number of faults in one run.
     pub(super) faults_max: u8,
-    /// A coordinator answers "busy" after so many attempts.
+    /// The number of attempts after which a coordinator responds with "busy".
     pub(super) attempts: u8,
-    /// The planted mistake.
     pub(super) bug: Bug,
-    /// The case must reach a leader that finds two holds on one key.
+    /// Whether the case must reach a state in which a leader finds two prepared locks on one key.
     pub(super) meets_two_holds: bool,
 }

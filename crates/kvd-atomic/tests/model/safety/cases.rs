@@ -1,4 +1,4 @@
-//! The cases that the tests search: small ones, large ones, and one for each planted mistake.
+//! The cases for the safety model: small cases, large cases, and one case per injected bug.
 
 use super::case::Fault::{Death, Deposed, Leader, Lease, Loss, Refusal, Twice};
 use super::case::{Bug, Case, Fault};
@@ -30,7 +30,7 @@ fn one_attempt(case: Case) -> Case {
     Case { attempts: 1, ..case }
 }
 
-fn mistake(bug: Bug, name: &'static str, operations: &[Operation], faults: &[Fault], flaw: Flaw) -> (Case, Flaw) {
+fn with_bug(bug: Bug, name: &'static str, operations: &[Operation], faults: &[Fault], flaw: Flaw) -> (Case, Flaw) {
     (Case { bug, ..case(name, operations, faults) }, flaw)
 }
 
@@ -41,7 +41,7 @@ pub(crate) fn small() -> Vec<Case> {
         any_faults(1, "three partitions, an add, any fault", &[Rotate, Add(2)]),
         any_faults(2, "read twice, two adds, any two faults", &[ReadTwice(0, 1), Add(0), Add(1)]),
         one_attempt(case(
-            "read by holds, a transfer; a leader, deposed twice",
+            "locking read, a transfer; leader change, two deposed-leader messages",
             &[ReadByHolds(0, 1), BACK],
             &[Leader, Deposed, Deposed],
         )),
@@ -61,12 +61,12 @@ pub(crate) fn large() -> Vec<Case> {
         any_faults(2, "a transfer, two gets, any two faults", &[FORTH, Get(0), Get(1)]),
         Case {
             meets_two_holds: true,
-            ..case("a dropped hold is found beside a newer one", &[FORTH, BACK], &[Leader, Leader])
+            ..case("an aborted lock is recovered together with a newer lock", &[FORTH, BACK], &[Leader, Leader])
         },
         one_attempt(any_faults(3, "three partitions, an add, one attempt, any three faults", &[Rotate, Add(2)])),
         one_attempt(any_faults(
             1,
-            "a circle: x y, y z, z x; one attempt, any fault",
+            "a cycle: x y, y z, z x; one attempt, any fault",
             &[FORTH, Transfer(1, 2), Transfer(2, 0)],
         )),
         any_faults(2, "read twice, a transfer, any two faults", &[FORTH, ReadTwice(0, 1)]),
@@ -76,34 +76,34 @@ pub(crate) fn large() -> Vec<Case> {
     ]
 }
 
-/// Each case comes with the flaw that its mistake must cause.
-pub(crate) fn planted() -> Vec<(Case, Flaw)> {
+/// Returns one case per injected bug, with the violation that the bug must cause.
+pub(crate) fn injected_bugs() -> Vec<(Case, Flaw)> {
     vec![
-        mistake(Bug::HoldRepeated, "HoldRepeated", &[FORTH, Add(1)], &[Twice, Loss], Flaw::NotAtomic),
-        mistake(Bug::NameUsedAgain, "NameUsedAgain", &[FORTH], &[Lease], Flaw::NotAtomic),
-        mistake(Bug::AnswerBeforeDecision, "AnswerBeforeDecision", &[FORTH], &[Leader], Flaw::NotSerialisable),
-        mistake(Bug::DropUnderWay, "DropUnderWay", &[FORTH], &[], Flaw::NotAtomic),
-        mistake(Bug::DeposedSaysDrop, "DeposedSaysDrop", &[FORTH], &[Leader, Deposed], Flaw::NotAtomic),
-        mistake(Bug::DeposedSaysReleased, "DeposedSaysReleased", &[FORTH], &[Leader, Deposed], Flaw::NotAtomic),
-        mistake(Bug::ForgottenEarly, "ForgottenEarly", &[Rotate], &[], Flaw::NotAtomic),
-        mistake(Bug::ComparedNotHeld, "ComparedNotHeld", &[Sum(0, 1), Sum(1, 0)], &[], Flaw::NotSerialisable),
-        mistake(Bug::HomeNotHeld, "HomeNotHeld", &[FORTH, Add(0)], &[], Flaw::NotSerialisable),
-        mistake(Bug::CheckPassesHolds, "CheckPassesHolds", &[FORTH, ReadTwice(0, 1)], &[], Flaw::NotSerialisable),
-        mistake(Bug::DecideRepeated, "DecideRepeated", &[FORTH], &[Twice], Flaw::NotAtomic),
-        mistake(
+        with_bug(Bug::HoldRepeated, "HoldRepeated", &[FORTH, Add(1)], &[Twice, Loss], Flaw::NotAtomic),
+        with_bug(Bug::NameUsedAgain, "NameUsedAgain", &[FORTH], &[Lease], Flaw::NotAtomic),
+        with_bug(Bug::AnswerBeforeDecision, "AnswerBeforeDecision", &[FORTH], &[Leader], Flaw::NotSerialisable),
+        with_bug(Bug::DropUnderWay, "DropUnderWay", &[FORTH], &[], Flaw::NotAtomic),
+        with_bug(Bug::DeposedSaysDrop, "DeposedSaysDrop", &[FORTH], &[Leader, Deposed], Flaw::NotAtomic),
+        with_bug(Bug::DeposedSaysReleased, "DeposedSaysReleased", &[FORTH], &[Leader, Deposed], Flaw::NotAtomic),
+        with_bug(Bug::ForgottenEarly, "ForgottenEarly", &[Rotate], &[], Flaw::NotAtomic),
+        with_bug(Bug::ComparedNotHeld, "ComparedNotHeld", &[Sum(0, 1), Sum(1, 0)], &[], Flaw::NotSerialisable),
+        with_bug(Bug::HomeNotHeld, "HomeNotHeld", &[FORTH, Add(0)], &[], Flaw::NotSerialisable),
+        with_bug(Bug::CheckPassesHolds, "CheckPassesHolds", &[FORTH, ReadTwice(0, 1)], &[], Flaw::NotSerialisable),
+        with_bug(Bug::DecideRepeated, "DecideRepeated", &[FORTH], &[Twice], Flaw::NotAtomic),
+        with_bug(
             Bug::DecideUnconfirmed,
             "DecideUnconfirmed",
             &[ReadByHolds(0, 1), Add(0)],
             &[Leader, Deposed, Deposed],
             Flaw::NotSerialisable,
         ),
-        mistake(
+        with_bug(
             Bug::CheckUnconfirmed,
             "CheckUnconfirmed",
             &[ReadTwice(0, 1), Add(0)],
             &[Leader, Deposed, Deposed],
             Flaw::NotSerialisable,
         ),
-        mistake(Bug::NobodyAsks, "NobodyAsks", &[FORTH], &[Death], Flaw::Leftover),
+        with_bug(Bug::NobodyAsks, "NobodyAsks", &[FORTH], &[Death], Flaw::Leftover),
     ]
 }

@@ -1,14 +1,13 @@
-//! The steps of a coordinator: it takes a client's request, calls leaders and hears their answers.
-//! It does not know how a leader comes to an answer.
+//! The coordinator's steps: accepting a client request, calling leaders and handling their responses.
 
 use super::case::Case;
-use super::message::{Answer, Caller, Message};
+use super::message::{Caller, Message, Response};
 use super::operation::Operation;
 use super::state::{CLIENTS_MAX, Coordinator, Phase, State};
 use crate::PARTITIONS;
 
 impl State {
-    /// A plain request needs no coordinator, and takes this one step.
+    /// Starts a client's operation. A single-partition request needs no coordinator and completes in this step.
     pub(super) fn start(&mut self, case: &Case, client: usize) {
         self.after[client] = (0..CLIENTS_MAX)
             .filter(|other| self.coordinators[*other].phase == Phase::Done)
@@ -26,7 +25,7 @@ impl State {
                 }
             }
             Operation::ReadTwice(..) => {
-                self.call_all(client, Phase::Looking, operation.partitions(), |_| Message::Look(caller))
+                self.call_all(client, Phase::Looking, operation.partitions(), |_| Message::Read(caller))
             }
             _ => self.call_all(client, Phase::Beginning, operation.partitions().take(1), |_| Message::Begin(caller)),
         }
@@ -51,7 +50,7 @@ impl State {
         self.coordinators[client] = Coordinator { phase, read, ..Coordinator::default() };
     }
 
-    /// The coordinator drops all holds, and begins again in the partition that has stopped it.
+    /// Aborts the current attempt and retries, with the partition that rejected it as the new primary.
     fn begin_again(&mut self, case: &Case, client: usize, home: usize) {
         let Coordinator { name, attempt, .. } = self.coordinators[client];
         if let Some(name) = name {
@@ -66,23 +65,23 @@ impl State {
         });
     }
 
-    /// Whether a coordinator still waits for the answer of `partition` to this message.
+    /// Returns whether a coordinator is still waiting for the response of `partition` to this message.
     pub(super) fn is_awaited(&self, partition: usize, message: Message) -> bool {
         let Some(Caller(client, attempt)) = message.caller() else { return false };
         let phase = match message {
             Message::Begin(_) => Phase::Beginning,
-            Message::Hold(..) => Phase::Holding,
+            Message::Prepare(..) => Phase::Holding,
             Message::Decide(..) => Phase::Deciding,
-            Message::Look(_) => Phase::Looking,
+            Message::Read(_) => Phase::Looking,
             _ => Phase::Checking,
         };
         let own = &self.coordinators[client as usize];
         own.phase == phase && own.attempt == attempt && own.missing & 1 << partition != 0
     }
 
-    /// The sender of a message hears the answer of partition `partition`.
-    pub(super) fn hear(&mut self, case: &Case, partition: usize, message: Message, answer: Answer) {
-        if let (Message::Release(name, _), Answer::Released) = (message, answer) {
+    /// Delivers the response of `partition` to the sender of `message`.
+    pub(super) fn hear(&mut self, case: &Case, partition: usize, message: Message, answer: Response) {
+        if let (Message::Release(name, _), Response::Released) = (message, answer) {
             return self.released(case, name, partition);
         }
         let Some(caller) = message.caller().filter(|_| self.is_awaited(partition, message)) else { return };
@@ -90,40 +89,40 @@ impl State {
         let own = &mut self.coordinators[client];
         own.missing &= !(1 << partition);
         match answer {
-            Answer::Begun(name, value) => {
+            Response::Begun(name, value) => {
                 (own.name, own.read[partition]) = (Some(name), value);
                 let holders = operation.partitions().filter(|other| *other != partition || operation.is_whole());
-                self.call_all(client, Phase::Holding, holders, |_| Message::Hold(caller, name));
+                self.call_all(client, Phase::Holding, holders, |_| Message::Prepare(caller, name));
             }
-            Answer::Found(value) => {
+            Response::Found(value) => {
                 own.read[partition] = value;
                 if own.missing == 0 {
-                    let (name, changes) = (own.name.expect("home has answered"), operation.run(own.read));
-                    self.call_all(client, Phase::Deciding, [name.home as usize].into_iter(), |_| {
+                    let (name, changes) = (own.name.expect("the primary has responded"), operation.run(own.read));
+                    self.call_all(client, Phase::Deciding, [name.primary as usize].into_iter(), |_| {
                         Message::Decide(caller, name, changes)
                     });
                 }
             }
-            Answer::Decided => {
-                let (name, changes) = (own.name.expect("home has answered"), operation.run(own.read));
+            Response::Decided => {
+                let (name, changes) = (own.name.expect("the primary has responded"), operation.run(own.read));
                 operation
                     .partitions()
                     .filter(|other| *other != partition && changes[*other].is_none())
                     .for_each(|other| self.send(other, Message::Drop(name)));
                 self.end(client, Phase::Done);
             }
-            Answer::Looked(value, version) => {
+            Response::Looked(value, version) => {
                 (own.read[partition], own.versions[partition]) = (value, version);
                 if own.missing == 0 {
                     let versions = std::mem::take(&mut own.versions);
                     self.call_all(client, Phase::Checking, operation.partitions(), |other| {
-                        Message::Check(caller, versions[other])
+                        Message::Validate(caller, versions[other])
                     });
                 }
             }
-            Answer::Unchanged if own.missing == 0 => self.end(client, Phase::Done),
-            Answer::Unchanged => {}
-            Answer::Unknown if own.phase == Phase::Deciding => self.end(client, Phase::Unknown),
+            Response::Unchanged if own.missing == 0 => self.end(client, Phase::Done),
+            Response::Unchanged => {}
+            Response::Unknown if own.phase == Phase::Deciding => self.end(client, Phase::Unknown),
             _ => self.begin_again(case, client, partition),
         }
     }

@@ -1,11 +1,11 @@
-//! Stands for a state by 128 bits, so that a search need not keep the states that it has left behind.
+//! Hashes a state to 128 bits, so that the search does not have to store visited states.
 
 use std::hash::{Hash, Hasher};
 
-/// Odd, so that multiplying loses no bit. The source is the 128-bit generator of PCG.
+/// The multiplier of the 128-bit PCG generator. It is odd, so multiplication loses no bits.
 const MULTIPLIER: u128 = 0x2360_ED05_1FC6_5DA4_4385_DF64_9FCC_F645;
 
-/// The standard hasher has only 64 bits, and is slow without optimisation.
+/// A 128-bit hasher. The standard hasher has only 64 bits and is slow in debug builds.
 struct Mixer(u128);
 
 impl Hasher for Mixer {
@@ -21,7 +21,7 @@ impl Hasher for Mixer {
 
     fn write_usize(&mut self, word: usize) {
         let product = (self.0 ^ word as u128).wrapping_mul(MULTIPLIER);
-        // A product carries bits only upwards, so the high half must come down again.
+        // Multiplication only propagates bits upwards, so fold the high half into the low half.
         self.0 = product ^ (product >> 64);
     }
 

@@ -1,50 +1,50 @@
-//! What coordinators and leaders say to each other. It does not know what a receiver does with a message.
+//! The messages exchanged by coordinators and leaders.
 
 use super::case::{Bug, Case};
 use super::operation::Changes;
 
-/// The name of one attempt.
+/// The ID of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(super) struct Name {
-    /// Also the age: lower is older.
+pub(super) struct AttemptId {
+    /// The operation's index, which is also its timestamp: lower is older.
     pub(super) operation: u8,
-    /// The partition that decides.
-    pub(super) home: u8,
-    /// Stands for the reign and the number in it.
+    /// The primary partition, which logs the decision.
+    pub(super) primary: u8,
+    /// Stands in for the leadership ID and the sequence number of the real protocol.
     pub(super) number: u8,
 }
 
-/// The call that a coordinator waits for: its operation, and which attempt of it.
+/// Identifies a coordinator's pending call by operation and attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub(super) struct Caller(pub(super) u8, pub(super) u8);
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub(super) enum Message {
     Begin(Caller),
-    Hold(Caller, Name),
-    Decide(Caller, Name, Changes),
-    /// With the new value.
-    Release(Name, u8),
-    Drop(Name),
-    Look(Caller),
-    /// With the version that the first reading has seen.
-    Check(Caller, u8),
+    Prepare(Caller, AttemptId),
+    Decide(Caller, AttemptId, Changes),
+    /// Writes the given value and releases the lock.
+    Release(AttemptId, u8),
+    Drop(AttemptId),
+    Read(Caller),
+    /// Validates the version that the first read returned.
+    Validate(Caller, u8),
 }
 
 #[derive(Clone, Copy, Hash)]
-pub(super) enum Answer {
-    /// With the value at home.
-    Begun(Name, u8),
-    /// The value under a hold.
+pub(super) enum Response {
+    /// The attempt's ID and the value in the primary partition.
+    Begun(AttemptId, u8),
+    /// The value read under a prepared lock.
     Found(u8),
     /// A value and its version.
     Looked(u8, u8),
     Unchanged,
     Decided,
     Released,
-    /// The leader has done nothing.
-    NotNow,
-    /// The sender cannot tell what the leader has done.
+    /// The leader did not execute the request.
+    RetryLater,
+    /// The sender does not know whether the leader executed the request.
     Unknown,
 }
 
@@ -52,18 +52,18 @@ impl Message {
     pub(super) fn caller(self) -> Option<Caller> {
         match self {
             Message::Begin(caller)
-            | Message::Hold(caller, _)
+            | Message::Prepare(caller, _)
             | Message::Decide(caller, ..)
-            | Message::Look(caller)
-            | Message::Check(caller, _) => Some(caller),
+            | Message::Read(caller)
+            | Message::Validate(caller, _) => Some(caller),
             Message::Release(..) | Message::Drop(_) => None,
         }
     }
 
-    /// A coordinator never sends a hold or a decision twice.
+    /// Returns whether the message may be delivered twice. A correct coordinator never resends a prepare or a decision.
     pub(super) fn is_repeatable(self, case: &Case) -> bool {
         match self {
-            Message::Hold(..) => case.bug == Bug::HoldRepeated,
+            Message::Prepare(..) => case.bug == Bug::HoldRepeated,
             Message::Decide(..) => case.bug == Bug::DecideRepeated,
             _ => true,
         }

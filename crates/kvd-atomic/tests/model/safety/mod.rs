@@ -1,22 +1,26 @@
-//! The protocol as kvd-atomic builds it: the client's node coordinates, holds lock and read, and the decision carries
-//! the changes. A partition is one reliable log with one key. An operation with a lower number is older.
-//! The model `waiting` has the queues.
+//! A safety model of kvd-atomic's two-phase commit.
 //!
-//! # What the model shortens, and why it loses no run
+//! The client's node coordinates, the prepare phase locks and reads keys, and the decision carries the changes. Each
+//! partition is a reliable log with one key. Operations with lower numbers are older. Lock queues are covered by the
+//! `waiting` model.
 //!
-//! * An answer to a coordinator or to a release arrives at once or never. The next message of its receiver can still be late.
-//! * A question arrives at once. The answer "keep" changes nothing, and the answer "drop" travels as a `Drop`, late or twice.
+//! # Simplifications, and why they exclude no behaviour
+//!
+//! * A response to a coordinator or to a release arrives immediately or never. The receiver's next message can still be
+//!   delayed.
+//! * A status query arrives immediately. The reply "keep" changes nothing, and the reply "drop" is sent as a `Drop`,
+//!   which can be delayed or duplicated.
 //! * A request that waits for a lock stays in the network.
-//! * A leader erases each record in a step of its own, so a record can outlast any later commit.
+//! * A leader erases each record in a separate step, so a record can outlive any later commit.
 
 mod case;
 pub(crate) mod cases;
 mod coordinator;
 mod fingerprint;
 mod leader;
-mod ledger;
 mod message;
 mod operation;
+mod participant_state;
 mod search;
 mod sorted;
 mod state;

@@ -1,35 +1,35 @@
-//! What clients ask for, and what one store without partitions would do with it. It knows nothing of the protocol.
+//! The client operations, and their sequential specification on an unpartitioned store.
 
 use crate::PARTITIONS;
 
-/// The value of each partition's one key.
+/// The value of each partition's single key.
 pub(super) type Values = [u8; PARTITIONS];
 /// The new value of each key that changes.
 pub(super) type Changes = [Option<u8>; PARTITIONS];
 
-/// Enough for one transfer, and not for two.
+/// The initial values, which cover one transfer but not two.
 pub(super) const AT_FIRST: Values = [4; PARTITIONS];
 
-/// What a client asks for. The answer has the values of all its keys. The first partition is the first home.
+/// A client operation. Its response contains the values of all its keys. The first partition is the initial primary.
 #[derive(Clone, Copy)]
 pub(super) enum Operation {
     /// Moves 3 from the first key to the second. Changes nothing if the first has less.
     Transfer(usize, usize),
     /// The first key becomes the sum of both. The second is only read.
     Sum(usize, usize),
-    /// Each of three keys gets the value of the next, and 1 more.
+    /// Sets each of three keys to the value of the next key plus 1.
     Rotate,
-    /// Empties the whole of partitions 0 and 1.
+    /// Clears partitions 0 and 1.
     Clear,
-    /// Reads the whole of partitions 0 and 1.
+    /// Reads all of partitions 0 and 1.
     Export,
-    /// Reads two keys under holds.
+    /// Reads two keys under prepared locks.
     ReadByHolds(usize, usize),
-    /// Reads two keys, then checks their versions. After one failure it reads by holds.
+    /// Reads two keys optimistically and validates their versions. Falls back to locking after one failure.
     ReadTwice(usize, usize),
-    /// A plain write.
+    /// A single-partition write.
     Add(usize),
-    /// A plain read.
+    /// A single-partition read.
     Get(usize),
 }
 
@@ -47,7 +47,8 @@ impl Operation {
         all.into_iter().take(count)
     }
 
-    /// Home treats its own part of such an operation as any other partition does: by a hold and a release.
+    /// Returns whether the operation locks entire partitions. The primary then prepares and releases its own part like
+    /// any other participant.
     pub(super) fn is_whole(self) -> bool {
         matches!(self, Operation::Clear | Operation::Export)
     }

@@ -1,5 +1,4 @@
-//! Visits every state of a case, breadth first, so that the trace of a violation is a shortest one.
-//! It knows neither the protocol nor the promises.
+//! Explores every state of a case breadth first, so that a violation is reported with a shortest trace.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -7,11 +6,12 @@ use super::case::Case;
 use super::fingerprint::fingerprint;
 use super::state::State;
 use super::steps::next;
-use super::verdict::judge;
-use crate::graph::has_circle;
+use super::verdict::check_final_state;
+use crate::graph::has_cycle;
 use crate::violation::{Flaw, Violation};
 
-/// The steps to state `at`, and its values and answers. `origins` has for each state the one before, and which step led on.
+/// Formats the steps that lead to state `at`, and its values and responses. `origins` holds each state's predecessor
+/// and the index of the step taken from it.
 fn retrace(case: &Case, origins: &[(usize, usize)], mut at: usize) -> String {
     let mut choices = vec![];
     while at != 0 {
@@ -22,12 +22,12 @@ fn retrace(case: &Case, origins: &[(usize, usize)], mut at: usize) -> String {
     let (mut state, mut trace) = (State::at_first(case), String::new());
     for choice in choices.into_iter().rev() {
         let taken = next(case, &state).swap_remove(choice);
-        let loss = if taken.loses_answer { ", and the network loses the answer" } else { "" };
+        let loss = if taken.loses_answer { ", and the network loses the response" } else { "" };
         trace += &format!("{}{loss}\n", taken.step);
         state = taken.state;
     }
     let answers: Vec<_> = state.coordinators[..case.operations.len()].iter().map(|own| (own.phase, own.read)).collect();
-    format!("{trace}values {:?}, answers {answers:?}", state.partitions.map(|one| one.value))
+    format!("{trace}values {:?}, responses {answers:?}", state.partitions.map(|one| one.value))
 }
 
 pub(crate) fn explore(case: &Case) -> Result<(), Violation> {
@@ -51,20 +51,20 @@ pub(crate) fn explore(case: &Case) -> Result<(), Violation> {
             }
         }
         if targets.is_empty()
-            && let Some(flaw) = judge(case, &state)
+            && let Some(flaw) = check_final_state(case, &state)
         {
             return Err(Violation { flaw, evidence: retrace(case, &origins, from) });
         }
         owed.push(targets);
     }
-    // A fault is spent for good, so only owed steps can form a circle.
-    if has_circle(&owed) {
-        return Err(Violation { flaw: Flaw::Endless, evidence: "owed steps form a circle".into() });
+    // Each fault can occur only once, so only fault-free steps can form a cycle.
+    if has_cycle(&owed) {
+        return Err(Violation { flaw: Flaw::Endless, evidence: "fault-free steps form a cycle".into() });
     }
     if case.meets_two_holds && !has_met_two_holds {
         return Err(Violation {
             flaw: Flaw::CaseMissesItsPoint,
-            evidence: "no leader finds two holds on one key".into(),
+            evidence: "no leader finds two prepared locks on one key".into(),
         });
     }
     Ok(())

@@ -1,9 +1,9 @@
-//! The whole world at one moment: partitions, coordinators, the network, and the faults that are left. It takes no steps.
+//! The model's global state: partitions, coordinators, the network and the remaining faults.
 
 use super::case::{Case, FAULT_KINDS, Fault};
-use super::ledger::{Ledger, Record};
-use super::message::{Answer, Message, Name};
+use super::message::{AttemptId, Message, Response};
 use super::operation::{AT_FIRST, Values};
+use super::participant_state::{ParticipantState, Record};
 use super::sorted::{insert, take};
 use crate::PARTITIONS;
 
@@ -11,19 +11,19 @@ pub(super) const CLIENTS_MAX: usize = 3;
 
 #[derive(Clone, Default, Hash)]
 pub(super) struct Partition {
-    /// Of the one key.
+    /// The value of the partition's only key.
     pub(super) value: u8,
-    /// Counts writes, for the second reading.
+    /// The number of writes, used to validate optimistic reads.
     pub(super) version: u8,
-    /// Counts changes of the leader.
-    pub(super) reign: u8,
-    /// The log, which outlasts a leader.
+    /// The number of leader changes.
+    pub(super) leadership: u8,
+    /// The log, which survives leader changes.
     pub(super) records: Vec<Record>,
-    /// Ends with the reign.
-    pub(super) ledger: Ledger,
+    /// The leader's in-memory state, which is lost on a leader change.
+    pub(super) ledger: ParticipantState,
 }
 
-/// How far a coordinator is. The last three are answers to the client.
+/// A coordinator's phase. The last three variants are final responses to the client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) enum Phase {
     #[default]
@@ -40,43 +40,40 @@ pub(super) enum Phase {
 
 #[derive(Clone, Copy, Default, Hash)]
 pub(super) struct Coordinator {
-    /// Says which answers the coordinator waits for.
     pub(super) phase: Phase,
-    /// Counts from 0, and tells late answers from awaited ones.
+    /// The zero-based attempt number, used to ignore late responses to earlier attempts.
     pub(super) attempt: u8,
-    /// Known once home has answered. The coordinator renews the lease of this name.
-    pub(super) name: Option<Name>,
-    /// A bit for each partition that has yet to answer.
+    /// The attempt's ID, known once the primary partition has responded. The coordinator renews the lease of this ID.
+    pub(super) name: Option<AttemptId>,
+    /// One bit for each partition that has not responded yet.
     pub(super) missing: u8,
-    /// In the end the answer to the client.
+    /// The values read so far, which become the response to the client.
     pub(super) read: Values,
-    /// What the first reading has seen.
+    /// The versions returned by the first phase of an optimistic read.
     pub(super) versions: Values,
 }
 
 #[derive(Clone, Default, Hash)]
 pub(super) struct State {
-    /// Each with its present leader.
     pub(super) partitions: [Partition; PARTITIONS],
-    /// Earlier leaders with the number of their partition, each as it was at the end of its reign.
+    /// Former leaders, each with its partition number and its state when it was deposed.
     pub(super) deposed: Vec<(u8, Partition)>,
-    /// One for each operation.
     pub(super) coordinators: [Coordinator; CLIENTS_MAX],
-    /// Messages on their way, each with the partition that it goes to.
+    /// In-flight messages, each with its destination partition.
     pub(super) network: Vec<(u8, Message)>,
-    /// The answers of the present step: from which partition, and to which message. Empty between steps.
-    pub(super) answers: Vec<(u8, Message, Answer)>,
-    /// How many names each operation has got.
+    /// The responses produced by the current step, each with its partition and request. Empty between steps.
+    pub(super) answers: Vec<(u8, Message, Response)>,
+    /// The number of attempt IDs issued to each operation.
     pub(super) names: [u8; CLIENTS_MAX],
-    /// How many faults of each kind may still happen.
+    /// The remaining number of faults of each kind.
     pub(super) faults: [u8; FAULT_KINDS],
-    /// How many faults may still happen in all.
+    /// The remaining number of faults in total.
     pub(super) faults_max: u8,
-    /// For the verdict: each operation has a bit for every one that was answered before it began.
+    /// The real-time order: for each operation, a bit set of the operations that completed before it started.
     pub(super) after: [u8; CLIENTS_MAX],
-    /// For the verdict: how often each operation was to change each key.
+    /// The number of decided changes to each key, per operation.
     pub(super) meant: [Values; CLIENTS_MAX],
-    /// For the verdict: how often each operation has changed each key.
+    /// The number of applied changes to each key, per operation.
     pub(super) made: [Values; CLIENTS_MAX],
 }
 
@@ -108,7 +105,7 @@ impl State {
         self.faults = self.faults.map(|left| left.min(self.faults_max));
     }
 
-    /// Forgets what no later step can see, so that equal states meet.
+    /// Discards data that no later step can observe, so that equivalent states compare equal.
     pub(super) fn tidy(&mut self) {
         if !self.may(Fault::Deposed) {
             self.deposed.clear();

@@ -1,30 +1,26 @@
-//! Lists every step that can follow a state, faults included. It does not judge where the steps lead.
+//! Enumerates every step that can follow a state, including faults.
 
 use super::case::{Bug, Case, Fault};
-use super::message::{Answer, Message};
+use super::message::{Message, Response};
 use super::operation::Operation;
 use super::sorted::take;
 use super::state::{Phase, State};
 use super::trace::Step;
 
 pub(super) struct Next {
-    /// For the trace.
     pub(super) step: Step,
-    /// The step needs no fault, so a run cannot end before it.
+    /// Whether the step needs no fault. A run cannot end while such a step is enabled.
     pub(super) is_owed: bool,
-    /// The network loses the answer that the step gives.
+    /// Whether the network loses the step's response.
     pub(super) loses_answer: bool,
-    /// Where the step leads.
     pub(super) state: State,
 }
 
 /// Collects the steps that can follow one state.
 struct Steps<'from> {
-    /// The operations and the planted mistake.
     case: &'from Case,
-    /// Each step changes a copy of this.
     from: &'from State,
-    /// The steps so far. A trace relies on their order being always the same.
+    /// The steps collected so far. Traces rely on their order being deterministic.
     all: Vec<Next>,
 }
 
@@ -44,13 +40,13 @@ impl Steps<'_> {
         }
     }
 
-    /// The answer of a step arrives, or is lost.
+    /// Adds a step whose response is delivered, and a variant in which the response is lost.
     fn add(&mut self, step: Step, is_owed: bool, mut state: State) {
         if let Some((partition, message, answer)) = state.answers.pop() {
             if state.may(Fault::Loss) {
                 let mut state = state.clone();
                 state.spend(Fault::Loss);
-                state.hear(self.case, partition as usize, message, Answer::Unknown);
+                state.hear(self.case, partition as usize, message, Response::Unknown);
                 state.tidy();
                 self.all.push(Next { step, is_owed: false, loses_answer: true, state });
             }
@@ -71,7 +67,7 @@ impl Steps<'_> {
                 Phase::Unasked if !must_wait => self.owed(Step::ClientAsks(client), |state| state.start(case, client)),
                 Phase::Beginning | Phase::Holding | Phase::Deciding => {
                     self.fault(Fault::Death, Step::CoordinatorDies(client), |state| state.end(client, Phase::Unknown));
-                    // What the coordinator has not sent yet dies with it.
+                    // A crashing coordinator may not have sent all its messages yet.
                     for (at, (_, message)) in
                         now.network.iter().enumerate().filter(|(_, (to, sent))| now.is_awaited(*to as usize, *sent))
                     {
@@ -104,11 +100,11 @@ impl Steps<'_> {
             }
             self.fault(Fault::Loss, Step::NetworkLoses(partition, message), |state| {
                 state.network.remove(at);
-                state.hear(case, partition, message, Answer::Unknown);
+                state.hear(case, partition, message, Response::Unknown);
             });
             if now.is_awaited(partition, message) {
                 self.fault(Fault::Loss, Step::CoordinatorStopsWaiting(partition, message), |state| {
-                    state.hear(case, partition, message, Answer::Unknown)
+                    state.hear(case, partition, message, Response::Unknown)
                 });
             }
             for which in (0..now.deposed.len()).filter(|which| now.deposed[*which].0 == to) {
@@ -147,16 +143,16 @@ impl Steps<'_> {
                 self.owed(Step::LeaderSends(to, release), |state| state.send(to, release));
             }
         }
-        // Each logged hold asks its home.
+        // Each logged lock queries its primary partition for the transaction's status.
         for name in ledger.locks.iter().filter(|lock| lock.is_logged).map(|lock| lock.name) {
             let drop = Message::Drop(name);
             if now.network.contains(&(partition as u8, drop)) || case.bug == Bug::NobodyAsks {
                 continue;
             }
-            if !now.partitions[name.home as usize].ledger.needs(name, partition, case) {
+            if !now.partitions[name.primary as usize].ledger.needs(name, partition, case) {
                 self.owed(Step::HomeSaysDrop(partition, name), |state| state.send(partition, drop));
             }
-            let mut deposed_homes = now.deposed.iter().filter(|(of, _)| *of == name.home);
+            let mut deposed_homes = now.deposed.iter().filter(|(of, _)| *of == name.primary);
             if case.bug == Bug::DeposedSaysDrop
                 && deposed_homes.any(|(_, old)| !old.ledger.needs(name, partition, case))
             {

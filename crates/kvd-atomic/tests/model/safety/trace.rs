@@ -1,11 +1,12 @@
-//! The names of steps, and how a failed test tells them to its reader.
+//! The steps of a counterexample trace, and how they are printed.
 
 use std::fmt::{self, Display, Formatter};
 
-use super::ledger::Record;
-use super::message::{Message, Name};
+use super::message::{AttemptId, Message};
+use super::participant_state::Record;
 
-/// A line of a trace. The numbers are partitions, or operations for a client and a coordinator.
+/// One line of a trace. The numbers are partition indexes, except for clients and coordinators, where they are
+/// operation indexes.
 #[derive(Clone, Copy)]
 pub(super) enum Step {
     ClientAsks(usize),
@@ -18,8 +19,8 @@ pub(super) enum Step {
     StoreRefuses(usize, Message),
     LeaderErases(usize, Record),
     LeaderSends(usize, Message),
-    LeaseEnds(Name),
-    HomeSaysDrop(usize, Name),
+    LeaseEnds(AttemptId),
+    HomeSaysDrop(usize, AttemptId),
     LeaderChanges { partition: usize, surviving: u8 },
     DeposedTakes(usize, Message),
     DeposedSends(usize, Message),
@@ -28,24 +29,24 @@ pub(super) enum Step {
 impl Display for Step {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
         match self {
-            Step::ClientAsks(client) => write!(out, "client {client} asks"),
-            Step::CoordinatorDies(client) => write!(out, "coordinator {client} dies"),
+            Step::ClientAsks(client) => write!(out, "client {client} sends its request"),
+            Step::CoordinatorDies(client) => write!(out, "coordinator {client} crashes"),
             Step::CoordinatorStopsWaiting(at, message) => {
                 write!(out, "the coordinator gives up on {message:?} to {at}")
             }
-            Step::LeaderTakes(at, message) => write!(out, "leader {at} takes {message:?}"),
-            Step::LeaderTakesCopy(at, message) => write!(out, "leader {at} takes a copy of {message:?}"),
+            Step::LeaderTakes(at, message) => write!(out, "leader {at} receives {message:?}"),
+            Step::LeaderTakesCopy(at, message) => write!(out, "leader {at} receives a duplicate of {message:?}"),
             Step::NetworkLoses(to, message) => write!(out, "the network loses {message:?} to {to}"),
             Step::StoreCommits(at, message) => write!(out, "store {at} commits {message:?}"),
-            Step::StoreRefuses(at, message) => write!(out, "store {at} refuses {message:?}"),
+            Step::StoreRefuses(at, message) => write!(out, "store {at} rejects {message:?}"),
             Step::LeaderErases(at, record) => write!(out, "leader {at} erases {record:?}"),
-            Step::LeaderSends(to, message) => write!(out, "home sends {message:?} to {to}"),
-            Step::LeaseEnds(name) => write!(out, "the lease of {name:?} ends"),
-            Step::HomeSaysDrop(to, name) => write!(out, "home tells leader {to} to drop {name:?}"),
+            Step::LeaderSends(to, message) => write!(out, "the primary sends {message:?} to {to}"),
+            Step::LeaseEnds(name) => write!(out, "the lease of {name:?} expires"),
+            Step::HomeSaysDrop(to, name) => write!(out, "the primary asks leader {to} to drop {name:?}"),
             Step::LeaderChanges { partition, surviving } => {
                 write!(out, "partition {partition} gets a new leader, which finds the commits {surviving:#b}")
             }
-            Step::DeposedTakes(at, message) => write!(out, "a deposed leader of {at} takes {message:?}"),
+            Step::DeposedTakes(at, message) => write!(out, "a deposed leader of {at} receives {message:?}"),
             Step::DeposedSends(to, message) => write!(out, "a deposed leader sends {message:?} to {to}"),
         }
     }

@@ -1,5 +1,5 @@
-//! Judges the end of a run: nothing is left over, every write is atomic, and the answers are strictly serialisable.
-//! It does not know the steps that led there.
+//! Checks the final state of a run: no locks or records remain, every write is atomic, and the responses are strictly
+//! serialisable.
 
 use super::case::Case;
 use super::operation::{AT_FIRST, Values};
@@ -7,7 +7,8 @@ use super::state::{Coordinator, Phase, State};
 use crate::PARTITIONS;
 use crate::violation::Flaw;
 
-/// Is there an order of the operations not yet `placed`, true to real time, that explains each answer and the last values?
+/// Returns whether the operations not yet `placed` have an order that respects real time and explains all responses and
+/// the final values.
 fn has_order(case: &Case, end: &State, placed: u8, values: Values) -> bool {
     let mut left = (0..case.operations.len()).filter(|client| placed & 1 << client == 0).peekable();
     if left.peek().is_none() {
@@ -33,8 +34,8 @@ fn has_order(case: &Case, end: &State, placed: u8, values: Values) -> bool {
     })
 }
 
-/// What is wrong with a state in which no step is owed.
-pub(super) fn judge(case: &Case, end: &State) -> Option<Flaw> {
+/// Returns the violation in a terminal state, if there is one.
+pub(super) fn check_final_state(case: &Case, end: &State) -> Option<Flaw> {
     let has_ended = |own: &Coordinator| matches!(own.phase, Phase::Done | Phase::Busy | Phase::Unknown);
     if end
         .partitions

@@ -1,8 +1,8 @@
-//! What one search is given: the requests that clients repeat, and perhaps a planted mistake.
+//! The input of a liveness search: the requests that clients repeat, and an optional injected bug.
 
 use crate::PARTITIONS;
 
-/// The mistakes of `src/planted.rs` that concern waiting. That file explains them.
+/// The lock-queue bugs documented in `src/failpoints.rs`.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Bug {
     None,
@@ -13,24 +13,22 @@ pub(super) enum Bug {
 
 #[derive(Clone, Copy)]
 pub(super) struct Request {
-    /// For each partition, a bit for each key.
+    /// The requested keys, as one bit set per partition.
     pub(super) keys: [u8; PARTITIONS],
-    /// Where the first attempt begins.
+    /// The primary partition of the first attempt.
     pub(super) home: usize,
 }
 
 impl Request {
-    /// A request for one partition needs no holds.
+    /// Returns whether the request involves a single partition and so needs no prepared locks.
     pub(super) fn is_plain(&self) -> bool {
         self.keys.iter().filter(|keys| **keys != 0).count() == 1
     }
 }
 
 pub(crate) struct Case {
-    /// Shown when a test fails.
     pub(crate) name: &'static str,
-    /// The planted mistake.
     pub(super) bug: Bug,
-    /// One for each client.
+    /// One request per client.
     pub(super) requests: Vec<Request>,
 }

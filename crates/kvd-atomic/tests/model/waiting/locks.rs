@@ -1,14 +1,13 @@
-//! The locks of one partition: who waits, who gets the keys, and who is refused. The methods follow those of `src/locks.rs`.
+//! A model of one partition's lock table, which queues, grants or rejects requests. The methods mirror those in
+//! `src/locks.rs`.
 
 use super::case::{Bug, Case};
 use super::state::{Stage, State};
 
 pub(super) struct Locks<'case> {
-    /// The keys of each request, and the planted mistake.
     pub(super) case: &'case Case,
-    /// The methods name an attempt by its place in here.
+    /// The state of all attempts. The methods identify an attempt by its index in this array.
     pub(super) state: &'case mut State,
-    /// The methods see only the stages of this partition.
     pub(super) partition: usize,
 }
 
@@ -45,7 +44,7 @@ impl Locks<'_> {
         is_ahead && self.overlaps(plain, hold)
     }
 
-    /// A request comes, or goes.
+    /// Sets an attempt's stage in this partition, then grants or rejects waiting requests.
     pub(super) fn set(&mut self, one: usize, stage: Stage) {
         self.state[one].stages[self.partition] = stage;
         loop {
@@ -60,7 +59,7 @@ impl Locks<'_> {
         }
     }
 
-    /// Grants a queued hold if it can. Returns false if the hold must be refused.
+    /// Grants a queued lock if possible. Returns false if the request must be rejected.
     fn advance(&mut self, own: usize) -> bool {
         let ahead = || self.all(&[Stage::Waiting]).filter(|plain| self.plain_blocks(*plain, own));
         if self.holds().any(|hold| self.hold_blocks(hold, own))

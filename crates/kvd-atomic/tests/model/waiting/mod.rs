@@ -1,6 +1,9 @@
-//! The waiting rules of `src/locks.rs`: is there a deadlock, or a fair run without end in which one request never ends?
-//! The search watches each client in turn, while the others come again and again. There are no faults and no time-outs.
-//! A new age is younger than all others: a Lamport clock that lags gives only finitely many older ones.
+//! A liveness model of the lock rules in `src/locks.rs`, which checks for deadlock and for starvation under fair
+//! scheduling.
+//!
+//! The search observes each client in turn while the others repeat their requests. There are no faults or timeouts. A
+//! new timestamp is modelled as younger than all others, because a lagging Lamport clock issues only finitely many
+//! older ones.
 
 mod case;
 pub(crate) mod cases;

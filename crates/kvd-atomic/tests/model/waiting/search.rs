@@ -1,4 +1,4 @@
-//! Visits every state of a case, and looks for a deadlock and for a fair circle in which one request stays under way.
+//! Explores every state of a case, and searches for deadlocks and for fair cycles in which a request never completes.
 
 use std::collections::HashMap;
 
@@ -9,13 +9,12 @@ use crate::PARTITIONS;
 use crate::graph::{connected_parts, reversed};
 use crate::violation::{Flaw, Violation};
 
-/// All states of a case, and the steps between them.
+/// The state graph of a case.
 struct Runs {
-    /// The place of a state is its number.
+    /// All states, indexed by state number.
     states: Vec<State>,
-    /// For each state, where its steps lead.
     successors: Vec<Vec<usize>>,
-    /// Beside each successor, a bit for the attempt and the partition that take the step.
+    /// For each edge in `successors`, a bit that identifies the attempt and partition taking the step.
     actors: Vec<Vec<u32>>,
 }
 
@@ -47,7 +46,8 @@ impl Runs {
         Ok(runs)
     }
 
-    /// A fair run can stay in a sorted `part`, unless some actor can take a step all the time and that step always leads out.
+    /// Returns whether a fair run can stay forever in the sorted component `part`. It cannot if some actor is always
+    /// enabled and all its steps leave the component.
     fn can_stay_in(&self, part: &[usize]) -> bool {
         let (mut always_able, mut staying) = (u32::MAX, 0);
         for &at in part {
@@ -74,8 +74,7 @@ pub(crate) fn explore(case: &Case) -> Result<(), Violation> {
             part.sort_unstable();
             if runs.can_stay_in(&part) {
                 let example = describe(case, &runs.states[part[0]]);
-                let evidence =
-                    format!("request {watched} never gets its turn in {} states, such as {example}", part.len());
+                let evidence = format!("request {watched} starves in {} states, such as {example}", part.len());
                 return Err(Violation { flaw: Flaw::Starvation, evidence });
             }
         }

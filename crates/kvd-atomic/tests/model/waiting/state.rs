@@ -1,4 +1,4 @@
-//! Where each attempt stands in each partition. It knows no rule of waiting.
+//! The state of the liveness model: the stage of each attempt in each partition.
 
 use crate::PARTITIONS;
 
@@ -8,35 +8,35 @@ const CLIENTS_MAX: usize = 4;
 pub(super) enum Stage {
     #[default]
     None,
-    /// A hold is on its way.
+    /// A prepare request is in flight.
     Sent,
-    /// A hold waits for its keys.
+    /// A prepare request is waiting for its keys.
     Queued,
-    /// The refusal of a hold is on its way.
+    /// The rejection of a prepare request is in flight.
     Refused,
-    /// A hold has its keys.
+    /// The prepared lock is granted.
     Held,
-    /// The last commit of a hold is under way.
+    /// The final commit under the lock is in flight.
     Ending,
-    /// A plain request waits for its keys.
+    /// A single-partition request is waiting for its keys.
     Waiting,
-    /// A plain request has its keys.
+    /// A single-partition request has latched its keys.
     Running,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(super) struct Attempt {
-    /// A rank, so that the states are finite: 1 is the oldest, and 0 is no age.
+    /// The timestamp as a rank, which keeps the state space finite: 1 is the oldest, and 0 means none.
     pub(super) age: u8,
-    /// The partition of the first hold.
+    /// The primary partition, which is locked first.
     pub(super) home: u8,
-    /// Home has committed, so the other partitions may release.
+    /// Whether the primary partition has committed, which allows the other partitions to release their locks.
     pub(super) is_decided: bool,
-    /// The write was refused before.
+    /// Whether an earlier attempt of this write was rejected.
     pub(super) is_retry: bool,
-    /// By partition.
     pub(super) stages: [Stage; PARTITIONS],
 }
 
-/// Client `n` has its attempt at `2n + 1`, and at `2n` the one before, whose holds are still to be dropped.
+/// All attempts. Client `n` has its current attempt at index `2n + 1`, and at `2n` its previous attempt, whose locks
+/// still have to be dropped.
 pub(super) type State = [Attempt; 2 * CLIENTS_MAX];

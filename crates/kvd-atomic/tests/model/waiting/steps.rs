@@ -1,11 +1,11 @@
-//! The steps of a request: it begins, holds, is refused and begins again, and ends. The locks decide whose turn it is.
+//! The steps of a request: starting, acquiring locks, retrying after a rejection, and completing.
 
 use super::case::{Bug, Case};
 use super::locks::Locks;
 use super::state::{Attempt, Stage, State};
 use crate::PARTITIONS;
 
-/// Above every rank, and still a bit of a `u32`.
+/// A value above every rank that is still a valid bit index of a `u32`.
 const YOUNGEST: u8 = 31;
 
 fn begin(age: u8, home: usize) -> Attempt {
@@ -14,7 +14,7 @@ fn begin(age: u8, home: usize) -> Attempt {
     attempt
 }
 
-/// The one step that attempt `one` can take in partition `partition`, if any.
+/// Returns the state after attempt `one` takes its next step in `partition`, or `None` if it has no enabled step.
 pub(super) fn step(case: &Case, mut state: State, one: usize, partition: usize) -> Option<State> {
     let (request, own, is_given_up) = (case.requests[one / 2], state[one], one.is_multiple_of(2));
     let parts = || (0..PARTITIONS).filter(|part| request.keys[*part] != 0);
@@ -29,9 +29,10 @@ pub(super) fn step(case: &Case, mut state: State, one: usize, partition: usize) 
         Stage::None => state[one] = begin(YOUNGEST, partition),
         Stage::Sent => locks.set(one, Stage::Queued),
         Stage::Running => locks.set(one, Stage::None),
-        // A drop comes. A hold that came after its drop stays in the queue, and asks only when it has its keys.
+        // The abort arrives. A prepare that arrived after its abort stays queued, and queries the status only once it
+        // is granted.
         Stage::Held | Stage::Refused if is_given_up => locks.set(one, Stage::None),
-        // To keep the model finite, the drops of an attempt arrive at the latest when the next one is given up.
+        // To keep the model finite, an attempt's aborts arrive no later than when the next attempt is abandoned.
         Stage::Refused => {
             parts().for_each(|partition| Locks { case, state: &mut state, partition }.set(one - 1, Stage::None));
             state[one - 1] = state[one];
@@ -40,7 +41,7 @@ pub(super) fn step(case: &Case, mut state: State, one: usize, partition: usize) 
             let age = if case.bug == Bug::NewAge { YOUNGEST } else { own.age };
             state[one] = Attempt { is_retry: true, ..begin(age, meeting.unwrap_or(partition)) };
         }
-        // A release begins. As in locks.rs, no queued hold is looked at again for that.
+        // A release starts. As in locks.rs, this does not re-evaluate queued requests.
         Stage::Held if own.is_decided => state[one].stages[partition] = Stage::Ending,
         Stage::Held if is_home && parts().any(|part| own.stages[part] == Stage::None) => {
             parts().filter(|part| *part != partition).for_each(|part| state[one].stages[part] = Stage::Sent);
@@ -57,7 +58,7 @@ pub(super) fn step(case: &Case, mut state: State, one: usize, partition: usize) 
     for attempt in state.iter_mut().filter(|attempt| attempt.stages == [Stage::None; PARTITIONS]) {
         *attempt = Attempt::default();
     }
-    // Ages become ranks again, so that equal states meet.
+    // Normalise timestamps to ranks, so that equivalent states compare equal.
     let ages = state.iter().fold(1u32, |ages, attempt| ages | 1 << attempt.age);
     state.iter_mut().for_each(|attempt| attempt.age = (ages & ((1 << attempt.age) - 1)).count_ones() as u8);
     Some(state)

@@ -1,25 +1,25 @@
-//! What a life asks of the past, and brings back from it, and that the answers are the chronicle's. Knows nothing of how a life
-//! ends.
+//! The history reads and rollbacks of the crash-test workload, checked against the chronicle.
 
 use kvd_engine::{Engine, Worker};
 use kvd_journal::Policy;
-use kvd_testkit::chronicle::{Chronicle, Depth};
+use kvd_testkit::chronicle::{Depth, HistoryModel};
 use kvd_testkit::crash::Ended;
 use kvd_types::*;
 use rand::RngExt;
 
-use super::{KEYS, Life, broken, key};
+use super::{KEYS, StoreRun, broken, key};
 
-/// All deletions are remembered: which are forgotten depends on when snapshots were made.
+/// Returns history limits that retain all deletions. Otherwise the retained deletions would depend on when snapshots
+/// were taken.
 pub(super) fn depth(older: usize) -> Depth {
     Depth { older, deletions: usize::MAX - 1 }
 }
 
-/// Whether all keys have the past that the chronicle tells, for a reader of the commits up to `newest`.
+/// Checks that every key's history matches the chronicle, for a reader at revision `newest`.
 pub(super) fn compare_past(
     engine: &Engine,
     worker: &mut Worker,
-    chronicle: &Chronicle,
+    chronicle: &HistoryModel,
     depth: Depth,
     newest: Revision,
 ) -> Result<(), String> {
@@ -47,8 +47,8 @@ pub(super) fn compare_past(
     Ok(())
 }
 
-impl Life<'_> {
-    /// A read of the past, of all keys, leaves at once.
+impl StoreRun<'_> {
+    /// Checks the history of all keys. The responses are sent immediately.
     pub(super) fn read_past(&mut self) -> Result<(), Ended> {
         let visible = self.engine.revision();
         if self.history > 0 {
@@ -61,13 +61,14 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// What a key had at a revision, which is judged by the newest commits.
+    /// Rolls a key back to a recent revision. The rollback is evaluated against the latest commits, even if they are
+    /// not visible yet.
     pub(super) fn rollback(&mut self) -> Result<(), Ended> {
         let (key, last) = (self.key(), self.model.last());
         let to = Revision(last.0.saturating_sub(self.random.random_range(0..10)));
         let rollback = Command::Rollback(Rollback { key: key.clone(), to, condition: Condition::Always });
         let old = self.chronicle.at(&key, to, depth(self.history), last);
-        let told = self.model.told(&rollback);
+        let told = self.model.revealed_revision(&rollback);
         match (self.engine.execute(&mut self.worker, &rollback), old) {
             (Ok(Reply::RolledBack { revision }), Ok(Some(Entry { value, content_type, .. }))) => {
                 self.committed(revision, vec![Effect::Put { key, value, content_type, expires_at_ms: None }])
@@ -81,7 +82,10 @@ impl Life<'_> {
                 Ok(())
             }
             (Err(error @ Error::DiskFull { .. }), _) | (Err(error), Ok(Some(_))) => self.refused(&error),
-            (found, expected) => broken(format!("{rollback:?} is answered by {found:?} where it was {expected:?}")),
+            (found, expected) => broken(format!(
+                "{rollback:?} returned {found:?}, but the old version was \
+                 {expected:?}"
+            )),
         }
     }
 }

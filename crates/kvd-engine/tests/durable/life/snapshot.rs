@@ -1,16 +1,16 @@
-//! A snapshot in the middle of a life. Knows nothing of what a start makes of it.
+//! The snapshot step of the crash-test workload.
 
 use kvd_journal::Error as JournalError;
 use kvd_testkit::crash::Ended;
 use rand::RngExt;
 
-use super::Life;
+use super::StoreRun;
 
-impl Life<'_> {
-    /// A fuzzy one: writes go on while it walks.
+impl StoreRun<'_> {
+    /// Takes a fuzzy snapshot: writes continue while it scans the index.
     pub(super) fn snapshot(&mut self) -> Result<(), Ended> {
         let mut run = match self.engine.begin_snapshot(&mut self.worker) {
-            Ok(run) => run.expect("one at a time"),
+            Ok(run) => run.expect("no other snapshot is in progress"),
             Err(JournalError::DiskFull { .. }) => return self.renumbered(),
             Err(error) => return self.unless_dead::<()>(Err(error)),
         };
@@ -38,7 +38,7 @@ impl Life<'_> {
         }
     }
 
-    /// Where the disk is full a snapshot may begin by a commit that changes nothing.
+    /// Records the empty commit with which a snapshot may start when the disk is full.
     fn renumbered(&mut self) -> Result<(), Ended> {
         let last = self.engine.stats().revision;
         let has_committed = last != self.model.last() && self.engine.durability().expect("it has a journal").is_full;

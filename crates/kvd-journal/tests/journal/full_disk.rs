@@ -1,5 +1,5 @@
-//! Starts on a disk that is full, and what a disk does not take although it had promised room: what is there can be read, nothing
-//! acknowledged is lost, and the journal goes on by itself when there is space.
+//! Tests starting on a full disk, and writes that fail for lack of space despite preallocation. Existing data stays
+//! readable, no acknowledged write is lost, and the journal resumes once space is available.
 
 use std::io::ErrorKind;
 
@@ -11,7 +11,7 @@ use rustix::io::Errno;
 
 use crate::support::{self, Store, delete, options, put};
 
-/// A process that is killed on a disk without a free byte. The last of its commits is not synced.
+/// Simulates a process that is killed on a completely full disk, with its last commit not synced.
 fn killed_on_full_disk(segment_bytes: u64) -> (SimDisk, State) {
     let disk = SimDisk::new();
     let options = kvd_journal::Options { segment_bytes, ..options(Policy::Interval(1000)) };
@@ -35,10 +35,10 @@ fn is_there_after_power_cuts(disk: &SimDisk, state: &State) -> bool {
 }
 
 #[test]
-fn a_start_on_a_full_disk_takes_the_unused_end_of_the_last_segment() {
+fn start_on_a_full_disk_reuses_the_unused_end_of_the_last_segment() {
     let (disk, state) = killed_on_full_disk(1 << 20);
     let options = kvd_journal::Options { segment_bytes: 1 << 20, ..options(Policy::Always) };
-    // More than once, although somebody else takes what a start leaves.
+    // Restart repeatedly, while another process uses up any space that a start frees.
     for _ in 0..10 {
         let store = Store::open(&disk, options).unwrap();
         assert!(store.writer.has_begun() && store.replica.state == state);
@@ -59,23 +59,27 @@ fn a_start_on_a_full_disk_takes_the_unused_end_of_the_last_segment() {
     assert!(is_there_after_power_cuts(&disk, &store.replica.state));
 }
 
-/// Somebody else takes every byte that is free for a moment.
+/// Opens the store on a disk where another process immediately uses any freed space.
 fn open_without_any_room(disk: &SimDisk) -> Store {
     disk.set_capacity(0);
     Store::open(disk, options(Policy::Always)).unwrap()
 }
 
 #[test]
-fn a_start_without_any_room_shows_what_is_there_and_begins_when_there_is_some() {
+fn start_without_space_serves_existing_data_and_resumes_when_space_is_freed() {
     let (disk, state) = killed_on_full_disk(4 << 10);
     for _ in 0..3 {
         let mut store = open_without_any_room(&disk);
         assert!(!store.writer.has_begun() && store.writer.room().is_full());
-        assert!(store.replica.state == state && is_there_after_power_cuts(&disk, &state), "readers were shown that");
+        assert!(
+            store.replica.state == state && is_there_after_power_cuts(&disk, &state),
+            "data that readers have \
+             seen must be durable"
+        );
         assert!(matches!(store.reserve(&[delete("key0")]).unwrap().map(drop), Err(ReserveError::DiskFull { .. })));
         let error = store.writer.ensure_space(|| 0).unwrap_err();
         assert!(matches!(error, Error::DiskFull { .. }), "{error}");
-        // The disk does not know the revision to go on after, so nothing may end there.
+        // The journal has not recorded the new revision yet, so no mark may be written for it.
         assert!(store.writer.durable() < store.writer.last() && !store.writer.mark(1).unwrap());
         store.writer.close(1).unwrap();
     }
@@ -89,7 +93,7 @@ fn a_start_without_any_room_shows_what_is_there_and_begins_when_there_is_some() 
 }
 
 #[test]
-fn what_is_shown_without_being_on_disk_is_found() {
+fn detects_recovered_data_that_is_not_durable() {
     inject(Some(Fault::TailNotSettled));
     let (disk, state) = killed_on_full_disk(4 << 10);
     let _store = open_without_any_room(&disk);
@@ -97,14 +101,14 @@ fn what_is_shown_without_being_on_disk_is_found() {
 }
 
 #[test]
-fn a_new_store_is_not_begun_without_room() {
+fn new_store_is_not_created_on_a_full_disk() {
     let disk = SimDisk::new();
     disk.set_capacity(0);
     assert!(matches!(Store::open(&disk, options(Policy::Always)), Err(Error::DiskFull { .. })));
     assert_eq!(disk.names(), [""; 0]);
 }
 
-/// A store whose segment is nearly used up.
+/// Opens a store and nearly fills its segment.
 fn nearly_used_up(disk: &SimDisk) -> Store {
     let mut store = Store::open(disk, options(Policy::Always)).unwrap();
     while store.writer.room().free_bytes() > 1000 {
@@ -114,7 +118,7 @@ fn nearly_used_up(disk: &SimDisk) -> Store {
 }
 
 #[test]
-fn a_shortage_of_files_or_memory_passes() {
+fn running_out_of_files_or_memory_is_transient() {
     for error in [Errno::MFILE, Errno::NFILE, Errno::NOMEM] {
         for call in [Call::Create, Call::Allocate, Call::Open, Call::Rename, Call::Write] {
             let disk = SimDisk::new();
@@ -134,14 +138,14 @@ fn a_shortage_of_files_or_memory_passes() {
 }
 
 #[test]
-fn a_shortage_is_no_missing_file_and_ends_no_purge_for_good() {
+fn resource_shortage_is_not_a_missing_file_and_does_not_disable_purges() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     for number in 0..3 {
         store.commit(&[put("key", vec![number; 3000])]);
         store.snapshot().unwrap();
     }
-    // Once for each of two looks.
+    // The check opens the file twice, so fail both calls.
     disk.fail(Call::Open, 0, Errno::MFILE);
     disk.fail(Call::Open, 1, Errno::MFILE);
     let told = kvd_journal::check_files(&disk).unwrap_err();
@@ -158,9 +162,9 @@ fn a_shortage_is_no_missing_file_and_ends_no_purge_for_good() {
     assert!(is_there_after_power_cuts(&disk, &store.replica.state));
 }
 
-/// As a thin volume does, or a file system that writes each change to another place.
+/// A write to preallocated space can fail on a thin-provisioned volume or a copy-on-write file system.
 #[test]
-fn what_the_disk_has_no_space_for_is_written_when_it_has() {
+fn write_that_fails_for_lack_of_space_is_retried() {
     for kind in [ErrorKind::StorageFull, ErrorKind::QuotaExceeded] {
         let disk = SimDisk::new();
         let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
@@ -169,22 +173,22 @@ fn what_the_disk_has_no_space_for_is_written_when_it_has() {
         let durable = store.replica.state.clone();
         let effects = [put("during", vec![7; 500])];
         let reserved = store.reserve(&effects).unwrap().unwrap();
-        // Taken before anyone knows.
+        // Reserve space for a second commit before the failure is known.
         let late = store.reserve(&[put("late", "1")]).unwrap().unwrap();
-        let batch = store.give(reserved, &effects);
+        let batch = store.assign_revision(reserved, &effects);
         disk.fail(Call::Write, 0, kind);
         assert_eq!(store.writer.append(vec![batch], 0).unwrap().len(), 0);
         store.writer.sync().unwrap();
         assert!(store.writer.durable() < store.last && store.writer.has_unwritten());
-        assert!(is_there_after_power_cuts(&disk, &durable), "half of it is cut");
+        assert!(is_there_after_power_cuts(&disk, &durable), "the partial write must be truncated");
         for effect in [put("refused", "1"), delete("before")] {
             assert!(matches!(store.reserve(&[effect]).unwrap().map(drop), Err(ReserveError::DiskFull { .. })));
         }
         let told = store.writer.ensure_space(|| 0).unwrap_err();
         assert!(matches!(told, Error::Unwritten { .. }) && told.is_transient(), "{told}");
-        assert!(!store.writer.mark(1).unwrap(), "nothing comes in between");
+        assert!(!store.writer.mark(1).unwrap(), "no mark may precede the unwritten commit");
 
-        let late = store.give(late, &[put("late", "1")]);
+        let late = store.assign_revision(late, &[put("late", "1")]);
         disk.fail(Call::Write, 0, kind);
         assert_eq!(store.writer.append(vec![late], 0).unwrap().len(), 0);
         assert_eq!(store.writer.append(Vec::new(), 0).unwrap().len(), 2);
@@ -193,12 +197,16 @@ fn what_the_disk_has_no_space_for_is_written_when_it_has() {
         store.commit(&[put("after", "1")]);
         store.writer.close(2).unwrap();
         let (replayed, replica) = support::recover(&disk, options(Policy::Always)).unwrap();
-        assert!(replayed.report().clean && replica.state == store.replica.state, "nothing is left of what was torn");
+        assert!(
+            replayed.report().clean && replica.state == store.replica.state,
+            "no trace of the torn write may \
+             remain"
+        );
     }
 }
 
 #[test]
-fn a_stop_with_something_unwritten_is_not_in_order() {
+fn shutdown_fails_while_commits_are_unwritten() {
     let disk = SimDisk::new();
     let mut store = Store::open(&disk, options(Policy::Always)).unwrap();
     disk.fail(Call::Write, 0, ErrorKind::StorageFull);

@@ -1,5 +1,6 @@
-//! Room for what shows only under the locks: a result that is longer than was thought gets its room before anything happens, or
-//! is refused. What open transactions remember is counted.
+//! Tests memory reservation for results whose size is known only under the locks. A result that is larger than
+//! estimated must reserve its memory before it takes effect, or be rejected. The buffers of open transactions count
+//! towards the limit.
 
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, Worker};
@@ -27,19 +28,19 @@ fn copy_of(from: &str, to: &str) -> Command<'static> {
     Command::Transfer(Transfer { from: key(from), to: key(to), replace: true, keep: true })
 }
 
-/// Another branch than the one that room is made for at first.
+/// Returns a transaction that takes its else branch, which the initial reservation does not cover.
 fn otherwise(commands: Vec<Command<'static>>) -> Command<'static> {
     let checks = vec![Check { key: key("k"), condition: Condition::Absent }];
     let (otherwise, on_failure) = (Some(commands), OnFailure::Abort);
     Command::Transaction(Transaction { checks, commands: vec![], otherwise, on_failure })
 }
 
-/// A value that is longer by the time it is copied.
+/// Returns a transaction that enlarges a value and then copies it.
 fn grown() -> Command<'static> {
     transaction(vec![Command::Set(Set::new(key("l"), "")), append("l", 30 << 10), copy_of("l", "m")])
 }
 
-/// A store that holds 60 KiB under `k`, and has room for less than that beside.
+/// Returns a store with 60 KiB under `k` and less than 60 KiB free.
 fn nearly_full() -> (Engine, Worker) {
     let engine = Engine::open(Config { memory_bytes_max: 120 << 10, ..Config::default() });
     let mut worker = engine.worker();
@@ -48,7 +49,7 @@ fn nearly_full() -> (Engine, Worker) {
 }
 
 #[test]
-fn a_result_that_does_not_fit_is_refused() {
+fn result_that_does_not_fit_is_rejected() {
     let (engine, mut worker) = nearly_full();
     let before = engine.stats();
     let too_much = [
@@ -65,9 +66,9 @@ fn a_result_that_does_not_fit_is_refused() {
     }
     let after = engine.stats();
     assert_eq!((after.totals.keys, after.totals.value_bytes, after.revision), (1, 60 << 10, before.revision));
-    // The keys of first branches: none of the third, three of the last.
+    // The counter includes only keys in main branches: none for the third command, and three for the last.
     assert_eq!(after.operations.rejected - before.operations.rejected, 1 + 1 + 1 + 1 + 3);
-    // What takes less goes on, and so do deletes.
+    // Smaller writes and deletes still succeed.
     engine.execute(&mut worker, &transaction(vec![append("l", 1)])).unwrap();
     engine.execute(&mut worker, &transaction(vec![Command::Delete(Delete::new(key("k")))])).unwrap();
     while engine.maintain(&mut worker) {}
@@ -75,7 +76,7 @@ fn a_result_that_does_not_fit_is_refused() {
 }
 
 #[test]
-fn what_an_update_remembers_is_counted_and_given_back() {
+fn update_buffers_are_counted_and_released() {
     let (engine, mut worker) = nearly_full();
     let bytes = || engine.stats().totals.transactions_bytes;
     let mut update = engine.update().unwrap();
@@ -85,7 +86,7 @@ fn what_an_update_remembers_is_counted_and_given_back() {
     let refused = update.execute(&engine, &mut worker, &set("m", 60 << 10));
     assert!(matches!(refused, Err(Error::MemoryFull { .. })), "{refused:?}");
     assert_eq!(bytes(), 1 + (30 << 10));
-    // Another client's write meets the limit, too.
+    // The transaction's buffer also limits other clients' writes.
     let refused = engine.execute(&mut worker, &set("other", 40 << 10));
     assert!(matches!(refused, Err(Error::MemoryFull { .. })), "{refused:?}");
     drop(update);
@@ -93,9 +94,9 @@ fn what_an_update_remembers_is_counted_and_given_back() {
     engine.execute(&mut worker, &set("other", 40 << 10)).unwrap();
 }
 
-/// A command that fails half-way takes back what it has written, and nothing else.
+/// A command that fails midway must undo its own writes, and no others.
 #[test]
-fn a_command_that_breaks_a_limit_leaves_an_update_as_it_was() {
+fn command_that_exceeds_a_limit_leaves_the_update_unchanged() {
     let limits = Limits { batch_bytes_max: 100, ..Limits::DEFAULT };
     let engine = Engine::open(Config { limits, ..Config::default() });
     let mut worker = engine.worker();

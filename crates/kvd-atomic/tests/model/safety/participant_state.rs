@@ -1,52 +1,53 @@
-//! What a leader remembers, and what the next leader finds of it in the log. It knows no other partition's state.
+//! A leader's in-memory transaction state, and the log records from which the next leader rebuilds it.
 
 use super::case::{Bug, Case};
-use super::message::{Message, Name};
+use super::message::{AttemptId, Message};
 use super::operation::Changes;
 use super::sorted::{insert, take};
 use crate::PARTITIONS;
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) struct Lock {
-    /// The attempt that holds.
-    pub(super) name: Name,
-    /// False only by a planted mistake.
+    /// The attempt that holds the lock.
+    pub(super) name: AttemptId,
+    /// Whether the key is really locked. Only an injected bug makes this false.
     pub(super) has_key: bool,
-    /// The log has the hold, so the hold outlasts the leader.
+    /// Whether the lock is in the log and therefore survives a leader change.
     pub(super) is_logged: bool,
-    /// The last commit is under way, so even a younger hold may wait for this one.
+    /// Whether the final commit is in flight. If so, even a younger transaction may wait for this lock.
     pub(super) is_ending: bool,
 }
 
-/// What a log has, and every new leader finds.
+/// A log record, which survives leader changes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub(super) enum Record {
-    Hold(Name),
-    Decision(Name, Changes),
+    PreparedLock(AttemptId),
+    Decision(AttemptId, Changes),
 }
 
-/// What a leader remembers in one reign.
+/// The in-memory state of one leadership.
 #[derive(Clone, Default, Hash)]
-pub(super) struct Ledger {
-    /// Only a new leader can find more than one: the log may still have a dropped hold.
+pub(super) struct ParticipantState {
+    /// The locks on the partition's key. Only a new leader can have several, because the log may still contain an
+    /// aborted lock.
     pub(super) locks: Vec<Lock>,
-    /// Attempts that are under way, and not being decided.
-    pub(super) attempts: Vec<Name>,
+    /// Active attempts whose decision has not started.
+    pub(super) attempts: Vec<AttemptId>,
     /// The changes that are still to be released.
-    pub(super) decisions: Vec<(Name, Changes)>,
-    /// The messages whose commit, or confirmation, is under way.
+    pub(super) decisions: Vec<(AttemptId, Changes)>,
+    /// The messages whose commit or leadership confirmation is in flight.
     pub(super) commits: Vec<Message>,
-    /// Records that the leader has done with, and that the log still has.
+    /// Obsolete records that have not yet been removed from the log.
     pub(super) erased: Vec<Record>,
 }
 
-impl Ledger {
-    /// What a new leader starts with.
-    pub(super) fn of(records: &[Record], case: &Case) -> Ledger {
-        let mut ledger = Ledger::default();
+impl ParticipantState {
+    /// Rebuilds the state of a new leader from the log.
+    pub(super) fn of(records: &[Record], case: &Case) -> ParticipantState {
+        let mut ledger = ParticipantState::default();
         for record in records {
             match *record {
-                Record::Hold(name) => ledger.locks.push(Lock {
+                Record::PreparedLock(name) => ledger.locks.push(Lock {
                     name,
                     has_key: case.bug != Bug::ComparedNotHeld,
                     is_logged: true,
@@ -62,31 +63,31 @@ impl Ledger {
         self.locks.iter().all(|lock| !lock.has_key)
     }
 
-    pub(super) fn lock(&mut self, name: Name) -> Option<&mut Lock> {
+    pub(super) fn lock(&mut self, name: AttemptId) -> Option<&mut Lock> {
         self.locks.iter_mut().find(|lock| lock.name == name)
     }
 
-    pub(super) fn has_logged(&self, name: Name) -> bool {
+    pub(super) fn has_logged(&self, name: AttemptId) -> bool {
         self.locks.iter().any(|lock| lock.name == name && lock.is_logged)
     }
 
-    /// Whether home answers "keep" when the hold in `partition` asks.
-    pub(super) fn needs(&self, name: Name, partition: usize, case: &Case) -> bool {
+    /// Returns whether the primary partition replies "keep" to a status query from the lock in `partition`.
+    pub(super) fn needs(&self, name: AttemptId, partition: usize, case: &Case) -> bool {
         let is_deciding =
             self.commits.iter().any(|commit| matches!(commit, Message::Decide(_, other, _) if *other == name));
         (self.attempts.contains(&name) || is_deciding) && case.bug != Bug::DropUnderWay
             || self.decisions.iter().any(|(other, changes)| *other == name && changes[partition].is_some())
     }
 
-    pub(super) fn drop_attempt(&mut self, name: Name) {
+    pub(super) fn drop_attempt(&mut self, name: AttemptId) {
         take(&mut self.attempts, &name);
         if self.has_logged(name) {
-            insert(&mut self.erased, Record::Hold(name));
+            insert(&mut self.erased, Record::PreparedLock(name));
         }
         self.locks.retain(|lock| lock.name != name);
     }
 
-    /// The releases that home still owes, each with its receiver.
+    /// Returns the releases that the primary partition still has to send, each with its destination.
     pub(super) fn releases(&self) -> impl Iterator<Item = (usize, Message)> + '_ {
         self.decisions.iter().flat_map(|(name, changes)| {
             (0..PARTITIONS).filter_map(|partition| Some((partition, Message::Release(*name, changes[partition]?))))

@@ -1,5 +1,6 @@
-//! Random commits, of which only a beginning was decided: when the rest is taken back, the store is the same as one that never
-//! had it, in every key, size and older version, and goes on as that does. `tests/shuttle` has readers and writers beside it.
+//! Makes random commits, publishes a prefix of them and discards the rest. The store must then match one that never had
+//! the discarded commits, in keys, sizes and history, also after further commits. `tests/shuttle` covers concurrent
+//! readers and writers.
 
 use kvd_engine::{Batch, Config, Engine, Visibility, Worker};
 use kvd_types::*;
@@ -9,7 +10,7 @@ use rand::{RngExt, SeedableRng};
 const KEYS: u64 = 12;
 const STORES: u64 = 600;
 
-/// Three numbers in a row have one name, in three databases.
+/// Maps a number to a key. Three consecutive numbers share a name, in three different databases.
 fn key(number: u64) -> Key<'static> {
     let database = Database::new([0, 1, 15][number as usize % 3]).unwrap();
     Key::new(format!("k{}", number / 3).into_bytes()).unwrap().in_database(database)
@@ -34,7 +35,7 @@ fn any_command(random: &mut StdRng) -> Command<'static> {
     }
 }
 
-/// What readers find: every key at every revision, and the sizes.
+/// Returns everything that readers can observe: each key at each revision, and the size totals.
 fn everything(engine: &Engine, worker: &mut Worker) -> Vec<String> {
     while engine.maintain(worker) {}
     let newest: Vec<_> = (0..KEYS).map(|at| engine.execute(worker, &Command::Peek { key: key(at) })).collect();
@@ -50,7 +51,8 @@ fn everything(engine: &Engine, worker: &mut Worker) -> Vec<String> {
         totals.record_bytes,
         engine.stats().databases,
     );
-    // With history, how early a node goes that nobody needs depends on when it was looked at.
+    // With history enabled, the time at which an unneeded version node is freed varies, so do not compare history
+    // bytes.
     let held = if engine.history_versions() > 0 { None } else { Some(totals.history_bytes) };
     let all = newest.into_iter().chain(older).map(|found| format!("{found:?}"));
     all.chain([format!("{} {sizes:?} {held:?}", engine.revision())]).collect()
@@ -87,7 +89,7 @@ fn taken_back(seed: u64) {
     one.discard_uncommitted(&mut worker, &lost);
     assert_eq!(everything(&one, &mut worker), follow(&[]), "seed {seed}");
 
-    // Both go on by what a third store commits, which has the same keys.
+    // Both stores then apply commits from a third store that has the same keys.
     let third = open(Visibility::Immediate);
     let mut client = third.worker();
     for at in 0..KEYS {
@@ -109,6 +111,6 @@ fn taken_back(seed: u64) {
 }
 
 #[test]
-fn a_store_is_as_if_it_never_had_what_was_taken_back() {
+fn discarded_commits_leave_no_trace() {
     (0..STORES).for_each(taken_back);
 }
