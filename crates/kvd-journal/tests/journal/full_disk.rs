@@ -125,8 +125,8 @@ fn running_out_of_files_or_memory_is_transient() {
             let mut store = nearly_used_up(&disk);
             let names = disk.names();
             disk.fail(call, 0, error);
-            let told = store.writer.ensure_space(|| 0).unwrap_err();
-            assert!(matches!(told, Error::Shortage { .. }), "{call:?} {error}: {told}");
+            let reported = store.writer.ensure_space(|| 0).unwrap_err();
+            assert!(matches!(reported, Error::Shortage { .. }), "{call:?} {error}: {reported}");
             assert!(store.writer.room().is_full() && disk.names() == names, "{call:?} {error}");
             store.commit(&[put("small", "there is room for it")]);
             assert!(store.writer.ensure_space(|| 0).unwrap() && !store.writer.room().is_full());
@@ -148,13 +148,13 @@ fn resource_shortage_is_not_a_missing_file_and_does_not_disable_purges() {
     // The check opens the file twice, so fail both calls.
     disk.fail(Call::Open, 0, Errno::MFILE);
     disk.fail(Call::Open, 1, Errno::MFILE);
-    let told = kvd_journal::check_files(&disk).unwrap_err();
-    assert!(matches!(told, Error::Shortage { .. }), "{told}");
+    let reported = kvd_journal::check_files(&disk).unwrap_err();
+    assert!(matches!(reported, Error::Shortage { .. }), "{reported}");
     kvd_journal::check_files(&disk).unwrap();
     for call in [Call::List, Call::Open, Call::Remove] {
         disk.fail(call, 0, Errno::NOMEM);
-        let told = store.writer.snapshots().purge().unwrap_err();
-        assert!(matches!(told, Error::Shortage { .. }), "{call:?}: {told}");
+        let reported = store.writer.snapshots().purge().unwrap_err();
+        assert!(matches!(reported, Error::Shortage { .. }), "{call:?}: {reported}");
     }
     assert!(!store.writer.snapshots().purge().unwrap().removed.is_empty());
     store.commit(&[put("after", "1")]);
@@ -184,8 +184,8 @@ fn write_that_fails_for_lack_of_space_is_retried() {
         for effect in [put("refused", "1"), delete("before")] {
             assert!(matches!(store.reserve(&[effect]).unwrap().map(drop), Err(ReserveError::DiskFull { .. })));
         }
-        let told = store.writer.ensure_space(|| 0).unwrap_err();
-        assert!(matches!(told, Error::Unwritten { .. }) && told.is_transient(), "{told}");
+        let reported = store.writer.ensure_space(|| 0).unwrap_err();
+        assert!(matches!(reported, Error::Unwritten { .. }) && reported.is_transient(), "{reported}");
         assert!(!store.writer.mark(1).unwrap(), "no mark may precede the unwritten commit");
 
         let late = store.assign_revision(late, &[put("late", "1")]);
