@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Measures scripts, bits, messages and GET, on kvd beside redis-server. The servers take turns, and the figures are medians.
+"""Compares kvd with redis-server on scripts, bits, messages and GET. Runs alternate between the servers, and results are medians.
 
 Both keep a journal and sync it every second. Each server has one serving thread, and all its threads share one core. The load comes from
-the other cores. The load can limit the throughput, so the server's CPU time for a request is the figure to compare.
+the other cores. The load generator can limit the throughput, so compare the server's CPU time per request.
 """
 
 import argparse
@@ -40,14 +40,14 @@ def output(*command):
 
 
 class Server:
-    """A server with a new data directory. Both are gone when `stack` ends."""
+    """A server with a new data directory. Closing `stack` stops the server and removes the directory."""
 
     def __init__(self, stack, program, has_journal=True):
         directory = stack.enter_context(tempfile.TemporaryDirectory())
         with socket.create_server(("127.0.0.1", 0)) as free:
             self.port = free.getsockname()[1]
         if program == "redis-server":
-            # A rewrite would run in another process, whose CPU time is not counted. kvd makes no snapshot either.
+            # An AOF rewrite would run in another process, whose CPU time is not counted. kvd takes no snapshot either.
             arguments = ["--bind", "127.0.0.1", "--port", str(self.port), "--dir", directory, "--save", ""]
             arguments += ["--appendonly", "yes" if has_journal else "no", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0"]
             ready = "Ready to accept"
@@ -71,7 +71,7 @@ class Server:
         return socket.create_connection(("127.0.0.1", self.port), timeout=60)
 
     def cpu_seconds(self):
-        """The process's CPU clock, numbered as by clock_getcpuclockid(3). It includes threads that have ended."""
+        """Reads the process's CPU clock (see clock_getcpuclockid(3)), which includes threads that have exited."""
         return time.clock_gettime(~self.process.pid << 3 | 2)
 
     def timed(self, requests, load):
@@ -81,7 +81,7 @@ class Server:
         return {"cpu_us": round((self.cpu_seconds() - cpu) * 1e6 / requests, 3), "per_second": round(requests / seconds)}
 
     def benchmark(self, requests, depth, spread, *words):
-        """redis-benchmark fails at the first answer that is an error."""
+        """Runs redis-benchmark, which fails on the first error response."""
         options = ["-q", "-p", self.port, "-c", CONNECTIONS, "-n", requests, "-P", depth, "-r", spread]
         return self.timed(requests, lambda: output("redis-benchmark", *map(str, options), *words))
 
@@ -95,7 +95,7 @@ def limiter(server, requests, depth):
 
 
 def setbit(server, requests, depth):
-    """Every request changes a bit, since redis-server journals no other. redis-benchmark can't vary an offset, so the load is ours."""
+    """Changes a bit with every request, because redis-server logs only changes. redis-benchmark cannot vary the offset."""
     bitmaps, batches = requests // BITS + 1, []
     for first in range(0, requests, depth):
         batches.append(b"".join(encode("SETBIT", f"bits:{n % bitmaps}", n // bitmaps, 1) for n in range(first, first + depth)))
@@ -125,7 +125,7 @@ def receive(connection, expected):
 
 
 def publish(server, requests, depth):
-    """One publisher sends its next messages when every subscriber has the last ones, byte for byte."""
+    """Publishes in batches, and waits until every subscriber has received the exact bytes before sending the next batch."""
     with contextlib.ExitStack() as stack:
         publisher, *subscribers = [stack.enter_context(server.connect()) for _ in range(SUBSCRIBERS + 1)]
         for subscriber in subscribers:
@@ -152,7 +152,7 @@ def get(server, requests, depth):
     return figures
 
 
-# Name, load, pipeline depth, and requests for a second or two.
+# Name, workload, pipeline depth, and a request count that takes one or two seconds.
 CASES = [
     ("EVALSHA, fixed-window limiter", limiter, 1, 80_000),
     ("EVALSHA, fixed-window limiter", limiter, 16, 240_000),

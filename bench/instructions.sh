@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Counts the instructions that kvd runs for a request, those of the kernel left out: a busy machine changes nothing in that.
-# Needs valgrind and curl. Usage, from the repository's root: bench/instructions.sh [KVD [tokens]]; with `tokens`, every client says one.
+# Counts kvd's user-space instructions per request. The count does not depend on the machine's load. Needs valgrind and curl.
+# Usage, from the repository's root: bench/instructions.sh [KVD [tokens]]. With `tokens`, every client sends a token.
 set -euo pipefail
 
 kvd=${1:-target/release/kvd}
@@ -23,7 +23,7 @@ until grep -q listen "$work/ready"; do kill -0 $server; done
 port() { sed -E "s/.*\"$1\":\[?\"127\.0\.0\.1:([0-9]+)\".*/\1/" "$work/ready"; }
 url=http://127.0.0.1:$(port listen)
 
-# Each makes 1000 requests, or 8 fewer. curl asks one after the other on one connection.
+# Each workload sends 992 or 1000 requests. curl sends them sequentially on one connection.
 ask() { curl --silent --fail "${header[@]}" --output "$work/answer" "$@"; }
 get() { ask "$url/v1/keys/key:[0000-0999]"; }
 get_16() {
@@ -54,7 +54,7 @@ get_resp() {
 put() { ask --request PUT --data "$(printf 'v%.0s' {1..64})" "$url/v1/keys/key:[0000-0999]"; }
 mget() { ask --json "{\"keys\":[$(printf '"key:%04d",' {0..98})\"key:0099\"]}" "$url/v1/mget#[1-1000]"; }
 
-# The worker is the thread that does the most.
+# The worker is the thread with the highest instruction count.
 count() {
     callgrind_control --zero $server &>"$work/control"
     "$2"

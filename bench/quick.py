@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""The three figures of the README, on kvd beside redis-server, with Redis' own load generator.
+"""Measures the README's three headline results on kvd and redis-server, using redis-benchmark.
 
-Each server has one core and a million keys of 16 bytes with values of 64. The servers take turns, and a ratio is the median of the rounds' own.
+Each server has one core and a million 16-byte keys with 64-byte values. Runs alternate between the servers, and each ratio is the median over the rounds.
 """
 
 import argparse

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Measures what TLS costs a server: its CPU time for a GET and for a handshake, and its memory for an idle connection.
+"""Measures the cost of TLS: the server's CPU time per GET and per handshake, and its memory per idle connection.
 
-Usage, from the repository's root: bench/tls.py [KVD], with kvcli beside kvd. Both sides are addresses of one server and take turns.
+Usage, from the repository's root: bench/tls.py [KVD], with kvcli in kvd's directory. Runs alternate between one server's plain and TLS addresses.
 """
 
 import json
@@ -20,7 +20,7 @@ REQUEST = b"GET /v1/keys/key HTTP/1.1\r\nHost: localhost\r\n\r\n"
 
 
 def cpu_us(server):
-    """The CPU time of all threads, which the kernel counts in nanoseconds."""
+    """Returns the CPU time of all threads, which the kernel counts in nanoseconds."""
     tasks = pathlib.Path(f"/proc/{server.pid}/task").iterdir()
     return sum(int((task / "schedstat").read_text().split()[0]) for task in tasks) / 1000
 
@@ -52,7 +52,7 @@ def cost_of_a_get(server, *side):
 
 
 def cost_of_a_connection(server, port, context):
-    """By kvcli, whose key exchange is the one of today's clients."""
+    """Uses kvcli, whose key exchange matches that of current clients."""
     url = f"{'https' if context else 'http'}://localhost:{port}"
     before = cpu_us(server)
     for _ in range(CONNECTIONS):
@@ -61,7 +61,7 @@ def cost_of_a_connection(server, port, context):
 
 
 def memory_of_a_connection(server, *side):
-    """The first thousand leave room behind that later ones reuse, so all stay open until the second have come."""
+    """Keeps the first batch of connections open while measuring the second, which would otherwise reuse its memory."""
     held = []
     for _ in range(2):
         before = resident_kb(server)
@@ -93,7 +93,7 @@ def main():
             f'[tls]\ncert = "{work}/tls/server.pem"\nkey = "{work}/tls/server.key"\n'
         )
         command = [kvd, "serve", "--config", str(config), "--in-memory", "--log-format", "json"]
-        # A backtrace of each connection that a client drops would count as the server's work.
+        # Capturing a backtrace for each dropped connection would add to the server's CPU time.
         quiet = {**os.environ, "RUST_BACKTRACE": "0"}
         server = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True, cwd=work, env=quiet)
         server.kvcli = str(pathlib.Path(kvd).with_name("kvcli"))

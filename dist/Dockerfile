@@ -1,4 +1,4 @@
-# The programs of an archive of `make dist` with their licences, and nothing else: dist/image.sh has the rest of it.
+# Contains only the binaries and licences from the `make dist` archive. dist/image.sh prepares the build context.
 FROM scratch
 COPY bin /bin
 COPY share /usr/share
@@ -9,6 +9,6 @@ USER 65532:65532
 ENV XDG_STATE_HOME=/var/lib
 VOLUME /var/lib/kvd
 EXPOSE 7480 6679
-# Loading takes as long as there is data.
+# Startup time grows with the amount of data to load.
 HEALTHCHECK --start-period=1h CMD ["/bin/kvd", "status"]
 ENTRYPOINT ["/bin/kvd", "serve"]

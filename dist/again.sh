@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Whether another build of the last commit gives the same release: again.sh SHA256SUMS. It has a directory and crates of its own.
+# Checks that the last commit rebuilds to an identical release, in a separate directory with fresh crates. Usage: again.sh SHA256SUMS
 set -euo pipefail
 git diff --quiet HEAD || {
     echo 'error: the release has changes that are not committed' >&2

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Packs an archive of `make dist` for Debian and Ubuntu, beside the archive: deb.sh ARCHIVE.
+# Builds a Debian and Ubuntu package from a `make dist` archive, in the archive's directory. Usage: deb.sh ARCHIVE
 set -euo pipefail
 umask 022
 packages=$(dirname "$1")
@@ -10,13 +10,13 @@ cp -r dist/debian "$work"
 usr=$work/usr
 mkdir "$usr"
 tar -xzf "$1" -C "$usr" --strip-components=1
-# debhelper installs these two, and has the package start the service and make its user.
+# debhelper installs these two files, and generates the scripts that create the user and start the service.
 sed 's|/usr/local/bin|/usr/bin|' "$usr/lib/systemd/system/kvd.service" >"$work/debian/kvd.service"
 mv "$usr/lib/sysusers.d/kvd.conf" "$work/debian/kvd.sysusers"
 mv "$usr/share/zsh/site-functions" "$usr/share/zsh/vendor-completions"
 rm "$usr"/share/doc/kvd/LICENSE*
 
-# kvd-1.0.0-rc.1-x86_64-linux.tar.gz is 1.0.0~rc.1, which comes before 1.0.0.
+# kvd-1.0.0-rc.1-x86_64-linux.tar.gz gets the version 1.0.0~rc.1, which sorts before 1.0.0.
 version=$(basename "$1" | sed -E 's/^kvd-(.*)-[^-]*-linux.tar.gz$/\1/; s/-/~/g')
 cat >"$work/debian/changelog" <<CHANGELOG
 kvd ($version-1) stable; urgency=medium

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes an image for containers of an archive of `make dist`, beside the archive: image.sh ARCHIVE. `podman load` and `docker load` read it.
+# Builds a container image from a `make dist` archive, in the archive's directory, for `podman load` or `docker load`. Usage: image.sh ARCHIVE
 set -euo pipefail
 umask 022
 version=$(basename "$1" | sed -E 's/^kvd-(.*)-[^-]*-linux.tar.gz$/\1/')
@@ -8,17 +8,17 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir -p "$work/etc/kvd" "$work/var/lib/kvd"
 tar -xzf "$1" -C "$work" --strip-components=1 --wildcards '*/bin/*' '*/LICENSE*' '*/licences*'
-# A container has a network of its own, on which other addresses than loopback lead to it.
+# Listen on all addresses, because a container's loopback interface is not reachable from outside.
 cat >"$work/etc/kvd/kvd.toml" <<'TOML'
 server.listen = "0.0.0.0:7480"
 resp.listen = "0.0.0.0:6679"
 memory.max = "75%"
 TOML
-# Only Docker's format has a health check.
+# Only Docker's image format supports health checks.
 podman build --format docker --file dist/Dockerfile --timestamp "$(stat -c %Y "$work/bin/kvd")" --tag "kvd:$version" "$work"
 podman save "kvd:$version" >"$work/saved"
 
-# podman names the containers that it built in: the same programs would come as another image each time.
+# podman records the names of its build containers, which would make the image differ between builds.
 python3 - "$work/saved" "$image" "localhost/kvd:$version" <<'PYTHON'
 import hashlib, io, json, sys, tarfile
 saved, image = tarfile.open(sys.argv[1]), tarfile.open(sys.argv[2], "w")

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Whether the programs in an archive of `make dist` need nothing of the system: try-archive.sh ARCHIVE. They run in a root directory that has
-# nothing else, and find one name in /etc/hosts and another by DNS. Needs python3 and ip, of iproute2.
+# Checks that the binaries in a `make dist` archive have no system dependencies. They run in an otherwise empty root directory, and
+# resolve one name through /etc/hosts and another through DNS. Needs python3 and iproute2. Usage: try-archive.sh ARCHIVE
 set -euo pipefail
 
-# On a network of its own there is a port 53 for the name server.
+# A separate network namespace lets the test's DNS server use port 53.
 if [ "${2:-}" != inside ]; then
     exec unshare --map-root-user --net bash "$0" "$1" inside
 fi
@@ -26,7 +26,7 @@ for program in kvd kvcli; do
 done
 
 mkfifo "$root/names" "$root/ready"
-# Answers every question for an address with 127.0.0.1.
+# Resolves every address query to 127.0.0.1.
 python3 - <<'PYTHON' >"$root/names" &
 import socket
 server = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)

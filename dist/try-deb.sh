@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Whether a package of `make deb` installs, serves, upgrades with its data, and goes away again: try-deb.sh PACKAGE. It does so in a
-# Debian with a systemd of its own, which stays beside the package for the next time.
+# Checks that a `make deb` package installs, serves requests, keeps its data in an upgrade, and uninstalls. Usage: try-deb.sh PACKAGE
+# The test boots a Debian system with its own systemd, which is cached in the package's directory.
 set -euo pipefail
 [ "$(id -u)" = 0 ] || {
     echo 'error: only root can start another Debian: sudo make test-release' >&2
@@ -26,7 +26,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 touch "$work/log"
 cp "$1" "$work/kvd.deb"
-# The next version is this one with another number.
+# Simulate the next release by changing this package's version number.
 dpkg-deb --raw-extract "$1" "$work/next"
 sed -i 's/^Version: .*/&+next/' "$work/next/DEBIAN/control"
 dpkg-deb --root-owner-group --build "$work/next" "$work/next.deb" >/dev/null
@@ -40,9 +40,9 @@ pid=$(systemctl show --property MainPID --value kvd)
 [ "$(stat -c %U "/proc/$pid")" = kvd ]
 kvcli set greeting=hello
 
-# Reads its file and its tokens again.
+# Reload the configuration and the tokens.
 systemctl reload kvd
-# A server that root starts by hand in between leaves the service its data.
+# The service must still be able to use its data after root has run a server manually.
 systemctl stop kvd
 kvd start
 kvcli set greeting=hi,more=1
@@ -65,7 +65,7 @@ left=$(find / -xdev -name '*kvd*' -not -path '/try/*')
 INSIDE
 chmod +x "$work/try"
 
-# A hierarchy of control groups for it alone: not every system has the kind that it needs.
+# Use a private cgroup hierarchy, because the host may lack the required kind.
 boot='umount --recursive --lazy /sys/fs/cgroup; mount -t cgroup2 none /sys/fs/cgroup; exec "$@"'
 unshare --mount sh -c "$boot" sh systemd-nspawn --quiet --directory="$debian" --volatile=overlay --bind="$work:/try" \
     --private-network --register=no --keep-unit --console=pipe --boot \

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Whether an image of `make image` serves, keeps its data in a volume, knows its health and ends when told: try-image.sh IMAGE. Needs
-# podman.
+# Checks that a `make image` image serves requests, keeps its data in a volume, passes its health check and stops cleanly. Needs podman.
+# Usage: try-image.sh IMAGE
 set -euo pipefail
 
-# A hierarchy of control groups for it alone: not every system has the kind that podman needs.
+# Use a private cgroup hierarchy, because the host may lack the kind that podman needs.
 if [ "$(id -u)" = 0 ] && [ "${2:-}" != inside ]; then
     exec unshare --mount bash -c 'umount --recursive --lazy /sys/fs/cgroup; mount -t cgroup2 none /sys/fs/cgroup; exec bash "$@"' bash "$0" "$1" inside
 fi
@@ -17,7 +17,7 @@ name=kvd-try-$$
 trap 'podman rm --force --time 0 $name >/dev/null 2>&1; podman volume rm --force $name >/dev/null' EXIT
 image=$(podman load --quiet --input "$1" | sed -n '1s/.*: //p')
 
-# Every client may do everything: on this machine's port for the host alone.
+# Authentication is disabled, so publish the port only on the host's loopback address.
 start() {
     podman run --detach --name $name --volume $name:/var/lib/kvd --publish 127.0.0.1::7480 \
         --cgroups=disabled --ulimit nofile=1024:1024 --ulimit nproc=1024:1024 \

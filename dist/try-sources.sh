@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Whether the last commit can be used without a release: installed by cargo from git, as packages, and kvd-client as a dependency from
-# git.
+# Checks that the last commit is usable without a release: with `cargo install` from git, as crate packages, and with kvd-client as a
+# git dependency.
 set -euo pipefail
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -28,7 +28,7 @@ fn main() -> Result<(), kvd_client::Error> {
 RUST
 cargo check --manifest-path "$work/program/Cargo.toml"
 
-# As the README has it, but with the quicker build.
+# Follow the README, but use the faster build profile.
 cargo install --locked --profile quick --root "$work/installed" --git "$url" kvd kvcli
 "$work/installed/bin/kvd" --version
 "$work/installed/bin/kvcli" --version

@@ -1,7 +1,7 @@
-// Command fasthttp is a side of `make bench-compare`: kvd's GET /v1/keys/{key} on fasthttp, the engine under
-// Fiber. It answers with the same headers and the same values from a map with 256 locked shards, and does nothing
-// that kvd does beyond that: no deletes, no batches, no conditions. Fiber adds routing and middleware on top, so what
-// is measured here is the best that Fiber could do.
+// Command fasthttp is a baseline for `make bench-compare`. It implements kvd's GET /v1/keys/{key} on fasthttp, the
+// HTTP library that Fiber uses. It serves the same headers and values as kvd from a map with 256 locked shards, and
+// has no deletes, batches or conditions. Fiber adds routing and middleware, so these results are an upper bound for
+// Fiber's performance.
 package main
 
 import (
@@ -33,7 +33,7 @@ type store struct {
 	shards [shards]shard
 }
 
-// fill stores what the driver stores in kvd: keys counted from 0, and values that begin with their key's number.
+// fill stores the same data as the driver stores in kvd: keys numbered from 0, and values that start with that number.
 func fill(keys, valueBytes int) *store {
 	s := &store{seed: maphash.MakeSeed()}
 	for i := range s.shards {
@@ -65,7 +65,7 @@ func (s *store) get(key []byte) *record {
 var (
 	route       = []byte("/v1/keys/")
 	contentType = []byte("application/octet-stream")
-	// Names in fasthttp's canonical form, so that it does not have to make them so for each answer.
+	// The header names are already canonical, so fasthttp need not normalize them for each response.
 	etag     = []byte("Etag")
 	revision = []byte("Kvd-Revision")
 	fixed    = [][2][]byte{
@@ -78,7 +78,7 @@ var (
 )
 
 func (s *store) handle(ctx *fasthttp.RequestCtx) {
-	// The path as it was sent: fasthttp's own would have merged `//` and resolved `..`, which are parts of keys.
+	// Use the raw path. fasthttp's normalized path merges `//` and resolves `..`, but keys can contain both.
 	path := ctx.Request.Header.RequestURI()
 	if !ctx.IsGet() || !bytes.HasPrefix(path, route) {
 		ctx.Error("only GET "+string(route), fasthttp.StatusNotFound)
