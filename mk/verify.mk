@@ -39,7 +39,7 @@ crash: export KVD_DAMAGED_FILES ?= 1000000
 crash: export KVD_SMALL_DISK_WRITES ?= 1000000
 crash: export KVD_KILL_CYCLES ?= 500
 crash: export KVD_CRASH_THREADS ?= $(shell getconf _NPROCESSORS_ONLN)
-crash: KVD_CRASH_TESTS ?= every_crash any_workload_left full_disk:: a_kill_under_load
+crash: KVD_CRASH_TESTS ?= every_crash any_workload_left full_disk:: kill_under_load
 crash: ## Run long tests of power failures, damaged files and kills; see docs/reliability.md
 	$(CARGO) test --locked --release --target-dir $(TARGET_DIR)/crash -p kvd-journal -p kvd-engine --test journal --test engine \
 		-- --nocapture --test-threads=1 $(KVD_CRASH_TESTS)

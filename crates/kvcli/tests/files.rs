@@ -63,10 +63,7 @@ fn truncated_import_is_rejected_and_failed_export_leaves_no_file() {
     let original = file(5);
     fs::write(path.join("cut"), &original[..original.len() - 4]).unwrap();
     let (code, text) = shell(&server, path, "kvcli import cut");
-    assert!(
-        code == 8 && text.contains("cut lacks the final record") && text.contains("nothing was sent"),
-        "{text}"
-    );
+    assert!(code == 8 && text.contains("cut lacks the final record") && text.contains("nothing was sent"), "{text}");
     assert_eq!(shell(&server, path, "kvcli list"), ok());
     // When the input is a pipe, truncation is detected only after the earlier items were imported.
     let (code, text) = shell(&server, path, "kvcli import - < /dev/null; cat cut | kvcli import -");

@@ -39,8 +39,14 @@ fn redis_snapshot_is_imported_and_skipped_types_are_reported() {
 #[test]
 fn etcd_consul_and_wrangler_dumps_are_imported() {
     for (name, pairs, notes) in [
-        ("etcd-3.4.json", "app/bytes\t\\x00\\xff\napp/empty\t\napp/lease\tx\napp/name\tkvd\n", vec!["when their lease \
-             ends"]),
+        (
+            "etcd-3.4.json",
+            "app/bytes\t\\x00\\xff\napp/empty\t\napp/lease\tx\napp/name\tkvd\n",
+            vec![
+                "when their lease \
+             ends",
+            ],
+        ),
         ("etcd-3.4-http.json", "app/empty\t\napp/lease\tx\napp/name\tkvd\n", vec!["when their lease ends"]),
         ("consul-1.7-http.json", "app/\t\napp/name\tkvd\n", vec!["without their flags: 1"]),
         ("consul.json", "app/\t\napp/name\tkvd\n", vec!["without their flags: 1"]),

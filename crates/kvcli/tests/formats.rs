@@ -11,7 +11,8 @@ use kvd_testkit::{Server, binary, on_terminal};
 use serde_json::Value;
 
 /// The arguments that select each output format. The first entry uses the default format for a pipe.
-const FORMS: [&[&str]; 6] = [&[], &["-o", "raw"], &["-o", "table"], &["-o", "tsv"], &["-o", "json"], &["-o", "ndjson"]];
+const FORMATS: [&[&str]; 6] =
+    [&[], &["-o", "raw"], &["-o", "table"], &["-o", "tsv"], &["-o", "json"], &["-o", "ndjson"]];
 
 /// Records the output of a group of commands for comparison with a golden file.
 struct Golden {
@@ -44,8 +45,8 @@ impl Golden {
     }
 
     /// Records a command in every format in a pipe, and then on a terminal.
-    fn everywhere(&mut self, line: &str) {
-        for form in FORMS {
+    fn in_all_formats(&mut self, line: &str) {
+        for form in FORMATS {
             let output = self.kvcli(&[words(line), form.iter().map(|word| (*word).to_owned()).collect()].concat());
             self.piped(&[&[line], form].concat().join(" "), output);
         }
@@ -53,7 +54,7 @@ impl Golden {
     }
 
     /// Records a command in its default format, in a pipe and on a terminal.
-    fn unasked(&mut self, line: &str) {
+    fn in_default_format(&mut self, line: &str) {
         let command = self.kvcli(&words(line));
         self.piped(line, command);
         self.terminal(line);
@@ -75,8 +76,8 @@ impl Golden {
     }
 
     /// Records the first `lines` lines of a streaming command in every format.
-    fn endless(&mut self, line: &str, lines: usize) {
-        for form in FORMS {
+    fn streaming(&mut self, line: &str, lines: usize) {
+        for form in FORMATS {
             let all = [words(line), form.iter().map(|word| (*word).to_owned()).collect()].concat();
             let mut child = self.kvcli(&all).stdout(Stdio::piped()).spawn().unwrap();
             let mut shown = String::new();
@@ -92,9 +93,9 @@ impl Golden {
     }
 
     #[track_caller]
-    fn is(self, name: &str) {
+    fn assert_matches(self, name: &str) {
         let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(format!("{name}.txt"));
-        let text = normal(&self.text, self.masks_numbers);
+        let text = normalize(&self.text, self.masks_numbers);
         if std::env::var_os("KVD_BLESS").is_some() {
             fs::write(path, text).unwrap();
             return;
@@ -127,7 +128,7 @@ fn prefixed(mark: &str, bytes: &[u8]) -> String {
 }
 
 /// Replaces the parts that differ between runs (epochs, IDs and times) with placeholders.
-fn normal(text: &str, masks_numbers: bool) -> String {
+fn normalize(text: &str, masks_numbers: bool) -> String {
     let mut normal = String::new();
     let mut rest = text;
     while let Some(letter) = rest.chars().next() {
@@ -160,73 +161,73 @@ fn normal(text: &str, masks_numbers: bool) -> String {
 #[test]
 fn reading() {
     let mut golden = Golden::new(&["set a=1 b=two\\swords empty=", "set -k tab\tkey --value-b64 AAH/"]);
-    golden.everywhere("get a");
-    golden.everywhere("get a,missing,b,empty");
-    golden.everywhere("get missing");
-    golden.everywhere("get -k tab\tkey");
-    golden.everywhere("exists a");
-    golden.everywhere("exists a,missing");
-    golden.everywhere("head b");
-    golden.everywhere("head missing");
-    golden.is("reading");
+    golden.in_all_formats("get a");
+    golden.in_all_formats("get a,missing,b,empty");
+    golden.in_all_formats("get missing");
+    golden.in_all_formats("get -k tab\tkey");
+    golden.in_all_formats("exists a");
+    golden.in_all_formats("exists a,missing");
+    golden.in_all_formats("head b");
+    golden.in_all_formats("head missing");
+    golden.assert_matches("reading");
 }
 
 #[test]
 fn listing() {
     let mut golden = Golden::new(&["set d/x=1 d/y=22 a=333 z="]);
-    golden.everywhere("list --sort");
-    golden.everywhere("list d/ --sort");
-    golden.everywhere("list --delimiter /");
-    golden.unasked("list none");
-    golden.is("listing");
+    golden.in_all_formats("list --sort");
+    golden.in_all_formats("list d/ --sort");
+    golden.in_all_formats("list --delimiter /");
+    golden.in_default_format("list none");
+    golden.assert_matches("listing");
 }
 
 #[test]
 fn writing() {
     let mut golden = Golden::new(&[]);
-    golden.everywhere("set a=1,b=2");
-    golden.everywhere("set a=3");
-    golden.everywhere("set a=4 --get");
-    golden.everywhere("set a=5,new=1 --get");
-    golden.everywhere("set a=6 --dry-run");
-    golden.everywhere("set a=7 --if-absent");
-    golden.unasked("set lock=me --if-absent --ttl 30000d");
-    golden.unasked("set a=1 --ttl 30");
-    golden.everywhere("delete a,b");
-    golden.everywhere("delete missing --require");
-    golden.everywhere("delete --prefix n --yes");
-    golden.unasked("delete --prefix n");
-    golden.everywhere("delete --all --yes");
-    golden.is("writing");
+    golden.in_all_formats("set a=1,b=2");
+    golden.in_all_formats("set a=3");
+    golden.in_all_formats("set a=4 --get");
+    golden.in_all_formats("set a=5,new=1 --get");
+    golden.in_all_formats("set a=6 --dry-run");
+    golden.in_all_formats("set a=7 --if-absent");
+    golden.in_default_format("set lock=me --if-absent --ttl 30000d");
+    golden.in_default_format("set a=1 --ttl 30");
+    golden.in_all_formats("delete a,b");
+    golden.in_all_formats("delete missing --require");
+    golden.in_all_formats("delete --prefix n --yes");
+    golden.in_default_format("delete --prefix n");
+    golden.in_all_formats("delete --all --yes");
+    golden.assert_matches("writing");
 }
 
 #[test]
 fn modifying() {
     let mut golden = Golden::new(&["set word=x stays=1", "set goes=1 --ttl 30000d"]);
-    golden.everywhere("incr n");
-    golden.everywhere("incr n -5");
-    golden.everywhere("incr word");
-    golden.everywhere("append log abc");
-    golden.everywhere("ttl stays");
-    golden.unasked("ttl goes --json");
-    golden.unasked("ttl goes -o tsv");
-    golden.everywhere("ttl missing");
-    golden.everywhere("expire stays 400d");
-    golden.everywhere("persist stays");
-    golden.everywhere("expire missing 1s");
-    golden.is("modifying");
+    golden.in_all_formats("incr n");
+    golden.in_all_formats("incr n -5");
+    golden.in_all_formats("incr word");
+    golden.in_all_formats("append log abc");
+    golden.in_all_formats("ttl stays");
+    golden.in_default_format("ttl goes --json");
+    golden.in_default_format("ttl goes -o tsv");
+    golden.in_all_formats("ttl missing");
+    golden.in_all_formats("expire stays 400d");
+    golden.in_all_formats("persist stays");
+    golden.in_all_formats("expire missing 1s");
+    golden.assert_matches("modifying");
 }
 
 #[test]
 fn versions() {
     let mut golden = Golden::new(&["set a=1", "set a=22", "delete a", "set a=333"]);
-    golden.everywhere("history a");
-    golden.everywhere("history missing");
-    golden.everywhere("get a --rev 2");
-    golden.everywhere("get a,missing --rev 2");
-    golden.unasked("get a --rev 3");
-    golden.everywhere("rollback a --to 2");
-    golden.is("versions");
+    golden.in_all_formats("history a");
+    golden.in_all_formats("history missing");
+    golden.in_all_formats("get a --rev 2");
+    golden.in_all_formats("get a,missing --rev 2");
+    golden.in_default_format("get a --rev 3");
+    golden.in_all_formats("rollback a --to 2");
+    golden.assert_matches("versions");
 }
 
 fn script(directory: &Path, name: &str, text: &str) -> String {
@@ -247,22 +248,22 @@ fn transacting() {
     let broken = script(directory.path(), "broken", "set c=1\n\nsett d=2\n");
     let mut golden = Golden::new(&["set b=before"]);
     for path in [&all, &instead, &refused] {
-        golden.everywhere(&format!("txn {path}"));
+        golden.in_all_formats(&format!("txn {path}"));
     }
-    golden.unasked(&format!("txn {failing}"));
-    golden.unasked(&format!("txn {broken}"));
-    golden.everywhere("tx begin");
-    golden.unasked("tx commit");
+    golden.in_default_format(&format!("txn {failing}"));
+    golden.in_default_format(&format!("txn {broken}"));
+    golden.in_all_formats("tx begin");
+    golden.in_default_format("tx commit");
     golden.text = golden.text.replace(&format!("{}/", directory.path().display()), "");
-    golden.is("transacting");
+    golden.assert_matches("transacting");
 }
 
 #[test]
 fn watching() {
     let mut golden = Golden::new(&["set a=1,b=two\\swords", "set -k tab\tkey --value-b64 AAH/", "delete a", "incr c"]);
-    golden.endless("watch --from 1", 3);
-    golden.endless("watch b --from 1", 1);
-    golden.is("watching");
+    golden.streaming("watch --from 1", 3);
+    golden.streaming("watch b --from 1", 1);
+    golden.assert_matches("watching");
 }
 
 /// Checks the errors and hints for common beginner errors.
@@ -315,21 +316,21 @@ fn usage_errors() {
         "delete --all",
         "delete",
     ] {
-        golden.unasked(line);
+        golden.in_default_format(line);
     }
     let resp = format!("http://{}", golden.server.resp_address());
-    golden.unasked(&format!("get a --url {resp}"));
+    golden.in_default_format(&format!("get a --url {resp}"));
     golden.text = golden.text.replace(&resp, "RESP").replace(&format!("{}/", directory.path().display()), "");
-    golden.is("mistakes");
+    golden.assert_matches("mistakes");
 }
 
 #[test]
 fn server_commands() {
     let mut golden = Golden::new(&["set a=1"]);
     golden.masks_numbers = true;
-    golden.everywhere("ping");
-    golden.everywhere("snapshot");
-    golden.is("server");
+    golden.in_all_formats("ping");
+    golden.in_all_formats("snapshot");
+    golden.assert_matches("server");
 }
 
 /// Collects the dotted paths of a JSON document's fields in order, once for each array element.
@@ -355,7 +356,7 @@ fn stats_and_info_have_the_same_fields_in_every_format() {
         ("stats", &["keys", "value_bytes", "ops.get", "memory.used", "durability.policy", "watch.watches"][..]),
         ("info", &["version", "api", "limits.key_bytes_max", "features"]),
     ] {
-        let told = FORMS.map(|form| {
+        let told = FORMATS.map(|form| {
             let words = [&[command], form].concat().iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
             let output = golden.kvcli(&words).output().unwrap();
             assert!(output.status.success() && output.stderr.is_empty(), "{words:?}");
@@ -365,7 +366,9 @@ fn stats_and_info_have_the_same_fields_in_every_format() {
         let mut expected = Vec::new();
         names("", &serde_json::from_str(json).unwrap(), &mut expected);
         let first = |text: &str, mark| -> Vec<String> {
-            text.lines().map(|line| line.split_once(mark).expect("each line has a name and a value").0.to_owned()).collect()
+            text.lines()
+                .map(|line| line.split_once(mark).expect("each line has a name and a value").0.to_owned())
+                .collect()
         };
         assert_eq!(first(piped, ' '), expected);
         assert_eq!(first(raw, ' '), expected);

@@ -9,14 +9,14 @@ use std::path::Path;
 use std::process::Command;
 use std::thread;
 
-use kvd_testkit::{Server, Typist, binary, wait_for_exit};
+use kvd_testkit::{Server, TerminalSession, binary, wait_for_exit};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// The number of response bytes that the proxy forwards. Only the export's response is longer.
-const ARRIVES_BYTES: u64 = 100_000;
+const FORWARDED_BYTES: u64 = 100_000;
 
 /// Starts a proxy that stalls in the middle of an export, and returns its URL.
-fn blocked(server: &Server) -> String {
+fn stalling_proxy(server: &Server) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (url, address) = (format!("http://{}", listener.local_addr().unwrap()), server.address());
     thread::spawn(move || {
@@ -27,7 +27,7 @@ fn blocked(server: &Server) -> String {
             // Keep the connection open, so that the export stalls instead of failing.
             open.push(client.try_clone().unwrap());
             thread::spawn(move || io::copy(&mut asks, &mut asked));
-            thread::spawn(move || io::copy(&mut server.take(ARRIVES_BYTES), &mut client));
+            thread::spawn(move || io::copy(&mut server.take(FORWARDED_BYTES), &mut client));
         }
     });
     url
@@ -61,7 +61,7 @@ fn wait_until_it_writes(directory: &Path) {
 fn signal_aborts_an_export_and_keeps_the_previous_file() {
     let directory = tempfile::tempdir().unwrap();
     let server = server_with_a_large_value(directory.path());
-    let url = blocked(&server);
+    let url = stalling_proxy(&server);
     fs::write(directory.path().join("backup"), "of yesterday").unwrap();
     for signal in [Signal::INT, Signal::TERM, Signal::HUP] {
         let mut export = Command::new(binary("kvcli"));
@@ -83,7 +83,7 @@ fn export_under_nohup_ignores_sighup() {
     // Start the export with SIGHUP ignored, as `nohup` does.
     let mut export = Command::new("env");
     export.arg("--ignore-signal=HUP").arg(binary("kvcli"));
-    export.args(["export", "-f", "backup", "--url", &blocked(&server)]).current_dir(directory.path());
+    export.args(["export", "-f", "backup", "--url", &stalling_proxy(&server)]).current_dir(directory.path());
     let mut export = export.spawn().unwrap();
     wait_until_it_writes(directory.path());
     for signal in [Signal::HUP, Signal::TERM] {
@@ -99,9 +99,9 @@ fn ctrl_c_in_the_shell_aborts_only_the_export() {
     let server = server_with_a_large_value(directory.path());
     fs::write(directory.path().join("backup"), "of yesterday").unwrap();
     let mut shell = Command::new(binary("kvcli"));
-    shell.args(["shell", "--url", &blocked(&server)]).current_dir(directory.path());
+    shell.args(["shell", "--url", &stalling_proxy(&server)]).current_dir(directory.path());
     shell.env("HOME", home.path()).env("TERM", "dumb").env_remove("XDG_STATE_HOME");
-    let mut shell = Typist::start(shell);
+    let mut shell = TerminalSession::start(shell);
     shell.wait_for("kvd> ");
     shell.type_in("export -f backup\n");
     wait_until_it_writes(directory.path());

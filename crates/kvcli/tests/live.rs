@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader};
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, Stdio};
 
-use kvd_testkit::{Server, Typist, binary};
+use kvd_testkit::{Server, TerminalSession, binary};
 
 fn watch(server: &Server) -> Command {
     // A shell starts background jobs with SIGINT ignored, and kvcli would inherit that from the test process.
@@ -18,7 +18,7 @@ fn watch(server: &Server) -> Command {
 #[test]
 fn terminal_output_is_redrawn_in_place() {
     let server = Server::start();
-    let mut stats = Typist::start(watch(&server));
+    let mut stats = TerminalSession::start(watch(&server));
     let first = stats.wait_for("uptime");
     assert!(first.starts_with("Data\n") && first.contains("\nKey operations per second\n"), "{first}");
     let second = stats.wait_for("uptime");

@@ -8,7 +8,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use kvd_testkit::{Server, Typist, binary, on_terminal};
+use kvd_testkit::{Server, TerminalSession, binary, on_terminal};
 
 /// A documented command and its expected output.
 struct Example {
@@ -59,7 +59,7 @@ fn run(Example { command, expected, .. }: &Example, server: &Server, directory: 
         return on_terminal(shell);
     }
     // The text after each prompt is typed as input.
-    let mut program = Typist::start(shell);
+    let mut program = TerminalSession::start(shell);
     let mut shown = String::new();
     for (prompt, line) in typed {
         shown += &program.wait_for(&format!("{prompt}> "));

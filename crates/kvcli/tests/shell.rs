@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use kvd_testkit::{Server, Typist, binary};
+use kvd_testkit::{Server, TerminalSession, binary};
 
 fn kvcli(server: &Server, home: &Path, words: &[&str]) -> Command {
     let mut command = Command::new(binary("kvcli"));
@@ -78,7 +78,7 @@ fn the_prompt_shows_the_transaction_and_how_the_last_command_ended() {
     let (server, home) = (Server::start(), tempfile::tempdir().unwrap());
     let mut command = kvcli(&server, home.path(), &["shell"]);
     command.env("TERM", "dumb");
-    let mut shell = Typist::start(command);
+    let mut shell = TerminalSession::start(command);
     let mut shown = String::new();
     for line in [
         "set a=1",
@@ -138,7 +138,7 @@ fn transaction_stays_open_while_the_shell_is_idle() {
     let home = tempfile::tempdir().unwrap();
     let mut command = kvcli(&server, home.path(), &["shell"]);
     command.env("TERM", "dumb");
-    let mut shell = Typist::start(command);
+    let mut shell = TerminalSession::start(command);
     for line in ["begin", "set a=1"] {
         shell.wait_for("> ");
         shell.type_in(&format!("{line}\n"));
@@ -162,7 +162,7 @@ fn ctrl_c_ends_a_command_and_not_the_shell() {
     let (server, home) = (Server::start(), tempfile::tempdir().unwrap());
     let mut command = kvcli(&server, home.path(), &["shell"]);
     command.env("TERM", "dumb");
-    let mut shell = Typist::start(command);
+    let mut shell = TerminalSession::start(command);
     shell.wait_for("> ");
     shell.type_in("set a=1\n");
     shell.wait_for("kvd> ");
@@ -185,7 +185,7 @@ fn tab_completes_commands_and_keys_and_history_is_private() {
     let start = || {
         let mut command = kvcli(&server, home.path(), &["shell"]);
         command.env("TERM", "xterm");
-        let mut shell = Typist::start(command);
+        let mut shell = TerminalSession::start(command);
         shell.wait_for("kvd> ");
         shell
     };

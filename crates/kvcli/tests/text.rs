@@ -204,13 +204,13 @@ fn ambiguous_tables_are_rejected() {
             "t:1: unknown column `note`",
             "the supported columns are key, value, ttl and content_type; remove any others",
         ),
+        ("a;1,5\n", "t: cannot determine whether the separator is , or ;", "add a header line, such as `key;value`"),
         (
-            "a;1,5\n",
-            "t: cannot determine whether the separator is , or ;",
-            "add a header line, such as `key;value`",
+            "{\"kvd_export\":1}\n{\"end\":true,\"items\":0}\n",
+            "t: this is a kvd export file",
+            "use `kvcli import t` \
+             instead",
         ),
-        ("{\"kvd_export\":1}\n{\"end\":true,\"items\":0}\n", "t: this is a kvd export file", "use `kvcli import t` \
-             instead"),
     ] {
         fs::write(path.join("t"), text).unwrap();
         let expected = (8, String::new(), format!("error: {error}\nhint: {hint}\n"));

@@ -27,7 +27,11 @@ impl Address {
             // Also accept `unix:/path`, which is the form that the server's settings use.
             let path = path.strip_prefix("//").unwrap_or(path);
             let is_file = path.starts_with('/') && !path.ends_with('/');
-            return if is_file { Ok(Address::Unix(path.into())) } else { Err(bad("use the form unix:///PATH/TO/SOCKET")) };
+            return if is_file {
+                Ok(Address::Unix(path.into()))
+            } else {
+                Err(bad("use the form unix:///PATH/TO/SOCKET"))
+            };
         }
         let is_tls = url.starts_with("https://");
         if !is_tls && !url.starts_with("http://") {
@@ -54,7 +58,7 @@ impl Address {
     }
 
     /// Returns whether the server is on this machine, so that requests do not cross the network.
-    pub(crate) fn is_here(&self) -> bool {
+    pub(crate) fn is_local(&self) -> bool {
         let (Address::Tcp(authority) | Address::Tls(authority)) = self else { return true };
         let host = authority.host().trim_matches(['[', ']']);
         host.eq_ignore_ascii_case("localhost")
@@ -147,7 +151,7 @@ mod tests {
             ("http://10.0.0.5:1", false),
             ("https://localhost.example:1", false),
         ] {
-            assert_eq!(Address::parse(url).unwrap().is_here(), is_here, "{url}");
+            assert_eq!(Address::parse(url).unwrap().is_local(), is_here, "{url}");
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Decodes HTTP responses into the client's result types. The `client` module adds the server's address to a
-//! [`Misread`] and converts it into an [`crate::Error`].
+//! [`ResponseError`] and converts it into an [`crate::Error`].
 
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG};
 use http::{HeaderMap, HeaderName, StatusCode};
@@ -19,7 +19,7 @@ const KVD_TTL: HeaderName = HeaderName::from_static("kvd-ttl");
 
 /// The reason why a response did not yield a result.
 #[derive(Debug)]
-pub(crate) enum Misread {
+pub(crate) enum ResponseError {
     /// The server returned an error status.
     Refused { status: StatusCode, problem: Option<Problem> },
     /// The response does not follow kvd's protocol.
@@ -27,7 +27,7 @@ pub(crate) enum Misread {
 }
 
 /// Decodes the response to a GET of a key.
-pub(crate) fn value(answer: Incoming) -> Result<Option<Value>, Misread> {
+pub(crate) fn value(answer: Incoming) -> Result<Option<Value>, ResponseError> {
     if is_missing(&answer) {
         return Ok(None);
     }
@@ -37,7 +37,7 @@ pub(crate) fn value(answer: Incoming) -> Result<Option<Value>, Misread> {
 }
 
 /// Decodes the response to a HEAD of a key.
-pub(crate) fn head(answer: Incoming) -> Result<Option<ItemMeta>, Misread> {
+pub(crate) fn head(answer: Incoming) -> Result<Option<ItemMeta>, ResponseError> {
     if is_missing(&answer) {
         return Ok(None);
     }
@@ -47,54 +47,54 @@ pub(crate) fn head(answer: Incoming) -> Result<Option<ItemMeta>, Misread> {
 }
 
 /// Decodes the response to a PUT of a key.
-pub(crate) fn written(answer: Incoming) -> Result<Written, Misread> {
+pub(crate) fn written(answer: Incoming) -> Result<Written, ResponseError> {
     let answer = successful(answer)?;
     Ok(Written { etag: etag(&answer.headers)?, created: answer.status == StatusCode::CREATED })
 }
 
 /// Decodes the response to a DELETE of a key.
-pub(crate) fn deleted(answer: Incoming) -> Result<Deleted, Misread> {
+pub(crate) fn deleted(answer: Incoming) -> Result<Deleted, ResponseError> {
     let found = !is_missing(&answer);
     let headers = if found { successful(answer)?.headers } else { answer.headers };
     Ok(Deleted { revision: Revision(number(&headers, KVD_REVISION)?), found })
 }
 
 /// Decodes a response whose body is a JSON or CBOR document.
-pub(crate) fn document<M: Message>(answer: Incoming) -> Result<M, Misread> {
+pub(crate) fn document<M: Message>(answer: Incoming) -> Result<M, ResponseError> {
     let answer = successful(answer)?;
     let format = format_of(&answer.headers).ok_or_else(|| no_kvd_answer("the body is neither JSON nor CBOR"))?;
-    M::decode(format, &answer.body).map_err(|error| Misread::NotUnderstood(error.to_string()))
+    M::decode(format, &answer.body).map_err(|error| ResponseError::NotUnderstood(error.to_string()))
 }
 
 /// Checks that the response has a success status, and discards its body.
-pub(crate) fn success(answer: Incoming) -> Result<(), Misread> {
+pub(crate) fn success(answer: Incoming) -> Result<(), ResponseError> {
     successful(answer).map(drop)
 }
 
 /// Returns the revision in the `Kvd-Revision` header of a successful response.
-pub(crate) fn of_revision(answer: Incoming) -> Result<Revision, Misread> {
+pub(crate) fn of_revision(answer: Incoming) -> Result<Revision, ResponseError> {
     let headers = successful(answer)?.headers;
     revision(&headers).ok_or_else(|| no_kvd_answer("the Kvd-Revision header is missing or invalid"))
 }
 
 /// Decodes the response body, or returns `None` if the key does not exist.
-pub(crate) fn document_if_found<M: Message>(answer: Incoming) -> Result<Option<M>, Misread> {
+pub(crate) fn document_if_found<M: Message>(answer: Incoming) -> Result<Option<M>, ResponseError> {
     if is_missing(&answer) { Ok(None) } else { document(answer).map(Some) }
 }
 
 /// Returns whether the requested key existed.
-pub(crate) fn found(answer: Incoming) -> Result<bool, Misread> {
+pub(crate) fn found(answer: Incoming) -> Result<bool, ResponseError> {
     if is_missing(&answer) { Ok(false) } else { successful(answer).map(|_| true) }
 }
 
 /// Returns the result of a transaction that has a single operation.
-pub(crate) fn only_result(answer: Incoming) -> Result<OpResult<'static>, Misread> {
+pub(crate) fn only_result(answer: Incoming) -> Result<OpResult<'static>, ResponseError> {
     let answer: TransactionAnswer<'static> = document(answer)?;
     answer.results.into_iter().next().ok_or_else(|| no_kvd_answer("the transaction result is missing"))
 }
 
 /// Decodes the result of an increment that was sent as a single-operation transaction.
-pub(crate) fn incremented_of_batch(answer: Incoming) -> Result<IncrementAnswer<'static>, Misread> {
+pub(crate) fn incremented_of_batch(answer: Incoming) -> Result<IncrementAnswer<'static>, ResponseError> {
     match only_result(answer)? {
         OpResult::Incremented(answer) => Ok(answer),
         _ => Err(no_kvd_answer("expected the result of an increment")),
@@ -102,7 +102,7 @@ pub(crate) fn incremented_of_batch(answer: Incoming) -> Result<IncrementAnswer<'
 }
 
 /// Decodes the result of an append that was sent as a single-operation transaction.
-pub(crate) fn appended_of_batch(answer: Incoming) -> Result<u64, Misread> {
+pub(crate) fn appended_of_batch(answer: Incoming) -> Result<u64, ResponseError> {
     match only_result(answer)? {
         OpResult::Appended { size, .. } => Ok(size),
         _ => Err(no_kvd_answer("expected the result of an append")),
@@ -110,7 +110,7 @@ pub(crate) fn appended_of_batch(answer: Incoming) -> Result<u64, Misread> {
 }
 
 /// Decodes the result of a TTL change that was sent as a single-operation transaction.
-pub(crate) fn found_of_batch(answer: Incoming) -> Result<bool, Misread> {
+pub(crate) fn found_of_batch(answer: Incoming) -> Result<bool, ResponseError> {
     match only_result(answer)? {
         OpResult::Expired { found, .. } => Ok(found),
         _ => Err(no_kvd_answer("expected the result of a TTL change")),
@@ -123,27 +123,27 @@ pub(crate) fn revision(headers: &HeaderMap) -> Option<Revision> {
 }
 
 /// Returns the epoch of the store that sent the response.
-pub(crate) fn store(headers: &HeaderMap) -> Result<String, Misread> {
+pub(crate) fn store(headers: &HeaderMap) -> Result<String, ResponseError> {
     let text = headers.get(KVD_STORE).and_then(|value| value.to_str().ok());
     text.map(str::to_owned).ok_or_else(|| no_kvd_answer("the Kvd-Store header is missing or invalid"))
 }
 
 /// Decodes the response to a multi-get of a single key.
-pub(crate) fn value_of_batch(answer: Incoming) -> Result<Option<Value>, Misread> {
+pub(crate) fn value_of_batch(answer: Incoming) -> Result<Option<Value>, ResponseError> {
     let answer: MultiGetAnswer<'static> = document(answer)?;
     let item = answer.items.into_iter().next().ok_or_else(|| no_kvd_answer("the mget result has no items"))?;
     Ok(item.found.map(|Found { meta, value }| Value { meta, bytes: value }))
 }
 
 /// Decodes the response to a multi-set of a single key.
-pub(crate) fn written_of_batch(answer: Incoming) -> Result<Written, Misread> {
+pub(crate) fn written_of_batch(answer: Incoming) -> Result<Written, ResponseError> {
     let answer: MultiSetAnswer<'static> = document(answer)?;
     let item = answer.items.first().ok_or_else(|| no_kvd_answer("the mset result has no items"))?;
     Ok(Written { etag: item.etag, created: answer.created == 1 })
 }
 
 /// Decodes the response to a multi-delete of a single key.
-pub(crate) fn deleted_of_batch(answer: Incoming) -> Result<Deleted, Misread> {
+pub(crate) fn deleted_of_batch(answer: Incoming) -> Result<Deleted, ResponseError> {
     let answer: MultiDeleteAnswer = document(answer)?;
     Ok(Deleted { revision: answer.revision, found: answer.deleted == 1 })
 }
@@ -154,7 +154,7 @@ fn is_missing(answer: &Incoming) -> bool {
     answer.status == StatusCode::NOT_FOUND && answer.headers.contains_key(KVD_REVISION)
 }
 
-fn successful(answer: Incoming) -> Result<Incoming, Misread> {
+fn successful(answer: Incoming) -> Result<Incoming, ResponseError> {
     if answer.status.is_success() {
         return Ok(answer);
     }
@@ -163,7 +163,7 @@ fn successful(answer: Incoming) -> Result<Incoming, Misread> {
         // A 404 without problem details does not come from kvd, so it does not mean that the key is missing.
         return Err(no_kvd_answer("404 Not Found without problem details"));
     }
-    Err(Misread::Refused { status: answer.status, problem })
+    Err(ResponseError::Refused { status: answer.status, problem })
 }
 
 /// Returns the problem details in an error response, if it has any.
@@ -180,24 +180,24 @@ pub(crate) fn format_of(headers: &HeaderMap) -> Option<Format> {
     }
 }
 
-fn meta(headers: &HeaderMap, size: u64) -> Result<ItemMeta, Misread> {
+fn meta(headers: &HeaderMap, size: u64) -> Result<ItemMeta, ResponseError> {
     let content_type = match headers.get(CONTENT_TYPE).map(|value| value.as_bytes()) {
         None => None,
         Some(text) if text == ContentType::DEFAULT.as_bytes() => None,
-        Some(text) => Some(ContentType::new(text).map_err(|error| Misread::NotUnderstood(error.to_string()))?),
+        Some(text) => Some(ContentType::new(text).map_err(|error| ResponseError::NotUnderstood(error.to_string()))?),
     };
     Ok(ItemMeta { etag: etag(headers)?, size, ttl_ms: ttl_ms(headers)?, content_type })
 }
 
 /// Returns the remaining TTL in milliseconds, or `None` if the value does not expire.
-fn ttl_ms(headers: &HeaderMap) -> Result<Option<u64>, Misread> {
+fn ttl_ms(headers: &HeaderMap) -> Result<Option<u64>, ResponseError> {
     let Some(header) = headers.get(KVD_TTL) else { return Ok(None) };
     let ms = header.to_str().ok().and_then(|text| text.strip_suffix("ms")).and_then(|text| text.parse().ok());
     ms.map(Some).ok_or_else(|| no_kvd_answer("the Kvd-TTL header is invalid"))
 }
 
 /// Returns the ETag. Only a transaction's own uncommitted write lacks an ETag, and its revision is then 0.
-fn etag(headers: &HeaderMap) -> Result<Option<Etag>, Misread> {
+fn etag(headers: &HeaderMap) -> Result<Option<Etag>, ResponseError> {
     let header = headers.get(ETAG);
     if header.is_none() && number(headers, KVD_REVISION).is_ok_and(|revision| revision == 0) {
         return Ok(None);
@@ -207,12 +207,16 @@ fn etag(headers: &HeaderMap) -> Result<Option<Etag>, Misread> {
     tag.map(Some).ok_or_else(|| no_kvd_answer("the ETag header is missing or invalid"))
 }
 
-fn number(headers: &HeaderMap, name: HeaderName) -> Result<u64, Misread> {
+fn number(headers: &HeaderMap, name: HeaderName) -> Result<u64, ResponseError> {
     let text = headers.get(&name).and_then(|value| value.to_str().ok());
-    text.and_then(|text| text.parse().ok()).ok_or_else(|| no_kvd_answer(&format!("the {name} header is missing or \
-         invalid")))
+    text.and_then(|text| text.parse().ok()).ok_or_else(|| {
+        no_kvd_answer(&format!(
+            "the {name} header is missing or \
+         invalid"
+        ))
+    })
 }
 
-fn no_kvd_answer(reason: &str) -> Misread {
-    Misread::NotUnderstood(reason.to_owned())
+fn no_kvd_answer(reason: &str) -> ResponseError {
+    ResponseError::NotUnderstood(reason.to_owned())
 }

@@ -258,7 +258,7 @@ impl Client {
     /// See [`crate::Client::view`].
     pub fn view<T, E: From<Error>>(&self, body: impl FnOnce(&Tx) -> Result<T, E>) -> Result<T, E> {
         let mut attempts = Attempts::new(Policy::CONFLICT);
-        let tx = self.of(self.runtime.block_on(self.client.begin_patiently(Mode::ReadOnly, &mut attempts))?);
+        let tx = self.of(self.runtime.block_on(self.client.begin_with_retry(Mode::ReadOnly, &mut attempts))?);
         let outcome = body(&tx);
         self.runtime.block_on(tx.tx.abandon());
         outcome
@@ -281,7 +281,7 @@ impl Client {
     pub fn update<T, E: From<Error>>(&self, mut body: impl FnMut(&Tx) -> Result<T, E>) -> Result<T, E> {
         let mut attempts = Attempts::new(Policy::CONFLICT);
         loop {
-            let begun = self.runtime.block_on(self.client.begin_patiently(Mode::ReadWrite, &mut attempts))?;
+            let begun = self.runtime.block_on(self.client.begin_with_retry(Mode::ReadWrite, &mut attempts))?;
             let tx = self.of(begun);
             let outcome = body(&tx);
             if let Conclusion::Ended(outcome) = self.runtime.block_on(tx.tx.conclude(outcome, &mut attempts)) {

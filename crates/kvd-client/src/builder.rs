@@ -8,7 +8,7 @@ use http::HeaderValue;
 
 use crate::address::Address;
 use crate::connector::Connector;
-use crate::error::{Cause, Disagreement};
+use crate::error::{Cause, ConfigMismatch};
 use crate::members::Members;
 use crate::tls::Files;
 use crate::transport::Transport;
@@ -125,13 +125,13 @@ impl Builder {
 
     fn server(&self, url: &str) -> Result<Transport, Error> {
         let address = Address::parse(url)?;
-        if self.token.is_some() && matches!(address, Address::Tcp(_)) && !address.is_here() && !self.sends_plain {
+        if self.token.is_some() && matches!(address, Address::Tcp(_)) && !address.is_local() && !self.sends_plain {
             let reason = "the token would be sent unencrypted; use https://, or allow this with `plain`";
             return Err(Error::BadUrl { url: url.to_owned(), reason });
         }
         let unusable = |source: Cause| Error::NotReachable {
             address: address.to_string(),
-            source: Disagreement::new(source).into(),
+            source: ConfigMismatch::new(source).into(),
         };
         let authorization = self.token.as_ref().map(|Secret(secret)| {
             let header = HeaderValue::try_from(format!("Bearer {secret}"));

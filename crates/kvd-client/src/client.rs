@@ -18,7 +18,7 @@ use kvd_wire::rest::database::Selection;
 use kvd_wire::rest::reads::Reads;
 use kvd_wire::rest::transaction::KVD_TX;
 
-use crate::answer::{self, Misread};
+use crate::answer::{self, ResponseError};
 use crate::members::Members;
 use crate::request::{self, OneKey};
 use crate::transport::{Incoming, Outgoing, Upload};
@@ -269,8 +269,10 @@ impl Client {
     }
 
     async fn change_members(&self, change: &str, member: u64) -> Result<(), Error> {
-        let url = format!("/v1/admin/{change}?member={member}").try_into().expect("a word and a number form a valid \
-             URL");
+        let url = format!("/v1/admin/{change}?member={member}").try_into().expect(
+            "a word and a number form a valid \
+             URL",
+        );
         self.unscoped(request::order(url), answer::success).await
     }
 
@@ -310,7 +312,7 @@ impl Client {
     pub(crate) async fn call<T>(
         &self,
         outgoing: Outgoing,
-        read: impl FnOnce(Incoming) -> Result<T, Misread>,
+        read: impl FnOnce(Incoming) -> Result<T, ResponseError>,
     ) -> Result<T, Error> {
         let Some(scope) = &self.scope else { return self.unscoped(outgoing, read).await };
         let outcome = self.unscoped(in_scope(outgoing, scope), read).await;
@@ -330,7 +332,7 @@ impl Client {
     pub(crate) async fn unscoped<T>(
         &self,
         mut outgoing: Outgoing,
-        read: impl FnOnce(Incoming) -> Result<T, Misread>,
+        read: impl FnOnce(Incoming) -> Result<T, ResponseError>,
     ) -> Result<T, Error> {
         let is_write = outgoing.is_write;
         self.complete_query(&mut outgoing);
@@ -343,7 +345,7 @@ impl Client {
         &self,
         mut outgoing: Outgoing,
         body: Upload,
-        read: impl FnOnce(Incoming) -> Result<T, Misread>,
+        read: impl FnOnce(Incoming) -> Result<T, ResponseError>,
     ) -> Result<T, Error> {
         let is_write = outgoing.is_write;
         self.complete_query(&mut outgoing);
@@ -379,7 +381,7 @@ impl Client {
 
     /// Returns the error for streamed data that does not follow kvd's protocol.
     pub(crate) fn not_understood(&self, at: usize, reason: String) -> Error {
-        self.error(at, false, Misread::NotUnderstood(reason))
+        self.error(at, false, ResponseError::NotUnderstood(reason))
     }
 
     /// Returns the error for a watch that cannot resume because the store's epoch changed from `watched` to `found`.
@@ -387,10 +389,10 @@ impl Client {
         Error::OtherStore { address: self.members.address(at).to_string(), watched, found }
     }
 
-    pub(crate) fn error(&self, at: usize, is_write: bool, misread: Misread) -> Error {
+    pub(crate) fn error(&self, at: usize, is_write: bool, misread: ResponseError) -> Error {
         match misread {
-            Misread::Refused { status, problem } => Error::Refused { status, is_write, problem },
-            Misread::NotUnderstood(reason) => {
+            ResponseError::Refused { status, problem } => Error::Refused { status, is_write, problem },
+            ResponseError::NotUnderstood(reason) => {
                 Error::BadAnswer { address: self.members.address(at).to_string(), is_write, reason }
             }
         }

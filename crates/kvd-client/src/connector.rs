@@ -49,7 +49,7 @@ impl Connector {
         connector.set_keepalive_retries(Some(TCP_KEEPALIVE_RETRIES));
         if matches!(address, Address::Tls(_)) {
             connector.enforce_http(false);
-            let config = tls::config(files, address.is_here())?;
+            let config = tls::config(files, address.is_local())?;
             return Ok(Connector::Tls(HttpsConnector::from((connector, config))));
         }
         Ok(Connector::Tcp(connector))

@@ -11,7 +11,7 @@ use kvd_wire::rest::problem::Problem;
 
 /// The codes of transient errors for which the server did not execute the request, so the client can try another
 /// server.
-pub(crate) const PASSING: [&str; 5] = ["loading", "closed", "no-leader", "behind", "unhealthy"];
+pub(crate) const TRANSIENT_CODES: [&str; 5] = ["loading", "closed", "no-leader", "behind", "unhealthy"];
 
 /// An error from a client call.
 #[derive(Debug, thiserror::Error)]
@@ -139,15 +139,15 @@ pub type Cause = Box<dyn StdError + Send + Sync>;
 /// A connection failure caused by the client's or server's configuration rather than by the network.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
-pub(crate) struct Disagreement {
+pub(crate) struct ConfigMismatch {
     pub(crate) text: String,
     /// Whether the server rejected the TLS handshake, in which case it did not execute the request.
     pub(crate) is_refusal: bool,
 }
 
-impl Disagreement {
+impl ConfigMismatch {
     pub(crate) fn new(text: impl ToString) -> Self {
-        Disagreement { text: text.to_string(), is_refusal: false }
+        ConfigMismatch { text: text.to_string(), is_refusal: false }
     }
 }
 
@@ -182,7 +182,7 @@ impl Error {
     /// error, change the client's or the server's configuration.
     pub fn is_disagreement(&self) -> bool {
         match self {
-            Error::NotReachable { source, .. } | Error::ConnectionLost { source, .. } => source.is::<Disagreement>(),
+            Error::NotReachable { source, .. } | Error::ConnectionLost { source, .. } => source.is::<ConfigMismatch>(),
             _ => false,
         }
     }

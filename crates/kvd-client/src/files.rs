@@ -58,7 +58,8 @@ impl Client {
         let export = Export { prefix: Key::new(prefix)?, all_databases: false, sorted, format };
         let (at, answer) = self.open(verbs::export(&export)?).await?;
         let revision = answer::revision(answer.headers());
-        let revision = revision.ok_or_else(|| self.not_understood(at, "the Kvd-Revision header is missing or invalid".to_owned()))?;
+        let revision = revision
+            .ok_or_else(|| self.not_understood(at, "the Kvd-Revision header is missing or invalid".to_owned()))?;
         let other_databases = match answer.headers().get(KVD_OTHER_DATABASES) {
             Some(list) => String::from_utf8_lossy(list.as_bytes()).split(',').map(|one| one.trim().parse()).collect(),
             None => Ok(Vec::new()),

@@ -10,7 +10,7 @@ use kvd_wire::rest::problem::Problem;
 use tokio::time::Instant;
 
 use crate::address::Address;
-use crate::error::PASSING;
+use crate::error::TRANSIENT_CODES;
 use crate::transport::{Incoming, Outgoing, Transport, Upload};
 use crate::{Error, answer, probe};
 
@@ -47,7 +47,7 @@ impl Members {
 
     /// Sends a request with failover. Returns the index of the server that responded and the complete response.
     pub(crate) async fn send(&self, outgoing: Outgoing) -> Result<(usize, Incoming), Error> {
-        let mut round = Round::new(self, &outgoing).await;
+        let mut round = Failover::new(self, &outgoing).await;
         loop {
             let outcome = self.servers[round.at].send(outgoing.clone(), round.began).await;
             if let Some(end) = round.end_with(outcome, |answer| Some(answer)) {
@@ -61,7 +61,7 @@ impl Members {
         &self,
         outgoing: Outgoing,
     ) -> Result<(usize, Result<Response<body::Incoming>, Incoming>), Error> {
-        let mut round = Round::new(self, &outgoing).await;
+        let mut round = Failover::new(self, &outgoing).await;
         loop {
             let outcome = self.servers[round.at].open(outgoing.clone(), round.began).await;
             if let Some(end) = round.end_with(outcome, |answer| answer.as_ref().err()) {
@@ -108,7 +108,7 @@ impl Members {
 }
 
 /// The failover state of one request.
-struct Round<'m> {
+struct Failover<'m> {
     members: &'m Members,
     is_write: bool,
     is_head: bool,
@@ -121,9 +121,9 @@ struct Round<'m> {
     refusal: Option<Problem>,
 }
 
-impl<'m> Round<'m> {
+impl<'m> Failover<'m> {
     async fn new(members: &'m Members, outgoing: &Outgoing) -> Self {
-        Round {
+        Failover {
             members,
             is_write: outgoing.is_write,
             is_head: outgoing.request.method() == Method::HEAD,
@@ -171,7 +171,7 @@ impl<'m> Round<'m> {
             // A response to HEAD has no body, so only the status is available.
             return self.is_head.then(|| format!("the server returned {}", answer.status));
         };
-        if !PASSING.contains(&problem.code()) {
+        if !TRANSIENT_CODES.contains(&problem.code()) {
             return None;
         }
         let why = problem.detail().to_owned();

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use kvd_types::Revision;
 use kvd_wire::rest::body::{Message, decode_revisions};
 
-use crate::answer::{self, Misread};
+use crate::answer::{self, ResponseError};
 use crate::transport::{Incoming, Outgoing};
 use crate::{Client, Error};
 
@@ -47,13 +47,14 @@ impl Client {
     }
 
     /// Decodes a response that may come from several partitions, and logs its revisions.
-    pub(crate) fn read_merged<M: Message>(&self, response: Incoming) -> Result<M, Misread> {
+    pub(crate) fn read_merged<M: Message>(&self, response: Incoming) -> Result<M, ResponseError> {
         let (Some(log), Some(format)) = (&self.revisions, answer::format_of(&response.headers)) else {
             return answer::document(response);
         };
         let body = response.body.clone();
         let message = answer::document(response)?;
-        let revisions = decode_revisions(format, &body).map_err(|error| Misread::NotUnderstood(error.to_string()))?;
+        let revisions =
+            decode_revisions(format, &body).map_err(|error| ResponseError::NotUnderstood(error.to_string()))?;
         let mut logged = log.lock();
         for (partition, revision) in revisions {
             logged.entry(partition).or_insert(revision);

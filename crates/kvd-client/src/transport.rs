@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use crate::Error;
 use crate::address::Address;
 use crate::connector::Connector;
-use crate::error::{Cause, Disagreement};
+use crate::error::{Cause, ConfigMismatch};
 use crate::tls;
 
 /// The idle time after which the client closes a pooled connection. It is well below the server's 5 minutes, so a
@@ -149,8 +149,8 @@ impl Transport {
             } else {
                 let source = root_cause(error);
                 let address = self.address.to_string();
-                match source.downcast_ref::<Disagreement>() {
-                    Some(Disagreement { is_refusal: true, .. }) => Error::NotReachable { address, source },
+                match source.downcast_ref::<ConfigMismatch>() {
+                    Some(ConfigMismatch { is_refusal: true, .. }) => Error::NotReachable { address, source },
                     _ => Error::ConnectionLost { address, is_write, source },
                 }
             }

@@ -9,7 +9,7 @@ use kvd_types::Revision;
 use kvd_wire::rest::body::{BeginAnswer, CommitAnswer};
 use kvd_wire::rest::transaction::{Mode, TransactionId};
 
-use crate::error::PASSING;
+use crate::error::TRANSIENT_CODES;
 use crate::retry::{Attempts, Policy};
 use crate::{Client, Error, answer, verbs};
 
@@ -117,7 +117,7 @@ impl Client {
         E: From<Error>,
         F: Future<Output = Result<T, E>>,
     {
-        let tx = self.begin_patiently(Mode::ReadOnly, &mut Attempts::new(Policy::CONFLICT)).await?;
+        let tx = self.begin_with_retry(Mode::ReadOnly, &mut Attempts::new(Policy::CONFLICT)).await?;
         let outcome = body(tx.clone()).await;
         tx.abandon().await;
         outcome
@@ -160,7 +160,7 @@ impl Client {
     {
         let mut attempts = Attempts::new(Policy::CONFLICT);
         loop {
-            let tx = self.begin_patiently(Mode::ReadWrite, &mut attempts).await?;
+            let tx = self.begin_with_retry(Mode::ReadWrite, &mut attempts).await?;
             let outcome = body(tx.clone()).await;
             if let Conclusion::Ended(outcome) = tx.conclude(outcome, &mut attempts).await {
                 return outcome;
@@ -169,7 +169,7 @@ impl Client {
     }
 
     /// Begins a transaction, retrying while the server returns a retryable error.
-    pub(crate) async fn begin_patiently(&self, mode: Mode, attempts: &mut Attempts) -> Result<Tx, Error> {
+    pub(crate) async fn begin_with_retry(&self, mode: Mode, attempts: &mut Attempts) -> Result<Tx, Error> {
         loop {
             match self.begin(mode).await {
                 Err(error @ Error::Refused { .. }) if error.is_retryable() => {
@@ -238,7 +238,9 @@ impl Tx {
             let again = match &error {
                 // The first commit request may still be in flight.
                 Error::NotReachable { .. } => lost.is_some(),
-                _ if error.code().is_some_and(|code| code == "tx-busy" || PASSING.contains(&code)) => lost.is_some(),
+                _ if error.code().is_some_and(|code| code == "tx-busy" || TRANSIENT_CODES.contains(&code)) => {
+                    lost.is_some()
+                }
                 // `outcome-unknown` is the server's final response, for example after a disk failure, so do not resend
                 // the commit.
                 _ => error.outcome_is_unknown() && error.code() != Some("outcome-unknown"),

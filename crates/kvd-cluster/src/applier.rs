@@ -124,7 +124,7 @@ impl LogApplier {
             checksums: Checksums::default(),
             state,
             moved: Condvar::new(),
-            leadership,
+            leadership: leadership_id,
             shown,
             members,
             layout,

@@ -174,7 +174,7 @@ impl Cluster {
             leader,
             has_followed_leader: watch::Sender::new(false),
             has_left: watch::Sender::new(false),
-            leader_contact,
+            leader_contact: last_contact,
             started_at: Instant::now(),
             election_timeout,
             download: Mutex::default(),

@@ -16,7 +16,7 @@ pub(crate) struct MemberLog {
 }
 
 impl ReplicatedLog for MemberLog {
-    fn make_room(&self) {
+    fn wait_for_space(&self) {
         self.log.ensure_space();
     }
 
@@ -25,7 +25,7 @@ impl ReplicatedLog for MemberLog {
         self.applier.upgrade().map_or(Revision(0), |helm| Revision(helm.applied()))
     }
 
-    fn decided(&self, commit: Revision) -> Option<(Revision, SharedState)> {
+    fn wait_committed(&self, commit: Revision) -> Option<(Revision, SharedState)> {
         let (index, shared) = self.applier.upgrade()?.decided(commit)?;
         self.log.wait_for(index.0).then_some((index, shared))
     }

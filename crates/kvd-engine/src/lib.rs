@@ -119,7 +119,7 @@
 //!
 //! A cluster member uses the Raft log instead of its own journal ([`ReplicatedLog`]). On the leader, [`Engine::seal`]
 //! returns the new commits, and [`Engine::show`] makes them visible once a quorum has them on disk. If that can no
-//! longer happen, [`Engine::take_back`] discards them and their revisions are reused. The store is then a follower and
+//! longer happen, [`Engine::discard`] discards them and their revisions are reused. The store is then a follower and
 //! receives commits through [`Engine::apply`].
 //!
 //! # Watches

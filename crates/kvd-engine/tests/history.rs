@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, View, Visibility, Worker};
-use kvd_testkit::chronicle::{Depth, HistoryModel};
+use kvd_testkit::history_model::{Depth, HistoryModel};
 use kvd_testkit::scaled;
 use kvd_types::*;
 use proptest::collection::vec;

@@ -155,17 +155,17 @@ fn watch_delivers_past_and_new_commits() {
 }
 
 /// A TCP proxy with a fixed address whose backend server can be replaced.
-struct Front {
+struct Proxy {
     address: SocketAddr,
-    behind: Arc<Mutex<SocketAddr>>,
+    backend: Arc<Mutex<SocketAddr>>,
 }
 
-impl Front {
-    fn of(server: &Server) -> Front {
+impl Proxy {
+    fn of(server: &Server) -> Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let behind = Arc::new(Mutex::new(server.address()));
-        let target = Arc::clone(&behind);
+        let backend = Arc::new(Mutex::new(server.address()));
+        let target = Arc::clone(&backend);
         thread::spawn(move || {
             for client in listener.incoming() {
                 // If the server is unreachable, the client's connection is closed.
@@ -175,11 +175,11 @@ impl Front {
                 }
             }
         });
-        Front { address, behind }
+        Proxy { address, backend }
     }
 
-    fn put(&self, server: &Server) {
-        *self.behind.lock().unwrap() = server.address();
+    fn set_backend(&self, server: &Server) {
+        *self.backend.lock().unwrap() = server.address();
     }
 
     fn client(&self) -> Client {
@@ -210,7 +210,7 @@ fn revision(watched: Option<Result<Watched, Error>>) -> u64 {
 #[test]
 fn watch_resumes_after_a_crash_without_data_loss() {
     let mut server = Server::start_with(&["--fsync", "always"]);
-    let front = Front::of(&server);
+    let front = Proxy::of(&server);
     let watcher = front.client();
     let mut watch = watcher.watch(from_the_first());
     let mut seen = 0;
@@ -220,7 +220,7 @@ fn watch_resumes_after_a_crash_without_data_loss() {
             server.kill();
             server.restart();
         }
-        front.put(&server);
+        front.set_backend(&server);
         let revisions = [0, 1].map(|n| client(&server).set("a", n.to_string()).unwrap().etag.unwrap().revision.0);
         assert_eq!(revisions[0], seen + (crashes << 24) + 1);
         assert_eq!([revision(watch.next()), revision(watch.next())], revisions);
@@ -231,7 +231,7 @@ fn watch_resumes_after_a_crash_without_data_loss() {
 #[test]
 fn watch_does_not_resume_in_another_store() {
     let (mut one, other) = (Server::start(), Server::start());
-    let front = Front::of(&one);
+    let front = Proxy::of(&one);
     let watcher = front.client();
     let mut watch = watcher.watch(from_the_first());
     client(&one).set("a", "1").unwrap();
@@ -240,7 +240,7 @@ fn watch_does_not_resume_in_another_store() {
     for n in ["1", "2"] {
         client(&other).set("b", n).unwrap();
     }
-    front.put(&other);
+    front.set_backend(&other);
     one.kill();
     let Some(Err(error)) = watch.next() else { panic!("the watch resumed in another store") };
     let Error::OtherStore { watched, found, .. } = &error else { panic!("{error:?}") };

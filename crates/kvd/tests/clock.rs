@@ -33,7 +33,7 @@ fn wait_until_set(server: &Server, by_s: i64) {
 
 /// Sends a Redis command and returns its integer reply.
 fn number(redis: &mut RespConnection, line: &str) -> i64 {
-    let reply = redis.tell(line);
+    let reply = redis.run_line(line);
     reply.strip_prefix("(integer) ").and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("{line}: {reply}"))
 }
 
@@ -56,13 +56,13 @@ fn correcting_the_clock_after_startup_expires_no_key_early() {
         let mut server = Server::launched(faults.of_clock(&["--fsync", policy]));
         let mut redis = RespConnection::open(server.resp_address());
         assert_eq!(ask(&server, "PUT /v1/keys/hour?ttl=1h", "1").0, 201);
-        assert_eq!(redis.tell(&format!("SET noon 1 EXAT {}", real_s() + 2 * HOUR_S + ahead_s.max(0))), "OK");
+        assert_eq!(redis.run_line(&format!("SET noon 1 EXAT {}", real_s() + 2 * HOUR_S + ahead_s.max(0))), "OK");
 
         faults.set_clock(0);
         wait_until_set(&server, -ahead_s);
         let until_noon_s = 2 * HOUR_S + ahead_s.max(0);
         assert_left(&server, &[("hour", HOUR_S), ("noon", until_noon_s)]);
-        assert_eq!(redis.tell(&format!("SET minute 1 EXAT {}", real_s() + 60)), "OK");
+        assert_eq!(redis.run_line(&format!("SET minute 1 EXAT {}", real_s() + 60)), "OK");
         assert_left(&server, &[("minute", 60)]);
 
         // Once the snapshot is acknowledged, the corrected expiry times must be on disk.
@@ -104,7 +104,7 @@ fn starting_with_a_fast_clock_has_no_lasting_effect() {
         assert!(status == 200 && text.is_some_and(|text| text.starts_with(warning)), "{reply}");
     }
     let mut redis = RespConnection::open(server.resp_address());
-    assert_eq!(redis.tell(&format!("SET x 1 EXAT {}", real_s() + 600)), "OK");
+    assert_eq!(redis.run_line(&format!("SET x 1 EXAT {}", real_s() + 600)), "OK");
     assert_eq!(ask(&server, "PUT /v1/keys/y", "1").0, 201);
     assert_eq!(number(&mut redis, &format!("EXPIREAT y {}", real_s() + 600)), 1);
     let export = r#"{"kvd_export":1}
@@ -131,18 +131,21 @@ fn absolute_expiry_is_exact_after_a_slow_startup() {
     for batch in 0..50 {
         let pairs: Vec<String> = (0..1_000).flat_map(|key| [format!("{batch}:{key}"), value.clone()]).collect();
         let words: Vec<&str> = ["MSET"].into_iter().chain(pairs.iter().map(String::as_str)).collect();
-        assert_eq!(redis.ask(&words).to_string(), "OK");
+        assert_eq!(redis.command(&words).to_string(), "OK");
     }
     assert!(server.stop().success());
     server.restart();
     let mut redis = RespConnection::open(server.resp_address());
-    assert_eq!(redis.tell("SET k 1"), "OK");
+    assert_eq!(redis.run_line("SET k 1"), "OK");
     let now_ms = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
     let (before, at_ms) = (now_ms(), now_ms() + 60_000);
-    assert_eq!(redis.tell(&format!("GETEX k PXAT {at_ms}")), "\"1\"");
+    assert_eq!(redis.run_line(&format!("GETEX k PXAT {at_ms}")), "\"1\"");
     let left_ms = number(&mut redis, "PTTL k");
     let after = now_ms();
-    assert!((at_ms - after - 5..=at_ms - before + 5).contains(&left_ms), "the TTL is {left_ms} ms, expected about \
-         60,000");
+    assert!(
+        (at_ms - after - 5..=at_ms - before + 5).contains(&left_ms),
+        "the TTL is {left_ms} ms, expected about \
+         60,000"
+    );
     assert_eq!(number(&mut redis, "PEXPIRETIME k"), at_ms);
 }

@@ -9,7 +9,7 @@ use std::io::{self, Write as _};
 
 use kvd_client::blocking::Client;
 use kvd_client::{Condition, Key, Reads, Set};
-use kvd_testkit::{Answer, Machine, Network, RespConnection, resp_request};
+use kvd_testkit::{Machine, Network, RespConnection, RespReply, resp_request};
 
 const GUIDE: &str = include_str!("../../../docs/cluster.md");
 const README: &str = include_str!("../../../README.md");
@@ -75,9 +75,9 @@ impl Cluster {
     }
 
     /// Opens an authenticated RESP connection to a member.
-    fn known(&self, at: usize) -> RespConnection {
+    fn authenticated_resp(&self, at: usize) -> RespConnection {
         let mut connection = self.resp(at);
-        assert_eq!(connection.tell(&format!("AUTH {}", self.secret)), "OK");
+        assert_eq!(connection.run_line(&format!("AUTH {}", self.secret)), "OK");
         connection
     }
 
@@ -94,8 +94,10 @@ impl Cluster {
 
 /// Returns the index of the leader, as reported to the client `asked`.
 fn leader(asked: &Client) -> usize {
-    asked.cluster().unwrap().members.iter().position(|member| member.role == "leader").expect("the cluster has a \
-         leader")
+    asked.cluster().unwrap().members.iter().position(|member| member.role == "leader").expect(
+        "the cluster has a \
+         leader",
+    )
 }
 
 impl Drop for Cluster {
@@ -113,21 +115,21 @@ impl Drop for Cluster {
 fn listen(cluster: &Cluster, members: &[usize]) -> Vec<RespConnection> {
     let mut listening = Vec::new();
     for (at, next) in members.iter().zip(members.iter().cycle().skip(1)) {
-        let [mut subscriber, mut reader, mut writer] = [at, next, next].map(|at| cluster.known(*at));
+        let [mut subscriber, mut reader, mut writer] = [at, next, next].map(|at| cluster.authenticated_resp(*at));
         let name = format!("{at}-of-{}", members.len());
-        let Answer::Integer(id) = subscriber.ask(&["CLIENT", "ID"]) else { panic!("no ID") };
-        assert_eq!(reader.tell(&format!("CLIENT TRACKING ON REDIRECT {id}")), "OK");
+        let RespReply::Integer(id) = subscriber.command(&["CLIENT", "ID"]) else { panic!("no ID") };
+        assert_eq!(reader.run_line(&format!("CLIENT TRACKING ON REDIRECT {id}")), "OK");
         let events = format!("__keyspace@0__:{name}");
         for channel in [&name, &events, "__redis__:invalidate"] {
-            assert!(subscriber.tell(&format!("SUBSCRIBE {channel}")).starts_with(r#"["subscribe""#));
+            assert!(subscriber.run_line(&format!("SUBSCRIBE {channel}")).starts_with(r#"["subscribe""#));
         }
-        assert_eq!(reader.tell(&format!("GET cached-{name}")), "(nil)");
+        assert_eq!(reader.run_line(&format!("GET cached-{name}")), "(nil)");
         for (command, pushed) in [
             (format!("PUBLISH {name} hello"), format!(r#"["message", "{name}", "hello"]"#)),
             (format!("SET {name} 1"), format!(r#"["message", "{events}", "set"]"#)),
             (format!("SET cached-{name} 1"), format!(r#"["message", "__redis__:invalidate", ["cached-{name}"]]"#)),
         ] {
-            assert!(!writer.tell(&command).starts_with("(error)"), "{command}");
+            assert!(!writer.run_line(&command).starts_with("(error)"), "{command}");
             assert_eq!(subscriber.read().to_string(), pushed);
         }
         listening.extend([subscriber, reader]);
@@ -144,7 +146,7 @@ fn logs(text: &str) -> String {
 }
 
 /// Retries a request for as long as it fails with the error `code`.
-fn ask_past<T>(code: &str, ask: impl Fn() -> Result<T, kvd_client::Error>) -> T {
+fn retry_on<T>(code: &str, ask: impl Fn() -> Result<T, kvd_client::Error>) -> T {
     loop {
         match ask() {
             Ok(answer) => return answer,
@@ -173,9 +175,9 @@ fn three_members_replicate_and_survive_leader_failure() {
     }
     for at in 0..3 {
         let mut connection = cluster.resp(at);
-        assert_eq!(connection.ask(&["AUTH", &cluster.secret]), Answer::Simple("OK".to_owned()));
-        assert_eq!(connection.ask(&["INCR", "count"]), Answer::Integer(at as i64 + 1));
-        assert_eq!(connection.ask(&["GET", "key 2"]), Answer::Bulk(b"2".to_vec()));
+        assert_eq!(connection.command(&["AUTH", &cluster.secret]), RespReply::Simple("OK".to_owned()));
+        assert_eq!(connection.command(&["INCR", "count"]), RespReply::Integer(at as i64 + 1));
+        assert_eq!(connection.command(&["GET", "key 2"]), RespReply::Bulk(b"2".to_vec()));
     }
 
     // A local read waits until the member has reached the requested revision.
@@ -186,25 +188,25 @@ fn three_members_replicate_and_survive_leader_failure() {
         assert_eq!(client.reading(Reads::Lease).get("read").unwrap().unwrap().bytes, "1");
         let mut connection = cluster.resp(at);
         for (command, answer) in [
-            (&["AUTH", &cluster.secret][..], Answer::Simple("OK".to_owned())),
-            (&["READONLY"], Answer::Simple("OK".to_owned())),
-            (&["GET", "read"], Answer::Bulk(b"1".to_vec())),
+            (&["AUTH", &cluster.secret][..], RespReply::Simple("OK".to_owned())),
+            (&["READONLY"], RespReply::Simple("OK".to_owned())),
+            (&["GET", "read"], RespReply::Bulk(b"1".to_vec())),
             // After this write, the leader serves the connection.
-            (&["INCR", "read only"], Answer::Integer(at as i64 + 1)),
-            (&["GET", "read only"], Answer::Bulk((at + 1).to_string().into_bytes())),
+            (&["INCR", "read only"], RespReply::Integer(at as i64 + 1)),
+            (&["GET", "read only"], RespReply::Bulk((at + 1).to_string().into_bytes())),
         ] {
-            assert_eq!(connection.ask(command), answer, "{command:?} of {at}");
+            assert_eq!(connection.command(command), answer, "{command:?} of {at}");
         }
     }
 
     // In a pipeline, the member serves the initial reads itself and forwards the rest to the leader.
     for at in 0..3 {
         let mut connection = cluster.resp(at);
-        assert_eq!(connection.ask(&["AUTH", &cluster.secret]), Answer::Simple("OK".to_owned()));
+        assert_eq!(connection.command(&["AUTH", &cluster.secret]), RespReply::Simple("OK".to_owned()));
         let asked = [&["GET", "read"][..], &["GET", "none"], &["SET", "many", "1"], &["GET", "many"], &["GET", "read"]];
         connection.send(&asked.map(resp_request).concat());
-        let [one, many] = [b"1", b"1"].map(|value| Answer::Bulk(value.to_vec()));
-        for answer in [one.clone(), Answer::Null, Answer::Simple("OK".to_owned()), many, one] {
+        let [one, many] = [b"1", b"1"].map(|value| RespReply::Bulk(value.to_vec()));
+        for answer in [one.clone(), RespReply::Null, RespReply::Simple("OK".to_owned()), many, one] {
             assert_eq!(connection.read(), answer, "of {at}");
         }
     }
@@ -232,7 +234,7 @@ fn three_members_replicate_and_survive_leader_failure() {
     }
 
     let follower = (leader(&clients[0]) + 1) % 3;
-    assert_eq!(cluster.known(follower).tell("CONFIG SET notify-keyspace-events KA"), "OK");
+    assert_eq!(cluster.authenticated_resp(follower).run_line("CONFIG SET notify-keyspace-events KA"), "OK");
     let listening = listen(&cluster, &[0, 1, 2]);
 
     // After the leader is killed, the others keep serving and have every acknowledged write.
@@ -240,7 +242,7 @@ fn three_members_replicate_and_survive_leader_failure() {
     cluster.kill(killed);
     let rest: Vec<usize> = (0..3).filter(|at| *at != killed).collect();
     // A request that was already forwarded to the killed leader has an unknown outcome.
-    ask_past("outcome-unknown", || clients[rest[0]].set("after", "2"));
+    retry_on("outcome-unknown", || clients[rest[0]].set("after", "2"));
     assert_eq!(clients[rest[1]].get("after").unwrap().unwrap().bytes, "2");
     assert_eq!(clients[rest[1]].get("key 0").unwrap().unwrap().bytes, "0");
 
@@ -251,9 +253,9 @@ fn three_members_replicate_and_survive_leader_failure() {
     // The killed member returns after the others have purged the log entries that it needs. It restarts from a snapshot
     // of another member and serves the latest data.
     let mut connection = cluster.resp(leader(&clients[rest[0]]));
-    assert_eq!(connection.ask(&["AUTH", &cluster.secret]), Answer::Simple("OK".to_owned()));
+    assert_eq!(connection.command(&["AUTH", &cluster.secret]), RespReply::Simple("OK".to_owned()));
     for count in 1..=MISSED {
-        assert_eq!(connection.ask(&["INCR", "missed"]), Answer::Integer(count));
+        assert_eq!(connection.command(&["INCR", "missed"]), RespReply::Integer(count));
     }
     for at in &rest {
         machines[*at].run("kvcli --url unix:///var/lib/kvd/kvd.admin.sock snapshot");
@@ -261,7 +263,7 @@ fn three_members_replicate_and_survive_leader_failure() {
     machines[killed].run(&format!("kvd start\n{}", logs("restarting to catch up with the cluster")));
     // The server closes its ports for a moment.
     machines[killed].run("timeout 60 sh -c 'until kvcli --url unix:///var/lib/kvd/kvd.admin.sock ping; do :; done'");
-    let missed = ask_past("loading", || clients[killed].get("missed"));
+    let missed = retry_on("loading", || clients[killed].get("missed"));
     assert_eq!(missed.unwrap().bytes, MISSED.to_string());
 
     // The leader cannot be removed, but leadership can be transferred.
@@ -290,7 +292,7 @@ fn three_members_replicate_and_survive_leader_failure() {
     let again = &machines[stopped];
     let address = machines[(stopped + 1) % 3].address();
     let ends = logs("removed from its cluster");
-    assert!(again.refuses("kvd start").contains("removed from its cluster"));
+    assert!(again.run_failing("kvd start").contains("removed from its cluster"));
     again.run("rm -r /var/lib/kvd");
     again.run(&format!("kvd start --join {address}:7490"));
     assert_eq!(clients[stopped].get("last").unwrap().unwrap().bytes, "3");
@@ -360,7 +362,7 @@ fn documented_recovery_procedures_work() {
     cluster.lose(2);
     // The last member still serves local reads before the recovery.
     assert_eq!(client.run("kvcli --url https://10.0.0.2:7481 --read local get before").trim_end(), "1");
-    assert!(second.refuses("kvd token export").contains("cannot reach a quorum"));
+    assert!(second.run_failing("kvd token export").contains("cannot reach a quorum"));
     second.run(recover);
     has("1");
     for machine in [first, third] {

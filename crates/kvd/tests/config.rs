@@ -50,7 +50,7 @@ impl Check {
     }
 
     /// Asserts that the configuration is rejected, and returns the error message.
-    fn refused(self) -> String {
+    fn rejected(self) -> String {
         let output = self.run();
         let stdout = String::from_utf8(output.stdout).unwrap();
         assert_eq!((output.status.code(), stdout.as_str()), (Some(2), ""));
@@ -122,39 +122,44 @@ fn file_errors_name_the_line_and_column() {
         ("[log]\nlevel = \"info\"\nlevel = \"warn\"\n", "kvd.toml:3:1: duplicate key"),
         ("[log\n", "kvd.toml:1:5: unclosed table, expected `]`"),
     ] {
-        assert_eq!(Check::new().file("kvd.toml", text).refused(), error, "{text}");
+        assert_eq!(Check::new().file("kvd.toml", text).rejected(), error, "{text}");
     }
 }
 
 #[test]
 fn other_errors_name_the_variable_or_argument() {
-    let unknown = Check::new().env("KVD_LOG__LEVLE", "info").refused();
+    let unknown = Check::new().env("KVD_LOG__LEVLE", "info").rejected();
     assert_eq!(unknown, "environment variable KVD_LOG__LEVLE: unknown key \"log.levle\"; did you mean \"log.level\"?");
-    let of_another_version = Check::new().env("KVD_REPLICATION__PEERS", "3").refused();
+    let of_another_version = Check::new().env("KVD_REPLICATION__PEERS", "3").rejected();
     assert!(
         of_another_version.starts_with("environment variable KVD_REPLICATION__PEERS: unknown key"),
         "{of_another_version}"
     );
-    let wrong = Check::new().env("KVD_SERVER__WORKERS", "many").refused();
+    let wrong = Check::new().env("KVD_SERVER__WORKERS", "many").rejected();
     assert_eq!(
         wrong.split("; ").next().unwrap(),
         "environment variable KVD_SERVER__WORKERS: invalid value: string \"many\", expected a whole number"
     );
-    let unknown = Check::new().args(&["--set", "log.lvel=info"]).refused();
+    let unknown = Check::new().args(&["--set", "log.lvel=info"]).rejected();
     assert_eq!(unknown, "--set log.lvel=info: unknown key \"log.lvel\"; did you mean \"log.level\"?");
-    let incomplete = Check::new().args(&["--set", "log.level"]).refused();
+    let incomplete = Check::new().args(&["--set", "log.level"]).rejected();
     assert_eq!(incomplete, "--set log.level: expected section.key=value, such as log.level=debug");
-    let small = Check::new().env("KVD_log__level", "info").refused();
+    let small = Check::new().env("KVD_log__level", "info").rejected();
     assert_eq!(small, "environment variable KVD_log__level: the name must be in upper case: KVD_LOG__LEVEL");
-    let one_underscore = Check::new().env("KVD_SERVER_LISTEN", "127.0.0.1:0").refused();
+    let one_underscore = Check::new().env("KVD_SERVER_LISTEN", "127.0.0.1:0").rejected();
     assert_eq!(
         one_underscore,
         "environment variable KVD_SERVER_LISTEN: unknown setting; did you mean KVD_SERVER__LISTEN?"
     );
     Check::new().file("kvd.toml", "").env("KVD_URL", "http://h:1").env("KVD_TX", "1").accepted();
-    let wrong = Check::new().args(&["--listen", "localhost"]).refused();
-    assert!(wrong.starts_with("--listen: expected a listen address (HOST:PORT, tls:HOST:PORT or unix:PATH), found \
-         \"localhost\""), "{wrong}");
+    let wrong = Check::new().args(&["--listen", "localhost"]).rejected();
+    assert!(
+        wrong.starts_with(
+            "--listen: expected a listen address (HOST:PORT, tls:HOST:PORT or unix:PATH), found \
+         \"localhost\""
+        ),
+        "{wrong}"
+    );
 }
 
 #[test]
@@ -162,9 +167,9 @@ fn a_memory_limit_is_a_size_and_shown_as_given() {
     let shown = Check::new().args(&["--max-memory", "64MiB", "--set", "memory.policy=evict"]).accepted();
     assert!(shown.contains("64MiB") && shown.contains("--max-memory"), "{shown}");
     assert!(shown.contains("evict"), "{shown}");
-    let refused = Check::new().args(&["--max-memory", "much"]).refused();
+    let refused = Check::new().args(&["--max-memory", "much"]).rejected();
     assert!(refused.starts_with("--max-memory: ") && refused.contains("a size: bytes"), "{refused}");
-    let refused = Check::new().args(&["--set", "memory.policy=lru"]).refused();
+    let refused = Check::new().args(&["--set", "memory.policy=lru"]).rejected();
     assert!(refused.contains("expected `reject` or `evict`"), "{refused}");
 }
 
@@ -234,12 +239,12 @@ fn default_ttl_is_none_or_within_range() {
         match refusal {
             None => assert!(check.accepted().contains(&format!("expiry.default_ttl = \"{text}\"")), "{text}"),
             Some(refusal) => {
-                let refused = check.refused();
+                let refused = check.rejected();
                 assert!(refused.contains(refusal) && refused.contains("KVD_EXPIRY__DEFAULT_TTL"), "{text}: {refused}");
             }
         }
     }
-    let transactions = Check::new().args(&["--set", "limits.transactions_bytes_max=1MiB"]).refused();
+    let transactions = Check::new().args(&["--set", "limits.transactions_bytes_max=1MiB"]).rejected();
     assert!(transactions.starts_with("limits.batch_bytes_max (the default): "), "{transactions}");
 }
 
@@ -264,23 +269,23 @@ fn explicit_file_takes_precedence_over_default_locations() {
 
 #[test]
 fn explicit_file_must_exist() {
-    let by_flag = Check::new().args(&["--config", "absent.toml"]).refused();
+    let by_flag = Check::new().args(&["--config", "absent.toml"]).rejected();
     assert!(by_flag.starts_with("cannot read the configuration file absent.toml: No such file"), "{by_flag}");
     assert!(by_flag.ends_with("specified by --config; create one with `kvd config init FILE`"), "{by_flag}");
-    let by_variable = Check::new().env("KVD_CONFIG", "absent.toml").refused();
+    let by_variable = Check::new().env("KVD_CONFIG", "absent.toml").rejected();
     assert!(by_variable.contains("specified by KVD_CONFIG;"), "{by_variable}");
 }
 
 #[test]
 fn public_address_without_tokens_requires_opt_in() {
     for public in ["0.0.0.0:0", "[::]:0", "192.0.2.1:7480", "[::ffff:192.0.2.1]:7480"] {
-        let error = Check::new().file("kvd.toml", "").args(&["--listen", "127.0.0.1:0", "--listen", public]).refused();
+        let error = Check::new().file("kvd.toml", "").args(&["--listen", "127.0.0.1:0", "--listen", public]).rejected();
         assert!(error.starts_with(&format!("server.listen (--listen): {public} is reachable")), "{error}");
         assert!(error.ends_with("--set security.insecure_no_auth=true"), "{error}");
         let consent = "security.insecure_no_auth=true";
         Check::new().file("kvd.toml", "").args(&["--listen", public, "--set", consent]).accepted();
     }
-    let resp = Check::new().file("kvd.toml", "").args(&["--resp", "0.0.0.0:0"]).refused();
+    let resp = Check::new().file("kvd.toml", "").args(&["--resp", "0.0.0.0:0"]).rejected();
     assert!(resp.starts_with("resp.listen (--resp): 0.0.0.0:0 is reachable"), "{resp}");
     for private in ["127.0.0.1:0", "127.1.2.3:0", "[::1]:0", "[::ffff:127.0.0.1]:0"] {
         Check::new().file("kvd.toml", "").args(&["--listen", private]).accepted();
@@ -294,7 +299,7 @@ fn resp_flag_accepts_an_address_or_off() {
         assert!(checked.contains(&format!("resp.listen = \"{accepted}\"  (--resp)")), "{checked}");
     }
     for wrong in ["on", "unix:", ""] {
-        let refused = Check::new().file("kvd.toml", "").args(&["--resp", wrong]).refused();
+        let refused = Check::new().file("kvd.toml", "").args(&["--resp", wrong]).rejected();
         let names_the_value = refused.contains(&format!("found \"{wrong}\""));
         assert!(refused.starts_with("--resp: expected ") && names_the_value, "{refused}");
     }
@@ -337,7 +342,7 @@ fn invalid_settings_are_rejected() {
             "expected a host name without a port, such as kv.example.com or *.example.com, found \"*\"",
         ),
     ] {
-        let refused = Check::new().file("kvd.toml", "").args(&["--set", assignment]).refused();
+        let refused = Check::new().file("kvd.toml", "").args(&["--set", assignment]).rejected();
         assert!(refused.ends_with(&format!("): {error}")), "{assignment}: {refused}");
     }
 }
@@ -354,7 +359,7 @@ fn without_a_home_the_data_directory_must_be_named() {
         // For root, the data directory defaults to /var/lib/kvd.
         homeless().accepted();
     } else {
-        assert!(homeless().refused().ends_with("specify one with --data-dir"));
+        assert!(homeless().rejected().ends_with("specify one with --data-dir"));
     }
 }
 
@@ -408,7 +413,7 @@ fn a_file_may_be_saved_by_any_editor() {
     std::fs::write(place.dir.path().join("kvd.toml"), b"# f\xfcr\n").unwrap();
     let error = "cannot read the configuration file kvd.toml: line 1 is not UTF-8 (possibly Windows-1252): save the \
          file as UTF-8; specify another file with --config";
-    assert_eq!(place.refused(), error);
+    assert_eq!(place.rejected(), error);
 }
 
 #[test]

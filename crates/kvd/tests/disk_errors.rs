@@ -52,7 +52,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// Asserts that the server reports a journal failure with `reason`, serves reads and rejects writes.
-fn is_failed(server: &Server, reason: &str) {
+fn assert_journal_failed(server: &Server, reason: &str) {
     let client = client(server);
     assert_eq!(code(client.set("refused", "1")), "journal-failed");
     assert_eq!(code(client.delete("before")), "journal-failed");
@@ -70,7 +70,7 @@ fn is_failed(server: &Server, reason: &str) {
 
 /// Asserts that `kvd stop` refuses to stop a server with data that may not be on disk, and that `kvd status` shows the
 /// reason.
-fn does_not_stop(server: &Server) {
+fn assert_stop_is_refused(server: &Server) {
     let kvd = |command| {
         Launch::default().command("kvd").args([command, "--data-dir"]).arg(server.data_dir()).output().unwrap()
     };
@@ -94,11 +94,11 @@ fn failed_fsync_rejects_writes_until_restart_and_loses_no_acknowledged_write() {
     faults.break_syncs();
     assert_eq!(code(before.set("during", "1")), "outcome-unknown");
     assert!(before.get("during").unwrap().is_none(), "a write that is not durable must not be visible");
-    is_failed(&server, "cannot sync");
+    assert_journal_failed(&server, "cannot sync");
     // The kernel may have dropped the dirty pages, so the journal stays failed even after fsync works again.
-    faults.mend_syncs();
-    is_failed(&server, "cannot sync");
-    does_not_stop(&server);
+    faults.restore_syncs();
+    assert_journal_failed(&server, "cannot sync");
+    assert_stop_is_refused(&server);
     assert_eq!(server.stop().code(), Some(1), "the shutdown must be reported as unclean");
     let log = server.log();
     for text in ["Reads continue, but writes are rejected until kvd is restarted", "cannot close the journal cleanly"] {
@@ -121,7 +121,7 @@ fn failed_write_rejects_writes_until_restart_and_leaves_no_gap() {
     // With the default fsync policy, writes are acknowledged before they reach the journal file.
     let count = (0_u64..).find(|number| before.set(format!("key{number}"), vec![7; 1_000]).is_err()).unwrap();
     assert!(count > 50, "{count}");
-    is_failed(&server, "cannot write");
+    assert_journal_failed(&server, "cannot write");
     assert_eq!(server.stop().code(), Some(1), "the shutdown must be reported as unclean");
     server.launch_mut().env.clear();
     server.restart();
@@ -151,7 +151,7 @@ fn enospc_in_preallocated_space_rejects_writes_and_blocks_stop() {
         let told = before.stats().unwrap().durability.error.unwrap();
         assert!(told.contains("only in memory") && told.contains("os error 28"), "{told}");
         assert_eq!(ask(&server, "GET /readyz").status, 503);
-        does_not_stop(&server);
+        assert_stop_is_refused(&server);
         server.kill();
         server.launch_mut().env.clear();
         server.restart();
@@ -305,7 +305,11 @@ fn permission_errors_are_reported_with_advice() {
     set_modes(&dir, 0o700, 0o600);
     assert_eq!(client(&server).snapshot().unwrap().0, 2);
     // The failure is logged after its response but before the next snapshot, so it is in the log by now.
-    assert!(server.log().contains("Make the user that runs kvd the owner of the directory and its files"), "{}", server.log());
+    assert!(
+        server.log().contains("Make the user that runs kvd the owner of the directory and its files"),
+        "{}",
+        server.log()
+    );
     assert_eq!(client(&server).stats().unwrap().durability.error, None);
     server.stop();
 
@@ -322,7 +326,10 @@ fn permission_errors_are_reported_with_advice() {
     set_modes(&dir, 0o700, 0o000);
     for output in [server.failing_start(), kvd(&server, "check")] {
         let error = failure(output);
-        assert!(error.contains("Permission denied") && error.contains("Make the user that runs kvd the owner"), "{error}");
+        assert!(
+            error.contains("Permission denied") && error.contains("Make the user that runs kvd the owner"),
+            "{error}"
+        );
     }
     set_modes(&dir, 0o700, 0o600);
     assert!(files(&dir) == left, "nothing was changed");
@@ -360,10 +367,7 @@ fn directory_without_data_fails_check_and_dump() {
     fs::write(dir.path().join("notes.txt"), "not kvd's").unwrap();
     for command in [&["check"][..], &["dump"], &["check", "--data-dir"]] {
         let error = failure(Launch::default().command("kvd").args(command).arg(dir.path()).output().unwrap());
-        assert!(
-            error.contains(&format!("no kvd data in {}", dir.path().display())),
-            "{command:?}: {error}"
-        );
+        assert!(error.contains(&format!("no kvd data in {}", dir.path().display())), "{command:?}: {error}");
     }
 }
 

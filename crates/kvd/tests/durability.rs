@@ -29,7 +29,7 @@ fn ask(server: &Server, line: &str) -> RawResponse {
 }
 
 /// Sends a request and returns the response's status and body, or `None` if the connection fails.
-fn ask_while_there(address: SocketAddr, head: &str, body: &str) -> Option<(String, String)> {
+fn try_request(address: SocketAddr, head: &str, body: &str) -> Option<(String, String)> {
     let mut stream = TcpStream::connect(address).ok()?;
     let length = body.len();
     let (line, headers) = head.split_once('\n').unwrap_or((head, ""));
@@ -127,15 +127,15 @@ impl Load {
     /// are durable.
     fn read_in_transactions(&self, address: SocketAddr) -> Option<()> {
         for writer in (0..WRITERS).cycle() {
-            let (_, begun) = ask_while_there(address, "POST /v1/tx", r#"{"mode":"read-write"}"#)?;
+            let (_, begun) = try_request(address, "POST /v1/tx", r#"{"mode":"read-write"}"#)?;
             let begun: Value = serde_json::from_str(&begun).unwrap();
             let id = begun["id"].as_str().unwrap();
             let get = format!("GET /v1/keys/right{writer}\nKvd-Tx: {id}\r\n");
-            let (status, value) = ask_while_there(address, &get, "")?;
+            let (status, value) = try_request(address, &get, "")?;
             if status == "200" {
                 self.seen[writer].fetch_max(value.parse().unwrap(), Ordering::Relaxed); // Relaxed: see `write`.
             }
-            ask_while_there(address, &format!("DELETE /v1/tx/{id}"), "")?;
+            try_request(address, &format!("DELETE /v1/tx/{id}"), "")?;
         }
         None
     }
@@ -284,8 +284,11 @@ fn damage_stops_the_start_and_is_named() {
     let headless = server.data_dir().join("00000000000000000000.journal");
     fs::write(&headless, [0; 4096]).unwrap();
     let dump = String::from_utf8(kvd(&server, "dump").stdout).unwrap();
-    assert!(dump.contains("bad: it ") && dump.contains("put \"key49\""), "the other files must still be dumped: \
-         {dump}");
+    assert!(
+        dump.contains("bad: it ") && dump.contains("put \"key49\""),
+        "the other files must still be dumped: \
+         {dump}"
+    );
     fs::remove_file(&headless).unwrap();
 
     let saved = tempfile::tempdir().unwrap();

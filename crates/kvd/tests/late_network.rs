@@ -10,7 +10,7 @@ fn start_waiting(machine: &Machine, flags: &str) {
         kvd serve {flags} > serve.out 2>> serve.log &
         timeout 60 sh -c 'until grep -q \"waiting for the network\" serve.log; do sleep 0.1; done' || {{ cat serve.log; false; }}"
     ));
-    assert!(machine.refuses("kvd status").contains("starting"));
+    assert!(machine.run_failing("kvd status").contains("starting"));
 }
 
 fn becomes_ready(machine: &Machine) {
@@ -60,7 +60,7 @@ fn a_start_error_does_not_blame_a_server_in_another_network() {
     let machine = network.machine(1);
     machine.run("kvd start");
     // Like a container that shares the host's processes: it has the same default addresses, but they are other sockets.
-    let error =
-        machine.refuses("unshare --net sh -c 'ip link set lo up; kvd start --data-dir other --join 127.0.0.1:7490'");
+    let error = machine
+        .run_failing("unshare --net sh -c 'ip link set lo up; kvd start --data-dir other --join 127.0.0.1:7490'");
     assert!(error.contains("secret") && !error.contains("kvd stop"), "{error}");
 }

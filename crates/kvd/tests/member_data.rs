@@ -81,7 +81,7 @@ fn the_last_copy_of_a_member_is_salvaged_up_to_the_damage_as_a_standalone_store(
     let mut members = Nodes::unpartitioned(1);
     fill(&members[0], 0..10);
     let mut redis = RespConnection::open(members[0].resp_address());
-    assert_eq!(["SELECT 3", "SET other 1 EX 100000"].map(|line| redis.tell(line)), ["OK", "OK"]);
+    assert_eq!(["SELECT 3", "SET other 1 EX 100000"].map(|line| redis.run_line(line)), ["OK", "OK"]);
     assert_eq!(send(&members[0], "POST /v1/admin/snapshot?wait=true").status, 204);
     fill(&members[0], 10..KEYS);
     let etag = send(&members[0], "GET /v1/keys/key1").header("etag").unwrap().to_owned();
@@ -103,7 +103,7 @@ fn the_last_copy_of_a_member_is_salvaged_up_to_the_damage_as_a_standalone_store(
     assert_eq!(send(&saved, "GET /v1/keys/key20").status, 404);
     assert_ne!(send(&saved, "GET /v1/keys/key1").header("etag").unwrap(), etag);
     let mut redis = RespConnection::open(saved.resp_address());
-    assert_eq!(["SELECT 3", "PERSIST other"].map(|line| redis.tell(line)), ["OK", "(integer) 1"]);
+    assert_eq!(["SELECT 3", "PERSIST other"].map(|line| redis.run_line(line)), ["OK", "(integer) 1"]);
 
     saved.stop();
     let mut init = Launch::default().command("kvd");

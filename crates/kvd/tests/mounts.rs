@@ -23,7 +23,7 @@ fn ask(server: &Server, line: &str) -> RawResponse {
 
 /// Returns the error code of a request that must have failed.
 #[track_caller]
-fn refusal<T>(result: Result<T, kvd_client::Error>) -> String {
+fn error_code<T>(result: Result<T, kvd_client::Error>) -> String {
     let error = result.err().expect("the request fails");
     error.problem().unwrap_or_else(|| panic!("expected an error response, found {error}")).code().to_owned()
 }
@@ -126,7 +126,7 @@ fn a_start_after_a_crash_on_a_full_disk_serves_reads_and_deletes_and_recovers() 
         let client = client(&server);
         assert_eq!(client.stats().unwrap().keys, 20 - number);
         assert!(client.delete(format!("key{number}")).unwrap().found);
-        assert_eq!(refusal(client.set("large", vec![7; 20 << 20])), "disk-full");
+        assert_eq!(error_code(client.set("large", vec![7; 20 << 20])), "disk-full");
         server.kill();
         fs::write(mount.path().join(format!("more{number}")), vec![0; 100 << 20]).unwrap_err();
     }
@@ -161,8 +161,8 @@ fn start_without_free_space_serves_reads_reports_the_need_and_recovers() {
     server.restart();
     let client = client(&server);
     assert_eq!(client.get("key").unwrap().unwrap().bytes, "1");
-    assert_eq!(refusal(client.set("refused", "1")), "disk-full");
-    assert_eq!(refusal(client.delete("key")), "disk-full");
+    assert_eq!(error_code(client.set("refused", "1")), "disk-full");
+    assert_eq!(error_code(client.delete("key")), "disk-full");
     let ready = ask(&server, "GET /readyz");
     let told = String::from_utf8(ready.body).unwrap();
     assert!(ready.status == 503 && told.contains("no space for") && told.contains("Free at least that much"), "{told}");

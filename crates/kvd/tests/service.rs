@@ -55,8 +55,12 @@ fn reload_applies_dynamic_settings_and_lists_the_others() {
     let expected = format!("server.workers ({}:4:1): expected at least 1, found 0", file.display());
     assert_eq!(problem["detail"], expected);
     assert!(server.log().contains(&expected), "{}", server.log());
-    assert_eq!(ask_as(&server, "kv.example", "GET /v1/info").status, 421, "no setting of an invalid file may take \
-         effect");
+    assert_eq!(
+        ask_as(&server, "kv.example", "GET /v1/info").status,
+        421,
+        "no setting of an invalid file may take \
+         effect"
+    );
 }
 
 #[test]

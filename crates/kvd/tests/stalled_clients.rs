@@ -5,7 +5,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use kvd_client::blocking::Client;
-use kvd_testkit::{Answer, Nodes, RawConnection, RespConnection, Server, resp_request};
+use kvd_testkit::{Nodes, RawConnection, RespConnection, RespReply, Server, resp_request};
 
 /// A value size that exceeds a connection's socket buffers.
 const VALUE_BYTES: usize = 8 << 20;
@@ -50,11 +50,11 @@ fn resp(pipeline: &str) -> Request {
     Request::Resp(commands.concat(), commands.len())
 }
 
-fn value_bytes(answer: &Answer) -> usize {
+fn value_bytes(answer: &RespReply) -> usize {
     match answer {
-        Answer::Bulk(value) => value.len(),
-        Answer::Array(items) => items.iter().map(value_bytes).sum(),
-        Answer::Null | Answer::Simple(_) | Answer::Integer(_) => 0,
+        RespReply::Bulk(value) => value.len(),
+        RespReply::Array(items) => items.iter().map(value_bytes).sum(),
+        RespReply::Null | RespReply::Simple(_) | RespReply::Integer(_) => 0,
         other => panic!("expected values, found {other}"),
     }
 }
@@ -174,7 +174,7 @@ fn writes_that_wait_for_memory_take_effect_once() {
     let mut connection = RespConnection::open(node.resp_address());
     for (_, counter) in WRITTEN {
         connection.send(&resp_request(&["GET", counter]));
-        assert_eq!(connection.read(), Answer::Bulk(b"4".into()), "{counter}");
+        assert_eq!(connection.read(), RespReply::Bulk(b"4".into()), "{counter}");
     }
 }
 

@@ -388,8 +388,14 @@ fn positive(text: &str) -> Result<usize, String> {
 
 fn key_bytes(text: &str) -> Result<usize, String> {
     let bytes = positive(text)?;
-    if bytes >= KEY_BYTES_MIN { Ok(bytes) } else { Err(format!("must be at least {KEY_BYTES_MIN}, so that each key \
-         is unique")) }
+    if bytes >= KEY_BYTES_MIN {
+        Ok(bytes)
+    } else {
+        Err(format!(
+            "must be at least {KEY_BYTES_MIN}, so that each key \
+         is unique"
+        ))
+    }
 }
 
 fn rate(text: &str) -> Result<f64, String> {

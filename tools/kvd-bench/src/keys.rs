@@ -89,14 +89,14 @@ pub(crate) fn sequence(dist: Dist, keys: usize) -> Vec<u32> {
 }
 
 /// A cursor that cycles through a sequence of key indices.
-pub(crate) struct Walk<'a> {
+pub(crate) struct KeyCursor<'a> {
     sequence: &'a [u32],
     at: usize,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> KeyCursor<'a> {
     pub(crate) fn new(sequence: &'a [u32], start: usize) -> Self {
-        Walk { sequence, at: start % sequence.len() }
+        KeyCursor { sequence, at: start % sequence.len() }
     }
 
     #[inline]
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn cursor_wraps_around() {
-        let mut walk = Walk::new(&[7, 8, 9], 5);
+        let mut walk = KeyCursor::new(&[7, 8, 9], 5);
         assert_eq!([walk.next(), walk.next(), walk.next(), walk.next()], [9, 7, 8, 9]);
     }
 }

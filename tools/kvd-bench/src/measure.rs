@@ -13,13 +13,13 @@ use bytes::Bytes;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use serde::{Deserialize, Serialize};
 
-use crate::keys::{self, KEY_BYTES, Walk};
+use crate::keys::{self, KEY_BYTES, KeyCursor};
 use crate::sides::{Access, BATCH, Handle, Side};
 
 /// Number of keys in a batched get or set.
-pub(crate) const TOGETHER: usize = 16;
+pub(crate) const KEYS_PER_CALL: usize = 16;
 /// Number of batches between clock reads.
-const BATCHES_PER_LOOK: u64 = 16;
+const BATCHES_PER_CLOCK_READ: u64 = 16;
 /// Warm-up time as a fraction of the measurement. It flushes the previous map's data from the CPU cache.
 const WARM_UP: f64 = 0.1;
 
@@ -30,15 +30,15 @@ pub(crate) enum Work {
     Get,
     /// A get whose key depends on the result of the previous get.
     ChainedGet,
-    /// One call that gets [`TOGETHER`] keys.
+    /// One call that gets [`KEYS_PER_CALL`] keys.
     BatchedGet,
     /// Gets interleaved with the given percentage of sets.
     Mixed(u32),
-    /// Separate calls that set [`TOGETHER`] keys.
+    /// Separate calls that set [`KEYS_PER_CALL`] keys.
     SetSingly,
-    /// One call that sets [`TOGETHER`] keys non-atomically.
+    /// One call that sets [`KEYS_PER_CALL`] keys non-atomically.
     BatchedSet,
-    /// One call that sets [`TOGETHER`] keys atomically.
+    /// One call that sets [`KEYS_PER_CALL`] keys atomically.
     SetTogether,
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn measure<S: Side>(side: &S, value: &Bytes, job: &Job<'_>) -> anyhow
                 scope.spawn(move || {
                     pin(core)?;
                     let _reuse = crate::allocator::reuse();
-                    let mut walk = Walk::new(job.sequence, start);
+                    let mut walk = KeyCursor::new(job.sequence, start);
                     let mut handle = side.handle();
                     let mut out = vec![0; value.len()];
                     let mut turn = Turn { walk: &mut walk, keys: job.keys, value: &value, out: &mut out };
@@ -111,7 +111,7 @@ pub(crate) fn pinned<T>(core: Option<usize>, work: impl FnOnce() -> T) -> anyhow
 
 /// Per-thread state of a measurement.
 struct Turn<'a> {
-    walk: &'a mut Walk<'a>,
+    walk: &'a mut KeyCursor<'a>,
     keys: usize,
     value: &'a Bytes,
     /// Buffer that gets copy values into.
@@ -153,10 +153,10 @@ impl Turn<'_> {
     }
 
     fn get_batched(&mut self, access: &mut impl Access) {
-        for _ in 0..BATCH / TOGETHER {
-            let keys: [_; TOGETHER] = std::array::from_fn(|_| keys::key(self.walk.next()));
+        for _ in 0..BATCH / KEYS_PER_CALL {
+            let keys: [_; KEYS_PER_CALL] = std::array::from_fn(|_| keys::key(self.walk.next()));
             let found = access.get_many(&borrowed(&keys), self.out);
-            assert!(found == TOGETHER, "every key has a value");
+            assert!(found == KEYS_PER_CALL, "every key has a value");
         }
     }
 
@@ -174,7 +174,7 @@ impl Turn<'_> {
     }
 
     fn set_singly(&mut self, access: &mut impl Access) {
-        for _ in 0..BATCH / TOGETHER {
+        for _ in 0..BATCH / KEYS_PER_CALL {
             for key in self.neighbours() {
                 access.set(&key, self.value);
             }
@@ -182,25 +182,25 @@ impl Turn<'_> {
     }
 
     fn set_batched(&mut self, access: &mut impl Access) {
-        for _ in 0..BATCH / TOGETHER {
+        for _ in 0..BATCH / KEYS_PER_CALL {
             access.set_each(&borrowed(&self.neighbours()), self.value);
         }
     }
 
     fn set_together(&mut self, access: &mut impl Access) {
-        for _ in 0..BATCH / TOGETHER {
+        for _ in 0..BATCH / KEYS_PER_CALL {
             access.set_many(&borrowed(&self.neighbours()), self.value);
         }
     }
 
     /// Returns keys with consecutive indices, because an atomic set needs distinct keys. Their hashes are unrelated.
-    fn neighbours(&mut self) -> [[u8; KEY_BYTES]; TOGETHER] {
+    fn neighbours(&mut self) -> [[u8; KEY_BYTES]; KEYS_PER_CALL] {
         let first = self.walk.next() as usize;
         std::array::from_fn(|offset| keys::key(((first + offset) % self.keys) as u32))
     }
 }
 
-fn borrowed(keys: &[[u8; KEY_BYTES]; TOGETHER]) -> [&[u8]; TOGETHER] {
+fn borrowed(keys: &[[u8; KEY_BYTES]; KEYS_PER_CALL]) -> [&[u8]; KEYS_PER_CALL] {
     keys.each_ref().map(|key| &key[..])
 }
 
@@ -210,10 +210,10 @@ fn time<H: Handle>(handle: &mut H, job: &Job<'_>, barrier: &Barrier, mut batch: 
         let (begin, length) = (Instant::now(), Duration::from_secs_f64(seconds));
         let mut operations = 0;
         loop {
-            for _ in 0..BATCHES_PER_LOOK {
+            for _ in 0..BATCHES_PER_CLOCK_READ {
                 batch(&mut handle.batch());
             }
-            operations += BATCHES_PER_LOOK * BATCH as u64;
+            operations += BATCHES_PER_CLOCK_READ * BATCH as u64;
             let elapsed = begin.elapsed();
             if elapsed >= length {
                 return elapsed.as_nanos() as f64 / operations as f64;

@@ -18,7 +18,7 @@ use crate::sides::SideName;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Cell {
     #[serde(flatten)]
-    pub(crate) place: Place,
+    pub(crate) place: Workload,
     pub(crate) side: SideName,
     /// Group number. Maps in the same group were in memory together and were measured in the same rounds.
     pub(crate) company: usize,
@@ -28,7 +28,7 @@ pub(crate) struct Cell {
 
 /// The parameters of an engine workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Place {
+pub(crate) struct Workload {
     pub(crate) work: Work,
     pub(crate) keys: usize,
     pub(crate) dist: Dist,
@@ -197,12 +197,12 @@ pub(crate) struct Turn {
     pub(crate) longest_us: f64,
     /// The load generator's user and system time. If it is close to the server's, the client may be the bottleneck.
     pub(crate) client_cpu_us_per_request: f64,
-    pub(crate) server: Option<Used>,
+    pub(crate) server: Option<ServerUsage>,
 }
 
 /// The server's resource usage. CPU time includes user and system time on all threads.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Used {
+pub(crate) struct ServerUsage {
     pub(crate) cpu_us_per_request: f64,
     /// CPU use as a fraction of one core. A value far below 1 means that the client was the bottleneck.
     pub(crate) cpu_share: f64,
@@ -223,12 +223,12 @@ pub(crate) struct Compared {
     /// Duration of each measurement.
     pub(crate) seconds: f64,
     pub(crate) keys: usize,
-    pub(crate) figures: Vec<Figure>,
+    pub(crate) figures: Vec<Metric>,
 }
 
 /// The values of one metric for one server and workload.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Figure {
+pub(crate) struct Metric {
     /// The workload name, such as "GET, 64 B, 50 connections, 16 deep".
     pub(crate) what: String,
     /// The metric name and unit, such as "p50, us".
@@ -253,7 +253,7 @@ pub(crate) const GROWTH: [u32; 7] = [1_000, 4_000, 16_000, 64_000, 250_000, 1_00
 /// The workload name for the memory overhead of keys set in batches.
 pub(crate) const BATCHED_KEYS: &str = "above key and value, set in batches";
 
-/// Returns the workload name used in [`Figure::what`].
+/// Returns the workload name used in [`Metric::what`].
 pub(crate) fn load_name(request: &str, value_bytes: usize, connections: usize, depth: usize) -> String {
     let value = match value_bytes {
         bytes if bytes >= 1 << 20 => format!("{} MiB", bytes >> 20),
@@ -387,6 +387,11 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> anyhow::Result<Option<T>
     }
     let json = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     let results = serde_json::from_str(&json);
-    Ok(Some(results.with_context(|| format!("cannot parse {}, which may be from another version: run the benchmark \
-         again", path.display()))?))
+    Ok(Some(results.with_context(|| {
+        format!(
+            "cannot parse {}, which may be from another version: run the benchmark \
+         again",
+            path.display()
+        )
+    })?))
 }

@@ -189,8 +189,12 @@ fn aims_adds_a_column_and_keeps_other_processors() {
     assert!(columns.remove("Other").is_some() && columns.len() == 1, "{columns:?}");
     let ratios = columns.values().flat_map(|column| column["ratios"].as_array().unwrap());
     let rows: Vec<&str> = ratios.filter_map(|ratio| ratio["row"].as_str()?.split([',', ':']).next()).collect();
-    assert_eq!(rows, ["GET", "overload", "overload", "engine", "memory above key and value"], "the other rows need \
-         a third-party server");
+    assert_eq!(
+        rows,
+        ["GET", "overload", "overload", "engine", "memory above key and value"],
+        "the other rows need \
+         a third-party server"
+    );
     assert!(fs::read_to_string(report).unwrap().contains("| Other, at abc |"));
 }
 

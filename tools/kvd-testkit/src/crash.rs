@@ -15,7 +15,7 @@ const FAILING: [Call; 8] =
 
 /// The number of extra disk images per crash that are only recovered and checked. This is much cheaper than running the
 /// workload on them.
-const LOOKS: u64 = 6;
+const EXTRA_RECOVERIES: u64 = 6;
 
 /// A sequence of storage operations that is generated from a seed and repeated after each crash.
 pub trait Workload: Sized {
@@ -27,7 +27,7 @@ pub trait Workload: Sized {
     fn geometry(&self) -> Geometry;
 
     /// Recovers from the disk, checks the result against the oracle, and runs the operations.
-    fn live(&mut self, disk: &SimDisk, oracle: &mut Self::Oracle) -> Result<(), Ended>;
+    fn run(&mut self, disk: &SimDisk, oracle: &mut Self::Oracle) -> Result<(), Ended>;
 
     /// Returns a copy of this workload that only recovers and checks, without running any operations.
     fn idle(&self) -> Self;
@@ -63,7 +63,7 @@ pub fn workload<W: Workload>(seed: u64) -> Result<u64, String> {
     let calls = {
         let mut workload = W::new(seed);
         let disk = SimDisk::with_geometry(workload.geometry());
-        workload.live(&disk, &mut W::Oracle::default()).map_err(|ended| format!("without a crash: {ended:?}"))?;
+        workload.run(&disk, &mut W::Oracle::default()).map_err(|ended| format!("without a crash: {ended:?}"))?;
         disk.calls()
     };
     let crash = |cut| crash::<W>(seed, cut).map_err(|what| format!("cut at {cut} of {calls}: {what}"));
@@ -88,14 +88,14 @@ fn crash<W: Workload>(seed: u64, cut: u64) -> Result<u64, String> {
             let kind = [ErrorKind::Other, ErrorKind::StorageFull][random.random_range(0..2)];
             disk.fail(call, random.random_range(0..20), kind);
         }
-        match workload.live(&disk, &mut oracle) {
+        match workload.run(&disk, &mut oracle) {
             Ok(()) | Err(Ended::Dead) => {}
             Err(Ended::Full) => capacity = u64::MAX,
             Err(Ended::Broken(what)) => return Err(format!("life {life}: {what}")),
         }
-        for look in 0..LOOKS {
+        for look in 0..EXTRA_RECOVERIES {
             let image = disk.after_power_cut(random.random());
-            if let Err(Ended::Broken(what)) = workload.idle().live(&image, &mut oracle.clone()) {
+            if let Err(Ended::Broken(what)) = workload.idle().run(&image, &mut oracle.clone()) {
                 return Err(format!("look {look} after life {life}: {what}"));
             }
         }
@@ -107,5 +107,5 @@ fn crash<W: Workload>(seed: u64, cut: u64) -> Result<u64, String> {
         }
         cut = if life + 2 < lives { random.random_range(0..150) } else { u64::MAX / 2 };
     }
-    Ok(lives * LOOKS + lives - 1)
+    Ok(lives * EXTRA_RECOVERIES + lives - 1)
 }

@@ -37,7 +37,7 @@ pub struct Oracle {
     /// The newest revision that was acknowledged as durable.
     acknowledged: u64,
     /// The highest revision ever assigned.
-    given: u64,
+    assigned: u64,
 }
 
 impl Replica {
@@ -86,8 +86,8 @@ impl Oracle {
     /// Records that a commit was assigned a revision, after which it may survive a crash. Panics if the revision is
     /// reused.
     pub fn tried(&mut self, revision: Revision, effects: Vec<Effect<'static>>) {
-        assert!(revision.0 > self.given, "revision {revision} is given twice, {} was given already", self.given);
-        self.given = revision.0;
+        assert!(revision.0 > self.assigned, "revision {revision} is given twice, {} was given already", self.assigned);
+        self.assigned = revision.0;
         self.tried.insert(revision.0, effects);
     }
 
@@ -109,7 +109,7 @@ impl Oracle {
         }
         // A revision that was never assigned comes from a restart that was interrupted by a crash. The state must then
         // match an earlier recovery.
-        let ends = if last.0 > self.given { self.found.clone() } else { vec![last.0] };
+        let ends = if last.0 > self.assigned { self.found.clone() } else { vec![last.0] };
         let mut told = format!("revision {last} was never given");
         for end in ends {
             match difference(&self.state_at(end), found) {
@@ -126,13 +126,13 @@ impl Oracle {
     /// Records that the store resumed after revision `last`, which makes the recovered state durable. Fails if a later
     /// revision was already assigned. Must follow a call to `recovered`.
     pub fn resumed(&mut self, last: Revision) -> Result<(), String> {
-        if last.0 < self.given {
-            return Err(format!("revisions go on after {last}, but {} was given already", self.given));
+        if last.0 < self.assigned {
+            return Err(format!("revisions go on after {last}, but {} was given already", self.assigned));
         }
         self.base = self.state_at(*self.found.last().expect("a store recovers before it resumes"));
         self.tried.clear();
         self.found.clear();
-        (self.given, self.acknowledged) = (last.0, last.0);
+        (self.assigned, self.acknowledged) = (last.0, last.0);
         Ok(())
     }
 

@@ -39,8 +39,12 @@ impl EventStream {
         connection.send(format!("GET {target} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n").as_bytes());
         let head = connection.read_head();
         assert_eq!((head.status, head.header("content-type")), (200, Some("text/event-stream")), "{head:?}");
-        assert_eq!(head.header("transfer-encoding"), Some("chunked"), "chunked encoding distinguishes a clean end \
-             from a broken connection");
+        assert_eq!(
+            head.header("transfer-encoding"),
+            Some("chunked"),
+            "chunked encoding distinguishes a clean end \
+             from a broken connection"
+        );
         EventStream { connection, head, text: Vec::new(), searched: 0, ended: None }
     }
 
@@ -87,7 +91,7 @@ impl EventStream {
     }
 
     /// Returns whether the stream ended cleanly, without a partial block. Panics if it has not ended.
-    pub fn has_ended_in_order(&self) -> bool {
+    pub fn ended_cleanly(&self) -> bool {
         self.ended.expect("the end was reached") && self.text.is_empty()
     }
 }

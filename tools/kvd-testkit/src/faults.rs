@@ -60,7 +60,7 @@ impl Faults {
         Launch { env, ..Launch::with(args) }
     }
 
-    /// Configures a server whose journal syncs fail between calls to `break_syncs` and `mend_syncs`.
+    /// Configures a server whose journal syncs fail between calls to `break_syncs` and `restore_syncs`.
     pub fn of_syncs(&self, args: &[&str]) -> Launch {
         self.preload(args, "FAULTS_SYNC_WHILE", self.switch().display().to_string())
     }
@@ -113,7 +113,7 @@ impl Faults {
     }
 
     /// Lets syncs succeed again after `break_syncs`.
-    pub fn mend_syncs(&self) {
+    pub fn restore_syncs(&self) {
         fs::remove_file(self.switch()).expect("syncs were failing");
     }
 }

@@ -10,13 +10,13 @@
 //! assert_eq!(connection.read_response().status, 404);
 //! ```
 
-pub mod chronicle;
 pub mod crash;
 pub mod disk;
 pub mod durability;
 mod events;
 mod faults;
 pub mod history;
+pub mod history_model;
 mod machines;
 mod mount;
 mod nodes;
@@ -34,8 +34,8 @@ pub use machines::{Machine, Network};
 pub use mount::{Mount, not_tested, without_override};
 pub use nodes::Nodes;
 pub use raw_http::{RawConnection, RawResponse};
-pub use raw_resp::{Answer, RespConnection, request as resp_request, run_script};
+pub use raw_resp::{RespConnection, RespReply, request as resp_request, run_script};
 pub use scale::scaled;
 pub use server::{Launch, Server, binary, wait_for_exit};
 pub use socket::Socket;
-pub use terminal::{Typist, on_terminal};
+pub use terminal::{TerminalSession, on_terminal};

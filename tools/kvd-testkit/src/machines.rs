@@ -57,8 +57,12 @@ impl Network {
         }
         match again_inside() {
             Ok(mut test) => {
-                let run = test.args(["--exact", name, "--nocapture"]).output().expect("the test binary can be run");
-                assert!(run.status.success(), "{}", said(&run));
+                let run = test
+                    .args(["--exact", name, "--include-ignored", "--nocapture"])
+                    .output()
+                    .expect("the test binary can be run");
+                assert!(run.status.success(), "{}", output_text(&run));
+                assert!(output_text(&run).contains(" 1 passed;"), "expected the full name of this test, found {name}");
             }
             Err(refusals) => not_tested(&format!("{name}: cannot create a network namespace: {refusals}")),
         }
@@ -142,7 +146,7 @@ fn again_inside() -> Result<Command, String> {
                 again.arg(env::current_exe().expect("the current executable has a path")).env(INSIDE, "1");
                 return Ok(again);
             }
-            Ok(refusal) => refusals += &said(&refusal),
+            Ok(refusal) => refusals += &output_text(&refusal),
             Err(error) => refusals += &format!("unshare: {error}\n"),
         }
     }
@@ -172,10 +176,10 @@ impl Machine {
     }
 
     /// Runs a script that must fail, and returns its output.
-    pub fn refuses(&self, script: &str) -> String {
+    pub fn run_failing(&self, script: &str) -> String {
         let output = self.command(script).output().expect("nsenter can be run");
-        assert!(!output.status.success(), "{script}: {}", said(&output));
-        said(&output)
+        assert!(!output.status.success(), "{script}: {}", output_text(&output));
+        output_text(&output)
     }
 
     fn command(&self, script: &str) -> Command {
@@ -194,8 +198,10 @@ impl Machine {
     pub fn within<T: Send>(&self, connect: impl FnOnce() -> T + Send) -> T {
         let network = File::open(format!("/proc/{}/ns/net", self.keeper.id())).expect("the machine is running");
         let connecting = || {
-            move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network)).expect("root can enter the \
-                 namespace");
+            move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network)).expect(
+                "root can enter the \
+                 namespace",
+            );
             connect()
         };
         // Network namespaces are per thread, so use a temporary thread.
@@ -213,10 +219,10 @@ impl Drop for Machine {
 
 fn succeeds(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    assert!(output.status.success(), "{command:?}: {}", said(&output));
-    said(&output)
+    assert!(output.status.success(), "{command:?}: {}", output_text(&output));
+    output_text(&output)
 }
 
-fn said(output: &Output) -> String {
+fn output_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr)
 }

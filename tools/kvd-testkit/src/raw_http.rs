@@ -54,8 +54,11 @@ impl RawConnection {
     fn read(&mut self, to_head: bool) -> RawResponse {
         let mut response = self.read_head();
         let bodyless = to_head || response.status < 200 || matches!(response.status, 204 | 304);
-        assert!(bodyless || response.header("transfer-encoding").is_none(), "unexpected chunked response: \
-             {response:?}");
+        assert!(
+            bodyless || response.header("transfer-encoding").is_none(),
+            "unexpected chunked response: \
+             {response:?}"
+        );
         let length = response.header("content-length").map(|length| length.parse().expect("a length is a number"));
         response.body = match length {
             _ if bodyless => Vec::new(),
@@ -98,9 +101,9 @@ impl RawConnection {
     fn take_head(&mut self) -> Option<RawResponse> {
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let mut head = httparse::Response::new(&mut headers);
-        let parsed = head
-            .parse(&self.received)
-            .unwrap_or_else(|error| panic!("invalid HTTP response ({error}): {:?}", self.received.escape_ascii().to_string()));
+        let parsed = head.parse(&self.received).unwrap_or_else(|error| {
+            panic!("invalid HTTP response ({error}): {:?}", self.received.escape_ascii().to_string())
+        });
         let httparse::Status::Complete(length) = parsed else { return None };
         let response = RawResponse {
             status: head.code.expect("a complete head has a status"),

@@ -27,7 +27,7 @@ impl DerefMut for RespConnection {
 
 /// A RESP2 or RESP3 reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum RespReply {
     Simple(String),
     Error(String),
     Integer(i64),
@@ -35,33 +35,33 @@ pub enum Answer {
     /// A verbatim string, including its format prefix.
     Verbatim(Vec<u8>),
     Null,
-    Array(Vec<Answer>),
+    Array(Vec<RespReply>),
     /// An out-of-band push message.
-    Push(Vec<Answer>),
-    Set(Vec<Answer>),
+    Push(Vec<RespReply>),
+    Set(Vec<RespReply>),
     /// A map, stored as alternating keys and values.
-    Map(Vec<Answer>),
+    Map(Vec<RespReply>),
 }
 
-impl fmt::Display for Answer {
+impl fmt::Display for RespReply {
     /// Formats the reply on one line: `OK`, `(error) ERR ..`, `(integer) 1`, `"text"`, `(nil)`, `[..]`, `{..}`,
     /// `~[..]`, `>[..]` or `=".."`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut all = |open: &str, items: &[Answer], close: &str| {
+        let mut all = |open: &str, items: &[RespReply], close: &str| {
             let items: Vec<_> = items.iter().map(ToString::to_string).collect();
             write!(f, "{open}{}{close}", items.join(", "))
         };
         match self {
-            Answer::Array(items) => all("[", items, "]"),
-            Answer::Push(items) => all(">[", items, "]"),
-            Answer::Set(items) => all("~[", items, "]"),
-            Answer::Map(items) => all("{", items, "}"),
-            Answer::Simple(text) => f.write_str(text),
-            Answer::Error(text) => write!(f, "(error) {text}"),
-            Answer::Integer(number) => write!(f, "(integer) {number}"),
-            Answer::Bulk(bytes) => write!(f, "\"{}\"", bytes.escape_ascii()),
-            Answer::Verbatim(bytes) => write!(f, "=\"{}\"", bytes.escape_ascii()),
-            Answer::Null => f.write_str("(nil)"),
+            RespReply::Array(items) => all("[", items, "]"),
+            RespReply::Push(items) => all(">[", items, "]"),
+            RespReply::Set(items) => all("~[", items, "]"),
+            RespReply::Map(items) => all("{", items, "}"),
+            RespReply::Simple(text) => f.write_str(text),
+            RespReply::Error(text) => write!(f, "(error) {text}"),
+            RespReply::Integer(number) => write!(f, "(integer) {number}"),
+            RespReply::Bulk(bytes) => write!(f, "\"{}\"", bytes.escape_ascii()),
+            RespReply::Verbatim(bytes) => write!(f, "=\"{}\"", bytes.escape_ascii()),
+            RespReply::Null => f.write_str("(nil)"),
         }
     }
 }
@@ -72,24 +72,24 @@ impl RespConnection {
     }
 
     /// Sends one command and reads its reply.
-    pub fn ask<A: AsRef<[u8]>>(&mut self, arguments: &[A]) -> Answer {
+    pub fn command<A: AsRef<[u8]>>(&mut self, arguments: &[A]) -> RespReply {
         self.send(&request(arguments));
         self.read()
     }
 
     /// Splits a line into arguments, sends them as a command, and returns the formatted reply.
-    pub fn tell(&mut self, line: &str) -> String {
-        self.ask(&words(line)).to_string()
+    pub fn run_line(&mut self, line: &str) -> String {
+        self.command(&words(line)).to_string()
     }
 
     /// Reads one reply. Panics if it is invalid or truncated, or if the server sends nothing for a minute.
-    pub fn read(&mut self) -> Answer {
-        let answer = self.wait_for_answer();
+    pub fn read(&mut self) -> RespReply {
+        let answer = self.try_read();
         answer.unwrap_or_else(|| panic!("the connection closed after {:?}", self.received.escape_ascii().to_string()))
     }
 
     /// Reads one reply, or returns `None` if the server closes the connection.
-    pub fn wait_for_answer(&mut self) -> Option<Answer> {
+    pub fn try_read(&mut self) -> Option<RespReply> {
         loop {
             if let Some((answer, len)) = parse(&self.received) {
                 self.received.drain(..len);
@@ -115,27 +115,27 @@ pub fn request<A: AsRef<[u8]>>(arguments: &[A]) -> Vec<u8> {
 }
 
 /// Parses a reply and returns it with its length in bytes, or `None` if it is incomplete.
-fn parse(bytes: &[u8]) -> Option<(Answer, usize)> {
+fn parse(bytes: &[u8]) -> Option<(RespReply, usize)> {
     let end = bytes.windows(2).position(|pair| pair == b"\r\n")?;
     let text = String::from_utf8_lossy(&bytes[1..end]).into_owned();
     let mut at = end + 2;
     let number = || text.parse::<i64>().unwrap_or_else(|_| panic!("expected a number in the reply, found {text:?}"));
     let answer = match bytes[0] {
-        b'+' => Answer::Simple(text),
-        b'-' => Answer::Error(text),
-        b':' => Answer::Integer(number()),
-        b'_' => Answer::Null,
+        b'+' => RespReply::Simple(text),
+        b'-' => RespReply::Error(text),
+        b':' => RespReply::Integer(number()),
+        b'_' => RespReply::Null,
         kind @ (b'$' | b'=') => match usize::try_from(number()) {
-            Err(_) => Answer::Null,
+            Err(_) => RespReply::Null,
             Ok(len) => {
                 let content = bytes.get(at..at + len)?.to_vec();
                 assert_eq!(bytes.get(at + len..at + len + 2)?, b"\r\n", "a string exceeds its declared length");
                 at += len + 2;
-                if kind == b'$' { Answer::Bulk(content) } else { Answer::Verbatim(content) }
+                if kind == b'$' { RespReply::Bulk(content) } else { RespReply::Verbatim(content) }
             }
         },
         kind @ (b'*' | b'~' | b'%' | b'>') => match usize::try_from(number()) {
-            Err(_) => Answer::Null,
+            Err(_) => RespReply::Null,
             Ok(len) => {
                 let mut items = Vec::new();
                 for _ in 0..if kind == b'%' { 2 * len } else { len } {
@@ -144,10 +144,10 @@ fn parse(bytes: &[u8]) -> Option<(Answer, usize)> {
                     at += len;
                 }
                 match kind {
-                    b'*' => Answer::Array(items),
-                    b'~' => Answer::Set(items),
-                    b'>' => Answer::Push(items),
-                    _ => Answer::Map(items),
+                    b'*' => RespReply::Array(items),
+                    b'~' => RespReply::Set(items),
+                    b'>' => RespReply::Push(items),
+                    _ => RespReply::Map(items),
                 }
             }
         },
@@ -208,7 +208,7 @@ pub fn run_script(address: SocketAddr, script: &str, is_redis: bool) {
         }
         let name = name.to_ascii_lowercase();
         let connection = connections.entry(name).or_insert_with(|| RespConnection::open(address));
-        let shown = if command == "..." { connection.read().to_string() } else { connection.tell(command) };
+        let shown = if command == "..." { connection.read().to_string() } else { connection.run_line(command) };
         if shown != expected && expected != "..." {
             wrong += &format!("line {number}: {command}\n  expected {expected}\n  received {shown}\n");
         }

@@ -47,7 +47,7 @@ pub fn sweep(
             let mut state = lock();
             state.running.remove(&seed);
             if is_long {
-                state.tell(what, cases.load(Ordering::Relaxed), wanted_cases); // Relaxed: guards no data
+                state.report_progress(what, cases.load(Ordering::Relaxed), wanted_cases); // Relaxed: guards no data
             }
         }
     };
@@ -79,7 +79,7 @@ impl State {
     }
 
     /// Reports progress. A terminal shows one updating line, and a file gets one line per report.
-    fn tell(&mut self, what: &str, done: u64, wanted: u64) {
+    fn report_progress(&mut self, what: &str, done: u64, wanted: u64) {
         let (mut out, seed) = (std::io::stderr(), self.running.first().copied().unwrap_or(self.next));
         let (period, begin, end) = if out.is_terminal() { (PERIODS[0], "\r", "") } else { (PERIODS[1], "", "\n") };
         if self.told.elapsed() >= period {
@@ -91,8 +91,14 @@ impl State {
 }
 
 fn number(name: &str, default: u64) -> u64 {
-    env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("expected a number in {name}, \
-         found {text:?}")))
+    env::var(name).map_or(default, |text| {
+        text.parse().unwrap_or_else(|_| {
+            panic!(
+                "expected a number in {name}, \
+         found {text:?}"
+            )
+        })
+    })
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use rustix::termios::{Winsize, tcsetwinsize};
 const COLUMNS: u16 = 120;
 
 /// The time in seconds after which a silent program is considered to hang.
-const PATIENCE_S: u64 = 60;
+const TIMEOUT_S: u64 = 60;
 
 /// Runs `command` with stdout and stderr on a new terminal, and returns its output.
 pub fn on_terminal(mut command: Command) -> String {
@@ -32,21 +32,21 @@ pub fn on_terminal(mut command: Command) -> String {
 
 /// An interactive program on its own terminal. It is killed on drop.
 #[derive(Debug)]
-pub struct Typist {
+pub struct TerminalSession {
     child: Child,
     screen: File,
     /// The output that has not been returned to the test yet.
     shown: Vec<u8>,
 }
 
-impl Typist {
+impl TerminalSession {
     /// Starts `command` with stdin, stdout and stderr on a new terminal.
-    pub fn start(mut command: Command) -> Typist {
+    pub fn start(mut command: Command) -> TerminalSession {
         let (screen, terminal) = open();
         let other = || terminal.try_clone().expect("a file can be cloned");
         command.stdin(other()).stdout(other()).stderr(other());
         let child = command.spawn().expect("the command can be run");
-        Typist { child, screen: screen.into(), shown: Vec::new() }
+        TerminalSession { child, screen: screen.into(), shown: Vec::new() }
     }
 
     /// Types text into the terminal. Use `\n` for the Enter key.
@@ -66,7 +66,11 @@ impl Typist {
             if let Some(at) = self.shown.windows(text.len()).position(|window| window == text.as_bytes()) {
                 return shown(self.shown.drain(..at + text.len()).collect());
             }
-            assert!(self.read_more(), "expected `{text}` on the terminal, found {:?}", String::from_utf8_lossy(&self.shown));
+            assert!(
+                self.read_more(),
+                "expected `{text}` on the terminal, found {:?}",
+                String::from_utf8_lossy(&self.shown)
+            );
         }
     }
 
@@ -79,11 +83,11 @@ impl Typist {
 
     /// Reads more output. Returns false if the terminal is closed.
     fn read_more(&mut self) -> bool {
-        let limit = Timespec::try_from(Duration::from_secs(PATIENCE_S)).expect("a minute fits");
+        let limit = Timespec::try_from(Duration::from_secs(TIMEOUT_S)).expect("a minute fits");
         let ready =
             poll(&mut [PollFd::new(&self.screen, PollFlags::IN)], Some(&limit)).expect("a terminal can be polled");
         let waiting = String::from_utf8_lossy(&self.shown);
-        assert_eq!(ready, 1, "nothing more is shown within {PATIENCE_S} s after {waiting:?}");
+        assert_eq!(ready, 1, "nothing more is shown within {TIMEOUT_S} s after {waiting:?}");
         let mut bytes = [0; 4096];
         let count = match self.screen.read(&mut bytes) {
             Err(error) if is_end(&error) => 0,
@@ -94,7 +98,7 @@ impl Typist {
     }
 }
 
-impl Drop for Typist {
+impl Drop for TerminalSession {
     fn drop(&mut self) {
         // Ignore errors, because the program may have exited already.
         drop(self.child.kill());

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kvd_client::{Etag, ListOptions, ListValues, Reads, Revision};
 
-use crate::clients::Ground;
+use crate::clients::RoundContext;
 use crate::clients::writes::Written;
 use crate::group::Group;
 use crate::settle::SETTLE;
@@ -18,7 +18,7 @@ type Contents = BTreeMap<String, (String, Etag)>;
 /// revision was reused, including the other workloads' `revisions`, which are pairs of partition and revision.
 pub(crate) fn check_members(
     group: &Group,
-    ground: &Ground,
+    ground: &RoundContext,
     written: &[Written],
     revisions: Vec<(usize, u64)>,
 ) -> Result<(), String> {
@@ -67,7 +67,7 @@ pub(crate) fn check_members(
 }
 
 /// Lists the keys of every member after it has applied the newest commit of each partition.
-fn list_all(group: &Group, ground: &Ground) -> Result<Vec<Contents>, String> {
+fn list_all(group: &Group, ground: &RoundContext) -> Result<Vec<Contents>, String> {
     let (client, mut newest) = (ground.rest(&ground.addresses), Vec::new());
     for key in ground.all().map(|partition| ground.key(partition, "newest")) {
         let set = client.set(&key, "1").map_err(|error| error.to_string())?;
@@ -84,7 +84,7 @@ fn list_all(group: &Group, ground: &Ground) -> Result<Vec<Contents>, String> {
 /// Lists a member's keys with local reads, which use the member's own replica if it has one.
 fn list(
     group: &Group,
-    ground: &Ground,
+    ground: &RoundContext,
     at: usize,
     newest: &[(String, Revision)],
 ) -> Result<Contents, kvd_client::Error> {
@@ -106,7 +106,7 @@ fn list(
 }
 
 /// Checks the writes to Redis or etcd by reading each key from a member that accepts writes.
-pub(crate) fn check_keys(ground: &Ground, written: &[Written]) -> Result<(), String> {
+pub(crate) fn check_keys(ground: &RoundContext, written: &[Written]) -> Result<(), String> {
     let mut clients: Vec<Box<dyn Client>> =
         ground.addresses.iter().map(|address| ground.which.client(*address)).collect();
     clients.retain_mut(|client| client.set(&[("settled".to_owned(), "1".to_owned())])[0].is_ok());

@@ -12,7 +12,7 @@ use kvd_testkit::Network;
 use crate::group::Group;
 use crate::lab::Lab;
 use crate::load::{self, Load, Work};
-use crate::systems::{Setup, Which};
+use crate::systems::{Setup, System};
 use crate::time::pass;
 
 #[derive(clap::Args)]
@@ -55,7 +55,7 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     (0..2 * MEMBERS).for_each(|_| lab.add());
     let mut groups = Vec::new();
     // Each cluster has its own machines, and only one cluster is under load at a time.
-    for which in [Which::Etcd, Which::Kvd] {
+    for which in [System::Etcd, System::Kvd] {
         let machines = lab.machines.drain(..usize::from(MEMBERS)).collect();
         let group = Group { lab: lab.with(machines), which, setup: Setup::of(&options.bin_dir) };
         which.begin(&group.lab, &group.setup).map_err(anyhow::Error::msg)?;
@@ -171,8 +171,8 @@ fn failovers(group: &Group, count: usize, is_planned: bool) {
         group.settle().expect("the members come back");
     }
     let name = match (group.which, is_planned) {
-        (Which::Kvd, true) => "kvd, leader stopped gracefully",
-        (Which::Kvd, false) => "kvd, leader killed",
+        (System::Kvd, true) => "kvd, leader stopped gracefully",
+        (System::Kvd, false) => "kvd, leader killed",
         _ => "etcd, leader killed",
     };
     let seconds = |quantile| gaps.value_at_quantile(quantile) as f64 / 1_000.0;
@@ -190,7 +190,7 @@ fn one_is_gone(group: &Group) -> Vec<(&'static str, Load)> {
     let phase = |work: &dyn Fn()| {
         let is_over = AtomicBool::new(false);
         thread::scope(|scope| {
-            let load = scope.spawn(|| load::run(Which::Kvd, &clients, Work::Write, VALUE_BYTES, None, &is_over));
+            let load = scope.spawn(|| load::run(System::Kvd, &clients, Work::Write, VALUE_BYTES, None, &is_over));
             let begun = Instant::now();
             work();
             pass(Duration::from_secs(6).saturating_sub(begun.elapsed()));
@@ -202,6 +202,9 @@ fn one_is_gone(group: &Group) -> Vec<(&'static str, Load)> {
         ("all members up", phase(&|| {})),
         ("one follower killed", phase(&|| group.kill(gone))),
         ("the follower restarts", phase(&|| group.start(&[gone]).expect("the member starts"))),
-        ("the follower rejoins from a snapshot", phase(&|| group.leave_and_join(gone, || Ok(())).expect("the member joins"))),
+        (
+            "the follower rejoins from a snapshot",
+            phase(&|| group.leave_and_join(gone, || Ok(())).expect("the member joins")),
+        ),
     ]
 }

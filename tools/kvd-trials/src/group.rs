@@ -8,7 +8,7 @@ use kvd_client::{Client, blocking};
 
 use crate::clients::TIMEOUT;
 use crate::lab::Lab;
-use crate::systems::{IS_STOPPED, Setup, Which, path};
+use crate::systems::{IS_STOPPED, Setup, System, path};
 use crate::time::until;
 
 /// How long a process may take to exit after a signal. A graceful stop waits up to 25 s for requests.
@@ -17,7 +17,7 @@ const EXIT: Duration = Duration::from_secs(40);
 /// A cluster under test.
 pub(crate) struct Group {
     pub(crate) lab: Lab,
-    pub(crate) which: Which,
+    pub(crate) which: System,
     pub(crate) setup: Setup,
 }
 
@@ -43,7 +43,7 @@ impl Group {
 
     pub(crate) fn kill(&self, at: usize) {
         self.signal(at, "KILL");
-        if self.which == Which::Kvd {
+        if self.which == System::Kvd {
             self.wait_for_exit(at).expect("no process survives SIGKILL");
         }
     }
@@ -104,17 +104,17 @@ impl Group {
     /// Returns the leader according to the first member that knows it. With partitions, this is the leader of the nodes' group.
     pub(crate) fn leader(&self) -> Option<usize> {
         match self.which {
-            Which::Kvd => (0..self.size()).find_map(|at| {
+            System::Kvd => (0..self.size()).find_map(|at| {
                 let members = self.client(at).cluster().ok()?.members;
                 self.at(&members.into_iter().find(|member| member.role == "leader")?.address)
             }),
-            Which::Etcd => (0..self.size()).find(|at| {
+            System::Etcd => (0..self.size()).find(|at| {
                 let status =
                     format!("ETCDCTL_API=3 etcdctl --endpoints http://{}:2379 endpoint status", self.name(*at));
                 // The fifth column is "is leader".
                 self.lab.machines[*at].run(&(status + " || true")).split(", ").nth(4) == Some("true")
             }),
-            Which::Redis => None,
+            System::Redis => None,
         }
     }
 

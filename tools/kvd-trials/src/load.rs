@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::Builder;
 use tokio::task::{JoinSet, LocalSet};
 
-use crate::systems::{Connection, Which};
+use crate::systems::{Connection, System};
 use crate::time::wait;
 
 /// The kind of request that the clients send.
@@ -106,23 +106,23 @@ impl Load {
 }
 
 /// A connection to one member.
-enum Line {
+enum LoadConnection {
     Kvd(TcpStream, Vec<u8>),
     Rest(Client),
     Etcd(Connection),
 }
 
-impl Line {
-    async fn open(which: Which, member: Ipv4Addr, work: Work) -> io::Result<Line> {
+impl LoadConnection {
+    async fn open(which: System, member: Ipv4Addr, work: Work) -> io::Result<LoadConnection> {
         match which {
-            Which::Etcd => Connection::open(SocketAddr::from((member, 2379))).await.map(Line::Etcd),
+            System::Etcd => Connection::open(SocketAddr::from((member, 2379))).await.map(LoadConnection::Etcd),
             _ if matches!(work, Work::WriteMany(Protocol::Rest) | Work::ReadMany(Protocol::Rest)) => {
-                Client::new(&format!("http://{member}:7480")).map(Line::Rest).map_err(io::Error::other)
+                Client::new(&format!("http://{member}:7480")).map(LoadConnection::Rest).map_err(io::Error::other)
             }
             _ => {
                 let stream = TcpStream::connect((member, 6679)).await?;
                 stream.set_nodelay(true)?;
-                let mut line = Line::Kvd(stream, Vec::new());
+                let mut line = LoadConnection::Kvd(stream, Vec::new());
                 if work == Work::ReadLocally {
                     line.ask(&["READONLY"]).await?;
                 }
@@ -133,7 +133,7 @@ impl Line {
 
     /// Sends a RESP command and waits for its reply.
     async fn ask(&mut self, words: &[&str]) -> io::Result<()> {
-        let Line::Kvd(stream, buffer) = self else { unreachable!("this connection does not use RESP") };
+        let LoadConnection::Kvd(stream, buffer) = self else { unreachable!("this connection does not use RESP") };
         buffer.clear();
         buffer.extend(format!("*{}\r\n", words.len()).as_bytes());
         for word in words {
@@ -145,7 +145,7 @@ impl Line {
             if stream.read_buf(buffer).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            if behind_answer(buffer)?.is_some() {
+            if after_reply(buffer)?.is_some() {
                 return Ok(());
             }
         }
@@ -155,15 +155,15 @@ impl Line {
     async fn work(&mut self, work: Work, keys: &[String], value: &str) -> io::Result<()> {
         let (key, names) = (keys[0].as_str(), keys.iter().map(String::as_str));
         match (self, work) {
-            (Line::Etcd(connection), Work::Write) => connection.put(key, value).await,
-            (Line::Etcd(connection), Work::WriteMany(_)) => connection.put_many(keys, value).await,
-            (Line::Etcd(_), Work::ReadMany(_)) => unreachable!("no benchmark reads several keys from etcd"),
-            (Line::Etcd(connection), read) => connection.get(key, read == Work::ReadLocally).await.map(drop),
-            (Line::Rest(client), Work::WriteMany(_)) => {
+            (LoadConnection::Etcd(connection), Work::Write) => connection.put(key, value).await,
+            (LoadConnection::Etcd(connection), Work::WriteMany(_)) => connection.put_many(keys, value).await,
+            (LoadConnection::Etcd(_), Work::ReadMany(_)) => unreachable!("no benchmark reads several keys from etcd"),
+            (LoadConnection::Etcd(connection), read) => connection.get(key, read == Work::ReadLocally).await.map(drop),
+            (LoadConnection::Rest(client), Work::WriteMany(_)) => {
                 let set = |key| Set::new(Key::new(str::as_bytes(key)).expect("it is short"), value.to_owned());
                 client.set_many(names.map(set).collect()).await.map(drop).map_err(io::Error::other)
             }
-            (Line::Rest(client), _) => {
+            (LoadConnection::Rest(client), _) => {
                 let items = client.get_many(keys).await.map_err(io::Error::other)?.items;
                 if items.iter().all(|item| item.found.is_some()) { Ok(()) } else { Err(io::Error::other(MISSING)) }
             }
@@ -178,7 +178,7 @@ impl Line {
 }
 
 /// Returns the bytes after the first RESP reply, or `None` if that reply is incomplete.
-fn behind_answer(bytes: &[u8]) -> io::Result<Option<&[u8]>> {
+fn after_reply(bytes: &[u8]) -> io::Result<Option<&[u8]>> {
     let Some(end) = bytes.iter().position(|byte| *byte == b'\n') else { return Ok(None) };
     let (line, mut rest) = (String::from_utf8_lossy(&bytes[..end]), &bytes[end + 1..]);
     let count = || line[1..].trim_end().parse::<usize>().map_err(|_| io::Error::other(MISSING));
@@ -188,7 +188,7 @@ fn behind_answer(bytes: &[u8]) -> io::Result<Option<&[u8]>> {
         b'$' => Ok(rest.get(count()? + 2..)),
         b'*' => {
             for _ in 0..count()? {
-                let Some(behind) = behind_answer(rest)? else { return Ok(None) };
+                let Some(behind) = after_reply(rest)? else { return Ok(None) };
                 rest = behind;
             }
             Ok(Some(rest))
@@ -198,7 +198,7 @@ fn behind_answer(bytes: &[u8]) -> io::Result<Option<&[u8]>> {
 }
 
 /// Sets all keys once.
-pub(crate) fn fill(which: Which, members: &[Ipv4Addr], keys: u64, value_bytes: usize) {
+pub(crate) fn fill(which: System, members: &[Ipv4Addr], keys: u64, value_bytes: usize) {
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be created");
     let value = "v".repeat(value_bytes);
     runtime.block_on(async {
@@ -206,7 +206,8 @@ pub(crate) fn fill(which: Which, members: &[Ipv4Addr], keys: u64, value_bytes: u
         for client in 0..64 {
             let (member, value) = (members[client % members.len()], value.clone());
             clients.spawn(async move {
-                let mut line = Line::open(which, member, Work::Write).await.expect("the cluster is available");
+                let mut line =
+                    LoadConnection::open(which, member, Work::Write).await.expect("the cluster is available");
                 for number in (client as u64..keys).step_by(64) {
                     line.work(Work::Write, &[key(number)], &value).await.expect("the cluster is available");
                 }
@@ -218,7 +219,7 @@ pub(crate) fn fill(which: Which, members: &[Ipv4Addr], keys: u64, value_bytes: u
 
 /// Runs the clients until `ended` is set, reconnecting after errors. `rate` is the total number of requests per second.
 pub(crate) fn run(
-    which: Which,
+    which: System,
     clients: &[Target<'_>],
     work: Work,
     value_bytes: usize,
@@ -233,7 +234,7 @@ pub(crate) fn run(
         for turn in (client as u32..).step_by(clients.len()).take_while(|_| !is_over(ended)) {
             // Latency is measured from the first attempt, so it includes retries.
             let asked = match rate {
-                Some(rate) => at_its_time(begun + Duration::from_secs(1) * turn / rate).await,
+                Some(rate) => wait_until_due(begun + Duration::from_secs(1) * turn / rate).await,
                 None => Instant::now(),
             };
             let first = random.random_range(0..keys.len() / work.keys()) * work.keys();
@@ -242,7 +243,7 @@ pub(crate) fn run(
                 let trying = async {
                     let mut open = match line.take() {
                         Some(open) => open,
-                        None => Line::open(which, *member, work).await?,
+                        None => LoadConnection::open(which, *member, work).await?,
                     };
                     open.work(work, &keys, value).await.map(|()| open)
                 };
@@ -271,7 +272,7 @@ pub(crate) fn run(
 
 /// Waits until a request is due, and returns the start time for its latency. Delay caused by an earlier slow response
 /// is included, which avoids coordinated omission, but timer delay is not.
-async fn at_its_time(due: Instant) -> Instant {
+async fn wait_until_due(due: Instant) -> Instant {
     let Some(left) = due.checked_duration_since(Instant::now()) else { return due };
     wait(left).await;
     Instant::now()
@@ -279,7 +280,7 @@ async fn at_its_time(due: Instant) -> Instant {
 
 /// Writes through each member with a short timeout, and returns the times of the successful responses relative to the
 /// start.
-pub(crate) fn answers(which: Which, members: &[Ipv4Addr], ended: &AtomicBool) -> Vec<Duration> {
+pub(crate) fn answers(which: System, members: &[Ipv4Addr], ended: &AtomicBool) -> Vec<Duration> {
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime can be created");
     let begun = Instant::now();
     runtime.block_on(async {
@@ -289,7 +290,7 @@ pub(crate) fn answers(which: Which, members: &[Ipv4Addr], ended: &AtomicBool) ->
                 let trying = async {
                     let mut open = match line.take() {
                         Some(open) => open,
-                        None => Line::open(which, *member, Work::Write).await?,
+                        None => LoadConnection::open(which, *member, Work::Write).await?,
                     };
                     open.work(Work::Write, &["answers".to_owned()], "1").await.map(|()| open)
                 };

@@ -6,17 +6,17 @@ use std::sync::{Arc, PoisonError};
 use std::thread::{self, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-use kvd_testkit::history::linearizable::{Answer, KeyOperation, Operation};
+use kvd_testkit::history::linearizable::{KeyOperation, Operation, WriteResult};
 use kvd_testkit::history::serializable::Transaction;
 use kvd_testkit::history::{Record, linearizable, merge, serializable};
 
 use crate::clients::watches::{self, Watcher};
 use crate::clients::{
-    Ground, RESPONSE_MAX, across, conditions, expiry, locks, registers, scripts, transactions, writes,
+    RESPONSE_MAX, RoundContext, across, conditions, expiry, locks, registers, scripts, transactions, writes,
 };
 use crate::group::Group;
 use crate::settle::SETTLE;
-use crate::systems::Which;
+use crate::systems::System;
 use crate::time::{pass, until};
 use crate::{contents, preload};
 
@@ -34,7 +34,7 @@ const FIRST_SELDOM: u32 = 1_000_000;
 
 /// Requests that only some rounds include.
 #[derive(Clone, Copy)]
-pub(crate) struct Besides {
+pub(crate) struct OptionalWorkloads {
     pub(crate) has_scripts: bool,
     /// With partitions: exports and deletes by prefix, which lock every partition until all have responded.
     pub(crate) holds_all: bool,
@@ -79,17 +79,20 @@ impl std::fmt::Display for Outcome {
 /// Runs the clients during `fault` and until full redundancy returns. Returns the first violation too, if there is one.
 pub(crate) fn during(
     group: &Group,
-    ground: &Arc<Ground>,
-    Besides { has_scripts, holds_all }: Besides,
+    ground: &Arc<RoundContext>,
+    OptionalWorkloads { has_scripts, holds_all }: OptionalWorkloads,
     fault: impl FnOnce() -> Result<(), String>,
 ) -> (Outcome, Result<(), String>) {
-    let (is_kvd, mut outcome) = (group.which == Which::Kvd, Outcome::default());
+    let (is_kvd, mut outcome) = (group.which == System::Kvd, Outcome::default());
     let checked = thread::scope(|scope| {
         ground.partitions.map_or(Ok(()), |_| across::open(ground))?;
         let watcher = is_kvd.then(|| Watcher::begin(ground)).transpose()?;
         let writing: Vec<_> = (1..=CLIENTS).map(|id| scope.spawn(move || writes::write(ground, 10 + id))).collect();
-        let asking: Vec<_> =
-            ground.active.iter().map(|partition| Asking::begin(scope, ground, *partition, has_scripts)).collect();
+        let asking: Vec<_> = ground
+            .active
+            .iter()
+            .map(|partition| PartitionClients::begin(scope, ground, *partition, has_scripts))
+            .collect();
         let across = ground.partitions.map(|_| scope.spawn(move || across::ask(ground, holds_all)));
 
         pass(Duration::from_millis(500));
@@ -100,7 +103,7 @@ pub(crate) fn during(
         if let Some(logs) = &group.lab.logs {
             logs.note(&format!("stopping the clients: {settled:?}"));
         }
-        ground.is_over.store(true, Ordering::Relaxed); // see `Ground::is_over`
+        ground.is_over.store(true, Ordering::Relaxed); // see `RoundContext::is_over`
 
         let written = join(writing);
         for client in &written {
@@ -108,7 +111,7 @@ pub(crate) fn during(
             outcome.unknown += client.unknown;
         }
         outcome.longest_pause = ground.newest.lock().unwrap_or_else(PoisonError::into_inner).1;
-        let answers: Vec<Answers> = asking.into_iter().map(Asking::end).collect();
+        let answers: Vec<PartitionResults> = asking.into_iter().map(PartitionClients::end).collect();
         outcome.slowest = *ground.slowest.lock().unwrap_or_else(PoisonError::into_inner);
         outcome.grants = answers.iter().map(|answers| answers.locks.len()).sum();
         let across = join(Vec::from_iter(across)).pop().transpose();
@@ -151,38 +154,43 @@ fn join<T>(clients: Threads<'_, T>) -> Vec<T> {
 }
 
 /// The clients of one partition.
-struct Asking<'scope> {
+struct PartitionClients<'scope> {
     registers: Threads<'scope, Vec<Record<KeyOperation>>>,
     conditions: Threads<'scope, Vec<Record<KeyOperation>>>,
     transactions: Threads<'scope, Vec<Record<Transaction>>>,
     expiry: Threads<'scope, Result<u64, String>>,
     locks: Threads<'scope, Vec<locks::Grant>>,
-    scripts: Threads<'scope, scripts::Told>,
+    scripts: Threads<'scope, scripts::ScriptResults>,
 }
 
 /// The responses that the clients of one partition received.
-struct Answers {
+struct PartitionResults {
     registers: Vec<Record<KeyOperation>>,
     conditions: Vec<Record<KeyOperation>>,
     transactions: Vec<Record<Transaction>>,
     expiry: Vec<Result<u64, String>>,
     locks: Vec<locks::Grant>,
-    scripts: Vec<scripts::Told>,
+    scripts: Vec<scripts::ScriptResults>,
 }
 
-impl<'scope> Asking<'scope> {
-    fn begin(scope: &'scope Scope<'scope, '_>, ground: &'scope Ground, partition: usize, has_scripts: bool) -> Self {
+impl<'scope> PartitionClients<'scope> {
+    fn begin(
+        scope: &'scope Scope<'scope, '_>,
+        ground: &'scope RoundContext,
+        partition: usize,
+        has_scripts: bool,
+    ) -> Self {
         let count = if ground.partitions.is_some() { CLIENTS_OF_PARTITION } else { CLIENTS };
         let ids = |kind: u32, asks: bool| {
             (1..=count).filter(move |_| asks).map(move |id| partition as u32 * 100 + kind * 10 + id)
         };
         // Redis does not guarantee consistent reads from its replicas.
-        let (has_reads, is_kvd) = (ground.which != Which::Redis, ground.which == Which::Kvd);
+        let (has_reads, is_kvd) = (ground.which != System::Redis, ground.which == System::Kvd);
         let members = ground.addresses.repeat(if ground.partitions.is_some() { SELDOM_OF_NODE } else { 0 });
         let seldom = (FIRST_SELDOM..)
             .zip(members)
             .map(|(id, member)| scope.spawn(move || registers::ask_seldom(ground, partition, id, member)));
-        Asking {
+        PartitionClients {
             registers: ids(2, has_reads)
                 .map(|id| scope.spawn(move || registers::ask(ground, partition, id)))
                 .chain(seldom)
@@ -197,8 +205,8 @@ impl<'scope> Asking<'scope> {
         }
     }
 
-    fn end(self) -> Answers {
-        Answers {
+    fn end(self) -> PartitionResults {
+        PartitionResults {
             registers: merge(join(self.registers)),
             conditions: merge(join(self.conditions)),
             transactions: merge(join(self.transactions)),
@@ -209,12 +217,12 @@ impl<'scope> Asking<'scope> {
     }
 }
 
-impl Answers {
+impl PartitionResults {
     /// Returns the revisions of the acknowledged writes.
     fn revisions(&self) -> Vec<u64> {
         let of_keys = self.conditions.iter().filter_map(|record| match record.operation.operation {
-            Operation::Set { answer: Answer::Done { revision }, .. }
-            | Operation::Delete { answer: Answer::Done { revision }, .. } => revision,
+            Operation::Set { answer: WriteResult::Done { revision }, .. }
+            | Operation::Delete { answer: WriteResult::Done { revision }, .. } => revision,
             _ => None,
         });
         let of_transactions = self.transactions.iter().filter_map(|record| match record.operation.outcome {
@@ -228,9 +236,9 @@ impl Answers {
     /// script's lock.
     fn check(
         self,
-        ground: &Ground,
+        ground: &RoundContext,
         partition: usize,
-        watched: Option<&watches::Told>,
+        watched: Option<&watches::Delivered>,
     ) -> Result<(usize, usize), String> {
         locks::check(&self.locks, ground.expiry_tolerance)?;
         self.expiry.into_iter().try_for_each(|keys| keys.map(drop))?;

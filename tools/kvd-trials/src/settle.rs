@@ -11,7 +11,7 @@ use rand::seq::SliceRandom as _;
 
 use crate::clients::tags;
 use crate::group::Group;
-use crate::systems::Which;
+use crate::systems::System;
 use crate::time::until;
 
 /// How long the cluster may take for a step that copies no data, such as a failover.
@@ -49,7 +49,7 @@ impl Group {
             until(SETTLE, || {
                 let is_healthy = match self.health(*at)? {
                     Some(health) => health.healthy,
-                    None => self.is_whole(*at).is_ok(),
+                    None => self.check_membership(*at).is_ok(),
                 };
                 if is_healthy { Err("it reports full redundancy".to_owned()) } else { Ok(()) }
             })
@@ -117,9 +117,9 @@ impl Group {
     /// Checks whether every member reports full redundancy now.
     pub(crate) fn is_settled(&self) -> Result<(), String> {
         let mut answers = (0..self.size()).map(|at| match self.which {
-            Which::Kvd => match self.health(at)? {
+            System::Kvd => match self.health(at)? {
                 Some(health) if !health.healthy => Err(format!("{} reports {health:?}", self.name(at))),
-                _ => self.is_whole(at).map_err(|why| format!("{}: {why}", self.name(at))),
+                _ => self.check_membership(at).map_err(|why| format!("{}: {why}", self.name(at))),
             },
             which => {
                 let mut client = which.client(self.lab.machines[at].address());
@@ -127,7 +127,7 @@ impl Group {
                 taken.map_err(|failure| format!("{failure:?}"))
             }
         });
-        if self.which != Which::Redis {
+        if self.which != System::Redis {
             return answers.try_for_each(|answer| answer);
         }
         // Redis replicas reject writes, so exactly one member must accept them.
@@ -138,7 +138,7 @@ impl Group {
     }
 
     /// Checks that a member is ready, and that it lists exactly one voter for each machine, none of which lags.
-    pub(crate) fn is_whole(&self, at: usize) -> Result<(), String> {
+    pub(crate) fn check_membership(&self, at: usize) -> Result<(), String> {
         let client = self.client(at);
         client.ping().map_err(|error| error.to_string())?;
         let cluster = client.cluster().map_err(|error| error.to_string())?;

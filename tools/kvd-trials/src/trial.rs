@@ -11,15 +11,15 @@ use kvd_types::Partitions;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::clients::Ground;
+use crate::clients::RoundContext;
 use crate::faults::{Fault, Injection, LARGE_STORE_MB};
 use crate::group::Group;
 use crate::lab::Lab;
 use crate::logs::Logs;
 use crate::preload;
-use crate::round::{Besides, Outcome, during};
+use crate::round::{OptionalWorkloads, Outcome, during};
 use crate::summary::{self, Run};
-use crate::systems::{Setup, Which};
+use crate::systems::{Setup, System};
 use crate::time::pass;
 
 /// Up to this many partitions, a store gets five nodes and requests that lock all partitions.
@@ -55,8 +55,8 @@ pub(crate) struct Options {
     #[arg(long, value_enum, value_delimiter = ',', ignore_case = true, value_name = "NAME")]
     fault: Vec<Fault>,
     /// The system under test
-    #[arg(long, value_enum, default_value_t = Which::Kvd)]
-    system: Which,
+    #[arg(long, value_enum, default_value_t = System::Kvd)]
+    system: System,
     /// Inject a bug that the run must find; needs a kvd that was built with the feature `planted`
     #[arg(long, value_parser = ["shown-before-majority", "nothing-taken-back", "read-unconfirmed", "own-clock"])]
     plant: Option<String>,
@@ -89,7 +89,7 @@ impl Options {
 /// # Errors
 /// A check failed, or no check failed although a bug was injected.
 pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
-    let is_kvd = options.system == Which::Kvd;
+    let is_kvd = options.system == System::Kvd;
     ensure!(options.partitions.is_none() || is_kvd, "only kvd has partitions");
     if options.plant.is_some() {
         let kvd = options.bin_dir.join("kvd");
@@ -162,7 +162,7 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
 pub(crate) fn failure(group: &Group, flaw: &str) -> anyhow::Error {
     if let Some(logs) = &group.lab.logs {
         logs.note(flaw);
-        for at in (0..group.size()).filter(|_| group.which == Which::Kvd) {
+        for at in (0..group.size()).filter(|_| group.which == System::Kvd) {
             group.lab.note(at, &format!("{:?}", group.health(at)));
             group.lab.note(at, &format!("{:?}", group.client_with_timeout(at, Duration::from_secs(2)).cluster()));
         }
@@ -181,7 +181,7 @@ fn prepare(group: &Group, options: &Options, run: &mut Run) -> Result<(), String
         run.rtt_ms = group.lab.measure_rtt().map_err(unmeasured)?.as_millis() as u64;
     }
     group.which.begin(&group.lab, &group.setup)?;
-    if group.which == Which::Kvd {
+    if group.which == System::Kvd {
         group.settle()?;
         preload::write(group)?;
         group.settle()?;
@@ -196,17 +196,17 @@ fn prepare(group: &Group, options: &Options, run: &mut Run) -> Result<(), String
 /// Injects one fault under load, checks the results, and tests the redundancy that the cluster then reports.
 fn round(group: &Group, options: &Options, fault: Fault, random: &mut SmallRng) -> (Outcome, Result<(), String>) {
     group.lab.logs.iter().for_each(|logs| logs.note(&format!("round of {fault:?}")));
-    let (is_kvd, mut target) = (group.which == Which::Kvd, random.random_range(0..group.size()));
+    let (is_kvd, mut target) = (group.which == System::Kvd, random.random_range(0..group.size()));
     let mut addresses = group.addresses();
     if fault == Fault::Moves {
         // A removed node exits, so its operator first sends the clients to the other nodes.
         addresses.remove(target);
     }
-    let ground = Ground::new(group.which, group.setup.partitions, addresses, random.random::<u32>().into());
+    let ground = RoundContext::new(group.which, group.setup.partitions, addresses, random.random::<u32>().into());
     // Where locking every partition takes long, those requests would block all other clients for most of the round.
     let is_quick = options.has_few_partitions() && options.rtt_ms.is_none() && options.store_mb < LARGE_STORE_MB;
     let (ground, besides) =
-        (Arc::new(ground), Besides { has_scripts: is_kvd, holds_all: is_quick && fault != Fault::NoQuorum });
+        (Arc::new(ground), OptionalWorkloads { has_scripts: is_kvd, holds_all: is_quick && fault != Fault::NoQuorum });
     let (outcome, checked) = during(group, &ground, besides, || {
         let mut injection = Injection { group, ground: &ground, random, target };
         let injected = injection.run(fault);

@@ -10,12 +10,12 @@ use kvd_types::Partitions;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
-use crate::clients::{Ground, scripts};
+use crate::clients::{RoundContext, scripts};
 use crate::group::Group;
 use crate::lab::Lab;
 use crate::logs::Logs;
-use crate::round::{Besides, during};
-use crate::systems::{Setup, Which};
+use crate::round::{OptionalWorkloads, during};
+use crate::systems::{Setup, System};
 use crate::time::{pass, until};
 use crate::{preload, summary, trial};
 
@@ -52,7 +52,7 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     lab.logs = Some(Logs::create(&options.log_dir, "upgrade").context("cannot create the log directory")?);
     (0..MEMBERS).for_each(|_| lab.add());
     let setup = Setup { partitions: options.partitions, store_mb: STORE_MB, ..Setup::of(&options.versions[0]) };
-    let mut group = Group { lab, which: Which::Kvd, setup };
+    let mut group = Group { lab, which: System::Kvd, setup };
     upgrade_all(&mut group, options).map_err(|flaw| trial::failure(&group, &flaw))?;
     let partitions = options.partitions.map_or("no".to_owned(), |partitions| partitions.count().to_string());
     anstream::println!(
@@ -64,7 +64,7 @@ pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
 }
 
 fn upgrade_all(group: &mut Group, options: &Options) -> Result<(), String> {
-    Which::Kvd.begin(&group.lab, &group.setup)?;
+    System::Kvd.begin(&group.lab, &group.setup)?;
     group.settle()?;
     preload::write(group)?;
     for (step, version) in options.versions.iter().enumerate().skip(1) {
@@ -76,26 +76,27 @@ fn upgrade_all(group: &mut Group, options: &Options) -> Result<(), String> {
 
 /// Restarts one member at a time with `version`, the leader last.
 fn upgrade(group: &mut Group, version: &Path, step: u64, logs: Option<&str>) -> Result<(), String> {
-    let has_scripts = scripts::are_known(group.name(0))?;
+    let has_scripts = scripts::are_supported(group.name(0))?;
     version.clone_into(&mut group.setup.bin_dir);
     let (group, leader) = (&*group, group.leader().ok_or("the cluster has no leader")?);
-    let mut ground = Ground::new(Which::Kvd, group.setup.partitions, group.addresses(), step);
+    let mut ground = RoundContext::new(System::Kvd, group.setup.partitions, group.addresses(), step);
     ground.expiry_tolerance = OLD_EXPIRY_TOLERANCE;
-    let (outcome, checked) = during(group, &Arc::new(ground), Besides { has_scripts, holds_all: true }, || {
-        for at in group.except(&[leader]).into_iter().chain([leader]) {
-            if let Some(text) = logs.filter(|text| group.logs(text)) {
-                return Err(format!("{text:?} was logged before {} was upgraded", group.name(at)));
+    let (outcome, checked) =
+        during(group, &Arc::new(ground), OptionalWorkloads { has_scripts, holds_all: true }, || {
+            for at in group.except(&[leader]).into_iter().chain([leader]) {
+                if let Some(text) = logs.filter(|text| group.logs(text)) {
+                    return Err(format!("{text:?} was logged before {} was upgraded", group.name(at)));
+                }
+                group.stop(at);
+                group.start(&[at])?;
+                // The health report may have alarms about the members of the old version, so it counts only at the end.
+                until(group.recovery_limit(), || (0..MEMBERS).try_for_each(|at| group.check_membership(at))).map_err(
+                    |why| format!("the cluster has not recovered from the upgrade of {}: {why}", group.name(at)),
+                )?;
+                pass(MIXED);
             }
-            group.stop(at);
-            group.start(&[at])?;
-            // The health report may have alarms about the members of the old version, so it counts only at the end.
-            until(group.recovery_limit(), || (0..MEMBERS).try_for_each(|at| group.is_whole(at))).map_err(|why| {
-                format!("the cluster has not recovered from the upgrade of {}: {why}", group.name(at))
-            })?;
-            pass(MIXED);
-        }
-        Ok(())
-    });
+            Ok(())
+        });
     anstream::println!("{}: {outcome}", version.display());
     checked?;
     if let Some(text) = logs.filter(|text| !group.logs(text)) {

@@ -144,8 +144,10 @@ fn licence(part: &Package) -> anyhow::Result<String> {
 /// Lists the licences of all components, including each distinct text once.
 fn licences(parts: &[Package], lua_licence: String) -> anyhow::Result<String> {
     let mut of_text: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    let mut all = String::from("kvd and kvcli include the following components. Their licence texts follow the \
-         list.\n\n");
+    let mut all = String::from(
+        "kvd and kvcli include the following components. Their licence texts follow the \
+         list.\n\n",
+    );
     for part in parts {
         let name = format!("{} {}", part.name, part.version);
         all.push_str(&format!("{name}: {}\n", licence(part)?));
@@ -157,8 +159,10 @@ fn licences(parts: &[Package], lua_licence: String) -> anyhow::Result<String> {
     of_text.insert(lua_licence, vec![format!("Lua {LUA_VERSION}")]);
     all.push_str("the standard library of Rust: MIT OR Apache-2.0, see licences-of-rust.html\n");
     all.push_str("libgcc: GPL-3.0-or-later, with the GCC Runtime Library Exception\n");
-    all.push_str("the GNU C Library: LGPL-2.1-or-later; use `make dist` to relink the programs with another \
-         version\n");
+    all.push_str(
+        "the GNU C Library: LGPL-2.1-or-later; use `make dist` to relink the programs with another \
+         version\n",
+    );
     of_text.insert(fs::read_to_string("dist/LGPL-2.1")?, vec!["the GNU C Library".to_owned()]);
     for (text, names) in of_text {
         all.push_str(&format!("\n{}\n{}\n\n{text}\n", "=".repeat(80), names.join(", ")));

@@ -188,7 +188,7 @@ impl Store for Replica {
         let data = if is_held { self.newest() } else { self.1.shown.borrow().clone() };
         let versions = want.keys.keys().map(|key| data.version(key)).collect();
         let reserve_bytes = if self.0.fails(3) { want.reserve_bytes } else { u64::MAX };
-        Ok(ReadResult { versions, revision: data.revision, available_bytes, ..ReadResult::default() })
+        Ok(ReadResult { versions, revision: data.revision, available_bytes: reserve_bytes, ..ReadResult::default() })
     }
 
     async fn unchanged_at(&self, seen: &ReadVersions) -> Option<u64> {

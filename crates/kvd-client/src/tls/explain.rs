@@ -8,7 +8,7 @@ use kvd_tls::{Certificate, quote, timestamp, verification_error};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{AlertDescription, CertificateError, Error, OtherError};
 
-use crate::error::Disagreement;
+use crate::error::ConfigMismatch;
 
 const RENEW: &str = "On the server, renew it (`kvd cert new DIR`) and run `kvd reload`";
 
@@ -99,7 +99,7 @@ fn describe(
 }
 
 /// Explains a TLS error. Returns `None` for any other error.
-pub(crate) fn explain(mut error: &(dyn std::error::Error + 'static)) -> Option<Disagreement> {
+pub(crate) fn explain(mut error: &(dyn std::error::Error + 'static)) -> Option<ConfigMismatch> {
     // `io::Error::source` skips the error that it wraps.
     while let Some(inner) = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
         error = inner;
@@ -132,5 +132,5 @@ pub(crate) fn explain(mut error: &(dyn std::error::Error + 'static)) -> Option<D
         ),
         error => error.to_string(),
     };
-    Some(Disagreement { text, is_refusal: matches!(error, Error::AlertReceived(_)) })
+    Some(ConfigMismatch { text, is_refusal: matches!(error, Error::AlertReceived(_)) })
 }

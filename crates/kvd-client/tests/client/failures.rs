@@ -4,10 +4,10 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use crate::support::{Fake, Then, answer, created, value};
+use crate::support::{MockServer, Reaction, answer, created, value};
 use kvd_client::{Client, Error};
 
-fn client(fake: &Fake) -> Client {
+fn client(fake: &MockServer) -> Client {
     Client::new(&fake.url).unwrap()
 }
 
@@ -24,7 +24,7 @@ async fn unreachable_server_is_a_retryable_error() {
 
 #[tokio::test]
 async fn write_on_lost_connection_has_unknown_outcome_and_is_not_resent() {
-    let fake = Fake::start(vec![vec![Then::Close], vec![created()]]);
+    let fake = MockServer::start(vec![vec![Reaction::Close], vec![created()]]);
     let error = client(&fake).set("k", "v").await.unwrap_err();
     assert!(matches!(error, Error::ConnectionLost { is_write: true, .. }), "{error:?}");
     assert!(error.outcome_is_unknown() && !error.is_retryable());
@@ -34,7 +34,7 @@ async fn write_on_lost_connection_has_unknown_outcome_and_is_not_resent() {
 
 #[tokio::test]
 async fn write_on_lost_pooled_connection_is_not_resent() {
-    let fake = Fake::start(vec![vec![value("v"), Then::Close], vec![created()]]);
+    let fake = MockServer::start(vec![vec![value("v"), Reaction::Close], vec![created()]]);
     let client = client(&fake);
     client.get("k").await.unwrap();
     let error = client.set("k", "v").await.unwrap_err();
@@ -45,7 +45,7 @@ async fn write_on_lost_pooled_connection_is_not_resent() {
 
 #[tokio::test]
 async fn read_on_lost_connection_is_retryable() {
-    let fake = Fake::start(vec![vec![Then::Close]]);
+    let fake = MockServer::start(vec![vec![Reaction::Close]]);
     let error = client(&fake).get("k").await.unwrap_err();
     assert!(matches!(error, Error::ConnectionLost { is_write: false, .. }), "{error:?}");
     assert!(error.is_retryable() && !error.outcome_is_unknown());
@@ -53,7 +53,7 @@ async fn read_on_lost_connection_is_retryable() {
 
 #[tokio::test]
 async fn closed_idle_connection_is_replaced() {
-    let fake = Fake::start(vec![vec![value("v")], vec![created()]]);
+    let fake = MockServer::start(vec![vec![value("v")], vec![created()]]);
     let client = client(&fake);
     client.get("k").await.unwrap();
     // The runtime must poll its sockets after the close, or the client cannot notice it.
@@ -66,7 +66,7 @@ async fn closed_idle_connection_is_replaced() {
 
 #[tokio::test]
 async fn slow_response_times_out() {
-    let fake = Fake::start(vec![vec![Then::Hang]]);
+    let fake = MockServer::start(vec![vec![Reaction::Hang]]);
     let client = Client::builder(&fake.url).request_timeout(Duration::from_millis(20)).build().unwrap();
     let error = client.delete("k").await.unwrap_err();
     assert!(matches!(error, Error::Timeout { is_write: true, .. }), "{error:?}");
@@ -77,7 +77,7 @@ async fn slow_response_times_out() {
 #[tokio::test]
 async fn truncated_response_is_a_lost_connection() {
     let cut = b"HTTP/1.1 200 OK\r\netag: \"e1b2c3d4-42\"\r\ncontent-length: 10\r\n\r\nhalf".to_vec();
-    let fake = Fake::start(vec![vec![Then::Answer(cut)]]);
+    let fake = MockServer::start(vec![vec![Reaction::Answer(cut)]]);
     let error = client(&fake).get("k").await.unwrap_err();
     assert!(matches!(error, Error::ConnectionLost { .. }), "{error:?}");
 }
@@ -87,9 +87,9 @@ async fn response_from_another_service_is_rejected() {
     for (bytes, part) in [
         (answer("200 OK", "", "<html>"), "ETag header"),
         (answer("200 OK", "etag: \"abc\"\r\n", "<html>"), "ETag header"),
-        (Then::Answer(b"SSH-2.0-OpenSSH_9.9\r\n".to_vec()), "HTTP"),
+        (Reaction::Answer(b"SSH-2.0-OpenSSH_9.9\r\n".to_vec()), "HTTP"),
     ] {
-        let fake = Fake::start(vec![vec![bytes]]);
+        let fake = MockServer::start(vec![vec![bytes]]);
         let error = client(&fake).get("k").await.unwrap_err();
         assert!(matches!(error, Error::BadAnswer { .. }), "{error:?}");
         assert!(error.to_string().contains(part), "{error}");
@@ -99,7 +99,7 @@ async fn response_from_another_service_is_rejected() {
 #[tokio::test]
 async fn only_404_with_revision_means_missing_key() {
     let revision = "kvd-revision: 7\r\n";
-    let fake = Fake::start(vec![vec![
+    let fake = MockServer::start(vec![vec![
         answer("404 Not Found", "content-type: text/html\r\n", "<html>"),
         answer("404 Not Found", revision, ""),
         answer("404 Not Found", revision, ""),
@@ -113,7 +113,7 @@ async fn only_404_with_revision_means_missing_key() {
 
 #[tokio::test]
 async fn error_without_problem_details_reports_its_status() {
-    let fake = Fake::start(vec![vec![answer("414 URI Too Long", "", "")]]);
+    let fake = MockServer::start(vec![vec![answer("414 URI Too Long", "", "")]]);
     let error = client(&fake).get("k").await.unwrap_err();
     assert_eq!((error.status().unwrap().as_u16(), error.code()), (414, None));
     assert_eq!(error.to_string(), "the server returned 414 URI Too Long");
@@ -137,7 +137,7 @@ async fn server_errors_report_whether_the_outcome_is_unknown() {
         (answer("413 Content Too Large", json, &problem(413, "limit-exceeded")), false),
         (answer("204 No Content", "", ""), true),
     ] {
-        let fake = Fake::start(vec![vec![then.clone(), then.clone()]]);
+        let fake = MockServer::start(vec![vec![then.clone(), then.clone()]]);
         let client = client(&fake);
         let error = client.set("k", "v").await.unwrap_err();
         assert_eq!(error.outcome_is_unknown(), unknown, "{error:?}");
@@ -152,7 +152,7 @@ async fn error_response_exposes_problem_details() {
     let problem = r#"{"type":"about:blank","title":"Precondition failed","status":412,"code":"precondition-failed",
         "retryable":false,"detail":"1 of 1 items failed their condition; nothing was changed","request_id":"r1",
         "errors":[{"key":"k","have":"e1b2c3d4-50"}]}"#;
-    let fake = Fake::start(vec![vec![answer(
+    let fake = MockServer::start(vec![vec![answer(
         "412 Precondition Failed",
         "content-type: application/problem+json\r\n",
         problem,

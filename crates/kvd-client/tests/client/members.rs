@@ -3,7 +3,7 @@
 
 use std::net::TcpListener;
 
-use crate::support::{Fake, Then, answer, created, value};
+use crate::support::{MockServer, Reaction, answer, created, value};
 use futures_util::stream;
 use kvd_client::{Client, Error, Import, WatchOptions, Watched};
 
@@ -16,21 +16,22 @@ fn client(urls: &[&str]) -> Client {
     urls[1..].iter().fold(Client::builder(urls[0]), |builder, url| builder.or(url)).build().unwrap()
 }
 
-fn refusal(code: &str) -> Then {
+fn refusal(code: &str) -> Reaction {
     let body = format!(
         r#"{{"type":"about:blank","title":"t","status":503,"code":"{code}","retryable":true,"detail":"it is {code}"}}"#
     );
     answer("503 Service Unavailable", "content-type: application/problem+json\r\n", &body)
 }
 
-fn lines(fake: &Fake) -> Vec<String> {
+fn lines(fake: &MockServer) -> Vec<String> {
     fake.seen.try_iter().map(|seen| seen.line.trim_end_matches(" HTTP/1.1").to_owned()).collect()
 }
 
 #[tokio::test]
 async fn client_fails_over_from_unreachable_or_unavailable_servers() {
     for code in ["loading", "closed", "no-leader"] {
-        let (first, second) = (Fake::ready(vec![vec![refusal(code)]]), Fake::ready(vec![vec![created(), value("v")]]));
+        let (first, second) =
+            (MockServer::ready(vec![vec![refusal(code)]]), MockServer::ready(vec![vec![created(), value("v")]]));
         let client = client(&[&first.url, &gone(), &second.url]);
         client.set("k", "v").await.unwrap();
         // A clone shares the choice of preferred server.
@@ -42,14 +43,15 @@ async fn client_fails_over_from_unreachable_or_unavailable_servers() {
 
 #[tokio::test]
 async fn head_fails_over_on_503_without_a_body() {
-    let first = Fake::ready(vec![vec![Then::Answer(b"HTTP/1.1 503 Service Unavailable\r\n\r\n".to_vec())]]);
-    let second = Fake::ready(vec![vec![value("")]]);
+    let first = MockServer::ready(vec![vec![Reaction::Answer(b"HTTP/1.1 503 Service Unavailable\r\n\r\n".to_vec())]]);
+    let second = MockServer::ready(vec![vec![value("")]]);
     assert!(client(&[&first.url, &second.url]).head("k").await.unwrap().is_some());
 }
 
 #[tokio::test]
 async fn non_transient_error_does_not_fail_over() {
-    let (first, second) = (Fake::ready(vec![vec![refusal("memory-full")]]), Fake::ready(vec![vec![created()]]));
+    let (first, second) =
+        (MockServer::ready(vec![vec![refusal("memory-full")]]), MockServer::ready(vec![vec![created()]]));
     let error = client(&[&first.url, &second.url]).set("k", "v").await.unwrap_err();
     assert_eq!((error.code(), error.to_string().as_str()), (Some("memory-full"), "it is memory-full"));
     assert!(lines(&second).is_empty());
@@ -57,7 +59,7 @@ async fn non_transient_error_does_not_fail_over() {
 
 #[tokio::test]
 async fn write_with_unknown_outcome_is_not_resent_but_next_request_fails_over() {
-    let (first, second) = (Fake::ready(vec![vec![Then::Close]]), Fake::ready(vec![vec![value("v")]]));
+    let (first, second) = (MockServer::ready(vec![vec![Reaction::Close]]), MockServer::ready(vec![vec![value("v")]]));
     let client = client(&[&first.url, &second.url]);
     let error = client.set("k", "v").await.unwrap_err();
     assert!(error.outcome_is_unknown(), "{error:?}");
@@ -68,11 +70,11 @@ async fn write_with_unknown_outcome_is_not_resent_but_next_request_fails_over() 
 #[tokio::test]
 async fn lost_commit_is_resent_to_another_server() {
     let commit = r#"{"revision":43}"#;
-    let first = Fake::ready(vec![vec![Then::Close]]);
+    let first = MockServer::ready(vec![vec![Reaction::Close]]);
     // The first server was the leader. A transient error from the second server does not reveal whether the first one
     // committed.
     let committed = answer("200 OK", "content-type: application/json\r\n", commit);
-    let second = Fake::ready(vec![vec![refusal("no-leader"), committed]]);
+    let second = MockServer::ready(vec![vec![refusal("no-leader"), committed]]);
     let tx = client(&[&first.url, &second.url]).within(&"0".repeat(32)).unwrap();
     assert_eq!(tx.commit().await.unwrap().0, 43);
     assert_eq!((lines(&first).len(), lines(&second).len()), (1, 2));
@@ -89,7 +91,7 @@ async fn error_lists_every_server_when_all_fail() {
         format!("cannot reach a kvd server at {one}: {refused}; {other}: {refused}")
     );
 
-    let there = Fake::ready(vec![vec![refusal("no-leader")]]);
+    let there = MockServer::ready(vec![vec![refusal("no-leader")]]);
     let error = client(&[&there.url, &one]).set("k", "v").await.unwrap_err();
     assert!(error.is_retryable() && !error.outcome_is_unknown() && error.code() == Some("no-leader"), "{error:?}");
     assert_eq!(
@@ -104,7 +106,7 @@ async fn watch_resumes_on_the_next_server() {
         let head = "HTTP/1.1 200 OK\r\nkvd-store: e1b2c3d4\r\nkvd-revision: 40\r\nconnection: close\r\n\r\n";
         let data = format!(r#"{{"revision":{revision},"events":[{{"op":"delete","key":"k"}}]}}"#);
         let event = format!("id: {revision}\nevent: commit\ndata: {data}\n\n");
-        Fake::ready(vec![vec![Then::Answer([head, &event].concat().into_bytes())]])
+        MockServer::ready(vec![vec![Reaction::Answer([head, &event].concat().into_bytes())]])
     };
     let (first, second) = (stream(41), stream(42));
     let mut watch = client(&[&first.url, &second.url]).watch(WatchOptions::default());
@@ -118,7 +120,7 @@ async fn watch_resumes_on_the_next_server() {
 
 #[tokio::test]
 async fn import_probes_for_a_ready_server_first() {
-    let there = Fake::start(vec![vec![answer("200 OK", "", ""), refusal("memory-full"), Then::Close]]);
+    let there = MockServer::start(vec![vec![answer("200 OK", "", ""), refusal("memory-full"), Reaction::Close]]);
     let file = stream::iter([Ok("{}".into())]);
     let error = client(&[&gone(), &there.url]).import(Import::default(), file).await.unwrap_err();
     assert_eq!(error.code(), Some("memory-full"));
@@ -127,9 +129,11 @@ async fn import_probes_for_a_ready_server_first() {
 
 #[tokio::test]
 async fn a_write_avoids_a_first_server_that_is_silent_or_has_no_leader() {
-    for cut_off in [Then::Hang, refusal("no-leader")] {
-        let (first, second) =
-            (Fake::start(vec![vec![cut_off, Then::Hang]]), Fake::ready(vec![vec![created(), value("v")]]));
+    for cut_off in [Reaction::Hang, refusal("no-leader")] {
+        let (first, second) = (
+            MockServer::start(vec![vec![cut_off, Reaction::Hang]]),
+            MockServer::ready(vec![vec![created(), value("v")]]),
+        );
         let client = client(&[&first.url, &second.url]);
         client.set("k", "v").await.unwrap();
         assert!(client.get("k").await.unwrap().is_some());
@@ -142,8 +146,8 @@ async fn a_write_avoids_a_first_server_that_is_silent_or_has_no_leader() {
 #[tokio::test]
 async fn a_server_that_has_just_responded_is_probed_again_only_for_health() {
     let body = r#"{"healthy":true,"copies":3,"tolerated_failures":1,"alarms":[]}"#;
-    let first = Fake::start(vec![vec![answer("200 OK", "", ""), created(), created(), refusal("no-leader")]]);
-    let second = Fake::ready(vec![vec![answer("200 OK", "content-type: application/json\r\n", body)]]);
+    let first = MockServer::start(vec![vec![answer("200 OK", "", ""), created(), created(), refusal("no-leader")]]);
+    let second = MockServer::ready(vec![vec![answer("200 OK", "content-type: application/json\r\n", body)]]);
     let client = client(&[&first.url, &second.url]);
     client.set("a", "v").await.unwrap();
     client.set("b", "v").await.unwrap();
@@ -153,6 +157,6 @@ async fn a_server_that_has_just_responded_is_probed_again_only_for_health() {
 
 #[tokio::test]
 async fn a_request_is_still_sent_when_no_server_is_ready() {
-    let there = Fake::start(vec![vec![refusal("no-leader"), value("v")]]);
+    let there = MockServer::start(vec![vec![refusal("no-leader"), value("v")]]);
     assert!(client(&[&gone(), &there.url]).get("k").await.unwrap().is_some());
 }

@@ -1,11 +1,11 @@
 //! Tests the requests that the client sends. Proxies and URL libraries normalize `..`, `//` and `%2F`, so each key must
 //! be encoded in a form that they leave unchanged.
 
-use crate::support::{Fake, Seen, Then, created, value};
+use crate::support::{MockServer, Reaction, RecordedRequest, created, value};
 use kvd_client::{Client, Command, Condition, ContentType, Epoch, Etag, Key, Revision, Set, Ttl, Txn, blocking};
 
-async fn seen_of_get(key: &[u8]) -> Seen {
-    let fake = Fake::start(vec![vec![Then::Close]]);
+async fn seen_of_get(key: &[u8]) -> RecordedRequest {
+    let fake = MockServer::start(vec![vec![Reaction::Close]]);
     let _ = Client::new(&fake.url).unwrap().get(key).await;
     fake.seen.recv().unwrap()
 }
@@ -56,7 +56,7 @@ async fn conditions_are_sent_as_headers_or_in_a_batch() {
         (Condition::AnyOf(vec![etag]), Some("if-match: \"e1b2c3d4-7\"")),
         (Condition::NoneOf(vec![etag]), Some("if-none-match: \"e1b2c3d4-7\"")),
     ] {
-        let fake = Fake::start(vec![vec![created()]]);
+        let fake = MockServer::start(vec![vec![created()]]);
         let content_type = Some(ContentType::new(b"text/plain").unwrap());
         let set = Set { condition, content_type, ..Set::new(Key::new(&b"k"[..]).unwrap(), "v") };
         assert!(Client::new(&fake.url).unwrap().set_with(set).await.unwrap().created);
@@ -66,7 +66,7 @@ async fn conditions_are_sent_as_headers_or_in_a_batch() {
         assert_eq!(seen.headers.iter().find(|line| line.starts_with("if-")).map(String::as_str), expected);
     }
     for condition in [Condition::Revision(Revision(7)), Condition::Value("old".into())] {
-        let fake = Fake::start(vec![vec![Then::Close]]);
+        let fake = MockServer::start(vec![vec![Reaction::Close]]);
         let set = Set { condition, ..Set::new(Key::new(&b"k"[..]).unwrap(), "v") };
         let _ = Client::new(&fake.url).unwrap().set_with(set).await;
         assert_eq!(fake.seen.recv().unwrap().line, "POST /v1/mset HTTP/1.1");
@@ -75,7 +75,7 @@ async fn conditions_are_sent_as_headers_or_in_a_batch() {
 
 #[test]
 fn empty_value_has_content_length_and_connection_is_reused() {
-    let fake = Fake::start(vec![vec![created(), value(""), value("v")]]);
+    let fake = MockServer::start(vec![vec![created(), value(""), value("v")]]);
     let client = blocking::Client::new(Client::new(&fake.url).unwrap()).unwrap();
     assert!(client.set("k", "").unwrap().created);
     assert_eq!(client.get("k").unwrap().unwrap().bytes, "");
@@ -88,8 +88,8 @@ fn empty_value_has_content_length_and_connection_is_reused() {
 
 #[tokio::test]
 async fn each_method_sends_the_expected_request() {
-    async fn seen<F: Future<Output = ()>>(call: impl FnOnce(Client) -> F) -> (String, Seen) {
-        let fake = Fake::start(vec![vec![Then::Close]]);
+    async fn seen<F: Future<Output = ()>>(call: impl FnOnce(Client) -> F) -> (String, RecordedRequest) {
+        let fake = MockServer::start(vec![vec![Reaction::Close]]);
         call(Client::new(&fake.url).unwrap()).await;
         let seen = fake.seen.recv().unwrap();
         (seen.line.trim_end_matches(" HTTP/1.1").to_owned(), seen)
@@ -132,7 +132,7 @@ async fn ttl_is_sent_and_received_in_a_header() {
         (Ttl::Keep, Some("kvd-ttl: keep")),
         (Ttl::Ms(1_500), Some("kvd-ttl: 1500ms")),
     ] {
-        let fake = Fake::start(vec![vec![created()]]);
+        let fake = MockServer::start(vec![vec![created()]]);
         let set = Set { ttl, ..Set::new(Key::new(&b"k"[..]).unwrap(), "v") };
         Client::new(&fake.url).unwrap().set_with(set).await.unwrap();
         let seen = fake.seen.recv().unwrap();
@@ -144,7 +144,7 @@ async fn ttl_is_sent_and_received_in_a_header() {
     assert!(matches!(error, kvd_client::Error::NotExpressible(_)), "{error:?}");
 
     let head = "etag: \"e1b2c3d4-42\"\r\nkvd-revision: 42\r\nkvd-ttl: 29000ms\r\n";
-    let fake = Fake::start(vec![vec![crate::support::answer("200 OK", head, "v")]]);
+    let fake = MockServer::start(vec![vec![crate::support::answer("200 OK", head, "v")]]);
     let value = Client::new(&fake.url).unwrap().get("k").await.unwrap().unwrap();
     assert_eq!(value.meta.ttl_ms, Some(29_000));
 }

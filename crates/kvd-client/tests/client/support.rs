@@ -7,7 +7,7 @@ use std::thread;
 
 /// The mock server's reaction to the next request on a connection.
 #[derive(Clone, Debug)]
-pub(crate) enum Then {
+pub(crate) enum Reaction {
     /// Responds with these bytes.
     Answer(Vec<u8>),
     /// Closes the connection without responding.
@@ -18,7 +18,7 @@ pub(crate) enum Then {
 
 /// A recorded request.
 #[derive(Debug)]
-pub(crate) struct Seen {
+pub(crate) struct RecordedRequest {
     /// The zero-based index of the connection on which the request arrived.
     pub(crate) connection: usize,
     /// The request line, such as `GET /v1/keys/a HTTP/1.1`.
@@ -30,28 +30,28 @@ pub(crate) struct Seen {
 
 /// The mock server. Its thread exits with the test process at the latest.
 #[derive(Debug)]
-pub(crate) struct Fake {
+pub(crate) struct MockServer {
     /// The server's URL, in the form `http://127.0.0.1:port`.
     pub(crate) url: String,
     /// The recorded requests in arrival order.
-    pub(crate) seen: Receiver<Seen>,
+    pub(crate) seen: Receiver<RecordedRequest>,
     /// Receives one message for each connection that the server closes.
     pub(crate) closed: Receiver<()>,
 }
 
-impl Fake {
+impl MockServer {
     /// Starts a server that accepts one connection at a time, runs that connection's script and closes it. It stops
     /// listening after the last script.
-    pub(crate) fn start(connections: Vec<Vec<Then>>) -> Fake {
-        Fake::launch(connections, None)
+    pub(crate) fn start(connections: Vec<Vec<Reaction>>) -> MockServer {
+        MockServer::launch(connections, None)
     }
 
     /// Like `start`, but responds to `GET /readyz` with 200, outside of the script and without recording it.
-    pub(crate) fn ready(connections: Vec<Vec<Then>>) -> Fake {
-        Fake::launch(connections, Some(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"))
+    pub(crate) fn ready(connections: Vec<Vec<Reaction>>) -> MockServer {
+        MockServer::launch(connections, Some(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"))
     }
 
-    fn launch(connections: Vec<Vec<Then>>, readyz: Option<&'static [u8]>) -> Fake {
+    fn launch(connections: Vec<Vec<Reaction>>, readyz: Option<&'static [u8]>) -> MockServer {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (sender, seen) = channel();
@@ -62,11 +62,17 @@ impl Fake {
                 let _ = closes.send(());
             }
         });
-        Fake { url, seen, closed }
+        MockServer { url, seen, closed }
     }
 }
 
-fn serve(stream: &TcpStream, connection: usize, script: Vec<Then>, readyz: Option<&[u8]>, sender: &Sender<Seen>) {
+fn serve(
+    stream: &TcpStream,
+    connection: usize,
+    script: Vec<Reaction>,
+    readyz: Option<&[u8]>,
+    sender: &Sender<RecordedRequest>,
+) {
     let (mut reader, mut writer) = (BufReader::new(stream), stream);
     for then in script {
         let seen = loop {
@@ -79,14 +85,14 @@ fn serve(stream: &TcpStream, connection: usize, script: Vec<Then>, readyz: Optio
         // The test may already have dropped the receiver.
         let _ = sender.send(seen);
         match then {
-            Then::Answer(bytes) => writer.write_all(&bytes).unwrap(),
-            Then::Close => return,
-            Then::Hang => thread::park(),
+            Reaction::Answer(bytes) => writer.write_all(&bytes).unwrap(),
+            Reaction::Close => return,
+            Reaction::Hang => thread::park(),
         }
     }
 }
 
-fn read(reader: &mut BufReader<&TcpStream>, connection: usize) -> Option<Seen> {
+fn read(reader: &mut BufReader<&TcpStream>, connection: usize) -> Option<RecordedRequest> {
     let mut lines = Vec::new();
     loop {
         let mut line = String::new();
@@ -102,21 +108,21 @@ fn read(reader: &mut BufReader<&TcpStream>, connection: usize) -> Option<Seen> {
     let length = headers.iter().find_map(|line| line.strip_prefix("content-length: "));
     let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
     reader.read_exact(&mut body).ok()?;
-    Some(Seen { connection, line: lines.remove(0), headers, body })
+    Some(RecordedRequest { connection, line: lines.remove(0), headers, body })
 }
 
 /// Builds a response with the given status, headers and body.
-pub(crate) fn answer(status: &str, headers: &str, body: &str) -> Then {
+pub(crate) fn answer(status: &str, headers: &str, body: &str) -> Reaction {
     let head = format!("HTTP/1.1 {status}\r\n{headers}content-length: {}\r\n\r\n", body.len());
-    Then::Answer([head.as_bytes(), body.as_bytes()].concat())
+    Reaction::Answer([head.as_bytes(), body.as_bytes()].concat())
 }
 
 /// Builds the response to a GET of a value at revision 42.
-pub(crate) fn value(body: &str) -> Then {
+pub(crate) fn value(body: &str) -> Reaction {
     answer("200 OK", "etag: \"e1b2c3d4-42\"\r\nkvd-revision: 42\r\n", body)
 }
 
 /// Builds the response to a PUT that created a key at revision 42.
-pub(crate) fn created() -> Then {
+pub(crate) fn created() -> Reaction {
     answer("201 Created", "etag: \"e1b2c3d4-42\"\r\nkvd-revision: 42\r\n", "")
 }

@@ -3,45 +3,45 @@
 
 use std::cell::Cell;
 
-use crate::support::{Fake, Then, answer, created, value};
+use crate::support::{MockServer, Reaction, answer, created, value};
 use kvd_client::{Client, Error, Mode, blocking};
 
 const ID: &str = "000102030405060708090a0b0c0d0e0f";
 
-fn client(fake: &Fake) -> Client {
+fn client(fake: &MockServer) -> Client {
     Client::new(&fake.url).unwrap()
 }
 
-fn json(status: &str, body: &str) -> Then {
+fn json(status: &str, body: &str) -> Reaction {
     answer(status, "content-type: application/json\r\nkvd-revision: 7\r\n", body)
 }
 
-fn begun() -> Then {
+fn begun() -> Reaction {
     json("201 Created", &format!(r#"{{"id":"{ID}","mode":"read-write","revision":7,"idle_timeout_ms":30000}}"#))
 }
 
-fn committed() -> Then {
+fn committed() -> Reaction {
     json("200 OK", r#"{"revision":8}"#)
 }
 
-fn aborted() -> Then {
+fn aborted() -> Reaction {
     answer("204 No Content", "", "")
 }
 
-fn problem(status: u16, code: &str, retryable: bool) -> Then {
+fn problem(status: u16, code: &str, retryable: bool) -> Reaction {
     let body = format!(
         r#"{{"type":"about:blank","title":"t","status":{status},"code":"{code}","retryable":{retryable},"detail":"d"}}"#
     );
     answer(&format!("{status} Reason"), "content-type: application/problem+json\r\n", &body)
 }
 
-fn conflict() -> Then {
+fn conflict() -> Reaction {
     problem(409, "conflict", true)
 }
 
 /// Returns the recorded requests as `METHOD path`, followed by `inside` if they carried the transaction ID.
-fn lines(fake: &Fake) -> Vec<String> {
-    let shown = |seen: crate::support::Seen| {
+fn lines(fake: &MockServer) -> Vec<String> {
+    let shown = |seen: crate::support::RecordedRequest| {
         let line = seen.line.trim_end_matches(" HTTP/1.1").replace(ID, "ID");
         let inside = seen.headers.contains(&format!("kvd-tx: {ID}"));
         if inside { format!("{line} inside") } else { line }
@@ -63,7 +63,7 @@ async fn copy(client: &Client, runs: &Cell<u32>) -> Result<u32, Error> {
 
 #[tokio::test]
 async fn update_begins_runs_body_and_commits() {
-    let fake = Fake::start(vec![vec![begun(), value("v"), created(), committed()]]);
+    let fake = MockServer::start(vec![vec![begun(), value("v"), created(), committed()]]);
     let runs = Cell::new(0);
     assert_eq!(copy(&client(&fake), &runs).await.unwrap(), 1);
     let expected = ["POST /v1/tx", "GET /v1/keys/a inside", "PUT /v1/keys/b inside", "POST /v1/tx/ID/commit"];
@@ -75,7 +75,7 @@ async fn conflict_reruns_body_in_a_new_transaction() {
     let at_commit = vec![begun(), value("v"), created(), conflict(), begun(), value("v"), created(), committed()];
     let before = vec![begun(), value("v"), conflict(), aborted(), begun(), value("v"), created(), committed()];
     for script in [at_commit, before] {
-        let fake = Fake::start(vec![script]);
+        let fake = MockServer::start(vec![script]);
         assert_eq!(copy(&client(&fake), &Cell::new(0)).await.unwrap(), 2);
         assert_eq!(lines(&fake).iter().filter(|line| *line == "POST /v1/tx").count(), 2);
     }
@@ -84,7 +84,7 @@ async fn conflict_reruns_body_in_a_new_transaction() {
 #[tokio::test]
 async fn conflict_retries_are_limited() {
     let once = [begun(), value("v"), created(), conflict()];
-    let fake = Fake::start(vec![once.iter().cycle().take(4 * 30).cloned().collect()]);
+    let fake = MockServer::start(vec![once.iter().cycle().take(4 * 30).cloned().collect()]);
     let runs = Cell::new(0);
     let error = copy(&client(&fake), &runs).await.unwrap_err();
     assert!(error.is_conflict(), "{error:?}");
@@ -93,7 +93,7 @@ async fn conflict_retries_are_limited() {
 
 #[tokio::test]
 async fn body_error_aborts_without_retry() {
-    let fake = Fake::start(vec![vec![begun(), problem(413, "limit-exceeded", false), aborted()]]);
+    let fake = MockServer::start(vec![vec![begun(), problem(413, "limit-exceeded", false), aborted()]]);
     let runs = Cell::new(0);
     let error = copy(&client(&fake), &runs).await.unwrap_err();
     assert_eq!((error.code(), runs.get()), (Some("limit-exceeded"), 1));
@@ -105,14 +105,14 @@ async fn lost_commit_is_resent_without_rerunning_body() {
     for again in [
         vec![committed()],
         vec![problem(409, "tx-busy", true), committed()],
-        vec![problem(409, "tx-busy", true), Then::Close],
+        vec![problem(409, "tx-busy", true), Reaction::Close],
     ] {
-        let ends_in_a_loss = matches!(again.last(), Some(Then::Close));
-        let mut connections = vec![vec![begun(), value("v"), created(), Then::Close], again];
+        let ends_in_a_loss = matches!(again.last(), Some(Reaction::Close));
+        let mut connections = vec![vec![begun(), value("v"), created(), Reaction::Close], again];
         if ends_in_a_loss {
             connections.push(vec![committed()]);
         }
-        let fake = Fake::start(connections);
+        let fake = MockServer::start(connections);
         let runs = Cell::new(0);
         assert_eq!(copy(&client(&fake), &runs).await.unwrap(), 1);
         assert!(lines(&fake)[3..].iter().all(|line| line == "POST /v1/tx/ID/commit"));
@@ -122,20 +122,20 @@ async fn lost_commit_is_resent_without_rerunning_body() {
 #[tokio::test]
 async fn resent_commit_that_conflicts_reruns_body() {
     let again = vec![conflict(), begun(), value("v"), created(), committed()];
-    let fake = Fake::start(vec![vec![begun(), value("v"), created(), Then::Close], again]);
+    let fake = MockServer::start(vec![vec![begun(), value("v"), created(), Reaction::Close], again]);
     assert_eq!(copy(&client(&fake), &Cell::new(0)).await.unwrap(), 2);
 }
 
 #[tokio::test]
 async fn lost_commit_of_forgotten_transaction_has_unknown_outcome() {
     let gone = problem(410, "transaction-ended", false);
-    let fake = Fake::start(vec![vec![begun(), value("v"), created(), Then::Close], vec![gone.clone()]]);
+    let fake = MockServer::start(vec![vec![begun(), value("v"), created(), Reaction::Close], vec![gone.clone()]]);
     let runs = Cell::new(0);
     let error = copy(&client(&fake), &runs).await.unwrap_err();
     assert!(matches!(error, Error::ConnectionLost { is_write: true, .. }) && error.outcome_is_unknown(), "{error:?}");
     assert_eq!(runs.get(), 1);
     // If no response was lost, 410 is definite: the transaction was idle for too long.
-    let fake = Fake::start(vec![vec![begun(), value("v"), created(), gone]]);
+    let fake = MockServer::start(vec![vec![begun(), value("v"), created(), gone]]);
     let error = copy(&client(&fake), &runs).await.unwrap_err();
     assert_eq!((error.code(), error.outcome_is_unknown()), (Some("transaction-ended"), false));
 }
@@ -143,13 +143,13 @@ async fn lost_commit_of_forgotten_transaction_has_unknown_outcome() {
 #[tokio::test]
 async fn begin_is_retried_when_too_many_transactions_are_open() {
     let full = problem(429, "too-many-transactions", true);
-    let fake = Fake::start(vec![vec![full.clone(), full, begun(), value("v"), created(), committed()]]);
+    let fake = MockServer::start(vec![vec![full.clone(), full, begun(), value("v"), created(), committed()]]);
     assert_eq!(copy(&client(&fake), &Cell::new(0)).await.unwrap(), 1);
 }
 
 #[tokio::test]
 async fn view_reads_in_a_transaction_and_aborts_it() {
-    let fake = Fake::start(vec![vec![begun(), value("v"), value("w"), aborted()]]);
+    let fake = MockServer::start(vec![vec![begun(), value("v"), value("w"), aborted()]]);
     let both = client(&fake)
         .view(|tx| async move {
             let (a, b) = (tx.get("a").await?, tx.get("b").await?);
@@ -164,7 +164,7 @@ async fn view_reads_in_a_transaction_and_aborts_it() {
 
 #[tokio::test]
 async fn append_in_a_transaction_reads_then_writes() {
-    let fake = Fake::start(vec![vec![begun(), value("ab"), created(), aborted()]]);
+    let fake = MockServer::start(vec![vec![begun(), value("ab"), created(), aborted()]]);
     let tx = client(&fake).begin(Mode::ReadWrite).await.unwrap();
     assert_eq!(tx.append("a", "cd").await.unwrap(), 4);
     tx.abort().await.unwrap();
@@ -176,7 +176,7 @@ async fn append_in_a_transaction_reads_then_writes() {
 
 #[tokio::test]
 async fn an_update_can_be_spawned() {
-    let fake = Fake::start(vec![vec![begun(), value("v"), created(), committed()]]);
+    let fake = MockServer::start(vec![vec![begun(), value("v"), created(), committed()]]);
     let client = client(&fake);
     let spawned = tokio::spawn(async move {
         client
@@ -192,7 +192,7 @@ async fn an_update_can_be_spawned() {
 #[test]
 fn blocking_update_retries_after_conflict() {
     let script = vec![begun(), value("v"), created(), conflict(), begun(), value("v"), created(), committed()];
-    let fake = Fake::start(vec![script]);
+    let fake = MockServer::start(vec![script]);
     let client = blocking::Client::new(client(&fake)).unwrap();
     let mut runs = 0;
     let outcome: Result<(), Error> = client.update(|tx| {
@@ -206,7 +206,7 @@ fn blocking_update_retries_after_conflict() {
 
 #[tokio::test]
 async fn transaction_is_attached_by_id_and_malformed_ids_are_rejected() {
-    let fake = Fake::start(vec![vec![begun(), value("v"), aborted()]]);
+    let fake = MockServer::start(vec![vec![begun(), value("v"), aborted()]]);
     let client = client(&fake);
     let id = client.begin(Mode::ReadOnly).await.unwrap().id();
     let elsewhere = client.within(&id).unwrap();
@@ -229,13 +229,13 @@ async fn has_ended_reflects_server_responses() {
         (vec![busy()], false),
         (vec![problem(503, "journal-failed", false)], false),
     ] {
-        let fake = Fake::start(vec![[vec![begun()], answers].concat()]);
+        let fake = MockServer::start(vec![[vec![begun()], answers].concat()]);
         let tx = client(&fake).begin(Mode::ReadWrite).await.unwrap();
         assert!(!tx.has_ended());
         let outcome = tx.commit().await;
         assert_eq!(tx.has_ended(), is_over, "{outcome:?}");
     }
-    let fake = Fake::start(vec![vec![begun(), problem(422, "scan-in-transaction", false), gone()]]);
+    let fake = MockServer::start(vec![vec![begun(), problem(422, "scan-in-transaction", false), gone()]]);
     let tx = client(&fake).begin(Mode::ReadWrite).await.unwrap();
     tx.get("a").await.unwrap_err();
     assert!(!tx.has_ended());

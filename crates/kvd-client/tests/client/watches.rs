@@ -1,15 +1,15 @@
 //! Tests that a watch delivers each event exactly once. It resumes after the last complete event, and reports when
 //! events were lost.
 
-use crate::support::{Fake, Then, answer};
+use crate::support::{MockServer, Reaction, answer};
 use kvd_client::{Client, Error, Revision, WatchOptions, Watched};
 
 const HEAD: &str = "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\nkvd-store: e1b2c3d4\r\nkvd-revision: 40\r\n\
                     connection: close\r\n\r\n";
 
 /// Builds a stream that closes after the given events.
-fn stream(events: &str) -> Vec<Then> {
-    vec![Then::Answer(format!("{HEAD}{events}").into_bytes())]
+fn stream(events: &str) -> Vec<Reaction> {
+    vec![Reaction::Answer(format!("{HEAD}{events}").into_bytes())]
 }
 
 fn commit(revision: u64, key: &str) -> String {
@@ -28,7 +28,7 @@ async fn revisions(watch: &mut kvd_client::Watch, count: usize) -> Vec<u64> {
     revisions
 }
 
-fn asked(fake: &Fake) -> Vec<(String, Option<String>)> {
+fn asked(fake: &MockServer) -> Vec<(String, Option<String>)> {
     let last = |headers: Vec<String>| headers.into_iter().find(|line| line.starts_with("last-event-id"));
     fake.seen.try_iter().map(|seen| (seen.line.trim_end_matches(" HTTP/1.1").to_owned(), last(seen.headers))).collect()
 }
@@ -43,7 +43,7 @@ async fn broken_stream_resumes_after_last_complete_event() {
         format!("{}id: 50\n\n", commit(43, "c")),
         commit(51, "d"),
     ];
-    let fake = Fake::start(events.iter().map(|events| stream(events)).collect());
+    let fake = MockServer::start(events.iter().map(|events| stream(events)).collect());
     let options = WatchOptions { prefix: b"p/".to_vec(), from: Some(Revision(41)) };
     let mut watch = Client::new(&fake.url).unwrap().watch(options);
     assert_eq!(revisions(&mut watch, 4).await, [41, 42, 43, 51]);
@@ -54,7 +54,7 @@ async fn broken_stream_resumes_after_last_complete_event() {
 
 #[tokio::test]
 async fn stream_broken_before_first_event_resumes_at_its_start() {
-    let fake = Fake::start(vec![stream(""), stream(&commit(41, "a"))]);
+    let fake = MockServer::start(vec![stream(""), stream(&commit(41, "a"))]);
     let mut watch = Client::new(&fake.url).unwrap().watch(WatchOptions::default());
     assert_eq!(revisions(&mut watch, 1).await, [41]);
     assert_eq!(
@@ -66,7 +66,7 @@ async fn stream_broken_before_first_event_resumes_at_its_start() {
 #[tokio::test]
 async fn slow_watcher_is_notified_and_resumes_at_oldest_revision() {
     let lagged = "event: lagged\ndata: {\"revision\":41,\"oldest\":90}\n\n";
-    let fake = Fake::start(vec![stream(&(commit(41, "a") + lagged)), stream(&commit(90, "b"))]);
+    let fake = MockServer::start(vec![stream(&(commit(41, "a") + lagged)), stream(&commit(90, "b"))]);
     let mut watch = Client::new(&fake.url).unwrap().watch(WatchOptions::default());
     assert_eq!(revisions(&mut watch, 1).await, [41]);
     let Watched::Lagged(lagged) = watch.next().await.unwrap() else { panic!("expected a lagged event") };
@@ -80,7 +80,7 @@ async fn purged_revision_and_unreachable_server_fail_immediately() {
     let body =
         r#"{"type":"about:blank","title":"t","status":410,"code":"snapshot-too-old","retryable":false,"detail":"d"}"#;
     let gone = answer("410 Gone", "content-type: application/problem+json\r\n", body);
-    let fake = Fake::start(vec![vec![gone]]);
+    let fake = MockServer::start(vec![vec![gone]]);
     let mut watch =
         Client::new(&fake.url).unwrap().watch(WatchOptions { from: Some(Revision(1)), ..Default::default() });
     assert_eq!(watch.next().await.unwrap_err().code(), Some("snapshot-too-old"));
@@ -95,8 +95,9 @@ async fn purged_revision_and_unreachable_server_fail_immediately() {
 async fn watch_does_not_resume_on_a_different_store() {
     let other = format!("{}{}", HEAD.replace("e1b2c3d4", "0a0b0c0d"), commit(42, "not ours"));
     let unnamed = format!("{}{}", HEAD.replace("kvd-store", "store"), commit(42, "whose?"));
-    let [other, unnamed] = [other, unnamed].map(|text| vec![Then::Answer(text.into_bytes())]);
-    let fake = Fake::start(vec![stream(&commit(41, "a")), other.clone(), other, unnamed, stream(&commit(42, "b"))]);
+    let [other, unnamed] = [other, unnamed].map(|text| vec![Reaction::Answer(text.into_bytes())]);
+    let fake =
+        MockServer::start(vec![stream(&commit(41, "a")), other.clone(), other, unnamed, stream(&commit(42, "b"))]);
     let mut watch = Client::new(&fake.url).unwrap().watch(WatchOptions::default());
     assert_eq!(revisions(&mut watch, 1).await, [41]);
     for _ in 0..2 {
@@ -111,7 +112,7 @@ async fn watch_does_not_resume_on_a_different_store() {
 
 #[tokio::test]
 async fn malformed_event_is_an_error() {
-    let fake = Fake::start(vec![stream("id: 1\nevent: commit\ndata: nonsense\n\n")]);
+    let fake = MockServer::start(vec![stream("id: 1\nevent: commit\ndata: nonsense\n\n")]);
     let mut watch = Client::new(&fake.url).unwrap().watch(WatchOptions::default());
     assert!(matches!(watch.next().await, Err(Error::BadAnswer { is_write: false, .. })));
 }

@@ -71,7 +71,7 @@ impl Engine {
         self.journal().set_log(log);
     }
 
-    /// Switches to leader mode, in which the store makes its own commits until [`take_back`](Engine::take_back).
+    /// Switches to leader mode, in which the store makes its own commits until [`discard`](Engine::discard).
     ///
     /// Panics if some commits are still undecided.
     pub fn become_leader(&self) {

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | queued commits are taken by | a flush in `flusher` | [`Engine::seal`](crate::Engine::seal) |
 //! | a commit is final | when it is on disk | when a quorum has it on disk: [`Engine::show`](crate::Engine::show) |
-//! | a pending commit can be lost | in a power failure | on a leader change: [`Engine::take_back`](crate::Engine::take_back) |
+//! | a pending commit can be lost | in a power failure | on a leader change: [`Engine::discard`](crate::Engine::discard) |
 //! | a writer without space | runs a flush itself | waits in [`ReplicatedLog::wait_for_space`] |
 
 use kvd_journal::SharedState;

@@ -130,7 +130,7 @@ impl crash::Workload for Workload {
         self.geometry
     }
 
-    fn live(&mut self, disk: &SimDisk, oracle: &mut Oracle) -> Result<(), Ended> {
+    fn run(&mut self, disk: &SimDisk, oracle: &mut Oracle) -> Result<(), Ended> {
         let ended = |error: JournalError| match error {
             JournalError::DiskFull { .. } => Ended::Full,
             _ if disk.is_dead() || disk.has_failed() => Ended::Dead,

@@ -104,7 +104,7 @@ impl crash::Workload for Evicting {
         Geometry { page: 512, sector: 512 }
     }
 
-    fn live(&mut self, disk: &SimDisk, _: &mut Oracle) -> Result<(), Ended> {
+    fn run(&mut self, disk: &SimDisk, _: &mut Oracle) -> Result<(), Ended> {
         let options = Options { segment_bytes: 64 << 10, ..options(Policy::Always) };
         let dead = |error: kvd_journal::Error| match error {
             _ if disk.is_dead() || disk.has_failed() => Ended::Dead,
@@ -154,7 +154,8 @@ impl crash::Workload for Evicting {
 
 #[test]
 fn observed_evictions_survive_every_crash() {
-    let summary = sweep("images of a store that evicts", "KVD_CRASH_IMAGES", scaled(2_000), crash::workload::<Evicting>);
+    let summary =
+        sweep("images of a store that evicts", "KVD_CRASH_IMAGES", scaled(2_000), crash::workload::<Evicting>);
     println!("{}", summary.unwrap_or_else(|what| panic!("{what}")));
 }
 

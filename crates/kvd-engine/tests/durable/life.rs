@@ -13,10 +13,10 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, Watch, Worker};
 use kvd_journal::{Error as JournalError, Options, Policy, Recovery, Report};
-use kvd_testkit::chronicle::HistoryModel;
 use kvd_testkit::crash::{self, Ended};
 use kvd_testkit::disk::{Geometry, SimDisk};
 use kvd_testkit::durability::{Oracle, Replica, State, Version};
+use kvd_testkit::history_model::HistoryModel;
 use kvd_types::*;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -148,7 +148,7 @@ impl crash::Workload for Workload {
         self.geometry
     }
 
-    fn live(&mut self, disk: &SimDisk, oracle: &mut Oracle) -> Result<(), Ended> {
+    fn run(&mut self, disk: &SimDisk, oracle: &mut Oracle) -> Result<(), Ended> {
         let ended = |what: &str, error: JournalError| match error {
             JournalError::DiskFull { .. } => Ended::Full,
             _ if disk.is_dead() || disk.has_failed() => Ended::Dead,

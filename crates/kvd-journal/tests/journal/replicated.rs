@@ -114,7 +114,7 @@ impl crash::Workload for Member {
         Geometry { page: 256, sector: 64 }
     }
 
-    fn live(&mut self, disk: &SimDisk, model: &mut Model) -> Result<(), Ended> {
+    fn run(&mut self, disk: &SimDisk, model: &mut Model) -> Result<(), Ended> {
         let (replayed, found) =
             load(disk, self.options).map_err(|error| ended(disk, format!("recovery failed: {error}")))?;
         model.recovered(replayed.report().last.0 as usize, &found).map_err(Ended::Broken)?;

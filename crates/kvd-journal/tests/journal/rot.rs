@@ -32,7 +32,7 @@ impl DiskImage {
     fn of(seed: u64) -> DiskImage {
         let mut workload = Workload::new(seed);
         let disk = SimDisk::with_geometry(workload.geometry());
-        workload.live(&disk, &mut Oracle::default()).expect("nothing fails");
+        workload.run(&disk, &mut Oracle::default()).expect("nothing fails");
         let mut store = Store::open(&disk, options(Policy::Always)).expect("nothing fails");
         store.commit(&[put("last", "1")]);
         let (last, state) = (store.last, store.replica.state.clone());

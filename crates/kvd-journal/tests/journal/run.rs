@@ -42,7 +42,7 @@ impl crash::Workload for Workload {
         self.geometry
     }
 
-    fn live(&mut self, disk: &SimDisk, oracle: &mut Oracle) -> Result<(), Ended> {
+    fn run(&mut self, disk: &SimDisk, oracle: &mut Oracle) -> Result<(), Ended> {
         let (replayed, replica) =
             support::recover(disk, self.options).map_err(|error| ended(disk, "recovery failed", &error))?;
         let report = replayed.report().clone();

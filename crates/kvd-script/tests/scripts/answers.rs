@@ -2,12 +2,12 @@
 
 use kvd_script::{Digest, Failure, Script};
 
-use crate::rig::{LARGE, Rig, SMALL};
+use crate::rig::{Harness, LARGE, SMALL};
 
 /// Each script in the file is followed by the reply of redis-server 7.4.7.
 #[test]
 fn script_replies_match_recorded_redis_replies() {
-    let mut rig = Rig::new(SMALL);
+    let mut rig = Harness::new(SMALL);
     let lines: Vec<&str> = include_str!("answers.txt").lines().collect();
     let differences: Vec<String> = lines
         .chunks(2)
@@ -27,17 +27,20 @@ fn numbers_reach_commands_without_loss() {
         end
         for cents = 1, 3000 do assert(redis.call('echo', cents / 100) == tostring(cents / 100), cents) end
         return 1";
-    assert_eq!(Rig::new(SMALL).show(script), ":1");
+    assert_eq!(Harness::new(SMALL).show(script), ":1");
 }
 
 #[test]
 fn the_clock_advances_during_a_run() {
-    assert_eq!(Rig::new(SMALL).show("local start = os.clock() repeat until os.clock() > start + 0.001 return 1"), ":1");
+    assert_eq!(
+        Harness::new(SMALL).show("local start = os.clock() repeat until os.clock() > start + 0.001 return 1"),
+        ":1"
+    );
 }
 
 #[test]
 fn wide_run_handles_argument_counts_that_overflow_a_normal_run() {
-    let mut rig = Rig::new(LARGE);
+    let mut rig = Harness::new(LARGE);
     for count in (7_960..8_000).step_by(3) {
         for (call, expected) in [
             ("#{unpack(t)}", format!(":{count}")),
@@ -67,7 +70,7 @@ fn wide_run_handles_argument_counts_that_overflow_a_normal_run() {
 
 #[test]
 fn every_type_of_reply_passes_through_a_script() {
-    let mut rig = Rig::new(SMALL);
+    let mut rig = Harness::new(SMALL);
     for (resp3, resp2) in [
         ("*3 :-5 +OK *2 -ERR $1 a ", "*3 :-5 +OK *2 -ERR $1 a "),
         ("_ ", "$-1 "),
@@ -94,7 +97,7 @@ fn every_type_of_reply_passes_through_a_script() {
 
 #[test]
 fn host_receives_commands_and_log_lines() {
-    let mut rig = Rig::new(SMALL);
+    let mut rig = Harness::new(SMALL);
     let script = "redis.pcall('x', KEYS[1], ARGV[1], 4, 5, 6, 7, 8, 0.5) redis.setresp(3) redis.call('ping')
                   redis.log(redis.LOG_WARNING, 'a', 1)";
     rig.run(script, &[b"\0\xFF"]).unwrap();
@@ -103,7 +106,7 @@ fn host_receives_commands_and_log_lines() {
 
 #[test]
 fn error_is_a_single_line_with_the_line_number() {
-    let mut rig = Rig::new(SMALL);
+    let mut rig = Harness::new(SMALL);
     assert!(rig.show("#!lua\n\nreturn redis.call('x')").ends_with("on @user_script:3."));
     assert!(rig.show("\nerror('a\\r\\nb')").starts_with("-ERR user_script:2: a  b script: "));
     assert!(rig.show("error({})").starts_with("-ERR unknown error script: "));

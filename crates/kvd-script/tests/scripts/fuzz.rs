@@ -4,7 +4,7 @@
 use fastrand::Rng;
 use mlua::{Lua, LuaString};
 
-use crate::rig::{LARGE, Rig, bulk};
+use crate::rig::{Harness, LARGE, bulk};
 
 /// Lua code that formats values deterministically, so that equal tables produce equal text.
 const SHOW: &str = "local function show(...)
@@ -28,7 +28,7 @@ fn mix(rng: &mut Rng, pieces: &str, count_max: usize) -> Vec<u8> {
 }
 
 fn compare_with_lua(body: &str, rounds: u64, input: impl Fn(&mut Rng) -> Vec<Vec<u8>>) {
-    let (lua, mut rig, script) = (Lua::new(), Rig::new(LARGE), format!("{SHOW} {body}"));
+    let (lua, mut rig, script) = (Lua::new(), Harness::new(LARGE), format!("{SHOW} {body}"));
     let stock = lua.load(&script).set_name("@user_script").into_function().unwrap();
     for seed in 0..rounds {
         let input = input(&mut Rng::with_seed(seed));
@@ -106,7 +106,7 @@ fn holds(body: &str) {
         end
         {body} return 1"
     );
-    let mut rig = Rig::new(LARGE);
+    let mut rig = Harness::new(LARGE);
     for seed in 0..300 {
         rig.seed = seed;
         assert_eq!(rig.show(&script), ":1", "seed {seed}");
@@ -168,7 +168,7 @@ fn every_function_survives_odd_arguments() {
           assert(is_ok or f == error or type(problem) == 'string')
         end
         return 1";
-    let mut rig = Rig::new(LARGE);
+    let mut rig = Harness::new(LARGE);
     // `table.insert` loops for a very long time if the position is far below 1, so shorten the deadline.
     rig.time = std::time::Duration::from_millis(200);
     for seed in 0..200 {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kvd_script::{Failure, Script};
 
-use crate::rig::{LARGE, Rig, SMALL};
+use crate::rig::{Harness, LARGE, SMALL};
 
 /// Lua snippets that call `f`, most of which try to continue after it fails.
 const CATCHERS: [&str; 8] = [
@@ -21,7 +21,7 @@ const CATCHERS: [&str; 8] = [
 
 #[test]
 fn scripts_cannot_catch_termination() {
-    let mut rig = Rig::new(SMALL);
+    let mut rig = Harness::new(SMALL);
     for (body, failure) in [
         ("while true do end", Failure::Time),
         ("redis.acl_check_cmd('stop') while true do end", Failure::Stopped),
@@ -38,8 +38,12 @@ fn scripts_cannot_catch_termination() {
             let script = format!("local function f() {body} end {catcher} redis.call('ping')");
             assert_eq!(rig.run(&script, &[]), Err(failure.clone()), "{script}");
             assert!(!rig.host.borrow().seen.concat().contains("ping"), "{script}");
-            assert_eq!(rig.interpreter.memory_bytes() == 0, failure == Failure::Memory, "only a memory failure \
-                 drops the Lua state");
+            assert_eq!(
+                rig.interpreter.memory_bytes() == 0,
+                failure == Failure::Memory,
+                "only a memory failure \
+                 drops the Lua state"
+            );
             rig.time = long;
             assert_eq!(rig.show("return 1"), ":1");
         }
@@ -57,7 +61,7 @@ fn long_calls_are_interrupted() {
          local a, list = ('a'):rep(60), '[' .. ('1,'):rep(1000) .. '1]'
          local function stop(f, ...) redis.call('ping') redis.acl_check_cmd('stop') return f(...) end"
     );
-    let mut rig = Rig::new(SMALL);
+    let mut rig = Harness::new(SMALL);
     assert_eq!(rig.show(&format!("{data} return #long")), ":268435456");
     for call in [
         "string.find, a, ('a?'):rep(60) .. a",
@@ -83,15 +87,19 @@ fn long_calls_are_interrupted() {
     ] {
         assert_eq!(rig.show(&format!("{data} return stop({call})")), "Stopped", "{call}");
     }
-    assert_eq!(rig.show(&format!("{data} return stop(string.rep, '', 2^50)")), "$0", "a short call finishes without \
-         interruption");
+    assert_eq!(
+        rig.show(&format!("{data} return stop(string.rep, '', 2^50)")),
+        "$0",
+        "a short call finishes without \
+         interruption"
+    );
     rig.time = Duration::ZERO;
     assert_eq!(rig.show("the compiler does not get to this error"), "Time");
 }
 
 #[test]
 fn buffers_outside_lua_are_bounded() {
-    let mut rig = Rig::new(SMALL);
+    let mut rig = Harness::new(SMALL);
     let data = "local s, t = ('x'):rep(1e5), {} for i = 1, 5000 do t[i] = s end";
     for body in [
         "table.concat(t)",
@@ -113,7 +121,7 @@ fn buffers_outside_lua_are_bounded() {
 
 #[test]
 fn garbage_does_not_count_toward_memory_limit() {
-    let mut rig = Rig::new(SMALL);
+    let mut rig = Harness::new(SMALL);
     for round in 0..10 {
         assert_eq!(rig.run("return #ARGV[1]", &[&vec![round; 850_000]]), Ok(b":850000\r\n".to_vec()));
         assert_eq!(rig.show("local s = ('x'):rep(2e5) for i = 1, 20 do local t = s .. i end return 1"), ":1");
@@ -123,7 +131,7 @@ fn garbage_does_not_count_toward_memory_limit() {
 
 #[test]
 fn compiled_script_cache_is_bounded() {
-    let mut rig = Rig::new(SMALL);
+    let mut rig = Harness::new(SMALL);
     for number in 0..2000 {
         let script = Script::new(format!("return '{number:01000}'").as_bytes()).unwrap();
         assert_eq!(rig.interpreter.compile(&script), Ok(()));
@@ -134,9 +142,9 @@ fn compiled_script_cache_is_bounded() {
 #[test]
 fn small_interpreter_compiles_long_scripts_only_with_a_deadline() {
     let script = Script::new(format!("return #'{}'", "x".repeat(9000)).as_bytes()).unwrap();
-    assert_eq!(Rig::new(SMALL).interpreter.compile(&script), Err(Failure::Time));
-    assert_eq!(Rig::new(LARGE).interpreter.compile(&script), Ok(()));
-    assert_eq!(Rig::new(SMALL).run(script.text(), &[]), Ok(b":9000\r\n".to_vec()));
+    assert_eq!(Harness::new(SMALL).interpreter.compile(&script), Err(Failure::Time));
+    assert_eq!(Harness::new(LARGE).interpreter.compile(&script), Ok(()));
+    assert_eq!(Harness::new(SMALL).run(script.text(), &[]), Ok(b":9000\r\n".to_vec()));
 }
 
 /// Each memory limit causes a different allocation to fail.
@@ -150,14 +158,14 @@ fn memory_can_run_out_anywhere() {
         end
         for i = 1, 1e6 do assert(xpcall(function() coroutine.wrap(add)(i) end, tostring)) end";
     for limit in (0..140_000).step_by(499) {
-        assert_eq!(Rig::new(limit).show(script), "Memory", "{limit}");
+        assert_eq!(Harness::new(limit).show(script), "Memory", "{limit}");
     }
 }
 
 #[test]
 fn deep_nesting_fits_a_stack_of_two_mebibytes() {
     let test = || {
-        let mut rig = Rig::new(LARGE);
+        let mut rig = Harness::new(LARGE);
         let parameters: String = (0..190).map(|number| format!("p{number},")).collect();
         for (script, expected) in [
             ("local function f() return 1 + f() end f()", "stack overflow"),
@@ -205,5 +213,5 @@ fn garbage_collection_preserves_registers_of_a_large_frame() {
          return sum",
         "unused,".repeat(190)
     );
-    assert_eq!(Rig::new(SMALL).show(&script), ":80200");
+    assert_eq!(Harness::new(SMALL).show(&script), ":80200");
 }

@@ -48,7 +48,7 @@ impl Host for Recorder {
     }
 }
 
-pub(crate) struct Rig {
+pub(crate) struct Harness {
     pub(crate) interpreter: Interpreter,
     pub(crate) host: Rc<RefCell<Recorder>>,
     pub(crate) time: Duration,
@@ -58,11 +58,11 @@ pub(crate) struct Rig {
     pub(crate) reply_bytes_max: usize,
 }
 
-impl Rig {
-    pub(crate) fn new(memory_bytes_max: usize) -> Rig {
+impl Harness {
+    pub(crate) fn new(memory_bytes_max: usize) -> Harness {
         let host = Rc::new(RefCell::new(Recorder::default()));
         let interpreter = Interpreter::new(host.clone(), memory_bytes_max);
-        Rig {
+        Harness {
             interpreter,
             host,
             time: Duration::from_secs(600),

@@ -3,11 +3,11 @@
 
 use kvd_script::Failure;
 
-use crate::rig::{Rig, SMALL};
+use crate::rig::{Harness, SMALL};
 
 #[test]
 fn dangerous_globals_do_not_exist() {
-    let mut rig = Rig::new(SMALL);
+    let mut rig = Harness::new(SMALL);
     for name in
         "io require package module debug load loadstring loadfile dofile print setfenv getfenv newproxy".split(' ')
     {
@@ -20,7 +20,7 @@ fn bytecode_is_not_loaded() {
     let lua = mlua::Lua::new();
     let bytecode = lua.load("return 1").into_function().unwrap().dump(false);
     assert!(
-        matches!(Rig::new(SMALL).run(bytecode, &[]), Err(Failure::Error(text)) if text.contains("unexpected symbol"))
+        matches!(Harness::new(SMALL).run(bytecode, &[]), Err(Failure::Error(text)) if text.contains("unexpected symbol"))
     );
 }
 
@@ -36,12 +36,12 @@ fn no_shared_table_can_be_changed() {
           for key, value in pairs(t) do try(value) try(rawget(t, key)) try(getmetatable(value)) end
         end
         try(_G) return count";
-    assert_eq!(Rig::new(SMALL).show(script), ":12");
+    assert_eq!(Harness::new(SMALL).show(script), ":12");
 }
 
 #[test]
 fn settings_last_for_one_run() {
-    let mut rig = Rig::new(SMALL);
+    let mut rig = Harness::new(SMALL);
     let look = "return {cjson.encode(1 / 3), false, math.random(1e9), KEYS[1], ARGV.x}";
     let before = rig.show(look);
     let change = "cjson.encode_number_precision(2) redis.setresp(3) math.randomseed(7) KEYS[1] = 1 ARGV.x = 1";

@@ -82,7 +82,7 @@ pub fn compare(a: &[u8], b: &[u8]) -> Common {
 
 impl Lcs {
     /// Writes the LCS reply in the form that the options select.
-    pub fn tell(&self, output: &mut Output, common: &Common) {
+    pub fn write_reply(&self, output: &mut Output, common: &Common) {
         if self.length {
             return output.count(common.text.len());
         }

@@ -42,10 +42,10 @@ pub const KEYS_MAX_DEFAULT: usize = 1 << 21;
 const ARGUMENTS_MAX: usize = 2 * KEYS_MAX_DEFAULT + 16;
 
 /// The maximum number of arguments from an unauthenticated client, which only needs to authenticate.
-const STRANGER_ARGUMENTS_MAX: usize = 10;
+const UNAUTHENTICATED_ARGUMENTS_MAX: usize = 10;
 
 /// The maximum argument length for an unauthenticated client, in bytes.
-const STRANGER_BULK_BYTES_MAX: usize = 16 << 10;
+const UNAUTHENTICATED_BULK_BYTES_MAX: usize = 16 << 10;
 
 /// The maximum length of an inline command or length line, in bytes, as in Redis.
 const LINE_BYTES_MAX: usize = 64 << 10;
@@ -102,7 +102,7 @@ pub struct Parser {
 
 /// Grows the buffer of a `len`-byte argument if it is full, and returns its free capacity. The full length is reserved
 /// only after enough data has arrived.
-fn room(large: &mut Vec<u8>, len: usize) -> usize {
+fn spare_capacity(large: &mut Vec<u8>, len: usize) -> usize {
     if large.len() == large.capacity() && large.len() < len {
         // The OS commits a large allocation one page at a time, so compare against at most one huge page.
         let is_earned = large.len() * GROWTH_MAX >= len.min(PAGE_BYTES_MAX);
@@ -150,9 +150,9 @@ impl Parser {
 
     /// Applies the small size limits for an unauthenticated client, starting with the next request.
     pub fn distrust(&mut self) {
-        self.arguments_max = STRANGER_ARGUMENTS_MAX;
-        self.bulk_bytes_max = STRANGER_BULK_BYTES_MAX;
-        self.request_bytes_max = STRANGER_ARGUMENTS_MAX * STRANGER_BULK_BYTES_MAX;
+        self.arguments_max = UNAUTHENTICATED_ARGUMENTS_MAX;
+        self.bulk_bytes_max = UNAUTHENTICATED_BULK_BYTES_MAX;
+        self.request_bytes_max = UNAUTHENTICATED_ARGUMENTS_MAX * UNAUTHENTICATED_BULK_BYTES_MAX;
     }
 
     /// Returns whether a request has been partially received.
@@ -164,7 +164,7 @@ impl Parser {
     /// input.
     pub fn large(&mut self) -> Option<Limit<&mut Vec<u8>>> {
         let (large, len) = (self.large.as_mut()?, self.bulk?);
-        let missing = room(large, len);
+        let missing = spare_capacity(large, len);
         (missing > 0).then(|| large.limit(missing))
     }
 
@@ -252,7 +252,7 @@ impl Parser {
                 Some(_) => return self.typed(input),
             }
         } else if self.is_skipping {
-            return self.pass_over(input);
+            return self.discard_request(input);
         }
         while self.missing > 0 {
             if !self.argument(input)? {
@@ -302,7 +302,7 @@ impl Parser {
         let end = match &mut self.large {
             Some(large) => {
                 while self.at < input.len() {
-                    let some = room(large, len).min(input.len() - self.at);
+                    let some = spare_capacity(large, len).min(input.len() - self.at);
                     if some == 0 {
                         break;
                     }
@@ -335,7 +335,7 @@ impl Parser {
 
     /// Discards the available bytes of a skipped request. Returns whether the request has ended.
     #[cold]
-    fn pass_over(&mut self, input: &[u8]) -> Result<bool, ProtocolError> {
+    fn discard_request(&mut self, input: &[u8]) -> Result<bool, ProtocolError> {
         self.consumed = self.at;
         while self.missing > 0 {
             let len = match self.bulk {

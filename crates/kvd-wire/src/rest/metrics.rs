@@ -130,19 +130,19 @@ impl Text {
         self.each(
             "kvd_cluster_behind_entries",
             "Log entries by which a member trails. Reported by the leader only.",
-            { others().filter_map(|other| Some((other.id, other.behind? as f64))) },
+            others().filter_map(|other| Some((other.id, other.behind? as f64))),
         );
         self.each(
             "kvd_cluster_silent_seconds",
             "Time since the last contact with a member. Reported by the leader \
              only.",
-            { others().filter_map(|other| Some((other.id, Duration::from_millis(other.heard_ms?).as_secs_f64()))) },
+            others().filter_map(|other| Some((other.id, Duration::from_millis(other.heard_ms?).as_secs_f64()))),
         );
         self.each(
             "kvd_cluster_clock_ahead_seconds",
             "How far another member's clock is ahead of this member's \
              clock.",
-            { others().filter_map(|other| Some((other.id, other.clock_ahead_ms? as f64 / 1_000.0))) },
+            others().filter_map(|other| Some((other.id, other.clock_ahead_ms? as f64 / 1_000.0))),
         );
     }
 

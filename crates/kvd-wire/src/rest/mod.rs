@@ -5,6 +5,7 @@
 //! cross-site browser requests, and `caching` sets `Cache-Control`.
 
 pub mod authorization;
+#[warn(missing_docs)]
 pub mod body;
 pub mod caching;
 pub mod code;

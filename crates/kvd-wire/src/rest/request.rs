@@ -229,7 +229,8 @@ pub fn parse_for<'a>(
     let response_builder =
         ResponseBuilder { head: *method == Method::HEAD, is_read, reads, ..ResponseBuilder::default() };
     let selection = query.take_selection(record.db)?;
-    let mut asked = RouteInput { method, named, head, headers, query, selection, answer, limits, is_routed };
+    let mut asked =
+        RouteInput { method, named, head, headers, query, selection, answer: response_builder, limits, is_routed };
     let operation = (record.read)(&mut asked)?;
     asked.query.finish()?;
     if transaction.is_some() && matches!(operation, Operation::Run(Command::GetAt { .. })) {

@@ -8,7 +8,7 @@ use kvd_types::{
 use kvd_wire::resp::commands::{self, Action, Plan};
 use kvd_wire::resp::reply::ReplyFormat;
 
-use crate::resp::support::{data, refused, requests};
+use crate::resp::support::{data, expect_error, requests};
 
 fn key(text: &str) -> Key<'static> {
     Key::new(text.as_bytes().to_vec()).unwrap()
@@ -210,10 +210,10 @@ fn invalid_arguments_return_redis_errors() {
         ("FLUSHALL NOW", "ERR syntax error"),
         ("PING a b", "ERR wrong number of arguments for 'ping' command"),
     ] {
-        assert_eq!(refused(line), refusal, "{line}");
+        assert_eq!(expect_error(line), refusal, "{line}");
     }
     let long = "k".repeat(65_537);
-    assert_eq!(refused(&format!("GET {long}")), "ERR a key may have at most 65536 bytes, found 65537");
+    assert_eq!(expect_error(&format!("GET {long}")), "ERR a key may have at most 65536 bytes, found 65537");
 }
 
 #[test]

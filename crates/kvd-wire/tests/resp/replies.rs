@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kvd_types::{Entry, Error, Expiry, ItemFailure, Limit, LimitExceeded, Reply, Revision, Transferred};
 use kvd_wire::resp::reply::ReplyFormat;
 
-use crate::resp::support::told;
+use crate::resp::support::encode_reply;
 
 const REVISION: Revision = Revision(7);
 
@@ -93,7 +93,7 @@ fn each_reply_format_is_encoded_as_in_redis() {
         (ReplyFormat::Copied, transferred(Transferred::Done), ":1\r\n"),
         (ReplyFormat::Copied, transferred(Transferred::NoSource), ":0\r\n"),
     ] {
-        assert_eq!(told(shape, vec![reply.clone()]), expected, "{shape:?} {reply:?}");
+        assert_eq!(encode_reply(shape, vec![reply.clone()]), expected, "{shape:?} {reply:?}");
     }
 }
 
@@ -105,9 +105,9 @@ fn previous_value_is_returned_even_if_the_condition_fails() {
         (vec![got("old"), condition()], "$3\r\nold\r\n"),
         (vec![got("old"), Err(Error::NotAnInteger)], "-ERR value is not an integer or out of range\r\n"),
     ] {
-        assert_eq!(told(ReplyFormat::Previous, replies), expected);
+        assert_eq!(encode_reply(ReplyFormat::Previous, replies), expected);
     }
-    assert_eq!(told(ReplyFormat::Found { keys: 3 }, vec![got("a"), missing(), got("b")]), ":2\r\n");
+    assert_eq!(encode_reply(ReplyFormat::Found { keys: 3 }, vec![got("a"), missing(), got("b")]), ":2\r\n");
 }
 
 #[test]
@@ -125,6 +125,6 @@ fn expiry_is_returned_in_the_requested_unit() {
         (shape(true, false), vec![got("x")], ":-1\r\n"),
         (shape(true, true), vec![missing()], ":-2\r\n"),
     ] {
-        assert_eq!(told(shape, replies), expected, "{shape:?}");
+        assert_eq!(encode_reply(shape, replies), expected, "{shape:?}");
     }
 }

@@ -84,7 +84,7 @@ pub(crate) fn data(line: &str) -> Result<(Vec<Command<'static>>, ReplyFormat), S
 }
 
 /// Returns the error for a command line that must be rejected.
-pub(crate) fn refused(line: &str) -> String {
+pub(crate) fn expect_error(line: &str) -> String {
     let requests = requests(line);
     let request = requests.get(0);
     let planned = commands::find(&request).and_then(|record| record.plan(&request).map(|plan| format!("{plan:?}")));
@@ -92,7 +92,7 @@ pub(crate) fn refused(line: &str) -> String {
 }
 
 /// Encodes store results as a RESP2 reply in the given format.
-pub(crate) fn told(shape: ReplyFormat, replies: Vec<Result<Reply, Error>>) -> String {
+pub(crate) fn encode_reply(shape: ReplyFormat, replies: Vec<Result<Reply, Error>>) -> String {
     let mut output = Output::new(Protocol::Resp2);
     let mut replies = replies.into_iter();
     reply::write(&mut output, shape, Now::at(1_000_000), || replies.next().unwrap());

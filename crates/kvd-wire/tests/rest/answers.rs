@@ -12,7 +12,7 @@ use kvd_wire::rest::body::{
 use kvd_wire::rest::request::{Operation, Request};
 use kvd_wire::rest::response::{ResponseBuilder, StoreContext};
 
-use crate::rest::support::{EPOCH, STORE, batch, etag, key, refusal, run, status_and_code, with_request};
+use crate::rest::support::{EPOCH, STORE, batch, etag, expect_problem, key, run, status_and_code, with_request};
 
 /// Formats a response's status, headers and body as text.
 fn written(response: &Response<Bytes>) -> String {
@@ -219,11 +219,15 @@ fn response_uses_the_preferred_format() {
         ["POST /v1/mget", "POST /v1/mset", "POST /v1/mdelete", "GET /v1/keys", "GET /v1/stats", "GET /v1/info"];
     for line in routes {
         for accept in ["text/html", "application/json;q=0", "*/*;q=0", "", "application/problem+json"] {
-            let problem = refusal(line, &[("accept", accept)]);
+            let problem = expect_problem(line, &[("accept", accept)]);
             assert_eq!(status_and_code(&problem), (406, "not-acceptable"), "{line} {accept}");
         }
         for accept in ["application/json;q=2", "*/*;q=x"] {
-            assert_eq!(status_and_code(&refusal(line, &[("accept", accept)])), (400, "bad-header"), "{line} {accept}");
+            assert_eq!(
+                status_and_code(&expect_problem(line, &[("accept", accept)])),
+                (400, "bad-header"),
+                "{line} {accept}"
+            );
         }
     }
 }

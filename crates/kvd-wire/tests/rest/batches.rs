@@ -9,7 +9,7 @@ use kvd_wire::rest::body::encode_request;
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::request::{Operation, parse};
 
-use crate::rest::support::{batch, etag, headers, key, refusal, status_and_code, with_request};
+use crate::rest::support::{batch, etag, expect_problem, headers, key, status_and_code, with_request};
 
 fn command(line: &str, format: Format, body: &[u8]) -> Command<'static> {
     batch(line, format, body).unwrap_or_else(|problem| panic!("{line} {}: {problem:?}", body.escape_ascii())).0
@@ -364,17 +364,21 @@ fn body_must_have_a_supported_content_type() {
         "json",
     ];
     for content_type in refused {
-        let problem = refusal("POST /v1/mset", &[("content-type", content_type)]);
+        let problem = expect_problem("POST /v1/mset", &[("content-type", content_type)]);
         assert_eq!(status_and_code(&problem), (415, "unsupported-media-type"), "{content_type}");
-        assert!(problem.detail().contains(&format!("`{content_type}`")), "the received content type is missing from \
-             {}", problem.detail());
+        assert!(
+            problem.detail().contains(&format!("`{content_type}`")),
+            "the received content type is missing from \
+             {}",
+            problem.detail()
+        );
     }
     for line in ["POST /v1/mget", "PUT /v1/keys/a", "POST /v1/tx"] {
-        let problem = refusal(line, &[("content-encoding", "gzip")]);
+        let problem = expect_problem(line, &[("content-encoding", "gzip")]);
         assert_eq!(status_and_code(&problem), (415, "unsupported-media-type"), "{line}");
     }
     let twice = [("content-type", "application/json"), ("content-type", "application/cbor")];
-    assert_eq!(status_and_code(&refusal("POST /v1/mset", &twice)), (400, "bad-header"));
+    assert_eq!(status_and_code(&expect_problem("POST /v1/mset", &twice)), (400, "bad-header"));
 }
 
 #[test]

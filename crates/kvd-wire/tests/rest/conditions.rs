@@ -6,7 +6,7 @@ use kvd_types::{Command, Condition, Entry, Reply, Revision};
 use kvd_wire::rest::condition::to_header;
 use kvd_wire::rest::request::Operation;
 
-use crate::rest::support::{STORE, etag, refusal, run, status_and_code, with_request};
+use crate::rest::support::{STORE, etag, expect_problem, run, status_and_code, with_request};
 
 fn condition_of(command: Command<'_>) -> Condition {
     match command {
@@ -61,19 +61,19 @@ fn malformed_condition_is_rejected() {
             ["", ",", "e1b2c3d4-42", "\"e1b2c3d4-42", "\"a\" \"b\"", "\"a\"b", "*, \"a\"", "w/\"a\"", "\"a b\""]
         {
             for line in ["PUT /v1/keys/a", "DELETE /v1/keys/a", "GET /v1/keys/a", "HEAD /v1/keys/a"] {
-                let problem = refusal(line, &[(name, value)]);
+                let problem = expect_problem(line, &[(name, value)]);
                 assert_eq!(status_and_code(&problem), (400, "bad-header"), "{line} {name}: {value}");
             }
         }
     }
     let both = [("If-Match", "*"), ("If-None-Match", "\"x\"")];
     for line in ["PUT /v1/keys/a", "DELETE /v1/keys/a"] {
-        assert_eq!(status_and_code(&refusal(line, &both)), (400, "bad-header"));
+        assert_eq!(status_and_code(&expect_problem(line, &both)), (400, "bad-header"));
     }
     // A batch has many keys, so a condition header would be ambiguous.
     for line in ["POST /v1/mset", "POST /v1/mdelete", "POST /v1/mget"] {
         for condition in both {
-            assert_eq!(status_and_code(&refusal(line, &[condition])), (400, "bad-header"), "{line}");
+            assert_eq!(status_and_code(&expect_problem(line, &[condition])), (400, "bad-header"), "{line}");
         }
     }
 }

@@ -6,7 +6,7 @@ use kvd_wire::rest::body::Format;
 use kvd_wire::rest::database::{Selection, of_command};
 use kvd_wire::rest::request::Operation;
 
-use crate::rest::support::{batch, refusal, status_and_code, with_request};
+use crate::rest::support::{batch, expect_problem, status_and_code, with_request};
 
 const ROUTES: [(&str, &str); 23] = [
     ("GET /v1/keys/a?", ""),
@@ -64,7 +64,7 @@ fn every_key_route_uses_the_selected_database() {
             assert_eq!(databases(&format!("{line}db={database}"), body), database.into(), "{line}");
         }
         for bad in ["16", "256", "-1", "+1", "1,2", "", "one", "%FF"] {
-            let problem = refusal(&format!("{line}db={bad}"), &[]);
+            let problem = expect_problem(&format!("{line}db={bad}"), &[]);
             assert_eq!(status_and_code(&problem), (400, "bad-query"), "{line}db={bad}");
             assert!(problem.detail().starts_with("`db`: a database is a number from 0 to 15"), "{problem:?}");
         }
@@ -74,7 +74,7 @@ fn every_key_route_uses_the_selected_database() {
 #[test]
 fn database_is_rejected_where_it_would_be_ignored() {
     for line in ["GET /v1/stats?db=1", "DELETE /v1/keys?all=true&db=all", "GET /v1/watch?db=all"] {
-        assert_eq!(status_and_code(&refusal(line, &[])), (400, "bad-query"), "{line}");
+        assert_eq!(status_and_code(&expect_problem(line, &[])), (400, "bad-query"), "{line}");
     }
     let problem = batch("POST /v1/mset", Format::Json, br#"{"items":[{"db":1,"key":"a","value":"1"}]}"#).unwrap_err();
     assert_eq!(problem.errors()[0].pointer.as_deref(), Some("#/items/0/db"));

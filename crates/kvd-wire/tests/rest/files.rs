@@ -11,7 +11,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use crate::rest::strategies::{entries, formats, keys};
-use crate::rest::support::{EPOCH, key, refusal, status_and_code, with_request};
+use crate::rest::support::{EPOCH, expect_problem, key, status_and_code, with_request};
 
 fn written(items: &[(Key<'static>, Entry)], sorted: bool, format: Format) -> Vec<u8> {
     let (export, mut file) = (Export { prefix: Key::empty(), all_databases: false, sorted, format }, Vec::new());
@@ -207,7 +207,10 @@ fn import_mode_sets_the_condition_and_skip_omits_items() {
 fn import_error_reports_processed_items() {
     let problem = Problem::busy().after_items(2_000);
     assert_eq!(problem.items_done(), Some(2_000));
-    assert!(problem.detail().ends_with("; items processed before the error: 2000, resume with skip=2000"), "{problem:?}");
+    assert!(
+        problem.detail().ends_with("; items processed before the error: 2000, resume with skip=2000"),
+        "{problem:?}"
+    );
     let read = kvd_wire::rest::body::Message::decode(Format::Json, problem.respond("r1").body());
     assert_eq!(read.map(|read: Problem| read.items_done()), Ok(Some(2_000)));
 }
@@ -265,6 +268,6 @@ fn file_format_is_negotiated_strictly() {
         ("PUT /v1/import", &[], 405, "method-not-allowed"),
     ];
     for (line, headers, status, code) in refusals {
-        assert_eq!(status_and_code(&refusal(line, headers)), (status, code), "{line} {headers:?}");
+        assert_eq!(status_and_code(&expect_problem(line, headers)), (status, code), "{line} {headers:?}");
     }
 }

@@ -9,7 +9,7 @@ use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::request::{Operation, Request};
 use kvd_wire::rest::response::ResponseBuilder;
 
-use crate::rest::support::{STORE, decode, etag, key, refusal, run, status_and_code, with_request};
+use crate::rest::support::{STORE, decode, etag, expect_problem, key, run, status_and_code, with_request};
 
 /// Parses a rollback request and returns its command and response builder.
 fn rollback(line: &str, lines: &[(&str, &str)], body: &[u8]) -> Result<(Command<'static>, ResponseBuilder), Problem> {
@@ -57,12 +57,12 @@ fn rev_parameter_selects_a_revision() {
         "POST /v1/mget?rev=1",
         "GET /v1/history/a?rev=1",
     ] {
-        assert_eq!(status_and_code(&refusal(line, &[])), (400, "bad-query"), "{line}");
+        assert_eq!(status_and_code(&expect_problem(line, &[])), (400, "bad-query"), "{line}");
     }
     let inside = [("Kvd-Tx", "00112233445566778899aabbccddeeff")];
-    assert_eq!(status_and_code(&refusal("GET /v1/keys/a?rev=1", &inside)), (400, "bad-query"));
+    assert_eq!(status_and_code(&expect_problem("GET /v1/keys/a?rev=1", &inside)), (400, "bad-query"));
     for line in ["GET /v1/history/a", "POST /v1/rollback/a"] {
-        assert_eq!(status_and_code(&refusal(line, &inside)), (400, "bad-header"), "{line}");
+        assert_eq!(status_and_code(&expect_problem(line, &inside)), (400, "bad-header"), "{line}");
     }
 }
 
@@ -74,17 +74,17 @@ fn history_routes_accept_every_key_form() {
         assert_eq!(run(&format!("GET {target}"), &[]).0, Command::History { key: key(bytes) }, "{target}");
     }
     for target in ["/v1/history/%", "/v1/history64/", "/v1/history64/YQ=="] {
-        assert_eq!(status_and_code(&refusal(&format!("GET {target}"), &[])), (400, "bad-key"), "{target}");
+        assert_eq!(status_and_code(&expect_problem(&format!("GET {target}"), &[])), (400, "bad-key"), "{target}");
     }
     for target in ["/v1/history", "/v1/history6/a", "/v1/historya", "/v1/rollback64"] {
-        assert_eq!(status_and_code(&refusal(&format!("GET {target}"), &[])), (404, "no-such-route"), "{target}");
+        assert_eq!(status_and_code(&expect_problem(&format!("GET {target}"), &[])), (404, "no-such-route"), "{target}");
     }
     for (target, value) in [("/v1/history64/", "AP8"), ("/v1/history64/AP8", "YQ"), ("/v1/history/%00%FF", "YQ")] {
         let (command, _) = run(&format!("GET {target}"), &[("Kvd-Key", value)]);
         assert_eq!(command, Command::History { key: key(b"\x00\xff") }, "{target}");
     }
     for values in [&[("Kvd-Key", "YQ==")][..], &[("Kvd-Key", "")], &[("Kvd-Key", "YQ"), ("Kvd-Key", "YQ")]] {
-        assert_eq!(status_and_code(&refusal("GET /v1/history64/", values)), (400, "bad-key"), "{values:?}");
+        assert_eq!(status_and_code(&expect_problem("GET /v1/history64/", values)), (400, "bad-key"), "{values:?}");
     }
     let longest = key(vec![0xff; 65_536]);
     let (target, value) = form_in_header("k", &longest);
@@ -195,7 +195,7 @@ fn rollback_without_valid_revision_is_rejected() {
         ([("Content-Encoding", "gzip")], 415),
         ([("Accept", "text/html")], 406),
     ] {
-        assert_eq!(refusal("POST /v1/rollback/a", &lines).status(), status, "{lines:?}");
+        assert_eq!(expect_problem("POST /v1/rollback/a", &lines).status(), status, "{lines:?}");
     }
 }
 

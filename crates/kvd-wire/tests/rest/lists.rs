@@ -8,7 +8,7 @@ use kvd_wire::rest::body::ListAnswer;
 use kvd_wire::rest::query::{for_deletion, for_list, for_sorted_list};
 use kvd_wire::rest::request::Operation;
 
-use crate::rest::support::{STORE, decode, key, refusal, run, status_and_code, with_request};
+use crate::rest::support::{STORE, decode, expect_problem, key, run, status_and_code, with_request};
 
 fn list(target: &str) -> List<'static> {
     match run(&format!("GET {target}"), &[]).0 {
@@ -81,10 +81,10 @@ fn invalid_query_is_rejected() {
         ("/healthz?x=1", "bad-query"),
     ];
     for (target, code) in table {
-        assert_eq!(status_and_code(&refusal(&format!("GET {target}"), &[])), (400, code), "{target}");
+        assert_eq!(status_and_code(&expect_problem(&format!("GET {target}"), &[])), (400, code), "{target}");
     }
-    assert_eq!(status_and_code(&refusal("POST /v1/mset?enc=base64", &[])), (400, "bad-query"));
-    let many = refusal("GET /v1/keys?a&b&c&d&e&f&g&h&i&j&k&l&m&n&o&p&q", &[]);
+    assert_eq!(status_and_code(&expect_problem("POST /v1/mset?enc=base64", &[])), (400, "bad-query"));
+    let many = expect_problem("GET /v1/keys?a&b&c&d&e&f&g&h&i&j&k&l&m&n&o&p&q", &[]);
     assert_eq!(many.detail(), "a query can have at most 16 parameters");
 }
 
@@ -262,9 +262,9 @@ fn bulk_delete_requires_an_explicit_prefix_or_all() {
         "/v1/keys?prefix=a&limit=1",
     ];
     for target in refused {
-        assert_eq!(status_and_code(&refusal(&format!("DELETE {target}"), &[])), (400, "bad-query"), "{target}");
+        assert_eq!(status_and_code(&expect_problem(&format!("DELETE {target}"), &[])), (400, "bad-query"), "{target}");
     }
-    assert_eq!(status_and_code(&refusal("DELETE /v1/keys?prefix=a", &[("if-match", "*")])), (400, "bad-header"));
+    assert_eq!(status_and_code(&expect_problem("DELETE /v1/keys?prefix=a", &[("if-match", "*")])), (400, "bad-header"));
     let (command, answer) = run("DELETE /v1/keys?all=true", &[]);
     let response = answer.respond(STORE, &command, Reply::Cleared { revision: Revision(9), deleted: 3 }).unwrap();
     assert_eq!(response.body(), r#"{"deleted":3,"revision":9}"#);

@@ -13,7 +13,7 @@ use kvd_wire::rest::request::Operation;
 use kvd_wire::rest::response::ResponseBuilder;
 use kvd_wire::rest::ttl;
 
-use crate::rest::support::{STORE, etag, key, refusal, run, status_and_code, with_request};
+use crate::rest::support::{STORE, etag, expect_problem, key, run, status_and_code, with_request};
 
 /// Parses a PUT request and returns its command with the value `1`.
 fn put(line: &str, lines: &[(&str, &str)]) -> (Command<'static>, ResponseBuilder) {
@@ -64,16 +64,16 @@ fn put_accepts_a_ttl() {
         "99999999999999999999s",
     ];
     for text in wrong {
-        let problem = refusal("PUT /v1/keys/a", &[("kvd-ttl", text)]);
+        let problem = expect_problem("PUT /v1/keys/a", &[("kvd-ttl", text)]);
         assert_eq!(status_and_code(&problem), (400, "bad-header"), "{text}");
-        let problem = refusal(&format!("PUT /v1/keys/a?ttl={}", text.replace(' ', "%20")), &[]);
+        let problem = expect_problem(&format!("PUT /v1/keys/a?ttl={}", text.replace(' ', "%20")), &[]);
         assert_eq!(status_and_code(&problem), (400, "bad-query"), "{text}");
         assert!(problem.detail().contains("a unit (ms, s, m, h or d)"), "{}", problem.detail());
     }
-    assert_eq!(status_and_code(&refusal("PUT /v1/keys/a?ttl=1s", &[("kvd-ttl", "1s")])), (400, "bad-header"));
+    assert_eq!(status_and_code(&expect_problem("PUT /v1/keys/a?ttl=1s", &[("kvd-ttl", "1s")])), (400, "bad-header"));
     let twice = [("kvd-ttl", "1s"), ("kvd-ttl", "1s")];
-    assert_eq!(status_and_code(&refusal("PUT /v1/keys/a", &twice)), (400, "bad-header"));
-    assert_eq!(status_and_code(&refusal("GET /v1/keys/a?ttl=1s", &[])), (400, "bad-query"));
+    assert_eq!(status_and_code(&expect_problem("PUT /v1/keys/a", &twice)), (400, "bad-header"));
+    assert_eq!(status_and_code(&expect_problem("GET /v1/keys/a?ttl=1s", &[])), (400, "bad-query"));
 }
 
 #[test]
@@ -119,10 +119,13 @@ fn ttl_routes_read_and_change_expiry() {
         "GET /v1/ttl/a?ttl=1s",
         "DELETE /v1/ttl/a?ttl=1s",
     ] {
-        assert_eq!(status_and_code(&refusal(line, &[])), (400, "bad-query"), "{line}");
+        assert_eq!(status_and_code(&expect_problem(line, &[])), (400, "bad-query"), "{line}");
     }
-    assert_eq!(status_and_code(&refusal("GET /v1/ttl/%zz", &[])), (400, "bad-key"));
-    assert_eq!(status_and_code(&refusal("PUT /v1/ttl/a?ttl=1s", &[("content-length", "1")])), (400, "unexpected-body"));
+    assert_eq!(status_and_code(&expect_problem("GET /v1/ttl/%zz", &[])), (400, "bad-key"));
+    assert_eq!(
+        status_and_code(&expect_problem("PUT /v1/ttl/a?ttl=1s", &[("content-length", "1")])),
+        (400, "unexpected-body")
+    );
 
     let (command, answer) = run("GET /v1/ttl/a", &[]);
     for (expires_at_ms, body) in [
@@ -161,7 +164,7 @@ fn increment_returns_the_sum() {
     assert_eq!(run("POST /v1/incr64/bg?by=-9223372036854775808", &[]).0, modify(i64::MIN, Condition::Always));
     assert_eq!(run("POST /v1/incr/n?by=0", &[("if-none-match", "*")]).0, modify(0, Condition::Absent));
     for by in ["", "x", "1.5", "9223372036854775808", "1e3", "%20"] {
-        let problem = refusal(&format!("POST /v1/incr/n?by={by}"), &[]);
+        let problem = expect_problem(&format!("POST /v1/incr/n?by={by}"), &[]);
         assert_eq!(status_and_code(&problem), (400, "bad-query"), "{by}");
     }
     for (accept, prefer) in [("application/json", None), ("application/cbor", Some("return=representation"))] {
@@ -273,7 +276,7 @@ fn write_can_return_the_new_value() {
         ("GET /v1/keys/a?return=previous", &[]),
         ("POST /v1/mset?return=previous", &[]),
     ] {
-        assert_eq!(status_and_code(&refusal(line, lines)), (400, "bad-query"), "{line}");
+        assert_eq!(status_and_code(&expect_problem(line, lines)), (400, "bad-query"), "{line}");
     }
     // The `return` query parameter takes precedence over the Prefer header.
     let previous = put("PUT /v1/keys/a?return=previous", &[prefer]).0;

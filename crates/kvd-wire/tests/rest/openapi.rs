@@ -9,7 +9,7 @@ use kvd_wire::rest::code::CODES;
 use kvd_wire::rest::openapi;
 use serde_json::{Map, Value, json};
 
-use crate::rest::support::{batch, operation_name, refusal, with_request};
+use crate::rest::support::{batch, expect_problem, operation_name, with_request};
 
 const METHODS: [Method; 7] =
     [Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE, Method::PATCH, Method::OPTIONS];
@@ -89,7 +89,7 @@ fn every_path_accepts_exactly_its_documented_methods() {
                 });
                 continue;
             }
-            let refused = refusal(&line, &[]);
+            let refused = expect_problem(&line, &[]);
             assert_eq!(refused.status(), 405, "{line}");
             let allowed: BTreeSet<_> = methods.iter().map(|method| method.as_str().to_owned()).collect();
             let response = refused.respond("r1");

@@ -45,8 +45,12 @@ fn authorization_header_is_returned() {
     };
     assert_eq!(said(""), Some(None));
     assert_eq!(said("authorization: Bearer x\r\n"), Some(Some(b"Bearer x".to_vec())));
-    assert_eq!(said("Authorization: a\r\nAuthorization: b\r\n"), None, "duplicate headers are left to the general \
-         parser");
+    assert_eq!(
+        said("Authorization: a\r\nAuthorization: b\r\n"),
+        None,
+        "duplicate headers are left to the general \
+         parser"
+    );
 }
 
 #[test]
@@ -73,8 +77,11 @@ fn partial_request_is_incomplete() {
         assert!(matches!(Reader::default().read(&whole.as_bytes()[..length], &access()), Next::Incomplete), "{length}");
     }
     let endless = format!("GET /v1/keys/a HTTP/1.1\r\n{HOST}X: {}", "x".repeat(10_000));
-    assert!(matches!(Reader::default().read(endless.as_bytes(), &access()), Next::Other), "an overlong head leaves \
-         the fast path");
+    assert!(
+        matches!(Reader::default().read(endless.as_bytes(), &access()), Next::Other),
+        "an overlong head leaves \
+         the fast path"
+    );
 }
 
 /// Generates requests that are plain GETs or differ from one only slightly.

@@ -6,7 +6,7 @@ use kvd_types::{Command, Delete, Limit};
 use kvd_wire::rest::path::{BadKey, decode};
 use kvd_wire::rest::request::{Operation, check_unused_body};
 
-use crate::rest::support::{key, operation_name, refusal, run, status_and_code, with_request};
+use crate::rest::support::{expect_problem, key, operation_name, run, status_and_code, with_request};
 
 #[test]
 fn path_key_is_decoded_once_without_normalization() {
@@ -71,7 +71,7 @@ fn malformed_key_is_rejected_with_its_position() {
         ("/v1/k64/YQ/", "expected base64url"),
     ];
     for (target, detail) in table {
-        let problem = refusal(&format!("GET {target}"), &[]);
+        let problem = expect_problem(&format!("GET {target}"), &[]);
         assert_eq!(status_and_code(&problem), (400, "bad-key"), "{target}");
         assert!(problem.detail().contains(detail), "{target}: {}", problem.detail());
     }
@@ -121,7 +121,7 @@ fn every_route_accepts_its_methods_and_lists_them_in_405() {
                 let line = format!("{line}{query}");
                 with_request(&line, &[], |request| assert!(request.is_ok(), "{line}"));
             } else {
-                let problem = refusal(&line, &[]);
+                let problem = expect_problem(&line, &[]);
                 assert_eq!(status_and_code(&problem), (405, "method-not-allowed"), "{line}");
                 assert_eq!(problem.respond("r").headers()["allow"], allowed, "{line}");
             }
@@ -192,11 +192,15 @@ fn a_put_stores_the_content_type_it_was_given() {
         })
     };
     assert_eq!(stored(&[]), None);
-    assert_eq!(stored(&[("content-type", "application/octet-stream")]), None, "the default content type is not \
-         stored");
+    assert_eq!(
+        stored(&[("content-type", "application/octet-stream")]),
+        None,
+        "the default content type is not \
+         stored"
+    );
     assert_eq!(stored(&[("content-type", "text/html; charset=utf-8")]).as_deref(), Some("text/html; charset=utf-8"));
     for content_type in ["", "text/\u{e4}", "a\tb", &"x".repeat(256)] {
-        let problem = refusal("PUT /v1/keys/a", &[("content-type", content_type)]);
+        let problem = expect_problem("PUT /v1/keys/a", &[("content-type", content_type)]);
         assert_eq!(status_and_code(&problem), (400, "bad-header"), "{content_type}");
     }
 }
@@ -204,7 +208,7 @@ fn a_put_stores_the_content_type_it_was_given() {
 #[test]
 fn unknown_route_is_not_reported_as_a_missing_key() {
     for target in ["/", "/v1", "/v1/", "/v1/keysa", "/v1/Keys/a", "/v2/keys/a", "/v1/mget/", "/V1/keys/a", "/v1/k64"] {
-        let problem = refusal(&format!("GET {target}"), &[]);
+        let problem = expect_problem(&format!("GET {target}"), &[]);
         assert_eq!(status_and_code(&problem), (404, "no-such-route"), "{target}");
     }
 }
@@ -219,7 +223,7 @@ fn options_asterisk_lists_the_supported_methods() {
         assert_eq!(answer.headers()["allow"], "GET, HEAD, PUT, POST, DELETE");
     });
     for line in ["BREW /v1/keys/a", "PROPFIND /", "get /v1/keys/a"] {
-        assert_eq!(status_and_code(&refusal(line, &[])), (501, "not-implemented"), "{line}");
+        assert_eq!(status_and_code(&expect_problem(line, &[])), (501, "not-implemented"), "{line}");
     }
 }
 
@@ -251,7 +255,7 @@ fn only_chunked_and_identity_encodings_are_accepted() {
 fn unsupported_header_is_rejected_explicitly() {
     let headers = [("PUT /v1/keys/a", "Content-Range", "bytes 0-1/2")];
     for (line, name, value) in headers {
-        assert_eq!(status_and_code(&refusal(line, &[(name, value)])), (400, "unsupported"), "{line} {name}");
+        assert_eq!(status_and_code(&expect_problem(line, &[(name, value)])), (400, "unsupported"), "{line} {name}");
     }
 }
 
@@ -282,7 +286,11 @@ fn unexpected_body_is_rejected() {
         "GET /v1/watch",
     ] {
         for header in [("Content-Length", "5"), ("Transfer-Encoding", "chunked")] {
-            assert_eq!(status_and_code(&refusal(line, &[header])), (400, "unexpected-body"), "{line} {header:?}");
+            assert_eq!(
+                status_and_code(&expect_problem(line, &[header])),
+                (400, "unexpected-body"),
+                "{line} {header:?}"
+            );
         }
     }
 }
@@ -312,7 +320,7 @@ fn cache_busting_parameter_is_ignored_on_reads() {
         "GET /v1/keys/a?__=1",
         "GET /v1/keys/a?x=1",
     ] {
-        assert_eq!(status_and_code(&refusal(line, &[])), (400, "bad-query"), "{line}");
+        assert_eq!(status_and_code(&expect_problem(line, &[])), (400, "bad-query"), "{line}");
     }
 }
 

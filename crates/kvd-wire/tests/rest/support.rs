@@ -41,7 +41,7 @@ pub(crate) fn with_request<T>(
 }
 
 /// Returns the error for a request head that must be rejected.
-pub(crate) fn refusal(line: &str, lines: &[(&str, &str)]) -> Problem {
+pub(crate) fn expect_problem(line: &str, lines: &[(&str, &str)]) -> Problem {
     with_request(line, lines, |request| match request {
         Ok(request) => panic!("{line} {lines:?} was accepted as {:?}", request.operation),
         Err(problem) => problem,

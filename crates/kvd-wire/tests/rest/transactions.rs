@@ -13,7 +13,7 @@ use kvd_wire::rest::request::{Operation, parse};
 use kvd_wire::rest::response::ResponseBuilder;
 use kvd_wire::rest::transaction::{Mode, TransactionId};
 
-use crate::rest::support::{STORE, batch, etag, headers, key, refusal, run, status_and_code, with_request};
+use crate::rest::support::{STORE, batch, etag, expect_problem, headers, key, run, status_and_code, with_request};
 
 const ID: &str = "00112233445566778899aabbccddeeff";
 
@@ -128,8 +128,8 @@ fn invalid_transaction_is_rejected_with_a_pointer() {
         let problem = batch("POST /v1/txn", Json, body.as_bytes()).map(drop).unwrap_err();
         assert_eq!(status_and_code(&problem), (400, "malformed-body"), "{body}");
     }
-    assert_eq!(status_and_code(&refusal("POST /v1/txn", &[("content-type", "text/plain")])).0, 415);
-    assert_eq!(status_and_code(&refusal("POST /v1/txn", &[("if-match", "*")])), (400, "bad-header"));
+    assert_eq!(status_and_code(&expect_problem("POST /v1/txn", &[("content-type", "text/plain")])).0, 415);
+    assert_eq!(status_and_code(&expect_problem("POST /v1/txn", &[("if-match", "*")])), (400, "bad-header"));
 }
 
 #[test]
@@ -335,14 +335,14 @@ fn interactive_transaction_routes_are_parsed() {
         assert_eq!(request.response_builder.done().status().as_u16(), 204);
     });
     for name in ["", "7", "x", &ID[1..], &ID.to_uppercase(), &format!("{ID}0"), &format!("+{}", &ID[1..]), "a/b"] {
-        let problem = refusal(&format!("DELETE /v1/tx/{name}"), &[]);
+        let problem = expect_problem(&format!("DELETE /v1/tx/{name}"), &[]);
         assert_eq!(status_and_code(&problem), (410, "transaction-ended"), "{name}");
-        let problem = refusal(&format!("POST /v1/tx/{name}/commit"), &[]);
+        let problem = expect_problem(&format!("POST /v1/tx/{name}/commit"), &[]);
         assert_eq!(status_and_code(&problem), (410, "transaction-ended"), "{name}");
     }
-    assert_eq!(status_and_code(&refusal(&format!("POST /v1/tx/{ID}"), &[])).0, 405);
+    assert_eq!(status_and_code(&expect_problem(&format!("POST /v1/tx/{ID}"), &[])).0, 405);
     let body = [("content-length", "2")];
-    assert_eq!(status_and_code(&refusal(&format!("POST /v1/tx/{ID}/commit"), &body)), (400, "unexpected-body"));
+    assert_eq!(status_and_code(&expect_problem(&format!("POST /v1/tx/{ID}/commit"), &body)), (400, "unexpected-body"));
 }
 
 #[test]
@@ -367,9 +367,9 @@ fn only_data_routes_accept_a_transaction_id() {
     for line in inside {
         with_request(line, &named, |request| assert_eq!(request.unwrap().transaction, Some(id), "{line}"));
         with_request(line, &[], |request| assert_eq!(request.unwrap().transaction, None, "{line}"));
-        let problem = refusal(line, &[("kvd-tx", "7")]);
+        let problem = expect_problem(line, &[("kvd-tx", "7")]);
         assert_eq!(status_and_code(&problem), (410, "transaction-ended"), "{line}");
-        let problem = refusal(line, &[("kvd-tx", ID), ("kvd-tx", ID)]);
+        let problem = expect_problem(line, &[("kvd-tx", ID), ("kvd-tx", ID)]);
         assert_eq!(status_and_code(&problem), (400, "bad-header"), "{line}");
     }
     let commit = format!("POST /v1/tx/{ID}/commit");
@@ -385,7 +385,7 @@ fn only_data_routes_accept_a_transaction_id() {
         "DELETE /v1/keys?all=true",
     ];
     for line in outside {
-        assert_eq!(status_and_code(&refusal(line, &named)), (400, "bad-header"), "{line}");
+        assert_eq!(status_and_code(&expect_problem(line, &named)), (400, "bad-header"), "{line}");
     }
 }
 

@@ -10,7 +10,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use crate::rest::support::{EPOCH, etag, key, refusal, status_and_code, with_request};
+use crate::rest::support::{EPOCH, etag, expect_problem, key, status_and_code, with_request};
 
 fn watch(line: &str, lines: &[(&str, &str)]) -> Watch<'static> {
     with_request(line, lines, |request| {
@@ -70,8 +70,12 @@ fn start_revision_comes_from_query_or_last_event_id() {
     assert_eq!(from("/v1/watch?from=57", &[]), Some(57));
     assert_eq!(from("/v1/watch?from=0", &[]), Some(0));
     assert_eq!(from("/v1/watch", &[("Last-Event-ID", "57")]), Some(58));
-    assert_eq!(from("/v1/watch?from=3", &[("last-event-id", "57")]), Some(58), "a reconnecting client reuses its \
-         original URL");
+    assert_eq!(
+        from("/v1/watch?from=3", &[("last-event-id", "57")]),
+        Some(58),
+        "a reconnecting client reuses its \
+         original URL"
+    );
     assert_eq!(from("/v1/watch", &[("Last-Event-ID", "18446744073709551615")]), Some(u64::MAX));
 }
 
@@ -92,16 +96,16 @@ fn invalid_watch_query_is_rejected() {
         ("/v1/watch?limit=1", "unknown query parameter `limit` for this route"),
     ];
     for (target, detail) in table {
-        let problem = refusal(&format!("GET {target}"), &[]);
+        let problem = expect_problem(&format!("GET {target}"), &[]);
         assert_eq!(status_and_code(&problem), (400, "bad-query"), "{target}");
         assert!(problem.detail().contains(detail), "{target}: {}", problem.detail());
     }
     for id in ["", "e1b2c3d4-57", "-1", " 1"] {
-        let problem = refusal("GET /v1/watch", &[("Last-Event-ID", id)]);
+        let problem = expect_problem("GET /v1/watch", &[("Last-Event-ID", id)]);
         assert_eq!(status_and_code(&problem), (400, "bad-header"), "{id:?}");
     }
     let twice = [("Last-Event-ID", "1"), ("Last-Event-ID", "1")];
-    assert_eq!(status_and_code(&refusal("GET /v1/watch", &twice)), (400, "bad-header"));
+    assert_eq!(status_and_code(&expect_problem("GET /v1/watch", &twice)), (400, "bad-header"));
 }
 
 #[test]
@@ -112,7 +116,7 @@ fn accept_header_must_allow_event_streams() {
         watch("GET /v1/watch", &[("accept", accept)]);
     }
     for accept in ["application/json", "text/html", "*/*;q=0", "*/*, text/event-stream;q=0", "application/*"] {
-        let problem = refusal("GET /v1/watch", &[("accept", accept)]);
+        let problem = expect_problem("GET /v1/watch", &[("accept", accept)]);
         assert_eq!(status_and_code(&problem), (406, "not-acceptable"), "{accept}");
         assert!(problem.detail().contains("text/event-stream"));
     }

@@ -175,7 +175,7 @@ impl Importer {
     fn take(&mut self, bytes: &[u8], is_end: bool) -> Result<usize, Problem> {
         let mut worker = self.engine.worker();
         worker.set_request_bytes(bytes.len());
-        if let Some(Large { sets, refusal }) = self.large.take() {
+        if let Some(Large { sets, refusal: decode_error }) = self.large.take() {
             self.set_all(&mut worker, sets, decode_error)?;
         }
         let mut behind = 0;
@@ -185,7 +185,7 @@ impl Importer {
             behind += read;
             if read >= LARGE_BYTES {
                 let sets = sets.into_iter().map(Set::into_owned).collect();
-                self.large = Some(Large { sets, refusal });
+                self.large = Some(Large { sets, refusal: decode_error });
                 return Ok(behind);
             }
             self.set_all(&mut worker, sets, decode_error)?;

@@ -50,10 +50,10 @@ fn each_client_gets_addresses_that_it_can_reach() {
     wait_until_every_node_leads(&trio);
 
     for (value, expected) in [("a:1,b:2", "at most one plain"), ("0.0.0.0:1", "clients can connect to")] {
-        let error = trio.machines[0].refuses(&format!("kvd config check --set resp.advertise={value}"));
+        let error = trio.machines[0].run_failing(&format!("kvd config check --set resp.advertise={value}"));
         assert!(error.contains(expected), "{error}");
     }
-    let error = trio.machines[0].refuses("kvd config check --resp 127.0.0.1:1 --set resp.advertise=tls:a:1");
+    let error = trio.machines[0].run_failing("kvd config check --resp 127.0.0.1:1 --set resp.advertise=tls:a:1");
     assert!(error.contains("resp.listen has no TLS"), "{error}");
 
     let [nodes, slots, shards] = ["CLUSTER NODES", "CLUSTER SLOTS", "CLUSTER SHARDS"].map(|one| over_tls(&trio, one));
@@ -74,10 +74,10 @@ fn each_client_gets_addresses_that_it_can_reach() {
 
     // A plain client on loopback cannot reach the other machines' loopback ports, so its node serves all slots.
     let mut local = trio.machines[0].within(|| RespConnection::open("127.0.0.1:6679".parse().unwrap()));
-    assert_eq!(local.tell(&format!("AUTH {}", trio.admin)), "OK");
-    let nodes = local.tell("CLUSTER NODES");
+    assert_eq!(local.run_line(&format!("AUTH {}", trio.admin)), "OK");
+    let nodes = local.run_line("CLUSTER NODES");
     assert!(nodes.matches("master").count() == 1 && nodes.contains(" 127.0.0.1:6679@"), "{nodes}");
     for key in ["a", "b", "c", "d"] {
-        assert_eq!(local.tell(&format!("SET {key} 1")), "OK");
+        assert_eq!(local.run_line(&format!("SET {key} 1")), "OK");
     }
 }

@@ -16,7 +16,7 @@ fn reason(mut watch: EventStream) -> String {
         assert_eq!(block.data, None);
         last = block.comment;
     }
-    assert!(watch.has_ended_in_order(), "the connection was cut after {last:?}");
+    assert!(watch.ended_cleanly(), "the connection was cut after {last:?}");
     last
 }
 
@@ -31,13 +31,13 @@ fn revoking_ends_watches_at_every_member(trio: &Trio) {
     let mut watches = [0, 1, 2].map(|member| trio.watch(member, &secret, ""));
     let connect = |member: usize, secret: &str| {
         let mut connection = trio.machines[member].within(|| RespConnection::open("127.0.0.1:6679".parse().unwrap()));
-        assert_eq!(connection.tell(&format!("AUTH {secret}")), "OK");
+        assert_eq!(connection.run_line(&format!("AUTH {secret}")), "OK");
         connection
     };
-    assert_eq!(connect(0, &trio.admin).tell("CONFIG SET notify-keyspace-events EA"), "OK");
+    assert_eq!(connect(0, &trio.admin).run_line("CONFIG SET notify-keyspace-events EA"), "OK");
     let mut subscribers = [0, 1, 2].map(|member| connect(member, &secret));
     for subscriber in &mut subscribers {
-        assert!(subscriber.tell("SUBSCRIBE __keyevent@0__:set").contains("subscribe"));
+        assert!(subscriber.run_line("SUBSCRIBE __keyevent@0__:set").contains("subscribe"));
     }
     trio.set(0, "before");
     subscribers.iter_mut().for_each(|subscriber| assert!(subscriber.read().to_string().contains("before")));
@@ -47,12 +47,13 @@ fn revoking_ends_watches_at_every_member(trio: &Trio) {
     for reason in watches.map(reason) {
         assert!(reason.contains("revoked"), "{reason}");
     }
-    subscribers.iter_mut().for_each(|subscriber| assert_eq!(subscriber.wait_for_answer(), None));
+    subscribers.iter_mut().for_each(|subscriber| assert_eq!(subscriber.try_read(), None));
 }
 
 #[test]
 fn a_watch_survives_a_new_leader_but_not_revocation_or_isolation() {
-    let Some(network) = Network::enter("cluster::watches::a_watch_survives_a_new_leader_but_not_revocation_or_isolation")
+    let Some(network) =
+        Network::enter("cluster::watches::a_watch_survives_a_new_leader_but_not_revocation_or_isolation")
     else {
         return;
     };

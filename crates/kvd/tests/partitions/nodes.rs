@@ -4,20 +4,20 @@ use std::fs;
 use std::process::Output;
 use std::time::SystemTime;
 
-use kvd_testkit::{Answer, Launch, Nodes, RawConnection, RespConnection, Server};
+use kvd_testkit::{Launch, Nodes, RawConnection, RespConnection, RespReply, Server};
 
 fn kvcli(server: &Server, words: &[&str]) -> Output {
     server.launch().command("kvcli").args(["--url", &server.url()]).args(words).output().unwrap()
 }
 
 #[track_caller]
-fn said(output: Output) -> String {
+fn stdout_of_success(output: Output) -> String {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }
 
 #[track_caller]
-fn refused(output: Output) -> String {
+fn stderr_of_failure(output: Output) -> String {
     assert!(!output.status.success());
     String::from_utf8(output.stderr).unwrap()
 }
@@ -31,11 +31,11 @@ fn replicas_move_to_new_nodes_and_off_removed_nodes() {
     let mut nodes = Nodes::start(4, 3);
     assert_eq!(nodes.iter().map(replicas).collect::<Vec<_>>(), [4, 4, 4]);
     nodes.add();
-    said(kvcli(&nodes[3], &["status", "--wait"]));
+    stdout_of_success(kvcli(&nodes[3], &["status", "--wait"]));
     assert!(nodes.places(3)["nodes"].as_array().unwrap().iter().all(|node| node["replicas"] == 3));
 
     // The first node is also the leader of the Raft group that contains all nodes.
-    said(kvcli(&nodes[1], &["member", "remove", nodes.peer_address(0)]));
+    stdout_of_success(kvcli(&nodes[1], &["member", "remove", nodes.peer_address(0)]));
     assert!(nodes[0].wait().success());
     assert_eq!(replicas(&nodes[0]), 0);
 
@@ -43,14 +43,14 @@ fn replicas_move_to_new_nodes_and_off_removed_nodes() {
     nodes.settle();
     nodes[1].kill();
     nodes.until(2, |places| places["nodes"][0]["answers"] == false);
-    said(kvcli(&nodes[2], &["member", "remove", nodes.peer_address(1)]));
+    stdout_of_success(kvcli(&nodes[2], &["member", "remove", nodes.peer_address(1)]));
     nodes.until(4, |places| places["nodes"].as_array().unwrap().len() == 3);
     nodes.settle();
     assert_eq!(nodes[2..].iter().map(replicas).collect::<Vec<_>>(), [4, 4, 4]);
 
     // The removed node's outdated layout still assigns replicas to it. It must not copy them again after losing them.
     fs::remove_dir_all(nodes[1].data_dir().join("partitions")).unwrap();
-    refused(nodes[1].failing_start());
+    stderr_of_failure(nodes[1].failing_start());
     let copies = fs::read_dir(nodes[1].data_dir().join("partitions")).map_or(0, Iterator::count);
     assert_eq!(copies, 0, "the removed node copied a replica");
 }
@@ -62,13 +62,13 @@ fn lagging_replica_restarts_from_a_snapshot() {
     let mut client = RespConnection::open(nodes[0].resp_address());
     // A debug build retains 200 log entries from before a snapshot, and each write adds one entry.
     for _ in 0..2 {
-        (0..220).for_each(|_| assert!(client.tell("INCR a").starts_with("(integer)")));
-        nodes[..2].iter().for_each(|node| drop(said(kvcli(node, &["snapshot"]))));
+        (0..220).for_each(|_| assert!(client.run_line("INCR a").starts_with("(integer)")));
+        nodes[..2].iter().for_each(|node| drop(stdout_of_success(kvcli(node, &["snapshot"]))));
     }
     nodes[2].restart();
     nodes.until(2, |places| places["nodes"][2]["bytes"] == 4);
     nodes.settle();
-    assert_eq!(said(kvcli(&nodes[2], &["--read", "local", "get", "a"])), "440");
+    assert_eq!(stdout_of_success(kvcli(&nodes[2], &["--read", "local", "get", "a"])), "440");
     assert!(nodes[2].log().contains("restarting the replica with a snapshot from another node"));
 
     let mut scraper = RawConnection::open(nodes[2].address());
@@ -86,7 +86,7 @@ fn first_ttl_on_an_idle_store_counts_from_the_current_time() {
     let (nodes, mut member) = (Nodes::start(4, 1), Server::start());
     member.stop();
     let address = nodes.peer_address(0).replace(":17", ":18");
-    said(
+    stdout_of_success(
         Launch::default()
             .command("kvd")
             .args(["cluster", "init", &address, "--data-dir"])
@@ -100,13 +100,13 @@ fn first_ttl_on_an_idle_store_counts_from_the_current_time() {
     let idle_until = wall_ms() + 4_000;
     nodes.until(0, |_| wall_ms() > idle_until);
     // The keys `a`, `b` and `c` are in three different partitions.
-    said(kvcli(&nodes[0], &["set", "a=1", "--ttl", "100s"]));
+    stdout_of_success(kvcli(&nodes[0], &["set", "a=1", "--ttl", "100s"]));
     let clients = [&nodes[0], &member].map(|server| RespConnection::open(server.resp_address()));
     for (mut client, keys) in clients.into_iter().zip([&["a", "b", "c"][..], &["b"]]) {
-        client.tell("SET b 1 EX 100");
-        client.ask(&["EVAL", "redis.call('set', KEYS[1], 1, 'ex', 100)", "1", "c"]);
+        client.run_line("SET b 1 EX 100");
+        client.command(&["EVAL", "redis.call('set', KEYS[1], 1, 'ex', 100)", "1", "c"]);
         for key in keys {
-            let Answer::Integer(end_ms) = client.ask(&["PEXPIRETIME", key]) else { panic!("{key}") };
+            let RespReply::Integer(end_ms) = client.command(&["PEXPIRETIME", key]) else { panic!("{key}") };
             assert!(
                 end_ms as u64 > idle_until + 99_000,
                 "{key} expires {} ms early",
@@ -124,7 +124,7 @@ fn damaged_replica_is_reported_and_copied_again_after_removal() {
     for file in fs::read_dir(&dir).unwrap() {
         fs::write(file.unwrap().path(), vec![7; 8_192]).unwrap();
     }
-    let error = refused(nodes[2].failing_start());
+    let error = stderr_of_failure(nodes[2].failing_start());
     assert!(error.contains("cannot start partition 1") && error.contains("move its directory away"), "{error}");
     fs::remove_dir_all(&dir).unwrap();
     nodes[2].restart();
@@ -135,23 +135,25 @@ fn damaged_replica_is_reported_and_copied_again_after_removal() {
 #[test]
 fn commands_that_would_lose_data_are_rejected() {
     let mut server = Server::start();
-    said(kvcli(&server, &["set", "a=1"]));
+    stdout_of_success(kvcli(&server, &["set", "a=1"]));
     server.stop();
     let kvd = |words: &[&str], server: &Server| {
         Launch::default().command("kvd").args(words).arg("--data-dir").arg(server.data_dir()).output().unwrap()
     };
-    let error = refused(kvd(&["cluster", "init", "127.0.0.2:17489", "--partitions"], &server));
+    let error = stderr_of_failure(kvd(&["cluster", "init", "127.0.0.2:17489", "--partitions"], &server));
     assert!(error.contains("contains data") && error.contains("kvcli import"), "{error}");
-    assert!(refused(kvd(&["cluster", "init", "127.0.0.2:17489", "--partitions=1"], &server)).contains("2 to 256"));
+    assert!(
+        stderr_of_failure(kvd(&["cluster", "init", "127.0.0.2:17489", "--partitions=1"], &server)).contains("2 to 256")
+    );
     server.restart();
-    assert_eq!(said(kvcli(&server, &["get", "a"])), "1");
+    assert_eq!(stdout_of_success(kvcli(&server, &["get", "a"])), "1");
 
     let mut nodes = Nodes::start(2, 1);
-    assert!(refused(kvcli(&nodes[0], &["member", "remove", "1"])).contains("add one first"));
+    assert!(stderr_of_failure(kvcli(&nodes[0], &["member", "remove", "1"])).contains("add one first"));
     assert!(nodes[0].stop().success());
-    assert!(said(kvd(&["check"], &nodes[0])).contains("partition  1: ok"));
+    assert!(stdout_of_success(kvd(&["check"], &nodes[0])).contains("partition  1: ok"));
     let dir = nodes[0].data_dir().join("partitions");
     fs::remove_dir_all(dir.join("0")).and_then(|()| fs::rename(dir.join("1"), dir.join("0"))).unwrap();
-    assert!(refused(kvd(&["check"], &nodes[0])).contains("belongs to another partition"));
-    assert!(refused(nodes[0].failing_start()).contains("is not partition 0 of this store"));
+    assert!(stderr_of_failure(kvd(&["check"], &nodes[0])).contains("belongs to another partition"));
+    assert!(stderr_of_failure(nodes[0].failing_start()).contains("is not partition 0 of this store"));
 }

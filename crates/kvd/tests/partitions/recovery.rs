@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use kvd_client::blocking::Client;
-use kvd_testkit::{Answer, Nodes, RespConnection, Server};
+use kvd_testkit::{Nodes, RespConnection, RespReply, Server};
 use serde_json::{Value, json};
 
 fn client(server: &Server) -> Client {
@@ -198,7 +198,10 @@ fn a_lock_does_not_expire_early_when_the_leadership_moves() {
         let (next, key) = ((leader + 1) % 3, format!("lock{round}"));
         let (next_id, sent) = (id_and_leader(&nodes, next).0, Instant::now());
         let set = ["SET", &key, "1", "NX", "PX", &LEASE.as_millis().to_string()];
-        assert_eq!(RespConnection::open(nodes[leader].resp_address()).ask(&set), Answer::Simple("OK".to_owned()));
+        assert_eq!(
+            RespConnection::open(nodes[leader].resp_address()).command(&set),
+            RespReply::Simple("OK".to_owned())
+        );
         if round % 2 == 0 {
             client(&nodes[leader]).lead(next_id).unwrap();
         } else {

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, thread};
 
-use kvd_testkit::{Answer, Launch, Nodes, RespConnection, Server, resp_request};
+use kvd_testkit::{Launch, Nodes, RespConnection, RespReply, Server, resp_request};
 use kvd_types::Partitions;
 
 const PARTITIONS: u16 = 4;
@@ -23,7 +23,7 @@ fn open(server: &Server) -> RespConnection {
 fn expect(client: &mut RespConnection, lines: &str) {
     for line in lines.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (request, begin) = line.split_once(" => ").unwrap();
-        let answer = client.tell(request);
+        let answer = client.run_line(request);
         assert!(answer.starts_with(begin), "{request}: {answer}");
     }
 }
@@ -35,19 +35,19 @@ fn pipeline(client: &mut RespConnection, lines: &[impl AsRef<str>]) -> Vec<Strin
     lines.iter().map(|_| client.read().to_string()).collect()
 }
 
-fn things(answer: Answer) -> Vec<Answer> {
-    let Answer::Array(things) = answer else { panic!("{answer}") };
+fn elements(answer: RespReply) -> Vec<RespReply> {
+    let RespReply::Array(things) = answer else { panic!("{answer}") };
     things
 }
 
-fn text(answer: &Answer) -> String {
+fn text(answer: &RespReply) -> String {
     answer.to_string().trim_matches('"').to_owned()
 }
 
 /// Calls SCAN once, adds the keys to `seen` and returns the next cursor.
 fn scan(client: &mut RespConnection, cursor: &str, seen: &mut BTreeSet<String>) -> String {
-    let [next, keys] = things(client.ask(&["scan", cursor, "match", "key:*"])).try_into().unwrap();
-    seen.extend(things(keys).iter().map(text));
+    let [next, keys] = elements(client.command(&["scan", cursor, "match", "key:*"])).try_into().unwrap();
+    seen.extend(elements(keys).iter().map(text));
     assert!(text(&next).len() <= 14, "Lua keeps only 14 digits: {next}");
     text(&next)
 }
@@ -72,7 +72,7 @@ fn any_node_serves_the_entire_store() {
     let nodes = Nodes::start(PARTITIONS, 4);
     assert_eq!(["b", "c", "d", "a"].map(|key| Partitions::new(PARTITIONS).unwrap().of(key.as_bytes())), [0, 1, 2, 3]);
     for node in nodes.iter() {
-        for check in [keys, transactions, scripts, walks, long_answers] {
+        for check in [keys, transactions, scripts, scans, large_replies] {
             let mut client = open(node);
             expect(&mut client, "flushall => OK");
             check(&mut client);
@@ -132,7 +132,7 @@ fn keys(client: &mut RespConnection) {
         command getkeys ping => (error) ERR The command has no key arguments
         asking => OK"#,
     );
-    let info = client.tell("info");
+    let info = client.run_line("info");
     assert!(["cluster_enabled:1", "db0:keys=4,", "db1:keys=2,"].iter().all(|line| info.contains(line)), "{info}");
 }
 
@@ -173,7 +173,7 @@ fn transactions(client: &mut RespConnection) {
 
 fn scripts(client: &mut RespConnection) {
     expect(client, "script flush => OK");
-    let digest = text(&client.ask(&["script", "load", INCR]));
+    let digest = text(&client.command(&["script", "load", INCR]));
     let runs = ["a", "b", "c", "d", "a"].map(|key| format!("evalsha {digest} 1 {key}"));
     assert_eq!(pipeline(client, &runs).join(" "), "(integer) 1 ".repeat(4) + "(integer) 2");
     expect(
@@ -202,24 +202,24 @@ fn scripts(client: &mut RespConnection) {
     );
 }
 
-fn walks(client: &mut RespConnection) {
+fn scans(client: &mut RespConnection) {
     expect(client, "randomkey => (nil)\nset d 1 => OK\nrandomkey => \"d\"\nscan 0 => [\"0\", [\"d\"]]");
     let (keys, mut seen) = (fill(client, 200), BTreeSet::new());
     scan_to_end(client, "0", &mut seen);
     assert_eq!(seen, keys);
-    assert_eq!(things(client.ask(&["keys", "key:*"])).iter().map(text).collect::<BTreeSet<_>>(), keys);
+    assert_eq!(elements(client.command(&["keys", "key:*"])).iter().map(text).collect::<BTreeSet<_>>(), keys);
     expect(client, "dbsize => (integer) 201\nscan 255 => (error) ERR invalid cursor\nsave => OK");
 }
 
 /// Checks a pipeline of reads and writes whose replies are too large to return in one batch.
-fn long_answers(client: &mut RespConnection) {
+fn large_replies(client: &mut RespConnection) {
     let value = vec![b'v'; 400 << 10];
     for key in [b"a", b"b"] {
-        assert_eq!(client.ask(&[&b"set"[..], key, &value]).to_string(), "OK");
+        assert_eq!(client.command(&[&b"set"[..], key, &value]).to_string(), "OK");
     }
     client.send("get a\r\nincr {a}n\r\nget b\r\n".repeat(7).as_bytes());
     for count in 1..=7 {
-        let expected = [Answer::Bulk(value.clone()), Answer::Integer(count), Answer::Bulk(value.clone())];
+        let expected = [RespReply::Bulk(value.clone()), RespReply::Integer(count), RespReply::Bulk(value.clone())];
         assert!(expected == [client.read(), client.read(), client.read()], "round {count}");
     }
 }
@@ -265,7 +265,7 @@ fn endless_script(nodes: &Nodes) {
     let (mut client, mut killer) = (open(&nodes[0]), open(&nodes[1]));
     for key in ["a", "b", "c", "d"] {
         client.send(&resp_request(&["eval", "while true do end", "1", key]));
-        while killer.tell("script kill") != "OK" {}
+        while killer.run_line("script kill") != "OK" {}
         assert!(client.read().to_string().contains("killed"));
     }
 }
@@ -318,7 +318,7 @@ fn token_permissions_apply_in_every_partition() {
 /// Increments counters in each partition with INCR, a script and a transaction until `is_over` is set. Returns the
 /// number of iterations.
 fn count(mut client: RespConnection, name: usize, is_over: &AtomicBool) -> usize {
-    let digest = text(&client.ask(&["script", "load", INCR]));
+    let digest = text(&client.command(&["script", "load", INCR]));
     let mut rounds = 0;
     // Relaxed: the stop flag publishes no other data.
     while rounds == 0 || !is_over.load(Ordering::Relaxed) {
@@ -336,9 +336,9 @@ fn count(mut client: RespConnection, name: usize, is_over: &AtomicBool) -> usize
 }
 
 /// A guard that stops the load threads when dropped, even if the test panics.
-struct Over<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Over<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed); // no partner: see `count`
     }
@@ -357,7 +357,7 @@ fn no_request_fails_while_nodes_join_and_leaders_change() {
     expect(&mut subscriber, "subscribe news => [\"subscribe\"");
     expect(&mut listener, "psubscribe __keyspace@0__:{?}0 => [\"psubscribe\"");
     let rounds: Vec<usize> = thread::scope(|scope| {
-        let (over, is_over) = (Over(&is_over), &is_over);
+        let (over, is_over) = (StopOnDrop(&is_over), &is_over);
         let load = [0, 1].map(|name| (name, open(&nodes[name])));
         let load = load.map(|(name, client)| scope.spawn(move || count(client, name, is_over)));
         nodes.add();
@@ -367,7 +367,7 @@ fn no_request_fails_while_nodes_join_and_leaders_change() {
         load.map(|one| one.join().unwrap()).into()
     });
     let all = format!("\"{}\"", 3 * rounds.iter().sum::<usize>());
-    assert_eq!(client.tell("mget {a}all {b}all {c}all {d}all"), format!("[{all}, {all}, {all}, {all}]"));
+    assert_eq!(client.run_line("mget {a}all {b}all {c}all {d}all"), format!("[{all}, {all}, {all}, {all}]"));
     (0..4 * rounds[0]).for_each(|_| assert!(listener.read().to_string().ends_with("\"set\"]")));
     expect(&mut listener, "ping => [\"pong\"");
     for (first, (cursor, mut seen)) in (0..).zip(cursors) {
@@ -382,7 +382,7 @@ fn no_request_fails_while_nodes_join_and_leaders_change() {
     let mut kvcli = nodes[1].launch().command("kvcli");
     let led = kvcli.args(["--url", &nodes[1].url(), "member", "lead", nodes.peer_address(1)]).output().unwrap();
     assert!(led.status.success(), "{}", String::from_utf8_lossy(&led.stderr));
-    assert_eq!((subscriber.wait_for_answer(), listener.wait_for_answer()), (None, None));
+    assert_eq!((subscriber.try_read(), listener.try_read()), (None, None));
     expect(&mut beside, "multi => OK\nincr a => QUEUED\nexec => [(integer) 1]\npublish news 1 => (integer) 0");
 
     // Two partitions and the nodes' Raft group lose their quorum.
@@ -397,7 +397,7 @@ fn no_request_fails_while_nodes_join_and_leaders_change() {
     };
     let healthy: Vec<_> =
         (0..4).filter(has_majority).map(|one| format!("{{{}}}all", ["b", "c", "d", "a"][one])).collect();
-    assert_eq!(client.tell(&format!("del {}", healthy.join(" "))), "(integer) 2", "nothing was flushed");
+    assert_eq!(client.run_line(&format!("del {}", healthy.join(" "))), "(integer) 2", "nothing was flushed");
 }
 
 #[test]
@@ -406,11 +406,11 @@ fn redirecting_node_behaves_like_redis_cluster() {
     let mut clients: Vec<_> = nodes.iter().map(open).collect();
     // Wait until both nodes report the same slot map.
     let mut slots = Vec::new();
-    while slots.is_empty() || slots != things(clients[0].ask(&["cluster", "slots"])) {
-        slots = things(clients[1].ask(&["cluster", "slots"]));
+    while slots.is_empty() || slots != elements(clients[0].command(&["cluster", "slots"])) {
+        slots = elements(clients[1].command(&["cluster", "slots"]));
     }
     for (key, range) in ["b", "c", "d", "a"].into_iter().zip(slots) {
-        let Answer::Integer(port) = things(things(range).remove(2))[1] else { panic!("no port") };
+        let RespReply::Integer(port) = elements(elements(range).remove(2))[1] else { panic!("no port") };
         let leader = nodes.iter().position(|node| i64::from(node.resp_address().port()) == port).unwrap();
         let moved = format!("(error) MOVED {} 127.0.0.1:{port}", kvd_types::slot(key.as_bytes()));
         expect(&mut clients[leader], &format!("set {key} 1 => OK"));
@@ -420,11 +420,11 @@ fn redirecting_node_behaves_like_redis_cluster() {
     for client in &mut clients {
         expect(client, "dbsize => (integer) 2\nexists a b c d => (integer) 4");
         expect(client, "mset a 2 b 2 => (error) CROSSSLOT Keys in request don't hash to the same slot");
-        assert_eq!(things(client.ask(&["keys", "*"])).len(), 2);
-        assert_eq!(things(things(client.ask(&["scan", "0"])).remove(1)).len(), 2);
-        let (id, lines) = (text(&client.ask(&["cluster", "myid"])), text(&client.ask(&["cluster", "nodes"])));
+        assert_eq!(elements(client.command(&["keys", "*"])).len(), 2);
+        assert_eq!(elements(elements(client.command(&["scan", "0"])).remove(1)).len(), 2);
+        let (id, lines) = (text(&client.command(&["cluster", "myid"])), text(&client.command(&["cluster", "nodes"])));
         assert!(lines.split("\\n").any(|line| line.starts_with(&id) && line.contains("myself,master")), "{lines}");
-        assert_eq!(things(client.ask(&["cluster", "shards"])).len(), 2);
+        assert_eq!(elements(client.command(&["cluster", "shards"])).len(), 2);
     }
 }
 
@@ -433,5 +433,5 @@ fn unpartitioned_store_does_not_report_cluster_mode() {
     let server = Server::start();
     let mut client = open(&server);
     expect(&mut client, "cluster slots => (error) ERR unknown command 'cluster'\nmset a 1 b 2 => OK");
-    assert!(client.tell("info").contains("cluster_enabled:0") && client.tell("hello").contains("standalone"));
+    assert!(client.run_line("info").contains("cluster_enabled:0") && client.run_line("hello").contains("standalone"));
 }

@@ -1,7 +1,7 @@
 //! Tests REST on a partitioned store: any node serves any request, and store-wide operations cover all partitions. Many
 //! checks share one store, because starting it takes longer than running them.
 
-mod across;
+mod cross_partition;
 mod files;
 mod keys;
 mod lists;
@@ -25,17 +25,17 @@ fn any_node_serves_the_entire_store() {
     // With four nodes and three replicas per partition, each node lacks one partition.
     let nodes = Nodes::start_with(PARTITIONS, 4, &["--history", "3"]);
     for check in [
-        watches::a_watch_shows_all_partitions_and_goes_on_at_any_node,
+        watches::watch_covers_all_partitions_and_resumes_on_any_node,
         keys::every_request_for_one_key_works_on_any_node,
-        across::a_write_is_whole_and_has_the_etag_of_each_partition,
+        cross_partition::writes_are_atomic_with_per_partition_etags,
         keys::a_multi_get_is_merged,
         lists::lists_cover_all_partitions,
         lists::large_values_make_pages_short_and_lose_no_key,
-        files::an_export_is_imported_as_it_was,
-        files::an_import_says_how_far_it_has_come,
-        transactions::a_transaction_goes_on_at_any_node,
-        transactions::a_transaction_in_several_partitions_commits_whole_or_not_at_all,
-        keys::a_snapshot_is_of_all_replicas,
+        files::export_round_trips,
+        files::failed_import_reports_progress,
+        transactions::transaction_continues_on_any_node,
+        transactions::cross_partition_transaction_is_atomic,
+        keys::snapshot_covers_all_replicas,
     ] {
         client(&nodes[0]).delete_all().unwrap();
         check(&nodes);
@@ -55,7 +55,7 @@ fn kvcli(server: &Server, words: &[&str]) -> Output {
 }
 
 /// Sends one request. `head` contains the request line, followed by newline-terminated headers.
-fn ask(server: &Server, head: &str, body: &str) -> RawResponse {
+fn send(server: &Server, head: &str, body: &str) -> RawResponse {
     let (line, headers) = head.split_once('\n').unwrap_or((head, ""));
     let (headers, length) = (headers.replace('\n', "\r\n"), body.len());
     let length = if length > 0 { format!("Content-Length: {length}\r\n") } else { String::new() };
@@ -65,13 +65,13 @@ fn ask(server: &Server, head: &str, body: &str) -> RawResponse {
 }
 
 #[track_caller]
-fn done(response: &RawResponse) -> Value {
+fn expect_success(response: &RawResponse) -> Value {
     assert!(matches!(response.status, 200 | 201), "{}", response.text());
     serde_json::from_slice(&response.body).unwrap()
 }
 
 #[track_caller]
-fn refused(response: &RawResponse, status: u16, code: &str) -> Value {
+fn expect_problem(response: &RawResponse, status: u16, code: &str) -> Value {
     let problem: Value = serde_json::from_slice(&response.body).unwrap_or_else(|_| panic!("{response:?}"));
     assert_eq!((response.status, &problem["code"]), (status, &json!(code)), "{problem}");
     problem
@@ -81,7 +81,7 @@ fn refused(response: &RawResponse, status: u16, code: &str) -> Value {
 /// highest of them.
 #[track_caller]
 fn check_revisions(response: &RawResponse, partitions: usize) {
-    let answer = done(response);
+    let answer = expect_success(response);
     let revisions: Vec<_> =
         answer["revisions"].as_object().unwrap().values().map(|one| one.as_u64().unwrap()).collect();
     assert_eq!((revisions.len(), revisions.into_iter().max()), (partitions, answer["revision"].as_u64()), "{answer}");

@@ -8,7 +8,7 @@ use std::process::Output;
 use kvd_testkit::{Launch, Nodes, Server};
 
 #[track_caller]
-fn refused(output: Output) -> String {
+fn stderr_of_failure(output: Output) -> String {
     assert_eq!(output.status.code(), Some(1), "{}", String::from_utf8_lossy(&output.stdout));
     String::from_utf8(output.stderr).unwrap()
 }
@@ -23,16 +23,16 @@ fn an_empty_directory_with_a_cluster_secret_does_not_start_standalone() {
     assert!(server.stop().success());
     let secret = nodes[0].data_dir().join("cluster.secret");
     server.launch_mut().args = vec![format!("--set=cluster.secret_file={}", secret.display())];
-    let unused = refused(server.failing_start());
+    let unused = stderr_of_failure(server.failing_start());
     assert!(unused.contains("--join") && unused.contains("remove the setting cluster.secret_file"), "{unused}");
 
     fs::remove_dir_all(server.data_dir()).unwrap();
-    assert!(refused(server.failing_start()).contains("found no data"));
+    assert!(stderr_of_failure(server.failing_start()).contains("found no data"));
     assert!(!has_store(&server.data_dir()));
 
     server.launch_mut().args.clear();
     fs::copy(&secret, server.data_dir().join("cluster.secret")).unwrap();
-    assert!(refused(server.failing_start()).contains("remove that file"));
+    assert!(stderr_of_failure(server.failing_start()).contains("remove that file"));
 
     let address = nodes.peer_address(0).replace(":17", ":18");
     server.launch_mut().args = ["--cluster", &address, "--join", nodes.peer_address(0)].map(str::to_owned).into();
@@ -50,15 +50,15 @@ fn init_is_refused_while_a_member_in_cluster_join_is_running() {
         command.args(["cluster", "init", &own, "--data-dir"]).arg(dir.path());
         command.env("KVD_CLUSTER__JOIN", format!("{own},{live}")).output().unwrap()
     };
-    let error = refused(init());
+    let error = stderr_of_failure(init());
     assert!(error.contains(&format!("running at {live},")) && error.contains("copy its secret"), "{error}");
     assert!(!secret.exists());
 
     fs::write(&secret, "x".repeat(40)).unwrap();
-    assert!(refused(init()).contains("copy its secret"));
+    assert!(stderr_of_failure(init()).contains("copy its secret"));
 
     fs::copy(nodes[0].data_dir().join("cluster.secret"), &secret).unwrap();
-    assert!(refused(init()).contains("To join the running cluster, run `kvd start`"));
+    assert!(stderr_of_failure(init()).contains("To join the running cluster, run `kvd start`"));
     assert!(!has_store(dir.path()));
 
     // All machines may share one settings file, so a list of members that are not running yet is fine.

@@ -10,37 +10,37 @@ use kvd_testkit::{Launch, RawConnection, Server, on_terminal};
 use rustix::process::{Signal, getsid, kill_process};
 use serde_json::Value;
 
-mod finding;
+mod discovery;
 mod place;
 mod side_by_side;
 mod tilde;
 
-use place::{Outcome, Place, kill};
+use place::{Outcome, Sandbox, kill};
 
 #[test]
 fn invalid_configuration_file_does_not_prevent_stop() {
-    let place = Place::new();
+    let place = Sandbox::new();
     let ready = place.start().ready();
     let file = place.dir.path().join("kvd.toml");
     fs::write(&file, "[history]\nfoo = 1\n").unwrap();
     let mut by_address = place.bare_command(&["status", "--listen", ready["listen"][0].as_str().unwrap()]);
-    let found = Outcome::of(by_address.env("KVD_CONFIG", &file).output().unwrap()).ends_with(0);
+    let found = Outcome::of(by_address.env("KVD_CONFIG", &file).output().unwrap()).exits_with(0);
     assert!(found.stderr.contains("foo") && found.stdout.contains(&ready["pid"].to_string()), "{}", found.stderr);
-    let lost = Outcome::of(place.bare_command(&["stop"]).env("KVD_CONFIG", &file).output().unwrap()).ends_with(2);
+    let lost = Outcome::of(place.bare_command(&["stop"]).env("KVD_CONFIG", &file).output().unwrap()).exits_with(2);
     assert!(lost.stderr.contains("foo") && lost.stderr.contains("--listen or --data-dir"), "{}", lost.stderr);
     for command in ["status", "stop"] {
-        let found = Outcome::of(place.command(&[command]).env("KVD_CONFIG", &file).output().unwrap()).ends_with(0);
+        let found = Outcome::of(place.command(&[command]).env("KVD_CONFIG", &file).output().unwrap()).exits_with(0);
         assert!(found.stderr.contains("foo"), "{}", found.stderr);
     }
 }
 
 #[test]
 fn start_suggests_a_worker_count_only_when_it_would_help() {
-    let place = Place::new();
+    let place = Sandbox::new();
     let start = |workers: &str| {
-        let started = place.kvd(&["start", "--listen", "127.0.0.1:0", "--workers", workers]).ends_with(0);
+        let started = place.kvd(&["start", "--listen", "127.0.0.1:0", "--workers", workers]).exits_with(0);
         assert_eq!(started.stdout.lines().count(), 1, "programs read one line");
-        place.kvd(&["stop"]).ends_with(0);
+        place.kvd(&["stop"]).exits_with(0);
         started.stderr
     };
     let cores = std::thread::available_parallelism().unwrap().get();
@@ -82,7 +82,7 @@ fn an_idle_connection_takes_few_kilobytes() {
 
 #[test]
 fn start_waits_for_readiness_and_stop_waits_for_exit() {
-    let place = Place::new();
+    let place = Sandbox::new();
     let ready = place.start().ready();
     assert_eq!(ready["pid"], place.pid().as_raw_nonzero().get());
     assert_eq!((&ready["policy"], &ready["keys"]), (&Value::from("interval"), &Value::from(0)));
@@ -93,15 +93,15 @@ fn start_waits_for_readiness_and_stop_waits_for_exit() {
     connection.send(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n");
     assert_eq!(connection.read_response().status, 200);
 
-    let status = place.kvd(&["status"]).ends_with(0);
+    let status = place.kvd(&["status"]).exits_with(0);
     for part in
         ["kvd is ready\n", &format!("http://{address} redis://{resp}\n"), "data/kvd.log\n", "interval\n", "uptime"]
     {
         assert!(status.stdout.contains(part), "{part:?} is not in {}", status.stdout);
     }
 
-    place.kvd(&["stop"]).ends_with(0);
-    let status = place.kvd(&["status"]).ends_with(3);
+    place.kvd(&["stop"]).exits_with(0);
+    let status = place.kvd(&["status"]).exits_with(3);
     assert!(status.stdout.starts_with("kvd is not running with the data directory /"), "{}", status.stdout);
     assert!(
         status.stdout.ends_with("pass the --data-dir or --config that it was started with, or its --listen address\n"),
@@ -109,12 +109,12 @@ fn start_waits_for_readiness_and_stop_waits_for_exit() {
         status.stdout
     );
     assert!(!place.data().join("kvd.pid").exists() && !place.data().join("kvd.ready").exists());
-    place.kvd(&["stop"]).ends_with(0);
+    place.kvd(&["stop"]).exits_with(0);
 }
 
 #[test]
 fn daemon_is_detached_and_its_files_are_private() {
-    let place = Place::new();
+    let place = Sandbox::new();
     place.start().ready();
     let pid = place.pid();
     assert_eq!(getsid(Some(pid)).unwrap(), pid);
@@ -125,22 +125,22 @@ fn daemon_is_detached_and_its_files_are_private() {
 
 #[test]
 fn a_failed_start_shows_what_this_server_logged_and_nothing_older() {
-    let place = Place::new();
+    let place = Sandbox::new();
     fs::create_dir(place.data()).unwrap();
     fs::write(place.data().join("kvd.log"), "of an earlier life\n").unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
-    let failed = place.kvd(&["start", "--listen", &address]).ends_with(1);
+    let failed = place.kvd(&["start", "--listen", &address]).exits_with(1);
     assert_eq!(failed.stdout, "");
     assert!(failed.stderr.contains(&address) && failed.stderr.contains("in use"), "{}", failed.stderr);
     assert!(failed.stderr.contains("data/kvd.log") && !failed.stderr.contains("earlier life"), "{}", failed.stderr);
-    place.kvd(&["status"]).ends_with(3);
+    place.kvd(&["status"]).exits_with(3);
     place.start().ready();
 }
 
 #[test]
 fn restart_reuses_the_flags_and_rereads_the_configuration_file() {
-    let place = Place::new();
+    let place = Sandbox::new();
     let file = place.dir.path().join("kvd.toml");
     fs::write(&file, "").unwrap();
     let flags =
@@ -156,13 +156,13 @@ fn restart_reuses_the_flags_and_rereads_the_configuration_file() {
     };
 
     fs::write(&file, "[server]\nworkers = 0\n").unwrap();
-    let refused = restart().ends_with(2);
+    let refused = restart().exits_with(2);
     let advice = format!("kvd was not restarted (pid {})", before["pid"]);
     assert!(refused.stderr.contains(&advice) && refused.stderr.contains("(kvd.toml:2:1)"), "{}", refused.stderr);
     assert_eq!(before["pid"], place.pid().as_raw_nonzero().get());
 
     fs::write(&file, "[storage]\nfsync = \"always\"\n").unwrap();
-    let restarted = restart().ends_with(0);
+    let restarted = restart().exits_with(0);
     let (stopped, ready) = restarted.stdout.trim_end().split_once('\n').unwrap();
     assert_eq!(stopped, format!("kvd has stopped (pid {})", before["pid"]));
     let ready: Value = serde_json::from_str(ready).unwrap();
@@ -172,7 +172,7 @@ fn restart_reuses_the_flags_and_rereads_the_configuration_file() {
 
     // A killed server can be restarted too, because its command line is recorded on disk.
     kill(place.pid());
-    let again = restart().ends_with(0);
+    let again = restart().exits_with(0);
     let (said, ready) = again.stdout.trim_end().split_once('\n').unwrap();
     assert!(said.starts_with("kvd was not running: starting it"), "{said}");
     let ready: Value = serde_json::from_str(ready).unwrap();
@@ -181,61 +181,61 @@ fn restart_reuses_the_flags_and_rereads_the_configuration_file() {
 
 #[test]
 fn only_background_servers_can_be_restarted() {
-    let place = Place::new();
-    let nothing = place.kvd(&["restart"]).ends_with(1);
+    let place = Sandbox::new();
+    let nothing = place.kvd(&["restart"]).exits_with(1);
     assert!(nothing.stderr.contains("kvd is not running with") && nothing.stderr.contains("`kvd start --data-dir /"));
     let server = Server::start();
     let foreground =
         place.bare_command(&["restart", "--data-dir", server.data_dir().to_str().unwrap()]).output().unwrap();
-    let foreground = Outcome::of(foreground).ends_with(1);
+    let foreground = Outcome::of(foreground).exits_with(1);
     assert!(foreground.stderr.contains("runs in the foreground"), "{}", foreground.stderr);
     drop(RawConnection::open(server.address()));
 }
 
 #[test]
 fn reload_reopens_a_rotated_log() {
-    let place = Place::new();
+    let place = Sandbox::new();
     place.start().ready();
     let log = place.data().join("kvd.log");
     let moved = place.data().join("kvd.log.1");
     fs::rename(&log, &moved).unwrap();
     let before = fs::read(&moved).unwrap();
-    let reloaded = place.kvd(&["reload"]).ends_with(0);
+    let reloaded = place.kvd(&["reload"]).exits_with(0);
     assert_eq!(reloaded.stdout, "the configuration was reloaded, and all settings are in effect\n");
     assert!(fs::read_to_string(&log).unwrap().contains("reloaded the configuration"));
     assert_eq!(fs::read(&moved).unwrap(), before);
-    place.kvd(&["stop"]).ends_with(0);
-    place.kvd(&["reload"]).ends_with(1);
+    place.kvd(&["stop"]).exits_with(0);
+    place.kvd(&["reload"]).exits_with(1);
 }
 
 #[test]
 fn a_wrong_configuration_starts_nothing() {
-    let place = Place::new();
-    place.kvd(&["start", "--set", "limits.value_bytes_max=-1"]).ends_with(2);
-    place.kvd(&["serve", "--listen", "0.0.0.0:0"]).ends_with(2);
+    let place = Sandbox::new();
+    place.kvd(&["start", "--set", "limits.value_bytes_max=-1"]).exits_with(2);
+    place.kvd(&["serve", "--listen", "0.0.0.0:0"]).exits_with(2);
     assert!(!place.data().exists());
 }
 
 #[test]
 fn server_without_a_ready_file_is_not_ready() {
-    let place = Place::new();
+    let place = Sandbox::new();
     place.start().ready();
     fs::remove_file(place.data().join("kvd.ready")).unwrap();
-    let status = place.kvd(&["status"]).ends_with(4);
+    let status = place.kvd(&["status"]).exits_with(4);
     assert!(status.stdout.starts_with("kvd is starting with the data directory "), "{}", status.stdout);
 }
 
 #[test]
 fn stop_times_out_with_advice() {
-    let place = Place::new();
+    let place = Sandbox::new();
     place.start().ready();
     let pid = place.pid();
     kill_process(pid, Signal::STOP).unwrap();
-    let late = place.kvd(&["stop", "--timeout", "50ms"]).ends_with(1);
+    let late = place.kvd(&["stop", "--timeout", "50ms"]).exits_with(1);
     let advice = format!("process {} did not exit within 50ms", pid.as_raw_nonzero());
     assert!(late.stderr.contains(&advice) && late.stderr.contains("kill -9"), "{}", late.stderr);
     kill_process(pid, Signal::CONT).unwrap();
-    place.kvd(&["stop"]).ends_with(0);
+    place.kvd(&["stop"]).exits_with(0);
 }
 
 #[test]
@@ -257,25 +257,29 @@ fn signal_shuts_down_a_foreground_server_cleanly() {
 fn startup_line_shows_the_durability_policy() {
     let server = Server::start_with(&["--in-memory"]);
     assert!(!server.data_dir().join("journal.lock").exists());
-    let place = Place::new();
-    let start = |more: &str| place.kvd(&["start", "--listen", "127.0.0.1:0", more]).ends_with(0);
+    let place = Sandbox::new();
+    let start = |more: &str| place.kvd(&["start", "--listen", "127.0.0.1:0", more]).exits_with(0);
     let line = format!("data directory {}, policy in-memory (data is lost when it stops)", place.data().display());
     assert!(start("--in-memory").stdout.contains(&line));
-    place.kvd(&["stop"]).ends_with(0);
+    place.kvd(&["stop"]).exits_with(0);
     let started = start("--fsync=always");
     let line = format!("data directory {}, policy always (0 keys loaded)", place.data().display());
-    assert!(started.stdout.starts_with("kvd 0.1.0 is ready: http://127.0.0.1:"), "{}", started.stdout);
+    assert!(
+        started.stdout.starts_with(concat!("kvd ", env!("CARGO_PKG_VERSION"), " is ready: http://127.0.0.1:")),
+        "{}",
+        started.stdout
+    );
     assert!(started.stdout.contains(&line), "{}", started.stdout);
-    place.kvd(&["stop"]).ends_with(0);
+    place.kvd(&["stop"]).exits_with(0);
     let started = start("--in-memory");
     let line = "(data is lost when it stops; the existing store in that directory was neither loaded nor changed)";
     assert!(started.stdout.contains(line), "{}", started.stdout);
     // The directory has only this server, so `--data-dir` is enough to find it.
-    assert!(place.kvd(&["stop"]).ends_with(0).stdout.starts_with("kvd has stopped"));
+    assert!(place.kvd(&["stop"]).exits_with(0).stdout.starts_with("kvd has stopped"));
 }
 
 /// Creates a stopped store with a snapshot that contains one key.
-fn with_a_snapshot(place: &Place) {
+fn with_a_snapshot(place: &Sandbox) {
     let ready = place.start().ready();
     let ask = |line: &str| {
         let mut connection = RawConnection::open(ready["listen"][0].as_str().unwrap().parse().unwrap());
@@ -284,12 +288,12 @@ fn with_a_snapshot(place: &Place) {
     };
     assert_eq!(ask("PUT /v1/keys/a").status, 201);
     assert_eq!(ask("POST /v1/admin/snapshot?wait=true").status, 204);
-    place.kvd(&["stop"]).ends_with(0);
+    place.kvd(&["stop"]).exits_with(0);
 }
 
 #[test]
 fn startup_line_reports_repairs() {
-    let place = Place::new();
+    let place = Sandbox::new();
     with_a_snapshot(&place);
     let snapshot = place.data().join("00000000000000000001.snapshot");
     let mut bytes = fs::read(&snapshot).unwrap();
@@ -297,8 +301,8 @@ fn startup_line_reports_repairs() {
     fs::write(&snapshot, bytes).unwrap();
     let ready = place.start().ready();
     assert_eq!(ready["mended"][0], "00000000000000000001.snapshot is damaged, but no data is lost");
-    place.kvd(&["stop"]).ends_with(0);
-    let again = place.kvd(&["start", "--listen", "127.0.0.1:0"]).ends_with(0).stdout;
+    place.kvd(&["stop"]).exits_with(0);
+    let again = place.kvd(&["start", "--listen", "127.0.0.1:0"]).exits_with(0).stdout;
     assert!(
         again.contains("(1 keys loaded; 00000000000000000001.snapshot is damaged, but no data is lost)"),
         "{again}"
@@ -307,17 +311,25 @@ fn startup_line_reports_repairs() {
 
 #[test]
 fn loading_progress_is_shown_only_on_a_terminal() {
-    let place = Place::new();
+    let place = Sandbox::new();
     with_a_snapshot(&place);
     let start = || place.command(&["start", "--listen", "127.0.0.1:0"]);
-    let piped = Outcome::of(start().output().unwrap()).ends_with(0);
-    assert!(piped.stdout.starts_with("kvd 0.1.0 is ready") && piped.stdout.lines().count() == 1, "{}", piped.stdout);
+    let piped = Outcome::of(start().output().unwrap()).exits_with(0);
+    assert!(
+        piped.stdout.starts_with(concat!("kvd ", env!("CARGO_PKG_VERSION"), " is ready"))
+            && piped.stdout.lines().count() == 1,
+        "{}",
+        piped.stdout
+    );
     assert_eq!(piped.stderr, "");
-    place.kvd(&["stop"]).ends_with(0);
+    place.kvd(&["stop"]).exits_with(0);
     let shown = on_terminal(start());
     let (loading, ready) = shown.rsplit_once("\r\x1b[K").expect("the progress line is erased");
     assert_eq!(loading, "\r\x1b[Kloading: 1 keys of the snapshot (100%)");
-    assert!(ready.starts_with("kvd 0.1.0 is ready") && ready.lines().count() == 1, "{ready}");
+    assert!(
+        ready.starts_with(concat!("kvd ", env!("CARGO_PKG_VERSION"), " is ready")) && ready.lines().count() == 1,
+        "{ready}"
+    );
 }
 
 #[test]

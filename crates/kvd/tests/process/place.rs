@@ -9,7 +9,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
 use serde_json::Value;
 
 /// A temporary directory for running `kvd`. Dropping it stops the server of its data directory.
-pub(crate) struct Place {
+pub(crate) struct Sandbox {
     pub(crate) dir: tempfile::TempDir,
 }
 
@@ -27,9 +27,9 @@ pub(crate) fn kill(pid: Pid) {
     poll(&mut [PollFd::new(&process, PollFlags::IN)], None).unwrap();
 }
 
-impl Place {
-    pub(crate) fn new() -> Place {
-        Place { dir: tempfile::tempdir().unwrap() }
+impl Sandbox {
+    pub(crate) fn new() -> Sandbox {
+        Sandbox { dir: tempfile::tempdir().unwrap() }
     }
 
     pub(crate) fn data(&self) -> PathBuf {
@@ -67,7 +67,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for Sandbox {
     fn drop(&mut self) {
         // Stop any server that the test left running, and ignore errors.
         drop(self.command(&["stop", "--force", "--timeout", "10s"]).output());
@@ -81,7 +81,7 @@ impl Outcome {
     }
 
     #[track_caller]
-    pub(crate) fn ends_with(self, code: i32) -> Outcome {
+    pub(crate) fn exits_with(self, code: i32) -> Outcome {
         assert_eq!(self.code, Some(code), "stdout: {}\nstderr: {}", self.stdout, self.stderr);
         self
     }
@@ -89,7 +89,7 @@ impl Outcome {
     /// Asserts that the server started, and parses its JSON startup line.
     #[track_caller]
     pub(crate) fn ready(self) -> Value {
-        let outcome = self.ends_with(0);
+        let outcome = self.exits_with(0);
         assert_eq!(outcome.stdout.lines().count(), 1, "{}", outcome.stdout);
         serde_json::from_str(&outcome.stdout).unwrap()
     }

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use kvd_testkit::{Answer, Nodes, RespConnection, Server, run_script};
+use kvd_testkit::{Nodes, RespConnection, RespReply, Server, run_script};
 
 fn open(server: &Server) -> RespConnection {
     RespConnection::open(server.resp_address())
@@ -50,29 +50,29 @@ fn check_memory_settings(servers: &[Server]) {
     let client = &mut open(&servers[servers.len() - 1]);
     let all_show = |settings: &str| {
         for server in servers {
-            eventually(|| open(server).tell("CONFIG GET maxmemory*") == settings);
+            eventually(|| open(server).run_line("CONFIG GET maxmemory*") == settings);
         }
     };
     let (value, mut keys) = ("v".repeat(64 << 10), 0..);
     let mut set = |client: &mut RespConnection| {
-        client.ask(&["SET", &format!("{{m}}{}", keys.next().unwrap()), &value]).to_string()
+        client.command(&["SET", &format!("{{m}}{}", keys.next().unwrap()), &value]).to_string()
     };
 
     for invalid in ["maxmemory-policy volatile-lru", "maxmemory-policy other", "databases 1"] {
-        let reply = client.tell(&format!("CONFIG SET maxmemory 8mb {invalid}"));
+        let reply = client.run_line(&format!("CONFIG SET maxmemory 8mb {invalid}"));
         assert!(reply.starts_with("(error) ERR CONFIG SET failed"), "{reply}");
     }
     all_show(r#"["maxmemory", "0", "maxmemory-policy", "noeviction"]"#);
 
-    assert_eq!(client.tell("CONFIG SET maxmemory 8mb"), "OK");
+    assert_eq!(client.run_line("CONFIG SET maxmemory 8mb"), "OK");
     all_show(r#"["maxmemory", "8388608", "maxmemory-policy", "noeviction"]"#);
     eventually(|| set(client).starts_with("(error) OOM"));
 
-    assert_eq!(client.tell("CONFIG SET maxmemory-policy allkeys-lru"), "OK");
+    assert_eq!(client.run_line("CONFIG SET maxmemory-policy allkeys-lru"), "OK");
     all_show(r#"["maxmemory", "8388608", "maxmemory-policy", "allkeys-lfu"]"#);
-    eventually(|| set(client) == "OK" && !client.tell("INFO stats").contains("evicted_keys:0"));
+    eventually(|| set(client) == "OK" && !client.run_line("INFO stats").contains("evicted_keys:0"));
 
-    assert_eq!(client.tell("CONFIG SET maxmemory default maxmemory-policy default"), "OK");
+    assert_eq!(client.run_line("CONFIG SET maxmemory default maxmemory-policy default"), "OK");
     all_show(r#"["maxmemory", "0", "maxmemory-policy", "noeviction"]"#);
 }
 
@@ -91,10 +91,10 @@ fn check_cluster(mut nodes: Nodes, wait_in_multi: &str) {
     eventually(|| {
         let client = &mut open(&nodes[0]);
         client.send(b"SET a 2\r\nWAIT 1 0\r\nWAIT 2 150\r\n");
-        let replies: Vec<_> = (0..3).map_while(|_| client.wait_for_answer()).collect();
-        let is_written = replies.first() == Some(&Answer::Simple("OK".to_owned()));
-        assert!(!is_written || !replies.contains(&Answer::Integer(2)), "{replies:?}");
-        is_written && replies[1..] == [Answer::Integer(1), Answer::Integer(1)]
+        let replies: Vec<_> = (0..3).map_while(|_| client.try_read()).collect();
+        let is_written = replies.first() == Some(&RespReply::Simple("OK".to_owned()));
+        assert!(!is_written || !replies.contains(&RespReply::Integer(2)), "{replies:?}");
+        is_written && replies[1..] == [RespReply::Integer(1), RespReply::Integer(1)]
     });
 }
 
@@ -119,13 +119,13 @@ fn the_commands_work_with_partitions() {
 fn eviction_enabled_at_runtime_keeps_hot_keys() {
     let server = Server::start_with(&["--in-memory"]);
     let (client, value) = (&mut open(&server), "v".repeat(16 << 10));
-    client.ask(&["SET", "hot", &value]);
-    assert_eq!(client.tell("CONFIG SET maxmemory 4mb maxmemory-policy allkeys-lfu"), "OK");
+    client.command(&["SET", "hot", &value]);
+    assert_eq!(client.run_line("CONFIG SET maxmemory 4mb maxmemory-policy allkeys-lfu"), "OK");
     for number in 0..1_000 {
-        client.ask(&["SET", &format!("cold:{number}"), &value]);
-        assert_eq!(client.tell("STRLEN hot"), "(integer) 16384", "after {number} writes");
+        client.command(&["SET", &format!("cold:{number}"), &value]);
+        assert_eq!(client.run_line("STRLEN hot"), "(integer) 16384", "after {number} writes");
     }
-    assert!(!client.tell("INFO stats").contains("evicted_keys:0"));
+    assert!(!client.run_line("INFO stats").contains("evicted_keys:0"));
 }
 
 #[test]
@@ -136,15 +136,15 @@ fn an_unlimited_wait_ends_with_its_client_or_the_server() {
     let [closed, mut remaining] = waiting;
     drop(closed);
     let mut observer = open(&server);
-    eventually(|| observer.tell("INFO clients").contains("connected_clients:2"));
+    eventually(|| observer.run_line("INFO clients").contains("connected_clients:2"));
     assert!(server.stop().success());
-    assert_eq!(remaining.read(), Answer::Integer(0));
+    assert_eq!(remaining.read(), RespReply::Integer(0));
 }
 
 #[test]
 fn a_percentage_for_maxmemory_is_rejected_with_the_accepted_forms() {
     let server = Server::start();
-    let reply = open(&server).tell("CONFIG SET maxmemory 75%");
+    let reply = open(&server).run_line("CONFIG SET maxmemory 75%");
     assert!(reply.contains("- argument must be a memory value: ") && reply.contains("--max-memory"), "{reply}");
 }
 
@@ -157,8 +157,8 @@ fn memory_settings_that_the_leader_already_has_reach_the_other_members() {
     eventually(|| {
         let mut client = open(&nodes[0]);
         client.send(b"CONFIG SET maxmemory 0 maxmemory-policy noeviction\r\n");
-        client.wait_for_answer() == Some(Answer::Simple("OK".to_owned()))
+        client.try_read() == Some(RespReply::Simple("OK".to_owned()))
     });
     let expected = r#"["maxmemory", "0", "maxmemory-policy", "noeviction"]"#;
-    eventually(|| open(&nodes[1]).tell("CONFIG GET maxmemory*") == expected);
+    eventually(|| open(&nodes[1]).run_line("CONFIG GET maxmemory*") == expected);
 }

@@ -1,7 +1,7 @@
 //! Tests RESP with `--fsync always`: a pipeline sees its own writes before they are visible to other clients, and
 //! acknowledged writes survive a kill.
 
-use kvd_testkit::{Answer, RespConnection, Server, resp_request};
+use kvd_testkit::{RespConnection, RespReply, Server, resp_request};
 
 #[test]
 fn a_pipeline_sees_its_own_writes_before_they_are_on_disk() {
@@ -56,14 +56,14 @@ fn acknowledged_writes_survive_a_kill() {
     let mut connection = RespConnection::open(server.resp_address());
     for n in 1..=20 {
         connection.send(&resp_request(&["INCR", "n"]).repeat(10));
-        (0..10).for_each(|at| assert_eq!(connection.read(), Answer::Integer((n - 1) * 10 + at + 1)));
+        (0..10).for_each(|at| assert_eq!(connection.read(), RespReply::Integer((n - 1) * 10 + at + 1)));
     }
-    connection.tell("MULTI");
-    connection.tell("SET x 1");
-    connection.tell("SET y 1");
-    assert_eq!(connection.tell("EXEC"), "[OK, OK]");
+    connection.run_line("MULTI");
+    connection.run_line("SET x 1");
+    connection.run_line("SET y 1");
+    assert_eq!(connection.run_line("EXEC"), "[OK, OK]");
     server.kill();
     server.restart();
     let mut connection = RespConnection::open(server.resp_address());
-    assert_eq!(connection.tell("MGET n x y"), r#"["200", "1", "1"]"#);
+    assert_eq!(connection.run_line("MGET n x y"), r#"["200", "1", "1"]"#);
 }

@@ -22,7 +22,7 @@ fn protocol_error_follows_earlier_replies_and_closes_the_connection() {
         let expected = format!("+PONG\r\n-ERR Protocol error: {error}\r\n");
         assert_eq!(String::from_utf8_lossy(&answer), expected);
     }
-    assert_eq!(RespConnection::open(server.resp_address()).tell("DBSIZE"), "(integer) 0");
+    assert_eq!(RespConnection::open(server.resp_address()).run_line("DBSIZE"), "(integer) 0");
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn http_and_tls_get_no_reply_and_change_nothing() {
         connection.send(bytes);
         assert_eq!(connection.wait_until_closed(), b"", "{}", bytes.escape_ascii());
     }
-    assert_eq!(RespConnection::open(server.resp_address()).tell("EXISTS smuggled"), "(integer) 0");
+    assert_eq!(RespConnection::open(server.resp_address()).run_line("EXISTS smuggled"), "(integer) 0");
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn client_input_cannot_inject_line_breaks_into_errors() {
         connection.read().to_string(),
         "(error) ERR unknown command 'NO  +OK', with args beginning with: 'a b' "
     );
-    assert_eq!(connection.tell("PING"), "PONG");
+    assert_eq!(connection.run_line("PING"), "PONG");
 }
 
 #[test]
@@ -63,8 +63,8 @@ fn declared_length_allocates_no_memory_until_data_arrives() {
         connection.send(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$67108864\r\nx");
     }
     let mut connection = RespConnection::open(server.resp_address());
-    assert_eq!(connection.tell("SET b 1"), "OK");
-    let rss = connection.tell("INFO memory");
+    assert_eq!(connection.run_line("SET b 1"), "OK");
+    let rss = connection.run_line("INFO memory");
     let rss: u64 = rss.split("used_memory_rss:").nth(1).unwrap().split("\\r").next().unwrap().parse().unwrap();
     assert!(rss < 300 << 20, "{rss} bytes resident");
 }

@@ -1,11 +1,11 @@
 //! Tests commands, transactions and scripts with more keys than REST allows, and commits that free memory at the memory
 //! limit.
 
-use kvd_testkit::{Answer, Nodes, RawConnection, RespConnection, Server, resp_request};
+use kvd_testkit::{Nodes, RawConnection, RespConnection, RespReply, Server, resp_request};
 
 const KEYS: usize = 12_000;
 
-const PATIENT: [&str; 2] = ["--set", "script.time_max=60s"];
+const LONG_SCRIPT_TIMEOUT: [&str; 2] = ["--set", "script.time_max=60s"];
 
 const OOM: &str = "(error) OOM command not allowed when used memory > 'maxmemory'.";
 
@@ -18,13 +18,13 @@ fn keys() -> impl Iterator<Item = String> {
 }
 
 /// Sends the words of `head`, followed by all keys.
-fn with_keys(client: &mut RespConnection, head: &[&str]) -> Answer {
-    client.ask(&head.iter().map(|word| (*word).to_owned()).chain(keys()).collect::<Vec<_>>())
+fn with_keys(client: &mut RespConnection, head: &[&str]) -> RespReply {
+    client.command(&head.iter().map(|word| (*word).to_owned()).chain(keys()).collect::<Vec<_>>())
 }
 
 fn set_all(client: &mut RespConnection) -> String {
     let pairs = keys().flat_map(|key| [key, "v".to_owned()]);
-    client.ask(&["MSET".to_owned()].into_iter().chain(pairs).collect::<Vec<_>>()).to_string()
+    client.command(&["MSET".to_owned()].into_iter().chain(pairs).collect::<Vec<_>>()).to_string()
 }
 
 fn check_many_keys(server: &Server) {
@@ -33,48 +33,48 @@ fn check_many_keys(server: &Server) {
     for command in ["EXISTS", "TOUCH"] {
         assert_eq!(with_keys(&mut client, &[command]).to_string(), all, "{command}");
     }
-    let Answer::Array(values) = with_keys(&mut client, &["MGET"]) else { panic!("MGET returned no array") };
+    let RespReply::Array(values) = with_keys(&mut client, &["MGET"]) else { panic!("MGET returned no array") };
     assert_eq!(values.iter().filter(|value| value.to_string() == r#""v""#).count(), KEYS);
     assert_eq!(with_keys(&mut client, &["DEL"]).to_string(), all);
 
     assert_eq!(with_keys(&mut client, &["WATCH"]).to_string(), "OK");
-    assert_eq!(client.tell("MULTI"), "OK");
+    assert_eq!(client.run_line("MULTI"), "OK");
     assert_eq!(set_all(&mut client), "QUEUED");
-    assert_eq!(client.tell("EXEC"), "[OK]");
+    assert_eq!(client.run_line("EXEC"), "[OK]");
 
     let script = "for _, key in ipairs(KEYS) do redis.call('unlink', key) end return #KEYS";
     assert_eq!(with_keys(&mut client, &["EVAL", script, &KEYS.to_string()]).to_string(), all);
-    assert_eq!(client.tell("DBSIZE"), "(integer) 0");
+    assert_eq!(client.run_line("DBSIZE"), "(integer) 0");
 }
 
 #[test]
 fn standalone_server_accepts_many_keys() {
-    check_many_keys(&Server::start_with(&PATIENT));
+    check_many_keys(&Server::start_with(&LONG_SCRIPT_TIMEOUT));
 }
 
 #[test]
 fn cluster_accepts_many_keys() {
     // An overloaded machine must not cause an election.
-    let args = [PATIENT, ["--set", "cluster.election_timeout=5s"]].concat();
+    let args = [LONG_SCRIPT_TIMEOUT, ["--set", "cluster.election_timeout=5s"]].concat();
     check_many_keys(&Nodes::unpartitioned_with(2, &args)[1]);
 }
 
 #[test]
 fn partitioned_store_accepts_many_keys() {
-    check_many_keys(&Nodes::start_with(4, 1, &PATIENT)[0]);
+    check_many_keys(&Nodes::start_with(4, 1, &LONG_SCRIPT_TIMEOUT)[0]);
 }
 
 #[test]
 fn transaction_accepts_many_commands() {
     let server = Server::start_with(&[]);
     let mut client = open(&server);
-    assert_eq!(client.tell("MULTI"), "OK");
+    assert_eq!(client.run_line("MULTI"), "OK");
     for some in keys().collect::<Vec<_>>().chunks(500) {
         client.send(&some.iter().flat_map(|key| resp_request(&["INCR", key])).collect::<Vec<_>>());
         some.iter().for_each(|_| assert_eq!(client.read().to_string(), "QUEUED"));
     }
-    assert!(matches!(client.ask(&["EXEC"]), Answer::Array(replies) if replies.len() == KEYS));
-    assert_eq!(client.tell("DBSIZE"), format!("(integer) {KEYS}"));
+    assert!(matches!(client.command(&["EXEC"]), RespReply::Array(replies) if replies.len() == KEYS));
+    assert_eq!(client.run_line("DBSIZE"), format!("(integer) {KEYS}"));
 }
 
 #[test]
@@ -107,24 +107,24 @@ fn rest_keeps_its_default_limits() {
 #[test]
 fn values_that_a_script_deletes_do_not_count_against_its_byte_limit() {
     let limits = ["--set", "limits.value_bytes_max=64KiB", "--set", "limits.batch_bytes_max=64KiB"];
-    let server = Server::start_with(&[&limits[..], &PATIENT].concat());
+    let server = Server::start_with(&[&limits[..], &LONG_SCRIPT_TIMEOUT].concat());
     let (mut client, value) = (open(&server), "v".repeat(1_000));
-    (0..1_000).for_each(|key| assert_eq!(client.tell(&format!("SET {key} {value}")), "OK"));
+    (0..1_000).for_each(|key| assert_eq!(client.run_line(&format!("SET {key} {value}")), "OK"));
     let delete = "for key = 0, 999 do redis.call('del', key) end";
     // The deletes of a failed script are undone, and later commands of the transaction see the values.
-    client.tell("MULTI");
-    client.ask(&["EVAL", &format!("{delete} error('no')"), "0"]);
-    client.tell("STRLEN 7");
-    assert!(client.tell("EXEC").ends_with(", (integer) 1000]"));
-    assert_eq!(client.ask(&["EVAL", delete, "0"]).to_string(), "(nil)");
-    assert_eq!(client.tell("DBSIZE"), "(integer) 0");
+    client.run_line("MULTI");
+    client.command(&["EVAL", &format!("{delete} error('no')"), "0"]);
+    client.run_line("STRLEN 7");
+    assert!(client.run_line("EXEC").ends_with(", (integer) 1000]"));
+    assert_eq!(client.command(&["EVAL", delete, "0"]).to_string(), "(nil)");
+    assert_eq!(client.run_line("DBSIZE"), "(integer) 0");
 }
 
 /// Adds keys with the hash tag `key` until even a short value is rejected.
-fn fill_beside(client: &mut RespConnection, key: &str, round: u32) {
+fn fill_partition_of(client: &mut RespConnection, key: &str, round: u32) {
     for len in [100_000, 5_000, 50] {
         let value = "v".repeat(len);
-        let mut answers = (0..).map(|n| client.tell(&format!("SET {{{key}}}{round}:{len}:{n} {value}")));
+        let mut answers = (0..).map(|n| client.run_line(&format!("SET {{{key}}}{round}:{len}:{n} {value}")));
         assert_eq!(answers.find(|answer| answer != "OK").unwrap(), OOM);
     }
 }
@@ -140,15 +140,15 @@ fn check_freeing_commits(server: &Server) {
         &[&["SET", "{a}2", &large[1_000..]]],
         &[&["MSET", "{a}3", &small, "{b}third", &small]],
     ];
-    (0..cases.len()).for_each(|key| assert_eq!(client.tell(&format!("SET {{a}}{key} {large}")), "OK"));
+    (0..cases.len()).for_each(|key| assert_eq!(client.run_line(&format!("SET {{a}}{key} {large}")), "OK"));
     for (round, requests) in (0..).zip(cases) {
-        ["a", "b"].iter().for_each(|key| fill_beside(&mut client, key, round));
-        let last = requests.iter().fold(String::new(), |_, request| client.ask(request).to_string());
+        ["a", "b"].iter().for_each(|key| fill_partition_of(&mut client, key, round));
+        let last = requests.iter().fold(String::new(), |_, request| client.command(request).to_string());
         assert!(last == "OK" || last == "[OK, (integer) 1]", "case {round}: {last}");
     }
-    ["a", "b"].iter().for_each(|key| fill_beside(&mut client, key, 9));
-    assert_eq!(client.ask(&["EVAL", script, "2", "{a}2", "{b}grown", &large.repeat(10)]).to_string(), OOM);
-    assert_eq!(client.tell("EXISTS {a}0 {a}1 {a}2 {b}grown"), "(integer) 1");
+    ["a", "b"].iter().for_each(|key| fill_partition_of(&mut client, key, 9));
+    assert_eq!(client.command(&["EVAL", script, "2", "{a}2", "{b}grown", &large.repeat(10)]).to_string(), OOM);
+    assert_eq!(client.run_line("EXISTS {a}0 {a}1 {a}2 {b}grown"), "(integer) 1");
 }
 
 #[test]

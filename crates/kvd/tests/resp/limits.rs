@@ -1,7 +1,7 @@
 //! Tests that each limit rejects exactly the RESP requests that exceed it, with an error that explains why.
 
 use kvd_client::{Client, blocking};
-use kvd_testkit::{Answer, RawConnection, RespConnection, Server, resp_request};
+use kvd_testkit::{RawConnection, RespConnection, RespReply, Server, resp_request};
 
 fn server(limits: &[&str]) -> Server {
     let limits: Vec<_> = limits.iter().map(|limit| format!("limits.{limit}")).collect();
@@ -14,16 +14,16 @@ fn keys_values_and_batches_are_bounded() {
     let server = server(&["key_bytes_max=10", "value_bytes_max=100", "batch_items_max=3"]);
     let mut connection = RespConnection::open(server.resp_address());
     let (fits, over) = ("k".repeat(10), "k".repeat(11));
-    assert_eq!(connection.tell(&format!("SET {fits} 1")), "OK");
+    assert_eq!(connection.run_line(&format!("SET {fits} 1")), "OK");
     for command in [format!("SET {over} 1"), format!("INCR {over}"), format!("COPY {fits} {over}")] {
-        let refused = connection.tell(&command);
+        let refused = connection.run_line(&command);
         assert_eq!(refused, "(error) ERR key_bytes_max is 10, but this request has 11", "{command}");
     }
     // Longer keys can still be read and deleted, because they may have been stored under a higher limit.
     for (command, answer) in
         [("GET", "(nil)"), ("DEL", "(integer) 0"), ("TTL", "(integer) -2"), ("EXISTS", "(integer) 0")]
     {
-        assert_eq!(connection.tell(&format!("{command} {over}")), answer);
+        assert_eq!(connection.run_line(&format!("{command} {over}")), answer);
     }
     // Other commands in the same pipeline still succeed.
     let pipeline = [resp_request(&["GET", &fits]), resp_request(&["INCR", &over]), resp_request(&["GET", &fits])];
@@ -31,15 +31,15 @@ fn keys_values_and_batches_are_bounded() {
     let answers: Vec<_> = (0..3).map(|_| connection.read().to_string()).collect();
     assert_eq!(answers, ["\"1\"", "(error) ERR key_bytes_max is 10, but this request has 11", "\"1\""]);
 
-    assert_eq!(connection.tell(&format!("SET a {}", "v".repeat(100))), "OK");
+    assert_eq!(connection.run_line(&format!("SET a {}", "v".repeat(100))), "OK");
     let too_long = "(error) ERR string exceeds maximum allowed size (proto-max-bulk-len)";
-    assert_eq!(connection.tell("APPEND a x"), too_long);
-    assert_eq!(connection.tell("SETRANGE a 100 x"), too_long);
-    assert_eq!(connection.tell("STRLEN a"), "(integer) 100");
-    let refused = connection.tell("MSET a 1 b 2 c 3 d 4");
+    assert_eq!(connection.run_line("APPEND a x"), too_long);
+    assert_eq!(connection.run_line("SETRANGE a 100 x"), too_long);
+    assert_eq!(connection.run_line("STRLEN a"), "(integer) 100");
+    let refused = connection.run_line("MSET a 1 b 2 c 3 d 4");
     assert_eq!(refused, "(error) ERR batch_items_max is 3, but this request has 4");
-    assert_eq!(connection.tell("EXISTS b"), "(integer) 0");
-    assert_eq!(connection.tell(&format!("SET a {}", "v".repeat(101))), too_long);
+    assert_eq!(connection.run_line("EXISTS b"), "(integer) 0");
+    assert_eq!(connection.run_line(&format!("SET a {}", "v".repeat(101))), too_long);
     // An argument that exceeds both the value limit and the longest possible key is a protocol error.
     connection.send(&resp_request(&["SET".to_owned(), "a".to_owned(), "v".repeat(65_537)]));
     assert_eq!(connection.read().to_string(), "(error) ERR Protocol error: invalid bulk length");
@@ -50,15 +50,15 @@ fn keys_values_and_batches_are_bounded() {
 fn oversized_transaction_is_rejected_entirely() {
     let server = server(&["transaction_ops_max=3"]);
     let mut connection = RespConnection::open(server.resp_address());
-    connection.tell("MULTI");
+    connection.run_line("MULTI");
     for _ in 0..3 {
-        assert_eq!(connection.tell("INCR n"), "QUEUED");
+        assert_eq!(connection.run_line("INCR n"), "QUEUED");
     }
-    let refused = connection.tell("INCR n");
+    let refused = connection.run_line("INCR n");
     assert_eq!(refused, "(error) ERR transaction_ops_max is 3, but this request has 4");
-    assert!(connection.tell("EXEC").starts_with("(error) EXECABORT"));
-    assert_eq!(connection.tell("EXISTS n"), "(integer) 0");
-    let refused = connection.tell("WATCH a b c d");
+    assert!(connection.run_line("EXEC").starts_with("(error) EXECABORT"));
+    assert_eq!(connection.run_line("EXISTS n"), "(integer) 0");
+    let refused = connection.run_line("WATCH a b c d");
     assert_eq!(refused, "(error) ERR transaction_ops_max is 3, but this request has 4");
 }
 
@@ -71,7 +71,7 @@ fn connection_limit_is_shared_by_both_protocols() {
         assert_eq!(connection.read_response().status, 200);
     }
     let mut resp: Vec<_> = (0..2).map(|_| RespConnection::open(server.resp_address())).collect();
-    resp.iter_mut().for_each(|connection| assert_eq!(connection.tell("PING"), "PONG"));
+    resp.iter_mut().for_each(|connection| assert_eq!(connection.run_line("PING"), "PONG"));
     let mut waiting = RespConnection::open(server.resp_address());
     waiting.send(b"PING\r\n");
     drop(rest.pop());
@@ -83,13 +83,13 @@ fn large_idle_transaction_times_out() {
     let server = server(&["body_idle_timeout=200ms"]);
     let open = |bytes: usize| {
         let mut connection = RespConnection::open(server.resp_address());
-        connection.tell("MULTI");
-        assert_eq!(connection.tell(&format!("SET a {}", "v".repeat(bytes))), "QUEUED");
+        connection.run_line("MULTI");
+        assert_eq!(connection.run_line(&format!("SET a {}", "v".repeat(bytes))), "QUEUED");
         connection
     };
     let mut small = open(1_000);
     assert!(open(100_000).is_closed());
-    assert_eq!(small.tell("EXEC"), "[OK]");
+    assert_eq!(small.run_line("EXEC"), "[OK]");
 }
 
 #[test]
@@ -134,11 +134,11 @@ fn client_names_and_library_info_are_limited() {
         ("CLIENT SETINFO LIB-NAME", "lib-name"),
         ("CLIENT SETINFO lib-ver", "lib-ver"),
     ] {
-        let refused = connection.tell(&format!("{begin} {over}"));
+        let refused = connection.run_line(&format!("{begin} {over}"));
         assert_eq!(refused, format!("(error) ERR {what} cannot be longer than 256 bytes, got 257"), "{begin}");
-        assert!(!connection.tell(&format!("{begin} {fits}")).starts_with("(error)"), "{begin}");
+        assert!(!connection.run_line(&format!("{begin} {fits}")).starts_with("(error)"), "{begin}");
     }
-    assert_eq!(connection.tell("CLIENT LIST").matches(&fits).count(), 3);
+    assert_eq!(connection.run_line("CLIENT LIST").matches(&fits).count(), 3);
 }
 
 #[test]
@@ -146,18 +146,18 @@ fn command_introspection_replies_are_limited() {
     let server = server(&[]);
     let mut connection = RespConnection::open(server.resp_address());
     for command in ["DOCS", "INFO"] {
-        assert!(matches!(connection.tell(&format!("COMMAND {command}{}", " set".repeat(256))).get(..1), Some("[")));
-        let refused = connection.tell(&format!("COMMAND {command}{}", " set".repeat(257)));
+        assert!(matches!(connection.run_line(&format!("COMMAND {command}{}", " set".repeat(256))).get(..1), Some("[")));
+        let refused = connection.run_line(&format!("COMMAND {command}{}", " set".repeat(257)));
         let name = format!("command|{}", command.to_ascii_lowercase());
         assert_eq!(refused, format!("(error) ERR '{name}' takes at most 256 names, got 257"));
     }
 
-    connection.tell("MULTI");
-    (0..500).for_each(|_| assert_eq!(connection.tell("COMMAND DOCS"), "QUEUED"));
-    assert_eq!(connection.tell("INCR n"), "QUEUED");
-    let Answer::Array(answers) = connection.ask(&["EXEC"]) else { panic!("expected an array") };
+    connection.run_line("MULTI");
+    (0..500).for_each(|_| assert_eq!(connection.run_line("COMMAND DOCS"), "QUEUED"));
+    assert_eq!(connection.run_line("INCR n"), "QUEUED");
+    let RespReply::Array(answers) = connection.command(&["EXEC"]) else { panic!("expected an array") };
     assert_eq!(answers.len(), 501);
-    let is_refused = |answer: &Answer| answer.to_string().contains("exceed 1 MiB");
+    let is_refused = |answer: &RespReply| answer.to_string().contains("exceed 1 MiB");
     let told = answers.iter().take_while(|answer| !is_refused(answer)).count();
     assert!((2..100).contains(&told), "{told}");
     assert!(answers[told..500].iter().all(is_refused));
@@ -179,7 +179,7 @@ fn errors_truncate_client_input() {
         format!("CLIENT SETINFO {long} x"),
         format!("CONFIG SET {long} x"),
     ] {
-        let refused = connection.tell(&command);
+        let refused = connection.run_line(&command);
         assert!(refused.starts_with("(error) ERR ") && refused.contains("xxx") && refused.len() < 400, "{refused}");
     }
 }

@@ -12,7 +12,7 @@ fn data_commands_fail_while_loading_and_others_succeed() {
     let [_, a, b, c] = process::id().to_be_bytes();
     let (resp, rest) = (SocketAddr::from(([127, a, b, c], 6679)), SocketAddr::from(([127, a, b, c], 7480)));
     let mut server = Server::start();
-    RespConnection::open(server.resp_address()).tell("SET a 1");
+    RespConnection::open(server.resp_address()).run_line("SET a 1");
     assert!(server.stop().success());
 
     let faults = Faults::build();
@@ -26,13 +26,13 @@ fn data_commands_fail_while_loading_and_others_succeed() {
     let loading = "(error) LOADING kvd is loading the dataset in memory";
     for command in ["GET a", "SET a 2", "PING", "DBSIZE", "KEYS *", "SCAN 0", "FLUSHALL", "OBJECT ENCODING a", "BGSAVE"]
     {
-        assert_eq!(connection.tell(command), loading, "{command}");
+        assert_eq!(connection.run_line(command), loading, "{command}");
     }
     for (command, answer) in [("ECHO hi", "\"hi\""), ("SELECT 0", "OK"), ("CONFIG GET save", "[\"save\", \"\"]")] {
-        assert_eq!(connection.tell(command), answer, "{command}");
+        assert_eq!(connection.run_line(command), answer, "{command}");
     }
-    assert!(connection.tell("HELLO").contains("\"server\", \"redis\""));
-    assert!(connection.tell("INFO persistence").contains("\\r\\nloading:1\\r\\n"));
+    assert!(connection.run_line("HELLO").contains("\"server\", \"redis\""));
+    assert!(connection.run_line("INFO persistence").contains("\\r\\nloading:1\\r\\n"));
     let mut probe = RawConnection::open(rest);
     probe.send(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n");
     assert_eq!(probe.read_response().status, 503);
@@ -40,6 +40,6 @@ fn data_commands_fail_while_loading_and_others_succeed() {
     drop(held);
     let server = starting.join().unwrap();
     assert_eq!(server.resp_address(), resp);
-    assert_eq!(connection.tell("GET a"), "\"1\"");
-    assert!(connection.tell("INFO persistence").contains("\\r\\nloading:0\\r\\n"));
+    assert_eq!(connection.run_line("GET a"), "\"1\"");
+    assert!(connection.run_line("INFO persistence").contains("\\r\\nloading:0\\r\\n"));
 }

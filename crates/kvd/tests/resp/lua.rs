@@ -3,14 +3,14 @@
 
 use std::thread;
 
-use kvd_testkit::{Answer, RespConnection, Server, resp_request};
+use kvd_testkit::{RespConnection, RespReply, Server, resp_request};
 
 fn connect(server: &Server) -> RespConnection {
     RespConnection::open(server.resp_address())
 }
 
 fn eval(connection: &mut RespConnection, script: &str) -> String {
-    connection.ask(&["EVAL", script, "0"]).to_string()
+    connection.command(&["EVAL", script, "0"]).to_string()
 }
 
 #[test]
@@ -20,18 +20,18 @@ fn short_and_long_scripts_on_the_same_keys_are_atomic() {
     const SUM: &str = "while redis.call('get', 'a') + redis.call('get', 'b') ~= 0 do end return 0";
     let server = Server::start_with(&["--set", "server.workers=4", "--set", "script.time_max=50s"]);
     let mut reader = connect(&server);
-    reader.tell("MSET a 0 b 0");
+    reader.run_line("MSET a 0 b 0");
     thread::scope(|scope| {
         for (rounds, pause) in [(300, "0"), (300, "0"), (300, "1000"), (10, "100000")] {
             let mut connection = connect(&server);
             scope.spawn(move || {
                 connection.send(&resp_request(&["EVAL", TRANSFER, "2", "a", "b", pause]).repeat(rounds));
-                (0..rounds).for_each(|_| assert_eq!(connection.read(), Answer::Integer(0)));
+                (0..rounds).for_each(|_| assert_eq!(connection.read(), RespReply::Integer(0)));
             });
         }
         (0..200).for_each(|_| assert_eq!(eval(&mut reader, SUM), "(integer) 0"));
     });
-    assert_eq!(reader.tell("MGET a b"), r#"["-910", "910"]"#);
+    assert_eq!(reader.run_line("MGET a b"), r#"["-910", "910"]"#);
 }
 
 #[test]
@@ -48,9 +48,9 @@ fn a_transaction_keeps_its_share_of_memory_while_its_script_runs() {
     ]);
     let (mut first, mut second, value) = (connect(&server), connect(&server), "v".repeat(2_000));
     let queue = |client: &mut RespConnection| {
-        client.tell("MULTI");
-        client.ask(&["EVAL", "redis.log(redis.LOG_WARNING, 'it runs') while true do end", "0"]);
-        (0..300).all(|_| client.ask(&["SET", "key", &value]).to_string() == "QUEUED")
+        client.run_line("MULTI");
+        client.command(&["EVAL", "redis.log(redis.LOG_WARNING, 'it runs') while true do end", "0"]);
+        (0..300).all(|_| client.command(&["SET", "key", &value]).to_string() == "QUEUED")
     };
     assert!(queue(&mut first));
     first.send(&resp_request(&["EXEC"]));
@@ -66,12 +66,12 @@ fn concurrent_setbits_in_one_byte_are_not_lost() {
             let mut connection = connect(&server);
             scope.spawn(move || {
                 (0..200).for_each(|n| {
-                    assert_eq!(connection.tell(&format!("SETBIT k {} 1", 4 * n + client)), "(integer) 0")
+                    assert_eq!(connection.run_line(&format!("SETBIT k {} 1", 4 * n + client)), "(integer) 0")
                 });
             });
         }
     });
-    assert_eq!(connect(&server).tell("BITCOUNT k"), "(integer) 800");
+    assert_eq!(connect(&server).run_line("BITCOUNT k"), "(integer) 800");
 }
 
 #[test]
@@ -88,11 +88,11 @@ fn failed_script_discards_its_writes_and_messages() {
         let time_max = format!("script.time_max={time_max}");
         let server = Server::start_with(&["--set", &time_max, "--set", "limits.batch_items_max=10000"]);
         let [mut client, mut subscriber] = [connect(&server), connect(&server)];
-        subscriber.tell("SUBSCRIBE c");
+        subscriber.run_line("SUBSCRIBE c");
         let answer = eval(&mut client, &format!("redis.call('set', 'k', 1) redis.call('publish', 'c', 'early') {end}"));
         assert!(answer.starts_with("(error) ERR") && answer.contains(refusal), "{end}: {answer}");
-        assert_eq!(client.tell("DBSIZE"), "(integer) 0", "{end}");
-        client.tell("PUBLISH c late");
+        assert_eq!(client.run_line("DBSIZE"), "(integer) 0", "{end}");
+        client.run_line("PUBLISH c late");
         assert_eq!(subscriber.read().to_string(), r#"["message", "c", "late"]"#, "{end}");
     }
 }
@@ -101,11 +101,11 @@ fn failed_script_discards_its_writes_and_messages() {
 fn retried_script_publishes_once_and_in_order() {
     let server = Server::start_with(&["--fsync", "always", "--set", "script.time_max=50s"]);
     let [mut client, mut subscriber, mut reader] = [(); 3].map(|()| connect(&server));
-    subscriber.tell("SUBSCRIBE c");
+    subscriber.run_line("SUBSCRIBE c");
     let script = "redis.call('publish', 'c', redis.call('incr', 'n')) redis.call('keys', '*')";
     client.send(&[resp_request(&["EVAL", script, "0"]), resp_request(&["PUBLISH", "c", "end"])].concat());
     assert_eq!(subscriber.read().to_string(), r#"["message", "c", "1"]"#);
-    assert_eq!(reader.tell("GET n"), "\"1\"");
+    assert_eq!(reader.run_line("GET n"), "\"1\"");
     assert_eq!(subscriber.read().to_string(), r#"["message", "c", "end"]"#);
 }
 
@@ -113,14 +113,17 @@ fn retried_script_publishes_once_and_in_order() {
 fn endless_script_does_not_block_its_worker_and_can_be_killed() {
     let mut server = Server::start_with(&["--set", "server.workers=1", "--set", "script.time_max=1h"]);
     let [mut endless, mut other] = [connect(&server), connect(&server)];
-    assert!(other.tell("SCRIPT KILL").starts_with("(error) NOTBUSY"));
+    assert!(other.run_line("SCRIPT KILL").starts_with("(error) NOTBUSY"));
     endless.send(&resp_request(&["EVAL", "redis.call('set', KEYS[1], 'lost') while true do end", "1", "k"]));
-    while !other.tell("INFO memory").contains("number_of_cached_scripts:1") {}
-    assert_eq!(other.tell("INCR k"), "(integer) 1");
-    assert_eq!(other.tell(r#"EVAL "redis.call('keys', '*') return redis.call('incr', KEYS[1])" 1 k"#), "(integer) 2");
-    while other.tell("SCRIPT KILL") != "OK" {}
+    while !other.run_line("INFO memory").contains("number_of_cached_scripts:1") {}
+    assert_eq!(other.run_line("INCR k"), "(integer) 1");
+    assert_eq!(
+        other.run_line(r#"EVAL "redis.call('keys', '*') return redis.call('incr', KEYS[1])" 1 k"#),
+        "(integer) 2"
+    );
+    while other.run_line("SCRIPT KILL") != "OK" {}
     assert!(endless.read().to_string().contains("Script killed by user"));
-    assert_eq!(endless.tell("GET k"), "\"2\"");
+    assert_eq!(endless.run_line("GET k"), "\"2\"");
     assert!(server.stop().success(), "the script's thread has stopped");
 }
 
@@ -128,17 +131,18 @@ fn endless_script_does_not_block_its_worker_and_can_be_killed() {
 fn script_writes_and_swaps_survive_a_kill_but_cached_scripts_do_not() {
     let mut server = Server::start_with(&["--fsync", "always"]);
     let mut client = connect(&server);
-    let digest = client.tell(r#"SCRIPT LOAD "for d = 0, 2 do redis.call('select', d) redis.call('set', 'k', d) end""#);
-    assert_eq!(client.tell(&format!("EVALSHA {digest} 0")), "(nil)");
-    assert_eq!(client.tell("SWAPDB 0 2"), "OK");
+    let digest =
+        client.run_line(r#"SCRIPT LOAD "for d = 0, 2 do redis.call('select', d) redis.call('set', 'k', d) end""#);
+    assert_eq!(client.run_line(&format!("EVALSHA {digest} 0")), "(nil)");
+    assert_eq!(client.run_line("SWAPDB 0 2"), "OK");
     server.kill();
     server.restart();
     let mut client = connect(&server);
-    assert!(client.tell(&format!("EVALSHA {digest} 0")).starts_with("(error) NOSCRIPT"));
+    assert!(client.run_line(&format!("EVALSHA {digest} 0")).starts_with("(error) NOSCRIPT"));
     for database in 0..3 {
-        client.tell(&format!("SELECT {database}"));
-        assert_eq!(client.tell("GET k"), format!("\"{}\"", 2 - database));
-        assert!(client.tell("INFO keyspace").contains(&format!("db{database}:keys=1,expires=0")));
+        client.run_line(&format!("SELECT {database}"));
+        assert_eq!(client.run_line("GET k"), format!("\"{}\"", 2 - database));
+        assert!(client.run_line("INFO keyspace").contains(&format!("db{database}:keys=1,expires=0")));
     }
 }
 
@@ -147,13 +151,13 @@ fn oversized_flush_aborts_its_transaction_but_works_alone() {
     let server = Server::start_with(&["--set", "limits.transaction_ops_max=3"]);
     let mut client = connect(&server);
     let answers =
-        ["MSET a 1 b 2 c 3 d 4", "MULTI", "SET e 5", "FLUSHDB", "EXEC", "SWAPDB 0 1"].map(|line| client.tell(line));
+        ["MSET a 1 b 2 c 3 d 4", "MULTI", "SET e 5", "FLUSHDB", "EXEC", "SWAPDB 0 1"].map(|line| client.run_line(line));
     assert!(
         answers[4].ends_with("send the flush as a separate command") && answers[5].ends_with("raise that limit"),
         "{answers:?}"
     );
     assert_eq!(
-        ["DBSIZE", "MULTI", "FLUSHDB", "EXEC", "DBSIZE"].map(|line| client.tell(line)),
+        ["DBSIZE", "MULTI", "FLUSHDB", "EXEC", "DBSIZE"].map(|line| client.run_line(line)),
         ["(integer) 4", "OK", "QUEUED", "[OK]", "(integer) 0"]
     );
 }
@@ -172,12 +176,12 @@ fn neither_a_swap_nor_the_pending_writes_of_a_script_evict_keys() {
     let [mut client, mut endless] = [connect(&server), connect(&server)];
     let fill = "local v = ('x'):rep(100000) for i = 1, 100 do redis.call('set', i, v) end";
     assert_eq!(eval(&mut client, fill), "(nil)");
-    assert!(client.tell("SWAPDB 0 1").ends_with("raise memory.max"));
+    assert!(client.run_line("SWAPDB 0 1").ends_with("raise memory.max"));
     endless.send(&resp_request(&["EVAL", &format!("{fill} redis.log(3, 'is filled') while true do end"), "0"]));
     while !server.log().contains("is filled") {
-        assert_eq!(client.tell("PING"), "PONG");
+        assert_eq!(client.run_line("PING"), "PONG");
     }
-    assert_eq!(["SET k v", "DBSIZE"].map(|line| client.tell(line)), ["OK", "(integer) 101"]);
+    assert_eq!(["SET k v", "DBSIZE"].map(|line| client.run_line(line)), ["OK", "(integer) 101"]);
     assert!(eval(&mut client, fill).ends_with("try again"));
 }
 

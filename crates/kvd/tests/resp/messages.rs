@@ -3,17 +3,20 @@
 
 use std::thread;
 
-use kvd_testkit::{Answer, RespConnection, Server, resp_request};
+use kvd_testkit::{RespConnection, RespReply, Server, resp_request};
 
 fn subscriber(server: &Server, channel: &str) -> RespConnection {
     let mut connection = RespConnection::open(server.resp_address());
-    assert_eq!(connection.tell(&format!("SUBSCRIBE {channel}")), format!(r#"["subscribe", "{channel}", (integer) 1]"#));
+    assert_eq!(
+        connection.run_line(&format!("SUBSCRIBE {channel}")),
+        format!(r#"["subscribe", "{channel}", (integer) 1]"#)
+    );
     connection
 }
 
 fn message(connection: &mut RespConnection) -> String {
-    let Answer::Array(mut parts) = connection.read() else { panic!("expected a message") };
-    let Some(Answer::Bulk(text)) = parts.pop() else { panic!("expected a message, found {parts:?}") };
+    let RespReply::Array(mut parts) = connection.read() else { panic!("expected a message") };
+    let Some(RespReply::Bulk(text)) = parts.pop() else { panic!("expected a message, found {parts:?}") };
     String::from_utf8(text).unwrap()
 }
 
@@ -47,7 +50,7 @@ fn message_arrives_after_its_publishers_writes_are_visible() {
         };
         publisher.send(commands.as_bytes());
         let told = message(&mut listener);
-        assert_eq!(reader.ask(&["GET", "k"]), Answer::Bulk(told.into_bytes()));
+        assert_eq!(reader.command(&["GET", "k"]), RespReply::Bulk(told.into_bytes()));
     }
 }
 
@@ -57,10 +60,10 @@ fn no_message_follows_the_end_of_a_subscription() {
     let [mut publisher, mut client] = [(); 2].map(|()| RespConnection::open(server.resp_address()));
     let changing = thread::spawn(move || {
         for _ in 0..100 {
-            assert!(client.tell("SUBSCRIBE c").starts_with(r#"["subscribe""#));
+            assert!(client.run_line("SUBSCRIBE c").starts_with(r#"["subscribe""#));
             client.send(b"UNSUBSCRIBE\r\n");
             while client.read().to_string().starts_with(r#"["message""#) {}
-            assert_eq!(client.tell("PING"), "PONG");
+            assert_eq!(client.run_line("PING"), "PONG");
         }
     });
     while !changing.is_finished() {
@@ -78,13 +81,13 @@ fn stalled_subscriber_is_disconnected_and_others_continue() {
         let mut publisher = RespConnection::open(server.resp_address());
         let text = "m".repeat(256 << 10);
         let is_cut = (0..400).any(|_| {
-            let receivers = publisher.ask(&["PUBLISH", "c", &text]);
+            let receivers = publisher.command(&["PUBLISH", "c", &text]);
             assert!(message(&mut reading) == text);
-            receivers == Answer::Integer(1)
+            receivers == RespReply::Integer(1)
         });
         assert!(is_cut, "the subscriber is still connected with a backlog of 100 MiB");
         stuck.wait_until_closed();
-        assert!(publisher.tell("INFO stats").contains("client_output_buffer_limit_disconnections:1\\r"));
+        assert!(publisher.run_line("INFO stats").contains("client_output_buffer_limit_disconnections:1\\r"));
         assert!(server.log().contains(why), "{}", server.log());
     }
 }
@@ -100,9 +103,9 @@ fn subscriptions_above_a_limit_are_rejected_entirely() {
         ("SUBSCRIBE", 40, 60_000, "OOM the subscriptions"),
     ] {
         let names = (0..count).map(|number| format!("{number}{}", "n".repeat(length)));
-        let answer = client.ask(&[command.to_owned()].into_iter().chain(names).collect::<Vec<_>>()).to_string();
+        let answer = client.command(&[command.to_owned()].into_iter().chain(names).collect::<Vec<_>>()).to_string();
         assert!(answer.contains(refusal), "{answer}");
-        assert_eq!(client.tell("PING"), "PONG");
+        assert_eq!(client.run_line("PING"), "PONG");
     }
 }
 
@@ -110,15 +113,15 @@ fn subscriptions_above_a_limit_are_rejected_entirely() {
 fn client_list_and_info_show_subscribers() {
     let server = Server::start();
     let mut listener = subscriber(&server, "c");
-    listener.tell("PSUBSCRIBE p*");
+    listener.run_line("PSUBSCRIBE p*");
     let mut client = RespConnection::open(server.resp_address());
-    client.tell("CLIENT TRACKING ON");
-    client.tell("GET k");
+    client.run_line("CLIENT TRACKING ON");
+    client.run_line("GET k");
     for (kind, shown) in [("pubsub", "flags=P db=0 sub=1 psub=1"), ("normal", "flags=t db=0 sub=0")] {
-        let list = client.tell(&format!("CLIENT LIST TYPE {kind}"));
+        let list = client.run_line(&format!("CLIENT LIST TYPE {kind}"));
         assert!(list.contains(shown) && list.matches("flags=").count() == 1, "{list}");
     }
-    let info = client.tell("INFO");
+    let info = client.run_line("INFO");
     for name in ["pubsub_clients", "pubsub_channels", "pubsub_patterns", "tracking_clients", "tracking_total_keys"] {
         assert!(info.contains(&format!("{name}:1\\r")), "{name}");
     }
@@ -130,13 +133,13 @@ fn a_subscriber_that_would_miss_notifications_is_disconnected() {
     let [mut events, mut other] = ["__keyevent@0__:del", "c"].map(|channel| subscriber(&server, channel));
     let mut writer = RespConnection::open(server.resp_address());
     // Each COPY is large enough to push the previous commit out of the retained commits.
-    writer.tell("SETRANGE large 1100000 x");
-    while !writer.tell("INFO stats").contains("disconnections:1\\r") {
+    writer.run_line("SETRANGE large 1100000 x");
+    while !writer.run_line("INFO stats").contains("disconnections:1\\r") {
         writer.send(&b"COPY large copy REPLACE\r\n".repeat(4));
         (0..4).for_each(|_| drop(writer.read()));
     }
     assert!(events.is_closed());
-    assert_eq!(other.tell("PING"), r#"["pong", ""]"#);
+    assert_eq!(other.run_line("PING"), r#"["pong", ""]"#);
 }
 
 #[test]
@@ -151,11 +154,11 @@ fn subscribers_do_not_delay_shutdown() {
 fn monitor_shows_one_line_per_command_and_redacts_secrets() {
     let server = Server::start();
     let [mut monitor, mut client] = [(); 2].map(|()| RespConnection::open(server.resp_address()));
-    assert_eq!([monitor.tell("MONITOR"), monitor.tell("MONITOR")], ["OK", "OK"]);
+    assert_eq!([monitor.run_line("MONITOR"), monitor.run_line("MONITOR")], ["OK", "OK"]);
     for line in
         ["SELECT 2", "AUHT secret", "AUTH secret", r#"SET k "it's\r\n""#, &format!("ECHO {}", "x".repeat(9_000))]
     {
-        client.tell(line);
+        client.run_line(line);
     }
     for (database, end) in [
         (0, r#""SELECT" "2""#),

@@ -69,7 +69,7 @@ fn the_same_commands_give_the_same_store_and_counters() {
             ("DEL c c nosuch", "(integer) 1"),
             ("SETNX a 3", "(integer) 0"),
         ] {
-            assert_eq!(connection.tell(command), answer, "{command}");
+            assert_eq!(connection.run_line(command), answer, "{command}");
         }
     });
     assert_eq!(by_rest, by_resp);
@@ -131,7 +131,7 @@ fn each_request_and_its_command_give_the_same_store_and_counters() {
         let by_resp = after(|server| {
             let mut connection = RespConnection::open(server.resp_address());
             for command in pairs.iter().flat_map(|(_, _, commands)| *commands) {
-                let answer = connection.tell(command);
+                let answer = connection.run_line(command);
                 assert!(!answer.contains("unknown command") && !answer.contains("syntax"), "{command}: {answer}");
             }
         });
@@ -145,13 +145,13 @@ fn each_protocol_sees_the_writes_of_the_other() {
     let client = rest(&server);
     let mut connection = RespConnection::open(server.resp_address());
     let written = client.set("a/b c", &b"\x00\r\n\xff"[..]).unwrap();
-    assert_eq!(connection.tell("GET \"a/b c\""), r#""\x00\r\n\xff""#);
-    connection.tell("WATCH \"a/b c\"");
+    assert_eq!(connection.run_line("GET \"a/b c\""), r#""\x00\r\n\xff""#);
+    connection.run_line("WATCH \"a/b c\"");
     client.set("a/b c", "other").unwrap();
-    connection.tell("MULTI");
-    connection.tell("SET \"a/b c\" mine");
-    assert_eq!(connection.tell("EXEC"), "(nil)");
-    assert_eq!(connection.tell("SET \"a/b c\" mine"), "OK");
+    connection.run_line("MULTI");
+    connection.run_line("SET \"a/b c\" mine");
+    assert_eq!(connection.run_line("EXEC"), "(nil)");
+    assert_eq!(connection.run_line("SET \"a/b c\" mine"), "OK");
     let read = client.get("a/b c").unwrap().unwrap();
     assert_eq!(
         (&read.bytes[..], read.meta.etag.unwrap().revision.0),
@@ -172,9 +172,9 @@ fn content_type_is_kept_until_the_value_is_replaced() {
     assert_eq!(rest.read_response().status, 201);
     let mut connection = RespConnection::open(server.resp_address());
     for command in ["INCR a", "APPEND a 0", "SETRANGE a 0 7", "EXPIRE a 100"] {
-        connection.tell(command);
+        connection.run_line(command);
         assert_eq!(content_type(), "text/plain", "{command}");
     }
-    connection.tell("SET a 1");
+    connection.run_line("SET a 1");
     assert_eq!(content_type(), "application/octet-stream");
 }

@@ -3,7 +3,7 @@
 
 use std::thread;
 
-use kvd_testkit::{Answer, RespConnection, Server, resp_request};
+use kvd_testkit::{RespConnection, RespReply, Server, resp_request};
 
 use kvd_client::{Client, blocking};
 
@@ -29,12 +29,12 @@ fn long_pipeline_replies_in_order_and_sees_its_own_writes() {
     thread::scope(|scope| {
         scope.spawn(|| writer.send(&bytes));
         for n in 0..count {
-            let value = Answer::Bulk(n.to_string().into_bytes());
-            assert_eq!(connection.read(), Answer::Simple("OK".to_owned()));
+            let value = RespReply::Bulk(n.to_string().into_bytes());
+            assert_eq!(connection.read(), RespReply::Simple("OK".to_owned()));
             assert_eq!(connection.read(), value);
-            assert!(matches!(connection.read(), Answer::Error(_)));
+            assert!(matches!(connection.read(), RespReply::Error(_)));
             assert_eq!(connection.read(), value);
-            assert_eq!(connection.read(), Answer::Null);
+            assert_eq!(connection.read(), RespReply::Null);
         }
     });
     let stats = rest(&server).stats().unwrap();
@@ -70,9 +70,9 @@ fn get_is_parsed_correctly_wherever_the_input_is_split() {
         &["get", "b"],
         &["GET", "a"],
     ];
-    let (ok, found) = (|| Answer::Simple("OK".to_owned()), || Answer::Bulk(value.clone().into_bytes()));
-    let queued = Answer::Simple("QUEUED".to_owned());
-    let expected = [ok(), found(), ok(), Answer::Null, ok(), ok(), queued, ok(), Answer::Null, found()];
+    let (ok, found) = (|| RespReply::Simple("OK".to_owned()), || RespReply::Bulk(value.clone().into_bytes()));
+    let queued = RespReply::Simple("QUEUED".to_owned());
+    let expected = [ok(), found(), ok(), RespReply::Null, ok(), ok(), queued, ok(), RespReply::Null, found()];
     let bytes = requests.map(resp_request).concat();
     for cut in 0..bytes.len() {
         // The PONG confirms that the server has read the first part.
@@ -114,19 +114,19 @@ fn large_values_round_trip() {
         thread::scope(|scope| {
             scope.spawn(|| writer.send(&pipeline.concat()));
             assert_eq!(connection.read().to_string(), "OK");
-            assert!(connection.read() == Answer::Bulk(value.clone()), "{len} bytes differ");
-            assert_eq!(connection.read(), Answer::Integer(len as i64));
+            assert!(connection.read() == RespReply::Bulk(value.clone()), "{len} bytes differ");
+            assert_eq!(connection.read(), RespReply::Integer(len as i64));
         });
     }
-    assert_eq!(connection.tell("SETRANGE far 1000000 x"), "(integer) 1000001");
-    assert_eq!(connection.tell("GETRANGE far 999999 -1"), r#""\x00x""#);
+    assert_eq!(connection.run_line("SETRANGE far 1000000 x"), "(integer) 1000001");
+    assert_eq!(connection.run_line("GETRANGE far 999999 -1"), r#""\x00x""#);
     let many: Vec<_> = (0..2_000).flat_map(|n| [format!("key{n}"), "v".repeat(200)]).collect();
     let mset: Vec<_> = std::iter::once("MSET".to_owned()).chain(many.iter().cloned()).collect();
-    assert_eq!(connection.ask(&mset).to_string(), "OK");
+    assert_eq!(connection.command(&mset).to_string(), "OK");
     let keys = many.iter().step_by(2).cloned();
     let mget: Vec<_> = std::iter::once("MGET".to_owned()).chain(keys).collect();
-    let Answer::Array(values) = connection.ask(&mget) else { panic!("expected an array") };
-    assert!(values.len() == 2_000 && values.iter().all(|value| *value == Answer::Bulk(vec![b'v'; 200])));
+    let RespReply::Array(values) = connection.command(&mget) else { panic!("expected an array") };
+    assert!(values.len() == 2_000 && values.iter().all(|value| *value == RespReply::Bulk(vec![b'v'; 200])));
 }
 
 #[test]
@@ -139,12 +139,12 @@ fn increments_of_many_clients_add_up() {
                 connection.send(&resp_request(&["INCR", "n"]).repeat(1_000));
                 let mut last = 0;
                 for _ in 0..1_000 {
-                    let Answer::Integer(now) = connection.read() else { panic!("expected an integer") };
+                    let RespReply::Integer(now) = connection.read() else { panic!("expected an integer") };
                     assert!(now > last, "a client's own increments come in order");
                     last = now;
                 }
             });
         }
     });
-    assert_eq!(RespConnection::open(server.resp_address()).tell("GET n"), "\"4000\"");
+    assert_eq!(RespConnection::open(server.resp_address()).run_line("GET n"), "\"4000\"");
 }

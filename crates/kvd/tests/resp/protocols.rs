@@ -1,6 +1,6 @@
 //! Tests RESP2 and RESP3 negotiation, and the connection and server commands that clients and dashboards send.
 
-use kvd_testkit::{Answer, RespConnection, Server};
+use kvd_testkit::{RespConnection, RespReply, Server};
 
 fn open(server: &Server) -> RespConnection {
     RespConnection::open(server.resp_address())
@@ -10,28 +10,28 @@ fn open(server: &Server) -> RespConnection {
 fn hello_identifies_the_server_and_switches_protocols() {
     let server = Server::start();
     let mut connection = open(&server);
-    let hello = connection.tell("HELLO");
+    let hello = connection.run_line("HELLO");
     assert!(hello.starts_with("[\"server\", \"redis\", \"version\", \"7."), "{hello}");
     assert!(hello.contains("\"proto\", (integer) 2, \"id\", (integer) 1,"), "{hello}");
-    let hello = connection.tell("HELLO 3 AUTH default any SETNAME me");
+    let hello = connection.run_line("HELLO 3 AUTH default any SETNAME me");
     assert!(hello.starts_with("{\"server\"") && hello.contains("\"proto\", (integer) 3"), "{hello}");
-    assert_eq!(connection.tell("CLIENT GETNAME"), "\"me\"");
-    assert!(matches!(connection.ask(&["CONFIG", "GET", "save"]), Answer::Map(_)));
-    assert!(matches!(connection.ask(&["INFO"]), Answer::Verbatim(_)));
-    connection.tell("HELLO 2");
-    assert!(matches!(connection.ask(&["INFO"]), Answer::Bulk(_)));
+    assert_eq!(connection.run_line("CLIENT GETNAME"), "\"me\"");
+    assert!(matches!(connection.command(&["CONFIG", "GET", "save"]), RespReply::Map(_)));
+    assert!(matches!(connection.command(&["INFO"]), RespReply::Verbatim(_)));
+    connection.run_line("HELLO 2");
+    assert!(matches!(connection.command(&["INFO"]), RespReply::Bulk(_)));
 }
 
 #[test]
 fn client_list_shows_each_open_connection() {
     let server = Server::start();
     let mut first = open(&server);
-    first.tell("CLIENT SETNAME one");
+    first.run_line("CLIENT SETNAME one");
     let mut second = open(&server);
-    second.tell("CLIENT SETINFO LIB-NAME lib");
-    second.tell("MULTI");
-    second.tell("PING");
-    let list = first.tell("CLIENT LIST");
+    second.run_line("CLIENT SETINFO LIB-NAME lib");
+    second.run_line("MULTI");
+    second.run_line("PING");
+    let list = first.run_line("CLIENT LIST");
     let lines: Vec<_> = list.trim_matches('"').split("\\n").filter(|line| !line.is_empty()).collect();
     let [one, two] = lines[..] else { panic!("{list}") };
     assert!(
@@ -39,12 +39,12 @@ fn client_list_shows_each_open_connection() {
         "{one}"
     );
     assert!(two.contains(" flags=x ") && two.contains(" multi=1 ") && two.contains(" lib-name=lib "), "{two}");
-    assert_eq!(first.tell("CLIENT ID"), "(integer) 1");
-    assert!(first.tell("CLIENT INFO").contains("id=1 "));
-    assert_eq!(first.tell("CLIENT LIST ID 2").matches("id=").count(), 1);
-    second.tell("QUIT");
+    assert_eq!(first.run_line("CLIENT ID"), "(integer) 1");
+    assert!(first.run_line("CLIENT INFO").contains("id=1 "));
+    assert_eq!(first.run_line("CLIENT LIST ID 2").matches("id=").count(), 1);
+    second.run_line("QUIT");
     assert!(second.is_closed());
-    while first.tell("CLIENT LIST").matches("id=").count() > 1 {
+    while first.run_line("CLIENT LIST").matches("id=").count() > 1 {
         std::thread::yield_now();
     }
 }
@@ -53,10 +53,10 @@ fn client_list_shows_each_open_connection() {
 fn info_has_the_fields_that_dashboards_read() {
     let server = Server::start();
     let mut connection = open(&server);
-    connection.tell("SET a 1");
-    connection.tell("GET a");
-    connection.tell("GET b");
-    let info = connection.tell("INFO");
+    connection.run_line("SET a 1");
+    connection.run_line("GET a");
+    connection.run_line("GET b");
+    let info = connection.run_line("INFO");
     let port = server.resp_address().port();
     for line in [
         "# Server",
@@ -95,19 +95,19 @@ fn info_has_the_fields_that_dashboards_read() {
             "{line} is not in {info}"
         );
     }
-    let memory = connection.tell("INFO memory KEYSPACE");
+    let memory = connection.run_line("INFO memory KEYSPACE");
     assert!(memory.contains("# Memory") && memory.contains("# Keyspace") && !memory.contains("# Server"), "{memory}");
-    assert_eq!(connection.tell("INFO nosuch"), "\"\"");
+    assert_eq!(connection.run_line("INFO nosuch"), "\"\"");
 }
 
 #[test]
 fn config_get_returns_the_settings_that_clients_need() {
     let server = Server::start_with(&["--fsync", "always"]);
     let mut connection = open(&server);
-    assert_eq!(connection.tell("CONFIG GET append*"), r#"["appendfsync", "always", "appendonly", "yes"]"#);
-    assert_eq!(connection.tell("CONFIG GET databases MAXMEMORY"), r#"["databases", "16", "MAXMEMORY", "0"]"#);
-    assert_eq!(connection.tell("CONFIG SET maxmemory 0 appendonly yes"), "OK");
-    let refused = connection.tell("CONFIG SET appendonly no");
+    assert_eq!(connection.run_line("CONFIG GET append*"), r#"["appendfsync", "always", "appendonly", "yes"]"#);
+    assert_eq!(connection.run_line("CONFIG GET databases MAXMEMORY"), r#"["databases", "16", "MAXMEMORY", "0"]"#);
+    assert_eq!(connection.run_line("CONFIG SET maxmemory 0 appendonly yes"), "OK");
+    let refused = connection.run_line("CONFIG SET appendonly no");
     assert!(
         refused.starts_with("(error) ERR CONFIG SET failed (possibly related to argument 'appendonly')"),
         "{refused}"
@@ -118,23 +118,26 @@ fn config_get_returns_the_settings_that_clients_need() {
 fn time_and_save_commands_work() {
     let server = Server::start();
     let mut connection = open(&server);
-    let Answer::Array(time) = connection.ask(&["TIME"]) else { panic!("expected an array") };
-    let Answer::Bulk(seconds) = &time[0] else { panic!("expected the seconds as a bulk string") };
+    let RespReply::Array(time) = connection.command(&["TIME"]) else { panic!("expected an array") };
+    let RespReply::Bulk(seconds) = &time[0] else { panic!("expected the seconds as a bulk string") };
     let now = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
     assert!(now.abs_diff(String::from_utf8(seconds.clone()).unwrap().parse().unwrap()) < 100);
-    connection.tell("SET a 1");
-    assert_eq!(connection.tell("SAVE"), "OK");
+    connection.run_line("SET a 1");
+    assert_eq!(connection.run_line("SAVE"), "OK");
     let snapshots = std::fs::read_dir(server.data_dir())
         .unwrap()
         .filter(|file| file.as_ref().unwrap().path().extension().is_some_and(|extension| extension == "snapshot"));
     assert_eq!(snapshots.count(), 1);
-    assert_eq!(connection.tell("BGSAVE"), "Background saving started");
-    let Answer::Integer(saved) = connection.ask(&["LASTSAVE"]) else { panic!("expected a timestamp") };
+    assert_eq!(connection.run_line("BGSAVE"), "Background saving started");
+    let RespReply::Integer(saved) = connection.command(&["LASTSAVE"]) else { panic!("expected a timestamp") };
     assert!(now.abs_diff(saved as u64) < 100);
 
     let in_memory = Server::start_with(&["--in-memory"]);
-    let refused = open(&in_memory).tell("SAVE");
-    assert!(refused.starts_with("(error) ERR cannot take a snapshot because the server runs with --in-memory"), "{refused}");
+    let refused = open(&in_memory).run_line("SAVE");
+    assert!(
+        refused.starts_with("(error) ERR cannot take a snapshot because the server runs with --in-memory"),
+        "{refused}"
+    );
 }
 
 #[test]
@@ -144,20 +147,20 @@ fn client_kill_closes_only_matching_connections() {
     let Ok([mut own, mut first, mut second, mut third, mut busy]) = <[_; 5]>::try_from(connections) else {
         panic!("five")
     };
-    let id = |connection: &mut RespConnection| connection.tell("CLIENT ID").replace("(integer) ", "");
+    let id = |connection: &mut RespConnection| connection.run_line("CLIENT ID").replace("(integer) ", "");
     let ids = [&mut own, &mut first, &mut second, &mut third, &mut busy].map(id);
-    assert_eq!(own.tell(&format!("CLIENT KILL ID {}", ids[1])), "(integer) 1");
+    assert_eq!(own.run_line(&format!("CLIENT KILL ID {}", ids[1])), "(integer) 1");
     assert!(first.is_closed());
-    assert_eq!(own.tell(&format!("CLIENT KILL ID {}", ids[0])), "(integer) 0", "the caller is skipped by default");
-    let list = own.tell(&format!("CLIENT LIST ID {}", ids[2]));
+    assert_eq!(own.run_line(&format!("CLIENT KILL ID {}", ids[0])), "(integer) 0", "the caller is skipped by default");
+    let list = own.run_line(&format!("CLIENT LIST ID {}", ids[2]));
     let address = list.split(' ').find_map(|field| field.strip_prefix("addr=")).unwrap();
-    assert_eq!(own.tell(&format!("CLIENT KILL {address}")), "OK");
+    assert_eq!(own.run_line(&format!("CLIENT KILL {address}")), "OK");
     assert!(second.is_closed());
     // A connection inside MULTI can be killed too.
-    busy.tell("MULTI");
-    assert_eq!(own.tell("CLIENT KILL TYPE normal"), "(integer) 2");
+    busy.run_line("MULTI");
+    assert_eq!(own.run_line("CLIENT KILL TYPE normal"), "(integer) 2");
     assert!(third.is_closed() && busy.is_closed());
-    assert_eq!(own.tell("CLIENT KILL TYPE normal SKIPME no"), "(integer) 1");
+    assert_eq!(own.run_line("CLIENT KILL TYPE normal SKIPME no"), "(integer) 1");
     assert!(own.is_closed(), "the caller is closed after it gets the reply");
 }
 
@@ -165,16 +168,16 @@ fn client_kill_closes_only_matching_connections() {
 fn memory_usage_is_reported_and_lcs_input_is_limited() {
     let server = Server::start();
     let mut connection = open(&server);
-    connection.tell("SET key value");
-    assert_eq!(connection.tell("MEMORY USAGE key"), "(integer) 72", "key, value and 64 bytes of overhead");
+    connection.run_line("SET key value");
+    assert_eq!(connection.run_line("MEMORY USAGE key"), "(integer) 72", "key, value and 64 bytes of overhead");
     let long = "x".repeat(4_096);
-    connection.ask(&["MSET", "a", &long, "b", &long]);
-    let refused = connection.tell("LCS a b LEN");
+    connection.command(&["MSET", "a", &long, "b", &long]);
+    let refused = connection.run_line("LCS a b LEN");
     assert_eq!(refused, "(error) ERR Insufficient memory, transient memory for LCS exceeds 64 MiB");
-    connection.ask(&["SET", "b", &long[..4_094]]);
-    assert_eq!(connection.tell("LCS a b LEN"), "(integer) 4094");
-    connection.tell("MULTI");
-    assert!(connection.tell("LCS a b").starts_with("(error) ERR"));
+    connection.command(&["SET", "b", &long[..4_094]]);
+    assert_eq!(connection.run_line("LCS a b LEN"), "(integer) 4094");
+    connection.run_line("MULTI");
+    assert!(connection.run_line("LCS a b").starts_with("(error) ERR"));
 }
 
 #[test]
@@ -194,11 +197,11 @@ fn keys_with_an_expiry_are_counted() {
         ("DEL a", "keys=1,expires=0,"),
         ("EXPIRE c 100", "keys=1,expires=1,"),
     ] {
-        connection.tell(command);
-        let info = connection.tell("INFO keyspace");
+        connection.run_line(command);
+        let info = connection.run_line("INFO keyspace");
         assert!(info.contains(&format!("db0:{keys}")), "{command}: {info}");
     }
-    connection.tell("FLUSHALL");
-    connection.tell("SET a 1");
-    assert!(connection.tell("INFO keyspace").contains("db0:keys=1,expires=0,"));
+    connection.run_line("FLUSHALL");
+    connection.run_line("SET a 1");
+    assert!(connection.run_line("INFO keyspace").contains("db0:keys=1,expires=0,"));
 }

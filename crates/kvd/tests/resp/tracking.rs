@@ -4,28 +4,28 @@
 use std::collections::BTreeMap;
 use std::thread;
 
-use kvd_testkit::{Answer, RespConnection, Server};
+use kvd_testkit::{RespConnection, RespReply, Server};
 
 /// A client that caches each GET reply until the server invalidates it.
 struct Caching {
     connection: RespConnection,
-    cache: BTreeMap<String, Answer>,
+    cache: BTreeMap<String, RespReply>,
 }
 
 impl Caching {
     fn open(server: &Server, options: &str) -> Caching {
         let mut connection = RespConnection::open(server.resp_address());
-        connection.tell("HELLO 3");
-        assert_eq!(connection.tell(&format!("CLIENT TRACKING ON {options}")), "OK");
+        connection.run_line("HELLO 3");
+        assert_eq!(connection.run_line(&format!("CLIENT TRACKING ON {options}")), "OK");
         Caching { connection, cache: BTreeMap::new() }
     }
 
     /// Reads one message. Returns it if it is a reply, or applies it and returns `None` if it is an invalidation.
-    fn read(&mut self) -> Option<Answer> {
+    fn read(&mut self) -> Option<RespReply> {
         let answer = self.connection.read();
-        let Answer::Push(parts) = &answer else { return Some(answer) };
+        let RespReply::Push(parts) = &answer else { return Some(answer) };
         match &parts[1] {
-            Answer::Array(keys) => {
+            RespReply::Array(keys) => {
                 keys.iter().for_each(|key| drop(self.cache.remove(key.to_string().trim_matches('"'))))
             }
             _ => self.cache.clear(),
@@ -38,7 +38,7 @@ impl Caching {
         self.connection.send((commands.join("\r\n") + "\r\n").as_bytes());
         for command in commands {
             let answer = std::iter::repeat_with(|| self.read()).flatten().next().unwrap();
-            assert!(!matches!(answer, Answer::Error(_)), "{command}: {answer}");
+            assert!(!matches!(answer, RespReply::Error(_)), "{command}: {answer}");
             match command.split(' ').collect::<Vec<_>>()[..] {
                 ["GET", key] => drop(self.cache.insert(key.to_owned(), answer)),
                 // With NOLOOP, a client must invalidate its own writes.
@@ -52,9 +52,9 @@ impl Caching {
     /// cached keys.
     fn check(&mut self, writer: &mut RespConnection, mark: &str) -> usize {
         self.run(&[format!("GET {mark}")]);
-        writer.tell(&format!("INCR {mark}"));
+        writer.run_line(&format!("INCR {mark}"));
         for key in [mark.to_owned()].into_iter().chain(self.cache.keys().cloned().collect::<Vec<_>>()) {
-            let stored = writer.ask(&["GET", &key]);
+            let stored = writer.command(&["GET", &key]);
             // The read times out, failing the test, if the invalidation never arrives.
             while self.cache.get(&key).is_some_and(|cached| *cached != stored) {
                 assert_eq!(self.read(), None);
@@ -95,7 +95,7 @@ fn no_stale_value_stays_in_a_random_run() {
                 }
                 // Allow FLUSHALL only in every fifth round, because it would hide other missed invalidations.
                 for command in random(round, &WRITES[..WRITES.len() - usize::from(round % 5 != 0)]) {
-                    assert!(!writer.tell(&command).starts_with("(error)"), "{command}");
+                    assert!(!writer.run_line(&command).starts_with("(error)"), "{command}");
                 }
             });
             compared += clients.iter_mut().map(|client| client.check(&mut writer, "mark")).sum::<usize>();
@@ -109,7 +109,7 @@ fn no_stale_value_stays_when_the_feed_misses_commits() {
     let server = Server::start_with(&["--set", "watch.retain_bytes=1MiB"]);
     let mut writer = RespConnection::open(server.resp_address());
     // Each COPY of this value pushes the earlier commits out of the retained commits.
-    writer.tell("SETRANGE large 1100000 x");
+    writer.run_line("SETRANGE large 1100000 x");
     let mut client = Caching::open(&server, "");
     while server.log().matches("fell behind").count() < 3 {
         client.run(&["GET k".to_owned()]);
@@ -148,7 +148,7 @@ fn noloop_keeps_tracking_a_key_after_an_own_write() {
     client.run(&["GET k", "SET k 1", "GET k"].map(str::to_owned));
     let mut writer = RespConnection::open(server.resp_address());
     assert_eq!(client.check(&mut writer, "mark"), 1);
-    writer.tell("SET k 2");
+    writer.run_line("SET k 2");
     assert_eq!(client.check(&mut writer, "mark"), 0);
 }
 
@@ -162,7 +162,7 @@ fn eviction_from_the_tracking_table_sends_an_invalidation() {
     client.run(&["PING".to_owned()]);
     let cached = client.cache.len();
     assert!((1..KEYS).contains(&cached), "{cached}");
-    assert!(client.connection.tell("INFO stats").contains(&format!("tracking_total_keys:{cached}\\r")));
+    assert!(client.connection.run_line("INFO stats").contains(&format!("tracking_total_keys:{cached}\\r")));
 }
 
 #[test]
@@ -174,17 +174,17 @@ fn invalidations_are_redirected_until_the_target_disconnects() {
         ("HELLO 3", r#">["invalidate", ["k"]]"#),
     ] {
         let mut target = RespConnection::open(server.resp_address());
-        let Answer::Integer(id) = target.ask(&["CLIENT", "ID"]) else { panic!("expected a client ID") };
-        target.tell(first);
+        let RespReply::Integer(id) = target.command(&["CLIENT", "ID"]) else { panic!("expected a client ID") };
+        target.run_line(first);
         let mut reader = Caching::open(&server, &format!("REDIRECT {id}")).connection;
-        assert_eq!(reader.ask(&["CLIENT", "GETREDIR"]), Answer::Integer(id));
-        reader.tell("MGET k l");
-        writer.tell("INCR k");
+        assert_eq!(reader.command(&["CLIENT", "GETREDIR"]), RespReply::Integer(id));
+        reader.run_line("MGET k l");
+        writer.run_line("INCR k");
         assert_eq!(target.read().to_string(), pushed);
         drop(target);
-        while writer.tell(&format!("CLIENT LIST ID {id}")) != "\"\"" {}
-        writer.tell("INCR l");
+        while writer.run_line(&format!("CLIENT LIST ID {id}")) != "\"\"" {}
+        writer.run_line("INCR l");
         assert_eq!(reader.read().to_string(), format!(r#">["tracking-redir-broken", (integer) {id}]"#));
-        assert!(reader.tell("CLIENT TRACKINGINFO").contains("broken_redirect"));
+        assert!(reader.run_line("CLIENT TRACKINGINFO").contains("broken_redirect"));
     }
 }

@@ -2,22 +2,22 @@
 
 use std::thread;
 
-use kvd_testkit::{Answer, RespConnection, Server};
+use kvd_testkit::{RespConnection, RespReply, Server};
 
 /// Increments a counter with WATCH, GET and SET, retrying until the transaction commits.
 fn add_one(connection: &mut RespConnection) {
     loop {
-        connection.tell("WATCH n");
-        let n: i64 = match connection.ask(&["GET", "n"]) {
-            Answer::Bulk(digits) => String::from_utf8(digits).unwrap().parse().unwrap(),
+        connection.run_line("WATCH n");
+        let n: i64 = match connection.command(&["GET", "n"]) {
+            RespReply::Bulk(digits) => String::from_utf8(digits).unwrap().parse().unwrap(),
             _ => 0,
         };
-        connection.tell("MULTI");
-        connection.tell(&format!("SET n {}", n + 1));
-        connection.tell("INCR commits");
-        match connection.ask(&["EXEC"]) {
-            Answer::Array(answers) => return assert_eq!(answers.len(), 2),
-            Answer::Null => {}
+        connection.run_line("MULTI");
+        connection.run_line(&format!("SET n {}", n + 1));
+        connection.run_line("INCR commits");
+        match connection.command(&["EXEC"]) {
+            RespReply::Array(answers) => return assert_eq!(answers.len(), 2),
+            RespReply::Null => {}
             other => panic!("{other}"),
         }
     }
@@ -35,40 +35,40 @@ fn no_update_is_lost_between_watch_and_exec() {
         }
     });
     let mut connection = RespConnection::open(server.resp_address());
-    assert_eq!(connection.tell("MGET n commits"), r#"["400", "400"]"#);
+    assert_eq!(connection.run_line("MGET n commits"), r#"["400", "400"]"#);
 }
 
 #[test]
 fn readers_never_see_a_partial_transfer() {
     let server = Server::start();
     let mut writer = RespConnection::open(server.resp_address());
-    writer.tell("MSET x 500 y 500");
+    writer.run_line("MSET x 500 y 500");
     thread::scope(|scope| {
         let reader = scope.spawn(|| {
             let mut connection = RespConnection::open(server.resp_address());
-            while connection.tell("GET end") == "(nil)" {
+            while connection.run_line("GET end") == "(nil)" {
                 for ask in ["MGET x y", "EXEC"] {
                     let answer = if ask == "EXEC" {
-                        connection.tell("MULTI");
-                        connection.tell("GET x");
-                        connection.tell("GET y");
-                        connection.ask(&["EXEC"])
+                        connection.run_line("MULTI");
+                        connection.run_line("GET x");
+                        connection.run_line("GET y");
+                        connection.command(&["EXEC"])
                     } else {
-                        connection.ask(&["MGET", "x", "y"])
+                        connection.command(&["MGET", "x", "y"])
                     };
-                    let Answer::Array(values) = &answer else { panic!("{answer}") };
+                    let RespReply::Array(values) = &answer else { panic!("{answer}") };
                     let value = |at: usize| -> i64 { values[at].to_string().trim_matches('"').parse().unwrap() };
                     assert_eq!(value(0) + value(1), 1_000, "{answer}");
                 }
             }
         });
         for n in 0..1_000 {
-            writer.tell("MULTI");
-            writer.tell(&format!("INCRBY x {}", n % 7));
-            writer.tell(&format!("DECRBY y {}", n % 7));
-            writer.tell("EXEC");
+            writer.run_line("MULTI");
+            writer.run_line(&format!("INCRBY x {}", n % 7));
+            writer.run_line(&format!("DECRBY y {}", n % 7));
+            writer.run_line("EXEC");
         }
-        writer.tell("SET end 1");
+        writer.run_line("SET end 1");
         reader.join().unwrap();
     });
 }
@@ -83,7 +83,7 @@ fn concurrent_msetnx_has_one_winner() {
                 scope.spawn(move || {
                     let mut connection = RespConnection::open(address);
                     let set = |n: usize| format!("MSETNX a{n} {client} b{n} {client}");
-                    (0..200).filter(|n| connection.tell(&set(*n)) == "(integer) 1").count()
+                    (0..200).filter(|n| connection.run_line(&set(*n)) == "(integer) 1").count()
                 })
             })
             .collect();
@@ -92,9 +92,9 @@ fn concurrent_msetnx_has_one_winner() {
     assert_eq!(won, 200);
     let mut connection = RespConnection::open(server.resp_address());
     for n in 0..200 {
-        let Answer::Array(pair) = connection.ask(&["MGET".to_owned(), format!("a{n}"), format!("b{n}")]) else {
+        let RespReply::Array(pair) = connection.command(&["MGET".to_owned(), format!("a{n}"), format!("b{n}")]) else {
             panic!()
         };
-        assert!(pair[0] == pair[1] && pair[0] != Answer::Null, "{pair:?}");
+        assert!(pair[0] == pair[1] && pair[0] != RespReply::Null, "{pair:?}");
     }
 }

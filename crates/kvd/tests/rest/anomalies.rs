@@ -28,7 +28,7 @@ struct Clients {
 }
 
 impl Clients {
-    fn answer(&mut self, who: &str, asked: &[&str]) -> String {
+    fn execute(&mut self, who: &str, asked: &[&str]) -> String {
         let header = self.transactions.get(who).map(|id| format!("Kvd-Tx: {id}\n")).unwrap_or_default();
         let of_json = |value: Value| value.to_string().into_bytes();
         match asked {
@@ -38,53 +38,53 @@ impl Clients {
                     let id = json_of(&begun)["id"].as_str().unwrap().to_owned();
                     self.transactions.insert(who.to_owned(), id);
                 }
-                shown(&begun, |_| String::new())
+                format_response(&begun, |_| String::new())
             }
             ["commit"] => {
                 let id = self.transactions.remove(who).expect("the client has an open transaction");
-                shown(&self.session.ask(&format!("POST /v1/tx/{id}/commit"), b""), |_| String::new())
+                format_response(&self.session.ask(&format!("POST /v1/tx/{id}/commit"), b""), |_| String::new())
             }
             ["rollback"] => {
                 let id = self.transactions.remove(who).expect("the client has an open transaction");
-                shown(&self.session.ask(&format!("DELETE /v1/tx/{id}"), b""), |_| String::new())
+                format_response(&self.session.ask(&format!("DELETE /v1/tx/{id}"), b""), |_| String::new())
             }
             ["get", key] => {
                 let got = self.session.ask(&format!("GET /v1/keys/{key}\n{header}"), b"");
-                shown(&got, |got| format!(" {}", got.text()))
+                format_response(&got, |got| format!(" {}", got.text()))
             }
             ["incr", key, by] => {
                 let sum = self.session.ask(&format!("POST /v1/incr/{key}?by={by}\n{header}"), b"");
-                shown(&sum, |sum| format!(" {}", json_of(sum)["value"]))
+                format_response(&sum, |sum| format!(" {}", json_of(sum)["value"]))
             }
             ["put", key, value] => {
                 let put = self.session.ask(&format!("PUT /v1/keys/{key}\n{header}"), value.as_bytes());
-                shown(&put, |_| String::new())
+                format_response(&put, |_| String::new())
             }
             ["delete", key] => {
-                shown(&self.session.ask(&format!("DELETE /v1/keys/{key}\n{header}"), b""), |_| String::new())
+                format_response(&self.session.ask(&format!("DELETE /v1/keys/{key}\n{header}"), b""), |_| String::new())
             }
             ["mset", pairs @ ..] => {
                 let pairs = pairs.iter().map(|pair| pair.split_once('=').expect("KEY=VALUE"));
                 let items: Vec<Value> = pairs.map(|(key, value)| json!({ "key": key, "value": value })).collect();
                 let body = of_json(json!({ "items": items }));
-                shown(&self.session.ask(&format!("POST /v1/mset\n{header}"), &body), |_| String::new())
+                format_response(&self.session.ask(&format!("POST /v1/mset\n{header}"), &body), |_| String::new())
             }
             ["mdelete", keys @ ..] => {
                 let body = of_json(json!({ "keys": keys }));
-                shown(&self.session.ask(&format!("POST /v1/mdelete\n{header}"), &body), |_| String::new())
+                format_response(&self.session.ask(&format!("POST /v1/mdelete\n{header}"), &body), |_| String::new())
             }
             ["mget", keys @ ..] => {
                 let body = of_json(json!({ "keys": keys }));
                 let pair = |item: &Value| {
                     format!(" {}={}", item["key"].as_str().unwrap(), item["value"].as_str().unwrap_or("-"))
                 };
-                shown(&self.session.ask(&format!("POST /v1/mget\n{header}"), &body), |got| {
+                format_response(&self.session.ask(&format!("POST /v1/mget\n{header}"), &body), |got| {
                     json_of(got)["items"].as_array().unwrap().iter().map(pair).collect()
                 })
             }
             ["list", prefix] => {
                 let page = self.session.ask(&format!("GET /v1/keys?prefix={prefix}\n{header}"), b"");
-                shown(&page, |page| {
+                format_response(&page, |page| {
                     let page = json_of(page);
                     let mut keys: Vec<_> =
                         page["items"].as_array().unwrap().iter().map(|item| item["key"].as_str().unwrap()).collect();
@@ -98,7 +98,7 @@ impl Clients {
 }
 
 /// Formats a response in script notation. `more` formats the body of a successful response.
-fn shown(response: &RawResponse, more: impl FnOnce(&RawResponse) -> String) -> String {
+fn format_response(response: &RawResponse, more: impl FnOnce(&RawResponse) -> String) -> String {
     if response.status < 300 {
         return format!("{}{}", response.status, more(response));
     }
@@ -117,7 +117,7 @@ fn run(script: &str, server: &Server) -> String {
             Some((asked, _)) if !line.starts_with('#') => {
                 let words: Vec<&str> = asked.split_whitespace().collect();
                 let (who, words) = words.split_first().expect("the line starts with a client name");
-                played.push_str(&format!("{asked}-> {}\n", clients.answer(who, words)));
+                played.push_str(&format!("{asked}-> {}\n", clients.execute(who, words)));
             }
             _ => played.push_str(&format!("{line}\n")),
         }

@@ -59,7 +59,7 @@ fn every_response_matches_the_document() {
         seen: BTreeSet::new(),
         errors: Vec::new(),
     };
-    in_both_spellings(api, any_store);
+    in_both_encodings(api, any_store);
     standalone(api, &file);
     limits(api);
     full_disk(api);
@@ -82,7 +82,7 @@ fn every_response_matches_the_document() {
     assert_eq!(api.errors.len(), 0);
 }
 
-fn in_both_spellings(api: &mut Checker, requests: impl Fn(&mut Checker)) {
+fn in_both_encodings(api: &mut Checker, requests: impl Fn(&mut Checker)) {
     for is_binary in [true, false] {
         api.is_binary = is_binary;
         requests(api);
@@ -269,7 +269,7 @@ fn limits(api: &mut Checker) {
         Server::start_with(&["--set", "limits.transactions_max=1", "--set", "limits.value_bytes_max=1", "--in-memory"]);
     api.address = server.address();
     begin(api, "read-only");
-    in_both_spellings(api, |api| {
+    in_both_encodings(api, |api| {
         api.expect(429, "POST /v1/tx", r#"{"mode":"read-only"}"#);
         api.expect(429, "GET /v1/export", "");
         api.expect(413, "PUT /v1/keys/a", "12");
@@ -294,7 +294,7 @@ fn full_disk(api: &mut Checker) {
         ("DELETE /v1/keys?all=true", ""),
         (IMPORT, FILE),
     ];
-    in_both_spellings(api, |api| {
+    in_both_encodings(api, |api| {
         for (head, body) in WRITES.into_iter().chain(others) {
             api.expect(507, head, body);
         }
@@ -340,7 +340,7 @@ fn partitions(api: &mut Checker, dir: &Path) {
     api.address = nodes[1].address();
     api.expect(401, "GET /v1/keys/a", "");
     api.headers = format!("Authorization: Bearer {secret}\n");
-    in_both_spellings(api, |api| {
+    in_both_encodings(api, |api| {
         any_store(api);
         fill(api);
         let read_only = begin(api, "read-only");

@@ -79,8 +79,12 @@ fn ttl_can_be_read_and_changed_without_the_value() {
         assert_eq!((missing.status, code(&missing).as_str()), (404, "not-found"), "{method}");
     }
     let stats = json_of(&ask("GET /v1/stats", b""));
-    assert_eq!((&stats["ops"]["set"], &stats["ops"]["get"]), (&json!(1), &json!(1)), "TTL requests do not count as \
-         gets or sets: {stats}");
+    assert_eq!(
+        (&stats["ops"]["set"], &stats["ops"]["get"]),
+        (&json!(1), &json!(1)),
+        "TTL requests do not count as \
+         gets or sets: {stats}"
+    );
 }
 
 #[test]

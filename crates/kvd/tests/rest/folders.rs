@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::rest::support::{ask, json as json_of};
 
 /// Lists all pages of size `limit` and returns their keys and prefixes in page order.
-fn walk(server: &Server, query: &str, limit: usize) -> Vec<String> {
+fn list_all(server: &Server, query: &str, limit: usize) -> Vec<String> {
     let mut names = Vec::new();
     let mut cursor = String::new();
     loop {
@@ -65,7 +65,7 @@ fn listing_returns_each_name_once_in_order() {
         for limit in [1, 3, 100, 10_000] {
             // Pages of one item need many scans, so they are tested only for the queries with a delimiter.
             if limit > 1 || delimiter.is_some() {
-                let shown = walk(&server, &format!("{query}&values=none"), limit);
+                let shown = list_all(&server, &format!("{query}&values=none"), limit);
                 assert_eq!(shown, expected(&keys, prefix, delimiter), "{query} in pages of {limit}");
             }
         }
@@ -97,7 +97,7 @@ fn large_values_shorten_pages_without_losing_keys() {
     for key in ["a", "b", "c", "d"] {
         assert_eq!(ask(server.address(), &format!("PUT /v1/keys/{key}"), &value).status, 201);
     }
-    let shown = walk(&server, "sort=key&values=full", 10);
+    let shown = list_all(&server, "sort=key&values=full", 10);
     assert_eq!(shown, ["a", "b", "c", "d"]);
-    assert_eq!(walk(&server, "sort=key", 10), ["a", "b", "c", "d"]);
+    assert_eq!(list_all(&server, "sort=key", 10), ["a", "b", "c", "d"]);
 }

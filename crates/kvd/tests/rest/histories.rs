@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 use std::thread;
 
-use kvd_testkit::history::linearizable::{self, Answer, Condition, KeyOperation, Operation};
+use kvd_testkit::history::linearizable::{self, Condition, KeyOperation, Operation, WriteResult};
 use kvd_testkit::history::serializable::{self, Mode, Outcome, Transaction};
 use kvd_testkit::history::{LogicalClock, Process, Record, Version, merge};
 use kvd_testkit::{RawResponse, Server, scaled};
@@ -16,9 +16,9 @@ use crate::rest::support::{Session, code, json as json_of};
 const CLIENTS: u64 = 4;
 
 /// A seeded linear congruential random number generator.
-struct Numbers(u64);
+struct Rng(u64);
 
-impl Numbers {
+impl Rng {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
         (self.0 >> 33) % bound
@@ -45,15 +45,15 @@ fn revision(response: &RawResponse) -> u64 {
 
 /// Runs a random, possibly conditional, operation on one key and returns its record. With `--fsync always`, responses
 /// wait for the disk, and readers may not yet see the latest commits.
-fn one_key(session: &mut Session, numbers: &mut Numbers, key: u64, unique: u64) -> Operation {
+fn one_key(session: &mut Session, numbers: &mut Rng, key: u64, unique: u64) -> Operation {
     let (header, condition) = match numbers.below(4) {
         0 => ("If-None-Match: *\n", Condition::Absent),
         1 => ("If-Match: *\n", Condition::Exists),
         _ => ("", Condition::Always),
     };
     let answer = |response: &RawResponse| match response.status {
-        201 | 204 => Answer::Done { revision: Some(revision(response)) },
-        404 | 412 => Answer::Refused,
+        201 | 204 => WriteResult::Done { revision: Some(revision(response)) },
+        404 | 412 => WriteResult::Refused,
         status => panic!("{status} {}", response.text()),
     };
     match numbers.below(4) {
@@ -80,7 +80,7 @@ fn single_keys_are_linearizable_over_the_network() {
     for fsync in ["always", "off"] {
         let server = Server::start_with(&["--fsync", fsync]);
         let records = record(server.address(), |id, session, clock| {
-            let mut numbers = Numbers(id);
+            let mut numbers = Rng(id);
             let mut process = Process::new(id as u32, || clock.tick());
             for n in 0..operations {
                 let key = numbers.below(5);
@@ -167,7 +167,7 @@ fn checked_delete(session: &mut Session, keys: &[u64]) -> Option<Transaction> {
 }
 
 /// Runs an interactive transaction that is randomly read-only or read-write, and returns its record.
-fn interactive(session: &mut Session, numbers: &mut Numbers, keys: &[u64], unique: u64) -> Transaction {
+fn interactive(session: &mut Session, numbers: &mut Rng, keys: &[u64], unique: u64) -> Transaction {
     let mode = if numbers.below(2) == 0 { Mode::View } else { Mode::Update };
     let name = if mode == Mode::View { "read-only" } else { "read-write" };
     let begun = json_of(&session.ask("POST /v1/tx", json!({ "mode": name }).to_string().as_bytes()));
@@ -211,7 +211,7 @@ fn transactions_are_strictly_serializable_over_the_network() {
     for fsync in ["always", "off"] {
         let server = Server::start_with(&["--fsync", fsync]);
         let records = record(server.address(), |id, session, clock| {
-            let mut numbers = Numbers(id);
+            let mut numbers = Rng(id);
             let mut process = Process::new(id as u32, || clock.tick());
             for n in 0..transactions {
                 let mut keys = vec![numbers.below(KEYS), numbers.below(KEYS), numbers.below(KEYS)];

@@ -56,7 +56,10 @@ fn metrics_match_the_stats() {
     ] {
         assert_eq!((samples[series], stats.pointer(pointer).unwrap().as_f64()), (value, Some(value)), "{series}");
     }
-    assert_eq!(samples["kvd_build_info{version=\"0.1.0\",policy=\"interval\"}"], 1.0);
+    assert_eq!(
+        samples[concat!("kvd_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\",policy=\"interval\"}")],
+        1.0
+    );
     assert_eq!(ask("HEAD /metrics", b"").status, 200);
     assert_eq!(code(&ask("GET /metrics?a=b", b"")), "bad-query");
 }

@@ -18,7 +18,7 @@ mod histories;
 mod history;
 mod hostile;
 mod keys;
-mod lowered;
+mod lowered_limits;
 mod memory;
 mod metrics;
 mod pipelines;

@@ -47,7 +47,7 @@ fn client_that_does_not_read_is_disconnected() {
         lazy.send(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes());
         lazy
     });
-    wait_until_cut_off(&server);
+    wait_until_disconnected(&server);
     drop(lazy);
 }
 
@@ -57,11 +57,11 @@ fn client_that_does_not_read_its_pipeline_is_disconnected() {
     client(&server).set("small", vec![7; 3_000]).unwrap();
     let mut lazy = RawConnection::open(server.address());
     lazy.send(&b"GET /v1/keys/small HTTP/1.1\r\nHost: localhost\r\n\r\n".repeat(5_000));
-    wait_until_cut_off(&server);
+    wait_until_disconnected(&server);
 }
 
 /// Waits until the server's only connection is the one that requests the statistics.
-fn wait_until_cut_off(server: &Server) {
+fn wait_until_disconnected(server: &Server) {
     let connections = || {
         let stats = ask(server.address(), "GET /v1/stats\nConnection: close\n", b"");
         serde_json::from_slice::<serde_json::Value>(&stats.body).unwrap()["connections"].as_u64().unwrap()

@@ -39,8 +39,8 @@ fn repeated_commit_returns_the_same_response() {
         let mut dropped = RawConnection::open(server.address());
         dropped.send(&request(&format!("POST /v1/tx/{}/commit", open.id), b""));
         drop(dropped);
-        let answered = settled(&open);
-        assert_eq!((answered.status, settled(&open).text()), (200, answered.text()));
+        let answered = commit_when_idle(&open);
+        assert_eq!((answered.status, commit_when_idle(&open).text()), (200, answered.text()));
         assert_eq!(ask(server.address(), "GET /v1/keys/n", b"").text(), "43");
 
         // Case 3: a conflict is also remembered, so repeating the commit does not retry the transaction.
@@ -58,7 +58,7 @@ fn repeated_commit_returns_the_same_response() {
 }
 
 /// Commits the transaction, retrying while another request is still using it.
-fn settled(open: &Transaction) -> RawResponse {
+fn commit_when_idle(open: &Transaction) -> RawResponse {
     loop {
         let answer = open.commit();
         if answer.status != 409 || code(&answer) != "tx-busy" {
@@ -82,8 +82,12 @@ fn data_routes_work_in_a_transaction_and_stay_isolated() {
     let mset = br#"{"items":[{"key":"c","value":"3"},{"key":"d","value":"4","if":{"absent":true}}]}"#;
     assert_eq!(open.ask(&format!("POST /v1/mset\n{json_body}"), mset).status, 200);
     let refused = open.ask(&format!("POST /v1/mset\n{json_body}"), mset);
-    assert_eq!(status_and_code(&refused), (412, "precondition-failed".to_owned()), "the transaction sees its own \
-         write");
+    assert_eq!(
+        status_and_code(&refused),
+        (412, "precondition-failed".to_owned()),
+        "the transaction sees its own \
+         write"
+    );
     let mget = open.ask(&format!("POST /v1/mget\n{json_body}"), br#"{"keys":["a","b","c","d","e"]}"#);
     let values: Vec<_> = json(&mget)["items"].as_array().unwrap().iter().map(|item| item["value"].clone()).collect();
     assert_eq!(serde_json::Value::from(values), serde_json::json!(["1", "7", "3", "4", null]));
@@ -125,8 +129,12 @@ fn uncommitted_write_has_no_etag_and_matches_none() {
     let revision = json(&ask(server.address(), "GET /v1/stats", b""))["revision"].as_u64().unwrap();
     let zero = format!("{}-0\"", old.rsplit_once('-').unwrap().0);
     let open = begin(server.address(), "read-write");
-    assert_eq!(open.ask("GET /v1/keys/e", b"").header("etag"), Some(&*old), "the transaction has not written the \
-         key yet");
+    assert_eq!(
+        open.ask("GET /v1/keys/e", b"").header("etag"),
+        Some(&*old),
+        "the transaction has not written the \
+         key yet"
+    );
     let json_body = "Content-Type: application/json";
     let untagged = |head: &str, body: &[u8], status: u16| {
         let answer = open.ask(head, body);
@@ -241,7 +249,7 @@ fn transaction_runs_one_request_at_a_time() {
         }
     }
     assert!(busy > 0 && done > 0, "{done} requests succeeded, {busy} found the transaction busy");
-    assert_eq!(settled(&open).status, 200);
+    assert_eq!(commit_when_idle(&open).status, 200);
 }
 
 #[test]
@@ -284,8 +292,12 @@ fn transaction_count_and_memory_are_limited() {
     let server = Server::start_with(&bounds.map(|bound| ["--set", bound]).concat());
     let (one, two) = (begin(server.address(), "read-write"), begin(server.address(), "read-write"));
     assert_eq!(one.ask("PUT /v1/keys/a", &[b'x'; 900]).status, 201);
-    assert_eq!(one.ask("PUT /v1/keys/b", &[b'x'; 200]).status, 413, "the batch size limit applies to each \
-         transaction");
+    assert_eq!(
+        one.ask("PUT /v1/keys/b", &[b'x'; 200]).status,
+        413,
+        "the batch size limit applies to each \
+         transaction"
+    );
     let refused = two.ask("PUT /v1/keys/c", &[b'x'; 900]);
     let problem: serde_json::Value = serde_json::from_slice(&refused.body).unwrap();
     assert_eq!(status_and_code(&refused), (429, "too-many-transactions".to_owned()), "{problem}");

@@ -193,7 +193,7 @@ fn slow_watch_is_closed_without_affecting_a_fast_one() {
     assert_eq!((data(&lagged)["revision"].as_u64(), lagged.id), (Some(last), None));
     assert!(data(&lagged)["oldest"].as_u64().unwrap() > last + 1);
     assert_eq!(slow.next_block(), None);
-    assert!(slow.has_ended_in_order());
+    assert!(slow.ended_cleanly());
     assert_eq!(stats(&server).watch.lagged, 1);
     // The slow watch cannot resume, because its position is no longer retained.
     let gone = ask(server.address(), &format!("GET /v1/watch\nLast-Event-ID: {last}\n"), b"");
@@ -260,7 +260,7 @@ fn watch_that_lags_within_an_event_never_completes_it() {
         client(&server).set("large", vec![b'x'; 40 << 20]).unwrap();
     }
     while slow.next_block().is_some() {}
-    assert!(!slow.has_ended_in_order());
+    assert!(!slow.ended_cleanly());
     assert_eq!(stats(&server).watch.lagged, 1);
 }
 
@@ -309,7 +309,7 @@ fn watches_end_on_shutdown_and_resume_after_restart() {
     let last = stream.next_block().unwrap();
     assert_eq!((last.comment.as_str(), last.id, last.data), ("the server is stopping", Some(1), None));
     assert_eq!(stream.next_block(), None);
-    assert!(stream.has_ended_in_order());
+    assert!(stream.ended_cleanly());
 
     server.restart();
     let old = ask(server.address(), "GET /v1/watch?from=1", b"");

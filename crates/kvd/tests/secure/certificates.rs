@@ -13,7 +13,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, date_time_ymd,
 };
 
-use crate::secure::guarded::{Guarded, bearer};
+use crate::secure::guarded::{AuthServer, bearer};
 
 /// 2001-01-01, in seconds since 1970.
 const YEAR_2001_S: u64 = 978_307_200;
@@ -32,24 +32,24 @@ pub(crate) fn error_of(output: Output) -> String {
 }
 
 /// Starts a server with `server.pem` and `server.key` in `dir`, and returns it with its TLS port.
-pub(crate) fn serve(dir: tempfile::TempDir, more: &str) -> (Guarded, u16) {
+pub(crate) fn serve(dir: tempfile::TempDir, more: &str) -> (AuthServer, u16) {
     let path = dir.path().display();
     let settings = format!("[tls]\ncert = '{path}/server.pem'\nkey = '{path}/server.key'\n{more}");
-    let guarded = Guarded::start_in(dir, &settings, &["--listen", "tls:127.0.0.1:0"]);
+    let guarded = AuthServer::start_in(dir, &settings, &["--listen", "tls:127.0.0.1:0"]);
     let port = tls_port(&guarded);
     (guarded, port)
 }
 
-fn tls_port(guarded: &Guarded) -> u16 {
+fn tls_port(guarded: &AuthServer) -> u16 {
     guarded.ready()["listen"][1].as_str().unwrap().rsplit_once(':').unwrap().1.parse().unwrap()
 }
 
-fn reload(guarded: &Guarded) -> Output {
+fn reload(guarded: &AuthServer) -> Output {
     guarded.run("kvd", &["reload", "--data-dir", guarded.server.data_dir().to_str().unwrap()])
 }
 
 /// Sends a request with `authority` as the trusted file. Returns the error with its causes.
-fn request(guarded: &Guarded, host: &str, authority: &str) -> Result<(), String> {
+fn request(guarded: &AuthServer, host: &str, authority: &str) -> Result<(), String> {
     let url = format!("https://{host}:{}", tls_port(guarded));
     let client = Client::builder(&url).token(&guarded.admin).ca_file(guarded.path(authority)).build().unwrap();
     let response = blocking::Client::new(client).unwrap().whoami();
@@ -192,8 +192,8 @@ fn the_earliest_expiry_in_the_chain_counts_and_an_expired_chain_fails_a_reload()
         let chain = ["server.pem", "intermediate.pem"].map(|file| fs::read(dir.join(file)).unwrap());
         fs::write(dir.join("server.pem"), chain.concat()).unwrap();
     };
-    let expires_s = |guarded: &Guarded| {
-        let stats = guarded.ask(&bearer(&guarded.admin), "GET /v1/stats", "");
+    let expires_s = |guarded: &AuthServer| {
+        let stats = guarded.request(&bearer(&guarded.admin), "GET /v1/stats", "");
         serde_json::from_slice::<serde_json::Value>(&stats.body).unwrap()["certificate_expires_s"].as_u64().unwrap()
     };
     let soon_s = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() + 60 * 60 * 60;
@@ -216,7 +216,7 @@ fn the_earliest_expiry_in_the_chain_counts_and_an_expired_chain_fails_a_reload()
     assert_eq!(expires_s(&guarded), YEAR_2001_S);
     assert!(error_of(reload(&guarded)).contains("was reloaded, but a certificate in tls.cert expired"));
     let token = guarded.token(&["create", "late"]);
-    assert_eq!(guarded.ask(&bearer(&token), "GET /v1/whoami", "").status, 200);
+    assert_eq!(guarded.request(&bearer(&token), "GET /v1/whoami", "").status, 200);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::process::{Output, Stdio};
 use kvd_testkit::{Launch, RawConnection, RawResponse, RespConnection, Server};
 use serde_json::Value;
 
-pub(crate) struct Guarded {
+pub(crate) struct AuthServer {
     pub(crate) server: Server,
     /// The directory with kvd.toml, tokens.toml and any files that commands create.
     pub(crate) dir: tempfile::TempDir,
@@ -15,14 +15,14 @@ pub(crate) struct Guarded {
     pub(crate) admin: String,
 }
 
-impl Guarded {
+impl AuthServer {
     /// Starts a server with `settings` appended to kvd.toml, and with the flags `args`.
-    pub(crate) fn start(settings: &str, args: &[&str]) -> Guarded {
-        Guarded::start_in(tempfile::tempdir().unwrap(), settings, args)
+    pub(crate) fn start(settings: &str, args: &[&str]) -> AuthServer {
+        AuthServer::start_in(tempfile::tempdir().unwrap(), settings, args)
     }
 
     /// Starts a server like `start`, but in an existing directory.
-    pub(crate) fn start_in(dir: tempfile::TempDir, settings: &str, args: &[&str]) -> Guarded {
+    pub(crate) fn start_in(dir: tempfile::TempDir, settings: &str, args: &[&str]) -> AuthServer {
         let tokens = dir.path().join("tokens.toml");
         let settings = format!("security.tokens = '{}'\n{settings}", tokens.display());
         fs::write(dir.path().join("kvd.toml"), settings).unwrap();
@@ -30,7 +30,7 @@ impl Guarded {
         let made = command(&dir, &launch, "kvd", &["token", "create", "ops", "--admin"]);
         assert!(made.status.success(), "{made:?}");
         let admin = String::from_utf8(made.stdout).unwrap().trim().to_owned();
-        Guarded { server: Server::launched(launch), dir, admin }
+        AuthServer { server: Server::launched(launch), dir, admin }
     }
 
     /// Runs `kvd` or `kvcli` with the server's configuration.
@@ -54,12 +54,12 @@ impl Guarded {
     }
 
     /// Sends a request with `said` as its `Authorization` header, which is omitted if empty.
-    pub(crate) fn ask(&self, said: &str, line: &str, body: &str) -> RawResponse {
+    pub(crate) fn request(&self, said: &str, line: &str, body: &str) -> RawResponse {
         let mut connection = RawConnection::open(self.server.address());
-        self.ask_on(&mut connection, said, line, body)
+        self.request_on(&mut connection, said, line, body)
     }
 
-    pub(crate) fn ask_on(&self, connection: &mut RawConnection, said: &str, line: &str, body: &str) -> RawResponse {
+    pub(crate) fn request_on(&self, connection: &mut RawConnection, said: &str, line: &str, body: &str) -> RawResponse {
         let said = if said.is_empty() { String::new() } else { format!("Authorization: {said}\r\n") };
         let length = if body.is_empty() { String::new() } else { format!("Content-Length: {}\r\n", body.len()) };
         connection.send(format!("{line} HTTP/1.1\r\nHost: localhost\r\n{said}{length}\r\n{body}").as_bytes());
@@ -69,7 +69,7 @@ impl Guarded {
     /// Opens a RESP connection and authenticates it with `secret`.
     pub(crate) fn resp(&self, secret: &str) -> RespConnection {
         let mut connection = RespConnection::open(self.server.resp_address());
-        assert_eq!(connection.tell(&format!("AUTH {secret}")), "OK");
+        assert_eq!(connection.run_line(&format!("AUTH {secret}")), "OK");
         connection
     }
 

@@ -2,11 +2,11 @@
 
 mod certificates;
 mod databases;
-mod fence;
 mod guarded;
+mod key_isolation;
 mod messages;
 mod saved_files;
-mod strangers;
 mod tls;
 mod token_files;
 mod tokens;
+mod unauthenticated;

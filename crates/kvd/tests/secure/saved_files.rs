@@ -7,7 +7,7 @@ use kvd_cluster::{Links, Purpose};
 use kvd_testkit::Server;
 
 use crate::secure::certificates::{error_of, kvd, serve, succeeds};
-use crate::secure::guarded::Guarded;
+use crate::secure::guarded::AuthServer;
 
 /// Returns `text` with CRLF in UTF-8, UTF-16LE and UTF-16BE, each with a byte order mark.
 fn encodings(text: &str) -> [Vec<u8>; 3] {
@@ -48,7 +48,7 @@ fn certificates_keys_and_tokens_are_read_in_every_encoding() {
     }
 }
 
-fn kvcli(guarded: &Guarded) -> std::process::Command {
+fn kvcli(guarded: &AuthServer) -> std::process::Command {
     let mut command = guarded.server.launch().command("kvcli");
     command.env("HOME", guarded.dir.path()).env_remove("XDG_CONFIG_HOME").current_dir(guarded.dir.path());
     command

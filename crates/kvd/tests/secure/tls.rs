@@ -12,19 +12,19 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use crate::secure::guarded::{Guarded, bearer};
+use crate::secure::guarded::{AuthServer, bearer};
 
 type Tls = StreamOwned<ClientConnection, TcpStream>;
 
 /// A server with additional TLS ports, and their addresses.
-struct Served {
-    guarded: Guarded,
+struct TlsServer {
+    guarded: AuthServer,
     rest: SocketAddr,
     resp: SocketAddr,
 }
 
 /// Starts a server with TLS ports. If `client_ca` is true, it requires client certificates.
-fn serve(client_ca: bool) -> Served {
+fn serve(client_ca: bool) -> TlsServer {
     let certificates = tempfile::tempdir().unwrap();
     let dir = certificates.path().to_str().unwrap().to_owned();
     for args in [&["cert", "new", &dir, "--host", "db.example"][..], &["cert", "client", &dir, "worker"]] {
@@ -34,11 +34,11 @@ fn serve(client_ca: bool) -> Served {
     let asked = if client_ca { format!("client_ca = '{dir}/ca.pem'\n") } else { String::new() };
     let settings = format!("[tls]\ncert = '{dir}/server.pem'\nkey = '{dir}/server.key'\n{asked}");
     let args = ["--listen", "tls:127.0.0.1:0", "--set", "resp.listen=127.0.0.1:0,tls:127.0.0.1:0"];
-    let guarded = Guarded::start_in(certificates, &settings, &args);
+    let guarded = AuthServer::start_in(certificates, &settings, &args);
     let ready = guarded.ready();
     let address = |key: &str| ready[key][1].as_str().unwrap().strip_prefix("tls:").unwrap().parse().unwrap();
     let (rest, resp) = (address("listen"), address("resp"));
-    Served { guarded, rest, resp }
+    TlsServer { guarded, rest, resp }
 }
 
 /// Opens a TLS connection that trusts the CA in `dir` and presents the client certificate named `own`, if any.
@@ -95,15 +95,14 @@ fn values_of_any_size_arrive_intact_over_tls() {
 
     // Using the wrong scheme for a port gives a hint.
     let wrong = format!("http://127.0.0.1:{}", served.rest.port());
-    for (url, hint) in [(&wrong, "use https://"), (&guarded.server.url().replace("http:", "https:"), "use http://")]
-    {
+    for (url, hint) in [(&wrong, "use https://"), (&guarded.server.url().replace("http:", "https:"), "use http://")] {
         let output = command_of(guarded, url);
         let error = String::from_utf8(output.stderr).unwrap();
         assert!(error.contains(hint), "{url}: {error}");
     }
 }
 
-fn command_of(guarded: &Guarded, url: &str) -> std::process::Output {
+fn command_of(guarded: &AuthServer, url: &str) -> std::process::Output {
     guarded.server.launch().command("kvcli").args(["--url", url, "get", "a"]).output().unwrap()
 }
 
@@ -146,7 +145,7 @@ fn a_watch_over_tls_ends_with_its_client() {
     write!(watch, "GET /v1/watch HTTP/1.1\r\nHost: localhost\r\nAuthorization: {said}\r\n\r\n").unwrap();
     assert_eq!(read_line(&mut watch), "HTTP/1.1 200 OK");
     let watches = || {
-        let stats = guarded.ask(&said, "GET /v1/stats", "");
+        let stats = guarded.request(&said, "GET /v1/stats", "");
         serde_json::from_slice::<serde_json::Value>(&stats.body).unwrap()["watch"]["watches"].as_u64().unwrap()
     };
     assert_eq!(watches(), 1);
@@ -195,6 +194,9 @@ fn client_certificates_authenticate_and_reload_renews_the_server_certificate() {
     assert!(shown(&first) != shown(&second), "new connections must get the new certificate");
     // The unread body of the previous response precedes the status line.
     let answer = whoami_with(&mut second, "Authorization:\r\n");
-    assert!(answer.ends_with("HTTP/1.1 401 Unauthorized"), "an invalid token must be rejected despite the \
-         certificate: {answer}");
+    assert!(
+        answer.ends_with("HTTP/1.1 401 Unauthorized"),
+        "an invalid token must be rejected despite the \
+         certificate: {answer}"
+    );
 }

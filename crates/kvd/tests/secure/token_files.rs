@@ -5,7 +5,7 @@ use std::path::Path;
 
 use kvd_testkit::{Launch, Server};
 
-use crate::secure::guarded::Guarded;
+use crate::secure::guarded::AuthServer;
 
 /// Runs `kvd` with `--data-dir` and without a configuration file. Returns standard output and standard error.
 #[track_caller]
@@ -38,7 +38,7 @@ fn without_a_configuration_file_tokens_are_in_the_data_directory() {
 
 #[test]
 fn the_data_directory_leads_to_the_token_file_of_its_server() {
-    let guarded = Guarded::start("", &[]);
+    let guarded = AuthServer::start("", &[]);
     let (secret, _) = kvd(&guarded.server.data_dir(), &["token", "create", "new", "--admin"]);
     assert!(accepts(&guarded.server, &secret));
     assert!(fs::read_to_string(guarded.path("tokens.toml")).unwrap().contains("token.new"));
@@ -46,10 +46,10 @@ fn the_data_directory_leads_to_the_token_file_of_its_server() {
 
 #[test]
 fn only_servers_with_the_same_token_file_are_suggested_for_a_reload() {
-    let (related, unrelated) = (Guarded::start("", &[]), Guarded::start("", &[]));
+    let (related, unrelated) = (AuthServer::start("", &[]), AuthServer::start("", &[]));
     let config = related.path("kvd.toml");
     let (_, advice) = kvd(&related.path("unused"), &["token", "create", "new", "--config", config.to_str().unwrap()]);
-    let names = |guarded: &Guarded| advice.contains(guarded.server.data_dir().to_str().unwrap());
+    let names = |guarded: &AuthServer| advice.contains(guarded.server.data_dir().to_str().unwrap());
     assert!(names(&related) && !names(&unrelated), "{advice}");
 }
 

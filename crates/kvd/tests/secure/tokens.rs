@@ -6,97 +6,108 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use kvd_testkit::{EventStream, Launch, RawConnection};
 
-use crate::secure::guarded::{Guarded, bearer};
+use crate::secure::guarded::{AuthServer, bearer};
 
 #[test]
 fn one_secret_works_in_every_client_until_it_is_revoked() {
-    let guarded = Guarded::start("", &[]);
+    let guarded = AuthServer::start("", &[]);
     let secret = guarded.token(&["create", "worker", "--read=config/", "--write=jobs/"]);
     let basic = format!("Basic {}", BASE64_STANDARD.encode(format!("worker:{secret}")));
     for said in [bearer(&secret), basic] {
         assert_eq!(
-            guarded.ask(&said, "PUT /v1/keys/jobs/1", "done").status,
+            guarded.request(&said, "PUT /v1/keys/jobs/1", "done").status,
             if said.starts_with("Bea") { 201 } else { 204 }
         );
-        assert_eq!(guarded.ask(&said, "GET /v1/keys/jobs/1", "").text(), "done");
-        assert_eq!(guarded.ask(&said, "GET /v1/keys/other", "").status, 403);
+        assert_eq!(guarded.request(&said, "GET /v1/keys/jobs/1", "").text(), "done");
+        assert_eq!(guarded.request(&said, "GET /v1/keys/other", "").status, 403);
     }
     let other = format!("Basic {}", BASE64_STANDARD.encode(format!("ops:{secret}")));
-    assert_eq!(guarded.ask(&other, "GET /v1/keys/jobs/1", "").status, 401, "the name belongs to another token");
-    let whoami = guarded.ask(&bearer(&secret), "GET /v1/whoami", "");
+    assert_eq!(guarded.request(&other, "GET /v1/keys/jobs/1", "").status, 401, "the name belongs to another token");
+    let whoami = guarded.request(&bearer(&secret), "GET /v1/whoami", "");
     assert_eq!(
         whoami.text(),
         r#"{"name":"worker","read":["config/"],"write":["jobs/"],"admin":false,"expires_at_ms":null}"#
     );
 
     let mut resp = guarded.resp(&secret);
-    assert_eq!(resp.tell("ACL WHOAMI"), "\"worker\"");
-    assert_eq!(resp.tell("GET jobs/1"), "\"done\"");
-    assert_eq!(resp.tell(&format!("HELLO 3 AUTH worker {secret}")).split(',').next(), Some("{\"server\""));
-    assert_eq!(resp.tell("SET config/a 1"), "(error) NOPERM No permissions to access a key");
-    assert_eq!(resp.tell("FLUSHALL"), "(error) NOPERM User worker has no permissions to run the 'flushall' command");
+    assert_eq!(resp.run_line("ACL WHOAMI"), "\"worker\"");
+    assert_eq!(resp.run_line("GET jobs/1"), "\"done\"");
+    assert_eq!(resp.run_line(&format!("HELLO 3 AUTH worker {secret}")).split(',').next(), Some("{\"server\""));
+    assert_eq!(resp.run_line("SET config/a 1"), "(error) NOPERM No permissions to access a key");
+    assert_eq!(
+        resp.run_line("FLUSHALL"),
+        "(error) NOPERM User worker has no permissions to run the 'flushall' command"
+    );
 
     let mut kept = RawConnection::open(guarded.server.address());
-    assert_eq!(guarded.ask_on(&mut kept, &bearer(&secret), "GET /v1/keys/jobs/1", "").status, 200);
+    assert_eq!(guarded.request_on(&mut kept, &bearer(&secret), "GET /v1/keys/jobs/1", "").status, 200);
     let said = bearer(&secret);
     let headers = format!("Authorization: {said}\n");
     let [mut busy, mut idle] = ["jobs/", "config/"]
         .map(|prefix| EventStream::open(guarded.server.address(), &format!("/v1/watch?prefix={prefix}"), &headers));
     guarded.token(&["revoke", "worker"]);
-    assert_eq!(guarded.resp(&guarded.admin).tell("SET jobs/2 secret"), "OK");
-    assert_eq!(guarded.ask_on(&mut kept, &said, "GET /v1/keys/jobs/1", "").status, 401);
-    assert_eq!(resp.tell("GET jobs/1"), "(error) NOAUTH Authentication required.");
+    assert_eq!(guarded.resp(&guarded.admin).run_line("SET jobs/2 secret"), "OK");
+    assert_eq!(guarded.request_on(&mut kept, &said, "GET /v1/keys/jobs/1", "").status, 401);
+    assert_eq!(resp.run_line("GET jobs/1"), "(error) NOAUTH Authentication required.");
     for watch in [&mut busy, &mut idle] {
         let blocks: Vec<_> = std::iter::from_fn(|| watch.next_block()).collect();
         assert!(blocks.iter().all(|block| block.data.is_none()), "{blocks:?}");
-        assert!(watch.has_ended_in_order() && blocks.last().unwrap().comment.contains("revoked"), "{blocks:?}");
+        assert!(watch.ended_cleanly() && blocks.last().unwrap().comment.contains("revoked"), "{blocks:?}");
     }
     assert_eq!(guarded.token(&["export"]), std::fs::read_to_string(guarded.path("tokens.toml")).unwrap().trim());
 }
 
 #[test]
 fn batch_with_one_forbidden_key_is_rejected_entirely() {
-    let guarded = Guarded::start("", &[]);
+    let guarded = AuthServer::start("", &[]);
     let said = bearer(&guarded.token(&["create", "worker", "--write=jobs/"]));
     let sets = r#"{"items":[{"key":"jobs/1","value":"1"},{"key":"other","value":"1"}]}"#;
-    let refused = guarded.ask(&said, "POST /v1/mset", sets);
+    let refused = guarded.request(&said, "POST /v1/mset", sets);
     assert_eq!(refused.status, 403);
     let text = refused.text();
     assert!(text.contains("\"pointer\":\"#/items/1\""), "{text}");
     assert!(text.contains(r#"may only write keys that start with \"jobs/\""#), "{text}");
     let checks = r#"{"checks":[{"key":"other","absent":true}],"ops":[{"op":"set","key":"jobs/1","value":"1"}]}"#;
-    assert_eq!(guarded.ask(&said, "POST /v1/txn", checks).status, 403, "a condition also reveals information about \
-         a key");
+    assert_eq!(
+        guarded.request(&said, "POST /v1/txn", checks).status,
+        403,
+        "a condition also reveals information about \
+         a key"
+    );
     let mut resp = guarded.resp(&guarded.token(&["create", "another", "--write=jobs/"]));
-    assert_eq!(resp.tell("MSET jobs/1 1 other 1"), "(error) NOPERM No permissions to access a key");
-    assert_eq!(resp.tell("MULTI"), "OK");
-    assert_eq!(resp.tell("SET jobs/1 1"), "QUEUED");
-    assert_eq!(resp.tell("SET other 1"), "(error) NOPERM No permissions to access a key");
-    assert!(resp.tell("EXEC").contains("EXECABORT"));
-    assert_eq!(guarded.ask(&bearer(&guarded.admin), "GET /v1/keys/jobs/1", "").status, 404);
+    assert_eq!(resp.run_line("MSET jobs/1 1 other 1"), "(error) NOPERM No permissions to access a key");
+    assert_eq!(resp.run_line("MULTI"), "OK");
+    assert_eq!(resp.run_line("SET jobs/1 1"), "QUEUED");
+    assert_eq!(resp.run_line("SET other 1"), "(error) NOPERM No permissions to access a key");
+    assert!(resp.run_line("EXEC").contains("EXECABORT"));
+    assert_eq!(guarded.request(&bearer(&guarded.admin), "GET /v1/keys/jobs/1", "").status, 404);
 
     fs::write(guarded.path("table.csv"), "jobs/2,2\nother,2\n").unwrap();
     let secret = guarded.token(&["create", "importer", "--write=jobs/"]);
     let imported = guarded.run_as(&secret, &["import", "table.csv"]);
     assert_eq!(imported.status.code(), Some(6), "{imported:?}");
-    assert_eq!(guarded.ask(&bearer(&guarded.admin), "GET /v1/keys/jobs/2", "").status, 404);
+    assert_eq!(guarded.request(&bearer(&guarded.admin), "GET /v1/keys/jobs/2", "").status, 404);
 }
 
 #[test]
 fn transaction_is_accessible_only_to_the_token_that_began_it() {
-    let guarded = Guarded::start("", &[]);
+    let guarded = AuthServer::start("", &[]);
     let [one, other] = ["one", "other"].map(|name| bearer(&guarded.token(&["create", name, "--write"])));
-    let begun = guarded.ask(&one, "POST /v1/tx", r#"{"mode":"read-write"}"#);
+    let begun = guarded.request(&one, "POST /v1/tx", r#"{"mode":"read-write"}"#);
     assert_eq!(begun.status, 201, "{begun:?}");
     let location = String::from_utf8(begun.header("location").unwrap().as_bytes().to_vec()).unwrap();
-    assert_eq!(guarded.ask(&other, &format!("POST {location}/commit"), "").status, 410);
-    assert_eq!(guarded.ask(&one, &format!("POST {location}/commit"), "").status, 200);
-    assert_eq!(guarded.ask(&other, &format!("POST {location}/commit"), "").status, 410, "the outcome is private too");
+    assert_eq!(guarded.request(&other, &format!("POST {location}/commit"), "").status, 410);
+    assert_eq!(guarded.request(&one, &format!("POST {location}/commit"), "").status, 200);
+    assert_eq!(
+        guarded.request(&other, &format!("POST {location}/commit"), "").status,
+        410,
+        "the outcome is private too"
+    );
 }
 
 #[test]
 fn local_administration_needs_no_token_and_is_audited() {
-    let guarded = Guarded::start("log.level = 'error'\n", &[]);
+    let guarded = AuthServer::start("log.level = 'error'\n", &[]);
     let data = guarded.server.data_dir();
     let data = data.to_str().unwrap();
     for command in ["status", "reload"] {
@@ -109,10 +120,10 @@ fn local_administration_needs_no_token_and_is_audited() {
     assert!(output.status.success(), "{output:?}");
 
     let worker = guarded.token(&["create", "worker", "--write=a"]);
-    assert_eq!(guarded.ask(&bearer(&worker), "DELETE /v1/keys?all=true", "").status, 403);
-    assert_eq!(guarded.ask(&bearer(&guarded.admin), "DELETE /v1/keys?all=true", "").status, 200);
-    assert_eq!(guarded.ask("Bearer kvd_wrong", "GET /v1/keys/a", "").status, 401);
-    guarded.resp(&worker).tell("CONFIG SET port 1");
+    assert_eq!(guarded.request(&bearer(&worker), "DELETE /v1/keys?all=true", "").status, 403);
+    assert_eq!(guarded.request(&bearer(&guarded.admin), "DELETE /v1/keys?all=true", "").status, 200);
+    assert_eq!(guarded.request("Bearer kvd_wrong", "GET /v1/keys/a", "").status, 401);
+    guarded.resp(&worker).run_line("CONFIG SET port 1");
     let log = guarded.server.log();
     for (token, action, outcome) in [
         ("owner", "reload", "allowed"),
@@ -127,7 +138,7 @@ fn local_administration_needs_no_token_and_is_audited() {
         };
         assert!(log.lines().any(is_line), "{token} {action} {outcome}: {log}");
     }
-    let metrics = guarded.ask(&bearer(&worker), "GET /metrics", "");
+    let metrics = guarded.request(&bearer(&worker), "GET /metrics", "");
     assert!(metrics.text().contains("\nkvd_auth_failures_total 1\n"), "{}", metrics.text());
 
     // Secrets must not appear in the log, the token file or the command line.
@@ -141,7 +152,7 @@ fn local_administration_needs_no_token_and_is_audited() {
 
 #[test]
 fn a_file_without_tokens_stops_a_start_and_fails_a_reload() {
-    let mut guarded = Guarded::start("", &[]);
+    let mut guarded = AuthServer::start("", &[]);
     let (tokens, data) = (guarded.path("tokens.toml"), guarded.server.data_dir());
     let good = fs::read(&tokens).unwrap();
     for (text, said) in
@@ -151,8 +162,8 @@ fn a_file_without_tokens_stops_a_start_and_fails_a_reload() {
         let output = guarded.run("kvd", &["reload", "--data-dir", data.to_str().unwrap()]);
         let error = String::from_utf8(output.stderr).unwrap();
         assert!(output.status.code() == Some(2) && error.contains(said), "{error}");
-        assert_eq!(guarded.ask("", "GET /v1/keys/a", "").status, 401, "the previous tokens are still required");
-        assert_eq!(guarded.ask(&bearer(&guarded.admin), "GET /v1/keys/a", "").status, 404);
+        assert_eq!(guarded.request("", "GET /v1/keys/a", "").status, 401, "the previous tokens are still required");
+        assert_eq!(guarded.request(&bearer(&guarded.admin), "GET /v1/keys/a", "").status, 404);
     }
     fs::remove_file(&tokens).unwrap();
     guarded.server.stop();
@@ -161,24 +172,24 @@ fn a_file_without_tokens_stops_a_start_and_fails_a_reload() {
     assert!(String::from_utf8(failed.stderr).unwrap().contains("does not exist"));
     fs::write(&tokens, good).unwrap();
     guarded.server.restart();
-    assert_eq!(guarded.ask(&bearer(&guarded.admin), "GET /v1/keys/a", "").status, 404);
+    assert_eq!(guarded.request(&bearer(&guarded.admin), "GET /v1/keys/a", "").status, 404);
 }
 
 #[test]
 fn reload_never_disables_authentication() {
-    let guarded = Guarded::start("", &[]);
+    let guarded = AuthServer::start("", &[]);
     let data = guarded.server.data_dir();
     fs::write(guarded.path("kvd.toml"), "").unwrap();
     let output = guarded.run("kvd", &["reload", "--data-dir", data.to_str().unwrap()]);
     let said = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success() && said.contains("need a restart") && said.contains("security.tokens"), "{said}");
-    assert_eq!(guarded.ask("", "GET /v1/keys/a", "").status, 401);
-    assert_eq!(guarded.ask(&bearer(&guarded.admin), "GET /v1/keys/a", "").status, 404);
+    assert_eq!(guarded.request("", "GET /v1/keys/a", "").status, 401);
+    assert_eq!(guarded.request(&bearer(&guarded.admin), "GET /v1/keys/a", "").status, 404);
 }
 
 #[test]
 fn kvcli_login_saves_a_token() {
-    let guarded = Guarded::start("", &[]);
+    let guarded = AuthServer::start("", &[]);
     let url = guarded.server.url();
     let refused = guarded.run("kvcli", &["--url", &url, "get", "a"]);
     let error = String::from_utf8(refused.stderr).unwrap();

@@ -3,8 +3,8 @@
 //! In closed-loop mode, a connection sends again as soon as its responses arrive. In fixed-rate mode, latency is
 //! measured from the scheduled send time, which avoids coordinated omission.
 
-mod answer;
 mod request;
+mod response;
 #[cfg(test)]
 mod tests;
 
@@ -21,14 +21,14 @@ use hdrhistogram::Histogram;
 use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
 use rustix::thread::set_current_timer_slack;
 
-use answer::Answer;
 pub(crate) use request::{DIGITS, KEY_BYTES_MIN, Protocol, Shape, digits};
-use request::{Name, Pipeline};
+use request::{KeySlot, Pipeline};
+use response::ExpectedResponse;
 
 /// Maximum interval between checks of the stop condition.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The run fails if the server sends no response for this long.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Target size of one pipeline when loading keys into a server.
 const FILL_BYTES: usize = 1 << 20;
 const READ_BYTES: usize = 256 << 10;
@@ -38,7 +38,7 @@ pub(crate) struct Traffic<'a> {
     /// Pipeline templates, used in rotation.
     pipelines: Vec<Pipeline>,
     /// The expected responses to a get and a set, in that order.
-    answers: [Answer; 2],
+    answers: [ExpectedResponse; 2],
     depth: usize,
     /// Key indices in access order. The sequence wraps around.
     sequence: &'a [u32],
@@ -53,10 +53,14 @@ impl<'a> Traffic<'a> {
     pub(crate) fn new(shape: &Shape, keys: u32, sequence: &'a [u32]) -> anyhow::Result<Traffic<'a>> {
         let pipelines = shape.pipelines();
         let draws = pipelines.iter().map(|pipeline| pipeline.draws).max().unwrap_or(0);
-        ensure!(draws <= sequence.len(), "a pipeline needs {draws} keys, but the key sequence has only {}", sequence.len());
+        ensure!(
+            draws <= sequence.len(),
+            "a pipeline needs {draws} keys, but the key sequence has only {}",
+            sequence.len()
+        );
         let keys_per_request = shape.batch.unwrap_or(1);
         ensure!(keys_per_request <= keys as usize, "a request needs {keys_per_request} keys, but only {keys} exist");
-        let answers = [false, true].map(|is_set| shape.answer(is_set));
+        let answers = [false, true].map(|is_set| shape.expected_response(is_set));
         Ok(Traffic { pipelines, answers, depth: shape.depth, sequence, keys, next: (0, 0) })
     }
 
@@ -70,7 +74,7 @@ impl<'a> Traffic<'a> {
 
     /// Returns the key index for `name` in the pipeline that starts at offset `begin` of the sequence.
     #[inline]
-    fn index(sequence: &[u32], keys: u32, begin: usize, name: Name) -> u32 {
+    fn index(sequence: &[u32], keys: u32, begin: usize, name: KeySlot) -> u32 {
         let at = begin + name.draw;
         let drawn = sequence[if at < sequence.len() { at } else { at - sequence.len() }];
         if name.offset == 0 { drawn } else { ((u64::from(drawn) + u64::from(name.offset)) % u64::from(keys)) as u32 }
@@ -204,9 +208,10 @@ impl Clients {
                 due += interval.unwrap_or_default();
                 now = Instant::now();
             }
-            let until_due = if ends || self.idle.is_empty() { LOOK_EVERY } else { due.saturating_duration_since(now) };
+            let until_due =
+                if ends || self.idle.is_empty() { POLL_INTERVAL } else { due.saturating_duration_since(now) };
             events.clear();
-            wait(&self.ready, &mut events, until_due.min(LOOK_EVERY))?;
+            wait(&self.ready, &mut events, until_due.min(POLL_INTERVAL))?;
             for event in &events {
                 let index = event.data.u64() as usize;
                 let connection = &mut self.connections[index];
@@ -227,7 +232,7 @@ impl Clients {
                 }
             }
             let waits = self.idle.len() < self.connections.len();
-            ensure!(!waits || answered.max(begun).elapsed() < PATIENCE, "no response for {PATIENCE:?}");
+            ensure!(!waits || answered.max(begun).elapsed() < RESPONSE_TIMEOUT, "no response for {RESPONSE_TIMEOUT:?}");
         }
         ensure!(!latency.is_empty(), "no responses were received");
         Ok(Measured { seconds: answered.duration_since(begun).as_secs_f64(), requests: latency.len(), latency })
@@ -251,7 +256,7 @@ impl Connection {
             return Ok(());
         }
         let begin = self.begin;
-        pipeline.name(|name| Traffic::index(sequence, *keys, begin, name));
+        pipeline.fill_keys(|name| Traffic::index(sequence, *keys, begin, name));
         while self.written < pipeline.bytes.len() {
             match self.stream.write(&pipeline.bytes[self.written..]) {
                 Ok(written) => self.written += written,

@@ -6,7 +6,7 @@ use std::iter::repeat_n;
 use clap::ValueEnum;
 use minicbor::Encoder;
 
-use super::answer::{Answer, Rest};
+use super::response::{ExpectedResponse, Rest};
 
 /// Number of decimal digits in a key index. They end each key, and start each value that is long enough.
 pub(crate) const DIGITS: usize = 10;
@@ -43,7 +43,7 @@ pub(crate) struct Shape {
 
 /// A placeholder for a key: a position in the key sequence, and an offset to add to the index found there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Name {
+pub(super) struct KeySlot {
     pub(super) draw: usize,
     /// Added to the key index, because the keys of an atomic set must be distinct.
     pub(super) offset: u32,
@@ -54,9 +54,9 @@ pub(super) struct Name {
 pub(super) struct Pipeline {
     pub(super) bytes: Vec<u8>,
     /// Byte offsets at which key digits are filled in.
-    pub(super) fields: Vec<(usize, Name)>,
+    pub(super) fields: Vec<(usize, KeySlot)>,
     /// For each request, whether it is a set, and its first key.
-    pub(super) requests: Vec<(bool, Name)>,
+    pub(super) requests: Vec<(bool, KeySlot)>,
     /// Number of entries of the key sequence that the pipeline consumes.
     pub(super) draws: usize,
 }
@@ -84,10 +84,10 @@ impl Shape {
     fn request(&self, is_set: bool, out: &mut Pipeline) {
         let first = out.draws;
         let name = |nth: usize| match is_set {
-            true => Name { draw: first, offset: nth as u32 },
-            false => Name { draw: first + nth, offset: 0 },
+            true => KeySlot { draw: first, offset: nth as u32 },
+            false => KeySlot { draw: first + nth, offset: 0 },
         };
-        let names: Vec<Name> = (0..self.batch.unwrap_or(1)).map(name).collect();
+        let names: Vec<KeySlot> = (0..self.batch.unwrap_or(1)).map(name).collect();
         out.draws += if is_set { 1 } else { names.len() };
         out.requests.push((is_set, names[0]));
         match self.protocol {
@@ -97,7 +97,7 @@ impl Shape {
         }
     }
 
-    fn http(&self, is_set: bool, names: &[Name], out: &mut Pipeline) {
+    fn http(&self, is_set: bool, names: &[KeySlot], out: &mut Pipeline) {
         if self.batch.is_none() {
             out.text(if is_set { "PUT /v1/keys/" } else { "GET /v1/keys/" });
             self.key(names[0], out);
@@ -127,7 +127,7 @@ impl Shape {
     }
 
     /// Encodes a JSON batch. `require_all` turns a missing key into an error, so the response body need not be parsed.
-    fn json(&self, is_set: bool, names: &[Name], out: &mut Pipeline) {
+    fn json(&self, is_set: bool, names: &[KeySlot], out: &mut Pipeline) {
         out.text(if is_set { "{\"items\":[" } else { "{\"require_all\":true,\"keys\":[" });
         for (nth, name) in names.iter().enumerate() {
             out.text(if nth > 0 { "," } else { "" });
@@ -144,7 +144,7 @@ impl Shape {
         out.text("]}");
     }
 
-    fn cbor(&self, is_set: bool, names: &[Name], out: &mut Pipeline) {
+    fn cbor(&self, is_set: bool, names: &[KeySlot], out: &mut Pipeline) {
         const SURE: &str = "writing to a Vec cannot fail";
         let (fields, list) = if is_set { (1, "items") } else { (2, "keys") };
         out.cbor().map(fields).expect(SURE);
@@ -165,7 +165,7 @@ impl Shape {
         }
     }
 
-    fn resp(&self, is_set: bool, names: &[Name], out: &mut Pipeline) {
+    fn resp(&self, is_set: bool, names: &[KeySlot], out: &mut Pipeline) {
         let command = match (is_set, self.batch) {
             (false, None) => "GET",
             (false, Some(_)) => "MGET",
@@ -190,7 +190,7 @@ impl Shape {
     }
 
     /// Encodes a memcached request. The protocol has no multi-key set, so a batch becomes one set per key.
-    fn memcached(&self, is_set: bool, names: &[Name], out: &mut Pipeline) {
+    fn memcached(&self, is_set: bool, names: &[KeySlot], out: &mut Pipeline) {
         if !is_set {
             out.text("get");
         }
@@ -208,7 +208,7 @@ impl Shape {
         }
     }
 
-    fn key(&self, name: Name, out: &mut Pipeline) {
+    fn key(&self, name: KeySlot, out: &mut Pipeline) {
         out.bytes.extend(self.key_start());
         out.digits(name);
     }
@@ -219,7 +219,7 @@ impl Shape {
     }
 
     /// Appends a value that starts with its key's digits, so that responses can be verified.
-    fn value(&self, name: Name, out: &mut Pipeline) {
+    fn value(&self, name: KeySlot, out: &mut Pipeline) {
         let rest = self.value_bytes.checked_sub(DIGITS);
         if rest.is_some() {
             out.digits(name);
@@ -228,7 +228,7 @@ impl Shape {
     }
 
     /// Returns the expected response to a set or a get.
-    pub(super) fn answer(&self, is_set: bool) -> Answer {
+    pub(super) fn expected_response(&self, is_set: bool) -> ExpectedResponse {
         let (keys, value) = (self.batch.unwrap_or(1), self.value_bytes);
         let named = (value >= DIGITS && !is_set).then_some(0);
         let (start, rest, value_at) = match (self.protocol, is_set) {
@@ -255,7 +255,7 @@ impl Shape {
                 (start, Rest::Bytes(rest), named.map(|_| DIGITS + sizes))
             }
         };
-        Answer { start, rest, value_at }
+        ExpectedResponse { start, rest, value_at }
     }
 }
 
@@ -268,13 +268,13 @@ impl Pipeline {
         Encoder::new(&mut self.bytes)
     }
 
-    fn digits(&mut self, name: Name) {
+    fn digits(&mut self, name: KeySlot) {
         self.fields.push((self.bytes.len(), name));
         self.bytes.extend([b'0'; DIGITS]);
     }
 
     /// Fills in the key digits, using `index` to resolve each placeholder.
-    pub(super) fn name(&mut self, index: impl Fn(Name) -> u32) {
+    pub(super) fn fill_keys(&mut self, index: impl Fn(KeySlot) -> u32) {
         let mut last = None;
         for &(at, name) in &self.fields {
             let digits = match last {

@@ -9,7 +9,7 @@ fn shape(protocol: Protocol, set_percent: u32, batch: Option<usize>, value_bytes
 /// Returns the first pipeline, with key indices starting at 7.
 fn written(shape: &Shape) -> String {
     let mut pipeline = shape.pipelines().remove(0);
-    pipeline.name(|name| 7 + name.draw as u32 + name.offset);
+    pipeline.fill_keys(|name| 7 + name.draw as u32 + name.offset);
     String::from_utf8_lossy(&pipeline.bytes).into_owned()
 }
 

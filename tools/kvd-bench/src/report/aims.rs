@@ -1,7 +1,7 @@
 //! Builds the table of performance targets, with a column per processor and one for the worst result.
 
 use super::compare::{CPU, values};
-use super::figures::{median, ratios};
+use super::statistics::{median, ratios};
 use super::tables::{short, table};
 use crate::args::Part;
 use crate::measure::Work;

@@ -1,6 +1,6 @@
 //! Renders the durability section of the report. Ratios to Redis are medians of per-round ratios.
 
-use super::figures::{cell, count, median, ratios};
+use super::statistics::{cell, count, median, ratios};
 use super::tables::{short, table};
 use crate::results::{DurableResults, ManyKeys, Snapshot, Writes};
 
@@ -16,8 +16,7 @@ The clients overwrite 100,000 keys. *always* syncs each write before acknowledgi
 `appendfsync always`). *each second* is kvd's default (`--fsync interval`, `appendfsync everysec`). *never*
 disables persistence (`--in-memory`, `appendonly no`). CPU is the server's user and system time. *Steal* is the
 CPU time taken by the hypervisor across all cores (`/proc/stat`).";
-const COST: &str =
-    "The table divides each server's *each second* result by its *never* result, with 64 clients.";
+const COST: &str = "The table divides each server's *each second* result by its *never* result, with 64 clients.";
 const RESTART: &str = "\
 Restart time runs from process start to the first response. It is measured with only the journal after SIGKILL,
 and with a snapshot after a clean shutdown. Sizes are disk usage. For Redis, the journal is the append-only file

@@ -1,6 +1,6 @@
 //! Renders the eviction section of the report: the hit ratio of each cache on each trace.
 
-use super::figures::count;
+use super::statistics::count;
 use super::tables::table;
 use crate::results::{EvictionResults, HitRatio};
 

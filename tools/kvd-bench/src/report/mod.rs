@@ -4,8 +4,8 @@ pub(crate) mod aims;
 mod compare;
 mod durable;
 mod eviction;
-mod figures;
 mod plot;
+mod statistics;
 mod tables;
 mod targets;
 
@@ -57,7 +57,8 @@ pub(crate) fn write(paths: &Paths) -> anyhow::Result<()> {
             let beside = paths.report().parent().and_then(|directory| plot.strip_prefix(directory).ok());
             beside.unwrap_or(&plot).display().to_string()
         };
-        sections.push(("compare", format!("\n## Comparison with other servers\n\n{}", compare::section(results, link))));
+        sections
+            .push(("compare", format!("\n## Comparison with other servers\n\n{}", compare::section(results, link))));
     }
     if let Some(results) = &durable {
         sections.push(("durable", format!("\n## Durability\n\n{}", durable::section(results))));
@@ -87,8 +88,8 @@ pub(crate) fn write(paths: &Paths) -> anyhow::Result<()> {
 
 /// Formats one result as a progress line.
 pub(crate) fn line(cell: &Cell) -> String {
-    let what = figures::name(&cell.place);
-    format!("{what}: {}: {:.1} ns", cell.side, figures::median(&cell.ns))
+    let what = statistics::name(&cell.place);
+    format!("{what}: {}: {:.1} ns", cell.side, statistics::median(&cell.ns))
 }
 
 /// Replaces the text between the named markers with `section`, or appends the section if there are no markers.

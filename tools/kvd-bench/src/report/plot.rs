@@ -1,6 +1,6 @@
 //! Draws log-log line plots as SVG.
 
-use super::figures::count;
+use super::statistics::count;
 
 const LEFT: f64 = 80.0;
 const TOP: f64 = 40.0;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::figures::{self, median, min};
+use super::statistics::{self, median, min};
 use super::targets::{self, Verdict};
 use crate::keys::Dist;
 use crate::machine::Machine;
 use crate::measure::Work;
-use crate::results::{AllocatorResults, EngineResults, Growth, Latency, MemoryResult, Place};
+use crate::results::{AllocatorResults, EngineResults, Growth, Latency, MemoryResult, Workload};
 use crate::sides::SideName;
 
 const SIDES: &str = "\
@@ -23,8 +23,10 @@ ratios. Minimums are in parentheses.
 pub(super) fn engine(results: &EngineResults) -> String {
     let EngineResults { rounds, seconds_per_cell, value_bytes, .. } = results;
     let mut text = format!("{SIDES}\n{}\n", machine(&results.machine, &results.command));
-    text += &format!("{rounds} rounds of {seconds_per_cell} s each, with 16-byte keys and {value_bytes}-byte \
-         values.\n");
+    text += &format!(
+        "{rounds} rounds of {seconds_per_cell} s each, with 16-byte keys and {value_bytes}-byte \
+         values.\n"
+    );
     for left_out in &results.left_out {
         text += &format!("\nLeft out: {left_out}.\n");
     }
@@ -71,7 +73,8 @@ const MEMORY: &str = "\
 The table shows resident bytes per key, excluding the key and value, after loading and after churn. Churn
 overwrites every value with one of 32 to 256 bytes, then removes and reinserts half of the keys. Get and set
 times are for uniformly chosen keys on one thread. Each row is measured in a separate process.";
-const ALLOCATORS: &str = "The memory benchmark is repeated with each allocator, and for kvd with and without huge pages.";
+const ALLOCATORS: &str =
+    "The memory benchmark is repeated with each allocator, and for kvd with and without huge pages.";
 
 /// Appends a section, unless its table is empty.
 fn section(text: &mut String, title: &str, words: &str, table: Option<String>) {
@@ -108,7 +111,7 @@ pub(super) fn verdicts(verdicts: &[Verdict]) -> Option<String> {
 }
 
 /// Renders a table with a row per workload and a column per map.
-fn costs(results: &EngineResults, places: &[Place]) -> Option<String> {
+fn costs(results: &EngineResults, places: &[Workload]) -> Option<String> {
     let sides = sides(results, places);
     let with = |wanted: fn(SideName) -> bool| sides.iter().any(|&side| wanted(side));
     let (peers, floor) = (with(SideName::is_peer), with(|side| side == SideName::Floor));
@@ -118,8 +121,8 @@ fn costs(results: &EngineResults, places: &[Place]) -> Option<String> {
     head.extend(floor.then(|| "kvd / floor".to_owned()));
     let rows = places.iter().map(|&place| {
         // Compare kvd's batched gets with the other maps' single gets.
-        let others = if place.work == Work::BatchedGet { Place { work: Work::Get, ..place } } else { place };
-        let mut row = vec![figures::name(&place)];
+        let others = if place.work == Work::BatchedGet { Workload { work: Work::Get, ..place } } else { place };
+        let mut row = vec![statistics::name(&place)];
         row.extend(sides.iter().map(|&side| cost(&results.ns(side, place))));
         row.extend(
             peers.then(|| results.against_best_peer(place, others).map_or(String::new(), |(ratio, _)| short(ratio))),
@@ -137,12 +140,12 @@ fn scaling(results: &EngineResults) -> Option<String> {
     let head: Vec<String> = ["what".to_owned()].into_iter().chain(sides.iter().map(SideName::to_string)).collect();
     let rows = places.iter().map(|&place| {
         let scaling = sides.iter().map(|&side| results.scaling(side, place).map_or(String::new(), short));
-        [figures::name(&place)].into_iter().chain(scaling).collect()
+        [statistics::name(&place)].into_iter().chain(scaling).collect()
     });
     table(&head, rows.collect())
 }
 
-fn sides(results: &EngineResults, places: &[Place]) -> Vec<SideName> {
+fn sides(results: &EngineResults, places: &[Workload]) -> Vec<SideName> {
     let here = results.cells.iter().filter(|cell| places.contains(&cell.place));
     here.map(|cell| cell.side).collect::<BTreeSet<_>>().into_iter().collect()
 }
@@ -201,7 +204,7 @@ fn memory(results: &[MemoryResult]) -> Option<String> {
         let allocator = if first.variant.is_empty() { "" } else { ", " };
         vec![
             first.side.to_string(),
-            figures::count(first.keys),
+            statistics::count(first.keys),
             format!("{}{allocator}{}", first.allocator, first.variant),
             short(median(&each(|result| result.loaded.overhead_per_key(result.keys)))),
             short(median(&each(|result| result.churned.overhead_per_key(result.keys)))),
@@ -243,7 +246,7 @@ pub(super) fn table(head: &[impl AsRef<str>], rows: Vec<Vec<String>>) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::figures::tests::{place, results};
+    use crate::report::statistics::tests::{place, results};
 
     #[test]
     fn row_has_all_maps_and_both_ratios() {

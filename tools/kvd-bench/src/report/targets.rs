@@ -1,9 +1,9 @@
 //! Checks the engine results against their performance targets.
 
-use super::figures::{self, median};
+use super::statistics::{self, median};
 use crate::keys::Dist;
 use crate::measure::Work;
-use crate::results::{EngineResults, Growth, Latency, Place};
+use crate::results::{EngineResults, Growth, Latency, Workload};
 use crate::sides::SideName;
 
 /// The key counts that have targets.
@@ -74,21 +74,21 @@ impl Verdict {
 /// inverse.
 pub(super) fn verdicts(results: &EngineResults) -> Vec<Verdict> {
     let mut verdicts = Vec::new();
-    let promised = |place: &Place| KEYS.contains(&place.keys) && figures::is_spread(place);
+    let promised = |place: &Workload| KEYS.contains(&place.keys) && statistics::is_spread(place);
     for place in results.places(promised) {
         reads(results, place, &mut verdicts);
     }
     for place in results.places(promised) {
         writes(results, place, &mut verdicts);
     }
-    let scales = |place: &Place| place.threads == 2 && place.work == Work::Get && place.dist != Dist::Uniform;
+    let scales = |place: &Workload| place.threads == 2 && place.work == Work::Get && place.dist != Dist::Uniform;
     for place in results.places(|place| scales(place) && KEYS.contains(&place.keys)) {
         let scaling = results.scaling(SideName::Kvd, place);
         push(&mut verdicts, "1 -> 2 threads", place, scaling, Bound::at_least(1.9, 1.95), "throughput");
     }
     for memory in results.memory.iter().filter(|memory| memory.side == SideName::Kvd && KEYS.contains(&memory.keys)) {
         verdicts.push(Verdict {
-            what: format!("memory above key and value, {} keys", figures::count(memory.keys)),
+            what: format!("memory above key and value, {} keys", statistics::count(memory.keys)),
             measured: memory.loaded.overhead_per_key(memory.keys),
             bound: Bound::at_most(32.0, 22.0, " B"),
             note: "resident, after loading".to_owned(),
@@ -98,7 +98,7 @@ pub(super) fn verdicts(results: &EngineResults) -> Vec<Verdict> {
     verdicts
 }
 
-fn reads(results: &EngineResults, place: Place, verdicts: &mut Vec<Verdict>) {
+fn reads(results: &EngineResults, place: Workload, verdicts: &mut Vec<Verdict>) {
     let kvd = (SideName::Kvd, place);
     match (place.work, place.threads) {
         (Work::Get | Work::ChainedGet, 1) => {
@@ -107,7 +107,7 @@ fn reads(results: &EngineResults, place: Place, verdicts: &mut Vec<Verdict>) {
             push(verdicts, "cost against the floor", place, floor, Bound::at_most(1.4, 1.2, "x"), "floor");
         }
         (Work::BatchedGet, 1) if place.keys == 10_000_000 => {
-            let single = Place { work: Work::Get, ..place };
+            let single = Workload { work: Work::Get, ..place };
             let own = results.ratio((SideName::Kvd, single), kvd);
             push(verdicts, "speed against own single gets", place, own, Bound::at_least(3.0, 4.0), "kvd");
             if let Some((ratio, best)) = results.against_best_peer(place, single) {
@@ -119,13 +119,13 @@ fn reads(results: &EngineResults, place: Place, verdicts: &mut Vec<Verdict>) {
     }
 }
 
-fn writes(results: &EngineResults, place: Place, verdicts: &mut Vec<Verdict>) {
+fn writes(results: &EngineResults, place: Workload, verdicts: &mut Vec<Verdict>) {
     match (place.work, place.threads) {
         (Work::Mixed(1), 2) => against_peers(results, verdicts, place, Bound::at_least(1.3, 1.6)),
         (Work::Mixed(5), _) => against_peers(results, verdicts, place, Bound::at_least(1.2, 1.5)),
         (Work::Mixed(50), _) => against_peers(results, verdicts, place, Bound::at_least(0.9, 1.2)),
         (Work::SetTogether, 1) => {
-            let singly = Place { work: Work::SetSingly, ..place };
+            let singly = Workload { work: Work::SetSingly, ..place };
             let ratio = results.ratio((SideName::Kvd, place), (SideName::Kvd, singly));
             push(verdicts, "cost against single sets", place, ratio, Bound::at_most(1.2, 0.8, "x"), "kvd");
         }
@@ -140,7 +140,7 @@ fn pauses(results: &EngineResults, verdicts: &mut Vec<Verdict>) {
             let ms = growths.iter().map(|growth| of(growth).max as f64 / 1e6).collect::<Vec<_>>();
             let noise = results.noise.iter().map(|noise| noise.max as f64 / 1e6).collect::<Vec<_>>();
             verdicts.push(Verdict {
-                what: format!("longest {what} while growing to {} keys", figures::count(first.keys)),
+                what: format!("longest {what} while growing to {} keys", statistics::count(first.keys)),
                 measured: median(&ms),
                 bound,
                 note: format!("the machine itself paused for {:.2} ms", median(&noise)),
@@ -151,15 +151,15 @@ fn pauses(results: &EngineResults, verdicts: &mut Vec<Verdict>) {
     longest("get", |growth| growth.get, Bound::at_most(0.3, 0.1, " ms"));
 }
 
-fn against_peers(results: &EngineResults, verdicts: &mut Vec<Verdict>, place: Place, bound: Bound) {
+fn against_peers(results: &EngineResults, verdicts: &mut Vec<Verdict>, place: Workload, bound: Bound) {
     if let Some((ratio, best)) = results.against_best_peer(place, place) {
         push(verdicts, "speed against the best map", place, Some(ratio), bound, &best.to_string());
     }
 }
 
-fn push(verdicts: &mut Vec<Verdict>, what: &str, place: Place, measured: Option<f64>, bound: Bound, note: &str) {
+fn push(verdicts: &mut Vec<Verdict>, what: &str, place: Workload, measured: Option<f64>, bound: Bound, note: &str) {
     if let Some(measured) = measured {
-        let what = format!("{}: {what}", figures::name(&place));
+        let what = format!("{}: {what}", statistics::name(&place));
         verdicts.push(Verdict { what, measured, bound, note: note.to_owned() });
     }
 }
@@ -167,7 +167,7 @@ fn push(verdicts: &mut Vec<Verdict>, what: &str, place: Place, measured: Option<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::figures::tests::{place, results};
+    use crate::report::statistics::tests::{place, results};
 
     #[test]
     fn bounds_are_inclusive() {

@@ -12,7 +12,7 @@ use crate::args::{EngineOptions, Scenario};
 use crate::keys::{self, Dist};
 use crate::machine::Machine;
 use crate::measure::{self, Job, Work};
-use crate::results::{Cell, EngineResults, Place};
+use crate::results::{Cell, EngineResults, Workload};
 use crate::sides::{Loaded, SideName};
 use crate::{report, results};
 
@@ -177,7 +177,7 @@ impl Run<'_> {
     fn group(&mut self, present: &Present, keys: usize, dist: Dist, mut lanes: Vec<Lane>) -> anyhow::Result<()> {
         let first = self.cells.len();
         self.cells.extend(lanes.iter().map(|&Lane { side, work, threads }| Cell {
-            place: Place { work, keys, dist, threads },
+            place: Workload { work, keys, dist, threads },
             side,
             company: self.company,
             ns: Vec::new(),
@@ -189,7 +189,7 @@ impl Run<'_> {
                 let start = round * sequence.len() / self.options.rounds as usize;
                 let job = Job { work, threads, keys, sequence, start, seconds: self.options.seconds_per_cell };
                 let ns = present[&side].measure(&job)?;
-                let place = Place { work, keys, dist, threads };
+                let place = Workload { work, keys, dist, threads };
                 let cell = self.cells[first..].iter_mut().find(|cell| cell.side == side && cell.place == place);
                 cell.expect("each lane has its cell").ns.push((ns * 100.0).round() / 100.0);
             }

@@ -9,7 +9,7 @@ use crate::args::LoadOptions;
 use crate::keys;
 use crate::load::{Clients, Shape, Traffic};
 use crate::measure::pinned;
-use crate::results::{Turn, Used};
+use crate::results::{ServerUsage, Turn};
 use crate::servers::{cpu_time, resident_bytes};
 
 pub(crate) fn load(options: &LoadOptions) -> anyhow::Result<()> {
@@ -55,7 +55,7 @@ pub(super) fn turn(
     let mut server = None;
     if let (Some(pid), Some(before)) = (pid, before) {
         let cpu = (cpu_time(pid)? - before).as_secs_f64();
-        server = Some(Used {
+        server = Some(ServerUsage {
             cpu_us_per_request: cpu * 1e6 / requests as f64,
             cpu_share: cpu / seconds,
             resident_bytes: resident_bytes(pid)?,

@@ -28,13 +28,13 @@ const CHURNED_BYTES: std::ops::RangeInclusive<usize> = 32..=256;
 /// Runs `kvd-bench memory`, which measures one map in this process and prints JSON.
 #[expect(clippy::print_stdout, reason = "the parent process reads the result from stdout")]
 pub(crate) fn memory(options: &MemoryOptions) -> anyhow::Result<()> {
-    let result = options.side.remember(options)?;
+    let result = options.side.measure_memory(options)?;
     println!("{}", serde_json::to_string(&result)?);
     Ok(())
 }
 
 /// Measures the memory use and speed of the map `S`.
-pub(crate) fn remember<S: Side>(options: &MemoryOptions) -> anyhow::Result<MemoryResult> {
+pub(crate) fn measure_memory<S: Side>(options: &MemoryOptions) -> anyhow::Result<MemoryResult> {
     let keys = options.keys;
     let value = keys::value(options.value_bytes);
     // Allocate everything else first, so that it is not counted as the map's memory.

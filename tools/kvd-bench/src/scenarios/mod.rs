@@ -19,4 +19,4 @@ pub(crate) use eviction::eviction;
 pub(crate) use floor::floor;
 pub(crate) use growth::{Grown, grow};
 pub(crate) use load::load;
-pub(crate) use memory::{allocators, memory, remember};
+pub(crate) use memory::{allocators, measure_memory, memory};

@@ -1,7 +1,7 @@
 //! Installs, starts and stops the servers under test, and reads their resource usage.
 
-mod ask;
 mod program;
+mod request;
 
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -22,7 +22,7 @@ use crate::measure::pinned;
 pub(crate) use program::Program;
 
 /// Polling interval of `wait_until`.
-const ASK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A server under test and the protocol used to reach it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,8 +124,12 @@ impl Server {
             }
             Program::Kvd | Program::Fasthttp | Program::Floor => {
                 ensure!(output.read_line(&mut line)? > 0, "the process exited");
-                let startup: Startup = serde_json::from_str(&line).with_context(|| format!("unexpected output: \
-                     {line:?}"))?;
+                let startup: Startup = serde_json::from_str(&line).with_context(|| {
+                    format!(
+                        "unexpected output: \
+                     {line:?}"
+                    )
+                })?;
                 (self.http, self.other) = (startup.listen.first().copied(), startup.resp.first().copied());
                 if self.program == Program::Kvd {
                     self.http("GET", "/readyz")?;
@@ -146,15 +150,15 @@ impl Server {
     }
 
     pub(crate) fn http(&self, method: &str, path: &str) -> anyhow::Result<String> {
-        ask::http(self.address(Protocol::Http)?, method, path).with_context(|| self.program.name())
+        request::http(self.address(Protocol::Http)?, method, path).with_context(|| self.program.name())
     }
 
     pub(crate) fn header_names(&self, path: &str) -> anyhow::Result<Vec<String>> {
-        ask::header_names(self.address(Protocol::Http)?, path).with_context(|| self.program.name())
+        request::header_names(self.address(Protocol::Http)?, path).with_context(|| self.program.name())
     }
 
     pub(crate) fn resp(&self, command: &str) -> anyhow::Result<String> {
-        ask::resp(self.address(Protocol::Resp)?, command).with_context(|| self.program.name())
+        request::resp(self.address(Protocol::Resp)?, command).with_context(|| self.program.name())
     }
 
     pub(crate) fn check_keys(&self, keys: u32) -> anyhow::Result<()> {
@@ -194,7 +198,8 @@ impl Drop for Server {
 /// Returns the user and system time of a process. Scheduler statistics are precise but omit exited threads, so the
 /// coarser tick count is used when it is larger.
 pub(crate) fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
-    let process = Process::new(i32::try_from(pid)?).with_context(|| format!("cannot read the status of process {pid}"))?;
+    let process =
+        Process::new(i32::try_from(pid)?).with_context(|| format!("cannot read the status of process {pid}"))?;
     let threads = process.tasks()?.flatten().filter_map(|task| task.schedstat().ok());
     let exact = Duration::from_nanos(threads.map(|thread| thread.sum_exec_runtime).sum());
     let stat = process.stat()?;
@@ -212,7 +217,7 @@ pub(crate) fn wait_until(mut is_so: impl FnMut() -> anyhow::Result<bool>) -> any
     // The channel serves only as a timer. Busy waiting would take a core from the server.
     let (_sender, ticks) = mpsc::channel::<()>();
     while !is_so()? {
-        let tick = ticks.recv_timeout(ASK_EVERY);
+        let tick = ticks.recv_timeout(POLL_INTERVAL);
         ensure!(tick == Err(RecvTimeoutError::Timeout), "the timer channel closed unexpectedly");
     }
     Ok(())
@@ -234,9 +239,7 @@ pub(crate) fn install_missing(programs: &[Program]) -> anyhow::Result<()> {
     let install =
         format!("apt-get update && RUNLEVEL=1 apt-get install --yes --no-install-recommends {}", missing.join(" "));
     if Process::myself()?.uid()? != 0 {
-        bail!(
-            "required programs are missing; run `{install}` as root, or see --help for how to skip them"
-        );
+        bail!("required programs are missing; run `{install}` as root, or see --help for how to skip them");
     }
     anstream::eprintln!("installing required programs: {install}");
     let status = Command::new("sh").args(["-c", &install]).status().context("cannot run apt-get")?;

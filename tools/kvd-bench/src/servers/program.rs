@@ -60,11 +60,11 @@ impl Program {
             Program::Kvd => kvd(setup),
             Program::Redis => redis(setup, port),
             Program::Memcached => memcached(port),
-            Program::Fasthttp => holding(Command::new(fasthttp(setup.bin_dir)?), setup),
+            Program::Fasthttp => with_preload(Command::new(fasthttp(setup.bin_dir)?), setup),
             Program::Floor => {
                 let mut command = Command::new(env::current_exe().context("cannot find the current executable")?);
                 command.arg("floor");
-                holding(command, setup)
+                with_preload(command, setup)
             }
         })
     }
@@ -141,7 +141,7 @@ fn fasthttp(bin_dir: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// Adds the arguments that make a GET-only server preload its keys.
-fn holding(mut command: Command, setup: &Setup<'_>) -> Command {
+fn with_preload(mut command: Command, setup: &Setup<'_>) -> Command {
     command.arg(format!("--keys={}", setup.keys)).arg(format!("--value-bytes={}", setup.value_bytes));
     command
 }

@@ -170,13 +170,13 @@ impl SideName {
         }
     }
 
-    pub(crate) fn remember(self, task: &MemoryOptions) -> anyhow::Result<MemoryResult> {
+    pub(crate) fn measure_memory(self, task: &MemoryOptions) -> anyhow::Result<MemoryResult> {
         match self {
-            SideName::Kvd => scenarios::remember::<kvd::Kvd>(task),
-            SideName::Papaya => scenarios::remember::<papaya::Papaya>(task),
-            SideName::Dashmap => scenarios::remember::<dashmap::Dashmap>(task),
-            SideName::Scc => scenarios::remember::<scc::Scc>(task),
-            SideName::Shards => scenarios::remember::<shards::Shards>(task),
+            SideName::Kvd => scenarios::measure_memory::<kvd::Kvd>(task),
+            SideName::Papaya => scenarios::measure_memory::<papaya::Papaya>(task),
+            SideName::Dashmap => scenarios::measure_memory::<dashmap::Dashmap>(task),
+            SideName::Scc => scenarios::measure_memory::<scc::Scc>(task),
+            SideName::Shards => scenarios::measure_memory::<shards::Shards>(task),
             SideName::Floor => anyhow::bail!("the floor is not a map: it has no overhead to measure"),
         }
     }

@@ -102,7 +102,7 @@ struct State {
 }
 
 /// The outcome of an I/O call.
-enum Fate {
+enum CallOutcome {
     Done,
     /// The power is cut during the call.
     Cut,
@@ -169,7 +169,7 @@ impl SimDisk {
     }
 
     /// Makes every later read that overlaps this range of the file fail.
-    pub fn spoil(&self, name: &str, bytes: Range<u64>) {
+    pub fn make_unreadable(&self, name: &str, bytes: Range<u64>) {
         let mut state = self.state();
         let inode = state.image.inode(name).expect("the file exists");
         state.spoilt.push((inode, bytes));
@@ -237,9 +237,9 @@ impl SimDisk {
     fn look<T>(&self, call: Call, run: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.state();
         match state.fate(call) {
-            Fate::Done => run(&mut state),
-            Fate::Cut | Fate::Dead => Err(power_cut()),
-            Fate::Fails(kind) => Err(kind.into()),
+            CallOutcome::Done => run(&mut state),
+            CallOutcome::Cut | CallOutcome::Dead => Err(power_cut()),
+            CallOutcome::Fails(kind) => Err(kind.into()),
         }
     }
 
@@ -247,10 +247,10 @@ impl SimDisk {
     fn change<T>(&self, call: Call, run: impl FnOnce(&mut Image) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.state();
         match state.fate(call) {
-            Fate::Done => run(&mut state.image),
-            Fate::Cut => run(&mut state.image).and_then(|_| Err(power_cut())),
-            Fate::Dead => Err(power_cut()),
-            Fate::Fails(kind) => Err(kind.into()),
+            CallOutcome::Done => run(&mut state.image),
+            CallOutcome::Cut => run(&mut state.image).and_then(|_| Err(power_cut())),
+            CallOutcome::Dead => Err(power_cut()),
+            CallOutcome::Fails(kind) => Err(kind.into()),
         }
     }
 
@@ -266,15 +266,15 @@ impl Default for SimDisk {
 }
 
 impl State {
-    fn fate(&mut self, call: Call) -> Fate {
+    fn fate(&mut self, call: Call) -> CallOutcome {
         if self.dead {
-            return Fate::Dead;
+            return CallOutcome::Dead;
         }
         let at = self.calls;
         self.calls += 1;
         if self.cut_at == Some(at) {
             self.dead = true;
-            return Fate::Cut;
+            return CallOutcome::Cut;
         }
         let mut failure = None;
         self.faults.retain_mut(|(which, before, kind)| {
@@ -289,7 +289,7 @@ impl State {
             !now
         });
         self.failed |= failure.is_some();
-        failure.map_or(Fate::Done, Fate::Fails)
+        failure.map_or(CallOutcome::Done, CallOutcome::Fails)
     }
 }
 
@@ -348,12 +348,12 @@ impl Disk for SimDisk {
     fn sync_dir(&self) -> io::Result<()> {
         let mut state = self.state();
         match state.fate(Call::SyncDir) {
-            Fate::Done => {
+            CallOutcome::Done => {
                 state.image.sync_names();
                 Ok(())
             }
-            Fate::Cut | Fate::Dead => Err(power_cut()),
-            Fate::Fails(kind) => {
+            CallOutcome::Cut | CallOutcome::Dead => Err(power_cut()),
+            CallOutcome::Fails(kind) => {
                 state.image.forget_unsynced_names();
                 Err(kind.into())
             }
@@ -393,10 +393,10 @@ impl DiskFile for SimFile {
         parts.iter().for_each(|part| bytes.extend_from_slice(part));
         let mut state = self.disk.state();
         let failure = match state.fate(Call::Write) {
-            Fate::Done => None,
-            Fate::Dead => return Err(power_cut()),
-            Fate::Cut => Some(power_cut()),
-            Fate::Fails(kind) => {
+            CallOutcome::Done => None,
+            CallOutcome::Dead => return Err(power_cut()),
+            CallOutcome::Cut => Some(power_cut()),
+            CallOutcome::Fails(kind) => {
                 // A failed write is applied partially.
                 bytes.truncate(bytes.len() / 2);
                 Some(kind.into())
@@ -427,12 +427,12 @@ impl DiskFile for SimFile {
     fn sync(&self) -> io::Result<()> {
         let mut state = self.disk.state();
         match state.fate(Call::Sync) {
-            Fate::Done => {
+            CallOutcome::Done => {
                 state.image.sync(self.inode);
                 Ok(())
             }
-            Fate::Cut | Fate::Dead => Err(power_cut()),
-            Fate::Fails(kind) => {
+            CallOutcome::Cut | CallOutcome::Dead => Err(power_cut()),
+            CallOutcome::Fails(kind) => {
                 state.image.forget_unsynced(self.inode);
                 Err(kind.into())
             }

@@ -3,16 +3,16 @@
 
 use std::collections::HashMap;
 
-use super::linearizable::{self, Answer, Condition, KeyOperation, Operation};
+use super::linearizable::{self, Condition, KeyOperation, Operation, WriteResult};
 use super::serializable::{self, Kind, Mode, Outcome, Transaction};
 use super::{Record, Version};
 
 const PROCESSES: u64 = 8;
 
 /// A deterministic pseudorandom number generator (SplitMix64).
-struct Dice(u64);
+struct SplitMix64(u64);
 
-impl Dice {
+impl SplitMix64 {
     fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -22,7 +22,7 @@ impl Dice {
 }
 
 /// Generates operations that take effect sequentially but whose intervals overlap across processes.
-fn run<T>(count: u64, dice: &mut Dice, mut take_effect: impl FnMut(&mut Dice, u64) -> T) -> Vec<Record<T>> {
+fn run<T>(count: u64, dice: &mut SplitMix64, mut take_effect: impl FnMut(&mut SplitMix64, u64) -> T) -> Vec<Record<T>> {
     let mut free = [0; PROCESSES as usize];
     let mut records = Vec::new();
     for turn in 1..=count {
@@ -40,7 +40,7 @@ fn run<T>(count: u64, dice: &mut Dice, mut take_effect: impl FnMut(&mut Dice, u6
 fn key_history(count: u64, keys: u64, tells_revisions: bool) -> Vec<Record<KeyOperation>> {
     let mut state: HashMap<u64, (u64, u64)> = HashMap::new();
     let mut last = 0;
-    let mut history = run(count, &mut Dice(1), |dice, turn| {
+    let mut history = run(count, &mut SplitMix64(1), |dice, turn| {
         let key = dice.below(keys);
         let kind = dice.below(20);
         if kind < 10 {
@@ -50,7 +50,7 @@ fn key_history(count: u64, keys: u64, tells_revisions: bool) -> Vec<Record<KeyOp
             return KeyOperation { key, operation: Operation::Get { found, at_least: None } };
         }
         last += 1;
-        let answer = Answer::Done { revision: tells_revisions.then_some(last) };
+        let answer = WriteResult::Done { revision: tells_revisions.then_some(last) };
         let condition = Condition::Always;
         let operation = if kind == 10 && state.remove(&key).is_some() {
             Operation::Delete { condition, answer }
@@ -69,7 +69,7 @@ fn transactions(count: u64, keys: u64, commits_only_one_key_at_once: bool) -> Ve
     let mut state: HashMap<u64, Version> = HashMap::new();
     let mut torn: Vec<(u64, Version)> = Vec::new();
     let mut last = 0;
-    run(count, &mut Dice(2), |dice, turn| {
+    run(count, &mut SplitMix64(2), |dice, turn| {
         let mut reads: Vec<(u64, Option<Version>)> = Vec::new();
         for _ in 0..1 + dice.below(4) {
             let key = dice.below(keys);

@@ -3,21 +3,21 @@
 use std::collections::BTreeMap;
 
 use kvd_client::{Condition as If, Delete, Error, Etag, Key, Set};
-use kvd_testkit::history::linearizable::{Answer, Condition, KeyOperation, Operation};
+use kvd_testkit::history::linearizable::{Condition, KeyOperation, Operation, WriteResult};
 use kvd_testkit::history::{Process, Record, Version};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::{Ground, unique};
+use super::{RoundContext, unique};
 
 const KEYS: u64 = 3;
 
-pub(super) fn name(ground: &Ground, partition: usize, key: u64) -> String {
+pub(super) fn name(ground: &RoundContext, partition: usize, key: u64) -> String {
     ground.key(partition, &format!("c/{key}"))
 }
 
 /// Sends random requests until the run is over, and returns their history.
-pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<KeyOperation>> {
+pub(crate) fn ask(ground: &RoundContext, partition: usize, id: u32) -> Vec<Record<KeyOperation>> {
     let mut random = SmallRng::seed_from_u64(id.into());
     let mut process = Process::new(id, || ground.clock.tick());
     let mut client = ground.rest(&[ground.any(&mut random)]);
@@ -45,7 +45,7 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<KeyO
             2 => {
                 let deleted = ground.timed(|| client.delete_with(Delete { condition: asked, ..Delete::new(named) }));
                 let (answer, error) = match deleted {
-                    Ok(deleted) if !deleted.found => (Some(Answer::Refused), None),
+                    Ok(deleted) if !deleted.found => (Some(WriteResult::Refused), None),
                     deleted => answered(deleted.map(|deleted| Some(deleted.revision.0))),
                 };
                 (answer.map(|answer| Operation::Delete { condition, answer }), error)
@@ -80,11 +80,11 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<KeyO
 
 /// Classifies a write's result. Returns the response to record, unless the write certainly failed, and the error,
 /// unless it was a failed precondition.
-fn answered(written: Result<Option<u64>, Error>) -> (Option<Answer>, Option<Error>) {
+fn answered(written: Result<Option<u64>, Error>) -> (Option<WriteResult>, Option<Error>) {
     match written {
-        Ok(revision) => (Some(Answer::Done { revision }), None),
-        Err(error) if error.code() == Some("precondition-failed") => (Some(Answer::Refused), None),
-        Err(error) if error.outcome_is_unknown() => (Some(Answer::Refused), Some(error)),
+        Ok(revision) => (Some(WriteResult::Done { revision }), None),
+        Err(error) if error.code() == Some("precondition-failed") => (Some(WriteResult::Refused), None),
+        Err(error) if error.outcome_is_unknown() => (Some(WriteResult::Refused), Some(error)),
         Err(error) => (None, Some(error)),
     }
 }

@@ -6,20 +6,20 @@ use kvd_client::{Key, Set, Ttl};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::Ground;
+use super::RoundContext;
 use crate::time::pass;
 
 /// How late a key may expire, once the cluster has responded for that long without a pause.
 const LATE: Duration = Duration::from_millis(2_500);
 
 /// The polling interval for a key.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A response that takes longer than this indicates that the cluster was temporarily unavailable.
 const PROMPT: Duration = Duration::from_millis(400);
 
 /// Sets keys with a TTL and checks when they expire, until the run is over. Returns the number of keys.
-pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Result<u64, String> {
+pub(crate) fn ask(ground: &RoundContext, partition: usize, id: u32) -> Result<u64, String> {
     let mut random = SmallRng::seed_from_u64(u64::from(id) << 32 | ground.clock.tick());
     let mut client = ground.rest(&[ground.any(&mut random)]);
     let (mut keys, mut steady_since) = (0, Instant::now());
@@ -76,7 +76,7 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Result<u64, Str
                 }
                 Ok(Some(_)) => {}
             }
-            pass(LOOK);
+            pass(POLL_INTERVAL);
         }
     }
     Ok(keys)

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use super::{Ground, scripts};
-use crate::systems::resp::Answer;
+use super::{RoundContext, scripts};
+use crate::systems::resp::Reply;
 use crate::time::pass;
 
 /// The TTL of each lock. They differ so that, whenever the leader changes, some lock is close to its deadline but not past it.
@@ -24,14 +24,14 @@ pub(crate) struct Grant {
 }
 
 /// Tries to take each lock in turn until the round is over.
-pub(crate) fn compete(ground: &Ground, partition: usize, id: u32) -> Vec<Grant> {
+pub(crate) fn compete(ground: &RoundContext, partition: usize, id: u32) -> Vec<Grant> {
     let mut random = SmallRng::seed_from_u64(u64::from(id) << 32 | ground.clock.tick());
     let (mut client, mut grants) = (scripts::connect(ground.any(&mut random), 0), Vec::new());
     for ttl_ms in TTLS_MS.into_iter().cycle().take_while(|_| !ground.is_over()) {
         let (key, ttl) = (ground.key(partition, &format!("l/{ttl_ms}")), ttl_ms.to_string());
         let sent = Instant::now();
         match ground.timed(|| client.command(vec!["SET", &key, "1", "NX", "PX", &ttl])) {
-            Ok(Answer::Done) => grants.push(Grant { ttl_ms, sent, answered: Instant::now() }),
+            Ok(Reply::Done) => grants.push(Grant { ttl_ms, sent, answered: Instant::now() }),
             Ok(_) => {}
             Err(failure) => {
                 ground.note_failure(&failure);

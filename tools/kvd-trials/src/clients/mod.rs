@@ -41,12 +41,12 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt, SeedableRng as _};
 
-use crate::systems::Which;
+use crate::systems::System;
 use crate::time::pass;
 
 /// The state that all clients of a round share.
-pub(crate) struct Ground {
-    pub(crate) which: Which,
+pub(crate) struct RoundContext {
+    pub(crate) which: System,
     pub(crate) addresses: Vec<Ipv4Addr>,
     /// The prefix of all keys in the round.
     pub(crate) prefix: String,
@@ -91,13 +91,18 @@ pub(crate) fn tags(partitions: Option<Partitions>) -> Vec<String> {
     })
 }
 
-impl Ground {
-    pub(crate) fn new(which: Which, partitions: Option<Partitions>, addresses: Vec<Ipv4Addr>, seed: u64) -> Ground {
+impl RoundContext {
+    pub(crate) fn new(
+        which: System,
+        partitions: Option<Partitions>,
+        addresses: Vec<Ipv4Addr>,
+        seed: u64,
+    ) -> RoundContext {
         let tags = tags(partitions);
         let mut active = Vec::from_iter(0..tags.len());
         active.shuffle(&mut SmallRng::seed_from_u64(seed));
         active.truncate(ACTIVE_MAX);
-        Ground {
+        RoundContext {
             which,
             addresses,
             prefix: format!("{seed}/"),

@@ -3,12 +3,12 @@
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use kvd_testkit::history::linearizable::{Answer, Condition, KeyOperation, Operation};
+use kvd_testkit::history::linearizable::{Condition, KeyOperation, Operation, WriteResult};
 use kvd_testkit::history::{Process, Record, Version};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::{Ground, unique};
+use super::{RoundContext, unique};
 use crate::systems::{Client, Failure};
 use crate::time::pass;
 
@@ -18,7 +18,7 @@ const KEYS: u64 = 4;
 const SELDOM: Duration = Duration::from_secs(4);
 
 /// Sends random requests until the run is over, and returns their history.
-pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<KeyOperation>> {
+pub(crate) fn ask(ground: &RoundContext, partition: usize, id: u32) -> Vec<Record<KeyOperation>> {
     let mut random = SmallRng::seed_from_u64(id.into());
     let mut process = Process::new(id, || ground.clock.tick());
     let mut client = ground.which.client(ground.any(&mut random));
@@ -33,11 +33,10 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<KeyO
             let set = |answer| Operation::Set { value, condition: Condition::Always, answer };
             let outcome = ground.timed(|| client.set(&[(name, value.to_string())])).remove(0);
             match &outcome {
-                Ok(()) => {
-                    process.respond(invocation, KeyOperation { key, operation: set(Answer::Done { revision: None }) })
-                }
+                Ok(()) => process
+                    .respond(invocation, KeyOperation { key, operation: set(WriteResult::Done { revision: None }) }),
                 Err(Failure::Unknown(_)) => {
-                    process.give_up(invocation, KeyOperation { key, operation: set(Answer::Refused) });
+                    process.give_up(invocation, KeyOperation { key, operation: set(WriteResult::Refused) });
                 }
                 // Rejected writes are not recorded, so the checker reports any read that returns their value.
                 Err(Failure::Refused(_)) => {}
@@ -58,7 +57,12 @@ pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<KeyO
 /// Reads occasionally from one member over a persistent connection, to detect stale reads. A paused leader steps down
 /// just after it resumes, so only requests that are already queued can get a stale value. Busy clients cannot detect
 /// this, because they queue their requests before the new leader accepts a write.
-pub(crate) fn ask_seldom(ground: &Ground, partition: usize, id: u32, member: Ipv4Addr) -> Vec<Record<KeyOperation>> {
+pub(crate) fn ask_seldom(
+    ground: &RoundContext,
+    partition: usize,
+    id: u32,
+    member: Ipv4Addr,
+) -> Vec<Record<KeyOperation>> {
     let mut random = SmallRng::seed_from_u64(u64::from(id) << 32 | ground.clock.tick());
     let mut process = Process::new(id, || ground.clock.tick());
     let (mut client, mut due) = (ground.which.client(member), Instant::now());
@@ -76,7 +80,7 @@ pub(crate) fn ask_seldom(ground: &Ground, partition: usize, id: u32, member: Ipv
     process.into_records()
 }
 
-fn name(ground: &Ground, partition: usize, key: u64) -> String {
+fn name(ground: &RoundContext, partition: usize, key: u64) -> String {
     ground.key(partition, &format!("r/{key}"))
 }
 

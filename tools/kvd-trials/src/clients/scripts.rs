@@ -10,7 +10,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use super::counts::{Count, Counts};
-use super::{Ground, unique};
+use super::{RoundContext, unique};
 use crate::systems::resp::{Resp, Script};
 use crate::systems::{Client as _, Failure};
 
@@ -34,11 +34,11 @@ const RELEASE: Script = Script {
 };
 
 /// The time that a repaired, idle cluster may take to increment the counter and grant the lock once.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The script results that a client has recorded.
 #[derive(Default)]
-pub(crate) struct Told {
+pub(crate) struct ScriptResults {
     counter: Counts,
     tokens: Counts,
     sums: Counts,
@@ -53,7 +53,7 @@ pub(super) fn connect(address: Ipv4Addr, database: u8) -> Resp {
 }
 
 /// Returns whether this member's version supports scripts.
-pub(crate) fn are_known(address: Ipv4Addr) -> Result<bool, String> {
+pub(crate) fn are_supported(address: Ipv4Addr) -> Result<bool, String> {
     match connect(address, 1).get("probe") {
         Ok(_) => Ok(true),
         // Scripts and numbered databases were added in the same version.
@@ -63,15 +63,20 @@ pub(crate) fn are_known(address: Ipv4Addr) -> Result<bool, String> {
 }
 
 /// Increments the counter and takes the lock repeatedly until the run is over.
-pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Told {
+pub(crate) fn ask(ground: &RoundContext, partition: usize, id: u32) -> ScriptResults {
     ask_until(ground, partition, id, |_| ground.is_over())
 }
 
-fn ask_until(ground: &Ground, partition: usize, id: u32, is_done: impl Fn(&Told) -> bool) -> Told {
+fn ask_until(
+    ground: &RoundContext,
+    partition: usize,
+    id: u32,
+    is_done: impl Fn(&ScriptResults) -> bool,
+) -> ScriptResults {
     let mut random = SmallRng::seed_from_u64(id.into());
     let mut any = |database| connect(ground.any(&mut random), database);
     let (mut counting, mut locking) = (any(1), any(0));
-    let (mut told, mut round) = (Told::default(), 0);
+    let (mut told, mut round) = (ScriptResults::default(), 0);
     while !is_done(&told) {
         round += 1;
         if let Err(failure) = count(ground, partition, &mut counting, &mut told.counter) {
@@ -90,7 +95,7 @@ fn ask_until(ground: &Ground, partition: usize, id: u32, is_done: impl Fn(&Told)
 
 /// Sends a request that may increment a counter, and records its outcome.
 fn take(
-    ground: &Ground,
+    ground: &RoundContext,
     counts: &mut Counts,
     request: impl FnOnce() -> Result<Option<i64>, Failure>,
 ) -> Result<Option<i64>, Failure> {
@@ -104,17 +109,17 @@ fn take(
     outcome
 }
 
-fn count(ground: &Ground, partition: usize, client: &mut Resp, counts: &mut Counts) -> Result<(), Failure> {
+fn count(ground: &RoundContext, partition: usize, client: &mut Resp, counts: &mut Counts) -> Result<(), Failure> {
     let key = ground.key(partition, "s/counter");
     take(ground, counts, || client.eval(&COUNT, &[&key], &[]).map(Some)).map(drop)
 }
 
 fn add_under_lock(
-    ground: &Ground,
+    ground: &RoundContext,
     partition: usize,
     client: &mut Resp,
     owner: &str,
-    told: &mut Told,
+    told: &mut ScriptResults,
 ) -> Result<(), Failure> {
     let names = ["lock", "token", "sum"].map(|name| ground.key(partition, &format!("s/{name}")));
     let keys = names.each_ref().map(String::as_str);
@@ -133,13 +138,20 @@ fn add_under_lock(
 
 /// Checks the clients' results. Returns the numbers of acknowledged increments and of acknowledged writes under the
 /// lock.
-pub(crate) fn check(ground: &Ground, partition: usize, clients: Vec<Told>) -> Result<(usize, usize), String> {
+pub(crate) fn check(
+    ground: &RoundContext,
+    partition: usize,
+    clients: Vec<ScriptResults>,
+) -> Result<(usize, usize), String> {
     // Run one more client to detect whether the last increments were lost, and to verify that scripts work at all.
     let begun = Instant::now();
-    let has_both = |told: &Told| !told.counter.given.is_empty() && !told.sums.given.is_empty();
-    let mut all = ask_until(ground, partition, 0, |told| has_both(told) || begun.elapsed() > PATIENCE);
+    let has_both = |told: &ScriptResults| !told.counter.given.is_empty() && !told.sums.given.is_empty();
+    let mut all = ask_until(ground, partition, 0, |told| has_both(told) || begun.elapsed() > RECOVERY_TIMEOUT);
     if !has_both(&all) {
-        return Err(format!("the counter or the lock does not work after the faults were repaired: {:?}", all.last_failure));
+        return Err(format!(
+            "the counter or the lock does not work after the faults were repaired: {:?}",
+            all.last_failure
+        ));
     }
     for told in clients {
         all.counter.add(told.counter);

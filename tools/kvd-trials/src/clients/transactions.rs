@@ -6,7 +6,7 @@ use kvd_testkit::history::{Process, Record, Version};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::{Ground, unique};
+use super::{RoundContext, unique};
 
 const KEYS: u64 = 5;
 
@@ -28,7 +28,7 @@ pub(super) fn transaction(
 }
 
 /// Sends random transactions until the run is over, and returns their history.
-pub(crate) fn ask(ground: &Ground, partition: usize, id: u32) -> Vec<Record<Transaction>> {
+pub(crate) fn ask(ground: &RoundContext, partition: usize, id: u32) -> Vec<Record<Transaction>> {
     let mut random = SmallRng::seed_from_u64(id.into());
     let mut process = Process::new(id, || ground.clock.tick());
     let mut client = ground.rest(&[ground.any(&mut random)]);

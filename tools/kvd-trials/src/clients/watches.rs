@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use kvd_client::{WatchEvent, WatchOptions, Watched};
 use kvd_testkit::history::Record;
-use kvd_testkit::history::linearizable::{Answer, KeyOperation, Operation};
+use kvd_testkit::history::linearizable::{KeyOperation, Operation, WriteResult};
 
-use super::{Ground, conditions};
+use super::{RoundContext, conditions};
 use crate::time::until;
 
 const BEGIN: &str = "c/begin";
 const END: &str = "c/end";
 
 /// An upper bound on the time that a watch needs to reconnect.
-const PATIENCE: Duration = Duration::from_secs(70);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// The interval at which an undelivered marker is rewritten.
 const REPEAT: Duration = Duration::from_millis(250);
@@ -28,7 +28,7 @@ type Change = (String, Option<String>);
 
 /// The events that a watch delivered for one partition.
 #[derive(Clone, Default)]
-pub(crate) struct Told {
+pub(crate) struct Delivered {
     /// The revision and changes of each commit.
     commits: Vec<(u64, Vec<Change>)>,
     /// The indexes in `commits` before which events may be missing because the server no longer retained them.
@@ -37,15 +37,15 @@ pub(crate) struct Told {
 
 /// A watch on an unscoped thread, so that a hanging watch fails the run instead of blocking it.
 pub(crate) struct Watcher {
-    ground: Arc<Ground>,
+    ground: Arc<RoundContext>,
     /// Receives a message when the start markers have arrived, and disconnects when the thread exits.
     marked: Receiver<()>,
-    thread: JoinHandle<Result<Vec<Told>, String>>,
+    thread: JoinHandle<Result<Vec<Delivered>, String>>,
 }
 
 impl Watcher {
     /// Starts the watch and waits until it delivers events from all active partitions.
-    pub(crate) fn begin(ground: &Arc<Ground>) -> Result<Watcher, String> {
+    pub(crate) fn begin(ground: &Arc<RoundContext>) -> Result<Watcher, String> {
         let (shared, (has_begun, marked)) = (Arc::clone(ground), mpsc::channel());
         let thread = thread::spawn(move || watch(&shared, &has_begun));
         let watcher = Watcher { ground: Arc::clone(ground), marked, thread };
@@ -54,14 +54,14 @@ impl Watcher {
     }
 
     /// Stops the watch and returns its events by partition. Fails if the watch failed or hangs.
-    pub(crate) fn end(self) -> Result<Vec<Told>, String> {
+    pub(crate) fn end(self) -> Result<Vec<Delivered>, String> {
         self.mark(END)?;
         self.thread.join().expect("it does not panic")
     }
 
     fn mark(&self, name: &str) -> Result<(), String> {
         let client = self.ground.rest(&self.ground.addresses);
-        until(PATIENCE, || {
+        until(RECONNECT_TIMEOUT, || {
             for partition in self.ground.active.iter().copied() {
                 let written = client.set(self.ground.key(partition, name), "1");
                 written.map_err(|error| format!("cannot write a marker: {error}"))?;
@@ -74,14 +74,14 @@ impl Watcher {
     }
 }
 
-fn watch(ground: &Ground, has_begun: &Sender<()>) -> Result<Vec<Told>, String> {
+fn watch(ground: &RoundContext, has_begun: &Sender<()>) -> Result<Vec<Delivered>, String> {
     let client = ground.rest(&ground.addresses);
     let open = || client.watch(WatchOptions { prefix: format!("{}c/", ground.prefix).into_bytes(), from: None });
     let mark =
         |name| -> BTreeSet<String> { ground.active.iter().map(|partition| ground.key(*partition, name)).collect() };
     let (mut begin, mut end) = (mark(BEGIN), mark(END));
-    let (mut watch, mut told) = (open(), vec![Told::default(); ground.all().len()]);
-    let note_gap = |told: &mut [Told]| told.iter_mut().for_each(|told| told.gaps.push(told.commits.len()));
+    let (mut watch, mut told) = (open(), vec![Delivered::default(); ground.all().len()]);
+    let note_gap = |told: &mut [Delivered]| told.iter_mut().for_each(|told| told.gaps.push(told.commits.len()));
     while !end.is_empty() {
         let commit = match watch.next().expect("a watch never ends") {
             Ok(Watched::Commit(commit)) => commit,
@@ -120,9 +120,9 @@ fn watch(ground: &Ground, has_begun: &Sender<()>) -> Result<Vec<Told>, String> {
 
 /// Checks that the watch delivered each acknowledged set in a partition exactly once and in order.
 pub(crate) fn check(
-    ground: &Ground,
+    ground: &RoundContext,
     partition: usize,
-    told: &Told,
+    told: &Delivered,
     history: &[Record<KeyOperation>],
 ) -> Result<(), String> {
     if let Some(pair) = told.commits.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
@@ -137,7 +137,7 @@ pub(crate) fn check(
     let unknown: Vec<_> = unknown.collect();
     for record in history {
         let KeyOperation { key, operation: Operation::Set { value, answer, .. } } = record.operation else { continue };
-        let (Some(_), Answer::Done { revision: Some(revision) }) = (record.responded, answer) else { continue };
+        let (Some(_), WriteResult::Done { revision: Some(revision) }) = (record.responded, answer) else { continue };
         if unknown.iter().any(|gap| gap.contains(&revision)) {
             continue;
         }

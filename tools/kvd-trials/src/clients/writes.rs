@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use super::Ground;
+use super::RoundContext;
 use crate::systems::Failure;
 use crate::time::pass;
 
@@ -25,7 +25,7 @@ pub(crate) struct Written {
 }
 
 /// Writes until the run is over.
-pub(crate) fn write(ground: &Ground, id: u32) -> Written {
+pub(crate) fn write(ground: &RoundContext, id: u32) -> Written {
     let mut random = SmallRng::seed_from_u64(id.into());
     let mut written = Written::default();
     let mut client = ground.which.client(ground.any(&mut random));

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 
-use crate::clients::Ground;
+use crate::clients::RoundContext;
 use crate::group::Group;
 use crate::settle::SETTLE;
 use crate::systems::Failure;
@@ -24,7 +24,7 @@ const SERVE: Duration = Duration::from_secs(8);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Kills two nodes, checks that exactly the partitions with a quorum serve requests, and restarts the nodes.
-pub(super) fn lose(group: &Group, ground: &Ground, random: &mut SmallRng) -> Result<(), String> {
+pub(super) fn lose(group: &Group, ground: &RoundContext, random: &mut SmallRng) -> Result<(), String> {
     let places = group.places()?;
     let split = |pair: &[usize; 2]| -> (Vec<usize>, Vec<usize>) {
         (0..places.len()).partition(|partition| pair.iter().all(|at| places[*partition].replicas.contains(at)))
@@ -49,7 +49,7 @@ pub(super) fn lose(group: &Group, ground: &Ground, random: &mut SmallRng) -> Res
     all_serve(SETTLE)?;
     thread::scope(|scope| {
         let asked = each(&broken).into_iter().flat_map(|(partition, node)| {
-            QUESTIONS.map(|question| scope.spawn(move || refuses(ground, partition, node, question)))
+            PROBES.map(|question| scope.spawn(move || refuses(ground, partition, node, question)))
         });
         let asked: Vec<_> = asked.collect();
         while !asked.iter().all(|waiting| waiting.is_finished()) {
@@ -63,17 +63,17 @@ pub(super) fn lose(group: &Group, ground: &Ground, random: &mut SmallRng) -> Res
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Question {
+enum Probe {
     RestSet,
     RestGet,
     RespSet,
     RespGet,
 }
 
-const QUESTIONS: [Question; 4] = [Question::RestSet, Question::RestGet, Question::RespSet, Question::RespGet];
+const PROBES: [Probe; 4] = [Probe::RestSet, Probe::RestGet, Probe::RespSet, Probe::RespGet];
 
 /// Sends one probe. The failure is `Refused` only if the node reports that the partition has no leader.
-fn ask(ground: &Ground, partition: usize, node: Ipv4Addr, question: Question) -> Result<(), Failure> {
+fn ask(ground: &RoundContext, partition: usize, node: Ipv4Addr, question: Probe) -> Result<(), Failure> {
     let key = ground.key(partition, "majority");
     let of_rest = |error: kvd_client::Error| match error.code() {
         Some("no-leader") => Failure::Refused(error.to_string()),
@@ -84,15 +84,15 @@ fn ask(ground: &Ground, partition: usize, node: Ipv4Addr, question: Question) ->
         failure => failure,
     };
     match question {
-        Question::RestSet => ground.timed(|| ground.rest(&[node]).set(key, "1")).map(drop).map_err(of_rest),
-        Question::RestGet => ground.rest(&[node]).get(key).map(drop).map_err(of_rest),
-        Question::RespSet => ground.which.client(node).set(&[(key, "1".to_owned())]).remove(0).map_err(of_resp),
-        Question::RespGet => ground.which.client(node).get(&key).map(drop).map_err(of_resp),
+        Probe::RestSet => ground.timed(|| ground.rest(&[node]).set(key, "1")).map(drop).map_err(of_rest),
+        Probe::RestGet => ground.rest(&[node]).get(key).map(drop).map_err(of_rest),
+        Probe::RespSet => ground.which.client(node).set(&[(key, "1".to_owned())]).remove(0).map_err(of_resp),
+        Probe::RespGet => ground.which.client(node).get(&key).map(drop).map_err(of_resp),
     }
 }
 
-fn serves(ground: &Ground, partition: usize, node: Ipv4Addr) -> Result<(), String> {
-    QUESTIONS.into_iter().try_for_each(|question| {
+fn serves(ground: &RoundContext, partition: usize, node: Ipv4Addr) -> Result<(), String> {
+    PROBES.into_iter().try_for_each(|question| {
         let begun = Instant::now();
         ask(ground, partition, node, question).map_err(|failure| format!("{question:?}: {failure:?}"))?;
         let took = begun.elapsed();
@@ -102,7 +102,7 @@ fn serves(ground: &Ground, partition: usize, node: Ipv4Addr) -> Result<(), Strin
 
 /// Checks that a partition without a quorum rejects a probe. Unknown outcomes are retried, because the last replica may
 /// briefly still consider itself the leader.
-fn refuses(ground: &Ground, partition: usize, node: Ipv4Addr, question: Question) -> Result<(), String> {
+fn refuses(ground: &RoundContext, partition: usize, node: Ipv4Addr, question: Probe) -> Result<(), String> {
     let is_answered = until(SETTLE, || match ask(ground, partition, node, question) {
         Ok(()) => Ok(true),
         Err(Failure::Refused(_)) => Ok(false),

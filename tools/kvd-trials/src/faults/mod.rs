@@ -14,10 +14,10 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
-use crate::clients::Ground;
+use crate::clients::RoundContext;
 use crate::group::Group;
 use crate::lab::Switch;
-use crate::systems::Which;
+use crate::systems::System;
 use crate::time::pass;
 
 /// A store of at least this size is large: its runs start with a snapshot transfer and a join.
@@ -72,7 +72,7 @@ impl Fault {
         let has_partitions = group.setup.partitions.is_some();
         match self {
             Kill | KillLeader | KillAll | Pause | CutOff | CutOneWay | Bridge | Loss | SlowLink => true,
-            _ if group.which != Which::Kvd => false,
+            _ if group.which != System::Kvd => false,
             Moves | KillDuringMove | OldLeader => has_partitions,
             KillLeaderDuringRemove => !has_partitions,
             LeaderInMinority => group.size() == 5,
@@ -115,7 +115,7 @@ impl Fault {
 /// The injection of one fault.
 pub(crate) struct Injection<'a> {
     pub(crate) group: &'a Group,
-    pub(crate) ground: &'a Ground,
+    pub(crate) ground: &'a RoundContext,
     pub(crate) random: &'a mut SmallRng,
     /// The member that the fault affects most. It is random at first, and a fault may choose a leader or a follower instead.
     pub(crate) target: usize,
@@ -178,7 +178,7 @@ impl Injection<'_> {
 
     fn on_leader(&mut self) -> Result<&mut Self, String> {
         // The harness cannot find the primary of Redis, so the target stays random.
-        if self.group.which != Which::Redis {
+        if self.group.which != System::Redis {
             self.target = self.group.roles(self.partition())?.0;
         }
         Ok(self)
@@ -211,7 +211,7 @@ impl Injection<'_> {
 
     /// Checks that the other members report the target's failure and accept writes without it.
     fn expect_failover(&self) -> Result<(), String> {
-        if self.group.which != Which::Kvd {
+        if self.group.which != System::Kvd {
             return Ok(());
         }
         self.group.expect_degraded(&self.others())?;

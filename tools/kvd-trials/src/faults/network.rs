@@ -4,7 +4,7 @@ use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 
 use super::Injection;
-use crate::systems::Which;
+use crate::systems::System;
 
 impl Injection<'_> {
     /// Cuts the links between the target and these members in both directions.
@@ -46,7 +46,7 @@ impl Injection<'_> {
         let other = self.any_other();
         self.separate(&[other]);
         self.wait(2_000, 4_000);
-        if self.group.which == Which::Kvd {
+        if self.group.which == System::Kvd {
             self.group.expect_writes(&self.group.except(&[]))?;
         }
         self.group.lab.heal();

@@ -17,7 +17,7 @@ use super::usage::{stolen_percent, ticks};
 use crate::figures::median;
 use crate::load::{self, MANY, Protocol, Work};
 use crate::settle::SETTLE;
-use crate::systems::Which;
+use crate::systems::System;
 use crate::time::{pass, until};
 
 const NODES: usize = 3;
@@ -35,8 +35,8 @@ const GETS_FOR_A_WRITE: u32 = 10;
 
 /// A group of clients that run the same workload.
 #[derive(Clone, Copy)]
-struct Asking<'a> {
-    which: Which,
+struct Workload<'a> {
+    which: System,
     work: Work,
     keys: &'a [u64],
     clients: usize,
@@ -47,9 +47,9 @@ struct Asking<'a> {
 struct Row<'a> {
     name: String,
     /// The workloads for the latency measurement and the throughput measurement.
-    cases: [Asking<'a>; 2],
+    cases: [Workload<'a>; 2],
     /// The background load.
-    beside: Option<Asking<'a>>,
+    beside: Option<Workload<'a>>,
 }
 
 /// The result of one case in one round.
@@ -95,7 +95,7 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
     }
     let stolen = stolen_percent(before, ticks()?);
     for machine in &store.group.lab.machines {
-        machine.run(&format!("kill -9 {}", Which::Etcd.process()));
+        machine.run(&format!("kill -9 {}", System::Etcd.process()));
     }
     print(plan, &measured, stolen);
     Ok(
@@ -104,8 +104,8 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
 }
 
 fn start_etcd(store: &Store) -> anyhow::Result<()> {
-    Which::Etcd.begin(&store.group.lab, &store.group.setup).map_err(anyhow::Error::msg)?;
-    let serves = |member| Which::Etcd.client(member).get("settled").map(drop).map_err(|why| format!("etcd: {why:?}"));
+    System::Etcd.begin(&store.group.lab, &store.group.setup).map_err(anyhow::Error::msg)?;
+    let serves = |member| System::Etcd.client(member).get("settled").map(drop).map_err(|why| format!("etcd: {why:?}"));
     until(SETTLE, || store.group.addresses().into_iter().try_for_each(serves)).map_err(anyhow::Error::msg)
 }
 
@@ -121,8 +121,8 @@ fn requests(store: &Store, keys: u64, partitions: usize) -> Vec<u64> {
 }
 
 fn rows<'a>(plan: &Plan, spreads: &'a [(usize, Vec<u64>); 3], all: &'a [u64]) -> Vec<Row<'a>> {
-    let full = |which, work, keys| Asking { which, work, keys, clients: CLIENTS, rate: None };
-    let many = |name, asking| Row { name, cases: [Asking { clients: 1, ..asking }, asking], beside: None };
+    let full = |which, work, keys| Workload { which, work, keys, clients: CLIENTS, rate: None };
+    let many = |name, asking| Row { name, cases: [Workload { clients: 1, ..asking }, asking], beside: None };
     let mset = Work::WriteMany(Protocol::Redis);
     let works = [
         ("MSET", mset),
@@ -130,21 +130,21 @@ fn rows<'a>(plan: &Plan, spreads: &'a [(usize, Vec<u64>); 3], all: &'a [u64]) ->
         ("MGET", Work::ReadMany(Protocol::Redis)),
         ("REST mget", Work::ReadMany(Protocol::Rest)),
     ];
-    let mut rows = vec![many(format!("etcd, transaction of {MANY} puts"), full(Which::Etcd, mset, &spreads[0].1))];
+    let mut rows = vec![many(format!("etcd, transaction of {MANY} puts"), full(System::Etcd, mset, &spreads[0].1))];
     for (name, work) in works {
         for (partitions, keys) in spreads {
             let name = format!("{name}, {MANY} keys in {partitions} of the partitions");
-            rows.push(many(name, full(Which::Kvd, work, keys)));
+            rows.push(many(name, full(System::Kvd, work, keys)));
         }
     }
     let writes_a_second = plan.gets_a_second / GETS_FOR_A_WRITE;
     for (name, work, rate) in [("GET", Work::Read, plan.gets_a_second), ("SET", Work::Write, writes_a_second)] {
-        let asking = full(Which::Kvd, work, all);
-        let cases = [Asking { rate: Some(rate), ..asking }, asking];
+        let asking = full(System::Kvd, work, all);
+        let cases = [Workload { rate: Some(rate), ..asking }, asking];
         rows.push(Row { name: format!("{name} alone"), cases, beside: None });
         // Single-partition writes are the baseline that shows the cost of any background write.
         for (partitions, keys) in &spreads[..2] {
-            let beside = Some(Asking { rate: Some(writes_a_second), ..full(Which::Kvd, mset, keys) });
+            let beside = Some(Workload { rate: Some(writes_a_second), ..full(System::Kvd, mset, keys) });
             rows.push(Row { name: format!("{name} during MSETs in {partitions} of the partitions"), cases, beside });
         }
     }
@@ -155,13 +155,13 @@ fn one(
     store: &Store,
     plan: &Plan,
     round: usize,
-    case: Asking<'_>,
-    beside: Option<Asking<'_>>,
+    case: Workload<'_>,
+    beside: Option<Workload<'_>>,
 ) -> anyhow::Result<Figure> {
     let (mut members, is_over) = (store.group.addresses(), AtomicBool::new(false));
     // Rotate the members each round, so that a single client does not always use etcd's leader or always a follower.
     members.rotate_left(round % NODES);
-    let ask = |Asking { which, work, keys, clients, rate }| {
+    let ask = |Workload { which, work, keys, clients, rate }| {
         load::run(which, &load::spread(&members, clients, keys), work, VALUE_BYTES, rate, &is_over)
     };
     let (whole, other, time, before, after) = thread::scope(|scope| {

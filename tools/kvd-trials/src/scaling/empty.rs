@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::Plan;
 use super::store::Store;
-use super::usage::{self, Busy};
+use super::usage::{self, CpuUsage};
 
 pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
     store.begin(plan.empty_partitions, "", "")?;
@@ -17,7 +17,7 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
     let mut figures = Vec::new();
     for size in [1, 3] {
         store.grow(size)?;
-        let idle_percent = Busy::during(&store.group, 2 * plan.window)?.percents.into_iter().fold(0.0, f64::max);
+        let idle_percent = CpuUsage::during(&store.group, 2 * plan.window)?.percents.into_iter().fold(0.0, f64::max);
         let (mut disk, mut resident) = (0, 0);
         for machine in &store.group.lab.machines {
             (disk, resident) = (disk.max(usage::disk_bytes(machine)?), resident.max(usage::resident_bytes(machine)?));

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 
 use super::Plan;
 use super::store::Store;
-use super::usage::{Busy, stolen_percent, ticks};
+use super::usage::{CpuUsage, stolen_percent, ticks};
 use crate::load::{self, Load, Work};
-use crate::systems::Which;
+use crate::systems::System;
 use crate::time::pass;
 
 /// The number of nodes before the move. Each of them holds all keys.
@@ -29,7 +29,7 @@ const GETS_FOR_A_SET: u32 = 10;
 const QUIET_PERCENT: f64 = 15.0;
 
 /// The time limit for the nodes to become idle.
-const QUIET_PATIENCE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
     store.begin(plan.partitions, "", "")?;
@@ -41,7 +41,7 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
 
     let (keys, is_over) = (Vec::from_iter(0..keys), AtomicBool::new(false));
     let clients = load::spread(&store.group.addresses(), CLIENTS, &keys);
-    let ask = |work, rate| load::run(Which::Kvd, &clients, work, VALUE_BYTES, Some(rate), &is_over);
+    let ask = |work, rate| load::run(System::Kvd, &clients, work, VALUE_BYTES, Some(rate), &is_over);
     let (gets, sets, times) = thread::scope(|scope| {
         let gets = scope.spawn(|| ask(Work::Read, plan.gets_a_second));
         let sets = scope.spawn(|| ask(Work::Write, plan.gets_a_second / GETS_FOR_A_SET));
@@ -87,8 +87,12 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
 fn wait_for_quiet(store: &Store) -> anyhow::Result<()> {
     let begun = Instant::now();
     store.group.lab.machines[0].run("sync --file-system /var/lib/kvd");
-    while Busy::during(&store.group, Duration::from_secs(1))?.percents.iter().any(|percent| *percent > QUIET_PERCENT) {
-        ensure!(begun.elapsed() < QUIET_PATIENCE, "the nodes stay busy without clients");
+    while CpuUsage::during(&store.group, Duration::from_secs(1))?
+        .percents
+        .iter()
+        .any(|percent| *percent > QUIET_PERCENT)
+    {
+        ensure!(begun.elapsed() < IDLE_TIMEOUT, "the nodes stay busy without clients");
     }
     store.settle()
 }

@@ -14,7 +14,7 @@ use kvd_types::Partitions;
 use crate::group::Group;
 use crate::lab::Lab;
 use crate::load;
-use crate::systems::{Setup, Which};
+use crate::systems::{Setup, System};
 use crate::time::until;
 
 /// How long replicas may take to move.
@@ -41,7 +41,7 @@ impl Store {
         let mut lab = Lab::on_disk(network, None);
         (0..nodes_max).for_each(|_| lab.add());
         let spare = lab.machines.drain(..).rev().collect();
-        Store { group: Group { lab, which: Which::Kvd, setup: Setup::of(bin_dir) }, spare }
+        Store { group: Group { lab, which: System::Kvd, setup: Setup::of(bin_dir) }, spare }
     }
 
     /// Replaces the current store with an empty one on a single node. See [`Setup`] for `wrapper` and `flags`.
@@ -55,7 +55,7 @@ impl Store {
         setup.partitions = Some(Partitions::new(partitions).context("invalid number of partitions")?);
         (setup.wrapper, setup.flags) = (format!("{WITHOUT_FAULTS} {wrapper}"), flags.to_owned());
         self.group.lab.machines.extend(self.spare.pop());
-        Which::Kvd.begin(&self.group.lab, &self.group.setup).map_err(anyhow::Error::msg)?;
+        System::Kvd.begin(&self.group.lab, &self.group.setup).map_err(anyhow::Error::msg)?;
         self.settle()
     }
 
@@ -84,7 +84,7 @@ impl Store {
 
     /// Sets or removes the CPU limit of every node.
     pub(super) fn cap(&self, percent: Option<u32>) {
-        (0..self.group.size()).for_each(|at| self.group.lab.cap(at, Which::Kvd.process(), percent));
+        (0..self.group.size()).for_each(|at| self.group.lab.cap(at, System::Kvd.process(), percent));
     }
 
     /// Groups key numbers by partition.

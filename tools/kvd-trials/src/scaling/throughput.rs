@@ -10,11 +10,11 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::store::Store;
-use super::usage::Busy;
+use super::usage::CpuUsage;
 use super::{Plan, by_doubling};
 use crate::figures::median;
 use crate::load::{self, Target, Work};
-use crate::systems::Which;
+use crate::systems::System;
 use crate::time::pass;
 
 const KEYS: u64 = 12_000;
@@ -71,7 +71,7 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
         for size in &plan.sizes {
             store.grow(*size)?;
             store.cap(Some(plan.percent));
-            let idle_percent = Busy::during(&store.group, plan.window)?.percent_of_a_node();
+            let idle_percent = CpuUsage::during(&store.group, plan.window)?.percent_of_a_node();
             store.cap(None);
             let works = WORKS.iter().map(|work| one(store, plan, *work)).collect::<anyhow::Result<_>>()?;
             rounds.push(Round { nodes: *size, idle_percent, works });
@@ -99,10 +99,10 @@ fn one(store: &Store, plan: &Plan, (name, work, is_direct): (&'static str, Work,
     };
     let is_over = AtomicBool::new(false);
     let (whole, busy) = thread::scope(|scope| {
-        let load = scope.spawn(|| load::run(Which::Kvd, &clients, work, VALUE_BYTES, None, &is_over));
+        let load = scope.spawn(|| load::run(System::Kvd, &clients, work, VALUE_BYTES, None, &is_over));
         // Give the clients time to connect.
         pass(plan.window / 3);
-        let busy = Busy::during(&store.group, plan.window);
+        let busy = CpuUsage::during(&store.group, plan.window);
         is_over.store(true, Ordering::Relaxed); // no partner: the flag guards no data
         (load.join().expect("it does not panic"), busy)
     });

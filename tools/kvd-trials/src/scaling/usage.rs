@@ -13,7 +13,7 @@ use crate::group::Group;
 use crate::time::pass;
 
 /// The CPU usage during an interval.
-pub(super) struct Busy {
+pub(super) struct CpuUsage {
     pub(super) time: Range<Instant>,
     /// The usage of each node, in percent of a core.
     pub(super) percents: Vec<f64>,
@@ -21,8 +21,8 @@ pub(super) struct Busy {
     pub(super) own_percent: f64,
 }
 
-impl Busy {
-    pub(super) fn during(group: &Group, duration: Duration) -> anyhow::Result<Busy> {
+impl CpuUsage {
+    pub(super) fn during(group: &Group, duration: Duration) -> anyhow::Result<CpuUsage> {
         let mut processes = group.lab.machines.iter().map(process).collect::<anyhow::Result<Vec<_>>>()?;
         processes.push("/proc/self".into());
         let read = || processes.iter().map(|process| run_ns(process)).collect::<anyhow::Result<Vec<_>>>();
@@ -35,7 +35,7 @@ impl Busy {
         });
         let mut percents: Vec<f64> = percents.collect();
         let own_percent = percents.pop().expect("this program is the last");
-        Ok(Busy { time, percents, own_percent })
+        Ok(CpuUsage { time, percents, own_percent })
     }
 
     /// Returns the total usage of all nodes, in percent of a core.

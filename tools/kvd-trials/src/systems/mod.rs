@@ -22,7 +22,7 @@ const START_FAILED: &str = "(start failed)";
 
 /// A system under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Which {
+pub(crate) enum System {
     Kvd,
     /// Redis with Sentinel for failover.
     Redis,
@@ -76,20 +76,20 @@ pub(crate) trait Client: Send {
     fn get(&mut self, key: &str) -> Result<Option<String>, Failure>;
 }
 
-impl Which {
+impl System {
     /// Returns a client for the member at this address. It connects on first use.
     pub(crate) fn client(self, address: Ipv4Addr) -> Box<dyn Client> {
         match self {
-            Which::Kvd => Box::new(Resp::new((address, 6679).into())),
-            Which::Redis => Box::new(Resp::new((address, 6379).into())),
-            Which::Etcd => Box::new(Etcd::new((address, 2379).into())),
+            System::Kvd => Box::new(Resp::new((address, 6679).into())),
+            System::Redis => Box::new(Resp::new((address, 6379).into())),
+            System::Etcd => Box::new(Etcd::new((address, 2379).into())),
         }
     }
 
     /// Creates a new cluster on all machines of the lab.
     pub(crate) fn begin(self, lab: &Lab, setup: &Setup) -> Result<(), String> {
         match self {
-            Which::Kvd => {
+            System::Kvd => {
                 let first = &lab.machines[0];
                 let partitions = setup.partitions.map(|partitions| format!("--partitions={}", partitions.count()));
                 first.run(&format!(
@@ -101,7 +101,7 @@ impl Which {
                 ));
                 (0..lab.machines.len()).try_for_each(|at| self.start(lab, setup, at, (at > 0).then_some(0)))
             }
-            Which::Redis => {
+            System::Redis => {
                 for at in 0..lab.machines.len() {
                     self.start(lab, setup, at, None)?;
                 }
@@ -121,7 +121,7 @@ impl Which {
                     .run("until redis-cli -p 26379 info | grep -q 'slaves=2,sentinels=3'; do sleep 0.1; done");
                 Ok(())
             }
-            Which::Etcd => (0..lab.machines.len()).try_for_each(|at| self.start(lab, setup, at, None)),
+            System::Etcd => (0..lab.machines.len()).try_for_each(|at| self.start(lab, setup, at, None)),
         }
     }
 
@@ -131,7 +131,7 @@ impl Which {
         let machine = &lab.machines[at];
         let address = machine.address();
         let script = match self {
-            Which::Kvd => {
+            System::Kvd => {
                 let Setup { bin_dir, plant, wrapper, flags, prelude, store_mb, .. } = setup;
                 let limit_s = 120 + store_mb / 4;
                 if let Some(other) = join {
@@ -151,12 +151,12 @@ impl Which {
                     lab.faulty()
                 )
             }
-            Which::Redis => "mkdir -p /var/lib/redis
+            System::Redis => "mkdir -p /var/lib/redis
                 setsid -f redis-server --port 6379 --dir /var/lib/redis --appendonly yes --protected-mode no \
                 --pidfile /run/member.pid --daemonize yes >/dev/null
                 until redis-cli ping >/dev/null 2>&1; do sleep 0.05; done"
                 .to_owned(),
-            Which::Etcd => {
+            System::Etcd => {
                 let all = lab.machines.iter().map(|machine| format!("{0}=http://{0}:2380", machine.address()));
                 let all = all.collect::<Vec<_>>().join(",");
                 format!(
@@ -175,7 +175,7 @@ impl Which {
     /// Returns a shell expression for the PID of a machine's member.
     pub(crate) fn process(self) -> &'static str {
         match self {
-            Which::Kvd => "$(head -1 /var/lib/kvd/kvd.pid)",
+            System::Kvd => "$(head -1 /var/lib/kvd/kvd.pid)",
             _ => "$(cat /run/member.pid)",
         }
     }

@@ -28,13 +28,13 @@ pub(crate) struct Script {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum Reply {
     /// A simple string, such as OK.
     Done,
     Number(i64),
     /// A bulk string or null. EXEC returns null if a watched key has changed.
     Value(Option<String>),
-    List(Vec<Answer>),
+    List(Vec<Reply>),
     Error(String),
 }
 
@@ -52,28 +52,28 @@ impl Resp {
         let count = keys.len().to_string();
         let mut ask = |name, script| self.ask(&[[&[name, script, count.as_str()], keys, arguments].concat()]).remove(0);
         let answer = match ask("EVALSHA", script.sha1)? {
-            Answer::Error(text) if text.starts_with("NOSCRIPT") => ask("EVAL", script.text)?,
+            Reply::Error(text) if text.starts_with("NOSCRIPT") => ask("EVAL", script.text)?,
             answer => answer,
         };
         match answer {
-            Answer::Number(number) => Ok(number),
-            Answer::Error(text) => Err(failure(text)),
+            Reply::Number(number) => Ok(number),
+            Reply::Error(text) => Err(failure(text)),
             other => panic!("expected a number from the script, found {other:?}"),
         }
     }
 
     /// Sends one command, and converts an error reply to a `Failure`.
-    pub(crate) fn command(&mut self, words: Vec<&str>) -> Result<Answer, Failure> {
+    pub(crate) fn command(&mut self, words: Vec<&str>) -> Result<Reply, Failure> {
         accepted(self.ask(&[words]).remove(0)?)
     }
 
     pub(crate) fn get_many(&mut self, keys: &[String]) -> Result<Vec<Option<String>>, Failure> {
         let value = |answer| match answer {
-            Answer::Value(value) => value,
+            Reply::Value(value) => value,
             other => panic!("unexpected element in the MGET reply: {other:?}"),
         };
         match self.command(["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect())? {
-            Answer::List(values) if values.len() == keys.len() => Ok(values.into_iter().map(value).collect()),
+            Reply::List(values) if values.len() == keys.len() => Ok(values.into_iter().map(value).collect()),
             other => panic!("unexpected reply to MGET of {} keys: {other:?}", keys.len()),
         }
     }
@@ -89,8 +89,8 @@ impl Resp {
         self.command(vec!["MULTI"])?;
         commands.push(vec!["EXEC"]);
         match accepted(self.ask(&commands).pop().expect("EXEC is among them")?)? {
-            Answer::List(answers) if answers.iter().all(|answer| !matches!(answer, Answer::Error(_))) => Ok(true),
-            Answer::Value(None) => Ok(false),
+            Reply::List(answers) if answers.iter().all(|answer| !matches!(answer, Reply::Error(_))) => Ok(true),
+            Reply::Value(None) => Ok(false),
             other => Err(Failure::Unknown(format!("unexpected reply to EXEC: {other:?}"))),
         }
     }
@@ -104,7 +104,7 @@ impl Resp {
             let mut connection = BufReader::new(stream);
             if self.database != 0 {
                 connection.get_mut().write_all(format!("SELECT {}\r\n", self.database).as_bytes())?;
-                if let Answer::Error(text) = read(&mut connection)? {
+                if let Reply::Error(text) = read(&mut connection)? {
                     return Err(io::Error::other(text));
                 }
             }
@@ -114,7 +114,7 @@ impl Resp {
     }
 
     /// Pipelines the commands and returns their replies. Drops the connection after an I/O error.
-    pub(crate) fn ask(&mut self, commands: &[Vec<&str>]) -> Vec<Result<Answer, Failure>> {
+    pub(crate) fn ask(&mut self, commands: &[Vec<&str>]) -> Vec<Result<Reply, Failure>> {
         let count = commands.len();
         let connection = match self.open() {
             Ok(connection) => connection,
@@ -138,35 +138,35 @@ impl Resp {
     }
 }
 
-fn read(connection: &mut BufReader<TcpStream>) -> io::Result<Answer> {
+fn read(connection: &mut BufReader<TcpStream>) -> io::Result<Reply> {
     let mut line = String::new();
     if connection.read_line(&mut line)? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     let rest = line.trim_end().get(1..).unwrap_or_default();
     match line.as_bytes()[0] {
-        b'+' => Ok(Answer::Done),
-        b':' => rest.parse().map(Answer::Number).map_err(io::Error::other),
-        b'-' => Ok(Answer::Error(rest.to_owned())),
-        b'$' | b'*' if rest == "-1" => Ok(Answer::Value(None)),
+        b'+' => Ok(Reply::Done),
+        b':' => rest.parse().map(Reply::Number).map_err(io::Error::other),
+        b'-' => Ok(Reply::Error(rest.to_owned())),
+        b'$' | b'*' if rest == "-1" => Ok(Reply::Value(None)),
         b'*' => {
             let len: usize = rest.parse().map_err(io::Error::other)?;
-            (0..len).map(|_| read(connection)).collect::<io::Result<_>>().map(Answer::List)
+            (0..len).map(|_| read(connection)).collect::<io::Result<_>>().map(Reply::List)
         }
         b'$' => {
             let len: usize = rest.parse().map_err(io::Error::other)?;
             let mut bytes = vec![0; len + 2];
             connection.read_exact(&mut bytes)?;
             bytes.truncate(len);
-            Ok(Answer::Value(Some(String::from_utf8(bytes).map_err(io::Error::other)?)))
+            Ok(Reply::Value(Some(String::from_utf8(bytes).map_err(io::Error::other)?)))
         }
         _ => Err(io::Error::other(format!("unexpected reply: {line}"))),
     }
 }
 
-fn accepted(answer: Answer) -> Result<Answer, Failure> {
+fn accepted(answer: Reply) -> Result<Reply, Failure> {
     match answer {
-        Answer::Error(text) => Err(failure(text)),
+        Reply::Error(text) => Err(failure(text)),
         answer => Ok(answer),
     }
 }
@@ -184,18 +184,22 @@ impl Client for Resp {
         let commands: Vec<_> = items.iter().map(|(key, value)| vec!["SET", key, value]).collect();
         let answers = self.ask(&commands);
         let done = |answer| match answer? {
-            Answer::Done => Ok(()),
-            Answer::Error(text) => Err(failure(text)),
-            Answer::Value(_) | Answer::Number(_) | Answer::List(_) => Err(Failure::Unknown("unexpected reply to SET".to_owned())),
+            Reply::Done => Ok(()),
+            Reply::Error(text) => Err(failure(text)),
+            Reply::Value(_) | Reply::Number(_) | Reply::List(_) => {
+                Err(Failure::Unknown("unexpected reply to SET".to_owned()))
+            }
         };
         answers.into_iter().map(done).collect()
     }
 
     fn get(&mut self, key: &str) -> Result<Option<String>, Failure> {
         match self.ask(&[vec!["GET", key]]).remove(0)? {
-            Answer::Value(value) => Ok(value),
-            Answer::Error(text) => Err(Failure::Refused(text)),
-            Answer::Done | Answer::Number(_) | Answer::List(_) => Err(Failure::Refused("unexpected reply to GET".to_owned())),
+            Reply::Value(value) => Ok(value),
+            Reply::Error(text) => Err(Failure::Refused(text)),
+            Reply::Done | Reply::Number(_) | Reply::List(_) => {
+                Err(Failure::Refused("unexpected reply to GET".to_owned()))
+            }
         }
     }
 }

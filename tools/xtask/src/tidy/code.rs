@@ -14,8 +14,11 @@ const UNSAFE_FILES: &[(&str, &str)] = &[
     ("crates/kvd-engine/src/index/search.rs", "compares all slots of a bucket at once"),
     ("crates/kvd-engine/src/index/segment.rs", "a segment is a single allocation behind a one-word pointer"),
     ("crates/kvd-engine/src/index/table.rs", "the directory is behind a one-word pointer"),
-    ("crates/kvd-engine/src/index/version.rs", "nodes are accessed through tagged pointers and use epoch-based \
-         reclamation"),
+    (
+        "crates/kvd-engine/src/index/version.rs",
+        "nodes are accessed through tagged pointers and use epoch-based \
+         reclamation",
+    ),
     ("crates/kvd-engine/src/index/word.rs", "implements tagged pointers"),
     ("crates/kvd-engine/src/prefetch.rs", "issues prefetch instructions"),
     ("crates/kvd-engine/src/memory/reclaim.rs", "frees memory that readers can no longer reach"),
@@ -36,10 +39,7 @@ const SLEEP_FILES: &[(&str, &str)] = &[
     ("crates/kvd/src/server/member.rs", "times out responses from a former leader"),
     ("crates/kvd/src/server/throttle.rs", "throttles background work"),
     ("crates/kvd/src/server/listener.rs", "backs off when file descriptors run out"),
-    (
-        "crates/kvd/src/server/unix_socket.rs",
-        "polls a directory lock, because file locks have no timeout",
-    ),
+    ("crates/kvd/src/server/unix_socket.rs", "polls a directory lock, because file locks have no timeout"),
     ("crates/kvd/src/server/worker.rs", "times out in-flight requests at shutdown"),
 ];
 

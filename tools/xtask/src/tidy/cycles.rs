@@ -41,8 +41,10 @@ fn in_folder(tree: &Tree, folder: &str) -> Vec<Violation> {
     for (module, uses) in &modules {
         for (used, (path, line)) in uses {
             if used != module && leads_to(&modules, used, module) {
-                let advice = format!("{module} and {used} depend on each other: move the shared code to a separate \
-                     module");
+                let advice = format!(
+                    "{module} and {used} depend on each other: move the shared code to a separate \
+                     module"
+                );
                 found.push(Violation::new(path, *line, advice));
             }
         }

@@ -67,8 +67,8 @@ const BOUNDARIES: &[Boundary] = &[
     },
     Boundary {
         modules: &["crates/kvd/src/server/rest/", "crates/kvd/src/server/resp/"],
-        names: &[". inside"],
-        why: "sessions must access the store and control through `Shared::enter`, which checks authorization",
+        names: &[". resources"],
+        why: "sessions must access the store and control through `ServerState::authorize`, which checks authorization",
     },
     Boundary {
         modules: &["crates/kvd-types/src/", "crates/kvd-wire/src/"],

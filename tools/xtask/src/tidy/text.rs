@@ -10,8 +10,7 @@ pub(super) fn length(tree: &Tree) -> Vec<Violation> {
     lengths
         .filter(|(_, lines)| *lines > RS_LINES_MAX)
         .map(|(file, lines)| {
-            let advice =
-                format!("{lines} lines: split the file into files of at most {RS_LINES_MAX} lines");
+            let advice = format!("{lines} lines: split the file into files of at most {RS_LINES_MAX} lines");
             file.violation(lines, advice)
         })
         .collect()

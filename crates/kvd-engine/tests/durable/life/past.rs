@@ -2,8 +2,8 @@
 
 use kvd_engine::{Engine, Worker};
 use kvd_journal::Policy;
-use kvd_testkit::chronicle::{Depth, HistoryModel};
 use kvd_testkit::crash::Ended;
+use kvd_testkit::history_model::{Depth, HistoryModel};
 use kvd_types::*;
 use rand::RngExt;
 

@@ -10,24 +10,24 @@ use crate::resp::reply::ReplyFormat;
 
 /// The unit and reference point of an expiry argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Moment {
+pub(super) struct TimeFormat {
     /// The unit, in milliseconds.
     unit_ms: i64,
     /// Whether the argument is a Unix timestamp rather than a duration.
     is_absolute: bool,
 }
 
-pub(super) const IN_SECONDS: Moment = Moment { unit_ms: 1_000, is_absolute: false };
-pub(super) const IN_MILLISECONDS: Moment = Moment { unit_ms: 1, is_absolute: false };
-const AT_SECONDS: Moment = Moment { unit_ms: 1_000, is_absolute: true };
-const AT_MILLISECONDS: Moment = Moment { unit_ms: 1, is_absolute: true };
+pub(super) const IN_SECONDS: TimeFormat = TimeFormat { unit_ms: 1_000, is_absolute: false };
+pub(super) const IN_MILLISECONDS: TimeFormat = TimeFormat { unit_ms: 1, is_absolute: false };
+const AT_SECONDS: TimeFormat = TimeFormat { unit_ms: 1_000, is_absolute: true };
+const AT_MILLISECONDS: TimeFormat = TimeFormat { unit_ms: 1, is_absolute: true };
 
 /// The largest accepted TTL. Adding it to any Unix time in this century does not overflow an `i64`.
 pub(super) const TTL_MS_MAX: i64 = i64::MAX - (1 << 42);
 
-impl Moment {
+impl TimeFormat {
     /// Returns the time format for the option EX, PX, EXAT or PXAT.
-    pub(super) fn named(word: &[u8]) -> Option<Moment> {
+    pub(super) fn named(word: &[u8]) -> Option<TimeFormat> {
         let names = [("ex", IN_SECONDS), ("px", IN_MILLISECONDS), ("exat", AT_SECONDS), ("pxat", AT_MILLISECONDS)];
         names.into_iter().find(|(name, _)| is(word, name)).map(|(_, moment)| moment)
     }
@@ -56,7 +56,7 @@ impl Moment {
     }
 }
 
-fn set_expiry<'r>(record: &'static CommandSpec, request: &Request<'r>, moment: Moment) -> Built<'r> {
+fn set_expiry<'r>(record: &'static CommandSpec, request: &Request<'r>, moment: TimeFormat) -> Built<'r> {
     let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
     for word in request.from(3) {
         let flags = [("nx", &mut nx), ("xx", &mut xx), ("gt", &mut gt), ("lt", &mut lt)];

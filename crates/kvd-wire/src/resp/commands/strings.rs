@@ -7,7 +7,7 @@ use std::ops::Range;
 use kvd_types::{Command, Condition, Delete, ExpiryCondition, Key, Modify, Rule, Set, Ttl};
 
 use super::conditional::{Conditional, Test};
-use super::expiry::{self, Moment};
+use super::expiry::{self, TimeFormat};
 use super::{Action, Built, CommandSpec, Commands, Plan, action, integer, is, key, keys_from, one};
 use crate::resp::error::{self, RespError};
 use crate::resp::lcs::Lcs;
@@ -97,7 +97,7 @@ enum Expiry {
     /// An option without an argument: KEEPTTL or PERSIST.
     Plain(Ttl),
     /// A time format and the position of its argument.
-    Moment(Moment, usize),
+    Moment(TimeFormat, usize),
 }
 
 impl Expiry {
@@ -108,7 +108,7 @@ impl Expiry {
         if is(word, plain.0) {
             return matches!(before, None | Some(Expiry::Plain(_))).then_some(Expiry::Plain(plain.1));
         }
-        let moment = Moment::named(word).filter(|_| at + 1 < request.len())?;
+        let moment = TimeFormat::named(word).filter(|_| at + 1 < request.len())?;
         let fits = match before {
             None => true,
             Some(Expiry::Plain(_)) => false,
@@ -135,7 +135,7 @@ pub(super) fn setnx<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built
     one(Command::Set(set), ReplyFormat::SetIfAbsent)
 }
 
-fn set_with_expiry<'r>(record: &'static CommandSpec, request: &Request<'r>, moment: Moment) -> Built<'r> {
+fn set_with_expiry<'r>(record: &'static CommandSpec, request: &Request<'r>, moment: TimeFormat) -> Built<'r> {
     let ttl = moment.ttl(record, request.get(2))?;
     one(Command::Set(Set { ttl, ..Set::new(key(request, 1)?, request.value(3)) }), ReplyFormat::Set)
 }

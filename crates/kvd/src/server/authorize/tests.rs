@@ -220,18 +220,18 @@ impl Served {
     fn tell(&self, secret: &str, line: &str) -> Vec<String> {
         let mut connection = RespConnection::open(self.resp);
         if !secret.is_empty() {
-            assert_eq!(connection.tell(&format!("auth {secret}")), "OK");
+            assert_eq!(connection.run_line(&format!("auth {secret}")), "OK");
         }
-        line.split(" then ").map(|line| connection.tell(&line.replace('|', " "))).collect()
+        line.split(" then ").map(|line| connection.run_line(&line.replace('|', " "))).collect()
     }
 
     fn stop(&self, secret: &str) {
         let mut connection = RespConnection::open(self.resp);
         if !secret.is_empty() {
-            connection.tell(&format!("auth {secret}"));
+            connection.run_line(&format!("auth {secret}"));
         }
         connection.send(b"SHUTDOWN\r\n");
-        assert_eq!(connection.wait_for_answer(), None);
+        assert_eq!(connection.try_read(), None);
         assert_eq!(entered(), "control");
     }
 }

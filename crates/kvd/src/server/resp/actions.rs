@@ -314,7 +314,7 @@ impl<'s> Connection<'s> {
         let compared = blocking::run(compare).await;
         self.begin_response(position);
         match compared {
-            Ok(common) => asked.tell(&mut self.output, &common),
+            Ok(common) => asked.write_reply(&mut self.output, &common),
             Err(failed) => self.output.error(&RespError::from(failed)),
         }
     }

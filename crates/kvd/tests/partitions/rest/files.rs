@@ -6,7 +6,7 @@ use kvd_client::{ExportOptions, Format, Import, blocking};
 use kvd_testkit::Nodes;
 use serde_json::{Value, json};
 
-use super::{ask, check_revisions, client, done, file, refused};
+use super::{check_revisions, client, expect_problem, expect_success, file, send};
 
 const IMPORT: &str = "\nContent-Type: application/x-ndjson\n";
 
@@ -15,20 +15,20 @@ pub(super) fn export(client: &blocking::Client, sorted: bool, format: Format) ->
     pieces.collect::<Result<Vec<_>, _>>().unwrap().concat()
 }
 
-pub(super) fn an_export_is_imported_as_it_was(nodes: &Nodes) {
+pub(super) fn export_round_trips(nodes: &Nodes) {
     // Use more data than a partition sends in one chunk.
     let mut items: Vec<_> = (0..3_000).map(|n| json!({"key": format!("{n:04}"), "value": "v".repeat(1_000)})).collect();
     items.push(json!({"db": 3, "key": "0", "value": "1", "content_type": "text/plain", "expires_at_ms": 1_u64 << 42}));
-    let imported = ask(&nodes[0], &format!("POST /v1/import{IMPORT}"), &file(&items));
+    let imported = send(&nodes[0], &format!("POST /v1/import{IMPORT}"), &file(&items));
     check_revisions(&imported, 4);
-    assert_eq!(done(&imported)["created"], items.len());
+    assert_eq!(expect_success(&imported)["created"], items.len());
     let records = |text: &[u8]| -> Vec<Value> {
         let lines = str::from_utf8(text).unwrap().lines();
         lines.skip(1).map(|line| serde_json::from_str(line).unwrap()).collect()
     };
     let all = |at: usize| client(&nodes[at]).all_databases();
     assert!(records(&export(&all(1), true, Format::Json)) == records(file(&items).as_bytes()));
-    let head = ask(&nodes[2], "HEAD /v1/export", "");
+    let head = send(&nodes[2], "HEAD /v1/export", "");
     assert_eq!(head.header("kvd-other-databases"), Some("3"));
     assert_eq!(head.header("kvd-revisions").unwrap().split(", ").count(), 4);
 
@@ -40,15 +40,15 @@ pub(super) fn an_export_is_imported_as_it_was(nodes: &Nodes) {
     assert!(records(&export(&all(0), true, Format::Json)) == records(file(&items).as_bytes()));
 }
 
-pub(super) fn an_import_says_how_far_it_has_come(nodes: &Nodes) {
+pub(super) fn failed_import_reports_progress(nodes: &Nodes) {
     let item = |key| json!({"key": key, "value": "1"});
     let broken = file(&[item("a"), item("b"), json!({"key": "x"}), item("c")]);
-    let problem = refused(&ask(&nodes[0], &format!("POST /v1/import{IMPORT}"), &broken), 422, "invalid-item");
+    let problem = expect_problem(&send(&nodes[0], &format!("POST /v1/import{IMPORT}"), &broken), 422, "invalid-item");
     assert_eq!(problem["items_done"], 2);
     let found = client(&nodes[1]).get_many(&["a", "b", "c"]).unwrap();
     assert!(found.items.iter().map(|item| item.found.is_some()).eq([true, true, false]));
 
     let mended = file(&[item("x"), item("b"), item("c")]);
-    let answer = done(&ask(&nodes[2], &format!("POST /v1/import?mode=insert&skip=1{IMPORT}"), &mended));
+    let answer = expect_success(&send(&nodes[2], &format!("POST /v1/import?mode=insert&skip=1{IMPORT}"), &mended));
     assert_eq!([&answer["items"], &answer["created"], &answer["skipped"]], [3, 1, 2]);
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kvd_client::{ListOptions, ListValues};
 use kvd_testkit::Nodes;
 
-use super::{ask, check_revisions, client, done, fill, refused};
+use super::{check_revisions, client, expect_problem, expect_success, fill, send};
 
 /// Returns the sorted keys and prefixes of each page. Consecutive pages are requested from different nodes.
 fn pages(nodes: &Nodes, options: &ListOptions) -> Vec<Vec<String>> {
@@ -42,19 +42,19 @@ pub(super) fn lists_cover_all_partitions(nodes: &Nodes) {
     let folders = ListOptions { limit: Some(3), delimiter: Some(b"/".to_vec()), ..ListOptions::of_prefix("d") };
     assert_eq!(pages(nodes, &folders).concat(), (0..7).map(|n| format!("dir{n}/")).collect::<Vec<_>>());
 
-    check_revisions(&ask(&nodes[1], "GET /v1/keys?sort=key&limit=1", ""), 4);
-    check_revisions(&ask(&nodes[1], "GET /v1/keys?prefix=m%7Bt%7D&read=2", ""), 1);
-    refused(&ask(&nodes[1], "GET /v1/keys?read=2", ""), 400, "bad-query");
-    refused(&ask(&nodes[1], "GET /v1/keys?cursor=9", ""), 400, "bad-cursor");
-    refused(&ask(&nodes[1], "GET /v1/keys?limit=10001", ""), 400, "limit-exceeded");
+    check_revisions(&send(&nodes[1], "GET /v1/keys?sort=key&limit=1", ""), 4);
+    check_revisions(&send(&nodes[1], "GET /v1/keys?prefix=m%7Bt%7D&read=2", ""), 1);
+    expect_problem(&send(&nodes[1], "GET /v1/keys?read=2", ""), 400, "bad-query");
+    expect_problem(&send(&nodes[1], "GET /v1/keys?cursor=9", ""), 400, "bad-cursor");
+    expect_problem(&send(&nodes[1], "GET /v1/keys?limit=10001", ""), 400, "limit-exceeded");
 
     client(&nodes[1]).database(2).unwrap().set("k", "other").unwrap();
-    let deleted = ask(&nodes[2], "DELETE /v1/keys?prefix=k", "");
+    let deleted = send(&nodes[2], "DELETE /v1/keys?prefix=k", "");
     check_revisions(&deleted, 4);
-    assert_eq!(done(&deleted)["deleted"], 100);
+    assert_eq!(expect_success(&deleted)["deleted"], 100);
     assert_eq!(client(&nodes[3]).delete_prefix("m{t}").unwrap().deleted, 100);
     assert_eq!(client(&nodes[3]).delete_all().unwrap().deleted, 100);
-    assert_eq!(done(&ask(&nodes[0], "GET /v1/keys?db=2&values=full", ""))["items"][0]["value"], "other");
+    assert_eq!(expect_success(&send(&nodes[0], "GET /v1/keys?db=2&values=full", ""))["items"][0]["value"], "other");
     assert_eq!(client(&nodes[3]).database(2).unwrap().delete_all().unwrap().deleted, 1);
 }
 

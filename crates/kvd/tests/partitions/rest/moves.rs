@@ -8,12 +8,12 @@ use kvd_client::{Client, Format, ListOptions, WatchEvent, WatchOptions, Watched,
 use kvd_testkit::Nodes;
 
 use super::files::export;
-use super::{PARTITIONS, ask, client, partition_of, refused};
+use super::{PARTITIONS, client, expect_problem, partition_of, send};
 
 /// A guard that stops the load threads when dropped, even if the test panics.
-struct Ends<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Ends<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed); // no partner: the flag publishes no other data
     }
@@ -56,7 +56,7 @@ fn requests_survive_node_joins_and_watches_survive_node_failure() {
     let is_over = AtomicBool::new(false);
     let goes_on = || !is_over.load(Ordering::Relaxed); // no partner: the flag publishes no other data
     let rounds = thread::scope(|scope| {
-        let ends = Ends(&is_over);
+        let ends = StopOnDrop(&is_over);
         let writing = scope.spawn(|| (2..).take_while(|_| goes_on()).inspect(|to| count_up(*to)).last().unwrap_or(1));
         scope.spawn(|| {
             while goes_on() {
@@ -102,7 +102,7 @@ fn prefix_delete_changes_nothing_if_a_partition_is_unavailable() {
     super::fill(&nodes[0], &keys);
     pair.into_iter().for_each(|node| nodes[node].kill());
 
-    refused(&ask(&nodes[0], "DELETE /v1/keys?prefix=n", ""), 503, "no-leader");
+    expect_problem(&send(&nodes[0], "DELETE /v1/keys?prefix=n", ""), 503, "no-leader");
     nodes[pair[0]].restart();
     let all = client(&nodes[0]).get_many(&keys).unwrap();
     assert!(all.items.iter().all(|item| item.found.is_some()), "{all:?}");

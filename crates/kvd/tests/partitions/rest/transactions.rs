@@ -3,14 +3,14 @@
 use kvd_client::{Error, ListOptions, Mode};
 use kvd_testkit::Nodes;
 
-use super::{ask, client, done, kvcli, refused};
+use super::{client, expect_problem, expect_success, kvcli, send};
 
 #[track_caller]
 fn code<T: std::fmt::Debug>(outcome: Result<T, Error>) -> String {
     outcome.unwrap_err().code().unwrap().to_owned()
 }
 
-pub(super) fn a_transaction_goes_on_at_any_node(nodes: &Nodes) {
+pub(super) fn transaction_continues_on_any_node(nodes: &Nodes) {
     let clients: Vec<_> = nodes.iter().map(client).collect();
     let tx = clients[0].begin(Mode::ReadWrite).unwrap();
     let at = |node: usize| clients[node].within(&tx.id()).unwrap();
@@ -46,7 +46,7 @@ pub(super) fn a_transaction_goes_on_at_any_node(nodes: &Nodes) {
     clients[1].within(id.trim()).unwrap().commit().unwrap();
 }
 
-pub(super) fn a_transaction_in_several_partitions_commits_whole_or_not_at_all(nodes: &Nodes) {
+pub(super) fn cross_partition_transaction_is_atomic(nodes: &Nodes) {
     let clients: Vec<_> = nodes.iter().map(client).collect();
     let values = |client: &kvd_client::blocking::Client| {
         let items = client.get_many(&["a", "b", "c", "d"]).unwrap().items.into_iter();
@@ -54,14 +54,15 @@ pub(super) fn a_transaction_in_several_partitions_commits_whole_or_not_at_all(no
     };
     clients[0].set("d", "4").unwrap();
     let tx = clients[0].begin(Mode::ReadWrite).unwrap();
-    let post = |route: &str, body: &str| ask(&nodes[1], &format!("POST /v1/{route}\nKvd-Tx: {}\n", tx.id()), body);
+    let post = |route: &str, body: &str| send(&nodes[1], &format!("POST /v1/{route}\nKvd-Tx: {}\n", tx.id()), body);
     tx.set("a", "1").unwrap();
-    let set = done(&post("mset", r#"{"items":[{"key":"b","value":"2","ttl":"1h"},{"key":"c","value":"3"}]}"#));
+    let set =
+        expect_success(&post("mset", r#"{"items":[{"key":"b","value":"2","ttl":"1h"},{"key":"c","value":"3"}]}"#));
     assert!(set["revision"] == 0 && set["items"][0].get("etag").is_none(), "{set}");
     let half = r#"{"items":[{"key":"a","value":"x"},{"key":"d","value":"x","if":{"absent":true}}]}"#;
-    refused(&post("mset", half), 412, "precondition-failed");
-    assert_eq!(done(&post("mdelete", r#"{"keys":["c","d"]}"#))["deleted"], 2);
-    assert_eq!(done(&post("mget", r#"{"keys":["d","a","b"]}"#))["items"][2]["value"], "2");
+    expect_problem(&post("mset", half), 412, "precondition-failed");
+    assert_eq!(expect_success(&post("mdelete", r#"{"keys":["c","d"]}"#))["deleted"], 2);
+    assert_eq!(expect_success(&post("mget", r#"{"keys":["d","a","b"]}"#))["items"][2]["value"], "2");
     assert_eq!(values(&clients[2]), b"---4");
     let revision = clients[3].within(&tx.id()).unwrap().commit().unwrap();
     assert_eq!(tx.commit().unwrap(), revision, "a repeated commit returns the same revision");

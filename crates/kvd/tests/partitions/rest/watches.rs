@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kvd_testkit::{EventStream, Nodes};
 use serde_json::Value;
 
-use super::{PARTITIONS, ask, client, partition_of, refused};
+use super::{PARTITIONS, client, expect_problem, partition_of, send};
 
 /// Returns the data and the ID of the next event.
 fn next(stream: &mut EventStream) -> (Value, String) {
@@ -17,7 +17,7 @@ fn key(data: &Value) -> String {
     data["events"][0]["key"].as_str().unwrap().to_owned()
 }
 
-pub(super) fn a_watch_shows_all_partitions_and_goes_on_at_any_node(nodes: &Nodes) {
+pub(super) fn watch_covers_all_partitions_and_resumes_on_any_node(nodes: &Nodes) {
     let mut first = EventStream::open(nodes[0].address(), "/v1/watch", "");
     let revision = client(&nodes[1]).set("a", "1").unwrap().etag.unwrap().revision;
     let (data, id) = next(&mut first);
@@ -41,7 +41,7 @@ pub(super) fn a_watch_shows_all_partitions_and_goes_on_at_any_node(nodes: &Nodes
     client(&nodes[1]).database(1).unwrap().delete_all().unwrap();
     assert_eq!(next(&mut all).0["events"][0]["op"], "clear");
 
-    refused(&ask(&nodes[1], "GET /v1/watch?from=2", ""), 400, "bad-query");
-    refused(&ask(&nodes[1], "GET /v1/watch\nLast-Event-ID: 2\n", ""), 400, "bad-header");
-    refused(&ask(&nodes[1], "GET /v1/watch\nLast-Event-ID: 1-1-1-999\n", ""), 410, "snapshot-too-old");
+    expect_problem(&send(&nodes[1], "GET /v1/watch?from=2", ""), 400, "bad-query");
+    expect_problem(&send(&nodes[1], "GET /v1/watch\nLast-Event-ID: 2\n", ""), 400, "bad-header");
+    expect_problem(&send(&nodes[1], "GET /v1/watch\nLast-Event-ID: 1-1-1-999\n", ""), 410, "snapshot-too-old");
 }

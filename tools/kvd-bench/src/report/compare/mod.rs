@@ -2,12 +2,12 @@
 //! ratios.
 
 mod plots;
-mod promises;
+mod targets;
 mod words;
 
-use super::figures::{cell, ratios};
+use super::statistics::{cell, ratios};
 use super::tables::{self, table};
-use crate::results::{CompareResults, Compared, Figure};
+use crate::results::{CompareResults, Compared, Metric};
 pub(super) use plots::plots;
 
 pub(super) const CPU: &str = "server CPU per key, us";
@@ -16,7 +16,7 @@ const CLIENT_CPU: &str = "client CPU per key, us";
 /// Renders the section. `link` maps a plot's file name to its path relative to the report.
 pub(super) fn section(results: &CompareResults, link: impl Fn(&str) -> String) -> String {
     let mut text = words::SETUP.to_owned();
-    let verdicts = tables::verdicts(&promises::verdicts(results)).unwrap_or_default();
+    let verdicts = tables::verdicts(&targets::verdicts(results)).unwrap_or_default();
     text += &format!("\n### Targets of the server\n\n{verdicts}");
     for plot in plots(results) {
         text += &format!("\n![{}]({})\n", plot.title, link(&plot.file));
@@ -48,7 +48,7 @@ fn facts(compared: &Compared) -> String {
 
 /// Renders one metric, with a row per workload and columns for each server and each ratio of kvd to another server.
 fn figure_table(compared: &Compared, figure: &str) -> String {
-    let here: Vec<&Figure> = compared.figures.iter().filter(|each| each.figure == figure).collect();
+    let here: Vec<&Metric> = compared.figures.iter().filter(|each| each.figure == figure).collect();
     let sides = distinct(here.iter().copied(), |figure| &figure.side);
     let (ours, others): (Vec<&str>, Vec<&str>) = sides.iter().partition(|side| side.starts_with("kvd"));
     // Client CPU time says nothing about the servers, so it gets no ratio columns.
@@ -70,12 +70,12 @@ fn figure_table(compared: &Compared, figure: &str) -> String {
 
 /// Returns one value per round, or an empty slice if the server was not measured.
 pub(super) fn values<'r>(compared: &'r Compared, what: &str, figure: &str, side: &str) -> &'r [f64] {
-    let is_it = |each: &&Figure| each.what == what && each.figure == figure && each.side == side;
+    let is_it = |each: &&Metric| each.what == what && each.figure == figure && each.side == side;
     compared.figures.iter().find(is_it).map_or(&[], |figure| &figure.values)
 }
 
 /// Returns the distinct names in order of first appearance.
-fn distinct<'r>(figures: impl IntoIterator<Item = &'r Figure>, of: impl Fn(&'r Figure) -> &'r String) -> Vec<&'r str> {
+fn distinct<'r>(figures: impl IntoIterator<Item = &'r Metric>, of: impl Fn(&'r Metric) -> &'r String) -> Vec<&'r str> {
     let mut found: Vec<&str> = Vec::new();
     for name in figures.into_iter().map(of) {
         if !found.contains(&name.as_str()) {
@@ -92,7 +92,7 @@ mod tests {
     use crate::machine::Machine;
 
     fn compared(figures: &[(&str, &str, &str, &[f64])]) -> Compared {
-        let figure = |(what, figure, side, values): &(&str, &str, &str, &[f64])| Figure {
+        let figure = |(what, figure, side, values): &(&str, &str, &str, &[f64])| Metric {
             what: (*what).to_owned(),
             figure: (*figure).to_owned(),
             side: (*side).to_owned(),
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn table_has_a_column_per_server_and_ratio() {
-        let get = promises::SOME;
+        let get = targets::SOME;
         let compared = compared(&[
             (get, CPU, "kvd", &[1.0, 2.0, 4.0]),
             (get, CPU, "redis", &[2.0, 1.0, 8.0]),
@@ -124,7 +124,7 @@ mod tests {
                 "| {CPU} | kvd | redis | kvd / redis |\n|---|---|---|---|\n| {get} | 2.00 | 2.00 | 0.50 |\n| SET | 1.00 |  |  |\n"
             )
         );
-        let found = promises::verdicts(&[(Part::Resp, compared)].into());
+        let found = targets::verdicts(&[(Part::Resp, compared)].into());
         assert_eq!(found.len(), 1, "{found:?}");
         assert_eq!((found[0].measured, found[0].result()), (0.5, "missed"));
     }

@@ -2,8 +2,8 @@
 
 use super::{CPU, distinct, values};
 use crate::args::Part;
-use crate::report::figures::median;
 use crate::report::plot::{self, Line};
+use crate::report::statistics::median;
 use crate::results::{
     CONNECTIONS, CompareResults, DEPTHS, GROWTH, KEYS, PACES, growth_name, keys_name, load_name, pace_name, store_name,
 };

@@ -116,11 +116,11 @@ pub(super) fn turns(
             let cpu = turn.server.as_ref().map_or(f64::NAN, |used| used.cpu_us_per_request / per_request);
             let client_cpu = turn.client_cpu_us_per_request / per_request;
             let per_second = turn.requests_per_second * per_request;
-            run.saw(what, "keys/s", *side, per_second);
-            run.saw(what, "server CPU per key, us", *side, cpu);
-            run.saw(what, "client CPU per key, us", *side, client_cpu);
-            run.saw(what, "p50, us", *side, turn.p50_us);
-            run.saw(what, "p99.9, us", *side, turn.p99_9_us);
+            run.record(what, "keys/s", *side, per_second);
+            run.record(what, "server CPU per key, us", *side, cpu);
+            run.record(what, "client CPU per key, us", *side, client_cpu);
+            run.record(what, "p50, us", *side, turn.p50_us);
+            run.record(what, "p99.9, us", *side, turn.p99_9_us);
             anstream::eprintln!(
                 "round {round}: {what}: {}: {per_second:.0}/s, CPU per key: server {cpu:.3} us, client \
                  {client_cpu:.3} us",

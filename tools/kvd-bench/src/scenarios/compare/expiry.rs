@@ -38,8 +38,12 @@ fn once(run: &Run<'_>, side: Side, round: u32) -> anyhow::Result<()> {
     let expiring = Shape { expires_at_ms, ..single(side.protocol, 100, 1, VALUE_BYTES) };
     Clients::fill(address, &expiring, keys..2 * keys)?;
     let time_left = moment.duration_since(SystemTime::now()).unwrap_or_default();
-    ensure!(time_left >= quiet, "{} loaded the expiring keys too slowly: only {time_left:?} remain before they \
-         expire", side.name);
+    ensure!(
+        time_left >= quiet,
+        "{} loaded the expiring keys too slowly: only {time_left:?} remain before they \
+         expire",
+        side.name
+    );
 
     let sequence = keys::sequence(Dist::Uniform, keys as usize);
     let mut traffic = Traffic::new(&single(side.protocol, 0, 1, VALUE_BYTES), keys, &sequence)?;
@@ -51,7 +55,7 @@ fn once(run: &Run<'_>, side: Side, round: u32) -> anyhow::Result<()> {
     let are_gone = || Ok(server.resp("DBSIZE")?.parse::<u32>()? == keys);
     let (seconds, during) = until_done(gets_until, || Ok(()), are_gone)?;
     let during = gets(&during);
-    let what = |figure: &str, value| run.saw(figure, "microseconds", side, value);
+    let what = |figure: &str, value| run.record(figure, "microseconds", side, value);
     what("p50 without", without.p50_us);
     what("p50 while they expire", during.p50_us);
     what("p99.9 without", without.p99_9_us);

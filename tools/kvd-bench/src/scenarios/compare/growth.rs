@@ -46,9 +46,9 @@ fn once(run: &Run<'_>, side: Side, round: u32) -> anyhow::Result<()> {
         };
         let set = || Clients::fill_at(address, &sets, keys, Some(SETS_PER_SECOND));
         let gets = gets(&until_done(gets_until, set, || Ok(true))?.1);
-        run.saw(what, "p50, us", side, gets.p50_us);
-        run.saw(what, "p99.9, us", side, gets.p99_9_us);
-        run.saw(what, "longest, us", side, gets.longest_us);
+        run.record(what, "p50, us", side, gets.p50_us);
+        run.record(what, "p99.9, us", side, gets.p99_9_us);
+        run.record(what, "longest, us", side, gets.longest_us);
         anstream::eprintln!("round {round}: {what}: {}: longest {:.0} us", side.name, gets.longest_us);
         Ok(())
     };

@@ -40,7 +40,7 @@ fn fill(run: &Run<'_>, keys: u32) -> anyhow::Result<Filled> {
         let empty = resident_bytes(server.pid())?;
         Clients::fill(server.address(side.protocol)?, &single(side.protocol, 100, 1, VALUE_BYTES), 0..keys)?;
         let each = resident_bytes(server.pid())?.saturating_sub(empty) as f64 / f64::from(keys);
-        run.saw(&store_name(keys), "resident bytes per key", side, each);
+        run.record(&store_name(keys), "resident bytes per key", side, each);
         Ok((side, server))
     };
     let servers = run.sides(&[KVD, REDIS]).into_iter().map(fill).collect::<anyhow::Result<Vec<_>>>()?;

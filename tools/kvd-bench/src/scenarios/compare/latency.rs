@@ -27,9 +27,9 @@ pub(super) fn latency(run: &Run<'_>) -> anyhow::Result<()> {
                     turn(&mut clients, &mut traffic, rate, length, Some(server.pid()))
                 })??;
                 let what = pace_name(thousands);
-                run.saw(&what, "p50, us", *side, turn.p50_us);
-                run.saw(&what, "p99, us", *side, turn.p99_us);
-                run.saw(&what, "p99.9, us", *side, turn.p99_9_us);
+                run.record(&what, "p50, us", *side, turn.p50_us);
+                run.record(&what, "p99, us", *side, turn.p99_us);
+                run.record(&what, "p99.9, us", *side, turn.p99_9_us);
                 anstream::eprintln!("round {round}: {what}: {}: p99.9 {:.0} us", side.name, turn.p99_9_us);
             }
         }

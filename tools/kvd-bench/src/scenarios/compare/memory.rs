@@ -21,7 +21,7 @@ pub(super) fn memory(run: &Run<'_>) -> anyhow::Result<()> {
         let shape = single(side.protocol, 100, 1, VALUE_BYTES);
         Clients::fill(server.address(side.protocol)?, &shape, 0..keys)?;
         let each = (resident_bytes(server.pid())?.saturating_sub(before)) as f64 / f64::from(keys);
-        tell(run, &format!("a key of 16 B with its value of {VALUE_BYTES} B"), side, each);
+        record_bytes(run, &format!("a key of 16 B with its value of {VALUE_BYTES} B"), side, each);
         connections(run, side, &server)?;
     }
     for side in run.sides(&[KVD_HTTP, REDIS, MEMCACHED]) {
@@ -45,7 +45,7 @@ fn in_batches(run: &Run<'_>, side: Side) -> anyhow::Result<()> {
     let mut clients = Clients::connect(server.address(side.protocol)?, 4)?;
     clients.run(&mut traffic, None, |_, sent| sent >= firsts.len() as u64)?;
     let each = resident_bytes(server.pid())?.saturating_sub(before) as f64 / f64::from(keys);
-    tell(run, BATCHED_KEYS, side, each - (KEY_BYTES + VALUE_BYTES) as f64);
+    record_bytes(run, BATCHED_KEYS, side, each - (KEY_BYTES + VALUE_BYTES) as f64);
     Ok(())
 }
 
@@ -61,12 +61,12 @@ fn connections(run: &Run<'_>, side: Side, server: &Server) -> anyhow::Result<()>
     clients.run(&mut traffic, None, |_, sent| sent >= count as u64)?;
     let each = (resident_bytes(server.pid())?.saturating_sub(before)) as f64 / count as f64;
     anstream::eprintln!("{count} idle connections:");
-    tell(run, "an idle connection", side, each);
+    record_bytes(run, "an idle connection", side, each);
     Ok(())
 }
 
-fn tell(run: &Run<'_>, what: &str, side: Side, bytes: f64) {
-    run.saw(what, "resident bytes", side, bytes);
+fn record_bytes(run: &Run<'_>, what: &str, side: Side, bytes: f64) {
+    run.record(what, "resident bytes", side, bytes);
     anstream::eprintln!("{what}: {}: {bytes:.0} resident bytes", side.name);
 }
 

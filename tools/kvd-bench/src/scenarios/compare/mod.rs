@@ -22,7 +22,7 @@ use crate::args::{CompareOptions, Part};
 use crate::load::{Clients, Protocol, Shape};
 use crate::machine::Machine;
 use crate::measure::cores;
-use crate::results::{CompareResults, Compared, Figure};
+use crate::results::{CompareResults, Compared, Metric};
 use crate::servers::{self, Fsync, Program, Server, Setup, Side};
 use crate::{report, results};
 
@@ -102,7 +102,7 @@ struct Run<'a> {
     work: &'a Path,
     server_core: usize,
     client_core: usize,
-    figures: RefCell<Vec<Figure>>,
+    figures: RefCell<Vec<Metric>>,
     /// Versions of the servers started so far.
     versions: RefCell<BTreeMap<String, String>>,
 }
@@ -163,12 +163,12 @@ impl Run<'_> {
     }
 
     /// Records one round's value of a metric.
-    fn saw(&self, what: &str, figure: &str, side: Side, value: f64) {
+    fn record(&self, what: &str, figure: &str, side: Side, value: f64) {
         let mut figures = self.figures.borrow_mut();
-        let is_same = |each: &&mut Figure| each.what == what && each.figure == figure && each.side == side.name;
+        let is_same = |each: &&mut Metric| each.what == what && each.figure == figure && each.side == side.name;
         match figures.iter_mut().find(is_same) {
             Some(known) => known.values.push(value),
-            None => figures.push(Figure {
+            None => figures.push(Metric {
                 what: what.to_owned(),
                 figure: figure.to_owned(),
                 side: side.name.to_owned(),

@@ -17,7 +17,7 @@ const PARTS: usize = 6;
 /// machine speed drifts.
 const PEAK: f64 = 0.05;
 /// Sampling interval while waiting for latency to recover.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const RECOVERY_SAMPLE: Duration = Duration::from_millis(10);
 
 /// Runs the overload once per server. It is long enough not to need several rounds.
 pub(super) fn overload(run: &Run<'_>) -> anyhow::Result<()> {
@@ -35,8 +35,8 @@ fn once(run: &Run<'_>, side: Side, server: &Server) -> anyhow::Result<()> {
     let length = Duration::from_secs_f64(run.options.overload_seconds);
     let mut ask = |rate, length| clients.run(&mut traffic, rate, |elapsed, _| elapsed >= length);
     let tell = |what: &str, per_second: f64, resident_bytes: u64| {
-        run.saw(what, "requests/s", side, per_second);
-        run.saw(what, "resident MiB", side, resident_bytes as f64 / f64::from(1 << 20));
+        run.record(what, "requests/s", side, per_second);
+        run.record(what, "resident MiB", side, resident_bytes as f64 / f64::from(1 << 20));
         anstream::eprintln!("overload: {what}: {}: {per_second:.0}/s", side.name);
     };
 
@@ -64,17 +64,17 @@ fn once(run: &Run<'_>, side: Side, server: &Server) -> anyhow::Result<()> {
 
     let (ended, p99_before) = (Instant::now(), p99_us(&before));
     let mut ask = |rate, length| clients.run(&mut traffic, rate, |elapsed, _| elapsed >= length);
-    while p99_us(&ask(Some(peak / 2.0), LOOK_EVERY)?) > p99_before && ended.elapsed() < length {}
+    while p99_us(&ask(Some(peak / 2.0), RECOVERY_SAMPLE)?) > p99_before && ended.elapsed() < length {}
     let recovered = ended.elapsed();
     let after = ask(Some(peak / 2.0), length.mul_f64(PEAK))?;
     let peak_after = per_second(&ask(None, length.mul_f64(PEAK))?);
     tell("as many as are answered, after", peak_after, resident_bytes(server.pid())?);
 
     let share = per_second(&over) / ((peak + peak_after) / 2.0);
-    run.saw("requests/s of the peak before and after", "three times as many", side, share);
-    run.saw("p99 at half the peak before, us", "three times as many", side, p99_before);
-    run.saw("p99 at half the peak after, us", "three times as many", side, p99_us(&after));
-    run.saw("until p99 is that of before, ms", "three times as many", side, recovered.as_secs_f64() * 1e3);
+    run.record("requests/s of the peak before and after", "three times as many", side, share);
+    run.record("p99 at half the peak before, us", "three times as many", side, p99_before);
+    run.record("p99 at half the peak after, us", "three times as many", side, p99_us(&after));
+    run.record("until p99 is that of before, ms", "three times as many", side, recovered.as_secs_f64() * 1e3);
     anstream::eprintln!("overload: {}: {:.0}% of the peak, recovered in {recovered:.0?}", side.name, 100.0 * share);
     Ok(())
 }

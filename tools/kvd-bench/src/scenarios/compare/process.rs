@@ -39,7 +39,7 @@ pub(super) fn process(run: &Run<'_>) -> anyhow::Result<()> {
                 pinned(Some(run.client_core), || (0..RUNS).map(|_| once()).collect::<anyhow::Result<Vec<_>>>())??;
             took.sort_by(f64::total_cmp);
             let median = took[took.len() / 2];
-            run.saw("get of one key", "milliseconds", *side, median);
+            run.record("get of one key", "milliseconds", *side, median);
             anstream::eprintln!("round {round}: one process: {}: {median:.2} ms", side.name);
         }
     }

@@ -29,8 +29,8 @@ pub(super) fn witness(run: &Run<'_>) -> anyhow::Result<()> {
                     let per_second = benchmark(run, server, test, depth, requests)?;
                     let cpu = (cpu_time(server.pid())? - before).as_secs_f64() * 1e6 / f64::from(requests);
                     let what = format!("{test}, {depth} deep");
-                    run.saw(&what, "requests/s", *side, per_second);
-                    run.saw(&what, "server CPU per request, us", *side, cpu);
+                    run.record(&what, "requests/s", *side, per_second);
+                    run.record(&what, "server CPU per request, us", *side, cpu);
                     anstream::eprintln!("round {round}: redis-benchmark: {what}: {}: {per_second:.0}/s", side.name);
                 }
             }

@@ -40,8 +40,8 @@ pub(super) fn wrk(run: &Run<'_>) -> anyhow::Result<()> {
                 let cpu = (cpu_time(server.pid())? - before).as_secs_f64() * 1e6 / requests as f64;
                 let per_second = requests as f64 / microseconds * 1e6;
                 let what = load_name("GET", VALUE_BYTES, CONNECTIONS_USUAL, depth);
-                run.saw(&what, "requests/s", *side, per_second);
-                run.saw(&what, "server CPU per request, us", *side, cpu);
+                run.record(&what, "requests/s", *side, per_second);
+                run.record(&what, "server CPU per request, us", *side, cpu);
                 anstream::eprintln!("round {round}: wrk: {what}: {}: {per_second:.0}/s", side.name);
             }
         }
@@ -58,6 +58,10 @@ fn ask(run: &Run<'_>, server: &Server, depth: usize) -> anyhow::Result<Summary> 
     let output = pinned(Some(run.client_core), || command.output())?.context("cannot run wrk")?;
     let said = String::from_utf8_lossy(&output.stdout);
     ensure!(output.status.success(), "{command:?} failed with {}: {said}", output.status);
-    serde_json::from_str(said.lines().last().unwrap_or_default()).with_context(|| format!("unexpected output: \
-         {said:?}"))
+    serde_json::from_str(said.lines().last().unwrap_or_default()).with_context(|| {
+        format!(
+            "unexpected output: \
+         {said:?}"
+        )
+    })
 }

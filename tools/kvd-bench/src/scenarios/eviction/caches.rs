@@ -15,10 +15,10 @@ const MAINTAINED_EVERY: usize = 8_192;
 /// A look-aside cache: the caller looks up keys and then inserts the misses.
 pub(super) trait Cache {
     /// Returns whether each key is cached.
-    fn ask(&mut self, keys: &[u32]) -> anyhow::Result<Vec<bool>>;
+    fn lookup(&mut self, keys: &[u32]) -> anyhow::Result<Vec<bool>>;
 
     /// Inserts a value for each missed key.
-    fn give(&mut self, missed: &[u32]) -> anyhow::Result<()>;
+    fn insert(&mut self, missed: &[u32]) -> anyhow::Result<()>;
 }
 
 /// Replays `requests` and returns the hit ratio, excluding the first `warm_up` requests.
@@ -27,9 +27,9 @@ pub(super) fn hit_ratio(cache: &mut impl Cache, requests: &[u32], warm_up: usize
     const AT_ONCE: usize = 32;
     let (mut hits, mut at) = (0, 0);
     for keys in requests.chunks(AT_ONCE) {
-        let had = cache.ask(keys)?;
+        let had = cache.lookup(keys)?;
         let missed: Vec<u32> = keys.iter().zip(&had).filter(|(_, had)| !**had).map(|(key, _)| *key).collect();
-        cache.give(&missed)?;
+        cache.insert(&missed)?;
         if at >= warm_up {
             hits += keys.len() - missed.len();
         }
@@ -70,7 +70,7 @@ impl<'a> Kvd<'a> {
 }
 
 impl Cache for Kvd<'_> {
-    fn ask(&mut self, keys: &[u32]) -> anyhow::Result<Vec<bool>> {
+    fn lookup(&mut self, keys: &[u32]) -> anyhow::Result<Vec<bool>> {
         let keys: Vec<[u8; KEY_BYTES]> = keys.iter().map(|index| key(*index)).collect();
         let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
         let mut had = vec![false; keys.len()];
@@ -83,7 +83,7 @@ impl Cache for Kvd<'_> {
         Ok(had)
     }
 
-    fn give(&mut self, missed: &[u32]) -> anyhow::Result<()> {
+    fn insert(&mut self, missed: &[u32]) -> anyhow::Result<()> {
         for index in missed {
             let bytes = key(*index);
             let set = Set::new(Key::new(&bytes)?, self.value.slice(..(self.value_bytes)(*index)));
@@ -141,7 +141,7 @@ impl<'a> Lru<'a> {
 }
 
 impl Cache for Lru<'_> {
-    fn ask(&mut self, keys: &[u32]) -> anyhow::Result<Vec<bool>> {
+    fn lookup(&mut self, keys: &[u32]) -> anyhow::Result<Vec<bool>> {
         let mut ask = |key: &u32| {
             let at = *key as usize + 1;
             let is_there = self.links[at] != [NONE; 2];
@@ -154,7 +154,7 @@ impl Cache for Lru<'_> {
         Ok(keys.iter().map(&mut ask).collect())
     }
 
-    fn give(&mut self, missed: &[u32]) -> anyhow::Result<()> {
+    fn insert(&mut self, missed: &[u32]) -> anyhow::Result<()> {
         for key in missed {
             let at = *key as usize + 1;
             if self.links[at] != [NONE; 2] {
@@ -216,8 +216,8 @@ mod tests {
         let mut lru = Lru::new(3 * 32, 8.0, &|_| 8, 10);
         let mut use_all = |keys: &[u32]| {
             for key in keys {
-                if !lru.ask(&[*key]).unwrap()[0] {
-                    lru.give(&[*key]).unwrap();
+                if !lru.lookup(&[*key]).unwrap()[0] {
+                    lru.insert(&[*key]).unwrap();
                 }
             }
             (0..10).filter(|key| lru.links[*key as usize + 1] != [NONE; 2]).collect::<Vec<u32>>()

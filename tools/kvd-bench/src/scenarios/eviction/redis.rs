@@ -45,8 +45,12 @@ impl<'a> Redis<'a> {
     pub(super) fn keys(&mut self) -> anyhow::Result<u64> {
         self.stream.get_mut().write_all(b"DBSIZE\r\n")?;
         let answer = self.line()?;
-        answer.strip_prefix(':').and_then(|keys| keys.parse().ok()).with_context(|| format!("unexpected response to \
-             DBSIZE: {answer}"))
+        answer.strip_prefix(':').and_then(|keys| keys.parse().ok()).with_context(|| {
+            format!(
+                "unexpected response to \
+             DBSIZE: {answer}"
+            )
+        })
     }
 
     fn line(&mut self) -> anyhow::Result<String> {
@@ -63,7 +67,7 @@ impl<'a> Redis<'a> {
 }
 
 impl Cache for Redis<'_> {
-    fn ask(&mut self, keys: &[u32]) -> anyhow::Result<Vec<bool>> {
+    fn lookup(&mut self, keys: &[u32]) -> anyhow::Result<Vec<bool>> {
         for index in keys {
             self.out.extend_from_slice(format!("*2\r\n$3\r\nGET\r\n${KEY_BYTES}\r\n").as_bytes());
             self.out.extend_from_slice(&key(*index));
@@ -86,7 +90,7 @@ impl Cache for Redis<'_> {
         Ok(had)
     }
 
-    fn give(&mut self, missed: &[u32]) -> anyhow::Result<()> {
+    fn insert(&mut self, missed: &[u32]) -> anyhow::Result<()> {
         for index in missed {
             let length = (self.value_bytes)(*index);
             self.out.extend_from_slice(format!("*3\r\n$3\r\nSET\r\n${KEY_BYTES}\r\n").as_bytes());

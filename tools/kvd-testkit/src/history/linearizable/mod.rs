@@ -40,13 +40,13 @@ pub enum Operation {
         /// The new value. The search is fastest if each value is written only once per key.
         value: u64,
         condition: Condition,
-        answer: Answer,
+        answer: WriteResult,
     },
     /// A delete that takes effect if and only if the key exists and the condition holds.
     Delete {
         condition: Condition,
-        /// The result. Deleting a missing key counts as `Answer::Refused`.
-        answer: Answer,
+        /// The result. Deleting a missing key counts as `WriteResult::Refused`.
+        answer: WriteResult,
     },
 }
 
@@ -62,7 +62,7 @@ pub enum Condition {
 
 /// The result of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum WriteResult {
     Done {
         /// The commit's revision, if the response included it.
         revision: Option<u64>,
@@ -170,11 +170,11 @@ impl fmt::Display for Condition {
     }
 }
 
-impl fmt::Display for Answer {
+impl fmt::Display for WriteResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Answer::Done { revision } => write!(f, "done{}", at(*revision)),
-            Answer::Refused => f.write_str("refused"),
+            WriteResult::Done { revision } => write!(f, "done{}", at(*revision)),
+            WriteResult::Refused => f.write_str("refused"),
         }
     }
 }

@@ -19,7 +19,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
 
-use super::{Answer, Condition, KeyOperation, Operation, Record};
+use super::{Condition, KeyOperation, Operation, Record, WriteResult};
 
 /// An operation, preprocessed for the search.
 #[derive(Clone, Copy, Debug)]
@@ -44,14 +44,14 @@ enum Action {
     Write {
         content: Content,
         condition: Condition,
-        answer: Answer,
+        answer: WriteResult,
     },
 }
 
 impl Action {
     /// Returns whether the action leaves the key unchanged.
     fn is_passive(self) -> bool {
-        matches!(self, Action::Get { .. } | Action::Write { answer: Answer::Refused, .. })
+        matches!(self, Action::Get { .. } | Action::Write { answer: WriteResult::Refused, .. })
     }
 }
 
@@ -134,8 +134,8 @@ pub(super) fn prepare(records: &[Record<KeyOperation>]) -> Vec<Step> {
 }
 
 /// Returns the result of a write, assuming success at an unknown revision if it has no response.
-fn known(record: &Record<KeyOperation>, answer: Answer) -> Answer {
-    if record.responded.is_some() { answer } else { Answer::Done { revision: None } }
+fn known(record: &Record<KeyOperation>, answer: WriteResult) -> WriteResult {
+    if record.responded.is_some() { answer } else { WriteResult::Done { revision: None } }
 }
 
 /// Searches for a linearization, and returns the failing step if none exists.
@@ -286,7 +286,7 @@ fn apply(action: Action, state: State) -> Option<State> {
             let state = if found == state.content { of_revision(state, revision)? } else { return None };
             Some(State { floor: state.floor.max(at_least.unwrap_or(0)), ..state })
         }
-        Action::Write { content, condition, answer: Answer::Done { revision } } => {
+        Action::Write { content, condition, answer: WriteResult::Done { revision } } => {
             let state = fulfil(condition, state)?;
             let removes_nothing = content == Content::Absent && state.content == Content::Absent;
             let is_later = revision.is_none_or(|revision| revision > state.floor);
@@ -298,7 +298,7 @@ fn apply(action: Action, state: State) -> Option<State> {
             };
             (is_later && !removes_nothing).then_some(next)
         }
-        Action::Write { content, condition, answer: Answer::Refused } => {
+        Action::Write { content, condition, answer: WriteResult::Refused } => {
             let removes_nothing = content == Content::Absent && state.content == Content::Absent;
             (removes_nothing || may_fail(condition, state)).then_some(state)
         }

@@ -113,7 +113,7 @@ pub enum Outcome {
 ///
 /// Panics if two transactions write the same value to the same key, or if a response precedes its invocation.
 pub fn check(history: &[Record<Transaction>]) -> Result<(), Anomalies> {
-    judge(history, Versions::of(history))
+    find_anomalies(history, Versions::of(history))
 }
 
 /// Checks a history in which revisions order only the versions of each key, as in a partitioned store. `written` lists
@@ -126,13 +126,19 @@ pub fn check_by_key(history: &[Record<Transaction>], written: &[(u64, Version)])
     for Record { operation, .. } in history {
         let has_revision = matches!(operation.outcome, Outcome::Committed { revision: Some(_) });
         let deletes = operation.writes.iter().any(|(_, value)| value.is_none());
-        assert!(!has_revision && !deletes && operation.read_revision.is_none(), "cannot be checked by key: \
-             {operation}");
+        assert!(
+            !has_revision && !deletes && operation.read_revision.is_none(),
+            "cannot be checked by key: \
+             {operation}"
+        );
     }
-    judge(history, Versions::by_key(history, written))
+    find_anomalies(history, Versions::by_key(history, written))
 }
 
-fn judge(history: &[Record<Transaction>], (versions, mut found): (Versions, Vec<Anomaly>)) -> Result<(), Anomalies> {
+fn find_anomalies(
+    history: &[Record<Transaction>],
+    (versions, mut found): (Versions, Vec<Anomaly>),
+) -> Result<(), Anomalies> {
     // The version order is undefined if two commits share a revision.
     if found.iter().all(|anomaly| anomaly.kind != Kind::RevisionReused) {
         found.extend(versions.wrong_states(history));

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use super::versions::{Absence, Sight, Versions};
+use super::versions::{Absence, Observed, Versions};
 use super::{Mode, Outcome, Record, Transaction, outcome, response};
 
 /// The transactions that a read depends on.
@@ -59,7 +59,7 @@ pub(super) fn place(history: &[Record<Transaction>], versions: &Versions) -> Vec
 fn is_partial(history: &[Record<Transaction>], versions: &Versions) -> bool {
     history.iter().enumerate().any(|(reader, record)| {
         let mut hits = record.operation.reads.iter().filter_map(|&(key, found)| Some((key, found?.value)));
-        hits.any(|(key, value)| matches!(versions.sight(reader, key, value), Sight::Unplaced(_)))
+        hits.any(|(key, value)| matches!(versions.sight(reader, key, value), Observed::Unplaced(_)))
     })
 }
 
@@ -80,13 +80,13 @@ impl<'a> Placement<'a> {
         for &(key, found) in &record.operation.reads {
             let chain = self.versions.chains().get(&key);
             match (found.map(|found| self.versions.sight(reader, key, found.value)), chain) {
-                (Some(Sight::Placed(place)), Some(chain)) => {
+                (Some(Observed::Placed(place)), Some(chain)) => {
                     let (version, next) = (chain.versions[place], chain.versions.get(place + 1));
                     (begin, end) = (version.revision.max(begin), next.map_or(end, |next| next.revision.min(end)));
                     let overwritten_by = next.map(|next| next.writer);
                     seen.push(Seen { key, written_by: Some(version.writer), overwritten_by });
                 }
-                (Some(Sight::Unplaced(writer)), _) => {
+                (Some(Observed::Unplaced(writer)), _) => {
                     seen.push(Seen { key, written_by: Some(writer), overwritten_by: None });
                 }
                 (None, Some(chain)) if !chain.may_be_deleted(record) => absent.push((key, &chain.absences)),

@@ -60,7 +60,7 @@ pub(super) struct Absence {
 
 /// The version that a successful read observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Sight {
+pub(super) enum Observed {
     /// The version at this index of the key's chain.
     Placed(usize),
     /// A version with an unknown revision, written by this transaction.
@@ -126,18 +126,18 @@ impl Versions {
     }
 
     /// Returns the version that `reader` observed when it read this value.
-    pub(super) fn sight(&self, reader: usize, key: u64, value: u64) -> Sight {
+    pub(super) fn sight(&self, reader: usize, key: u64, value: u64) -> Observed {
         let Some(&Write { transaction, is_final: true }) = self.writes.get(&(key, value)) else {
-            return Sight::Nothing;
+            return Observed::Nothing;
         };
         if transaction == reader || !self.is_writer[transaction] {
-            return Sight::Nothing;
+            return Observed::Nothing;
         }
-        let Some(revision) = self.revision_of_key(transaction, key) else { return Sight::Unplaced(transaction) };
+        let Some(revision) = self.revision_of_key(transaction, key) else { return Observed::Unplaced(transaction) };
         let versions = &self.chains[&key].versions;
         let place = versions.partition_point(|version| version.revision < revision);
         // The writer can differ only if a revision was reused, and then the remaining checks are skipped.
-        if versions[place].writer == transaction { Sight::Placed(place) } else { Sight::Nothing }
+        if versions[place].writer == transaction { Observed::Placed(place) } else { Observed::Nothing }
     }
 
     fn revision_of_key(&self, transaction: usize, key: u64) -> Option<u64> {
@@ -244,10 +244,10 @@ impl Versions {
             let newest = chain.versions.partition_point(|version| version.revision <= revision).checked_sub(1);
             let newest = newest.map(|place| chain.versions[place]);
             let is_right = match found.map(|version| self.sight(reader, key, version.value)) {
-                Some(Sight::Placed(place)) => {
+                Some(Observed::Placed(place)) => {
                     newest.is_some_and(|newest| newest.writer == chain.versions[place].writer)
                 }
-                Some(Sight::Unplaced(_) | Sight::Nothing) => true,
+                Some(Observed::Unplaced(_) | Observed::Nothing) => true,
                 None => newest.is_none_or(|newest| newest.value.is_none()) || chain.may_be_deleted(record),
             };
             let was = match newest.map(|newest| newest.value) {

@@ -4,23 +4,23 @@
 use kvd_client::{Delete, Key};
 
 use super::session::{PAUSE, Session};
-use crate::clients::Ground;
+use crate::clients::RoundContext;
 
 const PREFIX: &str = "g/";
 
-fn keys(ground: &Ground) -> Vec<String> {
+fn keys(ground: &RoundContext) -> Vec<String> {
     super::keys(ground, PREFIX, ground.active.len() + 1)
 }
 
 /// Sets the keys until the run is over.
-pub(super) fn set(ground: &Ground, id: u32) {
+pub(super) fn set(ground: &RoundContext, id: u32) {
     let keys = keys(ground);
     Session::repeat(ground, id, 3 * PAUSE, |session, turn| session.set_many(&keys, &turn.to_string()).map(|_| true));
 }
 
 /// Deletes the keys until the run is over. With `by_prefix`, two of every three deletes use the prefix instead of the
 /// key names.
-pub(super) fn delete(ground: &Ground, id: u32, by_prefix: bool) {
+pub(super) fn delete(ground: &RoundContext, id: u32, by_prefix: bool) {
     let keys = keys(ground);
     Session::repeat(ground, id, 6 * PAUSE, |session, turn| {
         if by_prefix && turn % 3 != 0 {
@@ -34,7 +34,7 @@ pub(super) fn delete(ground: &Ground, id: u32, by_prefix: bool) {
 }
 
 /// Reads the keys until the run is over.
-pub(super) fn read(ground: &Ground, id: u32) -> Result<(), String> {
+pub(super) fn read(ground: &RoundContext, id: u32) -> Result<(), String> {
     let (keys, mut checked) = (keys(ground), Ok(()));
     Session::repeat(ground, id, PAUSE, |session, _| {
         checked = checked.clone().and(are_alike(session.get_many(&keys)?));
@@ -44,8 +44,8 @@ pub(super) fn read(ground: &Ground, id: u32) -> Result<(), String> {
 }
 
 /// Checks that all keys are equal after the faults are repaired.
-pub(super) fn check(ground: &Ground) -> Result<(), String> {
-    are_alike(Session::insist(ground, "read the group", |session| session.get_many(&keys(ground)))?)
+pub(super) fn check(ground: &RoundContext) -> Result<(), String> {
+    are_alike(Session::retry(ground, "read the group", |session| session.get_many(&keys(ground)))?)
 }
 
 fn are_alike((request, values): (&str, Vec<Option<String>>)) -> Result<(), String> {

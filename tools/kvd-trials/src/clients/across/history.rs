@@ -10,7 +10,7 @@ use rand::seq::SliceRandom as _;
 
 use super::session::{PAUSE, Session};
 use crate::clients::transactions::{transaction, version};
-use crate::clients::{Ground, unique};
+use crate::clients::{RoundContext, unique};
 use crate::systems::{Client as _, Failure};
 
 /// The maximum number of keys in a request.
@@ -18,7 +18,7 @@ const KEYS_MAX: usize = 4;
 
 /// The operations that a client has recorded.
 #[derive(Default)]
-pub(super) struct Told {
+pub(super) struct History {
     records: Vec<Record<Transaction>>,
     /// The keys and versions that the write responses reported.
     written: Vec<(u64, Version)>,
@@ -34,13 +34,13 @@ struct Request<'a> {
     value: u64,
 }
 
-fn names(ground: &Ground) -> Vec<String> {
+fn names(ground: &RoundContext) -> Vec<String> {
     super::keys(ground, "h/", KEYS_MAX.max(ground.active.len() + 1))
 }
 
 /// Sends random requests until the run is over, and returns their history.
-pub(super) fn ask(ground: &Ground, id: u32) -> Told {
-    let (names, mut told) = (names(ground), Told::default());
+pub(super) fn ask(ground: &RoundContext, id: u32) -> History {
+    let (names, mut told) = (names(ground), History::default());
     let mut keys = Vec::from_iter(0..names.len() as u64);
     Session::repeat(ground, id, PAUSE, |session, turn| {
         keys.shuffle(&mut session.random);
@@ -103,10 +103,10 @@ fn tagged(value: u64, tag: Option<Etag>) -> Version {
     Version { value, revision: tag.map(|tag| tag.revision.0) }
 }
 
-impl Told {
+impl History {
     fn record(
         &mut self,
-        ground: &Ground,
+        ground: &RoundContext,
         id: u32,
         request: &Request<'_>,
         send: impl FnOnce() -> Result<Answer, Failure>,
@@ -136,15 +136,15 @@ impl Told {
 }
 
 /// Checks the clients' histories. A final read of all keys detects whether the last writes were lost.
-pub(super) fn check(ground: &Ground, clients: impl IntoIterator<Item = Told>) -> Result<(), String> {
-    let (names, mut last) = (names(ground), Told::default());
+pub(super) fn check(ground: &RoundContext, clients: impl IntoIterator<Item = History>) -> Result<(), String> {
+    let (names, mut last) = (names(ground), History::default());
     let request = Request { reads: &Vec::from_iter(0..names.len() as u64), writes: &[], value: 0 };
     let read = |session: &mut Session| last.record(ground, 0, &request, || request.send(session, &names));
-    Session::insist(ground, "read the keys of the history", read)?;
-    judge(clients.into_iter().chain([last]))
+    Session::retry(ground, "read the keys of the history", read)?;
+    check_histories(clients.into_iter().chain([last]))
 }
 
-fn judge(clients: impl IntoIterator<Item = Told>) -> Result<(), String> {
+fn check_histories(clients: impl IntoIterator<Item = History>) -> Result<(), String> {
     let (records, written): (Vec<_>, Vec<_>) = clients.into_iter().map(|told| (told.records, told.written)).unzip();
     serializable::check_by_key(&merge(records), &written.concat()).map_err(|anomalies| anomalies.to_string())
 }
@@ -154,14 +154,14 @@ mod tests {
     use kvd_client::{Epoch, Revision};
 
     use super::*;
-    use crate::systems::Which;
+    use crate::systems::System;
 
     /// The revisions at which keys 0 and 1 are set to 1 and then to 2. Each key has an independent sequence.
     const REVISIONS: [[u64; 2]; 2] = [[7, 3], [9, 7]];
 
     /// Checks a history of two writes and a read that returns `found`. `second` is the outcome of the second write.
     fn read_after(second: Result<(), Failure>, found: [Option<u64>; 2]) -> Result<(), String> {
-        let (ground, mut told) = (Ground::new(Which::Kvd, None, Vec::new(), 0), Told::default());
+        let (ground, mut told) = (RoundContext::new(System::Kvd, None, Vec::new(), 0), History::default());
         let tag = |value: u64, key: usize| {
             Some(Etag { epoch: Epoch(1), revision: Revision(REVISIONS[value as usize - 1][key]) })
         };
@@ -172,7 +172,7 @@ mod tests {
         let found = [0, 1].map(|key| found[key].map(|value| tagged(value, tag(value, key))));
         let request = Request { reads: &[0, 1], writes: &[], value: 0 };
         told.record(&ground, 2, &request, || Ok((found.to_vec(), Vec::new()))).unwrap();
-        judge([told])
+        check_histories([told])
     }
 
     #[test]

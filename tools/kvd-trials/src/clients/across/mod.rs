@@ -15,7 +15,7 @@ mod transfers;
 use std::thread;
 
 pub(crate) use self::transfers::open;
-use super::Ground;
+use super::RoundContext;
 
 /// The numbers of acknowledged cross-partition requests.
 #[derive(Clone, Copy, Default)]
@@ -27,7 +27,7 @@ pub(crate) struct Tally {
 
 /// Runs all cross-partition workloads until the run is over, and checks the results. Call [`open`] first. With
 /// `holds_all`, clients also export and delete by prefix, which locks all keys in all partitions.
-pub(crate) fn ask(ground: &Ground, holds_all: bool) -> Result<Tally, String> {
+pub(crate) fn ask(ground: &RoundContext, holds_all: bool) -> Result<Tally, String> {
     thread::scope(|scope| {
         let moving = [71, 72].map(|id| scope.spawn(move || transfers::transfer(ground, id)));
         let summing = scope.spawn(|| transfers::audit(ground, 79, holds_all));
@@ -50,6 +50,6 @@ pub(crate) fn ask(ground: &Ground, holds_all: bool) -> Result<Tally, String> {
 }
 
 /// Returns `count` keys with this prefix. Consecutive keys are in different partitions.
-fn keys(ground: &Ground, prefix: &str, count: usize) -> Vec<String> {
+fn keys(ground: &RoundContext, prefix: &str, count: usize) -> Vec<String> {
     (0..count).map(|at| ground.key(ground.active[at % ground.active.len()], &format!("{prefix}{at}"))).collect()
 }

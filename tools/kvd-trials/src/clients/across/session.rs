@@ -6,7 +6,7 @@ use kvd_client::{Key, MultiSetAnswer, Set, blocking};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::clients::{Ground, scripts};
+use crate::clients::{RoundContext, scripts};
 use crate::settle::SETTLE;
 use crate::systems::{Failure, Resp};
 use crate::time::{pass, until};
@@ -29,7 +29,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(ground: &Ground, seed: u64) -> Session {
+    pub(super) fn new(ground: &RoundContext, seed: u64) -> Session {
         let mut random = SmallRng::seed_from_u64(seed);
         let (rest, resp) = (ground.rest(&[ground.any(&mut random)]), scripts::connect(ground.any(&mut random), 0));
         Session { random, rest, resp }
@@ -37,7 +37,7 @@ impl Session {
 
     /// Calls `turn` with an increasing number until the run is over. Returns how many calls returned `Ok(true)`.
     pub(super) fn repeat(
-        ground: &Ground,
+        ground: &RoundContext,
         id: u32,
         pause: Duration,
         mut turn: impl FnMut(&mut Session, u64) -> Result<bool, Failure>,
@@ -60,15 +60,19 @@ impl Session {
     }
 
     /// Retries a request on random nodes until it succeeds. Use this only while no fault is active.
-    pub(super) fn insist<T>(
-        ground: &Ground,
+    pub(super) fn retry<T>(
+        ground: &RoundContext,
         what: &str,
         mut request: impl FnMut(&mut Session) -> Result<T, Failure>,
     ) -> Result<T, String> {
         until(SETTLE, || {
             let outcome = request(&mut Session::new(ground, ground.clock.tick()));
-            outcome.inspect_err(|failure| ground.note_failure(failure)).map_err(|why| format!("cannot {what}: \
-                 {why:?}"))
+            outcome.inspect_err(|failure| ground.note_failure(failure)).map_err(|why| {
+                format!(
+                    "cannot {what}: \
+                 {why:?}"
+                )
+            })
         })
     }
 

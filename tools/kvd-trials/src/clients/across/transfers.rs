@@ -6,7 +6,7 @@ use rand::RngExt;
 use serde_json::Value;
 
 use super::session::{PAUSE, Session};
-use crate::clients::Ground;
+use crate::clients::RoundContext;
 use crate::systems::Failure;
 use crate::systems::resp::Script;
 
@@ -34,18 +34,18 @@ type Way = fn(&mut Session, &Transfer) -> Result<bool, Failure>;
 
 const WAYS: [Way; 6] = [by_increments, by_etags, by_open_transaction, by_multi, by_watch, by_script];
 
-fn accounts(ground: &Ground) -> Vec<String> {
+fn accounts(ground: &RoundContext) -> Vec<String> {
     super::keys(ground, PREFIX, ACCOUNTS_OF_PARTITION * ground.active.len())
 }
 
 /// Sets each account to its initial balance.
-pub(crate) fn open(ground: &Ground) -> Result<(), String> {
+pub(crate) fn open(ground: &RoundContext) -> Result<(), String> {
     let open = |session: &mut Session| session.set_many(&accounts(ground), &BALANCE.to_string()).map(drop);
-    Session::insist(ground, "open the accounts", open)
+    Session::retry(ground, "open the accounts", open)
 }
 
 /// Transfers until the run is over. Returns how many transfers were acknowledged.
-pub(super) fn transfer(ground: &Ground, id: u32) -> u64 {
+pub(super) fn transfer(ground: &RoundContext, id: u32) -> u64 {
     let (accounts, partitions) = (accounts(ground), ground.active.len());
     Session::repeat(ground, id, PAUSE, |session, _| {
         let from = session.random.random_range(0..accounts.len());
@@ -113,7 +113,7 @@ fn by_script(session: &mut Session, [(from, _), (to, amount)]: &Transfer) -> Res
 }
 
 /// Reads all accounts until the run is over. Returns how many sums were checked.
-pub(super) fn audit(ground: &Ground, id: u32, exports: bool) -> Result<u64, String> {
+pub(super) fn audit(ground: &RoundContext, id: u32, exports: bool) -> Result<u64, String> {
     let (accounts, mut checked) = (accounts(ground), Ok(()));
     let sums = Session::repeat(ground, id, PAUSE, |session, turn| {
         let (request, values) = match exports && turn % SUMS_FOR_AN_EXPORT == 0 {
@@ -126,7 +126,7 @@ pub(super) fn audit(ground: &Ground, id: u32, exports: bool) -> Result<u64, Stri
     checked.map(|()| sums)
 }
 
-fn export(ground: &Ground, session: &Session) -> Result<Vec<Option<String>>, Failure> {
+fn export(ground: &RoundContext, session: &Session) -> Result<Vec<Option<String>>, Failure> {
     let options = ExportOptions { prefix: format!("{}{PREFIX}", ground.prefix).into(), ..ExportOptions::default() };
     let file = session.rest.export(options)?.collect::<Result<Vec<_>, _>>()?.concat();
     let lines = serde_json::Deserializer::from_slice(&file).into_iter().collect::<Result<Vec<Value>, _>>();
@@ -139,9 +139,9 @@ fn export(ground: &Ground, session: &Session) -> Result<Vec<Option<String>>, Fai
 }
 
 /// Checks the total after the faults are repaired.
-pub(super) fn check(ground: &Ground) -> Result<(), String> {
+pub(super) fn check(ground: &RoundContext) -> Result<(), String> {
     let accounts = accounts(ground);
-    let (_, values) = Session::insist(ground, "read the accounts", |session| session.get_many(&accounts))?;
+    let (_, values) = Session::retry(ground, "read the accounts", |session| session.get_many(&accounts))?;
     check_sum("the last read", &values, accounts.len())
 }
 

@@ -125,7 +125,7 @@ impl Store for ReplicaStore {
                 versions,
                 revision: revision.0,
                 now_ms: has_time.then(|| now.wall_ms()),
-                available_bytes,
+                available_bytes: reserve_bytes,
                 count: 0,
                 credit,
             })

@@ -88,7 +88,7 @@ impl Router {
         let participant_state = served.replica.participant_state()?;
         Some(Leader {
             store: ReplicaStore::new(served, Some(participant_state.leadership())),
-            ledger,
+            ledger: participant_state,
             network: LeaderNetwork::new(self, None, false),
         })
     }

@@ -29,25 +29,25 @@ fn miss_at_least(revision: u64) -> Operation {
 }
 
 fn set(value: u64) -> Operation {
-    Operation::Set { value, condition: Condition::Always, answer: Answer::Done { revision: None } }
+    Operation::Set { value, condition: Condition::Always, answer: WriteResult::Done { revision: None } }
 }
 
 fn set_at(value: u64, revision: u64) -> Operation {
-    Operation::Set { value, condition: Condition::Always, answer: Answer::Done { revision: Some(revision) } }
+    Operation::Set { value, condition: Condition::Always, answer: WriteResult::Done { revision: Some(revision) } }
 }
 
 fn set_if(value: u64, condition: Condition, is_done: bool) -> Operation {
-    let answer = if is_done { Answer::Done { revision: None } } else { Answer::Refused };
+    let answer = if is_done { WriteResult::Done { revision: None } } else { WriteResult::Refused };
     Operation::Set { value, condition, answer }
 }
 
 fn delete(is_done: bool) -> Operation {
-    let answer = if is_done { Answer::Done { revision: None } } else { Answer::Refused };
+    let answer = if is_done { WriteResult::Done { revision: None } } else { WriteResult::Refused };
     Operation::Delete { condition: Condition::Always, answer }
 }
 
 fn delete_at(revision: u64) -> Operation {
-    Operation::Delete { condition: Condition::Always, answer: Answer::Done { revision: Some(revision) } }
+    Operation::Delete { condition: Condition::Always, answer: WriteResult::Done { revision: Some(revision) } }
 }
 
 #[test]
@@ -179,10 +179,7 @@ fn non_linearizable_histories_are_rejected() {
         ("refused at the right revision", &[op(1, 2, set_at(1, 5)), op(3, 4, set_if(2, Revision(5), false))]),
         ("a reused revision", &[op(1, 9, set_at(1, 5)), op(2, 8, set_at(2, 5))]),
         ("a decreasing revision", &[op(1, 2, set_at(1, 5)), op(3, 4, set_at(2, 4))]),
-        (
-            "a revision reused after a delete",
-            &[op(1, 2, set_at(1, 5)), op(3, 4, delete_at(6)), op(5, 6, set_at(2, 6))],
-        ),
+        ("a revision reused after a delete", &[op(1, 2, set_at(1, 5)), op(3, 4, delete_at(6)), op(5, 6, set_at(2, 6))]),
         (
             "a value with the revision of another",
             &[op(1, 2, set_at(1, 5)), op(3, 4, set_at(2, 6)), op(5, 6, get_at(2, 5))],

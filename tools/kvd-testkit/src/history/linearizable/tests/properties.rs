@@ -21,25 +21,25 @@ fn execute(drafts: &[Draft]) -> Vec<Record<KeyOperation>> {
         let value = at;
         let mut commit = || {
             last += 1;
-            Answer::Done { revision: says.then_some(last) }
+            WriteResult::Done { revision: says.then_some(last) }
         };
         let operation = match (kind % 8, current) {
             (0..4, _) => {
                 let found = current.map(|(value, revision)| Version { value, revision: says.then_some(revision) });
                 Operation::Get { found, at_least: (kind > 127).then_some(last) }
             }
-            (4, Some(_)) => Operation::Set { value, condition: Condition::Absent, answer: Answer::Refused },
+            (4, Some(_)) => Operation::Set { value, condition: Condition::Absent, answer: WriteResult::Refused },
             (4, None) => Operation::Set { value, condition: Condition::Absent, answer: commit() },
             (5, Some((_, revision))) => {
                 Operation::Set { value, condition: Condition::Revision(revision), answer: commit() }
             }
-            (6, None) => Operation::Delete { condition: Condition::Always, answer: Answer::Refused },
+            (6, None) => Operation::Delete { condition: Condition::Always, answer: WriteResult::Refused },
             (6, Some(_)) => Operation::Delete { condition: Condition::Always, answer: commit() },
             _ => Operation::Set { value, condition: Condition::Always, answer: commit() },
         };
         match operation {
-            Operation::Set { value, answer: Answer::Done { .. }, .. } => current = Some((value, last)),
-            Operation::Delete { answer: Answer::Done { .. }, .. } => current = None,
+            Operation::Set { value, answer: WriteResult::Done { .. }, .. } => current = Some((value, last)),
+            Operation::Delete { answer: WriteResult::Done { .. }, .. } => current = None,
             _ => {}
         }
         history.push(op(at - before, if is_lost { LOST } else { at + after }, operation));
@@ -94,8 +94,8 @@ fn explains(history: &[Record<KeyOperation>], order: &[usize]) -> bool {
                 current = if holds { Some((value, index)) } else { current };
                 match answer {
                     _ if is_lost => true,
-                    Answer::Done { revision } => holds && learn(index, revision),
-                    Answer::Refused => !holds,
+                    WriteResult::Done { revision } => holds && learn(index, revision),
+                    WriteResult::Refused => !holds,
                 }
             }
             Operation::Delete { answer, .. } => {
@@ -103,8 +103,8 @@ fn explains(history: &[Record<KeyOperation>], order: &[usize]) -> bool {
                 current = None;
                 match answer {
                     _ if is_lost => true,
-                    Answer::Done { revision } => holds && learn(index, revision),
-                    Answer::Refused => !holds,
+                    WriteResult::Done { revision } => holds && learn(index, revision),
+                    WriteResult::Refused => !holds,
                 }
             }
         };
@@ -131,8 +131,7 @@ fn explains(history: &[Record<KeyOperation>], order: &[usize]) -> bool {
 /// valid.
 fn arbitrary_operation() -> impl Strategy<Value = Operation> {
     let revision = || proptest::option::weighted(0.3, 1..5u64);
-    let answer =
-        || prop_oneof![3 => revision().prop_map(|revision| Answer::Done { revision }), 1 => Just(Answer::Refused)];
+    let answer = || prop_oneof![3 => revision().prop_map(|revision| WriteResult::Done { revision }), 1 => Just(WriteResult::Refused)];
     let condition =
         prop_oneof![4 => Just(Condition::Always), 1 => Just(Condition::Absent), 1 => Just(Condition::Exists)];
     let version = (1..4u64, revision()).prop_map(|(value, revision)| Version { value, revision });
@@ -157,7 +156,7 @@ proptest! {
     fn stale_read_is_rejected(drafts in drafts(20..60, 40), pick in any::<Index>()) {
         let mut history = execute(&drafts);
         let writes: Vec<_> = history.iter().filter_map(|record| match record.operation.operation {
-            Operation::Set { value, answer: Answer::Done { .. }, .. } => Some((record.invoked, record.responded?, value)),
+            Operation::Set { value, answer: WriteResult::Done { .. }, .. } => Some((record.invoked, record.responded?, value)),
             _ => None,
         }).collect();
         let is_overwritten = |end: u64| writes.iter().any(|&(invoked, ..)| invoked > end);
@@ -172,7 +171,7 @@ proptest! {
     fn correct_value_with_wrong_revision_is_rejected(drafts in drafts(20..60, 40), pick in any::<Index>()) {
         let mut history = execute(&drafts);
         let written: Vec<u64> = history.iter().filter_map(|record| match record.operation.operation {
-            Operation::Set { value, answer: Answer::Done { revision: Some(_) }, .. } if record.responded.is_some() => Some(value),
+            Operation::Set { value, answer: WriteResult::Done { revision: Some(_) }, .. } if record.responded.is_some() => Some(value),
             _ => None,
         }).collect();
         let mut versions: Vec<&mut Version> = history.iter_mut().filter(|record| record.responded.is_some()).filter_map(|record| {

@@ -15,7 +15,7 @@ fn tx(process: u32, invoked: u64, responded: u64) -> Record<Transaction> {
 }
 
 /// Builder methods for transaction records.
-trait Tell: Sized {
+trait RecordBuilder: Sized {
     fn with(self, change: impl FnOnce(&mut Record<Transaction>)) -> Self;
 
     fn mode(self, mode: Mode) -> Self {
@@ -63,7 +63,7 @@ trait Tell: Sized {
     }
 }
 
-impl Tell for Record<Transaction> {
+impl RecordBuilder for Record<Transaction> {
     fn with(mut self, change: impl FnOnce(&mut Record<Transaction>)) -> Self {
         change(&mut self);
         self

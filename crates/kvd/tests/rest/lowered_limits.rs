@@ -5,7 +5,7 @@ use std::io::Cursor;
 use std::time::Duration;
 
 use kvd_client::{Bytes, ExportOptions, Format, Import, ListOptions, Revision, WatchOptions};
-use kvd_testkit::{Answer, RespConnection, Server};
+use kvd_testkit::{RespConnection, RespReply, Server};
 
 use crate::rest::support::{Session, ask, begin, client, code, json};
 
@@ -78,7 +78,7 @@ fn oversized_stored_data_can_be_read_restored_and_deleted() {
 fn oversized_stored_data_is_accessible_in_transactions() {
     let (server, _) = lowered();
     let mut resp = RespConnection::open(server.resp_address());
-    assert_eq!(resp.ask(&[b"RENAME".to_vec(), key(), b"big".to_vec()]).to_string(), "OK");
+    assert_eq!(resp.command(&[b"RENAME".to_vec(), key(), b"big".to_vec()]).to_string(), "OK");
     let transaction = begin(server.address(), "read-write");
     assert_eq!(transaction.ask("PUT /v1/ttl/big?ttl=1h", b"").status, 204);
     assert_eq!(transaction.ask("PUT /v1/keys/small", b"1").status, 201);
@@ -98,9 +98,9 @@ fn oversized_stored_data_is_accessible_over_resp() {
     let mut resp = RespConnection::open(server.resp_address());
     let mut on_key = |name: &str, more: &[&str]| {
         let more = more.iter().map(|argument| argument.as_bytes().to_vec());
-        resp.ask(&[name.as_bytes().to_vec(), key()].into_iter().chain(more).collect::<Vec<_>>())
+        resp.command(&[name.as_bytes().to_vec(), key()].into_iter().chain(more).collect::<Vec<_>>())
     };
-    assert_eq!(on_key("GET", &[]), Answer::Bulk(value(b'2').to_vec()));
+    assert_eq!(on_key("GET", &[]), RespReply::Bulk(value(b'2').to_vec()));
     for (command, arguments, answer) in [
         ("STRLEN", &[][..], "(integer) 3000000"),
         ("TTL", &[], "(integer) -1"),
@@ -114,16 +114,16 @@ fn oversized_stored_data_is_accessible_over_resp() {
         assert_eq!(on_key(command, arguments).to_string(), answer, "{command}");
     }
     // An oversized value can be modified as long as it does not grow.
-    assert_eq!(resp.tell("SETRANGE big 2999999 x"), "(integer) 3000000");
-    assert_eq!(resp.tell("GETRANGE big -2 -1"), "\"2x\"");
+    assert_eq!(resp.run_line("SETRANGE big 2999999 x"), "(integer) 3000000");
+    assert_eq!(resp.run_line("GETRANGE big -2 -1"), "\"2x\"");
     for grown in ["SETRANGE big 2999999 xx", "APPEND big x"] {
-        assert!(resp.tell(grown).contains("exceeds maximum allowed size"), "{grown}");
+        assert!(resp.run_line(grown).contains("exceeds maximum allowed size"), "{grown}");
     }
-    resp.tell("MULTI");
-    resp.tell("GET big");
-    resp.tell("DEL big copy");
-    let Answer::Array(answers) = resp.ask(&["EXEC"]) else { panic!("expected an array") };
-    assert!(answers[0] == Answer::Bulk([&value(b'2')[1..], b"x"].concat()) && answers[1] == Answer::Integer(2));
+    resp.run_line("MULTI");
+    resp.run_line("GET big");
+    resp.run_line("DEL big copy");
+    let RespReply::Array(answers) = resp.command(&["EXEC"]) else { panic!("expected an array") };
+    assert!(answers[0] == RespReply::Bulk([&value(b'2')[1..], b"x"].concat()) && answers[1] == RespReply::Integer(2));
 }
 
 #[test]

@@ -9,7 +9,7 @@ const HEAD_BYTES_MAX: usize = 8 << 10;
 
 /// The expected layout of a response.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct ExpectedResponse {
     /// The fixed prefix of the response.
     pub(super) start: Vec<u8>,
     pub(super) rest: Rest,
@@ -25,7 +25,7 @@ pub(super) enum Rest {
     Body(Option<usize>),
 }
 
-impl Answer {
+impl ExpectedResponse {
     /// Returns the length of the response at the start of `bytes`, or `None` if more data is needed. Fails on an
     /// unexpected response.
     ///
@@ -40,7 +40,7 @@ impl Answer {
     ) -> anyhow::Result<Option<usize>> {
         let known = bytes.len().min(self.start.len());
         if bytes[..known] != self.start[..known] {
-            return refused(bytes);
+            return unexpected_response(bytes);
         }
         if known < self.start.len() {
             return Ok(None);
@@ -67,7 +67,7 @@ impl Answer {
 }
 
 #[cold]
-fn refused(bytes: &[u8]) -> anyhow::Result<Option<usize>> {
+fn unexpected_response(bytes: &[u8]) -> anyhow::Result<Option<usize>> {
     bail!("unexpected response: {:?}", String::from_utf8_lossy(&bytes[..bytes.len().min(300)]))
 }
 

@@ -4,7 +4,7 @@ use super::tables;
 use crate::keys::Dist;
 pub(super) use crate::keys::count;
 use crate::measure::Work;
-use crate::results::{Cell, EngineResults, Place};
+use crate::results::{Cell, EngineResults, Workload};
 use crate::sides::SideName;
 
 /// Divides the values round by round.
@@ -33,8 +33,8 @@ pub(super) fn min(figures: &[f64]) -> f64 {
     figures.iter().copied().fold(f64::NAN, f64::min)
 }
 
-pub(super) fn name(place: &Place) -> String {
-    let Place { work, keys, dist, threads } = *place;
+pub(super) fn name(place: &Workload) -> String {
+    let Workload { work, keys, dist, threads } = *place;
     let work = match work {
         Work::Get => "gets".to_owned(),
         Work::ChainedGet => "chained gets".to_owned(),
@@ -50,17 +50,17 @@ pub(super) fn name(place: &Place) -> String {
 
 impl EngineResults {
     /// Returns a map's results for a workload. There are several if the map was measured in several groups.
-    fn cells(&self, side: SideName, place: Place) -> impl Iterator<Item = &Cell> {
+    fn cells(&self, side: SideName, place: Workload) -> impl Iterator<Item = &Cell> {
         self.cells.iter().filter(move |cell| cell.side == side && cell.place == place)
     }
 
     /// Returns nanoseconds per operation for each round.
-    pub(super) fn ns(&self, side: SideName, place: Place) -> Vec<f64> {
+    pub(super) fn ns(&self, side: SideName, place: Workload) -> Vec<f64> {
         self.cells(side, place).flat_map(|cell| cell.ns.iter().copied()).collect()
     }
 
     /// Returns the median per-round ratio of the time of `above` to the time of `below`.
-    pub(super) fn ratio(&self, above: (SideName, Place), below: (SideName, Place)) -> Option<f64> {
+    pub(super) fn ratio(&self, above: (SideName, Workload), below: (SideName, Workload)) -> Option<f64> {
         let mut ratios = Vec::new();
         for above in self.cells(above.0, above.1) {
             let beside = self.cells(below.0, below.1).filter(|below| below.company == above.company);
@@ -70,26 +70,26 @@ impl EngineResults {
     }
 
     /// Returns the fastest map other than kvd and the baseline.
-    pub(super) fn best_peer(&self, place: Place) -> Option<SideName> {
+    pub(super) fn best_peer(&self, place: Workload) -> Option<SideName> {
         let peers = self.cells.iter().filter(|cell| cell.side.is_peer() && cell.place == place);
         let best = peers.min_by(|a, b| median(&a.ns).total_cmp(&median(&b.ns)))?;
         Some(best.side)
     }
 
     /// Returns the fastest other map's time on `peers` divided by kvd's time on `own`, and that map's name.
-    pub(super) fn against_best_peer(&self, own: Place, peers: Place) -> Option<(f64, SideName)> {
+    pub(super) fn against_best_peer(&self, own: Workload, peers: Workload) -> Option<(f64, SideName)> {
         let best = self.best_peer(peers)?;
         Some((self.ratio((best, peers), (SideName::Kvd, own))?, best))
     }
 
     /// Returns the throughput on `place.threads` threads relative to one thread.
-    pub(super) fn scaling(&self, side: SideName, place: Place) -> Option<f64> {
-        let ratio = self.ratio((side, Place { threads: 1, ..place }), (side, place))?;
+    pub(super) fn scaling(&self, side: SideName, place: Workload) -> Option<f64> {
+        let ratio = self.ratio((side, Workload { threads: 1, ..place }), (side, place))?;
         Some(ratio * place.threads as f64)
     }
 
     /// Returns the matching workloads in measurement order.
-    pub(super) fn places(&self, wanted: impl Fn(&Place) -> bool) -> Vec<Place> {
+    pub(super) fn places(&self, wanted: impl Fn(&Workload) -> bool) -> Vec<Workload> {
         let mut places = Vec::new();
         for cell in &self.cells {
             if wanted(&cell.place) && !places.contains(&cell.place) {
@@ -101,7 +101,7 @@ impl EngineResults {
 }
 
 /// Returns false for the hot-key workload, which measures thread scaling and not the effect of key count.
-pub(super) fn is_spread(place: &Place) -> bool {
+pub(super) fn is_spread(place: &Workload) -> bool {
     place.dist != Dist::Hot
 }
 
@@ -110,11 +110,11 @@ pub(super) mod tests {
     use super::*;
     use crate::machine::Machine;
 
-    pub(in crate::report) fn place(work: Work, threads: usize) -> Place {
-        Place { work, keys: 1_000_000, dist: Dist::Zipf, threads }
+    pub(in crate::report) fn place(work: Work, threads: usize) -> Workload {
+        Workload { work, keys: 1_000_000, dist: Dist::Zipf, threads }
     }
 
-    pub(in crate::report) fn results(cells: Vec<(SideName, Place, usize, Vec<f64>)>) -> EngineResults {
+    pub(in crate::report) fn results(cells: Vec<(SideName, Workload, usize, Vec<f64>)>) -> EngineResults {
         let cells = cells.into_iter().map(|(side, place, company, ns)| Cell { place, side, company, ns });
         EngineResults {
             machine: Machine {

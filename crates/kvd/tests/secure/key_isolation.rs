@@ -1,7 +1,7 @@
 //! Sends thousands of random requests over both protocols to check that a token can neither read nor change keys
 //! outside its permissions.
 
-use crate::secure::guarded::{Guarded, bearer};
+use crate::secure::guarded::{AuthServer, bearer};
 
 /// The value of the keys that the token may not access. It must not appear in any response.
 const MARK: &str = "not-for-you";
@@ -90,12 +90,12 @@ const REQUESTS: &[(&str, &str)] = &[
 
 #[test]
 fn token_can_access_only_its_own_keys() {
-    let guarded = Guarded::start("history.versions = 5\n", &[]);
+    let guarded = AuthServer::start("history.versions = 5\n", &[]);
     let secret = guarded.token(&["create", "fenced", "--write=in/"]);
     let (admin, own) = (bearer(&guarded.admin), bearer(&secret));
     let foreign = ["out/a", "out/b", "i", "in"];
     for key in foreign {
-        assert_eq!(guarded.ask(&admin, &format!("PUT /v1/keys/{key}"), MARK).status, 201);
+        assert_eq!(guarded.request(&admin, &format!("PUT /v1/keys/{key}"), MARK).status, 201);
     }
     let mut random = Random(7);
     let mut resp = guarded.resp(&secret);
@@ -119,12 +119,12 @@ fn token_can_access_only_its_own_keys() {
                     word => word.to_owned(),
                 })
                 .collect();
-            resp.tell(&words.join(" "))
+            resp.run_line(&words.join(" "))
         } else {
             let (line, body) = REQUESTS[random.below(REQUESTS.len())];
             let (method, path) = line.split_once(' ').unwrap();
             let (path, body) = (fill(&mut random, path), fill(&mut random, &body.replace('V', "1")));
-            let answer = guarded.ask_on(&mut rest, &own, &format!("{method} {path}"), &body);
+            let answer = guarded.request_on(&mut rest, &own, &format!("{method} {path}"), &body);
             format!("{} {}", answer.status, String::from_utf8_lossy(&answer.body))
         };
         assert!(!answer.contains(MARK), "{answer}");
@@ -132,7 +132,7 @@ fn token_can_access_only_its_own_keys() {
     }
     assert!(served > 300, "too few requests succeeded: {served}");
     for key in foreign {
-        let found = guarded.ask(&admin, &format!("GET /v1/keys/{key}"), "");
+        let found = guarded.request(&admin, &format!("GET /v1/keys/{key}"), "");
         assert_eq!((found.text(), found.header("kvd-ttl")), (MARK, None), "{key}");
     }
 }

@@ -2,11 +2,11 @@
 
 use kvd_testkit::{RawConnection, RespConnection};
 
-use crate::secure::guarded::{Guarded, bearer};
+use crate::secure::guarded::{AuthServer, bearer};
 
 #[test]
 fn a_body_without_a_token_is_not_waited_for() {
-    let guarded = Guarded::start("", &[]);
+    let guarded = AuthServer::start("", &[]);
     let mut connection = RawConnection::open(guarded.server.address());
     connection.send(b"PUT /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: 20000000\r\n\r\nbegin");
     let refused = connection.read_response();
@@ -19,7 +19,7 @@ fn a_body_without_a_token_is_not_waited_for() {
 
 #[test]
 fn kvcli_reports_a_missing_token_even_for_large_requests() {
-    let guarded = Guarded::start("", &[]);
+    let guarded = AuthServer::start("", &[]);
     std::fs::write(guarded.path("value"), vec![b'v'; 30 << 20]).unwrap();
     for _ in 0..5 {
         let output = guarded.run("kvcli", &["--url", &guarded.server.url(), "set", "-F", "a=value"]);
@@ -29,7 +29,7 @@ fn kvcli_reports_a_missing_token_even_for_large_requests() {
 
 #[test]
 fn only_small_auth_commands_are_accepted_before_authentication() {
-    let guarded = Guarded::start("", &[]);
+    let guarded = AuthServer::start("", &[]);
     let admin = &guarded.admin;
     for (sent, answer) in [
         ("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$20000000\r\n", "(error) ERR Protocol error: invalid bulk length"),
@@ -53,21 +53,25 @@ fn only_small_auth_commands_are_accepted_before_authentication() {
 
 #[test]
 fn unauthenticated_connections_do_not_crowd_out_authenticated_ones() {
-    let guarded = Guarded::start("", &["--workers", "1", "--set", "limits.connections_max=40"]);
+    let guarded = AuthServer::start("", &["--workers", "1", "--set", "limits.connections_max=40"]);
     let mut known = guarded.resp(&guarded.admin);
     let strangers: Vec<RawConnection> = (0..200).map(|_| RawConnection::open(guarded.server.address())).collect();
-    assert_eq!(known.tell("SET a 1"), "OK");
+    assert_eq!(known.run_line("SET a 1"), "OK");
     // A new client can connect too, because the oldest unauthenticated connections were closed.
-    assert_eq!(guarded.ask(&bearer(&guarded.admin), "GET /v1/keys/a", "").text(), "1");
+    assert_eq!(guarded.request(&bearer(&guarded.admin), "GET /v1/keys/a", "").text(), "1");
     drop(strangers);
 }
 
 #[test]
 fn probes_need_no_token_and_learn_no_details() {
-    let guarded = Guarded::start("", &[]);
+    let guarded = AuthServer::start("", &[]);
     for path in ["/healthz", "/readyz", "/openapi.json"] {
-        assert_eq!(guarded.ask("", &format!("GET {path}"), "").status, 200, "{path}");
+        assert_eq!(guarded.request("", &format!("GET {path}"), "").status, 200, "{path}");
     }
-    assert_eq!(guarded.ask("", "GET /no/such", "").status, 401, "unauthenticated clients must not learn which \
-         routes exist");
+    assert_eq!(
+        guarded.request("", "GET /no/such", "").status,
+        401,
+        "unauthenticated clients must not learn which \
+         routes exist"
+    );
 }

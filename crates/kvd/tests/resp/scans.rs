@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::net::TcpStream;
 
-use kvd_testkit::{Answer, RespConnection, Server, resp_request};
+use kvd_testkit::{RespConnection, RespReply, Server, resp_request};
 use rustix::process::Signal;
 
-fn keys_of(answer: &Answer) -> Vec<String> {
-    let Answer::Array(items) = answer else { panic!("expected an array, found {answer}") };
-    let key = |item: &Answer| match item {
-        Answer::Bulk(bytes) => String::from_utf8(bytes.clone()).unwrap(),
+fn keys_of(answer: &RespReply) -> Vec<String> {
+    let RespReply::Array(items) = answer else { panic!("expected an array, found {answer}") };
+    let key = |item: &RespReply| match item {
+        RespReply::Bulk(bytes) => String::from_utf8(bytes.clone()).unwrap(),
         other => panic!("expected a key, found {other}"),
     };
     items.iter().map(key).collect()
@@ -22,8 +22,8 @@ fn scan(connection: &mut RespConnection, more: &[&str], mut between: impl FnMut(
     loop {
         let mut arguments = vec!["SCAN".to_owned(), cursor];
         arguments.extend(more.iter().map(|word| (*word).to_owned()));
-        let Answer::Array(parts) = connection.ask(&arguments) else { panic!("expected an array") };
-        let Answer::Bulk(next) = &parts[0] else { panic!("expected a cursor") };
+        let RespReply::Array(parts) = connection.command(&arguments) else { panic!("expected an array") };
+        let RespReply::Bulk(next) = &parts[0] else { panic!("expected a cursor") };
         cursor = String::from_utf8(next.clone()).unwrap();
         assert!(cursor.len() <= 14, "Lua keeps only 14 digits: {cursor}");
         all.extend(keys_of(&parts[1]));
@@ -49,8 +49,8 @@ fn scan_returns_every_stable_key_despite_concurrent_changes() {
     fill(&mut connection, 3_000);
     for count in ["1", "10", "1000", "100000"] {
         let change = |round: usize| {
-            other.tell(&format!("SET passing:{round} 1"));
-            other.tell(&format!("DEL passing:{}", round.saturating_sub(3)));
+            other.run_line(&format!("SET passing:{round} 1"));
+            other.run_line(&format!("DEL passing:{}", round.saturating_sub(3)));
         };
         let (keys, answers) = scan(&mut connection, &["MATCH", "key:*", "COUNT", count], change);
         let distinct: BTreeSet<_> = keys.iter().collect();
@@ -73,12 +73,12 @@ fn cursors_survive_conversion_to_lua_numbers() {
              until page[1] == '0'
              return count"
         );
-        assert_eq!(connection.ask(&["EVAL", &script, "0"]), Answer::Integer(300), "{convert}");
+        assert_eq!(connection.command(&["EVAL", &script, "0"]), RespReply::Integer(300), "{convert}");
     }
-    let Answer::Array(first) = connection.ask(&["SCAN", "0"]) else { panic!("expected an array") };
+    let RespReply::Array(first) = connection.command(&["SCAN", "0"]) else { panic!("expected an array") };
     let cursor = first[0].to_string().replace('"', "");
-    let in_script = connection.ask(&["EVAL", "return redis.call('scan', ARGV[1])", "0", &cursor]);
-    assert_eq!(in_script, connection.ask(&["SCAN", &cursor]));
+    let in_script = connection.command(&["EVAL", "return redis.call('scan', ARGV[1])", "0", &cursor]);
+    assert_eq!(in_script, connection.command(&["SCAN", &cursor]));
 }
 
 #[test]
@@ -87,10 +87,12 @@ fn a_cursor_of_another_process_restarts_the_scan() {
     let [mut before, mut after] = servers.each_ref().map(|server| RespConnection::open(server.resp_address()));
     fill(&mut before, 300);
     fill(&mut after, 300);
-    let Answer::Array(page) = before.ask(&["SCAN", "0", "COUNT", "150"]) else { panic!("expected an array") };
+    let RespReply::Array(page) = before.command(&["SCAN", "0", "COUNT", "150"]) else { panic!("expected an array") };
     // The second cursor has the 63 bits of earlier releases.
     for cursor in [&page[0].to_string().replace('"', ""), "4611686018427387904"] {
-        let Answer::Array(page) = after.ask(&["SCAN", cursor, "COUNT", "1000"]) else { panic!("expected an array") };
+        let RespReply::Array(page) = after.command(&["SCAN", cursor, "COUNT", "1000"]) else {
+            panic!("expected an array")
+        };
         assert_eq!(keys_of(&page[1]).len(), 300, "{cursor}");
     }
 }
@@ -105,11 +107,11 @@ fn patterns_filter_keys() {
         keys
     };
     let expected = ["key:50", "key:51", "key:52"];
-    assert_eq!(sorted(keys_of(&connection.ask(&["KEYS", "key:5[0-2]"]))), expected);
+    assert_eq!(sorted(keys_of(&connection.command(&["KEYS", "key:5[0-2]"]))), expected);
     assert_eq!(sorted(scan(&mut connection, &["MATCH", "key:5[0-2]"], |_| {}).0), expected);
-    assert_eq!(keys_of(&connection.ask(&["KEYS", "*"])).len(), 1_000);
+    assert_eq!(keys_of(&connection.command(&["KEYS", "*"])).len(), 1_000);
     assert_eq!(scan(&mut connection, &["TYPE", "hash", "COUNT", "1000"], |_| {}).0, [""; 0]);
-    let random: BTreeSet<_> = (0..50).map(|_| connection.tell("RANDOMKEY")).collect();
+    let random: BTreeSet<_> = (0..50).map(|_| connection.run_line("RANDOMKEY")).collect();
     assert!(random.len() > 10, "{random:?}");
 }
 
@@ -117,7 +119,7 @@ fn patterns_filter_keys() {
 fn endless(server: &Server, command: &str) -> Vec<u8> {
     let mut connection = RespConnection::open(server.resp_address());
     for n in 0..10 {
-        assert_eq!(connection.ask(&["SET", &format!("{}{n}", "a".repeat(60_000)), "v"]).to_string(), "OK");
+        assert_eq!(connection.command(&["SET", &format!("{}{n}", "a".repeat(60_000)), "v"]).to_string(), "OK");
     }
     let pattern = format!("*{}>b", "a".repeat(30_000));
     if command == "KEYS" { resp_request(&["KEYS", &pattern]) } else { resp_request(&["SCAN", "0", "MATCH", &pattern]) }
@@ -125,11 +127,11 @@ fn endless(server: &Server, command: &str) -> Vec<u8> {
 
 /// Waits until exactly `count` connections are running `command`. Polls through enough connections to show that every
 /// worker thread is responsive.
-fn wait_for_walks(server: &Server, command: &str, count: usize) {
+fn wait_for_scans(server: &Server, command: &str, count: usize) {
     let mut others: Vec<_> = (0..8).map(|_| RespConnection::open(server.resp_address())).collect();
     let command = format!(" cmd={} ", command.to_ascii_lowercase());
     for other in &mut others {
-        while other.tell("CLIENT LIST").matches(&command).count() != count {
+        while other.run_line("CLIENT LIST").matches(&command).count() != count {
             std::thread::yield_now();
         }
     }
@@ -142,7 +144,7 @@ fn slow_pattern_match_blocks_neither_clients_nor_shutdown() {
         let walk = endless(&server, command);
         let mut connection = RespConnection::open(server.resp_address());
         connection.send(&walk);
-        wait_for_walks(&server, command, 1);
+        wait_for_scans(&server, command, 1);
         server.signal(Signal::TERM);
         assert!(!server.wait().success(), "the scan was aborted");
         assert!(server.log().contains("were still busy"), "{}", server.log());
@@ -158,9 +160,9 @@ fn scan_stops_when_its_client_resets_the_connection() {
         connection.write_all(b"PING\r\n").unwrap();
         connection.peek(&mut [0]).unwrap();
         connection.write_all(&walk).unwrap();
-        wait_for_walks(&server, command, 1);
+        wait_for_scans(&server, command, 1);
         // Closing a socket with unread data sends a TCP reset to the server.
         drop(connection);
-        wait_for_walks(&server, command, 0);
+        wait_for_scans(&server, command, 0);
     }
 }

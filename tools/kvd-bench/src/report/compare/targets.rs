@@ -3,23 +3,23 @@
 use super::words::words;
 use super::{CLIENT_CPU, CPU, values};
 use crate::args::Part;
-use crate::report::figures::{median, ratios};
+use crate::report::statistics::{median, ratios};
 use crate::report::targets::{Bound, Verdict};
 use crate::results::CompareResults;
 
 /// The baseline that a result is divided by.
 #[derive(Clone, Copy)]
-enum Beside {
+enum Baseline {
     /// Another server's value of the metric.
     Side(&'static str),
     /// Another metric on the same server.
     Figure(&'static str),
     Nothing,
 }
-use Beside::{Figure, Nothing, Side};
+use Baseline::{Figure, Nothing, Side};
 
 /// A target: (benchmark, workload, metric, server, baseline, bound).
-type Promise = (Part, &'static str, &'static str, &'static str, Beside, Bound);
+type Target = (Part, &'static str, &'static str, &'static str, Baseline, Bound);
 
 const ONE: &str = "GET, 64 B, 50 connections, 1 deep";
 pub(super) const SOME: &str = "GET, 64 B, 50 connections, 16 deep";
@@ -27,7 +27,7 @@ const MANY: &str = "GET, 64 B, 50 connections, 64 deep";
 const GET_BATCH: &str = "get of 100 keys, 64 B, 50 connections, 1 deep";
 const OVERLOAD: &str = "three times as many";
 
-const PROMISES: [Promise; 18] = [
+const TARGETS: [Target; 18] = [
     (Part::Resp, ONE, CPU, "kvd", Side("redis"), Bound::at_most(0.8, 0.7, "x")),
     (Part::Resp, SOME, CPU, "kvd", Side("redis"), Bound::at_most(0.4, 0.25, "x")),
     (Part::Resp, MANY, CPU, "kvd", Side("redis"), Bound::at_most(0.33, 0.2, "x")),
@@ -50,7 +50,7 @@ const PROMISES: [Promise; 18] = [
 
 /// Evaluates the targets for which results exist.
 pub(super) fn verdicts(results: &CompareResults) -> Vec<Verdict> {
-    let verdict = |(part, what, figure, side, beside, bound): &Promise| {
+    let verdict = |(part, what, figure, side, beside, bound): &Target| {
         let compared = results.get(part)?;
         let ours = values(compared, what, figure, side);
         let (measured, note) = match *beside {
@@ -61,5 +61,5 @@ pub(super) fn verdicts(results: &CompareResults) -> Vec<Verdict> {
         let what = format!("{}: {what}: {figure}", words(*part).0);
         (!measured.is_nan()).then_some(Verdict { what, measured, bound: *bound, note })
     };
-    PROMISES.iter().filter_map(verdict).collect()
+    TARGETS.iter().filter_map(verdict).collect()
 }

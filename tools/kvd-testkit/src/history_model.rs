@@ -7,7 +7,7 @@ use kvd_types::{Effect, Entry, Error, Expiry, HistoryItem, Key, Reason, Revision
 
 /// All commits of a store, except those lost in crashes.
 #[derive(Clone, Debug, Default)]
-pub struct Chronicle {
+pub struct HistoryModel {
     commits: BTreeMap<u64, Commit>,
     /// The ranges of revisions that were skipped at restarts. Both bounds are exclusive.
     jumps: Vec<(u64, u64)>,
@@ -45,7 +45,7 @@ struct Kept {
     begin: u64,
 }
 
-impl Chronicle {
+impl HistoryModel {
     /// Records a commit. `time_ms` is 0 if the commit time is not stored.
     pub fn commit(&mut self, revision: Revision, time_ms: u64, effects: Vec<Effect<'static>>) {
         self.commits.insert(revision.0, Commit { time_ms, effects });
@@ -152,7 +152,7 @@ impl Chronicle {
     }
 }
 
-impl Chronicle {
+impl HistoryModel {
     /// Returns whether the key's retained history is at the depth limit. In that case a store may be unable to prove
     /// that the key was absent before its oldest retained version.
     pub fn may_be_cut(&self, key: &Key<'_>, depth: Depth, newest: Revision) -> bool {
@@ -178,14 +178,14 @@ mod tests {
         Effect::Delete { key: key(name), reason: Reason::Asked }
     }
 
-    fn revisions(chronicle: &Chronicle, name: &'static str, newest: u64) -> Vec<u64> {
+    fn revisions(chronicle: &HistoryModel, name: &'static str, newest: u64) -> Vec<u64> {
         let items = chronicle.history(&key(name), DEEP, Revision(newest));
         items.into_iter().map(|item| item.revision.0).collect()
     }
 
     #[test]
     fn model_tracks_dropped_versions_clears_and_skipped_revisions() {
-        let mut chronicle = Chronicle::default();
+        let mut chronicle = HistoryModel::default();
         let history = [
             put("a"),
             put("a"),
@@ -196,7 +196,7 @@ mod tests {
             Effect::Clear(kvd_types::Database::ZERO),
             put("a"),
         ];
-        let at = |chronicle: &Chronicle, name, revision, newest| {
+        let at = |chronicle: &HistoryModel, name, revision, newest| {
             let found = chronicle.at(&key(name), Revision(revision), DEEP, Revision(newest));
             found.map(|entry| entry.map(|entry| entry.revision.0))
         };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends a request without a body and returns the response body. Fails unless the status is 2xx.
 pub(super) fn http(address: SocketAddr, method: &str, path: &str) -> anyhow::Result<String> {
@@ -36,7 +36,7 @@ type Decode = fn(&[u8]) -> anyhow::Result<Option<&[u8]>>;
 fn ask(address: SocketAddr, request: &str, decode: Decode) -> anyhow::Result<String> {
     let asked = request.lines().next().unwrap_or_default();
     let mut stream = TcpStream::connect(address).with_context(|| format!("cannot connect to {address}"))?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     stream.write_all(request.as_bytes())?;
     let (mut answer, mut part) = (Vec::new(), vec![0; 1 << 16]);
     loop {

@@ -7,15 +7,16 @@ use kvd_client::{Format, Key, Set, Txn, blocking};
 use kvd_testkit::{Nodes, RespConnection};
 use serde_json::{Value, json};
 
-use super::{PARTITIONS, ask, check_revisions, client, done, files, kvcli, refused};
+use super::{PARTITIONS, check_revisions, client, expect_problem, expect_success, files, kvcli, send};
 
 /// The account keys, one in each partition.
 const ACCOUNTS: [&str; 4] = ["a", "b", "c", "d"];
 
-pub(super) fn a_write_is_whole_and_has_the_etag_of_each_partition(nodes: &Nodes) {
-    let post = |route: &str, body: Value| ask(&nodes[1], &format!("POST /v1/{route}"), &body.to_string());
-    let etag =
-        |key: &str| json!(ask(&nodes[2], &format!("GET /v1/keys/{key}"), "").header("etag").unwrap().trim_matches('"'));
+pub(super) fn writes_are_atomic_with_per_partition_etags(nodes: &Nodes) {
+    let post = |route: &str, body: Value| send(&nodes[1], &format!("POST /v1/{route}"), &body.to_string());
+    let etag = |key: &str| {
+        json!(send(&nodes[2], &format!("GET /v1/keys/{key}"), "").header("etag").unwrap().trim_matches('"'))
+    };
     let values = || kvcli(&nodes[3], &["get", "key1,key2,key3"]).stdout;
     assert!(kvcli(&nodes[0], &["set", "key1=val,key2=123,key3=xyz"]).status.success());
     assert_eq!(values(), b"key1\tval\nkey2\t123\nkey3\txyz\n");
@@ -25,34 +26,34 @@ pub(super) fn a_write_is_whole_and_has_the_etag_of_each_partition(nodes: &Nodes)
         json!([{"key": "a", "value": "1", "ttl": "1h", "content_type": "text/plain"}, {"key": "b", "value": "2"}]);
     let set = post("mset", json!({"items": items}));
     check_revisions(&set, 2);
-    let (set, a, b) = (done(&set), etag("a"), etag("b"));
+    let (set, a, b) = (expect_success(&set), etag("a"), etag("b"));
     assert_eq!((&set["items"][0]["etag"], &set["items"][1]["etag"], &set["created"]), (&a, &b, &json!(2)));
 
     // An ETag from one partition never matches a key in another partition.
     for wrong in [json!({"etag": a}), json!({"absent": true}), json!({"value": "3"})] {
         let items = json!([{"key": "a", "value": "x", "if": {"etag": a}}, {"key": "b", "value": "x", "if": wrong}]);
-        let problem = refused(&post("mset", json!({"items": items})), 412, "precondition-failed");
+        let problem = expect_problem(&post("mset", json!({"items": items})), 412, "precondition-failed");
         assert_eq!((&problem["errors"][0]["key"], &problem["errors"][0]["have"]), (&json!("b"), &b), "{problem}");
     }
     let ops =
         json!([{"op": "delete", "key": "b"}, {"op": "set", "key": "c", "value": "x"}, {"op": "incr", "key": "c"}]);
-    refused(&post("txn", json!({"ops": ops})), 409, "not-an-integer");
-    refused(&post("mdelete", json!({"keys": ["a", "c"], "require_all": true})), 404, "not-found");
+    expect_problem(&post("txn", json!({"ops": ops})), 409, "not-an-integer");
+    expect_problem(&post("mdelete", json!({"keys": ["a", "c"], "require_all": true})), 404, "not-found");
     assert_eq!([etag("a"), etag("b")], [a.clone(), b.clone()], "nothing was changed");
 
     let ops = json!([{"op": "incr", "key": "a"}, {"op": "get", "key": "a"}, {"op": "get", "key": "b"}]);
     let checks = json!([{"key": "b", "etag": b}, {"key": "c", "exists": true}]);
-    let answer = done(&post("txn", json!({"checks": checks, "ops": [], "else": ops})));
+    let answer = expect_success(&post("txn", json!({"checks": checks, "ops": [], "else": ops})));
     let [sum, own, other] = [0, 1, 2].map(|at| &answer["results"][at]);
     assert_eq!((&sum["value"], &sum["etag"], &own["etag"], &other["etag"]), (&json!(2), &etag("a"), &etag("a"), &b));
     assert!(own["content_type"] == "text/plain" && own["ttl_ms"].as_u64().unwrap() > 3_000_000, "{own}");
-    refused(&post("mset", json!({"items": []})), 422, "empty-batch");
+    expect_problem(&post("mset", json!({"items": []})), 422, "empty-batch");
 
     // This batch is too large to be processed inline on an I/O thread.
     let set = |n| Set::new(Key::new(format!("many/{n}").into_bytes()).unwrap(), vec![7; 300]);
     assert_eq!(client(&nodes[0]).set_many((0..3_000).map(set).collect()).unwrap().created, 3_000);
-    assert_eq!(done(&ask(&nodes[3], "DELETE /v1/keys?prefix=many/", ""))["deleted"], 3_000);
-    assert_eq!(done(&ask(&nodes[3], "DELETE /v1/keys?all=true", ""))["deleted"], 2);
+    assert_eq!(expect_success(&send(&nodes[3], "DELETE /v1/keys?prefix=many/", ""))["deleted"], 3_000);
+    assert_eq!(expect_success(&send(&nodes[3], "DELETE /v1/keys?all=true", ""))["deleted"], 2);
 }
 
 fn sum(client: &blocking::Client) -> Result<i64, kvd_client::Error> {
@@ -62,7 +63,7 @@ fn sum(client: &blocking::Client) -> Result<i64, kvd_client::Error> {
 
 /// Runs `happen` while two clients of node `at` transfer amounts between the accounts and two other clients check the
 /// sum.
-fn beside_transfers(nodes: &mut Nodes, at: usize, may_fail: bool, happen: impl FnOnce(&mut Nodes)) {
+fn during_transfers(nodes: &mut Nodes, at: usize, may_fail: bool, happen: impl FnOnce(&mut Nodes)) {
     let (is_over, clients) = (&AtomicBool::new(false), [0, 1, 2, 3].map(|number| (number, client(&nodes[at]))));
     thread::scope(|scope| {
         for (number, client) in clients {
@@ -90,7 +91,7 @@ fn beside_transfers(nodes: &mut Nodes, at: usize, may_fail: bool, happen: impl F
 #[ignore = "slow: make test-full"]
 fn readers_see_a_constant_sum_while_nodes_join_and_crash() {
     let mut nodes = Nodes::start(PARTITIONS, 3);
-    beside_transfers(&mut nodes, 0, false, |nodes| {
+    during_transfers(&mut nodes, 0, false, |nodes| {
         nodes.add();
         nodes.settle();
         for _ in 0..5 {
@@ -98,10 +99,10 @@ fn readers_see_a_constant_sum_while_nodes_join_and_crash() {
             let records = export.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
             let values = records.filter_map(|record| record["value"].as_str()?.parse::<i64>().ok());
             assert_eq!(values.sum::<i64>(), 0, "{export}");
-            done(&ask(&nodes[2], "DELETE /v1/keys?all=true", ""));
+            expect_success(&send(&nodes[2], "DELETE /v1/keys?all=true", ""));
         }
     });
-    beside_transfers(&mut nodes, 0, true, |nodes| {
+    during_transfers(&mut nodes, 0, true, |nodes| {
         for node in [1, 2] {
             nodes[node].kill();
             assert_eq!(sum(&client(&nodes[3])).unwrap(), 0);
@@ -133,6 +134,6 @@ fn full_partition_rejects_the_entire_write() {
     let error = client.set_many(vec![set("b", 1), set("a", 2 << 20)]).unwrap_err();
     assert_eq!(error.code(), Some("memory-full"));
     assert!(client.get("b").unwrap().is_none());
-    assert_eq!(done(&ask(&nodes[0], "POST /v1/mdelete", r#"{"keys":["{a}1","b"]}"#))["deleted"], 1);
+    assert_eq!(expect_success(&send(&nodes[0], "POST /v1/mdelete", r#"{"keys":["{a}1","b"]}"#))["deleted"], 1);
     client.set_many(vec![set("b", 1), set("a", 2 << 20)]).unwrap();
 }
