@@ -22,7 +22,7 @@ fail() {
 
 for program in kvd kvcli; do
     needed=$(ldd "$root/bin/$program" 2>&1) || true
-    [[ $needed == *'statically linked'* || $needed == *'not a dynamic executable'* ]] || fail "$program needs $needed"
+    [[ $needed == *'statically linked'* || $needed == *'not a dynamic executable'* ]] || fail "$program is not statically linked: $needed"
 done
 
 mkfifo "$root/names" "$root/ready"
@@ -43,8 +43,8 @@ PYTHON
 read -r _ <"$root/names"
 names='http.allowed_hosts=file.example, dns.example'
 chroot "$root" /bin/kvd serve --in-memory --listen 127.0.0.1:7480 --resp off --set "$names" --log-format json >"$root/ready" 2>"$root/log" &
-read -r ready <"$root/ready" || fail "kvd does not start: $(cat "$root/log")"
+read -r ready <"$root/ready" || fail "kvd failed to start: $(cat "$root/log")"
 for name in file.example dns.example; do
-    chroot "$root" /bin/kvcli --url "http://$name:7480" ping || fail "kvcli does not find $name"
+    chroot "$root" /bin/kvcli --url "http://$name:7480" ping || fail "kvcli could not connect to $name"
 done
-echo "$1: static, $(stat -c %s "$1") bytes"
+echo "$1: the programs are statically linked and run correctly ($(stat -c %s "$1") bytes)"

@@ -3,7 +3,7 @@
 # The test boots a Debian system with its own systemd, which is cached in the package's directory.
 set -euo pipefail
 [ "$(id -u)" = 0 ] || {
-    echo 'error: only root can start another Debian: sudo make test-release' >&2
+    echo 'error: this test needs root to start a Debian container; run: sudo make test-release' >&2
     exit 1
 }
 for tool in debootstrap lintian systemd-nspawn; do
@@ -71,7 +71,7 @@ unshare --mount sh -c "$boot" sh systemd-nspawn --quiet --directory="$debian" --
     --private-network --register=no --keep-unit --console=pipe --boot \
     systemd.run=/try/try systemd.run_success_action=exit systemd.run_failure_action=exit </dev/null >"$work/console" 2>&1 || {
     cat "$work/console" "$work/log" >&2
-    echo "error: $1 fails in a Debian of its own" >&2
+    echo "error: $1 failed the tests in a clean Debian system" >&2
     exit 1
 }
-echo "$1: installs, serves, upgrades, goes away"
+echo "$1: the package passed the install, request, upgrade and removal tests"

@@ -25,21 +25,21 @@ start() {
     for _ in $(seq 100); do
         podman healthcheck run $name >/dev/null 2>&1 && return
     done
-    fail "the container isn't healthy: $(podman logs $name 2>&1)"
+    fail "the container did not become healthy: $(podman logs $name 2>&1)"
 }
 
-refused=$(podman run --rm --cgroups=disabled --ulimit nofile=1024:1024 --ulimit nproc=1024:1024 "$image" 2>&1) && fail 'it serves other machines without tokens'
-[[ $refused == *insecure_no_auth* ]] || fail "without tokens it says: $refused"
+refused=$(podman run --rm --cgroups=disabled --ulimit nofile=1024:1024 --ulimit nproc=1024:1024 "$image" 2>&1) && fail 'the server accepted a public address without requiring tokens'
+[[ $refused == *insecure_no_auth* ]] || fail "unexpected error when starting without tokens: $refused"
 start
 address=$(podman port $name 7480)
 curl --silent --show-error --fail -X PUT --data hello "http://$address/v1/keys/greeting" >/dev/null
 curl --silent --show-error --fail --header 'Host: any-name' "http://$address/readyz" >/dev/null
-[[ $(curl --silent --show-error --fail "http://$address/v1/info") == *'"memory_policy":"reject"'* ]] || fail 'it has no memory limit'
+[[ $(curl --silent --show-error --fail "http://$address/v1/info") == *'"memory_policy":"reject"'* ]] || fail 'the server has no memory limit'
 podman stop --time 20 $name >/dev/null
 status=$(podman inspect --format '{{.State.ExitCode}}' $name)
-[ "$status" = 0 ] || fail "told to stop, it ends with the status $status"
+[ "$status" = 0 ] || fail "the container exited with status $status when it was stopped"
 podman rm $name >/dev/null
 
 start
-[ "$(podman exec $name /bin/kvcli get greeting)" = hello ] || fail 'its data is lost'
-echo "$1: serves, keeps its data, ends in order, $(stat -c %s "$1") bytes"
+[ "$(podman exec $name /bin/kvcli get greeting)" = hello ] || fail 'the data was lost after a restart'
+echo "$1: the image serves requests, keeps its data and shuts down cleanly ($(stat -c %s "$1") bytes)"

@@ -32,4 +32,4 @@ cargo check --manifest-path "$work/program/Cargo.toml"
 cargo install --locked --profile quick --root "$work/installed" --git "$url" kvd kvcli
 "$work/installed/bin/kvd" --version
 "$work/installed/bin/kvcli" --version
-echo 'kvd can be installed, packaged and depended on from its repository'
+echo 'kvd can be installed, packaged and used as a dependency from its repository'

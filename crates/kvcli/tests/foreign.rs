@@ -19,7 +19,9 @@ fn redis_snapshot_is_imported_and_skipped_types_are_reported() {
     let (_, said, code) = kvcli(&server, &["import", &sample("redis-7.0.rdb")]);
     assert_eq!(code, 8, "{said}");
     let others = "skipped: 1 function library, 2 hash, 2 list, 2 set, 2 sorted set, 1 stream\n";
-    assert!(said.contains(others) && said.contains("--database N"), "{said}");
+    assert!(said.contains(others) && !said.contains("--database N"), "{said}");
+    let (_, said, code) = kvcli(&server, &["import", "--database", "9", &sample("redis-7.0.rdb")]);
+    assert!(code == 8 && said.contains("nothing was imported from database 9"), "{said}");
     let (values, ..) = kvcli(&server, &["get", "greeting,larger,packed"]);
     assert_eq!(values, format!("greeting\thello\nlarger\t9000000000\npacked\t{}\n", "abcabcabd".repeat(10)));
     let (ttl, ..) = kvcli(&server, &["ttl", "session"]);
@@ -107,6 +109,21 @@ fn partial_data_is_imported_only_on_request() {
         assert!(code == 0 && said.starts_with("warning: ") && said.contains(missing), "{said}");
         assert_eq!(kvcli(&server, &["list"]).0, key);
         assert_eq!(kvcli(&server, &["delete", "--all", "--yes"]).2, 0);
+    }
+}
+
+#[test]
+fn options_without_the_expected_effect_are_explained() {
+    let (server, directory) = (Server::start(), tempfile::tempdir().unwrap());
+    let (file, dump) = (directory.path().join("out.env"), sample("consul.json"));
+    for (args, note) in [
+        (&["import", dump.as_str(), "--database", "1"][..], "--database is ignored"),
+        (&["export", "-f", file.to_str().unwrap()][..], "written as NDJSON; to write a .env file, add --format env"),
+        (&["export", "-o", "tsv"][..], "written as NDJSON; for a tab-separated table"),
+        (&["delete", "--prefix", "app/*", "--yes"][..], "* is not a wildcard"),
+    ] {
+        let (_, said, code) = kvcli(&server, args);
+        assert!(code == 0 && said.contains(note), "{args:?}: {said}");
     }
 }
 

@@ -250,7 +250,7 @@ impl LogApplier {
                 term: at.term,
                 began: Instant::now(),
             }));
-            info!(parent: &self.span, leadership_id, revision = state.revision, "this member is now the leader");
+            info!(parent: &self.span, reign = leadership_id, revision = state.revision, "this member is now the leader");
         }
         Ok(Outcome::Done)
     }
@@ -268,7 +268,9 @@ impl LogApplier {
         }
         if round.leadership_id != state.metadata.leadership_id || round.first != state.revision + 1 {
             let (own, leaders) = (state.revision, round.first - 1);
-            return Err(Halt::diverged(format!("it is at revision {own}, where the leader was at revision {leaders}")));
+            return Err(Halt::diverged(format!(
+                "it is at revision {own}, but the leader was at revision {leaders} at this entry"
+            )));
         }
         marks.iter().try_for_each(|mark| records::apply(&mut state.metadata.records, mark))?;
         if let Some(own) = state.own.as_mut().filter(|own| own.leadership_id == round.leadership_id) {
@@ -309,7 +311,7 @@ impl LogApplier {
             applied.map_err(|error| diverged(batch.revision, &error))?;
         }
         self.engine.publish_committed(self.engine.seal().1);
-        info!(parent: &self.span, leadership_id = own.leadership_id, revision = state.revision, "this member is no longer the leader");
+        info!(parent: &self.span, reign = own.leadership_id, revision = state.revision, "this member is no longer the leader");
         Ok(())
     }
 

@@ -281,7 +281,7 @@ impl Cluster {
 
     /// Records that the store has taken a snapshot, and purges the log if that is due.
     pub async fn on_snapshot_taken(&self) {
-        self.unpurged_snapshots.fetch_add(1, Ordering::Relaxed); // no partner: the count guards no other data
+        self.unpurged_snapshots.fetch_add(1, Ordering::Relaxed); // Relaxed: the count guards no other data
         self.purge_if_due().await;
     }
 
@@ -290,7 +290,7 @@ impl Cluster {
     pub(crate) async fn purge_if_due(&self) {
         let tolerated = u64::from(self.uploads.are_active() && !self.log.is_full());
         let due = |count| (count > tolerated).then_some(0);
-        // Relaxed: no partner, as in `on_snapshot_taken`.
+        // Relaxed: as in `on_snapshot_taken`.
         if self.unpurged_snapshots.fetch_update(Ordering::Relaxed, Ordering::Relaxed, due).is_ok()
             && let Err(error) = self.raft.trigger().snapshot().await
         {

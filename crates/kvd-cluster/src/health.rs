@@ -143,7 +143,7 @@ impl Cluster {
         if member.id == self.id() {
             return None;
         }
-        // Relaxed: no partner, the index guards no other data.
+        // Relaxed: the index guards no other data.
         let expected = self.expected_index.load(Ordering::Relaxed).max(reign.number);
         let is_behind = {
             let metrics = self.raft.metrics();

@@ -42,14 +42,14 @@ impl LeaderContact {
     pub(crate) fn note(&self) {
         let was_silent = self.is_stale();
         let now_ms = self.begun.elapsed().as_millis() as u64;
-        self.after_ms.store(now_ms, Ordering::Relaxed); // no partner: the timestamp guards no other data
+        self.after_ms.store(now_ms, Ordering::Relaxed); // Relaxed: the timestamp guards no other data
         if was_silent {
             self.is_back.notify_one();
         }
     }
 
     fn is_stale(&self) -> bool {
-        // no partner: the timestamp guards no other data
+        // Relaxed: the timestamp guards no other data
         let after = Duration::from_millis(self.after_ms.load(Ordering::Relaxed));
         self.begun.elapsed() > after + 2 * self.election_timeout
     }

@@ -99,7 +99,7 @@ impl Supervisor {
         if self.mark.is_none_or(|(marked, _)| marked.elapsed() >= cluster.silence()) {
             let last = cluster.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
             let expected = self.mark.replace((Instant::now(), last)).map_or(0, |(_, index)| index);
-            cluster.expected_index.store(expected, Ordering::Relaxed); // no partner: the index guards no other data
+            cluster.expected_index.store(expected, Ordering::Relaxed); // Relaxed: the index guards no other data
         }
     }
 

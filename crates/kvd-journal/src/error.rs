@@ -13,7 +13,7 @@ const RECOVERY_ADVICE: &str = "To recover, run kvd salvage, which copies the int
 /// An error of the journal or its data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("{location} is in use by another kvd: stop that process, or use another directory")]
+    #[error("{location} is in use by another kvd: stop that process, then try again")]
     InUse { location: String },
     /// A file was written by a newer version of kvd.
     #[error(

@@ -109,7 +109,7 @@ impl JournalSpace {
 
     /// Returns the preallocated bytes that are not reserved.
     pub fn free_bytes(&self) -> u64 {
-        self.free.load(Ordering::Relaxed) // no partner: the count guards no other data
+        self.free.load(Ordering::Relaxed) // Relaxed: the count guards no other data
     }
 
     /// Returns whether the last preallocation or the last write failed for lack of space.
@@ -134,11 +134,11 @@ impl JournalSpace {
 
     /// Returns the bytes that only deletes may reserve.
     pub(crate) fn headroom(&self) -> u64 {
-        self.headroom.load(Ordering::Relaxed) // no partner: the count guards no other data
+        self.headroom.load(Ordering::Relaxed) // Relaxed: the count guards no other data
     }
 
     pub(crate) fn set_headroom(&self, bytes: u64) {
-        self.headroom.store(bytes, Ordering::Relaxed); // no partner: the count guards no other data
+        self.headroom.store(bytes, Ordering::Relaxed); // Relaxed: the count guards no other data
     }
 
     /// Reserves `bytes` if at least `kept` bytes remain afterwards.
@@ -149,7 +149,7 @@ impl JournalSpace {
     }
 
     pub(crate) fn release(&self, bytes: u64) {
-        self.free.fetch_add(bytes, Ordering::Relaxed); // no partner: see `take`
+        self.free.fetch_add(bytes, Ordering::Relaxed); // Relaxed: see `take`
     }
 
     /// Returns and resets the size of the largest rejected reservation.

@@ -15,7 +15,7 @@ pub enum Error {
         total: usize,
     },
     /// A condition did not hold.
-    #[error("{} of {total} items failed their condition; nothing was changed", failures.len())]
+    #[error("{}; nothing was changed", failed_conditions(failures.len(), *total))]
     PreconditionFailed {
         /// The items whose condition failed, with their current versions.
         failures: Vec<ItemFailure>,
@@ -128,8 +128,8 @@ pub enum Error {
     },
     /// The write would exceed the memory limit even if the store were empty.
     #[error(
-        "this write needs {needed} bytes of memory, {} more than memory.max allows even in an empty store; nothing \
-         was changed. Write less data at once, or raise memory.max",
+        "this write needs {needed} bytes of memory, {} more than memory.max allows even in an empty store, because \
+         request buffers also count towards the limit; nothing was changed. Write less data at once, or raise memory.max",
         .needed - .most
     )]
     NeverFits {
@@ -184,6 +184,14 @@ pub struct ItemFailure {
     pub index: usize,
     /// The key's current version, or `None` if the key is missing.
     pub have: Option<Etag>,
+}
+
+/// Describes how many of a command's `total` items failed their condition.
+fn failed_conditions(failed: usize, total: usize) -> String {
+    match total {
+        1 => "the condition was not met".to_owned(),
+        _ => format!("{failed} of {total} items failed their condition"),
+    }
 }
 
 impl Error {

@@ -1,4 +1,4 @@
-//! `kvd cert`: creates a private certificate authority and issues certificates from it. See docs/security.md for using
+//! `kvd cert`: creates a private certificate authority and issues certificates from it. See docs/SECURITY.md for using
 //! certificates from other sources.
 
 mod authority;
@@ -68,10 +68,15 @@ fn server(dir: &Path, hosts: &[String]) -> anyhow::Result<ExitCode> {
 fn client(dir: &Path, name: &str) -> anyhow::Result<ExitCode> {
     check_name(name)?;
     // The names `ca` and `server` would overwrite other certificates, and the server can read only valid DNS names.
-    if ["ca", "server"].contains(&name) || DnsName::try_from(name).is_err() {
+    if ["ca", "server"].contains(&name) {
         bail!(
-            "invalid certificate name {name:?}: use letters, digits and dashes, start and end with a letter, and \
-             avoid `ca` and `server`"
+            "invalid certificate name {name:?}: `ca` and `server` are reserved for other certificates; choose another name"
+        );
+    }
+    if DnsName::try_from(name).is_err() {
+        bail!(
+            "invalid certificate name {name:?}: it must be a valid DNS name, such as `app-1`, which does not start \
+             or end with a dash and is not just a number"
         );
     }
     if !dir.join("ca.key").exists() {

@@ -111,6 +111,9 @@ Examples:
     /// server.stop_timeout and `[tls]`, and to the files that they name, take effect immediately. Other changed
     /// settings are listed as needing a restart. If the configuration is invalid, nothing changes and the exit status
     /// is 2. SIGHUP also triggers a reload. A reload reopens the log file, which supports log rotation.
+    ///
+    /// Values set with the Redis command CONFIG SET stay in effect. The exception is maxmemory on a standalone server,
+    /// which a reload replaces if you have edited memory.max.
     #[command(after_help = "\
 Examples:
   kvd reload

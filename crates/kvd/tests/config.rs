@@ -395,9 +395,11 @@ fn config_show_prints_an_equivalent_file() {
     let (_, without_origin, _) = config(&place, &["show", "--set", "limits.value_bytes_max=1MiB"]);
     assert!(!without_origin.contains("the default"), "{without_origin}");
     let place = place.file("shown.toml", &shown);
-    let (code, reloaded, warnings) = config(&place, &["show", "--config", "shown.toml"]);
-    assert_eq!((code, reloaded), (Some(0), without_origin));
-    assert!(warnings.contains("batch_items_max"), "an explicit count limit also binds Redis clients: {warnings}");
+    let (code, reloaded, stderr) = config(&place, &["show", "--config", "shown.toml"]);
+    // The file sets the two count limits explicitly, so they now apply to Redis clients too.
+    let (warnings, settings): (Vec<_>, Vec<_>) = reloaded.lines().partition(|line| line.contains("Redis clients"));
+    assert_eq!((code, warnings.len(), stderr.as_str()), (Some(0), 2, ""));
+    assert_eq!(settings, without_origin.lines().collect::<Vec<_>>());
 }
 
 #[test]

@@ -186,6 +186,7 @@ fn a_standalone_server_bounds_unread_rest_batches() {
 }
 
 #[test]
+#[ignore = "slow: make test-full"]
 fn a_standalone_server_bounds_unread_mgets_of_small_values() {
     let server = Server::start_with(FLAGS);
     client(&server).set("s", vec![b'v'; 8 << 10]).unwrap();

@@ -143,7 +143,7 @@ fn is_settled(places: &Value) -> bool {
 /// Returns a peer address that is unique among all running tests.
 fn address() -> String {
     static COUNT: AtomicU32 = AtomicU32::new(0);
-    let count = COUNT.fetch_add(1, Ordering::Relaxed); // no partner: the counter guards no other data
+    let count = COUNT.fetch_add(1, Ordering::Relaxed); // Relaxed: the counter guards no other data
     // A process ID has 22 bits, so it fits into the loopback address. The ports are below the ephemeral range.
     format!("{}:{}", Ipv4Addr::from_bits(0x7f40_0000 + std::process::id()), 17_490 + count)
 }

@@ -132,7 +132,7 @@ fn measure(group: &Group, members: &[Ipv4Addr], work: Work, clients: usize, seco
     thread::scope(|scope| {
         let load = scope.spawn(|| load::run(group.which, &clients, work, VALUE_BYTES, None, &is_over));
         pass(Duration::from_secs(seconds));
-        is_over.store(true, Ordering::Relaxed); // no partner: the flag guards no data
+        is_over.store(true, Ordering::Relaxed); // Relaxed: the flag guards no data
         load.join().expect("it does not panic")
     })
 }

@@ -205,7 +205,7 @@ pub(crate) struct Import {
 /// How an import treats new and existing keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ImportMode {
-    /// Write all keys
+    /// Create new keys and overwrite existing ones
     Upsert,
     /// Write only new keys, and leave existing keys unchanged
     Insert,

@@ -262,9 +262,7 @@ Examples:
 
 Examples:
   kvcli txn order.txt
-  printf 'incr a -5
-incr b 5
-' | kvcli txn
+  printf 'incr a -5\nincr b 5\n' | kvcli txn
   kvcli txn --json <<< 'get a,b'")]
     Txn(Txn),
 
@@ -302,11 +300,7 @@ Examples:
 Examples:
   kvcli shell
   kvcli shell < nightly.kvd
-  printf 'begin
-incr a -5
-incr b 5
-commit
-' | kvcli shell")]
+  printf 'begin\\nincr a -5\\nincr b 5\\ncommit\\n' | kvcli shell")]
     Shell,
 
     /// Print changes to keys as they happen

@@ -82,7 +82,7 @@ fn invalid_revision_has_a_custom_error() {
 #[test]
 fn ttl_is_validated_during_parsing() {
     let error = parse("set a=1 --ttl 30").unwrap_err().to_string();
-    assert!(error.contains("'30'") && error.contains("ms s m h d"), "{error}");
+    assert!(error.contains("'30'") && error.contains("ms, s, m, h or d"), "{error}");
     let Command::Set(set) = parse("set a=1 --ttl 30s").unwrap().command else { panic!("not a set") };
     assert_eq!(set.pairs.ttl, Some(kvd_types::Ttl::Ms(30_000)));
 }

@@ -65,7 +65,7 @@ fn is_append_only_manifest(head: &[u8]) -> bool {
 }
 
 /// Returns the format that the file name implies.
-pub(super) fn format_by_name(path: &[u8]) -> Option<FileFormat> {
+pub(crate) fn format_by_name(path: &[u8]) -> Option<FileFormat> {
     let path = String::from_utf8_lossy(path).to_ascii_lowercase();
     let file_name = path.rsplit('/').next().unwrap_or_default();
     match file_name.rsplit_once('.')?.1 {

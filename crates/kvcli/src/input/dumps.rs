@@ -99,16 +99,24 @@ fn parse_etcd(
     note: &mut dyn FnMut(usize, &str),
 ) -> Result<Vec<Set<'static>>, Failure> {
     let Etcd { kvs, more, count, .. } = serde_json::from_slice(text).map_err(|error| bad(file, error))?;
-    let advice = format!("for all keys and values, {EXPORT_ETCD}");
+    let has_no_values = !kvs.is_empty() && kvs.iter().all(|pair| pair.value.is_empty());
+    let mut advice = format!("for all keys and values, {EXPORT_ETCD}");
+    let mut no_values = "";
+    if has_no_values {
+        advice.push_str("; this file would overwrite existing keys with empty values");
+        no_values = "has no values, as with --keys-only, so importing it overwrites existing keys with empty values \
+                     (except with --mode insert)";
+    }
     if more || usize::try_from(count).is_ok_and(|count| count > kvs.len()) {
         let total = if count > 0 { format!("the {count}") } else { "the".to_owned() };
+        let and = if has_no_values { ", and " } else { "" };
         partial.report(
             file,
-            &format!("this etcd response has only {} of {total} keys in its range", kvs.len()),
+            &format!("this etcd response has only {} of {total} keys in its range{and}{no_values}", kvs.len()),
             &advice,
         )?;
-    } else if !kvs.is_empty() && kvs.iter().all(|pair| pair.value.is_empty()) {
-        partial.report(file, "this etcd response has no values, as with --keys-only", &advice)?;
+    } else if has_no_values {
+        partial.report(file, &format!("this etcd response {no_values}"), &advice)?;
     }
     let leased = kvs.iter().filter(|pair| pair.lease != 0).count();
     note(leased, "keys imported without an expiry, because the file does not record when their lease ends");
@@ -205,7 +213,7 @@ mod tests {
             (r#"{"header":{},"kvs":[{"value":"YQ=="}]}"#, "missing field `key`"),
             (r#"{"header":{},"members":[]}"#, "unknown field `members`"),
             (r#"{"header":{},"count":"3"}"#, "only 0 of the 3 keys"),
-            (r#"{"header":{},"kvs":[{"key":"YQ=="}],"count":1}"#, "--keys-only"),
+            (r#"{"header":{},"kvs":[{"key":"YQ=="}],"count":1}"#, "overwrites existing keys with empty values"),
             (r#"[{"Key":"a","Value":"text"}]"#, "unknown field `Key`"),
             (r#"[{"Key":"a","Flags":0}]"#, "missing field `Value`"),
             (r#"["a","b"]"#, "list of strings"),

@@ -187,6 +187,11 @@ impl SkippedCounts {
         self.kinds().is_empty()
     }
 
+    /// Returns whether strings were skipped because of the database that they are in.
+    pub(crate) fn has_strings(&self) -> bool {
+        self.kinds().keys().any(|kind| kind.starts_with("string in database"))
+    }
+
     fn kinds(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

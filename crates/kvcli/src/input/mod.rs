@@ -29,7 +29,7 @@ use kvd_client::Key;
 use kvd_types::Limits;
 use kvd_wire::text;
 
-pub(crate) use detect::TAKE_REDIS_SNAPSHOT;
+pub(crate) use detect::{TAKE_REDIS_SNAPSHOT, format_by_name};
 pub(crate) use file::FileOptions;
 pub(crate) use import::{ImportSource, Partial, SkippedCounts, open_import};
 pub(crate) use keys::{keys, list, one_key, prefix, two_keys};

@@ -71,9 +71,10 @@ fn execute(tx: &Client, from: &Key<'_>, to: &Key<'_>, source: Source, force: boo
     }
     // `Ttl::Default` would give a permanent key the server's default time to live.
     let ttl = expiry.expires_at_ms.map_or(Ttl::None, Ttl::At);
-    tx.set_with(Set { content_type: value.meta.content_type, ttl, ..Set::new(to.borrow(), value.bytes) })?;
+    // The delete comes first, so that a full store counts the memory that it frees.
     if source == Source::Delete {
         tx.delete(from)?;
     }
+    tx.set_with(Set { content_type: value.meta.content_type, ttl, ..Set::new(to.borrow(), value.bytes) })?;
     Ok(Outcome::Done { replaced })
 }

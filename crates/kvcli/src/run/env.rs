@@ -17,6 +17,18 @@ use crate::exit::{Exit, Failure};
 use crate::flags::Export;
 use crate::render::Output;
 
+/// The hint for a key that is not a valid variable name.
+const STRIP_PREFIX: &str =
+    "--strip-prefix removes the prefix of `get --prefix PREFIX` or `export PREFIX`; ndjson can hold any key";
+
+/// Replaces the advice to use `--strip-prefix` if the user already passed that option.
+pub(super) fn adjust_hint(failure: Failure, is_stripped: bool) -> Failure {
+    if is_stripped && failure.hint.as_deref() == Some(STRIP_PREFIX) {
+        return failure.hint("rename this key, choose another prefix, or use ndjson, which can hold any key");
+    }
+    failure
+}
+
 /// Writes the pairs to standard output.
 pub(super) fn print<'p>(output: &mut Output, pairs: impl Iterator<Item = (&'p [u8], &'p [u8])>) -> Result<(), Failure> {
     Ok(output.out.write_all(format(pairs)?.as_bytes())?)
@@ -25,9 +37,7 @@ pub(super) fn print<'p>(output: &mut Output, pairs: impl Iterator<Item = (&'p [u
 fn format<'p>(pairs: impl Iterator<Item = (&'p [u8], &'p [u8])>) -> Result<String, Failure> {
     pairs.map(|(key, value)| dotenv::format(key, value)).collect::<Result<_, _>>().map_err(|error| {
         let hint = match error {
-            WriteError::Key(_) => {
-                "--strip-prefix removes the prefix of `get --prefix PREFIX` or `export PREFIX`; ndjson can hold any key"
-            }
+            WriteError::Key(_) => STRIP_PREFIX,
             WriteError::Value(_) => "leave this key out, or use ndjson, which can hold any value",
         };
         Failure::new(Exit::BadFile, error).hint(hint)
@@ -59,7 +69,8 @@ pub(super) fn export(
         return Err(Failure::new(Exit::Missing, error).hint("to name the output file, use -f FILE"));
     }
     let stripped = if arguments.strip_prefix { prefix.len() } else { 0 };
-    let text = format(read.sets.iter().map(|set| (&set.key.as_bytes()[stripped..], &set.value[..])))?;
+    let text = format(read.sets.iter().map(|set| (&set.key.as_bytes()[stripped..], &set.value[..])))
+        .map_err(|failure| adjust_hint(failure, arguments.strip_prefix))?;
     match &arguments.file {
         Some(path) => into_file(path, |file| Ok(file.write_all(text.as_bytes())?))?,
         None => output.out.write_all(text.as_bytes())?,

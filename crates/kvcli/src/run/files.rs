@@ -19,9 +19,10 @@ use kvd_wire::rest::import::{END_BYTES, format_of, items_at_end};
 use super::{Connect, Connection};
 use crate::escape::escape;
 use crate::exit::{Exit, Failure};
-use crate::flags::{Export, ExportFormat, Import, ImportMode};
+use crate::flags::{Export, ExportFormat, FileFormat, Import, ImportMode};
 use crate::input::{
-    FileOptions, Files, ImportSource, Partial, SkippedCounts, TAKE_REDIS_SNAPSHOT, TextReader, open_import,
+    FileOptions, Files, ImportSource, Partial, SkippedCounts, TAKE_REDIS_SNAPSHOT, TextReader, format_by_name,
+    open_import,
 };
 use crate::render::{Output, View};
 
@@ -84,6 +85,9 @@ pub(super) fn export(
     if output.view.is_human_readable() {
         output.note(format_args!("exported revision {revision}, {}", ByteSize(bytes)))?;
     }
+    if let Some(advice) = format_advice(arguments, output.view).filter(|_| format == Format::Json) {
+        output.note(format_args!("the export was written as NDJSON; {advice}"))?;
+    }
     // Without a prefix or --db, the user may take it for a backup of the whole store.
     if name.is_empty() && !has_db_flag && !others.is_empty() {
         let (own, others) = (connection.selected_database().unwrap_or_default(), others.join(", "));
@@ -93,6 +97,18 @@ pub(super) fn export(
 ))?;
     }
     Ok(Exit::Ok)
+}
+
+/// Explains how to get the format that the file name or `-o` suggests, if that format is not NDJSON.
+fn format_advice(arguments: &Export, view: View) -> Option<&'static str> {
+    let named = arguments.file.as_ref().and_then(|path| format_by_name(path.as_os_str().as_bytes()));
+    match (named, view) {
+        (Some(FileFormat::Env), _) => Some("to write a .env file, add --format env"),
+        (Some(FileFormat::Csv | FileFormat::Tsv), _) | (_, View::Tsv | View::Table) => {
+            Some("for a tab-separated table, use `kvcli get --prefix PREFIX -o tsv`")
+        }
+        _ => None,
+    }
 }
 
 /// Returns the number of keys in the selected databases.
@@ -176,6 +192,11 @@ pub(super) fn import(
         ))
         .hint("use --database N to select one, or --db all to import all of them under their own numbers"));
     }
+    if arguments.database.is_some() && !is_snapshot {
+        output.note(format_args!(
+            "--database is ignored, because {name} is not a Redis snapshot; use --db N to choose the destination database"
+        ))?;
+    }
     if output.shows_progress() {
         progress.set_draw_target(ProgressDrawTarget::stderr());
         match source.bytes {
@@ -196,6 +217,7 @@ pub(super) fn import(
     progress.finish_and_clear();
     let answer = answer
         .map_err(|error| refused(error, &name, parse_error.and_then(|parse_error| parse_error.take()), is_snapshot))?;
+    let is_empty = answer.items == 0;
     if let Some(missing) = partial.missing() {
         output.warn(missing)?;
     }
@@ -207,8 +229,17 @@ pub(super) fn import(
     }
     if !left_out.is_empty() {
         let error = anyhow::anyhow!("{name}: skipped: {left_out}");
-        let hint = "everything else was imported; kvd supports only string values, and --database N --db M imports the \
-             strings of database N into M";
+        let outcome = match arguments.database {
+            Some(database) if is_empty => format!("nothing was imported from database {database}"),
+            None if is_empty => "nothing was imported".to_owned(),
+            _ => "everything else was imported".to_owned(),
+        };
+        let advice = if left_out.has_strings() {
+            ", and --database N --db M imports the strings of database N into M"
+        } else {
+            ""
+        };
+        let hint = format!("{outcome}; kvd supports only string values{advice}");
         return Err(Failure::new(Exit::BadFile, error).hint(hint));
     }
     Ok(Exit::Ok)

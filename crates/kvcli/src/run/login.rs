@@ -78,7 +78,12 @@ pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Resu
     let bare = Global { url: None, profile: None, ..global.clone() };
     let is_usual = address::find(&bare, variable).is_ok_and(|found| found.profile.as_ref() == Some(&kept));
     let later = if is_usual { "kvcli".to_owned() } else { format!("kvcli --profile {name}") };
-    output.note(format_args!("{}; `{later}` now connects to {}", whoami_line(&whoami), kept.url))?;
+    let unless = if is_usual && name == DEFAULT {
+        ", unless KVD_URL, KVD_PROFILE or a kvd.toml in the current directory takes precedence"
+    } else {
+        ""
+    };
+    output.note(format_args!("{}; `{later}` now connects to {}{unless}", whoami_line(&whoami), kept.url))?;
     if !is_usual && name == DEFAULT {
         output.note(format_args!(
             "without --profile, kvcli uses KVD_URL, KVD_PROFILE or kvd.toml, one of which is \

@@ -78,7 +78,8 @@ pub(super) fn get_prefix(
         }
     }
     if !streams && (!is_empty || output.view.is_json()) {
-        print_many(output, &MultiGetAnswer { revision: first_revision.unwrap_or_default(), items })?;
+        print_many(output, &MultiGetAnswer { revision: first_revision.unwrap_or_default(), items })
+            .map_err(|failure| super::env::adjust_hint(failure, strip))?;
     }
     if is_empty {
         output.note(no_keys(&escape(prefix)))?;

@@ -128,6 +128,9 @@ pub(super) fn delete_all(
         View::Json | View::Ndjson => output.json(&answer.encode(Format::Json, false))?,
         _ => output.note(format_args!("deleted {}", answer.deleted))?,
     }
+    if answer.deleted == 0 && prefix.contains(&b'*') {
+        output.note("hint: * is not a wildcard. Pass only the text that the keys begin with, without the *")?;
+    }
     Ok(Exit::Ok)
 }
 

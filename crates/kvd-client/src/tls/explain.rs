@@ -38,7 +38,10 @@ fn describe(
 ) -> Option<String> {
     let Error::InvalidCertificate(cause) = error else { return None };
     let host = host.to_str();
-    let replace = format!("On the server, `kvd cert new DIR --host {}` creates a suitable certificate", quote(&*host));
+    let replace = format!(
+        "On the server, create a suitable certificate with `kvd cert new DIR --host {}` and a --host for each other name",
+        quote(&*host)
+    );
     let untrusted = || {
         let trusted = authority.map_or("the system's trust store".to_owned(), |path| path.display().to_string());
         let (problem, file) = match certificate.is_self_issued() {

@@ -150,7 +150,7 @@ async fn server_errors_report_whether_the_outcome_is_unknown() {
 #[tokio::test]
 async fn error_response_exposes_problem_details() {
     let problem = r#"{"type":"about:blank","title":"Precondition failed","status":412,"code":"precondition-failed",
-        "retryable":false,"detail":"1 of 1 items failed their condition; nothing was changed","request_id":"r1",
+        "retryable":false,"detail":"the condition was not met; nothing was changed","request_id":"r1",
         "errors":[{"key":"k","have":"e1b2c3d4-50"}]}"#;
     let fake = MockServer::start(vec![vec![answer(
         "412 Precondition Failed",
@@ -160,7 +160,7 @@ async fn error_response_exposes_problem_details() {
     let error = client(&fake).set("k", "v").await.unwrap_err();
     assert_eq!((error.status().unwrap().as_u16(), error.code()), (412, Some("precondition-failed")));
     assert!(!error.is_retryable() && !error.outcome_is_unknown());
-    assert_eq!(error.to_string(), "1 of 1 items failed their condition; nothing was changed");
+    assert_eq!(error.to_string(), "the condition was not met; nothing was changed");
     let item = &error.problem().unwrap().errors()[0];
     assert_eq!(item.have.unwrap().unwrap().revision.0, 50);
 }

@@ -253,10 +253,10 @@ impl ListCache {
     }
 
     pub(crate) fn count_examined(&self, keys: usize) {
-        self.looked_at.fetch_add(keys as u64, Ordering::Relaxed); // no partner: statistics only
+        self.looked_at.fetch_add(keys as u64, Ordering::Relaxed); // Relaxed: statistics only
     }
 
     pub(crate) fn examined(&self) -> u64 {
-        self.looked_at.load(Ordering::Relaxed) // no partner: statistics only
+        self.looked_at.load(Ordering::Relaxed) // Relaxed: statistics only
     }
 }

@@ -109,7 +109,7 @@ impl Journal {
         let commits = batches.len();
         if commits > 0 || writer_state.writer.has_unwritten() {
             let bytes: u64 = batches.iter().map(|batch| batch.encoded.size().bytes() as u64).sum();
-            self.bytes.fetch_add(bytes, Ordering::Relaxed); // no partner: statistics only
+            self.bytes.fetch_add(bytes, Ordering::Relaxed); // Relaxed: statistics only
             writer_state.is_marked = false;
             writer_state.unwritten_bytes += batches.iter().map(Batch::memory_bytes).sum::<u64>();
             let result =
@@ -159,7 +159,7 @@ impl Journal {
 
     fn make_visible(&self, store: &Store, writer: &Writer) {
         let durable = writer.durable();
-        self.durable.store(durable.0, Ordering::Relaxed); // no partner: statistics only; readers use the visible revision
+        self.durable.store(durable.0, Ordering::Relaxed); // Relaxed: statistics only; readers use the visible revision
         if failpoints::is_at_disk(Fault::VisibleIsLast) {
             store.sequencer.make_all_visible();
         } else {
@@ -402,9 +402,9 @@ impl Engine {
         // Relaxed: these loads are only for statistics.
         let snapshot = journal.snapshot.load(Ordering::Relaxed);
         Some(Durability {
-            durable: Revision(journal.durable.load(Ordering::Relaxed)), // no partner: statistics only
+            durable: Revision(journal.durable.load(Ordering::Relaxed)), // Relaxed: statistics only
             snapshot: (snapshot > 0).then_some(Revision(snapshot)),
-            // no partner: statistics only
+            // Relaxed: statistics only
             journal_bytes: journal.bytes().saturating_sub(journal.bytes_in_snapshot.load(Ordering::Relaxed)),
             is_full: journal.room.is_full(),
             // Consult the space allocator too, because a flush records a pause or failure only after clients have been

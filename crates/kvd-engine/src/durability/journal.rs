@@ -107,22 +107,22 @@ impl Journal {
     pub(crate) fn note_appended(&self, bytes: u64, durable: Revision) {
         // Relaxed: both values are only for statistics.
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.durable.store(durable.0, Ordering::Relaxed); // no partner: statistics only
+        self.durable.store(durable.0, Ordering::Relaxed); // Relaxed: statistics only
     }
 
     /// Records that the newest snapshot ends at `revision` and covers the first `bytes` of the journal.
     pub(crate) fn note_snapshot(&self, revision: Revision, bytes: u64) {
         // Relaxed: neither value publishes other data.
         self.snapshot.store(revision.0, Ordering::Relaxed);
-        self.bytes_in_snapshot.store(bytes, Ordering::Relaxed); // no partner: statistics only
+        self.bytes_in_snapshot.store(bytes, Ordering::Relaxed); // Relaxed: statistics only
     }
 
     /// Returns the revision of the newest snapshot, or 0 if there is none.
     pub(crate) fn newest_snapshot(&self) -> Revision {
-        Revision(self.snapshot.load(Ordering::Relaxed)) // no partner: only the thread that takes snapshots changes it
+        Revision(self.snapshot.load(Ordering::Relaxed)) // Relaxed: only the thread that takes snapshots changes it
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed) // no partner: statistics only
+        self.bytes.load(Ordering::Relaxed) // Relaxed: statistics only
     }
 }

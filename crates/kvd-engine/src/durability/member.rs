@@ -87,7 +87,7 @@ impl Engine {
     /// Sets a lower bound for the history timestamps of this store's own commits. The expiry clock of an idle cluster
     /// does not advance, so the store's time alone would date a write too early.
     pub fn set_history_time(&self, wall_ms: u64) {
-        self.parts().history_time_ms.store(wall_ms, Ordering::Relaxed); // no partner: it publishes no other data
+        self.parts().history_time_ms.store(wall_ms, Ordering::Relaxed); // Relaxed: it publishes no other data
     }
 
     /// Returns whether the store is in follower mode, in which it only applies the leader's commits.

@@ -54,12 +54,12 @@ impl Eviction {
     }
 
     pub(crate) fn set_policy(&self, policy: MemoryPolicy) {
-        self.evicts.store(policy == MemoryPolicy::Evict, Ordering::Relaxed); // no partner: an independent setting
+        self.evicts.store(policy == MemoryPolicy::Evict, Ordering::Relaxed); // Relaxed: an independent setting
     }
 
     #[inline]
     pub(crate) fn evicts(&self) -> bool {
-        self.evicts.load(Ordering::Relaxed) // no partner: an independent setting
+        self.evicts.load(Ordering::Relaxed) // Relaxed: an independent setting
     }
 
     /// Returns `None` while the policy is to reject writes.
@@ -88,13 +88,13 @@ impl Eviction {
         let mut chooser = lock(chooser);
         chooser.frequency.fit(keys);
         chooser.take_uses();
-        self.bytes.store(chooser.frequency.bytes(), Ordering::Relaxed); // no partner: the size publishes no other data
+        self.bytes.store(chooser.frequency.bytes(), Ordering::Relaxed); // Relaxed: the size publishes no other data
         chooser
     }
 
     /// Returns the memory used by the frequency sketch, in bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed) // no partner: the size publishes no other data
+        self.bytes.load(Ordering::Relaxed) // Relaxed: the size publishes no other data
     }
 }
 

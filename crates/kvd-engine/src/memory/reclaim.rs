@@ -157,7 +157,7 @@ impl Collector {
 
     /// Returns the bytes that are retired but not freed, excluding up to one unsubmitted bag per worker.
     pub(crate) fn retired_bytes(&self) -> u64 {
-        self.retired.load(Ordering::Relaxed) // no partner: the counter publishes no other data
+        self.retired.load(Ordering::Relaxed) // Relaxed: the counter publishes no other data
     }
 
     /// Frees a bounded amount of unreachable memory, small enough for a request thread. Leaves large objects to
@@ -205,7 +205,7 @@ impl Collector {
         if !heavy.is_empty() {
             lock(&self.state).heavy.extend(heavy);
         }
-        self.retired.fetch_sub(freed, Ordering::Relaxed); // no partner: see `retired_bytes`
+        self.retired.fetch_sub(freed, Ordering::Relaxed); // Relaxed: see `retired_bytes`
         more
     }
 
@@ -218,7 +218,7 @@ impl Collector {
         if let Some(rest) = rest {
             lock(&self.state).heavy.push(rest);
         }
-        self.retired.fetch_sub(freed, Ordering::Relaxed); // no partner: see `retired_bytes`
+        self.retired.fetch_sub(freed, Ordering::Relaxed); // Relaxed: see `retired_bytes`
         Some(freed)
     }
 
@@ -327,7 +327,7 @@ impl Trash {
         }
         let garbage = std::mem::replace(&mut self.garbage, Vec::with_capacity(BAG_ITEMS));
         let bytes = std::mem::take(&mut self.bytes);
-        self.collector.retired.fetch_add(bytes, Ordering::Relaxed); // no partner: see `retired_bytes`
+        self.collector.retired.fetch_add(bytes, Ordering::Relaxed); // Relaxed: see `retired_bytes`
         let mut state = lock(&self.collector.state);
         // Relaxed: the epoch changes only under the lock held here.
         let epoch = self.collector.epoch.load(Ordering::Relaxed);

@@ -167,7 +167,7 @@ struct Memory {
 impl Memory {
     fn set(&mut self, bytes: usize) {
         let change = (bytes as u64).wrapping_sub(self.bytes as u64);
-        self.store.transactions_bytes.fetch_add(change, Ordering::Relaxed); // no partner: the counter publishes no other data
+        self.store.transactions_bytes.fetch_add(change, Ordering::Relaxed); // Relaxed: the counter publishes no other data
         self.bytes = bytes;
     }
 }

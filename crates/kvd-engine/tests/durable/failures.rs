@@ -174,7 +174,7 @@ fn failed_directory_fsync_during_a_snapshot_rejects_writes() {
         }
         let error = snapshot(&mut worker).unwrap_err();
         assert_eq!(error.code(), "journal-failed", "{error}");
-        assert!(engine.durability().unwrap().failure.is_some_and(|cause| cause.contains("durable")));
+        assert!(engine.durability().unwrap().failure.is_some_and(|cause| cause.contains("fsync the directory")));
         assert_eq!(set(&engine, &mut worker, "after", 1), Err(Error::JournalFailed));
         assert!(snapshot(&mut worker).is_err());
         assert!(holds(&engine, &mut worker, "before"), "reads must still work");

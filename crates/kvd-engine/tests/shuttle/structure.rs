@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kvd_engine::Visibility;
-use kvd_testkit::history::linearizable::{Answer, Condition, KeyOperation, Operation, assert_linearizable};
+use kvd_testkit::history::linearizable::{Condition, KeyOperation, Operation, WriteResult, assert_linearizable};
 use kvd_testkit::history::{Process, Version, merge};
 
 use crate::client::{Client, Journal, open, spawn};
@@ -53,7 +53,7 @@ fn splits_beside_gets_and_sets() {
             for round in 0..2 {
                 let value = u64::from(id) * 10 + round;
                 let invocation = process.invoke();
-                let answer = Answer::Done { revision: Some(client.set(X, value)) };
+                let answer = WriteResult::Done { revision: Some(client.set(X, value)) };
                 let operation = Operation::Set { value, condition: Condition::Always, answer };
                 process.respond(invocation, KeyOperation { key: X, operation });
                 let invocation = process.invoke();

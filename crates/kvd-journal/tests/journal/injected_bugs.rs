@@ -53,7 +53,7 @@ fn detects_reliance_on_an_unsynced_segment_name() {
 fn detects_truncated_entries_that_reappear() {
     inject(Some(Fault::SuffixStays));
     let found = explore::<Member>(1, IMAGES).expect_err("the injected bug must be detected");
-    let expected = ["is read, not", "durable, cut to", "expected a batch of revision"];
+    let expected = ["is read, not", "durable, cut to", "expected a batch of revision", "expected a record of revision"];
     assert!(expected.iter().any(|text| found.contains(text)), "{found}");
 }
 

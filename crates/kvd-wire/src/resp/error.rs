@@ -123,7 +123,7 @@ pub(super) fn unknown_subcommand(container: &str, name: &[u8]) -> RespError {
 /// `most` is the largest size that could fit.
 pub fn never_fits(bytes: usize, most: usize) -> RespError {
     format!(
-        "OOM an argument of {bytes} bytes can never fit in memory, at most {most} bytes can; nothing was changed. \
+        "OOM {bytes} more bytes can never fit in memory, at most {most} bytes can; nothing was changed. \
          Send a smaller request, or raise memory.max and limits.inbound_bytes_max"
     )
     .into()

@@ -121,7 +121,7 @@ impl Problem {
 
     /// Returns the 400 error for plain HTTP on a TLS port.
     pub fn tls_required() -> Problem {
-        Problem::new(TLS_REQUIRED, "this port requires TLS: use https:// instead of http://")
+        Problem::new(TLS_REQUIRED, "this port requires TLS: use https:// at the start of the URL")
             .with_header(CONNECTION, HeaderValue::from_static("close"))
     }
 

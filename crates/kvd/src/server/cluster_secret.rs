@@ -37,7 +37,9 @@ pub(crate) fn links_with_secret(path: &Path, contents: &[u8]) -> anyhow::Result<
             });
         }
         Err(error @ (NotText::Encoding(_) | NotText::BrokenUtf16)) => {
-            warn!("the cluster secret {path} only matches copies with exactly the same bytes, because {error}");
+            warn!(
+                "the cluster secret {path} only matches copies with exactly the same bytes, because the file is {error}"
+            );
         }
         // A secret may be random bytes.
         Err(_) => {}

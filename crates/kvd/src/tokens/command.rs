@@ -46,7 +46,7 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
                 bail!("the token {} already uses this secret; each token needs its own", other.name);
             }
             let token = new.token(hash)?;
-            let shown = describe(&token);
+            let permissions = permissions(&token);
             let name = &new.name;
             place.add(tokens, token).with_context(|| {
                 format!(
@@ -55,7 +55,10 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
                 )
             })?;
             print_line(&secret)?;
-            note(&format!("{shown}. The line above is its secret, which will not be shown again"));
+            note(&format!(
+                "created the token {name}, which {permissions}. Its secret was written to standard output and will not \
+                 be shown again"
+            ));
         }
         TokenCommand::Revoke { name, .. } => {
             let tokens = listing.tokens;
@@ -197,7 +200,12 @@ fn list(place: &TokenStorage, listing: Listing) -> anyhow::Result<ExitCode> {
 
 /// Formats a token's name, permissions and expiry as one line.
 fn describe(token: &Token) -> String {
-    let Token { name, grant, expires_ms, .. } = token;
+    format!("{}  {}", token.name, permissions(token))
+}
+
+/// Describes what a token may do, in which databases, and until when.
+fn permissions(token: &Token) -> String {
+    let Token { grant, expires_ms, .. } = token;
     let keys = |prefixes: &[Vec<u8>]| {
         let names: Vec<_> = prefixes.iter().map(|prefix| format!("\"{}\"", prefix.escape_ascii())).collect();
         match prefixes.iter().any(Vec::is_empty) {
@@ -223,5 +231,5 @@ fn describe(token: &Token) -> String {
         (Some(expires_ms), _) => format!("; until {}", date(*expires_ms)),
         (None, _) => String::new(),
     };
-    format!("{name}  {rights}{place}{end}")
+    format!("{rights}{place}{end}")
 }

@@ -108,6 +108,7 @@ fn a_forwarded_watch_ends_with_a_reason() {
 }
 
 #[test]
+#[ignore = "slow: make test-full"]
 fn a_node_that_cannot_check_a_token_sends_no_values() {
     let Some(network) = Network::enter("cluster::watches::a_node_that_cannot_check_a_token_sends_no_values") else {
         return;

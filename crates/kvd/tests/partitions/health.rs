@@ -102,6 +102,7 @@ fn partitioned_store_health_follows_failures_and_recovery() {
 }
 
 #[test]
+#[ignore = "slow: make test-full"]
 fn status_wait_returns_with_two_nodes_but_not_while_a_replica_is_stuck() {
     let mut nodes = Nodes::start(2, 2);
     let text = status(&nodes[1], &["--wait"]);

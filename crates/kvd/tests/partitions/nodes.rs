@@ -27,6 +27,7 @@ fn replicas(server: &Server) -> usize {
 }
 
 #[test]
+#[ignore = "slow: make test-full"]
 fn replicas_move_to_new_nodes_and_off_removed_nodes() {
     let mut nodes = Nodes::start(4, 3);
     assert_eq!(nodes.iter().map(replicas).collect::<Vec<_>>(), [4, 4, 4]);

@@ -124,6 +124,7 @@ fn a_follower_that_was_restored_from_a_copy_rejoins_under_a_new_id() {
 }
 
 #[test]
+#[ignore = "slow: make test-full"]
 fn a_node_that_was_restored_from_a_copy_gets_its_replicas_again() {
     let mut nodes = Nodes::start(3, 3);
     let node = restores_a_follower(&mut nodes);
@@ -217,6 +218,7 @@ fn a_lock_does_not_expire_early_when_the_leadership_moves() {
 }
 
 #[test]
+#[ignore = "slow: make test-full"]
 fn a_member_that_has_just_restarted_can_take_the_leadership() {
     /// Long enough for the leader to reach its longest pause between attempts to connect.
     const DOWNTIME: Duration = Duration::from_millis(1200);

@@ -110,6 +110,6 @@ fn readers_never_see_a_partial_batch() {
             });
         }
         writer.join().unwrap();
-        done.store(true, Ordering::Relaxed); // no partner: the flag publishes no other data
+        done.store(true, Ordering::Relaxed); // Relaxed: the flag publishes no other data
     });
 }

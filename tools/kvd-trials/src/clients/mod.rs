@@ -152,7 +152,7 @@ impl RoundContext {
     }
 
     pub(crate) fn is_over(&self) -> bool {
-        self.is_over.load(Ordering::Relaxed) // no partner: the flag guards no data
+        self.is_over.load(Ordering::Relaxed) // Relaxed: the flag guards no data
     }
 
     /// Records that a write was acknowledged.

@@ -215,7 +215,7 @@ impl Clients {
 
     /// Returns the total number of connections accepted.
     pub(super) fn count(&self) -> u64 {
-        self.count.load(Ordering::Relaxed) // no partner: only a counter
+        self.count.load(Ordering::Relaxed) // Relaxed: only a counter
     }
 
     /// Returns the number of open connections.
@@ -245,7 +245,7 @@ impl ServerState {
                 .first_id
                 .get_or_init(|| member.members().member.map_or(0, |id| id % ID_RANGES * IDS_OF_MEMBER))
         });
-        let id = first_id + self.clients.count.fetch_add(1, Ordering::Relaxed) + 1; // no partner, see `Clients::count`
+        let id = first_id + self.clients.count.fetch_add(1, Ordering::Relaxed) + 1; // Relaxed: see `Clients::count`
         locked(&self.clients.open).insert(id, Arc::clone(&client));
         Registered { shared: Some(self), client, id }
     }

@@ -30,7 +30,7 @@ pub(super) struct Monitor<'s>(&'s Monitors, u64);
 
 impl Monitors {
     pub(super) fn any(&self) -> bool {
-        self.any.load(Ordering::Relaxed) // no partner: the lock guards the list
+        self.any.load(Ordering::Relaxed) // Relaxed: the lock guards the list
     }
 
     fn change(&self, change: impl FnOnce(&mut BTreeMap<u64, Arc<Mailbox>>)) {

@@ -43,11 +43,11 @@ struct Speed {
 
 impl Counter {
     pub(super) fn add(&self, more: usize) {
-        self.0.store(self.get() + more as u64, Ordering::Relaxed); // no partner: only a counter
+        self.0.store(self.get() + more as u64, Ordering::Relaxed); // Relaxed: only a counter
     }
 
     fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed) // no partner: only a counter
+        self.0.load(Ordering::Relaxed) // Relaxed: only a counter
     }
 }
 

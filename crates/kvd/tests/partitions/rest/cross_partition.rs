@@ -82,7 +82,7 @@ fn during_transfers(nodes: &mut Nodes, at: usize, may_fail: bool, happen: impl F
             });
         }
         let happened = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| happen(nodes)));
-        is_over.store(true, Ordering::Relaxed); // no partner: the flag publishes no other data
+        is_over.store(true, Ordering::Relaxed); // Relaxed: the flag publishes no other data
         happened.unwrap();
     });
 }

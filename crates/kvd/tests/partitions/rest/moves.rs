@@ -15,7 +15,7 @@ struct StopOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed); // no partner: the flag publishes no other data
+        self.0.store(true, Ordering::Relaxed); // Relaxed: the flag publishes no other data
     }
 }
 
@@ -54,7 +54,7 @@ fn requests_survive_node_joins_and_watches_survive_node_failure() {
     follow(&mut watch, &mut seen, 1);
 
     let is_over = AtomicBool::new(false);
-    let goes_on = || !is_over.load(Ordering::Relaxed); // no partner: the flag publishes no other data
+    let goes_on = || !is_over.load(Ordering::Relaxed); // Relaxed: the flag publishes no other data
     let rounds = thread::scope(|scope| {
         let ends = StopOnDrop(&is_over);
         let writing = scope.spawn(|| (2..).take_while(|_| goes_on()).inspect(|to| count_up(*to)).last().unwrap_or(1));

@@ -59,7 +59,7 @@ struct CommitFlag(Arc<AtomicBool>);
 impl CommitFlag {
     /// Sets the flag, and returns whether this side set it first.
     fn claim(&self) -> bool {
-        !self.0.swap(true, Ordering::Relaxed) // no partner: only the order of the two swaps matters
+        !self.0.swap(true, Ordering::Relaxed) // Relaxed: only the order of the two swaps matters
     }
 }
 
