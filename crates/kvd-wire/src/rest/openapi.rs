@@ -103,7 +103,10 @@ fn complete_errors(components: &mut Value) {
     }
     // The HTTP parser sends these itself.
     errors.insert("UriTooLong".to_owned(), json!({"description": "The URL is too long"}));
-    errors.insert("HeadersTooLarge".to_owned(), json!({"description": "The headers are too large or too many"}));
+    errors.insert(
+        "HeadersTooLarge".to_owned(),
+        json!({"description": "The request has too many headers, or they are too large"}),
+    );
 }
 
 /// Declares unbounded integers as `int64`. Many generators use 32 bits otherwise, which no timestamp in milliseconds fits.
