@@ -12,7 +12,7 @@ pub(crate) fn normalize(urls: &str) -> String {
     normalize_with(urls, "http")
 }
 
-/// Like [`complete`], with another scheme for the leading addresses that have none.
+/// Like [`normalize`], with another scheme for the leading addresses that have none.
 pub(crate) fn normalize_with(urls: &str, scheme: &str) -> String {
     let mut scheme = scheme.to_owned();
     let complete = |url: &str| {

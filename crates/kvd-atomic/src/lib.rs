@@ -1,7 +1,7 @@
 //! Atomic reads and writes across partitions, using two-phase commit. Storage and networking are provided through
 //! traits.
 //!
-//! The client's node is the *coordinator*. One partition of each write is the *primary* (`home` in the code), and a
+//! The client's node is the *coordinator*. One partition of each write is the *primary* (`primary` in the code), and a
 //! commit in its Raft log is the commit decision. The other partitions are *participants*.
 //!
 //! ```text

@@ -1,7 +1,7 @@
 //! The lock table of one partition, with wait-die deadlock prevention.
 //!
-//! A prepared lock (`PreparedLock`) is exclusive. Single-partition requests (`WaitingRequest`) share their keys, because the store
-//! orders them.
+//! A prepared lock (`PreparedLock`) is exclusive. Single-partition requests (`WaitingRequest`) share their keys,
+//! because the store orders them.
 //!
 //! - Every request waits for prepared locks, and a prepared lock waits for running single-partition requests. No
 //!   request can therefore see or modify a partly applied write.

@@ -117,7 +117,7 @@ pub struct ReadVersions {
     /// The revision of each key, or `None` if the key did not exist.
     #[n(0)]
     pub keys: BTreeMap<WireKey, Option<u64>>,
-    /// The partition's revision, copied from [`Found`].
+    /// The partition's revision, copied from [`ReadResult`].
     #[n(1)]
     pub revision: u64,
 }

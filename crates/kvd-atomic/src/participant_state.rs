@@ -107,7 +107,7 @@ impl ParticipantState {
         self.leadership
     }
 
-    /// Returns whether [`Leader::tend`](crate::Leader::tend) has nothing to do.
+    /// Returns whether [`Leader::maintain`](crate::Leader::maintain) has nothing to do.
     pub fn is_idle(&self) -> bool {
         let State { holds, attempts, decisions, erased, .. } = &*self.state();
         holds.is_empty() && attempts.is_empty() && decisions.is_empty() && erased.is_empty()

@@ -382,7 +382,7 @@ impl LogApplier {
     }
 
     /// Waits until `commit` is committed, and returns the applied index and the shared state for a snapshot. Unlike
-    /// [`kvd_engine::ReplicatedLog::decided`], it does not wait for the local fsync.
+    /// [`kvd_engine::ReplicatedLog::wait_committed`], it does not wait for the local fsync.
     pub(crate) fn decided(&self, commit: Revision) -> Option<(Revision, SharedState)> {
         let mut state = self.state();
         while state.revision < commit.0 {

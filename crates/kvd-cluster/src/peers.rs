@@ -41,7 +41,8 @@ pub enum Kind {
 
 /// The transport for requests to other members.
 pub trait Transport: Send + Sync + 'static {
-    /// Sends a request to a member, which responds with [`Cluster::answer`](crate::Cluster::answer). It is sent at most once.
+    /// Sends a request to a member, which responds with [`Cluster::handle_request`](crate::Cluster::handle_request). It
+    /// is sent at most once.
     fn request(&self, to: u64, peer: &Peer, kind: Kind, question: Bytes, within: Duration) -> ResponseFuture;
 
     /// Makes the next requests to a member resolve its address and connect again.

@@ -268,7 +268,7 @@ pub(crate) struct FilePart {
     pub(crate) file_bytes: u64,
     #[cbor(n(2), with = "minicbor::bytes")]
     pub(crate) bytes: Vec<u8>,
-    /// In the first part, the snapshot's `Known::term_ends`.
+    /// In the first part, the snapshot's `ClusterMetadata::term_ends`.
     #[n(3)]
     pub(crate) term_ends: Option<Vec<LogPosition>>,
 }

@@ -118,8 +118,8 @@
 //! # Replication
 //!
 //! A cluster member uses the Raft log instead of its own journal ([`ReplicatedLog`]). On the leader, [`Engine::seal`]
-//! returns the new commits, and [`Engine::show`] makes them visible once a quorum has them on disk. If that can no
-//! longer happen, [`Engine::discard`] discards them and their revisions are reused. The store is then a follower and
+//! returns the new commits, and [`Engine::publish_committed`] makes them visible once a quorum has them on disk. If that can no
+//! longer happen, [`Engine::discard_uncommitted`] discards them and their revisions are reused. The store is then a follower and
 //! receives commits through [`Engine::apply`].
 //!
 //! # Watches

@@ -7,11 +7,11 @@
 //!
 //! | Step | Thread | Purpose |
 //! |---|---|---|
-//! | [`JournalSpace::reserve`] | committer | reserves preallocated space for a [`BatchSize`]; the last step that can reject the write |
+//! | [`JournalSpace::reserve`] | committer | reserves space for a [`BatchSize`]; the last step that can reject the write |
 //! | [`Encoded::new`] | committer | encodes the effects, before the commit has a revision |
 //! | [`Writer::append`] | flusher | fills in the revisions and writes the batches as one record, a *group* |
 //! | [`Writer::sync_if_due`] | flusher | fsyncs according to the [`Policy`], which advances [`Writer::durable`] |
-//! | [`Writer::make_room`] | flusher | starts the next segment before the current one is full |
+//! | [`Writer::ensure_space`] | flusher | starts the next segment before the current one is full |
 //! | [`Writer::mark`], [`Writer::close`] | flusher | records how much of the journal is durable when no group follows |
 //!
 //! A write either succeeds, is rejected without any effect, or has an unknown outcome because a write or fsync failed

@@ -309,7 +309,7 @@ impl Replayed {
     /// Starts a new segment containing the records not known to be durable. Nothing may be acknowledged before this.
     /// New commits continue after [`Writer::last`].
     ///
-    /// If there is no space for the segment, the data can be read, but writes are rejected until [`Writer::make_room`]
+    /// If there is no space for the segment, the data can be read, but writes are rejected until [`Writer::ensure_space`]
     /// succeeds. In a new directory, a lack of space is an error. After an error, the directory is still recoverable.
     pub fn resume(self, now_ms: u64) -> Result<Writer, Error> {
         let Replayed { disk, lock, options, epoch, tail, is_replaced, report, format, hard_state } = self;

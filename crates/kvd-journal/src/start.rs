@@ -4,8 +4,8 @@
 //!
 //! 1. Create a segment of the usual size.
 //! 2. [`release`](Start::release) the unused, preallocated end of the last segment.
-//! 3. [`sync_in_place`](Start::sync_in_place) the unsynced records in place instead of copying them, so that the new segment needs
-//!    only a few KiB.
+//! 3. [`sync_in_place`](Start::sync_in_place) the unsynced records in place instead of copying them, so that the new
+//!    segment needs only a few KiB.
 //! 4. Start without a segment. The writer rejects writes, and creates the segment as soon as there is space.
 
 use std::io::{ErrorKind, IoSlice};

@@ -165,7 +165,7 @@ impl Writer {
     /// Appends `batches` in order, and returns those that were written. `now_ms` is the wall-clock time.
     ///
     /// If a write to preallocated space finds the disk full, the remaining batches are kept and new reservations are
-    /// rejected. The next call, whose `batches` may be empty, retries them first, and [`make_room`](Writer::make_room)
+    /// rejected. The next call, whose `batches` may be empty, retries them first, and [`ensure_space`](Writer::ensure_space)
     /// returns the cause.
     ///
     /// Every error is fatal and leaves the outcome of the batches unknown.
@@ -221,7 +221,7 @@ impl Writer {
     }
 
     /// Returns whether this process has created its first segment. If startup had no space for it,
-    /// [`make_room`](Writer::make_room) creates it later.
+    /// [`ensure_space`](Writer::ensure_space) creates it later.
     pub fn has_begun(&self) -> bool {
         self.start.is_none()
     }

@@ -21,8 +21,9 @@ const HARMFUL: [&str; 4] = ["stop", "restart", "salvage", "serve"];
 const LOG: &str =
     "`kvd start` logs to kvd.log in the data directory; find the directory with `kvd config show | grep storage.dir`";
 const BACKUP: &str = "back up with `kvcli export --db all -f FILE`, and restore with `kvcli import FILE`";
-const RESTART: &str = "`kvd restart` reuses the previous flags; to change them, run `kvd stop`, then `kvd start` with the full set of \
-     flags";
+const RESTART: &str = "\
+    `kvd restart` reuses the previous flags; to change them, run `kvd stop`, then `kvd start` with the full set of \
+    flags";
 
 const PREFIX: &str = "attach the prefix with `=`: --read=PREFIX, --write=PREFIX";
 

@@ -138,8 +138,8 @@ impl Clocks {
         if failpoints::is_at_disk(Fault::DurationsNotCorrected) {
             0
         } else {
-            self.clock_changes.load(Ordering::Acquire)
-        } // pairs with `tick`
+            self.clock_changes.load(Ordering::Acquire) // pairs with `tick`
+        }
     }
 
     /// Returns whether the disk holds relative TTLs written before the last system clock change.
@@ -150,7 +150,8 @@ impl Clocks {
 
     /// Returns whether syncs must not be reported until a snapshot has corrected the TTLs on disk.
     pub(crate) fn blocks_syncs(&self) -> bool {
-        self.waived.load(Ordering::Acquire) < self.clock_change_count() // pairs with the stores in `correct` and `waive_correction`
+        // Acquire: pairs with the stores in `correct` and `waive_correction`.
+        self.waived.load(Ordering::Acquire) < self.clock_change_count()
     }
 
     /// Records that a snapshot started after `sets` clock changes is durable.

@@ -2,6 +2,7 @@
 
 pub(crate) mod apply;
 pub(crate) mod change_feed;
+pub(crate) mod cleanup;
 pub(crate) mod clocks;
 pub(crate) mod discard;
 pub(crate) mod faulty_steps;

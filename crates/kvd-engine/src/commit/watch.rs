@@ -29,8 +29,8 @@ impl Watch {
         self.place.next = self.place.next.max(Revision(revision.0 + 1));
     }
 
-    /// Polls for up to `most` commits, in order. The same commits are returned until [`advance_past`](Watch::advance_past) advances the
-    /// watch.
+    /// Polls for up to `most` commits, in order. The same commits are returned until
+    /// [`advance_past`](Watch::advance_past) advances the watch.
     ///
     /// Returns an empty list once all commits are read and [`Engine::end_watches`] was called, and [`NotRetained`] if the
     /// watch has fallen too far behind.

@@ -9,7 +9,7 @@ use kvd_journal::{COPIED_BYTES_MIN, Content, Entry, Error, Group, History, Snaps
 use kvd_types::{Database, Effect, Expiry, Key, Revision};
 
 use crate::command::scan::Scan;
-use crate::commit::protocol;
+use crate::commit::cleanup;
 use crate::failpoints::{self, Fault};
 use crate::index::{Change, Hashed, HistoryLimits, Index, OwnedRecord, ReadPoints, Removal, SHARED_BYTES};
 use crate::memory::reclaim::{Guard, Trash};
@@ -211,8 +211,8 @@ fn apply(store: &Store, worker: &mut Worker, part: Part, effects: &[(Stamp, Effe
         is_counted
     });
     drop(guard);
-    store.by_database(&keys, |at| counted[at], |index, keys| protocol::resize(index, worker, keys));
-    protocol::after_commit(store, worker);
+    store.by_database(&keys, |at| counted[at], |index, keys| cleanup::resize(index, worker, keys));
+    cleanup::after_commit(store, worker);
 }
 
 fn key_of<'e>(effect: &'e Effect<'_>) -> &'e Key<'e> {
@@ -322,8 +322,8 @@ fn history(store: &Store, worker: &mut Worker, one: History<'static>, delta: &mu
     let counted = target.account(index, expiry, &guard);
     drop(home);
     drop(guard);
-    protocol::resize(index, worker, &[hashed][..usize::from(counted)]);
-    protocol::after_commit(store, worker);
+    cleanup::resize(index, worker, &[hashed][..usize::from(counted)]);
+    cleanup::after_commit(store, worker);
 }
 
 /// Removes a key and all its versions.
@@ -337,6 +337,6 @@ fn erase(store: &Store, worker: &mut Worker, index: &Index, key: &[u8], delta: &
     let counted = target.account(index, None, &guard);
     drop(home);
     drop(guard);
-    protocol::resize(index, worker, &[hashed][..usize::from(counted)]);
-    protocol::after_commit(store, worker);
+    cleanup::resize(index, worker, &[hashed][..usize::from(counted)]);
+    cleanup::after_commit(store, worker);
 }

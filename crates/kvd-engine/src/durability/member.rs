@@ -71,7 +71,8 @@ impl Engine {
         self.journal().set_log(log);
     }
 
-    /// Switches to leader mode, in which the store makes its own commits until [`discard`](Engine::discard).
+    /// Switches to leader mode, in which the store makes its own commits until
+    /// [`discard_uncommitted`](Engine::discard_uncommitted).
     ///
     /// Panics if some commits are still undecided.
     pub fn become_leader(&self) {

@@ -2,9 +2,9 @@
 //!
 //! | | standalone server | cluster member |
 //! |---|---|---|
-//! | queued commits are taken by | a flush in `flusher` | [`Engine::seal`](crate::Engine::seal) |
-//! | a commit is final | when it is on disk | when a quorum has it on disk: [`Engine::show`](crate::Engine::show) |
-//! | a pending commit can be lost | in a power failure | on a leader change: [`Engine::discard`](crate::Engine::discard) |
+//! | queued commits are taken by | a flush in `flusher` | `Engine::seal` |
+//! | a commit is final | when it is on disk | when a quorum has it on disk: `Engine::publish_committed` |
+//! | a pending commit can be lost | in a power failure | on a leader change: `Engine::discard_uncommitted` |
 //! | a writer without space | runs a flush itself | waits in [`ReplicatedLog::wait_for_space`] |
 
 use kvd_journal::SharedState;

@@ -16,7 +16,7 @@ use crate::store::{Store, Worker};
 /// Above the memory limit, writers wait for the journal when its queue exceeds this fraction of the limit.
 const QUEUE_SHARE: u64 = 16;
 
-/// Admits and runs a single-key commit with [`protocol::one`].
+/// Admits and runs a single-key commit with [`protocol::commit_one`].
 pub(crate) fn one<'c>(
     store: &Store,
     worker: &mut Worker,
@@ -35,7 +35,7 @@ pub(crate) fn one<'c>(
     })
 }
 
-/// Admits and runs a multi-key commit with [`protocol::many`].
+/// Admits and runs a multi-key commit with [`protocol::commit_many`].
 pub(crate) fn many<'c>(
     store: &Store,
     worker: &mut Worker,

@@ -76,8 +76,8 @@ impl From<Error> for Abort {
     }
 }
 
-/// A reusable, single-threaded optimistic transaction. Each run lasts from [`OptimisticTxn::begin`] to [`OptimisticTxn::commit`] or
-/// [`OptimisticTxn::discard`].
+/// A reusable, single-threaded optimistic transaction. Each run lasts from [`OptimisticTxn::begin`] to
+/// [`OptimisticTxn::commit`] or [`OptimisticTxn::discard`].
 pub struct OptimisticTxn {
     engine: Engine,
     worker: Worker,

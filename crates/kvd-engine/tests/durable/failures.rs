@@ -82,7 +82,8 @@ fn response_waits_for_fsync_and_is_woken() {
     }
     drop(given_up);
     assert_eq!(engine.flush(1).unwrap().commits, 1);
-    assert_eq!(woken.0.load(Ordering::Relaxed), 1, "only the remaining waiter is woken, and only once"); // only one thread accesses the counter
+    // Relaxed: only one thread accesses the counter.
+    assert_eq!(woken.0.load(Ordering::Relaxed), 1, "only the remaining waiter is woken, and only once");
     assert_eq!(answer.as_mut().poll(&mut context), Poll::Ready(Ok(())));
     assert_eq!(engine.wait(revision.into()), Ok(()));
     assert!(holds(&engine, &mut worker, "a"));

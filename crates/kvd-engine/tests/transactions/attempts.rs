@@ -18,7 +18,10 @@ fn contents(engine: &Engine) -> Vec<Option<Entry>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(25), ..ProptestConfig::with_cases(scaled(512)) })]
+    #![proptest_config(ProptestConfig {
+        rng_seed: prop::test_runner::RngSeed::Fixed(25),
+        ..ProptestConfig::with_cases(scaled(512))
+    })]
 
     #[test]
     fn optimistic_transaction_applies_atomically_at_commit_or_not_at_all(

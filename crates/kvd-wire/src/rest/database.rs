@@ -7,9 +7,10 @@ use http::Request;
 use kvd_types::{Command, Database, Databases, Key, UnknownDatabase};
 
 use super::code::BAD_QUERY;
+use super::endpoint::DbField;
 use super::problem::Problem;
 use super::query::{self, Query, digits};
-use super::routes::{DbField, Route};
+use super::routes::Route;
 
 const FIELD: &str = "db";
 

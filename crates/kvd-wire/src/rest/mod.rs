@@ -11,6 +11,7 @@ pub mod caching;
 pub mod code;
 pub mod condition;
 pub mod database;
+mod endpoint;
 mod error_mapping;
 mod etag;
 pub mod export;

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::{Map, Value, json};
 
+use super::endpoint::{Body, DbField, Endpoint, ResponseSpec};
 use super::route_path::Path;
-use super::routes::{Body, DbField, Endpoint, ROUTES, ResponseSpec, Route};
+use super::routes::{ROUTES, Route};
 
 static COMPONENTS: LazyLock<Value> =
     LazyLock::new(|| serde_json::from_str(include_str!("components.json")).expect("components.json is valid JSON"));

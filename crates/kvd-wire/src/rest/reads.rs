@@ -7,9 +7,10 @@ use http::{HeaderMap, Method, Request, Uri};
 use kvd_types::Revision;
 
 use super::code::{BAD_HEADER, BAD_QUERY};
+use super::endpoint::Endpoint;
 use super::problem::Problem;
 use super::query::{self, Query, digits};
-use super::routes::{Endpoint, Route};
+use super::routes::Route;
 use super::transaction::KVD_TX;
 
 /// The consistency level of a read. A standalone server always returns the latest data.

@@ -3,73 +3,15 @@
 
 use http::Method;
 
+use super::endpoint::{Body, DbField, Endpoint, ResponseSpec, record};
 use super::openapi::ResponseContent;
-use super::request::{self, Operation, RouteInput};
+use super::request;
 use super::route_path::{Path, PathParam};
-use crate::rest::problem::Problem;
 
 /// A path and the methods that it supports.
 pub(super) struct Route {
     pub(super) path: Path,
     pub(super) records: &'static [Endpoint],
-}
-
-/// The definition of one method on a path.
-pub(super) struct Endpoint {
-    pub(super) method: Method,
-    /// The `operationId` in openapi.json.
-    pub(super) name: &'static str,
-    pub(super) summary: &'static str,
-    pub(super) body: Body,
-    /// Whether the request can run in an open transaction.
-    pub(super) is_in_transaction: bool,
-    /// Whether the request needs no authentication.
-    pub(super) is_open: bool,
-    /// Whether the request concerns this server and is never forwarded.
-    pub(super) is_local: bool,
-    /// Whether the request accepts a read consistency level.
-    pub(super) is_read: bool,
-    /// The meaning of the `db` parameter, or `None` if it is not accepted.
-    pub(super) db: Option<DbField>,
-    /// The accepted query parameters and headers, by their names in components.json.
-    pub(super) fields: &'static [&'static str],
-    pub(super) success_responses: &'static [ResponseSpec],
-    /// The error statuses in addition to those that any route can return.
-    pub(super) error_statuses: &'static [u16],
-    /// The parser that converts a request to an operation.
-    pub(super) read: for<'a, 'h> fn(&mut RouteInput<'a, 'h>) -> Result<Operation<'a>, Problem>,
-}
-
-/// The meaning of the `db` query parameter on a route.
-#[derive(Clone, Copy)]
-pub(super) enum DbField {
-    /// The database of the request's keys.
-    Keys,
-    /// The database to which a new transaction is restricted.
-    Begin,
-    /// The database to export, or `all`.
-    Export,
-    /// The database that receives all imported items.
-    Import,
-}
-
-/// The kind of request body that a route accepts.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Body {
-    Nothing,
-    /// No body, but `{}` is tolerated because some libraries send it.
-    EmptyObject,
-    Value,
-    /// JSON or CBOR with the named schema.
-    Message(&'static str),
-    File,
-}
-
-/// The description of a successful response.
-pub(super) struct ResponseSpec {
-    pub(super) status: u16,
-    pub(super) text: &'static str,
-    pub(super) shows: ResponseContent,
 }
 
 impl Route {
@@ -91,77 +33,6 @@ impl Route {
             std::iter::once(record.method.clone()).chain(head)
         };
         self.records.iter().flat_map(with_head).collect()
-    }
-}
-
-const fn record(
-    method: Method,
-    name: &'static str,
-    summary: &'static str,
-    read: for<'a, 'h> fn(&mut RouteInput<'a, 'h>) -> Result<Operation<'a>, Problem>,
-) -> Endpoint {
-    let (body, is_in_transaction, is_open, is_local, is_read) = (Body::Nothing, false, false, false, false);
-    let (fields, success_responses, error_statuses): (&[_], &[_], &[_]) = (&[], &[], &[]);
-    Endpoint {
-        method,
-        name,
-        summary,
-        body,
-        is_in_transaction,
-        is_open,
-        is_local,
-        is_read,
-        db: None,
-        fields,
-        success_responses,
-        error_statuses,
-        read,
-    }
-}
-
-impl Endpoint {
-    const fn with(mut self, body: Body) -> Endpoint {
-        self.body = body;
-        self
-    }
-
-    const fn in_transaction(mut self) -> Endpoint {
-        self.is_in_transaction = true;
-        self.db(DbField::Keys)
-    }
-
-    const fn db(mut self, field: DbField) -> Endpoint {
-        self.db = Some(field);
-        self
-    }
-
-    const fn open(mut self) -> Endpoint {
-        self.is_open = true;
-        self.local()
-    }
-
-    const fn local(mut self) -> Endpoint {
-        self.is_local = true;
-        self
-    }
-
-    const fn read(mut self) -> Endpoint {
-        self.is_read = true;
-        self
-    }
-
-    const fn fields(mut self, fields: &'static [&'static str]) -> Endpoint {
-        self.fields = fields;
-        self
-    }
-
-    const fn success_responses(
-        mut self,
-        success_responses: &'static [ResponseSpec],
-        error_statuses: &'static [u16],
-    ) -> Endpoint {
-        (self.success_responses, self.error_statuses) = (success_responses, error_statuses);
-        self
     }
 }
 

@@ -132,7 +132,7 @@ impl Reserved<'_> {
             }
             self.budget.buffers.add(more as u64);
         } else {
-            used.fetch_sub(self.bytes - bytes, Ordering::Relaxed);
+            used.fetch_sub(self.bytes - bytes, Ordering::Relaxed); // Relaxed: the count guards no other data
             self.budget.buffers.remove((self.bytes - bytes) as u64);
         }
         self.bytes = bytes;

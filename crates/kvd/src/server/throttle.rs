@@ -45,7 +45,7 @@ impl PriorityLock {
     pub(super) fn take(&self, is_urgent: bool) -> MutexGuard<'_, ()> {
         self.urgent.fetch_add(is_urgent.into(), Ordering::Relaxed); // Relaxed: the count is only a hint.
         let taken = self.lock.lock().unwrap_or_else(PoisonError::into_inner);
-        self.urgent.fetch_sub(is_urgent.into(), Ordering::Relaxed);
+        self.urgent.fetch_sub(is_urgent.into(), Ordering::Relaxed); // Relaxed: the count is only a hint.
         taken
     }
 

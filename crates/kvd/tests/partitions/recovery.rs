@@ -90,6 +90,7 @@ fn wiped_member_replaces_its_old_membership() {
 }
 
 #[test]
+#[ignore = "slow: make test-full"]
 fn wiped_node_replaces_its_old_membership_in_every_partition() {
     replaces_a_wiped_node(Nodes::start(3, 3));
 }

@@ -80,7 +80,7 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Drops the output if it is muted. Call this only after `reach`, which may rewrite replies.
+    /// Drops the output if it is muted. Call this only after `wait_visible`, which may rewrite replies.
     pub(super) fn discard_muted(&mut self) {
         if self.replies.is_muted {
             self.output.truncate(0);

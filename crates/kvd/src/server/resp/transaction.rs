@@ -26,8 +26,9 @@ const OVER_BUDGET: &str = "ERR the requests of all clients together exceed limit
 
 /// EXEC builds all its responses in memory, so the total size of responses to connection and server commands is
 /// limited.
-const RESPONSES_TOO_LARGE: &str = "ERR the responses to connection and server commands in this transaction exceed 1 MiB; send these commands \
-     outside of MULTI";
+const RESPONSES_TOO_LARGE: &str = "\
+    ERR the responses to connection and server commands in this transaction exceed 1 MiB; send these commands \
+    outside of MULTI";
 
 /// The requests queued since MULTI.
 pub(super) struct Queue<'s> {

@@ -120,7 +120,7 @@ impl Session {
             answered += length;
             match follows {
                 NextInput::Any if output.len() < OUTPUT_BYTES_MAX => {}
-                // If leadership cannot be confirmed, leave the requests to the normal path in `others`.
+                // If leadership cannot be confirmed, leave the requests to the normal path in `serve_with_hyper`.
                 NextInput::Any if !is_newest && !self.executor.confirm_read(since).await => break false,
                 NextInput::Any => {
                     socket.send(output, &self.shared.buffers).await?;
@@ -202,7 +202,7 @@ impl Session {
         });
         let principal = known.as_deref().unwrap_or(visitor.anyone());
         if count > 0 && !self.answer_keys(principal, &keys[..count], timer.now(), output) {
-            // The normal path in `others` produces the error response.
+            // The normal path in `serve_with_hyper` produces the error response.
             return (0, NextInput::Other);
         }
         (length, follows)

@@ -12,8 +12,8 @@ const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
 const ONE_TAG: &str = "Give the keys the same {tag}, as in {user1}:name and {user1}:mail";
 
-pub(super) const NO_SWAP: &str = "ERR SWAPDB is not available in a partitioned store; nothing was done. Use MOVE to move a key to another \
-     database";
+pub(super) const NO_SWAP: &str = "\
+    ERR SWAPDB is not available in a partitioned store; nothing was done. Use MOVE to move a key to another database";
 
 /// The partitions that a set of keys belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

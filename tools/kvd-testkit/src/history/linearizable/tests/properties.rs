@@ -131,7 +131,8 @@ fn explains(history: &[Record<KeyOperation>], order: &[usize]) -> bool {
 /// valid.
 fn arbitrary_operation() -> impl Strategy<Value = Operation> {
     let revision = || proptest::option::weighted(0.3, 1..5u64);
-    let answer = || prop_oneof![3 => revision().prop_map(|revision| WriteResult::Done { revision }), 1 => Just(WriteResult::Refused)];
+    let done = || revision().prop_map(|revision| WriteResult::Done { revision });
+    let answer = || prop_oneof![3 => done(), 1 => Just(WriteResult::Refused)];
     let condition =
         prop_oneof![4 => Just(Condition::Always), 1 => Just(Condition::Absent), 1 => Just(Condition::Exists)];
     let version = (1..4u64, revision()).prop_map(|(value, revision)| Version { value, revision });
@@ -171,7 +172,11 @@ proptest! {
     fn correct_value_with_wrong_revision_is_rejected(drafts in drafts(20..60, 40), pick in any::<Index>()) {
         let mut history = execute(&drafts);
         let written: Vec<u64> = history.iter().filter_map(|record| match record.operation.operation {
-            Operation::Set { value, answer: WriteResult::Done { revision: Some(_) }, .. } if record.responded.is_some() => Some(value),
+            Operation::Set { value, answer: WriteResult::Done { revision: Some(_) }, .. }
+                if record.responded.is_some() =>
+            {
+                Some(value)
+            }
             _ => None,
         }).collect();
         let mut versions: Vec<&mut Version> = history.iter_mut().filter(|record| record.responded.is_some()).filter_map(|record| {

@@ -1,0 +1,52 @@
+//! The cleanup that follows a commit: pruning old versions, resizing the index, and a small share of background work.
+
+use kvd_types::Database;
+
+use crate::index::{Hashed, Index, ReadPoints, Target};
+use crate::memory::reclaim::{Guard, Trash};
+use crate::memory::version_gc;
+use crate::rehash;
+use crate::store::{Store, Worker};
+
+/// The number of other keys that each commit prunes, so that versions kept for transactions are freed incrementally.
+const PRUNED_PER_COMMIT: usize = 4;
+
+/// The number of buckets that each commit migrates during a rehash.
+const REHASHED_PER_COMMIT: usize = 2;
+
+/// Prunes a key's old versions after its commit. The key's home bucket must be locked.
+pub(super) fn prune_target(
+    store: &Store,
+    database: Database,
+    points: &ReadPoints,
+    trash: &mut Trash,
+    target: &Target<'_>,
+    guard: &Guard<'_>,
+) {
+    // A key that had several versions is already scheduled for pruning, unless they were kept only as history.
+    if let Some(revision) = target.prune(points, guard, trash)
+        && (target.is_plain() || points.history > 0)
+    {
+        store.settling.note(revision, database, target.hash());
+    }
+    if points.history > 0
+        && let Some(revision) = target.deleted_at(guard)
+    {
+        store.history.note_deleted(revision, database, target.hash());
+    }
+}
+
+/// Grows or shrinks the segments in which keys were added or removed. No lock may be held.
+pub(crate) fn resize(index: &Index, worker: &mut Worker, counted: &[Hashed<'_>]) {
+    index.resize_due(counted, &worker.reader.pin(), &mut worker.trash);
+}
+
+/// Wakes the flusher and does incremental maintenance after a commit. No lock may be held.
+pub(crate) fn after_commit(store: &Store, worker: &mut Worker) {
+    if store.sequencer.queues() {
+        store.waiting.notify_flusher(&store.sequencer);
+    }
+    version_gc::settle_due(store, worker, PRUNED_PER_COMMIT);
+    version_gc::forget_due(store, worker);
+    rehash::move_some(store, worker, REHASHED_PER_COMMIT);
+}
