@@ -298,7 +298,7 @@ impl Claims {
         (claimed.bytes, claimed.is_refused) = (claimed.bytes + bytes, true);
     }
 
-    /// Returns the total that was claimed, if a claim was refused.
+    /// If any claim was refused, returns the total bytes requested, including the refused claims.
     fn refused_bytes(&self) -> Option<usize> {
         let claimed = lock(&self.0);
         claimed.is_refused.then_some(claimed.bytes)

@@ -37,7 +37,9 @@ pub(super) async fn serve(
         let outcome = outcome.await.map_err(|error| format!("{error:#}"));
         match &outcome {
             Ok(waiting) if waiting.is_empty() => info!("reloaded the configuration"),
-            Ok(waiting) => warn!("reloaded the configuration; needs a restart: {}", waiting.join(", ")),
+            Ok(waiting) => {
+                warn!("reloaded the configuration; changes to these settings need a restart: {}", waiting.join(", "))
+            }
             Err(error) => error!("cannot reload the configuration, so the previous one stays in effect: {error}"),
         }
         if let Some(asker) = asker {

@@ -90,12 +90,12 @@ impl Channels {
 
     pub(in crate::server) fn set_memory_bytes_max(&self, bytes: u64) {
         let share = (bytes / MEMORY_SHARE).min(SHARE_BYTES_MAX);
-        self.share_bytes.store(share as usize, Ordering::Relaxed); // Relaxed: a limit
+        self.share_bytes.store(share as usize, Ordering::Relaxed); // Relaxed: this limit guards no other data
     }
 
     /// Returns the memory budget that applies separately to queued messages, subscriptions and tracked keys.
     pub(super) fn share_bytes(&self) -> usize {
-        self.share_bytes.load(Ordering::Relaxed) // Relaxed: a limit
+        self.share_bytes.load(Ordering::Relaxed) // Relaxed: this limit guards no other data
     }
 
     fn stripes(&self, naming: Naming) -> &[Mutex<Table>; STRIPES] {

@@ -194,7 +194,7 @@ fn stats(lines: &mut Lines, about: &InfoSource<'_>) {
     lines.field("pubsubshard_channels", channels.count(Naming::Shard));
     let feed = locked(&channels.feed).upgrade();
     lines.field("tracking_total_keys", feed.map_or(0, |feed| feed.keys.count()));
-    let disconnected = channels.disconnected.load(Ordering::Relaxed); // Relaxed: a count
+    let disconnected = channels.disconnected.load(Ordering::Relaxed); // Relaxed: this count guards no other data
     lines.field("client_output_buffer_limit_disconnections", disconnected);
     let Some(stats) = &about.stats else { return };
     lines.field("expired_keys", stats.expired);

@@ -130,7 +130,7 @@ impl Mailbox {
     pub(super) fn disconnect(&self, shared: &ServerState, why: &str) {
         if self.close() {
             warn!(client = self.id, "a subscriber was disconnected: {why}");
-            shared.channels.disconnected.fetch_add(1, Ordering::Relaxed); // Relaxed: a count
+            shared.channels.disconnected.fetch_add(1, Ordering::Relaxed); // Relaxed: this count guards no other data
             self.ending.iter().for_each(AbortHandle::abort);
         }
     }

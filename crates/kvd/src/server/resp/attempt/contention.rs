@@ -45,7 +45,7 @@ impl ContentionQueue {
     }
 
     pub(super) fn any_taken(&self) -> bool {
-        self.takers.load(Ordering::Relaxed) > 0 // Relaxed: a hint
+        self.takers.load(Ordering::Relaxed) > 0 // Relaxed: the value is only a hint
     }
 
     /// Waits for any jobs that hold the lanes of the keys that these requests declare.
@@ -68,7 +68,7 @@ impl ContentionQueue {
     /// Acquires the lane of a key for a job whose previous run lasted `took`. Returns `None` if the deadline passes
     /// first.
     pub(super) async fn take(&self, key: &Key<'_>, took: Duration, end: Instant) -> Option<ContentionGuard<'_>> {
-        self.takers.fetch_add(1, Ordering::Relaxed); // Relaxed: a hint
+        self.takers.fetch_add(1, Ordering::Relaxed); // Relaxed: the value is only a hint
         let mut lane = ContentionGuard { takers: &self.takers, held: None, lease: 2 * took + LEASE_SLACK };
         lane.held = Some(timeout_at(end.into(), self.of(key.database(), key.as_bytes()).lock()).await.ok()?);
         Some(lane)
@@ -89,6 +89,6 @@ impl ContentionGuard<'_> {
 
 impl Drop for ContentionGuard<'_> {
     fn drop(&mut self) {
-        self.takers.fetch_sub(1, Ordering::Relaxed); // Relaxed: a hint
+        self.takers.fetch_sub(1, Ordering::Relaxed); // Relaxed: the value is only a hint
     }
 }
