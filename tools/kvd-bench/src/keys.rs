@@ -15,8 +15,8 @@ pub(crate) const KEY_BYTES: usize = 16;
 /// The Zipf exponent used by YCSB and most cache benchmarks.
 const ZIPF_EXPONENT: f64 = 0.99;
 const SEQUENCE_MAX: usize = 1 << 22;
-/// Minimum sequence length. It is too short to evict a small map from the CPU cache, and too long for the CPU to
-/// predict.
+/// Minimum length of a key access sequence. A sequence of this length is short enough to leave a small map in the CPU
+/// cache, but too long for the CPU to predict.
 const SEQUENCE_MIN: usize = 1 << 16;
 /// A prime larger than any key count, so multiplication modulo the key count is a permutation.
 const PRIME: u64 = 4_294_967_291;

@@ -145,7 +145,8 @@ impl Turn<'_> {
         for _ in 0..BATCH {
             let mut index = self.walk.next();
             if CHAINED {
-                // The byte is always 0, but the CPU must wait for the previous get to find that out.
+                // This byte is always 0, but using it creates a data dependency: the CPU cannot start the next lookup
+                // until the previous one has finished.
                 index ^= u32::from(self.out[0]);
             }
             self.get_one(access, index);

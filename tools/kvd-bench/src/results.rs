@@ -100,7 +100,7 @@ pub(crate) struct EngineResults {
     pub(crate) left_out: Vec<String>,
     pub(crate) cells: Vec<Cell>,
     pub(crate) growth: Vec<Growth>,
-    /// The machine's own pauses, measured by one thread per core that only reads the clock.
+    /// Scheduling pauses of the host itself, measured by one thread per core that only reads the clock.
     pub(crate) noise: Vec<Latency>,
     pub(crate) memory: Vec<MemoryResult>,
 }

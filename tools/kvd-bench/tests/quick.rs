@@ -22,8 +22,8 @@ fn quick_engine_run_covers_all_scenarios_and_preserves_other_text() {
 
     let results: Value = serde_json::from_slice(&fs::read(raw.join("engine.json")).unwrap()).unwrap();
     let count = |name: &str| results[name].as_array().unwrap().len();
-    // Gets on six maps plus kvd's batched gets, at two thread counts; chained gets; and three write percentages on five
-    // maps.
+    // Count the expected measurements: gets on six maps plus kvd's batched gets, at two thread counts; chained gets on
+    // six maps; and three write percentages on five maps, at two thread counts.
     let spread = (6 + 1) * 2 + 6 + 3 * 5 * 2;
     // Add the hot-key workload on five maps at two thread counts, and three ways to set 16 keys.
     assert_eq!(count("cells"), 2 * spread + 5 * 2 + 3);

@@ -28,7 +28,7 @@ pub struct Replica {
 /// Tracks which commits must survive a crash and which may survive it.
 #[derive(Clone, Debug, Default)]
 pub struct Oracle {
-    /// The state when the store last resumed. It is empty at first.
+    /// The database contents when the database last resumed after a recovery. They are empty before the first recovery.
     base: State,
     /// The last revision found by each recovery since the store resumed.
     found: Vec<u64>,

@@ -62,7 +62,7 @@ impl HistoryModel {
     }
 
     fn kept(&self, key: &Key<'_>, depth: Depth, newest: Revision) -> Kept {
-        // A deletion cannot be dropped before it is visible.
+        // A deletion cannot be dropped from the history before it is visible to readers.
         let forgotten = self.forgotten(depth).min(newest.0);
         let cleared = self.cleared(newest);
         let mut kept = Kept { versions: Vec::new(), is_cut: false, begin: forgotten.max(cleared) };

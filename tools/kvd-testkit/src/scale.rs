@@ -1,4 +1,5 @@
-//! Chooses the size of randomised and large tests. `make test` runs a tenth of each, and `make test-full` runs all of it.
+//! Chooses the size of randomised and large tests. `make test` runs them at a tenth of their size, and `make test-full`
+//! at full size.
 
 use std::ops::Div;
 

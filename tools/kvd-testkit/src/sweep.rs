@@ -35,19 +35,22 @@ pub fn sweep(
             // The panic hook has already printed the message. Catch the panic to report its seed.
             let ended = catch_unwind(AssertUnwindSafe(|| one(seed)));
             match ended.unwrap_or_else(|_| Err("it panicked, see above".to_owned())) {
-                Ok(more) => drop(cases.fetch_add(more, Ordering::Relaxed)), // Relaxed: guards no data
+                // Relaxed ordering is sufficient, because the counter guards no other data.
+                Ok(more) => drop(cases.fetch_add(more, Ordering::Relaxed)),
                 Err(error) => {
                     found
                         .lock()
                         .unwrap_or_else(PoisonError::into_inner)
                         .get_or_insert(format!("KVD_CRASH_SEED={seed}: {error}"));
-                    has_ended.store(true, Ordering::Relaxed); // Relaxed: guards no data
+                    // Relaxed ordering is sufficient, because the stop flag guards no other data.
+                    has_ended.store(true, Ordering::Relaxed);
                 }
             }
             let mut state = lock();
             state.running.remove(&seed);
             if is_long {
-                state.report_progress(what, cases.load(Ordering::Relaxed), wanted_cases); // Relaxed: guards no data
+                // Relaxed ordering is sufficient, because the count is used only for the progress report.
+                state.report_progress(what, cases.load(Ordering::Relaxed), wanted_cases);
             }
         }
     };

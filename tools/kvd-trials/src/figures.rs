@@ -132,7 +132,7 @@ fn measure(group: &Group, members: &[Ipv4Addr], work: Work, clients: usize, seco
     thread::scope(|scope| {
         let load = scope.spawn(|| load::run(group.which, &clients, work, VALUE_BYTES, None, &is_over));
         pass(Duration::from_secs(seconds));
-        is_over.store(true, Ordering::Relaxed); // Relaxed: the flag guards no data
+        is_over.store(true, Ordering::Relaxed); // Relaxed ordering is sufficient, because the stop flag guards no other data.
         load.join().expect("it does not panic")
     })
 }
@@ -160,7 +160,8 @@ fn failovers(group: &Group, count: usize, is_planned: bool) {
                 group.kill(leader)
             }
             pass(Duration::from_secs(5).saturating_sub(begun.elapsed()));
-            is_over.store(true, Ordering::Relaxed); // Relaxed: the flag guards no data
+            // Relaxed ordering is sufficient, because the stop flag guards no other data.
+            is_over.store(true, Ordering::Relaxed);
             // The outage is the longest gap between responses to any client.
             let mut answered = answered.join().expect("it does not panic");
             answered.sort_unstable();
@@ -194,7 +195,8 @@ fn one_is_gone(group: &Group) -> Vec<(&'static str, Load)> {
             let begun = Instant::now();
             work();
             pass(Duration::from_secs(6).saturating_sub(begun.elapsed()));
-            is_over.store(true, Ordering::Relaxed); // Relaxed: the flag guards no data
+            // Relaxed ordering is sufficient, because the stop flag guards no other data.
+            is_over.store(true, Ordering::Relaxed);
             load.join().expect("it does not panic")
         })
     };

@@ -101,7 +101,8 @@ impl Group {
         blocking::Client::new(builder.build().expect("the URL is valid")).expect("a runtime can be created")
     }
 
-    /// Returns the leader according to the first member that knows it. With partitions, this is the leader of the nodes' group.
+    /// Returns the leader, as reported by the first member that knows of one. With partitions, this is the leader of
+    /// the Raft group that manages the nodes.
     pub(crate) fn leader(&self) -> Option<usize> {
         match self.which {
             System::Kvd => (0..self.size()).find_map(|at| {
@@ -129,7 +130,7 @@ impl Group {
         (0..self.size()).find(|at| self.name(*at).to_string() == host)
     }
 
-    /// Returns a machine's member ID according to the next member, or `None` if the machine is not listed.
+    /// Returns a machine's member ID as listed by another member, or `None` if the machine is not in the member list.
     pub(crate) fn member_id(&self, at: usize) -> Result<Option<u64>, String> {
         let members = self.client((at + 1) % self.size()).cluster().map_err(|error| error.to_string())?.members;
         Ok(members.into_iter().find(|member| self.at(&member.address) == Some(at)).map(|member| member.id))

@@ -26,9 +26,10 @@ pub(crate) struct Lab {
     is_on_disk: bool,
     /// The CPU limit of each machine, in percent of a core.
     percent: Option<u32>,
-    /// Distinguishes this lab's cgroups from those of concurrent processes. Process IDs cannot, because each has a namespace.
+    /// An ID that distinguishes this test's cgroups from those of concurrent test processes. A process ID would not be
+    /// unique, because each test process runs in its own PID namespace.
     id: u32,
-    /// Receives the logs of machines that are added after it is set.
+    /// The log directory of the run. It collects only the logs of machines that are added after this field is set.
     pub(crate) logs: Option<Logs>,
 }
 
@@ -135,7 +136,7 @@ impl Lab {
         }
     }
 
-    /// Returns the name of the switch's end of a machine's link.
+    /// Returns the name of the network interface that connects a machine to the bridge, on the bridge's side.
     pub(crate) fn cable(&self, at: usize) -> String {
         format!("cable{}", self.machines[at].address().octets()[3])
     }
@@ -179,7 +180,7 @@ impl Lab {
         self.machines[to].run(&format!("nft add rule inet faults in ip saddr {from} {chance}drop"));
     }
 
-    /// Removes all cuts and packet loss.
+    /// Restores all network links between the machines, and removes any packet loss.
     pub(crate) fn heal(&self) {
         for (at, machine) in self.machines.iter().enumerate() {
             self.note(at, "links repaired");
@@ -198,7 +199,8 @@ impl Lab {
     pub(crate) fn set_full(&self, at: usize, is_full: bool) {
         self.note(at, &format!("disk full: {is_full}"));
         self.machines[at].run(&match is_full {
-            // Shrinking fails if the member has written more than the margin in the meantime.
+            // Shrinking the file system fails if the member has meanwhile written more than the 4 MiB margin, so try up
+            // to three times.
             true => {
                 "shrink() { mount -o remount,size=$(($(df -k --output=used /var/lib | tail -1) + 4096))k /var/lib; }
                 shrink || shrink || shrink

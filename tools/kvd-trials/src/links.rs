@@ -1,4 +1,5 @@
-//! Gives the links between members a delay or a rate limit for a whole run, and measures the result.
+//! Adds latency or a bandwidth limit to the network links between members for a whole run, and measures the resulting
+//! round-trip time and bandwidth.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};

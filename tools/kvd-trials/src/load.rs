@@ -52,7 +52,7 @@ impl Work {
 }
 
 fn is_over(ended: &AtomicBool) -> bool {
-    ended.load(Ordering::Relaxed) // Relaxed: the flag guards no data
+    ended.load(Ordering::Relaxed) // Relaxed ordering is sufficient, because the stop flag guards no other data.
 }
 
 /// The member and the key numbers that one client uses. A multi-key request takes consecutive entries of `keys`.

@@ -45,7 +45,8 @@ impl Logs {
         (&self.timeline).write_all(line.as_bytes()).expect("the timeline is writable");
     }
 
-    /// Returns the end of each file, preceded by the last warnings and errors before that end.
+    /// Returns the last lines of each log file, preceded by the most recent warnings and errors from earlier in that
+    /// file.
     pub(crate) fn excerpt(&self) -> io::Result<String> {
         let mut files = fs::read_dir(&self.dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
         files.sort();

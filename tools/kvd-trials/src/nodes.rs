@@ -69,7 +69,7 @@ impl Group {
         let client = self.client(other);
         let is_removed = || self.member_id(one)?.map_or(Ok(()), |id| Err(format!("member {id} is still listed")));
         self.lab.note(one, "member remove");
-        // An attempt that timed out may have succeeded.
+        // A removal request that timed out may still have succeeded, so check the member list after an error.
         until(SETTLE, || client.remove_member(id).or_else(|error| is_removed().map_err(|_| error.to_string())))
             .map_err(|why| format!("cannot remove {name}: {why}"))?;
         meanwhile()?;

@@ -16,7 +16,7 @@ const PREFIX: &str = "preloaded/";
 
 const VALUE_BYTES: usize = 10_000;
 
-/// Keys in one write. All of them are in the same partition.
+/// The number of keys in one write request. All keys of a request are in the same partition.
 const BATCH: usize = 25;
 
 const WRITERS: usize = 8;

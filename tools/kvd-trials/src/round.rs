@@ -36,7 +36,8 @@ const FIRST_SELDOM: u32 = 1_000_000;
 #[derive(Clone, Copy)]
 pub(crate) struct OptionalWorkloads {
     pub(crate) has_scripts: bool,
-    /// With partitions: exports and deletes by prefix, which lock every partition until all have responded.
+    /// Whether clients of a partitioned database also export and delete by prefix. Such a request locks every partition
+    /// until all partitions have responded.
     pub(crate) holds_all: bool,
 }
 
@@ -76,7 +77,8 @@ impl std::fmt::Display for Outcome {
     }
 }
 
-/// Runs the clients during `fault` and until full redundancy returns. Returns the first violation too, if there is one.
+/// Runs the clients while `fault` is injected and until the cluster regains full redundancy. Returns the round's
+/// statistics and the first violation, if any.
 pub(crate) fn during(
     group: &Group,
     ground: &Arc<RoundContext>,
@@ -103,7 +105,8 @@ pub(crate) fn during(
         if let Some(logs) = &group.lab.logs {
             logs.note(&format!("stopping the clients: {settled:?}"));
         }
-        ground.is_over.store(true, Ordering::Relaxed); // see `RoundContext::is_over`
+        // Stop the clients. Relaxed ordering is sufficient, because the stop flag guards no other data.
+        ground.is_over.store(true, Ordering::Relaxed);
 
         let written = join(writing);
         for client in &written {

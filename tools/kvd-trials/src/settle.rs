@@ -1,5 +1,5 @@
-//! Redundancy: waits until the cluster reports it, checks that a fault shows in the status, and tests the report by killing
-//! another member.
+//! Checks the cluster's redundancy. It waits until the cluster reports full redundancy, checks that the status reflects
+//! a fault, and verifies the reported redundancy by killing another member.
 
 use std::thread;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The timeout of a status request.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// Threads that probe partitions concurrently.
+/// The number of threads that probe partitions concurrently.
 const PROBES: usize = 8;
 
 impl Group {
@@ -79,8 +79,8 @@ impl Group {
         })
     }
 
-    /// Kills as many members as the cluster tolerates, so that every quorum needs `recovered`. Checks that writes continue, and
-    /// restarts the killed members.
+    /// Kills as many members as the cluster tolerates, so that no quorum can form without the `recovered` member.
+    /// Checks that writes continue, and restarts the killed members.
     pub(crate) fn prove_redundancy(&self, recovered: usize, random: &mut SmallRng) -> Result<(), String> {
         self.settle()?;
         let mut killed = self.except(&[recovered]);

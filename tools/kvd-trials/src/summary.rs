@@ -50,13 +50,14 @@ pub(crate) struct Run {
     pub(crate) partitions: Option<u16>,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) store_mb: u64,
-    /// The measured round trip and rate between members, if the run set them.
+    /// The measured round-trip time and bandwidth between members. Each is 0 unless the run configured a delay or a
+    /// bandwidth limit.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) rtt_ms: u64,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) link_mbit: u64,
     pub(crate) commit: String,
-    /// Determines the order of the faults.
+    /// The random seed that determines the order of the faults.
     pub(crate) seed: u64,
     pub(crate) rounds: u64,
     pub(crate) seconds: u64,

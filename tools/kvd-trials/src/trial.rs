@@ -1,4 +1,5 @@
-//! A run: one new cluster, and rounds of one fault each until the time is up or a check fails.
+//! Performs one fault test run: creates a cluster, and injects one fault per round until the time is up or a check
+//! fails.
 
 use std::fs;
 use std::path::PathBuf;
@@ -22,7 +23,8 @@ use crate::summary::{self, Run};
 use crate::systems::{Setup, System};
 use crate::time::pass;
 
-/// Up to this many partitions, a store gets five nodes and requests that lock all partitions.
+/// The largest partition count for which the test uses five nodes by default and sends requests that lock all
+/// partitions.
 const FEW_PARTITIONS: u16 = 8;
 
 #[derive(clap::Args)]
@@ -84,10 +86,7 @@ impl Options {
     }
 }
 
-/// Performs one run.
-///
-/// # Errors
-/// A check failed, or no check failed although a bug was injected.
+/// Performs one fault test run. Fails if a check fails, or if an injected bug goes undetected.
 pub(crate) fn run(network: Network, options: &Options) -> anyhow::Result<()> {
     let is_kvd = options.system == System::Kvd;
     ensure!(options.partitions.is_none() || is_kvd, "only kvd has partitions");
@@ -166,14 +165,14 @@ pub(crate) fn failure(group: &Group, flaw: &str) -> anyhow::Error {
             group.lab.note(at, &format!("{:?}", group.health(at)));
             group.lab.note(at, &format!("{:?}", group.client_with_timeout(at, Duration::from_secs(2)).cluster()));
         }
-        // The copies lag behind the members' logs.
+        // Wait for the copied log files to catch up with the members' own logs.
         pass(Duration::from_millis(500));
         anstream::eprintln!("{}", logs.excerpt().unwrap_or_else(|error| format!("cannot read the logs: {error}")));
     }
     anyhow!("{flaw}")
 }
 
-/// Shapes the links, creates the cluster and loads the store.
+/// Applies the network delay and bandwidth limit, creates the cluster and loads the initial data.
 fn prepare(group: &Group, options: &Options, run: &mut Run) -> Result<(), String> {
     let unmeasured = |error| format!("cannot measure the link: {error}");
     if let Some(rtt_ms) = options.rtt_ms {
@@ -199,11 +198,12 @@ fn round(group: &Group, options: &Options, fault: Fault, random: &mut SmallRng) 
     let (is_kvd, mut target) = (group.which == System::Kvd, random.random_range(0..group.size()));
     let mut addresses = group.addresses();
     if fault == Fault::Moves {
-        // A removed node exits, so its operator first sends the clients to the other nodes.
+        // A removed node exits, so direct the clients to the other nodes first, as an operator would.
         addresses.remove(target);
     }
     let ground = RoundContext::new(group.which, group.setup.partitions, addresses, random.random::<u32>().into());
-    // Where locking every partition takes long, those requests would block all other clients for most of the round.
+    // Send requests that lock every partition only if they finish quickly. Otherwise they would block all other clients
+    // for most of the round.
     let is_quick = options.has_few_partitions() && options.rtt_ms.is_none() && options.store_mb < LARGE_STORE_MB;
     let (ground, besides) =
         (Arc::new(ground), OptionalWorkloads { has_scripts: is_kvd, holds_all: is_quick && fault != Fault::NoQuorum });

@@ -26,7 +26,7 @@ const STORE_MB: u32 = 4;
 /// Older versions expire keys up to a second early when leadership moves.
 const OLD_EXPIRY_TOLERANCE: Duration = Duration::from_millis(1_500);
 
-/// How long each mix of versions serves the clients.
+/// How long the cluster serves clients after each member's upgrade, before the next member is upgraded.
 const MIXED: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args)]
@@ -89,7 +89,8 @@ fn upgrade(group: &mut Group, version: &Path, step: u64, logs: Option<&str>) -> 
                 }
                 group.stop(at);
                 group.start(&[at])?;
-                // The health report may have alarms about the members of the old version, so it counts only at the end.
+                // Check only the membership here. The health report may contain alarms about members that still run the
+                // old version, so it is checked after all members are upgraded.
                 until(group.recovery_limit(), || (0..MEMBERS).try_for_each(|at| group.check_membership(at))).map_err(
                     |why| format!("the cluster has not recovered from the upgrade of {}: {why}", group.name(at)),
                 )?;

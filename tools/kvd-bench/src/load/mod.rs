@@ -216,7 +216,7 @@ impl Clients {
                 let index = event.data.u64() as usize;
                 let connection = &mut self.connections[index];
                 if connection.pending == 0 {
-                    // A new socket reports that it is writable before any request is sent.
+                    // Skip the event: a new socket is reported as writable before it has a request to send.
                     continue;
                 }
                 let count = connection.receive(traffic, &mut self.buffer)?;

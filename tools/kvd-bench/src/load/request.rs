@@ -8,7 +8,8 @@ use minicbor::Encoder;
 
 use super::response::{ExpectedResponse, Rest};
 
-/// Number of decimal digits in a key index. They end each key, and start each value that is long enough.
+/// Number of decimal digits in a key index. The digits form the suffix of each key, and the prefix of each value that
+/// is long enough to hold them.
 pub(crate) const DIGITS: usize = 10;
 const PREFIX: &[u8] = b"key:";
 pub(crate) const KEY_BYTES_MIN: usize = PREFIX.len() + DIGITS;
@@ -45,7 +46,7 @@ pub(crate) struct Shape {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct KeySlot {
     pub(super) draw: usize,
-    /// Added to the key index, because the keys of an atomic set must be distinct.
+    /// An offset that is added to the key index, so that the keys of one atomic multi-key write are distinct.
     pub(super) offset: u32,
 }
 

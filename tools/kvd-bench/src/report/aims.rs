@@ -97,8 +97,8 @@ pub(crate) fn column(compared: &CompareResults, durable: &DurableResults, engine
         let ratio = theirs.as_ref().map_or_else(|| median(&ours), |theirs| median(&ratios(&ours, theirs)));
         (!ratio.is_nan()).then(|| Ratio { row: (*row).to_owned(), ratio, ours, theirs: theirs.unwrap_or_default() })
     };
-    // Use the commit recorded by the first benchmark. Later ones see a dirty repository, because raw data has been
-    // written.
+    // Use the Git commit that the first benchmark recorded. Later benchmarks see uncommitted changes, because the first
+    // one has written its results to the repository.
     let machine = compared.values().next().map_or(&durable.machine, |first| &first.machine);
     (machine.cpu.clone(), Column { commit: machine.commit.clone(), ratios: ROWS.iter().filter_map(ratio).collect() })
 }

@@ -19,12 +19,13 @@ pub(super) fn until_done(
 ) -> anyhow::Result<(f64, Measured)> {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
-        // Acquire: pairs with the store below. The flag publishes no other data.
+        // This Acquire load pairs with the Release store that sets `is_over`. The flag publishes no other data.
         let gets = scope.spawn(|| gets_until(&|_| is_over.load(Ordering::Acquire)));
         let begun = Instant::now();
         let done = begin().and_then(|()| wait_until(|| Ok(gets.is_finished() || is_done()?)));
         let seconds = begun.elapsed().as_secs_f64();
-        is_over.store(true, Ordering::Release); // pairs with the load above, which stops the GETs
+        // Stop the GET thread. This Release store pairs with that thread's Acquire load of `is_over`.
+        is_over.store(true, Ordering::Release);
         let measured = gets.join().map_err(|_| anyhow!("the clients panicked"))??;
         done?;
         Ok((seconds, measured))

@@ -101,7 +101,7 @@ fn put(side: &impl Side, keys: usize, value: &Bytes, progress: &Progress) -> Lat
             before = now;
         }
         index = end;
-        // Release: pairs with the loads in `get`, making the inserted keys visible.
+        // This Release store pairs with the Acquire loads in `get`, so the reader thread sees the inserted keys.
         progress.keys.store(index, Ordering::Release);
     }
     latency(&times)
@@ -112,7 +112,7 @@ fn get(side: &impl Side, value_bytes: usize, progress: &Progress) -> Latency {
     let mut handle = side.handle();
     let mut random = SmallRng::seed_from_u64(1);
     let mut out = vec![0; value_bytes];
-    // Acquire: pairs with the store in `put`.
+    // This Acquire load pairs with the Release store of the key count in `put`.
     while progress.keys.load(Ordering::Acquire) == 0 {
         // Relaxed: if the writer stopped before inserting anything, there is no data to synchronize.
         if progress.done.load(Ordering::Relaxed) {
@@ -122,14 +122,14 @@ fn get(side: &impl Side, value_bytes: usize, progress: &Progress) -> Latency {
     }
     let begin = Instant::now();
     let mut due = 0;
-    // Relaxed: the flag publishes no other data.
+    // Relaxed ordering is sufficient, because the `done` flag publishes no other data.
     while !progress.done.load(Ordering::Relaxed) {
         let mut access = handle.batch();
         for _ in 0..BATCH {
             while (begin.elapsed().as_nanos() as u64) < due {
                 std::hint::spin_loop();
             }
-            // Acquire: pairs with the store in `put`.
+            // This Acquire load pairs with the Release store of the key count in `put`.
             let there = progress.keys.load(Ordering::Acquire);
             let found = access.get(&keys::key(random.random_range(0..there as u32)), &mut out);
             assert!(found.is_some(), "inserted keys are present");
@@ -144,7 +144,7 @@ struct Done<'a>(&'a AtomicBool);
 
 impl Drop for Done<'_> {
     fn drop(&mut self) {
-        // Relaxed: the flag publishes no other data.
+        // Relaxed ordering is sufficient, because the `done` flag publishes no other data.
         self.0.store(true, Ordering::Relaxed);
     }
 }

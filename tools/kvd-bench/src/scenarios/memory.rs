@@ -101,7 +101,8 @@ impl Churn {
         let removed = |index: u32| self.removed[index as usize];
         each(handle, keys, |access, index| {
             let last = self.length(index);
-            // Mirror the final size within the range, so that reinsertion changes the size but not the distribution.
+            // A key that will be removed first gets its final value size mirrored within the size range. Reinserting
+            // the key then changes its size without changing the overall size distribution.
             let length = if removed(index) { CHURNED_BYTES.start() + CHURNED_BYTES.end() - last } else { last };
             access.set(&keys::key(index), &self.longest.slice(..length));
         });

@@ -1,5 +1,5 @@
-//! Adapter for kvd's engine. Batches need no setup, because each call pins with a plain store and each write reclaims
-//! some retired memory.
+//! Benchmark adapter for kvd's engine. A batch of operations needs no setup: each call enters a memory reclamation
+//! epoch with a single non-locking memory write, and each update frees some memory that is no longer in use.
 
 use std::hint::black_box;
 

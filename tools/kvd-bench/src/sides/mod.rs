@@ -23,7 +23,7 @@ use crate::measure::{self, Job};
 use crate::results::MemoryResult;
 use crate::scenarios::{self, Grown};
 
-/// Number of operations per epoch pin.
+/// Number of operations per batch. A map with epoch-based memory reclamation acquires its guard once per batch.
 pub(crate) const BATCH: usize = 64;
 
 /// The hash function used by every map except kvd.

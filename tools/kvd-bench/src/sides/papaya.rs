@@ -1,4 +1,5 @@
-//! Adapter for papaya, a map with lock-free reads. Each batch reuses one pin, as papaya's documentation recommends.
+//! Benchmark adapter for papaya, a map with lock-free reads. All operations of a batch share one memory reclamation
+//! guard, as papaya's documentation recommends.
 
 use bytes::Bytes;
 use papaya::{HashMap, HashMapRef, LocalGuard};

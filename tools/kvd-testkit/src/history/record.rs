@@ -18,8 +18,8 @@ impl LogicalClock {
 
     /// Returns a timestamp that is greater than all earlier ones.
     pub fn tick(&self) -> u64 {
-        // SeqCst, paired with the ticks of all other processes: no operation of the store can be reordered across a
-        // tick.
+        // This SeqCst increment pairs with the increments by all other clients, so no database operation can be
+        // reordered across a clock tick.
         self.next.fetch_add(1, Ordering::SeqCst)
     }
 }

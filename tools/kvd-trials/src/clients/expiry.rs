@@ -1,4 +1,5 @@
-//! Keys with a TTL. They must not expire early, and they may expire late only while there is no leader.
+//! A workload that checks keys with a TTL. A key must not expire early, and it may expire late only while the cluster
+//! has no leader.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,8 @@ use rand::{RngExt, SeedableRng};
 use super::RoundContext;
 use crate::time::pass;
 
-/// How late a key may expire, once the cluster has responded for that long without a pause.
+/// The maximum delay of a key's expiry. It is measured from the deadline or from the end of the last outage, whichever
+/// is later.
 const LATE: Duration = Duration::from_millis(2_500);
 
 /// The polling interval for a key.
@@ -68,7 +70,8 @@ pub(crate) fn ask(ground: &RoundContext, partition: usize, id: u32) -> Result<u6
                         set.elapsed()
                     ));
                 }
-                // The cluster's time advances only while the leader can commit, which prompt reads do not prove.
+                // The cluster's clock advances only while the leader can commit writes, and fast reads do not prove
+                // that it can.
                 Ok(Some(_)) if begun > last.max(steady_since) + LATE => {
                     let write = ground.timed(|| client.set(ground.key(partition, "e/commit"), "1"));
                     has_committed = write.inspect_err(|error| ground.note_failure(error)).is_ok();

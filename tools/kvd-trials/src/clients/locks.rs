@@ -9,13 +9,13 @@ use super::{RoundContext, scripts};
 use crate::systems::resp::Reply;
 use crate::time::pass;
 
-/// The TTL of each lock. They differ so that, whenever the leader changes, some lock is close to its deadline but not past it.
+/// The TTL of each lock. The TTLs differ so that some lock is about to expire whenever the leader changes.
 const TTLS_MS: [u64; 3] = [450, 700, 950];
 
 /// The pause between two attempts.
 const RETRY: Duration = Duration::from_millis(10);
 
-/// A successful attempt. The server granted the lock at some time between these instants.
+/// A successful lock acquisition. The server granted the lock at some time between the request and the response.
 #[derive(Clone, Copy)]
 pub(crate) struct Grant {
     ttl_ms: u64,
@@ -70,7 +70,7 @@ mod tests {
             ([(0, 5), (680, 690)], false),
             ([(0, 5), (680, 689)], true),
             ([(680, 689), (0, 5)], true),
-            // The slow request may have been executed long after the other one.
+            // The server may have executed the slow request long after the fast request, so this is not a violation.
             ([(0, 2_000), (100, 105)], false),
         ] {
             let grants = times.map(|(sent, answered)| Grant {

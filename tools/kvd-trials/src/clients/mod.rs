@@ -70,7 +70,7 @@ pub(crate) struct RoundContext {
 /// The delay between the requests of a rate-limited client.
 const PAUSE: Duration = Duration::from_millis(3);
 
-/// Every write must end in a response within this time.
+/// The maximum time that a write may wait for its response.
 pub(crate) const RESPONSE_MAX: Duration = Duration::from_secs(30);
 
 /// The clients' timeout. It exceeds [`RESPONSE_MAX`], so a write that times out fails the round.
@@ -79,7 +79,8 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(35);
 /// The resolution of the cluster's clock.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
 
-/// Limits the number of client threads, of which each active partition has about 30.
+/// The maximum number of partitions in which all workloads run. It limits the number of threads, because each such
+/// partition has about 30 client threads.
 const ACTIVE_MAX: usize = 4;
 
 /// Returns, for each partition, a suffix that puts a key into that partition.
@@ -152,7 +153,7 @@ impl RoundContext {
     }
 
     pub(crate) fn is_over(&self) -> bool {
-        self.is_over.load(Ordering::Relaxed) // Relaxed: the flag guards no data
+        self.is_over.load(Ordering::Relaxed) // Relaxed ordering is sufficient, because the stop flag guards no other data.
     }
 
     /// Records that a write was acknowledged.

@@ -14,19 +14,21 @@ use super::{RoundContext, unique};
 use crate::systems::resp::{Resp, Script};
 use crate::systems::{Client as _, Failure};
 
-/// Reads and writes in two commands, so that only the script makes them atomic.
+/// A Lua script that increments a counter with a separate GET and SET, so the increment is atomic only if the script
+/// runs atomically.
 const COUNT: Script = Script {
     text: "local count = (redis.call('get', KEYS[1]) or 0) + 1 redis.call('set', KEYS[1], count) return count",
     sha1: "5572d0fdaaba7cc3cb77ec3ea4d034c1d46704a8",
 };
 
-/// Returns the fencing token, or 0 if another client has the lock.
+/// A Lua script that acquires the lock. It returns the fencing token, or 0 if another client holds the lock.
 const ACQUIRE: Script = Script {
     text: "return redis.call('set', KEYS[1], ARGV[1], 'nx', 'px', 1000) and redis.call('incr', KEYS[2]) or 0",
     sha1: "1cda3091b18570c1dacd00124915816bb2b66f5f",
 };
 
-/// Writes the sum and returns the newest fencing token, or returns 0 if the lease is over.
+/// A Lua script that writes the protected sum and releases the lock. It returns the newest fencing token, or 0 if the
+/// caller's lease has expired.
 const RELEASE: Script = Script {
     text: "if redis.call('get', KEYS[1]) ~= ARGV[1] then return 0 end \
            redis.call('set', KEYS[3], ARGV[2]) redis.call('del', KEYS[1]) return tonumber(redis.call('get', KEYS[2]))",

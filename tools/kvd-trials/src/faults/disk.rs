@@ -12,17 +12,19 @@ use crate::lab::Switch;
 use crate::settle::SETTLE;
 use crate::time::{pass, until};
 
-/// Connections that write concurrently, so that a long round trip does not limit the rate.
+/// The number of connections that write concurrently, so that network latency does not limit the write rate.
 const WRITERS: usize = 4;
 
 /// The size of the values that use up a journal's preallocated space.
 const BALLAST_BYTES: usize = 512 << 10;
 
-/// Twice what a journal preallocates. A member with a full disk cannot store so much.
+/// The total number of bytes to write, which is twice the journal's preallocated space. A member with a full disk
+/// therefore cannot store them all.
 const BALLAST_BYTES_MAX: usize = 128 << 20;
 
 impl Injection<'_> {
-    /// Fills the target's disk, writes until the target runs out of preallocated space, and frees the disk. No restart follows.
+    /// Fills the target member's disk, writes until the member runs out of preallocated journal space, and frees the
+    /// disk space. The member must recover without a restart.
     pub(super) fn fill_disk(&mut self) -> Result<(), String> {
         let (group, others) = (self.group, self.others());
         let key = format!("ballast{}", self.ground.tag(self.partition()));
@@ -30,7 +32,7 @@ impl Injection<'_> {
         let write = || {
             let client = group.client(others[0]);
             let count = BALLAST_BYTES_MAX / group.partition_count() / BALLAST_BYTES / WRITERS + 1;
-            // Relaxed: the flag guards no data.
+            // Relaxed ordering is sufficient, because the stop flag guards no other data.
             for _ in (0..count).take_while(|_| !is_done.load(Ordering::Relaxed)) {
                 if let Err(error) = self.ground.timed(|| client.set(&key, value.clone())) {
                     self.ground.note_failure(&error);
@@ -40,11 +42,13 @@ impl Injection<'_> {
         group.lab.set_full(self.target, true);
         thread::scope(|scope| {
             let writers: Vec<_> = (0..WRITERS).map(|_| scope.spawn(write)).collect();
-            // A member that merely lags behind this load also counts as degraded, so only an alarm about the disk ends it.
+            // Keep writing until the member reports a full disk. A degraded status is not enough, because a member that
+            // lags behind this load is also reported as degraded.
             while writers.iter().any(|writer| !writer.is_finished()) && !group.reports_full_disk(self.target) {
                 pass(Duration::from_millis(200));
             }
-            is_done.store(true, Ordering::Relaxed); // guards no data
+            // Relaxed ordering is sufficient, because the stop flag guards no other data.
+            is_done.store(true, Ordering::Relaxed);
         });
         self.expect_failover()?;
         group.lab.set_full(self.target, false);
@@ -68,10 +72,11 @@ impl Injection<'_> {
             .map_err(|why| format!("{} cannot take a snapshot: {why}", self.group.name(at)))
     }
 
-    /// Keeps a follower down until the other replicas have dropped the log entries that it lacks.
+    /// Keeps a follower down until the other replicas have purged the Raft log entries that it lacks.
     ///
-    /// A running member keeps 10,000 entries before its snapshot, and each entry is a whole batch of writes, so outrunning the
-    /// log would take many minutes on a slow link. A restarted member keeps none, so the other replicas are restarted instead.
+    /// A running member retains 10,000 entries before its snapshot, and each entry is a batch of writes, so writing
+    /// that many entries would take many minutes on a slow link. A restarted member retains none of them, so the other
+    /// replicas are restarted instead.
     pub(super) fn fall_behind(&mut self) -> Result<(), String> {
         let group = self.group;
         let (leader, mut replicas) = group.roles(self.partition())?;
@@ -105,7 +110,7 @@ impl Injection<'_> {
         found.lines().map(str::to_owned).collect()
     }
 
-    /// Replaces the target's directory with a copy that is a few seconds old.
+    /// Replaces the target member's data directory with a copy that is a few seconds old.
     pub(super) fn roll_back(&mut self) -> Result<(), String> {
         let (group, machine) = (self.group, &self.group.lab.machines[self.target]);
         // A paused process gives a consistent copy, as a snapshot of the file system would.
@@ -119,14 +124,16 @@ impl Injection<'_> {
         group.settle()?;
         self.wait(1_000, 2_000);
         group.kill(self.target);
-        // Without this, a write could be on only one other member, and the rolled-back member could vote it away.
+        // Wait until the other members have committed a write without the target. Otherwise an acknowledged write could
+        // exist on only one of them, and the rolled-back member could help to elect a leader that lacks it.
         group.expect_writes(&self.others())?;
         group.lab.note(self.target, "data directory rolled back");
         machine.run("cd /var/lib && mv kvd/kvd.log copy && rm -r kvd && mv copy kvd");
         group.start(&[self.target])
     }
 
-    /// Deletes the target's directory and joins it again without `member remove`. It must replace its old member ID.
+    /// Deletes the target member's data directory and rejoins the machine without `member remove`. The cluster must
+    /// replace the old member ID with the new one.
     pub(super) fn wipe(&mut self) -> Result<(), String> {
         self.group.kill(self.target);
         self.wait(0, 1_500);

@@ -14,7 +14,7 @@ use crate::settle::SETTLE;
 use crate::systems::Failure;
 use crate::time::{pass, until};
 
-/// The smallest cluster in which the nodes' own Raft group survives the loss of two nodes.
+/// The smallest cluster size at which the Raft group that manages the nodes keeps its quorum after two nodes fail.
 pub(super) const NODES_MIN: usize = 5;
 
 /// The latency limit for a healthy partition. It is shorter than the time that a request waits for a leader.

@@ -71,7 +71,7 @@ impl Injection<'_> {
         self.set_slow_syncs(true);
         thread::scope(|scope| {
             group.lab.note(follower, "member remove");
-            // Either outcome is correct, and the member list shows which one it was.
+            // Ignore the result: the removal may succeed or fail, and the member list shows the outcome afterwards.
             scope.spawn(|| drop(group.client(leader).remove_member(id)));
             self.interrupt_change(leader)
         })?;

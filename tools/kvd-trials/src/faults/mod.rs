@@ -20,7 +20,8 @@ use crate::lab::Switch;
 use crate::systems::System;
 use crate::time::pass;
 
-/// A store of at least this size is large: its runs start with a snapshot transfer and a join.
+/// The data size in MB at which a database counts as large. A test run on a large database starts with a snapshot
+/// transfer and a rejoin.
 pub(crate) const LARGE_STORE_MB: u32 = 256;
 
 /// A fault. docs/reliability.md describes each of them.
@@ -82,10 +83,9 @@ impl Fault {
         }
     }
 
-    /// Returns the faults of a run in order: the `wanted` ones, those that expose the injected bug, or a shuffle of all.
-    ///
-    /// # Errors
-    /// A wanted fault does not apply to this cluster.
+    /// Returns the faults to inject, in order. These are the `wanted` faults if any are given, otherwise the faults
+    /// that expose the injected bug, otherwise all faults in random order. Fails if a wanted fault does not apply to
+    /// this cluster.
     pub(crate) fn schedule(group: &Group, wanted: &[Fault], random: &mut SmallRng) -> Result<Vec<Fault>, String> {
         let mut all: Vec<_> = Fault::value_variants().iter().copied().filter(|fault| fault.applies_to(group)).collect();
         if let Some(fault) = wanted.iter().find(|fault| !all.contains(fault)) {
@@ -94,7 +94,8 @@ impl Fault {
         Ok(match (wanted, group.setup.plant.as_deref()) {
             ([_, ..], _) => wanted.to_vec(),
             (_, Some("own-clock")) => vec![Fault::ClockJump],
-            // With partitions only leaders serve reads, and a leader that is merely cut off steps down too soon.
+            // With partitions, only leaders serve reads, and a leader that is only disconnected steps down before it
+            // can serve a stale read.
             (_, Some("read-unconfirmed")) if group.setup.partitions.is_some() => vec![Fault::OldLeader],
             (_, Some(_)) => vec![Fault::CutOffLeader, Fault::Pause, Fault::CutOneWay],
             (_, None) => {
@@ -122,10 +123,7 @@ pub(crate) struct Injection<'a> {
 }
 
 impl Injection<'_> {
-    /// Injects a fault and repairs it.
-    ///
-    /// # Errors
-    /// The cluster misbehaved during the fault, or a member did not start.
+    /// Injects a fault and repairs it. Fails if the cluster misbehaves during the fault, or if a member does not start.
     pub(crate) fn run(&mut self, fault: Fault) -> Result<(), String> {
         let group = self.group;
         match fault {
@@ -201,7 +199,7 @@ impl Injection<'_> {
         pass(Duration::from_millis(self.random.random_range(from_ms..to_ms)));
     }
 
-    /// Switches a fault on at the target, and off again after a few seconds.
+    /// Enables a fault on the target member, and disables it after a few seconds.
     fn briefly(&mut self, switch: impl Fn(usize, bool)) -> Result<(), String> {
         switch(self.target, true);
         self.wait(500, 3_500);

@@ -53,8 +53,9 @@ impl Injection<'_> {
         Ok(())
     }
 
-    /// Of five members, kills one and cuts the leader off from two more. The last member hears from the leader and from those
-    /// two, and the three connected followers must elect a new leader.
+    /// Leaves the leader of a five-member cluster without a quorum, by killing one follower and disconnecting two
+    /// others from the leader. The fourth follower still reaches all running members. The three running followers must
+    /// elect a new leader.
     pub(super) fn leave_leader_in_minority(&mut self) -> Result<(), String> {
         let mut others = self.others();
         others.shuffle(self.random);

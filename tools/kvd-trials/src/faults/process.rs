@@ -13,7 +13,7 @@ use crate::time::pass;
 /// The default of `limits.value_bytes_max`.
 const LARGE_VALUE_BYTES: usize = 64 << 20;
 
-/// The share of a core on which a restarted member must recover.
+/// The CPU limit, in percent of a core, under which a restarted member must be able to recover.
 const RESTART_PERCENT: u32 = 50;
 
 impl Injection<'_> {
@@ -44,7 +44,8 @@ impl Injection<'_> {
         Ok(())
     }
 
-    /// Resumes a leader after it has been replaced. Its clients reach it before the other members can.
+    /// Pauses the leader and resumes it after a new leader has been elected. Client requests reach the old leader
+    /// before messages from the other members do.
     pub(super) fn wake_old_leader(&mut self) -> Result<(), String> {
         self.group.signal(self.target, "STOP");
         self.others().into_iter().for_each(|other| self.group.lab.cut(other, self.target, 100));

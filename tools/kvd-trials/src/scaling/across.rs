@@ -172,7 +172,7 @@ fn one(
         // Keep the window short, so that all cases and rounds finish within three minutes.
         pass(plan.window * 11 / 20);
         let (time, after) = (begun..Instant::now(), ticks());
-        is_over.store(true, Ordering::Relaxed); // Relaxed: the flag guards no data
+        is_over.store(true, Ordering::Relaxed); // Relaxed ordering is sufficient, because the stop flag guards no other data.
         (whole.join().expect("it does not panic"), other.join().expect("the load does not panic"), time, before, after)
     });
     let load = whole.within(&time);

@@ -14,7 +14,8 @@ const VALUE_BYTES: usize = 1_000;
 /// The number of keys written at a time across all partitions, which is the resolution of the result.
 const CHUNK: u64 = 480;
 
-/// The time that the nodes need to redistribute their memory. They report twice a second.
+/// The time that the nodes need to recompute each replica's share of the memory limit. Nodes report their status twice
+/// a second.
 const SHARING: Duration = Duration::from_millis(1_500);
 
 #[derive(Serialize)]

@@ -51,7 +51,7 @@ pub(super) fn measure(store: &mut Store, plan: &Plan) -> anyhow::Result<Value> {
         let (joins, second) = (Instant::now(), ticks());
         let grown = store.grow(NODES + 1);
         let times = grown.and_then(|()| Ok(([steady..joins, joins..Instant::now()], [first?, second?, ticks()?])));
-        is_over.store(true, Ordering::Relaxed); // Relaxed: the flag guards no data
+        is_over.store(true, Ordering::Relaxed); // Relaxed ordering is sufficient, because the stop flag guards no other data.
         (gets.join().expect("it does not panic"), sets.join().expect("the load does not panic"), times)
     });
     let (times, ticks) = times?;

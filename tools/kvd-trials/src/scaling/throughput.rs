@@ -103,7 +103,7 @@ fn one(store: &Store, plan: &Plan, (name, work, is_direct): (&'static str, Work,
         // Give the clients time to connect.
         pass(plan.window / 3);
         let busy = CpuUsage::during(&store.group, plan.window);
-        is_over.store(true, Ordering::Relaxed); // Relaxed: the flag guards no data
+        is_over.store(true, Ordering::Relaxed); // Relaxed ordering is sufficient, because the stop flag guards no other data.
         (load.join().expect("it does not panic"), busy)
     });
     store.cap(None);

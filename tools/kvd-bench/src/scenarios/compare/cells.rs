@@ -42,7 +42,7 @@ pub(super) fn resp(run: &Run<'_>) -> anyhow::Result<()> {
                 cells.extend(shapes.map(|shape| cell(name, shape, connections)));
             }
         }
-        // The epoll server copies each value, so it is not a lower bound for large values.
+        // The baseline epoll server copies each value, so its cost is not a lower bound for large values.
         let sides =
             if value_bytes == VALUE_BYTES { &[KVD, REDIS, MEMCACHED, FLOOR][..] } else { &[KVD, REDIS, MEMCACHED] };
         let servers = run.start_all(sides, Fsync::Never, value_bytes)?;

@@ -72,7 +72,8 @@ fn run(kind: Kind, extent: Extent, options: &EvictionOptions, ratios: &mut Vec<H
     let (keys, overhead) = kvd.holds();
     drop(kvd);
     add("kvd", keys, ratio);
-    // Give LRU the same overhead per key as kvd, and charge nothing for its list.
+    // Give the simulated LRU cache the same memory overhead per key as kvd, and do not count the memory of its linked
+    // list.
     let keys_end = requests.iter().max().map_or(0, |key| key + 1);
     let mut lru = Lru::new(options.memory_bytes, overhead, &value_bytes, keys_end);
     let ratio = hit_ratio(&mut lru, &requests, warm_up)?;

@@ -70,7 +70,7 @@ struct State {
     revision: Option<u64>,
     /// An exclusive lower bound for the revision while it is unknown, and 0 otherwise.
     above: u64,
-    /// All later commits of this key have higher revisions.
+    /// A lower bound on revisions: every later commit to this key must have a higher revision.
     floor: u64,
 }
 

@@ -19,7 +19,8 @@ pub struct Anomalies(pub Vec<Anomaly>);
 #[derive(Clone, Debug)]
 pub struct Anomaly {
     pub kind: Kind,
-    /// The orders that the cycle needs in addition to data dependencies, weakest first.
+    /// The ordering constraints, such as real-time order, that form the dependency cycle together with the data
+    /// dependencies. The weakest constraint comes first.
     pub orders: Vec<Order>,
     /// The history indexes of the transactions involved. The explanation calls them T1, T2 and so on.
     pub transactions: Vec<usize>,

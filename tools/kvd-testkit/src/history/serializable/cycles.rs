@@ -11,7 +11,8 @@ const CYCLES_MAX: usize = 8;
 /// The maximum number of starting nodes or edges to try in each component.
 const STARTS_MAX: usize = 64;
 
-/// The sets of edge kinds to search, in order. A cycle that needs fewer orders is more severe and easier to explain.
+/// The sets of edge kinds to search for cycles, in search order. A cycle that relies on fewer ordering constraints,
+/// such as real-time order, is more severe and easier to explain.
 const LEVELS: [Edges; 20] = {
     let orders = [0, PROCESS, PROCESS | REALTIME, REVISION, PROCESS | REALTIME | REVISION];
     let dependencies = [0, WW, WW | WR, WW | WR | RW];

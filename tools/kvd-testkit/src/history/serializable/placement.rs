@@ -93,7 +93,8 @@ impl<'a> Placement<'a> {
                 _ => {}
             }
         }
-        // If the transaction's position is known, it observed the last absence that starts at or before this revision.
+        // If the transaction's position in the revision order is known, it read the key as absent because of the last
+        // deletion at or before that revision, or because the key had never been written.
         let fixed = match self.versions.revision(reader) {
             Some(revision) => Some(revision.saturating_sub(1)),
             None => record.operation.read_revision,
@@ -105,8 +106,8 @@ impl<'a> Placement<'a> {
             if self.is_partial && fixed.is_none() && candidates.count() > 1 {
                 continue;
             }
-            // If no position fits, any absence yields a cycle. Choose the latest one, which is what a stale read would
-            // see.
+            // If no position in the revision order explains the reads, every period in which the key was absent yields
+            // a dependency cycle. Choose the latest period, which is what a stale read would see.
             let at = fixed.or(position).unwrap_or(lowest);
             let place = absences.partition_point(|absence| absence.begin <= at).saturating_sub(1);
             let Absence { deleted_by, written_by, .. } = absences[place];

@@ -18,8 +18,8 @@ pub(super) const PAUSE: Duration = Duration::from_millis(50);
 /// The number of requests after which a client reconnects to a random node.
 const TURNS_AT_A_NODE: u64 = 16;
 
-/// The extra time that a client gets if none of its requests has succeeded. A short run may have had a fault
-/// throughout.
+/// The extra time that a client gets if none of its requests has succeeded, because a fault may have been active for
+/// the whole of a short run.
 const GRACE: Duration = Duration::from_secs(15);
 
 pub(super) struct Session {

@@ -93,8 +93,8 @@ fn valid_histories_are_accepted() {
             vec![
                 tx(1, 3, 90).write(1, 10).commit(1),
                 tx(1, 4, 91).delete(1).write(2, 20).commit(2),
-                // This transaction follows the delete because it read key 2. Its own reader follows it but was invoked
-                // earlier.
+                // This transaction must be ordered after the delete, because it read key 2. The next transaction reads
+                // key 3, so it must be ordered after this one although it was invoked earlier.
                 tx(2, 6, 92).read(2, 20).write(3, 30),
                 tx(3, 5, 93).absent(1).read(3, 30),
             ],
