@@ -1,7 +1,7 @@
 //! Memory admission control for cross-partition writes.
 //!
-//! A partition accepts its change if the change fits, or if it frees more memory than it uses. If the write as a whole
-//! frees memory, a full partition may also grow within its overdraft.
+//! A partition accepts its change if the change fits, or if the change frees more memory than it uses. If the write as
+//! a whole frees memory, a full partition may also exceed its memory limit by a bounded amount, called its overdraft.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use kvd_types::RECORD_OVERHEAD_BYTES;
 
 use crate::message::{Change, Credit, KeyRequest, PerPartition, ReadResult};
 
-/// The memory that each partition has offered.
+/// The available memory, in bytes, and the `Credit` that each partition has reported for a write.
 pub(crate) struct MemoryOffers(PerPartition<(u64, Option<Credit>)>);
 
 impl MemoryOffers {
@@ -22,7 +22,8 @@ impl MemoryOffers {
         )
     }
 
-    /// Returns whether all partitions can take their changes. Otherwise, records in `wants` how much memory each must find.
+    /// Returns whether every partition has enough memory for its change. If not, records in `wants` how much memory
+    /// each partition must make available.
     pub(crate) fn admit(&self, changes: &PerPartition<Change>, wants: &mut PerPartition<KeyRequest>) -> bool {
         let fits = |partition: &u16| changes[partition].required_bytes() <= self.0[partition].0;
         if changes.keys().all(fits) {

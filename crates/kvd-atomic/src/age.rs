@@ -26,11 +26,12 @@ impl LamportClock {
 
     /// Returns a timestamp later than every timestamp that this node has seen.
     pub(crate) fn next(&self) -> Timestamp {
-        Timestamp { count: self.count.fetch_add(1, Ordering::Relaxed) + 1, node: self.node } // Relaxed: only a counter
+        // Relaxed: the counter guards no other data
+        Timestamp { count: self.count.fetch_add(1, Ordering::Relaxed) + 1, node: self.node }
     }
 
     /// Advances the clock to at least `count`, and returns its new value.
     pub(crate) fn observe(&self, count: u64) -> u64 {
-        self.count.fetch_max(count, Ordering::Relaxed).max(count) // Relaxed: only a counter
+        self.count.fetch_max(count, Ordering::Relaxed).max(count) // Relaxed: the counter guards no other data
     }
 }

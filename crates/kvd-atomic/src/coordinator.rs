@@ -22,7 +22,8 @@ const TIME_MAX: Duration = Duration::from_secs(10);
 /// The initial lock timeout, which is also the coordinator's lease on the primary partition.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// `TIME_MAX` and `LOCK_TIMEOUT` are each extended by their base value for every this many keys.
+/// The number of keys that extends `TIME_MAX` and `LOCK_TIMEOUT` by their base value. Both timeouts grow in proportion
+/// to the number of keys in a request.
 const KEYS_PER_TIMEOUT: usize = 25_000;
 
 /// The divisor of the lock timeout for whole-partition locks, which block all other requests while they are held.
@@ -110,8 +111,8 @@ pub async fn write<T>(
 ) -> Result<(T, PerPartition<Applied>), Failure> {
     let time_max = plan.scaled(TIME_MAX);
     let (mut age, mut patience, until) = (ages.next(), plan.scaled(LOCK_TIMEOUT), Instant::now() + time_max);
-    // Writes to the same keys from different nodes pick different primaries. After one conflict, they all queue in the
-    // lowest-numbered partition.
+    // Writes to the same keys from different nodes pick different primary partitions. After its first conflict, each
+    // write uses the lowest-numbered partition as its primary, so that they all wait in the same queue.
     let mut meeting = plan.parts.keys().next().copied().filter(|first| *first != plan.primary);
     while Instant::now() < until {
         match attempt(network, ages, &mut plan, (age, patience, until), &mut run).await {

@@ -2,7 +2,7 @@
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// `Hold` may be delivered twice, so an attempt ID no longer identifies a single lock.
+    /// A `Prepare` message may be delivered twice, so an attempt ID no longer identifies a single lock.
     HoldRepeated,
     /// A retried write reuses its attempt ID.
     NameUsedAgain,

@@ -57,9 +57,9 @@ pub enum NotCommitted {
 #[derive(Clone)]
 pub struct Leader<S, N> {
     pub ledger: Arc<ParticipantState>,
-    /// Must belong to the same leadership as `participant_state`.
+    /// The partition's store. It must belong to the same leadership term as `participant_state`.
     pub store: S,
-    /// Reaches the leader of every partition, including this one.
+    /// The transport that reaches the leader of every partition, including this partition.
     pub network: N,
 }
 

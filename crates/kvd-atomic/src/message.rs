@@ -59,7 +59,7 @@ pub struct KeyRequest {
 /// A value with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Value {
-    /// Empty if the request did not ask for the value's bytes.
+    /// The value's bytes, or an empty buffer if the request did not ask for them.
     #[cbor(n(0), with = "bytes")]
     pub bytes: Bytes,
     /// `None` means the default content type.
@@ -92,12 +92,13 @@ pub struct ReadResult {
     /// The value of the leader's Lamport clock.
     #[n(4)]
     pub count: u64,
-    /// `None` if there is no memory limit, the disk is full, or the sender runs an older version.
+    /// The data for admitting a write that frees memory. `None` if there is no memory limit, the disk is full, or the
+    /// sender runs an older version.
     #[n(5)]
     pub credit: Option<Credit>,
 }
 
-/// Lets the coordinator admit a write that frees more memory than it takes.
+/// A partition's memory accounting data, which lets the coordinator admit a write that frees more memory than it uses.
 #[derive(Clone, Debug, Encode, Decode)]
 pub struct Credit {
     /// The length of each stored value, in the order of the keys.
@@ -106,7 +107,8 @@ pub struct Credit {
     /// Whether overwritten values stay in memory.
     #[n(1)]
     pub keeps_history: bool,
-    /// Bytes that the partition may grow if the write frees more than that elsewhere.
+    /// The number of bytes by which a full partition may grow, provided that the write frees more memory than that in
+    /// other partitions.
     #[n(2)]
     pub overdraft: u64,
 }

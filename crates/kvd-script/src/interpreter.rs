@@ -236,8 +236,8 @@ impl State {
             self.collect()?;
             limits.allow_bytes(lua.used_memory() + bytes)?;
         }
-        // The input is known to fit, so lift the limit. Otherwise mlua would wrap each allocation in a slow protected
-        // call.
+        // The script's keys and arguments are known to fit, so disable the memory limit. Otherwise mlua would wrap each
+        // allocation in a slow protected call.
         lua.set_memory_limit(0)?;
         let outcome = self.input_names.iter().zip(lists).try_for_each(|(name, list)| {
             let table = lua.create_table_with_capacity(list.len(), 0)?;

@@ -26,7 +26,8 @@ use mlua::{Error, Function, Lua};
 use crate::fault::{Fault, Outcome};
 use crate::run::Failure;
 
-/// The largest memory limit of a state for short runs, where precise deadlines matter. Larger states favor throughput.
+/// The largest memory limit at which a Lua state is tuned for short runs with precise deadlines. A state with a higher
+/// limit is tuned for throughput.
 pub(crate) const SMALL_STATE_BYTES_MAX: usize = 2 << 20;
 const STEPS_BETWEEN_CHECKS: usize = 8192;
 /// The cost, in steps, of moving a value between Lua and Rust.
@@ -185,7 +186,8 @@ impl Limits {
         // A full collection re-enables the automatic collector.
         lua.gc_stop();
         if matches!(collected, Err(Error::StackError)) {
-            // The frame is full of arguments or results, so postpone the collection until the next hook.
+            // The Lua stack frame is full of arguments or results, so postpone garbage collection until the instruction
+            // hook next runs.
             self.collect_at_bytes.set(due_at_bytes);
             return self.check();
         }

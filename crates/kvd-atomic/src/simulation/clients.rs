@@ -14,8 +14,8 @@ use super::world::{PARTITIONS, World, pass};
 use crate::cbor::WireKey;
 use crate::*;
 
-/// The latency limit without faults. Most contended requests take a tenth of it, while a deadlock lasts until the
-/// longer lock timeout.
+/// The maximum request latency in a run without faults. Most contended requests take a tenth of this time. A deadlock
+/// exceeds it, because a deadlock lasts until the lock timeout.
 const WAIT_MAX: Duration = Duration::from_millis(900);
 
 /// The workload of a simulation run.
@@ -27,7 +27,7 @@ pub(super) enum Workload {
     Crowded,
     /// Many clients on more keys, so that no partition is ever idle.
     Spread,
-    /// Each of two keys always has a queue of slow writes, and one write needs both.
+    /// Two keys each have a constant queue of slow writes, and another write needs both keys.
     Queues,
 }
 

@@ -72,7 +72,7 @@ fn format(call: &Call<'_>, stock: &Function) -> Outcome<Value> {
                 continue;
             }
             b"%s" => {
-                // Lua formats only short strings with C's `sprintf`, so only they are truncated at a NUL.
+                // Lua passes only short strings to C's `sprintf`, so only short strings are truncated at a NUL byte.
                 let text = call.text(at)?;
                 call.limits.append(&mut out, if text.len() < 100 { until_nul(&text) } else { &text })?;
                 continue;

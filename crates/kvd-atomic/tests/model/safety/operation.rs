@@ -7,7 +7,7 @@ pub(super) type Values = [u8; PARTITIONS];
 /// The new value of each key that changes.
 pub(super) type Changes = [Option<u8>; PARTITIONS];
 
-/// The initial values, which cover one transfer but not two.
+/// The initial value of each key, which is large enough for one `Transfer` but not for two.
 pub(super) const AT_FIRST: Values = [4; PARTITIONS];
 
 /// A client operation. Its response contains the values of all its keys. The first partition is the initial primary.
@@ -15,7 +15,7 @@ pub(super) const AT_FIRST: Values = [4; PARTITIONS];
 pub(super) enum Operation {
     /// Moves 3 from the first key to the second. Changes nothing if the first has less.
     Transfer(usize, usize),
-    /// The first key becomes the sum of both. The second is only read.
+    /// Sets the first key to the sum of both keys. The second key is only read.
     Sum(usize, usize),
     /// Sets each of three keys to the value of the next key plus 1.
     Rotate,

@@ -5,7 +5,8 @@ use super::locks::Locks;
 use super::state::{Attempt, Stage, State};
 use crate::PARTITIONS;
 
-/// A value above every rank that is still a valid bit index of a `u32`.
+/// The timestamp of a new attempt. It is greater than every existing timestamp rank, and is still a valid bit index of
+/// a `u32`.
 const YOUNGEST: u8 = 31;
 
 fn begin(age: u8, home: usize) -> Attempt {
@@ -32,7 +33,8 @@ pub(super) fn step(case: &Case, mut state: State, one: usize, partition: usize) 
         // The abort arrives. A prepare that arrived after its abort stays queued, and queries the status only once it
         // is granted.
         Stage::Held | Stage::Refused if is_given_up => locks.set(one, Stage::None),
-        // To keep the model finite, an attempt's aborts arrive no later than when the next attempt is abandoned.
+        // To keep the model finite, the abort messages of the previous attempt are delivered before the current attempt
+        // is abandoned.
         Stage::Refused => {
             parts().for_each(|partition| Locks { case, state: &mut state, partition }.set(one - 1, Stage::None));
             state[one - 1] = state[one];

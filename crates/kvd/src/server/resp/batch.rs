@@ -144,11 +144,13 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Delays an MGET of many keys until the response budget has capacity. Its small values are copied, and they add up.
+    /// Delays an MGET of many keys until the response budget has capacity. Small values are copied into the response,
+    /// so many of them can use a lot of memory.
     async fn wait_for_memory(&mut self, chunk: &mut Chunk<'_>, request: &Request<'_>) {
         if request.get(0).eq_ignore_ascii_case(b"mget") && !self.login.is_unauthenticated() {
             self.run_chunk(chunk);
-            // `send` charges the real size if the client does not read.
+            // Wait for capacity, then drop the reservation. If the client does not read the response, `send` charges
+            // its actual size to the response budget.
             drop(self.account().reserve(request.len() * LARGE_BYTES).await);
             self.refresh_auth();
         }

@@ -45,7 +45,7 @@ pub(in crate::server) struct Channels {
     shard_channels: [Mutex<Table>; STRIPES],
     hasher: RandomState,
     patterns: RwLock<Table>,
-    /// Lets publishers skip the pattern lock when there are no patterns.
+    /// Whether any pattern subscription exists. If none does, publishers skip the lock on the pattern table.
     has_patterns: AtomicBool,
     /// The memory used by all queued push messages.
     pub(super) message_bytes: Buffers,
@@ -58,7 +58,8 @@ pub(in crate::server) struct Channels {
     pub(super) events: Mutex<Events>,
     /// The feed of committed changes, which runs only while a connection needs it.
     pub(super) feed: Mutex<Weak<Feed>>,
-    /// The equivalent of `feed` on a partitioned node. The lock is held while the relay starts.
+    /// The relay that polls partitions for committed changes, which replaces `feed` on a partitioned node. The lock is
+    /// held while the relay starts.
     pub(super) relay: tokio::sync::Mutex<Weak<Relay>>,
 }
 
@@ -107,7 +108,7 @@ impl Channels {
     }
 
     fn patterns(&self) -> Option<RwLockReadGuard<'_, Table>> {
-        let has_patterns = self.has_patterns.load(Ordering::Acquire); // pairs with the store in `change`
+        let has_patterns = self.has_patterns.load(Ordering::Acquire); // pairs with the Release store in `change`
         has_patterns.then(|| self.patterns.read().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -117,7 +118,7 @@ impl Channels {
         }
         let mut patterns = self.patterns.write().unwrap_or_else(PoisonError::into_inner);
         change(&mut patterns);
-        self.has_patterns.store(!patterns.is_empty(), Ordering::Release); // pairs with the load in `patterns`
+        self.has_patterns.store(!patterns.is_empty(), Ordering::Release); // pairs with the Acquire load in `patterns`
     }
 
     /// Adds a subscription. The receiver must not already have it.

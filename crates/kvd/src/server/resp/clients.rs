@@ -53,7 +53,7 @@ pub(super) struct Client {
     about: Mutex<ClientInfo>,
     /// Wakes the connection's task.
     waker: Waker,
-    /// Created on first use.
+    /// The connection's queue of push messages, which is created on first use.
     mailbox: OnceLock<Arc<Mailbox>>,
 }
 
@@ -63,7 +63,7 @@ pub(super) struct Listening {
     pub(super) channels: usize,
     pub(super) patterns: usize,
     pub(super) shard_channels: usize,
-    /// Empty if tracking is off.
+    /// The tracking flags shown by CLIENT LIST, or an empty string if key tracking is off.
     pub(super) tracking_flags: &'static str,
     /// The ID of the connection that receives this connection's invalidations, or 0.
     pub(super) redirect: i64,
@@ -215,7 +215,7 @@ impl Clients {
 
     /// Returns the total number of connections accepted.
     pub(super) fn count(&self) -> u64 {
-        self.count.load(Ordering::Relaxed) // Relaxed: only a counter
+        self.count.load(Ordering::Relaxed) // Relaxed: the counter guards no other data
     }
 
     /// Returns the number of open connections.
@@ -245,7 +245,7 @@ impl ServerState {
                 .first_id
                 .get_or_init(|| member.members().member.map_or(0, |id| id % ID_RANGES * IDS_OF_MEMBER))
         });
-        let id = first_id + self.clients.count.fetch_add(1, Ordering::Relaxed) + 1; // Relaxed: see `Clients::count`
+        let id = first_id + self.clients.count.fetch_add(1, Ordering::Relaxed) + 1; // Relaxed: IDs only need to be unique
         locked(&self.clients.open).insert(id, Arc::clone(&client));
         Registered { shared: Some(self), client, id }
     }

@@ -63,7 +63,7 @@ pub(super) struct Connection<'s> {
     /// The names in the client's TLS certificate.
     pub(super) names: Vec<String>,
     pub(super) login: Login,
-    /// `None` while executing requests that a node has routed to this partition.
+    /// The client's socket. `None` while executing requests that a node has routed to this partition.
     pub(super) socket: Option<Stream>,
     pub(super) timer: &'s Rc<ConnectionTimer>,
     /// This connection's entry in the client registry.
@@ -100,10 +100,11 @@ pub(super) struct Connection<'s> {
     pub(super) has_read_index: bool,
     /// The leadership ID, sampled before the store is accessed.
     pub(super) leadership: Option<u64>,
-    /// Whether a weaker consistency level than linearizable applies. It ends at the first request that is not a read.
+    /// Whether reads currently use a consistency level weaker than linearizable. The first request that is not a read
+    /// clears this flag.
     pub(super) is_relaxed: bool,
     pub(super) proxy_state: ProxyState,
-    /// `None` unless the connection subscribes, tracks keys or runs MONITOR.
+    /// The state for push messages. `None` unless the connection subscribes, tracks keys or runs MONITOR.
     pub(super) listener: Option<Box<Listener<'s>>>,
     /// Messages and invalidations to deliver to other connections when the responses are sent.
     pub(super) outbox: Outbox,
@@ -338,7 +339,8 @@ impl<'s> Connection<'s> {
             }
             buffers.requests.clear();
             if self.replies.is_restricted() {
-                // An error about the incomplete request that follows is that request's reply.
+                // Apply the CLIENT REPLY mode now. An error about the next, still incomplete request counts as that
+                // request's reply, so it may have to be muted.
                 Box::pin(self.set_muted(self.replies.mode != ReplyMode::On)).await?;
             }
             if !self.proxy_state.is_empty() {

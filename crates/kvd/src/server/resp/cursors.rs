@@ -1,16 +1,18 @@
-//! The encoding of SCAN's cursors. A cursor has 46 bits, and so at most 14 decimal digits: it survives a double in
-//! JavaScript or Lua, and also Lua's `tostring` and `cjson.encode`.
+//! The encoding of SCAN cursors. A cursor has 46 bits, and so at most 14 decimal digits. It therefore loses no
+//! precision as a double in JavaScript or Lua, or in Lua's `tostring` and `cjson.encode`.
 //!
-//! Every process orders its keys by a hash with a random seed, so a position is meaningless after a restart or a change of
-//! leader. A cursor therefore carries a tag, and a scan whose tag does not match starts again instead of skipping keys.
+//! Every process orders its keys by a hash with a random seed, so a position is meaningless after a restart or a change
+//! of leader. A cursor therefore carries a tag that identifies the key order, and a scan whose tag does not match
+//! restarts instead of skipping keys.
 //!
-//! | store | 27 bits | 1 bit | 18 bits |
+//! | Store | 27 bits | 1 bit | 18 bits |
 //! |---|---|---|---|
-//! | standalone or cluster | the top of the next hash | which hash function | the low bits of the database's random epoch |
-//! | partitions | the top of the next hash | which hash function | the leader's term (10 bits), the partition (8 bits) |
+//! | standalone or cluster | high bits of the next hash | hash function selector | low bits of the database's random epoch |
+//! | partitioned | high bits of the next hash | hash function selector | leader's term (10 bits), partition (8 bits) |
 //!
-//! Earlier releases wrote up to 63 bits. Their cursors come from another process, so they restart the scan too. They put the
-//! term and the partition in the same bits, which lets old and new nodes serve one scan during a rolling upgrade.
+//! Earlier releases issued cursors of up to 63 bits. Such a cursor comes from another process, so it also restarts the
+//! scan. Those releases put the term and the partition in the same bit positions, which lets old and new nodes serve
+//! one scan during a rolling upgrade.
 
 use kvd_types::{Cursor, Partitions};
 
@@ -18,21 +20,22 @@ use crate::server::state::ServerState;
 
 const PARTITIONS: u64 = Partitions::MAX as u64;
 
-/// The number of distinct tags on a replica of a partition.
+/// The number of distinct cursor tags on a partition's replica, where the tag is derived from the Raft term.
 const TERMS: u64 = 1 << 10;
 
-/// The number of distinct tags on other stores.
+/// The number of distinct cursor tags on an unpartitioned store, where the tag is derived from the database's random
+/// epoch.
 const EPOCHS: u64 = TERMS * PARTITIONS;
 
 /// The number of low bits of a hash that a cursor omits.
 const SHIFT: u32 = 37;
 
-/// The number of distinct positions, for both hash functions together.
+/// The number of distinct scan positions that a cursor can encode, counting both hash functions.
 const POSITIONS: u64 = 2 << (u64::BITS - SHIFT);
 
 const _: () = assert!(POSITIONS * EPOCHS <= 10_u64.pow(14));
 
-/// Converts between the engine's cursors and the numbers that one store gives to SCAN.
+/// A converter between the storage engine's cursors and the numeric cursors that SCAN returns to clients.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Cursors {
     /// The Raft term, if the store is a replica of a partition.
@@ -44,7 +47,7 @@ impl Cursors {
         Cursors { term: shared.partition.and(shared.member()).map(|member| member.cluster().term()) }
     }
 
-    /// Returns the tag and the number of distinct tags.
+    /// Returns the tag that identifies the cursor's key order, and the number of distinct tags.
     fn tag(self, cursor: Cursor) -> (u64, u64) {
         match self.term {
             Some(term) => (term % TERMS, TERMS),
@@ -52,7 +55,8 @@ impl Cursors {
         }
     }
 
-    /// Returns where a scan continues. That is `start` unless this store has issued `number` for its current order of keys.
+    /// Decodes a client's SCAN cursor. Returns `start`, which restarts the scan, unless this store issued `number` for
+    /// its current key order.
     pub(super) fn decode(self, number: u64, start: Cursor) -> Cursor {
         let (_, tags) = self.tag(start);
         let cursor = Cursor { next_hash: (number / tags / 2) << SHIFT, ..start };
@@ -76,7 +80,7 @@ pub(super) fn split(cursor: u64) -> (u16, u64) {
     ((cursor % PARTITIONS) as u16, cursor / PARTITIONS)
 }
 
-/// The inverse of [`split`].
+/// Combines a partition number and that partition's cursor into a client's cursor. This is the inverse of [`split`].
 pub(super) fn join(partition: u16, cursor: u64) -> u64 {
     cursor * PARTITIONS + u64::from(partition)
 }

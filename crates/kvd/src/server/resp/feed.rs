@@ -18,7 +18,8 @@ use crate::server::state::ServerState;
 
 const COMMITS_AT_ONCE: usize = 256;
 
-/// Receivers are woken after this many changes, so that they can start sending during a large commit.
+/// The number of changes after which receiving connections are woken, so that they can start sending during a large
+/// commit.
 const EFFECTS_AT_ONCE: usize = 256;
 
 /// A handle to the feed thread, which stops when the handle is dropped.

@@ -40,7 +40,7 @@ const ALL: [&str; 3] = ["all", "default", "everything"];
 struct InfoSource<'s> {
     shared: &'s ServerState,
     entered: &'s Resources,
-    /// None while the store is loading.
+    /// The store's statistics, or `None` while the store is loading.
     stats: Option<StatsAnswer>,
 }
 

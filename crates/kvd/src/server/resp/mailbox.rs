@@ -52,7 +52,7 @@ pub(super) struct Mailbox {
     queue: Mutex<Queue>,
     /// Whether the queue is non-empty. Written under the queue's lock.
     has_messages: AtomicBool,
-    /// Written under the queue's lock.
+    /// Whether the mailbox has stopped accepting messages. It is written only while the queue's lock is held.
     is_closed: AtomicBool,
     waker: Waker,
     ending: Option<AbortHandle>,
@@ -80,11 +80,11 @@ impl Mailbox {
     }
 
     pub(super) fn has_messages(&self) -> bool {
-        self.has_messages.load(Ordering::Acquire) // pairs with the store in `PushSender::put`
+        self.has_messages.load(Ordering::Acquire) // pairs with the Release store in `PushSender::put`
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.is_closed.load(Ordering::Relaxed) // exact under the queue's lock, a hint elsewhere
+        self.is_closed.load(Ordering::Relaxed) // Relaxed: the flag can be stale unless the caller holds the queue's lock
     }
 
     pub(super) fn count(&self) -> usize {
@@ -103,7 +103,7 @@ impl Mailbox {
         let taken = letters.drain(..last.map_or(letters.len(), |last| last + 1)).collect();
         if letters.is_empty() {
             letters.shrink_to(KEPT_PLACES);
-            self.has_messages.store(false, Ordering::Relaxed); // the queue's lock orders the stores
+            self.has_messages.store(false, Ordering::Relaxed); // Relaxed: the queue's lock orders writes to this flag
         }
         taken
     }
@@ -120,7 +120,7 @@ impl Mailbox {
     /// Stops accepting messages. Returns whether the mailbox was open.
     pub(super) fn close(&self) -> bool {
         let queue = locked(&self.queue);
-        let was_closed = self.is_closed.swap(true, Ordering::Relaxed); // under the queue's lock
+        let was_closed = self.is_closed.swap(true, Ordering::Relaxed); // Relaxed: the queue's lock orders writes to this flag
         drop(queue);
         self.clear();
         !was_closed
@@ -170,7 +170,7 @@ impl<'s> PushSender<'s> {
             return mailbox.disconnect(self.shared, "its backlog of messages exceeded 32 MiB");
         }
         if queue.letters.is_empty() {
-            mailbox.has_messages.store(true, Ordering::Release); // pairs with the load in `has_messages`
+            mailbox.has_messages.store(true, Ordering::Release); // pairs with the Acquire load in `has_messages`
             self.to_wake.push(mailbox.waker.clone());
         }
         queue.bytes += letter.bytes;

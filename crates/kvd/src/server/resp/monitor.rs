@@ -21,7 +21,7 @@ const SHOWN_BYTES_MAX: usize = 4 << 10;
 pub(super) struct Monitors {
     /// The mailboxes of the monitors, by client ID.
     mailboxes: Mutex<BTreeMap<u64, Arc<Mailbox>>>,
-    /// Lets connections skip the lock while there are no monitors.
+    /// Whether any connection is running MONITOR. If none is, connections skip the lock on `mailboxes`.
     any: AtomicBool,
 }
 
@@ -36,7 +36,7 @@ impl Monitors {
     fn change(&self, change: impl FnOnce(&mut BTreeMap<u64, Arc<Mailbox>>)) {
         let mut mailboxes = locked(&self.mailboxes);
         change(&mut mailboxes);
-        self.any.store(!mailboxes.is_empty(), Ordering::Relaxed); // under the lock
+        self.any.store(!mailboxes.is_empty(), Ordering::Relaxed); // Relaxed: the `mailboxes` lock orders writes to this flag
     }
 }
 

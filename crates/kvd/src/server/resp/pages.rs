@@ -72,9 +72,10 @@ impl Pages<'_> {
             keys.extend(page.items.into_iter().map(|item| item.key));
             let Some(next) = page.cursor else { return Ok((0, keys)) };
             let rounded = cursors::round_down(next);
-            // The scan must advance despite the rounding. That also keeps the encoded cursor above 0.
+            // Return only if the rounded cursor is past the starting position, so that the scan makes progress. This
+            // also keeps the encoded cursor above 0, which would mean the end of the scan.
             if rounded.next_hash > start_hash {
-                // The next call returns the keys from the rounded position on, and they should not appear twice.
+                // Drop the keys at or after the rounded position, because the next SCAN call returns them.
                 while keys.pop_if(|key| self.is_ahead_of(key, rounded)).is_some() {}
                 return Ok((cursors.encode(rounded), keys));
             }

@@ -197,7 +197,8 @@ impl Connection<'_> {
             push(&mut state, ["CLIENT", "SETNAME", &about.name].into_iter().map(str::as_bytes));
         }
         if self.replies.mode != ReplyMode::On {
-            // An older leader rejects this. It would otherwise send replies that the client does not expect.
+            // Check that the leader supports CLIENT REPLY. An older leader rejects this command, and without the check
+            // it would send replies that the client has turned off.
             push(&mut state, ["CLIENT", "REPLY", "ON"].into_iter().map(str::as_bytes));
         }
         state

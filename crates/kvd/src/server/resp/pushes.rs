@@ -174,7 +174,8 @@ impl<'s> Connection<'s> {
                 (Notification::Cleared(database, revision), Some(keys)) => {
                     keys.flush(&mut post, Some(database), revision)
                 }
-                // This connection no longer tracks keys, and the feed will notify the others.
+                // This connection no longer tracks keys. The feed thread sends the invalidations to the other tracking
+                // connections.
                 (_, None) => {}
             }
             // Yield, so that a subscriber is not disconnected as slow only because it could not run.
@@ -198,7 +199,8 @@ impl<'s> Connection<'s> {
         let mut left = mailbox.count();
         loop {
             let letters = mailbox.take(WRITE_BYTES);
-            // The token is checked after the take, so the check sees every revocation that precedes these letters.
+            // Check the client's token after dequeuing, so that the check sees every revocation that precedes the
+            // dequeued messages.
             self.refresh_auth();
             self.should_close |= self.has_other_rights() || mailbox.is_closed();
             let session = self.session;

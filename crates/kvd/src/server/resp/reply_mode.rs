@@ -23,7 +23,8 @@ impl Replies {
         self.is_muted || self.mode != ReplyMode::On
     }
 
-    /// Counts a request, and returns whether its reply is discarded. The confirmations of subscriptions are pushes.
+    /// Returns whether a request's reply must be discarded, and ends a pending CLIENT REPLY SKIP. Subscription
+    /// confirmations are push messages, so they are never discarded.
     pub(super) fn mutes(&mut self, request: &Request<'_>) -> bool {
         let is_off = self.mode != ReplyMode::On;
         self.end_skip();
@@ -60,7 +61,7 @@ impl Connection<'_> {
 
     /// Runs CLIENT REPLY. Only ON has a reply.
     pub(super) async fn set_reply_mode(&mut self, mode: ReplyMode) -> io::Result<()> {
-        // SKIP does not end OFF.
+        // CLIENT REPLY SKIP has no effect while replies are turned off.
         if self.replies.mode != ReplyMode::Off || mode == ReplyMode::On {
             self.replies.mode = mode;
         }

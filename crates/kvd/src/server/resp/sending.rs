@@ -18,7 +18,7 @@ use crate::server::write_output;
 pub(super) struct Waiting {
     /// The output offset of the first waiting response.
     begin: usize,
-    /// The number of responses from that offset on.
+    /// The number of responses from the first waiting response to the end of the output.
     answers: usize,
 }
 
@@ -43,7 +43,8 @@ impl Connection<'_> {
     pub(super) async fn send(&mut self) -> io::Result<()> {
         let mut charged = None;
         if self.waiting.is_some() || !self.outbox.is_empty() {
-            // Many large responses can wait for the same commit.
+            // Charge large output to the response budget before waiting, because many connections can hold large
+            // responses while they wait for the same commit.
             if self.output.len() >= FREE_BYTES && self.output.own_len() >= FREE_BYTES {
                 charged = Some(self.account().charge(self.output.own_len()));
             }
@@ -62,7 +63,8 @@ impl Connection<'_> {
                 self.timer.reading_is_due();
                 let shared = &self.session.shared;
                 match self.output.own_len() {
-                    // The buffer keeps its size until all of it is sent.
+                    // Keep the existing charge to the response budget, because the buffer does not shrink until all of
+                    // it is sent.
                     _ if charged.is_some() => {}
                     bytes if bytes < FREE_BYTES => _counted = Some(Counted::new(&shared.buffers, bytes)),
                     bytes => charged = Some(self.timer.account(&shared.outbound).charge(bytes)),
@@ -91,7 +93,8 @@ impl Connection<'_> {
             }
             // Close the connection, so that the client reconnects and reaches the new leader.
             self.should_close |= self.is_member;
-            // Close a listener too, because the client cannot know which of its subscriptions and options took effect.
+            // Also close a connection that receives push messages, because the client cannot know which of its
+            // subscriptions and options took effect.
             self.should_close |= self.listener.is_some();
             // The client has received errors, so its later reads need not wait for these commits.
             self.pending_position = Position::NONE;

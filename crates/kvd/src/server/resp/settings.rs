@@ -67,14 +67,13 @@ pub(super) fn get(output: &mut Output, shared: &ServerState, inside: &Resources,
     }
 }
 
-/// Checks a CONFIG SET. Returns an entry for each setting that it changes.
-///
-/// # Errors
-/// A setting is not known, is named twice, cannot change, or has an invalid value.
+/// Validates a CONFIG SET, and returns an entry for each setting that it changes. Fails if a setting is unknown, is
+/// named twice, cannot be changed, or has an invalid value.
 pub(super) fn set(shared: &ServerState, inside: &Resources, pairs: &[(&[u8], &[u8])]) -> Result<Agreed, RespError> {
     let mut entries = Agreed::new();
     let settings = settings(shared, inside);
-    // Members can be configured differently, so only the replicated override shows that a value holds on all of them.
+    // Cluster members can be configured differently, so a value is known to apply on all members only if it is in the
+    // replicated settings.
     let is_member = shared.member().is_some();
     for (at, (name, value)) in pairs.iter().enumerate() {
         let shown = error::shown(name);

@@ -12,7 +12,7 @@ use crate::server::execute::{Executor, stored_bytes};
 /// Estimates the response sizes of one client's requests, in order.
 pub(super) struct Sizes<'s> {
     executor: &'s Executor,
-    /// `None` if the client has no read permission.
+    /// The store in which value sizes are looked up. `None` if the client has no read permission.
     engine: Option<&'s Engine>,
     /// The database of the next request.
     database: Database,
@@ -23,7 +23,8 @@ pub(super) struct Sizes<'s> {
 impl<'s> Connection<'s> {
     /// Returns an estimator for this client's next requests. It ignores values of `shared_bytes` or more.
     pub(super) fn sizes(&self, shared_bytes: usize) -> Sizes<'s> {
-        // A client that may only write must not cause a logged denial here.
+        // Check the permission without audit logging first, so that estimating sizes does not log a denial for a
+        // write-only client.
         let request = authorize::Permission::Transaction;
         let inside = self.login.principal.check_permission(&request).ok().and_then(|()| self.authorize(&request).ok());
         let engine = inside.map(|inside| &inside.opened().engine);

@@ -46,7 +46,7 @@ pub(super) struct Cache {
 /// A cache in broadcast mode, which gets invalidations for all keys with certain prefixes.
 pub(super) struct Broadcast {
     pub(super) cache: Arc<Cache>,
-    /// Sorted, and no prefix starts with another.
+    /// The key prefixes, in sorted order. No prefix starts with another prefix in the list.
     pub(super) prefixes: Vec<Box<[u8]>>,
 }
 
@@ -57,7 +57,7 @@ struct TrackingEntry {
 }
 
 struct Shard {
-    /// Each list is sorted by the cache's address.
+    /// The tracking entries of each key, sorted by the memory address of their `Cache`.
     notes: BTreeMap<Box<[u8]>, Vec<TrackingEntry>>,
     bytes: usize,
     counted: Counted,
@@ -81,11 +81,11 @@ impl Cache {
     }
 
     pub(super) fn is_no_loop(&self) -> bool {
-        self.no_loop.load(Ordering::Acquire) // pairs with `set_no_loop`
+        self.no_loop.load(Ordering::Acquire) // pairs with the Release store in `set_no_loop`
     }
 
     pub(super) fn set_no_loop(&self, no_loop: bool) {
-        self.no_loop.store(no_loop, Ordering::Release); // pairs with `is_no_loop`
+        self.no_loop.store(no_loop, Ordering::Release); // pairs with the Acquire load in `is_no_loop`
     }
 
     fn invalidate(&self, post: &mut PushSender<'_>, key: Option<&[u8]>, revision: Option<Revision>) {

@@ -49,7 +49,7 @@ pub(super) struct Tracking {
     id: u64,
     tracker: Tracker,
     mode: TrackingMode,
-    /// Has prefixes only in broadcast mode.
+    /// The client's cache record and its key prefixes. The prefix list is empty unless broadcast mode is on.
     broadcast: Arc<Broadcast>,
     memory: NameMemory,
     /// The ID and mailbox of the connection that receives the invalidations.

@@ -43,11 +43,11 @@ struct Speed {
 
 impl Counter {
     pub(super) fn add(&self, more: usize) {
-        self.0.store(self.get() + more as u64, Ordering::Relaxed); // Relaxed: only a counter
+        self.0.store(self.get() + more as u64, Ordering::Relaxed); // Relaxed: the counter guards no other data
     }
 
     fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed) // Relaxed: only a counter
+        self.0.load(Ordering::Relaxed) // Relaxed: the counter guards no other data
     }
 }
 

@@ -333,7 +333,8 @@ impl<'s> Connection<'s> {
             let mut sizes = self.sizes(LARGE_BYTES);
             let bytes = queue.requests.iter().map(|request| sizes.of(&request)).sum();
             if bytes >= FREE_BYTES {
-                // `send` charges the real size.
+                // Wait for capacity in the response budget, then drop the reservation. `send` later charges the actual
+                // size of the response.
                 drop(Box::pin(self.account().reserve(bytes)).await);
                 self.refresh_auth();
             }

@@ -30,8 +30,9 @@ impl Deadline {
     }
 }
 
-/// Returns the reply of WAIT inside MULTI or a script, where it cannot block. That reply is sent only after the commit, so the
-/// followers of a quorum have the writes by then. With partitions, earlier writes may belong to Raft groups of other sizes.
+/// Returns the follower count that WAIT reports inside MULTI or a script, where it cannot block. The reply is sent only
+/// after the commit, so enough followers for a quorum have the writes by then. A partitioned store reports 0, because
+/// earlier writes may belong to Raft groups of other sizes.
 pub(super) fn guaranteed_followers(shared: &ServerState) -> usize {
     let is_partitioned = shared.partition.is_some() || shared.node().is_some();
     shared.member().filter(|_| !is_partitioned).map_or(0, |member| member.cluster().quorum_followers())
@@ -42,7 +43,7 @@ impl Connection<'_> {
     pub(super) async fn wait_for_followers(&mut self, wait: Wait) -> io::Result<()> {
         let (deadline, session) = (Deadline::of(wait), self.session);
         if self.socket.is_some() {
-            // This waits until the connection's earlier writes are committed and applied.
+            // Sending the buffered responses waits until the connection's earlier writes are committed and applied.
             self.send().await?;
         }
         let target = session.shared.member().map(|member| (member.cluster(), member.cluster().applied()));

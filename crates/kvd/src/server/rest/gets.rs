@@ -217,7 +217,8 @@ impl Session {
             return false;
         };
         let engine = &inside.opened().engine;
-        // Taken before the lookup, so a watch from this revision reports the key if it is created later.
+        // Read the revision before looking up the keys, so that a watch from this revision reports a missing key if it
+        // is created later.
         let missing_at = engine.revision();
         self.heads.see(engine, now, |heads| {
             self.executor.get_many(engine, Database::ZERO, bytes, |found| match found {

@@ -65,15 +65,16 @@ const LEADER_LOST: &str = "the watch has ended: this member lost its connection 
 /// The body of a response that is being relayed from the leader.
 pub(super) struct Relayed {
     body: Incoming,
-    /// `None` unless the response is a watch.
+    /// The state of a proxied watch. `None` for any other response.
     watch: Option<RelayedWatch>,
     /// Prevents the connection from being treated as idle.
     _streaming: Streaming,
 }
 
-/// Tracks the event boundaries of a forwarded watch, so that this member can end it with a reason.
+/// The state of a proxied watch. It tracks event boundaries, so that this member can end the stream between events and
+/// report the reason to the client.
 struct RelayedWatch {
-    /// Completes when this server stops. `None` after that.
+    /// A future that completes when this server stops. `None` once it has completed.
     stopping: Option<Pin<Box<dyn Future<Output = ()>>>>,
     /// The last two bytes that were relayed.
     tail: [u8; 2],
@@ -224,7 +225,8 @@ async fn begin(shared: &Arc<ServerState>, stream: Outgoing, leader: &Peer) -> Re
         let Some(member) = shared.member() else { return };
         let leader_is_lost = async {
             member.wait_leader_change_with_grace(&leader).await;
-            // After a late heartbeat, that member is often the leader again by now.
+            // Keep the connection if the same member is the leader again, which is common when a heartbeat was only
+            // delayed.
             while matches!(member.leader(), Leader::Remote(current) if current == leader) {
                 member.wait_leader_change_with_grace(&leader).await;
             }
@@ -285,7 +287,8 @@ impl RelayedWatch {
                     return Poll::Ready(Some(Ok(frame)));
                 }
                 Some(Err(_)) if is_between_events => LEADER_LOST,
-                // Either the leader has given its own reason, or the client must discard an incomplete event.
+                // Do not append a reason for ending the watch. Either the leader has already sent one, or the stream
+                // stopped in the middle of an event, which the client must discard.
                 end => return Poll::Ready(end),
             }
         };

@@ -368,7 +368,8 @@ impl Session {
         response.map(|response| self.buffered(response))
     }
 
-    /// Runs a request whose response may be a large copy, within the response budget. It may run again if it has changed nothing.
+    /// Runs a request whose response may need a large copy of stored data, and charges that memory to the response
+    /// budget. The request may be rerun if it has changed nothing.
     pub(super) async fn bounded(
         &self,
         connection: &ConnectionTimer,

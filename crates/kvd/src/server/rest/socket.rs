@@ -213,7 +213,7 @@ impl Socket {
 }
 
 impl Shared {
-    /// Writes the buffered data to the socket. Is ready once the OS has accepted all of it.
+    /// Writes the buffered data to the socket. Returns `Ready` once the OS has accepted all of it.
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.waiting.is_empty() {
             let result = Pin::new(&mut self.stream).poll_write(context, &self.waiting);

@@ -38,7 +38,8 @@ const LOGGED_BYTES_MAX: usize = 1 << 10;
 /// The maximum number of lines that one run may log.
 const LOGGED_LINES_MAX: usize = 100;
 
-/// A large result exists at least this many times while a job runs: once in Lua or the job's output, and once as a response.
+/// The minimum number of copies of a large result while a job runs: one in Lua or the job's output, and one in the
+/// response.
 const COPIES: usize = 2;
 
 /// Looks up a request's command and parses its arguments.
@@ -136,7 +137,7 @@ impl Context {
 
     pub(super) fn commit(&mut self) -> Result<Position, Stop> {
         if self.uses_ttl {
-            // Advance the clock, because a TTL starts at the commit.
+            // Advance the TTL clock, because a TTL counts from the time of the commit.
             self.entered()?.opened().clock.tick_for_ttl(&self.engine);
         }
         if self.asker.is_tracking {
@@ -159,7 +160,8 @@ impl Context {
     pub(super) fn reserve_copies(&self, bytes: usize) -> Result<(), Stop> {
         let needed = bytes * COPIES;
         match &self.asker.claims {
-            // Doubling limits the number of runs of a job whose response grows in steps.
+            // Request twice the memory that is needed, so that a job whose response keeps growing is rerun only a few
+            // times.
             Some(claims) if bytes >= FREE_BYTES && !claims.covers(needed) => Err(Stop::Budget(2 * needed)),
             _ => Ok(()),
         }

@@ -23,14 +23,15 @@ const LEASE_SLACK: Duration = Duration::from_millis(10);
 
 #[derive(Default)]
 pub(in crate::server) struct ContentionQueue {
-    /// Allocated on first use, because a node has one set per replica.
+    /// The striped locks. They are allocated on first use, because a node has a separate set for each replica.
     lanes: OnceLock<Box<[Mutex<()>]>>,
     hasher: RandomState,
-    /// The number of jobs that hold or await a lane. While it is 0, jobs skip the shared locks entirely.
+    /// The number of jobs that hold or await a lane (a striped lock for contended keys). While it is 0, jobs skip the
+    /// shared locks entirely.
     takers: AtomicUsize,
 }
 
-/// A guard that holds a lane until it is dropped.
+/// A guard that holds a lane (a striped lock for contended keys) until it is dropped.
 pub(super) struct ContentionGuard<'s> {
     takers: &'s AtomicUsize,
     held: Option<MutexGuard<'s, ()>>,
@@ -45,10 +46,10 @@ impl ContentionQueue {
     }
 
     pub(super) fn any_taken(&self) -> bool {
-        self.takers.load(Ordering::Relaxed) > 0 // Relaxed: the value is only a hint
+        self.takers.load(Ordering::Relaxed) > 0 // Relaxed: a stale count affects only fairness
     }
 
-    /// Waits for any jobs that hold the lanes of the keys that these requests declare.
+    /// Waits until no other job holds the lane (the striped lock) of any key that these requests declare.
     pub(super) async fn wait_for_holders(&self, database: Database, requests: &[Request<'_>]) {
         for request in requests {
             match plan(request) {
@@ -65,10 +66,10 @@ impl ContentionQueue {
         }
     }
 
-    /// Acquires the lane of a key for a job whose previous run lasted `took`. Returns `None` if the deadline passes
-    /// first.
+    /// Acquires a key's lane (its striped lock) for a job whose previous run lasted `took`. Returns `None` if the
+    /// deadline passes first.
     pub(super) async fn take(&self, key: &Key<'_>, took: Duration, end: Instant) -> Option<ContentionGuard<'_>> {
-        self.takers.fetch_add(1, Ordering::Relaxed); // Relaxed: the value is only a hint
+        self.takers.fetch_add(1, Ordering::Relaxed); // Relaxed: a stale count affects only fairness
         let mut lane = ContentionGuard { takers: &self.takers, held: None, lease: 2 * took + LEASE_SLACK };
         lane.held = Some(timeout_at(end.into(), self.of(key.database(), key.as_bytes()).lock()).await.ok()?);
         Some(lane)
@@ -76,7 +77,7 @@ impl ContentionQueue {
 }
 
 impl ContentionGuard<'_> {
-    /// Awaits a run, holding the lane until the run finishes or the lease expires.
+    /// Awaits a job's run, and holds the job's lane (its striped lock) until the run finishes or the lease expires.
     pub(super) async fn keep<T>(lane: Option<ContentionGuard<'_>>, mut run: impl Future<Output = T> + Unpin) -> T {
         if let Some(lane) = lane
             && let Ok(ran) = timeout(lane.lease, &mut run).await
@@ -89,6 +90,6 @@ impl ContentionGuard<'_> {
 
 impl Drop for ContentionGuard<'_> {
     fn drop(&mut self) {
-        self.takers.fetch_sub(1, Ordering::Relaxed); // Relaxed: the value is only a hint
+        self.takers.fetch_sub(1, Ordering::Relaxed); // Relaxed: a stale count affects only fairness
     }
 }

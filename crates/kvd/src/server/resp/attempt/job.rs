@@ -76,7 +76,7 @@ pub(super) enum Stop {
     Abort(Abort),
     /// The run timed out or was cancelled.
     Time,
-    /// The response budget has no capacity. The job needs this many bytes of it.
+    /// The response memory budget is exhausted. Contains the number of bytes that the job needs to reserve.
     Budget(usize),
     /// The run failed with this error for the client.
     Refused(RespError),
@@ -102,9 +102,9 @@ pub(super) fn has_script(requests: &[Request<'_>]) -> bool {
 /// Runs the jobs of one thread.
 pub(super) struct Runner {
     shared: Arc<ServerState>,
-    /// Shared with the interpreter, which calls back into it to run commands.
+    /// The command context, which is shared with the Lua interpreter so that scripts can run commands.
     context: Rc<RefCell<Context>>,
-    /// Created when the first script runs.
+    /// The Lua interpreter, which is created when the first script runs.
     interpreter: Option<Interpreter>,
     scripts: Cache,
     /// A reusable buffer for the next job's responses.

@@ -37,19 +37,20 @@ const BRIEF: Duration = Duration::from_millis(1);
 /// only because it was preempted.
 const BRIEF_RUNS_MAX: u32 = 3;
 
-/// The number of conflicts after which a job takes a lane to get priority.
+/// The number of conflicts after which a job locks the contended key's lane (a striped lock), which gives it priority
+/// over new jobs.
 const CONFLICTS_BEFORE_LANE: u32 = 16;
 
 /// The number of conflicts after which a job reads from a pinned snapshot, so that it can conflict only if it writes.
 const CONFLICTS_BEFORE_LONG: u32 = 64;
 
-/// A job without a script gets an extra `script.time_max` for every this many arguments.
+/// The number of arguments for which a job without a script gets one additional `script.time_max` of running time.
 const ARGUMENTS_PER_TIME_MAX: usize = 25_000;
 
 /// The job state shared by the connections of one worker.
 #[derive(Default)]
 pub(super) struct Jobs {
-    /// Created when the first job runs.
+    /// This worker's job runner, which is created when the first job runs.
     runner: RefCell<Option<Runner>>,
     /// The time spent in jobs since the last yield to other connections.
     busy: Cell<Duration>,
@@ -112,7 +113,8 @@ impl Connection<'_> {
         };
         let mut done = match finished {
             Ok(done) => done,
-            // On a partition, the client's node waits for memory and sends the request again.
+            // The response budget rejected this routed request. Write no error, because the client's node waits for
+            // memory and then resends the request.
             Err(_) if outbound::is_refused() => return,
             Err(refusal) => return self.write_error(&refusal),
         };
@@ -221,7 +223,8 @@ impl Connection<'_> {
                 Err(Stop::Abort(Abort::Rejected(error))) => return Err(refusal(&error)),
                 Err(Stop::Refused(refusal)) => return Err(refusal),
                 Err(Stop::Budget(bytes)) => {
-                    // Record this here rather than on the job's thread, which can outlive a request that has timed out.
+                    // Record the response budget's rejection here rather than on the job's thread, which can outlive a
+                    // request that has timed out.
                     outbound::refuse(bytes);
                     return Err("TRYAGAIN not enough memory for the response; nothing has changed".into());
                 }

@@ -57,7 +57,7 @@ impl Threads {
 struct CommitFlag(Arc<AtomicBool>);
 
 impl CommitFlag {
-    /// Sets the flag, and returns whether this side set it first.
+    /// Sets the commit-or-cancel flag, and returns whether this caller was the first to set it.
     fn claim(&self) -> bool {
         !self.0.swap(true, Ordering::Relaxed) // Relaxed: only the order of the two swaps matters
     }
@@ -69,7 +69,8 @@ impl Drop for CommitFlag {
     }
 }
 
-/// Runs a job once on a blocking thread, holding its lane while it runs.
+/// Runs a job once on a blocking thread. If the job has a lane (a striped lock for a contended key), holds it during
+/// the run.
 pub(super) async fn run(
     shared: &Arc<ServerState>,
     engine: &Engine,

@@ -31,7 +31,7 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 
 const COMMITS_AT_ONCE: usize = 256;
 
-/// The relay yields to subscribers after this many changes.
+/// The number of changes after which the relay task yields, so that subscribers can run.
 const CHANGES_AT_ONCE: usize = 256;
 
 const MISSED: &str = "notifications fell behind the writes of a partition by more than its share of watch.retain_bytes";

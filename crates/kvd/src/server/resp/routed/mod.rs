@@ -154,7 +154,8 @@ impl<'s> Connection<'s> {
     ) -> io::Result<Result<(), RespError>> {
         let action = match record.plan(&request) {
             Err(refusal) => return Ok(Err(refusal)),
-            // These span several partitions, because `way` has already routed the single-partition ones.
+            // These commands span several partitions, because `route` has already handled those that need only one
+            // partition.
             Ok(plan @ Plan::Action(Action::Eval(_) | Action::BitOp(..) | Action::Lcs(..))) => {
                 return Ok(self.answer_across(record, request, plan).await);
             }

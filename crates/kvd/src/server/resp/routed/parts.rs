@@ -62,8 +62,8 @@ impl Part {
         }
     }
 
-    /// Runs the requests ahead of their turn. A request with a large response is left for [`Part::ask`], so that a
-    /// pipeline does not buffer a large response from every partition.
+    /// Runs this part's requests before their responses are needed. A request with a large response is left for
+    /// [`Part::ask`], so that a pipeline does not buffer a large response from every partition.
     async fn prefetch(&mut self, session: &Session) {
         if let Ok(done) = outbound::within(OUTPUT_BYTES_MAX + FREE_BYTES, self.run(session)).await {
             self.accept(done, session);

@@ -200,8 +200,8 @@ impl RespBatch {
             let is_admitted = |request: Request<'_>| may_run(request) && outbound::admit(estimate(request));
             let count = connection.run_some(&self.requests, is_admitted).await;
             if count > 0 {
-                // The requests that ran must not be retried, so report success. The rejected request starts the next
-                // call.
+                // The requests that ran must not be retried, so clear the response budget's rejection and report
+                // success. The next RPC resumes at the rejected request.
                 outbound::take_refusal();
             }
             return count;
@@ -228,7 +228,7 @@ impl Rpc for RespBatch {
     fn needs(&self) -> RpcTarget {
         match self.freshness {
             Freshness::Local => RpcTarget::Any,
-            // These are KEYS, SCAN, DBSIZE, RANDOMKEY and WAIT.
+            // The read-only requests without keys are KEYS, SCAN, DBSIZE, RANDOMKEY and WAIT.
             _ if !self.may_write && self.footprint == Some(LockSet::NONE) => RpcTarget::LeaderAfterLocks,
             _ => RpcTarget::Leader,
         }
@@ -288,7 +288,8 @@ impl Rpc for RespBatch {
             Err(_) => return None,
         }
         if session.shared.partition.is_none() {
-            // This is the leader of the node group, which serves all subscribers.
+            // Deliver the published messages here, because this server leads the node group and so serves all
+            // subscribers.
             Box::pin(connection.release(true)).await;
         }
         let messages = connection.outbox.drain(..).filter_map(|(news, _)| match news {

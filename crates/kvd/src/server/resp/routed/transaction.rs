@@ -53,7 +53,8 @@ impl Connection<'_> {
         let partitions = self.router().node().partitions;
         let mut place = checks.iter().fold(Placement::Nowhere, |place, one| place.with(partitions, one.key.as_bytes()));
         for (record, request) in queue.queued() {
-            // It may have been queued while the node was loading.
+            // Check again that the command is allowed in MULTI, because it may have been queued while the node was
+            // still loading.
             placement::check_inside(record, "MULTI")?;
             place = place.with_request(partitions, record, &request);
             // Cache scripts before they run. An invalid script reports its error later, in its own response.

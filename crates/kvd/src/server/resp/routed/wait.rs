@@ -38,7 +38,8 @@ impl Connection<'_> {
     pub(super) async fn wait_routed(&mut self, record: &CommandSpec, wait: Wait) -> io::Result<Result<(), RespError>> {
         let deadline = Deadline::of(wait);
         self.send().await?;
-        // A forwarded connection may have written through its first node.
+        // Query all partitions for a proxied connection, because the client may have written through its original node
+        // before proxying began.
         let asks_all = self.written.is_anywhere || self.written.partitions.is_empty() || self.is_forwarded;
         let all = 0..self.router().node().partitions.count();
         let mut lagging: Vec<_> = all.filter(|one| asks_all || self.written.partitions.contains(one)).collect();

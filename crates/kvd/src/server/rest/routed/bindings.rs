@@ -49,7 +49,8 @@ pub(super) struct Binding {
     pub(super) parts: PerPartition<WireId>,
     /// Whether a cross-partition commit is collecting the subtransactions.
     is_committing: bool,
-    /// The batch that is currently writing to the subtransactions. A commit now would include only some of its writes.
+    /// The ID of the batch that is currently writing to the subtransactions, if any. A commit during that time would
+    /// include only some of the batch's writes.
     batch: Option<u64>,
     /// When a keepalive was last sent to all subtransactions.
     touched: Instant,

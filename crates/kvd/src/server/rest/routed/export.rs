@@ -187,8 +187,8 @@ impl Parts {
         Ok(records.into_iter())
     }
 
-    /// Keeps the open per-partition exports alive, or closes them if `is_needed` is false. An unreachable one times
-    /// out, and its next read fails.
+    /// Keeps the open per-partition exports alive, or closes them if `is_needed` is false. The export on an unreachable
+    /// partition times out, and its next read fails.
     async fn hold(&self, is_needed: bool) {
         let hold = async |(partition, id)| {
             if let Err(problem) = ask(&self.router, partition, &KeepAlive { id, is_needed }).await {

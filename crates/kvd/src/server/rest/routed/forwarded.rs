@@ -127,8 +127,8 @@ impl Forwarded {
     pub(super) fn own(method: Method, url: String, body: Vec<u8>, manner: AccessKind) -> Forwarded {
         let uri = url.try_into().expect("this node built a valid URL");
         let headers = Headers(HeaderMap::from_iter([(CONTENT_TYPE, CBOR)]));
-        // Latch the whole partition for a begin, which pins all keys, and for a commit, whose keys only the leader
-        // knows. A rollback needs no latch.
+        // Latch the whole partition to begin a transaction, which pins all keys, and to commit it, because only the
+        // leader knows its keys. A rollback needs no latch.
         let footprint = Some(if method == Method::DELETE { LockSet::NONE } else { LockSet::Whole });
         Forwarded { who: None, method, uri, headers, body: body.into(), manner, footprint, sender: None }
     }
@@ -207,7 +207,7 @@ impl Rpc for Forwarded {
     }
 
     fn is_repeatable(&self) -> bool {
-        // A begin can be repeated, because an unused transaction times out.
+        // A request that begins a transaction can be repeated, because an unused transaction times out.
         !matches!(self.manner, AccessKind::Write)
     }
 

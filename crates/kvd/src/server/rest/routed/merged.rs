@@ -21,7 +21,8 @@ use crate::server::outbound::Account;
 use crate::server::rest::session::{Outgoing, Session};
 use crate::server::timeouts::Streaming;
 
-/// Only larger frames use the response budget, so that an export of small values may pause while that budget is used up.
+/// The frame size, in bytes, from which a frame counts against the response budget. Smaller frames are exempt, so the
+/// client of an export of small values may pause even while that budget is exhausted.
 const USUAL_FRAME_BYTES_MAX: usize = 1 << 20;
 
 /// A streaming response body that ends when its writer is dropped.
@@ -54,7 +55,7 @@ impl Session {
     ) -> (Response<Outgoing>, Writer) {
         let _streaming = match is_endless {
             true => asker.connection.stream_begins(true),
-            // Like a local read, the export continues when the nodes elect another leader.
+            // Register the export as a local read, so that it continues when the nodes elect a new leader.
             false => self.export_begins(&asker.principal, asker.connection, Reads::Local(Revision(0))),
         };
         let (sender, frames) = channel(1);

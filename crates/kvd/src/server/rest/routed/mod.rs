@@ -205,8 +205,8 @@ impl Session {
                 request.send(self.router(), placed.map_or(0, |(_, partition)| partition)).await
             }
             (Plan::One(placed, manner, _), Some(id)) => {
-                // No latch is needed, because reads use the snapshot pinned at the begin and writes are buffered until
-                // the commit.
+                // No latch is needed, because reads use the snapshot that was pinned when the transaction began, and
+                // writes are buffered until the commit.
                 let mut request = Forwarded::of(asker.head, body, manner, LockSet::NONE);
                 request.sender = Some(who);
                 // If neither the request nor the transaction has a key yet, any partition can serve the request.

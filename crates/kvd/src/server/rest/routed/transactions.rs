@@ -133,7 +133,8 @@ impl Session {
         let (_, address) = match keeper() {
             Some(keeper) => keeper,
             None => {
-                // The node may have joined just now, so catch up and look it up again.
+                // The coordinating node may have just joined, so wait for the read index and then look up its address
+                // again.
                 self.executor.wait_read_index().await.map_err(|_| Problem::no_leader())?;
                 keeper().ok_or_else(Problem::transaction_ended)?
             }

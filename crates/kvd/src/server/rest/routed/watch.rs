@@ -203,7 +203,8 @@ impl Watching {
         polls.spawn_local(async move {
             let (polled, claims) = account.bounded(async || next(&router, &asked).await).await;
             if has_token && matches!(&polled, Ok(Polled::Events(events, _)) if !events.is_empty()) {
-                // The guard must know of every revocation that precedes these events.
+                // Catch up first, so that the watch's permission check sees every token revocation that precedes these
+                // events.
                 executor.sync().await;
             }
             (at, polled, claims)
