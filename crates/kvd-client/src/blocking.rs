@@ -37,7 +37,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct Client {
     client: crate::Client,
-    /// Shared with clones of this client and with the transactions that it begins.
+    /// The Tokio runtime, shared with clones of this client and with the transactions that it begins.
     runtime: Arc<Runtime>,
     /// The SIGINT listener, shared with clones. `None` while Ctrl-C still terminates the program.
     interrupts: Arc<Mutex<Option<Signal>>>,
@@ -49,7 +49,7 @@ const READ_BYTES: usize = 256 << 10;
 /// An iterator over the chunks of an export in progress. It stops after the first error. See [`crate::Exported`].
 #[derive(Debug)]
 pub struct Exported {
-    /// `None` once the export has finished or failed.
+    /// The underlying async export, or `None` once it has finished or failed.
     exported: Option<crate::Exported>,
     revision: Revision,
     other_databases: Vec<u8>,

@@ -17,7 +17,7 @@ use crate::{Client, Error};
 /// A builder for a client with custom settings. See [`Client::builder`].
 #[derive(Clone, Debug)]
 pub struct Builder {
-    /// Never empty.
+    /// The server URLs. There is always at least one.
     urls: Vec<String>,
     connect_timeout: Duration,
     request_timeout: Duration,

@@ -111,7 +111,7 @@ pub enum Error {
         /// parser.
         problem: Option<Problem>,
     },
-    /// A watch cannot resume because the server now has a different store. Changes may have been missed.
+    /// A watch cannot resume because the server's store was replaced (its epoch changed). Changes may have been missed.
     #[error("{address} now serves a different store ({found}) from the watched store ({watched})")]
     OtherStore {
         /// The server's address.

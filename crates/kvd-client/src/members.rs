@@ -84,7 +84,8 @@ impl Members {
         }
     }
 
-    /// Makes the next request probe the servers. Call this before a request that even an isolated member would accept.
+    /// Makes the next request check which server is ready first. Call this before a request that could otherwise be
+    /// served by a member that is cut off from its cluster.
     pub(crate) fn probe_again(&self) {
         self.first().responded = None;
     }

@@ -17,7 +17,8 @@ use crate::transport::Transport;
 /// The time limit for finding a ready server. It is capped at half the request timeout.
 const SEARCH: Duration = Duration::from_secs(2);
 
-/// The search time is divided by this number to give the period in which only the preferred server is probed.
+/// Only the preferred server is probed during the first `1 / HEAD_START_DIVISOR` of the time limit for finding a ready
+/// server.
 const HEAD_START_DIVISOR: u32 = 4;
 
 /// Returns the index of a server that is ready. If there is none, returns a server that responded, or else `preferred`.
@@ -25,7 +26,7 @@ pub(crate) async fn find_ready(servers: &[Transport], preferred: usize) -> usize
     let (began, limit) = (Instant::now(), SEARCH.min(servers[preferred].request_timeout() / 2));
     let probe = |at: usize| async move {
         let response = servers[at].send(request::report(Uri::from_static("/readyz")), began).await;
-        // The request itself reports the errors if no server is usable.
+        // Ignore probe errors. If no server is usable, the caller's request will fail and report the cause.
         (at, response.ok().map(|response| response.status.is_success()))
     };
     let (mut probes, mut responded) = (FuturesUnordered::new(), None);

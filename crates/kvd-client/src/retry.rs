@@ -17,8 +17,8 @@ impl Policy {
     /// commit has already finished.
     pub(crate) const CONFLICT: Policy =
         Policy { retries_max: 20, pause_first: Duration::from_millis(1), pause_max: Duration::from_millis(250) };
-    /// The policy for a lost commit response, which the server remembers for a minute. The delays total about 7 s at
-    /// most.
+    /// The retry policy for a commit whose response was lost. The delays total about 7 s at most, and the server
+    /// remembers a commit's result for a minute.
     pub(crate) const LOST_ANSWER: Policy =
         Policy { retries_max: 8, pause_first: Duration::from_millis(50), pause_max: Duration::from_millis(2_000) };
     /// The policy for a broken stream. The delays total up to a minute, which gives a restarting server time to return.

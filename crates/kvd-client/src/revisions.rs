@@ -1,5 +1,6 @@
-//! Per-partition revisions. A response from several partitions has one revision for each, but the response types have no field
-//! for them, because programs construct and match those types. A [`RevisionLog`] collects them instead.
+//! Collects per-partition revisions in a [`RevisionLog`]. A cross-partition response carries one revision per
+//! partition, but adding a field for them to the public response types would break programs that construct or match
+//! those types.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

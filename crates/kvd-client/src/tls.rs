@@ -41,7 +41,7 @@ pub(crate) struct Files {
     pub(crate) own: Option<(PathBuf, PathBuf)>,
 }
 
-/// Builds the TLS configuration. Set `is_local` if the server is on this machine. Fails if a certificate cannot be read.
+/// Builds the TLS configuration. Set `is_here` if the server is on this machine. Fails if a certificate cannot be read.
 pub(crate) fn config(files: &Files, is_here: bool) -> Result<ClientConfig, Cause> {
     let provider = Arc::new(default_provider());
     let (named, trusted) = files.authority.as_deref().map(read_roots).transpose()?.unzip();
@@ -106,7 +106,8 @@ struct Verifier {
     authority_file: Option<PathBuf>,
     /// The certificates in `authority_file`.
     trusted: Vec<CertificateDer<'static>>,
-    /// Loaded on first use, because a system trust store has hundreds of certificates.
+    /// The trusted certificate authorities. They are loaded on first use, because a system trust store has hundreds of
+    /// certificates.
     authorities: Authorities,
     provider: Arc<CryptoProvider>,
 }

@@ -21,8 +21,8 @@ use crate::connector::Connector;
 use crate::error::{Cause, ConfigMismatch};
 use crate::tls;
 
-/// The idle time after which the client closes a pooled connection. It is well below the server's 5 minutes, so a
-/// request rarely picks a closed connection.
+/// The idle time after which the client closes a pooled connection. It is well below the server's 5-minute keep-alive
+/// timeout, so a request rarely picks a closed connection.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An HTTP request, with a flag that marks writes.
@@ -138,7 +138,7 @@ impl Transport {
         let body = upload.map_or_else(|| Either::Left(Full::new(body)), Either::Right);
         self.http.request(Request::from_parts(parts, body)).await.map_err(|error| {
             let of_http = error.source().and_then(|source| source.downcast_ref::<hyper::Error>());
-            // Canceled: the connection closed before the first byte of the request was written.
+            // hyper reports a request as canceled if the connection closed before any of the request was written.
             if error.is_connect() || of_http.is_some_and(hyper::Error::is_canceled) {
                 Error::NotReachable { address: self.address.to_string(), source: root_cause(error) }
             } else if of_http.is_some_and(hyper::Error::is_user) {

@@ -276,7 +276,8 @@ impl Tx {
 
     /// Aborts the transaction and ignores any error.
     pub(crate) async fn abandon(&self) {
-        // If the abort fails, the server times the transaction out. The caller needs the body's result, not this error.
+        // Ignore a failed abort: the transaction will time out on the server, and the caller needs the result of its
+        // own closure instead.
         let _ = self.abort().await;
     }
 

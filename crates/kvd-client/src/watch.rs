@@ -41,7 +41,7 @@ pub struct Watch {
     last_seen: Option<HeaderValue>,
     /// The index of the server that sends the stream.
     at: usize,
-    /// `None` before the first call and after the connection is lost.
+    /// The open event stream, or `None` before the first connection and after the connection is lost.
     stream: Option<SseStream<Incoming>>,
     /// The reconnection attempts since the last event. `None` before the first connection.
     attempts: Option<Attempts>,

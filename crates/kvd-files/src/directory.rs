@@ -35,8 +35,8 @@ fn make(directory: &Path, mode: u32, sync: impl Fn(&Path) -> io::Result<()>) -> 
     DirBuilder::new().recursive(true).mode(mode).create(directory)?;
     for parent in &parents {
         if let Err(error) = sync(parent) {
-            // Remove the new directories, or a retry would assume that they are durable. `remove_dir` spares any that
-            // are no longer empty.
+            // Remove the new directories, or a retry would assume that they are durable. `remove_dir` does not remove a
+            // directory that is no longer empty.
             directory.ancestors().take(parents.len()).take_while(|new| remove_dir(new).is_ok()).for_each(drop);
             let what = format!("cannot sync the directory {}: {error}", parent.display());
             return Err(io::Error::new(error.kind(), what));
@@ -45,7 +45,7 @@ fn make(directory: &Path, mode: u32, sync: impl Fn(&Path) -> io::Result<()>) -> 
     Ok(())
 }
 
-/// Returns the directories that gain an entry when `directory` is created.
+/// Returns the parent of each directory that must be created for `directory` to exist.
 fn parents_of_missing(directory: &Path) -> Vec<&Path> {
     let missing = directory.ancestors().take_while(|parent| !parent.as_os_str().is_empty() && !parent.exists());
     missing.filter_map(parent_of).collect()

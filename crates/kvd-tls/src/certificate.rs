@@ -1,4 +1,5 @@
-//! The fields of an X.509 certificate (RFC 5280, section 4.1) that rustls does not expose. Parsing verifies nothing.
+//! Parses the fields of an X.509 certificate (RFC 5280, section 4.1) that rustls does not expose. It does not verify
+//! the certificate.
 
 use std::net::IpAddr;
 
@@ -35,7 +36,7 @@ pub struct Certificate {
     pub key_id: Option<Vec<u8>>,
     /// The DNS names and IP addresses in the subjectAltName extension, or `None` without that extension.
     pub alt_names: Option<Vec<String>>,
-    /// False if an extended key usage excludes TLS servers.
+    /// Whether the certificate may be used by a TLS server. This is false if its extended key usage lacks serverAuth.
     allows_server_auth: bool,
 }
 
@@ -52,9 +53,9 @@ pub struct NameAttribute {
 }
 
 impl Certificate {
-    /// Returns `None` if `der` is not a certificate.
+    /// Parses a DER-encoded X.509 certificate. Returns `None` if `der` is not a certificate.
     pub fn parse(der: &CertificateDer<'_>) -> Option<Certificate> {
-        // BER, because some authorities encode default values, which DER forbids.
+        // Parse as BER, because some certificate authorities explicitly encode default values, which DER forbids.
         let parsed = yasna::parse_ber(der, |reader| {
             reader.read_sequence(|signed| {
                 let certificate = read_fields(signed.next(), der)?;
@@ -65,19 +66,19 @@ impl Certificate {
         parsed.ok()
     }
 
-    /// Whether the issuer and the subject are the same, as in a self-signed certificate.
+    /// Returns whether the issuer and the subject are the same, as in a self-signed certificate.
     pub fn is_self_issued(&self) -> bool {
         self.issuer == self.subject
     }
 
-    /// The subject's common name.
+    /// Returns the subject's common name.
     pub fn common_name(&self) -> Option<&str> {
         let attribute = self.subject.iter().rfind(|attribute| attribute.oid == COMMON_NAME)?;
         str::from_utf8(&attribute.value).ok()
     }
 
-    /// The hosts that the certificate is for. The common name counts only in a self-signed certificate without subjectAltName,
-    /// which is what `openssl req -x509` creates by default.
+    /// Returns the host names and IP addresses that the certificate is valid for. The common name is used only for a
+    /// self-signed certificate without subjectAltName, which is what `openssl req -x509` creates by default.
     pub fn hosts(&self) -> Vec<&str> {
         match &self.alt_names {
             Some(names) => names.iter().map(String::as_str).collect(),
@@ -126,7 +127,7 @@ impl Certificate {
     }
 }
 
-/// Reads a TBSCertificate.
+/// Parses the TBSCertificate structure, which is the signed part of an X.509 certificate.
 fn read_fields(reader: BERReader<'_, '_>, der: &CertificateDer<'_>) -> ASN1Result<Certificate> {
     reader.read_sequence(|fields| {
         let _version = fields.read_optional(|field| field.read_tagged(Tag::context(0), |version| version.read_u8()))?;
@@ -184,7 +185,7 @@ fn read_name(reader: BERReader<'_, '_>) -> ASN1Result<Vec<NameAttribute>> {
     Ok(sets.concat())
 }
 
-/// Reads a time as seconds since the Unix epoch. Earlier times become 0.
+/// Parses an ASN.1 time as seconds since the Unix epoch. Times before 1970 become 0.
 fn read_time(reader: BERReader<'_, '_>) -> ASN1Result<u64> {
     let seconds = match reader.lookahead_tag()? {
         TAG_UTCTIME => reader.read_utctime()?.datetime().unix_timestamp(),

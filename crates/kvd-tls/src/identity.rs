@@ -1,4 +1,4 @@
-//! Loads a certificate chain with its private key, and a set of trusted authorities, in the form that rustls takes.
+//! Loads certificate chains, private keys and trusted CA certificates into rustls types.
 
 use std::path::Path;
 
@@ -13,9 +13,9 @@ use crate::{Certificate, FileError, quote, read_certificates, read_key};
 /// A certificate chain and the private key of its first certificate.
 #[non_exhaustive]
 pub struct Identity {
-    /// The chain, which is never empty.
+    /// The certificate chain, which is never empty.
     pub chain: Vec<Certificate>,
-    /// The chain and the key, for rustls.
+    /// The certificate chain and private key in the form that rustls uses.
     pub certified_key: CertifiedKey,
 }
 
@@ -63,7 +63,7 @@ pub fn read_roots(path: &Path) -> Result<(RootCertStore, Vec<CertificateDer<'sta
     Ok((roots, certificates))
 }
 
-/// Returns the verifier's error if rustls has no variant of its own for it.
+/// Returns the underlying webpki error if rustls wrapped it in `CertificateError::Other`.
 pub fn verification_error(error: &Error) -> Option<&webpki::Error> {
     match error {
         Error::InvalidCertificate(CertificateError::Other(other)) => other.0.downcast_ref(),

@@ -1,6 +1,7 @@
-//! Certificate and key files, as kvd and its clients read them. Each error names the file, the cause and the remedy.
+//! Reads certificate and key files for kvd and its clients. Each error names the file, the cause and the remedy.
 //!
-//! rustls verifies chains and signatures. This crate only loads its input, and reads the fields that rustls does not expose.
+//! rustls verifies certificate chains and signatures. This crate only loads the files, and parses the certificate
+//! fields that rustls does not expose.
 
 mod certificate;
 mod identity;
@@ -29,7 +30,7 @@ impl FileError {
 
 /// Formats seconds since 1970 as an RFC 3339 timestamp.
 pub fn timestamp(seconds: u64) -> String {
-    /// The end of the year 9999, which is the last time that the format can express.
+    /// The Unix time of the end of the year 9999, which is the latest time that RFC 3339 can express.
     const LAST_S: u64 = 253_402_300_799;
     humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds.min(LAST_S))).to_string()
 }

@@ -1,4 +1,4 @@
-//! Reads PEM files in the encodings that editors save, and names what a file contains if it is not what was expected.
+//! Reads PEM files in UTF-8 or UTF-16. If a file has unexpected contents, the error describes what was found.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +14,8 @@ const BEGIN: &str = "-----BEGIN ";
 pub fn read_text(path: &Path) -> Result<String, FileError> {
     let bytes = fs::read(path).map_err(|error| FileError::new(path, error))?;
     let decoded = kvd_wire::text::decode(&bytes).map_err(|error| FileError::new(path, error))?;
-    // Comments may be in any encoding. Concatenated files have a mark in the middle, and may lack a line break between them.
+    // Decode lossily, because text outside the PEM blocks may be in any encoding. Concatenated PEM files may have a
+    // byte order mark in the middle and no line break between them.
     let text = String::from_utf8_lossy(&decoded).replace('\u{feff}', "");
     let text = text.replace("----------BEGIN ", "-----\n-----BEGIN ");
     if text.contains("B\0E\0G\0I\0N") {

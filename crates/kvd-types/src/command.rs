@@ -283,7 +283,7 @@ pub struct List<'a> {
 }
 
 /// A request for one page of the keys with a given prefix, in byte order. The index is unordered, so the store scans
-/// all keys and caches the names for the following pages.
+/// all keys and caches the remaining keys for the following pages.
 ///
 /// Keys that contain the delimiter after the prefix are grouped into one common prefix, which ends with the delimiter.
 /// Items and common prefixes are sorted together, and both count toward the limit.
@@ -297,8 +297,8 @@ pub struct ListSorted<'a> {
     pub limit: usize,
     /// The last item or common prefix of the previous page, or `None` for the first page.
     pub after: Option<Key<'a>>,
-    /// The `rest` of the previous page, which identifies its cached names. If it is `None` or the names were dropped,
-    /// the store scans again.
+    /// The ID of the cached list of remaining keys, as returned with the previous page. If it is `None` or the list is
+    /// no longer cached, the store scans all keys again.
     pub rest: Option<u64>,
     /// How much detail to return for each key.
     pub values: ListValues,
@@ -321,7 +321,8 @@ pub enum ListValues {
 /// Index growth does not affect this order, so a key that exists throughout a scan is returned exactly once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cursor {
-    /// Identifies the store and the server run that issued the cursor. A cursor from any other is rejected.
+    /// Identifies the store and the server run that issued the cursor. A cursor from another store or an earlier run is
+    /// rejected.
     pub epoch: Epoch,
     /// The lowest hash that has not been scanned yet.
     pub next_hash: u64,

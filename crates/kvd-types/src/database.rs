@@ -3,7 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// A key space. The default is database 0, which a client uses unless it names another.
+/// One of a store's numbered key spaces. The default is database 0, which a client uses unless it selects another
+/// database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Database(u8);
 

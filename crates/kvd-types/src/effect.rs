@@ -28,7 +28,7 @@ pub enum Effect<'a> {
         /// Why the key was removed.
         reason: Reason,
     },
-    /// Removes all keys of a database. A commit that contains a clear contains only clears.
+    /// Removes all keys of a database. A commit never mixes `Clear` with other kinds of effect.
     Clear(Database),
 }
 

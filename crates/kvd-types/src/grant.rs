@@ -46,12 +46,14 @@ impl Grant {
         self.is_admin || self.databases.is_none_or(|databases| databases.contains(database))
     }
 
-    /// Returns whether every key that starts with `prefix` may be read in a covered database.
+    /// Returns whether the client may read every key that starts with `prefix`, in the databases to which the grant
+    /// applies.
     pub fn reads(&self, prefix: &[u8]) -> bool {
         self.writes(prefix) || self.reads.iter().any(|granted| prefix.starts_with(granted))
     }
 
-    /// Returns whether every key that starts with `prefix` may be written in a covered database.
+    /// Returns whether the client may write every key that starts with `prefix`, in the databases to which the grant
+    /// applies.
     pub fn writes(&self, prefix: &[u8]) -> bool {
         self.is_admin || self.writes.iter().any(|granted| prefix.starts_with(granted))
     }

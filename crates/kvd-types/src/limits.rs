@@ -238,19 +238,19 @@ fn at_most(limit: Limit, max: usize, actual: usize, item: Option<usize>) -> Resu
 /// Identifies a limit by its name in the configuration and in `/v1/info`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {
-    /// `key_bytes_max`
+    /// The limit on the length of a key (`key_bytes_max`).
     KeyBytes,
-    /// `value_bytes_max`
+    /// The limit on the length of a value (`value_bytes_max`).
     ValueBytes,
-    /// `batch_items_max`
+    /// The limit on the number of items in a batch (`batch_items_max`).
     BatchItems,
-    /// `transaction_ops_max`
+    /// The limit on the number of operations in a transaction (`transaction_ops_max`).
     TransactionOps,
-    /// `batch_bytes_max`
+    /// The limit on the size of a batch request or response (`batch_bytes_max`).
     BatchBytes,
-    /// `transactions_bytes_max`
+    /// The limit on the total size of the data held by open transactions (`transactions_bytes_max`).
     TransactionsBytes,
-    /// `list_items_max`, which is fixed
+    /// The limit on the number of items on a page (`list_items_max`). It is not configurable.
     ListItems,
 }
 

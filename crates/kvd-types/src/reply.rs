@@ -162,7 +162,7 @@ pub struct SortedPage {
     pub prefixes: Vec<Key<'static>>,
     /// The key after which the next page starts, or `None` on the last page.
     pub after: Option<Key<'static>>,
-    /// The ID of the names that the store cached for the next page, if any.
+    /// The ID of the list of remaining keys that the store cached for the next page, if any.
     pub rest: Option<u64>,
 }
 

@@ -46,8 +46,8 @@ impl fmt::Display for Etag {
 impl FromStr for Etag {
     type Err = ();
 
-    /// Accepts only the exact format that [`Display`](fmt::Display) writes. Any other text is a foreign tag that
-    /// matches nothing.
+    /// Parses an ETag in the exact format that [`Display`](fmt::Display) writes. A tag in any other format was not
+    /// issued by kvd and never matches a key.
     fn from_str(text: &str) -> Result<Self, ()> {
         let (epoch, revision) = text.split_once('-').ok_or(())?;
         let tag = Etag {

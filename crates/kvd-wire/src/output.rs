@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes, BytesMut};
 /// The data queued for one connection. Its [`Buf`] implementation yields the unsent bytes.
 #[derive(Debug, Default)]
 pub struct Output {
-    /// The non-empty chunks that precede `tail`.
+    /// The non-empty chunks to send before the contents of `tail`.
     parts: VecDeque<Part>,
     /// The buffer that receives new writes.
     tail: BytesMut,

@@ -26,7 +26,7 @@ pub enum NotText {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Encoding {
-    /// UTF-8 or raw bytes, passed through unchanged.
+    /// The input is UTF-8 or raw bytes, and is passed through unchanged.
     AsItIs,
     Utf16LittleEndian,
     Utf16BigEndian,

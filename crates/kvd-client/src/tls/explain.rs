@@ -17,7 +17,8 @@ const RENEW: &str = "On the server, renew it (`kvd cert new DIR`) and run `kvd r
 #[error("{0}")]
 struct Rejection(String);
 
-/// Replaces a verification error with one that [`explain`] can show. `authority` is the file of trusted authorities.
+/// Replaces a certificate verification error with a descriptive error that [`explain`] can display. `authority` is the
+/// path of the trusted CA file.
 pub(super) fn rejection(
     error: Error,
     der: &CertificateDer<'_>,
@@ -83,7 +84,8 @@ fn describe(
         CertificateError::UnsupportedSignatureAlgorithmContext { .. } => {
             format!("its certificate is signed with an unsupported algorithm, such as SHA-1. {replace}")
         }
-        // A signature algorithm that does not fit the key means that another authority has the same name.
+        // The signature algorithm does not match the trusted CA's key, so the certificate was issued by a different CA
+        // with the same name.
         CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => untrusted(),
         _ => match verification_error(error)? {
             webpki::Error::CaUsedAsEndEntity if certificate.is_self_issued() => untrusted(),
@@ -101,9 +103,9 @@ fn describe(
     })
 }
 
-/// Explains a TLS error. Returns `None` for any other error.
+/// Converts a TLS error into a message with its cause and remedy. Returns `None` if `error` is not a TLS error.
 pub(crate) fn explain(mut error: &(dyn std::error::Error + 'static)) -> Option<ConfigMismatch> {
-    // `io::Error::source` skips the error that it wraps.
+    // Unwrap nested `io::Error`s with `get_ref`, because `io::Error::source` skips the directly wrapped error.
     while let Some(inner) = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
         error = inner;
     }

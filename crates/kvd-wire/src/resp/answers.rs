@@ -9,7 +9,7 @@ use super::number;
 /// The first line of a reply.
 struct Head {
     kind: u8,
-    /// `None` if the line does not contain an integer.
+    /// The integer on the line, or `None` if the line does not contain an integer.
     number: Option<i64>,
     /// The length of the line in bytes, including CRLF.
     len: usize,

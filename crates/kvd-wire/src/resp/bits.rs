@@ -30,7 +30,7 @@ pub struct Span {
 pub struct Field {
     /// The position of the field's most significant bit.
     pub(super) offset: u64,
-    /// 1 to 64 bits.
+    /// The width of the field, from 1 to 64 bits.
     pub(super) width: u32,
     pub(super) is_signed: bool,
     pub(super) access: Access,

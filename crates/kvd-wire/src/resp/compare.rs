@@ -24,10 +24,10 @@ pub enum Comparison {
 }
 
 impl Comparison {
-    /// Returns whether the test passes for `value`, which is `None` for an absent key.
+    /// Returns whether the comparison passes for `value`, which is `None` for an absent key.
     ///
     /// # Errors
-    /// The key exists and the given digest does not have 16 characters.
+    /// Fails if the key exists and the given digest does not have 16 characters.
     pub fn holds(&self, value: Option<&[u8]>) -> Result<bool, &'static str> {
         let has_digest = |given: &Bytes| match value {
             None => Ok(false),

@@ -60,7 +60,7 @@ fn one_info(output: &mut Output, record: &'static CommandSpec) {
     output.array(10);
     output.bulk(record.name.as_bytes());
     output.integer(record.arity.into());
-    // redis-py's cluster client finds a node for PUBLISH only with this flag.
+    // redis-py's cluster client can route PUBLISH to a node only if the command has the `pubsub` flag.
     let is_about_messages = record.group == Group::PubSub && !record.flags.has(Flags::CONTAINER);
     let flags = is_about_messages.then_some("pubsub").into_iter().chain(record.flags.names());
     simple_set(output, &flags.chain(record.keys.is_counted().then_some("movablekeys")).collect::<Vec<_>>());

@@ -27,8 +27,8 @@ pub const LARGE_BYTES: usize = 16 << 10;
 /// The initial allocation for a large argument, in bytes, before any of its data has arrived.
 const FIRST_BYTES: usize = 64 << 10;
 
-/// The maximum ratio of a large argument's committed memory to the bytes received so far. Growing the buffer copies it,
-/// so it grows at most twice.
+/// The maximum ratio of the physical memory used by a large argument's buffer to the bytes received so far. Growing the
+/// buffer copies it, so it grows at most twice.
 const GROWTH_MAX: usize = 16;
 
 /// The huge page size: the most memory that the OS commits at once when a large allocation is touched.
@@ -90,7 +90,7 @@ pub struct Parser {
     announced: usize,
     /// The total size of the current request's complete large arguments.
     kept: usize,
-    /// The number of large-argument bytes that were copied from the input and are still in it.
+    /// The number of bytes in the input buffer that have already been copied to the buffers of large arguments.
     copied: usize,
     /// The offset in the input at which the last complete request ends.
     consumed: usize,
@@ -104,7 +104,8 @@ pub struct Parser {
 /// only after enough data has arrived.
 fn spare_capacity(large: &mut Vec<u8>, len: usize) -> usize {
     if large.len() == large.capacity() && large.len() < len {
-        // The OS commits a large allocation one page at a time, so compare against at most one huge page.
+        // The OS backs a large allocation with physical memory one page at a time, so reserving the full length
+        // initially costs at most one huge page.
         let is_earned = large.len() * GROWTH_MAX >= len.min(PAGE_BYTES_MAX);
         let wanted = if is_earned { len } else { PAGE_BYTES_MAX / GROWTH_MAX };
         large.reserve_exact(wanted - large.len());
@@ -216,7 +217,8 @@ impl Parser {
         }
         requests.ends.clear();
         std::mem::swap(&mut self.ends, &mut requests.ends);
-        // The remaining arguments belong to an incomplete request. Visiting them after every read would take quadratic time.
+        // The remaining arguments belong to an incomplete request. Adjust their offsets only if input was consumed,
+        // because doing so after every read would take quadratic time.
         let moved = if self.consumed > 0 { &mut self.arguments[..] } else { &mut [] };
         for argument in moved {
             if let Argument::Here(range) = argument {

@@ -19,9 +19,9 @@ pub enum ReplyFormat {
     /// An array of values.
     Values,
     Ok,
-    /// OK, or null if the condition failed.
+    /// Replies with OK, or with null if the write's condition failed.
     Set,
-    /// 1, or 0 if the condition failed.
+    /// Replies with 1 if the key was set, or 0 if the write's condition failed.
     SetIfAbsent,
     /// 1 if a key was deleted, or 0 if it was absent or the condition did not hold.
     Deleted,
@@ -60,11 +60,11 @@ pub enum ReplyFormat {
     Memory {
         key_bytes: usize,
     },
-    /// Always 0, because kvd does not track idle time.
+    /// The reply to OBJECT IDLETIME. It is 0 for any existing key, because kvd does not track idle time.
     IdleTime,
-    /// Always 1, because values are not shared between keys.
+    /// The reply to OBJECT REFCOUNT. It is 1 for any existing key, because values are not shared between keys.
     ReferenceCount,
-    /// An error, because kvd does not track access frequency.
+    /// The reply to OBJECT FREQ. It is an error for any existing key, because kvd does not report access frequency.
     Frequency,
     /// The key's previous value, as read by the first of two store commands.
     Previous,

@@ -12,10 +12,10 @@ use super::code::{
 use super::problem::{ItemProblem, Problem};
 use super::response::ResponseBuilder;
 
-/// The detail for a condition that failed on the transaction's own uncommitted write.
+/// The error message for a condition that failed because of the transaction's own uncommitted write.
 const OWN_WRITE: &str = "the key was set by this transaction";
 
-/// The detail for a failed condition on a single key, where item counts would be meaningless.
+/// The error message for a failed condition in a single-key request, where item counts would be meaningless.
 const ONE_CONDITION_FAILED: &str = "the condition on the key was not met; nothing was changed";
 
 impl ResponseBuilder {
@@ -75,7 +75,8 @@ impl ResponseBuilder {
     /// denied.
     pub fn forbid(&self, command: &Command<'_>, part: Part, detail: String) -> Problem {
         let errors = match part {
-            // The client sees a write and the read for its response as one command, so no item is reported for them.
+            // A write that returns a value runs internally as a two-command transaction. Report no item position in
+            // that case, because the client sent a single command.
             Part::Item(index) if self.returning.is_none() => vec![self.item(command, index)],
             Part::Check(index) => vec![self.checked(command, index)],
             Part::Whole | Part::Item(_) => Vec::new(),
@@ -88,8 +89,8 @@ impl ResponseBuilder {
         self.command_error(&Command::Clear, error)
     }
 
-    /// Converts the failure of one operation in a transaction. If the transaction only wraps a single-key request, the
-    /// error does not mention it.
+    /// Converts the failure of one operation in a transaction to an error response. If the transaction is only an
+    /// internal wrapper for a single-key request, the response does not mention the transaction.
     fn operation_failed(&self, command: &Command<'_>, index: usize, error: Error) -> Problem {
         let Some(failed) = operation_at(command, index) else { return Problem::internal() };
         if self.returning.is_some() {
@@ -116,7 +117,7 @@ impl ResponseBuilder {
         Problem::from(exceeded).with_errors(exceeded.item.map(pointer).into_iter().collect())
     }
 
-    /// Identifies the key of a single-key command.
+    /// Returns the error details that identify the key of a single-key command.
     fn only(&self, command: &Command<'_>) -> Vec<ItemProblem> {
         command.single_key().map(|_| self.item(command, 0)).into_iter().collect()
     }

@@ -11,7 +11,7 @@ pub(crate) struct Head<'h> {
     pub(crate) content_type: Option<&'h HeaderValue>,
     /// Whether `Content-Encoding` is anything other than `identity`.
     pub(crate) is_encoded: bool,
-    /// Indicates a partial PUT, which is rejected.
+    /// The `Content-Range` header. It indicates a partial PUT, which the server rejects.
     pub(crate) content_range: Option<&'h HeaderValue>,
     pub(crate) if_match: Option<TagList>,
     pub(crate) if_none_match: Option<TagList>,

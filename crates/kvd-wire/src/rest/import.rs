@@ -33,7 +33,7 @@ const MODES: [(ImportMode, &str); 3] =
 /// The parameters of an import request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Import {
-    /// The keys to write.
+    /// Whether to write all keys, only new keys, or only existing keys.
     pub mode: ImportMode,
     /// The number of leading items to skip, used to resume an import.
     pub skip: u64,
@@ -108,7 +108,7 @@ pub struct ImportReader {
     ttl: Ttl,
     /// The database that receives all items, or `None` if each item keeps its own database.
     target: Option<Database>,
-    /// The database of the first item. It is tracked only if there is a target.
+    /// The database of the file's first item. It is tracked only when importing into a single target database.
     source: Option<Database>,
     state: State,
 }
@@ -138,7 +138,7 @@ impl ImportReader {
         ImportReader { import, records: 0, items: 0, ttl: Ttl::None, target: None, source: None, state: State::Begin }
     }
 
-    /// Directs all items to `target`, if it is given.
+    /// Makes the import write all items to the database `target`, if it is given.
     #[must_use]
     pub fn with_target(self, target: Option<Database>) -> ImportReader {
         ImportReader { target, ..self }

@@ -146,7 +146,8 @@ impl Text {
         );
     }
 
-    /// Alarms are counted per code and member, so the number of series does not grow with the number of partitions.
+    /// Writes the cluster health metrics. Alarms are counted per code and member, so the number of time series does not
+    /// grow with the number of partitions.
     fn health(&mut self, HealthAnswer { healthy, copies, tolerated_failures, alarms }: &HealthAnswer) {
         self.one("kvd_cluster_healthy", GAUGE, "1 if the cluster has no alarms, otherwise 0.", u8::from(*healthy));
         self.one("kvd_cluster_copies", GAUGE, "Up-to-date, reachable voters in the weakest Raft group.", copies);

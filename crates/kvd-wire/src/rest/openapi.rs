@@ -19,11 +19,12 @@ static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| Bytes::from(build().to_strin
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ResponseContent {
     Nothing,
-    /// Only the revision.
+    /// A response that carries only the revision.
     Revision,
     /// The revision of a snapshot, or one revision per partition.
     Snapshot,
-    /// The version of a new key. `Prefer` adds the value.
+    /// A response with the ETag and revision of a newly created key. It includes the value if the `Prefer` header
+    /// requests it.
     Created,
     /// The entity tag and revision of a key.
     Version,
@@ -85,7 +86,7 @@ fn build() -> Value {
                  same fields, with byte strings in `key`, `value` and `prefixes`.",
         },
         "servers": [{"url": "http://127.0.0.1:7480"}],
-        // The empty entry covers servers that do not require authentication.
+        // The empty security requirement makes authentication optional, because a server may not require it.
         "security": [{}, {"bearer": []}, {"basic": []}],
         "paths": paths.collect::<Map<String, Value>>(),
         "components": components,
@@ -102,7 +103,7 @@ fn complete_errors(components: &mut Value) {
         errors.insert(format!("Head{name}"), without_body);
         errors.insert(name, error);
     }
-    // The HTTP parser sends these itself.
+    // The HTTP parser sends the following two errors itself, so they lack the headers that the other errors share.
     errors.insert("UriTooLong".to_owned(), json!({"description": "The URL is too long"}));
     errors.insert(
         "HeadersTooLarge".to_owned(),
@@ -110,7 +111,8 @@ fn complete_errors(components: &mut Value) {
     );
 }
 
-/// Declares unbounded integers as `int64`. Many generators use 32 bits otherwise, which no timestamp in milliseconds fits.
+/// Declares unbounded integers as `int64`. Many code generators otherwise use 32 bits, which is too small for a
+/// timestamp in milliseconds.
 fn mark_wide_integers(value: &mut Value) {
     match value {
         Value::Object(schema) => {
@@ -145,7 +147,7 @@ fn operations(route: &Route, is_base64: bool) -> Value {
 }
 
 fn operation(record: &Endpoint, name: &str, named: &[&str], is_head: bool) -> Value {
-    // Ranges are defined for GET alone.
+    // HTTP defines range requests only for GET, so omit the range headers for HEAD.
     let fields = record.fields.iter().filter(|field| !(is_head && matches!(**field, "Range" | "IfRange")));
     let in_transaction = record.is_in_transaction.then_some(&"Tx");
     let reads = record.is_read.then_some(&"Read");
@@ -182,7 +184,8 @@ fn of(kind: &str, name: &str) -> Value {
     json!({"$ref": format!("#/components/{kind}/{name}")})
 }
 
-/// A header that only some of the responses have. It is copied, because a reference cannot override `required`.
+/// Returns the definition of the header `name`, marked as optional. The definition is copied, because a `$ref` cannot
+/// override `required`.
 fn optional(name: &str) -> Value {
     let mut header = COMPONENTS["headers"][name].clone();
     header["required"] = false.into();
@@ -240,7 +243,8 @@ fn response(answer: &ResponseSpec, method: &Method, is_head: bool) -> Value {
     let headers: Map<String, Value> = headers.map(|name| ((*name).to_owned(), of("headers", name))).collect();
     let mut response = json!({"description": answer.text, "headers": headers});
     if answer.shows == ResponseContent::Created {
-        // OpenAPI has no optional bodies, and clients reject a response that lacks a declared one.
+        // OpenAPI cannot declare a response body as optional, and generated clients reject a response that lacks a
+        // declared body.
         let note = "The response has no body unless the request has `Prefer: return=representation`, which returns \
              the stored value";
         response["description"] = format!("{}. {note}", answer.text).into();

@@ -37,7 +37,7 @@ pub struct HostAllowlist {
 /// A host without its port. Names are compared case-insensitively.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Host {
-    /// Any IP address. Addresses are always allowed, because they cannot be rebound.
+    /// Any IP address. IP addresses are always allowed, because DNS rebinding requires a host name.
     Address,
     /// A host name in lower case.
     Name(String),
@@ -102,7 +102,7 @@ impl HostAllowlist {
         let (authority, is_ours) = match uri.authority() {
             // The authority of an absolute-form target overrides Host (RFC 9112, section 3.2).
             Some(named) => (named.as_str(), self.is_allowed(named.as_str())),
-            // Browsers always send Host, so a probe without it does not come from a page.
+            // Browsers always send `Host`, so a health probe without it cannot come from a web page.
             None => (host.unwrap_or_default(), is_host_ours || host.is_none() && is_probe(method, uri.path())),
         };
         if !is_ours && !is_probe(method, uri.path()) {
@@ -129,7 +129,8 @@ impl HostAllowlist {
 }
 
 impl Host {
-    /// Reads a configured host without its port. A wildcard needs a domain: `*` alone would allow DNS rebinding.
+    /// Parses a configured host without its port. A wildcard must include a domain, because `*` alone would allow DNS
+    /// rebinding.
     fn read_configured(text: &str) -> Option<Host> {
         let Some(domain) = text.strip_prefix("*.") else { return Host::read(text) };
         match Host::read(domain)? {
@@ -138,7 +139,7 @@ impl Host {
         }
     }
 
-    /// Whether this configured host allows the host of a request.
+    /// Returns whether the host of a request matches this configured host.
     fn matches(&self, requested: &Host) -> bool {
         match (self, requested) {
             (Host::Subdomains(suffix), Host::Name(name)) => name.len() > suffix.len() && name.ends_with(suffix),

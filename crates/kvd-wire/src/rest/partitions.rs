@@ -180,7 +180,7 @@ impl Problem {
         Problem::new(BAD_QUERY, detail)
     }
 
-    /// Returns the 400 error for a watch on several partitions whose `from` parameter is a revision.
+    /// Returns the 400 error for a cross-partition watch whose `from` parameter is a single revision.
     pub fn from_across_partitions() -> Problem {
         let detail = "each partition has its own revisions, so `from` requires `key` or a prefix with a {tag}. To \
              watch all partitions, omit `from`, use from=1, or resume by sending an event's `id` as Last-Event-ID";

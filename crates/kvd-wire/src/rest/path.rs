@@ -28,7 +28,7 @@ const PATH_KEY_BYTES_MAX: usize = 1024;
 /// [`kvd_types::URL_BYTES_MAX`] for the scheme and host that a proxy needs.
 pub(crate) const URL_KEY_BYTES_MAX: usize = 47 << 10;
 
-/// Everything but RFC 3986's unreserved characters.
+/// The characters to percent-encode: all except the unreserved characters of RFC 3986.
 pub(crate) const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// The characters to escape in a path, where `/` is left as it is.

@@ -112,8 +112,8 @@ impl Problem {
 
     /// Returns a 401 error. It closes the connection, so that any remaining body is not read.
     pub(crate) fn unauthenticated(detail: &'static str) -> Problem {
-        // Basic is accepted but not advertised: browsers would prompt for credentials and then send them with every
-        // request.
+        // Basic authentication is accepted but not advertised, because browsers would prompt for credentials and then
+        // send them with every request.
         Problem::new(UNAUTHENTICATED, detail)
             .with_header(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"))
             .with_header(CONNECTION, HeaderValue::from_static("close"))
@@ -241,7 +241,7 @@ impl Problem {
         Problem::never_fits(detail)
     }
 
-    /// Returns the 503 error for a server that is still starting. `progress` describes how far it is.
+    /// Returns the 503 error for a server that is still starting. `progress` describes the progress of the startup.
     pub fn loading(progress: impl Into<Cow<'static, str>>) -> Problem {
         Problem::new(LOADING, progress)
     }

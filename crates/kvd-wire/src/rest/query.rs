@@ -30,7 +30,8 @@ const REST: u8 = b'.';
 /// The header that carries a query that is too long for a URL. The URL's query is then [`IN_HEADER`].
 const KVD_QUERY: HeaderName = HeaderName::from_static("kvd-query");
 
-/// The placeholder query of a request that uses `Kvd-Query`. Servers that do not support the header reject it.
+/// The placeholder query of a request that sends its real query in the `Kvd-Query` header. A server that does not
+/// support the header rejects this placeholder.
 const IN_HEADER: &str = "query=header";
 
 /// The longest percent-encoded key in a query, in bytes. Longer keys are sent in base64url.

@@ -62,9 +62,9 @@ pub fn check_unused_body(body: &[u8]) -> Result<(), Problem> {
 /// The operation that a request asks for.
 #[derive(Debug)]
 pub enum Operation<'a> {
-    /// A command that needs no body.
+    /// A command that can be executed without a request body.
     Run(Command<'a>),
-    /// A set of one key, whose value is the body.
+    /// A write of one key, whose value is the request body.
     Put(Put<'a>),
     /// A batch or transaction, whose items are in the body.
     Batch(Batch),

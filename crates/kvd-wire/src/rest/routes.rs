@@ -48,7 +48,7 @@ const TOML: ResponseContent = ResponseContent::Other(&[("application/toml", "Tex
 
 const STATUS: ResponseContent = ResponseContent::Other(&[("application/json", "Status")], &[]);
 
-/// All routes. They are matched in order, so the most frequent come first.
+/// All routes. They are matched in order, so the most frequently used routes come first.
 pub(super) static ROUTES: &[Route] = &[
     Route {
         path: Path::Key("/v1/keys/", "/v1/k64/"),
@@ -371,8 +371,8 @@ const EXPORT: &[&str] =
 pub(super) const SUPPORTED_METHODS: [Method; 5] =
     [Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE];
 
-/// Returns whether `method` is a standard HTTP method. Routes reject unsupported standard methods with 405; all others
-/// get 501.
+/// Returns whether `method` is a standard HTTP method. A standard method that a route does not support gets status 405,
+/// and a non-standard method gets 501.
 pub(super) fn is_known(method: &Method) -> bool {
     SUPPORTED_METHODS.contains(method)
         || [Method::OPTIONS, Method::PATCH, Method::TRACE, Method::CONNECT].contains(method)

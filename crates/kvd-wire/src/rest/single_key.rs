@@ -41,7 +41,7 @@ pub(super) fn returning(wants_new: bool, query: &mut Query<'_>) -> Result<Option
     }
 }
 
-/// Combines a write with the read for its response in one transaction.
+/// Wraps a write in a transaction that also reads the previous or new value for the response.
 pub(super) fn with_read<'a>(write: Command<'a>, key: Key<'a>, returning: Option<Returning>) -> Command<'a> {
     let commands = match returning {
         None => return write,

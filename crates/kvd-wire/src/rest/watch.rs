@@ -205,7 +205,7 @@ struct Value {
 /// The encoding of a value in an event.
 #[derive(Clone, Copy, Debug)]
 enum ValueEncoding {
-    /// Not decided yet. The first `checked` bytes are valid UTF-8.
+    /// The encoding has not been chosen yet. The first `checked` bytes of the value are known to be valid UTF-8.
     Unknown {
         checked: usize,
     },

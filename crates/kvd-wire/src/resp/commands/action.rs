@@ -42,10 +42,10 @@ pub enum Action<'r> {
     },
     /// CLIENT TRACKING, CACHING, GETREDIR, TRACKINGINFO.
     Tracking(Tracking<'r>),
-    /// The subscribe and unsubscribe commands, PUBSUB.
+    /// A subscribe, unsubscribe or PUBSUB command.
     Messages(Messages<'r>),
     Publish {
-        /// [`Naming::Channel`] or [`Naming::Shard`].
+        /// The kind of channel to publish to: [`Naming::Channel`] or [`Naming::Shard`].
         naming: Naming,
         channel: &'r [u8],
         message: Bytes,
@@ -53,7 +53,7 @@ pub enum Action<'r> {
     /// CLIENT NO-EVICT, which has no effect because kvd never evicts connections.
     ClientNoEvict,
     ClientReply(ReplyMode),
-    /// CLUSTER, and ASKING.
+    /// A CLUSTER subcommand or the ASKING command.
     Cluster(Cluster),
     /// COMMAND, or COMMAND INFO with the given command names.
     CommandInfo(Option<Vec<&'r [u8]>>),
@@ -138,7 +138,7 @@ pub enum CommandFilter<'r> {
 pub struct Wait {
     /// The number of replicas to wait for.
     pub replicas: usize,
-    /// `None` waits without a time limit.
+    /// The maximum time to wait, or `None` to wait indefinitely.
     pub timeout: Option<Duration>,
 }
 
@@ -153,9 +153,9 @@ pub struct Hello<'r> {
 /// The user name and password from AUTH or HELLO.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Credentials<'r> {
-    /// `None` for the default user.
+    /// The user name, or `None` for the default user.
     pub user: Option<&'r [u8]>,
-    /// Ignored if the server has no tokens.
+    /// The password, which is ignored if the server has no authentication tokens.
     pub password: &'r [u8],
 }
 

@@ -16,15 +16,16 @@ pub struct Conditional<'r> {
     pub comparison: Comparison,
     /// The unconditional set or delete to execute if the comparison passes.
     pub write: Command<'r>,
-    /// [`ReplyFormat::Set`], [`ReplyFormat::Deleted`], or [`ReplyFormat::Previous`] for SET with GET.
+    /// The format of the reply: [`ReplyFormat::Set`], [`ReplyFormat::Deleted`], or [`ReplyFormat::Previous`] for SET
+    /// with GET.
     pub shape: ReplyFormat,
 }
 
 /// A parsed condition.
 pub(super) enum Test {
-    /// A condition that the engine evaluates.
+    /// A condition that the storage engine evaluates as part of the write.
     Native(Condition),
-    /// A comparison that the server evaluates.
+    /// A comparison that the storage engine does not support, so the server evaluates it in an optimistic transaction.
     Compared(Comparison),
 }
 

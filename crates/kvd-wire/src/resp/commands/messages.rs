@@ -70,7 +70,7 @@ pub struct TrackingOptions<'r> {
     pub no_loop: bool,
 }
 
-/// Returns the kind of channel that a command names.
+/// Returns whether a pub/sub command applies to channels, patterns or shard channels.
 fn naming(record: &CommandSpec) -> Naming {
     match record.name {
         "ssubscribe" | "sunsubscribe" | "spublish" | "pubsub|shardchannels" | "pubsub|shardnumsub" => Naming::Shard,

@@ -173,7 +173,7 @@ impl ListAnswer {
         ListAnswer { revision: page.revision, items: ListItem::all(store, values, page.items), prefixes: None, cursor }
     }
 
-    /// Builds one partition's share of a page. It has no cursor, because the node that merges the shares creates the
+    /// Builds one partition's part of a list page. It has no cursor, because the node that merges the parts creates the
     /// cursor.
     pub fn of_partition(store: StoreContext, values: ListValues, page: SortedPage) -> ListAnswer {
         let items = ListItem::all(store, values, page.items);
@@ -192,7 +192,8 @@ impl ListAnswer {
         let has_short = page.items.iter().map(|item| &item.key).chain(&page.prefixes).any(is_short);
         while has_short && page.after.as_ref().is_some_and(|after| !is_short(after)) {
             page.after = drop_last(&mut page);
-            // `rest` describes the keys after the dropped entry, so it is no longer valid.
+            // `rest` identifies the cached keys that follow the entry just removed from the page, so it is no longer
+            // valid.
             page.rest = None;
         }
         ListAnswer {

@@ -51,7 +51,8 @@ struct ItemWire<'a> {
     etag: Option<EtagText>,
     #[serde(skip_serializing_if = "Option::is_none")]
     size: Option<u64>,
-    /// Serialized as `null` in the result of an expire operation if the key has no expiry.
+    /// The remaining TTL in milliseconds. In the result of an expire operation, it is serialized as `null` if the key
+    /// has no expiry.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     ttl_ms: Option<Option<u64>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -251,7 +252,7 @@ impl Message for GetItem<'_> {
     }
 }
 
-/// A single written key is the response to a rollback.
+/// The response to a rollback is a single `SetItem`.
 impl Message for SetItem<'_> {
     fn encode(&self, format: Format, _base64: bool) -> Vec<u8> {
         encode(format, &ItemWire::of_set(self, format))

@@ -46,7 +46,7 @@ pub(super) fn pair(bytes: &[u8], format: Format, forced: bool) -> Pair<'_> {
     }
 }
 
-/// Returns the bytes of a pair, or `None` unless exactly one field is present.
+/// Returns the bytes of whichever field is present, plain or base64. Returns `None` if both or neither are present.
 pub(super) fn unpair((plain, base64): Pair<'_>) -> Option<Cow<'_, [u8]>> {
     match (plain, base64) {
         (Some(plain), None) => Some(plain.into_bytes()),
@@ -245,7 +245,8 @@ impl<'de> Deserialize<'de> for MediaType {
 pub(super) struct TtlText(pub(super) Ttl);
 
 impl TtlText {
-    /// Returns `None` for the store's default TTL, which is requested by omitting the field.
+    /// Converts a TTL to its body field. Returns `None` for the store's default TTL, which is requested by omitting the
+    /// field.
     pub(super) fn of(ttl: Ttl) -> Result<Option<TtlText>, NoBatchForm> {
         match ttl {
             Ttl::Default => Ok(None),

@@ -6,12 +6,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct HealthAnswer {
-    /// Every group has a leader, every voter is up to date, every replica of the layout votes, and there is no alarm. A store
-    /// with one or two members can be healthy although it tolerates no failure.
+    /// Whether the store is healthy: every Raft group has a leader, every voter is up to date, every planned replica is
+    /// a voter, and there are no alarms. A store with one or two members can be healthy although it tolerates no
+    /// failure.
     pub healthy: bool,
-    /// The lowest number of up-to-date, reachable voters in any group, or 0 if a group has no leader.
+    /// The lowest number of up-to-date, reachable voters in any Raft group, or 0 if a group has no leader.
     pub copies: u32,
-    /// How many more members can fail before a group loses its quorum.
+    /// The number of additional members that can fail before a Raft group loses its quorum.
     pub tolerated_failures: u32,
     /// The reasons why the store is not healthy.
     pub alarms: Vec<HealthAlarm>,
@@ -28,7 +29,7 @@ impl HealthAnswer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct HealthAlarm {
-    /// A stable name, such as `unreachable` or `no-leader`. Later versions may add codes.
+    /// A stable alarm code, such as `unreachable` or `no-leader`. Later versions may add codes.
     pub code: String,
     /// The affected partition, or `None` if the alarm is about the cluster itself.
     pub partition: Option<u16>,
@@ -41,13 +42,14 @@ pub struct HealthAlarm {
 }
 
 impl HealthAlarm {
-    /// The code for a group without a leader, as seen from the member that responds.
+    /// The alarm code for a Raft group that has no leader, as seen from the responding member.
     pub const NO_LEADER: &str = "no-leader";
 
-    /// The code for a group whose leader is too old to report its health. The numbers of the response are then lower bounds.
+    /// The alarm code for a Raft group whose leader runs a version of kvd that cannot report its health. `copies` and
+    /// `tolerated_failures` are then lower bounds.
     pub const OLD_VERSION: &str = "old-version";
 
-    /// Creates an alarm that names no partition and no member.
+    /// Creates an alarm that is not associated with a partition or member.
     pub fn new(code: impl Into<String>, detail: impl Into<String>) -> HealthAlarm {
         HealthAlarm { code: code.into(), partition: None, member: None, address: None, detail: detail.into() }
     }

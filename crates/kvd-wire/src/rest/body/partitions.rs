@@ -8,10 +8,11 @@ use serde::{Deserialize, Serialize};
 use super::Format;
 use super::codec::{InvalidMessage, decode_response};
 
-/// Reads the `revisions` field of a response from several partitions. The map is empty if the response has no such field.
+/// Reads the `revisions` field of a response from several partitions. The map is empty if the response has no such
+/// field.
 ///
 /// # Errors
-/// The body is not a valid response, or the field does not map partition numbers to revisions.
+/// Fails if the body is not a valid response, or if the field does not map partition numbers to revisions.
 pub fn decode_revisions(format: Format, body: &[u8]) -> Result<BTreeMap<u16, Revision>, InvalidMessage> {
     #[derive(Deserialize)]
     struct Response {

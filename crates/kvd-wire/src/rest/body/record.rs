@@ -42,7 +42,8 @@ struct BeginWire {
     /// Whether items without an expiry get the store's default TTL.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     default_ttl: bool,
-    /// Lets an import into one database reject the file before it writes anything.
+    /// Whether the file covers all databases. An import into a single database uses this flag to reject the file before
+    /// writing anything.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     all_databases: bool,
 }

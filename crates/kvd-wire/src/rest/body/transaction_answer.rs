@@ -122,7 +122,7 @@ impl<'a> TtlAnswer<'a> {
 }
 
 impl<'a> IncrementAnswer<'a> {
-    /// Returns `None` if the stored value is not an integer.
+    /// Builds the response to an increment. Returns `None` if the stored value is not an integer.
     pub(in crate::rest) fn new(store: StoreContext, key: &'a Key<'_>, entry: &Entry) -> Option<IncrementAnswer<'a>> {
         let value = std::str::from_utf8(&entry.value).ok()?.parse().ok()?;
         Some(IncrementAnswer { key: key.borrow(), value, etag: store.etag(entry.revision) })
@@ -130,7 +130,7 @@ impl<'a> IncrementAnswer<'a> {
 }
 
 impl<'a> OpResult<'a> {
-    /// Returns `None` if the reply does not match the command.
+    /// Builds the result of one transaction operation. Returns `None` if the reply does not match the command.
     pub(in crate::rest) fn new(store: StoreContext, command: &'a Command<'_>, reply: Reply) -> Option<OpResult<'a>> {
         match (command, reply) {
             (Command::Get { key }, Reply::Got { entry, .. }) => Some(OpResult::Got(GetItem::new(store, key, entry))),

@@ -9,7 +9,7 @@ use crate::rest::response::{ResponseBuilder, Returning};
 use crate::rest::single_key;
 use crate::rest::transaction::Mode;
 
-/// A single-key set whose value has not been read yet.
+/// A single-key PUT request whose body has not been read yet.
 #[derive(Debug)]
 pub struct Put<'a> {
     pub(super) key: Key<'a>,

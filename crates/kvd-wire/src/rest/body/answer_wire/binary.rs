@@ -5,11 +5,11 @@ use super::{AnswerWire, ItemWire};
 use crate::rest::body::field::{EtagText, Plain, PlainOrNumber};
 use crate::rest::etag::write_etag;
 
-/// The encoding of an empty `items` field. Only numbers precede this field, and no number below 2^53 contains these
-/// bytes.
+/// The CBOR encoding of an empty `items` field. Searching a response for it is unambiguous: only numeric fields precede
+/// `items`, and no number below 2^53 encodes to these bytes.
 const NO_ITEMS: &[u8] = b"\x65items\x80";
 
-/// Major types of CBOR, each with a length of 0 (RFC 8949, section 3.1).
+/// The initial bytes of the CBOR major types, with the length bits set to 0 (RFC 8949, section 3.1).
 const NUMBER: u8 = 0x00;
 const BYTES: u8 = 0x40;
 const TEXT: u8 = 0x60;
