@@ -13,7 +13,7 @@ const KEYS: u64 = 12;
 const WRITERS: u64 = 3;
 const WRITES: u64 = 1_500;
 
-/// Maps a number to a key. Three consecutive numbers share a name, in three different databases.
+/// Maps a number to a key. Each group of three consecutive numbers maps to one key name in three different databases.
 fn key(number: u64) -> Key<'static> {
     let database = Database::new([0, 1, 15][number as usize % 3]).unwrap();
     Key::new(format!("k{}", number / 3).into_bytes()).unwrap().in_database(database)
@@ -24,7 +24,7 @@ fn pair() -> [Key<'static>; 2] {
     [key(KEYS), key(KEYS + 1)]
 }
 
-/// Executes a read command and returns its entry. Revisions are the same in both stores.
+/// Executes a read command and returns the entry that it finds. Entries from the two engines have comparable revisions.
 fn held(engine: &Engine, worker: &mut Worker, command: Command<'_>) -> Option<Entry> {
     match engine.execute(worker, &command).unwrap() {
         Reply::Got { entry, .. } => entry,
@@ -95,7 +95,7 @@ fn follower_matches_the_source_at_every_revision() {
             let (mut other, mut worker) = (from.worker(), to.worker());
             let mut compared = 0;
             loop {
-                // Acquire: pairs with the store after the last write.
+                // Acquire: pairs with the Release store to `is_written` after the last write.
                 let was_written = is_written.load(Ordering::Acquire);
                 from.flush(0).unwrap();
                 follow(&mut watch, &to, &mut worker, |worker, revision| {
@@ -111,10 +111,10 @@ fn follower_matches_the_source_at_every_revision() {
                 }
             }
             assert_eq!(compared, from.revision().0);
-            is_over.store(true, Ordering::Relaxed); // a stop flag that publishes no data
+            is_over.store(true, Ordering::Relaxed); // Relaxed: this stop flag publishes no other data.
         });
         writers.into_iter().for_each(|writer| writer.join().unwrap());
-        is_written.store(true, Ordering::Release); // pairs with the load above
+        is_written.store(true, Ordering::Release); // Release: pairs with the Acquire load of `is_written`.
     });
     let (mut one, mut other) = (from.worker(), to.worker());
     for number in 0..KEYS {

@@ -33,11 +33,11 @@ const CALLS_BY_ADDRESS: &[(&str, &str)] = &[
 
 /// A read path to check.
 struct ReadPath {
-    /// The entry function in the example.
+    /// The name of the function in `examples/get.rs` at which the read path starts.
     begin: &'static str,
     /// Functions that must be reached, which confirms that the test inspects the right code.
     meets: &'static [&'static str],
-    /// Prefixes of instructions that must appear.
+    /// Prefixes of the assembly instructions that the read path must contain.
     runs: &'static [&'static str],
 }
 

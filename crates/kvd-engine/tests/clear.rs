@@ -56,7 +56,7 @@ fn clear_removes_all_keys_at_once_and_frees_memory_in_slices() {
     assert_eq!(engine.stats().totals.history_bytes, full.memory_bytes());
 
     drop(view);
-    // Each slice frees only part of the memory, because freeing a gigabyte at once would stall the thread.
+    // Each maintenance step frees only part of the memory, because freeing a gigabyte at once would stall the thread.
     let mut left = Vec::new();
     while engine.maintain(&mut worker) {
         let totals = engine.stats().totals;

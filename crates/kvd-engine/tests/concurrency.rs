@@ -23,7 +23,7 @@ struct StopAtEnd<'a>(&'a AtomicBool);
 
 impl Drop for StopAtEnd<'_> {
     fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed); // a stop flag that publishes no data
+        self.0.store(true, Ordering::Relaxed); // Relaxed: this stop flag publishes no other data.
     }
 }
 
@@ -90,7 +90,8 @@ fn exactly_one_conditional_writer_wins() {
             let mut worker = engine.worker();
             let mut answers = Vec::new();
             for _ in 0..ROUNDS {
-                // All read the same revision, then all write on the condition that it is current.
+                // All threads read the same revision, and then each writes on the condition that this revision is still
+                // current.
                 barrier.wait();
                 let revision = engine.get_with(&mut worker, b"k", |found| found.map(|found| found.revision()));
                 barrier.wait();

@@ -10,7 +10,7 @@ use rand::{RngExt, SeedableRng};
 const KEYS: u64 = 12;
 const STORES: u64 = 600;
 
-/// Maps a number to a key. Three consecutive numbers share a name, in three different databases.
+/// Maps a number to a key. Each group of three consecutive numbers maps to one key name in three different databases.
 fn key(number: u64) -> Key<'static> {
     let database = Database::new([0, 1, 15][number as usize % 3]).unwrap();
     Key::new(format!("k{}", number / 3).into_bytes()).unwrap().in_database(database)

@@ -15,8 +15,8 @@ use proptest::prelude::*;
 
 const MAX: u64 = 1 << 20;
 
-/// The allowed excess over the limit: a worker's retired memory that is not yet submitted, plus the index growth of one
-/// write.
+/// The number of bytes by which usage may exceed the memory limit: retired memory that a worker has not yet submitted
+/// for reclamation, plus the index growth of one write.
 const MARGIN: u64 = (256 << 10) + (64 << 10);
 
 fn full_store(config: Config) -> Engine {
@@ -92,7 +92,7 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    // Values in the last size range are shared rather than copied.
+    // Values in the largest size range are large enough for the engine to share their buffers instead of copying them.
     let bytes = || prop_oneof![6 => 0usize..500, 3 => 500usize..10_000, 1 => 16_384usize..60_000];
     let number = || 0u64..400;
     prop_oneof![
@@ -242,7 +242,8 @@ fn new_keys_are_not_evicted_first() {
     let mut worker = engine.worker();
     for number in 0..10_000 {
         set(&engine, &mut worker, number, 500).unwrap();
-        // Read all keys equally often, so that only recency favours the new ones.
+        // Read all keys equally often, so that eviction can prefer the new keys only because they were used more
+        // recently.
         for back in [1, 10, 50] {
             is_there(&engine, &mut worker, number.saturating_sub(back));
         }
@@ -350,7 +351,7 @@ fn concurrent_writes_succeed_at_the_memory_limit() {
                     if at % 16 == 0 {
                         take_queued();
                         let used = engine.stats().totals.memory_bytes();
-                        most_used.fetch_max(used, Ordering::Relaxed); // a statistic that publishes no data
+                        most_used.fetch_max(used, Ordering::Relaxed); // Relaxed: this maximum publishes no other data.
                     }
                     if at % 5 == 0 {
                         engine.execute(&mut worker, &Command::Delete(Delete::new(key(number)))).unwrap();
@@ -363,7 +364,7 @@ fn concurrent_writes_succeed_at_the_memory_limit() {
             scope.spawn(move || {
                 let mut worker = engine.worker();
                 let mut number = reader;
-                // Acquire: pairs with the store below.
+                // Acquire: pairs with the Release store to `running`.
                 while running.load(Ordering::Acquire) {
                     number = (number * 5 + 17) % 5_000;
                     engine.get_with(&mut worker, key(number).as_bytes(), |found| {
@@ -375,13 +376,13 @@ fn concurrent_writes_succeed_at_the_memory_limit() {
         }
         let background = scope.spawn(|| {
             let mut worker = engine.worker();
-            // Acquire: pairs with the store below.
+            // Acquire: pairs with the Release store to `running`.
             while running.load(Ordering::Acquire) {
                 engine.maintain(&mut worker);
             }
         });
         writers.into_iter().for_each(|writer| writer.join().unwrap());
-        running.store(false, Ordering::Release); // pairs with the loads above
+        running.store(false, Ordering::Release); // Release: pairs with the Acquire loads of `running`.
         background.join().unwrap();
     });
     take_queued();

@@ -101,7 +101,8 @@ fn expired_keys_count_towards_memory_until_freed() {
             least
         })
     });
-    // Allow for a worker's unsubmitted retired memory, one commit, and the shrinking of the index.
+    // The margin covers retired memory that a worker has not yet submitted for reclamation, one commit, and the
+    // shrinking of the index.
     let margin = (256 << 10) + (SEGMENT_KEYS * (VALUE_BYTES + 100)) as u64 + (2 << 20);
     assert!(least + margin > full, "{least} bytes were counted of {full}");
     assert_eq!(engine.stats().totals.keys, 0);

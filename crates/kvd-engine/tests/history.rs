@@ -1,8 +1,8 @@
-//! Checks key history against a chronicle of all commits, built from the journal queue.
+//! Checks key history against a reference model of all commits, built from the journal queue.
 //!
 //! Under random sets, deletes, expiries, clears, rollbacks, open views and index growth, each key's history and its
-//! value at each retained revision must match the chronicle. A rollback must create a new version, and history memory
-//! must be accounted exactly.
+//! value at each retained revision must match the model. A rollback must create a new version, and history memory must
+//! be accounted exactly.
 
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, View, Visibility, Worker};
@@ -75,7 +75,7 @@ impl World {
         self.engine.execute(&mut self.worker, command)
     }
 
-    /// Adds the queued journal commits to the chronicle.
+    /// Adds the queued journal commits to the reference model of the history.
     fn chronicle(&mut self) {
         let (last, batches) = self.engine.seal();
         for batch in batches {
@@ -114,7 +114,8 @@ impl World {
             Step::Clear => {
                 self.run(&Command::Clear).unwrap();
             }
-            // Rehashing counts moved deletions again, which would drop other deletions early if few are retained.
+            // A rehash counts each deleted key that it moves a second time. With a low limit on retained deletions,
+            // that would drop other deleted keys from the history too early.
             Step::Rekey if self.depth.deletions > 1_000 => self.engine.rekey(&mut self.worker),
             Step::Maintain => while self.engine.maintain(&mut self.worker) {},
             Step::BeginView => self.views.push(self.engine.view().unwrap()),
@@ -361,7 +362,7 @@ fn histories_of_deleted_keys_are_bounded() {
         engine.execute(&mut worker, &Command::Delete(Delete::new(numbered(number)))).unwrap();
         most = most.max(engine.stats().totals.history_bytes);
     }
-    // Two records and two nodes for each key.
+    // The history may use at most two records and two version nodes per key.
     assert!(most <= 101 * 2 * (32 + 32), "{most} bytes");
     let has_history = |number: u64| {
         let command = Command::History { key: numbered(number) };

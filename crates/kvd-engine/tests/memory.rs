@@ -292,7 +292,8 @@ fn a_large_delete_finishes_while_its_keys_expire_and_others_are_inserted() {
     let delete = Command::MultiDelete { deletes, require_all: false };
     std::thread::scope(|scope| {
         let deleting = scope.spawn(|| engine.execute(&mut engine.worker(), &delete).unwrap());
-        // One key expires each millisecond. The revision of the following insert shows whether the delete came later.
+        // One key expires each millisecond. Comparing the revision of the insert after each tick with the delete's
+        // revision shows whether the key expired before the delete.
         let mut revisions = Vec::new();
         while !deleting.is_finished() && revisions.len() < KEYS / 2 {
             engine.tick(revisions.len() as u64 + 1);

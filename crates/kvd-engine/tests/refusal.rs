@@ -12,8 +12,8 @@ use proptest::prelude::*;
 
 const MAX: u64 = 1 << 20;
 
-/// The allowed excess over the limit: a worker's retired memory that is not yet submitted, plus the index growth of one
-/// write.
+/// The number of bytes by which usage may exceed the memory limit: retired memory that a worker has not yet submitted
+/// for reclamation, plus the index growth of one write.
 const MARGIN: u64 = (256 << 10) + (64 << 10);
 
 /// An upper bound on the bytes per key excluding the value: the name, the content type, the record header and the index
@@ -143,7 +143,7 @@ impl Model {
         self.stored.values().map(|stored| stored.value.len() as u64).sum()
     }
 
-    /// Returns whether `brought` more bytes are certain to fit.
+    /// Returns whether an allocation of `brought` bytes is certain to fit within the memory limit.
     fn has_room(&self, brought: u64) -> bool {
         self.value_bytes() + self.stored.len() as u64 * BYTES_PER_KEY + brought <= MAX
     }
@@ -261,7 +261,7 @@ impl World {
 }
 
 fn len() -> impl Strategy<Value = usize> {
-    // Values in the last size range are shared rather than copied.
+    // Values in the largest size range are large enough for the engine to share their buffers instead of copying them.
     prop_oneof![4 => 0usize..500, 4 => 500usize..10_000, 2 => SHARED_BYTES..100_000]
 }
 

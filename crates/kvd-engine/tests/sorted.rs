@@ -169,7 +169,7 @@ fn stable_keys_are_listed_once_during_concurrent_writes() {
                 shown.into_iter().map(|(name, _)| name).filter(|name| name.len() == stable[0].len()).collect();
             assert_eq!(stayed, stable);
         }
-        ended.store(true, Ordering::Relaxed); // a stop flag that publishes no data
+        ended.store(true, Ordering::Relaxed); // Relaxed: this stop flag publishes no other data.
         churn.join().unwrap();
     });
 }
@@ -307,8 +307,8 @@ fn page_reflects_the_state_at_the_time_of_its_request() {
     };
     let first = folders(&mut worker, None, None);
     assert_eq!(first.prefixes, ["0/", "1/", "2/"].map(key));
-    // Delete one prefix completely, and all but one key of three others, which probably includes the key that was
-    // cached for them.
+    // Delete all keys under one prefix, and all but one key under three other prefixes. This probably deletes the key
+    // that the listing cached for each of those prefixes.
     (0..9).for_each(|n| delete(&mut worker, &format!("4/{n}")));
     for folder in [3, 5, 6] {
         (0..8).for_each(|n| delete(&mut worker, &format!("{folder}/{n}")));
@@ -356,7 +356,7 @@ fn worker_that_keeps_returned_names_resumes_without_rescanning() {
         let Some((first, _)) = names(&shown).into_iter().next() else { break };
         pages.push(String::from_utf8(names(&shown).into_iter().flat_map(|(name, _)| name).collect()).unwrap());
         (list.after, list.rest) = (Some(key(first)), shown.rest);
-        // A second scan would return this key.
+        // Add a key that the listing would return only if it scanned the index a second time.
         engine.execute(&mut worker, &Command::Set(Set::new(key("z"), "v"))).unwrap();
     }
     assert_eq!(pages, ["ab/c", "b/cd", "cde", "de", "e"]);

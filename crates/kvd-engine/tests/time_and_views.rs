@@ -69,7 +69,7 @@ struct World {
     /// The state at each revision, needed because commits can become visible later.
     history: Vec<State>,
     now_ms: u64,
-    /// The time at which the newest group was sealed. `readers_ms` is the time that readers use for expiry.
+    /// The time at which the newest group of commits was sealed. `readers_ms` is the time that readers use for expiry.
     sealed_ms: u64,
     readers_ms: u64,
     /// Whether a rehash may be in progress.
@@ -190,7 +190,7 @@ impl World {
                 while self.engine.maintain(&mut self.worker) {}
                 self.engine.sweep(&mut self.worker, usize::MAX);
                 if self.is_rekeying {
-                    // Keys that were moving may have been skipped.
+                    // The sweep may have skipped keys that the rehash was moving, so finish the rehash.
                     while self.engine.maintain(&mut self.worker) {}
                     self.is_rekeying = false;
                     self.engine.sweep(&mut self.worker, usize::MAX);
@@ -281,7 +281,7 @@ impl World {
     }
 
     fn check(&mut self) {
-        // Reader time does not advance while a commit waits for fsync.
+        // The clock that readers use for expiry does not advance while a commit waits for fsync.
         if self.visible + 1 == self.history.len() {
             self.readers_ms = self.now_ms;
         }

@@ -43,7 +43,8 @@ fn keys_read_and_written_together_are_bounded() {
     assert_eq!(broken(update.get(&engine, &mut worker, &key("r3"))), Limit::BatchItems);
     assert_eq!(broken(update.set(set("w2", Ttl::None))), Limit::BatchItems);
     assert_eq!(broken(update.delete(key("w2"))), Limit::BatchItems);
-    // Keys that are already tracked do not count again, and the rejected operations have had no effect.
+    // Reading a key that the transaction already tracks does not count towards its limit again, and the rejected
+    // operations have had no effect.
     update.get(&engine, &mut worker, &key("r1")).unwrap();
     update.set(set("r2", Ttl::None)).unwrap();
     update.delete(key("both")).unwrap();

@@ -101,7 +101,7 @@ fn wait(watch: &mut Watch, most: usize) -> Result<Vec<Change>, NotRetained> {
 
 /// Publishes commits to watches until `stop` is set, as the server's flusher thread does.
 fn relay(engine: &Engine, stop: &AtomicBool) {
-    // Acquire: pairs with the store that stops it.
+    // Acquire: pairs with the Release store to `stop`.
     while !stop.load(Ordering::Acquire) {
         engine.sleep_until_commits(Duration::from_secs(60));
         engine.flush(0).unwrap();
@@ -159,7 +159,7 @@ fn beside_writers<T: Send>(engine: &Engine, steps: u32, watch: impl FnOnce(Watch
         let relaying = scope.spawn(|| relay(engine, &stop));
         let writers: Vec<_> = (0..3).map(|seed| scope.spawn(move || write_at_random(engine, seed, steps))).collect();
         writers.into_iter().for_each(|writer| writer.join().unwrap());
-        stop.store(true, Ordering::Release); // pairs with the load in `relay`
+        stop.store(true, Ordering::Release); // Release: pairs with the Acquire load in `relay`.
         engine.wake_flusher();
         relaying.join().unwrap();
         engine.end_watches();
@@ -306,7 +306,7 @@ fn a_store_without_a_journal_queues_nothing_until_someone_watches() {
     let old = engine.watch(Some(Revision(5))).err().unwrap();
     assert_eq!(old, NotRetained { wanted: Revision(5), oldest: Revision(12), newest: Revision(11) });
     assert!(old.to_string().contains("revision 5 is no longer retained, the oldest is 12"), "{old}");
-    // Even a failed watch request starts retention, so a retry finds all later commits.
+    // Even a failed watch request makes the engine start retaining commits, so a retry finds all later commits.
     set(&engine, &mut worker, "a", "2");
     engine.flush(0).unwrap();
     let mut watch = engine.watch(Some(Revision(12))).unwrap();
@@ -433,7 +433,7 @@ fn restart_discards_retained_commits_and_rejects_skipped_revisions() {
     assert_eq!(drain(&mut watch), [(4, vec![put("a", "2")])]);
     drop((watch, engine));
 
-    // After a crash revisions jump.
+    // After a crash, the engine skips a range of revision numbers.
     disk.restart();
     let engine = open();
     let last = 4 + REVISION_JUMP;
@@ -462,11 +462,12 @@ fn restart_discards_retained_commits_and_rejects_skipped_revisions() {
     for watch in &mut watches {
         assert_eq!(drain(watch), [(newest + 1, vec![put("a", "3")])]);
     }
-    // The first commit after the jump is retained, so a late watch can still resume from before the jump.
+    // The first commit after the skipped revisions is retained, so a watch that starts late can still resume from a
+    // revision before the gap.
     assert_eq!(drain(&mut engine.watch(Some(Revision(5))).unwrap()).len(), 1);
     drop((watches, engine));
 
-    // After a commit and another crash, a watch can no longer resume across the earlier jump.
+    // After a commit and another crash, a watch can no longer resume across the earlier gap in revisions.
     disk.restart();
     let engine = open();
     assert!(engine.watch(Some(Revision(5))).is_err());

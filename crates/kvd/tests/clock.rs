@@ -80,7 +80,8 @@ fn acknowledged_write_after_a_clock_change_makes_corrected_ttls_durable() {
     let mut server = Server::launched(faults.of_clock(&["--fsync", "always"]));
     assert_eq!(ask(&server, "PUT /v1/keys/hour?ttl=1h", "1").0, 201);
     faults.set_clock(0);
-    // One acknowledged write must be enough to persist the correction. Kill the server right after it.
+    // One acknowledged write must be enough to persist the corrected expiry times. Kill the server right after that
+    // write.
     assert_eq!(ask(&server, "PUT /v1/keys/other", "1").0, 201);
     server.kill();
     server.restart();

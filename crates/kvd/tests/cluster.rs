@@ -191,7 +191,7 @@ fn three_members_replicate_and_survive_leader_failure() {
             (&["AUTH", &cluster.secret][..], RespReply::Simple("OK".to_owned())),
             (&["READONLY"], RespReply::Simple("OK".to_owned())),
             (&["GET", "read"], RespReply::Bulk(b"1".to_vec())),
-            // After this write, the leader serves the connection.
+            // A write makes the member proxy the connection to the leader from then on.
             (&["INCR", "read only"], RespReply::Integer(at as i64 + 1)),
             (&["GET", "read only"], RespReply::Bulk((at + 1).to_string().into_bytes())),
         ] {
@@ -261,7 +261,7 @@ fn three_members_replicate_and_survive_leader_failure() {
         machines[*at].run("kvcli --url unix:///var/lib/kvd/kvd.admin.sock snapshot");
     }
     machines[killed].run(&format!("kvd start\n{}", logs("restarting to catch up with the cluster")));
-    // The server closes its ports for a moment.
+    // The server closes its ports while it restarts, so wait until it responds again.
     machines[killed].run("timeout 60 sh -c 'until kvcli --url unix:///var/lib/kvd/kvd.admin.sock ping; do :; done'");
     let missed = retry_on("loading", || clients[killed].get("missed"));
     assert_eq!(missed.unwrap().bytes, MISSED.to_string());
@@ -342,14 +342,14 @@ fn documented_recovery_procedures_work() {
 
     // Make the first member the leader for a second time.
     client.run("kvcli member lead 10.0.0.2:7490 && kvcli member lead 10.0.0.1:7490");
-    // Tokens change on another member than the one that is backed up.
+    // Create and revoke tokens through the second member, so that the first member's token file becomes outdated.
     let revoked = secret(&first.run("kvd token create revoked --read")).to_owned();
     let newer = secret(&second.run("kvd token create newer --read")).to_owned();
     second.run("kvd token revoke revoked");
     second.run("grep token.newer /etc/kvd/tokens.toml && ! grep token.revoked /etc/kvd/tokens.toml");
     first.run(&logs("revoked is only in the file, newer is missing from the file"));
     assert!(first.run("kvd token list").contains("kvd token export -f /etc/kvd/tokens.toml"));
-    // A file that cannot be written does not prevent the change.
+    // A token change takes effect even if the token file cannot be written.
     third.run("mount --bind -o ro /etc/kvd /etc/kvd");
     let output = third.run("kvd token create unwritten && umount /etc/kvd");
     assert!(output.contains("the change is in effect, but /etc/kvd/tokens.toml was not updated"), "{output}");
@@ -360,7 +360,7 @@ fn documented_recovery_procedures_work() {
     first.run(export_settings);
     cluster.lose(0);
     cluster.lose(2);
-    // The last member still serves local reads before the recovery.
+    // The only surviving member has no quorum, but it still serves local reads.
     assert_eq!(client.run("kvcli --url https://10.0.0.2:7481 --read local get before").trim_end(), "1");
     assert!(second.run_failing("kvd token export").contains("cannot reach a quorum"));
     second.run(recover);

@@ -198,7 +198,8 @@ fn journal_deleted_while_in_use_is_recreated() {
         if is_stopped {
             assert!(server.stop().success());
         } else {
-            // The server detects the deletion within a second. Writes acknowledged after that must be recoverable.
+            // The server detects within a second that its journal was deleted. Writes acknowledged after that must be
+            // recoverable.
             while !files(&server.data_dir()).keys().any(is_segment) {
                 client(&server).set("during", "1").unwrap();
             }
@@ -216,7 +217,7 @@ fn server_keeps_serving_reads_after_its_directory_is_deleted() {
     let client = client(&server);
     client.set("before", "1").unwrap();
     fs::remove_dir_all(server.data_dir()).unwrap();
-    // The server detects the deletion within a second.
+    // Keep writing until the server detects that its files were deleted, which takes at most a second.
     while client.set("during", "1").is_ok() {}
     assert_eq!(code(client.set("after", "1")), "journal-failed");
     let error = client.stats().unwrap().durability.error.unwrap();
@@ -304,7 +305,8 @@ fn permission_errors_are_reported_with_advice() {
     client(&server).set("key", "2").unwrap();
     set_modes(&dir, 0o700, 0o600);
     assert_eq!(client(&server).snapshot().unwrap().0, 2);
-    // The failure is logged after its response but before the next snapshot, so it is in the log by now.
+    // A snapshot failure is logged after its response is sent but before the next snapshot starts, so it is in the log
+    // by now.
     assert!(
         server.log().contains("Make the user that runs kvd the owner of the directory and its files"),
         "{}",

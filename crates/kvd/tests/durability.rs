@@ -104,12 +104,12 @@ impl Load {
     fn write(&self, writer: usize, client: &Client) {
         // Relaxed ordering suffices: the counters are read after the threads are joined, or only polled for progress.
         for number in self.tried[writer].load(Ordering::Relaxed) + 1.. {
-            self.tried[writer].store(number, Ordering::Relaxed); // Relaxed: see above.
+            self.tried[writer].store(number, Ordering::Relaxed); // Relaxed: the counter publishes no other data.
             let sets = ["left", "right"].map(|side| set(format!("{side}{writer}"), number.to_string())).to_vec();
             if client.set_many(sets).is_err() {
                 return;
             }
-            self.acknowledged[writer].store(number, Ordering::Relaxed); // Relaxed: see above.
+            self.acknowledged[writer].store(number, Ordering::Relaxed); // Relaxed: the counter publishes no other data.
         }
     }
 
@@ -118,7 +118,7 @@ impl Load {
             let Ok(value) = client.get(format!("right{writer}")) else { return };
             if let Some(value) = value {
                 let number = std::str::from_utf8(&value.bytes).unwrap().parse().unwrap();
-                self.seen[writer].fetch_max(number, Ordering::Relaxed); // Relaxed: see `write`.
+                self.seen[writer].fetch_max(number, Ordering::Relaxed); // Relaxed: the counter publishes no other data.
             }
         }
     }
@@ -133,7 +133,8 @@ impl Load {
             let get = format!("GET /v1/keys/right{writer}\nKvd-Tx: {id}\r\n");
             let (status, value) = try_request(address, &get, "")?;
             if status == "200" {
-                self.seen[writer].fetch_max(value.parse().unwrap(), Ordering::Relaxed); // Relaxed: see `write`.
+                // Relaxed: the counter publishes no other data.
+                self.seen[writer].fetch_max(value.parse().unwrap(), Ordering::Relaxed);
             }
             try_request(address, &format!("DELETE /v1/tx/{id}"), "")?;
         }
@@ -150,7 +151,8 @@ fn kill(seed: u64) -> Result<u64, String> {
     let mut server = Server::start_with(&["--fsync", "always", "--set", "storage.snapshot_journal_bytes=1MiB"]);
     let load = Load { acknowledged: Default::default(), tried: Default::default(), seen: Default::default() };
     for cycle in (seed - 1) * KILLS..seed * KILLS {
-        let enough = load.acknowledged[0].load(Ordering::Relaxed) + 20 + cycle % 7 * 10; // Relaxed: see `write`.
+        // Relaxed: the counter is only polled for progress.
+        let enough = load.acknowledged[0].load(Ordering::Relaxed) + 20 + cycle % 7 * 10;
         let url = server.url();
         thread::scope(|scope| {
             for writer in 0..WRITERS {
@@ -162,7 +164,7 @@ fn kill(seed: u64) -> Result<u64, String> {
             scope.spawn(move || load.read(&reader));
             let address = server.address();
             scope.spawn(move || load.read_in_transactions(address));
-            // Relaxed: see `write`.
+            // Relaxed: the counter is only polled for progress.
             while load.acknowledged[0].load(Ordering::Relaxed) < enough {
                 thread::yield_now();
             }
@@ -174,15 +176,16 @@ fn kill(seed: u64) -> Result<u64, String> {
         server.restart();
         let client = client(&server);
         for writer in 0..WRITERS {
-            let get = |numbers: &[AtomicU64; WRITERS]| numbers[writer].load(Ordering::Relaxed); // Relaxed: see `write`.
+            // Relaxed: the load threads have been joined.
+            let get = |numbers: &[AtomicU64; WRITERS]| numbers[writer].load(Ordering::Relaxed);
             let (left, right) = (number(&client, &format!("left{writer}")), number(&client, &format!("right{writer}")));
             let (acknowledged, seen, tried) = (get(&load.acknowledged), get(&load.seen), get(&load.tried));
             let what = format!("cycle {cycle}, {url}: {acknowledged} acknowledged, {seen} seen, {tried} tried");
             assert_eq!(left, right, "a commit was partially applied; {what}");
             assert!((acknowledged.max(seen)..=tried).contains(&left), "recovered {left}; {what}");
             // The next cycle continues from the recovered value, whether or not that write was acknowledged.
-            load.tried[writer].store(left, Ordering::Relaxed); // Relaxed: see `write`.
-            load.acknowledged[writer].store(left, Ordering::Relaxed); // Relaxed: see `write`.
+            load.tried[writer].store(left, Ordering::Relaxed); // Relaxed: the load threads have been joined.
+            load.acknowledged[writer].store(left, Ordering::Relaxed); // Relaxed: the load threads have been joined.
         }
     }
     server.kill();
@@ -206,7 +209,7 @@ fn stop_under_load_loses_nothing_and_is_clean() {
             let (client, load) = (client(&server), &load);
             scope.spawn(move || load.write(writer, &client));
         }
-        // Relaxed: see `write`.
+        // Relaxed: the counter is only polled for progress.
         while load.acknowledged[0].load(Ordering::Relaxed) < 200 {
             thread::yield_now();
         }

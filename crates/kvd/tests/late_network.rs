@@ -1,9 +1,10 @@
-//! A member that starts before its name or address exists waits for it, and can be stopped meanwhile. Start errors name another
-//! server only if that server is the cause.
+//! Tests that a member that starts before its host name resolves or its IP address is assigned waits for the network,
+//! and can be stopped while it waits. Also tests that a startup error mentions another server only if that server
+//! caused the error.
 
 use kvd_testkit::{Machine, Network};
 
-/// Starts a server in the background, and returns once it waits for the network.
+/// Starts a server in the background, and returns once the server is waiting for the network.
 fn start_waiting(machine: &Machine, flags: &str) {
     machine.run(&format!(
         ": > serve.log
@@ -24,7 +25,7 @@ fn a_member_waits_for_its_name_and_address() {
     let (remove, add) =
         ("ip address flush dev eth0", |number: u8| format!("ip address add 10.0.0.{number}/24 dev eth0"));
 
-    // An existing member, first without its name and then without its address.
+    // Start an existing member while its host name does not resolve, and then remove its IP address.
     first.run("echo 'hosts: files' > /etc/nsswitch.conf; echo '10.0.0.1 first' > /etc/hosts");
     first.run("kvd cluster init first:7490 && : > /etc/hosts");
     start_waiting(&first, "");
@@ -35,7 +36,8 @@ fn a_member_waits_for_its_name_and_address() {
     first.run(&add(1));
     becomes_ready(&first);
 
-    // Joining members: one derives its address from the route to the cluster, and one is given it for clients too.
+    // Two new members join. The second member derives its IP address from the route to the cluster, and the third is
+    // given explicit cluster and client addresses.
     let explicit = "--cluster 10.0.0.3:7490 --resp 10.0.0.3:6679 --set security.insecure_no_auth=true \
                     --set security.insecure_no_tls=true";
     for (machine, number, flags) in [(&second, 2, ""), (&third, 3, explicit)] {
@@ -59,7 +61,8 @@ fn a_start_error_does_not_blame_a_server_in_another_network() {
     };
     let machine = network.machine(1);
     machine.run("kvd start");
-    // Like a container that shares the host's processes: it has the same default addresses, but they are other sockets.
+    // Simulate a container that shares the host's PID namespace but has its own network namespace. Its server has the
+    // same default addresses as the host's server, but they refer to different sockets.
     let error = machine
         .run_failing("unshare --net sh -c 'ip link set lo up; kvd start --data-dir other --join 127.0.0.1:7490'");
     assert!(error.contains("secret") && !error.contains("kvd stop"), "{error}");

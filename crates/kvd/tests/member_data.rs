@@ -1,5 +1,6 @@
-//! The data of cluster members and partition replicas. `kvd check` and `kvd salvage` read it, the advice after damage works when
-//! followed, and history has the same times on every member and after a restart.
+//! Tests the data directories of cluster members and partition replicas. `kvd check` and `kvd salvage` must read them,
+//! and the recovery steps suggested after corruption must work. Key history must have the same timestamps on every
+//! member and after a restart.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -45,7 +46,7 @@ fn failed(output: Output) -> String {
     String::from_utf8(output.stderr).unwrap()
 }
 
-/// Returns the files of a directory with this extension and their contents, oldest first.
+/// Returns the path and contents of each file in `dir` that has the given extension, oldest first.
 fn files(dir: &Path, extension: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let mut paths: Vec<_> = paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect();
@@ -53,7 +54,7 @@ fn files(dir: &Path, extension: &str) -> Vec<(PathBuf, Vec<u8>)> {
     paths.into_iter().map(|path| (path.clone(), fs::read(path).unwrap())).collect()
 }
 
-/// Flips a bit in the log entry that has this text.
+/// Flips a bit in the Raft log entry that contains `text`.
 fn damage_log(dir: &Path, text: &str) {
     for (path, mut bytes) in files(dir, "journal") {
         if let Some(at) = bytes.windows(text.len()).position(|window| window == text.as_bytes()) {
@@ -150,7 +151,7 @@ fn a_damaged_member_joins_again_as_advised() {
 #[test]
 fn a_node_is_checked_with_its_replicas_and_copies_a_damaged_one_again() {
     let mut nodes = Nodes::start(2, 3);
-    // The tag puts the keys into partition 0.
+    // The hash tag puts all of these keys into partition 0.
     for number in 0..KEYS {
         client(&nodes[0]).set(format!("{{b}}{number}"), format!("value-{number:03}")).unwrap();
     }
@@ -179,7 +180,7 @@ fn wall_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64
 }
 
-/// Returns the times of all versions of a key, as this member has them, once it has `count` of them.
+/// Waits until `server` has `count` versions of the test key, and returns their timestamps.
 fn history_times(server: &Server, count: usize) -> Vec<u64> {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
@@ -196,7 +197,8 @@ fn history_times(server: &Server, count: usize) -> Vec<u64> {
 fn history_has_the_time_of_the_write_on_every_member_and_after_a_restart() {
     let mut members = Nodes::unpartitioned_with(3, &["--history", "5"]);
     fill(&members[0], 0..1);
-    // The expiry clock of an idle cluster stops after a second.
+    // A cluster stops advancing its expiry clock after one idle second, so this wait leaves that clock behind the wall
+    // clock.
     std::thread::park_timeout(Duration::from_secs(5));
     let before_ms = wall_ms();
     assert_eq!(send(&members[0], "DELETE /v1/keys/key0").status, 204);
@@ -211,7 +213,7 @@ fn history_has_the_time_of_the_write_on_every_member_and_after_a_restart() {
             });
         }
         for member in 0..3 {
-            // History is read from the leader.
+            // The leader serves history requests, so transfer leadership to the member under test.
             let mut lead = members[member].launch().command("kvcli");
             lead.args(["--url", &members[member].url(), "member", "lead", members.peer_address(member)]);
             succeeded(lead.output().unwrap());

@@ -1,5 +1,6 @@
-//! Clients that request large values and do not read the responses. Their memory is counted and bounded, and a client that does
-//! read is still served: on a standalone server, through a follower, and on partitions with a local and a remote leader.
+//! Tests clients that request large values and never read the responses. The memory of those responses must be counted
+//! and bounded, and other clients must still be served. The tests cover a standalone server, a follower, and partitions
+//! with a local and a remote leader.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -12,13 +13,15 @@ const VALUE_BYTES: usize = 8 << 20;
 const STALLED_CLIENTS: usize = 40;
 const FLAGS: &[&str] = &["--max-memory", "96MiB"];
 
-/// The response budget, which is a quarter of `--max-memory`, plus the one response that may exceed it.
+/// The maximum buffer memory in bytes: the limit for unsent responses, which is a quarter of `--max-memory`, plus one
+/// response that may exceed that limit.
 const BUFFER_BYTES_MAX: u64 = (24 << 20) + 3 * VALUE_BYTES as u64;
 
-/// The allowed growth of the process: half of the memory that one copy of the value per stalled client would need.
+/// The allowed growth of the server's memory in bytes: half of what one copy of the value per stalled client would
+/// need.
 const GROWTH_BYTES_MAX: u64 = (STALLED_CLIENTS * VALUE_BYTES / 2) as u64;
 
-/// With two partitions, these keys are in different ones.
+/// Two keys that are in different partitions when the store has two partitions.
 const KEYS: [&str; 2] = ["a", "b"];
 
 fn client(server: &Server) -> Client {
@@ -34,7 +37,7 @@ fn fill(server: &Server) {
 /// A request whose response has at least `VALUE_BYTES` of values.
 enum Request {
     Rest(Vec<u8>),
-    /// A pipeline and the number of its commands.
+    /// An encoded RESP pipeline and the number of commands in it.
     Resp(Vec<u8>, usize),
 }
 
@@ -43,7 +46,7 @@ fn rest(line: &str, body: &str) -> Request {
     Request::Rest(format!("{line} HTTP/1.1\r\n{head}\r\n\r\n{body}").into())
 }
 
-/// Commands are separated by `; `, and their arguments by spaces.
+/// Builds a RESP request from `pipeline`, in which commands are separated by `; ` and arguments by spaces.
 fn resp(pipeline: &str) -> Request {
     let commands: Vec<_> =
         pipeline.split("; ").map(|line| resp_request(&line.split(' ').collect::<Vec<_>>())).collect();
@@ -99,7 +102,7 @@ fn assert_bounded(server: &Server, requests: &[Request]) {
             assert!(Instant::now() < deadline, "{what}: {} bytes are counted", buffers());
         }
     };
-    // Resets the peak.
+    // Reset the kernel's record of the server's peak resident memory.
     fs::write(format!("/proc/{}/clear_refs", server.pid()), "5").unwrap();
     let before = process_bytes(server, "VmRSS:");
     let stalled: Vec<_> = requests.iter().cycle().take(STALLED_CLIENTS).map(|request| request.send(server)).collect();
@@ -122,7 +125,7 @@ fn batches() -> [Request; 3] {
     ]
 }
 
-/// Increments its second key and returns the value of its first key.
+/// A Lua script that increments its second key and returns the value of its first key.
 const SCRIPT: &str = "redis.call('INCR',KEYS[2]);return(redis.call('GET',KEYS[1]))";
 
 #[test]
@@ -135,7 +138,7 @@ fn a_standalone_server_bounds_unread_responses_of_scripts_and_transactions() {
     assert_bounded(&server, &[resp(&format!("MULTI; INCR n; MGET{}; EXEC", " s".repeat(VALUE_BYTES / (8 << 10))))]);
 }
 
-/// Writes that return the value of `key` and increment `counter` once.
+/// Returns write requests that each return the value of `key` and increment `counter` once.
 fn writes(key: &str, counter: &str) -> [Request; 4] {
     let ops = format!(r#"{{"ops":[{{"op":"incr","key":"{counter}","by":1}},{{"op":"get","key":"{key}"}}]}}"#);
     [
@@ -146,7 +149,8 @@ fn writes(key: &str, counter: &str) -> [Request; 4] {
     ]
 }
 
-/// The keys and counters of writes to each of the two partitions, and of a write across both.
+/// Pairs of a key to read and a counter to increment: one pair in each of the two partitions, and one pair that spans
+/// both.
 const WRITTEN: [(&str, &str); 3] = [("a", "{a}n"), ("b", "{b}n"), ("a", "{b}across")];
 
 #[test]
@@ -162,7 +166,7 @@ fn a_node_bounds_unread_responses_of_writes() {
 
 #[test]
 fn writes_that_wait_for_memory_take_effect_once() {
-    // The budget is 24 MiB, so most of these concurrent requests have to wait.
+    // The memory limit for unsent responses is 24 MiB, so most of these concurrent requests have to wait.
     let nodes = Nodes::start_with(2, 2, FLAGS);
     let node = &nodes[0];
     fill(node);

@@ -19,7 +19,7 @@ use crate::durable::life::{open, open_with, options};
 
 const KEYS: u8 = 12;
 
-/// Maps a number to a key. Three consecutive numbers share a name, in three different databases.
+/// Maps a number to a key. Each group of three consecutive numbers maps to one key name in three different databases.
 fn key(number: u8) -> Key<'static> {
     let database = Database::new([0, 1, 15][usize::from(number % 3)]).unwrap();
     Key::new(vec![number / 3]).unwrap().in_database(database)

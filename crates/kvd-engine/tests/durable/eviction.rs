@@ -163,7 +163,7 @@ fn observed_evictions_survive_every_crash() {
 fn detects_eviction_missing_from_the_journal() {
     inject(Some(Fault::EvictionNotJournalled));
     let found = crash::explore::<Evicting>(1, 50_000).expect_err("the injected bug must be detected");
-    // An evicted key that reappears is either read, counted, or exceeds the memory limit.
+    // An evicted key that reappears is detected by a read, by the key count, or by exceeding the memory limit.
     let shows = ["after it was found", "and the journal has", "bytes of memory, but the limit is"];
     assert!(shows.iter().any(|text| found.contains(text)), "{found}");
 }

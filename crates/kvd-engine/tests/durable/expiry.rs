@@ -225,7 +225,7 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
             Step::Set(by_ms) => {
                 model.now.offset_ms += by_ms;
                 engine.tick_to(model.now);
-                // The engine treats offsets this close as equal.
+                // The engine treats clock offsets that differ by less than 2 ms as equal.
                 prop_assert!(engine.now().offset_ms.abs_diff(model.now.offset_ms) < 2);
                 model.now = engine.now();
             }
@@ -270,15 +270,15 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
                     };
                     let wrong_ms = at_ms.abs_diff(wanted);
                     prop_assert!(wrong_ms <= WRONG_MS_MAX, "{number} goes at {at_ms}, and should at {wanted}");
-                    // Within that tolerance, the model adopts the recovered expiry.
+                    // The recovered expiry time is within the allowed error, so copy it into the model.
                     model.ends.extend(found.map(|end| (number, end)));
                 }
             }
         }
         for number in 0..KEYS {
             let found = stored_expiry(&engine, &mut worker, number);
-            // Reader time does not advance while a commit waits for fsync, so compare only when all commits are
-            // visible.
+            // The clock that readers use for expiry does not advance while a commit waits for fsync, so compare only
+            // when all commits are visible.
             if engine.revision() == engine.stats().revision {
                 prop_assert_eq!(found, model.alive(number), "key {} at {:?}", number, model.now);
             }
@@ -310,7 +310,7 @@ fn detects_uncorrected_expiry_times_on_disk() {
     assert!(found.contains("and should at"), "unexpected symptom: {found}");
 }
 
-/// Reader time advances together with the visible revision.
+/// The clock that readers use for expiry advances together with the visible revision.
 #[test]
 fn key_renewed_just_before_expiry_is_never_missing() {
     let visibility = kvd_engine::Visibility::WhenDurable;

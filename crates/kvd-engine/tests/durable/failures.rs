@@ -156,7 +156,8 @@ fn detects_readers_seeing_writes_that_can_be_lost() {
 
 #[test]
 fn failed_directory_fsync_during_a_snapshot_rejects_writes() {
-    // Fail the fsync of the first snapshot's name, or the directory fsync before the second snapshot's purge.
+    // Fail the directory fsync that makes the first snapshot file durable, or the directory fsync before the second
+    // snapshot purges old files.
     for nth in [0, 2] {
         let disk = SimDisk::new();
         let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
@@ -187,7 +188,7 @@ fn panic_in_the_journal_writer_fails_the_journal() {
     let is_due = Arc::new(AtomicBool::new(false));
     let due = Arc::clone(&is_due);
     let meanwhile = Arc::new(move || {
-        let is_due = due.load(Ordering::Relaxed); // the threads run one after another
+        let is_due = due.load(Ordering::Relaxed); // Relaxed: the threads never run concurrently.
         assert!(!is_due, "simulated bug");
     });
     let busy = Busy { disk: SimDisk::new(), meanwhile };
@@ -197,10 +198,10 @@ fn panic_in_the_journal_writer_fails_the_journal() {
     set(&engine, &mut worker, "a", 1).unwrap();
     engine.flush(1).unwrap();
     let unknown = set(&engine, &mut worker, "b", 1).unwrap();
-    is_due.store(true, Ordering::Relaxed); // the threads run one after another
+    is_due.store(true, Ordering::Relaxed); // Relaxed: the threads never run concurrently.
     let beside = engine.clone();
     std::thread::spawn(move || beside.flush(2)).join().unwrap_err();
-    is_due.store(false, Ordering::Relaxed); // the threads run one after another
+    is_due.store(false, Ordering::Relaxed); // Relaxed: the threads never run concurrently.
     assert_eq!(engine.wait(unknown.into()), Err(Error::OutcomeUnknown));
     assert_eq!(set(&engine, &mut worker, "c", 1), Err(Error::JournalFailed));
     assert!(holds(&engine, &mut worker, "a") && !holds(&engine, &mut worker, "b"));
@@ -214,7 +215,7 @@ fn panic_in_the_journal_writer_fails_the_journal() {
 
 #[test]
 fn snapshot_supersedes_a_damaged_segment() {
-    // Damage a record, or the header, which the purge reads to decide what it can delete.
+    // Damage either a record or the file header. The purge reads that header to decide which files it can delete.
     for damage in [5000..5001, 0..1] {
         let disk = SimDisk::new();
         let options = kvd_journal::Options { segment_bytes: 1 << 20, ..options(Policy::Always) };
@@ -485,7 +486,7 @@ fn idle_store_can_restart_on_a_full_disk_and_serve_reads() {
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     engine.mark(1).unwrap();
     drop(engine);
-    // Other processes have also used the space that the segment releases.
+    // Simulate other processes filling the disk, including any space that the journal segment releases.
     disk.set_capacity(0);
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     assert_eq!(engine.stats().totals.keys, 1);

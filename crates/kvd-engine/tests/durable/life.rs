@@ -50,7 +50,7 @@ pub(crate) struct Workload {
     times: BTreeMap<Revision, u64>,
     /// The number of older versions kept per key, which is the same after every restart.
     history: usize,
-    /// All commits that have survived, across all restarts.
+    /// A reference model of all commits that have survived, across all restarts.
     chronicle: HistoryModel,
 }
 
@@ -311,7 +311,7 @@ impl StoreRun<'_> {
         Ok(())
     }
 
-    /// Records a commit without queueing a response for it.
+    /// Records a commit in the model without queueing a response for it.
     fn note(&mut self, revision: Revision, effects: Vec<Effect<'static>>) -> Result<(), Ended> {
         if revision.0 != self.model.last().0 + 1 {
             return broken(format!("a commit has revision {revision} after {}", self.model.last()));
@@ -323,7 +323,7 @@ impl StoreRun<'_> {
         Ok(())
     }
 
-    /// Handles an error from a write that no condition could have rejected.
+    /// Handles the error of a write whose failure cannot be explained by a failed condition.
     fn refused(&self, error: &Error) -> Result<(), Ended> {
         match error {
             Error::JournalFailed if self.disk.is_dead() || self.disk.has_failed() => Err(Ended::Dead),

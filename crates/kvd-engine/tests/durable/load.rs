@@ -115,7 +115,8 @@ fn damaged_snapshot_falls_back_to_the_previous_one() {
 fn forge(file: &mut [u8], record: usize, at: usize, byte: u8) {
     file[record + 48 + at] = byte;
     let number = |at: usize| u32::from_le_bytes(file[at..at + 4].try_into().unwrap());
-    // The header stores the epoch, the starting revision (R0) and the secret in the same layout as the checksum salt.
+    // The checksum salt covers the epoch, the starting revision and the secret, which are contiguous in the file
+    // header, followed by the record's offset.
     let salt = crc32c::crc32c_append(crc32c::crc32c(&file[12..28]), &(record as u64).to_le_bytes());
     let body = record + 48..record + 48 + (number(record + 8) as usize).next_multiple_of(8);
     let sum = crc32c::crc32c_append(salt, &file[body]);
@@ -197,7 +198,8 @@ fn start_fails_if_the_data_exceeds_the_memory_limit() {
     for (disk, is_told_before) in [(&disk, true), (&journal_alone, false)] {
         let names = disk.names();
         for threads in [1, 3] {
-            // The data loads with a limit equal to its earlier usage, but not with lower limits.
+            // Loading succeeds with a memory limit equal to the data's earlier memory usage, and fails with lower
+            // limits.
             assert_eq!(open(&disk.fork(), used, threads).unwrap().0.stats().totals.keys, 2_000);
             for max in [used / 2, used / 10] {
                 let refused = disk.fork();

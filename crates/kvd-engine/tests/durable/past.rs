@@ -133,24 +133,25 @@ fn changed_history_depth_applies_after_a_restart() {
     assert_eq!(at(&engine, &mut worker, 1), Ok(None), "the key did not exist yet");
     snapshot(&engine, &mut worker);
     stop(engine, worker);
-    // A lower depth drops the excess versions, and reading them reports that they were dropped.
+    // Restarting with a lower history depth drops the excess versions, and reading them reports that they were dropped.
     let (engine, mut worker) = start(&disk, 1, 10);
     assert_eq!(revisions(&engine, &mut worker), [5, 4]);
     assert_eq!((at(&engine, &mut worker, 4), at(&engine, &mut worker, 3)), (Ok(Some(4)), dropped(3)));
     stop(engine, worker);
-    // A higher depth restores all versions in the snapshot, which was taken before the depth was lowered.
+    // Restarting with a higher history depth restores all versions in the snapshot, which was taken before the depth
+    // was lowered.
     let (engine, mut worker) = start(&disk, 5, 10);
     assert_eq!(revisions(&engine, &mut worker), [5, 4, 3, 2]);
     set(&engine, &mut worker, "a", "6");
     assert_eq!((revisions(&engine, &mut worker), at(&engine, &mut worker, 1)), (vec![6, 5, 4, 3, 2], Ok(None)));
     stop(engine, worker);
-    // With history off, none is loaded and the next snapshot contains none.
+    // With history disabled, no old versions are loaded, and the next snapshot contains no old versions.
     let (engine, mut worker) = start(&disk, 0, 10);
     assert_eq!(at(&engine, &mut worker, 5), Err(Error::HistoryOff));
     set(&engine, &mut worker, "a", "7");
     snapshot(&engine, &mut worker);
     stop(engine, worker);
-    // With history on again, earlier versions are unknown.
+    // After history is enabled again, the versions from before it was disabled are no longer available.
     let (engine, mut worker) = start(&disk, 5, 10);
     assert_eq!(revisions(&engine, &mut worker), [7]);
     assert_eq!(versions(&engine, &mut worker, &key("a"))[0].time_ms, None, "no time was kept");
@@ -300,11 +301,11 @@ fn history_is_restored_from_a_snapshot_taken_under_load() {
                     engine.flush(number + 1).unwrap();
                 }
             }
-            has_stopped.store(true, Ordering::Release); // pairs with the load below
+            has_stopped.store(true, Ordering::Release); // Release: pairs with the Acquire load of `has_stopped`.
         });
         let mut worker = engine.worker();
         let mut snapshots = 0;
-        // Acquire: pairs with the store above.
+        // Acquire: pairs with the Release store to `has_stopped`.
         while !has_stopped.load(Ordering::Acquire) || snapshots < 2 {
             let mut run = engine.begin_snapshot(&mut worker).unwrap().unwrap();
             while run.advance(&mut worker, 50).unwrap() {}
@@ -337,7 +338,7 @@ fn history_dropped_under_memory_pressure_does_not_prevent_a_restart() {
         memory_bytes_max,
         ..Config::default()
     };
-    // Deletions are dropped either by the memory limit or by the limit on retained deletions.
+    // Deleted keys are dropped from the history by either the memory limit or the limit on retained deletions.
     for history_deleted_max in [100_000, 10] {
         for has_snapshot in [false, true] {
             let disk = SimDisk::new();

@@ -48,7 +48,7 @@ fn store_is_restored_from_a_snapshot_taken_under_load() {
     let start = |threads| {
         let progress = AtomicU64::new(0);
         let told = |loading: kvd_engine::Loading| {
-            progress.fetch_max(loading.entries, Ordering::Relaxed); // a statistic that publishes no data
+            progress.fetch_max(loading.entries, Ordering::Relaxed); // Relaxed: this counter publishes no other data.
         };
         let disk = Arc::clone(&disk);
         let (engine, report) = Engine::recover(Config::default(), disk, options, 1, threads, &told).unwrap();
@@ -82,12 +82,12 @@ fn store_is_restored_from_a_snapshot_taken_under_load() {
                 };
                 engine.execute(&mut worker, &command).unwrap();
             }
-            stop.store(true, Ordering::Release); // pairs with the loads below
+            stop.store(true, Ordering::Release); // Release: pairs with the Acquire loads of `stop`.
             engine.wake_flusher();
         });
         scope.spawn(|| {
             let mut now_ms = 3;
-            // Acquire: pairs with the store above.
+            // Acquire: pairs with the Release store to `stop`.
             while !stop.load(Ordering::Acquire) {
                 engine.sleep_until_commits(Duration::from_millis(50));
                 now_ms += 1;
@@ -96,7 +96,7 @@ fn store_is_restored_from_a_snapshot_taken_under_load() {
         });
         let mut worker = engine.worker();
         let mut snapshots = 0;
-        // Acquire: pairs with the store above.
+        // Acquire: pairs with the Release store to `stop`.
         while !stop.load(Ordering::Acquire) || snapshots < 3 {
             let mut run = engine.begin_snapshot(&mut worker).unwrap().unwrap();
             assert!(engine.begin_snapshot(&mut worker).unwrap().is_none(), "only one snapshot may be in progress");
@@ -142,7 +142,7 @@ fn sleeping_flusher_wakes_to_acknowledge_concurrent_writers() {
     let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
     let running = AtomicBool::new(true);
     let flusher = || {
-        // Acquire: pairs with the store below.
+        // Acquire: pairs with the Release store to `running`.
         while running.load(Ordering::Acquire) {
             engine.sleep_until_commits(Duration::from_secs(60));
             engine.flush(1).unwrap();
@@ -162,7 +162,7 @@ fn sleeping_flusher_wakes_to_acknowledge_concurrent_writers() {
             })
         });
         writers.into_iter().for_each(|writer| writer.join().unwrap());
-        running.store(false, Ordering::Release); // pairs with the load above
+        running.store(false, Ordering::Release); // Release: pairs with the Acquire load of `running`.
         let mut worker = engine.worker();
         engine.execute(&mut worker, &Command::Set(Set::new(key("last"), ""))).unwrap();
         flusher.join().unwrap();
@@ -302,7 +302,8 @@ impl DiskFile for BusyFile {
     }
 }
 
-/// Makes a commit during the fsync of the previous one. Returns whether it is visible after that fsync.
+/// Makes a second commit during the fsync of the first commit. Returns whether the second commit is visible after that
+/// fsync.
 fn is_seen_too_early() -> bool {
     let engine: Arc<std::sync::OnceLock<Engine>> = Arc::default();
     let committer = Arc::clone(&engine);

@@ -17,7 +17,8 @@ fn a_set_beside_a_sweep() -> Verdict {
     writer.set(KEY);
     writer.set_if("gone", Condition::Always, Ttl::At(20));
     engine.tick(20);
-    // This sweep removes the expired key but keeps the bound, which the concurrent sweep below then resets.
+    // This sweep removes the expired key but leaves the segment's earliest-expiry bound unchanged. The concurrent sweep
+    // below resets that bound.
     engine.sweep(&mut sweeper.worker, 1);
     let writer = writer.spawn(|client| client.set_if(KEY, Condition::Always, Ttl::At(30)));
     let sweeper = sweeper.spawn(|client| client.engine.sweep(&mut client.worker, 1));

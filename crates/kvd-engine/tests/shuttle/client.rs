@@ -111,7 +111,7 @@ impl Client {
         all
     }
 
-    /// Reads a key. Also returns a revision that the result is at least as new as.
+    /// Reads a key. Also returns a lower bound on the revision at which the key was read.
     pub(crate) fn get_bounded(&mut self, number: u64) -> (Found, u64) {
         match self.execute(&Command::Get { key: key(number) }).unwrap() {
             Reply::Got { entry, revision } => (found(entry), revision.0),

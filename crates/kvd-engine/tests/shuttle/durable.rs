@@ -36,7 +36,7 @@ fn open_with_x() -> (Engine, Vec<Batch>) {
     (engine, batches)
 }
 
-/// Writes one key several times per group.
+/// Writes one key several times within each group commit.
 fn hot_key() {
     let (engine, mut batches) = open_with_x();
     let writer = spawn(&engine, |client| {

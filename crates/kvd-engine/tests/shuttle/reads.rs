@@ -54,7 +54,8 @@ fn view_beside_overwrite_and_delete() {
     seen.iter().for_each(|seen| journal.check(seen));
 }
 
-/// Prunes a key using a list of pins that was collected before the key's newest versions were written.
+/// Prunes a key's old versions using a list of pinned revisions that was collected before the key's newest versions
+/// were written.
 fn view_beside_late_settling() {
     let engine = open(Visibility::Immediate, 1);
     let mut client = Client::new(&engine);

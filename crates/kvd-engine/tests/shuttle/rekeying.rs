@@ -18,7 +18,7 @@ fn open_with_stable_keys(visibility: Visibility) -> Engine {
     engine
 }
 
-/// Makes commits of every kind to keys before, during and after their move.
+/// Makes commits of every kind to keys before, during and after the rehash moves them to the new table.
 fn writes_beside_rekeying(visibility: Visibility) {
     let engine = open_with_stable_keys(visibility);
     let rekeyer = spawn(&engine, |client| client.rekey());
@@ -176,7 +176,7 @@ fn splits_beside_rekeying() {
     Journal::of(&engine);
 }
 
-/// Deletes and prunes keys just before their bucket moves.
+/// Deletes keys and prunes their old versions just before the rehash moves their bucket.
 fn deletes_beside_rekeying() {
     let engine = open_with_stable_keys(Visibility::WhenDurable);
     let writer = spawn(&engine, |client| {

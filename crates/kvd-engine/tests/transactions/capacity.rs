@@ -66,7 +66,8 @@ fn result_that_does_not_fit_is_rejected() {
     }
     let after = engine.stats();
     assert_eq!((after.totals.keys, after.totals.value_bytes, after.revision), (1, 60 << 10, before.revision));
-    // The counter includes only keys in main branches: none for the third command, and three for the last.
+    // The `rejected` counter counts only the keys in a transaction's main branch: zero for the third command, and three
+    // for the last command.
     assert_eq!(after.operations.rejected - before.operations.rejected, 1 + 1 + 1 + 1 + 3);
     // Smaller writes and deletes still succeed.
     engine.execute(&mut worker, &transaction(vec![append("l", 1)])).unwrap();

@@ -129,7 +129,7 @@ fn checks_choose_the_branch() {
     let transaction = |otherwise| Transaction { checks: checks(), otherwise, ..all(vec![set("k", "2")]) };
     let first = client.run(transaction(Some(vec![get("k")]))).unwrap();
     assert!(matches!(&first, Reply::Transaction { failed_checks, .. } if failed_checks.is_empty()), "{first:?}");
-    // The first check fails now.
+    // When the transaction runs a second time, its first check fails.
     let second = client.run(transaction(Some(vec![get("k"), set("else", "x")]))).unwrap();
     let Reply::Transaction { revision, failed_checks, replies } = second else { panic!("{second:?}") };
     let have = Some(Etag { epoch: Epoch(0), revision: Revision(2) });
@@ -211,8 +211,8 @@ fn transfer_preserves_value_content_type_and_expiry() {
     assert_eq!((counted.sets, counted.deletes, counted.gets()), (3, 1, 2));
 }
 
-/// With `fsync always`, a write's response waits for its own commit, and any response based on the latest commits waits
-/// for those.
+/// With `fsync always`, a write's response waits until its commit is durable. Any other response waits until the
+/// commits that it reveals are durable.
 #[test]
 fn response_waits_for_the_commits_that_it_reveals() {
     let mut client = Client::new(Config { visibility: Visibility::WhenDurable, ..Config::default() });

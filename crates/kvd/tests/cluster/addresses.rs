@@ -1,4 +1,5 @@
-//! CLUSTER SLOTS, SHARDS, NODES and MOVED announce addresses that the asking client can use.
+//! Tests that CLUSTER SLOTS, CLUSTER SHARDS, CLUSTER NODES and MOVED errors report addresses that the requesting client
+//! can reach.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
@@ -66,13 +67,15 @@ fn each_client_gets_addresses_that_it_can_reach() {
     let moved = replies.lines().filter(|line| line.starts_with("-MOVED")).filter_map(|line| line.split(' ').nth(2));
     assert_eq!(moved.collect::<BTreeSet<_>>(), ["10.0.0.2:6680", "nat.example:7003"].into());
 
-    // A subscriber's connection is forwarded to the leader of the nodes, which must know that the client uses TLS.
+    // A subscriber's connection is proxied to the leader of the Raft group of all nodes. That leader must know that the
+    // client uses TLS.
     let other = trio.clients[0].cluster().unwrap().members[1].id;
     eventually(|| trio.clients[0].lead(other).map_err(|error| error.to_string()));
     let forwarded = over_tls(&trio, "HELLO 3\r\nSUBSCRIBE news\r\nCLUSTER NODES");
     assert!(forwarded.contains(" 10.0.0.2:6680@7490 myself"), "{forwarded}");
 
-    // A plain client on loopback cannot reach the other machines' loopback ports, so its node serves all slots.
+    // A client on the non-TLS loopback port cannot reach the other machines' loopback ports, so its node reports that
+    // it serves all slots itself.
     let mut local = trio.machines[0].within(|| RespConnection::open("127.0.0.1:6679".parse().unwrap()));
     assert_eq!(local.run_line(&format!("AUTH {}", trio.admin)), "OK");
     let nodes = local.run_line("CLUSTER NODES");

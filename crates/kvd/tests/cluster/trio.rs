@@ -1,4 +1,5 @@
-//! Three members on separate machines, with tokens, with plain ports on loopback, and with a TLS port for Redis clients.
+//! A test cluster of three members on separate machines. Each member requires tokens, and has non-TLS ports on loopback
+//! and a TLS port for Redis clients.
 
 use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
@@ -41,7 +42,7 @@ impl Trio {
         Trio { clients: machines.each_ref().map(|machine| client(machine, &admin)), machines, admin }
     }
 
-    /// The indices of the leader and of the two followers.
+    /// Returns the indices of the leader and the two followers, in that order.
     pub(crate) fn roles(&self) -> [usize; 3] {
         let leader = leader(&self.clients[0]);
         [leader, (leader + 1) % 3, (leader + 2) % 3]
@@ -70,7 +71,7 @@ impl Trio {
     }
 }
 
-/// Repeats an attempt until it succeeds.
+/// Calls `attempt` repeatedly until it succeeds.
 pub(crate) fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
     let deadline = Instant::now() + Duration::from_secs(120);
     loop {

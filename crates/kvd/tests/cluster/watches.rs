@@ -1,14 +1,15 @@
-//! Watches in a cluster: a revoked token gets no later value, a change of leader does not end a watch, and every watch that the
-//! server ends has a reason.
+//! Tests watches in a cluster. A watch receives no values written after its token is revoked, and it survives a leader
+//! change. Whenever the server closes a watch, it reports a reason.
 
 use kvd_testkit::{EventStream, Network, RespConnection};
 
 use super::trio::{Trio, eventually};
 
-/// These keys are in all four partitions.
+/// One key in each of the four partitions.
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
-/// Reads a watch to its end, which must come without another event. Returns the reason.
+/// Asserts that the server closes the watch without sending another event, and returns the reason that the server
+/// gives.
 #[track_caller]
 fn reason(mut watch: EventStream) -> String {
     let mut last = String::new();
@@ -72,7 +73,7 @@ fn a_watch_survives_a_new_leader_but_not_revocation_or_isolation() {
     trio.set(paused, "resumed");
     watches.iter_mut().for_each(|watch| expect_key(watch, "resumed"));
 
-    // The other members commit a revocation and a value that the isolated member does not learn of.
+    // Isolate one member, so that it misses the token revocation and the write that the other members commit.
     let [leader, isolated, follower] = trio.roles();
     let secret = trio.create_reader("isolated");
     let watch = trio.watch(isolated, &secret, "");
@@ -88,7 +89,8 @@ fn a_forwarded_watch_ends_with_a_reason() {
     let Some(network) = Network::enter("cluster::watches::a_forwarded_watch_ends_with_a_reason") else { return };
     let trio = Trio::start(&network, "", [""; 3]);
     let [leader, follower, _] = trio.roles();
-    // After its restart from a snapshot, the follower no longer has this commit, so it forwards the watch.
+    // After restarting from a snapshot, the follower no longer has this commit, so it must forward a watch that
+    // requests the commit.
     let revision = trio.clients[0].set("old", "1").unwrap().etag.unwrap().revision;
     trio.set(follower, "newer");
     trio.clients[follower].get("newer").unwrap();
@@ -117,7 +119,8 @@ fn a_node_that_cannot_check_a_token_sends_no_values() {
     super::addresses::wait_until_every_node_leads(&trio);
     revoking_ends_watches_at_every_member(&trio);
 
-    // This node loses only the leader of the nodes. It still gets the commits of the other two nodes' partitions.
+    // Disconnect one node from only the leader of the Raft group of all nodes. It still receives the commits of the
+    // partitions that it and the third node lead.
     let [leader, stale, follower] = trio.roles();
     let secret = trio.create_reader("stale");
     let watch = trio.watch(stale, &secret, "");

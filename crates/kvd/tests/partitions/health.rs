@@ -1,4 +1,5 @@
-//! `/v1/health`, the metrics, `/readyz` and `kvcli status` report the real redundancy, with and without partitions.
+//! Tests that `/v1/health`, the metrics, `/readyz` and `kvcli status` report the actual redundancy, with and without
+//! partitions.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -35,7 +36,7 @@ fn alarms<'h>(health: &'h Value, code: &str) -> Vec<&'h Value> {
     health["alarms"].as_array().unwrap().iter().filter(|alarm| alarm["code"] == code).collect()
 }
 
-/// Repeats a check that an election on a loaded machine can disturb.
+/// Retries `check` until it passes, because a leader election on a busy machine can make it fail temporarily.
 #[track_caller]
 fn eventually(nodes: &Nodes, node: usize, check: impl Fn() -> bool) {
     nodes.until_health(node, |_| check());
@@ -50,7 +51,8 @@ fn a_standalone_server_has_one_copy_and_no_alarms() {
     assert!(!get(&server, "/metrics").text().contains("kvd_cluster"));
 }
 
-/// `groups` is the number of Raft groups that each of the three members is in.
+/// Checks that the health reports reflect a member's failure and recovery. `groups` is the number of Raft groups that
+/// each of the three members belongs to.
 fn follows_failures_and_recovery(mut nodes: Nodes, groups: usize) {
     (0..3).for_each(|node| drop(nodes.until_health(node, |health| *health == healthy(3, 1))));
     let cluster: Value = serde_json::from_str(get(&nodes[0], "/v1/cluster").text()).unwrap();
@@ -72,7 +74,7 @@ fn follows_failures_and_recovery(mut nodes: Nodes, groups: usize) {
             let metrics = get(&nodes[node], "/metrics");
             expected.iter().all(|expected| metrics.text().lines().any(|line| line == *expected))
         });
-        // The failure of another member does not take this one out of a load balancer.
+        // A healthy member must stay ready when another member fails, so that load balancers keep using it.
         eventually(&nodes, node, || get(&nodes[node], "/readyz").status == 200);
     }
     eventually(&nodes, 0, || {
@@ -111,7 +113,7 @@ fn status_wait_returns_with_two_nodes_but_not_while_a_replica_is_stuck() {
     nodes.add();
     nodes.settle();
     assert!(nodes[2].stop().success());
-    // The node runs, but cannot create its replicas again, and the leaders still list the old ones as voters.
+    // Prevent the node from recreating its deleted replicas. The partition leaders still list those replicas as voters.
     let replicas = nodes[2].data_dir().join("partitions");
     fs::remove_dir_all(&replicas).unwrap();
     std::os::unix::fs::symlink("missing", &replicas).unwrap();

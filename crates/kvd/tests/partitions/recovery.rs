@@ -19,7 +19,7 @@ fn become_redundant(nodes: &Nodes) {
     (0..3).for_each(|node| drop(nodes.until_health(node, |health| *health == redundant)));
 }
 
-/// Writes the keys `prefix0` to `prefix19` through a node, and repeats a write that an election interrupts.
+/// Writes the keys `prefix0` to `prefix19` through a node, and retries any write that a leader election interrupts.
 fn write_keys(nodes: &Nodes, node: usize, prefix: &str) {
     let client = client(&nodes[node]);
     for number in 0..20 {
@@ -46,7 +46,7 @@ fn id_and_leader(nodes: &Nodes, node: usize) -> (u64, usize) {
     (own.id, at(&leader.address))
 }
 
-/// Copies the directory of a node, which is stopped meanwhile.
+/// Stops a node temporarily and copies its data directory. Returns the path of the copy.
 fn back_up(nodes: &mut Nodes, node: usize) -> PathBuf {
     let copy = nodes[node].data_dir().with_extension("copy");
     nodes[node].stop();
@@ -61,7 +61,7 @@ fn restore(server: &Server, copy: &Path) {
     fs::rename(copy, server.data_dir()).unwrap();
 }
 
-/// Checks that `node` has the keys and votes, by killing another node.
+/// Kills another node to check that `node` has all the keys and counts towards the quorum.
 fn survives_another_failure(nodes: &mut Nodes, node: usize) {
     become_redundant(nodes);
     assert_eq!(client(&nodes[node]).cluster().unwrap().members.len(), 3);
@@ -98,7 +98,7 @@ fn wiped_node_replaces_its_old_membership_in_every_partition() {
 /// Restores a follower from an outdated backup and returns its index in `nodes`.
 fn restores_a_follower(nodes: &mut Nodes) -> usize {
     become_redundant(nodes);
-    // The first node has no --join, so it must find the others by itself.
+    // The first node was started without `--join`, so it must find the other nodes by itself.
     if id_and_leader(nodes, 0).1 == 0 {
         client(&nodes[0]).lead(id_and_leader(nodes, 1).0).unwrap();
     }
@@ -116,7 +116,7 @@ fn a_follower_that_was_restored_from_a_copy_rejoins_under_a_new_id() {
     let mut nodes = Nodes::unpartitioned(3);
     let node = restores_a_follower(&mut nodes);
     become_redundant(&nodes);
-    // If an election intervenes, the node catches up under its old ID, which is also safe.
+    // If a leader election happens in the meantime, the node catches up under its old member ID, which is also safe.
     if nodes[node].log().contains("rejoins the cluster under a new ID") {
         assert!(id_and_leader(&nodes, node).0 > 1);
         assert!(fs::read_dir(nodes[node].data_dir().join("set-aside")).unwrap().count() > 0);
@@ -147,7 +147,8 @@ fn a_member_with_writes_that_the_cluster_has_lost_stops_and_its_data_can_be_expo
     nodes[2].restart();
     write_keys(&nodes, 1, "later");
 
-    // The diverged member exits before or just after it becomes ready. A second start fails too.
+    // A member whose log has diverged from the cluster's exits before or just after it becomes ready. Starting it again
+    // also fails.
     let (dir, saved) = (nodes[0].data_dir(), nodes[0].data_dir().with_extension("saved"));
     for _ in 0..2 {
         let output = nodes[0].failing_start();
@@ -191,7 +192,7 @@ fn different_settings_raise_an_alarm_until_they_are_equal() {
 #[test]
 fn a_lock_does_not_expire_early_when_the_leadership_moves() {
     const LEASE: Duration = Duration::from_millis(900);
-    /// The store counts in whole milliseconds.
+    /// The tolerance for rounding, because the server measures time in whole milliseconds.
     const ROUNDING: Duration = Duration::from_millis(3);
     let mut nodes = Nodes::unpartitioned(3);
     for round in 0..4 {
@@ -221,7 +222,7 @@ fn a_lock_does_not_expire_early_when_the_leadership_moves() {
 #[test]
 #[ignore = "slow: make test-full"]
 fn a_member_that_has_just_restarted_can_take_the_leadership() {
-    /// Long enough for the leader to reach its longest pause between attempts to connect.
+    /// How long the member stays down. This is long enough for the leader to reach its maximum reconnection backoff.
     const DOWNTIME: Duration = Duration::from_millis(1200);
     let mut nodes = Nodes::unpartitioned(3);
     for _ in 0..3 {

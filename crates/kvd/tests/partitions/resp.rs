@@ -340,7 +340,7 @@ struct StopOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed); // Relaxed: see `count`
+        self.0.store(true, Ordering::Relaxed); // Relaxed: the stop flag publishes no other data.
     }
 }
 

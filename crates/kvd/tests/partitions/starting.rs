@@ -61,7 +61,8 @@ fn init_is_refused_while_a_member_in_cluster_join_is_running() {
     assert!(stderr_of_failure(init()).contains("To join the running cluster, run `kvd start`"));
     assert!(!has_store(dir.path()));
 
-    // All machines may share one settings file, so a list of members that are not running yet is fine.
+    // All machines may share one configuration file, so initialization must succeed if none of the listed members is
+    // running.
     assert!(nodes[0].stop().success());
     assert!(init().status.success());
 }

@@ -79,7 +79,7 @@ fn store_in_a_directory_named_tilde_is_found_with_a_warning() {
     assert_eq!((&ready["keys"], &ready["data_dir"]), (&1.into(), &literal.to_str().into()));
     let told = ready["mended"][0].as_str().unwrap();
     assert!(told.contains(&format!("Replace ~/data with {}", literal.display())), "{told}");
-    // Following the advice removes the warning.
+    // Once the user follows the advice in the warning, the warning no longer appears.
     let ready = kvd(
         &place,
         &["start", "--listen", "127.0.0.1:0", "--data-dir", literal.to_str().unwrap(), "--log-format", "json"],

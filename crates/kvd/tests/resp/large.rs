@@ -54,7 +54,7 @@ fn standalone_server_accepts_many_keys() {
 
 #[test]
 fn cluster_accepts_many_keys() {
-    // An overloaded machine must not cause an election.
+    // Use a long election timeout, so that an overloaded test machine does not trigger a leader election.
     let args = [LONG_SCRIPT_TIMEOUT, ["--set", "cluster.election_timeout=5s"]].concat();
     check_many_keys(&Nodes::unpartitioned_with(2, &args)[1]);
 }
@@ -98,7 +98,7 @@ fn rest_keeps_its_default_limits() {
     };
     let limits = &ask("GET /v1/info", "")["limits"];
     assert_eq!([&limits["batch_items_max"], &limits["transaction_ops_max"]], [10_000, 10_000]);
-    // Each branch alone is within the limit.
+    // Each branch of the transaction is within the operation limit on its own.
     let ops = vec![r#"{"op":"get","key":"k"}"#; 6_000].join(",");
     let refused = ask("POST /v1/txn", &format!(r#"{{"ops":[{ops}],"else":[{ops}]}}"#));
     assert_eq!(refused["detail"], "transaction_ops_max is 10000, but this request has 12000");

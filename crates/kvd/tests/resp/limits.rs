@@ -103,7 +103,7 @@ fn total_size_of_in_flight_requests_is_limited() {
     let mut begun = [begin(), begin()];
     begun.iter_mut().for_each(|connection| connection.send(&vec![b'x'; 999_999]));
     let client = blocking::Client::new(Client::new(&server.url()).unwrap()).unwrap();
-    // The first few KiB of each request are not counted.
+    // The first few KiB of each request do not count towards buffer memory.
     while client.stats().unwrap().memory.buffers < 2 * 990_000 {
         std::thread::yield_now();
     }
@@ -117,7 +117,7 @@ fn total_size_of_in_flight_requests_is_limited() {
         connection.send(b"x\r\n");
         assert_eq!(connection.read().to_string(), "OK");
     }
-    // The capacity has been released, so two more requests fit.
+    // The buffer memory of the earlier requests has been released, so two more requests fit.
     let mut more = [begin(), begin()];
     more.iter_mut().for_each(|connection| connection.send(&[&[b'x'; 1_000_000][..], b"\r\n"].concat()));
     more.iter_mut().for_each(|connection| assert_eq!(connection.read().to_string(), "OK"));

@@ -132,7 +132,7 @@ fn a_subscriber_that_would_miss_notifications_is_disconnected() {
     let server = Server::start_with(&["--set", "resp.notify=EA", "--set", "watch.retain_bytes=1MiB"]);
     let [mut events, mut other] = ["__keyevent@0__:del", "c"].map(|channel| subscriber(&server, channel));
     let mut writer = RespConnection::open(server.resp_address());
-    // Each COPY is large enough to push the previous commit out of the retained commits.
+    // Each COPY is large enough to evict the previous commit from the buffer of commits retained for watches.
     writer.run_line("SETRANGE large 1100000 x");
     while !writer.run_line("INFO stats").contains("disconnections:1\\r") {
         writer.send(&b"COPY large copy REPLACE\r\n".repeat(4));

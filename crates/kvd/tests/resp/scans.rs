@@ -88,7 +88,7 @@ fn a_cursor_of_another_process_restarts_the_scan() {
     fill(&mut before, 300);
     fill(&mut after, 300);
     let RespReply::Array(page) = before.command(&["SCAN", "0", "COUNT", "150"]) else { panic!("expected an array") };
-    // The second cursor has the 63 bits of earlier releases.
+    // The second cursor is a 63-bit value, like the cursors that earlier releases returned.
     for cursor in [&page[0].to_string().replace('"', ""), "4611686018427387904"] {
         let RespReply::Array(page) = after.command(&["SCAN", cursor, "COUNT", "1000"]) else {
             panic!("expected an array")

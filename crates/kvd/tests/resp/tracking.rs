@@ -108,7 +108,7 @@ fn no_stale_value_stays_in_a_random_run() {
 fn no_stale_value_stays_when_the_feed_misses_commits() {
     let server = Server::start_with(&["--set", "watch.retain_bytes=1MiB"]);
     let mut writer = RespConnection::open(server.resp_address());
-    // Each COPY of this value pushes the earlier commits out of the retained commits.
+    // Each COPY of this value evicts the earlier commits from the buffer of commits retained for watches.
     writer.run_line("SETRANGE large 1100000 x");
     let mut client = Caching::open(&server, "");
     while server.log().matches("fell behind").count() < 3 {

@@ -46,7 +46,7 @@ fn conditional_headers_are_enforced() {
     assert_eq!(created.status, 201);
     let etag = created.header("etag").unwrap().to_owned();
 
-    // Conditional writes.
+    // Check the status of each conditional write.
     for (method, header, status) in [
         ("PUT", "If-None-Match: *".to_owned(), 412),
         ("PUT", "If-Match: \"00000000-1\"".to_owned(), 412),
@@ -65,7 +65,7 @@ fn conditional_headers_are_enforced() {
     assert_eq!(ask("PUT /v1/keys/absent\nIf-Match: *\n", b"x").status, 412);
     assert_eq!(ask("DELETE /v1/keys/absent\nIf-Match: *\n", b"").status, 412);
 
-    // Conditional reads.
+    // Check conditional reads against the key's current ETag.
     let etag = ask("HEAD /v1/keys/k", b"").header("etag").unwrap().to_owned();
     let unchanged = ask(&format!("GET /v1/keys/k\nIf-None-Match: \"x\", W/{etag}\n"), b"");
     assert_eq!((unchanged.status, unchanged.header("etag"), unchanged.body.len()), (304, Some(&*etag), 0));

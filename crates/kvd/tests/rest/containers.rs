@@ -94,7 +94,8 @@ fn nearly_equal_memory_limits_raise_no_alarm() {
     let mut nodes = Nodes::unpartitioned_with(2, &["--max-memory", "1000MiB"]);
     nodes[1].stop();
     let args = &mut nodes[1].launch_mut().args;
-    // The difference in history shows when the leader has compared the settings.
+    // Also change the history setting. The alarm about that mismatch shows that the leader has compared the members'
+    // settings.
     args.splice(..2, ["--max-memory", "1010MiB", "--history", "3"].map(str::to_owned));
     nodes[1].restart();
     let health = nodes.until_health(0, |health| health.to_string().contains("history.versions"));

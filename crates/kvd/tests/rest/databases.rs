@@ -76,7 +76,8 @@ fn pages_and_cursors_show_no_key_of_another_database() {
         names.sort();
         assert_eq!(names, ["a", "b1/x", "c1/x", "d1/x"]);
     }
-    // The server caches the next names of a sorted listing for its cursor. Another database must not get them.
+    // The server caches the upcoming key names of a sorted listing under its cursor. A request for another database
+    // must not receive those names.
     let folders = ListOptions { limit: Some(1), delimiter: Some(b"/".to_vec()), ..ListOptions::default() };
     let cursor = one.page(&folders, None).unwrap().cursor.unwrap();
     assert_eq!(zero.page(&folders, Some(&cursor)).unwrap().prefixes.unwrap()[0].as_text(), Some("b0/"));

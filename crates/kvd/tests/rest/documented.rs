@@ -1,5 +1,6 @@
-//! Generated clients reject a response that differs from openapi.json. This test provokes the documented responses of every
-//! operation on real servers, and checks their status, headers, content type and body against the document.
+//! Triggers the documented responses of every operation on real servers, and checks their status, headers, content type
+//! and body against openapi.json. This matters because generated clients reject responses that differ from that
+//! specification.
 
 mod checker;
 mod schema;
@@ -17,8 +18,8 @@ use serde_json::json;
 use self::checker::Checker;
 use crate::rest::support::{ask, json};
 
-/// Errors that only a race provokes: `tx-busy`, and an export that loses its snapshot before the first byte. Their definitions
-/// are shared with operations that the test does cover.
+/// The errors that this test skips because only a race can trigger them: `tx-busy`, and an export that loses its
+/// snapshot before sending any data. Their schemas are shared with operations that the test does cover.
 const RACES: [(u16, &[&str]); 2] = [
     (409, &["put", "delete", "mget", "mset", "mdelete", "list", "getTtl", "putTtl", "deleteTtl", "abort"]),
     (410, &["export"]),
@@ -71,7 +72,7 @@ fn every_response_matches_the_document() {
         let id = operation["operationId"].as_str().unwrap();
         let name = id.trim_end_matches("Head").trim_end_matches("64");
         for status in operation["responses"].as_object().unwrap().keys().filter_map(|status| status.parse().ok()) {
-            // The HTTP parser sends 414 and 431 before it knows the operation.
+            // The HTTP parser sends 414 and 431 before the request is routed to an operation.
             let is_exempt =
                 [414, 431].contains(&status) || RACES.iter().any(|race| race.0 == status && race.1.contains(&name));
             if !is_exempt && !api.seen.contains(&(id.to_owned(), status)) {
@@ -209,7 +210,7 @@ fn transactions(api: &mut Checker) {
     for (head, body) in READS.into_iter().chain(WRITES).chain([("GET /v1/keys?prefix=%7Ba%7D", "")]) {
         api.expect(410, &format!("{head}\nKvd-Tx: {UNKNOWN_TX}"), body);
     }
-    // A transaction's own writes have no entity tags.
+    // A transaction's uncommitted writes have no ETags.
     for (status, (head, body)) in
         [204, 204, 200, 204, 204, 200].into_iter().zip(WRITES).chain(READS.map(|read| (200, read)))
     {
@@ -321,7 +322,8 @@ fn lagged_events(api: &mut Checker) {
     }
 }
 
-/// Creates an admin token in a file of its own. Returns the setting that names the file, and the secret.
+/// Creates an admin token in a separate token file. Returns the setting that points to that file, and the token's
+/// secret.
 fn create_token(dir: &Path, name: &str) -> (String, String) {
     let file = dir.join(name);
     let mut command = Launch::default().command("kvd");

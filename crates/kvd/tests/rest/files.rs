@@ -67,7 +67,8 @@ fn export_is_aborted_when_its_snapshot_is_dropped() {
     fill(&server, b'a');
     let mut pieces = client(&server).export(ExportOptions::default()).unwrap();
     pieces.next().unwrap().unwrap();
-    // The versions that the export reads are retained along with their replacements, until memory runs out.
+    // Overwrite all keys. The server retains the old versions for the export in addition to the new versions, until
+    // memory runs out.
     fill(&server, b'b');
     fill(&server, b'c');
     let error = pieces.find_map(Result::err).expect("a truncated export must end with an error");

@@ -255,7 +255,8 @@ fn watch_buffers_are_bounded_and_counted() {
 fn watch_that_lags_within_an_event_never_completes_it() {
     let server = Server::start_with(SHORT);
     let mut slow = EventStream::open(server.address(), "/v1/watch", "");
-    // Each value exceeds the socket buffers, and the second write pushes the first out of the retained commits.
+    // Each value exceeds the socket buffers, and the second write evicts the first from the buffer of commits retained
+    // for watches.
     for _ in 0..2 {
         client(&server).set("large", vec![b'x'; 40 << 20]).unwrap();
     }
@@ -283,8 +284,8 @@ fn watch_without_matching_events_still_advances() {
     let server = Server::start_with(SHORT);
     let mut stream = EventStream::open(server.address(), "/v1/watch?key=none", "");
     assert_eq!(stream.next_block().unwrap().id, Some(0));
-    // Write three times the retained size in steps. The watch can resume only if the server keeps sending it newer
-    // event IDs.
+    // In several steps, write three times as much data as the server retains for watches. The watch can resume only if
+    // the server keeps sending it newer event IDs.
     for part in 1..=8 {
         let client = client(&server);
         for n in 0..40 {
@@ -319,8 +320,8 @@ fn watches_end_on_shutdown_and_resume_after_restart() {
     client(&server).set("a", "2").unwrap();
     assert_eq!(commit(&mut stream), (2, json!([set("a", "2")])));
 
-    // Revisions jump after a kill, and a watch cannot start at a skipped revision. A watcher that has seen every
-    // recovered commit can resume.
+    // After a kill, the server skips a range of revisions, and a watch cannot start at a skipped revision. A watcher
+    // that has seen every recovered commit can resume.
     server.kill();
     server.restart();
     let newest = stats(&server).revision;
@@ -408,7 +409,7 @@ fn idle_watches_need_no_threads_and_all_get_events() {
     let before = threads();
     streams.extend((1..400).map(|_| open()));
     assert_eq!(stats(&server).watch.watches, 400);
-    // A startup thread may have exited in the meantime, so the count can decrease.
+    // A startup thread may have exited in the meantime, so the thread count can decrease.
     assert!(threads() <= before);
     client(&server).set("k", "1").unwrap();
     for stream in &mut streams {

@@ -48,7 +48,8 @@ fn reload(guarded: &AuthServer) -> Output {
     guarded.run("kvd", &["reload", "--data-dir", guarded.server.data_dir().to_str().unwrap()])
 }
 
-/// Sends a request with `authority` as the trusted file. Returns the error with its causes.
+/// Sends a request that trusts only the CA file named `authority`. On failure, returns the error message including its
+/// causes.
 fn request(guarded: &AuthServer, host: &str, authority: &str) -> Result<(), String> {
     let url = format!("https://{host}:{}", tls_port(guarded));
     let client = Client::builder(&url).token(&guarded.admin).ca_file(guarded.path(authority)).build().unwrap();
@@ -56,7 +57,8 @@ fn request(guarded: &AuthServer, host: &str, authority: &str) -> Result<(), Stri
     response.map(drop).map_err(|error| format!("{:#}", anyhow::Error::new(error)))
 }
 
-/// The parameters that `openssl req -x509 -subj /CN=NAME` uses: an authority without subjectAltName.
+/// Returns the certificate parameters that `openssl req -x509 -subj /CN=NAME` uses: a CA certificate without a
+/// subjectAltName.
 fn authority(name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -77,7 +79,8 @@ fn leaf(host: &str) -> CertificateParams {
     CertificateParams::new([host.to_owned()]).unwrap()
 }
 
-/// Writes `NAME.pem` and `NAME.key`. Without an issuer, the certificate is self-signed.
+/// Issues a certificate and writes it to `NAME.pem`, and its private key to `NAME.key`. Without an issuer, the
+/// certificate is self-signed.
 fn issue(
     dir: &Path,
     name: &str,
@@ -210,7 +213,7 @@ fn the_earliest_expiry_in_the_chain_counts_and_an_expired_chain_fails_a_reload()
     assert!(error.contains("server.pem") && error.contains("expired at 2001-01-01"), "{error}");
     assert_eq!((expires_s(&guarded), request(&guarded, "localhost", "ca.pem")), (soon_s, Ok(())));
 
-    // A server with an expired chain still starts, and its tokens can still be changed.
+    // A server with an expired certificate chain still starts, and its tokens can still be changed.
     guarded.server.stop();
     guarded.server.restart();
     assert_eq!(expires_s(&guarded), YEAR_2001_S);

@@ -1,4 +1,5 @@
-//! PEM and secret files work however an editor has saved them, and an unusable file gets an error that names the cause.
+//! Tests that PEM and secret files are accepted in the encodings and line endings that editors produce, and that the
+//! error for an unusable file states the cause.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -9,7 +10,7 @@ use kvd_testkit::Server;
 use crate::secure::certificates::{error_of, kvd, serve, succeeds};
 use crate::secure::guarded::AuthServer;
 
-/// Returns `text` with CRLF in UTF-8, UTF-16LE and UTF-16BE, each with a byte order mark.
+/// Returns `text` with CRLF line endings, encoded as UTF-8, UTF-16LE and UTF-16BE, each with a byte order mark.
 fn encodings(text: &str) -> [Vec<u8>; 3] {
     let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
     let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<_>>();
@@ -54,7 +55,7 @@ fn kvcli(guarded: &AuthServer) -> std::process::Command {
     command
 }
 
-/// Removes the version and the extensions, which is what distinguishes a version 1 certificate.
+/// Converts a certificate to X.509 version 1 by removing its version field and its extensions.
 fn version_1(der: &[u8]) -> String {
     use base64::Engine as _;
 
@@ -104,7 +105,7 @@ fn an_unusable_pem_file_is_named_with_the_cause() {
         assert!(!error.contains(key.lines().nth(1).unwrap()), "{error}");
     }
 
-    // Joined files keep all their certificates, but a certificate that is commented out stays untrusted.
+    // All certificates in concatenated PEM files are loaded, except for a certificate that is commented out.
     let commented: String = ca.lines().flat_map(|line| ["# ", line, "\n"]).collect();
     fs::write(dir.path().join("joined"), format!("{}{ca}\u{feff}{ca}{commented}", ca.trim_end())).unwrap();
     assert_eq!(kvd_tls::read_certificates(&dir.path().join("joined")).unwrap().len(), 3);

@@ -93,7 +93,7 @@ fn values_of_any_size_arrive_intact_over_tls() {
     let output = command.env("KVD_TOKEN", &guarded.admin).args(["--url", &url, "get", "none"]).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
 
-    // Using the wrong scheme for a port gives a hint.
+    // Using the wrong URL scheme for a port produces an error with a hint.
     let wrong = format!("http://127.0.0.1:{}", served.rest.port());
     for (url, hint) in [(&wrong, "use https://"), (&guarded.server.url().replace("http:", "https:"), "use http://")] {
         let output = command_of(guarded, url);

@@ -1,4 +1,5 @@
-//! Which file `kvd token` uses for the server that `--data-dir` names, and what it says about other servers.
+//! Tests which token file `kvd token` uses for the server selected by `--data-dir`, and what the command reports about
+//! other servers.
 
 use std::fs;
 use std::path::Path;

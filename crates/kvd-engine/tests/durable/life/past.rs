@@ -1,4 +1,4 @@
-//! The history reads and rollbacks of the crash-test workload, checked against the chronicle.
+//! The history reads and rollbacks of the crash-test workload, checked against a reference model of all commits.
 
 use kvd_engine::{Engine, Worker};
 use kvd_journal::Policy;
@@ -15,7 +15,7 @@ pub(super) fn depth(older: usize) -> Depth {
     Depth { older, deletions: usize::MAX - 1 }
 }
 
-/// Checks that every key's history matches the chronicle, for a reader at revision `newest`.
+/// Checks that every key's history matches the reference model, for a reader at revision `newest`.
 pub(super) fn compare_past(
     engine: &Engine,
     worker: &mut Worker,
@@ -48,7 +48,7 @@ pub(super) fn compare_past(
 }
 
 impl StoreRun<'_> {
-    /// Checks the history of all keys. The responses are sent immediately.
+    /// Reads and checks the history of all keys. The responses to these reads count as sent immediately.
     pub(super) fn read_past(&mut self) -> Result<(), Ended> {
         let visible = self.engine.revision();
         if self.history > 0 {

@@ -38,7 +38,7 @@ impl StoreRun<'_> {
         }
     }
 
-    /// Records the empty commit with which a snapshot may start when the disk is full.
+    /// Starting a snapshot on a full disk can make an empty commit. This function records that commit in the model.
     fn renumbered(&mut self) -> Result<(), Ended> {
         let last = self.engine.stats().revision;
         let has_committed = last != self.model.last() && self.engine.durability().expect("it has a journal").is_full;

@@ -14,7 +14,7 @@ use crate::rest::support::request;
 /// Headers that belong to HTTP itself, and that OpenAPI does not list.
 const FRAMING: [&str; 5] = ["connection", "content-length", "content-type", "date", "transfer-encoding"];
 
-/// Errors that an operation may leave to its `default` response.
+/// The error statuses that an operation need not list, because its OpenAPI `default` response covers them.
 const GENERAL: [u16; 13] = [400, 401, 403, 405, 406, 408, 413, 415, 421, 429, 501, 503, 507];
 
 pub(super) struct Checker {
@@ -32,8 +32,8 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    /// Sends a request, and a GET also as HEAD. `head` is the method and the target, with a newline before each header. Returns
-    /// the body if it is JSON or CBOR.
+    /// Sends a request and checks its response. A GET is also sent as a HEAD request. `head` is the method and the
+    /// target, with a newline before each header. Returns the response body if it is JSON or CBOR.
     pub(super) fn expect(&mut self, status: u16, head: &str, body: &str) -> Value {
         if let Some(rest) = head.strip_prefix("GET ").filter(|_| !head.contains("Range:")) {
             self.expect(status, &format!("HEAD {rest}"), body);
@@ -54,7 +54,7 @@ impl Checker {
             text = text.replacen("Host: localhost\r\n", "", 1);
         }
         if target.starts_with("/v1/export") {
-            // The test client does not read chunks.
+            // Use HTTP/1.0, because the test client does not support chunked transfer encoding.
             text = text.replacen("HTTP/1.1", "HTTP/1.0", 1);
         }
         let mut connection = RawConnection::open(self.address);
@@ -100,7 +100,7 @@ impl Checker {
         path[method.to_lowercase()].clone()
     }
 
-    /// Checks the status and the headers, and returns the documented content.
+    /// Checks a response's status and headers, and returns the OpenAPI `content` definition for that response.
     fn check_head(&mut self, operation: &Value, response: &RawResponse) -> Result<Value, String> {
         self.seen.insert((operation["operationId"].as_str().unwrap().to_owned(), response.status));
         let general = operation["responses"].get("default").filter(|_| GENERAL.contains(&response.status));
@@ -132,7 +132,7 @@ impl Checker {
             (_, true) if is_head => return Err("a response to HEAD is documented with a body".to_owned()),
             (_, false) if is_head => return Ok(Value::Null),
             (None, false) if response.body.is_empty() => return Ok(Value::Null),
-            // The document can describe this optional body only in words.
+            // openapi.json has no schema for this optional body, and describes it only in prose.
             (_, false) if response.status == 201 && response.header("preference-applied").is_some() => {
                 return Ok(Value::Null);
             }
@@ -159,7 +159,7 @@ impl Checker {
 }
 
 impl Drop for Checker {
-    /// Shows the errors, also if one of them has made a later step panic.
+    /// Reports the collected mismatches, even if one of them has caused a later step to panic.
     #[expect(clippy::print_stderr, reason = "the test harness captures it")]
     fn drop(&mut self) {
         self.errors.iter().for_each(|error| eprintln!("{error}"));

@@ -5,7 +5,7 @@ use minicbor::Decoder;
 use minicbor::data::Type;
 use serde_json::Value;
 
-/// Follows a `$ref`.
+/// Resolves a JSON Schema `$ref` to the definition that it points to.
 pub(super) fn resolve<'d>(document: &'d Value, value: &'d Value) -> &'d Value {
     value["$ref"].as_str().map_or(value, |path| document.pointer(&path[1..]).unwrap())
 }
