@@ -19,7 +19,7 @@ impl Cluster {
                 }
             }
         };
-        // The count is the result after a timeout too.
+        // Ignore a timeout, because the current number of followers is returned in either case.
         let _ = tokio::time::timeout(within, enough).await;
         self.followers_with(index)
     }

@@ -240,7 +240,7 @@ impl LogApplier {
         let leadership_id = at.index;
         (state.metadata.leadership_id, state.metadata.opening) =
             (leadership_id, Some(LeadershipStart { index: leadership_id, random: awaited }));
-        // The previous leader's last grant may have been applied only just now. Then `proposer` waits, and tries again.
+        // The previous leader's last time grant may not have expired yet. In that case the proposer waits and retries.
         if state.awaited.take_if(|own| *own == awaited).is_some() && !state.is_ending && self.time.may_lead() {
             self.time.lead();
             state.own = Some(LeaderState { leadership_id, sealed: Vec::new() });
@@ -281,7 +281,8 @@ impl LogApplier {
             // The batch is not from a leadership that this member currently holds, so apply its commits.
             self.end_leadership(state)?;
             for commit in proposal.encoded.commits() {
-                // A leader without history records no time. The entry's time is also the same on every member.
+                // A leader that keeps no history writes no commit timestamps. Fall back to the batch's time, which is
+                // the same on every member.
                 let time_ms = commit.time_ms.or(Some(round.now_ms));
                 let applied = self.engine.apply_at(&mut state.worker, commit.revision, time_ms, &commit.effects);
                 applied.map_err(|error| diverged(commit.revision, &error))?;

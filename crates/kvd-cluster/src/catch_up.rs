@@ -20,7 +20,8 @@ use crate::wire::ResponseBody;
 
 #[derive(Default)]
 pub(crate) struct Download {
-    /// While a download runs, the vote of the last leader that asked for it. A snapshot is valid for every later leader.
+    /// The vote of the last leader that requested the running download, if any. The snapshot is also valid for any
+    /// later leader.
     leader: Option<WireVote>,
     /// When and why the last download failed. Cleared when the member accepts entries again.
     pub(crate) failure: Option<(Instant, String)>,
@@ -31,7 +32,8 @@ impl Cluster {
         self.download.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Handles the leader's request to have a snapshot that reaches at least to `needed`. An older leader names no entry.
+    /// Handles the leader's request to download a snapshot that includes the entry `needed`. Leaders of older versions
+    /// omit `needed`.
     pub(crate) async fn fetch(
         self: &Arc<Self>,
         vote: WireVote,
@@ -59,7 +61,8 @@ impl Cluster {
         let task = async move {
             let result = tokio::select! {
                 result = cluster.replace_store(vote, &leader) => result,
-                // The state of the download no longer matters: nothing may start another.
+                // This member is restarting or stopping. Leave the download marked as running, so that no other
+                // download starts.
                 () = cluster.is_replaced() => return Err(receiving()),
                 () = cluster.has_left() => return Err(receiving()),
             };

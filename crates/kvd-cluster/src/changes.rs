@@ -71,8 +71,8 @@ impl Cluster {
         self.commit_control_entry(ControlEntry::Leaves(id)).await
     }
 
-    /// Advances the store's clock, and returns whether it has stopped at the limit that the log has granted. A TTL set
-    /// now would count from a time in the past.
+    /// Advances the store's clock, and returns whether the clock has stopped at its time grant, the limit recorded in
+    /// the log. A TTL set while the clock is stopped would expire early.
     pub fn needs_time_grant(&self) -> bool {
         self.applier.time.is_held()
     }
@@ -117,7 +117,8 @@ impl Cluster {
         };
         let next = timeout(TRANSFER_TIMEOUT, ready).await.map_err(too_slow)??;
         self.applier.time.freeze(2 * self.election_timeout);
-        // If the grant cannot be lowered, the next leader waits until it has passed.
+        // Wait briefly for a lower time grant to commit. If it does not, the next leader waits for the current grant to
+        // expire.
         let mut shown = self.applier.shown();
         let _ = timeout(self.election_timeout / 2, shown.wait_for(|_| !self.applier.time.is_lowering())).await;
         self.raft.trigger().transfer_leader(next).await.map_err(|fatal| ClusterError::Stopped(fatal.to_string()))
@@ -136,10 +137,11 @@ impl Cluster {
         }
     }
 
-    /// Waits until one of the voters among `candidates` has all entries, and returns its ID. It could not win the election
-    /// without them.
+    /// Waits until one of the voters among `candidates` has all log entries, and returns its ID. A voter that lacks
+    /// entries cannot win the election.
     async fn first_current(&self, candidates: &[u64]) -> Result<u64, ClusterError> {
-        // Replicating a new entry also proves that the candidate is reachable. Skip it if the disk is full.
+        // Replicating a new entry also proves that the candidate is reachable. Do not write that entry if the disk is
+        // full.
         let last = match self.log.is_full() {
             true => self.raft.metrics().borrow_watched().last_log_index.unwrap_or(0),
             false => self.allocate_member_id().await?,

@@ -13,7 +13,8 @@ pub(crate) struct Checksums(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    /// The newest checkpoint that is not being scanned yet. A member that replays its log skips the older ones.
+    /// The newest checkpoint whose checksum scan has not started. A member that replays its log skips older
+    /// checkpoints.
     pending: Option<(u64, View)>,
     is_scanning: bool,
     is_ending: bool,
@@ -44,7 +45,7 @@ impl Checksums {
         }
     }
 
-    /// Abandons the scan, which keeps the store's directory locked.
+    /// Cancels the checksum scan, because a running scan keeps the data directory locked.
     pub(crate) fn end(&self) {
         let mut state = self.state();
         (state.is_ending, state.pending) = (true, None);

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-/// How far the grant reaches beyond the leader's time, in ms.
+/// How far a time grant lets the leader's clock advance beyond its current time, in ms.
 const GRANT_MS: u64 = 1_000;
 
 /// Clocks agree if they differ by at most this many ms.
@@ -18,8 +18,8 @@ const AGREED_MS: u64 = 1_000;
 /// A cluster clock that is behind runs faster by 1/`SLEW`, as NTP slews a clock. A faster rate would shorten TTLs.
 const SLEW: u32 = 2_000;
 
-/// How long the system clocks must stay ahead before the cluster clock jumps to them, which shortens every TTL. It
-/// jumps at once if they are ahead by more than `FAR_AHEAD`, as after a machine was suspended.
+/// How long the system clocks must stay ahead of the cluster clock before it jumps forward, which shortens every TTL.
+/// The jump is immediate if the gap exceeds `FAR_AHEAD`, for example after a machine was suspended.
 const AHEAD_FOR: Duration = Duration::from_secs(30);
 const FAR_AHEAD: Duration = Duration::from_secs(60);
 
@@ -31,7 +31,8 @@ pub(crate) fn agreed(mut clocks: Vec<u64>, voters: usize) -> Option<u64> {
     Some(close[quorum / 2])
 }
 
-/// The newest grant in the log. Times are in ms since 1970.
+/// The newest time grant in the log, which limits how far the leader's clock may advance. Times are in ms since the
+/// Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Grant {
     /// The leader's time when it proposed the grant.
@@ -42,30 +43,31 @@ pub(crate) struct Grant {
 }
 
 impl Grant {
-    /// Returns the time with which a leader would start at the monotonic time `at`. The elapsed time since the grant gives a
-    /// lower bound that needs no system clock.
+    /// Returns the cluster time at which a leader elected at the monotonic time `at` would start. The time elapsed
+    /// since the grant gives a lower bound that does not depend on a system clock.
     pub(crate) fn start_ms(&self, at: Duration, agreed_ms: Option<u64>) -> u64 {
         let proposed_ms = self.now_ms.max(self.until_ms.saturating_sub(GRANT_MS));
         (proposed_ms + at.saturating_sub(self.applied).as_millis() as u64).max(agreed_ms.unwrap_or(0))
     }
 
-    /// Whether the previous leader cannot have used a later time than [`start_ms`](Grant::start_ms).
+    /// Returns whether the grant has expired, so that the previous leader cannot have used a time later than
+    /// [`start_ms`](Grant::start_ms).
     pub(crate) fn has_passed(&self, at: Duration, agreed_ms: Option<u64>) -> bool {
         self.start_ms(at, agreed_ms) >= self.until_ms
     }
 }
 
-/// The leader's time.
+/// The leader's clock, which determines when keys expire.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct LeaderClock {
     /// The monotonic clock at the last call of `advance`.
     read: Duration,
-    /// The time that the leader would use if it had no limit.
+    /// The time that the clock would show if the time grant did not limit it.
     wanted: Duration,
     limit_ms: u64,
-    /// During a leadership transfer, the monotonic time until which the limit must not rise.
+    /// During a leadership transfer, the monotonic time until which `limit_ms` must not increase.
     frozen_until: Option<Duration>,
-    /// The monotonic time since which the agreed time has been ahead by more than `AGREED_MS`.
+    /// The monotonic time since which the quorum's agreed time has been ahead of this clock by more than `AGREED_MS`.
     behind_since: Option<Duration>,
 }
 
@@ -76,7 +78,7 @@ impl LeaderClock {
         LeaderClock { read: at, wanted, limit_ms, frozen_until: None, behind_since: None }
     }
 
-    /// Moves the time to the monotonic time `at`.
+    /// Advances the leader's clock by the time that has elapsed up to the monotonic time `at`.
     pub(crate) fn advance(&mut self, at: Duration, agreed_ms: Option<u64>) {
         let elapsed = at.saturating_sub(std::mem::replace(&mut self.read, at));
         let agreed = agreed_ms.map(Duration::from_millis);
@@ -93,25 +95,27 @@ impl LeaderClock {
         self.wanted_ms().min(self.limit_ms)
     }
 
-    /// Whether the time has stopped at the limit. A time to live would then count from the past.
+    /// Returns whether the clock has stopped at the limit of its time grant. A TTL set in that state would expire
+    /// early.
     pub(crate) fn is_held(&self) -> bool {
         self.wanted_ms() > self.limit_ms
     }
 
-    /// Whether a new grant is due, if anything depends on the time.
+    /// Returns whether the time grant is due for renewal. The caller decides whether anything needs the clock to keep
+    /// running.
     pub(crate) fn needs_grant(&self) -> bool {
         self.frozen_until.is_none() && self.wanted_ms() + GRANT_MS / 2 > self.limit_ms
     }
 
-    /// Whether the log's grant, which reaches to `until_ms`, must be lowered for a transfer.
+    /// Returns whether the time grant in the log, which ends at `until_ms`, must be lowered for a leadership transfer.
     pub(crate) fn must_lower(&self, until_ms: u64) -> bool {
         self.frozen_until.is_some() && until_ms > self.limit_ms
     }
 
-    /// Returns the grant for the next entry. Only one proposal may be in flight.
+    /// Returns the time grant to include in the next log entry. Only one proposal may be in flight.
     pub(crate) fn propose(&mut self) -> u64 {
         let until_ms = if self.frozen_until.is_some() { self.limit_ms } else { self.wanted_ms() + GRANT_MS };
-        // The entry may commit without this member's knowledge, so a lower grant binds at once.
+        // The entry may commit without this member learning of it, so a lower time grant takes effect immediately.
         self.limit_ms = self.limit_ms.min(until_ms);
         until_ms
     }
@@ -123,7 +127,7 @@ impl LeaderClock {
         }
     }
 
-    /// Stops the time for at most `duration`.
+    /// Stops the clock for at most `duration`.
     pub(crate) fn freeze(&mut self, duration: Duration) {
         (self.limit_ms, self.frozen_until) = (self.now_ms(), Some(self.read + duration));
     }
@@ -133,7 +137,7 @@ impl LeaderClock {
     }
 }
 
-/// Returns the time after `elapsed`, adjusted slightly towards `agreed`. It never goes back.
+/// Returns `now` advanced by `elapsed` and adjusted slightly towards `agreed`. The result is never earlier than `now`.
 fn advanced(now: Duration, elapsed: Duration, agreed: Option<Duration>) -> Duration {
     let next = now + elapsed;
     // `agreed` is rounded down to whole milliseconds.

@@ -90,12 +90,12 @@ pub struct Cluster {
     unpurged_snapshots: AtomicU64,
     /// Held during a membership change.
     pub(crate) changing: tokio::sync::Mutex<()>,
-    /// A follower that lacks this entry is behind.
+    /// The log index that followers should have reached. A follower below this index is reported as lagging.
     pub(crate) expected_index: AtomicU64,
     pub(crate) shared_settings: Mutex<BTreeMap<String, String>>,
     /// The members whose checksum differed when it was last compared.
     pub(crate) diverged: Mutex<BTreeSet<u64>>,
-    /// `None` after shutdown.
+    /// The member's background threads, or `None` after shutdown.
     threads: Mutex<Option<Threads>>,
 }
 
@@ -290,7 +290,7 @@ impl Cluster {
     pub(crate) async fn purge_if_due(&self) {
         let tolerated = u64::from(self.uploads.are_active() && !self.log.is_full());
         let due = |count| (count > tolerated).then_some(0);
-        // Relaxed: as in `on_snapshot_taken`.
+        // Relaxed ordering is enough, because the counter guards no other data.
         if self.unpurged_snapshots.fetch_update(Ordering::Relaxed, Ordering::Relaxed, due).is_ok()
             && let Err(error) = self.raft.trigger().snapshot().await
         {

@@ -23,8 +23,9 @@ pub(crate) enum ControlEntry {
     Blank,
     #[n(1)]
     Members(#[n(0)] Members),
-    /// Starts a leadership, which this entry's index identifies. The leader recognizes its own entry by the random number. The
-    /// second field is the newest earlier leadership that the leader knew of; older versions omit it.
+    /// Starts a leadership, whose ID is this entry's index. The first field is a random number by which the leader
+    /// recognizes its own entry. The second is the newest earlier leadership known to the leader; older versions omit
+    /// it.
     #[n(2)]
     StartLeadership(#[n(0)] u64, #[n(1)] Option<LeadershipStart>),
     #[n(3)]

@@ -17,7 +17,8 @@ pub(crate) struct Followers(Mutex<BTreeMap<u64, Follower>>);
 pub(crate) struct Follower {
     /// A term in which this member was the leader, and the highest index that the follower acknowledged in it.
     acknowledged: Option<LogPosition>,
-    /// The send time of the newest request that the follower acknowledged in that term.
+    /// The time at which the leader sent the newest request that the follower acknowledged in the term of
+    /// `acknowledged`.
     renewed: Option<Instant>,
     pub(crate) has_lost_log: bool,
     /// The ID of another member that now responds at the follower's address.

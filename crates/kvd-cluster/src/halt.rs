@@ -16,7 +16,7 @@ pub enum Halt {
     #[n(0)]
     #[error("this member's data has diverged from the cluster's: {0}")]
     Diverged(#[n(0)] String),
-    /// The leader has everything that the member has, and the member must rejoin under a new ID.
+    /// The member has lost log entries and must rejoin under a new ID. It has no data that the leader lacks.
     #[n(1)]
     #[error("this member has lost entries that it had acknowledged, so its directory is probably an older copy")]
     LostLog,
@@ -52,8 +52,8 @@ pub(crate) fn check_term_end(committed: LogPosition, end: LogPosition) -> Result
     check_entry(committed, end)
 }
 
-/// Checks this member's newest leadership against the newest one that a new leader knew of. The leader may not have applied all
-/// entries yet, so an older one proves nothing.
+/// Checks that the newest leadership in this member's log matches the newest leadership known to a new leader. An older
+/// leadership on the leader's side is not a conflict, because the leader may not have applied all entries yet.
 pub(crate) fn check_opening(own: Option<LeadershipStart>, leaders: Option<LeadershipStart>) -> Result<(), Halt> {
     match own.zip(leaders) {
         Some((own, leaders)) if leaders.index >= own.index && leaders != own => Err(Halt::Diverged(format!(

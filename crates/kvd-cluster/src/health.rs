@@ -43,7 +43,7 @@ pub struct Alarm {
     pub detail: String,
 }
 
-/// The codes of alarms that normal operation raises for a moment. They are not logged.
+/// The codes of alarms that occur briefly during normal operation. These alarms are not logged.
 pub(crate) const TRANSIENT: [&str; 3] = ["behind", "joining", "membership-change"];
 
 const EXPORT: &str = "See \"A member has diverged\" in docs/cluster.md to export its data and replace it";
@@ -105,7 +105,8 @@ impl Cluster {
         2 * self.election_timeout
     }
 
-    /// Returns a follower's status, if it has sent one recently. A member exits when it has diverged, so that status stays.
+    /// Returns a follower's status, if it was received recently. A `diverged` status never expires, because a diverged
+    /// member exits and sends no more updates.
     pub(crate) fn status_of(&self, id: u64) -> Option<Status> {
         let (received, status) = self.peers.followers.with(id, |follower| follower.status.clone())?;
         let has_diverged = status.problem.as_ref().is_some_and(|problem| problem.code == "diverged");
@@ -169,7 +170,8 @@ impl Cluster {
         self.diverged.lock().unwrap_or_else(PoisonError::into_inner).contains(&id)
     }
 
-    /// Updates and returns the members whose last comparable checksum was not that of the majority. The leader wins a tie.
+    /// Updates and returns the set of members whose latest comparable checksum differs from the majority's. In a tie,
+    /// the leader's checksum counts as correct.
     fn diverged_members(&self, statuses: &BTreeMap<u64, Status>) -> BTreeSet<u64> {
         let mut diverged = self.diverged.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(own) = statuses.get(&self.id()).and_then(|status| status.checksum) {

@@ -46,7 +46,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most Raft connections that are being opened to one member at a time. A node with 64 partitions needs about 200.
 const HANDSHAKES_MAX: usize = 32;
 
-/// A wrong secret is logged once in this period for each direction.
+/// The minimum interval between warnings about a wrong secret. Incoming and outgoing connections are limited
+/// separately.
 const WARNING_PERIOD: Duration = Duration::from_secs(10);
 
 /// The TLS exporter label from which the proofs are derived.
@@ -123,7 +124,7 @@ struct Welcome {
 /// The credentials and TLS configuration for connections between members.
 #[derive(Clone)]
 pub struct Links {
-    /// `None` for a member that is still joining.
+    /// The store's epoch, or `None` for a member that is still joining.
     epoch: Option<Epoch>,
     /// The secret, followed by its alternate form if it has one.
     secrets: Vec<hmac::Key>,

@@ -61,7 +61,7 @@ struct State {
     durable: u64,
     /// The error that stopped the log permanently.
     failure: Option<String>,
-    /// The log's thread is waiting for disk space.
+    /// Whether the log writer thread is waiting for disk space.
     is_blocked: bool,
     is_closing: bool,
 }

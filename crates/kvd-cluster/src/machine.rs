@@ -43,8 +43,8 @@ pub(crate) enum SnapshotSource {
     Arriving(Box<IncomingSnapshot>),
 }
 
-/// The newest snapshot that openraft knows of. The store may have a newer one, but the log reaches back to this one. So a
-/// follower that has downloaded this snapshot needs no other.
+/// The newest snapshot known to openraft. The store may have a newer snapshot, but the log still has all entries after
+/// this one, so a follower that downloads it can catch up from the log.
 #[derive(Clone)]
 pub(crate) struct LatestSnapshot {
     log: Log,

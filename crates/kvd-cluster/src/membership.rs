@@ -25,14 +25,15 @@ const CATCH_UP: Duration = Duration::from_secs(30);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Cluster {
-    /// Returns an ID for a new member. It is the index of an entry, so no ID is issued twice and later members have higher IDs.
+    /// Returns an ID for a new member. The ID is the index of a log entry, so no ID is issued twice and later members
+    /// have higher IDs.
     pub(crate) async fn allocate_member_id(&self) -> Result<u64, ClusterError> {
         let named = self.raft.client_write(Proposal::new(ControlEntry::AllocateId.entry([]), None)).await;
         named.map(|named| named.log_id.index()).map_err(|error| refused(&error))
     }
 
-    /// Asks the leader to make this member a voter at the address `peer`, unless it already is, and waits for that.
-    /// Fails if no leader can be reached through `members` or the known members.
+    /// Asks the leader to make this member a voter at the address `peer`, and waits until it is one. Does nothing if it
+    /// already is. Fails if no leader can be reached through `members` or the known members.
     pub async fn join_as_voter(&self, peer: Peer, members: &[String]) -> io::Result<()> {
         let known = self.applier.members();
         if known.votes(self.id()) && known.peer(self.id()) == Some(&peer) {
@@ -82,7 +83,7 @@ impl Cluster {
         };
         let wait = self.raft.wait(Some(CATCH_UP));
         match wait.metrics(|metrics| has_it(metrics) || is_over(metrics), "a learner has caught up").await {
-            // The learner asks again.
+            // The learner retries its join request after this error.
             Ok(metrics) if is_over(&metrics) => Err(ClusterError::NotLeader),
             Ok(_) => self.promote(id).await,
             Err(_) if self.members().iter().any(|member| member.id == id && member.last_contact.is_some()) => {
@@ -97,8 +98,9 @@ impl Cluster {
         }
     }
 
-    /// Returns the members that ran on `successor`'s machine before it. A learner also succeeds a member whose address is spelled
-    /// differently but reaches it. That does not hold for a voter, which stale DNS can put at any member's address.
+    /// Returns the older members that `successor` replaces because they have its address. If `successor` is a learner,
+    /// this includes members with a different address at which it has responded. Voters are excluded from that rule,
+    /// because a stale DNS record can route any member's address to a voter.
     pub(crate) fn predecessors<'a>(&self, members: &'a [MemberInfo], successor: &MemberInfo) -> Vec<&'a MemberInfo> {
         let is_displaced = |id| self.peers.followers.with(id, |follower| follower.displaced_by == Some(successor.id));
         let older = members.iter().filter(|member| member.id < successor.id && member.id != self.id());
@@ -134,14 +136,14 @@ impl Cluster {
         self.change(change).await.map(drop)
     }
 
-    /// Leaves a joint configuration that a failed leader, or a timeout, has left behind.
+    /// Completes a membership change that a leader failure or a timeout has left in a joint configuration.
     pub(crate) async fn complete_change(&self) -> Result<(), ClusterError> {
         self.change(ChangeMembers::AddVoterIds(BTreeSet::new())).await.map(drop)
     }
 
-    /// Commits a change, one at a time, and returns the index of its last entry.
+    /// Commits a membership change and returns the index of its last log entry. Only one change runs at a time.
     async fn change(&self, change: ChangeMembers<u64, Peer>) -> Result<u64, ClusterError> {
-        // openraft would log an error.
+        // Check leadership first, because openraft logs an error if a follower attempts a membership change.
         if !self.raft.is_leader() {
             return Err(ClusterError::NotLeader);
         }

@@ -31,7 +31,8 @@ use crate::wire::{Append, Candidate, PeerRequest, ResponseBody, Transfer};
 /// The slowest link that is supported: 1 MiB a second.
 const LINK_BYTES_PER_MS: usize = 1 << 10;
 
-/// An older follower responds only when it has the whole snapshot, and a retry would start a second download.
+/// The timeout of a snapshot request. It is long because followers of older versions respond only after downloading the
+/// entire snapshot, and a retry would start a second download.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[derive(Clone)]
@@ -39,7 +40,8 @@ pub(crate) struct Network {
     pub(crate) peers: Peers,
     pub(crate) applier: Arc<LogApplier>,
     pub(crate) election_timeout: Duration,
-    /// Until then the leader may hold a lease that this member granted before it restarted.
+    /// The earliest time at which this member may start an election. Before that, the leader may still hold a lease
+    /// that this member granted before restarting.
     pub(crate) campaigns_from: Instant,
 }
 
@@ -73,13 +75,14 @@ impl Link {
         self.network.peers.request((self.to, &self.peer), kind, &question, within).await
     }
 
-    /// openraft sends votes and transfers through the client for entries, where they would wait for the follower's disk.
+    /// Sends a request over the heartbeat connection. openraft issues votes and leadership transfers through its
+    /// replication client, whose connection would make them wait for the follower's disk.
     async fn talk(&self, question: PeerRequest) -> io::Result<ResponseBody> {
         self.ask(Kind::Heartbeat, question, self.network.election_timeout).await
     }
 
-    /// Returns the ID of the process at the follower's address if it runs on an outdated directory. Either the follower has lost
-    /// entries, or a member that it replaced is back.
+    /// Returns the ID of the member at the follower's address if that member runs on an outdated data directory. This
+    /// happens if the follower has lost log entries, or if a member that it replaced has restarted.
     fn outdated_id(&self) -> Option<u64> {
         let members = self.network.applier.members();
         self.network.peers.followers.with(self.to, |follower| {
@@ -88,7 +91,8 @@ impl Link {
         })
     }
 
-    /// Drops the connections to an address that has led to another voter. The name may resolve correctly by now.
+    /// Closes the connections to the follower's address if a different voter responded there. Reconnecting resolves the
+    /// host name again, in case the DNS record was stale.
     fn reconnect_if_misdirected(&self) {
         let (members, peers) = (self.network.applier.members(), &self.network.peers);
         let is_elsewhere = |id: &mut u64| members.votes(*id) && members.peer(*id) != Some(&self.peer);
@@ -113,8 +117,9 @@ impl Link {
         append.has_quorum = applier.current_leadership().map(|_| true);
         let (term, previous) = (WireVote::from(&rpc.vote).term, rpc.prev_log_id);
         let last = rpc.entries.last().map(|entry| entry.log_id).or(previous).map_or(0, |id| id.index());
-        // A heartbeat names the follower's last acknowledged entry. For other requests this is sampled beforehand, because an
-        // acknowledgement on another connection may overtake an honest conflict.
+        // Determine whether the follower has already acknowledged the previous entry, which is always true for a
+        // heartbeat. Check before sending, because an acknowledgement on another connection could arrive before a
+        // legitimate conflict response.
         let is_acknowledged = |index| peers.followers.with(self.to, |follower| follower.has_acknowledged(term, index));
         let was_acknowledged = previous.is_some_and(|id| is_heartbeat || is_acknowledged(id.index()));
         let within = 2 * *election_timeout + Duration::from_millis((bytes / LINK_BYTES_PER_MS) as u64);
@@ -140,7 +145,7 @@ impl Client {
             Some(task) => task.await.ok().and_then(Result::ok),
             None => None,
         };
-        // The follower needs this heartbeat even if openraft gets the previous response instead.
+        // Always send a new heartbeat, even if openraft is given the response to the previous heartbeat.
         let task = self.heartbeat.insert(tokio::spawn(self.link.clone().append(rpc)));
         if let Some(response) = previous {
             return Ok(response);

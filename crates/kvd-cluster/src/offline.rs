@@ -36,8 +36,8 @@ pub struct SalvagedMember {
     pub tokens: Tokens,
 }
 
-/// Selects the commits of a log that take effect, like `LogApplier::round`. A batch from another leadership or with a
-/// revision gap is skipped.
+/// Selects the commits of a log that take effect, like `LogApplier::apply_batch`. A batch from another leadership or
+/// with a revision gap is skipped.
 #[derive(Default)]
 struct Replay {
     known: ClusterMetadata,
@@ -75,7 +75,7 @@ fn unreadable(error: io::Error) -> Error {
     Error::Damaged { file: "the log".to_owned(), offset: 0, what: error.to_string() }
 }
 
-/// Decodes everything that a start would read, and passes it on to `target`.
+/// A loader that decodes everything that startup would read, and forwards it to `target`.
 struct Checking<'a> {
     target: &'a mut dyn Load,
     replay: Replay,
@@ -88,7 +88,8 @@ impl Load for Checking<'_> {
     }
 
     fn group(&mut self, group: Group, replayed: ReplayProgress) -> Result<(), Error> {
-        // The snapshot's own tail has no share of the journal, and is part of the state that the snapshot describes.
+        // Skip the groups in the snapshot's tail, for which `bytes_total` is 0. The snapshot's metadata already
+        // accounts for them.
         if replayed.bytes_total > 0 && self.replay.revision.is_some() {
             group.entries(&mut |entry| self.replay.commits(&entry).map(drop))?;
         }
@@ -135,12 +136,12 @@ impl Rebuilt {
     }
 }
 
-/// Saves the keys of a member as a standalone store in the empty directory `to`: the newest intact snapshot, and the log after it
-/// up to the first damage. That includes entries that were never committed. The store gets a new `epoch` and no member ID, so it
-/// cannot take part in the old cluster.
+/// Saves the keys of a member as a standalone store in the empty directory `to`: the newest intact snapshot, and the
+/// log after it up to the first damage. That includes entries that were never committed. The store gets a new `epoch`
+/// and no member ID, so it cannot take part in the old cluster.
 ///
-/// # Errors
-/// Nothing is intact, a directory is in use, or `to` has no space. It is then empty.
+/// Fails if no data is intact, a directory is in use, or `to` runs out of disk space. A failed salvage leaves `to`
+/// empty.
 pub fn salvage(
     from: &dyn Disk,
     to: &Arc<dyn Disk>,

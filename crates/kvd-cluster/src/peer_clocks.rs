@@ -8,17 +8,18 @@ use crate::clock::agreed;
 use crate::control::Members;
 use crate::failpoints::{self, Fault};
 
-/// An older reading is not reported, because the clock may have been set since.
+/// The maximum age of a clock reading that is reported. The member's clock may have been adjusted since an older
+/// reading.
 const RECENT: Duration = Duration::from_secs(10);
 
-/// Clocks are read in whole milliseconds, twice for each comparison.
+/// The rounding error of a clock comparison, which uses two readings in whole milliseconds.
 const ROUNDING_MS: u64 = 2;
 
 /// The newest reading of each other member's clock.
 #[derive(Default)]
 pub(crate) struct Clocks(Mutex<BTreeMap<u64, Reading>>);
 
-/// A clock showed `wall_ms` at some moment between `sent` and `received`.
+/// A reading of another member's clock, which showed `wall_ms` at some moment between `sent` and `received`.
 struct Reading {
     wall_ms: u64,
     sent: Instant,
@@ -26,8 +27,8 @@ struct Reading {
 }
 
 impl Reading {
-    /// Estimates the clock at `now`, when this member's clock shows `own_ms`. A difference that the round trip explains counts as
-    /// none, so that a slow network does not disturb synchronized clocks.
+    /// Estimates the other member's clock at `now`, when the local clock shows `own_ms`. An offset that the round-trip
+    /// time can explain is treated as zero, so that network latency does not make synchronized clocks appear to differ.
     fn estimate_ms(&self, now: Instant, own_ms: u64) -> u64 {
         let since = |moment: Instant| self.wall_ms + now.saturating_duration_since(moment).as_millis() as u64;
         let (earliest, latest) = (since(self.received), since(self.sent) + ROUNDING_MS);
@@ -36,7 +37,8 @@ impl Reading {
 }
 
 impl Clocks {
-    /// Records the clock in a response that has just arrived, to a request that left at `sent`.
+    /// Records the clock reading from a response that has just arrived. `sent` is the time at which the request was
+    /// sent.
     pub(crate) fn note(&self, member: u64, wall_ms: u64, sent: Instant) {
         self.readings().insert(member, Reading { wall_ms, sent, received: Instant::now() });
     }

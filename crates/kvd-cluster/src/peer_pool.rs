@@ -19,10 +19,10 @@ use crate::control::Peer;
 use crate::link::{Links, Outgoing, Purpose, receive, send};
 use crate::peers::{Kind, ResponseFuture, Transport};
 
-/// A connection closes when the other machine acknowledges nothing for this long.
+/// How long sent data may remain unacknowledged by the remote host before the connection is closed.
 const SILENCE: Duration = Duration::from_secs(5);
 
-/// A connection also closes when a response is this late, although the other machine is up.
+/// How long a response may be overdue before the connection is closed, even if the remote host is reachable.
 const LATE_MAX: Duration = Duration::from_secs(30);
 
 /// The first and the longest pause between attempts to connect.
@@ -62,7 +62,8 @@ impl PeerPool {
     fn line(&self, address: &str, kind: Kind) -> Arc<ConnectionHandle> {
         let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (address.to_owned(), kind);
-        // A task ends with the runtime of its first caller.
+        // A connection's task stops when the runtime that spawned it shuts down, so reuse the connection only if its
+        // task is running.
         if let Some(line) = lines.get(&key).filter(|line| !line.requests.is_closed()) {
             return Arc::clone(line);
         }
@@ -97,7 +98,7 @@ struct Connection {
     address: String,
     stream: Option<Outgoing>,
     backoff: Duration,
-    /// Until this instant, requests fail at once with this error.
+    /// The last connection error. Until the given instant, requests fail immediately with this error.
     failure: Option<(Instant, ErrorKind, String)>,
 }
 
@@ -138,7 +139,8 @@ impl Connection {
             receive(stream, u32::MAX).await
         };
         let response = timeout(request.within + LATE_MAX, exchange).await??;
-        // A successful handshake is not enough: an older node then closes the connections of replicas that it lacks.
+        // Reset the backoff only after a response. A node of an older version completes the handshake and then closes
+        // the connection if it does not have the requested replica.
         self.backoff = BACKOFF[0];
         Ok(response)
     }

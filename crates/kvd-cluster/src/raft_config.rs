@@ -26,7 +26,8 @@ impl Settings {
 #[expect(deprecated, reason = "`send_snapshot_timeout` is unused, but it is a field")]
 pub(crate) fn raft_config(settings: Settings) -> Config {
     let timeout_ms = settings.election_timeout.as_millis() as u64;
-    // A follower waits for the leader's lease, which is the maximum below, and then for a random time between both bounds.
+    // Before starting an election, a follower waits for the leader's lease (`election_timeout_max`) to expire, and then
+    // for a random time between these two bounds.
     let (election_timeout_min, election_timeout_max) = (timeout_ms * 3 / 10, settings.lease().as_millis() as u64);
     Config {
         cluster_name: "kvd".to_owned(),
@@ -35,13 +36,15 @@ pub(crate) fn raft_config(settings: Settings) -> Config {
         heartbeat_interval: timeout_ms / 6,
         // Heartbeats must continue under load, because their responses carry the followers' status.
         heartbeat_min_interval: Some(0),
-        // A leader without a quorum falls silent at times. Otherwise the followers that it still reaches would never vote.
+        // A leader without a quorum pauses its heartbeats periodically. Otherwise the followers that it still reaches
+        // would never vote for another candidate.
         quorum_loss_probe_interval: Some(2 * election_timeout_max),
         enable_tick: true,
         enable_heartbeat: true,
         enable_elect: true,
         enable_pre_vote: Some(true),
-        // A restarted leader may have lost its log. Waiting lets a member with the whole log win.
+        // A restarted leader may have lost its log, so it must not resume leadership. An election lets a member with
+        // the complete log win.
         enable_leader_restore: Some(false),
         // A follower that lost entries must rejoin under a new ID; see `followers`.
         allow_log_reversion: Some(false),

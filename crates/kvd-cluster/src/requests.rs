@@ -154,8 +154,8 @@ impl Cluster {
         }
     }
 
-    /// Refuses a second leader of the term of this member's newest entries, whose entries would have the same IDs. This member
-    /// halts if the cluster follows that leader.
+    /// Rejects `leader` if a different leader wrote this member's newest entries in the same term, because the two
+    /// leaders' entries would have the same IDs. If a quorum follows `leader`, this member also halts.
     pub(crate) fn check_leader(&self, leader: WireVote, has_quorum: bool) -> io::Result<()> {
         let Some(own) = self.log.leader_of(leader.term).filter(|own| *own != leader.member) else { return Ok(()) };
         let WireVote { term, member, .. } = leader;
@@ -181,7 +181,8 @@ impl Cluster {
     ) -> io::Result<()> {
         let applied = self.applier.shown().borrow().at;
         let committed = self.log.committed().filter(|committed| committed.index > applied.index).unwrap_or(applied);
-        // A deposed leader may rightly lack committed entries, and openraft rejects it. The term must be read last.
+        // A deposed leader may legitimately lack committed entries, and openraft rejects its requests. Read the current
+        // term only after the committed entry.
         if leader.term < self.log.term().max(committed.term) {
             return Ok(());
         }

@@ -22,7 +22,7 @@ const LEARNER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay before a leadership's first checkpoint, and the minimum interval between later ones, in election timeouts.
 const CHECKPOINT_TIMEOUTS: [u32; 2] = [5, 60];
 
-/// Checkpoints are so far apart that a member scans at most this many bytes a second, on average.
+/// The average rate of checksum scans on a member, in bytes per second. Checkpoints are spaced to stay below this rate.
 const SCAN_BYTES_PER_SECOND: u64 = 2 << 20;
 
 /// How often a follower reads the other voters' clocks, so that it agrees on the leader's time if it takes over.
@@ -30,7 +30,8 @@ const CLOCK_PERIOD: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 struct Supervisor {
-    /// The leader's last index at a recent instant. Followers are expected to reach it a little later.
+    /// A recent instant and the leader's last log index at that instant. Followers are expected to reach that index
+    /// shortly afterwards.
     mark: Option<(Instant, u64)>,
     /// The leadership for which a checkpoint is scheduled, and when it is due.
     checkpoint: Option<(u64, Instant)>,
@@ -48,7 +49,7 @@ pub(crate) async fn run(cluster: Weak<Cluster>, period: Duration) {
         turns.tick().await;
         let Some(cluster) = cluster.upgrade() else { return };
         if cluster.halt().is_some() || cluster.log.failure().is_some() {
-            // Without heartbeats from this member, the others elect a leader that can write.
+            // Leaving Raft stops this member's heartbeats, so that the other members elect a leader that can write.
             return cluster.leave_raft().await;
         }
         cluster.purge_if_due().await;
@@ -79,7 +80,7 @@ impl Supervisor {
         self.clock_read = Some(Instant::now());
         for other in cluster.members().into_iter().filter(|member| member.is_voter && member.id != cluster.id()) {
             let (peers, peer, within) = (cluster.peers.clone(), Peer { address: other.address }, cluster.silence());
-            // Every response carries the clock. Without a response, the previous reading remains.
+            // Every response includes the member's clock reading. If the request fails, the previous reading is kept.
             tokio::spawn(async move {
                 peers.request((other.id, &peer), Kind::Heartbeat, &PeerRequest::Word, within).await.is_ok()
             });
@@ -147,7 +148,7 @@ impl Supervisor {
             Some((_, due)) if Instant::now() >= due && cluster.applier.level() >= CHECKPOINTS_LEVEL => {
                 let scan = Duration::from_secs(cluster.engine().snapshot_bytes() / SCAN_BYTES_PER_SECOND);
                 self.checkpoint = Some((reign, Instant::now() + later.max(scan)));
-                // A full disk keeps its last space for deletes.
+                // Skip the checkpoint on a full disk, whose remaining space is reserved for deletes.
                 if !cluster.log.is_full() {
                     cluster.commit_control_entry(ControlEntry::Checkpoint).await?;
                 }

@@ -22,21 +22,22 @@ pub(crate) struct Timekeeper {
     state: Mutex<State>,
     /// The monotonic time of the last tick, in ms.
     ticked_ms: AtomicU64,
-    /// Mirrors `LeaderClock::is_held`. While no key has an expiry, only writes renew the grant, so an idle leader is held.
+    /// Whether the clock has stopped at its time grant; a copy of `LeaderClock::is_held`. If no key has a TTL, only
+    /// writes renew the grant, so the clock of an idle leader stops.
     is_held: AtomicBool,
     released: Notify,
 }
 
 struct State {
     grant: Grant,
-    /// Present while this member is the leader.
+    /// The leader's clock, or `None` on a follower.
     leader: Option<LeaderClock>,
-    /// Since when a command has been waiting for a grant.
+    /// The instant at which a command started waiting for a time grant, if one is waiting.
     wanted_since: Option<Instant>,
 }
 
 impl Timekeeper {
-    /// Starts with the time and the grant of a snapshot.
+    /// Creates the timekeeper from the time and the time grant stored in a snapshot.
     pub(crate) fn new(
         engine: Engine,
         clocks: Arc<Clocks>,
@@ -58,7 +59,8 @@ impl Timekeeper {
         self.clocks.agreed_ms(&self.members.borrow())
     }
 
-    /// Whether this member may start to lead. The previous leader's grant only matters if keys can expire.
+    /// Returns whether this member may start acting as leader. It must wait for the previous leader's time grant to
+    /// expire only if keys can expire.
     pub(crate) fn may_lead(&self) -> bool {
         !self.engine.has_expiries() || self.state().grant.has_passed(self.begun.elapsed(), self.agreed_ms())
     }
@@ -75,7 +77,7 @@ impl Timekeeper {
         self.set_held(false);
     }
 
-    /// Records the time and the grant of an entry that was applied.
+    /// Records the timestamp and the time grant of an applied log entry.
     pub(crate) fn applied(&self, now_ms: u64, until_ms: u64) {
         let mut state = self.state();
         state.grant = Grant { now_ms, until_ms, applied: self.begun.elapsed() };
@@ -83,7 +85,7 @@ impl Timekeeper {
         self.advance(&mut state);
     }
 
-    /// Moves the store's time, if this member is the leader.
+    /// Advances the store's clock if this member is the leader.
     pub(crate) fn tick(&self) {
         self.advance(&mut self.state());
     }
@@ -96,10 +98,10 @@ impl Timekeeper {
             state.wanted_since.take_if(|_| !clock.is_held());
             self.set_held(clock.is_held());
         }
-        self.ticked_ms.store(at.as_millis() as u64, Ordering::Release); // pairs with the load in `is_held`
+        self.ticked_ms.store(at.as_millis() as u64, Ordering::Release); // pairs with the atomic load in `is_held`
     }
 
-    /// The caller holds `state`.
+    /// Records whether the clock has stopped at its time grant. The caller must hold the `state` lock.
     fn set_held(&self, is_held: bool) {
         // Release: pairs with the load in `is_held`.
         if self.is_held.swap(is_held, Ordering::Release) && !is_held {
@@ -107,17 +109,17 @@ impl Timekeeper {
         }
     }
 
-    /// Brings the store's time up to date, and returns whether it is held at the grant. A time to live that counts from a stale
-    /// time ends early, so commands call this first.
+    /// Advances the store's clock, and returns whether it has stopped at its time grant. Commands call this first,
+    /// because a TTL computed from a stale time would expire early.
     pub(crate) fn is_held(&self) -> bool {
-        // Acquire: pairs with the store in `advance`.
+        // Acquire: pairs with the atomic store in `advance`.
         if self.ticked_ms.load(Ordering::Acquire) != self.begun.elapsed().as_millis() as u64 {
             self.tick();
         }
         self.is_held.load(Ordering::Acquire) // pairs with the swap in `set_held`
     }
 
-    /// Requests a grant, and waits until the time runs again or the leadership ends.
+    /// Requests a time grant, and waits until the clock runs again or this member loses leadership.
     pub(crate) async fn runs(&self) {
         let released = self.released.notified();
         {
@@ -136,7 +138,7 @@ impl Timekeeper {
         self.state().wanted_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Whether the leader must write an entry for the grant alone.
+    /// Returns whether the leader must write a log entry only to update the time grant.
     pub(crate) fn needs_entry(&self) -> bool {
         let state = self.state();
         let is_used = state.wanted_since.is_some() || self.engine.has_expiries();
@@ -144,12 +146,12 @@ impl Timekeeper {
         is_used && state.leader.as_ref().is_some_and(needs)
     }
 
-    /// Returns the grant for the leader's next entry.
+    /// Returns the time grant to include in the leader's next log entry.
     pub(crate) fn propose(&self) -> Option<u64> {
         self.state().leader.as_mut().map(LeaderClock::propose)
     }
 
-    /// Stops the time for a leadership transfer, for at most `duration`.
+    /// Stops the clock during a leadership transfer, for at most `duration`.
     pub(crate) fn freeze(&self, duration: Duration) {
         let mut state = self.state();
         self.advance(&mut state);
@@ -157,7 +159,7 @@ impl Timekeeper {
         self.engine.wake_flusher();
     }
 
-    /// Whether the log still grants more than the frozen time.
+    /// Returns whether the time grant in the log still extends beyond the time at which the clock was frozen.
     pub(crate) fn is_lowering(&self) -> bool {
         let state = self.state();
         state.leader.as_ref().is_some_and(|clock| clock.must_lower(state.grant.until_ms))

@@ -12,7 +12,7 @@ use crate::offload::offload;
 use crate::peers::{Kind, Peers};
 use crate::wire::{FilePart, Part, PeerRequest, ResponseBody};
 
-/// The size of the first part, and of every part from an older member.
+/// The size of the first part of a snapshot transfer. Members of older versions use this size for every part.
 const PART_BYTES_MIN: u64 = 256 << 10;
 
 /// Parts grow up to this size on a link with a long round trip.
@@ -83,7 +83,7 @@ pub(crate) struct Uploads(Mutex<BTreeMap<u64, Upload>>);
 struct Upload {
     snapshot: Arc<Snapshot>,
     begun: Instant,
-    /// Until then the receiver may ask for more parts, or for the entries that follow the snapshot.
+    /// The deadline until which the receiver may still request more parts of the snapshot, or the log entries after it.
     needed_until: Instant,
 }
 
@@ -112,7 +112,8 @@ impl Uploads {
         if offset == 0 {
             upload.begun = now;
         }
-        // Checking and loading a snapshot take longer than its transfer over a fast link.
+        // After the last part, allow extra time, because verifying and loading a snapshot take longer than transferring
+        // it over a fast link.
         let is_last = offset + size >= file_bytes;
         upload.needed_until = now + if is_last { 3 * (now - upload.begun) } else { PART_TIMEOUT };
         Ok(FilePart { at, file_bytes, bytes, term_ends: term_ends.filter(|_| offset == 0) })

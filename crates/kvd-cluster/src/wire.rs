@@ -48,10 +48,10 @@ pub(crate) enum PeerRequest {
     /// Requests the leader's read index.
     #[n(10)]
     ReadIndex(#[n(0)] TermReport),
-    /// The health of the group, as its leader sees it.
+    /// Requests the health of the Raft group from its leader.
     #[n(12)]
     Health,
-    /// The member with this ID runs on an outdated directory, and must rejoin under a new ID.
+    /// Notifies the member with this ID that its data directory is outdated and that it must rejoin under a new ID.
     #[n(11)]
     Rejoin(#[n(0)] u64),
 }
@@ -235,7 +235,7 @@ pub(crate) enum ResponseBody {
     /// The responder is not the leader, or not yet.
     #[n(12)]
     NotLeader,
-    /// `None` if the member is not the leader.
+    /// The health of the Raft group, or `None` if the responder is not the leader.
     #[n(13)]
     Health(#[n(0)] Option<Health>),
 }

@@ -156,7 +156,8 @@ impl State {
         Some(Ok(next))
     }
 
-    /// Starts the swap when the learner has caught up, or completes one that any leader has started.
+    /// Starts the joint configuration change that replaces the old ID once the learner has caught up, or completes a
+    /// change that any leader has started.
     fn change_voters(&self, at: usize, bug: Bug) -> Option<Step> {
         let leader = &self.machines[at];
         let matched = leader.matched?;

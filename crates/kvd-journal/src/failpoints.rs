@@ -21,7 +21,7 @@ pub enum Fault {
     TailStays,
     /// Records not known to be durable become visible when there is no space for a new segment.
     TailNotSettled,
-    /// Startup continues after a segment whose name may not be durable.
+    /// Startup continues after a segment whose directory entry may not be durable.
     SeenNameTrusted,
     /// Truncated Raft entries in older segments are still replayed.
     SuffixStays,
@@ -29,9 +29,9 @@ pub enum Fault {
     VoteStays,
     /// A snapshot is finished before its last batches are durable.
     SnapshotTooEarly,
-    /// A purge relies on a snapshot whose name may not be durable.
+    /// A purge relies on a snapshot whose directory entry may not be durable.
     SeenSnapshotTrusted,
-    /// Old files are removed before a snapshot's name is durable.
+    /// Old files are removed before the new snapshot's directory entry is durable.
     SnapshotNameNotSynced,
     /// A snapshot is written without its tail.
     NoTail,

@@ -46,9 +46,10 @@ pub struct JournalSpace {
     refused: AtomicU64,
     /// `OPEN`, `STALLED` or `SHUT`. Only the writer changes it.
     state: AtomicU8,
-    /// The reason for `STALLED`. It is set before the state, so that a rejected client always finds it.
+    /// The reason why the journal is stalled. It is set before `state` becomes `STALLED`, so that a rejected client
+    /// always finds it.
     stall_reason: Mutex<Option<String>>,
-    /// The reason for `SHUT`, set before the state. Empty if the writer was closed normally.
+    /// The error that stopped the journal, set before `state` becomes `SHUT`. Empty if the writer was closed normally.
     failure: OnceLock<String>,
 }
 
@@ -86,13 +87,13 @@ impl JournalSpace {
         if failpoints::is(Fault::UnreservedRoom) {
             return Ok(Reservation { room: Arc::clone(self), bytes: 0 });
         }
-        // Pairs with the stores in `stall`, `resume` and `shut`.
+        // Pairs with the atomic stores in `stall`, `resume` and `shut`.
         match self.state.load(Ordering::Acquire) {
             OPEN => {}
             STALLED => return Err(ReserveError::DiskFull { needed }),
             _ => return Err(ReserveError::Failed),
         }
-        // Pairs with the store in `synced`. A stale value can only cause a needless rejection.
+        // Pairs with the atomic store in `synced`. A stale value can only cause a needless rejection.
         if last.0.saturating_sub(self.durable.load(Ordering::Acquire)) >= AHEAD_MAX {
             return Err(ReserveError::Behind);
         }
@@ -102,7 +103,7 @@ impl JournalSpace {
         }
         // Pairs with the swap in `wanted`.
         self.wanted.fetch_max(needed, Ordering::AcqRel);
-        // Pairs with the stores in `refuse_from` and `refuse_none`.
+        // Pairs with the atomic stores in `refuse_from` and `refuse_none`.
         let full = needed >= self.refused.load(Ordering::Acquire);
         Err(if full { ReserveError::DiskFull { needed } } else { ReserveError::Wait { needed } })
     }
@@ -114,8 +115,8 @@ impl JournalSpace {
 
     /// Returns whether the last preallocation or the last write failed for lack of space.
     pub fn is_full(&self) -> bool {
-        self.refused.load(Ordering::Acquire) != u64::MAX // pairs with the stores in `refuse_from` and `refuse_none`
-            || self.state.load(Ordering::Acquire) == STALLED // pairs with the stores in `stall` and `resume`
+        self.refused.load(Ordering::Acquire) != u64::MAX // pairs with the atomic stores in `refuse_from` and `refuse_none`
+            || self.state.load(Ordering::Acquire) == STALLED // pairs with the atomic stores in `stall` and `resume`
     }
 
     /// Returns why committed data cannot currently be written, if the journal is stalled.
@@ -149,7 +150,7 @@ impl JournalSpace {
     }
 
     pub(crate) fn release(&self, bytes: u64) {
-        self.free.fetch_add(bytes, Ordering::Relaxed); // Relaxed: see `take`
+        self.free.fetch_add(bytes, Ordering::Relaxed); // Relaxed: the count guards no other data
     }
 
     /// Returns and resets the size of the largest rejected reservation.

@@ -1,5 +1,6 @@
 //! Removes the files that the two newest intact snapshots make unnecessary. A snapshot is only a usable fallback if it
-//! is intact and its name is durable, so each one is verified once, unless startup has already loaded it.
+//! is intact and its directory entry is durable, so each snapshot is verified once, unless startup has already loaded
+//! it.
 
 use kvd_types::Revision;
 
@@ -49,9 +50,9 @@ pub(crate) fn purge(
     }
     known.clone_from(&whole);
     let Some(oldest) = whole.get(keep - 1).copied().filter(|oldest| *oldest <= through) else { return Ok(purged) };
-    // A name from an earlier process can vanish in a power failure, and if an fsync of it once failed, another fsync
-    // does not help. So it is renamed again. A power failure during that can lose the snapshot, so first require a
-    // newer one from this process.
+    // The directory entry of a snapshot from an earlier process may not be durable, and repeating a failed directory
+    // fsync does not help, so the snapshot is renamed again. A power failure during the rename can lose that snapshot,
+    // so first require a newer snapshot written by this process.
     if !failpoints::is(Fault::SeenSnapshotTrusted) {
         if directory.name_may_be_unsynced(whole[0]) {
             return Ok(purged);

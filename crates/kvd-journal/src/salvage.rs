@@ -100,13 +100,13 @@ fn save(from: &dyn Disk, to: &Arc<dyn Disk>, lock: Arc<dyn DiskLock>, entropy: u
     Ok(Salvaged { last, is_cut: is_cut || given > last, damaged })
 }
 
-/// Returns the segments from the one that continues the snapshot at `start`.
+/// Returns the segments needed to replay the journal after the snapshot at revision `start`.
 fn chain(headers: &[Header], start: Revision) -> &[Header] {
     headers.iter().rposition(|header| header.base <= start).map_or(&[], |first| &headers[first..])
 }
 
-/// Receives a record with its segment and offset. The pair is the newest revision before the record, and the last revision of the
-/// segment that a later segment has not replaced.
+/// A callback that receives each record with its segment and offset. The last argument holds the last revision before
+/// the record, and the segment's last revision that no later segment has superseded.
 type Take<'a> = dyn FnMut(&Header, u64, &RecordHeader, Bytes, (Revision, Revision)) -> Result<(), Error> + 'a;
 
 /// The new journal, which is a single segment with the commits after the snapshot.
@@ -168,7 +168,7 @@ fn journal(
             };
             damaged.push((file, format!("at byte {offset}: {what}")));
             if last >= stands_to {
-                // Only replaced entries are damaged.
+                // The damage affects only entries that a later segment has superseded.
                 break;
             }
             // Look for a later group that continues without a gap from the last revision read or from the snapshot.
@@ -237,7 +237,7 @@ fn headers(disk: &dyn Disk, names: &[String], damaged: &mut Vec<(String, String)
     Ok(headers)
 }
 
-/// Copies and fsyncs a file. Its name becomes durable with the next directory fsync.
+/// Copies and fsyncs a file. Its directory entry becomes durable with the next directory fsync.
 fn copy(from: &dyn Disk, to: &dyn Disk, name: &str) -> Result<(), Error> {
     let mut source = Source::open(from, name)?;
     let len = source.len();

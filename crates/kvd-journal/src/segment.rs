@@ -139,7 +139,7 @@ pub(crate) fn read_header<const N: usize>(
     }
     let has_databases = found > crate::FORMAT_DATABASES_STEP;
     let format = if has_databases { found - crate::FORMAT_DATABASES_STEP } else { found };
-    bytes[VERSION_AT] = format as u8; // see `raise_version`
+    bytes[VERSION_AT] = format as u8; // `raise_version` changes this byte without updating the checksum
     let (said, sum) = ((&bytes[N - 4..]).get_u32_le(), crc32c::crc32c(&bytes[..N - 4]));
     if found == 0 || said != sum {
         return Err(Error::damaged(name, 0, "its header has a wrong checksum"));

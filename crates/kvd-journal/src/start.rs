@@ -101,8 +101,8 @@ impl Start {
         (place, copied)
     }
 
-    /// Returns whether the last segment must be recreated. If nothing was appended to it, its name may not be durable:
-    /// the directory fsync may have failed, and a later fsync would not fix that.
+    /// Returns whether the last segment must be recreated. If nothing was appended to it, its directory entry may not
+    /// be durable: the directory fsync may have failed, and a later fsync would not fix that.
     pub(crate) fn must_recreate(&self) -> bool {
         !self.is_replaced
             && self.tail.is_some_and(|(header, end)| end.is_as_made(&header))

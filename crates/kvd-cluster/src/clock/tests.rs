@@ -21,12 +21,12 @@ struct State {
     /// Real time, which all system clocks and monotonic clocks show.
     real_ms: u64,
     leader: Option<LeaderClock>,
-    /// The time and the grant of the entry in flight.
+    /// The leader's time and the time grant in the log entry that is being replicated.
     proposed: Option<(u64, u64)>,
     grant: Grant,
-    /// The latest time by which any client saw keys expire.
+    /// The latest cluster time that any client has observed through key expiry.
     seen_ms: u64,
-    /// The largest lag behind real time at which a key got a time to live.
+    /// The largest lag of the leader's clock behind real time at a moment when a TTL was set.
     lag_ms: u64,
     elections: u8,
 }
@@ -66,7 +66,7 @@ impl State {
             let agreed = match bug {
                 Bug::None => agreed,
                 Bug::JumpsToTheGrant => agreed.max(Some(self.grant.until_ms)),
-                // It relies on its own system clock, which may be a step behind.
+                // The buggy leader relies on its own system clock, which may be one step behind real time.
                 Bug::IgnoresTheGrant => Some(self.real_ms - STEP_MS),
             };
             if self.elections < 3 && (self.grant.has_passed(at, agreed) || bug == Bug::IgnoresTheGrant) {
@@ -172,7 +172,7 @@ fn time_follows_the_agreed_time_without_shortening_times_to_live() {
 #[test]
 fn time_jumps_only_to_clocks_that_stay_ahead_or_are_far_ahead() {
     let mut clock = LeaderClock::start(Grant { now_ms: 0, until_ms: 0, applied: Duration::ZERO }, Duration::ZERO, None);
-    // The elapsed seconds, by how many seconds the agreed time is ahead of them, and the leader's resulting time.
+    // Each case lists the elapsed seconds, how many seconds the agreed time is ahead, and the leader's expected time.
     for (at, ahead, expected) in
         [(1, 5, 1), (20, 5, 20), (21, 0, 21), (22, 5, 22), (51, 5, 51), (52, 5, 57), (53, 99, 152)]
     {

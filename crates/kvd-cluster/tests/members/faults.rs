@@ -54,7 +54,7 @@ impl Clients {
     }
 
     fn counted(&self) -> u64 {
-        self.counted.load(Ordering::Acquire) // pairs with the store in `count`
+        self.counted.load(Ordering::Acquire) // pairs with the atomic store in `count`
     }
 }
 

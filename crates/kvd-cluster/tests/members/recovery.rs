@@ -176,7 +176,8 @@ async fn the_next_leader_completes_an_interrupted_membership_change() {
     let _alone = INJECTION_LOCK.read().await;
     let mut group = group_of(4).await;
     let (leader, followers) = group.roles().await;
-    // One follower gets the joint configuration. It cannot commit, and only that follower can win the next election.
+    // Only one follower receives the joint configuration, so the change cannot commit and only that follower can win
+    // the next election.
     followers[..2].iter().for_each(|follower| group.network.cut(leader, *follower));
     let (cluster, keeper) = (group.running[&leader].cluster.clone(), group.running[&followers[2]].cluster.clone());
     let (removed, calls) = (cluster.id(), group.disks[&followers[2]].calls());
@@ -258,8 +259,9 @@ async fn a_snapshot_does_not_replace_committed_entries_that_the_cluster_has_lost
     }
 }
 
-/// Gives one term two leaders: `first` with the real follower, and `second` with an older copy of that follower. Both write the
-/// same number of keys, so their entries have the same IDs and revisions. Returns with `first` stopped.
+/// Creates two leaders in the same term: `first` is elected by the real follower, and `second` by an older copy of that
+/// follower. Both write the same number of keys, so their entries have the same IDs and revisions. Returns with `first`
+/// stopped.
 async fn two_leaders_of_one_term() -> (Group, u64) {
     loop {
         let mut group = group_of(3).await;
@@ -276,7 +278,7 @@ async fn two_leaders_of_one_term() -> (Group, u64) {
         group.start(second).await;
         group.start(followers[at]).await;
         group.put("key", "second").await;
-        // A split vote uses up a term.
+        // A split vote can elect `second` in a later term, in which case the setup is retried.
         if group.running[&second].cluster.term() == term {
             return (group, first);
         }

@@ -31,12 +31,12 @@ pub fn is_member(disk: &dyn Disk) -> Result<bool, Error> {
     Ok(false)
 }
 
-/// Passes the newest intact snapshot of a member to `begin`, and then the log after it to `group`, up to the first damage.
-/// Entries that a later leader replaced are left out. [`Salvaged::last`] is an index of the log. The directory is only read.
+/// Passes the newest intact snapshot of a member to `begin`, and then the log after it to `group`, up to the first
+/// damage. Entries that a later leader replaced are left out. [`Salvaged::last`] is a log index. The directory is not
+/// modified.
 ///
-/// # Errors
-/// There is neither an intact snapshot nor the start of the log; the directory is in use or has files of two stores; or a
-/// callback failed.
+/// Fails if neither a snapshot nor the start of the log is intact, if the directory is in use or has files of two
+/// stores, or if a callback fails.
 pub fn read_member<T>(
     disk: &dyn Disk,
     begin: impl FnOnce(Option<&Snapshot>) -> Result<T, Error>,
@@ -77,7 +77,7 @@ pub fn create_store(
         let mut writer = snapshots.begin(revision)?.without_tail();
         fill(&mut writer)?;
         writer.finish(revision, revision, now_ms)?;
-        // The journal comes last. Without it, an interrupted run leaves a directory that does not start.
+        // Create the journal last, so that a server refuses to start from a directory left by an interrupted run.
         let (format, has_databases) = (crate::FORMAT_PLAIN, false);
         let place = SegmentPosition {
             epoch,

@@ -30,9 +30,9 @@ pub struct Snapshot {
     end: Revision,
     now_ms: u64,
     sums: Totals,
-    /// Present if the snapshot has history.
+    /// The history metadata, if the snapshot has history.
     past: Option<HistoryMetadata>,
-    /// Present if the snapshot belongs to a cluster member.
+    /// The cluster metadata, if the snapshot belongs to a cluster member.
     shared: Option<SharedState>,
 }
 

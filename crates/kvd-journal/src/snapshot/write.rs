@@ -33,7 +33,7 @@ pub struct Snapshots {
     verified: Arc<Mutex<Vec<Revision>>>,
     /// The last revision found at startup. Snapshots up to it were written by earlier processes.
     found: Revision,
-    /// A snapshot from an earlier process whose name this process has made durable.
+    /// A snapshot from an earlier process whose directory entry this process has made durable.
     named_anew: Arc<Mutex<Option<Revision>>>,
     /// Held while a purge renames and removes files, so that no other purge or check sees a partial result.
     purging: Arc<Mutex<()>>,
@@ -46,7 +46,7 @@ pub struct Snapshots {
 
 /// A snapshot that is being written. Dropping it unfinished removes the file.
 pub struct SnapshotWriter {
-    /// Also keeps the directory locked.
+    /// The handle of the snapshot directory, which also keeps the directory locked.
     snapshots: Snapshots,
     file: Box<dyn DiskFile>,
     header: Header,
@@ -200,13 +200,14 @@ impl Snapshots {
         error
     }
 
-    /// Returns whether an earlier process named this snapshot, in which case the name may not be durable.
+    /// Returns whether an earlier process created this snapshot, in which case its directory entry may not be durable.
     pub(crate) fn name_may_be_unsynced(&self, snapshot: Revision) -> bool {
         snapshot <= self.found && *locked(&self.named_anew) != Some(snapshot)
     }
 
-    /// Makes the name of an earlier process's snapshot durable by renaming it away and back and fsyncing the directory.
-    /// A power failure in between loses the snapshot, so a newer one must exist.
+    /// Makes the directory entry of an earlier process's snapshot durable, by renaming the file to a temporary name and
+    /// back and then fsyncing the directory. A power failure between the renames loses the snapshot, so a newer one
+    /// must exist.
     ///
     /// Errors are fatal unless they are [transient](Error::is_transient).
     pub(crate) fn rewrite_name(&self, snapshot: Revision) -> Result<(), Error> {
@@ -220,7 +221,7 @@ impl Snapshots {
     }
 
     /// Fsyncs the directory, for segments as well as snapshots. A failure is fatal, because a retry could succeed
-    /// although the names were lost.
+    /// although the directory entries were lost.
     pub(crate) fn sync_dir(&self, action: &'static str, name: &str) -> Result<(), Error> {
         let _alone = locked(&self.syncing_dir);
         self.check()?;
@@ -329,7 +330,8 @@ impl SnapshotWriter {
         self.record(trailer, &sums)?;
         let name = name(end);
         if self.header.has_databases {
-            // This was not yet known when the header was written.
+            // Update the format version, because the use of databases other than 0 was not known when the header was
+            // written.
             let written = segment::raise_version(&*self.file, self.header.format);
             written.map_err(Error::growing("write", DRAFT, HEADER_BYTES))?;
         }

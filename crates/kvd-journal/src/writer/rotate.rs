@@ -63,8 +63,8 @@ impl Writer {
         self.room.refuse_from(0);
         let is_full = |begun: &Result<(), Error>| matches!(begun, Err(Error::DiskFull { .. }));
         let mut begun = self.begin_small();
-        // Do not settle a segment that must be recreated: a power failure could remove it, along with data that readers
-        // have seen.
+        // Do not fsync a segment in place if it must be recreated: a power failure could remove it, along with data
+        // that readers have seen.
         if is_full(&begun)
             && let Some(start) = self.start.as_mut().filter(|start| !start.must_recreate())
         {
@@ -126,7 +126,8 @@ impl Writer {
             match self.rotate(more, usual, kept_free) {
                 Ok(()) => {
                     self.room.set_headroom(headroom(&self.options, usual));
-                    // Clear the state only now, so that the disk counts as full during retries.
+                    // Clear the disk-full state only after the full allocation succeeds, so that the disk counts as
+                    // full during retries.
                     if more == all {
                         self.room.refuse_none();
                     }
@@ -219,8 +220,8 @@ impl Writer {
                 hard_state: self.hard_state.as_ref(),
             };
             let draft = NewSegment::new(&*disk, place, size)?;
-            // Fsync before the new segment gets its name, because that name implies that the previous segment is fully
-            // durable.
+            // Fsync the current segment before the new one gets its final name, because recovery assumes that a segment
+            // with a successor is fully durable.
             if !failpoints::is(Fault::SegmentTooEarly) {
                 self.sync()?;
             }

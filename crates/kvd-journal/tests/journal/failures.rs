@@ -98,7 +98,7 @@ fn start_succeeds_after_any_call_of_the_previous_start_failed() {
     }
 }
 
-/// The next process sees the segment's name, but its own fsyncs do not make that name durable.
+/// The next process sees the segment's directory entry, but its own fsyncs do not make that entry durable.
 #[test]
 fn segment_with_an_unsynced_name_is_not_relied_on() {
     let by_start = |disk: &SimDisk| {
@@ -211,7 +211,8 @@ fn failed_directory_fsync_of_a_snapshot_is_permanent_and_stops_purges() {
         store.writer.sync().unwrap();
         let before = store.replica.state.clone();
         let snapshots = store.writer.snapshots();
-        // Fail the fsync of the second snapshot's name, the one before the purge, or the one after the purge.
+        // Fail one of three directory fsyncs: after the second snapshot is renamed, before the purge, or after the
+        // purge.
         disk.fail(Call::SyncDir, nth, kind);
         let error = store.snapshot().and_then(|()| snapshots.purge().map(drop)).unwrap_err();
         assert!(matches!(error, Error::Io { .. }), "{nth} {kind}: {error}");
