@@ -39,7 +39,7 @@ pub(super) enum Principal {
 #[derive(Clone, Debug)]
 pub(super) struct AuthenticatedUser {
     pub(super) token: Arc<Token>,
-    /// None for a Unix socket.
+    /// The client's network address, or `None` if it is connected through a Unix socket.
     pub(super) address: Option<SocketAddr>,
 }
 
@@ -81,7 +81,7 @@ pub(super) struct Denied(Box<Reason>);
 
 #[derive(Debug)]
 struct Reason {
-    /// `None` for an unauthenticated client.
+    /// The user whose request was denied, or `None` for an unauthenticated client.
     known: Option<AuthenticatedUser>,
     /// The part of the request that the token does not permit. `None` if the request needs an admin token.
     forbidden: Option<Forbidden>,

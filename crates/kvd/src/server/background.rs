@@ -26,7 +26,8 @@ const CLOCK_JUMP_LOG_MS: u64 = 1_000;
 /// together.
 const SWEEP_SEGMENTS: usize = 512;
 
-/// The maximum number of sweeps per pass. It covers the whole index up to about ten million keys.
+/// The maximum number of expiry sweeps per maintenance pass. This is enough to cover an index of about ten million
+/// keys.
 const SWEEPS: usize = 128;
 
 /// An unused sorted listing is kept for at least this long, and at most twice as long.
@@ -100,7 +101,7 @@ impl Background {
 fn pause(engine: &Engine, clock: &Clock, is_ending: &AtomicBool, wait: Duration) -> bool {
     let until = Instant::now() + wait;
     loop {
-        // Acquire: pairs with the store in `stop`.
+        // Acquire: pairs with the atomic store in `stop`.
         if is_ending.load(Ordering::Acquire) {
             return false;
         }

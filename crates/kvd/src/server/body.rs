@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 /// The memory budget shared by all request bodies.
 pub(super) struct Budget {
-    /// Changes when the configuration is reloaded.
+    /// The size of the budget in bytes. It can change when the configuration is reloaded.
     bytes_max: AtomicUsize,
     used: AtomicUsize,
     /// The server's total buffer usage, which includes this budget and outgoing responses.
@@ -114,7 +114,7 @@ impl Reserved<'_> {
     /// Resizes the reservation. `alone_max` is the limit that applies if there is no other reservation.
     fn resize_up_to(&mut self, bytes: usize, alone_max: usize) -> bool {
         if bytes == self.bytes {
-            // Usually both sizes are zero. Skip the write to the shared counter.
+            // Usually the old and new sizes are both zero. Skip the write to the shared counter.
             return true;
         }
         let used = &self.budget.used;
@@ -280,12 +280,12 @@ pub(super) fn counted(memory: impl AsRef<[u8]> + Send + 'static, buffers: &Buffe
 /// The maximum chunk size. It is about the size of a socket buffer, so a larger chunk would have to wait anyway.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 
-/// Smaller responses are not counted, to avoid a write to a counter that all workers share.
+/// Responses below this size are not counted as buffer usage, to avoid updating a counter that all workers share.
 pub(super) const COUNTED_BYTES_MIN: usize = 16 << 10;
 
 impl ChunkedBody {
     pub(super) fn new(whole: Bytes, buffers: &Buffers) -> ChunkedBody {
-        // A value that is shared with the store is already counted there.
+        // A value whose allocation is shared with the store already counts towards the store's memory usage.
         let is_counted = whole.len() >= COUNTED_BYTES_MIN && whole.is_unique();
         ChunkedBody { rest: if is_counted { counted(whole, buffers) } else { whole } }
     }

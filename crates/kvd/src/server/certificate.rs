@@ -11,29 +11,29 @@ use crate::config::{Address, Config};
 
 const DAY_S: u64 = 24 * 60 * 60;
 
-/// Each start and reload warns of an expiry that is closer than this.
+/// The server logs a warning at startup and on reload if a certificate expires within this many seconds.
 const EXPIRY_WARNING_S: u64 = 30 * DAY_S;
 
-/// The contents of `tls.cert`.
+/// The certificate chain read from the `tls.cert` file.
 pub(super) struct Chain<'a> {
     pub(super) path: &'a Path,
-    /// Never empty. The server's own certificate is the first.
+    /// The certificates of the chain, starting with the server's own. The list is never empty.
     pub(super) certificates: &'a [Certificate],
 }
 
 impl Chain<'_> {
-    /// The earliest expiry in the chain, in seconds since 1970.
+    /// Returns the earliest expiry time of any certificate in the chain, in seconds since 1970.
     pub(super) fn expires_s(&self) -> u64 {
         self.first_to_expire().1
     }
 
-    /// Describes the certificate that has expired, if there is one.
+    /// Returns an error message if a certificate in the chain has expired.
     pub(super) fn expired(&self) -> Option<String> {
         let (index, expires_s) = self.first_to_expire();
         (expires_s < now_s()).then(|| self.expiry_message(index, &format!("expired at {}", timestamp(expires_s))))
     }
 
-    /// Returns the reasons for which clients reject the chain, or soon will.
+    /// Returns a warning for each problem that may make clients reject the certificate chain, now or soon.
     pub(super) fn warnings(&self, config: &Config) -> Vec<String> {
         let (path, leaf, now_s) = (self.path.display(), &self.certificates[0], now_s());
         let (index, expires_s) = self.first_to_expire();
@@ -109,10 +109,11 @@ fn uncovered_hosts(leaf: &Certificate, config: &Config) -> Vec<String> {
     hosts
 }
 
-/// Whether remote clients may reach this machine as `host`. Names are not resolved, because that could delay the start.
+/// Returns whether remote clients might reach this machine as `host`. Host names are not resolved, because a DNS lookup
+/// could delay startup.
 fn may_be_this_machine(host: &str) -> bool {
     match host.parse::<IpAddr>() {
-        // Only a local address can be bound.
+        // Binding a socket succeeds only if the IP address belongs to this machine.
         Ok(address) => !address.is_loopback() && UdpSocket::bind((address, 0)).is_ok(),
         Err(_) => host != "localhost",
     }

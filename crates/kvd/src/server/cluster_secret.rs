@@ -1,8 +1,9 @@
-//! Interprets the cluster's secret file.
+//! Derives the keys that authenticate cluster members from the cluster secret file.
 //!
-//! Older members use the file's bytes as the key, including a byte order mark. A member therefore keeps those bytes as its first
-//! key, and adds the decoded text as a second one. Copies of a secret match however an editor has saved them, and a cluster
-//! whose members all have the same file can be upgraded one member at a time.
+//! Older versions use the file's raw bytes as the key, including any byte order mark. A member therefore uses the raw
+//! bytes as its primary key, and the normalized text as an alternate key. Copies of a secret then match even if an
+//! editor has changed the byte order mark or the line endings, and a cluster whose members all have the same file can
+//! be upgraded one member at a time.
 
 use std::path::Path;
 
@@ -11,13 +12,11 @@ use kvd_cluster::Links;
 use kvd_wire::text::{NotText, decode_utf8};
 use tracing::warn;
 
-/// The minimum length of a secret.
+/// The minimum length of the cluster secret.
 const SECRET_BYTES_MIN: usize = 32;
 
-/// Returns links that authenticate with `contents`, which were read from `path`.
-///
-/// # Errors
-/// The secret is too short.
+/// Returns a connector that authenticates members with the secret in `contents`, which was read from `path`. Fails if
+/// the secret is too short.
 pub(crate) fn links_with_secret(path: &Path, contents: &[u8]) -> anyhow::Result<Links> {
     let (path, bytes) = (path.display(), contents.trim_ascii());
     ensure!(
@@ -41,7 +40,7 @@ pub(crate) fn links_with_secret(path: &Path, contents: &[u8]) -> anyhow::Result<
                 "the cluster secret {path} only matches copies with exactly the same bytes, because the file is {error}"
             );
         }
-        // A secret may be random bytes.
+        // The secret may be binary data, so a file that is not text needs no warning.
         Err(_) => {}
     }
     Ok(links)

@@ -9,13 +9,14 @@ use super::stream::Stream;
 use super::tls::client_names;
 
 pub(super) struct ConnectionInfo {
-    /// None for a Unix socket.
+    /// The client's network address, or `None` if it is connected through a Unix socket.
     pub(super) address: Option<SocketAddr>,
     /// The server's own address. `None` for a Unix socket.
     pub(super) local: Option<SocketAddr>,
     /// The names in the client's TLS certificate.
     pub(super) names: Vec<String>,
-    /// Whether its TCP connection uses TLS. `None` for a Unix socket, and for a client that an older member forwards.
+    /// Whether the client's TCP connection uses TLS. `None` for a Unix socket, or if the client is proxied by a member
+    /// whose version does not report this.
     pub(super) is_tls: Option<bool>,
     /// Whether another member accepted the connection and proxies it to this one.
     pub(super) is_forwarded: bool,

@@ -49,7 +49,7 @@ impl<T> Current<T> {
 
     /// Calls `see` with the latest value and its version.
     pub(super) fn read<R>(&self, held: &Cached<T>, see: impl FnOnce(&T, u64) -> R) -> R {
-        // Acquire: pairs with the addition in `set`.
+        // Acquire: pairs with the `fetch_add` in `set`.
         let changes = self.changes.load(Ordering::Acquire);
         if held.changes.replace(changes) != changes {
             held.value.replace(Arc::clone(&self.lock()));

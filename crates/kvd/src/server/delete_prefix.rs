@@ -16,8 +16,8 @@ pub(super) struct Deletion {
     pub(super) revision: Revision,
     /// The position that must be visible before the response is sent.
     pub(super) position: Position,
-    /// The error that stopped the deletion. It includes the number of deleted keys, so it must also wait for
-    /// `position`.
+    /// The error that stopped the deletion. It reports how many keys were deleted, so it must not be sent before
+    /// `position` is visible.
     pub(super) failure: Option<Problem>,
 }
 

@@ -1,4 +1,5 @@
-//! The events at which a member stops serving on its own, and what the server does next.
+//! Handles the events that make a cluster member stop serving (removal, a replaced store, or a halt), and decides
+//! whether the server then exits or restarts.
 
 use std::future::pending;
 
@@ -23,7 +24,7 @@ pub(super) enum Departure {
 }
 
 impl Departure {
-    /// Waits for the next departure. A standalone server has none.
+    /// Waits until this member is removed, halts, or has its store replaced. Never returns on a standalone server.
     pub(super) async fn of(shared: &ServerState) -> Departure {
         let Some(member) = shared.member() else { return pending().await };
         tokio::select! {

@@ -46,7 +46,7 @@ const _: () = assert!(LARGE_BYTES <= SHARED_BYTES && LARGE_BYTES <= COPIED_BYTES
 pub(super) struct Executor {
     index: usize,
     shared: Arc<ServerState>,
-    /// Created on the first command.
+    /// This thread's engine worker, created when the first command runs.
     worker: RefCell<Option<Worker>>,
     answers: VisibilityWaiters,
     /// The read index state that linearizable reads wait on. Only used in a cluster.
@@ -102,8 +102,8 @@ impl Executor {
         }
         let since = self.leadership();
         let engine = enter(&self.shared, principal, &command, &answer)?;
-        // A replica holds the request's locks, so it must reserve memory for the response before the write instead of
-        // waiting afterwards.
+        // On a replica, this request holds locks while it runs. It must therefore reserve memory for its response
+        // before the write, instead of waiting for memory afterwards.
         if self.shared.partition.is_some() && transaction.is_none() && !is_read(&command) {
             let bytes = self.with_worker(engine, |worker| returned_bytes(engine, worker, &command));
             if !outbound::admit(encoded_bytes(bytes)) {
@@ -387,7 +387,8 @@ fn enter<'s>(
     }
 }
 
-/// The state that a blocking thread takes over from its request's task.
+/// The request state passed to a blocking thread: the cancellation signal, and the request's claims on the response
+/// memory budget.
 type OnThread = (Awaited, Option<Arc<Claims>>);
 
 /// A request's result, and the position that must be visible before it is sent.
@@ -436,7 +437,8 @@ fn execute(
     command: &Command<'_>,
     answer: &ResponseBuilder,
 ) -> Result<Result<Reply, Error>, Problem> {
-    // The parser has limited each array of the body, but not their sum, and the engine has the higher limits of RESP.
+    // Check the transaction's total size against the REST limits. The parser only checks each array separately, and the
+    // engine enforces the higher RESP limits.
     if matches!(command, Command::Transaction(_))
         && let Err(over) = shared.limits.check(command)
     {

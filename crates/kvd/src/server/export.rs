@@ -36,7 +36,8 @@ const PAGE_VALUES: usize = 100;
 /// all of it.
 const SORTED_BYTES_MIN: usize = 64 << 20;
 
-/// In a large store, a pass sorts one in this many key bytes, which limits the number of passes to twice this value.
+/// In a large store, the sort buffer is the total size of all keys divided by this value. A sorted export then needs at
+/// most twice this many passes.
 const SORTED_SHARE: usize = 16;
 
 const KEY_OVERHEAD_BYTES: usize = 48;
@@ -58,9 +59,9 @@ const FRAME_BYTES_MAX: usize = 256 << 10;
 pub(super) struct Exporter {
     engine: Engine,
     view: View,
-    /// Its prefix names the database that is currently being read.
+    /// The export's parameters. Their key prefix also identifies the database that is currently being read.
     export: Export<'static>,
-    /// `None` before the first chunk.
+    /// The output encoder, or `None` before the first chunk is built.
     text: Option<ExportEncoder>,
     source: Source,
     /// The size of the sort buffer.
@@ -239,7 +240,7 @@ impl Exporter {
                 }
             }
             if bytes > self.sorted_bytes {
-                // Leave the upper half for a later pass.
+                // The sort buffer is full. Drop the upper half of the keys, which a later pass will collect.
                 let half = keys.len() / 2;
                 let (_, middle, _) = keys.select_nth_unstable(half);
                 rest = Some(middle.clone());

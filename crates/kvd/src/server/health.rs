@@ -19,7 +19,8 @@ const DEGRADED: &str = "Not every voter is up to date. If this lasts, check the 
 pub(super) async fn of_store(shared: &ServerState) -> HealthAnswer {
     let Some(member) = shared.member() else { return HealthAnswer::new(1, 0, Vec::new()) };
     let cluster = Arc::clone(member.cluster());
-    // Connections between members belong to the cluster's runtime. The task is only cancelled when that runtime shuts down.
+    // Run the request on the cluster's runtime, which owns the connections between members. The task is only cancelled
+    // when that runtime shuts down.
     let reported = member.runtime().spawn(async move { cluster.health_from_leader().await }).await;
     let reported = reported.unwrap_or(Err(HealthUnknown::NoLeader));
     let own = member.cluster().own_alarm();
@@ -32,7 +33,7 @@ pub(super) async fn of_store(shared: &ServerState) -> HealthAnswer {
 pub(super) struct GroupHealth {
     copies: u32,
     tolerated_failures: u32,
-    /// Empty only if the group is healthy.
+    /// The group's active alarms. The list is empty only if the group is healthy.
     pub(super) alarms: Vec<HealthAlarm>,
 }
 
@@ -70,7 +71,7 @@ fn to_wire(Alarm { member, address, code, detail }: &Alarm) -> HealthAlarm {
     alarm
 }
 
-/// A store is only as redundant as its weakest group.
+/// Combines the health of all Raft groups. The store is only as redundant as its least redundant group.
 fn combine(groups: Vec<GroupHealth>) -> HealthAnswer {
     let copies = groups.iter().map(|group| group.copies).min().unwrap_or(0);
     let tolerated_failures = groups.iter().map(|group| group.tolerated_failures).min().unwrap_or(0);

@@ -44,7 +44,7 @@ struct Importer {
     principal: Principal,
     answer: ResponseBuilder,
     reader: ImportReader,
-    /// Items that are stored once their input buffer has been freed.
+    /// Large parsed items, which are written to the store only after their input buffer has been freed.
     large: Option<Large>,
     done: ImportAnswer,
     /// The position that must be visible before the response is sent.
@@ -91,7 +91,8 @@ pub(super) async fn import(
 
 /// A destination for imported items.
 pub(super) trait ImportSink {
-    /// Stores all complete items and removes them from `read`. `is_end` means that no more input follows.
+    /// Writes all complete items to the store and removes their input from `read`. `is_end` means that no more input
+    /// follows.
     async fn consume(&mut self, read: &mut Pending<'_>, is_end: bool) -> Result<(), Problem>;
 }
 
@@ -111,7 +112,8 @@ pub(super) async fn read_all(
         // Ignore HTTP trailers.
         let Ok(data) = frame.map_err(|_| Problem::incomplete_body())?.into_data() else { continue };
         if !read.take(&data) {
-            // Store the complete items to free memory.
+            // The memory budget is exhausted. Commit the items that are fully received, to free their part of the input
+            // buffer.
             setter.consume(&mut read, false).await?;
             if !read.take(&data) {
                 let (needed, max) = (read.bytes.len() + data.len(), shared.inbound.item_bytes_max());
@@ -120,13 +122,14 @@ pub(super) async fn read_all(
         }
         if read.bytes.len() >= enough {
             setter.consume(&mut read, false).await?;
-            // Double the threshold, so that a long item is not parsed again for every packet.
+            // Wait for the buffered input to double before parsing again, so that a long item is not reparsed for every
+            // packet.
             enough = PIECE_BYTES.max(2 * read.bytes.len());
         }
     }
 }
 
-/// Received input that is not stored yet.
+/// Uploaded bytes that have not been imported yet, and their memory reservation.
 pub(super) struct Pending<'a> {
     pub(super) bytes: Vec<u8>,
     reserved: Reserved<'a>,
@@ -162,7 +165,8 @@ impl ImportSink for Option<Importer> {
             if is_done {
                 return Ok(());
             }
-            // Release the reservation, because the store accounts for the value from here on.
+            // Release the memory reserved for the consumed input, because the store accounts for the large value from
+            // now on.
             read.bytes.shrink_to_fit();
             read.reserved.resize(read.bytes.len());
         }
@@ -231,7 +235,8 @@ pub(super) fn unexpired_commands<'s>(shared: &ServerState, sets: Vec<Set<'s>>) -
     sets.into_iter().filter(is_alive).map(Command::Set).collect()
 }
 
-/// Commits the sets together and counts them in `done`. Items whose condition fails are skipped.
+/// Commits the set commands in one transaction, and adds the numbers of created and replaced keys to `done`. Items
+/// whose condition fails are skipped.
 pub(super) fn commit(
     engine: &Engine,
     worker: &mut Worker,

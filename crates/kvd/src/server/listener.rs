@@ -39,12 +39,12 @@ const PRIVATE_MODE: u32 = 0o600;
 /// The minimum interval between log lines about accept failures.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Names the address in the error of a failed bind.
+/// The error context for a failed bind, which identifies the listen address.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {0}")]
 pub(crate) struct CannotListen(pub(crate) Address);
 
-/// Names the address in the error of a failed name lookup.
+/// The error context for a failed DNS lookup, which identifies the address.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot resolve {0}")]
 pub(super) struct Unresolved(String);

@@ -154,8 +154,8 @@ impl Member {
         entered.await.map_err(io::Error::other)?
     }
 
-    /// Waits until the cluster counts this member, for at most two election timeouts, because the other members may be
-    /// down.
+    /// Waits until this member is the leader or a leader replicates to it. The wait is limited to two election
+    /// timeouts, because the other members may be down.
     pub(super) async fn wait_until_counted(&self) {
         let _ = tokio::time::timeout(2 * self.cluster.election_timeout(), self.cluster.wait_active()).await;
     }
@@ -177,7 +177,8 @@ impl Member {
         let known = tokio::select! {
             biased;
             known = tokio::time::timeout(LEADER_TIMEOUT, leader.wait_for(is_known)) => known,
-            // A stopping member no longer hears the leader, and waiting would only delay its exit.
+            // A member that is shutting down no longer receives the leader's messages, so waiting for a leader would
+            // only delay its exit.
             () = self.watches_end() => return Err(NoLeader),
         };
         match known {
@@ -215,8 +216,8 @@ impl Member {
         self.cluster.reads_for_thread(worker + 1)
     }
 
-    /// Confirms that the reads made during leadership `since` were current. `own` is the worker's read barrier. Fails
-    /// if that leadership has ended or a quorum does not confirm it.
+    /// Confirms that the reads made under the leadership ID `since` were not stale. `own` is the worker's read barrier.
+    /// Fails if that leadership has ended or a quorum does not confirm it.
     pub(super) async fn confirm(
         &self,
         own: &kvd_cluster::Reads,

@@ -17,13 +17,14 @@ use super::store::{Loaded, Opened, engine_config, options};
 use crate::config::{Config, Fsync};
 use crate::damage::explain;
 
-/// Returns where the cluster's secret is kept. The file need not exist.
+/// Returns the path of the cluster secret file, which may not exist.
 pub(crate) fn secret_file(config: &Config) -> PathBuf {
     config.cluster.secret_file.clone().unwrap_or_else(|| config.data_dir.join(member::SECRET_FILE))
 }
 
-/// Fails if the server has a cluster's secret and nothing to join. Called for an empty data directory: a wiped member would
-/// otherwise become a standalone server, and accept writes that its cluster never sees.
+/// Fails if the cluster secret file exists but no join address is configured. This is called when the data directory is
+/// empty: a member whose data was wiped would otherwise start as a standalone server, and accept writes that its
+/// cluster never sees.
 pub(super) fn refuse_wiped_member(config: &Config) -> anyhow::Result<()> {
     let secret = secret_file(config);
     ensure!(
@@ -76,7 +77,7 @@ pub(super) struct MemberOpener<'c> {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) options: Options,
     pub(super) on_tokens: OnTokens,
-    /// Shows what the start is waiting for.
+    /// A callback that reports what startup is currently waiting for.
     pub(super) show: &'c dyn Fn(&str),
 }
 
@@ -133,7 +134,7 @@ fn has_snapshot(disk: &dyn Disk) -> anyhow::Result<bool> {
 }
 
 impl OpenedMember {
-    /// Converts this into the form that standalone servers also use.
+    /// Converts the opened member into an `Opened` store, the type that standalone servers also use.
     pub(super) fn opened(self, clock: Clock, config: &Config) -> Opened {
         let is_ignored = config.durability.is_some_and(|durability| durability.fsync != Fsync::default());
         let ignored = "storage.fsync is ignored, because it only applies to a standalone server";

@@ -9,10 +9,11 @@ use crate::config::{Config, MEMORY_BYTES_MIN, Memory, MemoryPolicy};
 pub(super) const MAX_ENTRY: &str = "setting:memory.max";
 pub(super) const POLICY_ENTRY: &str = "setting:memory.policy";
 
-/// Starts the text of an entry. Older versions parse the text as TOML, and so ignore it as a comment.
+/// The prefix of each replicated setting's value. Older versions parse the value as TOML, so the prefix makes them
+/// ignore it as a comment.
 pub(super) const COMMENT: &str = "#";
 
-/// The value that removes an override.
+/// The CONFIG SET value that removes an override and restores the configured setting.
 const DEFAULT: &str = "default";
 
 pub(super) struct MemorySettings {
@@ -30,7 +31,7 @@ impl MemorySettings {
         MemorySettings { configured, uncapped_inbound_bytes_max, max: None, policy: None }
     }
 
-    /// Returns the values in effect.
+    /// Returns the effective memory settings: the configured values with any overrides applied.
     pub(super) fn current(&self) -> Memory {
         let mut memory = self.configured.clone();
         memory.max = self.max.map_or(memory.max, |max| (max > 0).then_some(max));
@@ -43,7 +44,8 @@ impl MemorySettings {
         self.uncapped_inbound_bytes_max.min(self.current().inbound_bytes_max())
     }
 
-    /// Adopts a reloaded configuration. An edited `memory.max` replaces the override, except in a cluster.
+    /// Applies a reloaded configuration. If `memory.max` has changed, it replaces the CONFIG SET override, except in a
+    /// cluster.
     pub(super) fn reload(&mut self, config: &Config, is_member: bool) {
         if self.max.is_some() && self.configured.max != config.memory.max {
             if is_member {
@@ -58,7 +60,7 @@ impl MemorySettings {
         self.uncapped_inbound_bytes_max = config.uncapped_inbound_bytes_max;
     }
 
-    /// Adopts the overrides among `entries`.
+    /// Applies the `memory.max` and `memory.policy` overrides found in `entries`.
     pub(super) fn adopt(&mut self, entries: &Agreed) {
         let text = |name: &str| Some(entries.get(name)?.as_ref()?.trim_start_matches(COMMENT));
         let max = text(MAX_ENTRY).map(|text| parse_max(text).map(|max| self.max = max));

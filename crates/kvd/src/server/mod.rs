@@ -197,7 +197,8 @@ fn serve(
             partitions::avoid_huge_pages(opened.node.is_some());
         }
         shared.resources.set_opened(opened);
-        // The cluster may have overridden the configured values while the store was loading.
+        // Apply the memory settings to the store, because the cluster may have overridden them while the store was
+        // loading.
         shared.change_memory(|_| {});
         let threads = Threads::start(&shared, config.durability)?;
         let peers = tokio::select! {
@@ -226,7 +227,7 @@ fn serve(
             return stop(next, workers, threads, config.stop_timeout, &shared, &mut signals).await;
         }
         shared.set_ready();
-        // Count again, because a member has received more data from the leader since loading.
+        // Count the keys again, because a cluster member may have received more data from the leader since loading.
         let keys = match shared.node() {
             Some(node) => node.stats(&shared).keys,
             None => shared.member().map_or(keys, |_| shared.resources.opened().engine.stats().totals.keys),
@@ -247,7 +248,8 @@ fn serve(
         if !matches!(next, Ok(End::Restart)) {
             notify::stopping();
         }
-        // The next leader may need a new connection to ask for this member's vote.
+        // Keep accepting connections from other members during the leadership transfer, because the next leader may
+        // need one to request this member's vote.
         tokio::select! {
             () = transfer_leadership(&shared) => {}
             error = meeting => warn!("{error:#}"),
@@ -284,7 +286,7 @@ async fn stop(
             (End::Restart, next.map(drop))
         }
     };
-    // Acknowledged writes reach the disk in any case.
+    // Close the store even if serving failed, so that acknowledged writes reach the disk.
     threads.stop(shared, served).map(|()| end)
 }
 
@@ -332,9 +334,9 @@ pub(crate) fn check_files(config: &Config) -> anyhow::Result<()> {
     Authenticator::new(&[], tls.as_ref(), config, &Agreed::default()).map(drop)
 }
 
-/// Returns the warnings about its certificate that a server with this configuration logs when it starts.
+/// Returns the TLS certificate warnings that a server with this configuration would log at startup.
 pub(crate) fn certificate_warnings(config: &Config) -> Vec<String> {
-    // The server itself reports a file that it cannot use.
+    // Ignore unusable TLS files here, because the server reports those errors when it starts.
     Tls::new(config).ok().flatten().map(|tls| tls.warnings).unwrap_or_default()
 }
 

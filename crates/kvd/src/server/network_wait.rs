@@ -1,4 +1,5 @@
-//! Lets a starting member wait for its own name and address, which often appear a little later than the process after a boot.
+//! Makes a starting member wait until its host name resolves and its IP address is assigned. After a reboot, the
+//! process often starts before the network is ready.
 
 use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
@@ -13,10 +14,10 @@ use super::member_store::secret_file;
 use super::state::ServerState;
 use crate::config::Config;
 
-/// The time between two attempts.
+/// The interval between checks of whether the network is available.
 const RETRY_PERIOD: Duration = Duration::from_millis(500);
 
-/// The time between two warnings in the log.
+/// The interval between log warnings while the network is unavailable.
 const WARNING_PERIOD: Duration = Duration::from_secs(30);
 
 /// Listens for clients. Only a member waits for its addresses; a standalone server fails immediately.
@@ -39,7 +40,8 @@ pub(super) async fn bind_peers(
     let attempt = async || {
         let bound = Listeners::bind_peers(&member.address(config)?).await;
         if bound.is_err() {
-            // Outgoing connections are enough to win an election, but followers could not forward requests to this member.
+            // A member that cannot listen can still win an election through its outgoing connections. Give up
+            // leadership, because followers cannot forward requests to this member.
             member.transfer_leadership().await;
         }
         bound
@@ -47,21 +49,23 @@ pub(super) async fn bind_peers(
     retry(&show, attempt).await
 }
 
-/// Waits until the cluster address of a joining server is available.
+/// Waits until the network is ready for joining: the configured cluster address can be bound or, if none is configured,
+/// there is a route to a member.
 pub(super) async fn before_joining(config: &Config, show: &dyn Fn(&str)) -> anyhow::Result<()> {
     let attempt = async || match &config.cluster.address {
         Some(address) => Listeners::bind_peers(address).await.map(drop),
         None => match own_address(&config.cluster.join) {
             Err(error) if is_network_missing(&error) => Err(error).context("no route to a member in cluster.join"),
-            // The join itself retries names that do not resolve, and reports the error of each.
+            // Ignore other errors here. The join retries host names that do not resolve, and reports the error for each
+            // of them.
             _ => Ok(()),
         },
     };
     retry(show, attempt).await
 }
 
-/// Repeats `attempt` for as long as it fails because a name, an address or a route is missing. Each such error is
-/// passed to `show`.
+/// Retries `attempt` for as long as it fails because a host name does not resolve, or an IP address or route is
+/// unavailable. Each such error is passed to `show`.
 async fn retry<T>(show: &dyn Fn(&str), attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let (mut attempts, mut warned) = (interval(RETRY_PERIOD), None::<Instant>);
     attempts.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -88,7 +92,7 @@ async fn retry<T>(show: &dyn Fn(&str), attempt: impl AsyncFn() -> anyhow::Result
     }
 }
 
-/// Whether the machine lacks an address or a route.
+/// Returns whether the error means that a local IP address or a network route is unavailable.
 fn is_network_missing(error: &io::Error) -> bool {
     use ErrorKind::{AddrNotAvailable, HostUnreachable, NetworkDown, NetworkUnreachable};
     matches!(error.kind(), AddrNotAvailable | HostUnreachable | NetworkDown | NetworkUnreachable)

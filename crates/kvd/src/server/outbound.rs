@@ -1,12 +1,14 @@
-//! The memory budget for large responses that are copies of stored data, such as encoded batches and values from other nodes.
+//! The memory budget for large responses that are copies of stored data, such as encoded batches and values from other
+//! nodes.
 //!
-//! A read reserves memory before it makes such a copy. If the budget is used up, the read drops its partial result, waits
-//! without holding a lock, and runs again. A write does the same, but only before it has changed anything: it asks for [`admit`]
-//! with an estimate. Once it has committed, its response is charged even if that exceeds the budget.
-//! While memory is short, `timeouts` closes the connections that hold some of it and have stopped reading.
+//! A read reserves memory before it makes such a copy. If the budget is exhausted, the read drops its partial result,
+//! waits for memory without holding a lock, and is retried. A write can only be retried before it has changed anything,
+//! so it first calls [`admit`] with the estimated size of its response. Once the write has committed, its response is
+//! charged even if that exceeds the budget. While the budget is exhausted, `timeouts` closes connections that hold
+//! reservations and have stopped reading.
 //!
-//! A reservation of any size is granted while the total is below the limit. The total can therefore exceed the limit by one
-//! response, and no response is too large to be sent.
+//! A reservation of any size is granted while the total is below the limit. The total can therefore exceed the limit by
+//! one response, and no response is too large to be sent.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -18,20 +20,20 @@ use tokio::sync::oneshot;
 
 use super::body::{COUNTED_BYTES_MIN, counted};
 
-/// Smaller responses do not use the budget: the socket buffer of a connection holds about as much.
+/// Responses below this size are exempt from the budget, because a connection's socket buffer holds about as much.
 pub(super) const FREE_BYTES: usize = 256 << 10;
 
-/// The budget is `memory.max` divided by this, within the two bounds below.
+/// The response budget is `memory.max` divided by this value, clamped between `LIMIT_BYTES_MIN` and `LIMIT_BYTES_MAX`.
 const MEMORY_SHARE: usize = 4;
 const LIMIT_BYTES_MIN: usize = 4 << 20;
 const LIMIT_BYTES_MAX: usize = 1 << 30;
 
-/// The budget of one server, shared by all its workers.
+/// A server's memory budget for large responses, shared by all its workers.
 pub(super) struct Outbound {
     state: Mutex<State>,
-    /// Whether the budget is used up. A copy of the state that can be read without the lock.
+    /// Whether the budget is exhausted. It is derived from `state`, and can be read without taking the lock.
     is_full: AtomicBool,
-    /// Reserved bytes also count as `memory.buffers`.
+    /// The server's buffer usage (`memory.buffers`), which includes the bytes reserved from this budget.
     buffers: Buffers,
 }
 
@@ -39,8 +41,8 @@ struct State {
     limit: usize,
     used: usize,
     waiters: VecDeque<Waiter>,
-    /// Grants alternate between the oldest and the newest waiter. No waiter starves, and a new client does not wait until a
-    /// long queue of stalled clients has been closed.
+    /// Whether the newest waiter gets the next reservation. Alternating between the oldest and the newest waiter
+    /// prevents starvation, and keeps a new client from waiting behind a long queue of stalled clients.
     is_turn_of_newest: bool,
 }
 
@@ -50,20 +52,20 @@ struct Waiter {
     granted: oneshot::Sender<Reservation>,
 }
 
-/// The part of the budget that one connection holds.
+/// Tracks how much of the response memory budget one connection has reserved.
 pub(super) struct Account {
     outbound: Arc<Outbound>,
-    /// Changed only while the state is locked.
+    /// The number of bytes that the connection has reserved. It is only modified while the budget's state is locked.
     bytes: AtomicUsize,
 }
 
-/// Reserved bytes, which are released on drop.
+/// A reservation from the response memory budget, released on drop.
 pub(super) struct Reservation {
     account: Arc<Account>,
     bytes: usize,
 }
 
-/// The memory claimed for copies during one run of a request.
+/// The memory that one attempt of a request has claimed for its response data.
 pub(super) struct Claims(Mutex<Claimed>);
 
 struct Claimed {
@@ -75,7 +77,7 @@ struct Claimed {
 enum Source {
     /// A reservation that grows while the budget allows it.
     Budget(Reservation),
-    /// A fixed number of bytes.
+    /// A fixed limit in bytes, which is independent of the budget.
     Fixed(usize),
 }
 
@@ -97,12 +99,12 @@ impl Outbound {
         Arc::new(Outbound { state: Mutex::new(state), is_full: AtomicBool::new(false), buffers })
     }
 
-    /// Applies a reloaded `memory.max`.
+    /// Resizes the budget after `memory.max` has changed.
     pub(super) fn set_memory_max(&self, memory_max: Option<usize>) {
         self.change(|state| state.limit = limit_for(memory_max));
     }
 
-    /// Returns an empty account for a connection.
+    /// Creates a connection's account, with no memory reserved.
     pub(super) fn account(self: &Arc<Self>) -> Arc<Account> {
         Arc::new(Account { outbound: Arc::clone(self), bytes: AtomicUsize::new(0) })
     }
@@ -112,7 +114,7 @@ impl Outbound {
         self.is_full.load(Ordering::Relaxed) // Relaxed: this is only a hint, and reserving takes the lock.
     }
 
-    /// Changes the state, and then grants memory to the waiters that can have it.
+    /// Calls `change` with the locked state, then grants reservations to waiting requests as far as the budget allows.
     fn change<R>(&self, change: impl FnOnce(&mut State) -> R) -> R {
         let mut state = lock(&self.state);
         let result = change(&mut state);
@@ -120,11 +122,12 @@ impl Outbound {
             let mut reservation = Reservation { account, bytes: 0 };
             reservation.resize(&mut state, bytes);
             if let Err(mut unwanted) = granted.send(reservation) {
-                // Dropping it at its full size would take the lock again.
+                // The waiter was cancelled. Release its reservation here, because dropping a non-empty reservation
+                // would take the lock again and deadlock.
                 unwanted.resize(&mut state, 0);
             }
         }
-        self.is_full.store(state.used >= state.limit, Ordering::Relaxed); // Relaxed: see `is_full`.
+        self.is_full.store(state.used >= state.limit, Ordering::Relaxed); // Relaxed: the flag is only a hint.
         result
     }
 }
@@ -137,7 +140,9 @@ impl State {
             self.is_turn_of_newest = !self.is_turn_of_newest;
             return Some(waiter);
         }
-        // A pipeline can wait while it holds later responses. If waiters hold all the memory, none of it would be released.
+        // Avoid a deadlock. A pipelining connection can wait for memory while it holds reservations for later
+        // responses. If such connections hold all reserved memory, none would ever be released, so let the largest
+        // holder proceed.
         let holders = self.waiters.iter().map(|waiter| &waiter.account).filter(|account| account.bytes() > 0);
         let mut holders: Vec<_> = holders.collect();
         holders.sort_unstable_by_key(|account| Arc::as_ptr(account));
@@ -179,7 +184,8 @@ impl Account {
         reservation
     }
 
-    /// Counts a response until its last slice is dropped. Shared bytes are skipped: they belong to the store, or are counted.
+    /// Charges a response's memory until its last slice is dropped. A response that shares its allocation is skipped,
+    /// because that memory belongs to the store or is already counted.
     pub(super) fn track(self: &Arc<Self>, response: Bytes) -> Bytes {
         match response.len() {
             len if len < COUNTED_BYTES_MIN || !response.is_unique() => response,
@@ -188,8 +194,8 @@ impl Account {
         }
     }
 
-    /// Runs `request` until none of its [claims](claim) is refused, and waits for memory between the runs. Keep the returned
-    /// guard until the response is [tracked](Account::track).
+    /// Runs `request`, and retries it after waiting for memory whenever one of its memory [claims](claim) is refused.
+    /// Hold the returned guard until the response is [tracked](Account::track).
     pub(super) async fn bounded<T>(self: &Arc<Self>, mut request: impl AsyncFnMut() -> T) -> (T, Arc<Claims>) {
         let mut reservation = self.charge(0);
         loop {
@@ -217,18 +223,20 @@ impl Reservation {
     fn resize(&mut self, state: &mut State, bytes: usize) {
         let Account { outbound, bytes: held } = &*self.account;
         state.used = state.used - self.bytes + bytes;
-        held.store(self.account.bytes() - self.bytes + bytes, Ordering::Relaxed); // Relaxed: see `Account::bytes`.
+        // Relaxed: the state's lock orders the changes.
+        held.store(self.account.bytes() - self.bytes + bytes, Ordering::Relaxed);
         outbound.buffers.add(bytes as u64);
         outbound.buffers.remove(self.bytes as u64);
         self.bytes = bytes;
     }
 
-    /// Keeps memory for a response, in place of this estimate, until its last slice is dropped.
+    /// Replaces this reservation, which was an estimate, with a charge for the actual size of `response`. The charge is
+    /// released when the last slice of the response is dropped.
     pub(super) fn attach(self, response: Bytes) -> Bytes {
         self.account.track(response)
     }
 
-    /// Grows to `bytes`, unless the other reservations use up the budget.
+    /// Grows the reservation to `bytes`. Returns `false` if other reservations have exhausted the budget.
     fn try_grow(&mut self, bytes: usize) -> bool {
         bytes <= self.bytes.max(FREE_BYTES)
             || Arc::clone(&self.account.outbound).change(|state| {
@@ -263,12 +271,12 @@ impl Claims {
         Arc::new(Claims(Mutex::new(Claimed { bytes: 0, source, is_refused: false })))
     }
 
-    /// Returns the claims of the request that this task runs, for work on another thread.
+    /// Returns the memory claims of the current task's request, so that they can be passed to another thread.
     pub(super) fn current() -> Option<Arc<Claims>> {
         CLAIMS.try_with(Arc::clone).ok()
     }
 
-    /// See [`claim`].
+    /// Claims `bytes` more for a read's response, and returns whether the memory was granted. See [`claim`].
     pub(super) fn claim(&self, bytes: usize) -> bool {
         let claimed = &mut *lock(&self.0);
         claimed.bytes += bytes;
@@ -276,7 +284,8 @@ impl Claims {
         !claimed.is_refused
     }
 
-    /// Tries to reserve `bytes` beyond the claims so far. Calls do not add up, and a failure does not refuse the request.
+    /// Tries to grow the reservation to cover `bytes` in addition to the memory already claimed. Unlike a claim,
+    /// repeated calls do not accumulate, and a failure does not cause the request to be retried.
     pub(super) fn covers(&self, bytes: usize) -> bool {
         bytes < FREE_BYTES || {
             let claimed = &mut *lock(&self.0);
@@ -284,7 +293,8 @@ impl Claims {
         }
     }
 
-    /// See [`admit`].
+    /// Reserves `bytes` for a write's estimated response, or marks the request for a retry and returns `false`. See
+    /// [`admit`].
     pub(super) fn admit(&self, bytes: usize) -> bool {
         let is_covered = self.covers(bytes);
         if !is_covered {
@@ -305,25 +315,27 @@ impl Claims {
     }
 }
 
-/// Asks for memory for a copy that a read is about to make. If this returns false, the caller must not make the copy. It may
-/// return any error instead, because the result is discarded and the read runs again. Writes use [`admit`].
+/// Reserves memory for data that a read is about to copy into its response. If this returns `false`, the caller must
+/// not make the copy. It may return any error instead, because the result is discarded and the read is retried. Writes
+/// use [`admit`].
 pub(super) fn claim(bytes: usize) -> bool {
     CLAIMS.try_with(|claims| claims.claim(bytes)).unwrap_or(true)
 }
 
-/// Asks for memory for the estimated response of a write that has changed nothing yet. If this returns false, the caller must
-/// change nothing, because the whole request runs again.
+/// Reserves memory for the estimated response of a write that has not changed anything yet. If this returns `false`,
+/// the caller must not perform the write, because the whole request will be retried.
 pub(super) fn admit(bytes: usize) -> bool {
     bytes < FREE_BYTES || CLAIMS.try_with(|claims| claims.admit(bytes)).unwrap_or(true)
 }
 
-/// Makes the current request wait for `bytes` and run again. If the request has already changed something, it must
-/// cancel this with [`take_refusal`].
+/// Marks the current request to be retried once `bytes` of response memory are available. A request that has already
+/// modified data must cancel the retry with [`take_refusal`].
 pub(super) fn refuse(bytes: usize) {
     CLAIMS.try_with(|claims| claims.refuse(bytes)).unwrap_or(());
 }
 
-/// Cancels a refused claim, so that the request does not run again. Returns the number of bytes that it needed.
+/// Cancels the retry that a refused memory claim would cause. Returns the number of bytes that the request needed, or
+/// `None` if no claim was refused.
 pub(super) fn take_refusal() -> Option<usize> {
     let take = |claims: &Arc<Claims>| {
         let claimed = &mut *lock(&claims.0);
@@ -332,13 +344,13 @@ pub(super) fn take_refusal() -> Option<usize> {
     CLAIMS.try_with(take).unwrap_or(None)
 }
 
-/// Returns whether a claim of the request that this task runs was refused.
+/// Returns whether the current task's request was refused memory for its response.
 pub(super) fn is_refused() -> bool {
     CLAIMS.try_with(|claims| claims.refused_bytes().is_some()).unwrap_or(false)
 }
 
-/// Waits for memory for the response of a committed write. The caller must hold no lock. Outside of [`Account::bounded`] it
-/// returns at once.
+/// Waits until `bytes` can be reserved for the response of a committed write. The caller must not hold a lock. Returns
+/// `None` immediately if the request is not running inside [`Account::bounded`].
 pub(super) async fn wait_for(bytes: usize) -> Option<Reservation> {
     let account = match &lock(&Claims::current()?.0).source {
         Source::Budget(reservation) => Arc::clone(&reservation.account),
@@ -347,8 +359,8 @@ pub(super) async fn wait_for(bytes: usize) -> Option<Reservation> {
     Some(account.reserve(bytes).await)
 }
 
-/// Runs a request once, and lets it claim up to `bytes_max` without using the budget. If it needs more, the error is
-/// the number of bytes needed.
+/// Runs a request once, and lets it claim up to `bytes_max` of response memory without using the budget. If the request
+/// needs more, returns the number of bytes needed as the error.
 pub(super) async fn within<T>(bytes_max: usize, request: impl Future<Output = T>) -> Result<T, usize> {
     let claims = Claims::new(Source::Fixed(bytes_max));
     let result = CLAIMS.scope(Arc::clone(&claims), request).await;

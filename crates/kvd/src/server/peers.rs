@@ -71,14 +71,16 @@ pub(super) async fn serve(
     }
 }
 
-/// Answers Raft requests on the cluster's threads, so that a worker that is busy with clients does not delay heartbeats.
+/// Serves Raft requests on the cluster's threads, so that a worker that is busy with clients does not delay heartbeats.
 async fn serve_raft(shared: Arc<ServerState>, purpose: Purpose, mut stream: Incoming) -> io::Result<()> {
-    // A socket is polled by the runtime that registered it, so it is replaced by a duplicate of this runtime's.
+    // A socket is polled by the runtime that registered it. Move it to this runtime by registering a duplicate of its
+    // file descriptor.
     let socket = stream.get_mut().0;
     *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
     loop {
         let request = receive(&mut stream, u32::MAX).await?;
-        // The connection outlives a replica. Closing it would make the other node repeat the handshake until the replica is back.
+        // Keep the connection open even if the replica is closed. Otherwise the other node would keep reconnecting and
+        // repeating the handshake until the replica is reopened.
         let cluster = match purpose {
             Purpose::Replicas(partition) => shared
                 .node()

@@ -1,7 +1,8 @@
-//! Lets a member whose directory is an outdated copy rejoin its cluster under a new ID.
+//! Lets a member whose data directory is an outdated copy rejoin its cluster under a new ID.
 //!
-//! A marker file holds the addresses that the join needs, so that a crash at any step resumes the join. The old data is moved to
-//! a subdirectory and not deleted: it is the last resort if the other members are lost meanwhile.
+//! A marker file stores the addresses needed for joining, so that the join resumes after a crash at any step. The old
+//! data is moved to a subdirectory instead of being deleted, because it is the last resort if the other members are
+//! lost in the meantime.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
@@ -17,13 +18,13 @@ use crate::config::Config;
 /// The marker file. Its first line is this member's address, and the remaining lines are the other members' addresses.
 const MARKER: &str = "cluster.rejoin";
 
-/// The directory for the old data. Only the most recent rejoin is kept.
+/// The subdirectory to which a rejoining member moves its old data. Only the data from the most recent rejoin is kept.
 pub(super) const SET_ASIDE: &str = "set-aside";
 
 /// The staging directory, which exists until all old files have been moved into it.
 const STAGING: &str = "set-aside.new";
 
-/// Records that the next start must rejoin.
+/// Writes the marker file that makes this member rejoin its cluster at the next start.
 pub(super) fn request(config: &Config, member: &Member) -> anyhow::Result<()> {
     let own = member.address(config)?;
     let known = member.cluster().members().into_iter().map(|member| member.address);
@@ -78,13 +79,13 @@ fn set_aside(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Records that the member has rejoined, if it had to.
+/// Removes the rejoin marker file, if there is one, once the member has joined.
 pub(super) fn finish(config: &Config) -> anyhow::Result<()> {
     let path = config.data_dir.join(MARKER);
     unless_missing(fs::remove_file(&path)).with_context(|| format!("cannot remove {}", path.display()))
 }
 
-/// Whether a start failed only because the cluster had no reachable leader.
+/// Returns whether startup failed only because the cluster had no reachable leader, so that a retry may succeed.
 pub(super) fn may_succeed_later(error: &anyhow::Error) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::NotConnected)
 }

@@ -17,7 +17,7 @@ use super::transactions::Transactions;
 
 /// The state that a client can access once it is authorized.
 pub(super) struct Resources {
-    /// None while the store is loading.
+    /// The opened store. It is unset while the store is loading.
     opened: OnceLock<Opened>,
     /// A human-readable description of the loading progress.
     progress: Mutex<String>,

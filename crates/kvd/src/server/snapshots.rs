@@ -61,7 +61,7 @@ fn run(shared: &ServerState, durability: Durability, is_ending: &AtomicBool) -> 
     let mut schedule =
         Schedule::new(durability.snapshot_journal_bytes, durability.snapshot_interval, clock.elapsed_ms());
     let (mut seen_bytes, mut last_failure) = (0, None);
-    // Acquire: pairs with the store in `stop`.
+    // Acquire: pairs with the atomic store in `stop`.
     let is_ending = || is_ending.load(Ordering::Acquire);
     let goes_on = |pace: Option<&Throttle>| {
         pace.map_or_else(std::thread::yield_now, Throttle::pause);

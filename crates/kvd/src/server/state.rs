@@ -34,7 +34,7 @@ use crate::daemon::CLUSTER;
 
 /// The state shared by all threads of one server.
 pub(super) struct ServerState {
-    /// The store and the server's controls. Client requests must access it through `enter`.
+    /// The store and the server's controls. Client requests must access them through `authorize`.
     pub(super) resources: Resources,
     /// The name of the durability policy.
     policy: &'static str,
@@ -65,15 +65,15 @@ pub(super) struct ServerState {
     pub(super) replicated_tokens: Mutex<Agreed>,
     /// Counts failed authentications.
     pub(super) failures: AuthFailures,
-    /// `None` if no listener uses TLS.
+    /// The TLS configuration, or `None` if no listener uses TLS.
     pub(super) tls: Current<Option<Tls>>,
     /// The REST listen addresses, which are always valid in a Host header.
     own_hosts: Vec<String>,
     /// The memory used by request and response bodies. It counts towards the store's memory limit.
     pub(super) buffers: Buffers,
-    /// Memory for request bodies.
+    /// The memory budget for request bodies.
     pub(super) inbound: Arc<Budget>,
-    /// Memory for large responses.
+    /// The memory budget for large responses.
     pub(super) outbound: Arc<Outbound>,
     /// The memory budget for LCS comparisons, one permit per byte. A comparison waits if too little is free.
     pub(super) comparisons: Arc<Semaphore>,
@@ -81,7 +81,7 @@ pub(super) struct ServerState {
     pub(super) default_ttl_ms: Option<u64>,
     /// The default consistency level of reads.
     pub(super) reads: Reads,
-    /// The longest time for which a key had already expired when the last sweep removed it.
+    /// The longest delay between a key's expiry and its removal during the last sweep, in milliseconds.
     expiry_lag_ms: AtomicU64,
     /// The number of open connections per worker.
     pub(super) connections: Box<[Connections]>,
@@ -219,14 +219,14 @@ impl ServerState {
         self.tls.set(tls);
         self.change_memory(|settings| settings.reload(config, self.member().is_some()));
         if let Some(member) = self.member() {
-            // The other shared settings only change at a restart.
+            // Update only `memory.max`, because the other cluster-wide settings need a restart to change.
             let reloaded = config.shared_settings.clone().into_iter().filter(|(name, _)| name == "memory.max");
             member.cluster().set_shared_settings(reloaded);
         }
         Ok(())
     }
 
-    /// Applies the CONFIG SET values among `entries`.
+    /// Applies the settings in `entries` that were overridden with CONFIG SET.
     pub(super) fn override_settings(&self, entries: &Agreed) {
         self.channels.agree(entries);
         self.change_memory(|settings| settings.adopt(entries));
@@ -238,7 +238,8 @@ impl ServerState {
 
     /// Changes the memory settings, and applies them to the store and to all budgets that derive from them.
     pub(super) fn change_memory(&self, change: impl FnOnce(&mut MemorySettings)) {
-        // Held to the end, so that concurrent changes reach all budgets in the same order.
+        // Hold the lock until the function returns, so that concurrent changes are applied to all budgets in the same
+        // order.
         let mut settings = self.memory_settings();
         change(&mut settings);
         let memory = settings.current();
@@ -303,7 +304,7 @@ impl ServerState {
     }
 
     pub(super) fn state(&self) -> State {
-        // Acquire: pairs with the stores in `set_ready` and `set_stopping`.
+        // Acquire: pairs with the atomic stores in `set_ready` and `set_stopping`.
         match self.state.load(Ordering::Acquire) {
             LOADING => State::Loading,
             READY => State::Ready,

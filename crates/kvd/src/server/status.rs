@@ -28,8 +28,8 @@ fn storage_problem(engine: &Engine) -> Option<Problem> {
     }
 }
 
-/// Returns why a store cannot serve or is stuck. Faults of other members do not count, or one failure would make a load balancer
-/// drop the whole cluster.
+/// Returns the local storage problem or cluster alarm that makes this store not ready, if any. Faults of other members
+/// are ignored, because otherwise one failure would make a load balancer drop the whole cluster.
 fn own_problem(engine: &Engine, member: Option<&Member>) -> Option<Problem> {
     storage_problem(engine).or_else(|| Some(Problem::unhealthy(member?.cluster().own_alarm()?.detail)))
 }

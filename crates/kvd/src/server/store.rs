@@ -35,7 +35,7 @@ const PROGRESS_PERIOD: Duration = Duration::from_millis(200);
 pub(super) struct Opened {
     pub(super) engine: Engine,
     pub(super) clock: Clock,
-    /// `None` on a standalone server.
+    /// This server's cluster member, or `None` on a standalone server.
     pub(super) member: Option<Member>,
     /// Set if the store is partitioned. In that case `engine` has no keys.
     pub(super) node: Option<Arc<Node>>,
@@ -81,7 +81,7 @@ pub(super) fn open(config: &Config, shared: &Arc<ServerState>, show: &(dyn Fn(&s
     let member = |joins| {
         let shared = Arc::downgrade(shared);
         let on_tokens: OnTokens = Box::new(move |tokens| {
-            // The upgrade fails only after the server has stopped.
+            // Upgrading the weak reference fails only after the server has stopped.
             if let Some(shared) = shared.upgrade() {
                 shared.apply_replicated(tokens);
             }
@@ -115,7 +115,8 @@ pub(super) fn open(config: &Config, shared: &Arc<ServerState>, show: &(dyn Fn(&s
     if let Err(Error::Replicated { .. }) = recovered {
         return Ok(member(false)?.opened(clock, config));
     }
-    // A service creates an unused store as soon as it is installed, which counts as an empty directory.
+    // Treat a store that was never written to like an empty directory, because a system service creates such a store as
+    // soon as it is installed.
     let is_unused = recovered.as_ref().is_ok_and(|(engine, _)| engine.revision() == Revision(0));
     if is_unused {
         refuse_wiped_member(config)?;
@@ -166,7 +167,8 @@ pub(super) fn engine_config(config: &Config, buffers: &Buffers) -> anyhow::Resul
     Ok(kvd_engine::Config {
         epoch: Epoch(getrandom::u32().context(NO_RANDOM)?),
         hash_key: [random()?, random()?],
-        // These are never lower than REST's limits, which `execute` checks first.
+        // The engine enforces the RESP limits, which are never lower than the REST limits. `execute` checks the REST
+        // limits first.
         limits: config.resp_limits.clone(),
         update_keys_max: config.limits.batch_items_max,
         history: config.history.versions,

@@ -15,10 +15,10 @@ use crate::config::Durability;
 /// The threads that a store runs in addition to the workers.
 pub(super) struct Threads {
     background: Background,
-    /// `None` on an in-memory server and on a cluster member.
+    /// The journal flusher thread. `None` on an in-memory server and on a cluster member.
     flusher: Option<Flusher>,
     snapshots: Option<Snapshots>,
-    /// Only present on an in-memory server.
+    /// The thread that delivers commits to watches. Only an in-memory server has one.
     relay: Option<Relay>,
 }
 

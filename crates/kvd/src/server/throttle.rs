@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 /// The ratio of sleep time to work time.
 const SLEEP_RATIO: u32 = 4;
 
-/// Shorter steps are accumulated before sleeping.
+/// The minimum work time before the thread sleeps. Shorter steps accumulate until they reach it.
 const STEP_MIN: Duration = Duration::from_micros(500);
 
 /// The cap on the measured step time. A longer step was blocked on something, which already counts as a pause.

@@ -31,20 +31,21 @@ const UNAUTHENTICATED_SHARE: usize = 4;
 /// Each worker allows at least this many unauthenticated connections.
 const UNAUTHENTICATED_MIN: usize = 4;
 
-/// The event that a connection is waiting for.
+/// The state of a connection, which determines its timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// The client's next request. Limit: `keep_alive_timeout`.
+    /// Waiting for the client's next request. The timeout is `keep_alive_timeout`.
     Idle,
-    /// The rest of a partially received request header. Limit: `header_timeout`.
+    /// Waiting for the rest of a partially received request header. The timeout is `header_timeout`.
     Head,
-    /// The server's response, a request body (which its reader times), or a RESP client's next request. No limit.
+    /// Waiting for the server's response, for a request body (which has its own timeout), or for a RESP client's next
+    /// request. This phase has no timeout.
     Request,
-    /// The client reading the data sent to it. Limit: `body_idle_timeout`.
+    /// Waiting for the client to read the data sent to it. The timeout is `body_idle_timeout`.
     Unread,
-    /// The rest of a partially received RESP request. Limit: `body_idle_timeout`.
+    /// Waiting for the rest of a partially received RESP request. The timeout is `body_idle_timeout`.
     PartialRequest,
-    /// The next part of a streaming response. No limit.
+    /// Waiting for the next part of a streaming response. This phase has no timeout.
     Stream,
 }
 
@@ -63,7 +64,7 @@ pub(super) struct ConnectionTimer {
     ending: OnceCell<AbortHandle>,
     /// The time since which the client has been unauthenticated. `None` if it has authenticated or does not need to.
     unauthenticated_since: Cell<Option<Instant>>,
-    /// The memory that the connection's responses hold. Created by the first request that may need some.
+    /// The connection's account in the response memory budget, created on first use.
     account: OnceCell<Arc<Account>>,
 }
 

@@ -34,13 +34,13 @@ pub(super) struct Tls {
     acceptor: TlsAcceptor,
     /// The server's names in its certificate.
     pub(super) names: Vec<String>,
-    /// The earliest expiry in the chain, in seconds since 1970.
+    /// The earliest expiry time of any certificate in the chain, in seconds since 1970.
     pub(super) expires_s: u64,
-    /// The reasons for which clients may reject the chain.
+    /// Warnings about problems that may make clients reject the certificate chain.
     pub(super) warnings: Vec<String>,
-    /// Describes the certificate that had expired when the chain was read.
+    /// An error message if a certificate in the chain had already expired when it was loaded.
     expired: Option<String>,
-    /// The chain, so that a reload can see whether it has changed.
+    /// The certificate chain, retained so that a reload can detect whether it has changed.
     chain: Vec<CertificateDer<'static>>,
 }
 

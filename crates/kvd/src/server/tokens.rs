@@ -17,7 +17,7 @@ use super::partitions::{Router, Sessions};
 use super::state::ServerState;
 use crate::tokens::{Token, Tokens, UNCONFIRMED, created, parse, revoked, stale_file_warning, to_text};
 
-/// How long a listing waits for a quorum. `kvd token` waits longer for the response.
+/// How long a request to list the tokens waits for a quorum. `kvd token` waits longer than this for the response.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How often a member checks whether its tokens have changed.
@@ -31,7 +31,8 @@ pub(super) async fn list(shared: &ServerState, executor: &Executor) -> String {
     if is_confirmed { text } else { format!("{UNCONFIRMED}{text}") }
 }
 
-/// Logs a warning if a member's tokens.toml differs from the cluster's tokens: after the start, and after each reload or change.
+/// Logs a warning if a member's tokens.toml differs from the cluster's tokens. The check runs after startup, and after
+/// each reload or token change.
 pub(super) async fn check_file(sessions: Rc<Sessions>) {
     let Sessions { shared, executor, .. } = &*sessions;
     let mut ticks = interval(CHECK_PERIOD);
@@ -40,7 +41,7 @@ pub(super) async fn check_file(sessions: Rc<Sessions>) {
     loop {
         ticks.tick().await;
         let version = shared.authenticator.changes();
-        // Waiting for one period gives `kvd token` time to update the file.
+        // After a token change, wait one period before comparing, so that `kvd token` has time to update the file.
         if seen.replace(version) != Some(version) || checked == seen || shared.member().is_none() {
             continue;
         }

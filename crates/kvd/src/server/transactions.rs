@@ -24,7 +24,7 @@ use super::authorize::Owner;
 use super::body::Counted;
 use super::export::Exporter;
 
-/// How long a repeated commit returns the outcome of the first.
+/// How long a commit's outcome is retained, so that a client that retries the commit gets the same result.
 pub(super) const OUTCOME_KEPT: Duration = Duration::from_secs(60);
 
 /// The memory limit for retained outcomes, beyond which the oldest are dropped early. It fits about 250,000 commits per
@@ -43,7 +43,7 @@ pub(super) struct Transactions {
     /// Notified when the last open transaction ends.
     none_open: Notify,
     bytes_max: usize,
-    /// Changes with the memory limit.
+    /// The maximum memory for retained commit outcomes, in bytes. It is updated when the server's memory limit changes.
     outcome_bytes_max: AtomicUsize,
     /// Accounts for retained outcomes. The engine accounts for open transactions.
     buffers: Buffers,

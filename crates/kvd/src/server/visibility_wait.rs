@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 pub(super) struct VisibilityWaiters {
     /// Whether a response is currently waiting on the engine.
     has_first: Cell<bool>,
-    /// Notified when that response finishes waiting or is cancelled.
+    /// Notified when the response that is waiting on the engine finishes waiting or is cancelled.
     first_ended: Notify,
 }
 

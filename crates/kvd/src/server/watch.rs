@@ -35,7 +35,8 @@ const COMMITS_AT_ONCE: usize = 64;
 /// The number of changes examined before yielding to other tasks, which takes about a millisecond.
 const EFFECTS_AT_ONCE: usize = 10_000;
 
-/// A watch reports its position after skipping commits that amount to the retained size divided by this value.
+/// A watch sends its position to the client once the commits that it has filtered out add up to the watch retention
+/// size divided by this value.
 const PASSED_SHARE: u64 = 8;
 
 /// The watches of one worker, which a single sweep checks for due keep-alives.
@@ -142,7 +143,8 @@ impl Events {
     fn fill(&mut self, context: &mut Context<'_>, to: &mut Vec<u8>) -> Result<Pause, Lagged> {
         let mut effects = 0;
         loop {
-            // A partly sent commit has passed the guard already. It is completed, so that a reason can follow it.
+            // A partly sent commit has already passed the guard's check. Finish sending it, so that a message that ends
+            // the watch never splits an event.
             let is_mid_commit = matches!(self.state, State::Writing(_));
             let polled = self.watch.poll_commits(context, if is_mid_commit { 1 } else { COMMITS_AT_ONCE });
             // The guard is checked after the poll, so it sees every revocation that precedes these commits.

@@ -27,10 +27,12 @@ const NO_QUORUM: &str = "the watch has ended: this member is out of sync with it
 /// How often a worker with watches confirms that this member is in sync with its cluster.
 const SYNC_PERIOD: Duration = Duration::from_secs(1);
 
-/// The time limit of one confirmation, unless three election timeouts are longer.
+/// The timeout for confirming that this member is in sync with its cluster. Three election timeouts are used instead if
+/// that is longer.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Watches end after this many timeouts in a row. A single timeout can mean that this process was paused.
+/// Watches end after this many consecutive attempts to sync with the cluster have timed out. A single timeout may only
+/// mean that this process was paused.
 const SYNC_ATTEMPTS: usize = 2;
 
 /// The guards of one worker's watches.
@@ -38,7 +40,7 @@ pub(super) struct Guards {
     shared: Arc<ServerState>,
     executor: Rc<Executor>,
     guards: RefCell<Vec<Weak<Guard>>>,
-    /// When the next confirmation is due. `None` while one is in flight.
+    /// The time of the next check that this member is in sync with its cluster. `None` while a check is in progress.
     next_sync: Rc<Cell<Option<Instant>>>,
 }
 
@@ -48,7 +50,7 @@ pub(super) struct Guard {
     principal: Rc<Principal>,
     /// The version of the token set that the principal was last checked against, and the token's expiry in that version.
     checked: Cell<Option<(u64, Option<u64>)>>,
-    /// Set once, when the watch must end.
+    /// The reason why the watch must end, or `None` while it may continue. Only the first reason is recorded.
     reason: Cell<Option<&'static str>>,
     /// Wakes the watch when the sweep sets `reason`.
     waker: Cell<Option<Waker>>,
@@ -69,7 +71,8 @@ impl Guards {
         guard
     }
 
-    /// Ends idle watches whose tokens are no longer valid, and starts a confirmation if one is due.
+    /// Ends idle watches whose tokens are no longer valid, and periodically checks that this member is in sync with its
+    /// cluster.
     pub(super) fn sweep(&self, now: Instant) {
         let mut guards = self.guards.borrow_mut();
         guards.retain(|guard| guard.upgrade().is_some_and(|guard| guard.reason_to_end().is_none()));
@@ -105,12 +108,13 @@ async fn is_in_sync(executor: &Executor, limit: Duration) -> bool {
 }
 
 impl Guard {
-    /// Whether the client authenticated with a token, which can be revoked.
+    /// Returns whether the client authenticated with a token, which can be revoked.
     pub(super) fn has_token(&self) -> bool {
         matches!(*self.principal, Principal::Authenticated(_))
     }
 
-    /// Without partitions, the commits come from this member's log. With partitions, only the tokens do.
+    /// Returns whether the watch depends on this member's Raft log, and so must end if the member loses contact with a
+    /// quorum. Without partitions, that log supplies the commits. With partitions, it only supplies token changes.
     fn needs_quorum(&self) -> bool {
         match self.shared.node() {
             Some(_) => self.has_token(),
@@ -135,7 +139,7 @@ impl Guard {
         self.reason.get()
     }
 
-    /// Like `reason_to_end`, but also wakes the task when a reason arises.
+    /// Polls for a reason to end the watch. If there is none yet, the task is woken when one arises.
     pub(super) fn poll_end(&self, context: &Context<'_>) -> Poll<&'static str> {
         if let Some(reason) = self.reason_to_end() {
             return Poll::Ready(reason);

@@ -170,7 +170,7 @@ const COMMANDS: &[(&str, &str, &str)] = &[
     ("publish", "", "publish __keyevent@0__:expired k"),
     ("control", "", "monitor, script|kill"),
     ("", "nrpw", "script|help, command|getkeys get k"),
-    // Unknown without partitions.
+    // A server without partitions rejects these commands as unknown.
     (
         "",
         "nrpw",
@@ -306,7 +306,7 @@ fn check_routes(server: &Served) {
     let mut listed = BTreeSet::new();
     for (path, methods) in document["paths"].as_object().unwrap() {
         let methods = methods.as_object().unwrap().keys().filter(|method| *method != "parameters" && *method != "head");
-        // Keys have a second path, in base64url.
+        // Skip the duplicate routes that take the key in base64url.
         listed.extend(methods.filter(|_| !path.contains("64/")).map(|method| (method.to_uppercase(), path.clone())));
     }
     entered();

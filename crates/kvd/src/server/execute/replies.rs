@@ -1,9 +1,10 @@
-//! The size of the response to a command, and whether the command can run again if there is no memory for that response.
+//! Estimates the size of a command's response, and identifies read-only commands, which can be retried if there is no
+//! memory for the response.
 
 use kvd_engine::{Engine, Worker};
 use kvd_types::{Command, Key, Reply};
 
-/// Returns whether a command changes nothing.
+/// Returns whether a command is read-only.
 pub(in crate::server) fn is_read(command: &Command<'_>) -> bool {
     match command {
         Command::Get { .. }
@@ -20,12 +21,12 @@ pub(in crate::server) fn is_read(command: &Command<'_>) -> bool {
     }
 }
 
-/// Returns the size of a key's value, without counting as a use of the key.
+/// Returns the size of a key's value. The lookup does not count as an access to the key.
 pub(in crate::server) fn stored_bytes(engine: &Engine, worker: &mut Worker, key: &Key<'_>) -> usize {
     engine.execute(worker, &Command::Peek { key: key.borrow() }).as_ref().map_or(0, value_bytes)
 }
 
-/// Returns the current size of the values that a write will return.
+/// Estimates the size of the values that a write transaction will return, from the values that are currently stored.
 pub(super) fn returned_bytes(engine: &Engine, worker: &mut Worker, command: &Command<'_>) -> usize {
     let Command::Transaction(transaction) = command else { return 0 };
     let mut branch_bytes = |commands: &[Command<'_>]| -> usize {

@@ -13,7 +13,7 @@ use tokio::time::{Instant, interval_at};
 use super::{BarrierError, Executor};
 use crate::server::member::{Member, NoLeader};
 
-/// The pause between two attempts of `sync`.
+/// The delay before `sync` retries after a failed attempt.
 const SYNC_RETRY: Duration = Duration::from_millis(100);
 
 impl Executor {
@@ -82,7 +82,8 @@ impl Executor {
         }
     }
 
-    /// Confirms that everything read during leadership `since` was current. Always succeeds on a standalone server.
+    /// Confirms that the reads made under the leadership ID `since` were not stale. Always succeeds on a standalone
+    /// server.
     #[inline]
     pub(in crate::server) async fn confirm_read(&self, since: Option<u64>) -> bool {
         match self.shared.member() {

@@ -1,17 +1,18 @@
-//! Limits the size of the response to a request that another node executes. The caller appends its limit to the request, where
-//! older versions ignore it. A larger response is replaced by its size, so the caller can reserve memory and ask again. A write
-//! is checked by an estimate before it runs.
+//! Limits the size of the response to a request that another node executes. The caller appends a size limit to the
+//! request, which older versions ignore. If the response exceeds the limit, the node returns only its size, so that the
+//! caller can reserve memory and retry. For a write, the estimated response size is checked before the write runs.
 
 use std::convert::Infallible;
 
 use minicbor::Encode;
 use minicbor::encode::Write;
 
-/// The limit of a first request. It is above the size at which the responses to a RESP pipeline are split, so that only large
-/// values cost a second request.
+/// The response size limit for the first attempt of an RPC. It exceeds the size at which the responses to a RESP
+/// pipeline are split, so only large values need a second attempt.
 pub(super) const FIRST_BYTES_MAX: usize = (1 << 20) + (64 << 10);
 
-/// Encodes a response without allocating more than `bytes_max` for it. If it is larger, the error is its size.
+/// Encodes a response as CBOR, using at most `bytes_max` bytes. If the encoding does not fit, returns its full size as
+/// the error.
 pub(super) fn encode(response: &impl Encode<()>, bytes_max: usize) -> Result<Vec<u8>, usize> {
     let mut capped = Capped { bytes: Vec::new(), len: 0, bytes_max };
     minicbor::encode(response, &mut capped).expect("writing to memory cannot fail");

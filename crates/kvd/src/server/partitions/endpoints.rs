@@ -1,4 +1,5 @@
-//! The addresses at which Redis clients reach a node, and the choice of the one to announce on a given connection.
+//! Describes the addresses at which Redis clients can reach a node, and selects which address to announce to each
+//! client.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -16,7 +17,8 @@ pub(in crate::server) struct Endpoint {
     port: u16,
     #[n(2)]
     is_tls: bool,
-    /// Only clients on the node's machine can use it. Never set for an address from `resp.advertise`.
+    /// Whether only clients on the node's own machine can use this address. Always false for an address from
+    /// `resp.advertise`.
     #[n(3)]
     is_loopback: bool,
 }
@@ -33,7 +35,8 @@ pub(in crate::server) struct Viewpoint<'a> {
 }
 
 impl Report {
-    /// Sets the addresses of the node at the cluster address `node`. An advertised address replaces all listeners of its kind.
+    /// Sets the RESP endpoints that the node with the cluster address `node` reports. An advertised TLS address
+    /// replaces all TLS listeners, and an advertised plaintext address replaces all plaintext listeners.
     pub(super) fn set_endpoints(&mut self, node: &str, listeners: &[Address], advertised: &[Advertised]) {
         let endpoint = |listener: &Address| {
             let (address, is_tls) = (listener.tcp()?, matches!(listener, Address::Tls(_)));
@@ -58,7 +61,8 @@ impl Viewpoint<'_> {
             return report.resp.clone().filter(|(host, _)| !is_loopback(host) || shares_machine());
         };
         let usable = endpoints.iter().filter(|one| one.is_tls == self.is_tls && (!one.is_loopback || shares_machine()));
-        // On a node with several networks, the client most likely reaches the one that it is using already.
+        // If the node is on several networks, prefer the address closest to the one that the client connected to,
+        // because the client can most likely reach that network.
         let best =
             usable.min_by_key(|one| distance(one.host.parse().ok(), self.listener.map(|listener| listener.ip())));
         let connected =
@@ -67,7 +71,7 @@ impl Viewpoint<'_> {
     }
 }
 
-/// The number of bits that follow the common prefix of two addresses.
+/// Returns the number of bits after the common prefix of two IP addresses. A smaller result means that they are closer.
 fn distance(one: Option<IpAddr>, other: Option<IpAddr>) -> u32 {
     let bits = |ip| match ip {
         IpAddr::V4(ip) => ip.to_ipv6_mapped().to_bits(),
@@ -133,7 +137,7 @@ mod tests {
         }
     }
 
-    /// The report of a release without endpoints.
+    /// The status report format of older releases, which has no `endpoints` field.
     #[derive(Encode, Decode)]
     struct OlderReport(#[n(0)] u64, #[n(1)] bool, #[n(2)] Option<(String, u16)>, #[n(3)] BTreeMap<u16, Holding>);
 

@@ -25,7 +25,7 @@ struct Case {
     value: &'static str,
 }
 
-/// Checks a message as one particular type.
+/// A function that checks that a golden message decodes and encodes correctly as one particular type.
 type Check = fn(&Case) -> Result<(), String>;
 
 /// The types that belong to a [`Kind`].
@@ -64,7 +64,7 @@ fn types(kind: Kind) -> Types {
     }
 }
 
-/// Finds every kind by its number, so that a new kind cannot be left out.
+/// Returns every RPC kind by trying all wire tags, so that a new kind cannot be left out of the tests.
 fn kinds() -> impl Iterator<Item = Kind> {
     (0..=u16::MAX).filter_map(|number| minicbor::decode(&minicbor::to_vec(number).unwrap()).ok())
 }

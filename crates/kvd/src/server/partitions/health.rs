@@ -11,12 +11,13 @@ const REPLICA_MISSING: &str = "The node does not have a voting replica yet. Node
                                does not progress, check that the node is running, and read its log.";
 
 impl Node {
-    /// Returns the health of every partition. Alarms name nodes, because the IDs inside a partition's group mean nothing to
-    /// operators.
+    /// Returns the health of every partition. Alarms identify members by node ID, because operators do not know the
+    /// member IDs inside a partition's Raft group.
     pub(in crate::server) fn partition_health(&self) -> Vec<GroupHealth> {
         let (map, addresses) = (self.map.newest(), self.addresses());
         let node_at = |address: &str| addresses.iter().find(|(_, other)| *other == address).map(|(id, _)| *id);
-        // The stored layout follows a new node only after a moment, and the store must not look complete until then.
+        // Use the balanced layout, because the stored layout is updated shortly after a node joins. Until then, the
+        // store must not be reported as fully replicated.
         let places = self.layout().balanced(&placement::staying(self));
         let of_partition = |(partition, wanted): (u16, Vec<u64>)| {
             let lead = map.leader_report(partition).map(|(_, lead)| lead);
@@ -26,7 +27,8 @@ impl Node {
             let own = self.replica(partition).and_then(|replica| replica.member().cluster().own_alarm());
             let mut group = GroupHealth::new(reported, own.as_ref());
             for address in wanted.iter().filter_map(|id| addresses.get(id)) {
-                // The leader of a partition still lists the replica of a node that was wiped.
+                // If a node's data was wiped, the partition's leader still lists its replica, so check the node's own
+                // report too.
                 let is_gone = map.report(address).is_some_and(|report| !report.replicas.contains_key(&partition));
                 let is_missing = lead.is_some_and(|lead| {
                     is_gone || !lead.members.iter().any(|one| one.votes && one.address == *address)

@@ -33,7 +33,7 @@ pub(in crate::server) struct Report {
     /// Whether the node serves clients and is not stopping.
     #[n(1)]
     pub(in crate::server) is_ready: bool,
-    /// The host and port of the first of `endpoints`. Older nodes know only this field.
+    /// The host and port of the first entry in `endpoints`, for older nodes that do not read that field.
     #[n(2)]
     pub(super) resp: Option<(String, u16)>,
     /// The node's replicas, by partition number.
@@ -47,7 +47,7 @@ pub(in crate::server) struct Report {
 /// The reported state of one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(in crate::server) struct Holding {
-    /// `None` unless the replica is the leader.
+    /// The state of the partition's Raft group. `None` unless this replica is its leader.
     #[n(0)]
     pub(in crate::server) lead: Option<Lead>,
     #[n(1)]
@@ -67,7 +67,7 @@ pub(in crate::server) struct Lead {
     pub(super) term: u64,
     #[n(1)]
     pub(in crate::server) members: Vec<Listed>,
-    /// `None` if the leader runs a version that does not report it.
+    /// The health of the partition's Raft group. `None` if the leader runs a version that does not report health.
     #[n(2)]
     pub(super) health: Option<Health>,
 }

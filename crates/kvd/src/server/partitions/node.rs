@@ -60,7 +60,8 @@ pub(in crate::server) struct Node {
     /// Limits the node to copying one replica at a time, so that it can keep serving clients.
     pub(super) copying: Semaphore,
     tasks: Mutex<JoinSet<()>>,
-    /// Set once the node has shut down. Opening or closing a replica cannot be interrupted, so it holds the read lock.
+    /// Set once the node has shut down. A thread that opens or closes a replica holds the read lock, so that shutdown
+    /// waits for it to finish.
     has_ended: RwLock<bool>,
     is_stopping: watch::Sender<bool>,
 }

@@ -12,8 +12,8 @@ use super::router::Sessions;
 use super::rpc_types::{Kind, Rpc, RpcTarget};
 use crate::server::status;
 
-/// Long-polls for a node's report. It returns when the report's version differs from this one, or after
-/// `REPORT_PERIOD`.
+/// Long-polls for a node's status report. The call returns when the report's version differs from the given version, or
+/// after `REPORT_PERIOD`.
 #[derive(Encode, Decode)]
 #[cfg_attr(test, derive(Debug))]
 pub(super) struct NextReport(#[n(0)] pub(super) Option<u64>);
@@ -53,7 +53,8 @@ impl Rpc for IsMember {
 #[cfg_attr(test, derive(Debug))]
 pub(super) struct NewSnapshot;
 
-/// The amount of log after the latest snapshot above which a new snapshot is taken for a copy.
+/// Before a replica is copied, a new snapshot is taken if more than this much log has been written since the latest
+/// snapshot.
 const LOG_BYTES_MAX: u64 = 4 << 20;
 
 impl Rpc for NewSnapshot {
@@ -79,7 +80,8 @@ impl Rpc for NewSnapshot {
 #[cfg_attr(test, derive(Debug))]
 pub(super) struct CatchUp;
 
-/// A node that cannot reach the leader gives up after this time, before `kvd token` stops waiting for its response.
+/// How long a node tries to catch up with the leader. It is shorter than the time that `kvd token` waits for a
+/// response.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Rpc for CatchUp {

@@ -137,7 +137,8 @@ impl ReplicaReconciler {
         }
     }
 
-    /// A replica that has lost entries is copied again under a new ID. One that has diverged waits for an operator.
+    /// Handles a replica that has halted. If it has lost log entries, it is set aside and copied again under a new ID.
+    /// If its log has diverged, an operator must intervene.
     async fn handle_halt(&self, halt: &Halt) -> anyhow::Result<()> {
         let path = directory::path(&self.node.config, self.partition);
         if let Halt::Diverged(_) = halt {

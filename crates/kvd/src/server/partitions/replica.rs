@@ -51,7 +51,7 @@ pub(in crate::server) struct Replica {
     /// The cross-partition transaction state of this replica's most recent leadership.
     participant_state: Mutex<Option<Arc<ParticipantState>>>,
     ages: Arc<LamportClock>,
-    /// None once it is closed.
+    /// The replica's helper threads, or `None` once the replica is closed.
     threads: Mutex<Option<Threads>>,
     is_closed: watch::Sender<bool>,
 }
@@ -74,7 +74,7 @@ impl Replica {
         let shared = Arc::new(of_node.for_replica(config, Partition { number, of: partitions }));
         let (path, epoch) = (directory::path(config, number), directory::epoch(node.epoch, number));
         let (mut engine, options) = directory::settings(config, partitions, epoch, &shared.buffers)?;
-        // Start with the node's limit. A background task lowers it to the replica's share.
+        // Start with the node's entire memory limit. A background task later lowers it to this replica's share.
         engine.memory_bytes_max = node.memory_bytes_max();
         let (disk, clock): (Arc<dyn Disk>, _) = (Arc::new(RealDisk::open(&path)?), Clock::start());
         let threads = if pace.is_some() { 1 } else { config.workers };

@@ -70,7 +70,7 @@ pub(in crate::server) enum Failed {
 pub(super) enum Outcome<Done> {
     #[n(0)]
     Done(#[n(0)] Done),
-    /// Nothing was executed. The address is a hint to the leader.
+    /// This member did not execute the RPC. The field holds the leader's address, if it is known.
     #[n(1)]
     Elsewhere(#[n(0)] Option<String>),
     /// Nothing was changed. The response needs this many bytes, which is more than the caller allowed.
@@ -147,7 +147,8 @@ impl Router {
                 Outcome::Elsewhere(leader) if !outbound::is_refused() => {
                     leader.or_else(|| self.next_node(group, work.needs()))
                 }
-                // The request runs again when there is memory for its response.
+                // The response budget refused the memory. This error is discarded, and the request is retried once
+                // memory is available.
                 Outcome::Elsewhere(_) | Outcome::TooLarge(_) => return Err(Failed::NoLeader),
             };
             // Follow one redirect, because a former leader knows its successor before any report shows it.
@@ -243,7 +244,8 @@ impl Router {
                     warn!("another node sent a request that this version of kvd does not understand: {error}");
                     encode(&Outcome::<()>::Elsewhere(None))
                 });
-                // The calling node has reserved this memory in its own response budget, so it is only counted here.
+                // The calling node has already reserved memory for this response, so this node only counts it as buffer
+                // usage.
                 if response.len() < COUNTED_BYTES_MIN {
                     Bytes::from(response)
                 } else {
@@ -276,7 +278,8 @@ impl RpcHandler for Arrived<'_> {
             return Ok(encode(&running.await));
         }
         let bytes_max = self.rest.decode().map_err(io::Error::other)?;
-        // A write that has run must not be sent again, whatever the size of its response.
+        // Only limit the encoded response of a read. Rejecting the response of a completed write would make the caller
+        // execute the write again.
         let encoded_max = if work.is_read() { bytes_max } else { usize::MAX };
         let encoded =
             outbound::within(bytes_max, running).await.and_then(|outcome| capped::encode(&outcome, encoded_max));
@@ -297,8 +300,8 @@ async fn run<W: Rpc>(sessions: &Sessions, replica: Option<&Replica>, work: &W) -
         }
         let mut is_admitted = true;
         if let Some(replica) = replica.filter(|_| needs != RpcTarget::TransferableLeader) {
-            // Take the latch before the admission lock. Releasing a prepared lock needs admission, and must not be
-            // blocked while this request waits for it.
+            // Take the latch before the admission lock. Releasing a prepared lock also needs the admission lock, so
+            // this request must not hold that lock while it waits for the latch.
             let footprint = if needs == RpcTarget::LeaderAfterLocks { LockSet::Whole } else { work.footprint() };
             if footprint != LockSet::NONE {
                 turn = replica.latch(footprint).await;
@@ -318,7 +321,7 @@ async fn run<W: Rpc>(sessions: &Sessions, replica: Option<&Replica>, work: &W) -
         .map_or(Outcome::Elsewhere(None), Outcome::Done)
 }
 
-/// Sends an RPC to a node, and waits for the response for as long as that node keeps reporting. Returns
+/// Sends an RPC to a node, and waits for the response for as long as that node keeps sending status reports. Returns
 /// [`Outcome::TooLarge`] only if the response budget refused the memory and nothing was changed.
 pub(super) async fn call<W: Rpc>(
     node: &Node,

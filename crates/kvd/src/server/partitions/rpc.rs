@@ -22,7 +22,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection is closed if the peer acknowledges no packet for this long.
 const SILENCE: Duration = Duration::from_secs(5);
 
-/// The capacity of one TLS record.
+/// The size of the read and write buffers, which matches the maximum payload of one TLS record.
 const BUFFER_BYTES: usize = 16 << 10;
 
 /// A call ID and the body of a request or response.

@@ -99,16 +99,17 @@ pub(super) trait RpcHandler {
 /// The role that a member must have to execute an RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server) enum RpcTarget {
-    /// The leader. Leadership is not transferred while the RPC runs.
+    /// The RPC must run on the leader. Leadership is not transferred while it runs.
     Leader,
-    /// The leader, for an RPC that opens a transaction. It waits while a leadership transfer is draining the open
+    /// The RPC opens a transaction on the leader. It waits while a leadership transfer is draining the open
     /// transactions.
     LeaderForTransaction,
-    /// The leader, for a key scan. It starts once the cross-partition writes in progress have finished.
+    /// The RPC scans keys on the leader. It starts once the cross-partition writes in progress have finished.
     LeaderAfterLocks,
-    /// The leader, but leadership may be transferred while the RPC runs. Each commit is admitted separately.
+    /// The RPC must run on the leader, but leadership may be transferred while it runs. Each of its commits takes the
+    /// admission lock separately.
     TransferableLeader,
-    /// Any member. The local replica is preferred, then the leader.
+    /// The RPC can run on any member. The local replica is preferred, then the leader.
     Any,
 }
 

@@ -90,7 +90,8 @@ impl Router {
                 let admitted = async |found: PerPartition<ReadResult>| {
                     let bytes = outbound::encoded_bytes(found.values().map(ReadResult::bytes).sum());
                     let worked = if outbound::admit(bytes) { Some(work(found).await) } else { None };
-                    // Refuse only after the locks are released: the router forwards nothing for a refused request.
+                    // Defer the memory refusal until the locks are released. The router stops forwarding RPCs for a
+                    // refused request, which would include the RPCs that release the locks.
                     match (outbound::take_refusal(), worked) {
                         (None, Some((done, changes))) => (Ok(done), changes),
                         (needed, _) => (Err(needed.unwrap_or(bytes)), PerPartition::new()),

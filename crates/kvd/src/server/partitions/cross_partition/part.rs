@@ -175,8 +175,8 @@ impl Store for ReplicaStore {
                 let deleting =
                     self.work(usize::MAX, move |engine, _| delete_prefix(engine, &prefix, &ResponseBuilder::default()));
                 let deletion = deleting.await.map_err(NotCommitted::Refused)?;
-                // The prepared lock remains, so no client sees the partial deletion. The primary partition resends the
-                // release.
+                // If the deletion failed, the prepared lock stays in place, so no client sees the partial result. The
+                // primary partition will resend the message that releases the lock.
                 deletion.failure.map_or(Ok(()), |problem| Err(NotCommitted::Refused(of_problem(&problem))))?;
                 deleted = deletion.deleted;
             }
