@@ -70,10 +70,11 @@ pub(crate) fn find(global: &Global, variable: impl Fn(&str) -> Option<OsString>)
     }
     let written = as_written(global, set)?;
     let url = url(&written)?;
-    // Saved credentials apply only if their login named every address in the URL. A URL also works without a usable file.
+    // A profile's saved credentials are used only if the profile lists every address in the URL. If the profile file is
+    // missing or invalid, the URL is used without credentials.
     let login_for = |url: &str| {
         let profile = profile::find(profiles.as_deref()?, |_, profile| are_among(url, &profile.url)).ok().flatten()?;
-        // Several profiles may share a server, so a URL chooses no database.
+        // Ignore the profile's default database, because several profiles with different databases may match this URL.
         Some(ResolvedServer { url: url.to_owned(), profile: Some(Profile { db: None, ..profile }) })
     };
     // An address without a scheme uses https if a saved login for that address does.

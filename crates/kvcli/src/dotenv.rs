@@ -22,7 +22,7 @@ pub(crate) struct Assignment {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ParseError {
     pub(crate) line: usize,
-    /// Never includes the value, because `.env` files often hold secrets.
+    /// The error message. It never includes the entry's value, because `.env` files often hold secrets.
     pub(crate) reason: &'static str,
 }
 

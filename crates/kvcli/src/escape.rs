@@ -92,7 +92,7 @@ pub(crate) fn escape_key(key: &[u8]) -> String {
     }
 }
 
-/// Escapes `bytes` for the given form.
+/// Escapes `bytes` using the escape sequences that are valid in the given style.
 pub(crate) fn escape_as(bytes: &[u8], form: EscapeStyle) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {

@@ -144,7 +144,8 @@ fn hint(error: &Error) -> Option<&'static str> {
         }
         // The error message already says what to do.
         _ if error.is_disagreement() => None,
-        // The hint asks for the same options because a server started in another directory would have no data.
+        // The hint says to restart with the original directory and options, because a server started in another
+        // directory would not find the existing data.
         Error::NotReachable { .. } => Some(
             "restart the server with its original directory and options (`kvd start` starts a new one), or specify \
              the server with --url or KVD_URL",

@@ -12,7 +12,7 @@ pub(crate) fn normalize(urls: &str) -> String {
     normalize_with(urls, "http")
 }
 
-/// Like [`normalize`], with another scheme for the leading addresses that have none.
+/// Normalizes a URL list like [`normalize`], but uses `scheme` instead of `http` as the default scheme.
 pub(crate) fn normalize_with(urls: &str, scheme: &str) -> String {
     let mut scheme = scheme.to_owned();
     let complete = |url: &str| {
@@ -23,7 +23,8 @@ pub(crate) fn normalize_with(urls: &str, scheme: &str) -> String {
                 format!("{scheme}://{rest}")
             }
             None if url.is_empty() || url.starts_with(UNIX) => url.to_owned(),
-            // An address without a scheme inherits the previous one, so that TLS is not dropped unexpectedly.
+            // An address without a scheme inherits the scheme of the previous address, so that TLS is not dropped
+            // unexpectedly.
             None => format!("{scheme}://{url}"),
         }
     };

@@ -25,7 +25,8 @@ pub(crate) fn check(loaded: &Loaded) -> anyhow::Result<ExitCode> {
     for warning in loaded.config.data_dir_warning.iter().chain(&loaded.config.warnings) {
         print_line(warning)?;
     }
-    // Other limits may apply to the server if it runs in another cgroup, as a service does.
+    // This check uses the memory available to this process. The server's limit may differ if it runs in another cgroup,
+    // such as that of a systemd service.
     if let Some(max) = loaded.config.memory.max {
         let available = AvailableMemory::detect();
         print_line(

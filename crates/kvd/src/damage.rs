@@ -26,7 +26,7 @@ If this is the last copy, `kvd salvage {path} NEW-DIR` saves its keys as a stand
         );
     }
     let is_node = dir.join(PARTITIONS_DIR).is_dir();
-    // If the files do not show the kind of directory, the original error is the best one to report.
+    // Return the original error unless the directory is known to belong to a cluster member or a node.
     if !is_node && !RealDisk::open(dir).and_then(|disk| kvd_journal::is_member(&disk)).unwrap_or(false) {
         return error.into();
     }

@@ -22,7 +22,7 @@ impl Line {
     /// Replaces the displayed text.
     pub(crate) fn show(&self, text: &str) {
         if self.is_terminal {
-            self.is_shown.store(true, Ordering::Relaxed); // Relaxed: publishes no other data.
+            self.is_shown.store(true, Ordering::Relaxed); // Relaxed ordering suffices: the flag guards no other data.
             // Progress output is cosmetic, so write errors are ignored.
             let _ = write!(std::io::stderr().lock(), "\r\x1b[K{text}");
         }
@@ -32,7 +32,8 @@ impl Line {
 impl Drop for Line {
     fn drop(&mut self) {
         if *self.is_shown.get_mut() {
-            let _ = write!(std::io::stderr().lock(), "\r\x1b[K"); // Cosmetic, so errors are ignored.
+            // Erasing the progress line is cosmetic, so write errors are ignored.
+            let _ = write!(std::io::stderr().lock(), "\r\x1b[K");
         }
     }
 }

@@ -34,7 +34,8 @@ pub(crate) struct Reload {
     read: Arc<Read>,
     /// All settings at startup.
     started: Table,
-    /// The Redis protocol's key limits at startup. They depend on whether a setting is explicit, which `started` does not show.
+    /// The per-request key limits for Redis clients at startup. They are recorded separately because they depend on
+    /// whether the settings were set explicitly, which `started` does not record.
     started_resp_counts: [(&'static str, usize); 2],
     /// The configuration currently in effect.
     current: Mutex<Config>,

@@ -55,7 +55,8 @@ fn read_again(args: &ServeArgs, dir: PathBuf) -> Arc<crate::reload::Read> {
 
 /// Returns the path of a daemon's log, which `kvd start` opened as its standard error.
 fn log(config: &Config) -> PathBuf {
-    // Without /proc, multiple instances cannot be distinguished anyway, so assume the first.
+    // If /proc is unavailable, assume the log file of the first instance, because there is no other way to identify the
+    // instance.
     std::fs::read_link("/proc/self/fd/2").unwrap_or_else(|_| Instance::new(&config.data_dir).log_file())
 }
 
@@ -96,7 +97,7 @@ fn run(
             }
             let format = std::mem::take(&mut is_first).then_some(format);
             if let Err(error) = announce(ready, launch.clone(), sources, &home, &pid_file, format) {
-                // The server can still serve clients.
+                // Failing to announce readiness is not fatal, because the server can still serve clients.
                 error!("{error:#}");
             }
             notify::ready();
@@ -118,7 +119,8 @@ fn run(
     })
 }
 
-/// Returns the address if startup failed because it is in use. No other error can be caused by another server.
+/// Returns the listen address if startup failed because that address is already in use. This is the only startup error
+/// that is attributed to another server.
 fn address_in_use(error: &anyhow::Error) -> Option<&config::Address> {
     let CannotListen(address) = error.downcast_ref()?;
     (error.downcast_ref::<std::io::Error>()?.kind() == std::io::ErrorKind::AddrInUse).then_some(address)

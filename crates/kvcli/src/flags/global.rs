@@ -49,7 +49,8 @@ pub(crate) struct Global {
 }
 
 impl Global {
-    /// Fills in the options that a shell line omits from the options that the shell was started with.
+    /// Uses the shell's startup options as the defaults for options that a line does not set. This applies to the
+    /// database, the read consistency, the output format and `--quiet`.
     pub(crate) fn or(self, shell: &Global) -> Global {
         let says_form = self.json || self.output != Format::Auto;
         Global {

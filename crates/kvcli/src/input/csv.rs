@@ -82,13 +82,14 @@ fn is_blank(row: &ByteRecord) -> bool {
     row.as_slice().is_empty() || (row.len() == 1 && row[0].trim_ascii().is_empty())
 }
 
-/// Counts the cells of a row, ignoring empty cells after the first `columns`. Trailing commas produce those.
+/// Counts the cells of a row. Trailing empty cells beyond the expected number of columns are not counted, because they
+/// come from trailing commas.
 fn width(row: &ByteRecord, columns: usize) -> usize {
     (columns..row.len()).rfind(|column| !row[*column].is_empty()).map_or(row.len().min(columns), |last| last + 1)
 }
 
-/// Rejects a file whose first line looks like a comment, which would otherwise be stored as a pair. Keys such as
-/// `#ff0000` are accepted if every line starts that way and the first has no space.
+/// Rejects a file whose first line looks like a comment, which would otherwise be stored as a key-value pair. Keys such
+/// as `#ff0000` are accepted if every line starts with a comment marker and the first line contains no space.
 pub(super) fn reject_comment(file: &str, head: &[u8]) -> Result<(), Failure> {
     let mut rows = lines(head).map(<[u8]>::trim_ascii).filter(|line| !line.is_empty());
     if rows.next().is_some_and(|first| is_comment(first) && (first.contains(&b' ') || !rows.all(is_comment))) {
@@ -124,7 +125,8 @@ pub(super) fn layout(file: &str, head: &[u8], is_whole: bool, no_header: bool) -
     if rows(b',').next().is_none() {
         return Ok(pairs(b','));
     }
-    // An empty row such as `;;` is blank for only one separator, but must not be the first row for any of them.
+    // Skip rows that contain only delimiters, such as `;;`, when finding the first row. Parsed with another delimiter,
+    // such a row would look like data.
     let has_text = |row: &ByteRecord| row.as_slice().iter().any(|byte| !b",;\t ".contains(byte));
     let first = |delimiter| rows(delimiter).find(has_text).unwrap_or_default();
     // Use the delimiter that splits the first line into the most cells.

@@ -13,14 +13,15 @@ use crate::dotenv;
 use crate::exit::Failure;
 use crate::flags::FileFormat;
 
-/// How to get the data of a Redis server in a form that kvcli reads.
+/// The hint that explains how to export a Redis server's data in a format that kvcli can import.
 pub(crate) const TAKE_REDIS_SNAPSHOT: &str =
     "take a snapshot of the running Redis server with `redis-cli --rdb dump.rdb`, then run `kvcli import dump.rdb`";
-/// How to get the data of an etcd cluster in a form that kvcli reads.
+/// The hint that explains how to export an etcd cluster's data in a format that kvcli can import.
 pub(super) const EXPORT_ETCD: &str = "run `etcdctl get --prefix '' -w json | kvcli import -`";
 const EXPORT_CONSUL: &str = "run `consul kv export | kvcli import -`";
 
-/// Rejects a well-known file that has no pairs in a readable form, and says how to convert it.
+/// Rejects well-known file types that kvcli cannot import, such as archives and SQLite databases, with a hint on how to
+/// convert them.
 pub(super) fn reject_unsupported(file: &str, head: &[u8]) -> Result<(), Failure> {
     let has = |offset: usize, magic: &[u8]| head.get(offset..).is_some_and(|rest| rest.starts_with(magic));
     let (kind, hint) = if is_append_only_file(head) {
@@ -50,7 +51,8 @@ pub(super) fn reject_unsupported(file: &str, head: &[u8]) -> Result<(), Failure>
     Err(bad(file, format!("this is {kind}, which kvcli cannot read")).hint(hint))
 }
 
-/// Looks for a RESP array of bulk strings, which may follow a timestamp annotation.
+/// Returns whether the data looks like a Redis append-only file: a RESP array of bulk strings, optionally preceded by
+/// timestamp annotations.
 fn is_append_only_file(head: &[u8]) -> bool {
     let mut lines = lines(head).skip_while(|line| line.starts_with(b"#TS:"));
     b"*$".iter().all(|marker| {

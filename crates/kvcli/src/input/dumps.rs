@@ -20,7 +20,8 @@ use crate::exit::Failure;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Dump {
     Etcd,
-    /// A list from Consul or wrangler. The fields of an item identify its source.
+    /// A JSON array exported by Consul or by Cloudflare's wrangler tool. The fields of each item show which tool wrote
+    /// it.
     List,
     /// A list of keys without values, as Consul returns for `?keys`.
     KeyNames,
@@ -30,7 +31,8 @@ impl Dump {
     pub(super) fn of(text: &[u8]) -> Option<Dump> {
         let head: Vec<u8> = text.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).take(16).collect();
         match () {
-            // `jq --sort-keys` puts `count` first.
+            // An etcd response normally starts with `header`, but starts with `count` if it was piped through `jq
+            // --sort-keys`.
             () if head.starts_with(b"{\"header\":{") || head.starts_with(b"{\"count\":") => Some(Dump::Etcd),
             () if head.starts_with(b"[\"") && !text.contains(&b'\t') => Some(Dump::KeyNames),
             () if head.starts_with(b"[{") || head == b"[]" => Some(Dump::List),
@@ -58,16 +60,17 @@ impl Dump {
     }
 }
 
-/// A range response. Unknown fields are rejected, because etcd's other responses also start with a header.
+/// An etcd range response. Unknown fields are rejected, because etcd's other responses also start with a `header`
+/// field.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Etcd {
     #[serde(rename = "header")]
     _header: IgnoredAny,
-    /// Missing if no key matched.
+    /// The key-value pairs. etcd omits this field if no key matched.
     #[serde(default)]
     kvs: Vec<EtcdPair>,
-    /// Whether a limit cut the response short.
+    /// Whether etcd truncated the response because of the request's limit.
     #[serde(default)]
     more: bool,
     /// The number of keys in the requested range.
@@ -75,7 +78,8 @@ struct Etcd {
     count: i64,
 }
 
-/// Accepts a number, as `etcdctl` writes it, or a decimal string, as the HTTP API does.
+/// Deserializes an integer from a JSON number, as `etcdctl` writes it, or from a decimal string, as etcd's HTTP API
+/// does.
 fn int64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
     let value = serde_json::Value::deserialize(deserializer)?;
     let number = value.as_i64().or_else(|| value.as_str()?.parse().ok());
@@ -128,13 +132,15 @@ fn parse_etcd(
 #[serde(rename_all = "PascalCase")]
 struct ConsulEntry {
     key: String,
-    /// Base64, or null for an empty value. The attribute makes the field required.
+    /// The value in base64, or null if it is empty. `deserialize_with` makes serde require the field even though it is
+    /// an `Option`.
     #[serde(deserialize_with = "Option::deserialize")]
     value: Option<String>,
     flags: u64,
 }
 
-/// Looks for `Flags`, because other programs also write `Key` and `Value`, but without base64.
+/// Returns whether the JSON is a Consul API response. Checks for the `Flags` field, because other programs also write
+/// `Key` and `Value` fields but do not encode values in base64.
 fn is_consul_response(text: &[u8]) -> bool {
     let entries = serde_json::from_slice::<Vec<BTreeMap<String, IgnoredAny>>>(text);
     entries.is_ok_and(|entries| entries.first().is_some_and(|entry| entry.contains_key("Flags")))
@@ -159,7 +165,7 @@ fn parse_consul_response(
 struct ListedPair {
     key: String,
     value: String,
-    /// Always present in Consul exports, and never in wrangler files.
+    /// Consul's per-key flags. The field is always present in Consul exports and never in wrangler files.
     flags: Option<u64>,
     #[serde(rename = "namespace")]
     _namespace: Option<IgnoredAny>,

@@ -204,8 +204,8 @@ pub(super) fn ndjson(file: &str, first: u64, bytes: &[u8]) -> Result<Vec<Item>, 
     Ok(sets.into_iter().zip(places).map(|(set, place)| Item { set, place: Some(place) }).collect())
 }
 
-/// Converts a line of `get` output to an mset item, with the remaining TTL as its TTL. Returns `None` for a missing
-/// key, and other lines unchanged.
+/// Converts a JSON line printed by `kvcli get` to an mset item, using the key's remaining TTL as the new TTL. Returns
+/// `None` if the line reports a missing key. Lines that do not come from `get` are returned unchanged.
 fn item_to_set(line: &[u8]) -> Option<Cow<'_, [u8]>> {
     // Leave anything that is not a JSON object for the mset parser to reject.
     let Ok(mut fields) = serde_json::from_slice::<BTreeMap<Cow<'_, str>, &RawValue>>(line) else {

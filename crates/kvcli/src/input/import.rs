@@ -31,7 +31,8 @@ pub(crate) enum ImportSource {
     Pairs(ExportEncoder),
 }
 
-/// Decides what happens when a file holds only part of its source's data. Clones share their state.
+/// Tracks whether an import file holds only part of the source store's data, and whether the user allowed that. Clones
+/// share the same state.
 #[derive(Clone, Default)]
 pub(crate) struct Partial {
     is_allowed: bool,
@@ -43,7 +44,7 @@ impl Partial {
         Partial { is_allowed, ..Partial::default() }
     }
 
-    /// Records what `file` lacks. Fails unless the user passed `--allow-partial`.
+    /// Records which data is missing from `file`. Fails unless the user passed `--allow-partial`.
     pub(super) fn report(&self, file: &str, missing: &str, advice: &str) -> Result<(), Failure> {
         if !self.is_allowed {
             return Err(bad(file, missing).hint(format!("{advice}; to import this file anyway, add --allow-partial")));
@@ -52,7 +53,7 @@ impl Partial {
         Ok(())
     }
 
-    /// Describes what the imported file lacked, if anything.
+    /// Returns a description of the data that is missing from the imported file, if any.
     pub(crate) fn missing(&self) -> Option<&str> {
         self.missing.get().map(String::as_str)
     }
@@ -110,7 +111,8 @@ pub(crate) fn open_import(
     if form.format.is_none() {
         detect::reject_unsupported(file, &head)?;
     }
-    // The last line of an incomplete head may be cut off, which would mislead the detection.
+    // `head` holds only the start of a large file, so its last line may be truncated. Exclude that line from format
+    // detection.
     let whole_lines = head.iter().rposition(|byte| *byte == b'\n').filter(|_| !is_whole).unwrap_or(head.len());
     let format = form.format.map_or_else(|| detect::format(path, &head[..whole_lines]), Ok)?;
     let of_lines = match format {
@@ -149,8 +151,8 @@ fn of_json(file: String, text: Text) -> Items {
     }))
 }
 
-/// A reader that presents pairs in the export format. After a parse error it ends without the trailer record, so the
-/// server writes the preceding pairs and reports their count.
+/// A reader that encodes key-value pairs in kvd's export format. After a parse error, the stream ends without the
+/// trailer record, so the server imports the pairs before the error and reports how many it imported.
 pub(crate) struct ExportEncoder {
     items: Items,
     /// The number of pairs read so far, or `None` after the end of the stream.
@@ -158,9 +160,10 @@ pub(crate) struct ExportEncoder {
     line: Cursor<Vec<u8>>,
     parse_error: ParseErrorSlot,
     left_out: SkippedCounts,
-    /// Whether the pairs are those of every database of a Redis snapshot.
+    /// Whether the import includes all databases of a Redis snapshot instead of one selected database.
     pub(crate) has_all_databases: bool,
-    /// Whether the file is a Redis snapshot. A new snapshot orders its keys differently, so `--skip` would lose keys.
+    /// Whether the file is a Redis snapshot. Each snapshot lists its keys in a different order, so resuming with
+    /// `--skip` on a new snapshot would miss keys.
     pub(crate) is_snapshot: bool,
 }
 
@@ -187,7 +190,7 @@ impl SkippedCounts {
         self.kinds().is_empty()
     }
 
-    /// Returns whether strings were skipped because of the database that they are in.
+    /// Returns whether any string keys were skipped because their Redis database was not imported.
     pub(crate) fn has_strings(&self) -> bool {
         self.kinds().keys().any(|kind| kind.starts_with("string in database"))
     }

@@ -104,7 +104,7 @@ fn ended_by_nul(bytes: &[u8]) -> Result<Vec<Key<'static>>, Failure> {
 /// Reads one key per line, without unescaping.
 fn of_lines(path: &[u8], text: &[u8]) -> Result<Vec<Key<'static>>, Failure> {
     let of_line = |(index, line): (usize, &[u8])| {
-        // An empty line is more often an accident than the empty key.
+        // Reject an empty line, because it is more likely to be accidental than to mean the empty key.
         if line.is_empty() {
             let error = anyhow::anyhow!("{}:{}: expected a key, found an empty line", name(path), index + 1);
             return Err(Failure::new(Exit::BadFile, error).hint(

@@ -84,7 +84,8 @@ fn item(place: String, line: &[u8], is_explicit: bool) -> Result<Item, Failure> 
 
 /// Describes why a cell appears to come from a spreadsheet, if it does.
 fn spreadsheet_syntax(cell: &[u8]) -> Option<&'static str> {
-    // Inside a cell, only an uppercase drive letter counts: `a:\n` is more likely to be escaped YAML.
+    // In the middle of a cell, only an uppercase drive letter is taken as the start of a Windows path, because text
+    // such as `a:\n` is more likely to be YAML with an escaped newline.
     let starts_path = |at: usize| {
         !cell[at - 1].is_ascii_alphanumeric() && cell[at].is_ascii_uppercase() && is_windows_path(&cell[at..])
     };
@@ -97,7 +98,8 @@ fn spreadsheet_syntax(cell: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// Whether a cell starts with `.\`, `..\` or `%NAME%\`. A doubled backslash does not count, because `kvcli get` prints that.
+/// Returns whether a cell starts like a relative Windows path: `.\`, `..\` or `%NAME%\`. A doubled backslash does not
+/// match, because that is how `kvcli get` escapes a backslash.
 fn is_relative_windows_path(cell: &[u8]) -> bool {
     let Some(at) = cell.iter().position(|byte| *byte == b'\\') else { return false };
     let is_directory = match &cell[..at] {

@@ -99,7 +99,8 @@ fn check_line(line: &[u8]) -> Result<(), Failure> {
 
 /// Rejects an unquoted Windows path, whose backslashes the splitter would remove.
 fn check_paths(line: &[u8], words: &[Vec<u8>]) -> Result<(), Failure> {
-    // Doubling the backslashes recovers the words as typed, except inside single quotes.
+    // Split the line again with every backslash doubled, so that the resulting words keep their backslashes as typed.
+    // Inside single quotes, they stay doubled.
     let doubled: Vec<u8> = line.iter().flat_map(|byte| vec![*byte; if *byte == b'\\' { 2 } else { 1 }]).collect();
     let Some(as_typed) = shlex::bytes::split(&doubled).filter(|typed| typed.len() == words.len()) else {
         return Ok(());

@@ -43,8 +43,9 @@ pub(crate) fn key_with(key: &Key<'_>, field: &str, value: Value) -> io::Result<V
     Ok(serde_json::to_vec(&fields)?)
 }
 
-/// Adds the `revisions` field to a JSON object, as the server does for a response from several partitions. `revision` becomes the
-/// highest of them, which matters for a document that merges several pages.
+/// Adds the per-partition `revisions` field to a JSON object, as the server does for a response from several
+/// partitions. Also sets `revision` to the highest of those revisions, because the object may merge several pages of
+/// results.
 pub(super) fn with_revisions<'t>(text: &'t [u8], revisions: &BTreeMap<u16, Revision>) -> io::Result<Cow<'t, [u8]>> {
     let Some(highest) = revisions.values().max() else { return Ok(text.into()) };
     let mut fields: Map<String, Value> = serde_json::from_slice(text)?;

@@ -45,7 +45,7 @@ pub(crate) enum View {
     Tsv,
     Json,
     Ndjson,
-    /// Used only by commands that print pairs.
+    /// The `.env` format, which only commands that print key-value pairs support.
     Env,
 }
 

@@ -61,7 +61,7 @@ pub(super) fn copy(
     Ok(Exit::Ok)
 }
 
-/// Runs inside a transaction, whose commit fails if another client has changed either key.
+/// Copies or renames a key within the transaction `tx`. The commit fails if another client has changed either key.
 fn execute(tx: &Client, from: &Key<'_>, to: &Key<'_>, source: Source, force: bool) -> Result<Outcome, Error> {
     let Some(value) = tx.get(from)? else { return Ok(Outcome::SourceMissing) };
     let Some(expiry) = tx.ttl(from)? else { return Ok(Outcome::SourceMissing) };
@@ -71,7 +71,8 @@ fn execute(tx: &Client, from: &Key<'_>, to: &Key<'_>, source: Source, force: boo
     }
     // `Ttl::Default` would give a permanent key the server's default time to live.
     let ttl = expiry.expires_at_ms.map_or(Ttl::None, Ttl::At);
-    // The delete comes first, so that a full store counts the memory that it frees.
+    // Delete the source key before writing the destination, so that the freed memory is taken into account if the
+    // server is at its memory limit.
     if source == Source::Delete {
         tx.delete(from)?;
     }

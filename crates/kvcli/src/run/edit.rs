@@ -24,12 +24,13 @@ use crate::render::{self, Output};
 pub(super) struct Editor {
     /// A shell command, which can have arguments, such as `code --wait`.
     command: OsString,
-    /// False in a script of `kvcli shell`, whose remaining lines the editor must not consume.
+    /// Whether the editor inherits standard input. False when `kvcli shell` reads a script from standard input, because
+    /// the editor must not consume the script's remaining lines.
     inherits_stdin: bool,
 }
 
 impl Editor {
-    /// Uses `VISUAL`, then `EDITOR`, then `vi` on a terminal.
+    /// Selects the editor from `VISUAL`, then `EDITOR`. If neither is set and standard input is a terminal, uses `vi`.
     pub(super) fn from_environment(files: &mut Files) -> Result<Editor, Failure> {
         let is_terminal = io::stdin().is_terminal();
         let configured = ["VISUAL", "EDITOR"].into_iter().filter_map(env::var_os).find(|command| !command.is_empty());
@@ -61,7 +62,8 @@ pub(super) fn edit(
     editor: &Editor,
     key: Key<'static>,
 ) -> Result<Exit, Failure> {
-    // A transaction could still fail after the file has been removed.
+    // Editing is not allowed in a transaction, because the commit could fail after the temporary file with the user's
+    // text has been deleted.
     let client = connection.require_no_tx("`edit`")?;
     let name = escape(key.as_bytes());
     let before = client.get(&key)?;
@@ -76,8 +78,8 @@ pub(super) fn edit(
     );
     let path = path.map_err(|error| Failure::new(Exit::BadFile, error))?;
 
-    // Ctrl-C in the editor also signals this process. The first call installs a handler, and the second clears the
-    // pending interrupt.
+    // Pressing Ctrl-C in the editor also sends SIGINT to this process. Call `catch_interrupts` before the editor runs
+    // to install a handler, and again afterward to clear any pending interrupt.
     client.catch_interrupts()?;
     output.out.flush()?;
     let edited = editor.run(&path);
@@ -128,7 +130,8 @@ fn replacement(key: Key<'_>, text: Vec<u8>, before: Option<Value>) -> Set<'_> {
     }
 }
 
-/// Creates a file that only the user can read. It has the key's extension, from which editors detect the syntax.
+/// Writes the value to a temporary file that only the user can read. If the key ends in an extension such as `.json`,
+/// the file gets that extension, so that editors can detect the syntax.
 fn create_file(key: &Key<'_>, value: &[u8]) -> io::Result<PathBuf> {
     let extension = key.as_text().and_then(|key| key.rsplit_once('.')).map(|(_, extension)| extension);
     let is_plain =
@@ -139,7 +142,8 @@ fn create_file(key: &Key<'_>, value: &[u8]) -> io::Result<PathBuf> {
     Ok(file.keep()?.1)
 }
 
-/// Reads the edited text. A newline that the editor added is removed from the file too, so that the file can be stored as it is.
+/// Reads the edited text. If the editor added a final newline, removes it from both the text and the file, so that the
+/// user can pass the file to `kvcli set` if saving fails.
 fn read_file(path: &Path, original: &[u8]) -> io::Result<Vec<u8>> {
     let mut text = fs::read(path)?;
     let length = without_added_newline(&text, original).len();
@@ -150,8 +154,8 @@ fn read_file(path: &Path, original: &[u8]) -> io::Result<Vec<u8>> {
     Ok(text)
 }
 
-/// Most editors end every file with a newline, which would break a number or a password. It is removed if the original value had
-/// none. A new value keeps it if it has several lines.
+/// Strips the final newline that most editors add, which would corrupt a number or a password. The newline is kept if
+/// the original value ended with one, or if the original value was empty and the new text has several lines.
 fn without_added_newline<'t>(text: &'t [u8], original: &[u8]) -> &'t [u8] {
     let Some(stripped) = text.strip_suffix(b"\r\n").or_else(|| text.strip_suffix(b"\n")) else { return text };
     let keeps_newline = if original.is_empty() { stripped.contains(&b'\n') } else { original.ends_with(b"\n") };
@@ -162,7 +166,8 @@ fn remove_file(path: &Path, output: &mut Output) -> io::Result<()> {
     fs::remove_file(path).or_else(|error| output.warn(format_args!("cannot remove {}: {error}", path.display())))
 }
 
-/// Says where the text is, and gives the command that stores it unconditionally on the same server and database.
+/// Builds the hint for a failed save: the path of the edited file, and a `kvcli set` command that writes it
+/// unconditionally to the same server and database.
 fn recovery_hint(global: &Global, set: &Set<'_>, path: &Path) -> String {
     let quoted = |text: &str| shell_quote(text.as_bytes());
     let key = match set.key.as_text().filter(|key| !key.contains(char::is_control)) {

@@ -88,7 +88,8 @@ pub(super) fn export(
     if let Some(advice) = format_advice(arguments, output.view).filter(|_| format == Format::Json) {
         output.note(format_args!("the export was written as NDJSON; {advice}"))?;
     }
-    // Without a prefix or --db, the user may take it for a backup of the whole store.
+    // Warn if other databases have keys, because without a prefix or --db the user may assume that the export backs up
+    // all databases.
     if name.is_empty() && !has_db_flag && !others.is_empty() {
         let (own, others) = (connection.selected_database().unwrap_or_default(), others.join(", "));
         output.warn(format_args!(
@@ -266,7 +267,8 @@ fn check_end(name: &str, format: Format, last: Option<Vec<u8>>) -> Result<(), Fa
 struct Source {
     name: String,
     reader: Box<dyn Read + Send>,
-    /// The file size. Like `last`, the end of the file, it is `None` for a pipe.
+    /// The file size in bytes, or `None` for a pipe. `last` holds the file's final bytes, and is also `None` for a
+    /// pipe.
     bytes: Option<u64>,
     last: Option<Vec<u8>>,
 }

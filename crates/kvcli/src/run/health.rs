@@ -1,13 +1,14 @@
-//! The text of `kvcli status` about redundancy and alarms.
+//! Formats the redundancy summary and the alarms for `kvcli status`.
 
 use kvd_client::{HealthAlarm, HealthAnswer};
 
 use super::nodes::counted;
 
-/// Up to this many partitions of an alarm are listed by number.
+/// The maximum number of partitions that an alarm line lists individually. Above this limit, only their count is shown.
 const LISTED_MAX: usize = 8;
 
-/// Returns one line that says how many failures the store can survive. `health` is `None` for an old server.
+/// Returns one line that says how many member failures the cluster can tolerate. `health` is `None` if the server's
+/// version is too old to report its health.
 pub(super) fn summary(health: Option<&HealthAnswer>) -> String {
     let Some(health) = health else {
         return "redundancy unknown: this version of the server does not report it".to_owned();
@@ -32,7 +33,8 @@ pub(super) fn summary(health: Option<&HealthAnswer>) -> String {
     }
 }
 
-/// Returns one line for each code and member, however many partitions have that alarm.
+/// Formats alarms as one line per combination of alarm code and member. Alarms that differ only in their partition
+/// share a line.
 pub(super) fn alarm_lines(alarms: &[HealthAlarm]) -> Vec<String> {
     let mut groups: Vec<Vec<&HealthAlarm>> = Vec::new();
     for alarm in alarms {

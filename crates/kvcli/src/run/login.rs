@@ -115,7 +115,7 @@ fn ask() -> Result<String, Failure> {
 fn first_line() -> io::Result<String> {
     let mut bytes = Vec::new();
     io::stdin().lock().read_until(b'\n', &mut bytes)?;
-    // The input may not have ended: in UTF-16, the second byte of the line break is still unread.
+    // Decode the bytes as an incomplete stream, because in UTF-16 the second byte of the newline has not been read yet.
     let text = kvd_wire::text::Decoder::default().decode(&bytes, false).map_err(io::Error::other)?;
     String::from_utf8(text).map_err(io::Error::other)
 }

@@ -212,7 +212,7 @@ pub(crate) struct Connection {
     pub(crate) tx: Option<blocking::Tx>,
     /// The database, if the user has chosen one.
     pub(crate) selection: Option<Selection>,
-    /// The client inside the transaction, if there is one.
+    /// The client that commands use. It sends requests within the transaction if one is open.
     current: Client,
 }
 

@@ -54,8 +54,8 @@ pub(super) fn progress(store: &PartitionsAnswer) -> Option<String> {
         return Some(format!("member {0} is not responding: start it, or run `kvcli member remove {0}`", gone.id));
     }
     let wanted = |node: &PartitionNode| partitions.iter().filter(|one| one.wanted.contains(&node.id)).count();
-    // The layout is updated shortly after a node joins, so a node with less than its share of replicas is not settled
-    // yet.
+    // Replica placement is updated shortly after a node joins, so a node that is assigned fewer than its share of
+    // replicas means that rebalancing has not finished.
     let least = partitions.len() * nodes.len().min(3) / nodes.len().max(1);
     let is_at_rest =
         |node: &PartitionNode| !node.is_leaving && wanted(node) >= least && node.replicas == wanted(node) as u64;

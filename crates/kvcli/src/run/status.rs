@@ -14,20 +14,20 @@ use crate::render::{Output, View};
 /// A member counts as unresponsive if the leader has not heard from it for this long.
 const SILENCE_MS: u64 = 2_000;
 
-/// A clock that differs by more than this is reported.
+/// The clock skew, in milliseconds, above which a member's clock offset is reported.
 const CLOCK_MS: i64 = 1_000;
 
-/// The time between two polls of `--wait`.
+/// The polling interval of `kvcli status --wait`.
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// Everything that the command shows. Serialized, it is the command's document.
+/// The data that `kvcli status` shows. Its serialized form is the command's JSON output.
 #[derive(Serialize)]
 struct Status {
     #[serde(flatten)]
     cluster: ClusterAnswer,
     #[serde(flatten)]
     partitions: Option<PartitionsAnswer>,
-    /// `None` if the server is too old to report it.
+    /// The cluster's health, or `None` if the server's version is too old to report it.
     #[serde(flatten)]
     health: Option<HealthAnswer>,
 }
@@ -37,7 +37,8 @@ pub(super) fn status(client: &Connection, output: &mut Output, wait: bool) -> Re
     let mut shown = None;
     let mut polls = client.health_every(PERIOD);
     let status = loop {
-        // Health comes first, because it moves a client with several addresses to a member that is not cut off.
+        // Request the health first. If the client has several addresses, that request makes it fail over to a member
+        // that is not isolated from the cluster.
         let health = match polls.next().transpose() {
             Err(error) if error.code() == Some("no-such-route") => None,
             health => health?,
@@ -86,10 +87,11 @@ impl Status {
         lines
     }
 
-    /// Describes what `--wait` is still waiting for. Returns `None` when it is done.
+    /// Describes the conditions that `--wait` is still waiting for. Returns `None` if there are none.
     fn pending(&self) -> Option<String> {
         let mut reasons: Vec<String> = self.partitions.as_ref().and_then(nodes::progress).into_iter().collect();
-        // The progress covers missing replicas. An old leader must not block `--wait` during a rolling upgrade.
+        // Skip missing-replica alarms if the rebalancing progress is already shown. Also skip the old-version alarm, so
+        // that a leader that is not upgraded yet does not block `--wait` during a rolling upgrade.
         let is_covered =
             |code: &str| code == HealthAlarm::OLD_VERSION || code == "replica-missing" && !reasons.is_empty();
         let alarms: Vec<_> = self.alarms().iter().filter(|alarm| !is_covered(&alarm.code)).cloned().collect();
@@ -100,9 +102,11 @@ impl Status {
         (!reasons.is_empty()).then(|| reasons.join("\n"))
     }
 
-    /// Like `pending`, from the member list alone, for a leader that does not report its health.
+    /// Determines from the member list alone what `--wait` is waiting for. This is the fallback for a leader that does
+    /// not report its health.
     fn pending_members(&self) -> Option<String> {
-        /// A follower is always a few entries behind while clients write.
+        /// The maximum lag, in log entries, of a follower that counts as caught up. Followers always lag slightly
+        /// during writes.
         const BEHIND_MAX: u64 = 100;
         let members = &self.cluster.members;
         if !members.is_empty() && !self.has_leader() {
@@ -117,7 +121,7 @@ impl Status {
     }
 }
 
-/// Describes a member's role and whether it keeps up.
+/// Formats one line with a member's role and replication lag.
 fn member_line(member: &ClusterMember, asked: Option<u64>, alarms: &[HealthAlarm]) -> String {
     let ClusterMember { id, address, role, behind, heard_ms, clock_ahead_ms } = member;
     let alarm = alarms.iter().find(|alarm| alarm.member == Some(*id));
@@ -128,7 +132,8 @@ fn member_line(member: &ClusterMember, asked: Option<u64>, alarms: &[HealthAlarm
         }
         (_, None, _) => "no contact yet".to_owned(),
         (_, Some(entries), Some(heard_ms)) if *heard_ms < SILENCE_MS => match (entries, alarm) {
-            // The leader's count is wrong for a member that has lost its log or has diverged.
+            // Show the alarm instead of "up to date", because the lag that the leader reports is wrong for a member
+            // that has lost its log or has diverged.
             (0, Some(alarm)) => format!("has the alarm {}", alarm.code),
             (0, None) => "up to date".to_owned(),
             _ => format!("{entries} entries behind"),

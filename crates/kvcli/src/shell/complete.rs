@@ -74,8 +74,8 @@ impl Completion {
         };
         offers.sort_by(|one, other| one.display.cmp(&other.display));
         if !is_all && !offers.is_empty() {
-            // The editor inserts the common prefix of all candidates. Add a placeholder to prevent that, since keys
-            // that were not fetched may not share the prefix.
+            // The line editor inserts the common prefix of all candidates. Add a placeholder candidate to prevent that,
+            // because the keys that were not fetched may not share the prefix.
             offers.push(Pair { display: "...".to_owned(), replacement: typed.written.to_owned() });
         }
         offers
@@ -149,8 +149,8 @@ impl<'l> PartialLine<'l> {
         if written.is_empty() {
             return Some(PartialLine { words, start, written, word: String::new(), quote: "" });
         }
-        // Find the open quote: appending it must complete the word, and a letter inserted before it must extend the
-        // word.
+        // Find which quote character, if any, is still open. With that quote appended, the text must parse as one word,
+        // and a letter inserted before the quote must extend that word.
         ["", "'", "\""].into_iter().find_map(|quote| {
             let mut closed = split(written, quote)?;
             let mut longer = split(written, &["x", quote].concat())?;

@@ -1,5 +1,5 @@
-//! The certificate authority in a directory: `ca.pem` and `ca.key`. An existing authority signs under the name in its
-//! certificate.
+//! Creates or loads the certificate authority (CA) in a directory's `ca.pem` and `ca.key`, and signs certificates with
+//! it. The issuer name is copied from the subject of the CA certificate.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,7 +17,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 const AUTHORITY_DAYS: u32 = 3_650;
 
-/// The longest validity period that Apple's clients accept.
+/// The validity period of issued certificates, in days. It is the longest that Apple's TLS clients accept.
 const CERTIFICATE_DAYS: u32 = 825;
 
 pub(super) struct Authority {
@@ -36,7 +36,7 @@ pub(super) struct Signed {
 }
 
 impl Authority {
-    /// Opens the authority in `dir`, and creates one if there is none.
+    /// Loads the certificate authority in `dir`, and creates it first if it does not exist.
     pub(super) fn open(dir: &Path) -> anyhow::Result<Authority> {
         let (path, key_path) = (dir.join("ca.pem"), dir.join("ca.key"));
         let exists = |path: &Path| path.try_exists().with_context(|| format!("cannot read {}", path.display()));
@@ -66,7 +66,8 @@ impl Authority {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
         for attribute in &certificate.subject {
-            // `sign` reports a name that could not be reproduced.
+            // Skip subject attributes that cannot be converted. `sign` then detects that the issuer name differs from
+            // the CA's subject, and returns an error.
             if let Some(value) = name_value(attribute) {
                 params.distinguished_name.push(DnType::from_oid(&attribute.oid), value);
             }
@@ -77,7 +78,7 @@ impl Authority {
         Ok(Authority { path, certificate, issuer: Issuer::new(params, key) })
     }
 
-    /// Creates a key, and a certificate for it.
+    /// Generates a key pair and issues a certificate for it, signed by this certificate authority.
     pub(super) fn sign(
         &self,
         name: &str,
@@ -86,8 +87,9 @@ impl Authority {
     ) -> anyhow::Result<Signed> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let mut params = params(name, CERTIFICATE_DAYS)?;
-        // OpenSSL treats a certificate with its issuer's subject as self-signed. Older authorities are named `CN=kvd`, which is
-        // also a likely name for a host.
+        // Add an organizational unit so that the subject always differs from the issuer, because OpenSSL otherwise
+        // treats the certificate as self-signed. CAs created by older versions are named `CN=kvd`, which is also a
+        // likely host name.
         let unit = if usage == ExtendedKeyUsagePurpose::ServerAuth { "kvd server" } else { "kvd client" };
         params.distinguished_name.push(DnType::OrganizationalUnitName, unit);
         params.subject_alt_names = names;
@@ -109,7 +111,7 @@ impl Authority {
 
 fn create(path: &Path, key_path: &Path) -> anyhow::Result<()> {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    // A unique name lets a client that trusts several authorities find the right one.
+    // Give the CA a random name, so that a client that trusts several kvd CAs can identify the issuer of a certificate.
     let mut params = params(&format!("kvd authority {:08x}", getrandom::u32()?), AUTHORITY_DAYS)?;
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -119,7 +121,8 @@ fn create(path: &Path, key_path: &Path) -> anyhow::Result<()> {
 
 fn params(common_name: &str, days: u32) -> anyhow::Result<CertificateParams> {
     let mut params = CertificateParams::default();
-    // The period starts a day early for clients whose clock is behind. It includes its last second.
+    // Backdate the certificate by one day for clients whose clocks are slow. `not_after` is inclusive, so subtract one
+    // second from the end of the validity period.
     params.not_before = date_time_ymd(1970, 1, 1) + now()? - DAY;
     params.not_after = params.not_before + days * DAY - Duration::from_secs(1);
     params.distinguished_name.push(DnType::CommonName, common_name);

@@ -25,7 +25,8 @@ use crate::service_group::{grant_read, service_group};
 use crate::tokens::new_secret;
 use crate::{note, print_line};
 
-/// How long an address in `cluster.join` may take to accept a connection, and again to complete the handshake.
+/// The timeout for probing an address in `cluster.join`. It applies separately to the TCP connection and to the
+/// handshake.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Initializes the first member, and generates the cluster secret if there is none. Other members will connect to
@@ -75,8 +76,9 @@ pub(crate) fn init(config: &Config, address: &str, partitions: Option<Partitions
     Ok(ExitCode::SUCCESS)
 }
 
-/// Fails if anything listens at one of the `members`. A listener that fails the handshake counts too, because it may be a member
-/// that is paused, or this machine may have lost the secret together with its data.
+/// Fails if any address in `members` accepts a connection, to avoid creating a second cluster by accident. This applies
+/// even if the handshake fails, because the peer may be a paused member, or this machine may have lost the cluster
+/// secret along with its data.
 fn refuse_second_cluster(members: &[String], secret: &Path) -> anyhow::Result<()> {
     if members.is_empty() {
         return Ok(());
@@ -98,7 +100,7 @@ fn refuse_second_cluster(members: &[String], secret: &Path) -> anyhow::Result<()
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
     let live: Vec<_> = runtime.block_on(join_all(members.iter().map(probe))).into_iter().flatten().collect();
-    // A name lookup that has timed out may still be running.
+    // Do not wait for the runtime to shut down, because a DNS lookup that timed out may still be running.
     runtime.shutdown_background();
     if live.is_empty() {
         return Ok(());

@@ -15,7 +15,7 @@ pub(crate) struct Advertised {
     /// A name or an IP address, without brackets.
     pub(crate) host: String,
     pub(crate) port: u16,
-    /// Whether the address is announced on TLS connections or on plain ones.
+    /// True if the address is announced to clients on TLS connections, and false if it is for plaintext connections.
     pub(crate) is_tls: bool,
 }
 

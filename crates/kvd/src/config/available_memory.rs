@@ -9,7 +9,8 @@ use std::{fmt, fs};
 
 use bytesize::ByteSize;
 
-/// The process needs about a tenth more than `memory.max`, mostly because the allocator rounds sizes up.
+/// The highest percentage of the available memory that `memory.max` can safely be set to. The process uses about 10%
+/// more than `memory.max`, mostly because the allocator rounds sizes up.
 const SAFE_PERCENT_MAX: usize = 90;
 
 const ADVICE: &str = "Set memory.max = \"75%\", or start kvd with --max-memory 75%";
@@ -18,7 +19,7 @@ const ADVICE: &str = "Set memory.max = \"75%\", or start kvd with --max-memory 7
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AvailableMemory {
     bytes: usize,
-    /// Whether a cgroup allows less than the machine has.
+    /// Whether the amount comes from a cgroup limit that is lower than the machine's memory.
     is_cgroup_limit: bool,
 }
 
@@ -28,12 +29,14 @@ impl AvailableMemory {
         AvailableMemory::read(Path::new("/"), physical_bytes())
     }
 
-    /// Reads the system's files below `root`. A file that is missing or has no number sets no limit.
+    /// Reads the memory limits from the /proc and cgroup files under `root`. Files that are missing or contain no
+    /// number are ignored.
     fn read(root: &Path, physical: usize) -> AvailableMemory {
-        // LXC reports a container's limit only in this file. The systemd unit hides the file.
+        // LXC reports a container's memory limit only in /proc/meminfo. The file may be unreadable, because kvd's
+        // systemd unit hides it.
         let reported = field(&text(&root.join("proc/meminfo")), "MemTotal:").and_then(|kib| kib.checked_mul(1024));
         let machine = reported.map_or(physical, |reported| reported.min(physical));
-        // Version 1 reports the absence of a limit as a huge number.
+        // Ignore limits above the machine's memory, because cgroup v1 reports "unlimited" as a huge number.
         let limit = cgroup_limit(root).filter(|limit| *limit < machine);
         AvailableMemory { bytes: limit.unwrap_or(machine), is_cgroup_limit: limit.is_some() }
     }
@@ -84,7 +87,8 @@ fn cgroup_limit(root: &Path) -> Option<usize> {
         if mount.is_v2 {
             return group.ancestors().filter_map(|group| number(&point.join(group).join("memory.max"))).min();
         }
-        // This statistic also covers the ancestors that are not mounted. Some sandboxes provide only the limit files.
+        // In cgroup v1, `hierarchical_memory_limit` also accounts for ancestor cgroups that are not mounted. Read the
+        // limit files too, because some sandboxes provide only those.
         let inherited = field(&text(&point.join(group).join("memory.stat")), "hierarchical_memory_limit");
         let visible = group.ancestors().filter_map(|group| number(&point.join(group).join("memory.limit_in_bytes")));
         visible.chain(inherited).min()
@@ -109,7 +113,8 @@ impl Mount {
             ["cgroup", _, options] if has_memory(options) => false,
             _ => return None,
         };
-        // Names of systemd units can contain backslashes, which the kernel escapes here but not in /proc/self/cgroup.
+        // The names of systemd units can contain backslashes, which the kernel escapes in mountinfo but not in
+        // /proc/self/cgroup.
         let unescape = |path: &str| path.replace("\\040", " ").replace("\\011", "\t").replace("\\134", "\\").into();
         let mut paths = mount.split(' ').skip(3).map(unescape);
         Some(Mount { top: paths.next()?, point: paths.next()?, is_v2 })

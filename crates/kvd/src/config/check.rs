@@ -29,8 +29,8 @@ const SNAPSHOT_BYTES_MIN: usize = 1 << 20;
 /// The minimum memory limit: enough for an index and a few keys.
 pub(crate) const MEMORY_BYTES_MIN: usize = 1 << 20;
 
-/// The minimum watch buffer size. With less, a watch could fall out of the buffer while its events are still being
-/// sent.
+/// The minimum size of the watch buffer. With a smaller buffer, events could be dropped while they are still being sent
+/// to a watcher.
 const WATCH_BYTES_MIN: usize = 1 << 20;
 
 /// The maximum for any timeout. It is longer than any client waits, and keeps time arithmetic from overflowing.
@@ -45,7 +45,8 @@ struct Problem {
     text: String,
 }
 
-/// Validates the settings and returns the first error. With `skips_listen_checks`, listen addresses are not checked.
+/// Validates the settings and returns the first error. If `is_unfinished` is true, the listen addresses are not
+/// checked.
 pub(super) fn check(settings: &Settings, layers: &Layers, is_unfinished: bool) -> Result<(), ConfigError> {
     check_counts(settings)
         .and_then(|()| check_memory(settings))
@@ -180,7 +181,8 @@ fn check_cluster(Settings { storage, cluster, .. }: &Settings) -> Result<(), Pro
     if let Some((key, text)) = addresses.find_map(|(key, address)| Some((key, member_address_error(address)?))) {
         return Err(Problem { key, text });
     }
-    // Requests wait 10 s for a leader, and an election can take 1.4 timeouts.
+    // The upper bound lets an election, which can take 1.4 times the election timeout, finish within the 10 s that
+    // requests wait for a leader.
     if !(Duration::from_millis(200)..=Duration::from_secs(5)).contains(&cluster.election_timeout) {
         let text = format!("expected 200ms to 5s, found {}", humantime::format_duration(cluster.election_timeout));
         return Err(Problem { key: "cluster.election_timeout", text });

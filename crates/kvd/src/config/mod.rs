@@ -62,7 +62,7 @@ pub(crate) struct Config {
     pub(crate) resp: Vec<Address>,
     /// The addresses announced to Redis Cluster clients instead of those in `resp`.
     pub(crate) advertise: Vec<Advertised>,
-    /// Which keyspace notifications are sent until CONFIG SET changes it.
+    /// The classes of keyspace notifications that are enabled at startup. CONFIG SET can change them later.
     pub(crate) notify: Events,
     /// The permission bits of Unix sockets.
     pub(crate) socket_mode: u32,
@@ -76,7 +76,8 @@ pub(crate) struct Config {
     pub(crate) default_ttl_ms: Option<u64>,
     /// The limits on client requests. `inbound_bytes_max` is capped according to the memory limit.
     pub(crate) limits: Limits,
-    /// The limits for the Redis protocol. They allow more keys than `limits`, unless the user has set those counts.
+    /// The limits for Redis clients. They allow more keys per request than the REST `limits`, unless `batch_items_max`
+    /// or `transaction_ops_max` is set explicitly.
     pub(crate) resp_limits: Limits,
     /// `limits.inbound_bytes_max` as configured, before the memory limit caps it.
     pub(crate) uncapped_inbound_bytes_max: usize,
@@ -109,16 +110,17 @@ pub(crate) struct Durability {
     pub(crate) fsync: Fsync,
     /// The fsync interval for [`Fsync::Interval`].
     pub(crate) interval: Duration,
-    /// The journal growth that triggers a snapshot, provided the journal has also grown by the size of the data.
+    /// The number of journal bytes written since the last snapshot that triggers a new snapshot. If the data set is
+    /// larger than this value, its size is the threshold instead.
     pub(crate) snapshot_journal_bytes: u64,
     /// The age of the last snapshot that triggers a new one, provided there are new commits.
     pub(crate) snapshot_interval: Duration,
 }
 
 impl Config {
-    /// Copies into the reloaded configuration `next` the current listen addresses and any token or TLS settings that
-    /// `next` lacks, because removing those requires a restart. Returns the names of the security settings that were
-    /// kept.
+    /// Copies the current listen addresses into the reloaded configuration `next`. Also copies any token or TLS
+    /// settings that `next` omits, because removing them requires a restart. Returns the names of the token and TLS
+    /// settings that were copied.
     pub(crate) fn retain_security_settings(&self, next: &mut Config) -> Vec<&'static str> {
         (next.listen, next.resp) = (self.listen.clone(), self.resp.clone());
         let guards = [
@@ -200,7 +202,8 @@ pub(crate) fn counts(limits: &Limits) -> [(&'static str, usize); 2] {
     [("limits.batch_items_max", limits.batch_items_max), ("limits.transaction_ops_max", limits.transaction_ops_max)]
 }
 
-/// Warns about counts that are set to their REST defaults, as they are in files from earlier versions of `kvd config init`.
+/// Warns if `batch_items_max` or `transaction_ops_max` is explicitly set to its REST default, which also limits Redis
+/// clients. Earlier versions of `kvd config init` wrote these values.
 fn count_warnings(resp_limits: &Limits) -> impl Iterator<Item = String> {
     counts(resp_limits).into_iter().filter(|count| counts(&Limits::DEFAULT).contains(count)).map(|(name, count)| {
         format!(

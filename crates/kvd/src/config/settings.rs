@@ -102,7 +102,8 @@ pub(crate) struct Storage {
     /// The fsync interval for [`Fsync::Interval`].
     #[serde(with = "units::duration")]
     pub(crate) interval: Duration,
-    /// The journal growth that triggers a snapshot, provided the journal has also grown by the size of the data.
+    /// The number of journal bytes written since the last snapshot that triggers a new snapshot. If the data set is
+    /// larger than this value, its size is the threshold instead.
     #[serde(with = "units::size")]
     pub(crate) snapshot_journal_bytes: usize,
     /// The age of the last snapshot that triggers a new one, provided there are new commits.
@@ -171,8 +172,8 @@ impl Memory {
         self.max.map_or(u64::MAX, |max| max as u64)
     }
 
-    /// Returns how many bytes all in-flight request bodies may use. With eviction, this is half the limit, because keys
-    /// are evicted for request bodies even if those are never stored.
+    /// Returns how many bytes all in-flight request bodies may use. With eviction enabled, this is half the memory
+    /// limit, because buffering a request body can evict keys even if the request is never applied.
     pub(crate) fn inbound_bytes_max(&self) -> usize {
         let max = self.max.unwrap_or(usize::MAX);
         match self.policy {
@@ -285,7 +286,7 @@ pub(crate) enum ReadsDefault {
     /// Reads see every acknowledged write.
     #[default]
     Linearizable,
-    /// Reads rely on the leader's lease, so they are linearizable only while clocks behave.
+    /// Reads rely on the leader's lease, so they are linearizable only if clock drift is bounded.
     Lease,
     /// Reads use the receiving member's local data, which may be stale.
     Local,

@@ -60,8 +60,8 @@ impl Instance {
         Instance { dir, number: self.number }
     }
 
-    /// Returns the first instance that an in-memory server may try. A persistent server's files are skipped even if it
-    /// was killed, so that it can be restarted.
+    /// Returns the first instance number that an in-memory server may use. Skips an instance that belongs to a
+    /// persistent server, even a killed one, so that its files remain available to `kvd restart`.
     pub(crate) fn skip_persistent(self) -> Instance {
         match Ready::read(&self) {
             Ok(Some(ready)) if ready.policy != IN_MEMORY => self.next(),

@@ -13,7 +13,7 @@ use crate::config::ConfigError;
 /// The environment variables, other than kvd's own, that affect default paths.
 const PATH_VARIABLES: [&str; 4] = ["HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR", "XDG_STATE_HOME"];
 
-/// All inputs to a server's configuration, except the contents of the file.
+/// The command-line flags, working directory and environment variables with which a server was started.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Launch {
     /// Flags of `kvd serve`.

@@ -47,7 +47,8 @@ impl RunningServer {
         self.home.dir()
     }
 
-    /// Returns its configuration files, unless its version is too old to record them.
+    /// Returns the paths of the server's configuration files, or `None` if the server's version is too old to record
+    /// them.
     pub(crate) fn sources(&self) -> Option<&Sources> {
         self.ready.sources.as_ref()
     }

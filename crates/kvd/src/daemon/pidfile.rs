@@ -61,7 +61,8 @@ impl PidFile {
         let path = home.pid_file();
         let written = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
         match written {
-            // Only the lock matters, and a store on a full disk can still serve reads.
+            // A full disk is not fatal: the pid file's lock works without its contents, and the server can still serve
+            // reads.
             Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
                 tracing::warn!("cannot write the process ID to {}: {error}", path.display());
             }
@@ -134,8 +135,8 @@ fn lock(home: &Instance) -> anyhow::Result<Result<File, Pid>> {
             Err(Errno::AGAIN | Errno::ACCESS) => continue,
             locked => locked.with_context(context)?,
         }
-        // If a server exited between the open and the lock, it removed this file, and the path may now refer to another
-        // one.
+        // If another server exited between our open and lock calls, it deleted the file that we locked. Retry unless
+        // the path still refers to that file.
         if is_at(&file, &path).with_context(context)? {
             return Ok(Ok(file));
         }
@@ -144,7 +145,7 @@ fn lock(home: &Instance) -> anyhow::Result<Result<File, Pid>> {
 
 /// Formats a path for an error message, with a hint if another user owns the file.
 fn describe_path(path: &Path) -> String {
-    // If the directory is inaccessible, its owner is still visible.
+    // If the file's directory is inaccessible, use the owner of the directory instead.
     match fs::metadata(path).or_else(|_| fs::metadata(path.parent().unwrap_or(path))) {
         Ok(file) if file.uid() != geteuid().as_raw() => {
             let (shown, uid) = (path.display(), file.uid());

@@ -60,7 +60,8 @@ pub(crate) fn reload(config: &Config, which: &ServerSelector, pid: Option<u32>) 
     Ok(ExitCode::SUCCESS)
 }
 
-/// Fails if the server still uses an expired certificate. The server allows such a reload, so that tokens can be revoked.
+/// Fails if the server's TLS certificate is still expired after a reload. The server itself accepts such a reload, so
+/// that an expired certificate does not prevent revoking tokens.
 fn check_certificate(home: &Instance, needs_restart: &[String]) -> anyhow::Result<()> {
     let Some(ready) = Ready::read(home)? else { return Ok(()) };
     if !ready.listen.iter().chain(&ready.resp).any(|address| matches!(address, Address::Tls(_))) {
@@ -84,8 +85,8 @@ fn check_certificate(home: &Instance, needs_restart: &[String]) -> anyhow::Resul
     )
 }
 
-/// Reloads the selected servers after a change of the token file `tokens`. If none of them runs but other servers use that file,
-/// returns a message with the commands that reload those.
+/// Reloads the selected servers after the token file `tokens` has changed. If no selected server is running but other
+/// servers may use that file, returns a message with the commands to reload them.
 pub(crate) fn reload_running(config: &Config, which: &ServerSelector, tokens: &Path) -> anyhow::Result<Option<String>> {
     let mut is_told = false;
     for home in which.find(config)? {
@@ -98,7 +99,7 @@ pub(crate) fn reload_running(config: &Config, which: &ServerSelector, tokens: &P
         return Ok(None);
     }
     let real = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    // An older version does not record its files, so it may use this one.
+    // Servers of older versions do not record their configuration files, so assume that they may use this token file.
     let may_use = |ready: &Ready| {
         ready
             .sources

@@ -52,7 +52,8 @@ pub(crate) fn restart(config: &Config, which: &ServerSelector, ending: &StopArgs
     // reads.
     Instance::create(home.dir(), ANOTHER_DIR).with_context(|| format!("kvd was not restarted (pid {pid})"))?;
     if !ending.force {
-        // Check for data loss first, because the next error suggests --force.
+        // Check for possible data loss before checking the disk space, because the disk-full error suggests --force,
+        // which skips both checks.
         check_saved(&home, process)?;
         // Check the disk directly: the running server may have space left in its journal even if a new journal would
         // not fit.

@@ -18,8 +18,8 @@ pub(super) fn deleted_pid_file_holder(home: &Instance) -> Option<Pid> {
     let dir = fs::canonicalize(there).ok()?.join(home.dir().strip_prefix(there).ok()?);
     let mut removed = home.at(dir).pid_file().into_os_string();
     removed.push(DELETED);
-    // In another container, the same path can be a different file. Compare devices, and also mount namespaces, because
-    // overlay file systems can report several devices.
+    // In another container, the same path can refer to a different file, so require the same device or the same mount
+    // namespace. The device alone is not enough, because an overlay file system can report several device IDs.
     let namespace = |process: &Path| fs::read_link(process.join("ns/mnt")).ok();
     let (here, device) = (namespace(Path::new("/proc/self")), fs::metadata(there).ok()?.dev());
     let is_same = |open: &OpenPidFile| {
@@ -30,9 +30,10 @@ pub(super) fn deleted_pid_file_holder(home: &Instance) -> Option<Pid> {
         .find_map(|open| pidfile::owner(&File::open(open.link).ok()?).ok()?)
 }
 
-/// Names the kvd that listens on an address which this process found in use, and the command that stops it.
+/// If another kvd server is listening on `address`, returns a hint that identifies that server and shows how to stop
+/// it.
 pub(crate) fn address_conflict_hint(address: &Address) -> Option<String> {
-    // In another container the same address is another socket.
+    // Compare network namespaces, because a server in another container can use the same address without a conflict.
     let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
     let is_same = |other: &Address| other == address || other.tcp().is_some_and(|other| Some(other) == address.tcp());
     let (home, Ready { pid, .. }) = ready_servers().find(|(_, Ready { pid, listen, resp, .. })| {

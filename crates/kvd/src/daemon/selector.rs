@@ -50,8 +50,9 @@ impl ServerSelector {
             if let Some(killed) = killed.iter().find(fits) {
                 return vec![killed.clone()];
             }
-            // Without `--in-memory`, fall back to a server with the other persistence mode, unless it was started
-            // alongside the intended server.
+            // Unless `--in-memory` was given, fall back to a running server with the other persistence mode. If the
+            // directory has data or a killed server, consider only the first instance, because the others are unrelated
+            // in-memory servers.
             let first = Instance::new(&config.data_dir);
             let is_alone = killed.is_empty() && !first.has_data();
             let may_be_meant = |home: &&Instance| !self.is_in_memory_named && (is_alone || **home == first);
@@ -71,8 +72,8 @@ impl ServerSelector {
         one_of(self.find(config)?, config)
     }
 
-    /// Like [`find_one`](ServerSelector::find_one), but also considers killed in-memory servers. The user may mean one of those,
-    /// and restarting a running server by accident would erase its data.
+    /// Like [`find_one`](ServerSelector::find_one), but also considers killed in-memory servers. The user may want to
+    /// restart a killed server, and restarting a running in-memory server instead would erase its data.
     pub(super) fn find_to_restart(&self, config: &Config) -> anyhow::Result<Option<Instance>> {
         let mut found = self.find(config)?;
         if self.listen.is_empty() && found.iter().all(Instance::is_in_memory) {

@@ -18,7 +18,8 @@ use crate::{note, print_line, progress, tuning};
 /// The maximum number of log bytes shown after a failed start.
 const TAIL_BYTES_MAX: u64 = 8 << 10;
 
-/// How long to wait for a killed server to exit. The kernel frees a few GB of memory per second.
+/// How long to wait for a killed server to exit. This can be slow, because the kernel frees only a few GB of memory per
+/// second.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a server with this configuration and returns when it is ready.
@@ -26,7 +27,8 @@ pub(crate) fn start(loaded: &Loaded) -> anyhow::Result<ExitCode> {
     let dir = &loaded.config.data_dir;
     let is_anywhere =
         loaded.config.durability.is_some() && loaded.layers.settings().all(|(name, _)| name != "storage.dir");
-    // Starting an empty store at the usual address, when the user meant ./data, would look like total data loss.
+    // If the default directory is empty but ./data has a store, the user probably forgot --data-dir. Starting an empty
+    // server would look like total data loss.
     if is_anywhere && !Instance::new(dir).has_data() && Instance::new(Path::new("data")).has_data() {
         bail!(
             "there is a store in ./data, but none in {}: add --data-dir ./data to use the existing store, or \

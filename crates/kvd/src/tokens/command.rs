@@ -81,7 +81,8 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
         }
         TokenStorage::File { path, .. } => reload_server(loaded, which, command, path),
         TokenStorage::Cluster { path, .. } => {
-            // The change is in effect whatever happens to the file, so the command succeeds.
+            // The cluster has already applied the token change, so the command succeeds even if updating the local
+            // token file fails.
             note(&copy::update(&place, path));
             Ok(ExitCode::SUCCESS)
         }
@@ -105,7 +106,7 @@ fn export(tokens: &[Token], file: Option<&Path>) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Explains how to make a server use a token file that no setting names yet.
+/// Returns instructions for enabling a token file when `security.tokens` is not set yet.
 fn how_to_enable(path: &Path, config_file: Option<&Path>) -> String {
     let tokens = path.display().to_string();
     match config_file {
@@ -121,7 +122,7 @@ fn how_to_enable(path: &Path, config_file: Option<&Path>) -> String {
     }
 }
 
-/// Makes the running server read the changed file.
+/// Reloads the running server so that it uses the updated token file.
 fn reload_server(
     loaded: &Loaded,
     which: &ServerSelector,

@@ -1,5 +1,6 @@
-//! Compares a member's tokens.toml with the cluster's tokens, and updates it. The cluster does not depend on the file being
-//! current, but a new cluster that is restored from it does. The server only warns, because it often cannot write the file.
+//! Compares a member's tokens.toml with the cluster's tokens, and updates the file. A running cluster works with a
+//! stale file, but a cluster restored from that file would have the wrong tokens. The server only warns about a stale
+//! file, because it often lacks permission to write it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,7 +22,8 @@ pub(crate) fn stale_file_warning<'t>(path: &Path, cluster: impl IntoIterator<Ite
     Some(format!("{} differs from the cluster's tokens ({found}). {}", path.display(), advice(path)))
 }
 
-/// Replaces the file with the cluster's tokens. Returns a message for the user, whether that worked or not.
+/// Rewrites the member's token file with the cluster's tokens. Returns a message for the user that reports success or
+/// failure.
 pub(super) fn update(cluster: &TokenStorage, path: &Path) -> String {
     let update = || {
         // Take the lock first, so that a concurrent command cannot overwrite a newer listing with an older one.

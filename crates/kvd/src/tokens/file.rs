@@ -49,8 +49,8 @@ struct Entry {
     write: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     write_b64: Vec<String>,
-    /// The permitted databases, or `None` for all. Versions without databases reject this field, so they cannot widen
-    /// the token.
+    /// The databases that the token may access, or `None` for all. Older kvd versions without multiple databases reject
+    /// this field, so they cannot ignore the restriction and grant wider access.
     #[serde(skip_serializing_if = "Option::is_none")]
     databases: Option<Vec<u8>>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -125,7 +125,8 @@ pub(super) fn write(path: &Path, tokens: &[Token]) -> anyhow::Result<()> {
         let mut draft = AtomicFile::with_mode(path, mode)?;
         draft.write_all(text.as_bytes())?;
         draft.replace()?;
-        // If the file is not world-readable, the server depends on its owner or group.
+        // If the file is not world-readable, restore its previous owner and group, so that the server can still read
+        // it.
         old.filter(|_| mode & 0o004 == 0 && geteuid().is_root())
             .map_or(Ok(()), |old| chown(path, Some(old.uid()), Some(old.gid())))
     };

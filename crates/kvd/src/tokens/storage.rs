@@ -36,15 +36,15 @@ pub(super) enum TokenStorage {
     },
 }
 
-/// How the server relates to a token file.
+/// Whether and how a server uses a token file.
 pub(super) enum Usage {
     /// `security.tokens` names the file.
     Configured,
     /// The file belongs to a cluster member that is not running, and can differ from the cluster's tokens.
     StoppedMember,
-    /// Nothing names the file yet.
+    /// `security.tokens` is not set, so no server uses the file yet.
     Unconfigured {
-        /// The configuration file that should name it. `None` for a server without one.
+        /// The configuration file in which to set `security.tokens`, or `None` if the server has no configuration file.
         config_file: Option<PathBuf>,
     },
 }
@@ -60,7 +60,8 @@ pub(super) enum Access {
 /// The tokens read from a file or a cluster.
 pub(super) struct Listing {
     pub(super) tokens: Vec<Token>,
-    /// False if a member could not reach a quorum, and may have missed changes.
+    /// Whether the list is known to be current. False if the member could not reach a quorum and may have missed
+    /// changes.
     pub(super) is_confirmed: bool,
 }
 
@@ -147,8 +148,9 @@ impl Listing {
     }
 }
 
-/// Chooses the token file when `security.tokens` is not set. It is next to the server's configuration file. If a server that was
-/// named has no such file, it is in that server's data directory.
+/// Chooses the token file's path when `security.tokens` is not set. The file goes next to the server's configuration
+/// file. If a server selected with `--data-dir` or `--listen` has no configuration file, the token file goes in its
+/// data directory.
 fn unconfigured(
     loaded: &Loaded,
     which: &ServerSelector,
@@ -162,7 +164,8 @@ fn unconfigured(
     let data_dir = running.map(RunningServer::data_dir).or(which.is_dir_named.then_some(&*loaded.config.data_dir));
     if let (None, Some(dir)) = (config_file, data_dir) {
         let path = dir.join(FILE);
-        // A member that was started with `--set security.tokens=` has left this file behind.
+        // The token file probably belongs to a stopped cluster member that was started with `--set
+        // security.tokens=PATH`.
         if running.is_none() && path.exists() && is_member(&loaded.config) {
             return Ok((path, Usage::StoppedMember));
         }

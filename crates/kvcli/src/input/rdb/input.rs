@@ -105,7 +105,7 @@ impl Input {
 
 enum Length {
     Of(u64),
-    /// A string in the special encoding with this number follows.
+    /// The ID of the special encoding (integer or LZF) of the string that follows.
     Coded(u8),
 }
 

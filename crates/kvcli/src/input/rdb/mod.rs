@@ -18,13 +18,14 @@ use crate::exit::Failure;
 
 /// Returns whether `head` is the start of an RDB file.
 pub(super) fn is_rdb(head: &[u8]) -> bool {
-    // An opcode follows the version. In a text file that starts with a key such as REDIS001_HOST, text follows.
+    // In an RDB file, the 9-byte header is followed by a non-ASCII opcode. Checking that byte rules out text files
+    // whose first key is, for example, REDIS001_HOST.
     [b"REDIS00".as_slice(), b"VALKEY0"].iter().any(|magic| head.starts_with(magic))
         && head.get(9).is_none_or(|byte| !byte.is_ascii())
 }
 
-/// Returns the string keys of a snapshot, and counts skipped entries in `left_out`. If `database` is given, returns
-/// only its keys, without a database number.
+/// Returns the string keys of a Redis snapshot, and counts skipped entries in `left_out`. If `database` is given,
+/// returns only the keys of that database, and does not tag them with its number.
 pub(super) fn items(
     file: String,
     text: Text,
@@ -62,9 +63,10 @@ pub(super) fn items(
 
 /// The opcodes of records that are not key-value pairs.
 mod opcode {
-    /// Value types count up from 0 and opcodes count down from 255. This separates the unknown ones.
+    /// The lowest byte value that is treated as an opcode. Value types count up from 0 and opcodes count down from 255,
+    /// so this threshold distinguishes an unknown opcode from an unknown value type.
     pub(super) const LOWEST: u8 = 224;
-    /// Only in Redis. Valkey uses this number for slot migrations.
+    /// The opcode for key metadata in Redis. Valkey uses the same number for slot migrations instead.
     pub(super) const KEY_METADATA: u8 = 243;
     pub(super) const SLOT: u8 = 244;
     pub(super) const FUNCTIONS: u8 = 245;
@@ -189,7 +191,8 @@ impl Snapshot {
         }
     }
 
-    /// Reads an auxiliary field. Those that mark a snapshot as partial come before its first key.
+    /// Reads an auxiliary metadata field, and reports the snapshot as partial if the field shows that it comes from an
+    /// append-only file or a Redis Cluster node. Those fields precede the first key.
     fn read_field(&mut self) -> Result<(), Stop> {
         let (name, value) = (self.input.text()?, self.input.text()?);
         match &name[..] {
@@ -210,7 +213,8 @@ impl Snapshot {
         self.partial.report(&self.file, missing, advice).map_err(Stop::Rejected)
     }
 
-    /// Values have no length prefix, so nothing after a value of an unknown type can be read.
+    /// Builds the error for a value of an unknown type. RDB values have no length prefix, so the value cannot be
+    /// skipped and the rest of the file cannot be read.
     fn unknown_type(&self, kind: u8, key: &[u8]) -> Stop {
         let reason = format!(
             "the key `{}` in database {} has the unknown type {kind} (RDB version {}), so the keys after it cannot be read",
@@ -263,19 +267,20 @@ impl Snapshot {
         for _group in 0..self.input.number()? {
             self.skip(&[Text, Number, Number])?;
             self.skip(if is_second { &[Number] } else { &[] })?;
-            // The pending entries: ID, delivery time and delivery count.
+            // Skip the consumer group's pending entries. Each has an ID, a delivery time and a delivery count.
             self.skip_each(&[Bytes(16), Bytes(8), Number])?;
             for _consumer in 0..self.input.number()? {
                 self.skip(&[Text, Bytes(if kind >= 21 { 16 } else { 8 })])?;
                 self.skip_each(&[Bytes(16)])?;
             }
             if kind >= 27 {
-                // The IDs that XNACK released.
+                // Skip the IDs of the stream entries that consumers released with the XNACK command.
                 self.skip_each(&[Bytes(16)])?;
             }
         }
         if kind >= 26 {
-            // Idempotent producers: two settings, each producer with its message IDs, and two counters.
+            // Skip the stream's idempotent-producer state: two settings, each producer with its message IDs, and two
+            // counters.
             self.skip(&[Number; 2])?;
             for _producer in 0..self.input.number()? {
                 self.skip(&[Text])?;
