@@ -40,7 +40,7 @@ unsafe impl GlobalAlloc for Mimalloc {
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: as in `alloc`.
+        // SAFETY: both functions accept any size, and `Layout` guarantees a power-of-2 alignment.
         unsafe {
             if layout.align() <= ALWAYS_ALIGNED {
                 mi_zalloc(layout.size()).cast()

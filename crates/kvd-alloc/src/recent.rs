@@ -91,7 +91,7 @@ pub(crate) fn take(layout: Layout) -> Option<*mut u8> {
     let words = words(layout)?;
     LISTS.with(|lists| {
         let block = Some(lists.newest[words].get()).filter(|block| !block.is_null())?;
-        // SAFETY: as in `release`.
+        // SAFETY: the cache owns the block, and `keep` wrote the pointer to the next block at its start.
         lists.newest[words].set(unsafe { block.cast::<*mut u8>().read() });
         lists.capacity_left.set(lists.capacity_left.get() + words * WORD);
         Some(block)
@@ -108,7 +108,8 @@ pub(crate) unsafe fn keep(block: *mut u8, layout: Layout) -> bool {
     let Some(words) = words(layout) else { return false };
     LISTS.with(|lists| {
         let Some(room) = lists.capacity_left.get().checked_sub(words * WORD) else {
-            // Flush the full cache, or sizes that are freed more often than allocated would fill it permanently.
+            // Empty the cache when it is full. Otherwise, block sizes that are freed more often than allocated would
+            // fill it permanently.
             if lists.is_on.get() {
                 release(true);
             }

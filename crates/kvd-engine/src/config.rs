@@ -40,7 +40,7 @@ pub struct Config {
     /// Usage can exceed the limit through index growth, concurrent writes, and each worker's pending garbage (up to 256
     /// KiB plus the data that one commit replaces).
     pub memory_bytes_max: u64,
-    /// The policy for writes at the memory limit. A write that frees more than it adds is never rejected.
+    /// The policy for writes at the memory limit. A write that frees more memory than it uses is never rejected.
     pub memory_policy: MemoryPolicy,
     /// Buffers outside the store that count toward its memory limit.
     pub buffers: Buffers,

@@ -1,8 +1,8 @@
 //! Tracks which databases are in use, and whether databases other than 0 may be written. Maintenance, statistics and
 //! clears skip a database that was never written, so it costs nothing and does not appear on disk.
 
-// These atomics are not replaced under a model checker. The sequencer lock orders them, so they would only add
-// schedules.
+// These are standard atomics even in model checker builds. The sequencer lock orders their accesses, so modeling them
+// would only add thread interleavings.
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use kvd_types::{Database, Error};
@@ -20,14 +20,14 @@ impl InUse {
     /// Marks a database as in use. Call it during recovery, or under the sequencer lock before the commit is published.
     pub(crate) fn add(&self, database: Database) {
         let bit = 1 << database.number();
-        // Check first, to avoid writing a cache line that every commit reads.
+        // Test the bit before setting it, to avoid writing a cache line that every commit reads.
         if self.bits() & bit == 0 {
-            self.bits.fetch_or(bit, Ordering::Relaxed); // published by the sequencer lock and the store of LAST
+            self.bits.fetch_or(bit, Ordering::Relaxed); // Relaxed: published by the commit that follows
         }
     }
 
     fn bits(&self) -> u16 {
-        self.bits.load(Ordering::Relaxed) | 1 // see `add`
+        self.bits.load(Ordering::Relaxed) | 1 // Relaxed: each bit is published by the commit that set it
     }
 
     /// Iterates over the databases in use, in ascending order.
@@ -46,12 +46,12 @@ impl InUse {
     }
 
     pub(crate) fn allow_others(&self, is_allowed: bool) {
-        self.are_others_refused.store(!is_allowed, Ordering::Relaxed); // a flag that orders no other data
+        self.are_others_refused.store(!is_allowed, Ordering::Relaxed); // Relaxed: the flag synchronizes no other data
     }
 
     /// Checks that a local commit may change `database`.
     pub(crate) fn check_allowed(&self, database: Database) -> Result<(), Error> {
-        // Relaxed: the flag orders no other data.
+        // Relaxed: the flag synchronizes no other data.
         let is_refused = database != Database::ZERO && self.are_others_refused.load(Ordering::Relaxed);
         if is_refused { Err(Error::OlderMember) } else { Ok(()) }
     }

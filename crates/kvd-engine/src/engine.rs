@@ -86,8 +86,8 @@ impl Engine {
         }
     }
 
-    /// Returns whether the disk holds TTLs written before the system clock was changed. No further sync is reported
-    /// until a snapshot corrects them.
+    /// Returns whether the disk holds TTLs written before the system clock was changed. No further commit is reported
+    /// as durable until a snapshot corrects those TTLs.
     pub fn has_outdated_times(&self) -> bool {
         self.0.sequencer.clocks.are_outdated()
     }

@@ -14,7 +14,7 @@ pub enum Fault {
     PinWithoutSeq,
     /// A read loads a node's revision before its link to the old version.
     RevisionBeforeOld,
-    /// Slots and the visible revision are stored with Relaxed ordering.
+    /// The atomic stores to slots and to the visible revision use Relaxed ordering instead of Release.
     RelaxedPublish,
     /// Pruning ignores the read point of the group that is being synced.
     PruneIgnoresSealed,
@@ -36,7 +36,7 @@ pub enum Fault {
     WholeNotChecked,
     /// Expiry is not rechecked under the sequencer lock.
     NoExpiryRecheck,
-    /// A read loads the time after the slot.
+    /// A read loads the current time after the key's slot instead of before it.
     NowAfterSlot,
     /// Reads check expiry against the commit time instead of the reader time, and miss invisible TTL extensions.
     ReadersAtNow,

@@ -38,8 +38,8 @@ pub(crate) fn expired_by(now: Now, keys: &[&Key<'_>], current: &[Current<'_>]) -
         .collect()
 }
 
-/// Runs a command. For a large set of unconditional writes, tolerates keys that expire meanwhile and corrects the
-/// reply.
+/// Runs a command. If it consists of many unconditional writes, keys may expire while it runs, and the reply is
+/// corrected for them.
 pub(crate) fn run(
     worker: &mut Worker,
     command: &Command<'_>,

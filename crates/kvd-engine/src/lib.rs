@@ -36,7 +36,7 @@
 //! | Lock the keys' home buckets in address order | Other writers of these buckets wait | Unaffected |
 //! | Evaluate conditions on the newest versions | The commit may be rejected | Unaffected |
 //! | Install a node with revision 0 in each slot | | Use `old` |
-//! | In SEQ: queue, and store revision 8 in the nodes' shared cell | The commit point | Use `new` for all keys |
+//! | In SEQ: queue, and write revision 8 to the nodes' shared cell | The commit point | Use `new` for all keys |
 //! | Prune each slot and unlock | | Use the record |
 //!
 //! ```text
@@ -140,7 +140,7 @@
 //! | Retired | Threads that pinned earlier | It is overwritten, pruned or discarded |
 //! | Freed | No thread | Two epochs have passed |
 //!
-//! Pinning an epoch is one plain store to the worker's own cache line; `reclaim` explains why it needs no fence. An
+//! Pinning an epoch is one memory write to the worker's own cache line; `reclaim` explains why it needs no fence. An
 //! epoch pin lasts for one call. Transactions hold read points instead, which retain versions but do not block the
 //! epoch.
 

@@ -24,7 +24,7 @@ fn move_some_at(store: &Store, worker: &mut Worker, database: Database, horizon:
     let note = |revision, hash, is_deleted| {
         store.settling.note(revision, database, hash);
         if is_deleted && store.keeps_history() {
-            // The deletion can no longer be found by its old hash.
+            // Record the deletion again under the key's new hash, because the old hash no longer finds it.
             store.history.note_deleted(revision, database, hash);
         }
     };

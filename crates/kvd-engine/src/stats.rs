@@ -105,7 +105,7 @@ impl Totals {
 /// The size changes of a commit, per database.
 #[derive(Debug, Default)]
 pub(crate) struct Delta {
-    /// Stored inline, so that a single-database commit does not allocate.
+    /// The changes in the first database, stored inline so that a single-database commit does not allocate.
     first: Option<DatabaseDelta>,
     others: Vec<DatabaseDelta>,
 }
@@ -157,7 +157,7 @@ macro_rules! operations {
 
         impl Line {
             fn add_to(&self, sum: &mut Operations) {
-                // Acquire: pairs with the store in `add`, so that a counted operation is also seen as complete.
+                // Acquire: pairs with the atomic store in `add`, so that a counted operation is also seen as complete.
                 $(sum.$name += self.$name.load(Ordering::Acquire);)*
             }
         }
@@ -319,7 +319,8 @@ pub(crate) fn keys_written(command: &Command<'_>) -> usize {
     }
 }
 
-/// Adds to a counter with a plain load and store. This is safe because only the owning worker writes it.
+/// Adds to a counter with a separate atomic load and atomic store. No update is lost, because only the owning worker
+/// writes the counter.
 fn add(counter: &AtomicU64, count: usize) {
     if count > 0 {
         let before = counter.load(Ordering::Relaxed); // no other thread writes the counter

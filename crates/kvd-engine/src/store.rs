@@ -43,7 +43,7 @@ pub(crate) struct Store {
     pub(crate) history: History,
     pub(crate) epoch: Epoch,
     pub(crate) limits: Limits,
-    /// See [`Config::update_keys_max`].
+    /// The maximum number of keys in an interactive transaction. See [`Config::update_keys_max`].
     pub(crate) update_keys_max: usize,
     /// The journal, which is set once before the first commit. It is unset if the store is in-memory or its caller
     /// consumes the commit queue.
@@ -59,17 +59,18 @@ pub(crate) struct Store {
     pub(crate) remainders: ListCache,
     /// Memory outside the store that counts toward its limit.
     pub(crate) buffers: Buffers,
-    /// The bytes held by open read-write transactions. The atomic is not replaced under a model checker, because it
-    /// orders nothing.
+    /// The bytes held by open read-write transactions. It is a standard atomic even in model checker builds, because it
+    /// synchronizes no other data.
     pub(crate) transactions_bytes: atomic::AtomicU64,
     /// The bytes held by long optimistic transactions. The memory limit excludes them, because a failed transaction
     /// must not cause evictions.
     pub(crate) attempts_bytes: atomic::AtomicU64,
     pub(crate) default_ttl_ms: Option<u64>,
-    /// See [`Engine::set_history_time`]. Not replaced under a model checker, because it orders nothing.
+    /// The lower bound for history timestamps; see [`Engine::set_history_time`]. It is a standard atomic even in model
+    /// checker builds, because it synchronizes no other data.
     pub(crate) history_time_ms: atomic::AtomicU64,
-    /// The database and hash at which the next expiry sweep starts. The mutex is not replaced under a model checker,
-    /// because it orders nothing.
+    /// The database and hash at which the next expiry sweep starts. It is a standard mutex even in model checker
+    /// builds, because it synchronizes no other data.
     sweep_from: Mutex<(Database, u64)>,
     pub(crate) registry: Registry,
     pub(crate) closed: AtomicBool,
@@ -92,7 +93,7 @@ pub struct Worker {
     pub(crate) points: ReadPoints,
     /// The position that the response to the last command must wait for.
     pub(crate) position: Position,
-    /// See [`Worker::set_request_bytes`].
+    /// The buffer bytes used by the current request. See [`Worker::set_request_bytes`].
     pub(crate) request_bytes: u64,
     /// Whether the worker is applying a replicated commit.
     pub(crate) is_applying: bool,
@@ -110,8 +111,8 @@ pub struct Worker {
     pub(crate) expired_meanwhile: Option<Vec<Key<'static>>>,
 }
 
-/// The memory limit in bytes, or `u64::MAX` for no limit. The atomic is not replaced under a model checker, because it
-/// orders nothing.
+/// The memory limit in bytes, or `u64::MAX` for no limit. It is a standard atomic even in model checker builds, because
+/// it synchronizes no other data.
 pub(crate) struct MemoryMax(atomic::AtomicU64);
 
 impl MemoryMax {
@@ -120,17 +121,17 @@ impl MemoryMax {
     }
 
     pub(crate) fn get(&self) -> u64 {
-        self.0.load(atomic::Ordering::Relaxed) // a setting that orders no other data
+        self.0.load(atomic::Ordering::Relaxed) // Relaxed: the setting synchronizes no other data
     }
 
     pub(crate) fn set(&self, bytes: u64) {
-        self.0.store(bytes, atomic::Ordering::Relaxed); // a setting that orders no other data
+        self.0.store(bytes, atomic::Ordering::Relaxed); // Relaxed: the setting synchronizes no other data
     }
 }
 
 impl Worker {
-    /// Starts or stops recording key accesses after [`Engine::set_memory_policy`]. Call this before each use of a long-lived
-    /// worker, or eviction treats the keys that it reads as unused.
+    /// Starts or stops recording key accesses to match the policy set by [`Engine::set_memory_policy`]. Call this
+    /// before each use of a long-lived worker, or eviction treats the keys that the worker reads as unused.
     #[inline]
     pub fn follow_memory_policy(&mut self) {
         if self.uses.is_recording() != self.store.eviction.evicts() {
@@ -149,8 +150,8 @@ impl Worker {
         self.request_bytes = bytes as u64;
     }
 
-    /// Lets this worker's sorted lists resume after any name on a page, not only the last. A node that merges pages
-    /// from several stores needs this, because it returns only part of each page.
+    /// Lets this worker's sorted listings resume after any key or folder on a page, not only the last. A node that
+    /// merges pages from several stores needs this, because it returns only part of each page.
     pub fn keep_shown_names(&mut self) {
         self.keeps_shown = true;
     }
@@ -325,20 +326,20 @@ impl Store {
 
     /// Returns [`Error::Closed`] if the store was closed.
     pub(crate) fn check_open(&self) -> Result<(), Error> {
-        // Acquire: pairs with the store in `close`.
+        // Acquire: pairs with the atomic store in `close`.
         if self.closed.load(Ordering::Acquire) { Err(Error::Closed) } else { Ok(()) }
     }
 
     /// Checks that the store is open and its journal has not failed. Commits call this under the sequencer lock.
     pub(crate) fn check_writable(&self) -> Result<(), Error> {
         self.check_open()?;
-        // Acquire: pairs with the store in `fail`.
+        // Acquire: pairs with the atomic store in `fail`.
         if self.failed.load(Ordering::Acquire) { Err(Error::JournalFailed) } else { Ok(()) }
     }
 
     /// Returns the bytes held by open read-write transactions.
     pub(crate) fn transactions_bytes(&self) -> u64 {
-        self.transactions_bytes.load(atomic::Ordering::Relaxed) // only a statistic
+        self.transactions_bytes.load(atomic::Ordering::Relaxed) // Relaxed: the value is only a statistic
     }
 
     /// Marks the journal as failed. Commits in flight finish, and later ones are rejected.
@@ -369,12 +370,13 @@ impl Store {
         newest + self.held_bytes(&reader.pin())
     }
 
-    /// Returns the time that history records for a commit. An applied commit keeps the time that it was given.
+    /// Returns the timestamp that history records for a commit. A replicated commit keeps the timestamp from its source
+    /// store.
     pub(crate) fn version_time(&self, now: Now, applied_time_ms: Option<u64>) -> Option<u64> {
         if !self.keeps_history() {
             return None;
         }
-        let earliest_ms = self.history_time_ms.load(atomic::Ordering::Relaxed); // a value that orders no other data
+        let earliest_ms = self.history_time_ms.load(atomic::Ordering::Relaxed); // Relaxed: the value synchronizes no other data
         Some(applied_time_ms.unwrap_or(now.wall_ms().max(earliest_ms))).filter(|time_ms| *time_ms > 0)
     }
 

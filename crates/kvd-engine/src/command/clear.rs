@@ -40,8 +40,8 @@ fn try_clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result
     let effects: Vec<Effect<'_>> = indexes.iter().map(|index| Effect::Clear(index.database)).collect();
     let size = effects.iter().fold(BatchSize::EMPTY, |size, _| size.clear());
     let reservation = flusher::reserve(store, worker, size, Purpose::Delete)?;
-    // Always build the batch. Only the sequencer knows whether it is queued, and allocating under the sequencer lock is
-    // not allowed.
+    // Always build the journal batch in advance. Whether it is needed is known only under the sequencer lock, where
+    // allocating is not allowed.
     let mut batch =
         Some(Batch::new(Encoded::new(&effects).expect("a clear is small"), reservation).marked(&worker.mark));
     store.sequencer.reserve_queue_slot();
@@ -51,7 +51,7 @@ fn try_clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result
         let mut seq = store.sequencer.enter();
         store.check_writable()?;
         seq.check_role(worker.is_applying)?;
-        // Another database received its first key in the meantime.
+        // Retry if another of the selected databases received its first key since `indexes` was collected.
         if in_use().count() != indexes.len() && !failpoints::is(Fault::NewDatabaseNotCleared) {
             return Err(CommitAbort::Retry);
         }

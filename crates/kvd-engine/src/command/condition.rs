@@ -43,7 +43,7 @@ pub(crate) fn holds(condition: &Condition, current: Option<impl ConditionTarget>
     }
 }
 
-/// Revision 0 marks a transaction's uncommitted write. No commit uses it.
+/// Returns whether the version is committed. Revision 0 marks a transaction's uncommitted write.
 fn is_committed(held: impl ConditionTarget) -> bool {
     held.revision() != Revision(0)
 }

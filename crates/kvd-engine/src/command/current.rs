@@ -75,8 +75,8 @@ impl<'g> Current<'g> {
         self.alive?.record.expiry()
     }
 
-    /// Records an overwrite as an access for eviction. Creating a key is not recorded, because the preceding cache miss
-    /// already was.
+    /// Records an overwrite as a key access for the eviction policy. Creating a key is not recorded, because the cache
+    /// miss that preceded it has already been counted.
     pub(crate) fn record_access(&self, change: &Change, key: Hashed<'_>, uses: &mut AccessLog) {
         if self.alive.is_some() && matches!(change, Change::Put(_)) {
             uses.record(key.fast());

@@ -70,7 +70,8 @@ fn run(store: &Store, worker: &mut Worker, command: &Command<'_>) -> Result<Repl
     }
 }
 
-/// Kept out of line so that the machine code for a get contains no locked instruction. `tests/assembly.rs` checks this.
+/// Executes any command. It is not inlined, so that the machine code of the get fast path contains no `lock`-prefixed
+/// instruction. `tests/assembly.rs` checks this.
 #[inline(never)]
 fn run_other(store: &Store, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
     match command {

@@ -31,7 +31,7 @@ impl Store {
         if revision > newest {
             return Err(Error::FutureRevision { revision, newest });
         }
-        // If the key has a version with exactly this revision, the revision was assigned and survived.
+        // If the key has a version with exactly this revision, that commit exists and was not lost in a crash.
         let is_there = past.at(revision).is_some_and(|version| version.revision == revision);
         if !is_there && self.history.jumps().iter().any(|jump| jump.may_skip(revision)) {
             return Err(Error::VersionDropped { revision });
@@ -50,7 +50,8 @@ pub(crate) fn get_at(store: &Store, worker: &mut Worker, key: &Key<'_>, revision
     Ok(Reply::Got { entry, revision })
 }
 
-/// Returns the history depth as of revision `newest`. Deletions after that revision are not treated as forgotten.
+/// Returns `newest` and the history limits as of that revision. The history of keys deleted after `newest` counts as
+/// retained.
 pub(crate) fn depth_at(store: &Store, newest: Revision) -> (Revision, HistoryLimits) {
     let HistoryLimits { older, forgotten } = store.depth();
     (newest, HistoryLimits { older, forgotten: forgotten.min(newest.0) })

@@ -1,5 +1,5 @@
-//! Caches the names that a sorted listing has found for its later pages, and bounds their memory and lifetime. A cache
-//! miss costs another scan of all keys.
+//! Caches the key and folder names that a sorted listing has found for its later pages, and bounds the cache's memory
+//! and lifetime. A cache miss costs another scan of all keys.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,10 +13,11 @@ use crate::txn::pinned::Pinned;
 /// The base memory budget for the cached names of all listings, in bytes.
 const BYTES_MIN: u64 = 64 << 20;
 
-/// The budget grows to the store's size divided by this number, so a listing needs only a few scans at any size.
+/// The divisor of the store's size that gives the list cache's memory budget in a large store, so that a listing needs
+/// only a few scans at any size.
 const STORE_SHARE: u64 = 16;
 
-/// The budget never exceeds the memory limit divided by this number.
+/// The list cache's memory budget never exceeds the memory limit divided by this number.
 const LIMIT_SHARE: u64 = 16;
 
 /// The fixed memory overhead of a cached listing, in bytes.
@@ -45,7 +46,8 @@ pub(crate) type Name = (Box<[u8]>, Option<Box<[u8]>>);
 
 /// The next names of a sorted listing, as found by one scan.
 pub(crate) struct Names {
-    /// Maps each name to a sample key if it is a folder. The folder exists at least as long as that key does.
+    /// The key and folder names found. Each folder maps to one of its keys, whose existence proves that the folder
+    /// still exists.
     pub(crate) found: BTreeMap<Box<[u8]>, Option<Box<[u8]>>>,
     /// The memory used by `found`, in bytes.
     pub(crate) bytes: usize,
@@ -67,13 +69,14 @@ impl Names {
         self.found.is_empty() && self.is_complete
     }
 
-    /// Returns the first name, the key to look up for it, and whether the name is a folder.
+    /// Returns the first cached key or folder name, the key to look up to check that it still exists, and whether it is
+    /// a folder.
     pub(crate) fn first(&self) -> Option<(&[u8], &[u8], bool)> {
         let (name, within) = self.found.first_key_value()?;
         Some((name, within.as_ref().unwrap_or(name), within.is_some()))
     }
 
-    /// Returns the key to look up for each remaining name.
+    /// Returns, for each cached name, the key to look up: the name itself, or a sample key if the name is a folder.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
         self.found.iter().map(|(name, within)| &**within.as_ref().unwrap_or(name))
     }
@@ -168,7 +171,7 @@ struct Kept {
 struct CachedListing {
     prefix: Key<'static>,
     delimiter: Option<Box<[u8]>>,
-    /// The position after which the cached names start.
+    /// The key or folder name after which the cached part of the listing starts.
     after: Box<[u8]>,
     state: State,
     names: Names,
@@ -232,7 +235,7 @@ impl ListCache {
         let mut held = NameReservation { all: self.bytes.clone(), buffers: self.buffers.clone(), bytes: 0 };
         held.set(wanted.min(bytes_max.saturating_sub(self.bytes.bytes())));
         drop(kept);
-        // Free the memory outside the lock.
+        // Free the evicted listings after releasing the lock.
         drop(gone);
         held
     }
@@ -248,15 +251,15 @@ impl ListCache {
         let idle: Vec<_> =
             kept.lists.extract_if(.., |_, remainder| std::mem::replace(&mut remainder.is_idle, true)).collect();
         drop(kept);
-        // Free the memory outside the lock.
+        // Free the idle listings after releasing the lock.
         drop(idle);
     }
 
     pub(crate) fn count_examined(&self, keys: usize) {
-        self.looked_at.fetch_add(keys as u64, Ordering::Relaxed); // Relaxed: statistics only
+        self.looked_at.fetch_add(keys as u64, Ordering::Relaxed); // Relaxed: the value is only a statistic
     }
 
     pub(crate) fn examined(&self) -> u64 {
-        self.looked_at.load(Ordering::Relaxed) // Relaxed: statistics only
+        self.looked_at.load(Ordering::Relaxed) // Relaxed: the value is only a statistic
     }
 }

@@ -1,4 +1,5 @@
-//! Finds the next names of a sorted listing by scanning all keys and keeping the smallest names after a given position.
+//! Finds the next key and folder names of a sorted listing, by scanning all keys and keeping the first names that sort
+//! after a given position.
 //!
 //! A scan costs the same however many names it keeps, so each scan of a listing gets eight times the memory of the
 //! previous scan. A long listing needs only a few scans, and a single page needs little memory.
@@ -39,7 +40,7 @@ pub(crate) fn find(
     before: Option<Names>,
 ) -> Result<Names, Error> {
     let budget = before.as_ref().map_or(BUDGET_BYTES_MIN, |before| before.budget.saturating_mul(GROWTH));
-    // Release the previous reservation first, because the new one may need the memory.
+    // Release the previous scan's memory reservation first, because the new scan may need that memory.
     drop(before);
     let mut held = store.remainders.reserve(budget, store.sequencer.used_bytes(), store.memory_max.get());
     loop {
@@ -93,17 +94,17 @@ fn scan(
     Ok(Ok(()))
 }
 
-/// Collects the smallest names after a given position, within a memory budget.
+/// A collector of the first key and folder names that sort after a given position, within a memory budget.
 struct NameCollector<'l> {
     list: &'l ListSorted<'l>,
     after: Option<&'l [u8]>,
-    /// Maps each name to a sample key if it is a folder, as in `Names`.
+    /// The key and folder names collected so far. Each folder maps to one of its keys.
     names: BTreeMap<Box<[u8]>, Option<Box<[u8]>>>,
     /// The memory used by `names`, in bytes.
     bytes: usize,
     /// The memory budget in bytes. One page of names is kept even if it exceeds the budget.
     budget: u64,
-    /// Whether no name has been dropped to stay within the budget.
+    /// Whether the collector still holds every name found, because none was dropped to stay within the memory budget.
     is_complete: bool,
 }
 
@@ -125,7 +126,8 @@ impl NameCollector<'_> {
         if self.after.is_some_and(|after| name <= after) {
             return;
         }
-        // Once a name has been dropped, accepting a larger name would leave a gap in the listing.
+        // Once a name has been dropped to save memory, accepting a name that sorts after it would leave a gap in the
+        // listing.
         if !self.is_complete && self.names.last_key_value().is_some_and(|(last, _)| name > &**last) {
             return;
         }
@@ -144,7 +146,7 @@ impl NameCollector<'_> {
 
     fn is_too_much(&self) -> bool {
         let (count, bytes) = (self.names.len(), self.bytes as u64);
-        // Keep one name more than a page, to know whether another page follows.
+        // Keep at least one page of names plus one, to detect whether another page follows.
         bytes > self.budget && (count > self.list.limit.max(1) + 1 || count > 1 && self.bytes > PAGE_BYTES_MAX)
     }
 }

@@ -22,8 +22,8 @@ const COLLECT_ROUNDS: usize = 3;
 /// The number of keys that are prefetched together.
 pub(crate) const BATCH_KEYS: usize = 16;
 
-/// The cost of visiting a bucket, charged to a page's record budget in addition to the records found. Equals a bucket's
-/// typical occupancy.
+/// The cost of visiting one bucket, in records, which counts toward a page's limit on examined records. It equals the
+/// typical number of keys in a bucket.
 const RECORDS_PER_BUCKET: usize = 4;
 
 /// The maximum number of records examined for one page, so that a rare prefix yields a short page instead of a slow
@@ -87,7 +87,8 @@ pub(crate) fn get_with<R>(
     take: impl FnOnce(Option<Found<'_>>) -> R,
 ) -> R {
     let guard = worker.reader.pin();
-    // Load the time before the lookup, so that the expiry check never uses a time later than the version that is read.
+    // Read the clock before looking up the key. Otherwise a version could be checked for expiry against a time at which
+    // it had already been replaced.
     let now = store.sequencer.clocks.readers();
     let index = store.index_of(Database::ZERO);
     let key = index.hash(key);
@@ -114,7 +115,8 @@ pub(crate) fn get_many(
         hashed.iter_mut().zip(keys).for_each(|(hashed, key)| *hashed = index.hash(key));
         index.prefetch(hashed, &guard);
         for (at, key) in hashed.iter().enumerate() {
-            // Reload the time for each key. A later get must not use a time earlier than the version that it sees.
+            // Read the clock again for each key, so that a later get in the pipeline does not check expiry against a
+            // stale time.
             let now = store.sequencer.clocks.readers();
             let found = find(store, index, *key, now, &guard);
             hits += usize::from(found.is_some());
@@ -146,7 +148,8 @@ pub(crate) fn peek(store: &Store, worker: &mut Worker, key: &Key<'_>) -> Reply {
     get_or_peek(store, worker, key, false)
 }
 
-/// Inlined because a get is so short that copying its reply is measurable.
+/// Reads one key, and counts the access if `is_get` is set. It is inlined because copying the reply would be a
+/// measurable part of a get.
 #[inline(always)]
 fn get_or_peek(store: &Store, worker: &mut Worker, key: &Key<'_>, is_get: bool) -> Reply {
     let index = store.index_of(key.database());
@@ -236,7 +239,8 @@ pub(crate) fn multi_get_at(
     let found: Vec<_> = read_at(store, keys, pinned, &guard);
     let entries = copy(store, &found);
     drop(guard);
-    // Check after the read, so that a version discarded in the meantime is not reported as a missing key.
+    // Check that the pinned revision is still valid after reading, so that a discarded version is not reported as a
+    // missing key.
     pinned.check()?;
     multi_get_reply(worker, pinned.revision, entries?, require_all)
 }
@@ -362,7 +366,7 @@ fn page(store: &Store, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) ->
             }
         }
         drop(guard);
-        // Charge for the bucket itself, so that scanning empty buckets also ends the page.
+        // Count the bucket itself against the page's budget, so that a run of empty buckets also ends the page.
         budget.records = budget.records.saturating_sub(RECORDS_PER_BUCKET);
         let Some(next) = next else { return Ok(page) };
         if budget.is_spent() {

@@ -30,7 +30,8 @@ pub(crate) fn rollback(store: &Store, worker: &mut Worker, rollback: &Rollback<'
     Ok(Reply::RolledBack { revision: committed.revision })
 }
 
-/// Estimates the capacity needed from an unlocked read. The actual need is checked again under the lock.
+/// Estimates the memory and journal space that a rollback needs, without locking the key. The exact amount is checked
+/// under the lock.
 fn demand(store: &Store, worker: &mut Worker, rollback: &Rollback<'_>) -> CapacityDemand {
     let seen = entry_at(store, worker, &rollback.key, rollback.to, || store.sequencer.last());
     match seen {

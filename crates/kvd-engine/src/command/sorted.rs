@@ -50,7 +50,8 @@ fn page(
             used_up => names::find(store, worker, list, filling.place(), pinned, used_up)?,
         };
         let is_full = filling.fill(store, worker, &mut next, pinned);
-        // Check after the read, so that a version discarded in the meantime is not reported as a missing key.
+        // Check that the pinned revision is still valid after reading, so that a discarded version is not reported as a
+        // missing key.
         pinned.check()?;
         if let Some(shown) = filling.shown.take_if(|_| is_full || next.are_last()) {
             next.put_back(shown);
@@ -83,12 +84,13 @@ struct PageBuilder<'l> {
     bytes: usize,
     /// The last name that was skipped because its key no longer exists.
     gone: Option<Key<'static>>,
-    /// The names on this page, collected only if they must stay cached too.
+    /// The key and folder names on this page. They are collected only if the listing must be able to resume from the
+    /// middle of the page.
     shown: Option<Vec<Name>>,
 }
 
 impl PageBuilder<'_> {
-    /// Returns the last name that has been processed.
+    /// Returns the last key or folder name that was listed or skipped, after which the listing continues.
     fn place(&self) -> Option<&[u8]> {
         last(&self.page).max(self.gone.as_ref()).or(self.list.after.as_ref()).map(Key::as_bytes)
     }

@@ -78,7 +78,7 @@ pub(crate) fn expire(store: &Store, worker: &mut Worker, keys: &[&Key<'_>]) -> R
 
 /// Applies a rule to the key's newest version under its bucket lock, so the update never conflicts with another write.
 pub(crate) fn modify(store: &Store, worker: &mut Worker, modify: &Modify<'_>) -> Result<Reply, Error> {
-    // Estimate the capacity needed from an unlocked read. The actual need is checked again under the lock.
+    // Estimate the memory and journal space needed without locking the key. The exact amount is checked under the lock.
     let value_len = || read::value_len(store, worker, &modify.key);
     let demand = CapacityDemand::NONE.modify(modify, value_len, &store.limits);
     let seen = failpoints::is(Fault::RuleBeforeLock).then(|| read::read_unlocked(store, worker, &modify.key));

@@ -120,14 +120,14 @@ struct FeedState {
 /// The unused revisions just before the first commit after startup.
 #[derive(Default)]
 struct Skipped {
-    /// The first revision of each jump. A watch that needs one of them continues at `to`.
+    /// The first revision of each skipped range. A watch that asks for one of these revisions continues at `to`.
     from: Vec<Revision>,
     to: Revision,
 }
 
 impl Skipped {
-    /// Collects the adjacent jumps that end at `to`. There are several if the store restarted without a commit in
-    /// between.
+    /// Collects the adjacent ranges of skipped revisions that end at `to`. There are several if the store restarted
+    /// without a commit in between.
     fn new(jumps: &[Jump], to: Revision) -> Skipped {
         let mut from: Vec<Revision> = Vec::new();
         for jump in jumps.iter().rev() {
@@ -139,7 +139,8 @@ impl Skipped {
         Skipped { from, to }
     }
 
-    /// Returns `to` if `wanted` is the start of a jump, and `wanted` otherwise.
+    /// Returns the revision at which a watch continues: `to` if `wanted` starts a skipped range, and `wanted`
+    /// otherwise.
     fn pass(&self, wanted: Revision) -> Revision {
         if self.from.contains(&wanted) { self.to } else { wanted }
     }
@@ -192,13 +193,13 @@ impl ChangeFeed {
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed) // only a statistic
+        self.bytes.load(Ordering::Relaxed) // Relaxed: the value is only a statistic
     }
 
     pub(crate) fn watching(&self) -> WatchStats {
         // Relaxed: both counters are only statistics.
         let watches = self.watches.load(Ordering::Relaxed);
-        WatchStats { watches, lagged: self.lagged.load(Ordering::Relaxed) } // only a statistic
+        WatchStats { watches, lagged: self.lagged.load(Ordering::Relaxed) } // Relaxed: the value is only a statistic
     }
 
     /// Appends commits, which must already be visible, and wakes the watches.
@@ -212,7 +213,8 @@ impl ChangeFeed {
         let mut gone = Vec::new();
         for (revision, encoded) in commits {
             if revision.0 != kept.next {
-                // Another consumer took the commits in between. Drop the older ones so that the feed has no gap.
+                // Another consumer of the commit queue took the preceding commits. Drop all buffered commits, so that
+                // the feed has no gap.
                 while let Some(oldest) = kept.drop_oldest() {
                     gone.push(oldest);
                 }
@@ -225,7 +227,7 @@ impl ChangeFeed {
                 gone.extend(kept.drop_oldest());
             }
         }
-        self.bytes.store(kept.bytes, Ordering::Relaxed); // only a statistic
+        self.bytes.store(kept.bytes, Ordering::Relaxed); // Relaxed: the value is only a statistic
         let waiting = std::mem::take(&mut kept.waiting);
         drop(kept);
         // Free the commits and wake the watches outside the lock.
@@ -234,12 +236,12 @@ impl ChangeFeed {
     }
 
     pub(crate) fn bytes_min(&self) -> u64 {
-        self.bytes_min.load(Ordering::Relaxed) // a setting that orders no other data
+        self.bytes_min.load(Ordering::Relaxed) // Relaxed: the setting synchronizes no other data
     }
 
     /// Changes how many bytes are retained, and drops any excess.
     pub(crate) fn set_bytes_min(&self, bytes: u64) {
-        self.bytes_min.store(bytes, Ordering::Relaxed); // a setting that orders no other data
+        self.bytes_min.store(bytes, Ordering::Relaxed); // Relaxed: the setting synchronizes no other data
         self.shrink();
     }
 
@@ -256,7 +258,7 @@ impl ChangeFeed {
         while kept.bytes > bytes {
             gone.extend(kept.drop_oldest());
         }
-        self.bytes.store(kept.bytes, Ordering::Relaxed); // only a statistic
+        self.bytes.store(kept.bytes, Ordering::Relaxed); // Relaxed: the value is only a statistic
         drop(kept);
         !gone.is_empty()
     }
@@ -290,7 +292,7 @@ impl ChangeFeed {
         if next < oldest || next > upcoming.max(oldest) {
             return Err(NotRetained { wanted: next, oldest, newest });
         }
-        self.watches.fetch_add(1, Ordering::Relaxed); // only a statistic
+        self.watches.fetch_add(1, Ordering::Relaxed); // Relaxed: the value is only a statistic
         Ok(FeedCursor { next, ticket: None, has_lagged: false })
     }
 
@@ -307,7 +309,7 @@ impl ChangeFeed {
         let (next, oldest) = (place.next.0, kept.oldest());
         if next < oldest {
             if !std::mem::replace(&mut place.has_lagged, true) {
-                self.lagged.fetch_add(1, Ordering::Relaxed); // only a statistic
+                self.lagged.fetch_add(1, Ordering::Relaxed); // Relaxed: the value is only a statistic
             }
             let newest = sequence.visible();
             return Poll::Ready(Err(NotRetained { wanted: place.next, oldest: Revision(oldest), newest }));
@@ -330,7 +332,7 @@ impl ChangeFeed {
     }
 
     pub(crate) fn leave(&self, place: &FeedCursor) {
-        self.watches.fetch_sub(1, Ordering::Relaxed); // only a statistic
+        self.watches.fetch_sub(1, Ordering::Relaxed); // Relaxed: the value is only a statistic
         if let Some(ticket) = place.ticket {
             let waker = lock(&self.kept).waiting.remove(&ticket);
             // Drop the waker outside the lock, because it may hold the last reference to its task.

@@ -21,26 +21,27 @@ const JITTER_MS: u64 = 2;
 /// twice this value.
 const OFFSETS_MS_MAX: u64 = 500;
 
-/// A time stored as two atomics. A load that races with a system clock change may combine an old and a new half.
+/// A time stored as two atomics. A read that races with a system clock change may combine an old value of one with a
+/// new value of the other.
 #[derive(Default)]
 struct Time {
     elapsed: AtomicU64,
-    /// The bits of an `i64`.
+    /// The offset from monotonic time to system time in milliseconds, as the bits of an `i64`.
     offset: AtomicU64,
 }
 
 impl Time {
     #[inline]
     fn load(&self) -> Now {
-        // Acquire: both loads pair with the stores in `store`.
+        // Acquire: both loads pair with the atomic writes in `Time::store`.
         let elapsed_ms = self.elapsed.load(Ordering::Acquire);
-        Now { elapsed_ms, offset_ms: self.offset.load(Ordering::Acquire).cast_signed() } // pairs with `store`
+        Now { elapsed_ms, offset_ms: self.offset.load(Ordering::Acquire).cast_signed() } // pairs with `Time::store`
     }
 
     fn store(&self, now: Now) {
-        // Release: both stores pair with the loads in `load`.
+        // Release: both atomic writes pair with the loads in `Time::load`.
         self.offset.store(now.offset_ms.cast_unsigned(), Ordering::Release);
-        self.elapsed.store(now.elapsed_ms, Ordering::Release); // pairs with `load`
+        self.elapsed.store(now.elapsed_ms, Ordering::Release); // pairs with `Time::load`
     }
 }
 
@@ -65,7 +66,7 @@ pub(crate) struct LockedClockState {
     sealed: Now,
     /// The approximate clock offset with which the relative TTLs on disk were written.
     written_offset_ms: i64,
-    /// Whether a relative TTL was ever written. Such a TTL stays relative across snapshots.
+    /// Whether any key was ever given a relative TTL. Such a TTL stays relative in memory even after a snapshot.
     has_durations: bool,
     /// Whether the journal is stalled or has failed, so that the reader time advances without waiting for commits.
     is_detached: bool,
@@ -104,7 +105,7 @@ impl Clocks {
         if now.offset_ms.abs_diff(guarded.written_offset_ms) > OFFSETS_MS_MAX {
             guarded.written_offset_ms = now.offset_ms;
             if guarded.has_durations {
-                self.clock_changes.fetch_add(1, Ordering::Release); // pairs with the loads in `sets`
+                self.clock_changes.fetch_add(1, Ordering::Release); // pairs with the load in `clock_change_count`
             }
         }
     }
@@ -138,7 +139,7 @@ impl Clocks {
         if failpoints::is_at_disk(Fault::DurationsNotCorrected) {
             0
         } else {
-            self.clock_changes.load(Ordering::Acquire) // pairs with `tick`
+            self.clock_changes.load(Ordering::Acquire) // pairs with the increment in `tick`
         }
     }
 
@@ -148,19 +149,20 @@ impl Clocks {
         self.corrected.load(Ordering::Relaxed) < self.clock_change_count()
     }
 
-    /// Returns whether syncs must not be reported until a snapshot has corrected the TTLs on disk.
+    /// Returns whether fsynced commits must stay unacknowledged until a snapshot has corrected the TTLs on disk.
     pub(crate) fn blocks_syncs(&self) -> bool {
-        // Acquire: pairs with the stores in `correct` and `waive_correction`.
+        // Acquire: pairs with the atomic stores in `correct` and `waive_correction`.
         self.waived.load(Ordering::Acquire) < self.clock_change_count()
     }
 
-    /// Records that a snapshot started after `sets` clock changes is durable.
+    /// Records that a snapshot has corrected the TTLs on disk for the first `sets` system clock changes.
     pub(crate) fn correct(&self, sets: u64) {
-        self.corrected.fetch_max(sets, Ordering::Relaxed); // only the snapshot thread uses it
+        self.corrected.fetch_max(sets, Ordering::Relaxed); // Relaxed: only the snapshot thread uses `corrected`
         self.waived.fetch_max(sets, Ordering::Release); // pairs with the load in `blocks_syncs`
     }
 
-    /// Stops writers from waiting for the correcting snapshot, when there is no disk space for it.
+    /// Stops writers from waiting for the snapshot that corrects TTLs after a clock change, for example when the disk
+    /// is full.
     pub(crate) fn waive_correction(&self) {
         self.waived.fetch_max(self.clock_change_count(), Ordering::Release); // pairs with the load in `blocks_syncs`
     }

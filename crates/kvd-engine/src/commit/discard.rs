@@ -82,14 +82,15 @@ fn discard_key(store: &Store, worker: &mut Worker, key: &Key<'_>, delta: &mut De
     let guard = worker.reader.pin();
     let home = index.lock(index.newest(&guard), hashed, &guard);
     let (Some(target), _) = home.find(index, hashed, &guard) else { return };
-    // As in a commit, copy the read points while holding the bucket lock.
+    // Copy the revisions that readers still use while the bucket is locked, as a commit does before pruning.
     store.sequencer.enter().read_points(&mut worker.points);
     let restored = target.discard_uncommitted(&worker.points, &guard, &mut worker.trash);
     delta.of(index.database).restore(restored.gone, restored.back);
     if let Some(revision) = restored.waits {
         store.settling.note(revision, index.database, target.hash());
     }
-    // The deletion is already recorded, but under an old hash if the key has been rehashed since.
+    // Record the key's deletion in the history again, because the earlier entry has an outdated hash if the key was
+    // rehashed.
     if let Some(revision) = target.deleted_at(&guard).filter(|_| store.keeps_history()) {
         store.history.note_deleted(revision, index.database, target.hash());
     }

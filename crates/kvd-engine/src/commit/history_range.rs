@@ -38,7 +38,7 @@ impl History {
 
     /// Records during recovery that history before `begin` is unavailable.
     pub(crate) fn begin_at(&self, begin: Revision) {
-        self.begin.fetch_max(begin.0, Ordering::Relaxed); // there are no readers yet
+        self.begin.fetch_max(begin.0, Ordering::Relaxed); // Relaxed: recovery has no concurrent readers
     }
 
     /// Stores the revision jumps found by recovery, merging the oldest ones if there are too many.
@@ -75,7 +75,7 @@ impl History {
 
     /// Returns the first revision for which the recovered history is complete.
     pub(crate) fn begin(&self) -> Revision {
-        Revision(self.begin.load(Ordering::Relaxed)) // only written before any read
+        Revision(self.begin.load(Ordering::Relaxed)) // Relaxed: the value is only written during recovery
     }
 
     /// Removes and returns the oldest deletion if more than `kept` are stored or its revision is at most `forgotten`.

@@ -116,7 +116,7 @@ impl CapacityDemand {
         self.put_at_most(&modify.key, len).without(if stays { len } else { 0 })
     }
 
-    /// Subtracts a value that is already in memory.
+    /// Subtracts the size of a value that is already in memory from the memory demand.
     fn without(self, value_len: usize) -> CapacityDemand {
         CapacityDemand { memory_bytes: self.memory_bytes.saturating_sub(value_len as u64), ..self }
     }
@@ -154,7 +154,8 @@ impl CapacityDemand {
     }
 }
 
-/// The nominal size of a key with its value. It serves to compare what a commit frees with what it takes.
+/// Returns the nominal size of a key and its value in bytes, for comparing the memory that a commit frees with the
+/// memory that it uses.
 pub(crate) fn nominal_bytes(key: &Key<'_>, value_len: usize, content_type: Option<&ContentType>) -> i64 {
     CapacityDemand::NONE.put(key, value_len, content_type).memory_bytes as i64
 }

@@ -33,8 +33,8 @@ impl Position {
         self.revision
     }
 
-    /// Combines the positions of two responses that are sent together. If the epochs differ, the earlier one wins,
-    /// because its unknown outcome makes the combined outcome unknown.
+    /// Combines the positions of two responses that are sent together. If their leadership epochs differ, the result is
+    /// the position from the earlier epoch, because its unknown outcome makes the combined outcome unknown.
     #[must_use]
     pub fn and(self, other: Position) -> Position {
         match (self.revision, other.revision) {

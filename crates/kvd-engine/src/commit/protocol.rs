@@ -174,7 +174,8 @@ fn attempt(
                 // These errors reveal no data, and must not wait for commits that will never become visible.
                 let shows_nothing = matches!(error, Error::Closed | Error::JournalFailed | Error::OutcomeUnknown);
                 if !shows_nothing && !failpoints::is_at_disk(Fault::RefusedAtOnce) {
-                    // Load LAST right after the attempt's last read, and no later; see `flusher`.
+                    // The error may depend on commits that are not visible yet, so the response waits for the newest
+                    // revision as of now.
                     worker.position = Position::new(reign, store.sequencer.last());
                 }
                 return Err(error);
@@ -351,7 +352,7 @@ fn try_many<'c>(
 
 /// The index roots that a commit started with, one for each database that it touches.
 struct Roots<'g> {
-    /// Stored inline, so that a single-database commit does not allocate.
+    /// The first database's index and root, stored inline so that a single-database commit does not allocate.
     first: (&'g Index, &'g Root),
     others: Vec<(&'g Index, &'g Root)>,
 }
@@ -460,7 +461,7 @@ fn last_under(
     unchanged: Option<(Databases, Revision)>,
     guard: &Guard<'_>,
 ) -> Result<Revision, CommitAbort> {
-    let last = store.sequencer.last(); // load before the roots, so that any clear up to `last` is detected
+    let last = store.sequencer.last(); // read before checking the roots, to detect any clear up to this revision
     if let Some(unchanged) = unchanged {
         store.sequencer.enter().check_unchanged(unchanged)?;
     }

@@ -12,7 +12,8 @@ const BLOCK: usize = 512;
 /// A new block is requested when fewer slots than this are free. The margin is for commits that are already in flight.
 const FREE_SLOTS_MIN: usize = 128;
 
-/// Opaque bytes attached to a commit; see `part`. It is a thin pointer because every queued commit has this field.
+/// Opaque bytes attached to a cross-partition commit (see `participant`). It is a thin pointer because every queued
+/// commit has this field.
 pub(crate) type Mark = Arc<Vec<u8>>;
 
 /// One commit, as delivered to the journal and watches.

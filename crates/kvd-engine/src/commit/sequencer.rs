@@ -66,7 +66,7 @@ pub(crate) struct Sequencer {
     follows: AtomicBool,
     /// The leadership epoch: the number of times that commits were discarded. Written under the sequencer lock.
     leadership_epoch: AtomicU64,
-    /// History is dropped for deletions at or below this revision. It only decreases when commits are discarded.
+    /// The revision up to which the history of deleted keys is dropped. It only decreases when commits are discarded.
     forgotten: AtomicU64,
     transactions_max: usize,
 }
@@ -140,12 +140,12 @@ impl Sequencer {
     /// Returns the newest revision that readers see (VISIBLE).
     #[inline]
     pub(crate) fn visible(&self) -> Revision {
-        Revision(self.visible.load(Ordering::Acquire)) // pairs with the stores in `commit` and `make_visible`
+        Revision(self.visible.load(Ordering::Acquire)) // pairs with the atomic stores in `commit` and `make_visible`
     }
 
     /// Returns the revision of the newest commit (LAST), which may not be visible yet.
     pub(crate) fn last(&self) -> Revision {
-        Revision(self.last.load(Ordering::Acquire)) // pairs with the store in `commit`
+        Revision(self.last.load(Ordering::Acquire)) // pairs with the atomic store in `commit`
     }
 
     pub(crate) fn now(&self) -> Now {
@@ -154,7 +154,7 @@ impl Sequencer {
 
     /// Returns the total size of all records as of a recent commit, in bytes.
     pub(crate) fn used_bytes(&self) -> u64 {
-        self.used.load(Ordering::Relaxed) // a hint that orders no other data
+        self.used.load(Ordering::Relaxed) // Relaxed: a stale value is harmless
     }
 
     /// Returns the current limits on per-key history.
@@ -179,12 +179,12 @@ impl Sequencer {
     pub(crate) fn queue_bytes(&self) -> u64 {
         // Relaxed: both counters are statistics. Load `unqueued` first, because it trails `queued`.
         let unqueued = self.unqueued.load(Ordering::Relaxed);
-        self.queued.load(Ordering::Relaxed).saturating_sub(unqueued) // only a statistic
+        self.queued.load(Ordering::Relaxed).saturating_sub(unqueued) // Relaxed: the value is only a statistic
     }
 
     /// Records that `bytes` of dequeued commits have been freed.
     pub(crate) fn note_unqueued(&self, bytes: u64) {
-        self.unqueued.fetch_add(bytes, Ordering::Relaxed); // only a statistic
+        self.unqueued.fetch_add(bytes, Ordering::Relaxed); // Relaxed: the value is only a statistic
     }
 
     pub(crate) fn is_visibility_immediate(&self) -> bool {
@@ -195,15 +195,15 @@ impl Sequencer {
     /// authoritative.
     #[inline]
     pub(crate) fn queues(&self) -> bool {
-        self.queues.load(Ordering::Relaxed) // rechecked under the sequencer lock
+        self.queues.load(Ordering::Relaxed) // Relaxed: commits check the flag again under the sequencer lock
     }
 
     /// Turns on queueing for all later commits. Returns the newest revision that may not have been queued.
     pub(crate) fn start_queueing(&self) -> Revision {
-        // Allocate for in-flight commits, which have already skipped `reserve_queue_slot`.
+        // Allocate queue space for in-flight commits, which skipped `reserve_queue_slot` while queueing was off.
         self.add_block();
         let seq = self.enter();
-        self.queues.store(true, Ordering::Relaxed); // the sequencer lock publishes it; see `SequencerGuard::queues`
+        self.queues.store(true, Ordering::Relaxed); // Relaxed: the sequencer lock publishes the flag
         Revision(seq.state.last)
     }
 
@@ -212,12 +212,13 @@ impl Sequencer {
     pub(crate) fn keeps_versions(&self) -> bool {
         self.visibility == Visibility::WhenDurable
             || self.history > 0
-            || self.oldest_pin.load(Ordering::Relaxed) != u64::MAX // rechecked under the sequencer lock
+            || self.oldest_pin.load(Ordering::Relaxed) != u64::MAX // Relaxed: commits check the pins again under the lock
     }
 
     /// Returns the lowest revision at which any reader can still read.
     pub(crate) fn oldest_read_point(&self) -> u64 {
-        // Acquire: pairs with the stores in `pin` and `unpin`; a pin that comes later is not older than VISIBLE.
+        // Acquire: pairs with the atomic store in `note_oldest`. A pin created later is never older than the visible
+        // revision.
         self.visible().0.min(self.oldest_pin.load(Ordering::Acquire))
     }
 
@@ -318,7 +319,7 @@ impl Sequencer {
         if seq.state.queue.is_nearly_full() {
             seq.state.queue.push_block(block.take().expect("the block is unused"));
         }
-        self.is_queue_short.store(false, Ordering::Relaxed); // a hint, see `reserve_queue_slot`
+        self.is_queue_short.store(false, Ordering::Relaxed); // Relaxed: the flag only suggests growing the queue
         drop(seq);
         // If another thread added a block first, the unused block is freed here, outside the lock.
     }
@@ -334,7 +335,7 @@ impl Sequencer {
         self.clocks.seal(&mut seq.state.time);
         let sealed = Revision(seq.state.sealed);
         std::mem::swap(&mut seq.state.queue, spare);
-        self.is_queue_short.store(false, Ordering::Relaxed); // a hint, see `reserve_queue_slot`
+        self.is_queue_short.store(false, Ordering::Relaxed); // Relaxed: the flag only suggests growing the queue
         drop(seq);
         (sealed, spare.take_all())
     }
@@ -364,7 +365,7 @@ impl Sequencer {
         let mut seq = self.enter();
         (seq.state.last, seq.state.sealed) = (last.0, last.0);
         seq.state.databases.iter_mut().for_each(|sizes| sizes.changed_at = last);
-        // Release: these stores pair with the loads in `last` and `visible`.
+        // Release: these atomic stores pair with the loads in `last` and `visible`.
         self.last.store(last.0, Ordering::Release);
         self.visible.store(last.0, Ordering::Release); // pairs with the load in `visible`
         self.clocks.resume(now);
@@ -376,7 +377,7 @@ impl Sequencer {
         let mut seq = self.enter();
         assert!(revision.0 <= seq.state.sealed, "only sealed commits can be durable");
         if revision.0 < seq.state.sealed {
-            return; // versions inside a group may already be pruned
+            return; // part of a group cannot become visible, because its intermediate versions may be pruned
         }
         if revision > self.visible() {
             self.visible.store(revision.0, Ordering::Release); // Release: pairs with the load in `visible`
@@ -403,7 +404,7 @@ impl SequencerGuard<'_> {
 
     /// Returns whether this commit must be queued. A commit that has prepared no batch must then retry.
     pub(crate) fn queues(&self) -> bool {
-        self.sequence.queues() // exact, because the flag is written under this lock
+        self.sequence.queues() // the flag cannot change here, because it is written under the sequencer lock
     }
 
     /// Returns whether a reader may need the versions that the next commit replaces.
@@ -438,10 +439,10 @@ impl SequencerGuard<'_> {
             batch.revision = revision;
             // Relaxed: this statistic is only written under the sequencer lock.
             let queued = self.sequence.queued.load(Ordering::Relaxed) + batch.memory_bytes();
-            self.sequence.queued.store(queued, Ordering::Relaxed); // only a statistic
+            self.sequence.queued.store(queued, Ordering::Relaxed); // Relaxed: the value is only a statistic
             self.state.queue.push(batch);
             if self.state.queue.is_nearly_full() {
-                self.sequence.is_queue_short.store(true, Ordering::Relaxed); // a hint, see `reserve_queue_slot`
+                self.sequence.is_queue_short.store(true, Ordering::Relaxed); // Relaxed: the flag is only advisory
             }
         }
     }

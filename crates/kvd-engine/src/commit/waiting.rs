@@ -22,10 +22,10 @@ const AWAKE: u64 = u64::MAX;
 
 pub(crate) struct Waiting {
     responses: Mutex<ResponseWaiters>,
-    /// The condition variable for blocked threads, used with `answers`.
+    /// The condition variable on which threads block until a commit is visible. It is used with the `responses` mutex.
     reached: Condvar,
-    /// The revision whose commit wakes the flusher. The flusher stores it before checking the queue, and commits load
-    /// it after queueing.
+    /// The revision whose commit wakes the flusher. The flusher writes this value before checking the queue, and
+    /// commits read it after queueing.
     wakes_at: AtomicU64,
     /// Whether the flusher has a pending wake-up. Used with `flusher_condvar`.
     flusher_notified: Mutex<bool>,
@@ -43,14 +43,14 @@ struct ResponseWaiters {
     halt: Halt,
 }
 
-/// Whether commits have stopped becoming visible, and for how long.
+/// Whether commits have stopped becoming visible, either temporarily or permanently.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Halt {
     #[default]
     None,
-    /// Stalled until disk space is available.
+    /// Commits stay invisible until disk space is available.
     Temporary,
-    /// Stopped permanently.
+    /// No further commit will become visible.
     Permanent,
 }
 
@@ -126,8 +126,8 @@ impl Waiting {
 
     /// Wakes the flusher if enough commits are queued. This costs a single load while the flusher is awake.
     pub(crate) fn notify_flusher(&self, sequence: &Sequencer) {
-        // Acquire: pairs with the store in `wait_for_commits`. Both threads pass the sequencer lock, so at least one
-        // sees the other's write.
+        // Acquire: pairs with the atomic store in `wait_for_commits`. Both threads pass the sequencer lock, so at least
+        // one sees the other's write.
         let wakes_at = self.wakes_at.load(Ordering::Acquire);
         // AcqRel: the swap lets only one of the concurrent commits wake the flusher.
         if wakes_at != AWAKE && sequence.last().0 >= wakes_at && self.wakes_at.swap(AWAKE, Ordering::AcqRel) != AWAKE {

@@ -1,5 +1,5 @@
-//! A checksum of all keys at one revision, by which two stores can be compared. Members of different versions compare it, so its
-//! definition must not change.
+//! A checksum of all keys at one revision, used to compare two stores. Cluster members that run different kvd versions
+//! compare checksums, so the definition must not change.
 
 use std::hash::Hasher as _;
 
@@ -11,11 +11,11 @@ use crate::rehash;
 use crate::store::{Store, Worker};
 use crate::txn::pinned::Pinned;
 
-/// The number of buckets between two calls of `proceeds`.
+/// The number of buckets scanned between checks for cancellation.
 const SLICE_BUCKETS: usize = 256;
 
-/// Sums the hashes of all keys, because each store scans them in an order of its own. Expired keys count until a commit removes
-/// them, so the result does not depend on the time.
+/// Returns the sum of the hashes of all entries, which does not depend on the scan order. Expired keys count until a
+/// commit removes them, so the result does not depend on the time either.
 pub(crate) fn of(store: &Store, worker: &mut Worker, pinned: &Pinned, proceeds: impl Fn() -> bool) -> Option<u64> {
     let (horizon, mut sum) = (At(pinned.revision), 0_u64);
     for database in store.in_use.iter() {

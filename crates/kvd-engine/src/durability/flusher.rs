@@ -109,7 +109,7 @@ impl Journal {
         let commits = batches.len();
         if commits > 0 || writer_state.writer.has_unwritten() {
             let bytes: u64 = batches.iter().map(|batch| batch.encoded.size().bytes() as u64).sum();
-            self.bytes.fetch_add(bytes, Ordering::Relaxed); // Relaxed: statistics only
+            self.bytes.fetch_add(bytes, Ordering::Relaxed); // Relaxed: the value is only a statistic
             writer_state.is_marked = false;
             writer_state.unwritten_bytes += batches.iter().map(Batch::memory_bytes).sum::<u64>();
             let result =
@@ -215,8 +215,8 @@ impl Journal {
         })?
     }
 
-    /// Returns whether this process has started a segment. After a start on a full disk it has none until space is
-    /// freed. Until then the starting revision is not on disk, so no snapshot may be taken at it.
+    /// Returns whether this process has created a journal segment. After a startup on a full disk, there is none until
+    /// space is freed. Until then the starting revision is not on disk, so no snapshot may be taken at that revision.
     pub(crate) fn has_begun(&self) -> bool {
         self.is_member()
             || lock(&self.writer_state).as_ref().is_some_and(|writer_state| writer_state.writer.has_begun())
@@ -285,7 +285,7 @@ pub(crate) fn reserve(
 pub(crate) fn catch_up(store: &Store) -> Result<bool, Error> {
     let Some(journal) = store.durable.get() else { return Ok(store.sequencer.is_visibility_immediate()) };
     let (must_sync, last) = (!store.sequencer.is_visibility_immediate(), store.sequencer.last());
-    // `check_writable` below reports any failure of this flush.
+    // Ignore the result, because `check_writable` reports any failure of this flush.
     let _ = journal.flush(store, store.sequencer.now().elapsed_ms, must_sync);
     store.check_writable().map(|()| store.sequencer.visible() >= last)
 }
@@ -381,8 +381,8 @@ impl Engine {
     /// Do not call it while a snapshot is being taken. Panics if the store has no journal.
     pub fn lost_file(&self) -> Option<(String, String)> {
         let (store, journal) = (self.parts(), self.journal());
-        // Check the active segment first: if the journal has to switch segments, the gap shows up below. `write`
-        // records any failure.
+        // Check the active segment first: if the journal has to switch segments, `check_files` then reports the gap.
+        // `write` records any failure.
         let _ = journal.write(store, |writer_state| writer_state.writer.check_name());
         match journal.snapshots.check_files() {
             Err(JournalError::Missing { file, what } | JournalError::Damaged { file, what, .. }) => Some((file, what)),
@@ -402,9 +402,9 @@ impl Engine {
         // Relaxed: these loads are only for statistics.
         let snapshot = journal.snapshot.load(Ordering::Relaxed);
         Some(Durability {
-            durable: Revision(journal.durable.load(Ordering::Relaxed)), // Relaxed: statistics only
+            durable: Revision(journal.durable.load(Ordering::Relaxed)), // Relaxed: the value is only a statistic
             snapshot: (snapshot > 0).then_some(Revision(snapshot)),
-            // Relaxed: statistics only
+            // Relaxed: the value is only a statistic
             journal_bytes: journal.bytes().saturating_sub(journal.bytes_in_snapshot.load(Ordering::Relaxed)),
             is_full: journal.room.is_full(),
             // Consult the space allocator too, because a flush records a pause or failure only after clients have been

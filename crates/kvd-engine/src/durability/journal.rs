@@ -50,8 +50,8 @@ pub(crate) struct WriterState {
 impl Journal {
     pub(crate) fn new(writer: Writer, policy: Policy, found_bytes: u64, snapshot: Option<Revision>) -> Journal {
         let journal = Journal { log: None, ..Journal::without_writer(&writer, policy, found_bytes, snapshot) };
-        // Start unmarked: once a mark follows the segment's initial contents, a start on a full disk can reuse the
-        // segment.
+        // Clear `is_marked` so that a durability mark is written when the store is next idle. With a mark after the
+        // segment's initial contents, a restart on a full disk can reuse the segment.
         *lock(&journal.writer_state) = Some(WriterState {
             writer,
             is_marked: false,
@@ -107,22 +107,22 @@ impl Journal {
     pub(crate) fn note_appended(&self, bytes: u64, durable: Revision) {
         // Relaxed: both values are only for statistics.
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.durable.store(durable.0, Ordering::Relaxed); // Relaxed: statistics only
+        self.durable.store(durable.0, Ordering::Relaxed); // Relaxed: the value is only a statistic
     }
 
     /// Records that the newest snapshot ends at `revision` and covers the first `bytes` of the journal.
     pub(crate) fn note_snapshot(&self, revision: Revision, bytes: u64) {
         // Relaxed: neither value publishes other data.
         self.snapshot.store(revision.0, Ordering::Relaxed);
-        self.bytes_in_snapshot.store(bytes, Ordering::Relaxed); // Relaxed: statistics only
+        self.bytes_in_snapshot.store(bytes, Ordering::Relaxed); // Relaxed: the value is only a statistic
     }
 
     /// Returns the revision of the newest snapshot, or 0 if there is none.
     pub(crate) fn newest_snapshot(&self) -> Revision {
-        Revision(self.snapshot.load(Ordering::Relaxed)) // Relaxed: only the thread that takes snapshots changes it
+        Revision(self.snapshot.load(Ordering::Relaxed)) // Relaxed: only the snapshot thread writes this value
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed) // Relaxed: statistics only
+        self.bytes.load(Ordering::Relaxed) // Relaxed: the value is only a statistic
     }
 }

@@ -59,12 +59,12 @@ pub(crate) fn snapshot(
     let work = || {
         let mut worker = engine.worker();
         loop {
-            let index = next.fetch_add(1, Ordering::Relaxed); // Relaxed: only hands out unique indexes
+            let index = next.fetch_add(1, Ordering::Relaxed); // Relaxed: the counter only assigns chunk numbers
             if index >= snapshot.chunks_count() || lock(&failure).is_some() {
                 return;
             }
             match chunk(engine, &mut worker, snapshot, index) {
-                // Relaxed: only for progress reports
+                // Relaxed: the counter is only used for progress reports.
                 Ok(count) => progress(loaded.fetch_add(count, Ordering::Relaxed) + count),
                 Err(error) => {
                     lock(&failure).get_or_insert(error);

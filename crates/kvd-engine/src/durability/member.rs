@@ -64,7 +64,7 @@ impl Engine {
         Ok(Member { engine, applied, shared, writer, report })
     }
 
-    /// Sets the Raft log that writers wait on for space. Call it before the store is shared.
+    /// Sets the Raft log, on which writers wait when it has no free space. Call this before the store is shared.
     ///
     /// Panics if the store is not a cluster member or already has a log.
     pub fn set_log(&self, log: Arc<dyn ReplicatedLog>) {

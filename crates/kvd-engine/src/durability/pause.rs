@@ -5,11 +5,11 @@ use kvd_journal::Error;
 /// The resource that a paused journal is waiting for, with a message for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Pause {
-    /// Disk space for the next segment.
+    /// The journal is waiting for disk space for its next segment.
     Space(String),
-    /// A file descriptor or memory from the operating system.
+    /// The journal is waiting for a file descriptor or memory from the operating system.
     System(String),
-    /// Disk space for commits that exist only in memory until it is available.
+    /// The journal is waiting for disk space to write commits that so far exist only in memory.
     Unwritten(String),
 }
 

@@ -120,8 +120,8 @@ pub(crate) fn member(
     Ok((engine, replayed, shared))
 }
 
-/// Returns the ranges of skipped revisions that a member's snapshot records. Gaps in the journal's own numbering do not
-/// count, because it numbers log entries.
+/// Returns the ranges of skipped revisions that a member's snapshot records. Gaps in the journal's numbering are
+/// ignored, because a member's journal is numbered by Raft log index instead of by revision.
 pub(crate) fn known_jumps(report: &Report, revision: Revision) -> Vec<Jump> {
     let known = report.jumps.iter().filter(|jump| report.has_history && jump.to <= revision);
     let known: Vec<Jump> = known.copied().collect();
@@ -157,7 +157,8 @@ impl<'a> Loader<'a> {
         let applied = self.replay.take().map(Replay::end);
         let opened = loaded.and_then(|replayed| Ok((applied.expect("loading has started")?, replayed)));
         opened.map_err(|error| match error {
-            // Report the configured limit, not the temporarily raised one.
+            // Report the configured memory limit, not the doubled limit that applies while the snapshot's journal tail
+            // is replayed.
             Error::MemoryFull { needed, .. } => Error::MemoryFull { needed, max: memory_bytes_max },
             error => error,
         })
@@ -295,7 +296,8 @@ impl Replay {
         if self.appliers.is_empty() {
             self.appliers = (0..self.threads).map(|index| Applier::start(&self.engine, index, self.threads)).collect();
         }
-        // A send fails only if the thread stopped on an error, which joining it returns.
+        // Sending fails only if the replay thread has stopped with an error. Joining the thread then returns that
+        // error.
         let is_sent = |applier: &Applier| applier.blocks.send(Arc::clone(&block)).is_ok();
         if self.appliers.iter().all(is_sent) { Ok(()) } else { self.settle() }
     }

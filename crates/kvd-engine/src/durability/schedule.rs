@@ -34,8 +34,8 @@ pub struct Schedule {
     has_failed: bool,
     /// When the files needed for recovery were last checked.
     checked_ms: u64,
-    /// The journal bytes that the newest snapshot covers. They are purged only after the next snapshot, because the
-    /// second newest snapshot still needs them.
+    /// The journal bytes that the newest snapshot covers. They are purged only after the next snapshot, because
+    /// recovery from the second newest snapshot still needs them.
     replaced_bytes: u64,
     /// Whether the system clock was changed again while the last snapshot was being taken.
     was_outdated: bool,
@@ -79,8 +79,9 @@ impl Schedule {
             return true;
         }
         let (news, data_bytes) = (durability.journal_bytes, engine.parts().snapshot_bytes());
-        // On a full disk, keep the effort proportional to the space gained. Start immediately if the gain exceeds a
-        // quarter of the data size. For an eighth, first wait twice as long as the last snapshot took, and so on.
+        // On a full disk, keep the time spent on snapshots proportional to the disk space that they free. Start
+        // immediately if a snapshot would free more than a quarter of the data size. Otherwise wait first: for example,
+        // twice the duration of the last snapshot if it would free an eighth.
         let shrunk = self.snapshots_bytes.iter().map(|bytes| bytes.saturating_sub(data_bytes)).sum::<u64>();
         let gain = news + self.replaced_bytes + shrunk;
         if durability.is_full && gain > 0 {
@@ -159,7 +160,8 @@ fn try_to_make(
     goes_on: &dyn Fn() -> bool,
     now_ms: &dyn Fn() -> u64,
 ) -> Result<Option<SnapshotResult>, Error> {
-    // Check the space first. A snapshot that does not fit would starve the journal of disk space until it fails.
+    // Check the free disk space first. A snapshot that does not fit would take the space that the journal needs, and
+    // then fail.
     let needed = engine.parts().snapshot_bytes();
     if needed > engine.disk_free_bytes() || !engine.journal().has_begun() {
         engine.purge()?;

@@ -39,7 +39,7 @@ pub struct SnapshotRun {
     bytes: u64,
     /// The number of system clock changes seen when the snapshot started.
     sets: u64,
-    /// The leadership ID when the snapshot started.
+    /// The leadership epoch when the snapshot started.
     reign: u64,
     /// The initial cluster state, if this snapshot turns a standalone store into a cluster member.
     first: Option<Bytes>,
@@ -126,7 +126,8 @@ impl Engine {
 
     fn begin_run(&self, worker: &mut Worker, first: Option<Bytes>) -> Result<Option<SnapshotRun>, Error> {
         let (store, journal) = (self.store(worker), self.journal());
-        // AcqRel: pairs with itself and the store in `drop`. Two concurrent snapshots would write to the same file.
+        // AcqRel: pairs with other calls of this swap and with the atomic store in `drop`. Two concurrent snapshots
+        // would write to the same file.
         if journal.has_snapshot_begun.swap(true, Ordering::AcqRel) {
             return Ok(None);
         }
@@ -147,7 +148,7 @@ impl SnapshotRun {
         if !journal.is_member() && journal.room.is_full() && journal.newest_snapshot() == store.sequencer.last() {
             self.bytes += commit_nothing(store, journal);
         }
-        // Read the leadership ID before any data, so that `finish` detects a leader change during the scan.
+        // Read the leadership epoch before any data, so that `finish` detects a leader change during the scan.
         self.reign = store.sequencer.leadership_epoch();
         let begin = journal.log().map_or_else(|| store.sequencer.last(), ReplicatedLog::applied);
         self.writer = Some(match store.keeps_history() {
@@ -244,7 +245,8 @@ impl SnapshotRun {
 /// Makes an empty commit so that the next snapshot has a new revision, and returns the commit's size. Snapshots at the
 /// same revision share a file, and a full disk can be purged only once there are two snapshots.
 fn commit_nothing(store: &Store, journal: &Journal) -> u64 {
-    // Without space for the commit, the next snapshot replaces the newest one.
+    // If the empty commit does not fit on the disk, the next snapshot has the same revision as the newest snapshot and
+    // replaces it.
     let Ok(reservation) = journal.room.reserve(BatchSize::EMPTY, Purpose::Delete, store.sequencer.last()) else {
         return 0;
     };
@@ -300,8 +302,8 @@ fn history(database: Database, key: &[u8], past: &KeyHistory<'_>, now: Now) -> O
 /// Returns the store-wide history metadata: the history start and the skipped revisions.
 fn past(store: &Store) -> kvd_journal::HistoryMetadata {
     let (mut reader, _trash) = store.collector.join();
-    // A snapshot stores one history start for all databases. Using the latest clear never claims history that is
-    // missing.
+    // A snapshot records one history start revision for all databases. Use the latest clear of any database, so that
+    // the snapshot never claims history that is missing.
     let cleared = store.indexes().map(|index| index.cleared_at(&reader.pin())).max().unwrap_or_default();
     let begins = store.history_start(store.depth(), cleared);
     kvd_journal::HistoryMetadata { begins, jumps: store.history.jumps().to_vec() }
@@ -310,6 +312,6 @@ fn past(store: &Store) -> kvd_journal::HistoryMetadata {
 impl Drop for SnapshotRun {
     fn drop(&mut self) {
         self.writer = None;
-        self.engine.journal().has_snapshot_begun.store(false, Ordering::Release); // pairs with the swap in `begin_snapshot`
+        self.engine.journal().has_snapshot_begun.store(false, Ordering::Release); // pairs with the swap in `begin_run`
     }
 }

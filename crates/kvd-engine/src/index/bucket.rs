@@ -70,7 +70,7 @@ impl Bucket {
     /// Returns whether the bucket's keys have moved elsewhere. The flag is never cleared.
     #[inline]
     pub(super) fn is_moved(&self) -> bool {
-        self.header.load(Ordering::Acquire) & MOVED != 0 // pairs with the store in `set_moved`
+        self.header.load(Ordering::Acquire) & MOVED != 0 // pairs with the atomic store in `set_moved`
     }
 
     /// Returns the bucket's change counter together with its lock bit.
@@ -92,7 +92,7 @@ impl Bucket {
         // overlap this cache miss with the next lookup.
         let candidates = search::slots_with_tag(self, tag);
         let slot = self.slots.get(candidates.trailing_zeros() as usize)?;
-        let word = Word(slot.load(Ordering::Acquire)); // pairs with the store in `Slot::store`
+        let word = Word(slot.load(Ordering::Acquire)); // pairs with the atomic store in `Slot::store`
         word.prefetch_rest();
         word.plain_record(tag, guard).filter(|record| record.has_key(key))
     }
@@ -104,7 +104,7 @@ impl Bucket {
             let mut candidates = search::slots_with_tag(bucket, tag);
             while candidates != 0 {
                 let slot = &bucket.slots[candidates.trailing_zeros() as usize];
-                let word = Word(slot.load(Ordering::Acquire)); // pairs with the store in `Slot::store`
+                let word = Word(slot.load(Ordering::Acquire)); // pairs with the atomic store in `Slot::store`
                 if word.tag() == tag && version::has_key(word, key, guard) {
                     return word;
                 }
@@ -120,7 +120,7 @@ impl Bucket {
         let mut next = Some(self);
         while let Some(bucket) = next.take() {
             for slot in &bucket.slots {
-                let word = Word(slot.load(Ordering::Acquire)); // pairs with the store in `Slot::store`
+                let word = Word(slot.load(Ordering::Acquire)); // pairs with the atomic store in `Slot::store`
                 match word.view(guard) {
                     DecodedWord::Link(link) => next = Some(link),
                     DecodedWord::Empty => {}
@@ -134,7 +134,7 @@ impl Bucket {
     pub(super) fn lock(&self) -> Locked<'_> {
         let mut spins = 0;
         loop {
-            let header = self.header.load(Ordering::Relaxed); // only a guess; the exchange below validates it
+            let header = self.header.load(Ordering::Relaxed); // Relaxed: the compare-exchange validates this value
             let unlocked = header & !LOCKED;
             // Acquire: pairs with the unlock. Relaxed on failure, because the loop retries.
             let exchange =
@@ -158,7 +158,8 @@ impl Bucket {
     /// Parks the thread until the lock is released, if it is still held.
     #[cold]
     fn wait(&self) {
-        // Relaxed: the exchange in `lock` synchronizes the data, and the parking lot's own lock orders the rest.
+        // Relaxed: the compare-exchange in `lock` synchronizes the bucket's data, and the parking lot's own lock orders
+        // parking and waking.
         let marked = self.header.fetch_or(WAITERS, Ordering::Relaxed);
         if marked & LOCKED == 0 {
             return;
@@ -197,13 +198,13 @@ impl Bucket {
             Word(slot.load(Ordering::Relaxed)).prefetch(); // the pointer is only prefetched, never dereferenced
         } else {
             // The key is either absent or in the overflow line that the last slot links to.
-            Word(self.slots[SLOTS - 1].load(Ordering::Relaxed)).prefetch(); // only prefetched
+            Word(self.slots[SLOTS - 1].load(Ordering::Relaxed)).prefetch(); // Relaxed: the pointer is only prefetched
         }
     }
 
     /// Returns the next overflow line.
     pub(super) fn chained<'g>(&self, guard: &'g Guard<'_>) -> Option<&'g Bucket> {
-        let word = Word(self.slots[SLOTS - 1].load(Ordering::Acquire)); // pairs with the store in `Slot::store`
+        let word = Word(self.slots[SLOTS - 1].load(Ordering::Acquire)); // pairs with the atomic store in `Slot::store`
         match word.view(guard) {
             DecodedWord::Link(bucket) => Some(bucket),
             _ => None,
@@ -236,9 +237,9 @@ impl Bucket {
                 let last = Slot(&bucket.slots[SLOTS - 1]);
                 empty -= usize::from(last.word().is_empty());
                 let more = Bucket::new();
-                // Copy the last slot's word before storing the link, so that a reader finds it in one place or the
-                // other.
-                more.slots[0].store(last.word().0, Ordering::Relaxed); // published by the store of the link
+                // Copy the last slot's content to the new overflow line before replacing it with the link, so that a
+                // concurrent reader always finds that key.
+                more.slots[0].store(last.word().0, Ordering::Relaxed); // Relaxed: published by writing the link
                 last.store(Word::link(Box::into_raw(Box::new(more))));
                 bytes += size_of::<Bucket>() as u64;
                 bucket.chained(guard).expect("the overflow line was just linked")
@@ -315,7 +316,8 @@ impl Drop for Locked<'_> {
         // one change.
         let header = self.bucket.header.fetch_add(CHANGE - LOCKED, Ordering::Release);
         if header & WAITERS != 0 {
-            // Relaxed: a thread that sets the flag again either finds the lock free or parks behind a new holder.
+            // Relaxed: a thread that sets `WAITERS` again either finds the lock free or is woken by the next lock
+            // holder.
             self.bucket.header.fetch_and(!WAITERS, Ordering::Relaxed);
             self.bucket.wake();
         }
@@ -325,7 +327,7 @@ impl Drop for Locked<'_> {
 impl Slot<'_> {
     /// Loads the slot's word, which only the holder of the bucket lock can change.
     pub(crate) fn word(self) -> Word {
-        Word(self.0.load(Ordering::Acquire)) // pairs with the stores of earlier lock holders
+        Word(self.0.load(Ordering::Acquire)) // pairs with the atomic stores of earlier lock holders
     }
 
     pub(super) fn store(self, word: Word) {

@@ -22,7 +22,7 @@ impl Index {
         let roots: Vec<&Root> = indexes.iter().map(install).collect();
         let committed = commit(&roots);
         for (index, root) in indexes.iter().zip(roots) {
-            index.pruned_at.store(u64::MAX, Ordering::Relaxed); // a root was added; see `is_pruning_due`
+            index.pruned_at.store(u64::MAX, Ordering::Relaxed); // Relaxed: this only makes `is_pruning_due` check again
             if committed.is_err() {
                 trash.retire(Root::into_garbage(root::undo(&index.root, root), root.index_bytes(guard)));
             }

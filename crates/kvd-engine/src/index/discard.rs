@@ -36,7 +36,7 @@ impl Index {
             let bytes = if sizes.is_none() { data_bytes } else { 0 };
             sizes = Some(root::discard_clear(&self.root, bytes, guard, |root| trash.retire(root)));
         }
-        self.pruned_at.store(u64::MAX, Ordering::Relaxed); // see `is_pruning_due`
+        self.pruned_at.store(u64::MAX, Ordering::Relaxed); // Relaxed: this only makes `is_pruning_due` check again
         sizes
     }
 }
@@ -57,12 +57,13 @@ impl<'g> Target<'g> {
         let settled = version::prune(left, points, guard, trash);
         self.slot.store(settled.word);
 
-        // The newest version counts as data, and all older versions count as held bytes.
+        // Update the memory accounting: the newest version counts as data, and all older versions count as retained
+        // bytes.
         let bytes = |record: Option<Record<'_>>| record.map_or(0, |record| record.bytes());
         self.root.count_held(bytes(gone), freed_bytes + bytes(back) + settled.freed_bytes);
         let header = self.segment.header(guard);
         if settled.word.is_empty() {
-            header.keys.fetch_sub(1, Ordering::Relaxed); // a counter that is exact under the segment's bucket locks
+            header.keys.fetch_sub(1, Ordering::Relaxed); // Relaxed: a resize reads the count under all bucket locks
         }
         if let Some(expiry) = back.and_then(|record| record.expiry()) {
             header.earliest.lower(expiry);

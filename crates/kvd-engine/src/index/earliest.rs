@@ -26,15 +26,15 @@ impl Earliest {
 
     /// Returns whether any key may have expired.
     pub(super) fn is_past(&self, now: Now) -> bool {
-        // Relaxed: both bounds are only hints.
+        // Relaxed: a stale bound only delays an expiry sweep or causes a needless one.
         let elapsed = self.elapsed.load(Ordering::Relaxed);
-        elapsed <= now.elapsed_ms || self.wall.load(Ordering::Relaxed) <= now.wall_ms() // only a hint
+        elapsed <= now.elapsed_ms || self.wall.load(Ordering::Relaxed) <= now.wall_ms() // Relaxed: a stale value is harmless
     }
 
     /// Resets the bound before the keys are rescanned. If the scan misses a concurrent write, that writer lowers the
     /// bound after the reset.
     pub(super) fn reset(&self) {
-        // Use an exchange, so that it pairs with the one in `lower`.
+        // Use a swap instead of a plain atomic store, so that it pairs with the `fetch_min` in `lower`.
         self.elapsed.swap(u64::MAX, Ordering::AcqRel);
         self.wall.swap(u64::MAX, Ordering::AcqRel); // pairs with `lower`
     }
@@ -43,6 +43,7 @@ impl Earliest {
     pub(super) fn lower_by(&self, other: &Earliest) {
         // Relaxed: the source segment is fully locked, and the new bound is published with its segment.
         self.elapsed.fetch_min(other.elapsed.load(Ordering::Relaxed), Ordering::Relaxed);
-        self.wall.fetch_min(other.wall.load(Ordering::Relaxed), Ordering::Relaxed); // published with the segment
+        // Relaxed: the bound is published with its segment
+        self.wall.fetch_min(other.wall.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 }

@@ -17,7 +17,7 @@ use crate::memory::reclaim::{Guard, Trash};
 pub(crate) struct HistoryLimits {
     /// The number of versions kept in addition to the newest.
     pub(crate) older: usize,
-    /// History stops at any deletion at or below this revision.
+    /// The revision up to which deletions are forgotten. A key's history ends at such a deletion.
     pub(crate) forgotten: u64,
 }
 
@@ -101,8 +101,8 @@ impl Index {
             let (visible, _) = look();
             let root = root::resolve(&self.root, At(visible), guard);
             let home = self.lock(root, key, guard);
-            // Reload under the lock, because newer commits may have pushed versions out. All commits to the key up to
-            // this revision are now complete.
+            // Read the visible revision again under the bucket lock, because newer commits may have displaced old
+            // versions. All commits to the key up to this revision are now complete.
             let (visible, depth) = look();
             if !std::ptr::eq(root, root::resolve(&self.root, At(visible), guard)) {
                 continue; // a clear or a finished rehash replaced the root

@@ -55,7 +55,7 @@ use kvd_types::{Database, Expiry, Revision};
 /// The hash index of one database.
 pub(crate) struct Index {
     pub(crate) database: Database,
-    /// The newest root. Stored with Release under `change`, and loaded with Acquire.
+    /// The newest root. It is written with Release under the `change` lock, and read with Acquire.
     root: AtomicPtr<Root>,
     /// The lock for changing the root pointer or the links between roots.
     change: Mutex<()>,
@@ -67,7 +67,8 @@ pub(crate) struct Index {
     rekeyed: AtomicU64,
     /// The oldest read point at the time when cleared roots were last pruned.
     pruned_at: AtomicU64,
-    /// Lets a large commit lock all its buckets while other writers insert keys.
+    /// The switch that pauses resizing, so that a large commit can lock all its buckets while other writers insert
+    /// keys.
     resizing: ResizeSwitch,
 }
 
@@ -130,7 +131,7 @@ impl Index {
     }
 
     pub(crate) fn has_expiries(&self) -> bool {
-        self.expires.load(Ordering::Relaxed) // a hint that orders no other data
+        self.expires.load(Ordering::Relaxed) // Relaxed: a stale value is harmless
     }
 
     /// Returns the size of the index in bytes, excluding records.
@@ -258,7 +259,7 @@ impl Index {
         let hash_of = |record: Record<'_>| self.hashing.place(self.hash(record.key()), root.is_keyed);
         let step = root.table.resize(hash, &hash_of, guard, trash);
         if step == Step::Flooded && !root.is_keyed {
-            root.flooded.store(hash, Ordering::Relaxed); // a hint, see `move_some`
+            root.flooded.store(hash, Ordering::Relaxed); // Relaxed: this only picks the first bucket to rehash
             self.begin_rekey(root, guard);
         }
         step
@@ -296,7 +297,7 @@ impl Index {
                 }
                 emptied += u64::from(settled.word.is_empty());
             });
-            // a counter that is exact under the segment's bucket locks
+            // Relaxed: a resize reads the count under all bucket locks
             segment.header(guard).keys.fetch_sub(emptied, Ordering::Relaxed);
             drop(locked);
             if root.table.is_resize_due(segment, guard) {
@@ -323,14 +324,15 @@ impl Index {
     ) {
         let _change = lock(&self.change);
         copy(points);
-        self.pruned_at.store(points.oldest(), Ordering::Relaxed); // only a hint for `is_pruning_due`
+        self.pruned_at.store(points.oldest(), Ordering::Relaxed); // Relaxed: a stale value is harmless
         self.newest(guard).prune(points, guard, |root| trash.retire(root));
     }
 }
 
 impl Drop for Index {
     fn drop(&mut self) {
-        // SAFETY: the store is being dropped, so the roots are unreachable. Acquire: pairs with the stores in `root`.
+        // SAFETY: the store is being dropped, so the roots are unreachable. Acquire: pairs with the atomic stores in
+        // `root`.
         unsafe { Root::free_all(self.root.load(Ordering::Acquire)) };
     }
 }
@@ -367,7 +369,7 @@ impl<'g> HomeBucket<'g> {
         let bytes = if slots == 0 { 0 } else { self.locked.reserve(slots, guard) };
         // Avoid needless writes, because every lookup loads this counter's cache line.
         if bytes > 0 {
-            self.root.table.bytes.fetch_add(bytes, Ordering::Relaxed); // a counter that orders no other data
+            self.root.table.bytes.fetch_add(bytes, Ordering::Relaxed); // Relaxed: the counter synchronizes no other data
         }
     }
 
@@ -449,12 +451,12 @@ impl Target<'_> {
         }
         let header = self.segment.header(guard);
         let change = u64::from(!is_empty).wrapping_sub(u64::from(!self.is_new));
-        header.keys.fetch_add(change, Ordering::Relaxed); // a counter that is exact under the segment's bucket locks
+        header.keys.fetch_add(change, Ordering::Relaxed); // Relaxed: a resize reads the count under all bucket locks
         if let Some(expiry) = expiry {
             header.earliest.lower(expiry);
             // Avoid needless writes, because every lookup loads this flag's cache line.
             if !index.has_expiries() {
-                index.expires.store(true, Ordering::Relaxed); // a hint; it is enough that a later sweep sees it
+                index.expires.store(true, Ordering::Relaxed); // Relaxed: a later expiry sweep will see the flag
             }
         }
         is_counted
@@ -473,7 +475,8 @@ impl Lookup<'_> {
         }
     }
 
-    /// Reloads the change counter after the slots were read, as the second lookup of a pair must.
+    /// Reloads the bucket's change counter after its slots were read. The second of two compared lookups must do this
+    /// to detect concurrent writes.
     pub(crate) fn recount(mut self) -> Self {
         self.changes = self.bucket.changes();
         self

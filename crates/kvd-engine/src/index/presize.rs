@@ -14,9 +14,10 @@ use crate::memory::reclaim::{Guard, Trash};
 /// The smallest number of keys for which a commit presizes the index.
 const KEYS_MIN: usize = 2_048;
 
-/// Counts the threads that have paused resizing. Chains absorb new keys meanwhile, and the next insert resizes the segment.
+/// The number of threads that have paused index resizing. Meanwhile new keys go into overflow chains, and the next
+/// insert after the pause resizes the segment.
 ///
-/// Not replaced under a model checker, because it orders nothing.
+/// It is a standard atomic even in model checker builds, because it synchronizes no other data.
 #[derive(Default)]
 pub(super) struct ResizeSwitch(AtomicUsize);
 
@@ -27,19 +28,19 @@ impl ResizeSwitch {
     /// Pauses resizing if a commit of `keys` keys is large enough to need it.
     pub(super) fn pause_for(&self, keys: usize) -> Option<ResizePause<'_>> {
         (keys >= KEYS_MIN).then(|| {
-            self.0.fetch_add(1, Ordering::Relaxed); // a hint that orders no other data
+            self.0.fetch_add(1, Ordering::Relaxed); // Relaxed: a stale value is harmless
             ResizePause(self)
         })
     }
 
     pub(super) fn is_paused(&self) -> bool {
-        self.0.load(Ordering::Relaxed) > 0 // a hint that orders no other data
+        self.0.load(Ordering::Relaxed) > 0 // Relaxed: a stale value is harmless
     }
 }
 
 impl Drop for ResizePause<'_> {
     fn drop(&mut self) {
-        self.0.0.fetch_sub(1, Ordering::Relaxed); // a hint that orders no other data
+        self.0.0.fetch_sub(1, Ordering::Relaxed); // Relaxed: a stale value is harmless
     }
 }
 
@@ -50,8 +51,8 @@ fn prefixes(depth: u32) -> impl Iterator<Item = u64> {
 }
 
 impl Index {
-    /// Splits every segment that is too shallow for its share of `keys` new keys. If this returns true, the caller must call
-    /// [`end_presize`](Index::end_presize) after its commit, successful or not. No lock may be held.
+    /// Splits index segments in advance so that they can hold `keys` new keys. If this returns true, the caller must
+    /// call [`end_presize`](Index::end_presize) after its commit, successful or not. No lock may be held.
     pub(crate) fn presize(&self, keys: usize, guard: &Guard<'_>, trash: &mut Trash) -> bool {
         if keys < KEYS_MIN {
             return false;
@@ -60,7 +61,8 @@ impl Index {
         let (newest, mut has_split) = (self.newest(guard), false);
         for root in [Some(newest), newest.next(guard)].into_iter().flatten() {
             let hash_of = |record: Record<'_>| self.hashing.place(self.hash(record.key()), root.is_keyed);
-            // Split level by level, because the directory refuses to double for only a few deep segments.
+            // Split all segments one level at a time, because the directory does not double in size for only a few deep
+            // segments.
             for depth in 0..target {
                 let spare = if depth + 1 == target { keys as u64 >> target } else { 0 };
                 for hash in prefixes(depth) {
@@ -71,7 +73,7 @@ impl Index {
         has_split
     }
 
-    /// Frees the capacity that the commit has not used. No lock may be held.
+    /// Shrinks the presized segments again if the commit did not fill them. No lock may be held.
     pub(crate) fn end_presize(&self, keys: usize, guard: &Guard<'_>, trash: &mut Trash) {
         let (depth, _) = sized_for(keys as u64, self.shape);
         let newest = self.newest(guard);

@@ -50,7 +50,7 @@ pub(crate) struct Record<'g>(NonNull<u8>, PhantomData<&'g ()>);
 /// An owned record that is not published yet.
 pub(crate) struct OwnedRecord(Record<'static>);
 
-// SAFETY: a draft exclusively owns plain memory and possibly a `Bytes`, which is `Send`.
+// SAFETY: an `OwnedRecord` exclusively owns plain memory and possibly a `Bytes`, which is `Send`.
 unsafe impl Send for OwnedRecord {}
 
 /// The offsets and lengths of a record's fields.
@@ -250,14 +250,14 @@ impl<'g> Record<'g> {
     /// version node.
     #[inline]
     pub(crate) fn revision(self) -> Revision {
-        // Relaxed: the revision is written before the Release store that puts the record directly in its slot.
+        // Relaxed: the revision is written before the atomic Release store that puts the record directly in its slot.
         Revision(self.head().load(Ordering::Relaxed) >> REVISION_SHIFT)
     }
 
     /// Sets the revision. Called by a commit under the sequencer lock, or by pruning under the bucket lock.
     pub(super) fn set_revision(self, revision: Revision) {
         let flags = self.flags() & FLAGS;
-        // Relaxed: published by the Release store of the slot that follows.
+        // Relaxed: the revision is published by the subsequent Release write to the record's slot.
         self.head().store(revision.0 << REVISION_SHIFT | flags, Ordering::Relaxed);
     }
 
@@ -325,7 +325,7 @@ impl OwnedRecord {
         write(HEAD + key_width, &(value.len() as u64).to_le_bytes()[..1 << value_width_log2]);
         for (place, time) in [(expiry_at, expires_at_ms), (written_at, written_at_ms)] {
             if let Some(at) = time {
-                // Clamp the time to 48 bits, which in practice means never.
+                // Clamp the time to 48 bits. The maximum is thousands of years away, so it is equivalent to never.
                 write(place, &at.min(EXPIRES_AT_MS_MAX).to_le_bytes()[..TIME_BYTES]);
             }
         }

@@ -41,7 +41,7 @@ impl Index {
         let _change = lock(&self.change);
         if root.next(guard).is_none() && std::ptr::eq(self.newest(guard), root) {
             root.set_next(root.successor(self.shape));
-            self.rekeyed.fetch_add(1, Ordering::Relaxed); // only a statistic
+            self.rekeyed.fetch_add(1, Ordering::Relaxed); // Relaxed: the value is only a statistic
         }
     }
 
@@ -58,7 +58,7 @@ impl Index {
 
     /// Returns the number of rehashes started.
     pub(crate) fn rekeyed(&self) -> u64 {
-        self.rekeyed.load(Ordering::Relaxed) // only a statistic
+        self.rekeyed.load(Ordering::Relaxed) // Relaxed: the value is only a statistic
     }
 
     /// Migrates up to `buckets` buckets if the root at `horizon` is being rehashed. Returns whether more remain. No
@@ -160,10 +160,10 @@ impl Index {
         guard: &Guard<'_>,
     ) {
         let bytes = home.reserve(1, guard);
-        next.table.bytes.fetch_add(bytes, Ordering::Relaxed); // a counter that orders no other data
+        next.table.bytes.fetch_add(bytes, Ordering::Relaxed); // Relaxed: the counter synchronizes no other data
         home.vacant(guard).store(key.word.with_tag(Word::tag_of(key.hash)));
         let header = key.segment.header(guard);
-        header.keys.fetch_add(1, Ordering::Relaxed); // a counter that is exact under the segment's bucket locks
+        header.keys.fetch_add(1, Ordering::Relaxed); // Relaxed: a resize reads the count under all bucket locks
         let newest = version::resolve(key.word, version::Newest, guard);
         if let Some(expiry) = newest.and_then(|version| version.record.expiry()) {
             header.earliest.lower(expiry);

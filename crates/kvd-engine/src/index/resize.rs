@@ -61,7 +61,7 @@ pub(super) fn bounds(buckets: usize, depth: u32) -> Range<u64> {
 }
 
 fn has_too_few(segment: SegmentWord, keys: u64, guard: &Guard<'_>) -> bool {
-    keys < segment.header(guard).shrink_below.load(Ordering::Relaxed) // a hint
+    keys < segment.header(guard).shrink_below.load(Ordering::Relaxed) // Relaxed: a stale value is harmless
 }
 
 /// Returns the bucket count for `keys` keys. With its header, a segment has 4 to 7 times a power of two cache lines.
@@ -123,7 +123,7 @@ impl Table {
     #[inline]
     pub(super) fn is_resize_due(&self, segment: SegmentWord, guard: &Guard<'_>) -> bool {
         let header = segment.header(guard);
-        // Relaxed: these values are hints. The count is only exact under the bucket locks.
+        // Relaxed: stale values are harmless, because a resize counts the keys again under the bucket locks.
         let keys = header.keys.load(Ordering::Relaxed);
         keys > header.grow_above.load(Ordering::Relaxed) || has_too_few(segment, keys, guard)
     }
@@ -140,7 +140,7 @@ impl Table {
         if !self.is_resize_due(segment, guard) {
             return Step::Done;
         }
-        let keys = segment.header(guard).keys.load(Ordering::Relaxed); // only a hint
+        let keys = segment.header(guard).keys.load(Ordering::Relaxed); // Relaxed: a stale value is harmless
         let is_growing = !has_too_few(segment, keys, guard);
         let sibling = self.sibling_to_merge(segment, guard);
         if sibling.is_none() && !is_growing && self.buckets_for(keys) >= segment.buckets() {
@@ -151,10 +151,10 @@ impl Table {
         let Some(locks) = lock_segments(&old, guard) else { return Step::Done };
         let new = self.copy(&old, hash_of, guard);
         let header = segment.header(guard);
-        let keys = header.keys.load(Ordering::Relaxed); // exact under the locks
+        let keys = header.keys.load(Ordering::Relaxed); // Relaxed: all buckets of the segment are locked
         if !is_growing && new.iter().any(|segment| most_keys(*segment, guard) > CROWDED_KEYS) {
             new.into_iter().for_each(|segment| self.discard(segment, guard, trash));
-            header.shrink_below.store(keys / 2, Ordering::Relaxed); // only a hint
+            header.shrink_below.store(keys / 2, Ordering::Relaxed); // Relaxed: a stale value is harmless
             return Step::Done;
         }
         let mut growth = lock(&self.growth);
@@ -162,7 +162,7 @@ impl Table {
             // The directory would grow for only a few segments. Let the keys overflow, and retry after 25% more keys.
             drop(growth);
             new.into_iter().for_each(|segment| self.discard(segment, guard, trash));
-            header.grow_above.store(keys + keys / 4 + 1, Ordering::Relaxed); // only a hint
+            header.grow_above.store(keys + keys / 4 + 1, Ordering::Relaxed); // Relaxed: a stale value is harmless
             return if most_keys(segment, guard) > FLOODED_KEYS { Step::Flooded } else { Step::Done };
         }
         self.publish(&old, &new, &mut growth, &locks, guard, trash);
@@ -171,26 +171,27 @@ impl Table {
     }
 
     fn buckets_for(&self, keys: u64) -> usize {
-        let is_loading = self.is_loading.load(Ordering::Relaxed); // only affects the spare capacity
+        let is_loading = self.is_loading.load(Ordering::Relaxed); // Relaxed: the flag only affects spare capacity
         buckets_for(keys, if is_loading { KEYS_PER_BUCKET_LOADING_CENTI } else { KEYS_PER_BUCKET_GROWN_CENTI })
     }
 
     /// Ends bulk loading, which allows presized segments to shrink.
     pub(super) fn end_loading(&self, guard: &Guard<'_>) {
-        self.is_loading.store(false, Ordering::Relaxed); // only affects the spare capacity
+        self.is_loading.store(false, Ordering::Relaxed); // Relaxed: the flag only affects spare capacity
         let (entries, bits) = self.entries(guard);
         let mut at = 0;
         while at < entries.len() {
-            let segment = SegmentWord(entries[at].load(Ordering::Acquire)); // pairs with the store in `publish`
+            let segment = SegmentWord(entries[at].load(Ordering::Acquire)); // pairs with the atomic store in `publish`
             let fewest = bounds(segment.buckets(), segment.depth()).start;
-            segment.header(guard).shrink_below.store(fewest, Ordering::Relaxed); // only a hint
+            segment.header(guard).shrink_below.store(fewest, Ordering::Relaxed); // Relaxed: a stale value is harmless
             at += 1 << (bits - segment.depth());
         }
     }
 
     /// Returns the segment's sibling if the segment is underfull and both fit comfortably into one.
     fn sibling_to_merge(&self, segment: SegmentWord, guard: &Guard<'_>) -> Option<SegmentWord> {
-        let keys = |segment: SegmentWord| segment.header(guard).keys.load(Ordering::Relaxed); // a hint
+        // Relaxed: a stale value is harmless
+        let keys = |segment: SegmentWord| segment.header(guard).keys.load(Ordering::Relaxed);
         let depth = segment.depth();
         if depth == 0 || !has_too_few(segment, keys(segment), guard) {
             return None;
@@ -233,17 +234,17 @@ impl Table {
             return false;
         }
         let new = self.halves(old, &placed, spare, guard);
-        // Relaxed: published with the segment.
+        // Relaxed: the threshold is published together with the new segment.
         new.iter().for_each(|segment| segment.header(guard).shrink_below.store(0, Ordering::Relaxed));
         self.publish(&[old], &new, &mut growth, &locks, guard, trash);
         true
     }
 
-    /// Restores the usual lower bound of the segment of `hash`.
+    /// Restores the normal shrink threshold of the segment that contains `hash`.
     pub(super) fn allow_shrinking(&self, hash: u64, guard: &Guard<'_>) {
         let (segment, _) = self.last_place(hash, guard);
         let fewest = bounds(segment.buckets(), segment.depth()).start;
-        segment.header(guard).shrink_below.store(fewest, Ordering::Relaxed); // only a hint
+        segment.header(guard).shrink_below.store(fewest, Ordering::Relaxed); // Relaxed: a stale value is harmless
     }
 
     /// Builds the two segments that replace `old`, each with capacity for `spare` more keys.
@@ -303,7 +304,7 @@ impl Table {
             let segment = entry.load(Ordering::Relaxed); // the directory only changes under `growth`, which is held
             doubled.extend([AtomicU64::new(segment), AtomicU64::new(segment)]);
         }
-        self.bytes.fetch_add(8 * entries.len() as u64, Ordering::Relaxed); // only a statistic
+        self.bytes.fetch_add(8 * entries.len() as u64, Ordering::Relaxed); // Relaxed: the value is only a statistic
         trash.retire(self.replace_directory(doubled));
         growth.deepest = 0;
         true
@@ -353,7 +354,7 @@ impl Table {
                 chained = bucket.chained(guard);
             }
         }
-        self.bytes.fetch_sub(bytes, Ordering::Relaxed); // only a statistic
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed); // Relaxed: the value is only a statistic
         trash.retire(segment.into_garbage(bytes));
     }
 
@@ -367,7 +368,7 @@ impl Table {
             // Relaxed: the directory only changes under `growth`, which is held.
             let every_other = entries.iter().step_by(2).map(|entry| entry.load(Ordering::Relaxed));
             let halved: Vec<u64> = every_other.collect();
-            self.bytes.fetch_sub(4 * entries.len() as u64, Ordering::Relaxed); // only a statistic
+            self.bytes.fetch_sub(4 * entries.len() as u64, Ordering::Relaxed); // Relaxed: the value is only a statistic
             let mut at = 0;
             while at < halved.len() {
                 let depth = SegmentWord(halved[at]).depth();

@@ -31,7 +31,8 @@ use crate::sync::{AtomicPtr, AtomicU64, Ordering};
 /// The table of all keys written since a clear.
 #[repr(align(64))]
 pub(crate) struct Root {
-    /// The root that the clear replaced, or null once no reader needs it. Stored with Release and loaded with Acquire.
+    /// The root that the clear replaced, or null once no reader needs it. It is written with Release and read with
+    /// Acquire.
     before: AtomicPtr<Root>,
     /// The revision of the clear that created this root, or 0. Stored with Release under the sequencer lock, and loaded
     /// with Acquire.
@@ -49,8 +50,8 @@ pub(crate) struct Root {
     /// The bytes used by older versions. The counter is shared with `next`, because a version counted in one root may
     /// be freed in the other.
     held: Arc<AtomicU64>,
-    /// The data sizes at the time when this root was cleared. The mutex is not replaced under a model checker, because
-    /// it orders nothing.
+    /// The data sizes at the time when this root was cleared. It is a standard mutex even in model checker builds,
+    /// because it synchronizes no other data.
     cleared: std::sync::Mutex<Totals>,
 }
 
@@ -124,7 +125,7 @@ impl Root {
     #[inline]
     pub(super) fn next<'g>(&'g self, _guard: &'g Guard<'_>) -> Option<&'g Root> {
         // SAFETY: the pointer is null or a live root that is not retired before `self`, which the guard protects.
-        // Acquire: pairs with the store in `set_next`.
+        // Acquire: pairs with the atomic store in `set_next`.
         unsafe { self.next.load(Ordering::Acquire).as_ref() }
     }
 
@@ -136,14 +137,14 @@ impl Root {
     /// Returns the root that the last clear replaced, if readers may still need it.
     #[inline]
     fn before<'g>(&'g self, _guard: &'g Guard<'_>) -> Option<&'g Root> {
-        // SAFETY: the pointer is null or a root that the guard keeps allocated. Acquire: pairs with the stores in
-        // `install` and `prune`.
+        // SAFETY: the pointer is null or a root that the guard keeps allocated. Acquire: pairs with the atomic stores
+        // in `install` and `prune`.
         unsafe { self.before.load(Ordering::Acquire).as_ref() }
     }
 
     /// Returns whether a cleared root is still kept for readers.
     pub(super) fn has_before(&self) -> bool {
-        !self.before.load(Ordering::Relaxed).is_null() // a hint
+        !self.before.load(Ordering::Relaxed).is_null() // Relaxed: a stale value is harmless
     }
 
     /// Commits the clear that created this root, and records the sizes of the cleared root. Requires the sequencer
@@ -157,7 +158,7 @@ impl Root {
 
     /// Returns the revision of the clear that created this root, or 0 if there was none.
     pub(crate) fn since(&self) -> Revision {
-        Revision(self.since.load(Ordering::Acquire)) // pairs with the store in `set_since`
+        Revision(self.since.load(Ordering::Acquire)) // pairs with the atomic store in `set_since`
     }
 
     /// Returns the size of the table in bytes, including the destination of a running rehash.
@@ -169,13 +170,13 @@ impl Root {
     pub(super) fn count_held(&self, kept: u64, freed: u64) {
         // The old version is usually freed immediately. Skip the write then, because all writers share this cache line.
         if kept != freed {
-            self.held.fetch_add(kept.wrapping_sub(freed), Ordering::Relaxed); // only a statistic
+            self.held.fetch_add(kept.wrapping_sub(freed), Ordering::Relaxed); // Relaxed: the value is only a statistic
         }
     }
 
     /// Returns the bytes used by older versions and by cleared roots that are still kept.
     pub(super) fn held_bytes(&self, guard: &Guard<'_>) -> u64 {
-        let mut bytes = self.held.load(Ordering::Relaxed); // only a statistic
+        let mut bytes = self.held.load(Ordering::Relaxed); // Relaxed: the value is only a statistic
         let mut root = self;
         while let Some(before) = root.before(guard) {
             bytes += before.all_bytes(guard);
@@ -186,9 +187,9 @@ impl Root {
 
     /// Returns the number of bytes that freeing this cleared root releases.
     fn all_bytes(&self, guard: &Guard<'_>) -> u64 {
-        // Read this separately, so that the mutex is released before the other loads.
+        // Read the data size in its own statement, so that the mutex is released before the atomic loads.
         let data_bytes = self.cleared().data_bytes();
-        data_bytes + self.index_bytes(guard) + self.held.load(Ordering::Relaxed) // only a statistic
+        data_bytes + self.index_bytes(guard) + self.held.load(Ordering::Relaxed) // Relaxed: the value is only a statistic
     }
 
     fn cleared(&self) -> std::sync::MutexGuard<'_, Totals> {
@@ -200,21 +201,21 @@ impl Root {
         let next = self.next(guard).expect("a rehashed root has a successor");
         // Relaxed: these pointers only change under the `change` lock, and storing the root publishes them.
         next.before.store(self.before.load(Ordering::Relaxed), Ordering::Relaxed);
-        self.next.load(Ordering::Relaxed) // protected by the `change` lock
+        self.next.load(Ordering::Relaxed) // Relaxed: the `change` lock protects this pointer
     }
 
     /// Unlinks the cleared roots that no read point needs, as `version::prune` does with nodes, and hands them to `retire`.
     pub(super) fn prune(&self, points: &ReadPoints, guard: &Guard<'_>, mut retire: impl FnMut(Garbage)) {
         let mut successor = self;
         while let Some(before) = successor.before(guard) {
-            // Acquire: both loads pair with the store in `set_since`.
+            // Acquire: both loads pair with the atomic store in `set_since`.
             let (from, to) = (before.since.load(Ordering::Acquire), successor.since.load(Ordering::Acquire));
             if points.need(from, to) {
                 successor = before;
                 continue;
             }
             let bytes = before.all_bytes(guard);
-            let older = before.before.load(Ordering::Relaxed); // protected by the `change` lock
+            let older = before.before.load(Ordering::Relaxed); // Relaxed: the `change` lock protects this pointer
             let unlinked = successor.before.swap(older, Ordering::AcqRel); // pairs with the load in `before`
             let next = before.next.load(Ordering::Relaxed); // no rehash starts in a cleared root
             retire(RetiredRoots::garbage([unlinked, next].into_iter().filter(|root| !root.is_null()).collect(), bytes));
@@ -235,9 +236,9 @@ impl Root {
         let (mut roots, mut last) = (Vec::new(), root);
         // SAFETY: the caller has exclusive access, and every link is null or points to a live root.
         while let Some(root) = unsafe { last.as_ref() } {
-            let next = root.next.load(Ordering::Acquire); // pairs with the store in `set_next`
+            let next = root.next.load(Ordering::Acquire); // pairs with the atomic store in `set_next`
             roots.extend([last, next].iter().filter(|root| !root.is_null()));
-            last = root.before.load(Ordering::Acquire); // pairs with the stores in `install` and `prune`
+            last = root.before.load(Ordering::Acquire); // pairs with the atomic stores in `install` and `prune`
         }
         let mut dying = RetiredRoots { roots, from: 0 };
         while dying.free_piece().is_some() {}
@@ -248,7 +249,7 @@ impl Root {
 #[inline]
 pub(super) fn resolve<'g>(slot: &AtomicPtr<Root>, horizon: impl Horizon, guard: &'g Guard<'_>) -> &'g Root {
     // SAFETY: the pointer is never null. An unlinked root is retired, not freed, so the guard keeps it allocated.
-    // Acquire: pairs with the stores in `install` and `replace`.
+    // Acquire: pairs with the atomic stores in `install` and `replace`.
     let root: &'g Root = unsafe { &*slot.load(Ordering::Acquire) };
     match root.before(guard) {
         None => root,
@@ -265,8 +266,9 @@ fn resolve_cleared<'g>(
     guard: &'g Guard<'_>,
 ) -> &'g Root {
     loop {
-        // Load `since` after `before`. The loaded `before` is only correct if the clear is still invisible afterward.
-        let since = root.since.load(Ordering::Acquire); // pairs with the store in `set_since`
+        // Load `since` after `before`. The pointer to the older root is only valid for this reader if the clear is
+        // still invisible after it was loaded.
+        let since = root.since.load(Ordering::Acquire); // pairs with the atomic store in `set_since`
         if since != 0 && horizon.sees(since) {
             return root;
         }
@@ -286,7 +288,8 @@ pub(super) fn newest<'g>(slot: &AtomicPtr<Root>, guard: &'g Guard<'_>) -> &'g Ro
 
 /// Starts a clear by installing the empty root `new` in front of the current root.
 pub(super) fn install<'g>(slot: &AtomicPtr<Root>, new: Box<Root>, _guard: &'g Guard<'_>) -> &'g Root {
-    // Relaxed: the root only changes under the `change` lock, and the next store publishes `before`.
+    // Relaxed: the root pointer only changes under the `change` lock, and the Release write to `slot` publishes
+    // `before`.
     new.before.store(slot.load(Ordering::Relaxed), Ordering::Relaxed);
     let new = Box::into_raw(new);
     slot.store(new, Ordering::Release); // Release: pairs with the load in `resolve`
@@ -301,7 +304,7 @@ pub(super) fn replace(slot: &AtomicPtr<Root>, new: *mut Root) -> *mut Root {
 
 /// Undoes a clear that was aborted before it got a revision. Returns the unlinked root.
 pub(super) fn undo(slot: &AtomicPtr<Root>, installed: &Root) -> *mut Root {
-    replace(slot, installed.before.load(Ordering::Relaxed)) // protected by the `change` lock
+    replace(slot, installed.before.load(Ordering::Relaxed)) // Relaxed: the `change` lock protects this pointer
 }
 
 /// Discards the newest clear, which must not be visible. `data_bytes` is the size of the data written since the clear.
@@ -315,7 +318,7 @@ pub(super) fn discard_clear(
     let cleared = newest(slot, guard);
     let before = cleared.before(guard).expect("the root before an invisible clear is still linked");
     let bytes = data_bytes + cleared.all_bytes(guard);
-    let next = cleared.next.load(Ordering::Relaxed); // protected by the `change` lock
+    let next = cleared.next.load(Ordering::Relaxed); // Relaxed: the `change` lock protects this pointer
     let unlinked = undo(slot, cleared);
     retire(RetiredRoots::garbage([unlinked, next].into_iter().filter(|root| !root.is_null()).collect(), bytes));
     *before.cleared()
@@ -324,7 +327,7 @@ pub(super) fn discard_clear(
 /// Unreachable roots that are being freed incrementally.
 struct RetiredRoots {
     roots: Vec<*mut Root>,
-    /// The directory entry of the last root at which freeing resumes.
+    /// The index of the directory entry, in the last of `roots`, at which freeing resumes.
     from: usize,
 }
 

@@ -109,7 +109,7 @@ impl Index {
         for index in 0..segment.buckets() {
             let bucket = segment.bucket_at(index, guard);
             if bucket.is_moved() {
-                continue; // its words are stale and may point to freed memory
+                continue; // the slots of a moved bucket are stale and may point to freed memory
             }
             bucket.for_each_word(guard, |word| {
                 let Some(version) = version::resolve(word, version::Newest, guard) else { return };

@@ -53,6 +53,7 @@ pub(super) fn slots_with_tag(bucket: &Bucket, tag: u16) -> u32 {
     use super::word::Word;
     use crate::sync::{AtomicU64, Ordering};
 
-    let has_tag = |slot: &AtomicU64| Word(slot.load(Ordering::Acquire)).tag() == tag; // pairs with the store in `Slot::store`
+    // pairs with the atomic store in `Slot::store`
+    let has_tag = |slot: &AtomicU64| Word(slot.load(Ordering::Acquire)).tag() == tag;
     bucket.slots.iter().enumerate().map(|(at, slot)| u32::from(has_tag(slot)) << at).sum()
 }

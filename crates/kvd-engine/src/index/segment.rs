@@ -139,7 +139,7 @@ impl SegmentWord {
     /// Returns the replacement segment for `hash`, or `None` if the segment was not resized.
     pub(super) fn forward(self, hash: u64, guard: &Guard<'_>) -> Option<SegmentWord> {
         let bit = (hash << self.depth() >> 63) as usize;
-        // Acquire: pairs with the store in `set_forward`, which came before the bucket was marked as moved.
+        // Acquire: pairs with the atomic store in `set_forward`, which came before the bucket was marked as moved.
         let word = self.header(guard).forward[bit].load(Ordering::Acquire);
         (word != 0).then_some(SegmentWord(word))
     }

@@ -70,7 +70,7 @@ impl Table {
 
     /// Returns the size of the table in bytes, excluding records.
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed) // only a statistic
+        self.bytes.load(Ordering::Relaxed) // Relaxed: the value is only a statistic
     }
 
     #[inline]
@@ -105,7 +105,7 @@ impl Table {
         let index = Table::entry_of(directory, hash);
         // SAFETY: the guard keeps the directory allocated, and `index` has only as many bits as the directory's depth.
         let entry = unsafe { &*pointer.add(index) };
-        SegmentWord(entry.load(Ordering::Acquire)) // pairs with the store in `resize`
+        SegmentWord(entry.load(Ordering::Acquire)) // pairs with the atomic store in `resize`
     }
 
     /// Returns the current bucket for `hash`, following the forwarding pointers of resized segments, or `None` if it

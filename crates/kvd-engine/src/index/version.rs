@@ -11,7 +11,7 @@
 //!  history of 1       slot -> node 9 -> node 7 -> dropped                              a version before 7 was dropped
 //! ```
 //!
-//! All nodes of a multi-key commit point to one [`Commit`], so a single store of its revision changes all keys
+//! All nodes of a multi-key commit point to one [`Commit`], so one memory write of its revision changes all keys
 //! atomically. The revision is then copied into each node, still under the bucket locks, and the `Commit` is retired.
 
 use kvd_types::Revision;
@@ -112,7 +112,7 @@ impl Node {
     }
 
     pub(super) fn old(&self) -> Word {
-        Word(self.old.load(Ordering::Acquire)) // pairs with the stores in `set_old` and of the slot that published the node
+        Word(self.old.load(Ordering::Acquire)) // pairs with the atomic stores in `set_old` and `Slot::store`
     }
 
     fn set_old(&self, old: Word) {
@@ -121,7 +121,7 @@ impl Node {
 
     /// Returns the commit's revision, or 0 if it has none yet.
     pub(super) fn revision(&self) -> u64 {
-        // Acquire: pairs with the store in `set_revision`.
+        // Acquire: pairs with the atomic store in `set_revision`.
         let revision = self.revision.load(Ordering::Acquire);
         if revision != 0 || self.commit.is_null() {
             return revision;
@@ -129,7 +129,7 @@ impl Node {
         // SAFETY: `commit` is retired only after `revision` is set, so a reader that still saw 0 was pinned before
         // that.
         let commit = unsafe { &*self.commit };
-        commit.0.load(Ordering::Acquire) // pairs with the store in `Commit::store`
+        commit.0.load(Ordering::Acquire) // pairs with the atomic store in `Commit::store`
     }
 
     /// Sets the node's revision. This publishes a single-key commit; a multi-key commit is already published.
@@ -230,7 +230,7 @@ pub(crate) struct ReadPoints {
     pub(crate) visible: u64,
     /// The number of older versions kept per key, whether or not a reader needs them.
     pub(crate) history: usize,
-    /// History stops at any deletion at or below this revision.
+    /// The revision up to which deletions are forgotten. A key's history ends at such a deletion.
     pub(crate) forgotten: u64,
 }
 
@@ -263,7 +263,8 @@ impl ReadPoints {
         }
     }
 
-    /// Returns whether a read point lies in `from..to`, so that a reader may need version `from`, which `to` replaced.
+    /// Returns whether a reader may need the version written at revision `from` and replaced at `to`, because a read
+    /// point lies in `from..to`.
     pub(super) fn need(&self, from: u64, to: u64) -> bool {
         let first = self.points.partition_point(|point| *point < from);
         self.points.get(first).is_some_and(|point| *point < to)
@@ -426,7 +427,8 @@ pub(super) fn newest_bytes(word: Word, guard: &Guard<'_>) -> u64 {
     resolve(word, Newest, guard).map_or(0, |version| version.record.bytes())
 }
 
-/// Returns the extra bytes that a commit on top of `before` holds until the chain is pruned.
+/// Returns the extra bytes that stay allocated between a commit that replaces `before` and the pruning of the version
+/// chain.
 pub(super) fn held_bytes(before: Word, guard: &Guard<'_>) -> u64 {
     newest_bytes(before, guard) + size_of::<Node>() as u64
 }

@@ -1,8 +1,8 @@
 //! A per-worker ring buffer of recently accessed key hashes, which feeds the eviction policy.
 //!
-//! Gets take no locks, so they cannot mark the key itself. Instead a worker writes the hash to its own ring with plain
-//! stores, and the evictor drains the rings periodically. Entries overwritten before then are lost, so under load the
-//! log is a sample.
+//! Gets take no locks, so they cannot mark the key itself. Instead a worker appends the hash to its own ring with plain
+//! memory writes, and the evictor drains the rings periodically. Entries overwritten before then are lost, so under
+//! load the log is a sample.
 
 use std::sync::Arc;
 
@@ -45,12 +45,13 @@ impl AccessLog {
         (AccessLog(Some(Arc::clone(&ring))), AccessLogReader { ring, taken: 0 })
     }
 
-    /// Records a read or overwrite of the key with this hash. Costs two stores to the worker's own cache lines.
+    /// Records a read or overwrite of the key with this hash. It costs two memory writes to the worker's own cache
+    /// lines.
     #[inline]
     pub(crate) fn record(&mut self, hash: u64) {
         let Some(ring) = &self.0 else { return };
-        let noted = ring.noted.load(Ordering::Relaxed); // only this worker writes it
-        ring.slots[noted as usize % SLOTS].store(hash, Ordering::Relaxed); // published by the next store
+        let noted = ring.noted.load(Ordering::Relaxed); // Relaxed: only this worker writes the counter
+        ring.slots[noted as usize % SLOTS].store(hash, Ordering::Relaxed); // Relaxed: published by the write to `noted`
         ring.noted.store(noted + 1, Ordering::Release); // pairs with the load in `take`
     }
 }
@@ -58,7 +59,7 @@ impl AccessLog {
 impl AccessLogReader {
     /// Visits the hashes recorded since the last call that have not been overwritten.
     pub(crate) fn take(&mut self, visit: impl FnMut(u64)) {
-        let noted = self.ring.noted.load(Ordering::Acquire); // pairs with the store in `record`
+        let noted = self.ring.noted.load(Ordering::Acquire); // pairs with the atomic store in `record`
         let first = self.taken.max(noted.saturating_sub(SLOTS as u64));
         // Relaxed: a slot that is overwritten concurrently holds a later access, which is an equally good sample.
         (first..noted).map(|at| self.ring.slots[at as usize % SLOTS].load(Ordering::Relaxed)).for_each(visit);

@@ -55,8 +55,8 @@ pub(crate) fn many<'c>(
     })
 }
 
-/// Secures memory and runs `commit`, retrying if it needs more. If memory is full, `commit` receives the error that it
-/// must return unless it frees memory.
+/// Makes memory available and runs `commit`, retrying if the commit needs more. If memory is full, `commit` receives
+/// the out-of-memory error, and must return it unless the commit frees memory overall.
 fn admit(
     store: &Store,
     worker: &mut Worker,

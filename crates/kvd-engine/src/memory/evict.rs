@@ -45,8 +45,9 @@ const YOUNG_SHARE: usize = 8;
 /// record 8 for measurements.
 const YOUNG_USES: f64 = 3.0;
 
-/// The frequency from which ties are broken by hash instead of by age. Under a cyclic access pattern, evicting the
-/// oldest key would remove each key just before its next use, whereas the hash keeps a stable subset.
+/// The access count from which eviction ties are broken by hash instead of by age. Under a cyclic access pattern,
+/// evicting the oldest key would remove each key just before its next use, whereas ordering by hash retains a stable
+/// subset of keys.
 const USES_KNOWN: u64 = 3;
 
 /// The maximum number of background eviction steps per call, which takes tens of milliseconds.
@@ -133,7 +134,7 @@ fn least_useful(mut candidates: Vec<Candidate<'_>>) -> impl Iterator<Item = Cand
     let young_from = len - len / YOUNG_SHARE;
     let mut worth: Vec<(f64, Candidate<'_>)> = Vec::with_capacity(len);
     for (rank, candidate) in candidates.into_iter().enumerate() {
-        // A tie-breaker worth at most one access.
+        // Break ties between keys with equal access counts by adding a fraction between 0 and 1.
         let among_equals =
             if candidate.uses < USES_KNOWN { rank as f64 / len as f64 } else { fraction(candidate.hash) };
         let spared = if rank >= young_from { YOUNG_USES } else { 0.0 };
@@ -166,9 +167,10 @@ pub(crate) fn step(store: &Store, worker: &mut Worker) -> Result<bool, Error> {
 fn remove(store: &Store, worker: &mut Worker, victims: &[Victim]) -> Result<(), Error> {
     let keys: Vec<&Key<'_>> = victims.iter().map(|victim| &victim.key).collect();
     let demand = keys.iter().fold(CapacityDemand::NONE, |demand, key| demand.delete(key));
-    // Preserve the writer's position. Its response waits for its own commit, which follows this eviction.
+    // Save and restore the worker's commit position. The client's response must wait for its own commit, which follows
+    // this eviction.
     let position = worker.position;
-    // These preconditions belong to the writer's commit, not to the eviction.
+    // Suspend the worker's commit preconditions, because they apply to the client's write and not to this eviction.
     let (unchanged, expired) = (worker.unchanged.take(), worker.expired_meanwhile.take());
     let decide = &mut |current: &[Current<'_>], _, _: &_| {
         let is_judged = |(at, current): &(usize, &Current<'_>)| {

@@ -26,8 +26,8 @@ pub(crate) fn sweep(store: &Store, worker: &mut Worker, segments: usize) -> u64 
         if !expired.is_empty() {
             lag_ms = lag_ms.max(late_ms);
             remove(store, worker, database, expired);
-            // Tidy after each segment. Retired memory is not counted until it reaches the collector, and could grow to
-            // gigabytes.
+            // Submit retired memory after each segment. It is not counted until it reaches the collector, and could
+            // grow to gigabytes.
             worker.trash.submit_if_full();
         }
         if next.is_none() {

@@ -58,7 +58,7 @@ pub(crate) fn ensure_capacity(store: &Store, worker: &mut Worker, needed: u64) -
 pub(crate) fn ensure_capacity_for_txn(store: &Store, worker: &mut Worker, needed: u64, own: u64) -> Result<(), Error> {
     let mut freed = 0;
     while store.collector.retired_bytes() > RETIRED_BYTES_MAX && freed <= needed {
-        // Free only as much as this write needs, because a clear can retire gigabytes.
+        // Free only as much memory as this write needs, because clearing a database can retire gigabytes.
         store.collector.collect();
         match store.collector.free_heavy() {
             Some(bytes) => freed += bytes,

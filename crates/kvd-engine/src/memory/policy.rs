@@ -24,9 +24,10 @@ const SLACK_BYTES_MAX: u64 = 64 << 20;
 
 /// The eviction state of a store.
 pub(crate) struct Eviction {
-    /// Whether the policy is [`MemoryPolicy::Evict`]. It orders nothing, so the model checkers need not see it.
+    /// Whether the policy is [`MemoryPolicy::Evict`]. It synchronizes no other data, so the model checkers need not see
+    /// it.
     evicts: AtomicBool,
-    /// This lock must be taken while no other lock is held.
+    /// The state for choosing keys to evict. Its lock must be taken while no other lock is held.
     chooser: Mutex<Chooser>,
     /// The size of the frequency sketch in bytes, readable without the lock.
     bytes: AtomicU64,
@@ -54,15 +55,15 @@ impl Eviction {
     }
 
     pub(crate) fn set_policy(&self, policy: MemoryPolicy) {
-        self.evicts.store(policy == MemoryPolicy::Evict, Ordering::Relaxed); // Relaxed: an independent setting
+        self.evicts.store(policy == MemoryPolicy::Evict, Ordering::Relaxed); // Relaxed: the setting synchronizes no other data
     }
 
     #[inline]
     pub(crate) fn evicts(&self) -> bool {
-        self.evicts.load(Ordering::Relaxed) // Relaxed: an independent setting
+        self.evicts.load(Ordering::Relaxed) // Relaxed: the setting synchronizes no other data
     }
 
-    /// Returns `None` while the policy is to reject writes.
+    /// Returns the state for choosing keys to evict, or `None` if eviction is disabled.
     pub(crate) fn chooser(&self) -> Option<&Mutex<Chooser>> {
         self.evicts().then_some(&self.chooser)
     }
@@ -77,7 +78,8 @@ impl Eviction {
         let Some(chooser) = self.chooser() else { return AccessLog::disabled() };
         let (uses, taker) = AccessLog::new();
         let mut chooser = lock(chooser);
-        // This also removes the logs of dropped workers, which would accumulate if nothing is evicted for a long time.
+        // Draining also removes the access logs of dropped workers, which would accumulate if nothing is evicted for a
+        // long time.
         chooser.take_uses();
         chooser.takers.push(taker);
         uses
@@ -102,7 +104,7 @@ impl Chooser {
     fn take_uses(&mut self) {
         let Chooser { takers, frequency, .. } = self;
         takers.retain_mut(|taker| {
-            // Check before draining, so that a worker's final accesses are not lost.
+            // Check whether the worker is gone before draining its log, so that its final accesses are not lost.
             let is_over = taker.is_closed();
             taker.take(|hash| frequency.count(hash));
             !is_over

@@ -12,7 +12,7 @@
 //!  retired in 7 ^                               ^ freed
 //! ```
 //!
-//! **A pin is a single store.** On x86 and ARM a store can be reordered after later loads, so the thread that advances
+//! **A pin is one memory write.** On x86 and ARM it can be reordered after later loads, so the thread that advances
 //! the epoch could miss a pin. Instead of a fence in every reader, that thread runs a full barrier on all threads of
 //! the process (`membarrier`, Linux 4.14) before it reads the pins. Then either it sees the pin, or the reader's loads
 //! follow the barrier and see every earlier unlink. Without `membarrier`, readers execute a fence in a cold function.
@@ -166,8 +166,8 @@ impl Collector {
         self.collect_after(|state, _| state.bags.is_empty())
     }
 
-    /// Collects on a writer's path. Advancing the epoch interrupts every core, so it happens only when no bag is ready
-    /// and enough memory is retired.
+    /// Frees retired memory on a writer's thread. Advancing the epoch interrupts every core, so it happens only when
+    /// enough memory is retired and none of it can be freed yet.
     #[inline(never)]
     fn collect_in_passing(&self) {
         if self.retired_bytes() >= BAG_BYTES {
@@ -192,7 +192,7 @@ impl Collector {
             (ready, state.is_ready(epoch))
         };
         let (mut freed, mut heavy) = (0, Vec::new());
-        // Freeing touches each object, and the objects have left the CPU cache by now.
+        // Prefetch the objects, because freeing accesses each of them and they are no longer in the CPU cache.
         ready.iter().flat_map(|bag| &bag.garbage).for_each(|garbage| prefetch(garbage.pointer.cast()));
         for garbage in ready.into_iter().flat_map(|bag| bag.garbage) {
             if garbage.bytes >= HEAVY_BYTES {
@@ -205,7 +205,7 @@ impl Collector {
         if !heavy.is_empty() {
             lock(&self.state).heavy.extend(heavy);
         }
-        self.retired.fetch_sub(freed, Ordering::Relaxed); // Relaxed: see `retired_bytes`
+        self.retired.fetch_sub(freed, Ordering::Relaxed); // Relaxed: the counter synchronizes no other data
         more
     }
 
@@ -218,7 +218,7 @@ impl Collector {
         if let Some(rest) = rest {
             lock(&self.state).heavy.push(rest);
         }
-        self.retired.fetch_sub(freed, Ordering::Relaxed); // Relaxed: see `retired_bytes`
+        self.retired.fetch_sub(freed, Ordering::Relaxed); // Relaxed: the counter synchronizes no other data
         Some(freed)
     }
 
@@ -242,8 +242,8 @@ impl Collector {
         }
         let epoch = self.epoch.load(Ordering::Relaxed); // the epoch changes only under the lock held here
         let behind = |pin: &Arc<Padded<AtomicU64>>| {
-            // Acquire: pairs with the store in `Guard::drop`, so that a reader's accesses happen before the memory is
-            // freed.
+            // Acquire: pairs with the atomic store in `Guard::drop`, so that a reader's accesses happen before the
+            // memory is freed.
             let pinned = pin.load(Ordering::Acquire);
             pinned != 0 && pinned != epoch
         };
@@ -264,15 +264,15 @@ impl Collector {
 }
 
 impl Reader {
-    /// Pins the epoch. With `membarrier`, this costs one load and one store, and no fence.
+    /// Pins the epoch. With `membarrier`, this costs one memory read and one memory write, and no fence.
     #[inline]
     pub(crate) fn pin(&mut self) -> Guard<'_> {
-        // Acquire: pairs with the store in `advance`, so that this reader sees every unlink from two epochs ago.
+        // Acquire: pairs with the atomic store in `advance`, so that this reader sees every unlink from two epochs ago.
         let epoch = self.collector.epoch.load(Ordering::Acquire);
         // Relaxed: ordered before the loads that follow by the barrier in `advance`, or by the fence below.
         self.pin.store(epoch, Ordering::Relaxed);
         if self.collector.asymmetric {
-            // Prevent compiler reordering too. This emits no instruction.
+            // Prevent the compiler from moving later loads before the write of the pin. This emits no instruction.
             std::sync::atomic::compiler_fence(Ordering::SeqCst); // pairs with the barrier in `advance`
         } else {
             Collector::fence_without_membarrier();
@@ -327,7 +327,7 @@ impl Trash {
         }
         let garbage = std::mem::replace(&mut self.garbage, Vec::with_capacity(BAG_ITEMS));
         let bytes = std::mem::take(&mut self.bytes);
-        self.collector.retired.fetch_add(bytes, Ordering::Relaxed); // Relaxed: see `retired_bytes`
+        self.collector.retired.fetch_add(bytes, Ordering::Relaxed); // Relaxed: the counter synchronizes no other data
         let mut state = lock(&self.collector.state);
         // Relaxed: the epoch changes only under the lock held here.
         let epoch = self.collector.epoch.load(Ordering::Relaxed);

@@ -22,12 +22,12 @@ impl GcQueue {
     pub(crate) fn note(&self, revision: Revision, database: Database, hash: u64) {
         let mut waiting = lock(&self.waiting);
         waiting.push(Reverse((revision.0, database, hash)));
-        self.len.store(waiting.len() as u64, Ordering::Relaxed); // a hint, only stored under the lock
+        self.len.store(waiting.len() as u64, Ordering::Relaxed); // Relaxed: `pop` tolerates a stale length
     }
 
     /// Removes and returns the next key whose old versions are no longer needed.
     pub(crate) fn pop(&self, oldest_read_point: u64) -> Option<(Database, u64)> {
-        // Relaxed: only a hint. The next commit picks up any entry that is missed now.
+        // Relaxed: a stale length is harmless, because the next commit picks up any entry that is missed now.
         if self.len.load(Ordering::Relaxed) == 0 {
             return None;
         }
@@ -37,7 +37,7 @@ impl GcQueue {
             return None;
         }
         let Reverse((_, database, hash)) = waiting.pop()?;
-        self.len.store(waiting.len() as u64, Ordering::Relaxed); // a hint, only stored under the lock
+        self.len.store(waiting.len() as u64, Ordering::Relaxed); // Relaxed: the unlocked check tolerates a stale length
         Some((database, hash))
     }
 }

@@ -11,7 +11,7 @@ use crate::sync::yield_now;
 /// The maximum number of keys whose old versions are collected in one cleanup slice.
 const SETTLED_AT_ONCE: usize = 1_024;
 
-/// The bytes of large objects after which a cleanup slice stops freeing.
+/// The number of bytes of large objects that one cleanup step frees before it returns.
 const FREED_AT_ONCE_BYTES: u64 = 16 << 20;
 
 /// During recovery, the store may exceed the memory limit by the limit divided by this number. A full store must be

@@ -224,7 +224,8 @@ impl Overlay for Locked<'_, '_, '_> {
     }
 }
 
-/// Estimates the capacity needed from unlocked reads. The actual need is checked again under the locks.
+/// Estimates the memory and journal space that `commands` need, without locking their keys. The exact amount is checked
+/// under the locks.
 pub(crate) fn demand(store: &Store, worker: &mut Worker, commands: &[Command<'_>]) -> CapacityDemand {
     let mut modified = BTreeSet::new();
     commands.iter().fold(CapacityDemand::NONE, |demand, command| match command {

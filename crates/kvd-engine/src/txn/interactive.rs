@@ -59,7 +59,8 @@ impl Point {
         };
         let entry = found.map(|found| found.entry());
         drop(guard);
-        // Check after the read, so that a version discarded in the meantime is not reported as a missing key.
+        // Check that the pinned revision is still valid after reading, so that a discarded version is not reported as a
+        // missing key.
         if !failpoints::is(Fault::RevokedNotSeen) {
             self.pinned.check()?;
         }
@@ -247,7 +248,7 @@ impl Update {
         let mut session = Session { update: self, worker, replaced: Vec::new() };
         let result = overlay::execute(&mut session, store, command);
         let replaced = session.replaced;
-        // When memory is full, accept a write only if the transaction so far frees more than it uses.
+        // When memory is full, accept a write only if the transaction's pending writes free more memory than they use.
         let result = result.and_then(|reply| full.filter(|_| self.net_freed <= 0).map_or(Ok(reply), Err));
         if result.is_ok() {
             let Tally { hits, misses, .. } = self.tally;

@@ -21,7 +21,7 @@ impl<V> KeyMap<V> {
         self.0.get(&key.database())?.get(key.as_bytes())
     }
 
-    /// Returns whether the key was present.
+    /// Removes a key, and returns whether it was present.
     pub(crate) fn remove(&mut self, key: &Key<'_>) -> bool {
         self.0.get_mut(&key.database()).is_some_and(|keys| keys.remove(key.as_bytes()).is_some())
     }

@@ -289,10 +289,11 @@ impl OptimisticTxn {
         };
         let entry = found.map(|found| found.entry());
         drop(guard);
-        // Check after the read, so that a version discarded in the meantime is not reported as a missing key.
+        // Check that the pinned revision is still valid after reading, so that a discarded version is not reported as a
+        // missing key.
         self.pinned.iter().try_for_each(|pinned| pinned.check())?;
-        // A version committed after the transaction started may come from a later time, so a rate limiter would see
-        // time run backwards.
+        // Treat a version committed after the transaction started as a conflict. It may have been written later than
+        // the transaction's frozen time, so a rate limiter would see time run backwards.
         if entry.as_ref().is_some_and(|entry| entry.revision > self.begun.revision()) {
             return Err(Abort::Conflict(Some(key.borrow().into_owned())));
         }
@@ -400,7 +401,8 @@ impl Overlay for OptimisticTxn {
 
     fn buffer_write(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error> {
         let at = self.track(key).map_err(|abort| self.give_up(abort))?;
-        // The value can be dropped, because the pinned revision still has it if the delete is undone.
+        // Free the copy of the deleted value. If the delete is undone, the value can be read again at the pinned
+        // revision.
         if matches!(write, Write::Delete) && self.pinned.is_some() && !self.is_given {
             self.keys.drop_value(at);
         }

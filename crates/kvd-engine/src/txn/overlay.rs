@@ -35,7 +35,7 @@ pub(crate) enum Write {
         content_type: Option<ContentType>,
         /// The expiry. `Keep` preserves the stored key's expiry.
         end: PendingExpiry,
-        /// Whether the value is the stored one, so that only the expiry changes.
+        /// Whether the value is unchanged from the stored version, so that the write only changes the expiry.
         is_stored: bool,
     },
     Delete,
@@ -96,7 +96,7 @@ impl Write {
     /// Returns whether the key has an unexpired value after this write.
     pub(crate) fn is_alive(&self, moment: Moment) -> bool {
         match self {
-            // A kept expiry comes from a live key, so it has not passed.
+            // An expiry that is preserved from the existing key cannot have passed, because that key is live.
             Write::Put { end, .. } => end.is_kept() || moment.is_before(end.expiry(moment, None)),
             Write::Delete => false,
         }

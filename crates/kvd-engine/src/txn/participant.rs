@@ -18,7 +18,8 @@ use crate::memory::limit;
 use crate::memory::usage::Memory;
 use crate::store::{Engine, Store, Worker};
 
-/// A store may exceed its memory limit by the limit divided by this number. Recovery tolerates a much larger excess.
+/// For a cross-partition write, a store may exceed its memory limit by the limit divided by this number. Recovery
+/// tolerates a much larger excess.
 const OVERDRAFT_SHARE: u64 = 32;
 
 impl Engine {
@@ -57,8 +58,8 @@ impl Engine {
         Ok(free.max(bytes))
     }
 
-    /// Returns how many bytes this store may grow for a write that frees more memory in other stores. Returns `None` if there is
-    /// no memory limit, or if the disk is full.
+    /// Returns how many more bytes this store may use for a cross-partition write that frees more memory in other
+    /// partitions. Returns `None` if there is no memory limit, or if the disk is full.
     pub fn overdraft(&self, worker: &mut Worker) -> Option<u64> {
         let store = self.store(worker);
         let max = store.memory_max.get();

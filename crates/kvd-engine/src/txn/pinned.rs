@@ -7,7 +7,7 @@ use crate::sync::{AtomicBool, Ordering};
 /// A pinned revision and its time.
 pub(crate) struct Pinned {
     pub(crate) revision: Revision,
-    /// The leadership ID when the revision was pinned.
+    /// The leadership epoch when the revision was pinned.
     pub(crate) reign: u64,
     /// The time used for expiry when reading at this revision.
     pub(crate) now: Now,
@@ -23,15 +23,15 @@ impl Pinned {
         Pinned { revision: Revision(0), reign: 0, now: Now::default(), is_transaction, revoked: AtomicBool::new(false) }
     }
 
-    /// Invalidates the read point. Call it before discarding the versions, so that a reader that misses one detects the
-    /// cause.
+    /// Invalidates the read point. Call this before discarding its versions, so that a reader that misses a version
+    /// reports an error instead of a missing key.
     pub(crate) fn revoke(&self) {
         self.revoked.store(true, Ordering::Release); // pairs with the load in `check`
     }
 
     /// Fails with `SnapshotTooOld` if the read point has been revoked.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        // Acquire: pairs with the store in `revoke`.
+        // Acquire: pairs with the atomic store in `revoke`.
         if self.revoked.load(Ordering::Acquire) {
             return Err(Error::SnapshotTooOld { revision: self.revision });
         }

@@ -11,20 +11,20 @@ use crate::sync::Ordering;
 impl Sequencer {
     /// Returns whether the store is a follower. Outside the sequencer lock this is only a hint.
     pub(crate) fn follows(&self) -> bool {
-        self.follows.load(Ordering::Relaxed) // written under the sequencer lock
+        self.follows.load(Ordering::Relaxed) // Relaxed: the flag is written under the sequencer lock
     }
 
     /// Switches to leader mode, in which the store makes its own commits.
     pub(crate) fn lead(&self) {
         let seq = self.enter();
         assert_eq!(self.visible().0, seq.state.last, "all commits must be visible before a store becomes the leader");
-        self.follows.store(false, Ordering::Relaxed); // the sequencer lock publishes it; see `check_role`
+        self.follows.store(false, Ordering::Relaxed); // Relaxed: the sequencer lock publishes the flag to `check_role`
     }
 
     /// Switches to follower mode. Revokes the pins above the visible revision, because those commits may be discarded.
     pub(crate) fn follow(&self) {
         let mut seq = self.enter();
-        self.follows.store(true, Ordering::Relaxed); // the sequencer lock publishes it; see `check_role`
+        self.follows.store(true, Ordering::Relaxed); // Relaxed: the sequencer lock publishes the flag to `check_role`
         while let Some(newest) = seq.state.pins.last().filter(|pin| pin.revision > self.visible()) {
             newest.revoke();
             let at = seq.state.pins.len() - 1;
@@ -36,13 +36,14 @@ impl Sequencer {
     /// response an unknown outcome.
     #[inline]
     pub(crate) fn leadership_epoch(&self) -> u64 {
-        self.leadership_epoch.load(Ordering::Acquire) // pairs with the store in `discard_uncommitted`
+        self.leadership_epoch.load(Ordering::Acquire) // pairs with the atomic store in `discard_uncommitted`
     }
 
     /// Returns whether `position` is visible, or `None` if commits were discarded since the position was taken.
     #[inline]
     pub(crate) fn is_visible(&self, position: Position) -> Option<bool> {
-        // Read-only clients also get here. Spare them the cache line that every commit writes.
+        // Return early for responses to reads, so that they do not load the contended cache line that every commit
+        // writes.
         if position.revision() == Revision(0) {
             return Some(true);
         }
@@ -73,7 +74,7 @@ impl SequencerGuard<'_> {
     /// Checks that the commit matches the store's role: local on a leader, replicated on a follower. Otherwise the
     /// outcome is unknown, because the data that the commit read may be discarded.
     pub(crate) fn check_role(&self, is_applied: bool) -> Result<(), Error> {
-        // The flag is exact here, because it is written under the sequencer lock.
+        // The follower flag cannot change here, because it is only written under the sequencer lock.
         if self.sequence.follows() == is_applied { Ok(()) } else { Err(Error::OutcomeUnknown) }
     }
 }

@@ -55,7 +55,7 @@ impl SequencerGuard<'_> {
     }
 
     fn note_used(&self, bytes: u64) {
-        self.sequence.used.store(bytes, Ordering::Relaxed); // exact under the sequencer lock, a hint elsewhere
+        self.sequence.used.store(bytes, Ordering::Relaxed); // Relaxed: readers without the sequencer lock accept a stale total
     }
 
     /// Returns the total sizes and the revision to which they apply.

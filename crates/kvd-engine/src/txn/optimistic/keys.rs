@@ -18,7 +18,7 @@ pub(super) struct TrackedKey {
     pub(super) base: Option<Entry>,
     /// The latest pending write.
     pub(super) write: Option<Write>,
-    /// Whether `Keys::undo` holds the value that `write` had at the savepoint.
+    /// Whether the undo log already holds this key's pending write as of the savepoint.
     is_saved: bool,
     /// Whether the value in `base` was dropped because the transaction deletes the key.
     pub(super) lacks_value: bool,

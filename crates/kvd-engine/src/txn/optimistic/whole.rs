@@ -23,12 +23,13 @@ const NO_MEMORY_TO_SWAP: &str = "a database swap needs free memory for a second 
      was changed: raise memory.max";
 
 impl OptimisticTxn {
-    /// See [`Engine::cursor_in`](crate::Engine::cursor_in).
+    /// Returns a cursor that scans `database` from `next_hash`. See [`Engine::cursor_in`](crate::Engine::cursor_in).
     pub fn cursor_in(&mut self, database: Database, next_hash: u64) -> Cursor {
         self.engine.cursor_in(&mut self.worker, database, next_hash)
     }
 
-    /// See [`Engine::is_ahead_of`](crate::Engine::is_ahead_of).
+    /// Returns whether a listing that continues at `cursor` would include `key`. See
+    /// [`Engine::is_ahead_of`](crate::Engine::is_ahead_of).
     pub fn is_ahead_of(&mut self, key: &Key<'_>, cursor: Cursor) -> bool {
         self.engine.is_ahead_of(&mut self.worker, key, cursor)
     }
