@@ -37,6 +37,7 @@ fn histories_are_strictly_serializable_under_faults() {
 }
 
 #[test]
+#[ignore = "slow: make test-full"]
 fn no_request_starves_under_contention() {
     for work in [Workload::Crowded, Workload::Spread, Workload::Queues] {
         seeds(5).for_each(|seed| assert_eq!(run(work, seed), Ok(()), "seed {seed}"));

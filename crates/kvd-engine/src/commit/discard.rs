@@ -32,7 +32,7 @@ impl Engine {
         let store = self.store(worker);
         assert!(
             store.durable.get().is_none_or(Journal::is_member) && !store.sequencer.is_visibility_immediate(),
-            "discarding requires a store whose caller makes commits durable"
+            "a standalone store cannot discard commits"
         );
         assert!(store.sequencer.queues(), "discarding requires a store that queues its commits");
         store.sequencer.follow();

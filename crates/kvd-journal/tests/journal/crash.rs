@@ -175,6 +175,7 @@ fn a_purge_removes_nothing_that_may_be_needed() {
 }
 
 #[test]
+#[ignore = "slow: make test-full"]
 fn purge_keeps_a_fallback_after_an_earlier_fsync_failure() {
     let images = fail_then_purge_then_cut().unwrap_or_else(|what| panic!("{what}"));
     assert!(images > 3_000, "{images}");

@@ -117,6 +117,7 @@ fn damage_never_silently_loses_commits_before_a_mark() {
 }
 
 #[test]
+#[ignore = "slow: make test-full"]
 fn without_a_mark_only_the_last_group_can_be_treated_as_torn() {
     let left = leave(|_| {});
     let (segment, begin) = (last_segment(&left.disk), last_record(&left.disk));

@@ -57,6 +57,7 @@ fn replicas_move_to_new_nodes_and_off_removed_nodes() {
 }
 
 #[test]
+#[ignore = "slow: make test-full"]
 fn lagging_replica_restarts_from_a_snapshot() {
     let mut nodes = Nodes::start(2, 3);
     nodes[2].kill();

@@ -23,6 +23,7 @@ fn peak_resident_bytes(server: &Server) -> usize {
 }
 
 #[test]
+#[ignore = "slow: make test-full"]
 fn largest_value_is_streamed_with_bounded_buffers() {
     let server = Server::start();
     let client = client(&server);

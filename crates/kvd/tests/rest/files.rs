@@ -62,6 +62,7 @@ fn half_closed_connection_gets_a_complete_export() {
 }
 
 #[test]
+#[ignore = "slow: make test-full"]
 fn export_is_aborted_when_its_snapshot_is_dropped() {
     let server = Server::start_with(&["--max-memory", "32MiB", "--in-memory"]);
     fill(&server, b'a');

@@ -77,6 +77,7 @@ fn requests_before_a_malformed_one_get_responses() {
 /// Plain GETs use a fast-path parser, and other requests use hyper. No input may be lost when the server switches
 /// between the two, wherever the byte stream is split.
 #[test]
+#[ignore = "slow: make test-full"]
 fn mixed_pipeline_works_when_split_at_any_byte() {
     let server = Server::start();
     client(&server).set("a", "1").unwrap();

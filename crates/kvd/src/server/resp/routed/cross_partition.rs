@@ -139,7 +139,7 @@ impl Connection<'_> {
             return self.flush_each(record, request).await;
         }
         let Plan::Data(Commands::One(command), _) = plan else { unreachable!("a flush is one command") };
-        let change = Change::clear(command).expect("only flushes are store commands without keys");
+        let change = Change::clear(command).expect("a data command without keys must be a flush");
         let all = 0..self.router().node().partitions.count();
         let cleared = Box::pin(self.router().with_partitions_locked(
             WirePrincipal::of(principal),
