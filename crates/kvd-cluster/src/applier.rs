@@ -269,7 +269,7 @@ impl LogApplier {
         if round.leadership_id != state.metadata.leadership_id || round.first != state.revision + 1 {
             let (own, leaders) = (state.revision, round.first - 1);
             return Err(Halt::diverged(format!(
-                "it is at revision {own}, but the leader was at revision {leaders} at this entry"
+                "it is at revision {own}, but the leader was at revision {leaders} at the same position in the log"
             )));
         }
         marks.iter().try_for_each(|mark| records::apply(&mut state.metadata.records, mark))?;

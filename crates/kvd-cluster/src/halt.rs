@@ -57,7 +57,7 @@ pub(crate) fn check_term_end(committed: LogPosition, end: LogPosition) -> Result
 pub(crate) fn check_opening(own: Option<LeadershipStart>, leaders: Option<LeadershipStart>) -> Result<(), Halt> {
     match own.zip(leaders) {
         Some((own, leaders)) if leaders.index >= own.index && leaders != own => Err(Halt::Diverged(format!(
-            "its entries from {} on were written by another leader than the cluster's",
+            "its log entries from index {} onward were written by a leader other than the cluster's leader",
             own.index
         ))),
         _ => Ok(()),
@@ -66,7 +66,8 @@ pub(crate) fn check_opening(own: Option<LeadershipStart>, leaders: Option<Leader
 
 fn contradiction(committed: LogPosition, entry: LogPosition) -> Halt {
     Halt::Diverged(format!(
-        "it has committed entry {} of term {}, which the leader's log lacks (that log has entry {} of term {})",
+        "it has committed entry {} of term {}, which is missing from the leader's log (the leader has entry {} of \
+         term {})",
         committed.index, committed.term, entry.index, entry.term
     ))
 }

@@ -57,8 +57,9 @@ fn alarm(member: &MemberInfo, Problem { code, detail }: Problem) -> Alarm {
 }
 
 fn lost_log() -> Problem {
-    let detail = "the member has lost entries that it had acknowledged, and does not count until it has rejoined under a new \
-                  ID. It does that by itself, unless it runs an older version or the other members have no quorum";
+    let detail = "the member has lost entries that it had acknowledged, and does not count toward the quorum until \
+         it has rejoined under a new ID. It rejoins automatically, unless it runs an older version or the other \
+         members have no quorum";
     problem("lost-log", detail)
 }
 
@@ -122,7 +123,8 @@ impl Cluster {
         for member in &members {
             let status = statuses.get(&member.id);
             let differs = || {
-                let detail = format!("the checksum of the member's data differs from the other members'. {EXPORT}");
+                let detail = format!("the checksum of the member's data differs from the checksums of the other \
+                     members. {EXPORT}");
                 diverged.contains(&member.id).then(|| problem("diverged", detail))
             };
             let found = status.and_then(|status| status.problem.clone()).or_else(differs);
@@ -159,7 +161,7 @@ impl Cluster {
         } else if !member.is_voter {
             problem("joining", "the member is catching up, and does not vote yet")
         } else if is_behind {
-            problem("behind", "the member is catching up. If this lasts, check its disk and the network")
+            problem("behind", "the member is catching up. If this persists, check its disk and the network")
         } else {
             return None;
         })
@@ -208,6 +210,6 @@ fn settings_problem(leader: &BTreeMap<String, String>, member: &BTreeMap<String,
             Some(format!("{name} is {found} on the member and {expected} on the leader"))
         })
         .collect();
-    let advice = "The current leader's settings apply to all data, so make them equal";
+    let advice = "The current leader's settings apply to all data, so use the same settings on all members";
     (!differences.is_empty()).then(|| problem("settings-differ", format!("{}. {advice}", differences.join("; "))))
 }

@@ -132,7 +132,7 @@ impl RaftStateMachine<Types> for Machine {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Types>, snapshot: SnapshotSource) -> io::Result<()> {
         let (SnapshotSource::Arriving(arriving), Some(end)) = (snapshot, &meta.last_log_id) else {
-            return Err(io::Error::other("only another member's snapshot replaces the store"));
+            return Err(io::Error::other("the store can only be replaced by a snapshot from another member"));
         };
         offload(|| arriving.finish(Revision(end.index()))).map_err(io::Error::other)?;
         self.applier.shutdown();

@@ -160,7 +160,7 @@ impl Cluster {
         let Some(own) = self.log.leader_of(leader.term).filter(|own| *own != leader.member) else { return Ok(()) };
         let WireVote { term, member, .. } = leader;
         let halt = Halt::Diverged(format!(
-            "it has entries that member {own} wrote in term {term}, which member {member} leads"
+            "it has entries that member {own} wrote in term {term}, but the leader of that term is member {member}"
         ));
         if has_quorum {
             self.log.set_halt(halt.clone());

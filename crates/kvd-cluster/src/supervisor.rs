@@ -56,7 +56,8 @@ pub(crate) async fn run(cluster: Weak<Cluster>, period: Duration) {
         let is_unfit = cluster.log.is_full() || cluster.has_other_data(cluster.id());
         if is_unfit && cluster.raft.is_leader() && cluster.transfer_to_healthy().await {
             warn!(
-                "transferring the leadership, because this member's disk is full or its data differs from the majority's"
+                "transferring the leadership, because this member's disk is full or its data differs from that of \
+                 most members"
             );
             continue;
         }

@@ -86,7 +86,7 @@ impl Background {
             }
         };
         let thread = std::thread::Builder::new().name("kvd-background".into()).spawn(work);
-        Ok(Background { is_ending, thread: thread.context("starting a thread")? })
+        Ok(Background { is_ending, thread: thread.context("cannot start a thread")? })
     }
 
     /// Stops the thread and waits for it to exit.

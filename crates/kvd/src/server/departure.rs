@@ -44,8 +44,8 @@ impl Departure {
             }
             Departure::Replaced => Ok(End::Restart),
             Departure::Halted(halt @ Halt::LostLog) => {
-                warn!("{halt}. It rejoins the cluster under a new ID");
-                rejoin::request(config, shared.member().ok_or_else(|| anyhow!("only a member halts"))?)?;
+                warn!("{halt}. This member now rejoins the cluster under a new ID");
+                rejoin::request(config, shared.member().ok_or_else(|| anyhow!("only a cluster member can halt"))?)?;
                 Ok(End::Restart)
             }
             Departure::Halted(halt @ Halt::Diverged(_)) => {

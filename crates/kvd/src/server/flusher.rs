@@ -76,7 +76,7 @@ impl Flusher {
             }
         };
         let thread = std::thread::Builder::new().name("kvd-flusher".into()).spawn(work);
-        Ok(Flusher { shared: Arc::clone(shared), running, thread: thread.context("starting a thread")? })
+        Ok(Flusher { shared: Arc::clone(shared), running, thread: thread.context("cannot start a thread")? })
     }
 
     /// Stops the thread, syncs all commits to disk and closes the journal. Fails if the journal has failed.

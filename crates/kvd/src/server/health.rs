@@ -13,7 +13,7 @@ const NO_LEADER: &str = "No leader is reachable from the member that responded. 
 const OLD_VERSION: &str =
     "The leader runs an older version of kvd, which does not report its health. Finish upgrading the members.";
 
-const DEGRADED: &str = "Not every voter is up to date. If this lasts, check the logs of the members.";
+const DEGRADED: &str = "Not every voter is up to date. If this persists, check the logs of the members.";
 
 /// Returns the health of the whole store. On a follower this costs one request to the leader.
 pub(super) async fn of_store(shared: &ServerState) -> HealthAnswer {

@@ -210,7 +210,7 @@ fn bind_tcp(address: SocketAddr, protocol: Protocol) -> anyhow::Result<TcpListen
         socket.listen(BACKLOG)
     };
     let remedy = match protocol {
-        Protocol::Resp => "choose another --resp (`--resp off` for none)",
+        Protocol::Resp => "choose another --resp address, or disable the Redis protocol with `--resp off`",
         Protocol::Peer => {
             "a new member can choose another --cluster, but an existing member needs the address that it joined with"
         }

@@ -75,7 +75,7 @@ pub(super) enum Route {
 /// Creates the runtime for communication between members.
 pub(super) fn runtime() -> anyhow::Result<Runtime> {
     let runtime = Builder::new_multi_thread().worker_threads(THREADS).thread_name("kvd-cluster").enable_all().build();
-    runtime.context("starting the cluster's threads")
+    runtime.context("cannot start the cluster's threads")
 }
 
 /// Returns the Raft settings for a member that caches `newest_bytes` of its log in memory.

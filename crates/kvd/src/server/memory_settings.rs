@@ -50,7 +50,8 @@ impl MemorySettings {
         if self.max.is_some() && self.configured.max != config.memory.max {
             if is_member {
                 warn!(
-                    "memory.max has no effect, because CONFIG SET overrides it; send `CONFIG SET maxmemory {DEFAULT}`"
+                    "memory.max has no effect, because CONFIG SET overrides it. To remove the override, send \
+                     `CONFIG SET maxmemory {DEFAULT}`"
                 );
             } else {
                 self.max = None;

@@ -155,7 +155,8 @@ fn serve(
     if may_be_node {
         partitions::avoid_huge_pages(true);
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("starting the runtime")?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the \
+         async runtime")?;
     runtime.block_on(async {
         let mut signals = Signals::new()?;
         // Install the SIGHUP handler now, or the signal would kill a server that is still loading.
@@ -372,7 +373,7 @@ fn detached<T: Send + 'static>(
         // The receiver is gone if the server was stopped in the meantime.
         let _ = done.send(work());
     };
-    std::thread::Builder::new().name("kvd-loading".into()).spawn(work).context("starting a thread")?;
+    std::thread::Builder::new().name("kvd-loading".into()).spawn(work).context("cannot start a thread")?;
     Ok(async move { result.await.context("a thread panicked") })
 }
 

@@ -39,7 +39,7 @@ impl Relay {
             }
         };
         let thread = std::thread::Builder::new().name("kvd-relay".into()).spawn(work);
-        Ok(Relay { engine, running, thread: thread.context("starting a thread")? })
+        Ok(Relay { engine, running, thread: thread.context("cannot start a thread")? })
     }
 
     /// Stops the thread and waits for it to exit.

@@ -13,7 +13,7 @@ pub(super) struct Signals {
 impl Signals {
     /// Installs the handlers, so that SIGTERM and SIGINT no longer kill the process.
     pub(super) fn new() -> anyhow::Result<Signals> {
-        let listen = |kind| signal(kind).context("listening for signals");
+        let listen = |kind| signal(kind).context("cannot install the signal handlers");
         Ok(Signals { terminate: listen(SignalKind::terminate())?, interrupt: listen(SignalKind::interrupt())? })
     }
 
@@ -28,7 +28,7 @@ impl Signals {
 
 /// Installs a handler for SIGHUP, which requests a configuration reload.
 pub(super) fn hangup() -> anyhow::Result<Signal> {
-    signal(SignalKind::hangup()).context("listening for SIGHUP")
+    signal(SignalKind::hangup()).context("cannot install the SIGHUP handler")
 }
 
 /// Raises the soft limit on open files to the hard limit, and returns it.

@@ -45,7 +45,7 @@ impl Snapshots {
         let span = Span::current();
         let work = move || span.in_scope(|| run(&beside, durability, &ending));
         let thread = std::thread::Builder::new().name("kvd-snapshots".into()).spawn(work);
-        Ok(Snapshots { shared: Arc::clone(shared), is_ending, thread: thread.context("starting a thread")? })
+        Ok(Snapshots { shared: Arc::clone(shared), is_ending, thread: thread.context("cannot start a thread")? })
     }
 
     /// Stops the thread. Fails if data files are missing and a final snapshot could not replace them.
@@ -121,8 +121,8 @@ fn run(shared: &ServerState, durability: Durability, is_ending: &AtomicBool) -> 
             Ok(None) => {}
             Err(_) if is_known && asked.is_none() => {}
             // This member lost leadership and discarded uncommitted changes that the snapshot included.
-            Err(Error::LeadershipChanged) => info!("no snapshot: the leader has changed"),
-            Err(error) => warn!("no snapshot: {error}"),
+            Err(Error::LeadershipChanged) => info!("cannot take a snapshot: the leader has changed"),
+            Err(error) => warn!("cannot take a snapshot: {error}"),
         }
         if last_failure.is_some() && engine.has_outdated_times() {
             warn!("{OUTDATED}: until a snapshot succeeds, keys can expire too early or too late after a restart");

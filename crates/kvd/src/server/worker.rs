@@ -109,8 +109,8 @@ impl Handle {
             let _ = has_drained.send(cut);
         };
         let name = format!("kvd-worker-{index}");
-        let thread = std::thread::Builder::new().name(name).spawn(work).context("starting a thread")?;
-        begun.recv().context("a worker panicked")?.context("starting a runtime")?;
+        let thread = std::thread::Builder::new().name(name).spawn(work).context("cannot start a thread")?;
+        begun.recv().context("a worker panicked")?.context("cannot start the async runtime")?;
         Ok(Handle { sockets, drain, drained, thread })
     }
 }

@@ -64,6 +64,6 @@ fn find(here: Option<&Member>, id: u64) -> Result<&Member, Problem> {
         return Ok(here);
     }
     Err(Problem::members_unchanged(format!(
-        "the cluster has no member {id}; GET /v1/cluster or `kvcli status` lists them"
+        "the cluster has no member {id}; GET /v1/cluster or `kvcli status` lists the members"
     )))
 }

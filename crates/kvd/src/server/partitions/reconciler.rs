@@ -152,7 +152,8 @@ impl ReplicaReconciler {
         self.blocking(move |_, _| {
             let target = directory::set_aside(&path)?;
             warn!(
-                "the replica is outdated, and is copied again. Delete {} when `kvcli status` shows no alarm",
+                "the replica is outdated and will be copied again from another node. Delete {} when `kvcli status` \
+                 shows no alarm",
                 target.display()
             );
             Ok(())

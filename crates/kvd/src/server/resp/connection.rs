@@ -422,7 +422,7 @@ impl<'s> Connection<'s> {
         if !self.held.resize(bytes) {
             self.write_error(
                 "ERR the requests of all clients together exceed limits.inbound_bytes_max or the memory left under \
-                 memory.max; closing the connection, try again",
+                 memory.max. This connection will be closed; reconnect and try again",
             );
             self.should_close = true;
         }

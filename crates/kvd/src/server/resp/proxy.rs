@@ -22,7 +22,7 @@ use crate::server::connection_info::ConnectionInfo;
 use crate::server::member::NoLeader;
 use crate::server::stream::Stream;
 
-pub(super) const NO_LEADER: &str = "CLUSTERDOWN the cluster currently has no leader; nothing was done, try again";
+pub(super) const NO_LEADER: &str = "CLUSTERDOWN the cluster currently has no leader, so nothing was done; try again";
 
 /// How long the leader may take to acknowledge the replayed connection state.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(2);

@@ -192,7 +192,7 @@ impl Parts {
     async fn hold(&self, is_needed: bool) {
         let hold = async |(partition, id)| {
             if let Err(problem) = ask(&self.router, partition, &KeepAlive { id, is_needed }).await {
-                debug!(partition, "cannot reach a partition of an export: {}", problem.detail());
+                debug!(partition, "cannot reach a partition during an export: {}", problem.detail());
             }
         };
         let open = self.open.borrow().clone();

@@ -38,7 +38,8 @@ use crate::server::watch_guard::{Guard, STOPPING};
 /// How soon a client is sent its updated position after commits that did not match its filter.
 const PASSED_MAX: Duration = Duration::from_secs(1);
 
-const INTERNAL_ERROR: &str = "the watch has ended: internal error, see the server's log; reconnect to resume";
+const INTERNAL_ERROR: &str = "the watch has ended: an internal error occurred (see the server's log); reconnect to \
+     resume";
 
 /// The revision of a partition's initial commit, which changes no key and is not retained for watches.
 const FOUNDED: Revision = Revision(1);
@@ -178,7 +179,7 @@ impl Watching {
                 // The partition has no leader. Retry it while the other partitions continue.
                 Ok(Some(Ok((at, Err(_), _)))) => self.poll(at, &mut polls),
                 Ok(failed) => {
-                    error!("a watch's partition poll failed: {:?}", failed.and_then(Result::err));
+                    error!("cannot poll a partition for a watch: {:?}", failed.and_then(Result::err));
                     return self.comment(INTERNAL_ERROR).await;
                 }
                 Err(_) => {}
