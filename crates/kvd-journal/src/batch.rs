@@ -357,7 +357,7 @@ impl<'a> RawBatch<'a> {
         std::iter::from_fn(move || {
             if self.count == 0 {
                 let rest = std::mem::take(&mut self.bytes);
-                return (!rest.is_empty()).then_some(Err("bytes follow the last effect of a batch"));
+                return (!rest.is_empty()).then_some(Err("extra bytes follow the last effect of a batch"));
             }
             let head = self.next_head();
             let effect = head.and_then(|head| {

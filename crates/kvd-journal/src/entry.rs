@@ -58,7 +58,7 @@ impl Encoded {
         let mut rest = &bytes[..];
         let batch = RawBatch::next(&mut rest)?.ok_or("an entry is empty")?;
         if !rest.is_empty() {
-            return Err("bytes follow an entry");
+            return Err("extra bytes follow an entry");
         }
         if !batch.is_entry {
             return Err("an entry has no control data");

@@ -123,7 +123,8 @@ pub enum Error {
     /// The data does not fit within the memory limit while it is being loaded.
     #[error(
         "the data needs at least {needed} bytes of memory, but the limit is {max}; nothing was changed. Raise the \
-         limit, by several times if unsure, then check the actual usage with kvcli stats"
+         limit. If you are unsure how much is needed, make it several times larger, then check the actual usage \
+         with kvcli stats"
     )]
     MemoryFull {
         /// A lower bound on the memory required, in bytes.
@@ -188,7 +189,7 @@ pub enum ReserveError {
         needed: u64,
     },
     /// Too many revisions are not yet durable. Retry after an fsync.
-    #[error("the journal's sync is too far behind; nothing was changed")]
+    #[error("too much of the journal is waiting to be synced to disk; nothing was changed")]
     Behind,
     /// The journal has failed or is closed.
     #[error("the journal accepts no writes until kvd restarts; nothing was changed")]

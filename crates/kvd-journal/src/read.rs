@@ -106,13 +106,13 @@ impl Source {
         offset: u64,
     ) -> Result<Result<(RecordHeader, Bytes), &'static str>, Error> {
         let Some(head) = self.head(salt, offset)? else {
-            return Ok(Err("a record's header has a wrong checksum"));
+            return Ok(Err("a record's header has an invalid checksum"));
         };
         let body_at = offset + HEAD_BYTES as u64;
         let padded = head.record_bytes() - HEAD_BYTES as u64;
         Ok(match self.bytes(body_at, padded)? {
             None => Err("a record extends past the end of the file"),
-            Some(body) if salt.sum(offset, [body]) != head.body_sum => Err("a record's body has a wrong checksum"),
+            Some(body) if salt.sum(offset, [body]) != head.body_sum => Err("a record's body has an invalid checksum"),
             Some(_) => {
                 let at = (body_at - self.window_at) as usize;
                 Ok((head, self.window.slice(at..at + head.body_len as usize)))
@@ -267,7 +267,7 @@ fn cut(source: &mut Source, salt: Salt, offset: u64, flaw: &str) -> Result<u64, 
     let (evidence, used_end) = source.search(salt, offset + ALIGN, says_durable)?;
     match evidence {
         Some(at) if !failpoints::is(Fault::CutAnyway) => {
-            let what = format!("{flaw}, and the record at byte {at} shows that it had been fsynced");
+            let what = format!("{flaw}, and the record at byte {at} shows that the damaged data had been fsynced");
             Err(Error::damaged(source.name(), offset, what))
         }
         _ if used_end > offset + ALIGN => Ok(used_end - offset),
@@ -359,7 +359,8 @@ pub(crate) fn groups_between(
         last = last.min(stands_to);
     }
     if last < through {
-        return Err(Error::damaged(&directory, 0, format!("the journal ends at revision {last}, before {through}")));
+        return Err(Error::damaged(&directory, 0, format!("the journal ends at revision {last}, before revision \
+             {through}")));
     }
     Ok(())
 }

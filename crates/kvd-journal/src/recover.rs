@@ -275,7 +275,7 @@ impl Recovery {
             last = start;
         }
         if last < start {
-            let what = format!("the journal ends at revision {last}, before the snapshot of {start}");
+            let what = format!("the journal ends at revision {last}, before the snapshot of revision {start}");
             return Err(Error::damaged(&self.disk.location(), 0, what));
         }
         report.last = last;
@@ -348,7 +348,7 @@ fn plan(
     let chain = chain(disk, names, report.snapshot.unwrap_or_default(), report)?;
     if chain.is_empty() && (snapshot.is_some() || !report.snapshots_damaged.is_empty()) {
         let file = format!("the journal of {location}");
-        return Err(Error::Missing { file, what: "there are only snapshots".to_owned() });
+        return Err(Error::Missing { file, what: "the directory contains only snapshots".to_owned() });
     }
     one_store(&location, &chain, snapshot.as_ref())?;
     report.has_history = snapshot.as_ref().is_some_and(|snapshot| snapshot.past().is_some())
@@ -426,9 +426,9 @@ fn chain(disk: &dyn Disk, names: &[String], start: Revision, report: &Report) ->
         let lost = format!("revisions {} to {} are missing", start.0 + 1, first.base);
         return Err(match report.snapshots_damaged.first() {
             // The missing segments were legitimately purged, so report the damaged snapshot.
-            Some((file, flaw)) => Error::damaged(file, 0, format!("{flaw}, and without it {lost}")),
+            Some((file, flaw)) => Error::damaged(file, 0, format!("{flaw}, and without this snapshot, {lost}")),
             None if start == Revision(0) && segment::numbers(names).first() == Some(&first.number) => {
-                Error::Missing { file: "every snapshot, or the start of the journal,".to_owned(), what: lost }
+                Error::Missing { file: "a snapshot or the start of the journal".to_owned(), what: lost }
             }
             None => {
                 let what = format!("some of the revisions up to {} are missing", first.base);

@@ -102,7 +102,7 @@ impl Header {
         if len == self.size {
             return Ok(());
         }
-        let what = format!("it was created with {} bytes, so its end or the next segment is missing", self.size);
+        let what = format!("it was created with {} bytes, so either it was truncated or the next segment is missing", self.size);
         Err(Error::damaged(&self.name(), len, what))
     }
 }
@@ -142,7 +142,7 @@ pub(crate) fn read_header<const N: usize>(
     bytes[VERSION_AT] = format as u8; // `raise_version` changes this byte without updating the checksum
     let (said, sum) = ((&bytes[N - 4..]).get_u32_le(), crc32c::crc32c(&bytes[..N - 4]));
     if found == 0 || said != sum {
-        return Err(Error::damaged(name, 0, "its header has a wrong checksum"));
+        return Err(Error::damaged(name, 0, "its header has an invalid checksum"));
     }
     Ok((format, has_databases, bytes))
 }

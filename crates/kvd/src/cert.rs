@@ -75,8 +75,8 @@ fn client(dir: &Path, name: &str) -> anyhow::Result<ExitCode> {
     }
     if DnsName::try_from(name).is_err() {
         bail!(
-            "invalid certificate name {name:?}: it must be a valid DNS name, such as `app-1`, which does not start \
-             or end with a dash and is not just a number"
+            "invalid certificate name {name:?}: it must be a valid DNS name, such as `app-1`. It cannot start or \
+             end with a dash, or consist only of digits"
         );
     }
     if !dir.join("ca.key").exists() {

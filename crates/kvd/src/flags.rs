@@ -245,7 +245,8 @@ pub(crate) struct StopArgs {
 
 #[derive(Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Validate the configuration and show where each setting comes from; print `ok`, or the error and exit with 2
+    /// Validate the configuration and show where each setting comes from. Prints `ok` if it is valid; otherwise prints
+    /// the error and exits with 2
     #[command(after_help = "\
 Examples:
   kvd config check
@@ -320,7 +321,7 @@ pub(crate) struct ServeArgs {
     /// discretion [default: interval]
     #[arg(long, value_name = "WHEN")]
     fsync: Option<Fsync>,
-    /// Keep N older versions of each key, for `?rev=`, history and rollback [default: 0, none]
+    /// Keep N older versions of each key for `?rev=` reads, history and rollback [default: 0, none]
     #[arg(long, value_name = "N")]
     history: Option<u16>,
     /// Limit memory to a size such as 4GiB, or to a share such as 75% of the container's or machine's memory;

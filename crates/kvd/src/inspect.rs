@@ -61,8 +61,8 @@ fn print_damaged_snapshots(Checked { report, older_damaged, .. }: &Checked) -> a
     }
     for (file, what) in older_damaged {
         print_line(&format!(
-            "damaged    {file}: {what}; it is needed only if the newest snapshot is damaged too, and is replaced \
-             after two more snapshots"
+            "damaged    {file}: {what}; this file is needed only if the newest snapshot is damaged too, and is \
+             replaced after two more snapshots"
         ))?;
     }
     Ok(())
@@ -248,7 +248,7 @@ fn print(out: &mut impl Write, part: &Inspected) -> io::Result<()> {
 }
 
 fn print_history(out: &mut impl Write, history: &History<'_>) -> io::Result<()> {
-    let older = if history.is_cut { ", older ones were dropped" } else { "" };
+    let older = if history.is_cut { " (older versions were dropped)" } else { "" };
     writeln!(out, "{:26}{}{older}", "", key_shown(&history.key))?;
     for Version { revision, time_ms, content } in &history.versions {
         write!(out, "{:28}revision {revision}", "")?;

@@ -33,7 +33,7 @@ pub(crate) fn serve(args: &ServeArgs, number: Option<u32>) -> anyhow::Result<Exi
     let launch = if daemon { Some(Launch::of_this_process(3)?) } else { None };
     if daemon {
         // Leave the working directory so that its file system can be unmounted.
-        std::env::set_current_dir("/").context("cannot change to /")?;
+        std::env::set_current_dir("/").context("cannot change the working directory to /")?;
     }
     let log = daemon.then(|| log(&loaded.config));
     let sources = Sources::new(&loaded, &dir);
@@ -182,8 +182,7 @@ async fn write_later(ready: Ready, home: Instance, pid_file: Arc<PidFile>) {
             Ok(false) => {}
             Ok(true) => {
                 return info!(
-                    "stopped retrying the ready file: it is now written, or belongs to another \
-                 server"
+                    "stopped trying to write the ready file: it has now been written, or belongs to another server"
                 );
             }
             Err(error) => {

@@ -36,7 +36,8 @@ fn hints_for(system: &System, workers: usize, connections_max: usize) -> Vec<Str
     let mut hints = Vec::new();
     if system.huge_pages.as_ref().is_some_and(|choices| choices.contains("[never]")) {
         hints.push(format!(
-            "huge pages are off, which slows a store with many keys: as root, `echo madvise > {HUGE_PAGES}`, and restart"
+            "huge pages are off, which slows a store with many keys: run `echo madvise > {HUGE_PAGES}` as root, \
+             then restart kvd"
         ));
     }
     if let Some(cores) = system.cores.filter(|cores| *cores != workers) {
@@ -60,8 +61,8 @@ fn hints_for(system: &System, workers: usize, connections_max: usize) -> Vec<Str
     }
     if let Some(backlog) = system.backlog_max.filter(|backlog| *backlog < BACKLOG) {
         hints.push(format!(
-            "the listen backlog is limited to {backlog}, so bursts of new connections stall: as root, `sysctl \
-             net.core.somaxconn={BACKLOG}`, and restart"
+            "the listen backlog is limited to {backlog}, so bursts of new connections stall: run `sysctl \
+             net.core.somaxconn={BACKLOG}` as root, then restart kvd"
         ));
     }
     hints

@@ -209,7 +209,7 @@ impl Snapshot {
         let read = self.file.read_at(offset + HEAD_BYTES as u64, &mut body);
         read.map_err(Error::reading("read", &self.name, *offset))?;
         if self.header.salt().sum(*offset, [&body[..]]) != head.body_sum {
-            return Err(self.damaged(*offset, "a record's body has a wrong checksum"));
+            return Err(self.damaged(*offset, "a record's body has an invalid checksum"));
         }
         let mut body = Bytes::from(body);
         body.truncate(head.body_len as usize);
@@ -257,6 +257,6 @@ fn read_head(file: &dyn DiskFile, name: &str, size: u64, header: &Header, offset
     let mut bytes = [0; HEAD_BYTES];
     file.read_at(offset, &mut bytes).map_err(Error::reading("read", name, offset))?;
     let head = RecordHeader::parse(&bytes, header.salt(), offset)
-        .ok_or_else(|| damaged("a record's header has a wrong checksum"))?;
+        .ok_or_else(|| damaged("a record's header has an invalid checksum"))?;
     if offset + head.record_bytes() > size { Err(too_long()) } else { Ok(head) }
 }

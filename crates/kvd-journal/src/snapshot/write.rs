@@ -289,7 +289,7 @@ impl SnapshotWriter {
         assert_eq!(
             self.shared.is_some(),
             is_replicated,
-            "cluster metadata must be set for a member's snapshot, and only for that"
+            "cluster metadata must be set if and only if the snapshot belongs to a member"
         );
         if durable < end && !failpoints::is(Fault::SnapshotTooEarly) {
             return Err(Error::NotDurable { end, durable });

@@ -73,7 +73,8 @@ Stop the cluster with `kvd cluster try --stop`",
     )?;
     if first.dir().join(PARTITIONS_DIR).exists() {
         print_line(
-            "The cluster tolerates a node failure once all replicas are copied; `kvcli status --wait` waits for that",
+            "The cluster tolerates a node failure once all replicas are copied; run `kvcli status --wait` to wait \
+             until then",
         )?;
     }
     Ok(ExitCode::SUCCESS)

@@ -46,8 +46,8 @@ pub(crate) fn init(config: &Config, address: &str, partitions: Option<Partitions
     let (is_own, is_root) = (owner.uid() == geteuid().as_raw(), geteuid().is_root());
     ensure!(
         is_own || is_root,
-        "{} belongs to another user, whose server could not read the new files: run this command as that user with \
-         sudo -u",
+        "{} belongs to another user, and a server run by that user would be unable to read the new files: run this \
+         command as that user with sudo -u",
         config.data_dir.display()
     );
     TcpListener::bind(address).with_context(|| format!("cannot listen on {address} on this machine"))?;

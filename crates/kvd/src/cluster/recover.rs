@@ -33,8 +33,8 @@ pub(crate) fn recover(config: &Config, old: &Path, address: &str) -> anyhow::Res
     let home = Instance::create(&config.data_dir, "choose another directory with --data-dir")?;
     ensure!(
         !home.has_data(),
-        "{} already contains data: move it and pass it as the old directory, or choose an empty directory with \
-         --data-dir",
+        "{} already contains data: move it elsewhere and pass the new path as the old directory, or choose an empty \
+         directory with --data-dir",
         config.data_dir.display()
     );
     if geteuid().is_root() {

@@ -207,8 +207,8 @@ pub(crate) fn counts(limits: &Limits) -> [(&'static str, usize); 2] {
 fn count_warnings(resp_limits: &Limits) -> impl Iterator<Item = String> {
     counts(resp_limits).into_iter().filter(|count| counts(&Limits::DEFAULT).contains(count)).map(|(name, count)| {
         format!(
-            "{name} is set to {count}, which also limits Redis clients; to lift the limit for them, remove the line \
-             and restart"
+            "{name} is set to {count}, which also limits Redis clients; to lift the limit for them, remove the \
+             setting and restart kvd"
         )
     })
 }

@@ -60,7 +60,7 @@ pub(super) fn readiness_problem(home: &Instance, ready: &Ready) -> anyhow::Resul
 }
 
 fn describe(ready: &Ready) -> anyhow::Result<()> {
-    let uptime = ready.age().map_or("unknown, the system clock moved backward".to_owned(), |age| {
+    let uptime = ready.age().map_or("unknown (the system clock moved backward)".to_owned(), |age| {
         humantime::format_duration(age).to_string()
     });
     print_line(&format!("  url             {}", ready.urls()))?;

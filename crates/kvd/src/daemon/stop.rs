@@ -91,9 +91,9 @@ pub(super) fn check_saved(home: &Instance, pid: Pid) -> anyhow::Result<()> {
     }
     if let Some(file) = home.lost_file() {
         bail!(
-            "{file} is missing or damaged, so stopping process {number} would lose data. It was not stopped. It \
-             takes a new snapshot shortly, or once disk space is available: try again then. {export}; use --force \
-             to stop it anyway"
+            "{file} is missing or damaged, so stopping process {number} would lose data. It was not stopped. Try \
+             again after the server takes a new snapshot, which it does as soon as it has enough disk space. \
+             {export}; use --force to stop it anyway"
         );
     }
     // An unresponsive server could not export its data anyway, so allow the stop.

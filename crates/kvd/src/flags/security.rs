@@ -35,8 +35,9 @@ Examples:
     List(SelectorArgs),
     /// Export the tokens in the format of tokens.toml, for a backup
     ///
-    /// In a cluster, a member's own tokens.toml misses the changes that were made on other members. This command exports the
-    /// cluster's current tokens, and fails if the member cannot reach a quorum. The output has hashes, not secrets.
+    /// In a cluster, a member's own tokens.toml does not include changes that were made on other members. This command
+    /// exports the cluster's current tokens, and fails if the member cannot reach a quorum. The output contains hashes,
+    /// not secrets.
     #[command(after_help = "\
 Examples:
   kvd token export -f backup/tokens.toml
@@ -66,8 +67,8 @@ Examples:
 pub(crate) enum CertCommand {
     /// Create the server's certificate and key in DIR, and a certificate authority if there is none
     ///
-    /// Run it again with the same DIR to renew the certificate, for the same hosts unless you give others. The
-    /// certificate is also valid for localhost. Clients need DIR/ca.pem. Keep DIR/ca.key on this machine.
+    /// To renew the certificate, run this command again with the same DIR. The host names are kept unless you pass
+    /// --host. The certificate is also valid for localhost. Clients need DIR/ca.pem. Keep DIR/ca.key on this machine.
     #[command(after_help = "\
 Examples:
   kvd cert new /etc/kvd/tls --host db1.example --host 10.0.0.5

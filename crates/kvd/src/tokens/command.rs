@@ -184,8 +184,8 @@ fn list(place: &TokenStorage, listing: Listing) -> anyhow::Result<ExitCode> {
         note("this member cannot reach a quorum, so the list may be out of date");
     } else if let TokenStorage::File { path, usage: Usage::StoppedMember, .. } = place {
         note(&format!(
-            "warning: this cluster member is not running, so the list comes from {}. It can show tokens that have been revoked, \
-             and lack newer ones. For the current list, run the command on a running member",
+            "warning: this cluster member is not running, so the list comes from {}. The list may include revoked \
+             tokens and omit newer ones. For the current list, run the command on a running member",
             path.display()
         ));
     } else if let TokenStorage::Cluster { path, .. } = place
