@@ -41,7 +41,7 @@ pub enum Error {
     StaleCursor,
     /// The revision that a transaction, listing or export was reading has been discarded because of its age or memory
     /// pressure.
-    #[error("the state of revision {revision} is no longer kept; start again at the latest revision")]
+    #[error("the data at revision {revision} is no longer kept; start again at the latest revision")]
     SnapshotTooOld {
         /// The revision that was read.
         revision: Revision,
@@ -76,7 +76,7 @@ pub enum Error {
         newest: Revision,
     },
     /// Another commit changed a key that the transaction read. The transaction had no effect.
-    #[error("{} of the keys that this transaction read have changed; nothing was changed, retry the transaction", keys.len())]
+    #[error("{} of the keys that this transaction read have changed; nothing was changed. Retry the transaction", keys.len())]
     Conflict {
         /// The keys that changed.
         keys: Vec<Key<'static>>,
@@ -128,8 +128,9 @@ pub enum Error {
     },
     /// The write would exceed the memory limit even if the store were empty.
     #[error(
-        "this write needs {needed} bytes of memory, {} more than memory.max allows even in an empty store, because \
-         request buffers also count towards the limit; nothing was changed. Write less data at once, or raise memory.max",
+        "this write needs {needed} bytes of memory, which is {} bytes more than memory.max allows even in an empty \
+         store; nothing was changed. Request buffers also count towards the limit. Write less data at once, or \
+         raise memory.max",
         .needed - .most
     )]
     NeverFits {

@@ -123,8 +123,8 @@ pub(super) fn unknown_subcommand(container: &str, name: &[u8]) -> RespError {
 /// `most` is the largest size that could fit.
 pub fn never_fits(bytes: usize, most: usize) -> RespError {
     format!(
-        "OOM {bytes} more bytes can never fit in memory, at most {most} bytes can; nothing was changed. \
-         Send a smaller request, or raise memory.max and limits.inbound_bytes_max"
+        "OOM the request is too large: it needs another {bytes} bytes, but the memory limits allow at most {most} \
+         more bytes; nothing was changed. Send a smaller request, or raise memory.max and limits.inbound_bytes_max"
     )
     .into()
 }

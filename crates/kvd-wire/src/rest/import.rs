@@ -217,7 +217,7 @@ impl ImportReader {
             State::Begin => {
                 let (ttl, all_databases) = decode_begin_record(self.import.format, record)?;
                 if let Some(target) = self.target.filter(|_| all_databases) {
-                    return Err(merge_error("the file is an export of all databases", target));
+                    return Err(merge_error("the file contains items from all databases", target));
                 }
                 self.ttl = ttl;
                 self.state = State::Items;

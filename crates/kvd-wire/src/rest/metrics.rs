@@ -48,8 +48,8 @@ pub(super) fn text(version: &str, stats: &StatsAnswer, cluster: OfCluster<'_>) -
     text.some("kvd_memory_limit_bytes", GAUGE, "Memory limit of the store.", memory.limit);
     text.one("kvd_memory_index_bytes", GAUGE, "Memory used by the index.", memory.index);
     text.one("kvd_memory_history_bytes", GAUGE, "Memory used by old versions of keys.", memory.history);
-    text.one("kvd_memory_retired_bytes", GAUGE, "Memory of removed entries that readers still use.", memory.retired);
-    text.one("kvd_memory_buffers_bytes", GAUGE, "Memory used by in-flight bodies and commits.", memory.buffers);
+    text.one("kvd_memory_retired_bytes", GAUGE, "Memory held for readers of removed entries.", memory.retired);
+    text.one("kvd_memory_buffers_bytes", GAUGE, "Memory of in-flight request bodies and commits.", memory.buffers);
     text.some("process_resident_memory_bytes", GAUGE, "Resident memory size in bytes.", memory.rss);
 
     text.one("kvd_connections", GAUGE, "Open connections.", stats.connections);
@@ -129,7 +129,7 @@ impl Text {
         let others = || members.iter().filter(|other| Some(other.id) != *member);
         self.each(
             "kvd_cluster_behind_entries",
-            "Log entries by which a member trails. Reported by the leader only.",
+            "Number of log entries by which a member lags behind the leader. Reported by the leader only.",
             others().filter_map(|other| Some((other.id, other.behind? as f64))),
         );
         self.each(
@@ -150,7 +150,7 @@ impl Text {
     /// grow with the number of partitions.
     fn health(&mut self, HealthAnswer { healthy, copies, tolerated_failures, alarms }: &HealthAnswer) {
         self.one("kvd_cluster_healthy", GAUGE, "1 if the cluster has no alarms, otherwise 0.", u8::from(*healthy));
-        self.one("kvd_cluster_copies", GAUGE, "Up-to-date, reachable voters in the weakest Raft group.", copies);
+        self.one("kvd_cluster_copies", GAUGE, "Fewest up-to-date, reachable voters in any Raft group.", copies);
         let help = "Members that can still fail before a Raft group loses its quorum.";
         self.one("kvd_cluster_tolerated_failures", GAUGE, help, tolerated_failures);
         let mut counts = BTreeMap::<_, u64>::new();

@@ -164,7 +164,7 @@ impl Host {
 fn unknown_host(authority: &str) -> Problem {
     let name = split_port(authority).map_or(authority, |(name, _)| name);
     let detail = format!(
-        "expected localhost, an IP address or a name in http.allowed_hosts as the host, found {name:?}: add the name to \
+        "the host {name:?} is not localhost, an IP address or a name in http.allowed_hosts: add the name to \
          http.allowed_hosts (KVD_HTTP__ALLOWED_HOSTS) on the server, or connect by IP address"
     );
     Problem::new(UNKNOWN_HOST, detail)

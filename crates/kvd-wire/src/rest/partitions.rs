@@ -134,7 +134,7 @@ impl Problem {
             ..ItemProblem::default()
         };
         let detail = format!(
-            "a read-only transaction can read only one partition; get all keys in one request, use a read-write \
+            "a read-only transaction can read only one partition. Get all keys in one request, use a read-write \
              transaction, or give the keys the same hash tag: {ONE_TAG}"
         );
         Problem::new(CROSS_PARTITION, detail).with_errors(keys.map(item).into())
@@ -150,8 +150,8 @@ impl Problem {
     /// Returns the 503 error for a cross-partition write whose commit decision is unknown.
     pub fn decision_unknown() -> Problem {
         Problem::outcome_unknown().with_detail(
-            "a leader failed while this write was being committed: it may or may not have been applied, but never \
-             partially. Read one of its keys to find out, or retry it with a condition",
+            "a leader failed while this write was being committed: it may or may not have been applied, but it was \
+             not applied partially. Read one of its keys to find out, or retry it with a condition",
         )
     }
 

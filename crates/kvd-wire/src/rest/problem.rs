@@ -225,9 +225,8 @@ impl Problem {
         let bytes = bytes.map_or("too many bytes".to_owned(), |bytes| format!("{bytes} bytes"));
         let detail = format!(
             "the request body has {bytes}: all request bodies together can use at most {max} bytes of memory; \
-             nothing was changed. Send less data at once, or raise limits.inbound_bytes_max or memory.max. Bodies \
-             are limited to memory.max, or to half of it with eviction, so that an upload cannot evict more than \
-             half of a cache"
+             nothing was changed. Send less data at once, or raise limits.inbound_bytes_max or memory.max. Request \
+             bodies are limited to memory.max, or to half of it with eviction enabled"
         );
         Problem::never_fits(detail)
     }
@@ -236,7 +235,7 @@ impl Problem {
     pub fn item_without_room(max: usize) -> Problem {
         let detail = format!(
             "the next item in the file is larger than the {max} bytes of memory available for it, and was not \
-             stored. Raise limits.inbound_bytes_max, or memory.max, which also limits the item size"
+             stored. The item size is limited by both limits.inbound_bytes_max and memory.max; raise them"
         );
         Problem::never_fits(detail)
     }
@@ -337,7 +336,7 @@ impl Problem {
         if items > 0 {
             let detail = std::mem::take(&mut self.0.detail);
             self.0.detail =
-                format!("{detail}; items processed before the error: {items}, resume with skip={items}").into();
+                format!("{detail}; items processed before the error: {items}; resume with skip={items}").into();
         }
         self.0.items_done = Some(items);
         self

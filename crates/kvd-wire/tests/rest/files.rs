@@ -208,7 +208,7 @@ fn import_error_reports_processed_items() {
     let problem = Problem::busy().after_items(2_000);
     assert_eq!(problem.items_done(), Some(2_000));
     assert!(
-        problem.detail().ends_with("; items processed before the error: 2000, resume with skip=2000"),
+        problem.detail().ends_with("; items processed before the error: 2000; resume with skip=2000"),
         "{problem:?}"
     );
     let read = kvd_wire::rest::body::Message::decode(Format::Json, problem.respond("r1").body());

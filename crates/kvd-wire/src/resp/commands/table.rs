@@ -132,7 +132,7 @@ pub static RECORDS: &[CommandSpec] = records! {
         "key..." "Deletes one or more keys atomically." keys::del;
     "delex" -2 [WRITE FAST] ONE String "8.4.0" "O(N) where N is the length of the value"
         "key [IFEQ comparison-value|IFNE comparison-value|IFDEQ digest|IFDNE digest]"
-        "Deletes a key if its value passes a comparison." conditional::delex;
+        "Deletes a key if its value meets the given condition." conditional::delex;
     "delifeq" 3 [WRITE FAST] ONE String "9.0.0" "O(N) where N is the length of the value"
         "key value" "Deletes a key if it has the given value." conditional::delifeq;
     "digest" 2 [READ FAST] ONE String "8.4.0" "O(N) where N is the length of the value"
@@ -300,7 +300,7 @@ pub static RECORDS: &[CommandSpec] = records! {
     "script|load" 3 [NOSCRIPT STALE] NONE Scripting "2.6.0" "O(N) with N being the length of the script"
         "script" "Adds a script to the script cache and returns its SHA-1 digest." scripts::load;
     "select" 2 [LOADING STALE FAST] NONE Connection "1.0.0" "O(1)"
-        "index" "Changes the selected database: 0 to 15." others::select;
+        "index" "Selects a database by its number, from 0 to 15." others::select;
     "set" -3 [WRITE DENYOOM] ONE String "1.0.0" "O(1)"
         "key value [NX|XX|IFEQ comparison-value|IFNE comparison-value|IFDEQ digest|IFDNE digest] [GET] \
          [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]"
@@ -336,7 +336,7 @@ pub static RECORDS: &[CommandSpec] = records! {
     "substr" 4 [READ] ONE String "1.0.0" "O(N) where N is the length of the returned string"
         "key start end" "Returns a substring from a string value." strings::getrange;
     "sunsubscribe" -1 [NOSCRIPT LOADING STALE NO_MULTI] NONE PubSub "7.0.0" "O(N) where N is the number of shard channels"
-        "[shardchannel...]" "Unsubscribes from the given shard channels, or from all." messages::unsubscribe;
+        "[shardchannel...]" "Unsubscribes from the given shard channels, or from all shard channels." messages::unsubscribe;
     "swapdb" 3 [WRITE] NONE Server "4.0.0" "O(N) where N is the number of keys in both databases"
         "index1 index2" "Swaps the contents of two databases." others::swapdb;
     "time" 1 [LOADING STALE FAST] NONE Server "2.6.0" "O(1)"
