@@ -132,7 +132,7 @@ pub(crate) fn database(
     let (source, text) = match (global.db, variable("KVD_DB"), profile.and_then(|profile| profile.db)) {
         // An empty `KVD_DB` is an error, so that a script with an unset variable does not use database 0 by accident.
         (None, Some(text), _) => ("KVD_DB", text.to_string_lossy().into_owned()),
-        (None, None, Some(number)) => ("`db` of the profile in cli.toml", number.to_string()),
+        (None, None, Some(number)) => ("the profile's `db` setting in cli.toml", number.to_string()),
         (flag, ..) => return Ok(flag),
     };
     text.parse().map(Some).map_err(|why| Failure::usage(format!("{source} is {text:?}, but {why}")))

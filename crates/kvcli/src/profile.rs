@@ -104,8 +104,8 @@ pub(crate) fn find(path: &Path, is_meant: impl Fn(&str, &Profile) -> bool) -> Re
 
 fn example(name: &str) -> String {
     format!(
-        "`kvcli login URL --profile {name}` creates the profile; or add a [profile.{name}] table with url = \
-         \"http://HOST:PORT\""
+        "`kvcli login URL --profile {name}` creates the profile. You can also add a [profile.{name}] table with url \
+         = \"http://HOST:PORT\""
     )
 }
 

@@ -80,9 +80,9 @@ fn check_commas(argument: &[u8], pieces: &[&[u8]]) -> Result<(), SyntaxError> {
     let mut several: Vec<&[u8]> = plain.iter().map(Vec::as_slice).chain([*last]).collect();
     several[1..].iter_mut().for_each(|piece| *piece = without_space(piece));
     let hint = match (quote_for_hint(argument), quote_for_hint(&several.join(&b','))) {
-        (Some(one), _) if is_inside => format!("for one value write -f {one}, for several pairs use one -f per pair"),
-        (Some(one), Some(several)) => format!("for one value write -f {one}, for several pairs {several}"),
-        _ => r"for one value write -f KEY=VALUE; for several pairs write \= inside values and omit spaces after commas"
+        (Some(one), _) if is_inside => format!("for one value, write -f {one}; for several pairs, use one -f per pair"),
+        (Some(one), Some(several)) => format!("for one value, write -f {one}; for several pairs, write {several}"),
+        _ => r"for one value, write -f KEY=VALUE; for several pairs, write \= in values and omit spaces after commas"
             .to_owned(),
     };
     Err(SyntaxError::Ambiguous { argument: quoted(argument), hint })
@@ -279,7 +279,7 @@ mod tests {
                 error.to_string(),
                 format!("`{argument}` is ambiguous: it could be one value that contains a comma, or several pairs")
             );
-            assert_eq!(error.hint(), format!("for one value write -f {one}, for several pairs {several}"));
+            assert_eq!(error.hint(), format!("for one value, write -f {one}; for several pairs, write {several}"));
             let advised = shlex::split(several).unwrap().remove(0);
             assert!(pairs(advised.as_bytes()).is_ok(), "{advised}");
         }
@@ -292,7 +292,7 @@ mod tests {
             assert_eq!(
                 error.hint(),
                 format!(
-                    "for one value write -f '{argument}', for several pairs use one -f per \
+                    "for one value, write -f '{argument}'; for several pairs, use one -f per \
                  pair"
                 )
             );

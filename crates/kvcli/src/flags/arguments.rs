@@ -167,7 +167,7 @@ pub(crate) enum ExportFormat {
     Ndjson,
     /// A CBOR sequence; more compact for binary values
     Cbor,
-    /// A .env file that a POSIX shell can also read; has no expiries or content types
+    /// A .env file that a POSIX shell can also read; expiry times and content types are omitted
     Env,
 }
 
@@ -188,8 +188,8 @@ pub(crate) struct Import {
     #[arg(long, value_name = "MODE", value_enum, default_value = "upsert")]
     pub(crate) mode: ImportMode,
 
-    /// Import only this database of a Redis snapshot, into the database given by --db [default: all, keeping their
-    /// numbers]
+    /// Import only this database of a Redis snapshot, into the database given by --db [default: import every database
+    /// and keep its number]
     #[arg(long, value_name = "N")]
     pub(crate) database: Option<u64>,
 
@@ -239,7 +239,7 @@ pub(crate) struct List {
     /// List only keys with this prefix; escapes: \, \= \\ \n \t \xHH
     pub(crate) prefix: Option<OsString>,
 
-    /// Group keys like directories: cut each key at the first TEXT after the prefix, and list each group once
+    /// Group keys like directories: truncate each key at the first TEXT after the prefix, and list each group once
     #[arg(long, value_name = "TEXT")]
     pub(crate) delimiter: Option<OsString>,
 

@@ -6,8 +6,8 @@ use crate::words::{OneKeyWords, TwoKeyWords};
 
 /// Copy a key, with its content type and expiry
 ///
-/// The copy is atomic, also across partitions. If NEW_KEY exists and --force is not given, nothing changes and the exit code is
-/// 5. If KEY does not exist, the exit code is 1.
+/// The copy is atomic, even across partitions. If NEW_KEY exists and --force is not given, nothing changes and the exit
+/// code is 5. If KEY does not exist, the exit code is 1.
 #[derive(Debug, Args)]
 #[command(
     override_usage = "kvcli copy [OPTIONS] KEY NEW_KEY",
@@ -24,8 +24,8 @@ pub(crate) struct CopyKey {
 
 /// Rename a key, keeping its content type and expiry
 ///
-/// The rename is atomic, also across partitions. If NEW_KEY exists and --force is not given, nothing changes and the exit code is
-/// 5. If KEY does not exist, the exit code is 1.
+/// The rename is atomic, even across partitions. If NEW_KEY exists and --force is not given, nothing changes and the
+/// exit code is 5. If KEY does not exist, the exit code is 1.
 #[derive(Debug, Args)]
 #[command(
     override_usage = "kvcli rename [OPTIONS] KEY NEW_KEY",
@@ -51,11 +51,12 @@ pub(crate) struct TwoKeys {
 
 /// Edit a value in $VISUAL or $EDITOR
 ///
-/// The key keeps its content type and expiry, and a missing key is created. The text is stored only if the key has not changed
-/// since the editor opened; otherwise the exit code is 5. Whenever the text cannot be stored, it stays in a file, and kvcli
-/// prints the command that stores it.
+/// The key keeps its content type and expiry, and a missing key is created. The text is stored only if the key has not
+/// changed since the editor opened; otherwise the exit code is 5. Whenever the text cannot be stored, it stays in a
+/// file, and kvcli prints the command that stores it.
 ///
-/// The final newline that editors add is removed, unless the value already had one, or is new and has several lines.
+/// kvcli removes the final newline that editors add. The newline is kept if the old value ended with one, or if the key
+/// is new and the text has several lines.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -383,7 +383,7 @@ Examples:
 
     /// Show the cluster's members, how many of them can fail, and any alarms
     ///
-    /// With partitions, also shows how much each node holds, and the progress of replica moves.
+    /// In a partitioned cluster, the output also shows how much data each node holds and the progress of replica moves.
     #[command(after_help = "\
 Examples:
   kvcli status

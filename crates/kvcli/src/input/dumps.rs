@@ -104,12 +104,12 @@ fn parse_etcd(
 ) -> Result<Vec<Set<'static>>, Failure> {
     let Etcd { kvs, more, count, .. } = serde_json::from_slice(text).map_err(|error| bad(file, error))?;
     let has_no_values = !kvs.is_empty() && kvs.iter().all(|pair| pair.value.is_empty());
-    let mut advice = format!("for all keys and values, {EXPORT_ETCD}");
+    let mut advice = format!("to import all keys and values, {EXPORT_ETCD}");
     let mut no_values = "";
     if has_no_values {
         advice.push_str("; this file would overwrite existing keys with empty values");
-        no_values = "has no values, as with --keys-only, so importing it overwrites existing keys with empty values \
-                     (except with --mode insert)";
+        no_values = "has no values (etcdctl omits them with --keys-only). Importing it overwrites existing keys \
+             with empty values, unless you use --mode insert";
     }
     if more || usize::try_from(count).is_ok_and(|count| count > kvs.len()) {
         let total = if count > 0 { format!("the {count}") } else { "the".to_owned() };

@@ -38,7 +38,8 @@ pub(crate) fn append(words: &[Word], files: &mut Files) -> Result<(Key<'static>,
     let [word] = rest[..] else {
         let values = if rest.is_empty() { "none" } else { "several" };
         return Err(Failure::usage(format!("expected one value to append, found {values}"))
-            .hint("use kvcli append KEY VALUE, or - to read standard input; quote a value that contains spaces"));
+            .hint("use kvcli append KEY VALUE, and quote a value that contains spaces; to read the value from \
+                 standard input, pass - as VALUE"));
     };
     let value = match word.form {
         ArgKind::Value => word.text.clone(),

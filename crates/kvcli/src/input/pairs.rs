@@ -67,8 +67,7 @@ fn of_words(words: &[Word], files: &mut Files) -> Result<Vec<Item>, Failure> {
     {
         if !syntax::is_key_alone(named) {
             return Err(Failure::usage("expected exactly one key before -").hint(
-                "use KEY -, or -F KEY=- together with other \
-                     pairs",
+                "use `KEY -` to read one value from standard input, or `-F KEY=-` if you also set other pairs",
             ));
         }
         return Ok(vec![item(syntax::key(named)?, files.read(b"-")?)?]);
@@ -117,7 +116,8 @@ fn of_words(words: &[Word], files: &mut Files) -> Result<Vec<Item>, Failure> {
                     if let Some(path) = value.strip_prefix(b"@").filter(|path| is_file(path)) {
                         let (value, path) = (name(&value), shell_quote(path));
                         files.notes.push(format!(
-                            "the value is the text `{value}`; --value-file {path} stores the file's contents"
+                            "the value is the text `{value}`; to store the file's contents instead, use \
+                             --value-file {path}"
                         ));
                     }
                     items.push(item(key, value)?);

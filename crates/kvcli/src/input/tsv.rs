@@ -92,7 +92,7 @@ fn spreadsheet_syntax(cell: &[u8]) -> Option<&'static str> {
     if is_windows_path(cell) || is_relative_windows_path(cell) || (1..cell.len()).any(starts_path) {
         Some("found a Windows path, whose backslashes would be read as escapes")
     } else if is_quoted(cell) && cell[1..cell.len() - 1].windows(2).any(|pair| pair == b"\"\"") {
-        Some("found a cell that is quoted as a spreadsheet quotes it")
+        Some("found a cell with spreadsheet-style quoting")
     } else {
         None
     }

@@ -36,7 +36,8 @@ pub(super) fn copy(
         })?,
         None => connection.client.update(|tx| attempt(tx)).map_err(|error| match error.is_conflict() {
             true => {
-                Failure::from(error).hint("other clients keep changing these keys, and nothing was changed: try again")
+                Failure::from(error).hint("nothing was changed, because other clients keep modifying these keys; \
+                     try again")
             }
             false => Failure::from(error),
         })?,

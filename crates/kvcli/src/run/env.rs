@@ -19,7 +19,8 @@ use crate::render::Output;
 
 /// The hint for a key that is not a valid variable name.
 const STRIP_PREFIX: &str =
-    "--strip-prefix removes the prefix of `get --prefix PREFIX` or `export PREFIX`; ndjson can hold any key";
+    "add --strip-prefix to remove PREFIX from the keys of `get --prefix PREFIX` or `export PREFIX`, or use ndjson, \
+     which can hold any key";
 
 /// Replaces the advice to use `--strip-prefix` if the user already passed that option.
 pub(super) fn adjust_hint(failure: Failure, is_stripped: bool) -> Failure {
@@ -77,7 +78,7 @@ pub(super) fn export(
     }
     let expiring = read.sets.iter().filter(|set| matches!(set.ttl, Ttl::Ms(_) | Ttl::At(_))).count();
     if expiring > 0 {
-        output.note(format_args!("keys whose expiry was omitted, because .env cannot hold it: {expiring}"))?;
+        output.note(format_args!("keys written without their expiry, which a .env file cannot store: {expiring}"))?;
     }
     Ok(Exit::Ok)
 }

@@ -125,7 +125,8 @@ fn copy(pieces: Exported, to: &mut dyn Write, mut watched: impl FnMut(&[u8])) ->
     for piece in pieces {
         let piece = piece.map_err(|error| {
             let hint =
-                "the server aborts an export if it lacks the memory to retain the revision; check the server log";
+                "the server aborts an export if it does not have enough memory to keep the revision being exported; \
+                 check the server log";
             Failure::from(error).hint(hint)
         })?;
         to.write_all(&piece)?;
@@ -191,7 +192,7 @@ pub(super) fn import(
         return Err(Failure::usage(format!(
             "{name} may contain several databases: specify which one to import into database {target}"
         ))
-        .hint("use --database N to select one, or --db all to import all of them under their own numbers"));
+        .hint("use --database N to select one, or --db all to import each into the database with the same number"));
     }
     if arguments.database.is_some() && !is_snapshot {
         output.note(format_args!(
@@ -236,7 +237,7 @@ pub(super) fn import(
             _ => "everything else was imported".to_owned(),
         };
         let advice = if left_out.has_strings() {
-            ", and --database N --db M imports the strings of database N into M"
+            ". To import the strings of Redis database N into database M, use --database N --db M"
         } else {
             ""
         };

@@ -15,7 +15,7 @@ pub(super) fn summary(health: Option<&HealthAnswer>) -> String {
     };
     let has = |code| health.alarms.iter().any(|alarm| alarm.code == code);
     if has(HealthAlarm::NO_LEADER) {
-        return "NOT HEALTHY: writes fail where there is no leader".to_owned();
+        return "NOT HEALTHY: writes fail for any data that has no leader".to_owned();
     }
     if has(HealthAlarm::OLD_VERSION) {
         return "redundancy unknown until all members are upgraded".to_owned();

@@ -86,8 +86,8 @@ pub(super) fn login(output: &mut Output, login: &Login, global: &Global) -> Resu
     output.note(format_args!("{}; `{later}` now connects to {}{unless}", whoami_line(&whoami), kept.url))?;
     if !is_usual && name == DEFAULT {
         output.note(format_args!(
-            "without --profile, kvcli uses KVD_URL, KVD_PROFILE or kvd.toml, one of which is \
-             set here"
+            "KVD_URL, KVD_PROFILE or a kvd.toml file is present and takes precedence over this login unless you \
+             pass --profile"
         ))?;
     }
     Ok(Exit::Ok)

@@ -66,7 +66,7 @@ pub(super) fn get_prefix(
         for ListItem { key, meta, value } in page.items {
             let (Some(meta), Some(value), Some(rest)) = (meta, value, key.as_bytes().strip_prefix(prefix)) else {
                 let error = anyhow::anyhow!(
-                    "expected keys with the prefix and their values, but the server sent something else"
+                    "invalid response from the server: expected keys that start with the prefix, each with its value"
                 );
                 return Err(Failure::new(Exit::Server, error));
             };

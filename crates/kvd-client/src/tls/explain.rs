@@ -10,7 +10,7 @@ use rustls::{AlertDescription, CertificateError, Error, OtherError};
 
 use crate::error::ConfigMismatch;
 
-const RENEW: &str = "On the server, renew it (`kvd cert new DIR`) and run `kvd reload`";
+const RENEW: &str = "On the server, renew the certificate with `kvd cert new DIR` and run `kvd reload`";
 
 /// Why the server's certificate was rejected.
 #[derive(Debug, thiserror::Error)]
@@ -40,7 +40,8 @@ fn describe(
     let Error::InvalidCertificate(cause) = error else { return None };
     let host = host.to_str();
     let replace = format!(
-        "On the server, create a suitable certificate with `kvd cert new DIR --host {}` and a --host for each other name",
+        "On the server, create a suitable certificate with `kvd cert new DIR --host {}`, and repeat --host for each \
+         additional host name",
         quote(&*host)
     );
     let untrusted = || {
@@ -51,7 +52,8 @@ fn describe(
                 ("was not signed by an authority in", "the authority's certificate, which `kvd cert new` calls ca.pem")
             }
         };
-        format!("its certificate {problem} {trusted}. Trust {file} (kvcli login --cacert FILE; ca_file in a program)")
+        format!("its certificate {problem} {trusted}. Trust {file} (use kvcli login --cacert FILE, or `ca_file` in \
+             the client library)")
     };
     let expired = |not_after_s: u64| match not_after_s == certificate.not_after_s {
         true => format!("its certificate expired at {}. {RENEW}", timestamp(not_after_s)),
@@ -74,7 +76,8 @@ fn describe(
             match certificate.hosts().join(", ").escape_debug().to_string().as_str() {
                 "" => format!("its certificate has no subjectAltName, so it is not valid for {host}. {replace}"),
                 hosts => format!(
-                    "its certificate is not valid for {host}, only for {hosts}. Use such a name in the URL. {replace}"
+                    "its certificate is not valid for {host}, only for {hosts}. Use one of those names in the URL. \
+                     {replace}"
                 ),
             }
         }
@@ -89,7 +92,8 @@ fn describe(
         CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => untrusted(),
         _ => match verification_error(error)? {
             webpki::Error::CaUsedAsEndEntity if certificate.is_self_issued() => untrusted(),
-            webpki::Error::CaUsedAsEndEntity => format!("its certificate is that of an authority (CA:TRUE). {replace}"),
+            webpki::Error::CaUsedAsEndEntity => format!("its certificate is a CA certificate (CA:TRUE), which a \
+                 server cannot use. {replace}"),
             webpki::Error::EndEntityUsedAsCa => {
                 format!("its certificate was signed by a certificate that is not an authority (CA:FALSE). {replace}")
             }
@@ -112,8 +116,8 @@ pub(crate) fn explain(mut error: &(dyn std::error::Error + 'static)) -> Option<C
     let error = error.downcast_ref::<Error>()?;
     let client_certificate = |problem: &str| {
         format!(
-            "{problem}: `kvd cert client DIR NAME` on the server creates one (kvcli login --cert FILE --key FILE; certificate \
-             in a program)"
+            "{problem}. Create one on the server with `kvd cert client DIR NAME`, then pass it to kvcli login \
+             --cert FILE --key FILE, or to `certificate` in the client library"
         )
     };
     let text = match error {
@@ -126,7 +130,7 @@ pub(crate) fn explain(mut error: &(dyn std::error::Error + 'static)) -> Option<C
             client_certificate("the client certificate has expired or is not valid yet, so a new one is needed")
         }
         Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => {
-            client_certificate("it requires a client certificate that an authority in its tls.client_ca has signed")
+            client_certificate("it requires a client certificate signed by an authority in its tls.client_ca")
         }
         Error::AlertReceived(
             AlertDescription::BadCertificate

@@ -199,7 +199,8 @@ impl Snapshot {
             b"aof-base" | b"aof-preamble" if value != b"0" => {
                 self.is_aof = true;
                 let missing =
-                    "this is the base of a Redis append-only file (AOF), and lacks every write since the last rewrite";
+                    "this is the base of a Redis append-only file (AOF), so it is missing every write since the \
+                     last rewrite";
                 self.partial.report(&self.file, missing, TAKE_REDIS_SNAPSHOT).map_err(Stop::Rejected)
             }
             b"slot-info" | b"cluster-asm-task" => self.report_cluster_node(),
@@ -208,8 +209,9 @@ impl Snapshot {
     }
 
     fn report_cluster_node(&self) -> Result<(), Stop> {
-        let missing = "this is the snapshot of one Redis Cluster node, and lacks the keys of any other shard";
-        let advice = "for all keys, import a snapshot of every primary that `redis-cli CLUSTER NODES` lists";
+        let missing = "this is the snapshot of one Redis Cluster node, so it does not contain the keys of other \
+             shards";
+        let advice = "to get all keys, import a snapshot of every primary that `redis-cli CLUSTER NODES` lists";
         self.partial.report(&self.file, missing, advice).map_err(Stop::Rejected)
     }
 
@@ -223,8 +225,8 @@ impl Snapshot {
             self.version
         );
         Stop::Rejected(bad(&self.file, reason).hint(
-            "load a copy of the file into a temporary Redis server, delete this key and all others of its TYPE there, run \
-             SAVE, and import the new snapshot",
+            "load a copy of the file into a temporary Redis server and delete this key and all other keys of the \
+             same type. Then run SAVE and import the new snapshot",
         ))
     }
 
