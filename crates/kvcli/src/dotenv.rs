@@ -29,8 +29,10 @@ pub(crate) struct ParseError {
 /// A pair that a `.env` file cannot represent. Each variant holds the escaped key.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WriteError {
-    #[error("cannot write the key `{0}` as .env: expected ASCII letters, digits and _, and the first character must \
-         not be a digit")]
+    #[error(
+        "cannot write the key `{0}` as .env: expected ASCII letters, digits and _, and the first character must \
+         not be a digit"
+    )]
     Key(String),
     #[error(
         "cannot write the value of `{0}` as .env: expected UTF-8 with no control characters except newline and tab"

@@ -85,8 +85,10 @@ impl Cluster {
     /// Transfers leadership to member `to`.
     pub async fn transfer(&self, to: u64) -> Result<(), ClusterError> {
         if self.has_other_data(to) {
-            return Err(ClusterError::Members(format!("the data of member {to} differs from the data of the other \
-                 members")));
+            return Err(ClusterError::Members(format!(
+                "the data of member {to} differs from the data of the other \
+                 members"
+            )));
         }
         self.transfer_to_any(&[to]).await
     }

@@ -123,8 +123,10 @@ impl Cluster {
         for member in &members {
             let status = statuses.get(&member.id);
             let differs = || {
-                let detail = format!("the checksum of the member's data differs from the checksums of the other \
-                     members. {EXPORT}");
+                let detail = format!(
+                    "the checksum of the member's data differs from the checksums of the other \
+                     members. {EXPORT}"
+                );
                 diverged.contains(&member.id).then(|| problem("diverged", detail))
             };
             let found = status.and_then(|status| status.problem.clone()).or_else(differs);

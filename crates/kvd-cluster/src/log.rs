@@ -447,8 +447,11 @@ impl RaftLogStorage<Types> for Log {
             Ok(purged) => {
                 purged.damaged.iter().for_each(|(file, what)| warn!("{file}: {what}; two newer snapshots replace it"));
                 if !purged.removed.is_empty() {
-                    info!(files = purged.removed.len(), "purged log files whose entries are contained in two \
-                         snapshots");
+                    info!(
+                        files = purged.removed.len(),
+                        "purged log files whose entries are contained in two \
+                         snapshots"
+                    );
                 }
             }
             Err(error) => warn!("cannot purge the log: {error}"),

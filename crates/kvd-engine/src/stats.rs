@@ -167,13 +167,13 @@ macro_rules! operations {
 operations! {
     /// The number of keys read that existed.
     hits,
-    /// The number of keys read that did not exist.
+    /// The number of reads of nonexistent keys.
     misses,
     /// The number of keys written.
     sets,
     /// The number of keys named in successful deletes, whether or not they existed.
     deletes,
-    /// The number of keys named in deletes that did not exist.
+    /// The number of nonexistent keys that deletes named.
     delete_misses,
     /// The number of keys in rejected writes.
     rejected,

@@ -359,8 +359,14 @@ pub(crate) fn groups_between(
         last = last.min(stands_to);
     }
     if last < through {
-        return Err(Error::damaged(&directory, 0, format!("the journal ends at revision {last}, before revision \
-             {through}")));
+        return Err(Error::damaged(
+            &directory,
+            0,
+            format!(
+                "the journal ends at revision {last}, before revision \
+             {through}"
+            ),
+        ));
     }
     Ok(())
 }

@@ -102,7 +102,10 @@ impl Header {
         if len == self.size {
             return Ok(());
         }
-        let what = format!("it was created with {} bytes, so either it was truncated or the next segment is missing", self.size);
+        let what = format!(
+            "it was created with {} bytes, so either it was truncated or the next segment is missing",
+            self.size
+        );
         Err(Error::damaged(&self.name(), len, what))
     }
 }

@@ -80,8 +80,8 @@ pub struct Writer {
     hard_state: Option<HardState>,
     /// Whether `hard_state` has yet to be written.
     is_state_pending: bool,
-    /// Set while the first segment could not be created for lack of space. `segment` is then the previous process's
-    /// last segment, treated as full.
+    /// Set while a full disk prevents this process from creating its first segment. Until then, `segment` is the
+    /// previous process's last segment, treated as full.
     start: Option<Start>,
     /// The batches whose write failed for lack of space.
     unwritten: Option<Unwritten>,

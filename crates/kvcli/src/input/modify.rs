@@ -37,9 +37,10 @@ pub(crate) fn append(words: &[Word], files: &mut Files) -> Result<(Key<'static>,
     let (key, rest) = key_and_more(words)?;
     let [word] = rest[..] else {
         let values = if rest.is_empty() { "none" } else { "several" };
-        return Err(Failure::usage(format!("expected one value to append, found {values}"))
-            .hint("use kvcli append KEY VALUE, and quote a value that contains spaces; to read the value from \
-                 standard input, pass - as VALUE"));
+        return Err(Failure::usage(format!("expected one value to append, found {values}")).hint(
+            "use kvcli append KEY VALUE, and quote a value that contains spaces; to read the value from \
+                 standard input, pass - as VALUE",
+        ));
     };
     let value = match word.form {
         ArgKind::Value => word.text.clone(),

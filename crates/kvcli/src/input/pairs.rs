@@ -66,9 +66,8 @@ fn of_words(words: &[Word], files: &mut Files) -> Result<Vec<Item>, Failure> {
         && dash == b"-"
     {
         if !syntax::is_key_alone(named) {
-            return Err(Failure::usage("expected exactly one key before -").hint(
-                "use `KEY -` to read one value from standard input, or `-F KEY=-` if you also set other pairs",
-            ));
+            return Err(Failure::usage("expected exactly one key before -")
+                .hint("use `KEY -` to read one value from standard input, or `-F KEY=-` if you also set other pairs"));
         }
         return Ok(vec![item(syntax::key(named)?, files.read(b"-")?)?]);
     }

@@ -35,10 +35,10 @@ pub(super) fn copy(
             Failure::from(error).hint("the transaction may contain part of this command: roll it back and start again")
         })?,
         None => connection.client.update(|tx| attempt(tx)).map_err(|error| match error.is_conflict() {
-            true => {
-                Failure::from(error).hint("nothing was changed, because other clients keep modifying these keys; \
-                     try again")
-            }
+            true => Failure::from(error).hint(
+                "nothing was changed, because other clients keep modifying these keys; \
+                     try again",
+            ),
             false => Failure::from(error),
         })?,
     };

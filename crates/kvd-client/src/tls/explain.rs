@@ -52,8 +52,10 @@ fn describe(
                 ("was not signed by an authority in", "the authority's certificate, which `kvd cert new` calls ca.pem")
             }
         };
-        format!("its certificate {problem} {trusted}. Trust {file} (use kvcli login --cacert FILE, or `ca_file` in \
-             the client library)")
+        format!(
+            "its certificate {problem} {trusted}. Trust {file} (use kvcli login --cacert FILE, or `ca_file` in \
+             the client library)"
+        )
     };
     let expired = |not_after_s: u64| match not_after_s == certificate.not_after_s {
         true => format!("its certificate expired at {}. {RENEW}", timestamp(not_after_s)),
@@ -92,8 +94,10 @@ fn describe(
         CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => untrusted(),
         _ => match verification_error(error)? {
             webpki::Error::CaUsedAsEndEntity if certificate.is_self_issued() => untrusted(),
-            webpki::Error::CaUsedAsEndEntity => format!("its certificate is a CA certificate (CA:TRUE), which a \
-                 server cannot use. {replace}"),
+            webpki::Error::CaUsedAsEndEntity => format!(
+                "its certificate is a CA certificate (CA:TRUE), which a \
+                 server cannot use. {replace}"
+            ),
             webpki::Error::EndEntityUsedAsCa => {
                 format!("its certificate was signed by a certificate that is not an authority (CA:FALSE). {replace}")
             }

@@ -52,7 +52,10 @@ impl AvailableMemory {
         let problem = match memory_max {
             None if self.is_cgroup_limit => format!("memory.max is not set, but {self}"),
             Some(max) if max > self.bytes / 100 * SAFE_PERCENT_MAX + 100 => {
-                format!("memory.max is {} and the process needs about 10% more than that, but {self}", ByteSize(max as u64))
+                format!(
+                    "memory.max is {} and the process needs about 10% more than that, but {self}",
+                    ByteSize(max as u64)
+                )
             }
             _ => return None,
         };

@@ -215,8 +215,10 @@ impl Instance {
     /// Returns a hint with the command that exports the running server's data.
     pub(super) fn export_hint(&self) -> String {
         let url = Ready::read(self).ok().flatten().map_or("ITS-URL".to_owned(), |ready| ready.url());
-        format!("Save the data with `kvcli --url {url} export --db all -f FILE` so that you can import it into a \
-             new store")
+        format!(
+            "Save the data with `kvcli --url {url} export --db all -f FILE` so that you can import it into a \
+             new store"
+        )
     }
 
     pub(crate) fn pid_file(&self) -> PathBuf {

@@ -21,8 +21,11 @@ fn check_one(dir: &Path) -> anyhow::Result<(CheckedMember, CountingLoader)> {
     let checked =
         kvd_cluster::check(Arc::new(RealDisk::open(dir)?), &mut found).map_err(|error| explain(error, dir))?;
     if let Some(halt @ Halt::Diverged(_)) = &checked.halt {
-        bail!("{}: {halt}. See \"A member has diverged\" in docs/cluster.md for how to export the member's data and \
-             replace the member", dir.display());
+        bail!(
+            "{}: {halt}. See \"A member has diverged\" in docs/cluster.md for how to export the member's data and \
+             replace the member",
+            dir.display()
+        );
     }
     Ok((checked, found))
 }

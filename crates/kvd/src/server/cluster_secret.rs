@@ -36,9 +36,7 @@ pub(crate) fn links_with_secret(path: &Path, contents: &[u8]) -> anyhow::Result<
             });
         }
         Err(error @ (NotText::Encoding(_) | NotText::BrokenUtf16)) => {
-            warn!(
-                "copies of the cluster secret {path} must have exactly the same bytes, because the file is {error}"
-            );
+            warn!("copies of the cluster secret {path} must have exactly the same bytes, because the file is {error}");
         }
         // The secret may be binary data, so a file that is not text needs no warning.
         Err(_) => {}

@@ -155,8 +155,10 @@ fn serve(
     if may_be_node {
         partitions::avoid_huge_pages(true);
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the \
-         async runtime")?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context(
+        "cannot start the \
+         async runtime",
+    )?;
     runtime.block_on(async {
         let mut signals = Signals::new()?;
         // Install the SIGHUP handler now, or the signal would kill a server that is still loading.

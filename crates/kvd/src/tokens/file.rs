@@ -154,8 +154,11 @@ impl Entry {
         let reads = from_texts(self.read, &self.read_b64).context("read_b64")?;
         let writes = from_texts(self.write, &self.write_b64).context("write_b64")?;
         let databases = self.databases.as_deref().map(databases_of).transpose().context("databases")?;
-        ensure!(!self.admin || databases.is_none(), "an admin token can use every database: remove admin or \
-             databases from the token's entry");
+        ensure!(
+            !self.admin || databases.is_none(),
+            "an admin token can use every database: remove admin or \
+             databases from the token's entry"
+        );
         let grant = Grant { reads, writes, is_admin: self.admin, databases };
         let expires_ms = self.expires.map(|expires| {
             let time = humantime::parse_rfc3339(&expires.to_string());

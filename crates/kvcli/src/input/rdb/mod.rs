@@ -198,8 +198,7 @@ impl Snapshot {
         match &name[..] {
             b"aof-base" | b"aof-preamble" if value != b"0" => {
                 self.is_aof = true;
-                let missing =
-                    "this is the base of a Redis append-only file (AOF), so it is missing every write since the \
+                let missing = "this is the base of a Redis append-only file (AOF), so it is missing every write since the \
                      last rewrite";
                 self.partial.report(&self.file, missing, TAKE_REDIS_SNAPSHOT).map_err(Stop::Rejected)
             }

@@ -71,7 +71,7 @@ pub(super) struct State {
     pub(super) faults_max: u8,
     /// The real-time order: for each operation, a bit set of the operations that completed before it started.
     pub(super) after: [u8; CLIENTS_MAX],
-    /// The number of decided changes to each key, per operation.
+    /// For each operation, how many times it decided to write each key.
     pub(super) meant: [Values; CLIENTS_MAX],
     /// The number of applied changes to each key, per operation.
     pub(super) made: [Values; CLIENTS_MAX],

@@ -178,8 +178,13 @@ async fn write(to: impl AsyncWrite + Unpin, mut leaving: UnboundedReceiver<(u64,
     let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
     while let Some((number, body)) = leaving.recv().await {
         let body = body.as_ref();
-        to.write_u32_le(body.len().try_into().map_err(|_| io::Error::other("a message between nodes is larger than \
-             4 GiB"))?).await?;
+        to.write_u32_le(body.len().try_into().map_err(|_| {
+            io::Error::other(
+                "a message between nodes is larger than \
+             4 GiB",
+            )
+        })?)
+        .await?;
         to.write_u64_le(number).await?;
         to.write_all(body).await?;
         if leaving.is_empty() {

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use super::versions::{Absence, Observed, Versions};
 use super::{Mode, Outcome, Record, Transaction, outcome, response};
 
-/// The transactions that a read depends on.
+/// The transaction that wrote the version that a read saw, and the transaction that overwrote that version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Seen {
     pub(super) key: u64,
