@@ -18,8 +18,9 @@ use crate::flags::Export;
 use crate::render::Output;
 
 /// The hint for a key that is not a valid variable name.
-const STRIP_PREFIX: &str = "add --strip-prefix to remove PREFIX from the keys of `get --prefix PREFIX` or `export PREFIX`, or use ndjson, \
-     which can hold any key";
+const STRIP_PREFIX: &str = "\
+    add --strip-prefix to remove PREFIX from the keys of `get --prefix PREFIX` or `export PREFIX`, or use \
+    ndjson, which can hold any key";
 
 /// Replaces the advice to use `--strip-prefix` if the user already passed that option.
 pub(super) fn adjust_hint(failure: Failure, is_stripped: bool) -> Failure {
