@@ -25,7 +25,7 @@ pub const MAINTENANCE_PERIOD: Duration = Duration::from_millis(100);
 /// How long a read waits for prepared locks before its sender looks up the leader again.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A partition's store and Raft log during one leadership.
+/// A partition's store and Raft log during one leadership period.
 pub trait Store: Clone + 'static {
     /// Reads keys. If `is_held` is set, reads the latest commits, including those not yet visible to readers.
     async fn read(&self, want: &KeyRequest, is_held: bool) -> Result<ReadResult, Rejection>;

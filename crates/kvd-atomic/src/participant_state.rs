@@ -23,7 +23,7 @@ const ASK_AFTER: Duration = Duration::from_millis(100);
 /// How long record deletions wait to join another commit before they are committed separately.
 const ERASE_AFTER: Duration = Duration::from_millis(500);
 
-/// The two-phase commit state of one partition during one leadership. All threads of a node share it.
+/// The two-phase commit state of one partition during one leadership period. All threads of a node share it.
 pub struct ParticipantState {
     pub(crate) partition: u16,
     leadership: u64,

@@ -5,13 +5,13 @@
 //! log.
 //!
 //! A **leadership** starts with a dedicated entry, whose index is the leadership ID. Every member ignores a batch from
-//! an earlier leadership. A batch from the current leadership that does not start at the next revision proves that this
-//! member's store differs from the leader's, and halts the member.
+//! an earlier leadership period. A batch from the current leadership period that does not start at the next revision
+//! proves that this member's store differs from the leader's, and halts the member.
 //!
 //! | Entry | On the leader | On a follower |
 //! |---|---|---|
-//! | starts a leadership | uncommitted writes are discarded | |
-//! | batch of the current leadership | its writes, already executed, become visible | its writes are applied |
+//! | starts a leadership period | uncommitted writes are discarded | |
+//! | batch of the current leadership period | its writes, already executed, become visible | its writes are applied |
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -65,7 +65,7 @@ pub(crate) struct LogApplier {
     state: Mutex<State>,
     /// Notified when an entry is applied or leadership ends. Used with the `state` mutex.
     moved: Condvar,
-    /// This member's current leadership, or `None` on a follower.
+    /// This member's current leadership period, or `None` on a follower.
     leadership: watch::Sender<Option<Leadership>>,
     shown: watch::Sender<VisibleState>,
     members: watch::Sender<Arc<Members>>,
@@ -278,7 +278,7 @@ impl LogApplier {
                 self.engine.publish_committed(std::mem::take(&mut own.sealed));
             }
         } else {
-            // The batch is not from a leadership that this member currently holds, so apply its commits.
+            // The batch is not from a leadership period that this member currently holds, so apply its commits.
             self.end_leadership(state)?;
             for commit in proposal.encoded.commits() {
                 // A leader that keeps no history writes no commit timestamps. Fall back to the batch's time, which is
@@ -316,7 +316,7 @@ impl LogApplier {
         Ok(())
     }
 
-    /// Returns the control entry that starts a leadership, and remembers its random number to recognize the entry
+    /// Returns the control entry that starts a leadership period, and remembers its random number to recognize the entry
     /// later.
     pub(crate) fn prepare_leadership(&self, awaited: u64) -> ControlEntry {
         let mut state = self.state();
@@ -324,7 +324,7 @@ impl LogApplier {
         ControlEntry::StartLeadership(awaited, state.metadata.opening)
     }
 
-    /// Returns this member's current leadership, or `None` on a follower.
+    /// Returns this member's current leadership period, or `None` on a follower.
     pub(crate) fn current_leadership(&self) -> Option<Leadership> {
         *self.leadership.borrow()
     }

@@ -219,7 +219,7 @@ impl Cluster {
         self.leadership_id().is_some()
     }
 
-    /// Returns the unique ID of this member's current leadership, or `None` on a follower.
+    /// Returns the unique ID of this member's current leadership period, or `None` on a follower.
     pub fn leadership_id(&self) -> Option<u64> {
         self.applier.current_leadership().map(|reign| reign.number)
     }

@@ -23,8 +23,8 @@ pub(crate) enum ControlEntry {
     Blank,
     #[n(1)]
     Members(#[n(0)] Members),
-    /// Starts a leadership, whose ID is this entry's index. The first field is a random number by which the leader
-    /// recognizes its own entry. The second is the newest earlier leadership known to the leader; older versions omit
+    /// Starts a leadership period, whose ID is this entry's index. The first field is a random number by which the leader
+    /// recognizes its own entry. The second is the newest earlier leadership period known to the leader; older versions omit
     /// it.
     #[n(2)]
     StartLeadership(#[n(0)] u64, #[n(1)] Option<LeadershipStart>),
@@ -80,7 +80,7 @@ const TERM_ENDS_MAX: usize = 256;
 /// Changes to client tokens, by token name. A value is the token's definition, or `None` if it was revoked.
 pub type Tokens = BTreeMap<String, Option<String>>;
 
-/// The first entry of a leadership. Its random number distinguishes two logs whose terms and indexes are equal.
+/// The first entry of a leadership period. Its random number distinguishes two logs whose terms and indexes are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct LeadershipStart {
     #[n(0)]
@@ -140,7 +140,7 @@ pub(crate) struct ClusterMetadata {
     /// The term of the last applied entry.
     #[n(0)]
     pub(crate) term: u64,
-    /// The ID of the current leadership.
+    /// The ID of the current leadership period.
     #[n(1)]
     pub(crate) leadership_id: u64,
     /// The store's time after the last batch, in ms since the Unix epoch. `until_ms` is that batch's time grant.
@@ -171,7 +171,7 @@ pub(crate) struct ClusterMetadata {
     /// drop the list, so it may have gaps.
     #[n(10)]
     pub(crate) term_ends: Option<Vec<LogPosition>>,
-    /// The entry that started the current leadership. Older versions drop this field.
+    /// The entry that started the current leadership period. Older versions drop this field.
     #[n(11)]
     pub(crate) opening: Option<LeadershipStart>,
 }

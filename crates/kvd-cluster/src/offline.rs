@@ -36,7 +36,7 @@ pub struct SalvagedMember {
     pub tokens: Tokens,
 }
 
-/// Selects the commits of a log that take effect, like `LogApplier::apply_batch`. A batch from another leadership or
+/// Selects the commits of a log that take effect, like `LogApplier::apply_batch`. A batch from another leadership period or
 /// with a revision gap is skipped.
 #[derive(Default)]
 struct Replay {

@@ -72,7 +72,7 @@ impl Proposer {
 
     /// Stops the thread and waits for it to exit.
     pub(crate) fn end(self) {
-        self.is_ending.store(true, Ordering::Release); // pairs with the atomic load in `is_ending`
+        self.is_ending.store(true, Ordering::Release); // Release: pairs with the atomic load in `is_ending`
         self.engine.wake_flusher();
         if self.thread.join().is_err() {
             error!("the proposer thread panicked");
@@ -118,7 +118,7 @@ impl Leader {
     }
 
     fn is_ending(&self) -> bool {
-        self.is_ending.load(Ordering::Acquire) // pairs with the atomic store in `end`
+        self.is_ending.load(Ordering::Acquire) // Acquire: pairs with the atomic store in `end`
     }
 
     fn may_open(&self) -> bool {
@@ -138,7 +138,7 @@ impl Leader {
         has_heard || self.applier.voters_count() == 1
     }
 
-    /// Proposes the entry that starts a leadership. The leadership begins when that entry is applied.
+    /// Proposes the entry that starts a leadership period. The leadership period begins when that entry is applied.
     async fn open(&self) {
         let mut awaited = [0; 8];
         if getrandom::fill(&mut awaited).is_err() {

@@ -12,8 +12,8 @@ use crate::control::{RECORDS_LEVEL, from_bytes};
 
 pub type Records = BTreeMap<ByteVec, ByteVec>;
 
-/// A guard that prevents this member from starting a new leadership. It ensures that work admitted under one leadership
-/// cannot commit under another.
+/// A guard that prevents this member from starting a new leadership period. It ensures that work admitted under one
+/// leadership period cannot commit under another.
 pub struct LeadershipGuard(#[expect(dead_code, reason = "only its reference count is used")] Arc<()>);
 
 /// Applies a mark, which is a CBOR map from record keys to new values, or to null for a deletion.

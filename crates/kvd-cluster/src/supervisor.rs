@@ -19,7 +19,7 @@ use crate::wire::PeerRequest;
 /// A learner is removed when it has been unreachable for this long. It asks to be added again if it returns.
 const LEARNER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The delay before a leadership's first checkpoint, and the minimum interval between later ones, in election timeouts.
+/// The delay before a leadership period's first checkpoint, and the minimum interval between later ones, in election timeouts.
 const CHECKPOINT_TIMEOUTS: [u32; 2] = [5, 60];
 
 /// The average rate of checksum scans on a member, in bytes per second. Checkpoints are spaced to stay below this rate.
@@ -33,7 +33,7 @@ struct Supervisor {
     /// A recent instant and the leader's last log index at that instant. Followers are expected to reach that index
     /// shortly afterwards.
     mark: Option<(Instant, u64)>,
-    /// The leadership for which a checkpoint is scheduled, and when it is due.
+    /// The leadership period for which a checkpoint is scheduled, and when it is due.
     checkpoint: Option<(u64, Instant)>,
     /// When each learner was first found unreachable.
     unreachable: BTreeMap<u64, Instant>,

@@ -98,7 +98,7 @@ impl Timekeeper {
             state.wanted_since.take_if(|_| !clock.is_held());
             self.set_held(clock.is_held());
         }
-        self.ticked_ms.store(at.as_millis() as u64, Ordering::Release); // pairs with the atomic load in `is_held`
+        self.ticked_ms.store(at.as_millis() as u64, Ordering::Release); // Release: pairs with the atomic load in `is_held`
     }
 
     /// Records whether the clock has stopped at its time grant. The caller must hold the `state` lock.
@@ -116,7 +116,7 @@ impl Timekeeper {
         if self.ticked_ms.load(Ordering::Acquire) != self.begun.elapsed().as_millis() as u64 {
             self.tick();
         }
-        self.is_held.load(Ordering::Acquire) // pairs with the swap in `set_held`
+        self.is_held.load(Ordering::Acquire) // Acquire: pairs with the swap in `set_held`
     }
 
     /// Requests a time grant, and waits until the clock runs again or this member loses leadership.

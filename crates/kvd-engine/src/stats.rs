@@ -324,6 +324,6 @@ pub(crate) fn keys_written(command: &Command<'_>) -> usize {
 fn add(counter: &AtomicU64, count: usize) {
     if count > 0 {
         let before = counter.load(Ordering::Relaxed); // no other thread writes the counter
-        counter.store(before + count as u64, Ordering::Release); // pairs with the loads in `add_to`
+        counter.store(before + count as u64, Ordering::Release); // Release: pairs with the loads in `add_to`
     }
 }

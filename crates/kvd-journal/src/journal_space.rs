@@ -116,7 +116,7 @@ impl JournalSpace {
     /// Returns whether the last preallocation or the last write failed for lack of space.
     pub fn is_full(&self) -> bool {
         self.refused.load(Ordering::Acquire) != u64::MAX // pairs with the atomic stores in `refuse_from` and `refuse_none`
-            || self.state.load(Ordering::Acquire) == STALLED // pairs with the atomic stores in `stall` and `resume`
+            || self.state.load(Ordering::Acquire) == STALLED // Acquire: pairs with the atomic stores in `stall` and `resume`
     }
 
     /// Returns why committed data cannot currently be written, if the journal is stalled.
@@ -155,32 +155,32 @@ impl JournalSpace {
 
     /// Returns and resets the size of the largest rejected reservation.
     pub(crate) fn wanted(&self) -> u64 {
-        self.wanted.swap(0, Ordering::AcqRel) // pairs with `fetch_max` in `reserve`
+        self.wanted.swap(0, Ordering::AcqRel) // AcqRel: pairs with `fetch_max` in `reserve`
     }
 
     /// Makes reservations of at least `bytes` fail as disk-full if they do not fit the free space.
     pub(crate) fn refuse_from(&self, bytes: u64) {
-        self.refused.store(bytes, Ordering::Release); // pairs with the loads in `reserve` and `is_full`
+        self.refused.store(bytes, Ordering::Release); // Release: pairs with the loads in `reserve` and `is_full`
     }
 
     /// Clears the disk-full state, so that reservations wait for the next preallocation.
     pub(crate) fn refuse_none(&self) {
-        self.refused.store(u64::MAX, Ordering::Release); // pairs with the loads in `reserve` and `is_full`
+        self.refused.store(u64::MAX, Ordering::Release); // Release: pairs with the loads in `reserve` and `is_full`
     }
 
     pub(crate) fn synced(&self, durable: Revision) {
-        self.durable.store(durable.0, Ordering::Release); // pairs with the load in `reserve`
+        self.durable.store(durable.0, Ordering::Release); // Release: pairs with the load in `reserve`
     }
 
     /// Rejects all reservations until the data that is already committed has been written.
     pub(crate) fn stall(&self, reason: String) {
         *self.locked_stall_reason() = Some(reason);
-        self.state.store(STALLED, Ordering::Release); // pairs with the loads in `reserve` and `is_full`
+        self.state.store(STALLED, Ordering::Release); // Release: pairs with the loads in `reserve` and `is_full`
     }
 
     /// Accepts reservations again after a stall.
     pub(crate) fn resume(&self) {
-        self.state.store(OPEN, Ordering::Release); // pairs with the loads in `reserve` and `is_full`
+        self.state.store(OPEN, Ordering::Release); // Release: pairs with the loads in `reserve` and `is_full`
         *self.locked_stall_reason() = None;
     }
 
@@ -190,7 +190,7 @@ impl JournalSpace {
     }
 
     pub(crate) fn shut(&self) {
-        self.state.store(SHUT, Ordering::Release); // pairs with the load in `reserve`
+        self.state.store(SHUT, Ordering::Release); // Release: pairs with the load in `reserve`
     }
 }
 

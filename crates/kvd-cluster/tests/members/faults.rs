@@ -54,7 +54,7 @@ impl Clients {
     }
 
     fn counted(&self) -> u64 {
-        self.counted.load(Ordering::Acquire) // pairs with the atomic store in `count`
+        self.counted.load(Ordering::Acquire) // Acquire: pairs with the atomic store in `count`
     }
 }
 
@@ -104,7 +104,7 @@ async fn count(clients: Arc<Clients>) {
         let written = write(leader.engine(), "count", &number.to_string()).await;
         drop(leader);
         if written.is_ok() {
-            clients.counted.store(number, Ordering::Release); // pairs with the load in `counted`
+            clients.counted.store(number, Ordering::Release); // Release: pairs with the load in `counted`
         }
     }
 }

@@ -35,13 +35,13 @@ impl Time {
     fn load(&self) -> Now {
         // Acquire: both loads pair with the atomic writes in `Time::store`.
         let elapsed_ms = self.elapsed.load(Ordering::Acquire);
-        Now { elapsed_ms, offset_ms: self.offset.load(Ordering::Acquire).cast_signed() } // pairs with `Time::store`
+        Now { elapsed_ms, offset_ms: self.offset.load(Ordering::Acquire).cast_signed() } // Acquire: pairs with `Time::store`
     }
 
     fn store(&self, now: Now) {
         // Release: both atomic writes pair with the loads in `Time::load`.
         self.offset.store(now.offset_ms.cast_unsigned(), Ordering::Release);
-        self.elapsed.store(now.elapsed_ms, Ordering::Release); // pairs with `Time::load`
+        self.elapsed.store(now.elapsed_ms, Ordering::Release); // Release: pairs with `Time::load`
     }
 }
 
@@ -105,7 +105,7 @@ impl Clocks {
         if now.offset_ms.abs_diff(guarded.written_offset_ms) > OFFSETS_MS_MAX {
             guarded.written_offset_ms = now.offset_ms;
             if guarded.has_durations {
-                self.clock_changes.fetch_add(1, Ordering::Release); // pairs with the load in `clock_change_count`
+                self.clock_changes.fetch_add(1, Ordering::Release); // Release: pairs with the load in `clock_change_count`
             }
         }
     }
@@ -139,7 +139,7 @@ impl Clocks {
         if failpoints::is_at_disk(Fault::DurationsNotCorrected) {
             0
         } else {
-            self.clock_changes.load(Ordering::Acquire) // pairs with the increment in `tick`
+            self.clock_changes.load(Ordering::Acquire) // Acquire: pairs with the increment in `tick`
         }
     }
 
@@ -158,13 +158,13 @@ impl Clocks {
     /// Records that a snapshot has corrected the TTLs on disk for the first `sets` system clock changes.
     pub(crate) fn correct(&self, sets: u64) {
         self.corrected.fetch_max(sets, Ordering::Relaxed); // Relaxed: only the snapshot thread uses `corrected`
-        self.waived.fetch_max(sets, Ordering::Release); // pairs with the load in `blocks_syncs`
+        self.waived.fetch_max(sets, Ordering::Release); // Release: pairs with the load in `blocks_syncs`
     }
 
     /// Stops writers from waiting for the snapshot that corrects TTLs after a clock change, for example when the disk
     /// is full.
     pub(crate) fn waive_correction(&self) {
-        self.waived.fetch_max(self.clock_change_count(), Ordering::Release); // pairs with the load in `blocks_syncs`
+        self.waived.fetch_max(self.clock_change_count(), Ordering::Release); // Release: pairs with the load in `blocks_syncs`
     }
 }
 

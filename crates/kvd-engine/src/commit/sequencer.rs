@@ -140,12 +140,12 @@ impl Sequencer {
     /// Returns the newest revision that readers see (VISIBLE).
     #[inline]
     pub(crate) fn visible(&self) -> Revision {
-        Revision(self.visible.load(Ordering::Acquire)) // pairs with the atomic stores in `commit` and `make_visible`
+        Revision(self.visible.load(Ordering::Acquire)) // Acquire: pairs with the atomic stores in `commit` and `make_visible`
     }
 
     /// Returns the revision of the newest commit (LAST), which may not be visible yet.
     pub(crate) fn last(&self) -> Revision {
-        Revision(self.last.load(Ordering::Acquire)) // pairs with the atomic store in `commit`
+        Revision(self.last.load(Ordering::Acquire)) // Acquire: pairs with the atomic store in `commit`
     }
 
     pub(crate) fn now(&self) -> Now {
@@ -172,7 +172,7 @@ impl Sequencer {
 
     /// Drops the history of all deletions up to revision `deletion`.
     pub(crate) fn forget(&self, deletion: Revision) {
-        self.forgotten.fetch_max(deletion.0, Ordering::AcqRel); // pairs with the load in `depth`
+        self.forgotten.fetch_max(deletion.0, Ordering::AcqRel); // AcqRel: pairs with the load in `depth`
     }
 
     /// Returns the bytes of commits that are queued, or dequeued but still in memory.
@@ -343,7 +343,7 @@ impl Sequencer {
     /// Injected bug: also makes visible the commits that arrived while the group was being synced.
     pub(crate) fn make_all_visible(&self) {
         let mut seq = self.enter();
-        self.visible.store(seq.state.last, Ordering::Release); // pairs with the load in `visible`
+        self.visible.store(seq.state.last, Ordering::Release); // Release: pairs with the load in `visible`
         self.clocks.advance_reader_time(&mut seq.state.time, true);
     }
 
@@ -367,7 +367,7 @@ impl Sequencer {
         seq.state.databases.iter_mut().for_each(|sizes| sizes.changed_at = last);
         // Release: these atomic stores pair with the loads in `last` and `visible`.
         self.last.store(last.0, Ordering::Release);
-        self.visible.store(last.0, Ordering::Release); // pairs with the load in `visible`
+        self.visible.store(last.0, Ordering::Release); // Release: pairs with the load in `visible`
         self.clocks.resume(now);
     }
 
@@ -425,7 +425,7 @@ impl SequencerGuard<'_> {
         self.state.last = revision.0;
         self.queue(batch, revision);
         publish(revision);
-        self.sequence.last.store(revision.0, Ordering::Release); // pairs with the load in `last`
+        self.sequence.last.store(revision.0, Ordering::Release); // Release: pairs with the load in `last`
         if self.sequence.visibility == Visibility::Immediate {
             // Store after `publish`, so that a reader that sees this revision also sees its changes.
             self.sequence.visible.store(revision.0, Ordering::Release); // pairs with the load in `visible`
@@ -482,6 +482,6 @@ impl SequencerGuard<'_> {
 
     fn note_oldest(&mut self) {
         let oldest = self.state.pins.first().map_or(u64::MAX, |pin| pin.revision.0);
-        self.sequence.oldest_pin.store(oldest, Ordering::Release); // pairs with the load in `oldest_read_point`
+        self.sequence.oldest_pin.store(oldest, Ordering::Release); // Release: pairs with the load in `oldest_read_point`
     }
 }

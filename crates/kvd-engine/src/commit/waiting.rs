@@ -145,7 +145,7 @@ impl Waiting {
     /// on a timeout.
     pub(crate) fn wait_for_commits(&self, sequence: &Sequencer, count: u64, timeout: Duration) -> bool {
         let sealed = sequence.sealed();
-        self.wakes_at.store(sealed.0 + count, Ordering::Release); // pairs with the load in `notify_flusher`
+        self.wakes_at.store(sealed.0 + count, Ordering::Release); // Release: pairs with the load in `notify_flusher`
         let mut is_woken = sequence.queued_after(sealed) >= count;
         let mut bell = lock(&self.flusher_notified);
         while !is_woken && !*bell {
@@ -157,7 +157,7 @@ impl Waiting {
             }
         }
         is_woken |= std::mem::take(&mut *bell);
-        self.wakes_at.store(AWAKE, Ordering::Release); // pairs with the load in `notify_flusher`
+        self.wakes_at.store(AWAKE, Ordering::Release); // Release: pairs with the load in `notify_flusher`
         is_woken
     }
 

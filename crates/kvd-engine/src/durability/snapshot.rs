@@ -312,6 +312,6 @@ fn past(store: &Store) -> kvd_journal::HistoryMetadata {
 impl Drop for SnapshotRun {
     fn drop(&mut self) {
         self.writer = None;
-        self.engine.journal().has_snapshot_begun.store(false, Ordering::Release); // pairs with the swap in `begin_run`
+        self.engine.journal().has_snapshot_begun.store(false, Ordering::Release); // Release: pairs with the swap in `begin_run`
     }
 }

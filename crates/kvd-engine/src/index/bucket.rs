@@ -70,12 +70,12 @@ impl Bucket {
     /// Returns whether the bucket's keys have moved elsewhere. The flag is never cleared.
     #[inline]
     pub(super) fn is_moved(&self) -> bool {
-        self.header.load(Ordering::Acquire) & MOVED != 0 // pairs with the atomic store in `set_moved`
+        self.header.load(Ordering::Acquire) & MOVED != 0 // Acquire: pairs with the atomic store in `set_moved`
     }
 
     /// Returns the bucket's change counter together with its lock bit.
     pub(super) fn changes(&self) -> u64 {
-        self.header.load(Ordering::Acquire) & !(WAITERS | MOVED) // pairs with the unlock
+        self.header.load(Ordering::Acquire) & !(WAITERS | MOVED) // Acquire: pairs with the unlock
     }
 
     /// Returns whether two `changes` values prove that no key was added or removed in between. A locked bucket counts
@@ -92,7 +92,7 @@ impl Bucket {
         // overlap this cache miss with the next lookup.
         let candidates = search::slots_with_tag(self, tag);
         let slot = self.slots.get(candidates.trailing_zeros() as usize)?;
-        let word = Word(slot.load(Ordering::Acquire)); // pairs with the atomic store in `Slot::store`
+        let word = Word(slot.load(Ordering::Acquire)); // Acquire: pairs with the atomic store in `Slot::store`
         word.prefetch_rest();
         word.plain_record(tag, guard).filter(|record| record.has_key(key))
     }
@@ -104,7 +104,7 @@ impl Bucket {
             let mut candidates = search::slots_with_tag(bucket, tag);
             while candidates != 0 {
                 let slot = &bucket.slots[candidates.trailing_zeros() as usize];
-                let word = Word(slot.load(Ordering::Acquire)); // pairs with the atomic store in `Slot::store`
+                let word = Word(slot.load(Ordering::Acquire)); // Acquire: pairs with the atomic store in `Slot::store`
                 if word.tag() == tag && version::has_key(word, key, guard) {
                     return word;
                 }
@@ -120,7 +120,7 @@ impl Bucket {
         let mut next = Some(self);
         while let Some(bucket) = next.take() {
             for slot in &bucket.slots {
-                let word = Word(slot.load(Ordering::Acquire)); // pairs with the atomic store in `Slot::store`
+                let word = Word(slot.load(Ordering::Acquire)); // Acquire: pairs with the atomic store in `Slot::store`
                 match word.view(guard) {
                     DecodedWord::Link(link) => next = Some(link),
                     DecodedWord::Empty => {}
@@ -204,7 +204,7 @@ impl Bucket {
 
     /// Returns the next overflow line.
     pub(super) fn chained<'g>(&self, guard: &'g Guard<'_>) -> Option<&'g Bucket> {
-        let word = Word(self.slots[SLOTS - 1].load(Ordering::Acquire)); // pairs with the atomic store in `Slot::store`
+        let word = Word(self.slots[SLOTS - 1].load(Ordering::Acquire)); // Acquire: pairs with the atomic store in `Slot::store`
         match word.view(guard) {
             DecodedWord::Link(bucket) => Some(bucket),
             _ => None,
@@ -327,7 +327,7 @@ impl Drop for Locked<'_> {
 impl Slot<'_> {
     /// Loads the slot's word, which only the holder of the bucket lock can change.
     pub(crate) fn word(self) -> Word {
-        Word(self.0.load(Ordering::Acquire)) // pairs with the atomic stores of earlier lock holders
+        Word(self.0.load(Ordering::Acquire)) // Acquire: pairs with the atomic stores of earlier lock holders
     }
 
     pub(super) fn store(self, word: Word) {

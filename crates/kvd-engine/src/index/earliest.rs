@@ -21,7 +21,7 @@ impl Earliest {
             Expiry::Elapsed(at_ms) => (&self.elapsed, at_ms),
             Expiry::Wall(at_ms) => (&self.wall, at_ms),
         };
-        bound.fetch_min(at_ms, Ordering::AcqRel); // pairs with the exchange in `reset`
+        bound.fetch_min(at_ms, Ordering::AcqRel); // AcqRel: pairs with the exchange in `reset`
     }
 
     /// Returns whether any key may have expired.
@@ -36,7 +36,7 @@ impl Earliest {
     pub(super) fn reset(&self) {
         // Use a swap instead of a plain atomic store, so that it pairs with the `fetch_min` in `lower`.
         self.elapsed.swap(u64::MAX, Ordering::AcqRel);
-        self.wall.swap(u64::MAX, Ordering::AcqRel); // pairs with `lower`
+        self.wall.swap(u64::MAX, Ordering::AcqRel); // AcqRel: pairs with `lower`
     }
 
     /// Lowers the bound to include the keys covered by `other`.

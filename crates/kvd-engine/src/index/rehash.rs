@@ -82,7 +82,7 @@ impl Index {
             self.move_bucket(root, next, flooded, &mut note, guard, trash);
         }
         for _ in 0..buckets {
-            let from = root.moved_below.load(Ordering::Acquire); // pairs with the exchange below
+            let from = root.moved_below.load(Ordering::Acquire); // Acquire: pairs with the exchange below
             if from == ALL_MOVED {
                 self.end_rekey(root, guard, trash);
                 return false;

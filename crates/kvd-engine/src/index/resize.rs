@@ -181,7 +181,7 @@ impl Table {
         let (entries, bits) = self.entries(guard);
         let mut at = 0;
         while at < entries.len() {
-            let segment = SegmentWord(entries[at].load(Ordering::Acquire)); // pairs with the atomic store in `publish`
+            let segment = SegmentWord(entries[at].load(Ordering::Acquire)); // Acquire: pairs with the atomic store in `publish`
             let fewest = bounds(segment.buckets(), segment.depth()).start;
             segment.header(guard).shrink_below.store(fewest, Ordering::Relaxed); // Relaxed: a stale value is harmless
             at += 1 << (bits - segment.depth());

@@ -131,7 +131,7 @@ impl Root {
 
     /// Publishes the destination of a rehash. May be called only once.
     pub(super) fn set_next(&self, next: Box<Root>) {
-        self.next.store(Box::into_raw(next), Ordering::Release); // pairs with the load in `next`
+        self.next.store(Box::into_raw(next), Ordering::Release); // Release: pairs with the load in `next`
     }
 
     /// Returns the root that the last clear replaced, if readers may still need it.
@@ -158,7 +158,7 @@ impl Root {
 
     /// Returns the revision of the clear that created this root, or 0 if there was none.
     pub(crate) fn since(&self) -> Revision {
-        Revision(self.since.load(Ordering::Acquire)) // pairs with the atomic store in `set_since`
+        Revision(self.since.load(Ordering::Acquire)) // Acquire: pairs with the atomic store in `set_since`
     }
 
     /// Returns the size of the table in bytes, including the destination of a running rehash.
@@ -216,7 +216,7 @@ impl Root {
             }
             let bytes = before.all_bytes(guard);
             let older = before.before.load(Ordering::Relaxed); // Relaxed: the `change` lock protects this pointer
-            let unlinked = successor.before.swap(older, Ordering::AcqRel); // pairs with the load in `before`
+            let unlinked = successor.before.swap(older, Ordering::AcqRel); // AcqRel: pairs with the load in `before`
             let next = before.next.load(Ordering::Relaxed); // no rehash starts in a cleared root
             retire(RetiredRoots::garbage([unlinked, next].into_iter().filter(|root| !root.is_null()).collect(), bytes));
         }
@@ -236,9 +236,9 @@ impl Root {
         let (mut roots, mut last) = (Vec::new(), root);
         // SAFETY: the caller has exclusive access, and every link is null or points to a live root.
         while let Some(root) = unsafe { last.as_ref() } {
-            let next = root.next.load(Ordering::Acquire); // pairs with the atomic store in `set_next`
+            let next = root.next.load(Ordering::Acquire); // Acquire: pairs with the atomic store in `set_next`
             roots.extend([last, next].iter().filter(|root| !root.is_null()));
-            last = root.before.load(Ordering::Acquire); // pairs with the atomic stores in `install` and `prune`
+            last = root.before.load(Ordering::Acquire); // Acquire: pairs with the atomic stores in `install` and `prune`
         }
         let mut dying = RetiredRoots { roots, from: 0 };
         while dying.free_piece().is_some() {}
@@ -268,7 +268,7 @@ fn resolve_cleared<'g>(
     loop {
         // Load `since` after `before`. The pointer to the older root is only valid for this reader if the clear is
         // still invisible after it was loaded.
-        let since = root.since.load(Ordering::Acquire); // pairs with the atomic store in `set_since`
+        let since = root.since.load(Ordering::Acquire); // Acquire: pairs with the atomic store in `set_since`
         if since != 0 && horizon.sees(since) {
             return root;
         }
@@ -299,7 +299,7 @@ pub(super) fn install<'g>(slot: &AtomicPtr<Root>, new: Box<Root>, _guard: &'g Gu
 
 /// Replaces the newest root with `new` and returns the old root.
 pub(super) fn replace(slot: &AtomicPtr<Root>, new: *mut Root) -> *mut Root {
-    slot.swap(new, Ordering::AcqRel) // pairs with the load in `resolve`
+    slot.swap(new, Ordering::AcqRel) // AcqRel: pairs with the load in `resolve`
 }
 
 /// Undoes a clear that was aborted before it got a revision. Returns the unlinked root.

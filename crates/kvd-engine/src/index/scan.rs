@@ -32,7 +32,7 @@ impl Index {
     /// Returns the root that a scan at `horizon` uses.
     pub(super) fn root_to_scan<'g>(&self, horizon: impl Horizon, guard: &'g Guard<'_>) -> &'g Root {
         let root = root::resolve(&self.root, horizon, guard);
-        let is_moved = root.moved_below.load(Ordering::Acquire) == ALL_MOVED; // pairs with the exchange in `move_some`
+        let is_moved = root.moved_below.load(Ordering::Acquire) == ALL_MOVED; // Acquire: pairs with the exchange in `move_some`
         root.next(guard).filter(|_| is_moved).unwrap_or(root)
     }
 

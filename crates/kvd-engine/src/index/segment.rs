@@ -132,7 +132,7 @@ impl SegmentWord {
     /// Records the replacement segments, indexed by the hash bit after this segment's prefix.
     pub(super) fn set_forward(self, segments: [SegmentWord; 2], guard: &Guard<'_>) {
         for (forward, segment) in self.header(guard).forward.iter().zip(segments) {
-            forward.store(segment.0, Ordering::Release); // pairs with the load in `forward`
+            forward.store(segment.0, Ordering::Release); // Release: pairs with the load in `forward`
         }
     }
 

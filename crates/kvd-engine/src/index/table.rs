@@ -81,7 +81,7 @@ impl Table {
 
     /// Returns the directory's entries and its depth. They are only guaranteed to be current while `growth` is held.
     pub(super) fn entries<'g>(&self, _guard: &'g Guard<'_>) -> (&'g [AtomicU64], u32) {
-        let directory = self.directory.load(Ordering::Acquire); // pairs with the store in `replace_directory`
+        let directory = self.directory.load(Ordering::Acquire); // Acquire: pairs with the store in `replace_directory`
         let bits = (directory >> BITS_SHIFT) as u32;
         let pointer = std::ptr::with_exposed_provenance((directory & ADDRESS_MASK) as usize);
         // SAFETY: `publishable` leaked a slice of this length. A replaced slice is retired, so the guard keeps it
@@ -91,7 +91,7 @@ impl Table {
 
     /// Publishes a new directory and returns the old one for retirement. Requires the `growth` lock.
     pub(super) fn replace_directory(&self, entries: Vec<AtomicU64>) -> Garbage {
-        let old = self.directory.swap(publishable(entries), Ordering::AcqRel); // pairs with the load in `entries`
+        let old = self.directory.swap(publishable(entries), Ordering::AcqRel); // AcqRel: pairs with the load in `entries`
         let boxed = Box::into_raw(Box::new(old)).cast();
         // SAFETY: the swap unlinked the old directory, so it is freed only once.
         unsafe { Garbage::new(boxed, free_directory, 8 << (old >> BITS_SHIFT)) }
@@ -100,12 +100,12 @@ impl Table {
     /// Returns the directory's segment for `hash`, which a concurrent resize may already have replaced.
     #[inline]
     pub(super) fn segment(&self, hash: u64, _guard: &Guard<'_>) -> SegmentWord {
-        let directory = self.directory.load(Ordering::Acquire); // pairs with the store in `replace_directory`
+        let directory = self.directory.load(Ordering::Acquire); // Acquire: pairs with the store in `replace_directory`
         let pointer: *const AtomicU64 = std::ptr::with_exposed_provenance((directory & ADDRESS_MASK) as usize);
         let index = Table::entry_of(directory, hash);
         // SAFETY: the guard keeps the directory allocated, and `index` has only as many bits as the directory's depth.
         let entry = unsafe { &*pointer.add(index) };
-        SegmentWord(entry.load(Ordering::Acquire)) // pairs with the atomic store in `resize`
+        SegmentWord(entry.load(Ordering::Acquire)) // Acquire: pairs with the atomic store in `resize`
     }
 
     /// Returns the current bucket for `hash`, following the forwarding pointers of resized segments, or `None` if it

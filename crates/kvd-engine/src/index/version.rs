@@ -112,11 +112,11 @@ impl Node {
     }
 
     pub(super) fn old(&self) -> Word {
-        Word(self.old.load(Ordering::Acquire)) // pairs with the atomic stores in `set_old` and `Slot::store`
+        Word(self.old.load(Ordering::Acquire)) // Acquire: pairs with the atomic stores in `set_old` and `Slot::store`
     }
 
     fn set_old(&self, old: Word) {
-        self.old.store(old.0, Ordering::Release); // pairs with the load in `old`
+        self.old.store(old.0, Ordering::Release); // Release: pairs with the load in `old`
     }
 
     /// Returns the commit's revision, or 0 if it has none yet.
@@ -129,7 +129,7 @@ impl Node {
         // SAFETY: `commit` is retired only after `revision` is set, so a reader that still saw 0 was pinned before
         // that.
         let commit = unsafe { &*self.commit };
-        commit.0.load(Ordering::Acquire) // pairs with the atomic store in `Commit::store`
+        commit.0.load(Ordering::Acquire) // Acquire: pairs with the atomic store in `Commit::store`
     }
 
     /// Sets the node's revision. This publishes a single-key commit; a multi-key commit is already published.

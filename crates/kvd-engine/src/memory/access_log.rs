@@ -52,14 +52,14 @@ impl AccessLog {
         let Some(ring) = &self.0 else { return };
         let noted = ring.noted.load(Ordering::Relaxed); // Relaxed: only this worker writes the counter
         ring.slots[noted as usize % SLOTS].store(hash, Ordering::Relaxed); // Relaxed: published by the write to `noted`
-        ring.noted.store(noted + 1, Ordering::Release); // pairs with the load in `take`
+        ring.noted.store(noted + 1, Ordering::Release); // Release: pairs with the load in `take`
     }
 }
 
 impl AccessLogReader {
     /// Visits the hashes recorded since the last call that have not been overwritten.
     pub(crate) fn take(&mut self, visit: impl FnMut(u64)) {
-        let noted = self.ring.noted.load(Ordering::Acquire); // pairs with the atomic store in `record`
+        let noted = self.ring.noted.load(Ordering::Acquire); // Acquire: pairs with the atomic store in `record`
         let first = self.taken.max(noted.saturating_sub(SLOTS as u64));
         // Relaxed: a slot that is overwritten concurrently holds a later access, which is an equally good sample.
         (first..noted).map(|at| self.ring.slots[at as usize % SLOTS].load(Ordering::Relaxed)).for_each(visit);

@@ -273,7 +273,7 @@ impl Reader {
         self.pin.store(epoch, Ordering::Relaxed);
         if self.collector.asymmetric {
             // Prevent the compiler from moving later loads before the write of the pin. This emits no instruction.
-            std::sync::atomic::compiler_fence(Ordering::SeqCst); // pairs with the barrier in `advance`
+            std::sync::atomic::compiler_fence(Ordering::SeqCst); // SeqCst: pairs with the barrier in `advance`
         } else {
             Collector::fence_without_membarrier();
         }

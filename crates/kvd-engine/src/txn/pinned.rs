@@ -26,7 +26,7 @@ impl Pinned {
     /// Invalidates the read point. Call this before discarding its versions, so that a reader that misses a version
     /// reports an error instead of a missing key.
     pub(crate) fn revoke(&self) {
-        self.revoked.store(true, Ordering::Release); // pairs with the load in `check`
+        self.revoked.store(true, Ordering::Release); // Release: pairs with the load in `check`
     }
 
     /// Fails with `SnapshotTooOld` if the read point has been revoked.

@@ -86,7 +86,11 @@ pub(super) fn launch(mut home: Instance, how: &Launch) -> anyhow::Result<ExitCod
     }
     let status = child.wait()?;
     let tail = read_tail(&mut log, log_start).context("cannot read the new server's log")?;
-    bail!("the server did not start ({status}); from {}:\n{}", home.log_file().display(), tail.trim_end())
+    bail!(
+        "the server did not start ({status}); its log, {}, ends with:\n{}",
+        home.log_file().display(),
+        tail.trim_end()
+    )
 }
 
 /// Displays progress lines and returns the first other line. The result lacks a newline if the server exited early.

@@ -91,7 +91,7 @@ impl Background {
 
     /// Stops the thread and waits for it to exit.
     pub(super) fn stop(self) -> anyhow::Result<()> {
-        self.is_ending.store(true, Ordering::Release); // pairs with the load in `pause`
+        self.is_ending.store(true, Ordering::Release); // Release: pairs with the load in `pause`
         self.thread.thread().unpark();
         self.thread.join().map_err(|_| anyhow!("the background thread panicked"))
     }

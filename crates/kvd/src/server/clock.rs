@@ -82,7 +82,7 @@ impl Clock {
 
     /// Returns whether any command has used a TTL.
     pub(super) fn is_needed(&self) -> bool {
-        self.is_needed.load(Ordering::Acquire) // pairs with the swap in `tick_for_ttl`
+        self.is_needed.load(Ordering::Acquire) // Acquire: pairs with the swap in `tick_for_ttl`
     }
 
     /// Registers the current thread as the one that updates the store's time.

@@ -36,14 +36,14 @@ impl<T> Current<T> {
 
     /// Returns the version. A subsequent read sees a value that is at least this new.
     pub(super) fn changes(&self) -> u64 {
-        self.changes.load(Ordering::Acquire) // pairs with `set`
+        self.changes.load(Ordering::Acquire) // Acquire: pairs with `set`
     }
 
     /// Creates a cache for one thread.
     pub(super) fn cache(&self) -> Cached<T> {
         // Load the version before the value. If an update comes in between, the next `read` merely refreshes the cache
         // again.
-        let changes = Cell::new(self.changes.load(Ordering::Acquire)); // pairs with `set`
+        let changes = Cell::new(self.changes.load(Ordering::Acquire)); // Acquire: pairs with `set`
         Cached { value: RefCell::new(Arc::clone(&self.lock())), changes }
     }
 

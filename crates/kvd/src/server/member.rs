@@ -217,7 +217,7 @@ impl Member {
     }
 
     /// Confirms that the reads made under the leadership ID `since` were not stale. `own` is the worker's read barrier.
-    /// Fails if that leadership has ended or a quorum does not confirm it.
+    /// Fails if that leadership period has ended or a quorum does not confirm it.
     pub(super) async fn confirm(
         &self,
         own: &kvd_cluster::Reads,

@@ -50,7 +50,7 @@ impl Snapshots {
 
     /// Stops the thread. Fails if data files are missing and a final snapshot could not replace them.
     pub(super) fn stop(self) -> anyhow::Result<()> {
-        self.is_ending.store(true, Ordering::Release); // pairs with the load in `run`
+        self.is_ending.store(true, Ordering::Release); // Release: pairs with the load in `run`
         self.shared.resources.snapshots.request();
         self.thread.join().map_err(|_| anyhow!("the snapshot thread panicked")).flatten()
     }
@@ -219,7 +219,7 @@ impl SnapshotRequests {
 
     /// Records that the memory limit was lowered, so the latest snapshot may be too large to load.
     pub(super) fn limit_is_lowered(&self) {
-        self.is_outgrown.store(true, Ordering::Release); // pairs with the swap in `take_outgrown`
+        self.is_outgrown.store(true, Ordering::Release); // Release: pairs with the swap in `take_outgrown`
     }
 
     /// Returns whether a snapshot is due because the memory limit was lowered. It returns `true` only once, so a failed

@@ -217,7 +217,7 @@ mod tests {
     fn uncommented_ordering_is_reported() {
         let in_fn = |body: &str| format!("fn f() {{\n{body}\n}}\n");
         let bare = in_fn("a.load(Ordering::Acquire);");
-        let on_it = in_fn("a.load(Ordering::Acquire); // pairs with the store in g");
+        let on_it = in_fn("a.load(Ordering::Acquire); // Acquire: pairs with the store in g");
         let above = in_fn("// Only summed.\na\n    .load(Ordering::Relaxed);\nb.load(Ordering::Relaxed);");
         let apart = in_fn("// Only summed.\na.load(Ordering::Relaxed);\n\nb.load(Ordering::Relaxed);");
         assert_eq!(lines(ordering, &bare), [2]);

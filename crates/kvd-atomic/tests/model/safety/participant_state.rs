@@ -25,7 +25,7 @@ pub(super) enum Record {
     Decision(AttemptId, Changes),
 }
 
-/// The in-memory state of one leadership.
+/// The in-memory state of one leadership period.
 #[derive(Clone, Default, Hash)]
 pub(super) struct ParticipantState {
     /// The locks on the partition's key. Only a new leader can have several, because the log may still contain an

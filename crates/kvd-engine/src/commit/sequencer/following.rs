@@ -36,7 +36,7 @@ impl Sequencer {
     /// response an unknown outcome.
     #[inline]
     pub(crate) fn leadership_epoch(&self) -> u64 {
-        self.leadership_epoch.load(Ordering::Acquire) // pairs with the atomic store in `discard_uncommitted`
+        self.leadership_epoch.load(Ordering::Acquire) // Acquire: pairs with the atomic store in `discard_uncommitted`
     }
 
     /// Returns whether `position` is visible, or `None` if commits were discarded since the position was taken.
@@ -63,10 +63,10 @@ impl Sequencer {
         cleared.iter().for_each(|(database, sizes)| seq.set_sizes(*database, *sizes));
         seq.state.databases.iter_mut().for_each(|sizes| sizes.changed_at = sizes.changed_at.min(Revision(visible)));
         seq.count(delta);
-        self.last.store(visible, Ordering::Release); // pairs with the load in `last`
+        self.last.store(visible, Ordering::Release); // Release: pairs with the load in `last`
         // Advance the epoch after the state is restored and before any revision is reused.
-        self.leadership_epoch.fetch_add(1, Ordering::Release); // pairs with the load in `leadership_epoch`
-        self.forgotten.fetch_min(visible, Ordering::AcqRel); // pairs with the load in `depth`
+        self.leadership_epoch.fetch_add(1, Ordering::Release); // Release: pairs with the load in `leadership_epoch`
+        self.forgotten.fetch_min(visible, Ordering::AcqRel); // AcqRel: pairs with the load in `depth`
     }
 }
 

@@ -108,7 +108,7 @@ impl Channels {
     }
 
     fn patterns(&self) -> Option<RwLockReadGuard<'_, Table>> {
-        let has_patterns = self.has_patterns.load(Ordering::Acquire); // pairs with the Release store in `change`
+        let has_patterns = self.has_patterns.load(Ordering::Acquire); // Acquire: pairs with the Release store in `change`
         has_patterns.then(|| self.patterns.read().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -118,7 +118,7 @@ impl Channels {
         }
         let mut patterns = self.patterns.write().unwrap_or_else(PoisonError::into_inner);
         change(&mut patterns);
-        self.has_patterns.store(!patterns.is_empty(), Ordering::Release); // pairs with the Acquire load in `patterns`
+        self.has_patterns.store(!patterns.is_empty(), Ordering::Release); // Release: pairs with the Acquire load in `patterns`
     }
 
     /// Adds a subscription. The receiver must not already have it.

@@ -38,7 +38,7 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Runs CONFIG SET on the leader of a cluster.
+    /// Runs CONFIG SET in a cluster, and replicates the changed settings to all members.
     pub(super) async fn configure_members(&mut self, pairs: &[(&[u8], &[u8])]) {
         let session = self.session;
         match (self.changed_settings(pairs), session.shared.member()) {

@@ -80,7 +80,7 @@ impl Mailbox {
     }
 
     pub(super) fn has_messages(&self) -> bool {
-        self.has_messages.load(Ordering::Acquire) // pairs with the Release store in `PushSender::put`
+        self.has_messages.load(Ordering::Acquire) // Acquire: pairs with the Release store in `PushSender::put`
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -170,7 +170,7 @@ impl<'s> PushSender<'s> {
             return mailbox.disconnect(self.shared, "its backlog of messages exceeded 32 MiB");
         }
         if queue.letters.is_empty() {
-            mailbox.has_messages.store(true, Ordering::Release); // pairs with the Acquire load in `has_messages`
+            mailbox.has_messages.store(true, Ordering::Release); // Release: pairs with the Acquire load in `has_messages`
             self.to_wake.push(mailbox.waker.clone());
         }
         queue.bytes += letter.bytes;

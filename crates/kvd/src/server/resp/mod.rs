@@ -154,7 +154,7 @@ impl Session {
         }
         tokio::select! {
             served = connection::serve(self, socket, caller, timer, stopping) => served,
-            // Close the connection when leadership is lost, because its state is valid only for that leadership.
+            // Close the connection when leadership is lost, because its state is valid only for that leadership period.
             () = member.wait_leadership_lost() => Ok(()),
         }
     }

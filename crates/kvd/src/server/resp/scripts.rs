@@ -97,7 +97,7 @@ impl Scripts {
                     known.scripts.insert(digest, (rank, script));
                 }
             }
-            self.forgotten.fetch_add(1, Ordering::Release); // pairs with the Acquire load in `Cache::find`
+            self.forgotten.fetch_add(1, Ordering::Release); // Release: pairs with the Acquire load in `Cache::find`
         }
         known.added += 1;
         known.bytes += bytes(script);
@@ -107,13 +107,13 @@ impl Scripts {
 
     pub(super) fn flush(&self) {
         *self.known() = Known::default();
-        self.forgotten.fetch_add(1, Ordering::Release); // pairs with the Acquire load in `Cache::find`
+        self.forgotten.fetch_add(1, Ordering::Release); // Release: pairs with the Acquire load in `Cache::find`
     }
 }
 
 impl Cache {
     pub(super) fn find(&mut self, all: &Scripts, digest: Digest) -> Option<Handle> {
-        let forgotten = all.forgotten.load(Ordering::Acquire); // pairs with the Release increments in `add` and `flush`
+        let forgotten = all.forgotten.load(Ordering::Acquire); // Acquire: pairs with the Release increments in `add` and `flush`
         if forgotten != self.forgotten {
             *self = Cache { scripts: HashMap::new(), forgotten };
         }

@@ -81,11 +81,11 @@ impl Cache {
     }
 
     pub(super) fn is_no_loop(&self) -> bool {
-        self.no_loop.load(Ordering::Acquire) // pairs with the Release store in `set_no_loop`
+        self.no_loop.load(Ordering::Acquire) // Acquire: pairs with the Release store in `set_no_loop`
     }
 
     pub(super) fn set_no_loop(&self, no_loop: bool) {
-        self.no_loop.store(no_loop, Ordering::Release); // pairs with the Acquire load in `is_no_loop`
+        self.no_loop.store(no_loop, Ordering::Release); // Release: pairs with the Acquire load in `is_no_loop`
     }
 
     fn invalidate(&self, post: &mut PushSender<'_>, key: Option<&[u8]>, revision: Option<Revision>) {
@@ -221,11 +221,11 @@ impl TrackedKeys {
     }
 
     pub(super) fn set_notified_revision(&self, revision: Revision) {
-        self.notified_revision.store(revision.0, Ordering::Release); // pairs with `notified_revision`
+        self.notified_revision.store(revision.0, Ordering::Release); // Release: pairs with the load in `notified_revision()`
     }
 
     pub(super) fn notified_revision(&self) -> Revision {
-        Revision(self.notified_revision.load(Ordering::Acquire)) // pairs with `set_notified_revision`
+        Revision(self.notified_revision.load(Ordering::Acquire)) // Acquire: pairs with `set_notified_revision`
     }
 
     /// Returns the number of tracked keys.
