@@ -26,7 +26,7 @@
 //! # async fn tour() -> Result<(), Error> {
 //! let client = Client::new("http://127.0.0.1:7480")?;
 //!
-//! Write only if the value has not changed since it was read.
+//! // Write only if the value has not changed since it was read.
 //! let value = client.get("greeting").await?.expect("the key was set earlier");
 //! let tag = value.meta.etag.expect("a committed value has an ETag");
 //! let if_unchanged = Condition::AnyOf(vec![tag]);
@@ -37,17 +37,17 @@
 //!     Err(error) => return Err(error),
 //! }
 //!
-//! Read several keys at a single revision.
+//! // Read several keys at a single revision.
 //! let answer = client.get_many(&["greeting", "no such key"]).await?;
 //! assert!(answer.items[0].found.is_some() && answer.items[1].found.is_none());
 //!
-//! Increment a counter atomically.
+//! // Increment a counter atomically.
 //! println!("visit {}", client.increment("visits", 1).await?.value);
 //!
-//! Apply several changes atomically in one request.
+//! // Apply several changes atomically in one request.
 //! client.transaction(&Txn::new().increment("a", -5).increment("b", 5)).await?;
 //!
-//! Read and write in an interactive transaction. The closure runs again after a conflict.
+//! // Read and write in an interactive transaction. The closure runs again after a conflict.
 //! client
 //!     .update(|tx| async move {
 //!         let draft = tx.get("draft").await?;
