@@ -48,6 +48,8 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
         Checker::Shuttle => ("shuttle", None),
     };
     let mut test = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    // The checker is a dependency, and it runs for minutes.
+    test.args(["--config", r#"profile.dev.package."*".opt-level=2"#]);
     test.args(["test", "--locked", "-p", "kvd-engine", "--test", name]).args(profile).args(&options.tests);
     test.env("RUSTFLAGS", format!("--cfg kvd_{name}")).env("CARGO_TARGET_DIR", target.join(name)).current_dir(copy);
     let has_passed = test.status().context("cannot run cargo")?.success();
