@@ -275,7 +275,7 @@ fn an_ambiguous_file_is_rejected_with_an_option_for_each_reading() {
             [("csv", "dir\tC:\\\\temp\\\\new\n"), ("tsv", "dir\tC:\\temp\\new\n")],
         ),
         ("a.tsv", "\"name\"\t\"Ada\"\n", "in quotes", [("csv", "name\tAda\n"), ("tsv", "\"name\"\t\"Ada\"\n")]),
-        ("a.tsv", "a\t\"\"\"x\"\"\"\n", "quoted", [("csv", "a\t\"x\"\n"), ("tsv", "a\t\"\"\"x\"\"\"\n")]),
+        ("a.tsv", "a\t\"\"\"x\"\"\"\n", "quoting", [("csv", "a\t\"x\"\n"), ("tsv", "a\t\"\"\"x\"\"\"\n")]),
         ("a.txt", "HOSTS=a,b\n", ".env file or CSV", [("csv", "HOSTS=a\tb\n"), ("env", "HOSTS\ta,b\n")]),
     ] {
         fs::write(path.join(name), text).unwrap();

@@ -65,7 +65,7 @@ fn the_list_of_a_stopped_member_has_a_warning() {
     fs::write(&config, format!("security.tokens = '{}'", data_dir.join("tokens.toml").display())).unwrap();
     for args in [&["token", "list"][..], &["token", "list", "--config", config.to_str().unwrap()]] {
         let (list, warning) = kvd(&data_dir, args);
-        assert!(list.starts_with("me ") && warning.contains("tokens that have been revoked"), "{list}{warning}");
+        assert!(list.starts_with("me ") && warning.contains("may include revoked tokens"), "{list}{warning}");
     }
 }
 

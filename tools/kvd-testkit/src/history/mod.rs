@@ -15,7 +15,7 @@
 //! ```
 //! use std::thread;
 //!
-//! use kvd_testkit::history::linearizable::{Answer, Condition, KeyOperation, Operation, assert_linearizable};
+//! use kvd_testkit::history::linearizable::{WriteResult, Condition, KeyOperation, Operation, assert_linearizable};
 //! use kvd_testkit::history::{LogicalClock, Process, Version, merge};
 //! # use std::sync::Mutex;
 //! # let store = Mutex::new((0, 0));
@@ -28,7 +28,7 @@
 //!     for round in 0..100 {
 //!         let value = u64::from(id) * 1_000 + round;
 //!         let invocation = process.invoke();
-//!         let answer = Answer::Done { revision: Some(set(value)) };
+//!         let answer = WriteResult::Done { revision: Some(set(value)) };
 //!         let operation = Operation::Set { value, condition: Condition::Always, answer };
 //!         process.respond(invocation, KeyOperation { key: 7, operation });
 //!         let invocation = process.invoke();
