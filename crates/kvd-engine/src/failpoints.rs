@@ -5,7 +5,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(
     not(any(kvd_loom, kvd_shuttle, feature = "planted")),
-    expect(unreachable_pub, dead_code, reason = "injected by mistakes.patch and exported only for tests")
+    expect(unreachable_pub, dead_code, reason = "only the patched model-checker builds use every variant")
 )]
 pub enum Fault {
     /// A commit gets its revision outside the sequencer lock and publishes it later.

@@ -52,7 +52,7 @@ pub(super) fn count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<usize,
     deserializer.deserialize_any(IntegerVisitor { expected: "a whole number", from_text: |_| None })
 }
 
-/// A visitor that accepts a non-negative integer, or a string that `from_text` converts to an integer.
+/// Deserializes a non-negative integer, or a string that `from_text` converts to an integer.
 struct IntegerVisitor {
     /// The description of valid values, for error messages.
     expected: &'static str,

@@ -173,15 +173,15 @@ impl Versions {
                 }
                 Outcome::Unknown | Outcome::Committed { .. } => self.is_writer[transaction] = true,
             }
-            let Some(told) = version.revision else { continue };
+            let Some(observed) = version.revision else { continue };
             let own = match self.is_by_key {
-                true => *self.of_keys.entry((transaction, key)).or_insert(told),
-                false => *self.revisions[transaction].get_or_insert(told),
+                true => *self.of_keys.entry((transaction, key)).or_insert(observed),
+                false => *self.revisions[transaction].get_or_insert(observed),
             };
-            if own != told {
-                let text = format!("T1 read {key} = {value} with revision {told}, but T2 wrote it at {own}");
+            if own != observed {
+                let text = format!("T1 read {key} = {value} with revision {observed}, but T2 wrote it at {own}");
                 report(Kind::WrongRevision, &[reader, transaction], text);
-                self.of_keys.entry((transaction, key)).or_insert(told);
+                self.of_keys.entry((transaction, key)).or_insert(observed);
             }
         }
         found
