@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, atomic};
 
 use kvd_journal::{ENTRY_BYTES, EncodeBuffer};
 use kvd_types::{Database, Databases, Epoch, Error, Key, Limits, Now, Revision};
+use siphasher::sip::SipHasher13;
 
 use crate::awaited::Awaited;
 use crate::command::list_cache::ListCache;
@@ -42,6 +43,8 @@ pub(crate) struct Store {
     pub(crate) settling: GcQueue,
     pub(crate) history: History,
     pub(crate) epoch: Epoch,
+    /// The hasher for temporary tables of keys that clients choose.
+    pub(crate) keyed_hasher: SipHasher13,
     pub(crate) limits: Limits,
     /// The maximum number of keys in an interactive transaction. See [`Config::update_keys_max`].
     pub(crate) update_keys_max: usize,
@@ -197,6 +200,7 @@ impl Engine {
             settling: GcQueue::default(),
             history: History::new(config.history > 0 && config.history_loaded, config.history_deleted_max),
             epoch: config.epoch,
+            keyed_hasher: SipHasher13::new_with_keys(config.hash_key[0], config.hash_key[1]),
             update_keys_max: config.update_keys_max.min(config.limits.batch_items_max),
             limits: config.limits,
             durable: OnceLock::new(),

@@ -113,7 +113,7 @@ impl Engine {
             begun: Position::NONE,
             now: Now::default(),
             pinned: None,
-            keys: Keys::default(),
+            keys: Keys::new(self.parts().keyed_hasher),
             is_given: false,
             whole: Databases::NONE,
             sizes: None,

@@ -1,15 +1,20 @@
 //! The read set, write set and undo log of an optimistic transaction.
 
-use std::collections::BTreeMap;
+use std::hash::Hasher;
 
 use bytes::Bytes;
+use hashbrown::HashTable;
 use kvd_types::{Entry, Key};
+use siphasher::sip::SipHasher13;
 
 use crate::index::SHARED_BYTES;
 use crate::txn::overlay::Write;
 
 /// The number of keys that are found by linear search. Most transactions use one or two keys and need no map.
 const FEW: usize = 8;
+
+/// The number of keys for which memory stays allocated between transactions.
+const REUSED_KEYS_MAX: usize = 1024;
 
 /// An optimistic transaction's state for one key.
 pub(super) struct TrackedKey {
@@ -25,11 +30,12 @@ pub(super) struct TrackedKey {
 }
 
 /// The distinct keys used by an optimistic transaction.
-#[derive(Default)]
 pub(super) struct Keys {
     all: Vec<TrackedKey>,
-    /// The indexes in `all` of the keys after the first `FEW`.
-    places: BTreeMap<Key<'static>, usize>,
+    /// The hash and the index in `all` of each key after the first `FEW`.
+    indexes: HashTable<(u64, usize)>,
+    /// A secretly keyed hasher, so that clients cannot choose keys that collide.
+    hasher: SipHasher13,
     /// The pending writes as of the savepoint, for keys written since then.
     undo: Vec<(usize, Option<Write>)>,
     /// The number of keys that commands named explicitly. The other keys were found by a scan.
@@ -44,6 +50,16 @@ fn copied_bytes(entry: Option<&Entry>) -> usize {
 }
 
 impl Keys {
+    pub(super) fn new(hasher: SipHasher13) -> Keys {
+        Keys { all: Vec::new(), indexes: HashTable::new(), hasher, undo: Vec::new(), named: 0, bytes: 0 }
+    }
+
+    fn hash(&self, key: &Key<'_>) -> u64 {
+        let mut hasher = self.hasher;
+        hasher.write(key.as_bytes());
+        hasher.finish()
+    }
+
     pub(super) fn all(&self) -> &[TrackedKey] {
         &self.all
     }
@@ -57,15 +73,20 @@ impl Keys {
     }
 
     pub(super) fn find(&self, key: &Key<'_>) -> Option<usize> {
-        let places: &BTreeMap<Key<'_>, usize> = &self.places;
-        self.all.iter().take(FEW).position(|known| known.key == *key).or_else(|| places.get(key).copied())
+        let among_first = self.all.iter().take(FEW).position(|tracked| tracked.key == *key);
+        if among_first.is_some() || self.indexes.is_empty() {
+            return among_first;
+        }
+        let hash = self.hash(key);
+        self.indexes.find(hash, |&(other, at)| other == hash && self.all[at].key == *key).map(|&(_, at)| at)
     }
 
     /// Adds a new key and returns its index.
     pub(super) fn add(&mut self, key: Key<'static>, base: Option<Entry>) -> usize {
         let at = self.all.len();
         if at >= FEW {
-            self.places.insert(key.clone(), at);
+            let hash = self.hash(&key);
+            self.indexes.insert_unique(hash, (hash, at), |&(hash, _)| hash);
         }
         self.bytes += key.len() + copied_bytes(base.as_ref());
         self.all.push(TrackedKey { key, base, write: None, is_saved: false, lacks_value: false });
@@ -118,11 +139,14 @@ impl Keys {
         }
     }
 
-    /// Removes all keys, keeping the allocations for the next transaction.
+    /// Removes all keys, and keeps the allocations of a small transaction for the next one.
     pub(super) fn clear(&mut self) {
         self.all.clear();
-        self.places.clear();
+        self.all.shrink_to(REUSED_KEYS_MAX);
         self.undo.clear();
+        self.undo.shrink_to(REUSED_KEYS_MAX);
+        self.indexes.clear();
+        self.indexes.shrink_to(REUSED_KEYS_MAX, |&(hash, _)| hash);
         (self.named, self.bytes) = (0, 0);
     }
 }
