@@ -30,9 +30,9 @@ use std::time::Duration;
 use std::{env, fs};
 
 use kvd_files::expand_in;
+use kvd_resp::events::Events;
+use kvd_resp::parse::KEYS_MAX_DEFAULT;
 use kvd_types::Limits;
-use kvd_wire::resp::events::Events;
-use kvd_wire::resp::parse::KEYS_MAX_DEFAULT;
 use kvd_wire::text::decode_utf8;
 use toml::{Table, Value};
 

@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kvd_resp::events::Events;
 use kvd_types::Limits;
-use kvd_wire::resp::events::Events;
 use serde::{Deserialize, Serialize};
 
 use super::advertised::Advertised;

@@ -141,7 +141,7 @@ pub(super) mod mode {
 
 /// Keyspace notification classes, in the syntax of Redis's `notify-keyspace-events`.
 pub(super) mod events {
-    use kvd_wire::resp::events::Events;
+    use kvd_resp::events::Events;
     use serde::{Deserialize, Deserializer, Serializer, de};
 
     pub(crate) fn serialize<S: Serializer>(events: &Events, serializer: S) -> Result<S::Ok, S::Error> {

@@ -5,10 +5,10 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use kvd_resp::commands::Naming;
+use kvd_resp::error::{NO_AUTH, NO_KEY_PERMISSION, RespError, no_permission};
+use kvd_resp::{events, glob};
 use kvd_types::{Command, Database, Databases, Forbidden, Grant, Key, Part};
-use kvd_wire::resp::commands::Naming;
-use kvd_wire::resp::error::{NO_AUTH, NO_KEY_PERMISSION, RespError, no_permission};
-use kvd_wire::resp::{events, glob};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::watch::Filter;
 use tracing::info;

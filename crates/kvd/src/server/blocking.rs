@@ -4,7 +4,7 @@ use std::any::Any;
 use std::sync::Arc;
 
 use kvd_engine::{Awaited, Waiter};
-use kvd_wire::resp::error::RespError;
+use kvd_resp::error::RespError;
 use kvd_wire::rest::problem::Problem;
 use tracing::error;
 

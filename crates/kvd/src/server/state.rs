@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use kvd_cluster::Tokens as Agreed;
 use kvd_engine::Buffers;
+use kvd_resp::lcs::TABLE_BYTES_MAX;
 use kvd_types::{Limits, Revision};
-use kvd_wire::resp::lcs::TABLE_BYTES_MAX;
 use kvd_wire::rest::reads::Reads;
 use tokio::sync::Semaphore;
 use tokio::sync::mpsc::UnboundedSender;

@@ -10,6 +10,7 @@ use super::{Tree, Violation};
 const LAYERED: &[&str] = &[
     "crates/kvd-engine/src/",
     "crates/kvd-wire/src/",
+    "crates/kvd-resp/src/",
     "crates/kvd-client/src/",
     "crates/kvd-types/src/",
     "crates/kvd-files/src/",

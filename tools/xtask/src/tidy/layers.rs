@@ -16,6 +16,7 @@ const GRAPH: &[(&str, &[&str])] = &[
     ("kvd-cluster", &["kvd-engine", "kvd-journal", "kvd-types"]),
     ("kvd-atomic", &["kvd-types"]),
     ("kvd-wire", &["kvd-types"]),
+    ("kvd-resp", &["kvd-wire", "kvd-types"]),
     ("kvd-tls", &["kvd-wire"]),
     ("kvd-client", &["kvd-tls", "kvd-wire", "kvd-types"]),
     ("kvd-files", &[]),
@@ -29,6 +30,7 @@ const GRAPH: &[(&str, &[&str])] = &[
             "kvd-engine",
             "kvd-files",
             "kvd-journal",
+            "kvd-resp",
             "kvd-script",
             "kvd-tls",
             "kvd-wire",
@@ -71,7 +73,7 @@ const BOUNDARIES: &[Boundary] = &[
         why: "sessions must access the store and control through `ServerState::authorize`, which checks authorization",
     },
     Boundary {
-        modules: &["crates/kvd-types/src/", "crates/kvd-wire/src/"],
+        modules: &["crates/kvd-types/src/", "crates/kvd-wire/src/", "crates/kvd-resp/src/"],
         names: &[
             "TcpStream",
             "TcpListener",
@@ -83,7 +85,7 @@ const BOUNDARIES: &[Boundary] = &[
             "Instant",
             "SystemTime",
         ],
-        why: "kvd-types and kvd-wire must not do I/O, start threads or read clocks",
+        why: "kvd-types, kvd-wire and kvd-resp must not do I/O, start threads or read clocks",
     },
 ];
 

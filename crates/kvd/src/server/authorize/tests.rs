@@ -8,8 +8,8 @@ use std::sync::mpsc::channel;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::{fs, thread};
 
+use kvd_resp::commands::RECORDS;
 use kvd_testkit::{RawConnection, RawResponse, RespConnection};
-use kvd_wire::resp::commands::RECORDS;
 use serde_json::Value;
 
 use super::Permission;

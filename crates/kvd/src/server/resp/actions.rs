@@ -6,13 +6,13 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use kvd_engine::{Engine, Position};
+use kvd_resp::commands::{self, Action, ClientAttribute, Hello, Kill, Messages};
+use kvd_resp::docs;
+use kvd_resp::encode::{Output, Protocol};
+use kvd_resp::error::{self, RespError};
+use kvd_resp::lcs::{self, Lcs};
+use kvd_resp::parse::Request;
 use kvd_types::{Command, Database, Entry, Key, Reply, Revision};
-use kvd_wire::resp::commands::{self, Action, ClientAttribute, Hello, Kill, Messages};
-use kvd_wire::resp::docs;
-use kvd_wire::resp::encode::{Output, Protocol};
-use kvd_wire::resp::error::{self, RespError};
-use kvd_wire::resp::lcs::{self, Lcs};
-use kvd_wire::resp::parse::Request;
 use kvd_wire::rest::reads::Reads;
 
 use super::connection::Connection;

@@ -4,11 +4,11 @@
 use std::{io, slice};
 
 use kvd_engine::Position;
+use kvd_resp::commands::{self, Action, Commands, Flags, Plan};
+use kvd_resp::error::{LOADING, NO_AUTH, RespError, refusal};
+use kvd_resp::parse::{LARGE_BYTES, Request, Requests};
+use kvd_resp::reply::{self, ReplyFormat};
 use kvd_types::{Command, Error, Key, Modify, Now, OnFailure, Reply, Rule, Transaction};
-use kvd_wire::resp::commands::{self, Action, Commands, Flags, Plan};
-use kvd_wire::resp::error::{LOADING, NO_AUTH, RespError, refusal};
-use kvd_wire::resp::parse::{LARGE_BYTES, Request, Requests};
-use kvd_wire::resp::reply::{self, ReplyFormat};
 
 use super::connection::{Connection, OUTPUT_BYTES_MAX};
 use super::pushes::Screened;

@@ -1,10 +1,10 @@
 //! Bit reads outside a transaction. They need only a GET, so any cluster member can serve them. Bit writes use an
 //! optimistic transaction.
 
+use kvd_resp::bits::Bits;
+use kvd_resp::encode::Output;
+use kvd_resp::error::RespError;
 use kvd_types::{Command, Key, Reply};
-use kvd_wire::resp::bits::Bits;
-use kvd_wire::resp::encode::Output;
-use kvd_wire::resp::error::RespError;
 
 use super::connection::Connection;
 use crate::server::blocking;

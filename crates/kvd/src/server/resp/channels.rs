@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak};
 
 use kvd_engine::Buffers;
-use kvd_wire::resp::commands::Naming;
-use kvd_wire::resp::encode::Push;
-use kvd_wire::resp::events::{self, Events};
-use kvd_wire::resp::glob;
+use kvd_resp::commands::Naming;
+use kvd_resp::encode::Push;
+use kvd_resp::events::{self, Events};
+use kvd_resp::glob;
 
 use super::clients::locked;
 use super::feed::Feed;

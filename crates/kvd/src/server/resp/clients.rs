@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Poll, Waker};
 
+use kvd_resp::commands::{CommandSpec, Kill};
+use kvd_resp::encode::Protocol;
 use kvd_types::Database;
-use kvd_wire::resp::commands::{CommandSpec, Kill};
-use kvd_wire::resp::encode::Protocol;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 

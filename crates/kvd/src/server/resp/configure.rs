@@ -5,7 +5,7 @@
 //! it as a token.
 
 use kvd_cluster::Tokens as Agreed;
-use kvd_wire::resp::error::{LOADING, RespError};
+use kvd_resp::error::{LOADING, RespError};
 
 use super::connection::Connection;
 use super::settings;

@@ -10,11 +10,11 @@ use std::task::Poll;
 
 use bytes::Buf as _;
 use kvd_engine::{Awaited, Position};
+use kvd_resp::commands::{CommandSpec, ReplyMode};
+use kvd_resp::encode::{Output, Protocol};
+use kvd_resp::error::{RespError, never_fits};
+use kvd_resp::parse::{LARGE_BYTES, Parser, ProtocolError};
 use kvd_types::{Database, RECORD_OVERHEAD_BYTES};
-use kvd_wire::resp::commands::{CommandSpec, ReplyMode};
-use kvd_wire::resp::encode::{Output, Protocol};
-use kvd_wire::resp::error::{RespError, never_fits};
-use kvd_wire::resp::parse::{LARGE_BYTES, Parser, ProtocolError};
 use kvd_wire::rest::reads::Reads;
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;

@@ -5,8 +5,8 @@ use std::future::poll_fn;
 use std::sync::{Arc, Weak};
 
 use kvd_engine::{Change, EffectCursor, Engine, Watch};
+use kvd_resp::commands::Naming;
 use kvd_types::{Effect, Revision};
-use kvd_wire::resp::commands::Naming;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tracing::warn;

@@ -2,8 +2,8 @@
 //! GETs also bypass the parser and the command table, unless the connection's state requires special handling.
 
 use kvd_engine::Position;
-use kvd_wire::resp::parse::LARGE_BYTES;
-use kvd_wire::resp::{commands, plain_get};
+use kvd_resp::parse::LARGE_BYTES;
+use kvd_resp::{commands, plain_get};
 
 use super::batch::CHUNK;
 use super::connection::{Connection, OUTPUT_BYTES_MAX};

@@ -7,7 +7,7 @@ use std::time::{Instant, SystemTime};
 use std::{fs, process};
 
 use bytesize::ByteSize;
-use kvd_wire::resp::commands::Naming;
+use kvd_resp::commands::Naming;
 use kvd_wire::rest::body::StatsAnswer;
 
 use super::actions::REDIS_VERSION;

@@ -4,8 +4,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use kvd_wire::resp::commands::{CommandSpec, Credentials, Flags};
-use kvd_wire::resp::error;
+use kvd_resp::commands::{CommandSpec, Credentials, Flags};
+use kvd_resp::error;
 use kvd_wire::rest::authorization::ClientCredentials;
 use tokio::time::Instant;
 

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::Waker;
 
+use kvd_resp::encode::Push;
 use kvd_types::Revision;
-use kvd_wire::resp::encode::Push;
 use tokio::task::AbortHandle;
 use tracing::warn;
 

@@ -61,8 +61,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use kvd_wire::resp::encode::Output;
-use kvd_wire::resp::parse::Requests;
+use kvd_resp::encode::Output;
+use kvd_resp::parse::Requests;
 use tokio::sync::watch;
 use tracing::debug;
 

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
-use kvd_wire::resp::commands::{self, Flags};
-use kvd_wire::resp::parse::Request;
+use kvd_resp::commands::{self, Flags};
+use kvd_resp::parse::Request;
 
 use super::clients::{locked, shown};
 use super::connection::Connection;

@@ -1,7 +1,7 @@
 //! The current value of `notify-keyspace-events`, which CONFIG SET can change.
 
 use kvd_cluster::Tokens as Agreed;
-use kvd_wire::resp::events::Events;
+use kvd_resp::events::Events;
 use tracing::error;
 
 use super::channels::Channels;

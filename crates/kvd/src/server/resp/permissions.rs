@@ -2,10 +2,10 @@
 
 use std::slice;
 
+use kvd_resp::commands::{Action, CommandSpec, Commands, Plan};
+use kvd_resp::error::{NO_CHANNEL_PERMISSION, RespError};
+use kvd_resp::glob::literal_prefix;
 use kvd_types::{Command, Database, Databases, Delete, Key};
-use kvd_wire::resp::commands::{Action, CommandSpec, Commands, Plan};
-use kvd_wire::resp::error::{NO_CHANNEL_PERMISSION, RespError};
-use kvd_wire::resp::glob::literal_prefix;
 
 use crate::server::authorize::{Denied, Permission};
 

@@ -9,10 +9,10 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use kvd_cluster::{Outgoing, Peer, Purpose};
+use kvd_resp::commands::{self, Action, Credentials, Flags, Group, Hello, Plan, ReplyMode, Tracking};
+use kvd_resp::encode::Protocol;
+use kvd_resp::parse::Request;
 use kvd_types::Database;
-use kvd_wire::resp::commands::{self, Action, Credentials, Flags, Group, Hello, Plan, ReplyMode, Tracking};
-use kvd_wire::resp::encode::Protocol;
-use kvd_wire::resp::parse::Request;
 use kvd_wire::rest::authorization::ClientCredentials;
 use kvd_wire::rest::reads::Reads;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};

@@ -5,11 +5,11 @@ use std::io;
 use std::sync::Arc;
 
 use kvd_engine::Position;
+use kvd_resp::commands::{self, Naming};
+use kvd_resp::encode::Protocol;
+use kvd_resp::error::NO_AUTH;
+use kvd_resp::parse::Request;
 use kvd_types::{Database, Key, Revision};
-use kvd_wire::resp::commands::{self, Naming};
-use kvd_wire::resp::encode::Protocol;
-use kvd_wire::resp::error::NO_AUTH;
-use kvd_wire::resp::parse::Request;
 
 use super::channels::Receiver;
 use super::clients::Listening;

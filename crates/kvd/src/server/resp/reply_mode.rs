@@ -3,8 +3,8 @@
 
 use std::io;
 
-use kvd_wire::resp::commands::{self, ReplyMode};
-use kvd_wire::resp::parse::Request;
+use kvd_resp::commands::{self, ReplyMode};
+use kvd_resp::parse::Request;
 
 use super::connection::Connection;
 

@@ -3,10 +3,10 @@
 use std::io;
 
 use kvd_engine::{Awaited, Engine, Position};
+use kvd_resp::commands::Scan;
+use kvd_resp::error::{RespError, refusal};
+use kvd_resp::glob;
 use kvd_types::Key;
-use kvd_wire::resp::commands::Scan;
-use kvd_wire::resp::error::{RespError, refusal};
-use kvd_wire::resp::glob;
 
 use super::connection::Connection;
 use super::cursors::Cursors;

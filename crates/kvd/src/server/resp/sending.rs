@@ -4,8 +4,8 @@
 use std::io;
 
 use kvd_engine::Position;
+use kvd_resp::error::refusal;
 use kvd_types::Error;
-use kvd_wire::resp::error::refusal;
 
 use super::connection::{Connection, socket_of};
 use super::proxy::NO_LEADER;

@@ -3,11 +3,11 @@
 
 use kvd_cluster::Tokens as Agreed;
 use kvd_engine::{Engine, MemoryPolicy};
+use kvd_resp::encode::Output;
+use kvd_resp::error::{self, RespError};
+use kvd_resp::events::Events;
+use kvd_resp::glob;
 use kvd_types::Database;
-use kvd_wire::resp::encode::Output;
-use kvd_wire::resp::error::{self, RespError};
-use kvd_wire::resp::events::Events;
-use kvd_wire::resp::glob;
 
 use super::notify;
 use crate::server::memory_settings::{COMMENT, MAX_ENTRY, POLICY_ENTRY, parse_max, parse_policy};

@@ -1,9 +1,9 @@
 //! Estimates the size of a response before its request runs, so that a write can wait for the response budget.
 
 use kvd_engine::Engine;
+use kvd_resp::commands::{self, Action, Plan};
+use kvd_resp::parse::Request;
 use kvd_types::{Database, Key};
-use kvd_wire::resp::commands::{self, Action, Plan};
-use kvd_wire::resp::parse::Request;
 
 use super::connection::Connection;
 use crate::server::authorize;

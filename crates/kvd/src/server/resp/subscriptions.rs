@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvd_engine::Position;
-use kvd_wire::resp::commands::{Messages, Naming};
-use kvd_wire::resp::error::RespError;
-use kvd_wire::resp::glob;
+use kvd_resp::commands::{Messages, Naming};
+use kvd_resp::error::RespError;
+use kvd_resp::glob;
 
 use super::channels::{Receiver, receives_keyspace_events};
 use super::connection::Connection;

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kvd_engine::Position;
+use kvd_resp::commands::{self, Action, CommandSpec, Flags, Plan, TrackingMode, TrackingOptions};
+use kvd_resp::encode::Protocol;
+use kvd_resp::error::{RespError, shown};
+use kvd_resp::events::INVALIDATE_CHANNEL;
+use kvd_resp::parse::Request;
 use kvd_types::{Command, Database, Key, Reply, Revision, Transferred};
-use kvd_wire::resp::commands::{self, Action, CommandSpec, Flags, Plan, TrackingMode, TrackingOptions};
-use kvd_wire::resp::encode::Protocol;
-use kvd_wire::resp::error::{RespError, shown};
-use kvd_wire::resp::events::INVALIDATE_CHANNEL;
-use kvd_wire::resp::parse::Request;
 
 use super::connection::Connection;
 use super::feed::Feed;

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::slice;
 
 use kvd_engine::Position;
+use kvd_resp::commands::{Action, CommandSpec, Commands, Flags, Plan};
+use kvd_resp::error::{self, RespError, never_fits, refusal};
+use kvd_resp::parse::{LARGE_BYTES, Request, Requests};
+use kvd_resp::reply::{self, ReplyFormat};
 use kvd_types::{
     Check, Command, Condition, Database, Error, Key, Limit, LimitExceeded, Limits, Now, OnFailure, Reply, Transaction,
 };
-use kvd_wire::resp::commands::{Action, CommandSpec, Commands, Flags, Plan};
-use kvd_wire::resp::error::{self, RespError, never_fits, refusal};
-use kvd_wire::resp::parse::{LARGE_BYTES, Request, Requests};
-use kvd_wire::resp::reply::{self, ReplyFormat};
 
 use super::connection::{Connection, OUTPUT_BYTES_MAX};
 use super::permissions;

@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use kvd_engine::Position;
-use kvd_wire::resp::commands::Wait;
+use kvd_resp::commands::Wait;
 use tokio::time::{Instant, timeout};
 
 use super::connection::Connection;

@@ -12,7 +12,7 @@ use kvd_types::{Command, Delete, Key, Set};
 use super::Format;
 use super::item::owned;
 use super::request::{Bounds, Verb};
-use crate::resp::parse::LARGE_BYTES;
+use crate::LARGE_BYTES;
 
 /// A pull parser. Each method consumes what it reads, and returns `None` on unexpected input.
 trait Syntax<'b> {

@@ -45,7 +45,7 @@ pub(super) fn refusal(problem: &Problem, text: String) -> Rejection {
 }
 
 fn of_error(error: Error) -> Rejection {
-    let text = kvd_wire::resp::error::refusal(&error).into_owned();
+    let text = kvd_resp::error::refusal(&error).into_owned();
     refusal(&ResponseBuilder::default().request_error(error), text)
 }
 

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use kvd_atomic::{CallError, Leader, MAINTENANCE_PERIOD, Message, Network, Response, Store as _};
-use kvd_wire::resp::error::NO_AUTH;
+use kvd_resp::error::NO_AUTH;
 use minicbor::{Decode, Encode};
 use tokio::time::{MissedTickBehavior, interval};
 

@@ -8,15 +8,15 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::{BufMut, Bytes};
 use kvd_engine::{Abort, Engine, OptimisticTxn, Position, Scope};
+use kvd_resp::bits::{Bits, Operator, Patch};
+use kvd_resp::commands::{self, Action, CommandSpec, Commands, Conditional, Flags, Plan};
+use kvd_resp::docs;
+use kvd_resp::encode::{Output, Protocol};
+use kvd_resp::error::{self, RespError, refusal};
+use kvd_resp::parse::{Request, Requests};
+use kvd_resp::reply::{self, ReplyFormat};
 use kvd_script::{Halt, Host};
 use kvd_types::{Command, Condition, Database, Delete, Error, Key, Modify, Reply, Rule, Set};
-use kvd_wire::resp::bits::{Bits, Operator, Patch};
-use kvd_wire::resp::commands::{self, Action, CommandSpec, Commands, Conditional, Flags, Plan};
-use kvd_wire::resp::docs;
-use kvd_wire::resp::encode::{Output, Protocol};
-use kvd_wire::resp::error::{self, RespError, refusal};
-use kvd_wire::resp::parse::{Request, Requests};
-use kvd_wire::resp::reply::{self, ReplyFormat};
 use tracing::{debug, info, warn};
 
 use super::job::{ClientContext, Job, Stop};

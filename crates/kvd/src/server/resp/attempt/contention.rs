@@ -7,9 +7,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use kvd_resp::commands::{Action, Plan};
+use kvd_resp::parse::Request;
 use kvd_types::{Database, Key};
-use kvd_wire::resp::commands::{Action, Plan};
-use kvd_wire::resp::parse::Request;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{timeout, timeout_at};
 

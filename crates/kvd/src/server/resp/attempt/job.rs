@@ -8,12 +8,12 @@ use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use kvd_engine::{Abort, Engine, Position, Scope, SuppliedKeys, WriteSet};
+use kvd_resp::commands::{Action, Eval, Group, Plan, find};
+use kvd_resp::encode::{Output, Protocol};
+use kvd_resp::error::{NO_SCRIPT, RespError};
+use kvd_resp::parse::Request;
 use kvd_script::{Digest, Failure, Interpreter, Run, Script};
 use kvd_types::{Check, Database, Error, Key};
-use kvd_wire::resp::commands::{Action, Eval, Group, Plan, find};
-use kvd_wire::resp::encode::{Output, Protocol};
-use kvd_wire::resp::error::{NO_SCRIPT, RespError};
-use kvd_wire::resp::parse::Request;
 
 use super::commands::{Context, plan};
 use crate::server::authorize::Principal;

@@ -15,11 +15,11 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, Bytes};
 use kvd_engine::{Abort, Engine, Scope, SuppliedKeys, WriteSet};
+use kvd_resp::commands::Plan;
+use kvd_resp::error::{RespError, refusal};
+use kvd_resp::parse::Request;
 use kvd_script::{Digest, Failure, Script};
 use kvd_types::{Check, Error};
-use kvd_wire::resp::commands::Plan;
-use kvd_wire::resp::error::{RespError, refusal};
-use kvd_wire::resp::parse::Request;
 use tokio::time::timeout;
 
 pub(in crate::server) use self::contention::ContentionQueue;

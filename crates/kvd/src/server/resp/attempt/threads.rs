@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kvd_engine::Engine;
-use kvd_wire::resp::parse::Requests;
+use kvd_resp::parse::Requests;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout_at;
 

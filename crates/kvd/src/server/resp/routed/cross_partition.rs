@@ -5,11 +5,11 @@ use std::slice;
 
 use kvd_atomic::{Change, Failure};
 use kvd_engine::Position;
+use kvd_resp::commands::{Action, CommandSpec, Commands, Flags, Plan};
+use kvd_resp::error::{RespError, refusal};
+use kvd_resp::lcs::Lcs;
+use kvd_resp::parse::Request;
 use kvd_types::{Check, Command, Error, Key, Reply};
-use kvd_wire::resp::commands::{Action, CommandSpec, Commands, Flags, Plan};
-use kvd_wire::resp::error::{RespError, refusal};
-use kvd_wire::resp::lcs::Lcs;
-use kvd_wire::resp::parse::Request;
 use kvd_wire::rest::problem::Problem;
 
 use super::legacy;

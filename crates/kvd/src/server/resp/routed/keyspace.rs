@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
+use kvd_resp::answers;
+use kvd_resp::commands::{CommandSpec, Scan};
+use kvd_resp::error::{RespError, refusal};
+use kvd_resp::parse::{Request, Requests};
 use kvd_types::Error;
-use kvd_wire::resp::answers;
-use kvd_wire::resp::commands::{CommandSpec, Scan};
-use kvd_wire::resp::error::{RespError, refusal};
-use kvd_wire::resp::parse::{Request, Requests};
 
 use super::parts::Part;
 use crate::server::partitions::Group;

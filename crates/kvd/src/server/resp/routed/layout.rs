@@ -7,10 +7,10 @@ use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 
 use kvd_cluster::Leader;
+use kvd_resp::commands::{Cluster, CommandSpec};
+use kvd_resp::encode::Output;
+use kvd_resp::error::RespError;
 use kvd_types::SLOTS;
-use kvd_wire::resp::commands::{Cluster, CommandSpec};
-use kvd_wire::resp::encode::Output;
-use kvd_wire::resp::error::RespError;
 
 use super::resp_batch::is_plain_read;
 use crate::config::Address;

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use kvd_resp::answers;
+use kvd_resp::commands::{CommandSpec, Commands, Plan};
+use kvd_resp::error::{RespError, refusal};
+use kvd_resp::parse::Request;
 use kvd_types::Error;
-use kvd_wire::resp::answers;
-use kvd_wire::resp::commands::{CommandSpec, Commands, Plan};
-use kvd_wire::resp::error::{RespError, refusal};
-use kvd_wire::resp::parse::Request;
 
 use super::keyspace::ask_all;
 use crate::server::resp::connection::Connection;

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvd_cluster::Leader;
-use kvd_wire::resp::answers;
-use kvd_wire::resp::commands::{self, CommandSpec, Naming};
-use kvd_wire::resp::error::RespError;
-use kvd_wire::resp::parse::{Request, Requests};
+use kvd_resp::answers;
+use kvd_resp::commands::{self, CommandSpec, Naming};
+use kvd_resp::error::RespError;
+use kvd_resp::parse::{Request, Requests};
 use tokio::task::JoinSet;
 use tracing::warn;
 

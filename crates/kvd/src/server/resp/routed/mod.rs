@@ -31,9 +31,9 @@ mod wait;
 use std::io;
 use std::rc::Rc;
 
-use kvd_wire::resp::commands::{self, Action, CommandSpec, Flags, Messages, Plan, Tracking};
-use kvd_wire::resp::error::{NO_AUTH, RespError};
-use kvd_wire::resp::parse::{Request, Requests};
+use kvd_resp::commands::{self, Action, CommandSpec, Flags, Messages, Plan, Tracking};
+use kvd_resp::error::{NO_AUTH, RespError};
+use kvd_resp::parse::{Request, Requests};
 use kvd_wire::rest::reads::Reads;
 
 pub(in crate::server) use self::events::NextChanges;

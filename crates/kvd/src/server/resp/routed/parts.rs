@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use kvd_resp::answers;
+use kvd_resp::commands::CommandSpec;
+use kvd_resp::error::{RespError, refusal};
+use kvd_resp::parse::{LARGE_BYTES, Request};
 use kvd_types::Error;
-use kvd_wire::resp::answers;
-use kvd_wire::resp::commands::CommandSpec;
-use kvd_wire::resp::error::{RespError, refusal};
-use kvd_wire::resp::parse::{LARGE_BYTES, Request};
 
 use super::resp_batch::{BatchResponse, RespBatch};
 use super::scripts;

@@ -1,9 +1,9 @@
 //! Finds a request's partition from its keys, and rejects requests that cannot span partitions.
 
+use kvd_resp::commands::{Action, CommandSpec, Flags, Plan};
+use kvd_resp::error::{RespError, shown};
+use kvd_resp::parse::Request;
 use kvd_types::{Partitions, slot};
-use kvd_wire::resp::commands::{Action, CommandSpec, Flags, Plan};
-use kvd_wire::resp::error::{RespError, shown};
-use kvd_wire::resp::parse::Request;
 
 use crate::server::partitions::Partition;
 

@@ -7,11 +7,11 @@ use std::task::Waker;
 use ::bytes::{Buf as _, Bytes};
 use kvd_atomic::LockSet;
 use kvd_atomic::cbor::{WireKey, bytes};
+use kvd_resp::commands::{self, CommandSpec, Flags, Naming};
+use kvd_resp::encode::Protocol;
+use kvd_resp::error::refusal;
+use kvd_resp::parse::{Request, Requests};
 use kvd_types::{Check, Condition, Database, Error, Revision};
-use kvd_wire::resp::commands::{self, CommandSpec, Flags, Naming};
-use kvd_wire::resp::encode::Protocol;
-use kvd_wire::resp::error::refusal;
-use kvd_wire::resp::parse::{Request, Requests};
 use kvd_wire::rest::reads::Reads;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
@@ -323,7 +323,7 @@ mod database {
 
 /// Encodes each request in CBOR as an array of its arguments.
 mod requests {
-    use kvd_wire::resp::parse::Requests;
+    use kvd_resp::parse::Requests;
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};
 

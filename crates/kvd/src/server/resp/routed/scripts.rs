@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kvd_resp::commands::CommandSpec;
+use kvd_resp::error::{NOT_BUSY, RespError};
+use kvd_resp::parse::{Request, Requests};
 use kvd_script::Script;
-use kvd_wire::resp::commands::CommandSpec;
-use kvd_wire::resp::error::{NOT_BUSY, RespError};
-use kvd_wire::resp::parse::{Request, Requests};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 

@@ -2,11 +2,11 @@
 //! a leader change. At EXEC, the partitions run the commands with keys, and the node fills in the other responses.
 
 use futures_util::future::try_join_all;
+use kvd_resp::answers;
+use kvd_resp::commands::{Action, CommandSpec, Flags, Plan};
+use kvd_resp::error::RespError;
+use kvd_resp::parse::Request;
 use kvd_types::Check;
-use kvd_wire::resp::answers;
-use kvd_wire::resp::commands::{Action, CommandSpec, Flags, Plan};
-use kvd_wire::resp::error::RespError;
-use kvd_wire::resp::parse::Request;
 
 use super::placement::{self, Placement};
 use crate::server::partitions::Group;

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::io;
 
 use futures_util::future::try_join_all;
-use kvd_wire::resp::answers;
-use kvd_wire::resp::commands::{CommandSpec, Wait};
-use kvd_wire::resp::error::RespError;
-use kvd_wire::resp::parse::Requests;
+use kvd_resp::answers;
+use kvd_resp::commands::{CommandSpec, Wait};
+use kvd_resp::error::RespError;
+use kvd_resp::parse::Requests;
 
 use super::keyspace::UNKNOWN_FORMAT;
 use super::placement::Placement;

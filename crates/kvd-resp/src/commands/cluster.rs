@@ -1,0 +1,40 @@
+//! Parses CLUSTER and ASKING into an [`Action`].
+
+use kvd_types::slot;
+
+use super::{Action, Built, CommandSpec, action};
+use crate::parse::Request;
+
+/// A Redis Cluster command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cluster {
+    Asking,
+    Info,
+    /// CLUSTER KEYSLOT, with the key's hash slot already computed.
+    KeySlot(u16),
+    MyId,
+    Nodes,
+    Shards,
+    Slots,
+}
+
+macro_rules! plain {
+    ($($name:ident $asked:ident;)*) => {
+        $(pub(super) fn $name<'r>(_: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
+            action(Action::Cluster(Cluster::$asked))
+        })*
+    };
+}
+
+plain! {
+    asking Asking;
+    info Info;
+    myid MyId;
+    nodes Nodes;
+    shards Shards;
+    slots Slots;
+}
+
+pub(super) fn keyslot<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    action(Action::Cluster(Cluster::KeySlot(slot(request.get(2)))))
+}

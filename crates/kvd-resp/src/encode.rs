@@ -1,0 +1,251 @@
+//! Encodes replies in RESP2 or RESP3.
+
+use std::ops::{Deref, DerefMut};
+
+use bytes::Bytes;
+use kvd_wire::output;
+
+/// Values of at least this many bytes are passed to the socket by reference instead of being copied.
+const SHARED_BYTES: usize = 16 << 10;
+
+/// The RESP version that a connection uses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Protocol {
+    /// The initial protocol of every connection.
+    #[default]
+    Resp2,
+    /// Selected with `HELLO 3`.
+    Resp3,
+}
+
+impl Protocol {
+    /// Returns the version number that HELLO and CLIENT LIST report.
+    pub fn number(self) -> i64 {
+        match self {
+            Protocol::Resp2 => 2,
+            Protocol::Resp3 => 3,
+        }
+    }
+}
+
+/// The buffer of encoded replies for one connection.
+#[derive(Debug, Default)]
+pub struct Output {
+    bytes: output::Output,
+    protocol: Protocol,
+}
+
+/// A push message that is encoded once for all receivers. It omits the leading type byte, which differs between RESP2
+/// and RESP3.
+#[derive(Debug)]
+pub struct Push(Bytes);
+
+impl Push {
+    pub fn new(strings: &[&[u8]]) -> Push {
+        const FRAME_BYTES: usize = 16;
+        let mut bytes = Vec::with_capacity(strings.iter().map(|string| string.len() + FRAME_BYTES).sum());
+        let mut digits = itoa::Buffer::new();
+        bytes.extend_from_slice(digits.format(strings.len()).as_bytes());
+        for string in strings {
+            for part in [b"\r\n$", digits.format(string.len()).as_bytes(), b"\r\n", string] {
+                bytes.extend_from_slice(part);
+            }
+        }
+        bytes.extend_from_slice(b"\r\n");
+        Push(bytes.into())
+    }
+
+    /// Returns the encoded length in bytes.
+    pub fn bytes(&self) -> usize {
+        self.0.len()
+    }
+}
+
+impl Deref for Output {
+    type Target = output::Output;
+
+    fn deref(&self) -> &output::Output {
+        &self.bytes
+    }
+}
+
+impl DerefMut for Output {
+    fn deref_mut(&mut self) -> &mut output::Output {
+        &mut self.bytes
+    }
+}
+
+impl Output {
+    pub fn new(protocol: Protocol) -> Output {
+        Output { protocol, ..Output::default() }
+    }
+
+    pub fn protocol(&self) -> Protocol {
+        self.protocol
+    }
+
+    /// Changes the protocol for subsequent replies.
+    pub fn set_protocol(&mut self, protocol: Protocol) {
+        self.protocol = protocol;
+    }
+
+    /// Writes the type byte `kind`, then `text` and CRLF.
+    fn line(&mut self, kind: u8, text: &[u8]) {
+        self.extend(&[kind]);
+        self.extend(text);
+        self.extend(b"\r\n");
+    }
+
+    fn number(&mut self, kind: u8, number: usize) {
+        self.line(kind, itoa::Buffer::new().format(number).as_bytes());
+    }
+
+    /// Writes a simple string, such as `OK`.
+    pub fn simple(&mut self, text: &str) {
+        self.line(b'+', text.as_bytes());
+    }
+
+    /// Writes an error whose first word is the error code. Line breaks would end the reply early, so they are replaced
+    /// with spaces.
+    pub fn error(&mut self, text: &str) {
+        if text.bytes().any(|byte| matches!(byte, b'\r' | b'\n')) {
+            self.line(b'-', text.replace(['\r', '\n'], " ").as_bytes());
+        } else {
+            self.line(b'-', text.as_bytes());
+        }
+    }
+
+    pub fn integer(&mut self, number: i64) {
+        self.line(b':', itoa::Buffer::new().format(number).as_bytes());
+    }
+
+    /// Writes an integer reply from already formatted digits.
+    pub fn integer_text(&mut self, digits: &[u8]) {
+        self.line(b':', digits);
+    }
+
+    /// Writes a count as an integer reply.
+    pub fn count(&mut self, count: usize) {
+        self.number(b':', count);
+    }
+
+    /// Writes a bulk string by copying `bytes`.
+    pub fn bulk(&mut self, bytes: &[u8]) {
+        self.number(b'$', bytes.len());
+        self.extend(bytes);
+        self.extend(b"\r\n");
+    }
+
+    /// Writes a bulk string, sharing `bytes` instead of copying if it is large.
+    pub fn value(&mut self, bytes: &Bytes) {
+        if bytes.len() < SHARED_BYTES {
+            return self.bulk(bytes);
+        }
+        self.number(b'$', bytes.len());
+        self.share(bytes.clone());
+        self.extend(b"\r\n");
+    }
+
+    /// Writes human-readable text: a verbatim string in RESP3, or a bulk string in RESP2.
+    pub fn verbatim(&mut self, text: &str) {
+        match self.protocol {
+            Protocol::Resp2 => self.bulk(text.as_bytes()),
+            Protocol::Resp3 => {
+                const FORMAT: &str = "txt:";
+                self.number(b'=', FORMAT.len() + text.len());
+                self.extend(FORMAT.as_bytes());
+                self.extend(text.as_bytes());
+                self.extend(b"\r\n");
+            }
+        }
+    }
+
+    /// Writes a null in place of a bulk string.
+    pub fn null(&mut self) {
+        self.bytes.extend(if self.protocol == Protocol::Resp2 { b"$-1\r\n" } else { b"_\r\n" });
+    }
+
+    /// Writes a null in place of an array.
+    pub fn null_array(&mut self) {
+        self.bytes.extend(if self.protocol == Protocol::Resp2 { b"*-1\r\n" } else { b"_\r\n" });
+    }
+
+    /// Writes the header of an array with `len` elements.
+    pub fn array(&mut self, len: usize) {
+        self.number(b'*', len);
+    }
+
+    /// Writes the header of a push message with `len` elements.
+    pub fn push(&mut self, len: usize) {
+        self.number(self.push_kind(), len);
+    }
+
+    /// Writes a pre-encoded push message, sharing it instead of copying if it is large.
+    pub fn pushed(&mut self, push: &Push) {
+        self.bytes.extend(&[self.push_kind()]);
+        if push.bytes() < SHARED_BYTES { self.extend(&push.0) } else { self.share(push.0.clone()) }
+    }
+
+    fn push_kind(&self) -> u8 {
+        if self.protocol == Protocol::Resp2 { b'*' } else { b'>' }
+    }
+
+    /// Writes the header of a set with `len` elements. RESP2 uses an array instead.
+    pub fn set(&mut self, len: usize) {
+        self.number(if self.protocol == Protocol::Resp2 { b'*' } else { b'~' }, len);
+    }
+
+    /// Writes the header of a map with `len` pairs. RESP2 uses a flat array instead.
+    pub fn map(&mut self, len: usize) {
+        match self.protocol {
+            Protocol::Resp2 => self.number(b'*', 2 * len),
+            Protocol::Resp3 => self.number(b'%', len),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Buf;
+
+    use super::*;
+
+    fn bytes(mut output: Output) -> Vec<u8> {
+        let length = output.len();
+        output.copy_to_bytes(length).to_vec()
+    }
+
+    #[test]
+    fn every_reply_type_is_encoded_in_both_protocols() {
+        let write = |protocol| {
+            let mut output = Output { protocol, ..Output::default() };
+            output.simple("OK");
+            output.error("ERR a\r\nb");
+            output.integer(-7);
+            output.integer_text(b"42");
+            output.bulk(b"a\0b");
+            output.null();
+            output.null_array();
+            output.array(1);
+            output.set(2);
+            output.map(3);
+            output.verbatim("hi");
+            bytes(output)
+        };
+        let same = "+OK\r\n-ERR a  b\r\n:-7\r\n:42\r\n$3\r\na\0b\r\n";
+        let resp2 = format!("{same}$-1\r\n*-1\r\n*1\r\n*2\r\n*6\r\n$2\r\nhi\r\n");
+        let resp3 = format!("{same}_\r\n_\r\n*1\r\n~2\r\n%3\r\n=6\r\ntxt:hi\r\n");
+        assert_eq!(write(Protocol::Resp2), resp2.as_bytes());
+        assert_eq!(write(Protocol::Resp3), resp3.as_bytes());
+    }
+
+    #[test]
+    fn large_values_are_shared_and_small_ones_copied() {
+        let mut output = Output::default();
+        output.value(&Bytes::from_static(b"small"));
+        assert_eq!(output.own_len(), output.len());
+        output.value(&Bytes::from(vec![7; SHARED_BYTES]));
+        assert_eq!(output.own_len(), output.len() - SHARED_BYTES);
+        assert!(bytes(output).ends_with(b"\x07\r\n"));
+    }
+}

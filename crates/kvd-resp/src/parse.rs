@@ -1,0 +1,412 @@
+//! An incremental parser for RESP requests, both arrays of bulk strings and inline commands. It keeps its position in a
+//! partially received request, so it never scans a byte twice.
+//!
+//! | Input | Handling |
+//! |---|---|
+//! | A short argument | Stays in the read buffer and is referenced by its range |
+//! | An argument of at least [`LARGE_BYTES`] | Is read, mostly straight from the socket, into a buffer that the store shares |
+//! | An inline command | Its arguments are copied |
+//! | A request that does not fit in memory | Is discarded |
+
+use std::ops::Range;
+
+use bytes::buf::Limit;
+use bytes::{BufMut, Bytes, BytesMut};
+use kvd_types::{KEY_BYTES_CEILING, Limits};
+
+use crate::inline;
+use crate::number;
+use crate::requests::{Argument, KEPT_ARGUMENTS};
+
+pub use crate::requests::{Request, Requests};
+pub use kvd_wire::LARGE_BYTES;
+
+/// The initial allocation for a large argument, in bytes, before any of its data has arrived.
+const FIRST_BYTES: usize = 64 << 10;
+
+/// The maximum ratio of the physical memory used by a large argument's buffer to the bytes received so far. Growing the
+/// buffer copies it, so it grows at most twice.
+const GROWTH_MAX: usize = 16;
+
+/// The huge page size: the most memory that the OS commits at once when a large allocation is touched.
+const PAGE_BYTES_MAX: usize = 2 << 20;
+
+/// The maximum number of keys in a command, transaction or script, unless the user configures a limit.
+pub const KEYS_MAX_DEFAULT: usize = 1 << 21;
+
+/// The maximum number of arguments in a request. It allows for the maximum number of key-value pairs, the command name
+/// and options.
+const ARGUMENTS_MAX: usize = 2 * KEYS_MAX_DEFAULT + 16;
+
+/// The maximum number of arguments from an unauthenticated client, which only needs to authenticate.
+const UNAUTHENTICATED_ARGUMENTS_MAX: usize = 10;
+
+/// The maximum argument length for an unauthenticated client, in bytes.
+const UNAUTHENTICATED_BULK_BYTES_MAX: usize = 16 << 10;
+
+/// The maximum length of an inline command or length line, in bytes, as in Redis.
+const LINE_BYTES_MAX: usize = 64 << 10;
+
+/// The size allowance for everything in a single-value command except the value: the command name, two keys and
+/// options.
+const BESIDE_VALUE_BYTES_MAX: usize = 2 * KEY_BYTES_CEILING + 1024;
+
+/// An unrecoverable parse error. The server sends the error reply, if there is one, and closes the connection.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ProtocolError {
+    /// Invalid RESP. The message follows Redis's wording.
+    #[error("ERR Protocol error: {0}")]
+    Malformed(String),
+    /// The client is speaking HTTP or TLS. No reply is sent.
+    #[error("the client is not using the Redis protocol")]
+    OtherProtocol,
+}
+
+fn malformed(what: impl Into<String>) -> ProtocolError {
+    ProtocolError::Malformed(what.into())
+}
+
+/// The request parser for one connection.
+pub struct Parser {
+    arguments_max: usize,
+    bulk_bytes_max: usize,
+    request_bytes_max: usize,
+    /// The offset in the input of the next byte to parse.
+    at: usize,
+    /// The offset up to which the current line has been searched for a newline.
+    searched: usize,
+    /// The number of arguments that the current request still needs. 0 between requests.
+    missing: usize,
+    /// The length of the current argument, once its length line has been parsed.
+    bulk: Option<usize>,
+    /// The buffer of the current argument, if that argument is large.
+    large: Option<Vec<u8>>,
+    /// Whether the current request is being discarded.
+    is_skipping: bool,
+    /// The sum of the argument lengths that the current request has declared so far.
+    announced: usize,
+    /// The total size of the current request's complete large arguments.
+    kept: usize,
+    /// The number of bytes in the input buffer that have already been copied to the buffers of large arguments.
+    copied: usize,
+    /// The offset in the input at which the last complete request ends.
+    consumed: usize,
+    /// The arguments of the complete requests, followed by those of the current request.
+    arguments: Vec<Argument>,
+    /// The index in `arguments` at which each complete request ends.
+    ends: Vec<usize>,
+}
+
+/// Grows the buffer of a `len`-byte argument if it is full, and returns its free capacity. The full length is reserved
+/// only after enough data has arrived.
+fn spare_capacity(large: &mut Vec<u8>, len: usize) -> usize {
+    if large.len() == large.capacity() && large.len() < len {
+        // The OS backs a large allocation with physical memory one page at a time, so reserving the full length
+        // initially costs at most one huge page.
+        let is_earned = large.len() * GROWTH_MAX >= len.min(PAGE_BYTES_MAX);
+        let wanted = if is_earned { len } else { PAGE_BYTES_MAX / GROWTH_MAX };
+        large.reserve_exact(wanted - large.len());
+    }
+    large.capacity().min(len) - large.len()
+}
+
+impl Parser {
+    pub fn new(limits: &Limits) -> Parser {
+        let mut parser = Parser {
+            arguments_max: 0,
+            bulk_bytes_max: 0,
+            request_bytes_max: 0,
+            at: 0,
+            searched: 0,
+            missing: 0,
+            bulk: None,
+            large: None,
+            is_skipping: false,
+            announced: 0,
+            kept: 0,
+            copied: 0,
+            consumed: 0,
+            arguments: Vec::new(),
+            ends: Vec::new(),
+        };
+        parser.trust(limits);
+        parser
+    }
+
+    /// Applies the size limits for an authenticated client, starting with the next request.
+    #[inline]
+    pub fn trust(&mut self, limits: &Limits) {
+        if self.arguments_max == ARGUMENTS_MAX {
+            return;
+        }
+        self.arguments_max = ARGUMENTS_MAX;
+        // Always accept the longest possible key, so that stored keys stay accessible after the limits are lowered.
+        self.bulk_bytes_max = limits.value_bytes_max.max(KEY_BYTES_CEILING);
+        let with_value = limits.value_bytes_max.saturating_add(BESIDE_VALUE_BYTES_MAX);
+        self.request_bytes_max = limits.batch_bytes_max.max(with_value);
+    }
+
+    /// Applies the small size limits for an unauthenticated client, starting with the next request.
+    pub fn distrust(&mut self) {
+        self.arguments_max = UNAUTHENTICATED_ARGUMENTS_MAX;
+        self.bulk_bytes_max = UNAUTHENTICATED_BULK_BYTES_MAX;
+        self.request_bytes_max = UNAUTHENTICATED_ARGUMENTS_MAX * UNAUTHENTICATED_BULK_BYTES_MAX;
+    }
+
+    /// Returns whether a request has been partially received.
+    pub fn is_amid_request(&self, input: &[u8]) -> bool {
+        self.missing > 0 || self.at < input.len()
+    }
+
+    /// Returns the buffer for the rest of the current large argument. The caller must fill it before reading any other
+    /// input.
+    pub fn large(&mut self) -> Option<Limit<&mut Vec<u8>>> {
+        let (large, len) = (self.large.as_mut()?, self.bulk?);
+        let missing = spare_capacity(large, len);
+        (missing > 0).then(|| large.limit(missing))
+    }
+
+    /// Returns the memory that the current request uses outside the input buffer. This counts memory that the OS may
+    /// have committed, not just the bytes received.
+    pub fn kept_bytes(&self) -> usize {
+        let backed = |large: &Vec<u8>| large.len().next_multiple_of(PAGE_BYTES_MAX).min(large.capacity());
+        self.kept + self.large.as_ref().map_or(0, backed) + self.arguments.len() * size_of::<Argument>() - self.copied
+    }
+
+    /// Returns the total argument length that the current request has declared, and the length of its current argument.
+    /// Returns `None` while the request is being discarded.
+    pub fn announced(&self) -> Option<(usize, usize)> {
+        (!self.is_skipping).then(|| (self.announced, self.bulk.unwrap_or(0)))
+    }
+
+    /// Discards the current request, including the part that has not arrived yet. Call [`take`](Parser::take) first to
+    /// remove the complete requests before it.
+    pub fn skip(&mut self) {
+        let come = self.large.take().map_or(0, |large| large.len());
+        self.bulk = self.bulk.map(|len| len - come);
+        (self.is_skipping, self.kept, self.copied) = (true, 0, 0);
+        self.arguments = Vec::new();
+    }
+
+    /// Resumes parsing until `requests_max` requests are complete. Returns `true` if it stopped because it needs more
+    /// input.
+    ///
+    /// `input` must be the previous input followed by any new bytes. After an error, the requests that were already
+    /// complete remain valid.
+    pub fn parse(&mut self, input: &[u8], requests_max: usize) -> Result<bool, ProtocolError> {
+        while self.ends.len() < requests_max {
+            if !self.request(input)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Moves the complete requests, and their part of `input`, into `requests`.
+    pub fn take(&mut self, input: &mut BytesMut, requests: &mut Requests) {
+        requests.input = input.split_to(self.consumed).freeze();
+        requests.arguments.clear();
+        let whole = self.ends.last().copied().unwrap_or(0);
+        if whole == self.arguments.len() {
+            std::mem::swap(&mut self.arguments, &mut requests.arguments);
+        } else {
+            requests.arguments.extend(self.arguments.drain(..whole));
+        }
+        requests.ends.clear();
+        std::mem::swap(&mut self.ends, &mut requests.ends);
+        // The remaining arguments belong to an incomplete request. Adjust their offsets only if input was consumed,
+        // because doing so after every read would take quadratic time.
+        let moved = if self.consumed > 0 { &mut self.arguments[..] } else { &mut [] };
+        for argument in moved {
+            if let Argument::Here(range) = argument {
+                *range = range.start - self.consumed..range.end - self.consumed;
+            }
+        }
+        if self.arguments.is_empty() && self.arguments.capacity() > KEPT_ARGUMENTS {
+            self.arguments = Vec::new();
+        }
+        self.at -= self.consumed;
+        self.searched = self.searched.saturating_sub(self.consumed);
+        self.consumed = 0;
+    }
+
+    /// Parses one request. Returns whether it consumed a complete request or an empty line.
+    fn request(&mut self, input: &[u8]) -> Result<bool, ProtocolError> {
+        if self.missing == 0 {
+            match input.get(self.at) {
+                None => return Ok(false),
+                Some(b'*') => {
+                    let Some(count) = self.number(input, "too big mbulk count string")? else { return Ok(false) };
+                    let count = count.filter(|count| *count <= self.arguments_max as i64);
+                    let count = count.ok_or_else(|| malformed("invalid multibulk length"))?;
+                    // As in Redis, ignore an array with a zero or negative length.
+                    self.missing = usize::try_from(count).unwrap_or(0);
+                    if self.missing == 0 {
+                        self.consumed = self.at;
+                        return Ok(true);
+                    }
+                }
+                // The first byte of a TLS handshake.
+                Some(0x16) => return Err(ProtocolError::OtherProtocol),
+                Some(_) => return self.typed(input),
+            }
+        } else if self.is_skipping {
+            return self.discard_request(input);
+        }
+        while self.missing > 0 {
+            if !self.argument(input)? {
+                return Ok(false);
+            }
+            self.missing -= 1;
+        }
+        self.end_request();
+        Ok(true)
+    }
+
+    fn end_request(&mut self) {
+        self.ends.push(self.arguments.len());
+        self.consumed = self.at;
+        (self.announced, self.kept, self.copied) = (0, 0, 0);
+    }
+
+    /// Parses the length line of the next argument, or returns `None` if the line is incomplete.
+    #[inline(always)]
+    fn bulk_len(&mut self, input: &[u8]) -> Result<Option<usize>, ProtocolError> {
+        match input.get(self.at) {
+            None => return Ok(None),
+            Some(b'$') => {}
+            Some(other) => return Err(malformed(format!("expected '$', got '{}'", other.escape_ascii()))),
+        }
+        let Some(len) = self.number(input, "too big bulk count string")? else { return Ok(None) };
+        let len = len.and_then(|len| usize::try_from(len).ok());
+        let len = len.filter(|len| *len <= self.bulk_bytes_max);
+        let len = len.ok_or_else(|| malformed("invalid bulk length"))?;
+        self.announced += len;
+        if self.announced > self.request_bytes_max {
+            return Err(malformed("too big request"));
+        }
+        Ok(Some(len))
+    }
+
+    fn argument(&mut self, input: &[u8]) -> Result<bool, ProtocolError> {
+        let len = match self.bulk {
+            Some(len) => len,
+            None => {
+                let Some(len) = self.bulk_len(input)? else { return Ok(false) };
+                self.bulk = Some(len);
+                self.large = (len >= LARGE_BYTES).then(|| Vec::with_capacity(len.min(FIRST_BYTES)));
+                len
+            }
+        };
+        let end = match &mut self.large {
+            Some(large) => {
+                while self.at < input.len() {
+                    let some = spare_capacity(large, len).min(input.len() - self.at);
+                    if some == 0 {
+                        break;
+                    }
+                    large.extend_from_slice(&input[self.at..self.at + some]);
+                    (self.at, self.copied) = (self.at + some, self.copied + some);
+                }
+                if large.len() < len {
+                    return Ok(false);
+                }
+                self.at
+            }
+            None => self.at + len,
+        };
+        match input.get(end..end + 2) {
+            None => return Ok(false),
+            Some(b"\r\n") => {}
+            Some(_) => return Err(malformed("expected CRLF after a bulk string")),
+        }
+        self.arguments.push(match self.large.take() {
+            Some(large) => {
+                self.kept += large.len();
+                Argument::Own(Bytes::from(large))
+            }
+            None => Argument::Here(self.at..end),
+        });
+        self.bulk = None;
+        self.at = end + 2;
+        Ok(true)
+    }
+
+    /// Discards the available bytes of a skipped request. Returns whether the request has ended.
+    #[cold]
+    fn discard_request(&mut self, input: &[u8]) -> Result<bool, ProtocolError> {
+        self.consumed = self.at;
+        while self.missing > 0 {
+            let len = match self.bulk {
+                Some(len) => len,
+                None => match self.bulk_len(input)? {
+                    Some(len) => len,
+                    None => return Ok(false),
+                },
+            };
+            let some = len.min(input.len() - self.at);
+            self.at += some;
+            self.consumed = self.at;
+            self.bulk = Some(len - some);
+            match input.get(self.at..self.at + 2) {
+                None => return Ok(false),
+                Some(b"\r\n") => {}
+                Some(_) => return Err(malformed("expected CRLF after a bulk string")),
+            }
+            self.bulk = None;
+            self.at += 2;
+            self.consumed = self.at;
+            self.missing -= 1;
+        }
+        (self.is_skipping, self.announced) = (false, 0);
+        Ok(true)
+    }
+
+    /// Parses an inline command, such as one typed into telnet.
+    fn typed(&mut self, input: &[u8]) -> Result<bool, ProtocolError> {
+        let Some(end) = self.line_end(input, "too big inline request")? else { return Ok(false) };
+        let line = self.at..end - usize::from(input[..end].ends_with(b"\r") && end > self.at);
+        let words = inline::words(&input[line.clone()]).ok_or_else(|| malformed("unbalanced quotes in request"))?;
+        if inline::is_http(&words) {
+            return Err(ProtocolError::OtherProtocol);
+        }
+        self.at = end + 1;
+        if words.is_empty() {
+            self.consumed = self.at;
+            return Ok(true);
+        }
+        self.arguments.extend(words.into_iter().map(|word| Argument::Own(word.into())));
+        self.end_request();
+        Ok(true)
+    }
+
+    /// Consumes a length line and parses the number after its type byte. Returns `None` if the line is incomplete, and
+    /// `Some(None)` if the number is invalid.
+    fn number(&mut self, input: &[u8], too_long: &str) -> Result<Option<Option<i64>>, ProtocolError> {
+        if let Some((number, len)) = number::short_line(&input[self.at + 1..]) {
+            self.at += 1 + len;
+            return Ok(Some(Some(number)));
+        }
+        Ok(self.line(input, too_long)?.map(|line| number::integer(&input[line])))
+    }
+
+    /// Consumes a line and returns the range of its text after the type byte.
+    fn line(&mut self, input: &[u8], too_long: &str) -> Result<Option<Range<usize>>, ProtocolError> {
+        let Some(end) = self.line_end(input, too_long)? else { return Ok(None) };
+        let text = self.at + 1..end;
+        self.at = end + 1;
+        // If the carriage return is missing, return an empty range so that the number is rejected.
+        Ok(Some(if input[text.clone()].ends_with(b"\r") { text.start..text.end - 1 } else { text.start..text.start }))
+    }
+
+    /// Returns the offset of the newline that ends the line starting at `at`.
+    fn line_end(&mut self, input: &[u8], too_long: &str) -> Result<Option<usize>, ProtocolError> {
+        let from = self.searched.max(self.at);
+        let found = input[from..].iter().position(|byte| *byte == b'\n').map(|offset| from + offset);
+        self.searched = found.unwrap_or(input.len());
+        if self.searched - self.at > LINE_BYTES_MAX {
+            return Err(malformed(too_long));
+        }
+        Ok(found)
+    }
+}
