@@ -49,6 +49,7 @@ mod raft_config;
 mod reads;
 mod records;
 mod requests;
+pub mod rpc;
 mod supervisor;
 mod timekeeper;
 mod transfer;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_cluster::Health;
+use kvd_cluster::rpc::RpcPool;
 use minicbor::{Decode, Encode};
 use tokio::time::{Instant, interval, timeout_at};
 
@@ -13,7 +14,6 @@ use super::endpoints::Endpoint;
 use super::node::Node;
 use super::node_rpcs::NextReport;
 use super::router::{Group, Outcome, encode_request};
-use super::rpc::RpcPool;
 
 /// The interval between reports. A role change is reported immediately.
 pub(super) const REPORT_PERIOD: Duration = Duration::from_millis(500);

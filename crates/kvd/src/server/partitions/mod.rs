@@ -11,7 +11,6 @@
 //! | `endpoints` | The addresses announced to Redis clients |
 //! | `router`, `rpc_types` | RPC routing; RPC types |
 //! | `cross_partition` | Cross-partition requests |
-//! | `rpc` | Multiplexed connections between nodes |
 //! | `node_rpcs`, `stats` | Internal RPCs; store-wide statistics |
 //! | `health` | The redundancy and alarms of each partition |
 
@@ -29,7 +28,6 @@ mod placement;
 mod reconciler;
 mod replica;
 mod router;
-mod rpc;
 mod rpc_types;
 mod stats;
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Context;
 use futures_util::future::join_all;
 use kvd_atomic::LamportClock;
+use kvd_cluster::rpc::RpcPool;
 use kvd_cluster::{Cluster, Layout, Links, MemberInfo};
 use kvd_types::{Epoch, Partitions};
 use tokio::runtime::Handle;
@@ -17,8 +18,7 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use super::map::{Holding, Map, Report};
-use super::replica::Replica;
-use super::rpc::{RpcPool, locked};
+use super::replica::{Replica, locked};
 use super::{directory, placement, reconciler};
 use crate::config::Config;
 use crate::server::current::Current;

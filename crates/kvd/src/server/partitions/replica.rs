@@ -1,7 +1,7 @@
 //! An open replica: its store, Raft member and threads. This module opens and closes it, and transfers its leadership
 //! without failing requests.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -17,7 +17,6 @@ use tracing::{Span, error, info_span};
 use super::directory;
 use super::map::{Holding, Lead, Listed};
 use super::node::Node;
-use super::rpc::locked;
 use super::rpc_types::RpcTarget;
 use crate::server::clock::Clock;
 use crate::server::member::{self, Member};
@@ -209,4 +208,9 @@ impl Replica {
         self.shared.resources.snapshots.end_waiting();
         locked(&self.threads).take().map_or(Ok(()), |threads| threads.stop(&self.shared, Ok(())))
     }
+}
+
+/// Locks a mutex and ignores poisoning. Use this only for data that is valid between any two statements.
+pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -8,13 +8,14 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use kvd_cluster::{Duplex, Links, Purpose};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, BufWriter};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Mutex as AsyncMutex, oneshot};
 use tokio::task::AbortHandle;
 use tracing::debug;
+
+use crate::link::{Duplex, Links, Purpose};
 
 /// How long a node may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,7 +30,7 @@ const BUFFER_BYTES: usize = 16 << 10;
 type Frame = (u64, Vec<u8>);
 
 /// A connection pool, owned by one thread or task.
-pub(super) struct RpcPool {
+pub struct RpcPool {
     links: Links,
     by_address: Mutex<HashMap<String, Slot>>,
 }
@@ -38,7 +39,7 @@ pub(super) struct RpcPool {
 type Slot = Arc<AsyncMutex<Option<Arc<RpcConnection>>>>;
 
 /// An open connection, closed on drop.
-pub(super) struct RpcConnection {
+pub struct RpcConnection {
     frames: UnboundedSender<Frame>,
     waiting: Arc<Mutex<Waiting>>,
     task: AbortHandle,
@@ -61,12 +62,12 @@ impl Drop for Ended {
 }
 
 impl RpcPool {
-    pub(super) fn new(links: Links) -> RpcPool {
+    pub fn new(links: Links) -> RpcPool {
         RpcPool { links, by_address: Mutex::default() }
     }
 
     /// Returns the connection to a node, connecting first if necessary.
-    pub(super) async fn connection(&self, address: &str) -> io::Result<Arc<RpcConnection>> {
+    pub async fn connection(&self, address: &str) -> io::Result<Arc<RpcConnection>> {
         let slot = {
             let mut slots = locked(&self.by_address);
             slots.get(address).cloned().unwrap_or_else(|| Arc::clone(slots.entry(address.to_owned()).or_default()))
@@ -83,7 +84,7 @@ impl RpcPool {
     }
 
     /// Drops the pooled connection, so that the next call to this node reconnects.
-    pub(super) fn forget(&self, address: &str) {
+    pub fn forget(&self, address: &str) {
         locked(&self.by_address).remove(address);
     }
 }
@@ -107,7 +108,7 @@ impl RpcConnection {
 
     /// Sends a request and returns a receiver for its response. Returns `None`, without sending, if the connection is
     /// closed.
-    pub(super) fn call(&self, question: Vec<u8>) -> Option<oneshot::Receiver<Vec<u8>>> {
+    pub fn call(&self, question: Vec<u8>) -> Option<oneshot::Receiver<Vec<u8>>> {
         let (answer, answered) = oneshot::channel();
         let mut waiting = locked(&self.waiting);
         if waiting.has_ended {
@@ -120,7 +121,7 @@ impl RpcConnection {
     }
 
     /// Closes the connection and fails all pending calls.
-    pub(super) fn close(&self) {
+    pub fn close(&self) {
         locked(&self.waiting).has_ended = true;
         self.task.abort();
     }
@@ -134,7 +135,7 @@ impl Drop for RpcConnection {
 
 /// Serves another node's calls, each in its own task. After `stop`, it accepts no more calls and returns once the last
 /// response is sent.
-pub(super) async fn serve<Answer: Future<Output: AsRef<[u8]> + 'static> + 'static>(
+pub async fn serve<Answer: Future<Output: AsRef<[u8]> + 'static> + 'static>(
     stream: impl Duplex,
     answer: impl Fn(Vec<u8>) -> Answer,
     stop: impl Future,
@@ -195,7 +196,7 @@ async fn write(to: impl AsyncWrite + Unpin, mut leaving: UnboundedReceiver<(u64,
 }
 
 /// Locks a mutex and ignores poisoning. Use this only for data that is valid between any two statements.
-pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
