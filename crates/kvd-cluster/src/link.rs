@@ -11,7 +11,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::hmac;
-use bytes::Bytes;
 use kvd_types::Epoch;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
@@ -19,7 +18,8 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{CryptoProvider, aws_lc_rs::default_provider, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{ClientConfig, ConnectionCommon, DigitallySignedStruct, ServerConfig, SignatureScheme};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Interest};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncWrite, Interest};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
@@ -27,6 +27,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 use tracing::warn;
 
 use crate::control::{from_bytes, to_bytes};
+use crate::frame::{receive, send};
 
 /// The version of the peer protocol.
 const VERSION: u32 = 1;
@@ -34,14 +35,14 @@ const VERSION: u32 = 1;
 /// The size limit of a handshake message, which comes from an unauthenticated peer.
 const GREETING_BYTES_MAX: u32 = 16 << 10;
 
-/// A message below this size is written together with its length prefix, to send a single packet.
-const TOGETHER_BYTES: usize = 16 << 10;
-
 /// How long name resolution and the TCP handshake may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long the TLS handshake and the greeting may take. A busy member needs time, and a retry would only add to its load.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long sent data may remain unacknowledged by the remote host before a pooled connection is closed.
+const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most Raft connections that are being opened to one member at a time. A node with 64 partitions needs about 200.
 const HANDSHAKES_MAX: usize = 32;
@@ -203,6 +204,16 @@ impl Links {
         timeout(HANDSHAKE_TIMEOUT, self.greet(socket, address, purpose)).await.map_err(|_| ErrorKind::TimedOut)?
     }
 
+    /// Opens a connection for a pool. TCP keepalive closes it if the remote host becomes unreachable.
+    pub(crate) async fn connect_with_keepalive(&self, address: &str, purpose: &Purpose) -> io::Result<Outgoing> {
+        let stream = self.connect(address, purpose).await?;
+        let socket = SockRef::from(stream.get_ref().0);
+        let keepalive = TcpKeepalive::new().with_time(UNACKNOWLEDGED_TIMEOUT).with_interval(UNACKNOWLEDGED_TIMEOUT / 5);
+        socket.set_tcp_keepalive(&keepalive)?;
+        socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIMEOUT))?;
+        Ok(stream)
+    }
+
     async fn greet(&self, socket: TcpStream, address: &str, purpose: &Purpose) -> io::Result<Outgoing> {
         let name = ServerName::try_from("kvd").expect("a valid server name");
         let connecting = self.connector.connect(name, socket);
@@ -334,31 +345,6 @@ impl ServerCertVerifier for AcceptAnyCertificate {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.signature_verification_algorithms.supported_schemes()
     }
-}
-
-/// Sends a length-prefixed message.
-pub async fn send(stream: &mut impl Duplex, bytes: &[u8]) -> io::Result<()> {
-    let len = u32::try_from(bytes.len()).map_err(|_| io::Error::other("a message between members is too long"))?;
-    let (len, is_short) = (len.to_le_bytes(), bytes.len() < TOGETHER_BYTES);
-    if is_short {
-        stream.write_all(&[&len, bytes].concat()).await?;
-    } else {
-        stream.write_all(&len).await?;
-        stream.write_all(bytes).await?;
-    }
-    stream.flush().await
-}
-
-/// Receives a length-prefixed message. Fails if it is longer than `bytes_max`.
-pub async fn receive(stream: &mut impl Duplex, bytes_max: u32) -> io::Result<Bytes> {
-    let len = stream.read_u32_le().await?;
-    if len > bytes_max {
-        return Err(io::Error::new(ErrorKind::InvalidData, "a message between members is too long"));
-    }
-    // Allocate as the data arrives instead of trusting the announced length.
-    let mut bytes = Vec::new();
-    let read = stream.take(len.into()).read_to_end(&mut bytes).await?;
-    if read < len as usize { Err(ErrorKind::UnexpectedEof.into()) } else { Ok(bytes.into()) }
 }
 
 #[cfg(test)]

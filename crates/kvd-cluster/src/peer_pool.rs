@@ -9,18 +9,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use socket2::{SockRef, TcpKeepalive};
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::AbortHandle;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::control::Peer;
-use crate::link::{Links, Outgoing, Purpose, receive, send};
+use crate::frame::{receive, send};
+use crate::link::{Links, Outgoing, Purpose};
 use crate::peers::{Kind, ResponseFuture, Transport};
-
-/// How long sent data may remain unacknowledged by the remote host before the connection is closed.
-const SILENCE: Duration = Duration::from_secs(5);
 
 /// How long a response may be overdue before the connection is closed, even if the remote host is reachable.
 const LATE_MAX: Duration = Duration::from_secs(30);
@@ -32,19 +29,14 @@ const BACKOFF: [Duration; 2] = [Duration::from_millis(25), Duration::from_millis
 pub struct PeerPool {
     links: Links,
     purpose: Purpose,
-    lines: Mutex<HashMap<(String, Kind), Arc<ConnectionHandle>>>,
+    handles: Mutex<HashMap<(String, Kind), Arc<ConnectionHandle>>>,
 }
 
 /// The handle of a connection's task.
 struct ConnectionHandle {
     requests: mpsc::Sender<Request>,
-    task: AbortHandle,
-}
-
-impl Drop for ConnectionHandle {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
+    /// Aborts the task on drop.
+    _task: JoinSet<()>,
 }
 
 struct Request {
@@ -56,39 +48,41 @@ struct Request {
 impl PeerPool {
     /// Creates the connections of a member, or of a replica of `partition`. Each opens at its first request.
     pub fn new(links: Links, partition: Option<u16>) -> PeerPool {
-        PeerPool { links, purpose: partition.map_or(Purpose::Members, Purpose::Replicas), lines: Mutex::default() }
+        PeerPool { links, purpose: partition.map_or(Purpose::Members, Purpose::Replicas), handles: Mutex::default() }
     }
 
-    fn line(&self, address: &str, kind: Kind) -> Arc<ConnectionHandle> {
-        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
+    fn connection(&self, address: &str, kind: Kind) -> Arc<ConnectionHandle> {
+        let mut handles = self.handles.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (address.to_owned(), kind);
         // A connection's task stops when the runtime that spawned it shuts down, so reuse the connection only if its
         // task is running.
-        if let Some(line) = lines.get(&key).filter(|line| !line.requests.is_closed()) {
-            return Arc::clone(line);
+        if let Some(handle) = handles.get(&key).filter(|handle| !handle.requests.is_closed()) {
+            return Arc::clone(handle);
         }
         let (requests, queue) = mpsc::channel(1);
         let (links, purpose, address) = (self.links.clone(), self.purpose.clone(), address.to_owned());
         let connection = Connection { links, purpose, address, stream: None, backoff: BACKOFF[0], failure: None };
-        let line = Arc::new(ConnectionHandle { requests, task: tokio::spawn(connection.run(queue)).abort_handle() });
-        lines.insert(key, Arc::clone(&line));
-        line
+        let mut task = JoinSet::new();
+        task.spawn(connection.run(queue));
+        let handle = Arc::new(ConnectionHandle { requests, _task: task });
+        handles.insert(key, Arc::clone(&handle));
+        handle
     }
 }
 
 impl Transport for PeerPool {
     fn request(&self, _: u64, peer: &Peer, kind: Kind, bytes: Bytes, within: Duration) -> ResponseFuture {
-        let line = self.line(&peer.address, kind);
+        let handle = self.connection(&peer.address, kind);
         let exchange = async move {
             let (response, responded) = oneshot::channel();
-            line.requests.send(Request { bytes, within, response }).await.map_err(|_| ErrorKind::BrokenPipe)?;
+            handle.requests.send(Request { bytes, within, response }).await.map_err(|_| ErrorKind::BrokenPipe)?;
             responded.await.map_err(|_| ErrorKind::BrokenPipe)?
         };
         Box::pin(async move { timeout(within, exchange).await.map_err(|_| ErrorKind::TimedOut)? })
     }
 
     fn reconnect(&self, peer: &Peer) {
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner).retain(|(address, _), _| *address != peer.address);
+        self.handles.lock().unwrap_or_else(PoisonError::into_inner).retain(|(address, _), _| *address != peer.address);
     }
 }
 
@@ -129,13 +123,16 @@ impl Connection {
     async fn exchange(&mut self, request: &Request) -> io::Result<Bytes> {
         let stream = match &mut self.stream {
             Some(stream) => stream,
-            None => self.stream.insert(connect(&self.links, &self.address, &self.purpose).await?),
+            None => {
+                let _permit = self.links.handshake_permit(&self.address).await;
+                self.stream.insert(self.links.connect_with_keepalive(&self.address, &self.purpose).await?)
+            }
         };
         if request.response.is_closed() {
             return Ok(Bytes::new());
         }
         let exchange = async {
-            send(stream, &request.bytes).await?;
+            send(&mut *stream, &request.bytes).await?;
             receive(stream, u32::MAX).await
         };
         let response = timeout(request.within + LATE_MAX, exchange).await??;
@@ -152,15 +149,6 @@ impl Connection {
     }
 }
 
-async fn connect(links: &Links, address: &str, purpose: &Purpose) -> io::Result<Outgoing> {
-    let _permit = links.handshake_permit(address).await;
-    let stream = links.connect(address, purpose).await?;
-    let socket = SockRef::from(stream.get_ref().0);
-    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE).with_interval(SILENCE / 5))?;
-    socket.set_tcp_user_timeout(Some(SILENCE))?;
-    Ok(stream)
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::net::TcpListener;
@@ -171,8 +159,8 @@ mod tests {
     async fn a_timeout_keeps_the_connection_and_its_late_response_is_discarded() {
         let (links, listener) = (Links::new(b"secret").unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
         let peer = Peer { address: listener.local_addr().unwrap().to_string() };
-        let lines = PeerPool::new(links.clone(), None);
-        let ask = |text: &'static str, within| lines.request(1, &peer, Kind::Log, text.into(), within);
+        let pool = PeerPool::new(links.clone(), None);
+        let ask = |text: &'static str, within| pool.request(1, &peer, Kind::Log, text.into(), within);
         let long = Duration::from_secs(60);
 
         // The first caller gives up before the handshake has begun. Only this one connection is ever accepted.
