@@ -5,7 +5,9 @@
 mod code;
 mod cycles;
 mod docs;
+mod impls;
 mod layers;
+mod modules;
 mod rust;
 mod text;
 mod tree;
@@ -37,7 +39,8 @@ const RULES: &[Rule] = &[
     rule("ignore", "every ignored test has a reason", code::ignore),
     rule("layers", "crates depend only on lower layers", layers::dependencies),
     rule("versions", "dependency versions appear only in the root Cargo.toml", layers::versions),
-    rule("cycles", "no two modules of a crate use each other", cycles::cycles),
+    rule("cycles", "no product crate has an import cycle", cycles::cycles),
+    rule("impls", "a type of the server or the store has impl blocks in at most five files", impls::impls),
     rule("boundaries", "modules do not use the names that are forbidden in their layer", layers::boundaries),
     rule("places", "no machine-specific paths or package registry hosts", text::places),
     rule("links", "relative links in Markdown resolve", docs::links),

@@ -81,7 +81,7 @@ impl RustSource {
     }
 
     /// Returns the index after the closing brace or semicolon of the item that starts at `begin`.
-    fn item_end(&self, begin: usize) -> usize {
+    pub(super) fn item_end(&self, begin: usize) -> usize {
         let mut depth = 0_usize;
         for (at, token) in self.tokens.iter().enumerate().skip(begin) {
             match token.text.as_str() {
