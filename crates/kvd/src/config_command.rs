@@ -10,8 +10,8 @@ use anyhow::{Context, bail};
 use kvd_files::{AtomicFile, make_dir};
 use rustix::process::geteuid;
 
-use crate::config::{AvailableMemory, ConfigError, EXAMPLE, Loaded, known_keys};
 use crate::{print_line, server};
+use kvd_config::{AvailableMemory, ConfigError, EXAMPLE, Loaded, known_keys};
 
 /// Prints the explicit settings with their origins and any warnings, then checks the files that they refer to.
 pub(crate) fn check(loaded: &Loaded) -> anyhow::Result<ExitCode> {

@@ -9,8 +9,8 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use toml::Value;
 
-use crate::config::{self, CommandLine, ConfigError, Fsync, LISTEN_DEFAULT, LogFormat, LogLevel, RESP_DEFAULT};
 use crate::daemon::ServerSelector;
+use kvd_config::{CommandLine, ConfigError, Fsync, LISTEN_DEFAULT, LogFormat, LogLevel, RESP_DEFAULT};
 
 pub(crate) use cluster::ClusterCommand;
 pub(crate) use security::{CertCommand, NewToken, TokenCommand};
@@ -362,7 +362,7 @@ impl SelectorArgs {
 
     /// Returns the server selection. Fails if a `--listen` address is invalid.
     pub(crate) fn which(&self) -> Result<ServerSelector, ConfigError> {
-        let listen = config::addresses("--listen", &self.listen)?;
+        let listen = kvd_config::addresses("--listen", &self.listen)?;
         Ok(ServerSelector {
             listen,
             is_dir_named: self.common.data_dir.is_some(),
@@ -448,7 +448,7 @@ fn resp_help() -> String {
 }
 
 fn config_help() -> String {
-    let keys: Vec<String> = config::known_keys().map(|key| format!("  {key}")).collect();
+    let keys: Vec<String> = kvd_config::known_keys().map(|key| format!("  {key}")).collect();
     format!(
         "\
 Sources, in increasing precedence:

@@ -6,7 +6,6 @@
 mod advice;
 mod cert;
 mod cluster;
-mod config;
 mod config_command;
 mod daemon;
 mod damage;
@@ -30,9 +29,9 @@ use std::process::ExitCode;
 use anyhow::{Context, anyhow};
 use clap::CommandFactory;
 
-use config::{CommandLine, Config, ConfigError, DataDir};
 use daemon::ServerSelector;
 use flags::{ClusterCommand, Command, ConfigCommand, Flags};
+use kvd_config::{CommandLine, Config, ConfigError, DataDir};
 use kvd_files::{expand, write_manual};
 
 #[global_allocator]
@@ -55,37 +54,39 @@ fn main() -> ExitCode {
 fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Serve { args, daemon } => serve::serve(&args, daemon),
-        Command::Start(args) => daemon::start(&config::load(&args.command_line())?),
+        Command::Start(args) => daemon::start(&kvd_config::load(&args.command_line())?),
         Command::Stop { which, ending } => {
             let meant = which.which()?;
             daemon::stop(&load_to_find(&which.command_line(), &meant)?, &meant, &ending)
         }
         Command::Restart { which, ending } => {
-            daemon::restart(&config::load(&which.command_line())?.config, &which.which()?, &ending)
+            daemon::restart(&kvd_config::load(&which.command_line())?.config, &which.which()?, &ending)
         }
         Command::Reload { pid, which } => {
-            daemon::reload(&config::load(&which.command_line())?.config, &which.which()?, pid)
+            daemon::reload(&kvd_config::load(&which.command_line())?.config, &which.which()?, pid)
         }
         Command::Status(which) => {
             let meant = which.which()?;
             daemon::status(&load_to_find(&which.command_line(), &meant)?, &meant)
         }
         Command::Config { command } => match command {
-            ConfigCommand::Check(args) => config_command::check(&config::load(&args.command_line())?),
-            ConfigCommand::Show { args, origin } => config_command::show(&config::load(&args.command_line())?, origin),
+            ConfigCommand::Check(args) => config_command::check(&kvd_config::load(&args.command_line())?),
+            ConfigCommand::Show { args, origin } => {
+                config_command::show(&kvd_config::load(&args.command_line())?, origin)
+            }
             ConfigCommand::Init { file } => config_command::init(&expand(&file)?),
         },
         Command::Token { command } => {
             let which = command.which();
-            tokens::token(&config::load(&which.command_line())?, &which.which()?, &command)
+            tokens::token(&kvd_config::load(&which.command_line())?, &which.which()?, &command)
         }
         Command::Cert { command } => cert::cert(&command),
         Command::Cluster { command } => match command {
             ClusterCommand::Init { address, partitions, args } => {
-                cluster::init(&config::load(&args.command_line())?.config, &address, partitions.partitions)
+                cluster::init(&kvd_config::load(&args.command_line())?.config, &address, partitions.partitions)
             }
             ClusterCommand::Recover { dir, address, args } => {
-                cluster::recover(&config::load(&args.command_line())?.config, &expand(&dir)?, &address)
+                cluster::recover(&kvd_config::load(&args.command_line())?.config, &expand(&dir)?, &address)
             }
             ClusterCommand::Try { stop: false, partitions } => cluster::start_demo(partitions.partitions),
             ClusterCommand::Try { stop: true, .. } => cluster::stop_demo(),
@@ -114,7 +115,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 /// Resolves a data directory argument, and prints a warning if the result is surprising.
 fn data_dir(written: &Path) -> anyhow::Result<PathBuf> {
-    let DataDir { path, warning } = config::data_dir(Path::new(""), written)?;
+    let DataDir { path, warning } = kvd_config::data_dir(Path::new(""), written)?;
     if let Some(warning) = warning {
         report(&anyhow!(warning));
     }
@@ -124,7 +125,7 @@ fn data_dir(written: &Path) -> anyhow::Result<PathBuf> {
 /// Loads the configuration for a command that only needs to find a server. If `--data-dir` or `--listen` is given, an
 /// invalid file is ignored, so that the server can still be stopped.
 fn load_to_find(line: &CommandLine<'_>, which: &ServerSelector) -> Result<Config, ConfigError> {
-    let error = match config::load(line) {
+    let error = match kvd_config::load(line) {
         Ok(loaded) => return Ok(loaded.config),
         Err(error) => error,
     };
@@ -137,7 +138,7 @@ fn load_to_find(line: &CommandLine<'_>, which: &ServerSelector) -> Result<Config
         }
     };
     let (flags, dir) = (line.flags.clone(), line.dir.clone());
-    let loaded = config::load(&CommandLine { file: Some(Path::new("/dev/null")), flags, dir, ..*line })?;
+    let loaded = kvd_config::load(&CommandLine { file: Some(Path::new("/dev/null")), flags, dir, ..*line })?;
     report(&anyhow!("{error}; ignoring the file and using {named_by}"));
     Ok(loaded.config)
 }

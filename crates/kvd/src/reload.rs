@@ -8,10 +8,10 @@ use anyhow::Context;
 use toml::Table;
 use tracing::{error, warn};
 
-use crate::config::{self, AvailableMemory, Config, ConfigError, Loaded};
 use crate::daemon::open_log;
 use crate::logging::Logging;
 use crate::notify;
+use kvd_config::{AvailableMemory, Config, ConfigError, Loaded};
 
 /// The settings that can change without a restart. They are also listed in `kvd reload --help` and kvd.example.toml.
 const RELOADABLE: [&str; 9] = [
@@ -47,7 +47,7 @@ pub(crate) struct Reload {
 impl Reload {
     pub(crate) fn new(read: Arc<Read>, loaded: &Loaded, logging: Logging, log: Option<PathBuf>) -> Reload {
         let current = Mutex::new(loaded.config.clone());
-        let started_resp_counts = config::counts(&loaded.config.resp_limits);
+        let started_resp_counts = kvd_config::counts(&loaded.config.resp_limits);
         Reload { read, started: loaded.settings.clone(), started_resp_counts, current, logging, log }
     }
 
@@ -77,8 +77,8 @@ impl Reload {
         if let Some(warning) = AvailableMemory::detect().warning(config.memory.max) {
             warn!("{warning}");
         }
-        let mut changed = config::differences(&self.started, &loaded.settings);
-        for count @ (name, _) in config::counts(&config.resp_limits) {
+        let mut changed = kvd_config::differences(&self.started, &loaded.settings);
+        for count @ (name, _) in kvd_config::counts(&config.resp_limits) {
             if !self.started_resp_counts.contains(&count) && !changed.iter().any(|listed| listed == name) {
                 changed.push(name.to_owned());
             }

@@ -9,12 +9,12 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use tracing::{error, info, warn};
 
-use crate::config::{self, AvailableMemory, Config, LogFormat};
 use crate::daemon::{ANOTHER_DIR, Instance, Launch, PidFile, Ready, Sources, address_conflict_hint};
 use crate::flags::ServeArgs;
 use crate::reload::Reload;
 use crate::server::{CannotListen, End};
 use crate::{logging, notify, print_line, progress, server, tuning};
+use kvd_config::{AvailableMemory, Config, LogFormat};
 
 /// The interval between attempts to write the ready file to a full disk.
 const WRITE_PERIOD: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ pub(crate) fn serve(args: &ServeArgs, number: Option<u32>) -> anyhow::Result<Exi
     if daemon {
         rustix::process::setsid().context("cannot create a new session")?;
     }
-    let loaded = config::load(&args.command_line())?;
+    let loaded = kvd_config::load(&args.command_line())?;
     let logging = logging::start(&loaded.config.log)?;
     let dir = std::env::current_dir().context("cannot determine the current directory")?;
     // Skip `kvd serve --daemon`, which precedes the user's flags.
@@ -50,7 +50,7 @@ pub(crate) fn serve(args: &ServeArgs, number: Option<u32>) -> anyhow::Result<Exi
 /// Returns a function that reloads the configuration, resolving relative paths against the original directory `dir`.
 fn read_again(args: &ServeArgs, dir: PathBuf) -> Arc<crate::reload::Read> {
     let args = args.clone();
-    Arc::new(move || config::load(&config::CommandLine { dir: dir.clone(), ..args.command_line() }))
+    Arc::new(move || kvd_config::load(&kvd_config::CommandLine { dir: dir.clone(), ..args.command_line() }))
 }
 
 /// Returns the path of a daemon's log, which `kvd start` opened as its standard error.
@@ -121,14 +121,14 @@ fn run(
 
 /// Returns the listen address if startup failed because that address is already in use. This is the only startup error
 /// that is attributed to another server.
-fn address_in_use(error: &anyhow::Error) -> Option<&config::Address> {
+fn address_in_use(error: &anyhow::Error) -> Option<&kvd_config::Address> {
     let CannotListen(address) = error.downcast_ref()?;
     (error.downcast_ref::<std::io::Error>()?.kind() == std::io::ErrorKind::AddrInUse).then_some(address)
 }
 
 fn is_privileged_port_error(config: &Config, error: &anyhow::Error) -> bool {
     let is_denied = |error: &std::io::Error| error.kind() == std::io::ErrorKind::PermissionDenied;
-    let mut addresses = config.listen.iter().chain(&config.resp).filter_map(config::Address::tcp);
+    let mut addresses = config.listen.iter().chain(&config.resp).filter_map(kvd_config::Address::tcp);
     error.downcast_ref().is_some_and(is_denied) && addresses.any(|address| (1..1024).contains(&address.port()))
 }
 

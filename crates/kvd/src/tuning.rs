@@ -5,8 +5,8 @@ use std::fs;
 
 use rustix::process::{Resource, getrlimit};
 
-use crate::config::Config;
 use crate::server::{BACKLOG, OTHER_FILES};
+use kvd_config::Config;
 
 const HUGE_PAGES: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
 

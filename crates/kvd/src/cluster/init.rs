@@ -18,12 +18,12 @@ use rustix::process::geteuid;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::config::{Config, ConfigError, member_address_error};
 use crate::daemon::{Instance, PidFile};
 use crate::server::{found_partitions, init_cluster, links_with_secret, secret_file};
 use crate::service_group::{grant_read, service_group};
 use crate::tokens::new_secret;
 use crate::{note, print_line};
+use kvd_config::{Config, ConfigError, member_address_error};
 
 /// The timeout for probing an address in `cluster.join`. It applies separately to the TCP connection and to the
 /// handshake.

@@ -9,10 +9,10 @@ use anyhow::{Context, ensure};
 use rustix::fs::{Gid, Uid, chown};
 use rustix::process::geteuid;
 
-use crate::config::{Config, ConfigError, member_address_error};
 use crate::daemon::{Instance, PidFile, quoted};
 use crate::server::{self, PARTITIONS_DIR, SECRET_FILE};
 use crate::{note, print_line};
+use kvd_config::{Config, ConfigError, member_address_error};
 
 /// Creates the data directory of the new cluster's first member, which listens at `address`. The data in `old` is kept.
 pub(crate) fn recover(config: &Config, old: &Path, address: &str) -> anyhow::Result<ExitCode> {

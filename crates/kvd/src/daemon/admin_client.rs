@@ -16,8 +16,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 
 use super::{Instance, Ready};
-use crate::config::Address;
 use crate::socket_path::SocketPath;
+use kvd_config::Address;
 
 /// The time after which a server is considered unresponsive.
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -19,7 +19,7 @@ use rustix::process::Pid;
 use super::ready::IN_MEMORY;
 use super::selector::list_running;
 use super::{Launch, Ready, pidfile};
-use crate::config::in_memory_dir;
+use kvd_config::in_memory_dir;
 
 /// The hint shown when a data directory cannot be used.
 pub(crate) const ANOTHER_DIR: &str = "choose another directory with --data-dir";

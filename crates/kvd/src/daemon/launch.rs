@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-use crate::config::ConfigError;
+use kvd_config::ConfigError;
 
 /// The environment variables, other than kvd's own, that affect default paths.
 const PATH_VARIABLES: [&str; 4] = ["HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR", "XDG_STATE_HOME"];

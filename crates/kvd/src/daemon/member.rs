@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use super::admin_client::send_request;
 use super::{Instance, Ready, ServerSelector, Sources, pidfile};
-use crate::config::Config;
+use kvd_config::Config;
 
 /// The persistence policy name that cluster members report.
 pub(crate) const CLUSTER: &str = "cluster";

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use super::admin_client::reachable;
 use super::{Instance, Launch, Sources, quoted};
-use crate::config::Address;
 use crate::server::Started;
+use kvd_config::Address;
 
 /// The persistence policy name of an in-memory server.
 pub(super) const IN_MEMORY: &str = "in-memory";

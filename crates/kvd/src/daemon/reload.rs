@@ -13,8 +13,8 @@ use serde::Deserialize;
 use super::admin_client::send_request;
 use super::running::ready_servers;
 use super::{Instance, Ready, ServerSelector, pidfile};
-use crate::config::{Address, Config, ConfigError};
 use crate::print_line;
+use kvd_config::{Address, Config, ConfigError};
 
 /// The relevant fields of a reload response.
 #[derive(Default, Deserialize)]

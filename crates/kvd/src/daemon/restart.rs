@@ -9,9 +9,9 @@ use kvd_journal::{Disk, RealDisk};
 use super::start::{launch, running};
 use super::stop::{check_saved, terminate};
 use super::{ANOTHER_DIR, Instance, Ready, ServerSelector, quoted};
-use crate::config::Config;
 use crate::flags::StopArgs;
 use crate::print_line;
+use kvd_config::Config;
 
 /// The free disk space required for a restart. It covers the pid file, a log line and the start of a journal segment.
 const FREE_BYTES_MIN: u64 = 1 << 20;

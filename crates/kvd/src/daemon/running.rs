@@ -9,7 +9,7 @@ use rustix::process::Pid;
 
 use super::instance::DELETED;
 use super::{Instance, Ready, pidfile};
-use crate::config::Address;
+use kvd_config::Address;
 
 /// Returns the server that still holds this instance's pid file after the file or its directory was deleted.
 pub(super) fn deleted_pid_file_holder(home: &Instance) -> Option<Pid> {

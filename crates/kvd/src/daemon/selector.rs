@@ -9,7 +9,7 @@ use rustix::process::Pid;
 use super::admin_client::is_listened_on;
 use super::running::ready_servers;
 use super::{Instance, Ready, pidfile};
-use crate::config::{Address, Config};
+use kvd_config::{Address, Config};
 
 /// The command-line criteria that select a server.
 pub(crate) struct ServerSelector {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::config::{self, CommandLine, Loaded};
+use kvd_config::{CommandLine, Loaded};
 
 /// The file paths recorded when a server starts. They are `OsString`s because those serialize even if they are not
 /// UTF-8.
@@ -44,7 +44,7 @@ impl Sources {
         let line =
             CommandLine { file, dir: self.dir.clone().into(), skips_listen_checks: true, ..CommandLine::default() };
         // The server keeps its token file if the configuration has become invalid, or no longer names one.
-        let current = file.and_then(|_| config::load(&line).ok()?.config.tokens);
+        let current = file.and_then(|_| kvd_config::load(&line).ok()?.config.tokens);
         current.or_else(|| self.tokens_file.clone().map(Into::into))
     }
 }

@@ -12,8 +12,8 @@ use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
 use super::stop::wait_for_exit;
 use super::{ANOTHER_DIR, Instance, Launch, open_log, pidfile, quoted};
-use crate::config::Loaded;
 use crate::{note, print_line, progress, tuning};
+use kvd_config::Loaded;
 
 /// The maximum number of log bytes shown after a failed start.
 const TAIL_BYTES_MAX: u64 = 8 << 10;

@@ -10,8 +10,8 @@ use kvd_wire::rest::problem::Problem;
 
 use super::admin_client::send_request;
 use super::{Instance, Ready, ServerSelector, pidfile};
-use crate::config::Config;
 use crate::print_line;
+use kvd_config::Config;
 
 const EXIT_READY: u8 = 0;
 const EXIT_NOT_RUNNING: u8 = 3;

@@ -12,9 +12,9 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use super::status::readiness_problem;
 use super::{Instance, Ready, ServerSelector, pidfile};
-use crate::config::Config;
 use crate::flags::StopArgs;
 use crate::print_line;
+use kvd_config::Config;
 
 /// The extra time to wait for a server to exit, beyond `server.stop_timeout`.
 const MARGIN: Duration = Duration::from_secs(5);

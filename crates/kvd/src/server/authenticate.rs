@@ -15,8 +15,8 @@ use tokio::time::Instant;
 use super::authorize::{AuthenticatedUser, Principal};
 use super::state::ServerState;
 use super::tls::Tls;
-use crate::config::Config;
 use crate::tokens::{Hash, Token, Tokens, hash_secret};
+use kvd_config::Config;
 
 /// The maximum time for which an authentication is cached. The system clock may have been changed since, which affects
 /// token expiry.

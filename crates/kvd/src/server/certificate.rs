@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use kvd_tls::{Certificate, quote, timestamp};
 use rustls::pki_types::ServerName;
 
-use crate::config::{Address, Config};
+use kvd_config::{Address, Config};
 
 const DAY_S: u64 = 24 * 60 * 60;
 

@@ -9,8 +9,8 @@ use tracing::warn;
 
 use super::state::ServerState;
 use super::{End, rejoin};
-use crate::config::Config;
 use crate::daemon::quoted;
+use kvd_config::Config;
 
 pub(super) const REMOVED: &str =
     "this server was removed from its cluster: to add it again, start it with an empty data directory and --join";

@@ -13,7 +13,7 @@ use tracing::{error, info, warn};
 use super::group_commit::{DELAY_MAX, GroupCommit};
 use super::state::ServerState;
 use super::store::Opened;
-use crate::config::{Durability, Fsync};
+use kvd_config::{Durability, Fsync};
 
 /// The time without commits after which the store counts as idle. It is also the retry interval for a full disk.
 const IDLE: Duration = Duration::from_secs(1);

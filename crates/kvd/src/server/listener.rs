@@ -19,8 +19,8 @@ use tracing::{debug, warn};
 use super::stream::Accepted;
 use super::unix_socket;
 use super::worker::{Incoming, Protocol, Workers};
-use crate::config::{Address, Config};
 use crate::socket_path::SocketPath;
+use kvd_config::{Address, Config};
 
 /// The length of the kernel's queue of pending connections.
 pub(crate) const BACKLOG: u32 = 1024;

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use tracing::debug;
 
 pub(super) use self::changes::{lead, remove};
-use crate::config::Config;
+use kvd_config::Config;
 
 /// How long the cluster's threads may take to stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);

@@ -14,8 +14,8 @@ use super::member::{self, Member};
 use super::network_wait;
 use super::partitions::Node;
 use super::store::{Loaded, Opened, engine_config, options};
-use crate::config::{Config, Fsync};
 use crate::damage::explain;
+use kvd_config::{Config, Fsync};
 
 /// Returns the path of the cluster secret file, which may not exist.
 pub(crate) fn secret_file(config: &Config) -> PathBuf {

@@ -3,7 +3,7 @@
 use kvd_cluster::Tokens as Agreed;
 use tracing::{error, warn};
 
-use crate::config::{Config, MEMORY_BYTES_MIN, Memory, MemoryPolicy};
+use kvd_config::{Config, MEMORY_BYTES_MIN, Memory, MemoryPolicy};
 
 /// The names of the overrides in a cluster's replicated settings. No token can have such a name.
 pub(super) const MAX_ENTRY: &str = "setting:memory.max";
@@ -72,12 +72,11 @@ impl MemorySettings {
     }
 }
 
-impl From<MemoryPolicy> for kvd_engine::MemoryPolicy {
-    fn from(policy: MemoryPolicy) -> kvd_engine::MemoryPolicy {
-        match policy {
-            MemoryPolicy::Reject => kvd_engine::MemoryPolicy::Reject,
-            MemoryPolicy::Evict => kvd_engine::MemoryPolicy::Evict,
-        }
+/// Converts the configured policy to the engine's.
+pub(super) fn engine_policy(policy: MemoryPolicy) -> kvd_engine::MemoryPolicy {
+    match policy {
+        MemoryPolicy::Reject => kvd_engine::MemoryPolicy::Reject,
+        MemoryPolicy::Evict => kvd_engine::MemoryPolicy::Evict,
     }
 }
 

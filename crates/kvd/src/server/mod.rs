@@ -83,10 +83,10 @@ use self::state::ServerState;
 use self::threads::Threads;
 use self::tls::Tls;
 use self::worker::{Protocol, Workers};
-use crate::config::{Address, Config};
 use crate::daemon::Instance;
 use crate::notify;
 use crate::reload::Reload;
+use kvd_config::{Address, Config};
 
 /// The file descriptors reserved for everything except connections: listeners, the log and runtimes.
 pub(crate) const OTHER_FILES: u64 = 64;

@@ -12,7 +12,7 @@ use super::listener::{Listeners, Unresolved};
 use super::member::own_address;
 use super::member_store::secret_file;
 use super::state::ServerState;
-use crate::config::Config;
+use kvd_config::Config;
 
 /// The interval between checks of whether the network is available.
 const RETRY_PERIOD: Duration = Duration::from_millis(500);

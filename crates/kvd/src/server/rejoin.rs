@@ -13,7 +13,7 @@ use kvd_files::AtomicFile;
 use tracing::warn;
 
 use super::member::Member;
-use crate::config::Config;
+use kvd_config::Config;
 
 /// The marker file. Its first line is this member's address, and the remaining lines are the other members' addresses.
 const MARKER: &str = "cluster.rejoin";

@@ -14,7 +14,7 @@ use tracing::{Span, info, warn};
 
 use super::state::ServerState;
 use super::throttle::Throttle;
-use crate::config::Durability;
+use kvd_config::Durability;
 
 /// The interval between checks for a due snapshot.
 const PERIOD: Duration = Duration::from_secs(1);

@@ -29,8 +29,8 @@ use super::rest::routed::Bindings;
 use super::throttle::PriorityLock;
 use super::tls::Tls;
 use super::transactions::Transactions;
-use crate::config::{Address, Config, ReadsDefault, Script};
 use crate::daemon::CLUSTER;
+use kvd_config::{Address, Config, ReadsDefault, Script};
 
 /// The state shared by all threads of one server.
 pub(super) struct ServerState {
@@ -249,7 +249,7 @@ impl ServerState {
         self.resources.transactions.set_memory_bytes_max(memory.max);
         let Some(engine) = self.resources.loaded() else { return };
         let before = engine.memory_limit().map_or(u64::MAX, |(max, _)| max);
-        engine.set_memory_policy(memory.policy.into());
+        engine.set_memory_policy(super::memory_settings::engine_policy(memory.policy));
         engine.set_memory_limit(memory.bytes_max());
         if memory.bytes_max() < before {
             self.resources.snapshots.limit_is_lowered();

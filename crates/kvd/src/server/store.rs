@@ -17,8 +17,8 @@ use super::member::Member;
 use super::member_store::{MemberOpener, refuse_wiped_member};
 use super::partitions::{Node, PARTITIONS_DIR};
 use super::state::ServerState;
-use crate::config::{Config, Durability, Fsync};
 use crate::damage::explain;
+use kvd_config::{Config, Durability, Fsync};
 
 /// The size of a journal segment when disk space is plentiful. It is large so that new segments are rarely needed.
 const SEGMENT_BYTES: u64 = 64 << 20;
@@ -174,7 +174,7 @@ pub(super) fn engine_config(config: &Config, buffers: &Buffers) -> anyhow::Resul
         history: config.history.versions,
         history_deleted_max: config.history.deleted_keys,
         memory_bytes_max: config.memory.bytes_max(),
-        memory_policy: config.memory.policy.into(),
+        memory_policy: super::memory_settings::engine_policy(config.memory.policy),
         buffers: buffers.clone(),
         watch_bytes: config.watch_bytes,
         transactions_max: config.limits.transactions_max,

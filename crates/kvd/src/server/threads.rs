@@ -10,7 +10,7 @@ use super::flusher::Flusher;
 use super::relay::Relay;
 use super::snapshots::Snapshots;
 use super::state::ServerState;
-use crate::config::Durability;
+use kvd_config::Durability;
 
 /// The threads that a store runs in addition to the workers.
 pub(super) struct Threads {

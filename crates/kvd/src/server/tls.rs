@@ -24,7 +24,7 @@ use super::state::ServerState;
 use super::stream::{Accepted, Stream};
 use super::timeouts::ConnectionTimer;
 use super::worker::Protocol;
-use crate::config::{Address, Config};
+use kvd_config::{Address, Config};
 
 /// The first byte of a TLS handshake.
 const HANDSHAKE: u8 = 0x16;

@@ -14,10 +14,10 @@ use super::copy::{self, stale_file_warning};
 use super::file::{check_name, contents, date, write};
 use super::storage::{Access, Listing, TokenStorage, Usage};
 use super::{Hash, Token, hash_secret, secret};
-use crate::config::Loaded;
 use crate::daemon::{ServerSelector, quoted, reload_running};
 use crate::flags::{NewToken, TokenCommand};
 use crate::{note, print_line};
+use kvd_config::Loaded;
 
 pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenCommand) -> anyhow::Result<ExitCode> {
     let access = match command {

@@ -11,9 +11,9 @@ use rustix::process::geteuid;
 use super::Token;
 use super::copy::UNCONFIRMED;
 use super::file::{parse, read, to_text, write};
-use crate::config::{Config, Loaded};
 use crate::daemon::{Instance, RunningServer, ServerSelector};
 use crate::server::SECRET_FILE;
+use kvd_config::{Config, Loaded};
 
 /// The name of the token file when `security.tokens` is not set.
 const FILE: &str = "tokens.toml";

@@ -21,12 +21,14 @@ const GRAPH: &[(&str, &[&str])] = &[
     ("kvd-client", &["kvd-tls", "kvd-wire", "kvd-types"]),
     ("kvd-files", &[]),
     ("kvd-script", &[]),
+    ("kvd-config", &["kvd-files", "kvd-resp", "kvd-wire", "kvd-types"]),
     (
         "kvd",
         &[
             "kvd-alloc",
             "kvd-atomic",
             "kvd-cluster",
+            "kvd-config",
             "kvd-engine",
             "kvd-files",
             "kvd-journal",

@@ -13,10 +13,10 @@ use kvd_testkit::{RawConnection, RawResponse, RespConnection};
 use serde_json::Value;
 
 use super::Permission;
-use crate::config::{self, CommandLine};
 use crate::logging;
 use crate::reload::Reload;
 use crate::tokens::hash_secret;
+use kvd_config::CommandLine;
 
 /// The permissions requested since the last call to `entered`.
 static ENTERED: Mutex<Vec<&'static str>> = Mutex::new(Vec::new());
@@ -238,7 +238,7 @@ impl Served {
 
 /// Runs a server with the configuration in `file`. `test` must stop the server.
 fn serve(file: &Path, reload: &Arc<Reload>, test: impl FnOnce(&Served)) {
-    let config = config::load(&CommandLine { file: Some(file), ..CommandLine::default() }).unwrap().config;
+    let config = kvd_config::load(&CommandLine { file: Some(file), ..CommandLine::default() }).unwrap().config;
     let (started, ready) = channel();
     let (private, reload) = (file.with_extension("sock"), Arc::clone(reload));
     let server = thread::spawn(move || {
@@ -258,7 +258,7 @@ fn every_request_is_authorized() {
     let settings = "storage.in_memory = true\nserver.listen = '127.0.0.1:0'\nresp.listen = '127.0.0.1:0'\n";
     fs::write(&file, settings).unwrap();
     let path = file.clone();
-    let load = move || config::load(&CommandLine { file: Some(&path), ..CommandLine::default() });
+    let load = move || kvd_config::load(&CommandLine { file: Some(&path), ..CommandLine::default() });
     let loaded = load().unwrap();
     let reload = Reload::new(Arc::new(load), &loaded, logging::start(&loaded.config.log).unwrap(), None);
     let reload = Arc::new(reload);

@@ -15,10 +15,10 @@ use kvd_types::{Epoch, Partitions, Revision};
 use rustix::fs::{AtFlags, CWD, Gid, Uid, chownat};
 use rustix::process::geteuid;
 
-use crate::config::Config;
 use crate::server::member::wall_ms;
 use crate::server::rejoin::SET_ASIDE;
 use crate::server::store::{engine_config, options};
+use kvd_config::Config;
 
 pub(crate) const PARTITIONS_DIR: &str = "partitions";
 

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use minicbor::{Decode, Encode};
 
 use super::map::Report;
-use crate::config::{Address, Advertised};
+use kvd_config::{Address, Advertised};
 
 /// An address that a node reports to the other nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

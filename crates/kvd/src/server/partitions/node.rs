@@ -20,11 +20,11 @@ use tracing::warn;
 use super::map::{Holding, Map, Report};
 use super::replica::{Replica, locked};
 use super::{directory, placement, reconciler};
-use crate::config::Config;
 use crate::server::current::Current;
 use crate::server::member::Member;
 use crate::server::state::ServerState;
 use crate::server::throttle::Throttle;
+use kvd_config::Config;
 
 /// How long a stopping node waits for requests in flight before it transfers leadership anyway.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);

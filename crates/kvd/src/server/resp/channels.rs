@@ -18,8 +18,8 @@ use super::clients::locked;
 use super::feed::Feed;
 use super::mailbox::{Content, Mailbox, PushSender};
 use super::routed::Relay;
-use crate::config::Config;
 use crate::server::authorize::Principal;
+use kvd_config::Config;
 
 /// The number of independently locked tables for each kind of channel.
 const STRIPES: usize = 64;

@@ -13,10 +13,10 @@ use kvd_resp::error::RespError;
 use kvd_types::SLOTS;
 
 use super::resp_batch::is_plain_read;
-use crate::config::Address;
 use crate::server::authorize;
 use crate::server::partitions::{Map, Node, Viewpoint};
 use crate::server::resp::connection::Connection;
+use kvd_config::Address;
 
 /// A node that Redis clients can reach.
 struct Master {

@@ -27,7 +27,7 @@ const HEADER_BYTES_MIN: usize = 8 << 10;
 const SNAPSHOT_BYTES_MIN: usize = 1 << 20;
 
 /// The minimum memory limit: enough for an index and a few keys.
-pub(crate) const MEMORY_BYTES_MIN: usize = 1 << 20;
+pub const MEMORY_BYTES_MIN: usize = 1 << 20;
 
 /// The minimum size of the watch buffer. With a smaller buffer, events could be dropped while they are still being sent
 /// to a watcher.
@@ -164,7 +164,7 @@ fn check_hosts(settings: &Settings) -> Result<(), Problem> {
 }
 
 /// Returns an error message if other members could not connect to `address`.
-pub(crate) fn member_address_error(address: &str) -> Option<String> {
+pub fn member_address_error(address: &str) -> Option<String> {
     let authority = address.parse::<Authority>().ok();
     let is_one = authority.is_some_and(|authority| {
         let everywhere = authority.host().trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());

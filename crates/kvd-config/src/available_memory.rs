@@ -17,7 +17,7 @@ const ADVICE: &str = "Set memory.max = \"75%\", or start kvd with --max-memory 7
 
 /// The memory that is available to this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct AvailableMemory {
+pub struct AvailableMemory {
     bytes: usize,
     /// Whether the amount comes from a cgroup limit that is lower than the machine's memory.
     is_cgroup_limit: bool,
@@ -25,7 +25,7 @@ pub(crate) struct AvailableMemory {
 
 impl AvailableMemory {
     /// Reads the current limits, which can change while the process runs.
-    pub(crate) fn detect() -> AvailableMemory {
+    pub fn detect() -> AvailableMemory {
         AvailableMemory::read(Path::new("/"), physical_bytes())
     }
 
@@ -48,7 +48,7 @@ impl AvailableMemory {
     }
 
     /// Returns a warning if the store can outgrow the available memory with this value of `memory.max`.
-    pub(crate) fn warning(self, memory_max: Option<usize>) -> Option<String> {
+    pub fn warning(self, memory_max: Option<usize>) -> Option<String> {
         let problem = match memory_max {
             None if self.is_cgroup_limit => format!("memory.max is not set, but {self}"),
             Some(max) if max > self.bytes / 100 * SAFE_PERCENT_MAX + 100 => {

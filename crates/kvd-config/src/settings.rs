@@ -12,30 +12,30 @@ use super::advertised::Advertised;
 use super::{Address, units};
 
 /// The default REST address of both `kvd` and `kvcli`.
-pub(crate) const LISTEN_DEFAULT: &str = "127.0.0.1:7480";
+pub const LISTEN_DEFAULT: &str = "127.0.0.1:7480";
 
 /// The default RESP address. The port differs from Redis's so that both can run on one machine.
-pub(crate) const RESP_DEFAULT: &str = "127.0.0.1:6679";
+pub const RESP_DEFAULT: &str = "127.0.0.1:6679";
 
 /// All tables of kvd.toml.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Settings {
-    pub(crate) server: Server,
-    pub(crate) resp: Resp,
-    pub(crate) script: Script,
-    pub(crate) http: Http,
-    pub(crate) storage: Storage,
-    pub(crate) history: History,
-    pub(crate) memory: Memory,
-    pub(crate) watch: Watch,
-    pub(crate) expiry: Expiry,
+    pub server: Server,
+    pub resp: Resp,
+    pub script: Script,
+    pub http: Http,
+    pub storage: Storage,
+    pub history: History,
+    pub memory: Memory,
+    pub watch: Watch,
+    pub expiry: Expiry,
     #[serde(with = "LimitsTable")]
-    pub(crate) limits: Limits,
-    pub(crate) security: Security,
-    pub(crate) tls: Tls,
-    pub(crate) cluster: Cluster,
-    pub(crate) log: Log,
+    pub limits: Limits,
+    pub security: Security,
+    pub tls: Tls,
+    pub cluster: Cluster,
+    pub log: Log,
 }
 
 /// The `[server]` table.
@@ -44,16 +44,16 @@ pub(crate) struct Settings {
 pub(crate) struct Server {
     /// The REST listen addresses. Port 0 selects a free port.
     #[serde(deserialize_with = "units::addresses")]
-    pub(crate) listen: Vec<Address>,
+    pub listen: Vec<Address>,
     /// The permission bits of Unix sockets, including those in `[resp]`.
     #[serde(with = "units::mode")]
-    pub(crate) socket_mode: u32,
+    pub socket_mode: u32,
     /// The number of worker threads. Defaults to the number of cores.
     #[serde(deserialize_with = "units::count")]
-    pub(crate) workers: usize,
+    pub workers: usize,
     /// How long shutdown waits for in-flight requests.
     #[serde(with = "units::duration")]
-    pub(crate) stop_timeout: Duration,
+    pub stop_timeout: Duration,
 }
 
 /// The `[resp]` table.
@@ -62,25 +62,25 @@ pub(crate) struct Server {
 pub(crate) struct Resp {
     /// The RESP listen addresses. Empty if RESP is disabled.
     #[serde(with = "units::addresses_or_off")]
-    pub(crate) listen: Vec<Address>,
+    pub listen: Vec<Address>,
     /// The addresses announced to Redis Cluster clients: at most one for plain connections and one for TLS.
     #[serde(deserialize_with = "units::advertised")]
-    pub(crate) advertise: Vec<Advertised>,
+    pub advertise: Vec<Advertised>,
     /// Which keyspace notifications are sent.
     #[serde(with = "units::events")]
-    pub(crate) notify: Events,
+    pub notify: Events,
 }
 
 /// The `[script]` table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
-pub(crate) struct Script {
+pub struct Script {
     /// The time limit for a script, including all retries.
     #[serde(with = "units::duration")]
-    pub(crate) time_max: Duration,
+    pub time_max: Duration,
     /// The Lua memory limit for one script, in bytes.
     #[serde(with = "units::size")]
-    pub(crate) memory_max: usize,
+    pub memory_max: usize,
 }
 
 /// The `[http]` table.
@@ -89,7 +89,7 @@ pub(crate) struct Script {
 pub(crate) struct Http {
     /// Host names, without a port, that are accepted in the `Host` header in addition to localhost, IP addresses and
     /// the listen addresses.
-    pub(crate) allowed_hosts: Vec<String>,
+    pub allowed_hosts: Vec<String>,
 }
 
 /// The `[storage]` table.
@@ -97,32 +97,32 @@ pub(crate) struct Http {
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Storage {
     /// The data directory. `None` selects the default location.
-    pub(crate) dir: Option<PathBuf>,
-    pub(crate) fsync: Fsync,
+    pub dir: Option<PathBuf>,
+    pub fsync: Fsync,
     /// The fsync interval for [`Fsync::Interval`].
     #[serde(with = "units::duration")]
-    pub(crate) interval: Duration,
+    pub interval: Duration,
     /// The number of journal bytes written since the last snapshot that triggers a new snapshot. If the data set is
     /// larger than this value, its size is the threshold instead.
     #[serde(with = "units::size")]
-    pub(crate) snapshot_journal_bytes: usize,
+    pub snapshot_journal_bytes: usize,
     /// The age of the last snapshot that triggers a new one, provided there are new commits.
     #[serde(with = "units::duration")]
-    pub(crate) snapshot_interval: Duration,
+    pub snapshot_interval: Duration,
     /// Whether persistence is disabled.
-    pub(crate) in_memory: bool,
+    pub in_memory: bool,
 }
 
 /// The `[history]` table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
-pub(crate) struct History {
+pub struct History {
     /// The number of older versions to keep for each key. 0 disables history.
     #[serde(deserialize_with = "units::count")]
-    pub(crate) versions: usize,
+    pub versions: usize,
     /// The number of most recently deleted keys whose history is kept.
     #[serde(deserialize_with = "units::count")]
-    pub(crate) deleted_keys: usize,
+    pub deleted_keys: usize,
 }
 
 /// The `[watch]` table.
@@ -131,7 +131,7 @@ pub(crate) struct History {
 pub(crate) struct Watch {
     /// The size, in bytes, of the buffer of recent commits kept for watches.
     #[serde(with = "units::size")]
-    pub(crate) retain_bytes: usize,
+    pub retain_bytes: usize,
 }
 
 /// The `[expiry]` table.
@@ -140,13 +140,13 @@ pub(crate) struct Watch {
 pub(crate) struct Expiry {
     /// The TTL of values that are set without one. `None` means no expiry.
     #[serde(with = "units::duration_or_none")]
-    pub(crate) default_ttl: Option<Duration>,
+    pub default_ttl: Option<Duration>,
 }
 
 /// The policy for syncing commits to disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Fsync {
+pub enum Fsync {
     /// Sync before acknowledging each write.
     Always,
     /// Sync every `storage.interval`; recent writes can be lost in a power failure.
@@ -159,22 +159,22 @@ pub(crate) enum Fsync {
 /// The `[memory]` table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
-pub(crate) struct Memory {
+pub struct Memory {
     /// The limit in bytes, if there is one. A percentage is converted when the configuration is read.
     #[serde(deserialize_with = "units::memory_limit")]
-    pub(crate) max: Option<usize>,
-    pub(crate) policy: MemoryPolicy,
+    pub max: Option<usize>,
+    pub policy: MemoryPolicy,
 }
 
 impl Memory {
     /// Returns the limit in bytes, or `u64::MAX` if there is none.
-    pub(crate) fn bytes_max(&self) -> u64 {
+    pub fn bytes_max(&self) -> u64 {
         self.max.map_or(u64::MAX, |max| max as u64)
     }
 
     /// Returns how many bytes all in-flight request bodies may use. With eviction enabled, this is half the memory
     /// limit, because buffering a request body can evict keys even if the request is never applied.
-    pub(crate) fn inbound_bytes_max(&self) -> usize {
+    pub fn inbound_bytes_max(&self) -> usize {
         let max = self.max.unwrap_or(usize::MAX);
         match self.policy {
             MemoryPolicy::Reject => max,
@@ -186,7 +186,7 @@ impl Memory {
 /// The policy for a write that would exceed the memory limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum MemoryPolicy {
+pub enum MemoryPolicy {
     #[default]
     Reject,
     /// Evict the least used keys to free memory for the write.
@@ -234,42 +234,42 @@ struct LimitsTable {
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Security {
     /// The path of the token file. Without one, every client has full access.
-    pub(crate) tokens: Option<PathBuf>,
+    pub tokens: Option<PathBuf>,
     /// Whether non-loopback addresses may be served without authentication, which makes every client an admin.
-    pub(crate) insecure_no_auth: bool,
+    pub insecure_no_auth: bool,
     /// Whether non-loopback addresses may be served without TLS.
-    pub(crate) insecure_no_tls: bool,
+    pub insecure_no_tls: bool,
 }
 
 /// The `[tls]` table: the PEM files for addresses that begin with `tls:`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
-pub(crate) struct Tls {
+pub struct Tls {
     /// The server's certificate chain.
-    pub(crate) cert: Option<PathBuf>,
+    pub cert: Option<PathBuf>,
     /// The certificate's private key.
-    pub(crate) key: Option<PathBuf>,
+    pub key: Option<PathBuf>,
     /// The certificate authorities for client certificates. If set, clients must present a certificate.
-    pub(crate) client_ca: Option<PathBuf>,
+    pub client_ca: Option<PathBuf>,
 }
 
 /// The `[cluster]` table, used by cluster members and by servers that are joining a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
-pub(crate) struct Cluster {
+pub struct Cluster {
     /// The `host:port` at which other members reach this member. The last configured value is persisted.
-    pub(crate) address: Option<String>,
+    pub address: Option<String>,
     /// The addresses of existing members, which a new member contacts to join.
-    pub(crate) join: Vec<String>,
+    pub join: Vec<String>,
     /// The path of the file that contains the cluster's shared secret.
-    pub(crate) secret_file: Option<PathBuf>,
+    pub secret_file: Option<PathBuf>,
     /// The consistency level of reads that do not specify one.
-    pub(crate) reads: ReadsDefault,
+    pub reads: ReadsDefault,
     /// Whether a node redirects Redis clients to the leader of a key's partition, as Redis Cluster does.
-    pub(crate) redirect: bool,
+    pub redirect: bool,
     /// How long the leader must be silent before a follower starts an election.
     #[serde(with = "units::duration")]
-    pub(crate) election_timeout: Duration,
+    pub election_timeout: Duration,
 }
 
 impl Default for Cluster {
@@ -282,7 +282,7 @@ impl Default for Cluster {
 /// The default read consistency level: [`Reads`](kvd_wire::rest::reads::Reads) without the option of a revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum ReadsDefault {
+pub enum ReadsDefault {
     /// Reads see every acknowledged write.
     #[default]
     Linearizable,
@@ -295,17 +295,17 @@ pub(crate) enum ReadsDefault {
 /// The `[log]` table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
-pub(crate) struct Log {
+pub struct Log {
     /// The minimum severity of logged events.
-    pub(crate) level: LogLevel,
+    pub level: LogLevel,
     /// The format of log events and of the startup line.
-    pub(crate) format: LogFormat,
+    pub format: LogFormat,
 }
 
 /// Log levels, from most to least verbose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum LogLevel {
+pub enum LogLevel {
     Trace,
     Debug,
     #[default]
@@ -316,7 +316,7 @@ pub(crate) enum LogLevel {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum LogFormat {
+pub enum LogFormat {
     /// One line of human-readable text per event.
     #[default]
     Text,

@@ -10,15 +10,15 @@ use kvd_files::expand_in;
 use super::address::Address;
 
 /// A resolved data directory path.
-pub(crate) struct DataDir {
+pub struct DataDir {
     /// The absolute path. It may not exist yet.
-    pub(crate) path: PathBuf,
+    pub path: PathBuf,
     /// A warning about how the path was resolved, if any.
-    pub(crate) warning: Option<String>,
+    pub warning: Option<String>,
 }
 
 /// Resolves the data directory `written` relative to the directory `beginning`.
-pub(crate) fn data_dir(beginning: &Path, written: &Path) -> anyhow::Result<DataDir> {
+pub fn data_dir(beginning: &Path, written: &Path) -> anyhow::Result<DataDir> {
     let literal = std::path::absolute(beginning.join(written))?;
     if written.starts_with("~") && is_used(&literal) {
         let (written, literal_shown) = (written.display(), literal.display());

@@ -32,7 +32,7 @@ static KNOWN: LazyLock<Table> = LazyLock::new(|| {
 });
 
 /// Returns all keys as `section.key`, in order.
-pub(crate) fn known_keys() -> impl Iterator<Item = String> {
+pub fn known_keys() -> impl Iterator<Item = String> {
     KNOWN.iter().flat_map(|(section, keys)| {
         keys.as_table().into_iter().flatten().map(move |(key, _)| format!("{section}.{key}"))
     })
@@ -40,17 +40,17 @@ pub(crate) fn known_keys() -> impl Iterator<Item = String> {
 
 /// The settings collected from all sources so far. A later source overrides an earlier one.
 #[derive(Default)]
-pub(crate) struct Layers {
+pub struct Layers {
     /// The settings, keyed by `section.key`.
     settings: BTreeMap<String, Setting>,
 }
 
 /// A setting's value and origin.
-pub(crate) struct Setting {
-    pub(crate) value: Value,
+pub struct Setting {
+    pub value: Value,
     /// The source as shown in messages, such as `kvd.toml:3:1`, `KVD_LOG__LEVEL`, `--set log.level=debug` or
     /// `--log-level`.
-    pub(crate) origin: String,
+    pub origin: String,
 }
 
 impl Layers {
@@ -162,12 +162,12 @@ impl Layers {
     }
 
     /// Returns the source of a key's value, for use in messages.
-    pub(crate) fn origin(&self, name: &str) -> &str {
+    pub fn origin(&self, name: &str) -> &str {
         self.settings.get(name).map_or("the default", |setting| &setting.origin)
     }
 
     /// Returns every explicitly set key with its effective value.
-    pub(crate) fn settings(&self) -> impl Iterator<Item = (&str, &Setting)> {
+    pub fn settings(&self) -> impl Iterator<Item = (&str, &Setting)> {
         self.settings.iter().map(|(name, setting)| (name.as_str(), setting))
     }
 
@@ -291,7 +291,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::config::EXAMPLE;
+    use crate::EXAMPLE;
 
     fn settings_of(text: &str) -> Settings {
         let mut layers = Layers::default();
@@ -318,8 +318,7 @@ mod tests {
     #[test]
     fn addresses_accept_a_string_a_list_or_a_bare_port() {
         let settings = settings_of("server.listen = '8000'\nresp.listen = [':1', '0.0.0.0:2']");
-        let shown =
-            |addresses: &[crate::config::Address]| addresses.iter().map(ToString::to_string).collect::<Vec<_>>();
+        let shown = |addresses: &[crate::Address]| addresses.iter().map(ToString::to_string).collect::<Vec<_>>();
         assert_eq!(shown(&settings.server.listen), ["127.0.0.1:8000"]);
         assert_eq!(shown(&settings.resp.listen), ["127.0.0.1:1", "0.0.0.0:2"]);
         assert_eq!(Settings::deserialize(Table::try_from(&settings).unwrap()).unwrap(), settings);

@@ -36,92 +36,92 @@ use kvd_types::Limits;
 use kvd_wire::text::decode_utf8;
 use toml::{Table, Value};
 
-pub(crate) use address::Address;
-pub(crate) use advertised::Advertised;
-pub(crate) use available_memory::AvailableMemory;
-pub(crate) use check::{MEMORY_BYTES_MIN, member_address_error};
-pub(crate) use layer::{Layers, known_keys};
-pub(crate) use locate::in_memory_dir;
-pub(crate) use paths::{DataDir, data_dir};
-pub(crate) use settings::{
+pub use address::Address;
+pub use advertised::Advertised;
+pub use available_memory::AvailableMemory;
+pub use check::{MEMORY_BYTES_MIN, member_address_error};
+pub use layer::{Layers, known_keys};
+pub use locate::in_memory_dir;
+pub use paths::{DataDir, data_dir};
+pub use settings::{
     Cluster, Fsync, History, LISTEN_DEFAULT, Log, LogFormat, LogLevel, Memory, MemoryPolicy, RESP_DEFAULT,
     ReadsDefault, Script, Tls,
 };
 
 /// A sample configuration file that documents every setting and its default.
-pub(crate) const EXAMPLE: &str = include_str!("../../../../kvd.example.toml");
+pub const EXAMPLE: &str = include_str!("../../../kvd.example.toml");
 
 /// The validated, effective configuration.
 #[derive(Clone, Debug)]
-pub(crate) struct Config {
+pub struct Config {
     /// The REST listen addresses, at least one. Port 0 selects a free port.
-    pub(crate) listen: Vec<Address>,
+    pub listen: Vec<Address>,
     /// Whether `server.listen` was set explicitly.
-    pub(crate) is_listen_set: bool,
+    pub is_listen_set: bool,
     /// The RESP listen addresses. Empty if RESP is disabled.
-    pub(crate) resp: Vec<Address>,
+    pub resp: Vec<Address>,
     /// The addresses announced to Redis Cluster clients instead of those in `resp`.
-    pub(crate) advertise: Vec<Advertised>,
+    pub advertise: Vec<Advertised>,
     /// The classes of keyspace notifications that are enabled at startup. CONFIG SET can change them later.
-    pub(crate) notify: Events,
+    pub notify: Events,
     /// The permission bits of Unix sockets.
-    pub(crate) socket_mode: u32,
+    pub socket_mode: u32,
     /// The number of worker threads, at least one.
-    pub(crate) workers: usize,
+    pub workers: usize,
     /// How long shutdown waits for in-flight requests.
-    pub(crate) stop_timeout: Duration,
+    pub stop_timeout: Duration,
     /// Host names, or patterns such as `*.example`, that clients may use besides localhost and IP addresses.
-    pub(crate) allowed_hosts: Vec<String>,
+    pub allowed_hosts: Vec<String>,
     /// The TTL of values that are set without one, in milliseconds. `None` means no expiry.
-    pub(crate) default_ttl_ms: Option<u64>,
+    pub default_ttl_ms: Option<u64>,
     /// The limits on client requests. `inbound_bytes_max` is capped according to the memory limit.
-    pub(crate) limits: Limits,
+    pub limits: Limits,
     /// The limits for Redis clients. They allow more keys per request than the REST `limits`, unless `batch_items_max`
     /// or `transaction_ops_max` is set explicitly.
-    pub(crate) resp_limits: Limits,
+    pub resp_limits: Limits,
     /// `limits.inbound_bytes_max` as configured, before the memory limit caps it.
-    pub(crate) uncapped_inbound_bytes_max: usize,
+    pub uncapped_inbound_bytes_max: usize,
     /// The absolute path of the directory for the journal, snapshots, pid file and log. It may not exist yet.
-    pub(crate) data_dir: PathBuf,
+    pub data_dir: PathBuf,
     /// A warning about how the data directory path was resolved, if any.
-    pub(crate) data_dir_warning: Option<String>,
+    pub data_dir_warning: Option<String>,
     /// Warnings about insecure, ignored or surprising settings.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
     /// The persistence settings, or `None` for an in-memory store.
-    pub(crate) durability: Option<Durability>,
-    pub(crate) script: Script,
-    pub(crate) history: History,
-    pub(crate) memory: Memory,
+    pub durability: Option<Durability>,
+    pub script: Script,
+    pub history: History,
+    pub memory: Memory,
     /// The size, in bytes, of the buffer of recent commits kept for watches.
-    pub(crate) watch_bytes: u64,
+    pub watch_bytes: u64,
     /// The path of the token file. Without one, every client has full access.
-    pub(crate) tokens: Option<PathBuf>,
+    pub tokens: Option<PathBuf>,
     /// The TLS files. The certificate and key are set if any listen address uses TLS.
-    pub(crate) tls: Tls,
-    pub(crate) cluster: Cluster,
+    pub tls: Tls,
+    pub cluster: Cluster,
     /// The settings that must be equal on all members of a cluster, by name.
-    pub(crate) shared_settings: BTreeMap<String, String>,
-    pub(crate) log: Log,
+    pub shared_settings: BTreeMap<String, String>,
+    pub log: Log,
 }
 
 /// The fsync and snapshot settings of a persistent store.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Durability {
-    pub(crate) fsync: Fsync,
+pub struct Durability {
+    pub fsync: Fsync,
     /// The fsync interval for [`Fsync::Interval`].
-    pub(crate) interval: Duration,
+    pub interval: Duration,
     /// The number of journal bytes written since the last snapshot that triggers a new snapshot. If the data set is
     /// larger than this value, its size is the threshold instead.
-    pub(crate) snapshot_journal_bytes: u64,
+    pub snapshot_journal_bytes: u64,
     /// The age of the last snapshot that triggers a new one, provided there are new commits.
-    pub(crate) snapshot_interval: Duration,
+    pub snapshot_interval: Duration,
 }
 
 impl Config {
     /// Copies the current listen addresses into the reloaded configuration `next`. Also copies any token or TLS
     /// settings that `next` omits, because removing them requires a restart. Returns the names of the token and TLS
     /// settings that were copied.
-    pub(crate) fn retain_security_settings(&self, next: &mut Config) -> Vec<&'static str> {
+    pub fn retain_security_settings(&self, next: &mut Config) -> Vec<&'static str> {
         (next.listen, next.resp) = (self.listen.clone(), self.resp.clone());
         let guards = [
             ("security.tokens", &self.tokens, &mut next.tokens),
@@ -139,7 +139,7 @@ impl Config {
     }
 
     /// Returns the name of the persistence policy, as shown in the startup line.
-    pub(crate) fn policy(&self) -> &'static str {
+    pub fn policy(&self) -> &'static str {
         match self.durability.map(|durability| durability.fsync) {
             None => "in-memory",
             Some(Fsync::Always) => "always",
@@ -152,53 +152,53 @@ impl Config {
 /// An invalid configuration. The message gives the location, the problem and the fix.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct ConfigError(String);
+pub struct ConfigError(String);
 
 impl ConfigError {
-    pub(crate) fn new(message: impl Into<String>) -> Self {
+    pub fn new(message: impl Into<String>) -> Self {
         ConfigError(message.into())
     }
 }
 
 /// The configuration given on the command line, with sources in increasing precedence.
 #[derive(Debug, Default)]
-pub(crate) struct CommandLine<'a> {
+pub struct CommandLine<'a> {
     /// The file to read instead of the default locations.
-    pub(crate) file: Option<&'a Path>,
+    pub file: Option<&'a Path>,
     /// The `--set` arguments.
-    pub(crate) assignments: &'a [String],
+    pub assignments: &'a [String],
     /// The settings given by flags, as (key, flag, value).
-    pub(crate) flags: Vec<(&'static str, &'static str, Value)>,
+    pub flags: Vec<(&'static str, &'static str, Value)>,
     /// The base directory for relative paths. Empty means the current directory.
-    pub(crate) dir: PathBuf,
+    pub dir: PathBuf,
     /// Whether to skip checking that listen addresses have the tokens and certificates they require.
-    pub(crate) skips_listen_checks: bool,
+    pub skips_listen_checks: bool,
 }
 
 /// A configuration together with the sources it was loaded from.
-pub(crate) struct Loaded {
-    pub(crate) config: Config,
+pub struct Loaded {
+    pub config: Config,
     /// The file that was read, if any.
-    pub(crate) file: Option<PathBuf>,
-    pub(crate) layers: Layers,
+    pub file: Option<PathBuf>,
+    pub layers: Layers,
     /// All effective settings, by table and key.
-    pub(crate) settings: Table,
+    pub settings: Table,
 }
 
 impl Loaded {
     /// Returns the value of `section.key` as written, or its default. Returns `None` if it is unset and has no default.
-    pub(crate) fn value(&self, name: &str) -> Option<&Value> {
+    pub fn value(&self, name: &str) -> Option<&Value> {
         self.layers.value(name).or_else(|| layer::find(&self.settings, name))
     }
 }
 
 /// Returns the keys whose values differ between two configurations, as `section.key`.
-pub(crate) fn differences(one: &Table, other: &Table) -> Vec<String> {
+pub fn differences(one: &Table, other: &Table) -> Vec<String> {
     known_keys().filter(|name| layer::find(one, name) != layer::find(other, name)).collect()
 }
 
 /// Returns the names and values of the limits that apply to the Redis protocol only when set explicitly.
-pub(crate) fn counts(limits: &Limits) -> [(&'static str, usize); 2] {
+pub fn counts(limits: &Limits) -> [(&'static str, usize); 2] {
     [("limits.batch_items_max", limits.batch_items_max), ("limits.transaction_ops_max", limits.transaction_ops_max)]
 }
 
@@ -214,7 +214,7 @@ fn count_warnings(resp_limits: &Limits) -> impl Iterator<Item = String> {
 }
 
 /// Reads, merges and validates all configuration sources. An error describes the first problem and names its source.
-pub(crate) fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
+pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
     let mut layers = Layers::default();
     let dir = &command_line.dir;
     let file = read_file(command_line.file, dir)?;
@@ -335,7 +335,7 @@ fn unreadable(path: &Path, error: &std::io::Error, more: &str) -> ConfigError {
 }
 
 /// Parses and resolves the addresses given to `flag`, using the syntax of `server.listen`.
-pub(crate) fn addresses(flag: &str, texts: &[String]) -> Result<Vec<Address>, ConfigError> {
+pub fn addresses(flag: &str, texts: &[String]) -> Result<Vec<Address>, ConfigError> {
     let mut addresses = Vec::new();
     for text in texts {
         let refuse = |error: &dyn std::fmt::Display| ConfigError::new(format!("{flag}: {error:#}"));

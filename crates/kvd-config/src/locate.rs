@@ -27,7 +27,7 @@ fn default_state_dir() -> Result<PathBuf, ConfigError> {
 
 /// Returns the default directory of an in-memory server. It holds only the pid file and log, which need not survive a
 /// reboot.
-pub(crate) fn in_memory_dir() -> Result<PathBuf, ConfigError> {
+pub fn in_memory_dir() -> Result<PathBuf, ConfigError> {
     if let Some(dir) = absolute_var("XDG_RUNTIME_DIR") {
         return Ok(dir.join("kvd"));
     }

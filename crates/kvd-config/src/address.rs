@@ -15,7 +15,7 @@ pub(super) const TLS: &str = "tls:";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub(crate) enum Address {
+pub enum Address {
     /// `127.0.0.1:7480`
     Tcp(SocketAddr),
     /// `tls:0.0.0.0:7480`
@@ -26,7 +26,7 @@ pub(crate) enum Address {
 
 impl Address {
     /// Returns the TCP address, or `None` for a Unix socket.
-    pub(crate) fn tcp(&self) -> Option<SocketAddr> {
+    pub fn tcp(&self) -> Option<SocketAddr> {
         match self {
             Address::Tcp(address) | Address::Tls(address) => Some(*address),
             Address::Unix(_) => None,

@@ -11,12 +11,12 @@ use super::address::TLS;
 /// `HOST:PORT` or `tls:HOST:PORT`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub(crate) struct Advertised {
+pub struct Advertised {
     /// A name or an IP address, without brackets.
-    pub(crate) host: String,
-    pub(crate) port: u16,
+    pub host: String,
+    pub port: u16,
     /// True if the address is announced to clients on TLS connections, and false if it is for plaintext connections.
-    pub(crate) is_tls: bool,
+    pub is_tls: bool,
 }
 
 impl Advertised {
