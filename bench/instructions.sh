@@ -38,12 +38,16 @@ get_16() {
     done
     exec 3>&-
 }
-get_resp() {
+connect_resp() {
     exec 3<>"/dev/tcp/127.0.0.1/$(port resp)"
     if [ -n "$secret" ]; then
         printf 'AUTH %s\r\n' "$secret" >&3
         read -r <&3
     fi
+}
+# Inline commands go through the general parser. Client libraries send arrays, as `get_resp` does.
+get_inline() {
+    connect_resp
     for _ in {1..1000}; do
         printf 'GET key:0000\r\n' >&3
         read -r <&3
@@ -51,13 +55,33 @@ get_resp() {
     done
     exec 3>&-
 }
-put() { ask --request PUT --data "$(printf 'v%.0s' {1..64})" "$url/v1/keys/key:[0000-0999]"; }
+# Sends the request $2 in pipelines of $1, and checks that each reply is $3.
+pipeline_resp() {
+    local index expected= replies
+    : >"$work/requests"
+    for ((index = 0; index < $1; index++)); do
+        printf %s "$2" >>"$work/requests"
+        expected+=$3
+    done
+    connect_resp
+    for ((index = 0; index < 1000 / $1; index++)); do
+        # Bash's printf writes each line separately, but the fast path needs whole requests.
+        cat "$work/requests" >&3
+        read -r -t 60 -N ${#expected} replies <&3
+        [ "$replies" = "$expected" ] || { echo "expected the reply $3, found $replies" >&2; exit 1; }
+    done
+    exec 3>&-
+}
+value=$(printf 'v%.0s' {1..64})
+get_resp() { pipeline_resp "$1" $'*2\r\n$3\r\nGET\r\n$8\r\nkey:0000\r\n' $'$64\r\n'"$value"$'\r\n'; }
+set_resp() { pipeline_resp "$1" $'*3\r\n$3\r\nSET\r\n$8\r\nkey:0000\r\n$64\r\n'"$value"$'\r\n' $'+OK\r\n'; }
+put() { ask --request PUT --data "$value" "$url/v1/keys/key:[0000-0999]"; }
 mget() { ask --json "{\"keys\":[$(printf '"key:%04d",' {0..98})\"key:0099\"]}" "$url/v1/mget#[1-1000]"; }
 
 # The worker is the thread with the highest instruction count.
 count() {
     callgrind_control --zero $server &>"$work/control"
-    "$2"
+    "${@:2}"
     callgrind_control --dump $server &>"$work/control"
     echo "$1: $(($(sed -n 's/^totals: //p' "$work"/out.*-* | sort -n | tail -1) / 1000))"
     rm "$work"/out.*-*
@@ -66,6 +90,10 @@ count() {
 put
 count "GET" get
 count "GET, 16 in one write" get_16
-count "GET, Redis protocol" get_resp
+count "GET, Redis protocol" get_inline
 count "PUT" put
 count "mget of 100 keys" mget
+count "RESP GET" get_resp 1
+count "RESP GET, 16 in one write" get_resp 16
+count "RESP SET" set_resp 1
+count "RESP SET, 16 in one write" set_resp 16
