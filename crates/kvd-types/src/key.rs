@@ -5,7 +5,10 @@ use std::borrow::{Borrow, Cow};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-use crate::{Database, KEY_BYTES_CEILING};
+use crate::Database;
+
+/// Longest key that any configuration allows, in bytes. Enforced by [`Key::new`].
+pub const KEY_BYTES_CEILING: usize = 65_536;
 
 /// A key, either owned or borrowed from a request.
 ///

@@ -31,10 +31,10 @@ pub use database::{Database, Databases, UnknownDatabase};
 pub use effect::{Effect, Reason};
 pub use error::{Error, ItemFailure};
 pub use grant::{Forbidden, Grant, Part};
-pub use key::{Key, KeyTooLong};
+pub use key::{KEY_BYTES_CEILING, Key, KeyTooLong};
 pub use limits::{
-    KEY_BYTES_CEILING, KEY_HEAD_BYTES_MAX, LIST_ITEMS_DEFAULT, LIST_ITEMS_MAX, Limit, LimitExceeded, Limits,
-    RECORD_OVERHEAD_BYTES, URL_BYTES_MAX,
+    KEY_HEAD_BYTES_MAX, LIST_ITEMS_DEFAULT, LIST_ITEMS_MAX, Limit, LimitExceeded, Limits, RECORD_OVERHEAD_BYTES,
+    URL_BYTES_MAX,
 };
 pub use partition::{Partitions, SLOTS, slot, tag};
 pub use reply::{Entry, HistoryItem, Page, PageItem, Reply, SortedPage, Transferred};

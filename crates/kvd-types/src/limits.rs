@@ -6,10 +6,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::{Command, Key, Rule, Transaction};
-
-/// Longest key that any configuration allows, in bytes. Enforced by [`Key::new`].
-pub const KEY_BYTES_CEILING: usize = 65_536;
+use crate::{Command, KEY_BYTES_CEILING, Key, Rule, Transaction};
 
 /// Maximum URL length in bytes, enforced by the HTTP parser. Longer keys must be sent in a header or a batch body.
 pub const URL_BYTES_MAX: usize = 65_534;

@@ -3,16 +3,26 @@
 use std::fmt;
 use std::str::FromStr;
 
-use http::Request;
 use kvd_types::{Command, Database, Databases, Key, UnknownDatabase};
 
 use super::code::BAD_QUERY;
-use super::endpoint::DbField;
 use super::problem::Problem;
-use super::query::{self, Query, digits};
-use super::routes::Route;
+use super::query::{Query, digits};
 
-const FIELD: &str = "db";
+pub(super) const FIELD: &str = "db";
+
+/// The meaning of the `db` query parameter on a route.
+#[derive(Clone, Copy)]
+pub(super) enum DbField {
+    /// The database of the request's keys.
+    Keys,
+    /// The database to which a new transaction is restricted.
+    Begin,
+    /// The database to export, or `all`.
+    Export,
+    /// The database that receives all imported items.
+    Import,
+}
 
 /// The value of the `db` query parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,20 +57,6 @@ impl Selection {
         match self {
             Selection::One(database) => Some(database),
             Selection::All => None,
-        }
-    }
-
-    /// Adds `db` to a client's request if the route accepts it. The route's default is omitted, so a plain GET still
-    /// takes the fast path.
-    pub fn ask<B>(self, request: &mut Request<B>) {
-        let record = Route::find(request.uri().path()).and_then(|(route, _)| route.record(request.method()));
-        let default = match record.and_then(|record| record.db) {
-            None => return,
-            Some(DbField::Keys | DbField::Export) => Selection::One(Database::ZERO),
-            Some(DbField::Begin | DbField::Import) => Selection::All,
-        };
-        if self != default {
-            query::add_field(request, FIELD, self);
         }
     }
 }

@@ -10,7 +10,7 @@ use super::database::Selection;
 use super::negotiate;
 use super::problem::Problem;
 use super::query::{Query, push_key};
-use super::response::{KVD_REVISION, KVD_STORE};
+use super::store::{KVD_REVISION, KVD_STORE};
 
 /// The header that lists the non-empty databases that an export does not include.
 pub const KVD_OTHER_DATABASES: HeaderName = HeaderName::from_static("kvd-other-databases");

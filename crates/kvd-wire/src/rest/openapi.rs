@@ -3,47 +3,30 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use http::Method;
+use http::{Method, Response};
 use serde_json::{Map, Value, json};
 
-use super::endpoint::{Body, DbField, Endpoint, ResponseSpec};
+use super::body::Format;
+use super::database::DbField;
+use super::request::endpoint::{Body, Endpoint, ResponseContent, ResponseSpec};
+use super::request::routes::{ROUTES, Route};
+use super::response::ResponseBuilder;
 use super::route_path::Path;
-use super::routes::{ROUTES, Route};
 
 static COMPONENTS: LazyLock<Value> =
     LazyLock::new(|| serde_json::from_str(include_str!("components.json")).expect("components.json is valid JSON"));
 
 static DOCUMENT: LazyLock<Bytes> = LazyLock::new(|| Bytes::from(build().to_string()));
 
-/// The headers and the body of a successful response.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ResponseContent {
-    Nothing,
-    /// A response that carries only the revision.
-    Revision,
-    /// The revision of a snapshot, or one revision per partition.
-    Snapshot,
-    /// A response with the ETag and revision of a newly created key. It includes the value if the `Prefer` header
-    /// requests it.
-    Created,
-    /// The entity tag and revision of a key.
-    Version,
-    Value,
-    /// A byte range of a value.
-    Part,
-    /// A value and the version that was written.
-    Written,
-    /// The value that was deleted.
-    Deleted,
-    /// A JSON or CBOR body with the named schema, and additional headers.
-    Message(&'static str, &'static [&'static str]),
-    /// Other media types with their schemas, and the response headers.
-    Other(&'static [(&'static str, &'static str)], &'static [&'static str]),
-}
-
 /// Returns the OpenAPI 3.1 description of the REST API.
 pub fn document() -> Bytes {
     DOCUMENT.clone()
+}
+
+impl ResponseBuilder {
+    pub fn openapi(&self) -> Response<Bytes> {
+        self.text(Format::Json.content_type(), document())
+    }
 }
 
 /// Returns the Markdown table of routes for docs/rest.md.

@@ -16,7 +16,8 @@ use super::etag::write_epoch;
 use super::origin::HostAllowlist;
 use super::path::{PATH_PREFIX, unescape};
 use super::problem::Problem;
-use super::response::{KVD_REVISION, VALUE_HEADERS};
+use super::response::VALUE_HEADERS;
+use super::store::KVD_REVISION;
 use super::ttl;
 use crate::output::Output;
 

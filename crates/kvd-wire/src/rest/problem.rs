@@ -2,15 +2,10 @@
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
-use http::header::{
-    ACCEPT_ENCODING, ALLOW, CONNECTION, CONTENT_RANGE, CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE,
-    X_CONTENT_TYPE_OPTIONS,
-};
-use http::{HeaderName, HeaderValue, Method, Response, StatusCode};
+use http::header::{ACCEPT_ENCODING, ALLOW, CONNECTION, CONTENT_RANGE, WWW_AUTHENTICATE};
+use http::{HeaderName, HeaderValue, Method, StatusCode};
 use kvd_types::{Etag, Key, Limit, LimitExceeded, Revision};
 
-use super::body::{Format, encode_problem};
 use super::code::{
     BAD_CONFIGURATION, BEHIND, BUSY, CLOSED, Code, DISK_FULL_NOT_READY, FORBIDDEN, INTERNAL, INVALID_ITEM,
     JOURNAL_FAILED, LIMIT_EXCEEDED, LOADING, MALFORMED_BODY, MEMBERS_UNCHANGED, MEMORY_FULL, METHOD_NOT_ALLOWED,
@@ -18,10 +13,7 @@ use super::code::{
     SNAPSHOT_TOO_OLD, TLS_REQUIRED, TOO_MANY_TRANSACTIONS, TRANSACTION_ENDED, TX_BUSY, UNAUTHENTICATED,
     UNEXPECTED_BODY, UNHEALTHY, UNSUPPORTED, UNSUPPORTED_MEDIA_TYPE,
 };
-use super::response::KVD_REVISION;
-
-/// The `Retry-After` value of 503 responses, in seconds.
-const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
+use super::store::KVD_REVISION;
 
 /// An error response (RFC 9457 problem details).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -400,20 +392,6 @@ impl Problem {
     /// Returns the parts of the request that caused the error, if they are known.
     pub fn errors(&self) -> &[ItemProblem] {
         &self.0.errors
-    }
-
-    /// Builds the HTTP response. It also works for HEAD, because the HTTP server drops the body and keeps its length.
-    pub fn respond(&self, request_id: &str) -> Response<Bytes> {
-        let mut response = Response::new(Bytes::from(encode_problem(&self.0, Format::Json, Some(request_id))));
-        *response.status_mut() = self.0.status;
-        let headers = response.headers_mut();
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
-        headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        if self.0.status == StatusCode::SERVICE_UNAVAILABLE {
-            headers.insert(RETRY_AFTER, RETRY_AFTER_S);
-        }
-        headers.extend(self.0.headers.iter().cloned());
-        response
     }
 }
 

@@ -1,68 +1,15 @@
-//! Parses and formats the `read` query parameter, which selects the read consistency in a cluster.
-
-use std::fmt;
-use std::str::FromStr;
+//! Finds and sets the read consistency level of a request, on the routes that accept one.
 
 use http::{HeaderMap, Method, Request, Uri};
-use kvd_types::Revision;
 
-use super::code::{BAD_HEADER, BAD_QUERY};
-use super::endpoint::Endpoint;
-use super::problem::Problem;
-use super::query::{self, Query, digits};
-use super::routes::Route;
+use super::consistency::FIELD;
+pub use super::consistency::{Reads, UnknownRead};
+use super::query::{self, Query};
+use super::request::endpoint::Endpoint;
+use super::request::routes::Route;
 use super::transaction::KVD_TX;
 
-/// The consistency level of a read. A standalone server always returns the latest data.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Reads {
-    /// `linearizable`: the read sees every write that was acknowledged before it started.
-    #[default]
-    Linearizable,
-    /// `lease`: like `linearizable`, provided that the members' clocks run at the same rate.
-    Lease,
-    /// `local`, or a revision: the contacted member serves the read from its own data once it has reached this
-    /// revision. The data may be stale.
-    Local(Revision),
-}
-
-const FIELD: &str = "read";
-
-/// An error for an invalid read consistency level.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("expected linearizable, lease, local, or a minimum revision as a decimal number")]
-pub struct UnknownRead;
-
-impl FromStr for Reads {
-    type Err = UnknownRead;
-
-    fn from_str(text: &str) -> Result<Reads, UnknownRead> {
-        match text {
-            "linearizable" => Ok(Reads::Linearizable),
-            "lease" => Ok(Reads::Lease),
-            "local" => Ok(Reads::Local(Revision(0))),
-            text => digits(text.as_bytes()).map(|revision| Reads::Local(Revision(revision))).ok_or(UnknownRead),
-        }
-    }
-}
-
-impl fmt::Display for Reads {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Reads::Linearizable => f.write_str("linearizable"),
-            Reads::Lease => f.write_str("lease"),
-            Reads::Local(Revision(0)) => f.write_str("local"),
-            Reads::Local(revision) => revision.fmt(f),
-        }
-    }
-}
-
 impl Reads {
-    /// Returns whether the contacted member serves the read without involving the leader.
-    pub fn is_local(self) -> bool {
-        matches!(self, Reads::Local(_))
-    }
-
     /// Adds this consistency level to a client's request, if the request is a read.
     pub fn ask<B>(self, request: &mut Request<B>) {
         if read(request.method(), request.uri(), request.headers()).is_some() {
@@ -96,22 +43,10 @@ pub fn requested_consistency(method: &Method, uri: &Uri, headers: &HeaderMap, de
     query.take_reads().ok().map(|said| said.unwrap_or(default))
 }
 
-impl Query<'_> {
-    /// Removes and parses the `read` parameter, if it is present.
-    pub(super) fn take_reads(&mut self) -> Result<Option<Reads>, Problem> {
-        let Some(text) = self.take(FIELD) else { return Ok(None) };
-        let reads = String::from_utf8_lossy(&text).parse();
-        reads.map(Some).map_err(|why: UnknownRead| Problem::new(BAD_QUERY, format!("`{FIELD}`: {why}")))
-    }
-}
-
-/// Returns the error for a `read` parameter in a transaction, which reads at its own revision.
-pub(super) fn refuse_in_transaction() -> Problem {
-    Problem::new(BAD_HEADER, format!("a transaction reads at its own revision; omit either `{FIELD}` or Kvd-Tx"))
-}
-
 #[cfg(test)]
 mod tests {
+    use kvd_types::Revision;
+
     use super::*;
 
     fn request(method: Method, url: &str) -> Request<()> {

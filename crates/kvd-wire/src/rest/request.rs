@@ -2,24 +2,24 @@
 //! returned as [`Put`], [`Batch`], [`Rollback`] or [`Begin`], which the server completes after reading the body.
 
 mod admin;
+pub(super) mod endpoint;
 mod pending;
+pub(super) mod routes;
 mod scope;
 
 use http::{HeaderMap, Method, Uri};
 use kvd_types::{Command, Condition, ContentType, Database, Delete, Key, Limit, Limits, Ttl};
 
-pub(super) use admin::{
-    cluster, create_tokens, health, healthz, info, lead, metrics, openapi, partitions, readyz, reload, remove,
-    revoke_token, snapshot, stats, tokens, whoami,
-};
 pub use pending::{Batch, Begin, Put};
 pub use scope::{is_about_keys, is_local, is_public};
 
+use self::endpoint::Body;
+use self::routes::Route;
 use super::body::{Bounds, Format, Verb};
 use super::code::{BAD_HEADER, BAD_KEY, BAD_QUERY, NO_SUCH_ROUTE, NOT_IMPLEMENTED, UNSUPPORTED};
 use super::condition::{self, if_range_tag};
+use super::consistency;
 use super::database::Selection;
-use super::endpoint::Body;
 use super::export::Export;
 use super::head::Head;
 use super::history::Rollback;
@@ -29,10 +29,8 @@ use super::path::{BadKey, key_in_header};
 use super::problem::Problem;
 use super::query::{self, Query};
 use super::range::ByteRange;
-use super::reads;
 use super::response::{self, ResponseBuilder, Returning};
 use super::route_path::PathParam;
-use super::routes::{self, Route};
 use super::single_key;
 use super::transaction::TransactionId;
 use super::watch::Watch;
@@ -139,7 +137,7 @@ impl Operation<'_> {
 }
 
 /// The partly parsed request that is passed to a route's parser.
-pub(super) struct RouteInput<'a, 'h> {
+struct RouteInput<'a, 'h> {
     method: &'h Method,
     named: PathParam<'a>,
     head: Head<'h>,
@@ -224,7 +222,7 @@ pub fn parse_for<'a>(
     };
     let reads = if record.is_read { query.take_reads()? } else { None };
     if reads.is_some() && transaction.is_some() {
-        return Err(reads::refuse_in_transaction());
+        return Err(consistency::refuse_in_transaction());
     }
     let is_read = record.is_read && transaction.is_none();
     let response_builder =
@@ -298,7 +296,7 @@ impl<'a> RouteInput<'a, '_> {
     }
 }
 
-pub(super) fn get<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn get<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     let key = asked.key()?;
     asked.answer.read = read(&mut asked.head, asked.method);
     Ok(Operation::Run(match asked.query.take_revision("rev")? {
@@ -321,7 +319,7 @@ fn read(head: &mut Head<'_>, method: &Method) -> Option<Box<response::Read>> {
     }))
 }
 
-pub(super) fn put<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn put<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     let key = asked.key()?;
     if asked.head.content_range.is_some() {
         return Err(Problem::new(UNSUPPORTED, "PUT replaces the entire value; Content-Range is not supported"));
@@ -336,7 +334,7 @@ pub(super) fn put<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     Ok(Operation::Put(Put { key, content_type, ttl, condition, returning }))
 }
 
-pub(super) fn delete<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn delete<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     let (key, condition) = (asked.key()?, asked.condition()?);
     // A deleted key has no new value to return.
     asked.answer.returning = single_key::returning(false, &mut asked.query)?;
@@ -344,25 +342,25 @@ pub(super) fn delete<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     Ok(Operation::Run(single_key::with_read(delete, key, asked.answer.returning)))
 }
 
-pub(super) fn get_many<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn get_many<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     asked.answer.base64 = asked.query.take_base64()?;
     asked.batch(Verb::Get)
 }
 
-pub(super) fn set_many<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn set_many<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     asked.batch(Verb::Set)
 }
 
-pub(super) fn delete_many<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn delete_many<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     asked.batch(Verb::Delete)
 }
 
-pub(super) fn transact<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn transact<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     asked.answer.base64 = asked.query.take_base64()?;
     asked.batch(Verb::Transact)
 }
 
-pub(super) fn list<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn list<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     asked.negotiate_response(Format::Json)?;
     asked.answer.base64 = asked.query.take_base64()?;
     if asked.is_routed && asked.head.transaction.is_none() {
@@ -372,7 +370,7 @@ pub(super) fn list<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     asked.run(list)
 }
 
-pub(super) fn delete_prefix<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn delete_prefix<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     asked.negotiate_response(Format::Json)?;
     if asked.head.if_match.is_some() || asked.head.if_none_match.is_some() {
         return Err(Problem::new(BAD_HEADER, "deleting by prefix does not accept If-Match or If-None-Match"));
@@ -383,22 +381,22 @@ pub(super) fn delete_prefix<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     }
 }
 
-pub(super) fn ttl<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn ttl<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     asked.negotiate_response(Format::Json)?;
     Ok(Operation::Run(Command::Peek { key: asked.key()? }))
 }
 
-pub(super) fn set_ttl<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn set_ttl<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     let (key, condition) = changed(asked)?;
     Ok(Operation::Run(single_key::expire(key, asked.head.ttl, &mut asked.query, condition)?))
 }
 
-pub(super) fn delete_ttl<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn delete_ttl<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     let (key, condition) = changed(asked)?;
     Ok(Operation::Run(single_key::with_expiry(key, Ttl::None, condition)))
 }
 
-pub(super) fn increment<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn increment<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     let (key, condition) = changed(asked)?;
     Ok(Operation::Run(single_key::increment(key, &mut asked.query, condition)?))
 }
@@ -410,40 +408,40 @@ fn changed<'a>(asked: &mut RouteInput<'a, '_>) -> Result<(Key<'a>, Condition), P
     Ok((asked.key()?, asked.condition()?))
 }
 
-pub(super) fn history<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn history<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     asked.negotiate_response(Format::Json)?;
     Ok(Operation::Run(Command::History { key: asked.key()? }))
 }
 
-pub(super) fn rollback<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn rollback<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     let format = asked.message_format()?;
     let (condition, key) = (asked.condition()?, asked.key()?);
     Ok(Operation::Rollback(Rollback::new(key, condition, format)))
 }
 
-pub(super) fn begin<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn begin<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     Ok(Operation::Begin(Begin { database: asked.selection.and_then(Selection::one), format: asked.message_format()? }))
 }
 
-pub(super) fn commit<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn commit<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     asked.negotiate_response(Format::Json)?;
     asked.transaction().map(Operation::Commit)
 }
 
-pub(super) fn abort<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn abort<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     asked.transaction().map(Operation::RollBack)
 }
 
-pub(super) fn watch<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn watch<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     let watch = Watch::read(asked.database(), &mut asked.query, asked.headers)?;
     Ok(Operation::Watch(if asked.is_routed { watch } else { watch.resumed(asked.headers)? }))
 }
 
-pub(super) fn export<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn export<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     Export::read(asked.selection, &mut asked.query, asked.headers).map(Operation::Export)
 }
 
-pub(super) fn import<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+fn import<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     asked.negotiate_response(Format::Json)?;
     Ok(Operation::Import(Import::read(&mut asked.query, asked.headers)?, asked.selection.and_then(Selection::one)))
 }

@@ -20,22 +20,19 @@ use super::body::{
 };
 use super::code::PRECONDITION_FAILED;
 use super::condition::TagList;
+use super::consistency::Reads;
 use super::etag::quoted;
 use super::metrics;
-use super::openapi;
 use super::problem::{ItemProblem, Problem};
 use super::range::{ByteRange, Part};
-use super::reads::Reads;
-use super::routes::SUPPORTED_METHODS;
+use super::store::KVD_REVISION;
 pub use super::store::StoreContext;
 use super::transaction;
 use super::ttl::{self, KVD_TTL};
 
-/// The header with the revision that a response reflects.
-pub(crate) const KVD_REVISION: HeaderName = HeaderName::from_static("kvd-revision");
-
-/// The header with the store's epoch, which lets clients detect a different store.
-pub(crate) const KVD_STORE: HeaderName = HeaderName::from_static("kvd-store");
+/// The methods listed in the response to `OPTIONS *`.
+pub(super) const SUPPORTED_METHODS: [Method; 5] =
+    [Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE];
 
 const CROSS_ORIGIN_RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 
@@ -258,7 +255,7 @@ impl ResponseBuilder {
         self.text(Format::Json.content_type(), body)
     }
 
-    fn text(&self, content_type: &'static str, body: Bytes) -> Response<Bytes> {
+    pub(super) fn text(&self, content_type: &'static str, body: Bytes) -> Response<Bytes> {
         let mut response = Response::new(body);
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
         self.finish(response)
@@ -270,10 +267,6 @@ impl ResponseBuilder {
             return no_content();
         }
         self.text(Format::Json.content_type(), ReloadAnswer { needs_restart }.encode(Format::Json, false).into())
-    }
-
-    pub fn openapi(&self) -> Response<Bytes> {
-        self.text(Format::Json.content_type(), openapi::document())
     }
 
     pub fn options(&self) -> Response<Bytes> {

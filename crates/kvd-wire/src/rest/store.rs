@@ -1,6 +1,13 @@
-//! Computes the entity tags and expiry times that appear in responses.
+//! The store's state as it appears in responses: revisions, entity tags and expiry times.
 
+use http::HeaderName;
 use kvd_types::{Entry, Epoch, Etag, Now, Revision};
+
+/// The header with the revision that a response reflects.
+pub(crate) const KVD_REVISION: HeaderName = HeaderName::from_static("kvd-revision");
+
+/// The header with the store's epoch, which lets clients detect a different store.
+pub(crate) const KVD_STORE: HeaderName = HeaderName::from_static("kvd-store");
 
 /// The store's epoch and current time, as needed to build a response.
 #[derive(Clone, Copy, Debug)]

@@ -18,7 +18,7 @@ use super::code::{BAD_HEADER, BAD_QUERY};
 use super::negotiate;
 use super::problem::Problem;
 use super::query::{Query, digits, push_key};
-use super::response::{KVD_REVISION, KVD_STORE};
+use super::store::{KVD_REVISION, KVD_STORE};
 
 const EVENT_STREAM: &str = "text/event-stream";
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::field::RevisionDef;
 use crate::rest::path::URL_KEY_BYTES_MAX;
 use crate::rest::query::{cursor_text, sorted_cursor_text};
-use crate::rest::response::StoreContext;
+use crate::rest::store::StoreContext;
 
 /// The metadata of a key's current version.
 #[derive(Clone, Debug, PartialEq, Eq)]

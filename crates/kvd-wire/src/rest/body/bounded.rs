@@ -4,12 +4,31 @@ use std::cell::Cell;
 use std::fmt;
 use std::marker::PhantomData;
 
-use kvd_types::{Limit, LimitExceeded};
+use kvd_types::{Limit, LimitExceeded, Limits};
 use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, Error, SeqAccess, Visitor};
 
 use super::codec::InvalidMessage;
 use crate::rest::problem::Problem;
+
+/// The limits that apply while a body is decoded.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Bounds {
+    pub(super) items_max: usize,
+    pub(super) ops_max: usize,
+    /// The limit reported in the error for a key that is longer than any configuration allows.
+    pub(super) key_bytes_max: usize,
+}
+
+impl From<&Limits> for Bounds {
+    fn from(limits: &Limits) -> Bounds {
+        Bounds {
+            items_max: limits.batch_items_max,
+            ops_max: limits.transaction_ops_max,
+            key_bytes_max: limits.key_bytes_max,
+        }
+    }
+}
 
 /// The maximum number of items in each array of a request body.
 pub(super) struct ArrayLimit {

@@ -14,7 +14,6 @@ use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::Format;
-use super::request::NoBatchForm;
 use crate::rest::ttl;
 
 /// Unencoded bytes: a string in JSON, or a byte string in CBOR, where text strings are also accepted.
@@ -240,6 +239,12 @@ impl<'de> Deserialize<'de> for MediaType {
         })
     }
 }
+
+/// An error for a command that cannot be sent as a batch. Examples are lists, history commands, an absolute expiry in a
+/// transaction, and conditions that only headers can express (several entity tags, or `If-None-Match` with tags).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("this command cannot be sent as a batch")]
+pub struct NoBatchForm;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TtlText(pub(super) Ttl);

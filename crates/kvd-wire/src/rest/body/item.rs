@@ -7,11 +7,21 @@ use kvd_types::{Condition, Delete, Key, KeyTooLong, Limit, LimitExceeded, Revisi
 use serde::{Deserialize, Serialize};
 
 use super::Format;
+use super::bounded::Bounds;
 use super::field::{
-    Base64, EtagText, MediaType, Plain, True, TtlText, pair, present, present_object, present_value, unpair,
+    Base64, EtagText, MediaType, NoBatchForm, Plain, True, TtlText, pair, present, present_object, present_value,
+    unpair,
 };
-use super::request::NoBatchForm;
 use crate::rest::problem::{ItemProblem, Problem};
+
+/// The operation that a batch performs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verb {
+    Get,
+    Set,
+    Delete,
+    Transact,
+}
 
 /// The position of an item in a request body, used in error messages.
 #[derive(Clone, Copy, Debug)]
@@ -230,4 +240,14 @@ impl<'a> ConditionWire<'a> {
 /// Copies a value into its own allocation, so that storing it does not keep the entire request body in memory.
 pub(super) fn owned(bytes: Cow<'_, [u8]>) -> Bytes {
     Bytes::from(bytes.into_owned().into_boxed_slice())
+}
+
+pub(super) fn convert<W, T>(
+    bounds: Bounds,
+    array: &'static str,
+    items: Vec<W>,
+    one: impl Fn(W, ItemPosition) -> Result<T, Problem>,
+) -> Result<Vec<T>, Problem> {
+    let place = |index| ItemPosition { array, index, key_bytes_max: bounds.key_bytes_max };
+    items.into_iter().enumerate().map(|(index, item)| one(item, place(index))).collect()
 }

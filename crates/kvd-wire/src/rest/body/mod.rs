@@ -41,6 +41,7 @@ pub use answer::{
 };
 pub use codec::InvalidMessage;
 pub use commit::{WatchCommit, WatchEvent, WatchLagged};
+pub use field::NoBatchForm;
 pub use health::{HealthAlarm, HealthAnswer};
 pub use history::{HistoryAnswer, encode_rollback};
 pub use partitions::{PartitionNode, PartitionPlace, PartitionsAnswer, decode_revisions};
@@ -49,22 +50,23 @@ pub use report::{
     ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DurabilityStats, InfoAnswer, InfoLimits, MemoryStats,
     OperationStats, ReloadAnswer, StatsAnswer, WatchStats, WhoamiAnswer,
 };
-pub use request::{BatchRequest, NoBatchForm, encode_request};
+pub use request::{BatchRequest, encode_request};
 pub use transaction::encode_begin;
 pub use transaction_answer::{
     BeginAnswer, CommitAnswer, DeletePrefixAnswer, IncrementAnswer, OpResult, TransactionAnswer, TtlAnswer,
 };
 
+pub(super) use bounded::Bounds;
 pub(super) use cbor::item_end;
 pub(super) use codec::encode;
 pub(super) use commit::EventWire;
 pub(super) use history::decode_rollback;
-pub(super) use problem_wire::encode_problem;
+pub(super) use item::Verb;
 pub(super) use record::{
     Record, decode_begin_record, decode_record, encode_begin_record, encode_end_record, encode_item, encode_set,
     items_of_end,
 };
-pub(super) use request::{Bounds, Verb, decode_request};
+pub(super) use request::decode_request;
 pub(super) use transaction::{CHECKS, ELSE, OPS, decode_begin};
 
 /// The encoding of a request or response body.

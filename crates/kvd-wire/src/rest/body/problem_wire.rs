@@ -2,7 +2,9 @@
 
 use std::borrow::Cow;
 
-use http::StatusCode;
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
+use http::{HeaderValue, Response, StatusCode};
 use kvd_types::Key;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +16,9 @@ use crate::rest::problem::{ItemProblem, LimitHit, Parts, Problem};
 
 /// The prefix that turns an error code into a problem type URI.
 const TYPE_PREFIX: &str = "urn:kvd:problem:";
+
+/// The `Retry-After` value of 503 responses, in seconds.
+const RETRY_AFTER_S: HeaderValue = HeaderValue::from_static("1");
 
 #[derive(Serialize, Deserialize)]
 struct ProblemWire<'a> {
@@ -55,7 +60,7 @@ struct ItemWire<'a> {
 }
 
 /// Encodes an error body. `request_id` identifies the request in the server's log.
-pub(in crate::rest) fn encode_problem(problem: &Parts, format: Format, request_id: Option<&str>) -> Vec<u8> {
+fn encode_problem(problem: &Parts, format: Format, request_id: Option<&str>) -> Vec<u8> {
     encode(
         format,
         &ProblemWire {
@@ -73,6 +78,23 @@ pub(in crate::rest) fn encode_problem(problem: &Parts, format: Format, request_i
             errors: problem.errors.iter().map(|item| ItemWire::new(item, format)).collect(),
         },
     )
+}
+
+impl Problem {
+    /// Builds the HTTP response. It also works for HEAD, because the HTTP server drops the body and keeps its length.
+    pub fn respond(&self, request_id: &str) -> Response<Bytes> {
+        let parts = self.parts();
+        let mut response = Response::new(Bytes::from(encode_problem(parts, Format::Json, Some(request_id))));
+        *response.status_mut() = parts.status;
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+        headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        if parts.status == StatusCode::SERVICE_UNAVAILABLE {
+            headers.insert(RETRY_AFTER, RETRY_AFTER_S);
+        }
+        headers.extend(parts.headers.iter().cloned());
+        response
+    }
 }
 
 impl Message for Problem {

@@ -5,27 +5,18 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use bytes::Bytes;
-use kvd_types::{Command, Delete, Key, Limit, Limits, OnFailure, Set, Transaction};
+use kvd_types::{Command, Delete, Key, Limit, OnFailure, Set, Transaction};
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
 use super::Format;
-use super::bounded::{ArrayLimit, once};
+use super::bounded::{ArrayLimit, Bounds, once};
 use super::codec::{decode_seed, encode};
-use super::field::{Object, Plain};
-use super::item::{ItemPosition, KeyWire, SetWire};
+use super::field::{NoBatchForm, Object, Plain};
+use super::item::{KeyWire, SetWire, Verb, convert};
 use super::{plain, transaction};
 use crate::rest::problem::Problem;
 use crate::rest::transaction::Mode;
-
-/// The operation that a batch performs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verb {
-    Get,
-    Set,
-    Delete,
-    Transact,
-}
 
 /// A command encoded as a POST request to a batch route.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,12 +26,6 @@ pub struct BatchRequest {
     /// The request body in the chosen format.
     pub body: Vec<u8>,
 }
-
-/// An error for a command that cannot be sent as a batch. Examples are lists, history commands, an absolute expiry in a
-/// transaction, and conditions that only headers can express (several entity tags, or `If-None-Match` with tags).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this command cannot be sent as a batch")]
-pub struct NoBatchForm;
 
 /// Encodes a command as a batch request. A single get, set or delete becomes a batch with one item. Read-modify-write
 /// commands and transactions use `/v1/txn`.
@@ -97,25 +82,6 @@ struct BodyWire<T> {
     require_all: bool,
 }
 
-/// The limits that apply while a body is decoded.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Bounds {
-    pub(super) items_max: usize,
-    pub(super) ops_max: usize,
-    /// The limit reported in the error for a key that is longer than any configuration allows.
-    pub(super) key_bytes_max: usize,
-}
-
-impl From<&Limits> for Bounds {
-    fn from(limits: &Limits) -> Bounds {
-        Bounds {
-            items_max: limits.batch_items_max,
-            ops_max: limits.transaction_ops_max,
-            key_bytes_max: limits.key_bytes_max,
-        }
-    }
-}
-
 /// Decodes a batch, and returns its command and the name of the array that held the items. If `shared` is given, short
 /// values may reference it instead of being copied.
 pub(crate) fn decode_request<'b>(
@@ -156,16 +122,6 @@ pub(super) fn decode_any(
         }
     };
     Ok((command, array))
-}
-
-pub(super) fn convert<W, T>(
-    bounds: Bounds,
-    array: &'static str,
-    items: Vec<W>,
-    one: impl Fn(W, ItemPosition) -> Result<T, Problem>,
-) -> Result<Vec<T>, Problem> {
-    let place = |index| ItemPosition { array, index, key_bytes_max: bounds.key_bytes_max };
-    items.into_iter().enumerate().map(|(index, item)| one(item, place(index))).collect()
 }
 
 fn decode_sets(format: Format, body: &[u8], bounds: Bounds) -> Result<Vec<Object<SetWire<'_>>>, Problem> {

@@ -7,13 +7,13 @@ use serde::de::{DeserializeSeed, Deserializer, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
 use super::Format;
-use super::bounded::{ArrayLimit, once};
+use super::bounded::{ArrayLimit, Bounds, once};
 use super::codec::decode_seed;
 use super::field::{
-    Base64, EtagText, MediaType, Object, Plain, True, TtlText, pair, present, present_object, present_value,
+    Base64, EtagText, MediaType, NoBatchForm, Object, Plain, True, TtlText, pair, present, present_object,
+    present_value,
 };
-use super::item::{ConditionWire, ItemPosition};
-use super::request::{Bounds, NoBatchForm, convert};
+use super::item::{ConditionWire, ItemPosition, convert};
 use crate::rest::code::EMPTY_BATCH;
 use crate::rest::problem::{ItemProblem, Problem};
 use crate::rest::transaction::Mode;

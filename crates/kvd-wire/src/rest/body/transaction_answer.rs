@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::answer::{GetItem, SetItem};
 use super::field::RevisionDef;
-use crate::rest::response::StoreContext;
+use crate::rest::store::StoreContext;
 use crate::rest::transaction::Mode;
 
 /// The response to `POST /v1/tx`.

@@ -1,8 +1,11 @@
-//! Classifies a request by method and path before it is parsed, for authentication and forwarding.
+//! Classifies a request by method and path before it is parsed, for authentication, forwarding and database selection.
 
-use http::{Method, Uri};
+use http::{Method, Request, Uri};
+use kvd_types::Database;
 
-use crate::rest::routes::Route;
+use super::routes::Route;
+use crate::rest::database::{self, DbField, Selection};
+use crate::rest::query;
 
 /// Returns whether a request needs no authentication. This covers the probes and the OpenAPI document.
 pub fn is_public(method: &Method, uri: &Uri) -> bool {
@@ -20,4 +23,20 @@ pub fn is_local(method: &Method, uri: &Uri) -> bool {
 pub fn is_about_keys(method: &Method, uri: &Uri) -> bool {
     let record = Route::find(uri.path()).and_then(|(route, _)| route.record(method));
     record.is_some_and(|record| record.db.is_some() || matches!(record.name, "commit" | "abort"))
+}
+
+impl Selection {
+    /// Adds `db` to a client's request if the route accepts it. The route's default is omitted, so a plain GET still
+    /// takes the fast path.
+    pub fn ask<B>(self, request: &mut Request<B>) {
+        let record = Route::find(request.uri().path()).and_then(|(route, _)| route.record(request.method()));
+        let default = match record.and_then(|record| record.db) {
+            None => return,
+            Some(DbField::Keys | DbField::Export) => Selection::One(Database::ZERO),
+            Some(DbField::Begin | DbField::Import) => Selection::All,
+        };
+        if self != default {
+            query::add_field(request, database::FIELD, self);
+        }
+    }
 }

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use kvd_types::{Command, Delete, Key, Set};
 
 use super::Format;
-use super::item::owned;
-use super::request::{Bounds, Verb};
+use super::bounded::Bounds;
+use super::item::{Verb, owned};
 use crate::LARGE_BYTES;
 
 /// A pull parser. Each method consumes what it reads, and returns `None` on unexpected input.

@@ -2,52 +2,39 @@
 
 use http::Method;
 
-use super::openapi::ResponseContent;
-use super::problem::Problem;
-use super::request::{Operation, RouteInput};
+use super::{Operation, RouteInput};
+use crate::rest::database::DbField;
+use crate::rest::problem::Problem;
 
 /// The definition of one method on a path.
-pub(super) struct Endpoint {
-    pub(super) method: Method,
+pub(crate) struct Endpoint {
+    pub(crate) method: Method,
     /// The `operationId` in openapi.json.
-    pub(super) name: &'static str,
-    pub(super) summary: &'static str,
-    pub(super) body: Body,
+    pub(crate) name: &'static str,
+    pub(crate) summary: &'static str,
+    pub(crate) body: Body,
     /// Whether the request can run in an open transaction.
-    pub(super) is_in_transaction: bool,
+    pub(crate) is_in_transaction: bool,
     /// Whether the request needs no authentication.
-    pub(super) is_open: bool,
+    pub(crate) is_open: bool,
     /// Whether the request concerns this server and is never forwarded.
-    pub(super) is_local: bool,
+    pub(crate) is_local: bool,
     /// Whether the request accepts a read consistency level.
-    pub(super) is_read: bool,
+    pub(crate) is_read: bool,
     /// The meaning of the `db` parameter, or `None` if it is not accepted.
-    pub(super) db: Option<DbField>,
+    pub(crate) db: Option<DbField>,
     /// The accepted query parameters and headers, by their names in components.json.
-    pub(super) fields: &'static [&'static str],
-    pub(super) success_responses: &'static [ResponseSpec],
+    pub(crate) fields: &'static [&'static str],
+    pub(crate) success_responses: &'static [ResponseSpec],
     /// The error statuses in addition to those that any route can return.
-    pub(super) error_statuses: &'static [u16],
+    pub(crate) error_statuses: &'static [u16],
     /// The parser that converts a request to an operation.
     pub(super) read: for<'a, 'h> fn(&mut RouteInput<'a, 'h>) -> Result<Operation<'a>, Problem>,
 }
 
-/// The meaning of the `db` query parameter on a route.
-#[derive(Clone, Copy)]
-pub(super) enum DbField {
-    /// The database of the request's keys.
-    Keys,
-    /// The database to which a new transaction is restricted.
-    Begin,
-    /// The database to export, or `all`.
-    Export,
-    /// The database that receives all imported items.
-    Import,
-}
-
 /// The kind of request body that a route accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Body {
+pub(crate) enum Body {
     Nothing,
     /// No body, but `{}` is tolerated because some libraries send it.
     EmptyObject,
@@ -58,10 +45,36 @@ pub(super) enum Body {
 }
 
 /// The description of a successful response.
-pub(super) struct ResponseSpec {
-    pub(super) status: u16,
-    pub(super) text: &'static str,
-    pub(super) shows: ResponseContent,
+pub(crate) struct ResponseSpec {
+    pub(crate) status: u16,
+    pub(crate) text: &'static str,
+    pub(crate) shows: ResponseContent,
+}
+
+/// The headers and the body of a successful response.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ResponseContent {
+    Nothing,
+    /// A response that carries only the revision.
+    Revision,
+    /// The revision of a snapshot, or one revision per partition.
+    Snapshot,
+    /// A response with the ETag and revision of a newly created key. It includes the value if the `Prefer` header
+    /// requests it.
+    Created,
+    /// The entity tag and revision of a key.
+    Version,
+    Value,
+    /// A byte range of a value.
+    Part,
+    /// A value and the version that was written.
+    Written,
+    /// The value that was deleted.
+    Deleted,
+    /// A JSON or CBOR body with the named schema, and additional headers.
+    Message(&'static str, &'static [&'static str]),
+    /// Other media types with their schemas, and the response headers.
+    Other(&'static [(&'static str, &'static str)], &'static [&'static str]),
 }
 
 pub(super) const fn record(

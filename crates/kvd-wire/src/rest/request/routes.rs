@@ -3,31 +3,33 @@
 
 use http::Method;
 
-use super::endpoint::{Body, DbField, Endpoint, ResponseSpec, record};
-use super::openapi::ResponseContent;
-use super::request;
-use super::route_path::{Path, PathParam};
+use super::admin;
+use super::endpoint::{Body, Endpoint, ResponseContent, ResponseSpec, record};
+use crate::rest::database::DbField;
+use crate::rest::request;
+use crate::rest::response::SUPPORTED_METHODS;
+use crate::rest::route_path::{Path, PathParam};
 
 /// A path and the methods that it supports.
-pub(super) struct Route {
-    pub(super) path: Path,
-    pub(super) records: &'static [Endpoint],
+pub(crate) struct Route {
+    pub(crate) path: Path,
+    pub(crate) records: &'static [Endpoint],
 }
 
 impl Route {
     /// Returns the route that matches `path`, and the path parameter.
-    pub(super) fn find(path: &str) -> Option<(&'static Route, PathParam<'_>)> {
+    pub(crate) fn find(path: &str) -> Option<(&'static Route, PathParam<'_>)> {
         ROUTES.iter().find_map(|route| Some((route, route.path.read(path)?)))
     }
 
     /// Returns the entry for a method. HEAD uses the entry for GET.
-    pub(super) fn record(&self, method: &Method) -> Option<&'static Endpoint> {
+    pub(crate) fn record(&self, method: &Method) -> Option<&'static Endpoint> {
         let method = if *method == Method::HEAD { &Method::GET } else { method };
         self.records.iter().find(|record| record.method == *method)
     }
 
     /// Returns the methods that the route supports.
-    pub(super) fn methods(&self) -> Vec<Method> {
+    pub(crate) fn methods(&self) -> Vec<Method> {
         let with_head = |record: &Endpoint| {
             let head = (record.method == Method::GET).then_some(Method::HEAD);
             std::iter::once(record.method.clone()).chain(head)
@@ -49,7 +51,7 @@ const TOML: ResponseContent = ResponseContent::Other(&[("application/toml", "Tex
 const STATUS: ResponseContent = ResponseContent::Other(&[("application/json", "Status")], &[]);
 
 /// All routes. They are matched in order, so the most frequently used routes come first.
-pub(super) static ROUTES: &[Route] = &[
+pub(crate) static ROUTES: &[Route] = &[
     Route {
         path: Path::Key("/v1/keys/", "/v1/k64/"),
         records: &[
@@ -225,13 +227,13 @@ pub(super) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/stats"),
-        records: &[record(Method::GET, "stats", "show statistics", request::stats)
+        records: &[record(Method::GET, "stats", "show statistics", admin::stats)
             .local()
             .success_responses(&[done("Stats")], &[])],
     },
     Route {
         path: Path::Exact("/metrics"),
-        records: &[record(Method::GET, "metrics", "show Prometheus metrics", request::metrics)
+        records: &[record(Method::GET, "metrics", "show Prometheus metrics", admin::metrics)
             .local()
             .success_responses(
                 &[answer(200, "The metrics", ResponseContent::Other(&[("text/plain", "Text")], &[]))],
@@ -240,30 +242,30 @@ pub(super) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/info"),
-        records: &[record(Method::GET, "info", "show version and limits", request::info)
+        records: &[record(Method::GET, "info", "show version and limits", admin::info)
             .local()
             .success_responses(&[done("Info")], &[])],
     },
     Route {
         path: Path::Exact("/v1/cluster"),
-        records: &[record(Method::GET, "cluster", "list the members and their roles", request::cluster)
+        records: &[record(Method::GET, "cluster", "list the members and their roles", admin::cluster)
             .success_responses(&[done("Cluster")], &[])],
     },
     Route {
         path: Path::Exact("/v1/health"),
-        records: &[record(Method::GET, "health", "show redundancy and alarms", request::health)
+        records: &[record(Method::GET, "health", "show redundancy and alarms", admin::health)
             .local()
             .success_responses(&[done("Health")], &[])],
     },
     Route {
         path: Path::Exact("/v1/partitions"),
-        records: &[record(Method::GET, "partitions", "list nodes and partitions", request::partitions)
+        records: &[record(Method::GET, "partitions", "list nodes and partitions", admin::partitions)
             .local()
             .success_responses(&[done("Partitions")], &[])],
     },
     Route {
         path: Path::Exact("/v1/whoami"),
-        records: &[record(Method::GET, "whoami", "show your identity and permissions", request::whoami)
+        records: &[record(Method::GET, "whoami", "show your identity and permissions", admin::whoami)
             .success_responses(&[done("Whoami")], &[])],
     },
     Route {
@@ -272,7 +274,7 @@ pub(super) static ROUTES: &[Route] = &[
             Method::POST,
             "snapshot",
             "take a snapshot; with `?wait=true`, respond when it is complete",
-            request::snapshot,
+            admin::snapshot,
         )
         .local()
         .fields(&["Wait"])
@@ -283,7 +285,7 @@ pub(super) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/admin/reload"),
-        records: &[record(Method::POST, "reload", "reload the configuration", request::reload)
+        records: &[record(Method::POST, "reload", "reload the configuration", admin::reload)
             .local()
             .success_responses(
                 &[
@@ -299,25 +301,25 @@ pub(super) static ROUTES: &[Route] = &[
     },
     Route {
         path: Path::Exact("/v1/admin/lead"),
-        records: &[record(Method::POST, "lead", "transfer leadership to a member", request::lead)
+        records: &[record(Method::POST, "lead", "transfer leadership to a member", admin::lead)
             .fields(&["Member"])
             .success_responses(&[answer(204, "Transferred", ResponseContent::Nothing)], &[409])],
     },
     Route {
         path: Path::Exact("/v1/admin/remove"),
-        records: &[record(Method::POST, "remove", "remove a member from the cluster", request::remove)
+        records: &[record(Method::POST, "remove", "remove a member from the cluster", admin::remove)
             .fields(&["Member"])
             .success_responses(&[answer(204, "Removed", ResponseContent::Nothing)], &[409])],
     },
     Route {
         path: Path::Exact("/v1/admin/tokens"),
         records: &[
-            record(Method::GET, "tokens", "list tokens in tokens.toml format", request::tokens)
+            record(Method::GET, "tokens", "list tokens in tokens.toml format", admin::tokens)
                 .success_responses(&[answer(200, "The tokens, without secrets", TOML)], &[]),
-            record(Method::POST, "createTokens", "create tokens on all members", request::create_tokens)
+            record(Method::POST, "createTokens", "create tokens on all members", admin::create_tokens)
                 .with(Body::Value)
                 .success_responses(&[answer(204, "Created", ResponseContent::Nothing)], &[409, 422]),
-            record(Method::DELETE, "revokeToken", "revoke a token on all members", request::revoke_token)
+            record(Method::DELETE, "revokeToken", "revoke a token on all members", admin::revoke_token)
                 .fields(&["Name"])
                 .success_responses(&[answer(204, "Revoked", ResponseContent::Nothing)], &[409, 422]),
         ],
@@ -325,10 +327,10 @@ pub(super) static ROUTES: &[Route] = &[
     Route {
         path: Path::Exact("/healthz"),
         records: &[
-            record(Method::GET, "healthz", "check liveness", request::healthz)
+            record(Method::GET, "healthz", "check liveness", admin::healthz)
                 .open()
                 .success_responses(&[answer(200, "Yes", STATUS)], &[]),
-            record(Method::OPTIONS, "healthzOptions", "check liveness with OPTIONS", request::healthz)
+            record(Method::OPTIONS, "healthzOptions", "check liveness with OPTIONS", admin::healthz)
                 .open()
                 .success_responses(&[answer(200, "Yes", STATUS)], &[]),
         ],
@@ -336,17 +338,17 @@ pub(super) static ROUTES: &[Route] = &[
     Route {
         path: Path::Exact("/readyz"),
         records: &[
-            record(Method::GET, "readyz", "check readiness", request::readyz)
+            record(Method::GET, "readyz", "check readiness", admin::readyz)
                 .open()
                 .success_responses(&[answer(200, "Yes", STATUS)], &[]),
-            record(Method::OPTIONS, "readyzOptions", "check readiness with OPTIONS", request::readyz)
+            record(Method::OPTIONS, "readyzOptions", "check readiness with OPTIONS", admin::readyz)
                 .open()
                 .success_responses(&[answer(200, "Yes", STATUS)], &[]),
         ],
     },
     Route {
         path: Path::Exact("/openapi.json"),
-        records: &[record(Method::GET, "openapi", "get the OpenAPI 3.1 document", request::openapi)
+        records: &[record(Method::GET, "openapi", "get the OpenAPI 3.1 document", admin::openapi)
             .open()
             .success_responses(
                 &[answer(200, "The document", ResponseContent::Other(&[("application/json", "Any")], &[]))],
@@ -367,13 +369,9 @@ const STREAM: &[&str] = &["Kvd-Store", "Kvd-Revision", "Kvd-Revisions", "X-Accel
 const EXPORT: &[&str] =
     &["Kvd-Store", "Kvd-Revision", "Kvd-Revisions", "Kvd-Other-Databases", "Vary", "X-Content-Type-Options"];
 
-/// The methods listed in the response to `OPTIONS *`.
-pub(super) const SUPPORTED_METHODS: [Method; 5] =
-    [Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE];
-
 /// Returns whether `method` is a standard HTTP method. A standard method that a route does not support gets status 405,
 /// and a non-standard method gets 501.
-pub(super) fn is_known(method: &Method) -> bool {
+pub(crate) fn is_known(method: &Method) -> bool {
     SUPPORTED_METHODS.contains(method)
         || [Method::OPTIONS, Method::PATCH, Method::TRACE, Method::CONNECT].contains(method)
 }
