@@ -1,6 +1,7 @@
 //! Decodes HTTP responses into the client's result types. The `client` module adds the server's address to a
 //! [`ResponseError`] and converts it into an [`crate::Error`].
 
+use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG};
 use http::{HeaderMap, HeaderName, StatusCode};
 use kvd_types::{ContentType, Etag, Revision};
@@ -11,11 +12,37 @@ use kvd_wire::rest::body::{
 use kvd_wire::rest::problem::Problem;
 
 use crate::transport::Incoming;
-use crate::{Deleted, Value, Written};
 
 const KVD_REVISION: HeaderName = HeaderName::from_static("kvd-revision");
 const KVD_STORE: HeaderName = HeaderName::from_static("kvd-store");
 const KVD_TTL: HeaderName = HeaderName::from_static("kvd-ttl");
+
+/// A stored value and its metadata.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Value {
+    /// The value's ETag, size, TTL and content type.
+    pub meta: ItemMeta,
+    /// The contents of the value.
+    pub bytes: Bytes,
+}
+
+/// The result of setting a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Written {
+    /// The ETag of the new value. `None` inside a transaction, because the write has no revision until it commits.
+    pub etag: Option<Etag>,
+    /// Whether the write created the key.
+    pub created: bool,
+}
+
+/// The result of deleting a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Deleted {
+    /// The revision of the delete or, if the key did not exist, the revision at which it was looked up.
+    pub revision: Revision,
+    /// Whether the key existed.
+    pub found: bool,
+}
 
 /// The reason why a response did not yield a result.
 #[derive(Debug)]

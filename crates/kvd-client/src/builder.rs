@@ -36,8 +36,23 @@ impl fmt::Debug for Secret {
     }
 }
 
+impl Client {
+    /// Creates a client for the server at `url`, with default settings. It does not connect yet.
+    ///
+    /// # Errors
+    /// Returns [`Error::BadUrl`] if `url` is not of the form `http://host:port`, `https://host:port` or `unix:///path`.
+    pub fn new(url: &str) -> Result<Self, Error> {
+        Self::builder(url).build()
+    }
+
+    /// Returns a builder for a client with custom timeouts, credentials or [several addresses](Builder::or).
+    pub fn builder(url: &str) -> Builder {
+        Builder::new(url)
+    }
+}
+
 impl Builder {
-    pub(crate) fn new(url: &str) -> Self {
+    fn new(url: &str) -> Self {
         Builder {
             urls: vec![url.to_owned()],
             connect_timeout: Duration::from_secs(5),

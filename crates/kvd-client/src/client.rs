@@ -9,10 +9,10 @@ use bytes::Bytes;
 use http::{HeaderName, Method, Response, Uri};
 use http_body_util::{BodyExt as _, Empty};
 use hyper::body;
-use kvd_types::{Command, Delete, Etag, Key, KeyTooLong, ListValues, Revision, Set};
+use kvd_types::{Command, Delete, Key, KeyTooLong, Revision, Set};
 use kvd_wire::rest::body::{
-    ClusterAnswer, DeletePrefixAnswer, HealthAnswer, InfoAnswer, ItemMeta, ListAnswer, MultiDeleteAnswer,
-    MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, StatsAnswer, WhoamiAnswer,
+    ClusterAnswer, DeletePrefixAnswer, HealthAnswer, InfoAnswer, ItemMeta, ListAnswer, Message, MultiDeleteAnswer,
+    MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, StatsAnswer, WhoamiAnswer, decode_revisions,
 };
 use kvd_wire::rest::database::Selection;
 use kvd_wire::rest::reads::Reads;
@@ -21,9 +21,9 @@ use kvd_wire::rest::transaction::KVD_TX;
 use crate::answer::{self, ResponseError};
 use crate::members::Members;
 use crate::request::{self, OneKey};
+use crate::scope::Scope;
 use crate::transport::{Incoming, Outgoing, Upload};
-use crate::tx::Scope;
-use crate::{Builder, Error, RevisionLog};
+use crate::{Deleted, Error, ListOptions, RevisionLog, Value, Written};
 
 /// An async client for a standalone server or a cluster. Clones are cheap and share their connections.
 ///
@@ -39,70 +39,12 @@ pub struct Client {
     /// The database that requests use, if the caller chose one.
     pub(crate) selection: Option<Selection>,
     /// The log that collects per-partition revisions from responses, if the caller supplied one.
-    pub(crate) revisions: Option<RevisionLog>,
-}
-
-/// A stored value and its metadata.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Value {
-    /// The value's ETag, size, TTL and content type.
-    pub meta: ItemMeta,
-    /// The contents of the value.
-    pub bytes: Bytes,
-}
-
-/// The result of setting a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Written {
-    /// The ETag of the new value. `None` inside a transaction, because the write has no revision until it commits.
-    pub etag: Option<Etag>,
-    /// Whether the write created the key.
-    pub created: bool,
-}
-
-/// The result of deleting a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Deleted {
-    /// The revision of the delete or, if the key did not exist, the revision at which it was looked up.
-    pub revision: Revision,
-    /// Whether the key existed.
-    pub found: bool,
-}
-
-/// Options for listing keys.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ListOptions {
-    /// The prefix that listed keys must have.
-    pub prefix: Vec<u8>,
-    /// The maximum number of keys per page, up to 10,000. `None` uses the server's default.
-    pub limit: Option<usize>,
-    /// The level of detail to return for each key.
-    pub values: ListValues,
-    /// Whether to sort the keys in byte order. Sorting makes the server scan all keys several times.
-    pub sorted: bool,
-    /// A delimiter that groups keys like directories. Keys that contain it after the prefix are reported as one common
-    /// prefix, up to and including the delimiter. Implies `sorted`.
-    pub delimiter: Option<Vec<u8>>,
-}
-
-impl ListOptions {
-    /// Returns options that list the keys starting with `prefix`, with defaults for all other fields.
-    pub fn of_prefix(prefix: impl Into<Vec<u8>>) -> Self {
-        ListOptions { prefix: prefix.into(), ..ListOptions::default() }
-    }
+    revisions: Option<RevisionLog>,
 }
 
 impl Client {
     pub(crate) fn with(members: Members) -> Client {
         Client { members, scope: None, reads: None, selection: None, revisions: None }
-    }
-
-    /// Creates a client for the server at `url`, with default settings. It does not connect yet.
-    ///
-    /// # Errors
-    /// Returns [`Error::BadUrl`] if `url` is not of the form `http://host:port`, `https://host:port` or `unix:///path`.
-    pub fn new(url: &str) -> Result<Self, Error> {
-        Self::builder(url).build()
     }
 
     /// Returns a client that reads from a cluster at the given consistency level. For example, local reads use the
@@ -120,11 +62,6 @@ impl Client {
     #[must_use]
     pub fn reading(&self, reads: Reads) -> Client {
         Client { reads: Some(reads), ..self.clone() }
-    }
-
-    /// Returns a builder for a client with custom timeouts, credentials or [several addresses](Builder::or).
-    pub fn builder(url: &str) -> Builder {
-        Builder::new(url)
     }
 
     /// Returns the value of `key`, or `None` if the key does not exist.
@@ -296,6 +233,34 @@ impl Client {
         let order = request::order(Uri::from_static("/v1/admin/snapshot?wait=true"));
         let nothing = Empty::new().map_err(|never| match never {}).boxed_unsync();
         self.upload(order, nothing, answer::of_revision).await
+    }
+
+    /// Returns a client that records in `log` the per-partition revisions of batches, one-shot transactions, lists, imports and
+    /// deletes by prefix. It parses each of these responses twice.
+    #[must_use]
+    pub fn logging_revisions(&self, log: &RevisionLog) -> Client {
+        Client { revisions: Some(log.clone()), ..self.clone() }
+    }
+
+    /// Sends a request that several partitions may execute.
+    pub(crate) async fn call_merged<M: Message>(&self, outgoing: Outgoing) -> Result<M, Error> {
+        self.call(outgoing, |response| self.read_merged(response)).await
+    }
+
+    /// Decodes a response that may come from several partitions, and logs its revisions.
+    pub(crate) fn read_merged<M: Message>(&self, response: Incoming) -> Result<M, ResponseError> {
+        let (Some(log), Some(format)) = (&self.revisions, answer::format_of(&response.headers)) else {
+            return answer::document(response);
+        };
+        let body = response.body.clone();
+        let message = answer::document(response)?;
+        let revisions =
+            decode_revisions(format, &body).map_err(|error| ResponseError::NotUnderstood(error.to_string()))?;
+        let mut logged = log.lock();
+        for (partition, revision) in revisions {
+            logged.entry(partition).or_insert(revision);
+        }
+        Ok(message)
     }
 
     /// Returns whether requests run inside a transaction.

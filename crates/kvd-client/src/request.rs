@@ -6,18 +6,41 @@
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderName, HeaderValue, Method, Request, Uri};
-use kvd_types::{Command, Condition, Delete, Key, Set, Ttl};
+use kvd_types::{Command, Condition, Delete, Key, ListValues, Set, Ttl};
 use kvd_wire::rest::body::{self, Format};
 use kvd_wire::rest::path::{self, KeyForm};
 use kvd_wire::rest::{condition, query, ttl};
 
+use crate::Error;
 use crate::transport::Outgoing;
-use crate::{Error, ListOptions};
 
 /// The encoding of batch bodies. CBOR carries binary values without escaping them.
 pub(crate) const BATCH_FORMAT: Format = Format::Cbor;
 
 const KVD_TTL: HeaderName = HeaderName::from_static("kvd-ttl");
+
+/// Options for listing keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ListOptions {
+    /// The prefix that listed keys must have.
+    pub prefix: Vec<u8>,
+    /// The maximum number of keys per page, up to 10,000. `None` uses the server's default.
+    pub limit: Option<usize>,
+    /// The level of detail to return for each key.
+    pub values: ListValues,
+    /// Whether to sort the keys in byte order. Sorting makes the server scan all keys several times.
+    pub sorted: bool,
+    /// A delimiter that groups keys like directories. Keys that contain it after the prefix are reported as one common
+    /// prefix, up to and including the delimiter. Implies `sorted`.
+    pub delimiter: Option<Vec<u8>>,
+}
+
+impl ListOptions {
+    /// Returns options that list the keys starting with `prefix`, with defaults for all other fields.
+    pub fn of_prefix(prefix: impl Into<Vec<u8>>) -> Self {
+        ListOptions { prefix: prefix.into(), ..ListOptions::default() }
+    }
+}
 
 /// The request for a single-key command.
 #[derive(Debug)]

@@ -4,13 +4,14 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use http::{HeaderValue, StatusCode};
+use http::StatusCode;
 use kvd_types::Revision;
 use kvd_wire::rest::body::{BeginAnswer, CommitAnswer};
-use kvd_wire::rest::transaction::{Mode, TransactionId};
+use kvd_wire::rest::transaction::Mode;
 
 use crate::error::TRANSIENT_CODES;
 use crate::retry::{Attempts, Policy};
+use crate::scope::Scope;
 use crate::{Client, Error, answer, verbs};
 
 /// An open interactive transaction. It dereferences to a client whose requests run inside the transaction. Clones are
@@ -26,39 +27,6 @@ pub struct Tx {
     scope: Arc<Scope>,
     /// The server's response to the begin request. `None` if the transaction was attached by ID.
     begun: Option<BeginAnswer>,
-}
-
-/// The transaction state that all clones of a transaction's client share.
-#[derive(Debug)]
-pub(crate) struct Scope {
-    id: TransactionId,
-    /// Set when the server rejects a request because of a conflict with another commit.
-    conflicted: AtomicBool,
-    /// Set when a response shows that the transaction has ended.
-    ended: AtomicBool,
-}
-
-impl Scope {
-    /// Returns the value of the `Kvd-Tx` header.
-    pub(crate) fn header(&self) -> HeaderValue {
-        HeaderValue::try_from(self.id.to_string()).expect("a transaction ID is hexadecimal")
-    }
-
-    /// Records whether `error` shows that the transaction has conflicted or ended.
-    pub(crate) fn note(&self, error: &Error) {
-        if error.is_conflict() {
-            // Relaxed is sufficient: the flag is read only after this request has been awaited.
-            self.conflicted.store(true, Ordering::Relaxed);
-        }
-        if error.code() == Some("transaction-ended") {
-            self.end();
-        }
-    }
-
-    fn end(&self) {
-        // Relaxed is sufficient: the flag is read only after this request has been awaited.
-        self.ended.store(true, Ordering::Relaxed);
-    }
 }
 
 /// Exposes the client's methods, which then run inside the transaction. The server rejects a key listing in a
