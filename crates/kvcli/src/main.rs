@@ -1,8 +1,8 @@
 //! kvcli, the command-line client for kvd.
 //!
 //! `flags` and `words` define the command line, and `syntax` and `input` parse keys and values. `address`, `profile`
-//! and `credentials` select the server and the token. `run` executes a command, `shell` is the interactive shell,
-//! `render` formats results, and `exit` defines the exit codes.
+//! and `credentials` select the server and the token. `run` executes a command or the interactive shell, `render`
+//! formats results, and `exit` defines the exit codes.
 
 mod address;
 mod credentials;
@@ -14,7 +14,6 @@ mod input;
 mod profile;
 mod render;
 mod run;
-mod shell;
 mod syntax;
 mod urls;
 mod words;

@@ -8,8 +8,8 @@ use kvd_client::{ContentType, Set};
 use kvd_wire::rest::ttl;
 use kvd_wire::text::lines;
 
-use super::file::{Item, NOT_UTF8, bad, is_comment};
-use super::{detect, key};
+use super::item::{Item, NOT_UTF8, bad, format_by_name, is_comment};
+use super::key;
 use crate::exit::Failure;
 use crate::flags::FileFormat;
 
@@ -108,7 +108,7 @@ pub(super) fn layout(file: &str, head: &[u8], is_whole: bool, no_header: bool) -
     }
     let said = head.split(|byte| matches!(byte, b'\r' | b'\n')).next().and_then(declared_delimiter);
     let skipped = usize::from(said.is_some());
-    let is_tsv = detect::format_by_name(file.as_bytes()) == Some(FileFormat::Tsv) && head.contains(&b'\t');
+    let is_tsv = format_by_name(file.as_bytes()) == Some(FileFormat::Tsv) && head.contains(&b'\t');
     let said = said.or(is_tsv.then_some(b'\t'));
     let rows = |delimiter| {
         let mut rows: Vec<ByteRecord> = reader(head, delimiter).into_byte_records().map_while(Result::ok).collect();

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use kvd_wire::text::lines;
 use serde::de::IgnoredAny;
 
-use super::file::{bad, is_comment};
+use super::item::{bad, format_by_name, is_comment};
 use super::{csv, name};
 use crate::dotenv;
 use crate::exit::Failure;
@@ -64,20 +64,6 @@ fn is_append_only_file(head: &[u8]) -> bool {
 fn is_append_only_manifest(head: &[u8]) -> bool {
     let words: Vec<&[u8]> = lines(head).next().unwrap_or_default().split(|byte| *byte == b' ').take(5).collect();
     matches!(words[..], [b"file", _, b"seq", _, b"type"])
-}
-
-/// Returns the format that the file name implies.
-pub(crate) fn format_by_name(path: &[u8]) -> Option<FileFormat> {
-    let path = String::from_utf8_lossy(path).to_ascii_lowercase();
-    let file_name = path.rsplit('/').next().unwrap_or_default();
-    match file_name.rsplit_once('.')?.1 {
-        "tsv" => Some(FileFormat::Tsv),
-        "csv" => Some(FileFormat::Csv),
-        "json" => Some(FileFormat::Json),
-        "jsonl" | "ndjson" => Some(FileFormat::Ndjson),
-        "env" | "envrc" => Some(FileFormat::Env),
-        _ => file_name.starts_with(".env.").then_some(FileFormat::Env),
-    }
 }
 
 /// Detects the format of a file that starts with `head`. Fails if two formats fit equally well.

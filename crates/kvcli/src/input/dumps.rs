@@ -11,8 +11,8 @@ use serde::de::{Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 
 use super::detect::EXPORT_ETCD;
-use super::file::{Item, Items, bad};
-use super::import::Partial;
+use super::item::{Item, Items, bad};
+use super::omitted::Partial;
 use super::{Files, key};
 use crate::exit::Failure;
 

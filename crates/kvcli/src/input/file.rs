@@ -3,8 +3,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt::Display;
-use std::io::{BufRead, Cursor};
+use std::io::Cursor;
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Method, Uri};
@@ -18,17 +17,11 @@ use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 use super::dumps::Dump;
+use super::item::{Item, Items, Text, bad, format_by_name, is_comment};
 use super::{Files, KEYS_MAX, csv, detect, key, name, rdb, shell_quote, too_many, tsv};
 use crate::dotenv;
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;
-
-/// A key-value pair, with its position if it was read from a file.
-#[derive(Debug)]
-pub(super) struct Item {
-    pub(super) set: Set<'static>,
-    pub(super) place: Option<String>,
-}
 
 /// The command-line options that control how a file is parsed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -84,12 +77,6 @@ pub(super) fn read(path: &[u8], files: &mut Files, form: FileOptions) -> Result<
     })
 }
 
-/// Whether a line looks like a comment.
-pub(super) fn is_comment(line: &[u8]) -> bool {
-    let line = line.trim_ascii_start();
-    line.starts_with(b"#") || line.starts_with(b"//")
-}
-
 /// Reads the pairs of a `.env` file.
 pub(super) fn env(file: &str, bytes: &[u8], files: &mut Files) -> Result<Vec<Item>, Failure> {
     text::check_line_ends(bytes).map_err(|error| bad(file, error))?;
@@ -107,14 +94,6 @@ pub(super) fn env(file: &str, bytes: &[u8], files: &mut Files) -> Result<Vec<Ite
     };
     entries.into_iter().map(item).collect()
 }
-
-/// The error for invalid UTF-8, which usually comes from a spreadsheet that saved the file in a legacy encoding.
-pub(super) const NOT_UTF8: &str = "this line is not UTF-8 (it may be Windows-1252): save the file as UTF-8";
-
-/// A stream of parsed pairs.
-pub(super) type Items = Box<dyn Iterator<Item = Result<Item, Failure>> + Send>;
-/// The contents of a file, as a reader positioned at the start.
-pub(super) type Text = Box<dyn BufRead + Send>;
 
 /// Returns a CSV or TSV parser chosen from the start of a file, and adds notes about choices that may surprise the
 /// user. `is_whole` is true if `head` is the entire file.
@@ -140,7 +119,7 @@ pub(super) fn line_parser(
         if form.format.is_none() {
             tsv::reject_quoted(file, head)?;
         }
-        let is_named = form.format.is_some() || detect::format_by_name(file.as_bytes()).is_some();
+        let is_named = form.format.is_some() || format_by_name(file.as_bytes()).is_some();
         if !is_named && tsv::has_quoted_cell(head) {
             files.notes.push(format!(
                 "{file}: quotes and backslashes are read as `kvcli get` prints them; use --format csv for a file \
@@ -251,11 +230,6 @@ fn mset(bytes: &[u8], format: Format) -> Result<Vec<Set<'static>>, Problem> {
         Command::MultiSet { sets } => Ok(sets),
         _ => unreachable!("the batch of /v1/mset is a multi-set"),
     }
-}
-
-/// Creates an error for invalid input at `place`, such as `FILE:LINE`.
-pub(super) fn bad(place: &str, why: impl Display) -> Failure {
-    Failure::new(Exit::BadFile, anyhow::anyhow!("{place}: {why}"))
 }
 
 fn refused(place: &str, problem: &Problem, detail: &str) -> Failure {

@@ -1,10 +1,8 @@
 //! Converts tables and the files of other stores to kvd's export format during an import, so that the server needs to
 //! parse only one format.
 
-use std::collections::BTreeMap;
-use std::fmt::{self, Display, Formatter};
 use std::io::{self, BufRead, Cursor, Read};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use kvd_client::Set;
 use kvd_types::{Command, Database};
@@ -12,7 +10,9 @@ use kvd_wire::rest::body::{self, Format};
 use kvd_wire::text::check_line_ends;
 
 use super::dumps::Dump;
-use super::file::{FileOptions, Items, NOT_UTF8, Text, bad, env, line_parser, ndjson};
+use super::file::{FileOptions, env, line_parser, ndjson};
+use super::item::{Items, NOT_UTF8, Text, bad, format_by_name};
+use super::omitted::{Partial, SkippedCounts};
 use super::{Files, detect, rdb, shell_quote};
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;
@@ -31,34 +31,6 @@ pub(crate) enum ImportSource {
     Pairs(ExportEncoder),
 }
 
-/// Tracks whether an import file holds only part of the source store's data, and whether the user allowed that. Clones
-/// share the same state.
-#[derive(Clone, Default)]
-pub(crate) struct Partial {
-    is_allowed: bool,
-    missing: Arc<OnceLock<String>>,
-}
-
-impl Partial {
-    pub(crate) fn new(is_allowed: bool) -> Partial {
-        Partial { is_allowed, ..Partial::default() }
-    }
-
-    /// Records which data is missing from `file`. Fails unless the user passed `--allow-partial`.
-    pub(super) fn report(&self, file: &str, missing: &str, advice: &str) -> Result<(), Failure> {
-        if !self.is_allowed {
-            return Err(bad(file, missing).hint(format!("{advice}; to import this file anyway, add --allow-partial")));
-        }
-        self.missing.get_or_init(|| format!("{file}: {missing}"));
-        Ok(())
-    }
-
-    /// Returns a description of the data that is missing from the imported file, if any.
-    pub(crate) fn missing(&self) -> Option<&str> {
-        self.missing.get().map(String::as_str)
-    }
-}
-
 /// Detects the format of a file and returns a reader that yields it in the export format.
 pub(crate) fn open_import(
     path: &[u8],
@@ -74,7 +46,7 @@ pub(crate) fn open_import(
     text.by_ref().take(HEAD_BYTES).read_to_end(&mut head).map_err(unread)?;
     let is_whole = (head.len() as u64) < HEAD_BYTES;
     let first = head.split(|byte| *byte == b'\n').next().unwrap_or_default();
-    let named = detect::format_by_name(path);
+    let named = format_by_name(path);
     let is_named = form.format.is_some() || matches!(named, Some(FileFormat::Csv | FileFormat::Tsv | FileFormat::Env));
     let is_export = if head.is_empty() { !is_named } else { first.windows(10).any(|word| word == b"kvd_export") };
     let is_env = form.format.or(named) == Some(FileFormat::Env) && !first.starts_with(b"{");
@@ -174,36 +146,6 @@ pub(crate) struct ParseErrorSlot(Arc<Mutex<Option<Failure>>>);
 impl ParseErrorSlot {
     pub(crate) fn take(&self) -> Option<Failure> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
-    }
-}
-
-/// Counts, by type, of the entries that kvd cannot import.
-#[derive(Clone, Default)]
-pub(crate) struct SkippedCounts(Arc<Mutex<BTreeMap<String, u64>>>);
-
-impl SkippedCounts {
-    pub(super) fn add(&self, kind: String) {
-        *self.kinds().entry(kind).or_default() += 1;
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.kinds().is_empty()
-    }
-
-    /// Returns whether any string keys were skipped because their Redis database was not imported.
-    pub(crate) fn has_strings(&self) -> bool {
-        self.kinds().keys().any(|kind| kind.starts_with("string in database"))
-    }
-
-    fn kinds(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Display for SkippedCounts {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let kinds: Vec<String> = self.kinds().iter().map(|(kind, count)| format!("{count} {kind}")).collect();
-        f.write_str(&kinds.join(", "))
     }
 }
 

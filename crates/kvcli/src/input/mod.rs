@@ -5,8 +5,10 @@ mod detect;
 mod dumps;
 mod file;
 mod import;
+mod item;
 mod keys;
 mod modify;
+mod omitted;
 mod pairs;
 mod rdb;
 mod reader;
@@ -29,11 +31,13 @@ use kvd_client::Key;
 use kvd_types::Limits;
 use kvd_wire::text;
 
-pub(crate) use detect::{TAKE_REDIS_SNAPSHOT, format_by_name};
+pub(crate) use detect::TAKE_REDIS_SNAPSHOT;
 pub(crate) use file::FileOptions;
-pub(crate) use import::{ImportSource, Partial, SkippedCounts, open_import};
+pub(crate) use import::{ImportSource, open_import};
+pub(crate) use item::format_by_name;
 pub(crate) use keys::{keys, list, one_key, prefix, two_keys};
 pub(crate) use modify::{append, expiry, increment};
+pub(crate) use omitted::{Partial, SkippedCounts};
 pub(crate) use pairs::pairs;
 use pairs::pairs_of;
 pub(crate) use reader::{TextReader, read_utf8};
@@ -88,7 +92,7 @@ impl Files {
     fn text(&mut self, path: &[u8]) -> Result<String, Failure> {
         let text = text::decode_utf8(&self.read(path)?);
         let text = text.and_then(|text| text::check_line_ends(text.as_bytes()).map(|()| text));
-        text.map_err(|error| file::bad(&name(path), error))
+        text.map_err(|error| item::bad(&name(path), error))
     }
 
     /// Whether standard input is available to this command, and is a file or a pipe rather than a terminal or /dev/null.

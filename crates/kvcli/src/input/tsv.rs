@@ -6,7 +6,7 @@ use std::io::BufRead;
 use kvd_client::Set;
 use kvd_wire::text::lines;
 
-use super::file::{Item, NOT_UTF8, bad, is_comment};
+use super::item::{Item, NOT_UTF8, bad, is_comment};
 use super::key;
 use crate::escape::{EscapeStyle, unescape};
 use crate::exit::Failure;

@@ -4,7 +4,7 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 
-use super::file::NOT_UTF8;
+use super::item::NOT_UTF8;
 use crate::exit::{Exit, Failure};
 use crate::syntax;
 

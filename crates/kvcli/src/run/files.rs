@@ -36,9 +36,6 @@ pub(super) fn export(
     arguments: &Export,
     has_db_flag: bool,
 ) -> Result<Exit, Failure> {
-    if arguments.format == ExportFormat::Env || output.view == View::Env {
-        return super::env::export(connection, output, &prefix, arguments);
-    }
     if arguments.strip_prefix {
         return Err(Failure::usage("--strip-prefix works only with --format env"));
     }

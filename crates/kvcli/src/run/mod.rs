@@ -15,6 +15,7 @@
 //! | `server` | stats, info, whoami, ping, snapshot, member |
 //! | `status` | status, with its text from `nodes` and `health` |
 //! | `login` | login |
+//! | `shell` | shell |
 
 mod copy;
 mod edit;
@@ -26,6 +27,7 @@ mod modify;
 mod nodes;
 mod read;
 mod server;
+mod shell;
 mod status;
 mod transact;
 mod versions;
@@ -50,10 +52,10 @@ use crate::address::{self, ResolvedServer};
 use crate::credentials;
 use crate::escape::{EscapeStyle, escape, escape_as, escape_key};
 use crate::exit::{Exit, Failure};
-use crate::flags::{Cli, Command, CopyKey, Get, Global, RenameKey, Tx};
+use crate::flags::{Cli, Command, CopyKey, ExportFormat, Get, Global, RenameKey, Tx};
 use crate::input::{self, Files};
 use crate::render::{self, Output, View};
-use crate::{shell, urls};
+use crate::urls;
 
 /// Opens the connection on demand, so that a command can validate its input first.
 pub(crate) type Connect<'c> = &'c dyn Fn() -> Result<Connection, Failure>;
@@ -177,7 +179,11 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         Command::Man { directory } => manual(directory)?,
         Command::Export(arguments) => {
             let prefix = input::prefix(arguments.prefix.as_deref())?;
-            files::export(&connect()?, output, prefix, arguments, cli.global.db.is_some())?
+            if arguments.format == ExportFormat::Env || output.view == View::Env {
+                env::export(&connect()?, output, &prefix, arguments)?
+            } else {
+                files::export(&connect()?, output, prefix, arguments, cli.global.db.is_some())?
+            }
         }
         Command::Import(arguments) => files::import(connect, output, files, arguments)?,
         Command::Stats(arguments) => match arguments.watch {

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read as _};
 
-use crate::input::file::Text;
+use crate::input::item::Text;
 
 /// A reader that tracks the position and checksum of an RDB file.
 pub(super) struct Input {

@@ -10,9 +10,9 @@ use kvd_types::{Database, Ttl};
 
 use self::input::{Input, damaged};
 use super::detect::TAKE_REDIS_SNAPSHOT;
-use super::file::{Item, Items, Text, bad};
-use super::import::{Partial, SkippedCounts};
+use super::item::{Item, Items, Text, bad};
 use super::key;
+use super::omitted::{Partial, SkippedCounts};
 use crate::escape::escape;
 use crate::exit::Failure;
 

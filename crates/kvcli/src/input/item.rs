@@ -1,0 +1,50 @@
+//! The types and helpers that the readers of all file formats share.
+
+use std::fmt::Display;
+use std::io::BufRead;
+
+use kvd_client::Set;
+
+use crate::exit::{Exit, Failure};
+use crate::flags::FileFormat;
+
+/// A key-value pair, with its position if it was read from a file.
+#[derive(Debug)]
+pub(super) struct Item {
+    pub(super) set: Set<'static>,
+    pub(super) place: Option<String>,
+}
+
+/// A stream of parsed pairs.
+pub(super) type Items = Box<dyn Iterator<Item = Result<Item, Failure>> + Send>;
+
+/// The contents of a file, as a reader positioned at the start.
+pub(super) type Text = Box<dyn BufRead + Send>;
+
+/// The error for invalid UTF-8, which usually comes from a spreadsheet that saved the file in a legacy encoding.
+pub(super) const NOT_UTF8: &str = "this line is not UTF-8 (it may be Windows-1252): save the file as UTF-8";
+
+/// Creates an error for invalid input at `place`, such as `FILE:LINE`.
+pub(super) fn bad(place: &str, why: impl Display) -> Failure {
+    Failure::new(Exit::BadFile, anyhow::anyhow!("{place}: {why}"))
+}
+
+/// Whether a line looks like a comment.
+pub(super) fn is_comment(line: &[u8]) -> bool {
+    let line = line.trim_ascii_start();
+    line.starts_with(b"#") || line.starts_with(b"//")
+}
+
+/// Returns the format that the file name implies.
+pub(crate) fn format_by_name(path: &[u8]) -> Option<FileFormat> {
+    let path = String::from_utf8_lossy(path).to_ascii_lowercase();
+    let file_name = path.rsplit('/').next().unwrap_or_default();
+    match file_name.rsplit_once('.')?.1 {
+        "tsv" => Some(FileFormat::Tsv),
+        "csv" => Some(FileFormat::Csv),
+        "json" => Some(FileFormat::Json),
+        "jsonl" | "ndjson" => Some(FileFormat::Ndjson),
+        "env" | "envrc" => Some(FileFormat::Env),
+        _ => file_name.starts_with(".env.").then_some(FileFormat::Env),
+    }
+}

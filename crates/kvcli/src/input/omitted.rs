@@ -1,0 +1,66 @@
+//! Tracks the data that an import leaves out, because the file lacks it or kvd cannot store it.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Display, Formatter};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use super::item::bad;
+use crate::exit::Failure;
+
+/// Tracks whether an import file holds only part of the source store's data, and whether the user allowed that. Clones
+/// share the same state.
+#[derive(Clone, Default)]
+pub(crate) struct Partial {
+    is_allowed: bool,
+    missing: Arc<OnceLock<String>>,
+}
+
+impl Partial {
+    pub(crate) fn new(is_allowed: bool) -> Partial {
+        Partial { is_allowed, ..Partial::default() }
+    }
+
+    /// Records which data is missing from `file`. Fails unless the user passed `--allow-partial`.
+    pub(super) fn report(&self, file: &str, missing: &str, advice: &str) -> Result<(), Failure> {
+        if !self.is_allowed {
+            return Err(bad(file, missing).hint(format!("{advice}; to import this file anyway, add --allow-partial")));
+        }
+        self.missing.get_or_init(|| format!("{file}: {missing}"));
+        Ok(())
+    }
+
+    /// Returns a description of the data that is missing from the imported file, if any.
+    pub(crate) fn missing(&self) -> Option<&str> {
+        self.missing.get().map(String::as_str)
+    }
+}
+
+/// Counts, by type, of the entries that kvd cannot import.
+#[derive(Clone, Default)]
+pub(crate) struct SkippedCounts(Arc<Mutex<BTreeMap<String, u64>>>);
+
+impl SkippedCounts {
+    pub(super) fn add(&self, kind: String) {
+        *self.kinds().entry(kind).or_default() += 1;
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.kinds().is_empty()
+    }
+
+    /// Returns whether any string keys were skipped because their Redis database was not imported.
+    pub(crate) fn has_strings(&self) -> bool {
+        self.kinds().keys().any(|kind| kind.starts_with("string in database"))
+    }
+
+    fn kinds(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Display for SkippedCounts {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let kinds: Vec<String> = self.kinds().iter().map(|(kind, count)| format!("{count} {kind}")).collect();
+        f.write_str(&kinds.join(", "))
+    }
+}
