@@ -26,10 +26,12 @@ models: loom shuttle ## Run loom and shuttle on the engine, and the large models
 
 # Not part of CI: buckets are locked in address order, so the explored schedules and the duration vary between runs.
 loom: ## Check the engine's concurrent primitives with loom; several minutes
-	$(CARGO) --locked xtask mistakes loom
+	RUSTFLAGS="--cfg kvd_loom" $(CARGO) test --locked --release --target-dir $(TARGET_DIR)/loom -p kvd-engine --test loom
 
+# The dependencies are optimised, because the tests spend most of their time in shuttle.
 shuttle: ## Check whole engine operations with shuttle
-	$(CARGO) --locked xtask mistakes shuttle
+	RUSTFLAGS="--cfg kvd_shuttle" $(CARGO) test --locked --config 'profile.dev.package."*".opt-level=2' \
+		--target-dir $(TARGET_DIR)/shuttle -p kvd-engine --test shuttle
 
 # LTO is off to shorten the build. The tests run one at a time, each on all cores, so that their progress lines do not mix.
 crash: export CARGO_PROFILE_RELEASE_LTO := off
@@ -71,13 +73,13 @@ SEED ?= 1
 PARTITIONS ?= none 4
 SUMMARY ?= docs/bench/cluster-faults.json
 TRIALS ?= $(if $(PLANT),$(TARGET_DIR)/debug,$(BIN))/kvd-trials
-TESTED := $(if $(PLANT),$(TARGET_DIR)/planted,$(or $(BIN_DIR),$(BIN)))
+TESTED := $(if $(PLANT),$(TARGET_DIR)/failpoints,$(or $(BIN_DIR),$(BIN)))
 
 # Builds whatever BIN_DIR and TRIALS do not name. kvd and kvd-trials are built separately, because cargo would unify their
 # features. With PLANT, the last build replaces the kvd with injected bugs, which must not stay in the debug directory.
 trial-builds: has-ip has-tc has-nft has-wirefilter
 ifdef PLANT
-	$(CARGO) build --locked --workspace --bins --features kvd/planted
+	$(CARGO) build --locked --workspace --bins --features kvd/failpoints
 	install -D -t $(TESTED) $(TARGET_DIR)/debug/kvd $(TARGET_DIR)/debug/kvcli
 	$(CARGO) build --locked --workspace --bins
 else

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _, stream};
+use kvd_failpoints::failpoint;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, interval_at, timeout_at};
 
 use crate::admission::MemoryOffers;
 use crate::age::{LamportClock, Timestamp};
-use crate::failpoints::{self, Fault};
 use crate::message::{
     Applied, AttemptId, CallError, Change, KeyRequest, Message, Network, PerPartition, ReadResult, ReadVersions,
     Rejection, Response,
@@ -121,9 +121,7 @@ pub async fn write<T>(
             Err(Stop::Retry(partition)) => plan.primary = meeting.take().unwrap_or(partition),
             Err(Stop::TimedOut(partition)) => (plan.primary, patience) = (partition, time_max.min(2 * patience)),
         }
-        if failpoints::is(Fault::NewAge) {
-            age = ages.next();
-        }
+        failpoint!(NewAge, age = ages.next());
     }
     Err(Failure::Busy)
 }

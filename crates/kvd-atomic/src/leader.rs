@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kvd_failpoints::failpoint;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use crate::age::Timestamp;
-use crate::failpoints::{self, Fault};
 use crate::footprint::LockSet;
 use crate::message::{
     Applied, AttemptId, Change, KeyRequest, Message, Network, PerPartition, ReadResult, ReadVersions, Rejection,
@@ -82,9 +82,7 @@ impl<S: Store, N: Network> Leader<S, N> {
                     return Some(Response::RetryLater);
                 }
                 let task = spawn_local(self.decide(name, own, others, waits));
-                if failpoints::is(Fault::AnswerBeforeDecision) {
-                    return Some(Response::Decided(PerPartition::new()));
-                }
+                failpoint!(AnswerBeforeDecision, return Some(Response::Decided(PerPartition::new())));
                 task
             }
             Message::Release(name, change) => spawn_local(async move { self.release(name, &change).await }),
@@ -102,8 +100,7 @@ impl<S: Store, N: Network> Leader<S, N> {
             }
             // Confirm leadership first, because a newer leader may have started the attempt.
             Message::QueryStatus(..) => {
-                return (failpoints::is(Fault::DeposedSaysDrop) || self.store.confirm().await)
-                    .then_some(Response::Over);
+                return (failpoint!(DeposedSaysDrop) || self.store.confirm().await).then_some(Response::Over);
             }
             Message::Read(want) => {
                 let _pass = self.latch(want.footprint()).await?;
@@ -139,7 +136,7 @@ impl<S: Store, N: Network> Leader<S, N> {
 
     async fn begin(&self, age: Timestamp, want: &KeyRequest, lease: Duration, patience: Duration) -> Option<Response> {
         let count = self.ledger.ages.observe(age.count);
-        let footprint = if failpoints::is(Fault::HomeNotHeld) { LockSet::NONE } else { lock_set(want) };
+        let footprint = if failpoint!(HomeNotHeld) { LockSet::NONE } else { lock_set(want) };
         let (name, turn) = self.ledger.begin(age, footprint, lease);
         let mut unnamed = AbortGuard(&self.ledger, Some(name));
         match timeout(patience, turn).await {
@@ -243,8 +240,7 @@ impl<S: Store, N: Network> Leader<S, N> {
             Some(false) => return Some(Response::RetryLater),
             // Confirm leadership first, because a newer leader may have granted the lock.
             None => {
-                return (failpoints::is(Fault::DeposedSaysReleased) || self.store.confirm().await)
-                    .then_some(Response::Over);
+                return (failpoint!(DeposedSaysReleased) || self.store.confirm().await).then_some(Response::Over);
             }
         }
         let committed = self.commit(Some(change), Record::PreparedLock(name).erase()).await;
@@ -258,7 +254,7 @@ impl<S: Store, N: Network> Leader<S, N> {
     }
 
     async fn check(&self, seen: &ReadVersions) -> Option<Response> {
-        let keys = seen.keys.keys().map(|key| &key.0).filter(|_| !failpoints::is(Fault::CheckPassesHolds));
+        let keys = seen.keys.keys().map(|key| &key.0).filter(|_| !failpoint!(CheckPassesHolds));
         let pass = self.latch(LockSet::of(keys)).await?;
         let Some(revision) = self.store.unchanged_at(seen).await else { return Some(Response::RetryLater) };
         drop(pass);
@@ -281,5 +277,5 @@ impl<S: Store, N: Network> Leader<S, N> {
 }
 
 fn lock_set(want: &KeyRequest) -> LockSet {
-    if failpoints::is(Fault::ComparedNotHeld) && want.has_values() { LockSet::NONE } else { want.footprint() }
+    if failpoint!(ComparedNotHeld) && want.has_values() { LockSet::NONE } else { want.footprint() }
 }

@@ -26,7 +26,6 @@ mod admission;
 mod age;
 pub mod cbor;
 mod coordinator;
-mod failpoints;
 mod footprint;
 mod leader;
 mod locks;

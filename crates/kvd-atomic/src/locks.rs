@@ -11,10 +11,10 @@
 
 use std::collections::BTreeMap;
 
+use kvd_failpoints::failpoint;
 use tokio::sync::oneshot::{Receiver, Sender, channel};
 
 use crate::age::{LamportClock, Timestamp};
-use crate::failpoints::{self, Fault};
 use crate::footprint::LockSet;
 use crate::message::AttemptId;
 
@@ -56,16 +56,14 @@ enum Stage {
 
 impl PreparedLock {
     fn blocks(&self, age: Timestamp, footprint: &LockSet) -> bool {
-        let is_ahead =
-            !matches!(self.stage, Stage::Queued { .. }) || self.age < age && !failpoints::is(Fault::QueueOvertaken);
+        let is_ahead = !matches!(self.stage, Stage::Queued { .. }) || self.age < age && !failpoint!(QueueOvertaken);
         is_ahead && self.footprint.overlaps(footprint)
     }
 }
 
 impl WaitingRequest {
     fn blocks(&self, hold: &PreparedLock) -> bool {
-        let is_ahead =
-            self.age < hold.age && !failpoints::is(Fault::QueueOvertaken) || failpoints::is(Fault::WaiterBlocksAll);
+        let is_ahead = self.age < hold.age && !failpoint!(QueueOvertaken) || failpoint!(WaiterBlocksAll);
         is_ahead && self.footprint.overlaps(&hold.footprint)
     }
 }

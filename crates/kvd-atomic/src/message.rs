@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ::bytes::Bytes;
+use kvd_failpoints::failpoint;
 use kvd_types::{Command, Database, RECORD_OVERHEAD_BYTES};
 use minicbor::{Decode, Encode};
 
 use crate::age::Timestamp;
 use crate::cbor::{WireKey, bytes};
-use crate::failpoints::{self, Fault};
 use crate::footprint::LockSet;
 
 /// A map keyed by partition number.
@@ -229,7 +229,7 @@ impl Message {
     /// after the release, and the change could then be applied twice.
     pub fn is_repeatable(&self) -> bool {
         match self {
-            Message::Prepare(..) => failpoints::is(Fault::HoldRepeated),
+            Message::Prepare(..) => failpoint!(HoldRepeated),
             Message::Decide(..) => false,
             _ => true,
         }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use kvd_failpoints::failpoint;
 use minicbor::bytes::ByteVec;
 use minicbor::decode;
 use tokio::sync::oneshot::Receiver;
 use tokio::time::Instant;
 
 use crate::age::{LamportClock, Timestamp};
-use crate::failpoints::{self, Fault};
 use crate::footprint::LockSet;
 use crate::locks::LockTable;
 use crate::message::{AttemptId, Change, PerPartition};
@@ -138,7 +138,7 @@ impl ParticipantState {
     pub(crate) fn begin(&self, age: Timestamp, footprint: LockSet, lease: Duration) -> (AttemptId, Receiver<()>) {
         let mut state = self.state();
         state.names += 1;
-        let number = if failpoints::is(Fault::NameUsedAgain) { age.count } else { state.names };
+        let number = if failpoint!(NameUsedAgain) { age.count } else { state.names };
         let name = AttemptId { primary: self.partition, leadership: self.leadership, number };
         state.attempts.insert(name, Attempt { lease, ends_at: None });
         (name, state.locks.request(name, age, footprint, true))
@@ -182,7 +182,7 @@ impl ParticipantState {
             return parts.get_mut(&partition).into_iter().for_each(|part| part.is_sent = false);
         }
         parts.remove(&partition);
-        if parts.is_empty() || failpoints::is(Fault::ForgottenEarly) {
+        if parts.is_empty() || failpoint!(ForgottenEarly) {
             state.decisions.remove(&name);
             state.erased.extend(Record::Decision(name).erase());
         }
@@ -191,7 +191,7 @@ impl ParticipantState {
     /// Returns whether `partition` must keep its prepared lock for this attempt.
     pub(crate) fn needs(&self, name: AttemptId, partition: u16) -> bool {
         let state = self.state();
-        state.attempts.contains_key(&name) && !failpoints::is(Fault::DropUnderWay)
+        state.attempts.contains_key(&name) && !failpoint!(DropUnderWay)
             || state.decisions.get(&name).is_some_and(|parts| parts.contains_key(&partition))
     }
 

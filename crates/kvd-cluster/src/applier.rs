@@ -18,6 +18,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use kvd_engine::{Batch, Engine, NotApplied, Worker};
+use kvd_failpoints::failpoint;
 use kvd_journal::SharedState;
 use kvd_types::{Now, Revision};
 use minicbor::bytes::ByteVec;
@@ -29,7 +30,6 @@ use crate::checksums::Checksums;
 use crate::control::{
     ClusterMetadata, ControlEntry, DATABASES_LEVEL, LeadershipStart, LogPosition, Members, RaftBatch, Tokens,
 };
-use crate::failpoints::{self, Fault};
 use crate::halt::{Halt, check_opening};
 use crate::layout::Layout;
 use crate::peer_clocks::Clocks;
@@ -301,9 +301,7 @@ impl LogApplier {
         let Some(own) = state.own.take() else { return Ok(()) };
         self.leadership.send_replace(None);
         self.time.follow();
-        if failpoints::is(Fault::UncommittedKept) {
-            return Ok(());
-        }
+        failpoint!(UncommittedKept, return Ok(()));
         self.engine.discard_uncommitted(&mut state.worker, &own.sealed);
         // If a batch was split into several entries, some may be committed but not yet visible. Apply those again.
         for batch in own.sealed.iter().take_while(|batch| batch.revision.0 <= state.revision) {
@@ -443,9 +441,7 @@ impl LogApplier {
             }
         }
         own.sealed = batches;
-        if failpoints::is(Fault::VisibleBeforeQuorum) {
-            self.engine.publish_committed(std::mem::take(&mut own.sealed));
-        }
+        failpoint!(VisibleBeforeQuorum, self.engine.publish_committed(std::mem::take(&mut own.sealed)));
         Some(proposals)
     }
 }

@@ -22,7 +22,6 @@ mod coalescer;
 mod control;
 mod disk_reader;
 mod entry;
-mod failpoints;
 mod followers;
 mod frame;
 mod halt;
@@ -61,8 +60,6 @@ pub use applier::OnTokens;
 pub use bootstrap::{Recovered, bootstrap, bootstrap_nodes, recover};
 pub use cluster::{Cluster, ClusterError, MemberInfo};
 pub use control::{Peer, Tokens};
-#[cfg(feature = "planted")]
-pub use failpoints::{Fault, inject};
 pub use frame::{receive, send};
 pub use halt::Halt;
 pub use health::{Alarm, Health};

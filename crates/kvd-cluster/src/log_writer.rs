@@ -7,13 +7,13 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvd_failpoints::failpoint;
 use kvd_journal::{Batch, Error, LogEntry, Purpose, Reservation, ReserveError, Writer};
 use kvd_types::Revision;
 use openraft::storage::IOFlushed;
 use tokio::sync::oneshot;
 use tracing::{Span, error, info, warn};
 
-use crate::failpoints::{self, Fault};
 use crate::log::Log;
 use crate::types::Types;
 
@@ -130,7 +130,7 @@ impl LogWriter {
             },
             Command::SaveHardState { state, done } => {
                 self.flush();
-                let saved = match failpoints::is(Fault::VoteNotSynced) {
+                let saved = match failpoint!(VoteNotSynced) {
                     true => {
                         self.writer.stage_hard_state(state);
                         Ok(())

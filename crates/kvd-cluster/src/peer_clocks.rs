@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use kvd_failpoints::failpoint;
+
 use crate::clock::agreed;
 use crate::control::Members;
-use crate::failpoints::{self, Fault};
 
 /// The maximum age of a clock reading that is reported. The member's clock may have been adjusted since an older
 /// reading.
@@ -55,9 +56,7 @@ impl Clocks {
     pub(crate) fn agreed_ms(&self, members: &Members) -> Option<u64> {
         let readings = self.readings();
         let (now, own_ms) = (Instant::now(), wall_ms());
-        if failpoints::is(Fault::OwnClock) {
-            return Some(own_ms);
-        }
+        failpoint!(OwnClock, return Some(own_ms));
         let others = readings.iter().filter(|(id, _)| members.votes(**id));
         let clocks = others.map(|(_, reading)| reading.estimate_ms(now, own_ms)).chain([own_ms]);
         agreed(clocks.collect(), members.voters_count())

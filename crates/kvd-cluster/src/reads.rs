@@ -21,6 +21,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kvd_engine::Engine;
+use kvd_failpoints::failpoint;
 use kvd_types::Now;
 use openraft::ReadPolicy;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -30,7 +31,6 @@ use crate::applier::{LogApplier, VisibleState};
 use crate::cluster::ClusterError;
 use crate::coalescer::{Outcome, RequestCoalescer};
 use crate::control::Peer;
-use crate::failpoints::{self, Fault};
 use crate::log::Log;
 use crate::peers::{Kind, Peers};
 use crate::types::Raft;
@@ -97,7 +97,7 @@ impl Reads {
     /// Confirms with a quorum that this member is still the leader, which proves that the data it has just read was
     /// current.
     pub async fn confirm(&self) -> Result<(), ClusterError> {
-        if failpoints::is(Fault::ReadUnconfirmed) { Ok(()) } else { self.confirming.wait().await }
+        if failpoint!(ReadUnconfirmed) { Ok(()) } else { self.confirming.wait().await }
     }
 
     /// Confirms leadership without a round trip if a quorum has recently promised not to elect another leader (a leader
@@ -119,7 +119,7 @@ impl Reads {
     ///
     /// Fails with [`ClusterError::Members`] if this member is far behind or the leader is too old to provide a read index.
     pub async fn catch_up(&self) -> Result<(), ClusterError> {
-        if failpoints::is(Fault::ReadUnconfirmed) { Ok(()) } else { self.catching_up.wait().await }
+        if failpoint!(ReadUnconfirmed) { Ok(()) } else { self.catching_up.wait().await }
     }
 }
 

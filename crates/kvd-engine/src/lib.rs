@@ -151,7 +151,6 @@ mod config;
 mod databases;
 mod durability;
 mod engine;
-mod failpoints;
 mod index;
 mod large_commit;
 mod memory;
@@ -187,9 +186,6 @@ pub use store::{Engine, Worker};
 pub use txn::batch_transaction::fill_in_revision;
 pub use txn::interactive::{Update, View};
 pub use txn::optimistic::{Abort, OptimisticTxn, Scope, SuppliedKeys, WriteSet};
-
-#[cfg(any(kvd_loom, kvd_shuttle, feature = "planted"))]
-pub use failpoints::{Fault, inject};
 
 /// The length in bytes from which the store shares a value with its writer instead of copying it.
 pub const SHARED_BYTES: usize = index::SHARED_BYTES;

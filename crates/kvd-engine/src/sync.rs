@@ -17,6 +17,13 @@ pub(crate) use std::sync::{
     atomic::{AtomicBool, AtomicPtr, AtomicU64, Ordering, fence},
 };
 
+/// Returns the `ordering` of a store that publishes data, unless an injected bug weakens it.
+#[inline(always)]
+pub(crate) fn injectable(ordering: Ordering) -> Ordering {
+    // Relaxed: this is the injected bug.
+    if kvd_failpoints::failpoint!(RelaxedPublish) { Ordering::Relaxed } else { ordering }
+}
+
 /// Yields to other threads during a short busy wait.
 pub(crate) fn yield_now() {
     #[cfg(kvd_loom)]

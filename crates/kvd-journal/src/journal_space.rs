@@ -4,11 +4,11 @@
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use kvd_failpoints::failpoint;
 use kvd_types::Revision;
 
 use crate::batch_size::BatchSize;
 use crate::error::{Error, ReserveError};
-use crate::failpoints::{self, Fault};
 use crate::record::record_bytes;
 
 /// How far the last assigned revision may run ahead of the last fsync. The other half of `REVISION_JUMP` is a margin
@@ -84,9 +84,7 @@ impl JournalSpace {
     ) -> Result<Reservation, ReserveError> {
         // In the worst case, the batch is alone in its record.
         let needed = record_bytes(batch.bytes() as u64);
-        if failpoints::is(Fault::UnreservedRoom) {
-            return Ok(Reservation { room: Arc::clone(self), bytes: 0 });
-        }
+        failpoint!(UnreservedRoom, return Ok(Reservation { room: Arc::clone(self), bytes: 0 }));
         // Pairs with the atomic stores in `stall`, `resume` and `shut`.
         match self.state.load(Ordering::Acquire) {
             OPEN => {}

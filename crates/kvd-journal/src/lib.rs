@@ -93,7 +93,6 @@ mod cursor;
 mod disk;
 mod entry;
 mod error;
-mod failpoints;
 mod group;
 mod inspect;
 mod journal_space;
@@ -115,8 +114,6 @@ pub use cursor::EffectCursor;
 pub use disk::{Disk, DiskFile, DiskLock};
 pub use entry::{EntryCommit, LogEntry};
 pub use error::{Error, ReserveError};
-#[cfg(feature = "planted")]
-pub use failpoints::{Fault, inject};
 pub use group::{Commit, Group};
 pub use inspect::{Inspected, PartContents, inspect};
 pub use journal_space::{JournalSpace, Purpose, Reservation};

@@ -2,11 +2,11 @@
 //! is intact and its directory entry is durable, so each snapshot is verified once, unless startup has already loaded
 //! it.
 
+use kvd_failpoints::failpoint;
 use kvd_types::Revision;
 
 use crate::disk::Disk;
 use crate::error::Error;
-use crate::failpoints::{self, Fault};
 use crate::segment::{self, Header};
 use crate::snapshot::{self, Snapshot, Snapshots};
 
@@ -30,7 +30,7 @@ pub(crate) fn purge(
     let location = disk.location();
     let names = disk.list().map_err(Error::trying("list", &location))?;
     let mut purged = Purged::default();
-    let keep = if failpoints::is(Fault::PurgeToNewest) { 1 } else { 2 };
+    let keep = if failpoint!(PurgeToNewest) { 1 } else { 2 };
     let mut whole: Vec<Revision> = Vec::new();
     let snapshots = snapshot::revisions(&names);
     for revision in snapshots.iter().rev() {
@@ -53,7 +53,7 @@ pub(crate) fn purge(
     // The directory entry of a snapshot from an earlier process may not be durable, and repeating a failed directory
     // fsync does not help, so the snapshot is renamed again. A power failure during the rename can lose that snapshot,
     // so first require a newer snapshot written by this process.
-    if !failpoints::is(Fault::SeenSnapshotTrusted) {
+    if !failpoint!(SeenSnapshotTrusted) {
         if directory.name_may_be_unsynced(whole[0]) {
             return Ok(purged);
         }
@@ -61,7 +61,7 @@ pub(crate) fn purge(
             directory.rewrite_name(oldest)?;
         }
     }
-    if !failpoints::is(Fault::SnapshotNameNotSynced) {
+    if !failpoint!(SnapshotNameNotSynced) {
         directory.sync_dir("fsync the directory", &location)?;
     }
     let mut remove = |name: String| {

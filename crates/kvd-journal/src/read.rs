@@ -7,12 +7,12 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvd_failpoints::failpoint;
 use kvd_types::Revision;
 
 use crate::disk::{Disk, DiskFile};
 use crate::entry::LogEntry;
 use crate::error::Error;
-use crate::failpoints::{self, Fault};
 use crate::group::{Commit, Group};
 use crate::record::{ALIGN, HEAD_BYTES, Kind, RecordHeader, Salt};
 use crate::segment::{self, HEADER_BYTES, Header};
@@ -263,10 +263,10 @@ fn follow(head: &RecordHeader, last: Revision) -> Result<Revision, String> {
 /// record proves that this one was durable.
 fn cut(source: &mut Source, salt: Salt, offset: u64, flaw: &str) -> Result<u64, Error> {
     // A valid header is proof enough, even if its body is torn: it was written after `offset` became durable.
-    let says_durable = |_, head: &RecordHeader| head.synced > offset || failpoints::is(Fault::NaiveTail);
+    let says_durable = |_, head: &RecordHeader| head.synced > offset || failpoint!(NaiveTail);
     let (evidence, used_end) = source.search(salt, offset + ALIGN, says_durable)?;
     match evidence {
-        Some(at) if !failpoints::is(Fault::CutAnyway) => {
+        Some(at) if !failpoint!(CutAnyway) => {
             let what = format!("{flaw}, and the record at byte {at} shows that the damaged data had been fsynced");
             Err(Error::damaged(source.name(), offset, what))
         }
@@ -284,7 +284,7 @@ pub(crate) fn valid_through<'a>(chain: impl DoubleEndedIterator<Item = &'a Heade
     let (mut standing, mut newest) = (Vec::new(), Revision(u64::MAX));
     for header in chain.rev() {
         standing.push(newest);
-        if header.format >= crate::FORMAT_REPLICATED && !failpoints::is(Fault::SuffixStays) {
+        if header.format >= crate::FORMAT_REPLICATED && !failpoint!(SuffixStays) {
             newest = newest.min(header.base);
         }
     }

@@ -9,11 +9,11 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvd_failpoints::failpoint;
 use kvd_types::{Epoch, Revision};
 
 use crate::disk::{Disk, DiskLock};
 use crate::error::Error;
-use crate::failpoints::{self, Fault};
 use crate::group::Group;
 use crate::read::{self, SegmentEnd, Source};
 use crate::record::Kind;
@@ -316,8 +316,7 @@ impl Replayed {
         let was_replicated = tail.is_some_and(|(header, _)| header.format >= crate::FORMAT_REPLICATED);
         snapshot::remove_leftover(&*disk)?;
         // A Raft log needs no jump, because an entry becomes visible only after a quorum has it on disk.
-        let jump =
-            if report.clean || was_replicated || failpoints::is(Fault::NoJump) { 0 } else { crate::REVISION_JUMP };
+        let jump = if report.clean || was_replicated || failpoint!(NoJump) { 0 } else { crate::REVISION_JUMP };
         let (entropy, found, last) = (options.entropy, report.last, Revision(report.last.0 + jump));
         let start = Start { epoch, entropy, format, tail, is_replaced, found, last, now_ms };
         let snapshots = Snapshots::new(Arc::clone(&disk), lock, epoch, entropy, report.snapshot, found);

@@ -4,11 +4,11 @@
 use std::io::IoSlice;
 
 use bytes::{Buf, BufMut, Bytes};
+use kvd_failpoints::failpoint;
 use kvd_types::{Epoch, Revision};
 
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
-use crate::failpoints::{self, Fault};
 use crate::record::{self, RecordHeader, Salt};
 use crate::snapshot::Snapshots;
 
@@ -207,13 +207,13 @@ impl<'a> NewSegment<'a> {
             Header { epoch, number, size, filled: HEADER_BYTES, previous_end, base, secret, format, has_databases };
         let file = disk.create(DRAFT).map_err(Error::growing("create", DRAFT, size))?;
         let mut draft = NewSegment { disk, file, header };
-        let allocated = if failpoints::is(Fault::UnreservedRoom) {
+        let allocated = if failpoint!(UnreservedRoom) {
             draft.file.write_at(size - 1, &mut [IoSlice::new(&[0])])
         } else {
             draft.file.allocate(size)
         };
         draft.remove_on_error(allocated.map_err(Error::growing("allocate space for", &header.name(), size)))?;
-        if let Some((head, state)) = hard_state.filter(|_| !failpoints::is(Fault::VoteStays)) {
+        if let Some((head, state)) = hard_state.filter(|_| !failpoint!(VoteStays)) {
             draft.fill(RecordHeader { revision: base, ..*head }, state)?;
         }
         Ok(draft)

@@ -11,11 +11,11 @@
 use std::io::{ErrorKind, IoSlice};
 use std::ops::Range;
 
+use kvd_failpoints::failpoint;
 use kvd_types::{Epoch, Revision};
 
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
-use crate::failpoints::{self, Fault};
 use crate::read::{SegmentEnd, Source};
 use crate::record::{self, Kind, RecordHeader};
 use crate::segment::{HEADER_BYTES, HardState, Header, NewSegment, SegmentPosition};
@@ -89,7 +89,7 @@ impl Start {
             let Header { number, previous_end, base, .. } = *header;
             (SegmentPosition { number, previous_end, base, ..first }, HEADER_BYTES..end.offset)
         } else {
-            let stays = failpoints::is(Fault::TailStays);
+            let stays = failpoint!(TailStays);
             let (previous_end, base) = if stays { (end.offset, found) } else { end.durable };
             (SegmentPosition { number: header.number + 1, previous_end, base, ..first }, previous_end..end.offset)
         };
@@ -106,7 +106,7 @@ impl Start {
     pub(crate) fn must_recreate(&self) -> bool {
         !self.is_replaced
             && self.tail.is_some_and(|(header, end)| end.is_as_made(&header))
-            && !failpoints::is(Fault::SeenNameTrusted)
+            && !failpoint!(SeenNameTrusted)
     }
 
     /// Frees the disk space after the last segment's records. The file keeps its length, which shows a later startup
@@ -136,9 +136,7 @@ impl Start {
         let Some((header, end)) = &mut self.tail else { return Ok(()) };
         let unproven = end.durable.0..end.offset;
         end.durable = (end.offset, self.found);
-        if failpoints::is(Fault::TailNotSettled) {
-            return Ok(());
-        }
+        failpoint!(TailNotSettled, return Ok(()));
         let name = header.name();
         let file = disk.open_to_write(&name).map_err(Error::trying("open", &name))?;
         records(disk, header, unproven, |offset, head, body| {

@@ -9,6 +9,7 @@ use std::io::IoSlice;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use kvd_failpoints::failpoint;
 use kvd_types::{Epoch, Revision};
 
 use self::gather::gather;
@@ -16,7 +17,6 @@ use self::rotate::{headroom, segment_capacity};
 use crate::batch::{Batch, Encoded};
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
-use crate::failpoints::{self, Fault};
 use crate::journal_space::{AHEAD_MAX, JournalSpace, Reservation};
 use crate::record::{self, HEAD_BYTES, Kind, RecordHeader};
 use crate::recover::Options;
@@ -176,11 +176,11 @@ impl Writer {
         let before = self.last.0 + waiting.as_ref().map_or(0, |waiting| waiting.len() as u64);
         for (index, batch) in batches.iter_mut().enumerate() {
             let (expected, found) = (Revision(before + index as u64 + 1), batch.revision);
-            if found != expected && !failpoints::is(Fault::AnyOrder) {
+            if found != expected && !failpoint!(AnyOrder) {
                 return Err(self.fail(Error::OutOfOrder { expected, found }));
             }
             let needed = record::record_bytes(batch.encoded.len() as u64);
-            if batch.reservation.bytes() < needed && !failpoints::is(Fault::UnreservedRoom) {
+            if batch.reservation.bytes() < needed && !failpoint!(UnreservedRoom) {
                 return Err(self.fail(Error::Unreserved { revision: found }));
             }
             batch.encoded.stamp(found);
@@ -252,9 +252,7 @@ impl Writer {
         gathered.shrink_to(GATHERED_BYTES_KEPT);
         self.gathered = gathered;
         self.last = Revision(self.last.0 + batches.len() as u64);
-        if failpoints::is(Fault::DurableBeforeSync) {
-            self.durable = self.last;
-        }
+        failpoint!(DurableBeforeSync, self.durable = self.last);
         let mut reserved: Option<Reservation> = None;
         for Batch { revision, encoded, reservation, .. } in batches.drain(..) {
             match &mut reserved {
@@ -316,7 +314,7 @@ impl Writer {
         if self.end > self.synced {
             if let Err(error) = self.file.sync() {
                 let error = Error::io("sync", &self.segment.name())(error);
-                return Err(if failpoints::is(Fault::SyncRetried) { error } else { self.fail(error) });
+                return Err(if failpoint!(SyncRetried) { error } else { self.fail(error) });
             }
             self.synced = self.end;
             self.durable = self.last;

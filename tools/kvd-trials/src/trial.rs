@@ -59,7 +59,7 @@ pub(crate) struct Options {
     /// The system under test
     #[arg(long, value_enum, default_value_t = System::Kvd)]
     system: System,
-    /// Inject a bug that the run must find; needs a kvd that was built with the feature `planted`
+    /// Inject a bug that the run must find; needs a kvd that was built with the feature `failpoints`
     #[arg(long, value_parser = ["shown-before-majority", "nothing-taken-back", "read-unconfirmed", "own-clock"])]
     plant: Option<String>,
     /// Append the run to this JSON file

@@ -1,7 +1,6 @@
 //! Development tasks, run as `cargo xtask COMMAND` and usually through the Makefile.
 
 mod budgets;
-mod mistakes;
 mod packages;
 mod parts;
 mod test_clients;
@@ -22,8 +21,6 @@ enum Command {
     Budgets(budgets::Options),
     /// Write the bill of materials and the licences of the release builds.
     Parts(parts::Options),
-    /// Run a model checker on the engine, including the injected bugs that its tests must find.
-    Mistakes(mistakes::Options),
     /// Test kvd with redis-cli, redis-py and redis-benchmark.
     TestClients(test_clients::Options),
 }
@@ -33,7 +30,6 @@ fn main() -> ExitCode {
         Command::Tidy => tidy::run(),
         Command::Budgets(options) => budgets::run(&options),
         Command::Parts(options) => parts::run(&options),
-        Command::Mistakes(options) => mistakes::run(&options),
         Command::TestClients(options) => test_clients::run(&options),
     };
     result.unwrap_or_else(|error| {

@@ -16,7 +16,6 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use tree::Tree;
-pub(crate) use tree::sources;
 
 struct Rule {
     /// The name used in CONTRIBUTING.md and in the output.

@@ -9,11 +9,11 @@ mod history;
 mod world;
 
 use futures_util::FutureExt as _;
+use kvd_failpoints::{Fault, inject};
 use tokio::runtime::{Builder, LocalOptions};
 
 use self::clients::Workload;
 use self::world::World;
-use crate::failpoints::{Fault, PLANTED};
 use crate::footprint::LockSet;
 use crate::message::{AttemptId, KeyRequest, Message};
 
@@ -73,7 +73,7 @@ fn every_injected_bug_is_detected() {
         (Fault::QueueOvertaken, Workload::Spread, &[waits]),
         (Fault::WaiterBlocksAll, Workload::Crowded, &[waits]),
     ] {
-        PLANTED.set(Some(bug));
+        inject(Some(bug));
         let mut flaws =
             (0..if work == Workload::WithFaults { 1_000 } else { 10 }).filter_map(|seed| run(work, seed).err());
         let is_found = flaws.any(|flaw| symptoms.iter().any(|symptom| flaw.contains(symptom)));

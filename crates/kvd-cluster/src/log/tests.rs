@@ -6,6 +6,7 @@ use std::ops::RangeBounds;
 use std::sync::{Arc, Mutex};
 
 use futures_util::{Stream, StreamExt as _};
+use kvd_failpoints::{Fault, inject_in_process};
 use kvd_journal::{Disk, Options, Policy};
 use kvd_testkit::disk::SimDisk;
 use kvd_types::{Epoch, Revision};
@@ -210,13 +211,10 @@ async fn openraft_storage_suite_passes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn vote_is_fsynced_before_it_is_acknowledged() {
     assert_eq!(votes_after_power_cuts().await, [Some(VOTE); 10]);
-    #[cfg(feature = "planted")]
-    {
-        crate::failpoints::inject(Some(crate::failpoints::Fault::VoteNotSynced));
-        let found = votes_after_power_cuts().await;
-        crate::failpoints::inject(None);
-        assert!(found.contains(&None), "the test must detect a vote that was not fsynced: {found:?}");
-    }
+    inject_in_process(Some(Fault::VoteNotSynced));
+    let found = votes_after_power_cuts().await;
+    inject_in_process(None);
+    assert!(found.contains(&None), "the test must detect a vote that was not fsynced: {found:?}");
 }
 
 const VOTE: WireVote = WireVote { term: 3, member: 2, is_committed: false };

@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use kvd_cluster::{Cluster, Fault, inject};
+use kvd_cluster::Cluster;
+use kvd_failpoints::{Fault, inject_in_process};
 use kvd_types::Revision;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -243,7 +244,7 @@ fn is_caught(bug: Fault) {
     let runtime = Builder::new_multi_thread().worker_threads(4).enable_all().build().unwrap();
     let is_found = runtime.block_on(async {
         let _alone = INJECTION_LOCK.write().await;
-        inject(Some(bug));
+        inject_in_process(Some(bug));
         let mut is_found = false;
         for seed in 0..10 {
             let run = tokio::time::timeout(RUN_MAX, AssertUnwindSafe(run(seed)).catch_unwind()).await;
@@ -252,7 +253,7 @@ fn is_caught(bug: Fault) {
                 break;
             }
         }
-        inject(None);
+        inject_in_process(None);
         is_found
     });
     // With a bug injected, a member's threads may block forever.

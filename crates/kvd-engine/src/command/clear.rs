@@ -1,5 +1,6 @@
 //! Clears databases with one commit that replaces their index roots, so the cost does not depend on the number of keys.
 
+use kvd_failpoints::failpoint;
 use kvd_journal::{BatchSize, Encoded, Purpose};
 use kvd_types::{Databases, Effect, Error, Reply, Revision};
 
@@ -7,7 +8,6 @@ use crate::commit::position::Position;
 use crate::commit::protocol::CommitAbort;
 use crate::commit::queue::Batch;
 use crate::durability::flusher;
-use crate::failpoints::{self, Fault};
 use crate::index::Index;
 use crate::memory::version_gc;
 use crate::store::{Store, Worker};
@@ -52,7 +52,7 @@ fn try_clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result
         store.check_writable()?;
         seq.check_role(worker.is_applying)?;
         // Retry if another of the selected databases received its first key since `indexes` was collected.
-        if in_use().count() != indexes.len() && !failpoints::is(Fault::NewDatabaseNotCleared) {
+        if in_use().count() != indexes.len() && !failpoint!(NewDatabaseNotCleared) {
             return Err(CommitAbort::Retry);
         }
         if indexes.is_empty() {

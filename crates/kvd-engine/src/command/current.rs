@@ -1,8 +1,8 @@
 //! Looks up a key's state before a commit, while its home bucket is locked.
 
+use kvd_failpoints::failpoint;
 use kvd_types::{Expiry, Now, Revision};
 
-use crate::failpoints::{self, Fault};
 use crate::index::{Change, Hashed, HistoryLimits, HomeBucket, Index, KeyHistory, Root, Target, Version};
 use crate::memory::access_log::AccessLog;
 use crate::memory::reclaim::Guard;
@@ -86,7 +86,7 @@ impl<'g> Current<'g> {
     /// Adds the size difference caused by `change` to `delta`. An expired key counts until it is removed or
     /// overwritten, even though replies treat it as missing.
     pub(crate) fn count(&self, change: &Change, delta: &mut DatabaseDelta) {
-        let gone = if failpoints::is(Fault::CountedByReply) { self.alive } else { self.newest };
+        let gone = if failpoint!(CountedByReply) { self.alive } else { self.newest };
         delta.replace(gone.map(|version| version.record), change);
     }
 }

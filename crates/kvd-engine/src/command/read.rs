@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvd_failpoints::failpoint;
 use kvd_types::{Cursor, Database, Entry, Error, Expiry, Key, List, Now, Page, PageItem, Reply, Revision};
 
 use crate::commit::sequencer::Visible;
@@ -76,6 +77,7 @@ pub(crate) fn alive(version: Version<'_>, now: Now) -> bool {
 #[inline(always)]
 fn find<'g>(store: &Store, index: &Index, key: Hashed<'_>, now: Now, guard: &'g Guard<'_>) -> Option<Found<'g>> {
     let version = index.get(key, Visible(&store.sequencer), guard)?;
+    let now = if failpoint!(NowAfterSlot) { store.sequencer.clocks.readers() } else { now };
     alive(version, now).then_some(Found(version))
 }
 
@@ -108,6 +110,7 @@ pub(crate) fn get_many(
 ) {
     let index = store.index_of(database);
     let guard = worker.reader.pin();
+    let stale = failpoint!(VisibleRemembered).then(|| At(store.sequencer.visible()));
     let mut hits = 0;
     for (chunk, keys) in keys.chunks(BATCH_KEYS).enumerate() {
         let mut hashed = [Hashed::NONE; BATCH_KEYS];
@@ -119,6 +122,7 @@ pub(crate) fn get_many(
             // stale time.
             let now = store.sequencer.clocks.readers();
             let found = find(store, index, *key, now, &guard);
+            let found = stale.map_or(found, |stale| get_in(index, keys[at], stale, now, &guard));
             hits += usize::from(found.is_some());
             worker.uses.record(key.fast());
             take(chunk * BATCH_KEYS + at, found);
@@ -268,7 +272,7 @@ fn collect<'g>(
     let look = |(database, key)| store.index_of(database).lookup(key, visible, guard);
     let first: Vec<Lookup<'g>> = keys.iter().map(look).collect();
     let mut revision = store.sequencer.visible();
-    if !keys.iter().zip(&first).all(|(key, first)| first.is_same(&look(key).recount())) {
+    if !failpoint!(SingleCollect) && !keys.iter().zip(&first).all(|(key, first)| first.is_same(&look(key).recount())) {
         return None;
     }
     // If versions can become visible without changing their bucket, only an unchanged visible revision proves that a
@@ -340,10 +344,13 @@ fn page(store: &Store, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) ->
     if list.cursor.is_some_and(|cursor| cursor.is_keyed != is_keyed) {
         return Err(Reordered);
     }
-    let mut from = list.cursor.map_or(0, |cursor| cursor.next_hash);
+    // A cursor holds the whole hash. A directory index would become invalid when the directory is resized.
+    let shift = if failpoint!(CursorIsPlace) { index.directory_shift(&worker.reader.pin()) } else { 0 };
+    let cursor_at = |hash: u64| Some(Cursor { epoch, next_hash: hash >> shift, is_keyed });
+    let mut from = list.cursor.map_or(0, |cursor| cursor.next_hash << shift);
     let mut page = Page { revision: pinned.revision, ..Page::default() };
     let mut budget = Budget { items: list.limit.max(1), records: LIST_RECORDS_EXAMINED_MAX, bytes: LIST_BYTES_MAX };
-    let mut last_hash = None;
+    let mut previous = None;
     loop {
         // Unpin between buckets so that a long scan does not block memory reclamation.
         let guard = worker.reader.pin();
@@ -351,11 +358,11 @@ fn page(store: &Store, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) ->
         let next = index.scan(from, is_keyed, horizon, &mut found, &guard)?;
         for (hash, version) in found {
             // Never end a page between equal hashes, because a cursor cannot distinguish them.
-            if budget.is_spent() && last_hash != Some(hash) {
-                page.cursor = Some(Cursor { epoch, next_hash: hash, is_keyed });
+            if budget.is_spent() && (previous != cursor_at(hash) || failpoint!(PageEndsBetweenEqual)) {
+                page.cursor = cursor_at(hash);
                 return Ok(page);
             }
-            last_hash = Some(hash);
+            previous = cursor_at(hash);
             budget.records = budget.records.saturating_sub(1);
             let record = version.record;
             if alive(version, pinned.now) && record.key().starts_with(list.prefix.as_bytes()) {
@@ -370,7 +377,7 @@ fn page(store: &Store, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) ->
         budget.records = budget.records.saturating_sub(RECORDS_PER_BUCKET);
         let Some(next) = next else { return Ok(page) };
         if budget.is_spent() {
-            page.cursor = Some(Cursor { epoch, next_hash: next, is_keyed });
+            page.cursor = cursor_at(next);
             return Ok(page);
         }
         from = next;

@@ -2,10 +2,10 @@
 //! transaction on the newest commit. The response then waits like a write's response, so it never exposes data that a
 //! power failure could lose.
 
+use kvd_failpoints::failpoint;
 use kvd_types::{Command, Error, OnFailure, Reply, Transaction};
 
 use crate::commit::position::Position;
-use crate::failpoints::{self, Fault};
 use crate::store::Engine;
 
 /// Returns whether `command` is a read that must see the client's not yet visible writes up to `unanswered`.
@@ -13,7 +13,7 @@ use crate::store::Engine;
 pub(crate) fn needed(engine: &Engine, unanswered: Position, command: &Command<'_>) -> bool {
     !engine.is_visible(unanswered)
         && matches!(command, Command::Get { .. } | Command::Peek { .. } | Command::MultiGet { .. })
-        && !failpoints::is_at_disk(Fault::OwnWritesNotSeen)
+        && !failpoint!(OwnWritesNotSeen)
 }
 
 /// Wraps a read in a transaction, runs it with `execute`, and unwraps the reply.

@@ -1,5 +1,6 @@
 //! Executes write commands outside transactions. Each command makes at most one commit.
 
+use kvd_failpoints::failpoint;
 use kvd_types::{Delete, Entry, Error, Key, Modify, Reason, Reply, Revision, Rule, Set, Ttl};
 
 use crate::command::current::Current;
@@ -9,7 +10,6 @@ use crate::command::moment::Moment;
 use crate::command::{condition, decide, read};
 use crate::commit::mutation::{CapacityDemand, Mutation};
 use crate::commit::protocol;
-use crate::failpoints::{self, Fault};
 use crate::index::Version;
 use crate::memory::admit;
 use crate::store::{Store, Worker};
@@ -81,7 +81,7 @@ pub(crate) fn modify(store: &Store, worker: &mut Worker, modify: &Modify<'_>) ->
     // Estimate the memory and journal space needed without locking the key. The exact amount is checked under the lock.
     let value_len = || read::value_len(store, worker, &modify.key);
     let demand = CapacityDemand::NONE.modify(modify, value_len, &store.limits);
-    let seen = failpoints::is(Fault::RuleBeforeLock).then(|| read::read_unlocked(store, worker, &modify.key));
+    let seen = failpoint!(RuleBeforeLock).then(|| read::read_unlocked(store, worker, &modify.key));
     let mut entry = None;
     let committed = admit::one(store, worker, &modify.key, demand, |current, moment, demand| {
         condition::check_one(&modify.condition, current.alive, store.epoch)?;

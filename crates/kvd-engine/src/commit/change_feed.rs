@@ -15,12 +15,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::task::{Context, Poll, Waker};
 
+use kvd_failpoints::failpoint;
 use kvd_journal::{Encoded, Jump};
 use kvd_types::{Effect, Revision};
 
 use crate::commit::queue::{Batch, Queue};
 use crate::commit::sequencer::Sequencer;
-use crate::failpoints::{self, Fault};
 use crate::stats::WatchStats;
 use crate::sync::{AtomicU64, Mutex, MutexGuard, Ordering, lock};
 
@@ -321,7 +321,7 @@ impl ChangeFeed {
         if kept.is_closed {
             return Poll::Ready(Ok(Vec::new()));
         }
-        if failpoints::is(Fault::CheckedThenRegistered) {
+        if failpoint!(CheckedThenRegistered) {
             drop(kept);
             kept = lock(&self.kept);
         }

@@ -8,9 +8,9 @@
 //! changed, the relative TTLs already on disk become wrong. A snapshot rewrites them, and no fsync is reported until
 //! that snapshot exists. Files therefore need no record of clock changes, and older versions of kvd can read them.
 
+use kvd_failpoints::failpoint;
 use kvd_types::Now;
 
-use crate::failpoints::{self, Fault};
 use crate::sync::{AtomicU64, Ordering, Padded};
 
 /// The tolerance for changes in the clock offset, in ms. It is needed because the two clocks are not read at the same
@@ -87,7 +87,7 @@ impl Clocks {
     /// Returns the time against which reads check expiry.
     #[inline]
     pub(crate) fn readers(&self) -> Now {
-        if failpoints::is(Fault::ReadersAtNow) { self.now.load() } else { self.readers.load() }
+        if failpoint!(ReadersAtNow) { self.now.load() } else { self.readers.load() }
     }
 
     /// Advances the time, under the sequencer lock. `is_decided` says whether all commits are visible.
@@ -136,7 +136,7 @@ impl Clocks {
 
     /// Returns the number of system clock changes that invalidated relative TTLs on disk.
     pub(crate) fn clock_change_count(&self) -> u64 {
-        if failpoints::is_at_disk(Fault::DurationsNotCorrected) {
+        if failpoint!(DurationsNotCorrected) {
             0
         } else {
             self.clock_changes.load(Ordering::Acquire) // Acquire: pairs with the increment in `tick`

@@ -10,11 +10,11 @@
 //! Step 5 is needed because of that reuse. Suppose that VISIBLE is 7 and a reader has found a version with revision 8.
 //! If a new commit 8 became visible before the reader loaded VISIBLE, the reader would return the discarded version.
 
+use kvd_failpoints::failpoint;
 use kvd_types::{Effect, Key};
 
 use crate::commit::queue::Batch;
 use crate::durability::journal::Journal;
-use crate::failpoints::{self, Fault};
 use crate::stats::Delta;
 use crate::store::{Engine, Store, Worker};
 
@@ -41,7 +41,7 @@ impl Engine {
         let guard = worker.reader.pin();
         let (visible, sizes) = (store.sequencer.visible(), store.sequencer.enter().databases());
         let mut cleared = Vec::new();
-        for index in store.indexes().filter(|_| !failpoints::is(Fault::ClearStays)) {
+        for index in store.indexes().filter(|_| !failpoint!(ClearStays)) {
             let data_bytes = sizes[index.database.index()].data_bytes();
             let before = index.discard_clears(visible, data_bytes, &guard, &mut worker.trash);
             cleared.extend(before.map(|before| (index.database, before)));
@@ -50,9 +50,7 @@ impl Engine {
         let mut delta = Delta::default();
         for batch in sealed.iter().chain(&queued) {
             let mut effects = batch.effects();
-            if failpoints::is(Fault::DiscardSkipsKey) {
-                effects.pop();
-            }
+            failpoint!(DiscardSkipsKey, effects.pop());
             for effect in effects {
                 if let Effect::Put { key, .. } | Effect::Delete { key, .. } = effect {
                     discard_key(store, worker, &key, &mut delta);
@@ -61,12 +59,11 @@ impl Engine {
             }
         }
         store.history.discard_uncommitted(visible);
-        store.sequencer.discard_uncommitted(
-            &cleared,
-            &if failpoints::is(Fault::DiscardKeepsSizes) { Delta::default() } else { delta },
-        );
+        store
+            .sequencer
+            .discard_uncommitted(&cleared, &if failpoint!(DiscardKeepsSizes) { Delta::default() } else { delta });
 
-        if !failpoints::is(Fault::DiscardSkipsReaderWait) {
+        if !failpoint!(DiscardSkipsReaderWait) {
             store.collector.wait_for_readers();
         }
         store.waiting.wake_all();

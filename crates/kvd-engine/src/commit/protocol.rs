@@ -20,6 +20,7 @@
 //! retries. The size of the result may only be known at that point. A commit must not wait for capacity while it holds
 //! locks, so it restarts with a larger reservation instead.
 
+use kvd_failpoints::failpoint;
 use kvd_journal::{BatchSize, EncodeBuffer, Encoded, Purpose, Reservation};
 use kvd_types::{Database, Databases, Effect, Error, Expiry, Key, Now, Revision};
 
@@ -32,7 +33,6 @@ use crate::commit::position::Position;
 use crate::commit::queue::Batch;
 use crate::commit::sequencer::SequencerGuard;
 use crate::durability::flusher;
-use crate::failpoints::{self, Fault};
 use crate::index::{Commit, Hashed, HomeBucket, Index, Root, Target};
 use crate::large_commit;
 use crate::memory::reclaim::Guard;
@@ -65,7 +65,7 @@ impl From<Error> for CommitAbort {
 
 /// Checks that the reserved capacity covers what the commit needs.
 pub(crate) fn check_capacity(granted: &CapacityDemand, needed: CapacityDemand) -> Result<(), CommitAbort> {
-    if granted.covers(&needed) || failpoints::is_at_disk(Fault::ReservationNotChecked) {
+    if granted.covers(&needed) || failpoint!(ReservationNotChecked) {
         Ok(())
     } else {
         Err(CommitAbort::NeedsCapacity(needed))
@@ -173,7 +173,7 @@ fn attempt(
             Err(CommitAbort::Rejected(error)) => {
                 // These errors reveal no data, and must not wait for commits that will never become visible.
                 let shows_nothing = matches!(error, Error::Closed | Error::JournalFailed | Error::OutcomeUnknown);
-                if !shows_nothing && !failpoints::is_at_disk(Fault::RefusedAtOnce) {
+                if !shows_nothing && !failpoint!(RefusedAtOnce) {
                     // The error may depend on commits that are not visible yet, so the response waits for the newest
                     // revision as of now.
                     worker.position = Position::new(reign, store.sequencer.last());
@@ -231,10 +231,16 @@ fn try_one<'c>(
     if target.is_plain() && !store.sequencer.keeps_versions() {
         let mut seq = store.sequencer.enter();
         premise.check(&mut seq, &delta)?;
-        if !seq.keeps_versions() {
+        if !seq.keeps_versions() || failpoint!(NeedNotChecked) {
             let mut gone = None;
-            let revision = seq.commit(&delta, batch, |revision| gone = target.replace(change, revision));
-            drop(seq);
+            let publish = |revision| gone = target.replace(change, revision);
+            let revision;
+            if failpoint!(RevisionOutsideSeq | QueuedOutsideSeq | CountedOutsideSeq) {
+                revision = faulty_steps::commit_in_two_steps(&store.sequencer, seq, &delta, batch, publish);
+            } else {
+                revision = seq.commit(&delta, batch, publish);
+                drop(seq);
+            }
             let counted = target.account(index, expiry, &guard);
             drop(home);
             if let Some(record) = gone {
@@ -243,6 +249,12 @@ fn try_one<'c>(
             return Ok(Committed { revision, changed: 1, counted });
         }
         // A reader registered in the meantime, so fall back to a version node.
+    }
+    if failpoint!(RollbackReinstalls)
+        && let Some(publish) = target.reinstall_older(&change, &guard)
+    {
+        let revision = store.sequencer.enter().commit(&delta, batch, publish);
+        return Ok(Committed { revision, changed: 1, counted: false });
     }
     target.install(change, None);
     let mut seq = store.sequencer.enter();
@@ -284,6 +296,7 @@ fn try_many<'c>(
         new_keys[home_of[*at]] += 1;
     }
     for (home, new_keys) in homes.iter().zip(&new_keys) {
+        failpoint!(SlotsReservedPerKey, break);
         home.reserve(*new_keys, &guard);
     }
     for (at, _) in mutations.iter().filter(|(at, _)| new_keys[home_of[*at]] > 0) {
@@ -305,6 +318,7 @@ fn try_many<'c>(
         current[at].count(&change, delta.of(keys[at].database()));
         // Fill each slot before searching for the next, so that two new keys in one bucket cannot get the same slot.
         let home = &homes[home_of[at]];
+        failpoint!(SlotsReservedPerKey, home.reserve(usize::from(current[at].target.is_none()), &guard));
         let target = current[at].target.take().unwrap_or_else(|| home.vacant(index_of(at), hashed[at], &guard));
         target.install(change, Some(commit));
         targets.push((target, expiry, index_of(at)));
@@ -329,9 +343,17 @@ fn try_many<'c>(
     let mut seq = store.sequencer.enter();
     if let Err(stop) = premise.check(&mut seq, &delta) {
         drop(seq);
+        failpoint!(UndoForgetsSlot, targets.remove(0));
         targets.iter().for_each(|(target, ..)| target.undo(&guard, &mut worker.trash));
         worker.trash.retire(commit.as_garbage());
         return Err(stop);
+    }
+    if failpoint!(CommitKeyByKey) {
+        for (target, ..) in &targets {
+            seq.commit(&Delta::default(), None, |revision| target.set_revision(revision, &guard));
+            drop(seq);
+            seq = store.sequencer.enter();
+        }
     }
     let revision = seq.commit(&delta, batch, |revision| commit.store(revision));
     let committed_at = seq.now();
@@ -360,7 +382,7 @@ struct Roots<'g> {
 impl Roots<'_> {
     fn are_newest(&self, guard: &Guard<'_>) -> bool {
         let is_newest = |(index, root): &(&Index, &Root)| index.is_newest(root, guard);
-        is_newest(&self.first) && (self.others.iter().all(is_newest) || failpoints::is(Fault::OtherRootsNotChecked))
+        is_newest(&self.first) && (self.others.iter().all(is_newest) || failpoint!(OtherRootsNotChecked))
     }
 }
 
@@ -420,9 +442,9 @@ impl CommitPreconditions<'_> {
         self.store.check_writable()?;
         seq.check_role(self.is_applied)?;
         let now = seq.now();
-        let has_ended = self.earliest_expiry.is_past(now);
-        let is_clock_set = now.offset_ms != self.now.offset_ms;
-        let is_missed = seq.queues() && !self.is_queued;
+        let has_ended = self.earliest_expiry.is_past(now) && !failpoint!(NoExpiryRecheck);
+        let is_clock_set = now.offset_ms != self.now.offset_ms && !failpoint!(ClockNotChecked);
+        let is_missed = seq.queues() && !self.is_queued && !failpoint!(QueueNotChecked);
         if has_ended || is_clock_set || is_missed || !self.roots.are_newest(self.guard) {
             return Err(CommitAbort::Retry);
         }

@@ -16,6 +16,7 @@ mod sizes;
 
 use std::sync::Arc;
 
+use kvd_failpoints::failpoint;
 use kvd_types::{Database, Error, Now, Revision};
 
 use self::sizes::Sizes;
@@ -23,7 +24,7 @@ use crate::commit::clocks::{Clocks, LockedClockState};
 use crate::commit::queue::{Batch, Queue};
 use crate::index::{HistoryLimits, Horizon, ReadPoints};
 use crate::stats::Delta;
-use crate::sync::{AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering, Padded, lock};
+use crate::sync::{AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering, Padded, injectable, lock};
 use crate::txn::pinned::Pinned;
 
 /// The initial capacity of the pin list. Larger lists are allocated outside the sequencer lock.
@@ -237,7 +238,8 @@ impl Sequencer {
     /// Pins a read point for a transaction, at the visible revision or, with `at_last`, at the newest one. Fails if too
     /// many transactions are open.
     pub(crate) fn pin(&self, at_last: bool) -> Result<Arc<Pinned>, Error> {
-        let revision = |state: &State| if at_last { state.last } else { self.visible().0 };
+        let stale = failpoint!(PinWithoutSeq).then(|| self.visible().0);
+        let revision = |state: &State| stale.unwrap_or(if at_last { state.last } else { self.visible().0 });
         self.pin_at(true, at_last, revision).ok_or(Error::TooManyTransactions { max: self.transactions_max })
     }
 
@@ -380,7 +382,7 @@ impl Sequencer {
             return; // part of a group cannot become visible, because its intermediate versions may be pruned
         }
         if revision > self.visible() {
-            self.visible.store(revision.0, Ordering::Release); // Release: pairs with the load in `visible`
+            self.visible.store(revision.0, injectable(Ordering::Release)); // Release: pairs with the load in `visible`
             let is_decided = seq.is_all_visible();
             self.clocks.advance_reader_time(&mut seq.state.time, is_decided);
         }
@@ -428,7 +430,7 @@ impl SequencerGuard<'_> {
         self.sequence.last.store(revision.0, Ordering::Release); // Release: pairs with the load in `last`
         if self.sequence.visibility == Visibility::Immediate {
             // Store after `publish`, so that a reader that sees this revision also sees its changes.
-            self.sequence.visible.store(revision.0, Ordering::Release); // pairs with the load in `visible`
+            self.sequence.visible.store(revision.0, injectable(Ordering::Release)); // pairs with the load in `visible`
         }
         revision
     }
@@ -460,7 +462,7 @@ impl SequencerGuard<'_> {
             self = sequence.enter();
         }
         let visible = self.sequence.visible().0;
-        let sealed = self.state.sealed.max(visible);
+        let sealed = if failpoint!(PruneIgnoresSealed) { visible } else { self.state.sealed.max(visible) };
         points.points.clear();
         points.points.extend(self.state.pins.iter().map(|pin| pin.revision.0));
         for point in [visible, sealed] {

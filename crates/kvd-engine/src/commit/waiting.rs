@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use kvd_failpoints::failpoint;
 use kvd_types::{Error, Revision};
 
 use crate::commit::position::Position;
 use crate::commit::sequencer::Sequencer;
-use crate::failpoints::{self, Fault};
 use crate::sync::{AtomicU64, Condvar, Mutex, Ordering, lock};
 
 /// The value of `wakes_at` while the flusher is awake.
@@ -174,7 +174,7 @@ impl Waiting {
         }
         let mut answers = lock(&self.responses);
         // The injected bug skips this second check under the lock.
-        if !failpoints::is(Fault::CheckedThenRegistered)
+        if !failpoint!(CheckedThenRegistered)
             && let Some(outcome) = answers.outcome(sequence, position)
         {
             return Poll::Ready(outcome);

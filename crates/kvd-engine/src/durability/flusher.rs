@@ -20,6 +20,7 @@
 
 use std::time::Duration;
 
+use kvd_failpoints::failpoint;
 use kvd_journal::{BatchSize, Error as JournalError, Policy, Purged, Purpose, Reservation, ReserveError, Writer};
 use kvd_types::{Error, Limit, LimitExceeded, Revision};
 
@@ -29,7 +30,6 @@ use crate::commit::visibility::VisibilityFuture;
 use crate::commit::waiting::Halt;
 use crate::durability::journal::{Journal, WriterState};
 use crate::durability::pause::Pause;
-use crate::failpoints::{self, Fault};
 use crate::store::{Engine, Store, Worker};
 use crate::sync::{MutexGuard, Ordering, lock};
 
@@ -119,9 +119,7 @@ impl Journal {
             }
             writer_state.unpublished.extend(result?);
         }
-        if failpoints::is_at_disk(Fault::WatchedBeforeSync) {
-            store.changes.add(std::mem::take(&mut writer_state.unpublished));
-        }
+        failpoint!(WatchedBeforeSync, store.changes.add(std::mem::take(&mut writer_state.unpublished)));
         if must_sync {
             writer_state.writer.sync()?;
         } else {
@@ -160,7 +158,7 @@ impl Journal {
     fn make_visible(&self, store: &Store, writer: &Writer) {
         let durable = writer.durable();
         self.durable.store(durable.0, Ordering::Relaxed); // Relaxed: statistics only; readers use the visible revision
-        if failpoints::is_at_disk(Fault::VisibleIsLast) {
+        if failpoint!(VisibleIsLast) {
             store.sequencer.make_all_visible();
         } else {
             store.sequencer.make_visible(durable);
@@ -184,9 +182,7 @@ impl Journal {
     fn fail(&self, store: &Store, why: String) {
         if self.failure.set(why).is_ok() {
             store.fail();
-            if failpoints::is_at_disk(Fault::FailureShowsAll) {
-                store.sequencer.make_all_visible();
-            }
+            failpoint!(FailureShowsAll, store.sequencer.make_all_visible());
             store.waiting.wake(&store.sequencer, Halt::Permanent);
         }
     }

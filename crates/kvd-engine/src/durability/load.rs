@@ -5,12 +5,12 @@
 
 use std::sync::atomic::AtomicUsize;
 
+use kvd_failpoints::failpoint;
 use kvd_journal::{COPIED_BYTES_MIN, Content, Entry, Error, Group, History, Snapshot, Stamp, Version};
 use kvd_types::{Database, Effect, Expiry, Key, Revision};
 
 use crate::command::scan::Scan;
 use crate::commit::cleanup;
-use crate::failpoints::{self, Fault};
 use crate::index::{Change, Hashed, HistoryLimits, Index, OwnedRecord, ReadPoints, Removal, SHARED_BYTES};
 use crate::memory::reclaim::{Guard, Trash};
 use crate::memory::usage;
@@ -241,7 +241,7 @@ fn apply_one(
     let home = index.lock(index.newest(guard), key, guard);
     let (target, newest) = home.find(index, key, guard);
     let has = target.map_or(Revision(0), |target| target.head_revision(guard));
-    let is_newer = has < stamp.revision || failpoints::is_at_disk(Fault::ReplayedByPlace);
+    let is_newer = has < stamp.revision || failpoint!(ReplayedByPlace);
     if !is_newer || newest.is_none() && matches!(effect, Effect::Delete { .. }) {
         return false;
     }

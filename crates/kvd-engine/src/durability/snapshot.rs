@@ -9,6 +9,7 @@
 //! 5. Purge obsolete files.
 
 use bytes::Bytes;
+use kvd_failpoints::failpoint;
 use kvd_journal::{
     BatchSize, Content, Encoded, Entry, Error, History, Purged, Purpose, SharedState, SnapshotWriter, Snapshots,
     Version,
@@ -20,7 +21,6 @@ use crate::commit::protocol;
 use crate::commit::queue::Batch;
 use crate::durability::journal::Journal;
 use crate::durability::replicated_log::ReplicatedLog;
-use crate::failpoints::{self, Fault};
 use crate::index::{self, KeyHistory};
 use crate::stats::Delta;
 use crate::store::{Engine, Store, Worker};
@@ -222,7 +222,7 @@ impl SnapshotRun {
         if let Some(note) = self.first.take() {
             writer.set_shared(SharedState { revision: end, note });
         }
-        let durable = if failpoints::is_at_disk(Fault::SnapshotNotSynced) {
+        let durable = if failpoint!(SnapshotNotSynced) {
             self.engine.flush(now_ms)?;
             end
         } else {
@@ -293,9 +293,7 @@ fn history(database: Database, key: &[u8], past: &KeyHistory<'_>, now: Now) -> O
         Version { revision: kept.revision, time_ms, content }
     };
     let mut versions: Vec<Version> = past.versions.iter().map(version).collect();
-    if failpoints::is_at_disk(Fault::SnapshotWithoutPast) {
-        versions.truncate(1);
-    }
+    failpoint!(SnapshotWithoutPast, versions.truncate(1));
     (!versions.is_empty()).then(|| History { key: key_of(database, key), versions, is_cut: past.is_truncated })
 }
 

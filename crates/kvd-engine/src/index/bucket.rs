@@ -11,7 +11,7 @@ use super::record::Record;
 use super::word::{DecodedWord, Word};
 use super::{search, version};
 use crate::memory::reclaim::Guard;
-use crate::sync::{AtomicU64, Ordering, yield_now};
+use crate::sync::{AtomicU64, Ordering, injectable, yield_now};
 
 pub(super) const SLOTS: usize = if cfg!(kvd_loom) { 2 } else { 7 };
 
@@ -306,7 +306,7 @@ impl<'g> Locked<'g> {
 
     /// Marks the bucket as moved. The copy must be complete and its location published.
     pub(super) fn set_moved(&self) {
-        self.bucket.header.fetch_or(MOVED, Ordering::Release); // Release: pairs with the load in `is_moved`
+        self.bucket.header.fetch_or(MOVED, injectable(Ordering::Release)); // Release: pairs with the load in `is_moved`
     }
 }
 
@@ -331,6 +331,6 @@ impl Slot<'_> {
     }
 
     pub(super) fn store(self, word: Word) {
-        self.0.store(word.0, Ordering::Release); // Release: pairs with the loads in `find` and `for_each_word`
+        self.0.store(word.0, injectable(Ordering::Release)); // Release: pairs with the loads in `find` and `for_each_word`
     }
 }

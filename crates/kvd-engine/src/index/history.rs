@@ -3,6 +3,7 @@
 //! History is always read under the bucket lock. Otherwise concurrent pruning could unlink a version and make the
 //! reader skip it.
 
+use kvd_failpoints::failpoint;
 use kvd_types::Revision;
 
 use super::record::Record;
@@ -107,8 +108,9 @@ impl Index {
             if !std::ptr::eq(root, root::resolve(&self.root, At(visible), guard)) {
                 continue; // a clear or a finished rehash replaced the root
             }
-            let past = home.past(self, key, visible, depth, guard);
-            return (visible, past, root.since());
+            let head = home.find(self, key, guard).0.map_or(Word::EMPTY, |target| target.slot.word());
+            failpoint!(PastUnlocked, drop(home));
+            return (visible, KeyHistory::of(head, visible, depth, guard), root.since());
         }
     }
 
@@ -143,21 +145,6 @@ impl<'g> HomeBucket<'g> {
     /// Returns the root in which the key was looked up.
     pub(crate) fn root(&self) -> &'g Root {
         self.root
-    }
-
-    /// Returns the visible history of a key in this bucket.
-    fn past(
-        &self,
-        index: &Index,
-        key: Hashed<'_>,
-        visible: Revision,
-        depth: HistoryLimits,
-        guard: &'g Guard<'_>,
-    ) -> KeyHistory<'g> {
-        match self.find(index, key, guard).0 {
-            Some(target) => KeyHistory::of(target.slot.word(), visible, depth, guard),
-            None => KeyHistory { depth, ..KeyHistory::default() },
-        }
     }
 }
 
@@ -207,5 +194,19 @@ impl<'g> Target<'g> {
         self.slot.store(Word::EMPTY);
         let freed_bytes = version::retire_all(self.before, guard, trash);
         self.root.count_held(0, freed_bytes - newest_bytes);
+    }
+
+    /// Returns a function that puts an older record with the value of `change` back into the slot, with its old
+    /// revision. Used only by an injected bug.
+    pub(crate) fn reinstall_older(&self, change: &Change, guard: &'g Guard<'_>) -> Option<impl FnOnce(Revision)> {
+        let Change::Put(draft) = change else { return None };
+        let history = self.past(HistoryLimits { older: usize::MAX, forgotten: 0 }, guard);
+        history.versions.into_iter().skip(1).find_map(|older| match older.content {
+            Content::Value(record) if record.value() == draft.record().value() => Some(move |_| {
+                record.set_revision(older.revision);
+                self.slot.store(Word::record(record, self.tag()));
+            }),
+            _ => None,
+        })
     }
 }

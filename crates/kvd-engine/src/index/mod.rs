@@ -50,6 +50,7 @@ pub(crate) use word::{Removal, Word};
 use crate::memory::reclaim::{Guard, Trash};
 use crate::prefetch::prefetch;
 use crate::sync::{AtomicBool, AtomicPtr, AtomicU64, Mutex, Ordering, lock};
+use kvd_failpoints::failpoint;
 use kvd_types::{Database, Expiry, Revision};
 
 /// The hash index of one database.
@@ -158,13 +159,17 @@ impl Index {
     #[inline]
     fn place<'g>(&self, key: Hashed<'_>, horizon: impl Horizon, guard: &'g Guard<'_>) -> Place<'g> {
         let root = root::resolve(&self.root, horizon, guard);
+        failpoint!(IgnoreMoved, return root.first_place(key, &self.hashing, guard));
         root.place(key, &self.hashing, guard)
     }
 
     /// Returns the version of `key` that is visible at `horizon`. Performs only loads.
     #[inline(always)]
     pub(crate) fn get<'g>(&self, key: Hashed<'_>, horizon: impl Horizon, guard: &'g Guard<'_>) -> Option<Version<'g>> {
-        let Place { bucket, hash, .. } = self.place(key, horizon, guard);
+        let Place { root, bucket, hash, .. } = self.place(key, horizon, guard);
+        if failpoint!(MovedTakenForMissing) && root.is_keyed != self.newest(guard).is_keyed {
+            return None;
+        }
         match bucket.find_plain(Word::tag_of(hash), key.key(), guard) {
             Some(record) => version::plain(record, horizon),
             None => get_slowly(bucket, hash, key, horizon, guard),
@@ -229,7 +234,7 @@ impl Index {
     /// Returns whether `root` is still the newest root. Commits check this under the sequencer lock.
     #[inline]
     pub(crate) fn is_newest(&self, root: &Root, guard: &Guard<'_>) -> bool {
-        std::ptr::eq(self.newest(guard), root)
+        std::ptr::eq(self.newest(guard), root) || failpoint!(RootNotChecked)
     }
 
     /// Resizes the segments of these keys where needed. No lock may be held.
@@ -361,6 +366,9 @@ impl<'g> HomeBucket<'g> {
         let Some(slot) = self.locked.find(Word::tag_of(hash), key.key(), guard) else { return (None, None) };
         let before = slot.word();
         let newest = version::resolve(before, Newest, guard);
+        if failpoint!(SecondSlot) && newest.is_none() {
+            return (None, None);
+        }
         (Some(Target { slot, before, hash, segment: self.segment, root: self.root, is_new: false }), newest)
     }
 
@@ -468,6 +476,7 @@ impl Lookup<'_> {
     pub(crate) fn is_same(&self, later: &Lookup<'_>) -> bool {
         match (&self.version, &later.version) {
             (Some(one), Some(other)) => one.record.is_same(other.record) && one.revision == other.revision,
+            (None, None) if failpoint!(AbsentByEmptiness) => true,
             (None, None) => {
                 std::ptr::eq(self.bucket, later.bucket) && Bucket::is_unchanged(self.changes, later.changes)
             }

@@ -10,6 +10,7 @@
 //! A key always has exactly one home bucket: the old one until it is marked, then the new one. The old words stay in
 //! place for readers that started earlier.
 
+use kvd_failpoints::failpoint;
 use kvd_types::Revision;
 
 use super::bucket::{self, Bucket, Locked};
@@ -124,6 +125,7 @@ impl Index {
                 continue;
             }
             let old = lock_of(bucket, &locks).expect("the old bucket is locked");
+            failpoint!(MovedBeforeStored, old.set_moved());
             for key in &keys {
                 let home = lock_of(key.bucket, &locks).expect("all destination buckets are locked");
                 self.store_moved(next, key, home, note, guard);

@@ -21,7 +21,7 @@ use super::table::{Growth, Shape, Table};
 use super::version;
 use super::word::Word;
 use crate::memory::reclaim::{Guard, Trash};
-use crate::sync::{AtomicU64, MutexGuard, Ordering, lock};
+use crate::sync::{AtomicU64, MutexGuard, Ordering, injectable, lock};
 
 /// The average number of keys per bucket above which a segment grows. At this load, about one bucket in eight
 /// overflows.
@@ -332,7 +332,7 @@ impl Table {
         for segment in new {
             let first = (segment.header(guard).prefix >> 1 >> (63 - bits)) as usize;
             for entry in &entries[first..first + (1 << (bits - segment.depth()))] {
-                entry.store(segment.0, Ordering::Release); // Release: pairs with the load in `Table::segment`
+                entry.store(segment.0, injectable(Ordering::Release)); // Release: pairs with the load in `Table::segment`
             }
         }
         let deepest =

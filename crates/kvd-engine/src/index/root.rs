@@ -26,7 +26,7 @@ use super::table::{Shape, Table};
 use super::version::{Horizon, Newest, ReadPoints};
 use crate::memory::reclaim::{Garbage, Guard};
 use crate::stats::Totals;
-use crate::sync::{AtomicPtr, AtomicU64, Ordering};
+use crate::sync::{AtomicPtr, AtomicU64, Ordering, injectable};
 
 /// The table of all keys written since a clear.
 #[repr(align(64))]
@@ -101,12 +101,16 @@ impl Root {
     /// Locates `key` in this root, or in the next root if its bucket was rehashed. Performs only loads.
     #[inline]
     pub(super) fn place<'g>(&'g self, key: Hashed<'_>, hashing: &Hashing, guard: &'g Guard<'_>) -> Place<'g> {
+        let place = self.first_place(key, hashing, guard);
+        if place.bucket.is_moved() { self.place_on(key, place.hash, hashing, guard) } else { place }
+    }
+
+    /// Locates `key` in this root's directory, without checking whether its bucket has moved.
+    #[inline(always)]
+    pub(super) fn first_place<'g>(&'g self, key: Hashed<'_>, hashing: &Hashing, guard: &'g Guard<'_>) -> Place<'g> {
         let hash = hashing.place(key, self.is_keyed);
         let (segment, bucket) = self.table.first_place(hash, guard);
-        if !bucket.is_moved() {
-            return Place { root: self, hash, segment, bucket };
-        }
-        self.place_on(key, hash, hashing, guard)
+        Place { root: self, hash, segment, bucket }
     }
 
     /// Locates a key whose bucket has moved.
@@ -153,7 +157,7 @@ impl Root {
         if let Some(before) = self.before(guard) {
             *before.cleared() = sizes;
         }
-        self.since.store(revision.0, Ordering::Release); // Release: pairs with the load in `resolve`
+        self.since.store(revision.0, injectable(Ordering::Release)); // Release: pairs with the load in `resolve`
     }
 
     /// Returns the revision of the clear that created this root, or 0 if there was none.
@@ -292,7 +296,7 @@ pub(super) fn install<'g>(slot: &AtomicPtr<Root>, new: Box<Root>, _guard: &'g Gu
     // `before`.
     new.before.store(slot.load(Ordering::Relaxed), Ordering::Relaxed);
     let new = Box::into_raw(new);
-    slot.store(new, Ordering::Release); // Release: pairs with the load in `resolve`
+    slot.store(new, injectable(Ordering::Release)); // Release: pairs with the load in `resolve`
     // SAFETY: the root is live. Once unlinked it is retired, not freed, so the guard keeps it allocated.
     unsafe { &*new }
 }

@@ -46,6 +46,11 @@ impl Index {
         self.hashing.place(self.hash(key), is_keyed)
     }
 
+    /// Returns the right shift that turns a hash into a directory index. Used only by an injected bug.
+    pub(crate) fn directory_shift(&self, guard: &Guard<'_>) -> u32 {
+        u64::BITS - self.newest(guard).table.entries(guard).1.max(1)
+    }
+
     /// Appends the versions visible at `horizon` in the bucket of `from`, in hash order and starting at `from`. Returns
     /// the hash at which to continue, or `None` at the end.
     ///

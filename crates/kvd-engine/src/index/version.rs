@@ -14,12 +14,13 @@
 //! All nodes of a multi-key commit point to one [`Commit`], so one memory write of its revision changes all keys
 //! atomically. The revision is then copied into each node, still under the bucket locks, and the `Commit` is retired.
 
+use kvd_failpoints::failpoint;
 use kvd_types::Revision;
 
 use super::record::{self, OwnedRecord, Record};
 use super::word::{DecodedWord, Removal, Word};
 use crate::memory::reclaim::{Garbage, Guard, Trash};
-use crate::sync::{AtomicU64, Ordering};
+use crate::sync::{AtomicU64, Ordering, injectable};
 
 /// One version of a key, with a link to the previous version.
 pub(super) struct Node {
@@ -91,7 +92,7 @@ impl Commit {
 
     /// Publishes the revision to all nodes of the commit atomically.
     pub(crate) fn store(&self, revision: Revision) {
-        self.0.store(revision.0, Ordering::Release); // Release: pairs with the load in `Node::revision`
+        self.0.store(revision.0, injectable(Ordering::Release)); // Release: pairs with the load in `Node::revision`
     }
 
     /// Converts the cell to garbage. Every node must already have its revision or be unlinked.
@@ -134,7 +135,7 @@ impl Node {
 
     /// Sets the node's revision. This publishes a single-key commit; a multi-key commit is already published.
     pub(super) fn set_revision(&self, revision: Revision) {
-        self.revision.store(revision.0, Ordering::Release); // Release: pairs with the load in `revision`
+        self.revision.store(revision.0, injectable(Ordering::Release)); // Release: pairs with the load in `revision`
     }
 
     fn into_garbage(self: &Node) -> Garbage {
@@ -159,11 +160,13 @@ pub(super) fn resolve<'g>(mut word: Word, horizon: impl Horizon, guard: &'g Guar
         match word.view(guard) {
             DecodedWord::Record(record) => return plain(record, horizon),
             DecodedWord::Node(node) => {
+                let is_hidden = |revision| revision == 0 || !horizon.sees(revision);
+                let was_hidden = failpoint!(RevisionBeforeOld) && is_hidden(node.revision());
                 // Load `old` before the revision. The loaded `old` is only correct if the node is still invisible
                 // afterward.
                 let old = node.old();
                 let revision = node.revision();
-                if revision == 0 || !horizon.sees(revision) {
+                if was_hidden || is_hidden(revision) {
                     word = old;
                     continue;
                 }

@@ -23,7 +23,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::failpoints::{self, Fault};
+use kvd_failpoints::failpoint;
+
 use crate::prefetch::prefetch;
 use crate::sync::{AtomicU64, Mutex, Ordering, Padded, fence, lock, yield_now};
 
@@ -108,7 +109,7 @@ struct State {
 impl State {
     /// Returns whether the oldest bag is safe to free.
     fn is_ready(&self, epoch: u64) -> bool {
-        let epochs = if failpoints::is(Fault::FreedEarly) { 1 } else { 2 };
+        let epochs = if failpoint!(FreedEarly) { 1 } else { 2 };
         self.bags.front().is_some_and(|bag| bag.epoch + epochs <= epoch)
     }
 

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kvd_failpoints::failpoint;
 use kvd_types::{
     Check, Command, Entry, Error, ItemFailure, Key, Modify, OnFailure, Reply, Revision, Rule, Transaction, Transfer,
 };
@@ -15,7 +16,6 @@ use crate::command::moment::Moment;
 use crate::command::{condition, read};
 use crate::commit::mutation::CapacityDemand;
 use crate::commit::protocol::{self, Mutations};
-use crate::failpoints::{self, Fault};
 use crate::memory::admit;
 use crate::stats::{self, Tally};
 use crate::store::{Store, Worker};
@@ -44,7 +44,7 @@ pub(crate) fn transfer(store: &Store, worker: &mut Worker, transfer: &Transfer<'
 fn run(store: &Store, worker: &mut Worker, transaction: &Transaction<'_>) -> Result<(Revision, Outcome), Error> {
     let Transaction { checks, commands, .. } = transaction;
     let named = Named::by(transaction)?;
-    let seen = failpoints::is(Fault::ChecksBeforeLock).then(|| {
+    let seen = failpoint!(ChecksBeforeLock).then(|| {
         let current: Vec<_> = checks.iter().map(|check| read::read_unlocked(store, worker, &check.key)).collect();
         condition::failures(
             checks.iter().map(|check| &check.condition),

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use kvd_failpoints::failpoint;
 use kvd_journal::Purpose;
 use kvd_types::{Check, Command, Condition, Delete, Entry, Error, Key, Limits, List, Page, Reply, Revision, Set};
 
@@ -15,7 +16,6 @@ use crate::commit::mutation::{CapacityDemand, nominal_bytes};
 use crate::commit::position::Position;
 use crate::commit::protocol::Committed;
 use crate::durability::checksum;
-use crate::failpoints::{self, Fault};
 use crate::index::{At, Newest};
 use crate::memory::{admit, limit};
 use crate::stats::Tally;
@@ -47,12 +47,10 @@ impl Point {
 
     /// Reads a key at the pinned revision. The caller updates the statistics.
     fn read(&self, worker: &mut Worker, key: &Key<'_>) -> Result<Option<Entry>, Error> {
-        if failpoints::is(Fault::RevokedNotSeen) {
-            self.pinned.check()?;
-        }
+        failpoint!(RevokedNotSeen, self.pinned.check()?);
         let guard = worker.reader.pin();
         let horizon = At(self.pinned.revision);
-        let found = if failpoints::is(Fault::UpdateReadsNewest) {
+        let found = if failpoint!(UpdateReadsNewest) {
             read::get_at(&self.store, key, Newest, self.pinned.now, &guard)
         } else {
             read::get_at(&self.store, key, horizon, self.pinned.now, &guard)
@@ -61,7 +59,7 @@ impl Point {
         drop(guard);
         // Check that the pinned revision is still valid after reading, so that a discarded version is not reported as a
         // missing key.
-        if !failpoints::is(Fault::RevokedNotSeen) {
+        if !failpoint!(RevokedNotSeen) {
             self.pinned.check()?;
         }
         Ok(entry)
@@ -209,7 +207,7 @@ impl Update {
     /// failure could still lose.
     pub fn position(&self) -> Position {
         let Pinned { reign, revision, .. } = *self.point.pinned;
-        if failpoints::is_at_disk(Fault::BeginAtOnce) { Position::NONE } else { Position::new(reign, revision) }
+        if failpoint!(BeginAtOnce) { Position::NONE } else { Position::new(reign, revision) }
     }
 
     /// Executes a command on the transaction's revision overlaid with its own writes, and records the reads for
@@ -397,7 +395,7 @@ fn commit(
     keys: &KeyMap<TrackedKey>,
     tally: &mut Tally,
 ) -> Result<Committed, Error> {
-    let is_locked = |remembered: &TrackedKey| remembered.write.is_some() || !failpoints::is(Fault::ReadSetUnlocked);
+    let is_locked = |remembered: &TrackedKey| remembered.write.is_some() || !failpoint!(ReadSetUnlocked);
     // Injected bug: validate read-only keys before taking the locks.
     for (key, remembered) in keys.iter().filter(|(_, remembered)| !is_locked(remembered)) {
         let held = read::read_unlocked(store, worker, key);
@@ -412,7 +410,7 @@ fn commit(
         Some(Write::Delete) => demand.delete(key),
         None => demand,
     });
-    let expired_too = failpoints::is(Fault::ExpiredNotSeen);
+    let expired_too = failpoint!(ExpiredNotSeen);
     let mut missed = 0;
     let committed = admit::many(store, worker, &names, demand, |current, moment, _| {
         let is_changed = |at: &usize| {
@@ -459,7 +457,7 @@ impl Overlay for Session<'_> {
         let bytes = update.check_limits(key, 0, 0)?;
         let entry = update.point.read(self.worker, key)?;
         let condition = entry.as_ref().map_or(Condition::Absent, |entry| Condition::Revision(entry.revision));
-        if !(entry.is_none() && failpoints::is(Fault::AbsentNotRead)) {
+        if !(entry.is_none() && failpoint!(AbsentNotRead)) {
             let stored = entry.as_ref().map_or(0, |one| nominal_bytes(key, one.value.len(), one.content_type.as_ref()));
             update.remember(key, |remembered| (remembered.read, remembered.stored_bytes) = (Some(condition), stored));
             update.memory.set(bytes);

@@ -15,6 +15,7 @@ mod whole;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use kvd_failpoints::failpoint;
 use kvd_types::{Check, Command, Database, Databases, Entry, Error, Key, Modify, Now, Reply, Revision, Rule};
 
 pub use self::given::{SuppliedKeys, WriteSet};
@@ -25,7 +26,6 @@ use crate::command::{condition, read};
 use crate::commit::mutation::{CapacityDemand, Mutation};
 use crate::commit::position::Position;
 use crate::commit::protocol::CommitAbort;
-use crate::failpoints::{self, Fault};
 use crate::index::{At, Newest};
 use crate::memory::admit;
 use crate::stats::{self, Tally};
@@ -247,7 +247,7 @@ impl OptimisticTxn {
             Some(Write::Delete) => demand.delete(&known.key),
             None => demand,
         });
-        let is_whole_checked = self.whole != Databases::NONE && !failpoints::is(Fault::WholeNotChecked);
+        let is_whole_checked = self.whole != Databases::NONE && !failpoint!(WholeNotChecked);
         worker.unchanged = is_whole_checked.then_some((self.whole, self.begun.revision()));
         let committed = match known {
             [known] => admit::one(store, worker, &known.key, demand, |current, moment, _| {
@@ -353,7 +353,7 @@ impl Drop for OptimisticTxn {
 
 /// Returns the keys that the commit locks: all of them, unless a bug is injected.
 fn to_lock<'k>(store: &Store, worker: &mut Worker, known: &'k [TrackedKey]) -> Result<Vec<&'k TrackedKey>, Error> {
-    let is_locked = |known: &&TrackedKey| known.write.is_some() || !failpoints::is(Fault::ReadSetUnlocked);
+    let is_locked = |known: &&TrackedKey| known.write.is_some() || !failpoint!(ReadSetUnlocked);
     for known in known.iter().filter(|known| !is_locked(known)) {
         if read::read_unlocked(store, worker, &known.key) != known.base {
             return Err(Error::Conflict { keys: Vec::new() });
@@ -371,7 +371,7 @@ fn decide(
     moment: Moment,
 ) -> Result<Option<Mutation<'static>>, CommitAbort> {
     let read = known.base.as_ref().map(|entry| entry.revision);
-    let is_checked = !failpoints::is(if read.is_some() { Fault::ReadNotChecked } else { Fault::AbsentNotRead });
+    let is_checked = if read.is_some() { !failpoint!(ReadNotChecked) } else { !failpoint!(AbsentNotRead) };
     // A leader change is also a conflict, because revisions may then be reused for different commits.
     if is_checked && read != current.alive.map(|version| version.revision)
         || leadership_epoch != store.sequencer.leadership_epoch()

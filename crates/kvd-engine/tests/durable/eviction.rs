@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kvd_engine::{Config, Engine, Fault, MemoryPolicy, Worker, inject};
+use kvd_engine::{Config, Engine, MemoryPolicy, Worker};
+use kvd_failpoints::{Fault, inject};
 use kvd_journal::{Options, Policy};
 use kvd_testkit::crash::{self, Ended};
 use kvd_testkit::disk::{Geometry, SimDisk};

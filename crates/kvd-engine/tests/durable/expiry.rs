@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use kvd_engine::{Config, Engine, Fault, Worker, inject};
+use kvd_engine::{Config, Engine, Worker};
+use kvd_failpoints::{Fault, inject};
 use kvd_journal::Policy;
 use kvd_testkit::disk::SimDisk;
 use kvd_testkit::scaled;

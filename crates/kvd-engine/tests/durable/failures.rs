@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use kvd_engine::{Config, Engine, Fault, Pause, Schedule, Worker, inject};
+use kvd_engine::{Config, Engine, Pause, Schedule, Worker};
+use kvd_failpoints::{Fault, inject};
 use kvd_journal::{Disk, Error as JournalError, Policy};
 use kvd_testkit::disk::{Call, SimDisk};
 use kvd_types::*;

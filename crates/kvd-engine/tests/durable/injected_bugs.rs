@@ -1,6 +1,6 @@
 //! Checks that the crash tests detect each injected durability bug.
 
-use kvd_engine::{Fault, inject};
+use kvd_failpoints::{Fault, inject};
 use kvd_testkit::crash::explore;
 
 use crate::durable::life::Workload;
@@ -11,13 +11,6 @@ const IMAGES: u64 = 50_000;
 /// Asserts that the crash test detects `bug` with a message that contains one of the `expected` texts.
 fn found(bug: Fault, expected: &[&str]) {
     inject(Some(bug));
-    let found = explore::<Workload>(1, IMAGES).expect_err("the injected bug must be detected");
-    assert!(expected.iter().any(|text| found.contains(text)), "unexpected symptom of {bug:?}: {found}");
-}
-
-/// Like `found`, but for a bug injected into kvd-journal.
-fn found_in_journal(bug: kvd_journal::Fault, expected: &[&str]) {
-    kvd_journal::inject(Some(bug));
     let found = explore::<Workload>(1, IMAGES).expect_err("the injected bug must be detected");
     assert!(expected.iter().any(|text| found.contains(text)), "unexpected symptom of {bug:?}: {found}");
 }
@@ -67,15 +60,15 @@ fn detects_commit_larger_than_its_reservation() {
 
 #[test]
 fn detects_acknowledgement_before_fsync() {
-    found_in_journal(kvd_journal::Fault::DurableBeforeSync, &["was acknowledged", "before the snapshot of"]);
+    found(Fault::DurableBeforeSync, &["was acknowledged", "before the snapshot of"]);
 }
 
 #[test]
 fn detects_missing_revision_jump() {
-    found_in_journal(kvd_journal::Fault::NoJump, &["revisions go on after"]);
+    found(Fault::NoJump, &["revisions go on after"]);
 }
 
 #[test]
 fn detects_snapshot_without_its_tail() {
-    found_in_journal(kvd_journal::Fault::NoTail, &["snapshots are damaged"]);
+    found(Fault::NoTail, &["snapshots are damaged"]);
 }

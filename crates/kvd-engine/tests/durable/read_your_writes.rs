@@ -2,7 +2,8 @@
 //! and in later ones, and such reads wait for the same fsync as the writes.
 
 use bytes::Bytes;
-use kvd_engine::{Config, Engine, Fault, Visibility, Worker, inject};
+use kvd_engine::{Config, Engine, Visibility, Worker};
+use kvd_failpoints::{Fault, inject};
 use kvd_types::*;
 
 use crate::durable::life::key;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use kvd_engine::{Config, Engine, Fault, inject};
+use kvd_engine::{Config, Engine};
+use kvd_failpoints::{Fault, inject};
 use kvd_journal::{Disk, DiskFile, DiskLock, Options, Policy, RealDisk};
 use kvd_testkit::disk::SimDisk;
 use kvd_types::*;

@@ -18,7 +18,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
-use kvd_engine::{Config, Engine, Fault, Found, Visibility, Worker, inject};
+use kvd_engine::{Config, Engine, Found, Visibility, Worker};
+use kvd_failpoints::{Fault, inject};
 use kvd_types::*;
 use loom::thread::{self, JoinHandle};
 

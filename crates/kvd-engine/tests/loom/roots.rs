@@ -3,7 +3,8 @@
 //! Keys that move between roots are tested with shuttle instead. Their buckets are locked in address order, which
 //! varies between executions, and loom requires a deterministic order.
 
-use kvd_engine::{Config, Fault, Visibility};
+use kvd_engine::{Config, Visibility};
+use kvd_failpoints::Fault;
 use kvd_types::{Command, Reply};
 
 use super::{Client, Verdict, catches, catches_apart, holds, promise, store};

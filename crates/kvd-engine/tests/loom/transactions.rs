@@ -1,7 +1,8 @@
 //! Races transactions with commits. Each transaction must read one consistent state, and a read-write transaction may
 //! commit only if its reads are still valid.
 
-use kvd_engine::{Config, Engine, Fault};
+use kvd_engine::{Config, Engine};
+use kvd_failpoints::Fault;
 use kvd_types::Set;
 
 use super::{Client, Verdict, catches, holds, key, promise, store};

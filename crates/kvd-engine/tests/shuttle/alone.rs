@@ -2,7 +2,8 @@
 
 use std::hash::Hasher;
 
-use kvd_engine::{Config, Engine, Fault, Visibility};
+use kvd_engine::{Config, Engine, Visibility};
+use kvd_failpoints::Fault;
 use kvd_types::{Command, Cursor, Key, List, ListValues, Reply, Set};
 use rapidhash::v3::RapidSecrets;
 use siphasher::sip::SipHasher13;

@@ -1,7 +1,8 @@
 //! Races optimistic transactions with each other and with single commands. A transaction that commits must have read
 //! one consistent state, in either scope.
 
-use kvd_engine::{Abort, Engine, Fault, OptimisticTxn, Scope, Visibility};
+use kvd_engine::{Abort, Engine, OptimisticTxn, Scope, Visibility};
+use kvd_failpoints::Fault;
 use kvd_types::{Command, Database, Reply};
 
 use crate::client::{Client, increment, key, open, open_with_two_far_apart, put, spawn};

@@ -1,7 +1,8 @@
 //! Tests read-modify-write commands and one-shot transactions. Their reads must still be current when they write, in
 //! every interleaving.
 
-use kvd_engine::{Fault, Visibility};
+use kvd_engine::Visibility;
+use kvd_failpoints::Fault;
 use kvd_types::*;
 
 use crate::client::{Client, Journal, increment, key, open, open_with_two_far_apart, spawn};

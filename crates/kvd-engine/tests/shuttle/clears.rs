@@ -1,7 +1,8 @@
 //! Races clears with all other operations. A clear is an ordinary commit, so the final contents and every read must
 //! match a replay of the journal.
 
-use kvd_engine::{Batch, Engine, Fault, Visibility};
+use kvd_engine::{Batch, Engine, Visibility};
+use kvd_failpoints::Fault;
 use kvd_types::{Error, Revision};
 
 use crate::client::{Client, Found, Journal, open, open_with_two_far_apart, put, spawn};

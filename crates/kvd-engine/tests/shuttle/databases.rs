@@ -1,6 +1,7 @@
 //! Races commits that span two databases with a clear. Each commit must be ordered entirely before or after the clear.
 
-use kvd_engine::{Fault, Visibility};
+use kvd_engine::Visibility;
+use kvd_failpoints::Fault;
 use kvd_types::{Command, Database, Databases, Key, OnFailure, Reply, Revision, Set, Transaction};
 
 use crate::client::{Client, key, open, spawn};

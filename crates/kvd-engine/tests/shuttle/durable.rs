@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use kvd_engine::{Batch, Engine, Fault, Visibility};
+use kvd_engine::{Batch, Engine, Visibility};
+use kvd_failpoints::Fault;
 use shuttle::future::block_on;
 
 use crate::client::{Client, Journal, Seen, open, spawn};

@@ -1,7 +1,8 @@
 //! Races history reads and rollbacks with writers. A rollback is an ordinary commit with its own revision, and a read
 //! at a past revision must return that revision's state.
 
-use kvd_engine::{Config, Engine, Fault, Visibility};
+use kvd_engine::{Config, Engine, Visibility};
+use kvd_failpoints::Fault;
 use kvd_types::{Command, Condition, Epoch, Error, Etag, Reply, Revision, Rollback};
 
 use crate::client::{Client, Journal, key, put_if, spawn};

@@ -1,7 +1,8 @@
 //! Tests the sequencer's invariants: the journal is in revision order, and size totals match the revision reported with
 //! them. Also tests that a reader gets an error once its versions are reclaimed under memory pressure.
 
-use kvd_engine::{Config, Engine, Fault, Visibility};
+use kvd_engine::{Config, Engine, Visibility};
+use kvd_failpoints::Fault;
 use kvd_types::{Command, Error, Set};
 
 use crate::client::{Client, Journal, key, open, open_with_two_far_apart, spawn};

@@ -1,7 +1,8 @@
 //! Races readers with writers when commits are visible immediately. A multi-get or a view must return the state at its
 //! revision, and each client's reads must be monotonic.
 
-use kvd_engine::{Fault, Visibility};
+use kvd_engine::Visibility;
+use kvd_failpoints::Fault;
 
 use crate::client::{Client, Journal, open, spawn};
 use crate::run::{catches, passes};

@@ -1,7 +1,8 @@
 //! Races a rehash to the keyed hash with all other operations. No key may be lost or duplicated, reads must stay
 //! consistent, and old versions must still be pruned after their keys have moved.
 
-use kvd_engine::{Engine, Fault, Visibility};
+use kvd_engine::{Engine, Visibility};
+use kvd_failpoints::Fault;
 use kvd_types::{Command, Cursor, Error, Key, List, ListValues, Reply};
 
 use crate::client::{Client, Journal, open, put, put_until, spawn};

@@ -1,7 +1,8 @@
 //! Races readers and writers with the discarding of uncommitted writes, after which a new leader's commits reuse their
 //! revisions. No reader may see a discarded write, and the store must end up with exactly the committed state.
 
-use kvd_engine::{Batch, Engine, Fault, Visibility};
+use kvd_engine::{Batch, Engine, Visibility};
+use kvd_failpoints::Fault;
 use kvd_types::{Command, Delete, Effect, Error, Key, Revision};
 use shuttle::future::block_on;
 

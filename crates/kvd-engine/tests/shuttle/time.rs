@@ -1,6 +1,7 @@
 //! Races expiry with commits. Clock ticks run on their own thread and must be ordered consistently with commits.
 
-use kvd_engine::{Fault, Visibility};
+use kvd_engine::Visibility;
+use kvd_failpoints::Fault;
 use kvd_types::{Condition, Effect, Error, Now, Set, Ttl};
 
 use crate::client::{Client, Journal, open, open_with_two_far_apart, put, put_if, put_until, spawn};

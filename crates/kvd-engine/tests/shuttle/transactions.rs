@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kvd_engine::{Fault, Visibility};
+use kvd_engine::Visibility;
+use kvd_failpoints::Fault;
 use kvd_testkit::history::serializable::{Mode, Outcome, Transaction, assert_serializable};
 use kvd_testkit::history::{Process, Version, merge};
 

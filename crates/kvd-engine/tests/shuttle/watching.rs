@@ -5,7 +5,8 @@ use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use kvd_engine::{Config, Engine, Fault, Visibility, Watch};
+use kvd_engine::{Config, Engine, Visibility, Watch};
+use kvd_failpoints::Fault;
 use kvd_types::{Effect, Revision};
 use shuttle::future::block_on;
 

@@ -4,12 +4,12 @@
 use std::io::IoSlice;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use kvd_failpoints::failpoint;
 use kvd_types::{Database, Epoch, Revision};
 
 use super::{DRAFT, Entry, HEADER_BYTES, Header, History, HistoryMetadata, RENAMING, SharedState, Totals, name};
 use crate::disk::{Disk, DiskFile, DiskLock};
 use crate::error::Error;
-use crate::failpoints::{self, Fault};
 use crate::purge::{self, Purged};
 use crate::record::{self, Kind, RecordHeader};
 use crate::{read, recover, segment};
@@ -291,14 +291,14 @@ impl SnapshotWriter {
             is_replicated,
             "cluster metadata must be set if and only if the snapshot belongs to a member"
         );
-        if durable < end && !failpoints::is(Fault::SnapshotTooEarly) {
+        if durable < end && !failpoint!(SnapshotTooEarly) {
             return Err(Error::NotDurable { end, durable });
         }
         self.snapshots.check()?;
         self.flush(self.keys())?;
         self.first.0 += 1;
         let disk = Arc::clone(&self.snapshots.disk);
-        if !self.is_copy && !failpoints::is(Fault::NoTail) {
+        if !self.is_copy && !failpoint!(NoTail) {
             read::groups_between(&*disk, self.header.begin, end, &mut |group| {
                 self.header.has_databases = self.header.has_databases || group.has_databases()?;
                 if group.term() != self.term {
@@ -340,7 +340,7 @@ impl SnapshotWriter {
         locked(&self.snapshots.verified).retain(|revision| *revision != end);
         disk.rename(DRAFT, &name).map_err(Error::growing("name", &name, self.offset))?;
         self.finished = true;
-        if !failpoints::is(Fault::SnapshotNameNotSynced) {
+        if !failpoint!(SnapshotNameNotSynced) {
             self.snapshots.sync_dir("fsync the directory entry of", &name)?;
         }
         Ok(())

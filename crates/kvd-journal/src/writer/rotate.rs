@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use kvd_failpoints::failpoint;
+
 use super::{HEADROOM_BYTES, SEGMENT_BYTES_MIN, SET_ASIDE_BYTES, Writer};
 use crate::disk::Disk;
 use crate::error::Error;
-use crate::failpoints::{self, Fault};
 use crate::record::{self, HEAD_BYTES};
 use crate::recover::Options;
 use crate::segment::{HEADER_BYTES, HardState, Header, NewSegment, SegmentPosition};
@@ -222,7 +223,7 @@ impl Writer {
             let draft = NewSegment::new(&*disk, place, size)?;
             // Fsync the current segment before the new one gets its final name, because recovery assumes that a segment
             // with a successor is fully durable.
-            if !failpoints::is(Fault::SegmentTooEarly) {
+            if !failpoint!(SegmentTooEarly) {
                 self.sync()?;
             }
             if self.file.check_name().is_err() {

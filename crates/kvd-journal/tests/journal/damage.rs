@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use kvd_journal::{Error, Fault, PartContents, Policy, inject, inspect};
+use kvd_failpoints::{Fault, inject};
+use kvd_journal::{Error, PartContents, Policy, inspect};
 use kvd_testkit::disk::SimDisk;
 use kvd_testkit::durability::State;
 use kvd_types::Revision;

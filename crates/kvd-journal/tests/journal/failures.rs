@@ -3,7 +3,8 @@
 
 use std::io::ErrorKind;
 
-use kvd_journal::{Batch, Encoded, Error, FORMAT, Fault, Policy, Purpose, ReserveError, inject};
+use kvd_failpoints::{Fault, inject};
+use kvd_journal::{Batch, Encoded, Error, FORMAT, Policy, Purpose, ReserveError};
 use kvd_testkit::disk::{Call, SimDisk};
 use kvd_testkit::durability::Version;
 use kvd_types::Revision;

@@ -3,7 +3,8 @@
 
 use std::io::ErrorKind;
 
-use kvd_journal::{Error, Fault, Policy, REVISION_JUMP, ReserveError, inject};
+use kvd_failpoints::{Fault, inject};
+use kvd_journal::{Error, Policy, REVISION_JUMP, ReserveError};
 use kvd_testkit::disk::{Call, SimDisk};
 use kvd_testkit::durability::State;
 use kvd_types::Revision;

@@ -1,6 +1,6 @@
 //! Checks that the crash tests detect each bug injected into this crate.
 
-use kvd_journal::{Fault, inject};
+use kvd_failpoints::{Fault, inject};
 use kvd_testkit::crash::explore;
 
 use crate::crash;

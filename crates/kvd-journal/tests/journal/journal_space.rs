@@ -4,9 +4,8 @@
 
 use std::sync::Arc;
 
-use kvd_journal::{
-    Batch, Encoded, Error, Fault, PartContents, Policy, Purpose, REVISION_JUMP, ReserveError, inject, inspect,
-};
+use kvd_failpoints::{Fault, inject};
+use kvd_journal::{Batch, Encoded, Error, PartContents, Policy, Purpose, REVISION_JUMP, ReserveError, inspect};
 use kvd_testkit::disk::SimDisk;
 use kvd_types::{Effect, Revision};
 

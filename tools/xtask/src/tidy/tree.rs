@@ -26,7 +26,7 @@ pub(super) struct File {
 impl Tree {
     /// Loads all files that git tracks or does not ignore.
     pub(super) fn of_repository() -> anyhow::Result<Tree> {
-        let mut files: Vec<File> = sources()?.1.into_iter().map(|(path, bytes)| File::new(&path, bytes)).collect();
+        let mut files: Vec<File> = sources()?.into_iter().map(|(path, bytes)| File::new(&path, bytes)).collect();
         files.sort_by(|a, b| a.path.cmp(&b.path));
         Ok(Tree { files })
     }
@@ -71,8 +71,8 @@ impl File {
 /// A file's path from the repository root, and its contents.
 type Source = (String, Vec<u8>);
 
-/// Returns the repository root and all files that git tracks or does not ignore.
-pub(crate) fn sources() -> anyhow::Result<(PathBuf, Vec<Source>)> {
+/// Returns all files that git tracks or does not ignore.
+fn sources() -> anyhow::Result<Vec<Source>> {
     let root = String::from_utf8(git(&["rev-parse", "--show-toplevel"])?)?;
     let root = PathBuf::from(root.trim_end());
     let root_arg = root.to_str().context("the repository's path is not UTF-8")?;
@@ -87,7 +87,7 @@ pub(crate) fn sources() -> anyhow::Result<(PathBuf, Vec<Source>)> {
             Err(error) => return Err(error).with_context(|| format!("cannot read {path}")),
         }
     }
-    Ok((root, files))
+    Ok(files)
 }
 
 fn git(args: &[&str]) -> anyhow::Result<Vec<u8>> {

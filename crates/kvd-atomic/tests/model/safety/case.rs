@@ -2,7 +2,8 @@
 
 use super::operation::Operation;
 
-/// The safety bugs documented in `src/failpoints.rs`, plus four that exist only in the model.
+/// The safety bugs documented in `kvd_failpoints::Fault`, plus four that exist only in the model. A bug is a parameter of
+/// the search and not a failpoint, because the model is a separate implementation that runs no product code.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Bug {
     None,

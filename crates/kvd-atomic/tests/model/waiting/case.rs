@@ -2,7 +2,7 @@
 
 use crate::PARTITIONS;
 
-/// The lock-queue bugs documented in `src/failpoints.rs`.
+/// The lock-queue bugs documented in `kvd_failpoints::Fault`.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Bug {
     None,

@@ -1,10 +1,10 @@
 //! The sequencer's leader and follower modes, and discarding of uncommitted revisions.
 
+use kvd_failpoints::failpoint;
 use kvd_types::{Database, Error, Revision};
 
 use super::{Sequencer, SequencerGuard};
 use crate::commit::position::Position;
-use crate::failpoints::{self, Fault};
 use crate::stats::{Delta, Totals};
 use crate::sync::Ordering;
 
@@ -49,8 +49,7 @@ impl Sequencer {
         }
         // Load the revision before the epoch: a thread that sees a reused revision then also sees the new epoch.
         let is_seen = self.visible() >= position.revision();
-        let is_of_now =
-            position.leadership_epoch() == self.leadership_epoch() || failpoints::is(Fault::EpochNotChecked);
+        let is_of_now = position.leadership_epoch() == self.leadership_epoch() || failpoint!(EpochNotChecked);
         is_of_now.then_some(is_seen)
     }
 

@@ -1,13 +1,115 @@
-//! Failpoints that inject known bugs, to prove that the tests detect them. They exist only in model checker builds and
-//! with the `planted` feature. In other builds the checks compile to nothing.
+//! The list of all bugs that tests can inject.
 
-/// A bug that tests can inject into the engine.
+/// A bug that a test can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(
-    not(any(kvd_loom, kvd_shuttle, feature = "planted")),
-    expect(unreachable_pub, dead_code, reason = "only the patched model-checker builds use every variant")
-)]
 pub enum Fault {
+    // Bugs in kvd-journal.
+    /// Appended data is reported as durable before the fsync.
+    DurableBeforeSync,
+    /// Batches are accepted out of revision order.
+    AnyOrder,
+    /// An invalid record followed by a valid one is always treated as damage.
+    NaiveTail,
+    /// The journal is truncated at the first invalid record, ignoring `synced`.
+    CutAnyway,
+    /// A new segment is started before the old one is fsynced.
+    SegmentTooEarly,
+    /// Revisions do not jump after an unclean shutdown.
+    NoJump,
+    /// Records not known to be durable are not copied to the new segment at startup.
+    TailStays,
+    /// Records not known to be durable become visible when there is no space for a new segment.
+    TailNotSettled,
+    /// Startup continues after a segment whose directory entry may not be durable.
+    SeenNameTrusted,
+    /// Truncated Raft entries in older segments are still replayed.
+    SuffixStays,
+    /// The vote is not copied to a new segment.
+    VoteStays,
+    /// A snapshot is finished before its last batches are durable.
+    SnapshotTooEarly,
+    /// A purge relies on a snapshot whose directory entry may not be durable.
+    SeenSnapshotTrusted,
+    /// Old files are removed before the new snapshot's directory entry is durable.
+    SnapshotNameNotSynced,
+    /// A snapshot is written without its tail.
+    NoTail,
+    /// Only the newest snapshot is kept.
+    PurgeToNewest,
+    /// Reservations succeed without available space.
+    UnreservedRoom,
+    /// A failed fsync is retried.
+    SyncRetried,
+
+    // Bugs in kvd-cluster.
+    /// A vote is acknowledged before it is fsynced.
+    VoteNotSynced,
+    /// A batch becomes visible before a quorum has stored it.
+    VisibleBeforeQuorum,
+    /// Uncommitted writes are not discarded when leadership changes.
+    UncommittedKept,
+    /// Reads are served without confirming leadership with a quorum.
+    ReadUnconfirmed,
+    /// Keys expire by the leader's own clock instead of the quorum's.
+    OwnClock,
+
+    // Bugs in kvd-atomic.
+    /// A `Prepare` message may be delivered twice, so an attempt ID no longer identifies a single lock.
+    HoldRepeated,
+    /// A retried write reuses its attempt ID.
+    NameUsedAgain,
+    /// The client gets its response before the commit decision is logged.
+    AnswerBeforeDecision,
+    /// The primary reports an active attempt as aborted.
+    DropUnderWay,
+    /// A deposed leader reports an attempt as aborted.
+    DeposedSaysDrop,
+    /// A deposed leader acknowledges the release of a lock that it never saw.
+    DeposedSaysReleased,
+    /// The primary forgets a commit decision after releasing the first participant.
+    ForgottenEarly,
+    /// Keys whose values are read are not locked.
+    ComparedNotHeld,
+    /// The primary reads its keys without locking them.
+    HomeNotHeld,
+    /// Read validation ignores prepared locks.
+    CheckPassesHolds,
+    /// A retried write gets a new timestamp.
+    NewAge,
+    /// A request overtakes older queued requests.
+    QueueOvertaken,
+    /// A queued request also blocks older requests.
+    WaiterBlocksAll,
+
+    // Bugs in the durability code of kvd-engine.
+    /// Watches receive commits before they are durable.
+    WatchedBeforeSync,
+    /// A failed condition is reported before the data that it read is durable.
+    RefusedAtOnce,
+    /// A client's read does not see its own unacknowledged writes.
+    OwnWritesNotSeen,
+    /// The start of a read-write transaction is acknowledged before its revision is durable.
+    BeginAtOnce,
+    /// A sync also makes visible the commits that arrived while it ran.
+    VisibleIsLast,
+    /// The removal of expired keys is not journaled.
+    SweepNotJournalled,
+    /// Evictions are not journaled.
+    EvictionNotJournalled,
+    /// Relative TTLs on disk are not corrected after a system clock change.
+    DurationsNotCorrected,
+    /// A snapshot omits older versions.
+    SnapshotWithoutPast,
+    /// A snapshot file is renamed into place before its last commits are durable.
+    SnapshotNotSynced,
+    /// Recovery replays commits in file order without comparing them with the key's revision.
+    ReplayedByPlace,
+    /// A failed sync makes its commits visible.
+    FailureShowsAll,
+    /// A result that exceeds its reservation is committed anyway.
+    ReservationNotChecked,
+
+    // Bugs in the hot paths of kvd-engine. `is_injected` treats every fault from here on as one of them.
     /// A commit gets its revision outside the sequencer lock and publishes it later.
     RevisionOutsideSeq,
     /// A pin reads the visible revision without the sequencer lock.
@@ -84,38 +186,12 @@ pub enum Fault {
     CheckedThenRegistered,
     /// A commit does not check under the sequencer lock whether a watch has started.
     QueueNotChecked,
-    /// Watches receive commits before they are durable.
-    WatchedBeforeSync,
-    /// A failed condition is reported before the data that it read is durable.
-    RefusedAtOnce,
-    /// A client's read does not see its own unacknowledged writes.
-    OwnWritesNotSeen,
-    /// The start of a read-write transaction is acknowledged before its revision is durable.
-    BeginAtOnce,
-    /// A sync also makes visible the commits that arrived while it ran.
-    VisibleIsLast,
-    /// The removal of expired keys is not journaled.
-    SweepNotJournalled,
-    /// Evictions are not journaled.
-    EvictionNotJournalled,
-    /// Relative TTLs on disk are not corrected after a system clock change.
-    DurationsNotCorrected,
     /// A rollback reinstalls the old record, with its old revision, instead of a copy.
     RollbackReinstalls,
     /// A key's history is read without the bucket lock.
     PastUnlocked,
-    /// A snapshot omits older versions.
-    SnapshotWithoutPast,
-    /// A snapshot file is renamed into place before its last commits are durable.
-    SnapshotNotSynced,
-    /// Recovery replays commits in file order without comparing them with the key's revision.
-    ReplayedByPlace,
-    /// A failed sync makes its commits visible.
-    FailureShowsAll,
     /// A read-modify-write uses the value from before the bucket was locked.
     RuleBeforeLock,
-    /// A result that exceeds its reservation is committed anyway.
-    ReservationNotChecked,
     /// A transaction's checks are evaluated before its buckets are locked.
     ChecksBeforeLock,
     /// Discarding commits does not wait for running readers before revisions are reused.
@@ -128,39 +204,4 @@ pub enum Fault {
     ClearStays,
     /// A response waits for its revision without checking the leadership epoch.
     EpochNotChecked,
-}
-
-#[cfg(any(kvd_loom, kvd_shuttle, feature = "planted"))]
-std::thread_local! {
-    static INJECTED: std::cell::Cell<Option<Fault>> = const { std::cell::Cell::new(None) };
-}
-
-/// Injects `bug` on the current OS thread. The model checkers run all threads of a model on one OS thread.
-#[cfg(any(kvd_loom, kvd_shuttle, feature = "planted"))]
-pub fn inject(bug: Option<Fault>) {
-    INJECTED.with(|planted| planted.set(bug));
-}
-
-/// Returns whether `bug` is injected. Only model checker builds evaluate this failpoint.
-#[inline(always)]
-pub(crate) fn is(bug: Fault) -> bool {
-    #[cfg(any(kvd_loom, kvd_shuttle))]
-    return INJECTED.with(|planted| planted.get() == Some(bug));
-    #[cfg(not(any(kvd_loom, kvd_shuttle)))]
-    {
-        let _ = bug;
-        false
-    }
-}
-
-/// Like `is`, but also active in tests with simulated disks. Use it only where disk I/O outweighs the cost of the
-/// check.
-pub(crate) fn is_at_disk(bug: Fault) -> bool {
-    #[cfg(any(kvd_loom, kvd_shuttle, feature = "planted"))]
-    return INJECTED.with(|planted| planted.get() == Some(bug));
-    #[cfg(not(any(kvd_loom, kvd_shuttle, feature = "planted")))]
-    {
-        let _ = bug;
-        false
-    }
 }
