@@ -132,6 +132,7 @@ impl<'c> Named<'c> {
         let mut named = Named { keys: Vec::new(), positions: BTreeMap::new() };
         transaction.checks.iter().for_each(|check| named.add(&check.key));
         for command in transaction.commands.iter().chain(transaction.otherwise.iter().flatten()) {
+            overlay::check_allowed(command)?;
             match command {
                 Command::Get { key } | Command::Peek { key } => named.add(key),
                 Command::MultiGet { keys, .. } => keys.iter().for_each(|key| named.add(key)),
@@ -144,16 +145,7 @@ impl<'c> Named<'c> {
                     named.add(&transfer.from);
                     named.add(&transfer.to);
                 }
-                Command::Transaction(_)
-                | Command::List(_)
-                | Command::ListSorted(_)
-                | Command::Clear
-                | Command::ClearDatabases(_)
-                | Command::GetAt { .. }
-                | Command::History { .. }
-                | Command::Rollback(_) => {
-                    return Err(overlay::not_in_transaction(command));
-                }
+                _ => unreachable!("`check_allowed` rejects all other commands"),
             }
         }
         Ok(named)

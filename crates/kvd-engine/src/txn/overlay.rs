@@ -148,6 +148,7 @@ pub(crate) trait Overlay {
 /// Executes one command on `keys`. Fails with [`Error::NotInTransaction`] if the command is not allowed in a
 /// transaction.
 pub(crate) fn execute(keys: &mut impl Overlay, store: &Store, command: &Command<'_>) -> Result<Reply, Error> {
+    check_allowed(command)?;
     match command {
         Command::Get { key } => {
             let entry = keys.read(key)?;
@@ -172,20 +173,16 @@ pub(crate) fn execute(keys: &mut impl Overlay, store: &Store, command: &Command<
         Command::MultiDelete { deletes, require_all } => multi_delete(keys, store, deletes, *require_all),
         Command::Modify(modify) => self::modify(keys, store, modify),
         Command::Transfer(transfer) => self::transfer(keys, transfer),
-        Command::Transaction(_)
-        | Command::List(_)
-        | Command::ListSorted(_)
-        | Command::Clear
-        | Command::ClearDatabases(_)
-        | Command::GetAt { .. }
-        | Command::History { .. }
-        | Command::Rollback(_) => Err(not_in_transaction(command)),
+        _ => unreachable!("`check_allowed` rejects all other commands"),
     }
 }
 
-/// Returns the error for a command that is not allowed in a read-write transaction.
-pub(crate) fn not_in_transaction(command: &Command<'_>) -> Error {
+/// Fails with [`Error::NotInTransaction`] if `command` is not allowed in a read-write transaction.
+pub(crate) fn check_allowed(command: &Command<'_>) -> Result<(), Error> {
     let what = match command {
+        Command::Get { .. } | Command::Peek { .. } | Command::MultiGet { .. } => return Ok(()),
+        Command::Set(_) | Command::MultiSet { .. } | Command::Delete(_) | Command::MultiDelete { .. } => return Ok(()),
+        Command::Modify(_) | Command::Transfer(_) => return Ok(()),
         Command::List(_) | Command::ListSorted(_) => {
             "cannot list keys in a read-write transaction, because the commit cannot validate a listing; use a \
              read-only transaction"
@@ -196,9 +193,9 @@ pub(crate) fn not_in_transaction(command: &Command<'_>) -> Error {
         Command::Clear | Command::ClearDatabases(_) => {
             "cannot clear a database inside a transaction; send the clear as a separate request"
         }
-        _ => "cannot nest transactions; add the inner commands to the outer transaction",
+        Command::Transaction(_) => "cannot nest transactions; add the inner commands to the outer transaction",
     };
-    Error::NotInTransaction { what }
+    Err(Error::NotInTransaction { what })
 }
 
 fn look_all<'c, 'k: 'c>(
