@@ -196,31 +196,16 @@ fn try_one<'c>(
     let index = store.index_of(key.database());
     let roots = Roots { first: (index, index.newest(&guard)), others: Vec::new() };
     let home = index.lock(roots.first.1, hashed, &guard);
-    let now = store.sequencer.now();
+    let mut premise = CommitPreconditions::new(store, roots, worker.unchanged, worker.is_applying, &guard);
+    let now = premise.now;
     let current = Current::find(index, &home, hashed, now, &guard);
-    let Some(mutation) = decide(&current, store.moment(now))? else {
-        let revision = last_under(store, &roots, worker.unchanged, &guard)?;
-        return Ok(Committed { revision, changed: 0, counted: false });
-    };
+    let Some(mutation) = decide(&current, store.moment(now))? else { return premise.finish_without_changes() };
     let time_ms = store.version_time(now, worker.applied_time_ms);
     let (change, expiry) = (mutation.change(key.as_bytes(), time_ms), mutation.expiry());
     current.record_access(&change, hashed, &mut worker.uses);
-    let batch =
-        store.sequencer.queues().then(|| batch(&mut worker.space, time_ms, &[mutation.effect(key, now)], reservation));
-    let earliest_expiry = EarliestExpiry::NEVER.or(current.expiry());
-    let has_durations = matches!(expiry, Some(Expiry::Elapsed(_)));
-    let (is_queued, is_applied, unchanged) = (batch.is_some(), worker.is_applying, worker.unchanged);
-    let premise = CommitPreconditions {
-        store,
-        roots,
-        unchanged,
-        guard: &guard,
-        now,
-        earliest_expiry,
-        has_durations,
-        is_queued,
-        is_applied,
-    };
+    let batch = premise.is_queued.then(|| batch(&mut worker.space, time_ms, &[mutation.effect(key, now)], reservation));
+    premise.earliest_expiry = EarliestExpiry::NEVER.or(current.expiry());
+    premise.has_durations = matches!(expiry, Some(Expiry::Elapsed(_)));
     let target = current.target.unwrap_or_else(|| {
         home.reserve(1, &guard);
         home.vacant(index, hashed, &guard)
@@ -281,13 +266,13 @@ fn try_many<'c>(
     let guard = worker.reader.pin();
     let (roots, homes, home_of) = lock_many(store, keys, hashed, &guard)?;
     let index_of = |at: usize| store.index_of(keys[at].database());
-    let now = store.sequencer.now();
+    let mut premise = CommitPreconditions::new(store, roots, worker.unchanged, worker.is_applying, &guard);
+    let (now, is_queued) = (premise.now, premise.is_queued);
     let find = |at: usize| -> Current<'_> { Current::find(index_of(at), &homes[home_of[at]], hashed[at], now, &guard) };
     let mut current: Vec<Current<'_>> = (0..keys.len()).map(find).collect();
     let mutations = decide(&current, store.moment(now))?;
     if mutations.is_empty() {
-        let revision = last_under(store, &roots, worker.unchanged, &guard)?;
-        return Ok(Committed { revision, changed: 0, counted: false });
+        return premise.finish_without_changes();
     }
 
     // Reserve slots for all new keys first. That can move entries, so the affected keys are then looked up again.
@@ -306,7 +291,6 @@ fn try_many<'c>(
     let commit = Commit::new();
     let time_ms = store.version_time(now, worker.applied_time_ms);
     let mut delta = Delta::default();
-    let is_queued = store.sequencer.queues();
     let mut effects = Vec::with_capacity(if is_queued { mutations.len() } else { 0 });
     let mut targets: Vec<(Target<'_>, Option<Expiry>, &Index)> = Vec::with_capacity(mutations.len());
     for (at, mutation) in mutations {
@@ -326,20 +310,8 @@ fn try_many<'c>(
     let batch = is_queued.then(|| batch(&mut worker.space, time_ms, &effects, reservation).marked(&worker.mark));
 
     let judged = if worker.expired_meanwhile.is_some() { &[] } else { &current[..] };
-    let earliest_expiry = judged.iter().map(Current::expiry).fold(EarliestExpiry::NEVER, EarliestExpiry::or);
-    let has_durations = targets.iter().any(|(_, expiry, _)| matches!(expiry, Some(Expiry::Elapsed(_))));
-    let (is_applied, unchanged) = (worker.is_applying, worker.unchanged);
-    let premise = CommitPreconditions {
-        store,
-        roots,
-        unchanged,
-        guard: &guard,
-        now,
-        earliest_expiry,
-        has_durations,
-        is_queued,
-        is_applied,
-    };
+    premise.earliest_expiry = judged.iter().map(Current::expiry).fold(EarliestExpiry::NEVER, EarliestExpiry::or);
+    premise.has_durations = targets.iter().any(|(_, expiry, _)| matches!(expiry, Some(Expiry::Elapsed(_))));
     let mut seq = store.sequencer.enter();
     if let Err(stop) = premise.check(&mut seq, &delta) {
         drop(seq);
@@ -436,7 +408,34 @@ struct CommitPreconditions<'a> {
     is_applied: bool,
 }
 
-impl CommitPreconditions<'_> {
+impl<'a> CommitPreconditions<'a> {
+    /// Records the assumptions at the start of a commit, whose buckets must be locked. The caller sets `earliest_expiry`
+    /// and `has_durations` once it knows the mutations.
+    #[inline]
+    fn new(
+        store: &'a Store,
+        roots: Roots<'a>,
+        unchanged: Option<(Databases, Revision)>,
+        is_applied: bool,
+        guard: &'a Guard<'a>,
+    ) -> Self {
+        let (now, is_queued) = (store.sequencer.now(), store.sequencer.queues());
+        let (earliest_expiry, has_durations) = (EarliestExpiry::NEVER, false);
+        Self { store, roots, unchanged, guard, now, earliest_expiry, has_durations, is_queued, is_applied }
+    }
+
+    /// Ends a commit that changes nothing, at the newest revision. Requests a retry if a database was cleared since its
+    /// root was loaded, because keys may have been recreated.
+    #[inline]
+    fn finish_without_changes(&self) -> Result<Committed, CommitAbort> {
+        let revision = self.store.sequencer.last(); // read before checking the roots, to detect any clear up to this revision
+        if let Some(unchanged) = self.unchanged {
+            self.store.sequencer.enter().check_unchanged(unchanged)?;
+        }
+        let committed = Committed { revision, changed: 0, counted: false };
+        if self.roots.are_newest(self.guard) { Ok(committed) } else { Err(CommitAbort::Retry) }
+    }
+
     /// Checks, under the sequencer lock, that the commit's assumptions still hold.
     fn check(&self, seq: &mut SequencerGuard<'_>, delta: &Delta) -> Result<(), CommitAbort> {
         self.store.check_writable()?;
@@ -473,19 +472,4 @@ fn batch(
 ) -> Batch {
     let encoded = Encoded::within(space, time_ms, effects).expect("oversized commits are rejected earlier");
     Batch::new(encoded, reservation)
-}
-
-/// Returns the newest revision, for a commit that changes nothing. Requests a retry if a database was cleared since its
-/// root was loaded, because keys may have been recreated.
-fn last_under(
-    store: &Store,
-    roots: &Roots<'_>,
-    unchanged: Option<(Databases, Revision)>,
-    guard: &Guard<'_>,
-) -> Result<Revision, CommitAbort> {
-    let last = store.sequencer.last(); // read before checking the roots, to detect any clear up to this revision
-    if let Some(unchanged) = unchanged {
-        store.sequencer.enter().check_unchanged(unchanged)?;
-    }
-    if roots.are_newest(guard) { Ok(last) } else { Err(CommitAbort::Retry) }
 }
