@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use kvd_cluster::Cluster;
+use kvd_cluster::{Cluster, Halt};
 use kvd_failpoints::{Fault, inject_in_process};
 use kvd_types::Revision;
 use rand::rngs::SmallRng;
@@ -180,9 +180,28 @@ async fn fault(group: &mut Group, random: &mut SmallRng) {
     group.reopen().await;
 }
 
-/// Runs a cluster through random faults. Returns the number of acknowledged writes.
+/// Runs a cluster through random faults. Returns the number of acknowledged writes. Fails as soon as a member halts,
+/// because the members can then never converge.
 async fn run(seed: u64) -> Result<usize, String> {
-    let mut group = Group::of_three(seed).await;
+    let group = Group::of_three(seed).await;
+    let network = group.network.clone();
+    tokio::select! {
+        result = run_faults(group, seed) => result,
+        halt = first_halt(&network) => Err(format!("a member halted: {halt:?}")),
+    }
+}
+
+/// Waits until any member halts. It polls, because a member cannot stop while a waiting future refers to it.
+async fn first_halt(network: &Network) -> Halt {
+    loop {
+        if let Some(halt) = network.members().iter().find_map(|member| member.halt()) {
+            return halt;
+        }
+        pass(20).await;
+    }
+}
+
+async fn run_faults(mut group: Group, seed: u64) -> Result<usize, String> {
     let clients = Arc::new(Clients {
         network: group.network.clone(),
         acknowledged: Arc::default(),
@@ -239,7 +258,7 @@ async fn acknowledged_writes_survive_random_faults() {
     assert!(acknowledged > 0);
 }
 
-/// Asserts that some run detects the injected bug through a violation, a panic or a timeout.
+/// Asserts that some run detects the injected bug through a violation, a halted member, a panic or a timeout.
 fn is_caught(bug: Fault) {
     let runtime = Builder::new_multi_thread().worker_threads(4).enable_all().build().unwrap();
     let is_found = runtime.block_on(async {
