@@ -7,11 +7,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kvd_types::{ContentType, Database, Effect, Key, Reason, Revision};
 
 pub(crate) use self::decode::{EffectHead, decode_effect, decode_effect_head};
-use crate::batch_size::{BatchSize, TIME_BYTES, TooLarge};
+use crate::batch_size::{BATCH_HEAD_BYTES, BatchSize, TIME_BYTES, TooLarge};
 use crate::journal_space::Reservation;
-
-/// The size of a batch header: the revision, the length of the effects, and their count.
-pub(crate) const BATCH_HEAD_BYTES: usize = 16;
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;

@@ -1,7 +1,8 @@
 //! Computes an upper bound on a batch's size before it is encoded, so that disk space can be reserved. The sizes must
 //! match the encoding in `batch`.
 
-use crate::batch::BATCH_HEAD_BYTES;
+/// The size of a batch header: the revision, the length of the effects, and their count.
+pub(crate) const BATCH_HEAD_BYTES: usize = 16;
 
 /// The size limit of a batch, which keeps a group's length within 32 bits.
 const BATCH_BYTES_MAX: usize = 1 << 31;

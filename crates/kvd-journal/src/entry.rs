@@ -5,8 +5,8 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kvd_types::{Database, Effect, Revision};
 
-use crate::batch::{BATCH_HEAD_BYTES, COMMIT, Encoded, NOTE, RawBatch, Stamp, Values, database_of, take};
-use crate::batch_size::{BatchSize, TooLarge};
+use crate::batch::{COMMIT, Encoded, NOTE, RawBatch, Stamp, Values, database_of, take};
+use crate::batch_size::{BATCH_HEAD_BYTES, BatchSize, TooLarge};
 
 /// A Raft log entry with its index and term.
 #[derive(Clone, Debug)]

@@ -96,7 +96,7 @@ mod error;
 mod group;
 mod inspect;
 mod journal_space;
-mod purge;
+mod new_segment;
 mod read;
 mod real_disk;
 mod record;
@@ -117,19 +117,16 @@ pub use error::{Error, ReserveError};
 pub use group::{Commit, Group};
 pub use inspect::{Inspected, PartContents, inspect};
 pub use journal_space::{JournalSpace, Purpose, Reservation};
-pub use purge::Purged;
 pub use read::{between, entries_between};
 pub use real_disk::{RealDisk, make_for_owner};
-pub use recover::{
-    Checked, Load, Options, Recovery, ReplayProgress, Replayed, check, check_files, check_member, lock_shared,
-};
+pub use recover::{Checked, Load, Recovery, ReplayProgress, Replayed, check, check_files, check_member, lock_shared};
 pub use report::{Jump, Report, TornTail};
 pub use salvage::{Salvaged, create_store, is_member, read_member, salvage};
 pub use snapshot::{
-    Chunk, Content, ENTRY_BYTES, Entry, History, HistoryMetadata, IncomingSnapshot, SharedState, Snapshot,
+    Chunk, Content, ENTRY_BYTES, Entry, History, HistoryMetadata, IncomingSnapshot, Purged, SharedState, Snapshot,
     SnapshotWriter, Snapshots, Version,
 };
-pub use writer::{Policy, Writer};
+pub use writer::{Options, Policy, Writer};
 
 /// The newest file format version that this crate can read.
 pub const FORMAT: u32 = 6;

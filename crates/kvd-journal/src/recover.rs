@@ -21,20 +21,7 @@ use crate::report::{Jump, Report, TornTail};
 use crate::segment::{self, HEADER_BYTES, HardState, Header};
 use crate::snapshot::{self, Snapshot, Snapshots};
 use crate::start::Start;
-use crate::writer::{Policy, Writer};
-
-/// Options for opening a data directory.
-#[derive(Clone, Copy, Debug)]
-pub struct Options {
-    /// The epoch for a new store, used if the directory is empty.
-    pub epoch: Epoch,
-    /// 64 random bits, different at each startup, which make the checksums unpredictable.
-    pub entropy: u64,
-    /// The segment size in bytes, at least 4 KiB. A segment is made larger if a record requires it.
-    pub segment_bytes: u64,
-    /// When to fsync.
-    pub policy: Policy,
-}
+use crate::writer::{Options, Policy, Writer};
 
 /// Receives the contents of a directory during recovery. An error from either method aborts [`Recovery::load`], which
 /// returns it.
@@ -131,6 +118,15 @@ fn check_as(disk: Arc<dyn Disk>, target: &mut dyn Load, kind: fn(Recovery) -> Re
         }
     }
     Ok(Checked { epoch, report, older_damaged, hard_state: hard_state.map(|(_, state)| state) })
+}
+
+impl Snapshots {
+    /// Checks that the files needed for a restart have not been removed or truncated by another program. Do not call
+    /// this while a snapshot is being written.
+    pub fn check_files(&self) -> Result<(), Error> {
+        let _purging = self.lock_purging();
+        check_files(self.disk())
+    }
 }
 
 /// Locks the directory for reading, which keeps a server from starting there. Fails if a server is already using it.

@@ -13,10 +13,11 @@ use kvd_types::Revision;
 pub use self::member::{create_store, is_member, read_member};
 use crate::disk::{Disk, DiskLock};
 use crate::error::Error;
+use crate::new_segment::{NewSegment, SegmentPosition};
 use crate::read::{self, Source};
 use crate::record::{ALIGN, HEAD_BYTES, Kind, RecordHeader};
 use crate::recover::{lock, lock_shared, one_store};
-use crate::segment::{self, HEADER_BYTES, Header, NewSegment, SegmentPosition};
+use crate::segment::{self, HEADER_BYTES, Header};
 use crate::snapshot::{self, Snapshot, Snapshots};
 
 /// The chunk size for copying a file.

@@ -16,9 +16,10 @@ use kvd_types::{Epoch, Revision};
 
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
+use crate::new_segment::{NewSegment, SegmentPosition};
 use crate::read::{SegmentEnd, Source};
 use crate::record::{self, Kind, RecordHeader};
-use crate::segment::{HEADER_BYTES, HardState, Header, NewSegment, SegmentPosition};
+use crate::segment::{HEADER_BYTES, HardState, Header};
 use crate::snapshot::Snapshots;
 
 /// The inputs for creating the first segment after startup.

@@ -19,7 +19,6 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 use crate::journal_space::{AHEAD_MAX, JournalSpace, Reservation};
 use crate::record::{self, HEAD_BYTES, Kind, RecordHeader};
-use crate::recover::Options;
 use crate::segment::{self, HEADER_BYTES, HardState, Header};
 use crate::snapshot::Snapshots;
 use crate::start::Start;
@@ -37,6 +36,19 @@ const HEADROOM_BYTES: RangeInclusive<u64> = 128 << 10..=1 << 20;
 const SET_ASIDE_BYTES: u64 = HEAD_BYTES as u64;
 
 const SEGMENT_BYTES_MIN: u64 = 4 << 10;
+
+/// Options for opening a data directory.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// The epoch for a new store, used if the directory is empty.
+    pub epoch: Epoch,
+    /// 64 random bits, different at each startup, which make the checksums unpredictable.
+    pub entropy: u64,
+    /// The segment size in bytes, at least 4 KiB. A segment is made larger if a record requires it.
+    pub segment_bytes: u64,
+    /// When to fsync.
+    pub policy: Policy,
+}
 
 /// The fsync policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,9 +9,10 @@ use super::{Salvaged, chain, headers, journal, newest_intact, or_empty};
 use crate::disk::Disk;
 use crate::error::Error;
 use crate::group::Group;
+use crate::new_segment::{NewSegment, SegmentPosition};
 use crate::record::{HEAD_BYTES, Kind, RecordHeader};
 use crate::recover::{lock, lock_shared, one_store};
-use crate::segment::{HEADER_BYTES, Header, NewSegment, SegmentPosition};
+use crate::segment::{HEADER_BYTES, Header};
 use crate::snapshot::{self, Snapshot, SnapshotWriter, Snapshots};
 
 /// Returns whether a directory belongs to a cluster member. One intact segment header or snapshot is enough. Fails if a

@@ -3,6 +3,7 @@
 
 mod history;
 mod load;
+mod purge;
 mod shared_state;
 mod transfer;
 mod write;
@@ -13,6 +14,7 @@ use kvd_types::{ContentType, Effect, Epoch, Key, Revision};
 pub(crate) use history::decode_histories;
 pub use history::{Content, History, HistoryMetadata, Version};
 pub use load::{Chunk, Snapshot};
+pub use purge::Purged;
 pub use shared_state::SharedState;
 pub use transfer::IncomingSnapshot;
 pub use write::{SnapshotWriter, Snapshots};

@@ -10,9 +10,8 @@ use kvd_types::{Database, Epoch, Revision};
 use super::{DRAFT, Entry, HEADER_BYTES, Header, History, HistoryMetadata, RENAMING, SharedState, Totals, name};
 use crate::disk::{Disk, DiskFile, DiskLock};
 use crate::error::Error;
-use crate::purge::{self, Purged};
 use crate::record::{self, Kind, RecordHeader};
-use crate::{read, recover, segment};
+use crate::{read, segment};
 
 /// The size at which a chunk is written out and a new one is started.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -30,7 +29,7 @@ pub struct Snapshots {
     epoch: Epoch,
     entropy: u64,
     /// The snapshots that this process has verified, which a purge need not read again.
-    verified: Arc<Mutex<Vec<Revision>>>,
+    pub(super) verified: Arc<Mutex<Vec<Revision>>>,
     /// The last revision found at startup. Snapshots up to it were written by earlier processes.
     found: Revision,
     /// A snapshot from an earlier process whose directory entry this process has made durable.
@@ -112,7 +111,7 @@ impl Snapshots {
         Ok(self.begin_replicated(begin, has_history)?.without_tail())
     }
 
-    pub(super) fn disk(&self) -> &dyn Disk {
+    pub(crate) fn disk(&self) -> &dyn Disk {
         &*self.disk
     }
 
@@ -148,25 +147,6 @@ impl Snapshots {
         Ok(writer)
     }
 
-    /// Removes the files that the two newest intact snapshots make unnecessary. Nothing is removed until there are two,
-    /// so that a fallback always exists, and until this process has written a new one.
-    ///
-    /// After an error, some unnecessary files may already be gone. If the directory fsync fails, the journal fails too.
-    pub fn purge(&self) -> Result<Purged, Error> {
-        self.purge_through(Revision(u64::MAX))
-    }
-
-    /// Purges a Raft log, keeping every entry after `through`, which followers may still need.
-    pub fn purge_through(&self, through: Revision) -> Result<Purged, Error> {
-        let _purging = locked(&self.purging);
-        self.check()?;
-        // The list is copied, because reading a snapshot takes long and `needed_bytes` must not wait for it.
-        let mut verified = locked(&self.verified).clone();
-        let purged = purge::purge(self, &*self.disk, &mut verified, through);
-        *locked(&self.verified) = verified;
-        purged
-    }
-
     /// Returns the disk space needed for snapshots before a purge can free any. That is `data_bytes` for each snapshot
     /// still to be written, plus a margin for writes made in the meantime.
     pub(crate) fn needed_bytes(&self, data_bytes: u64) -> u64 {
@@ -179,11 +159,9 @@ impl Snapshots {
         self.disk.free_bytes()
     }
 
-    /// Checks that the files needed for a restart have not been removed or truncated by another program. Do not call
-    /// this while a snapshot is being written.
-    pub fn check_files(&self) -> Result<(), Error> {
-        let _purging = locked(&self.purging);
-        recover::check_files(&*self.disk)
+    /// Blocks purges until the guard is dropped.
+    pub(crate) fn lock_purging(&self) -> MutexGuard<'_, ()> {
+        locked(&self.purging)
     }
 
     /// Returns [`Error::Failed`] if a snapshot or the journal has had a fatal error.
@@ -230,7 +208,7 @@ impl Snapshots {
 }
 
 /// Locks a mutex, ignoring poisoning: the guarded data is consistent after every statement.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

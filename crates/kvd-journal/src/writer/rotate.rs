@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use kvd_failpoints::failpoint;
 
-use super::{HEADROOM_BYTES, SEGMENT_BYTES_MIN, SET_ASIDE_BYTES, Writer};
+use super::{HEADROOM_BYTES, Options, SEGMENT_BYTES_MIN, SET_ASIDE_BYTES, Writer};
 use crate::disk::Disk;
 use crate::error::Error;
+use crate::new_segment::{NewSegment, SegmentPosition};
 use crate::record::{self, HEAD_BYTES};
-use crate::recover::Options;
-use crate::segment::{HEADER_BYTES, HardState, Header, NewSegment, SegmentPosition};
+use crate::segment::{HEADER_BYTES, HardState, Header};
 use crate::snapshot::Snapshots;
 use crate::start::Start;
 

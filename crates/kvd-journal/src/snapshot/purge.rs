@@ -5,6 +5,7 @@
 use kvd_failpoints::failpoint;
 use kvd_types::Revision;
 
+use super::write::locked;
 use crate::disk::Disk;
 use crate::error::Error;
 use crate::segment::{self, Header};
@@ -19,9 +20,30 @@ pub struct Purged {
     pub damaged: Vec<(String, String)>,
 }
 
+impl Snapshots {
+    /// Removes the files that the two newest intact snapshots make unnecessary. Nothing is removed until there are two,
+    /// so that a fallback always exists, and until this process has written a new one.
+    ///
+    /// After an error, some unnecessary files may already be gone. If the directory fsync fails, the journal fails too.
+    pub fn purge(&self) -> Result<Purged, Error> {
+        self.purge_through(Revision(u64::MAX))
+    }
+
+    /// Purges a Raft log, keeping every entry after `through`, which followers may still need.
+    pub fn purge_through(&self, through: Revision) -> Result<Purged, Error> {
+        let _purging = self.lock_purging();
+        self.check()?;
+        // The list is copied, because reading a snapshot takes long and `needed_bytes` must not wait for it.
+        let mut verified = locked(&self.verified).clone();
+        let purged = purge(self, self.disk(), &mut verified, through);
+        *locked(&self.verified) = verified;
+        purged
+    }
+}
+
 /// Purges the directory. `known` caches the snapshots that have been verified. Nothing is removed if the older of the
 /// two kept snapshots is after `through`.
-pub(crate) fn purge(
+fn purge(
     directory: &Snapshots,
     disk: &dyn Disk,
     known: &mut Vec<Revision>,
