@@ -29,11 +29,12 @@ use tracing::{Span, error, info};
 use crate::checksums::Checksums;
 use crate::control::{
     ClusterMetadata, ControlEntry, DATABASES_LEVEL, LeadershipStart, LogPosition, Members, RaftBatch, Tokens,
+    apply_mark,
 };
-use crate::halt::{Halt, check_opening};
+use crate::divergence::check_opening;
+use crate::halt::Halt;
 use crate::layout::Layout;
 use crate::peer_clocks::Clocks;
-use crate::records;
 use crate::timekeeper::Timekeeper;
 use crate::types::{Entry, Outcome, Proposal};
 
@@ -272,7 +273,7 @@ impl LogApplier {
                 "it is at revision {own}, but the leader was at revision {leaders} at the same position in the log"
             )));
         }
-        marks.iter().try_for_each(|mark| records::apply(&mut state.metadata.records, mark))?;
+        marks.iter().try_for_each(|mark| apply_mark(&mut state.metadata.records, mark))?;
         if let Some(own) = state.own.as_mut().filter(|own| own.leadership_id == round.leadership_id) {
             if own.sealed.last().is_some_and(|newest| newest.revision.0 == round.last) {
                 self.engine.publish_committed(std::mem::take(&mut own.sealed));

@@ -12,20 +12,11 @@ use tracing::{Instrument as _, info, warn};
 
 use crate::cluster::Cluster;
 use crate::control::{LogPosition, Peer, WireVote};
-use crate::halt::check_term_end;
+use crate::divergence::check_term_end;
 use crate::machine::SnapshotSource;
-use crate::transfer::{download, first_part};
+use crate::transfer::{Download, download, first_part};
 use crate::types::Types;
 use crate::wire::ResponseBody;
-
-#[derive(Default)]
-pub(crate) struct Download {
-    /// The vote of the last leader that requested the running download, if any. The snapshot is also valid for any
-    /// later leader.
-    leader: Option<WireVote>,
-    /// When and why the last download failed. Cleared when the member accepts entries again.
-    pub(crate) failure: Option<(Instant, String)>,
-}
 
 impl Cluster {
     pub(crate) fn download(&self) -> MutexGuard<'_, Download> {

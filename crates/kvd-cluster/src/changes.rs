@@ -7,8 +7,9 @@ use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{interval, timeout};
 
-use crate::cluster::{Cluster, ClusterError, MemberInfo, matched_index, refused};
+use crate::cluster::{Cluster, MemberInfo, matched_index};
 use crate::control::{ControlEntry, TOKENS_LEVEL, Tokens};
+use crate::error::{ClusterError, refused};
 use crate::layout::Layout;
 use crate::peers::Kind;
 use crate::proposer::COMMIT_TIMEOUT;

@@ -1,52 +1,30 @@
-//! Starts and stops a cluster member (its store, log, threads and tasks), and reports its view of the Raft group.
+//! A running cluster member: its state, its view of the Raft group, and its shutdown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
-use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use kvd_engine::{Engine, Member};
-use kvd_journal::Disk;
+use kvd_engine::Engine;
 use kvd_types::Revision;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{Instant as _, RaftMetrics};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tracing::{Instrument as _, warn};
+use tracing::warn;
 
-use crate::applier::{LogApplier, OnTokens};
-use crate::catch_up::Download;
-use crate::control::{ClusterMetadata, LogPosition, Peer};
+use crate::applier::LogApplier;
+use crate::control::Peer;
 use crate::halt::Halt;
-use crate::leader::{self, Leader, LeaderContact};
-use crate::log::Log;
-use crate::log_writer::{Store, Thread};
-use crate::machine::{LatestSnapshot, Machine};
-use crate::member_log::MemberLog;
-use crate::network::Network;
-use crate::peers::{Peers, Transport};
+use crate::leader::{Leader, LeaderContact};
+use crate::log::{Log, Thread};
+use crate::machine::Raft;
+use crate::peers::Peers;
 use crate::proposer::Proposer;
-use crate::raft_config::{Settings, raft_config};
 use crate::reads::{self, Reads};
-use crate::transfer::Uploads;
-use crate::types::{Raft, Types};
-use crate::{levels, supervisor};
-
-/// The reason why a member rejected or could not complete a request.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum ClusterError {
-    #[error("this member is not the leader")]
-    NotLeader,
-    #[error("cannot reach a quorum of the cluster")]
-    NoQuorum,
-    #[error("the membership is unchanged: {0}")]
-    Members(String),
-    #[error("this member has stopped: {0}")]
-    Stopped(String),
-}
+use crate::transfer::{Download, Uploads};
+use crate::types::Types;
 
 /// The status of a member, as seen by the local member.
 #[derive(Clone, Debug)]
@@ -69,14 +47,14 @@ pub struct MemberInfo {
 
 /// The local member of a Raft cluster.
 pub struct Cluster {
-    engine: Engine,
+    pub(crate) engine: Engine,
     pub(crate) applier: Arc<LogApplier>,
     pub(crate) log: Log,
     pub(crate) raft: Raft,
     pub(crate) read_context: Arc<reads::ReadContext>,
-    reads: Reads,
+    pub(crate) reads: Reads,
     pub(crate) peers: Peers,
-    leader: watch::Receiver<Leader>,
+    pub(crate) leader: watch::Receiver<Leader>,
     /// Set once a leader has replicated to this member since it started.
     pub(crate) has_followed_leader: watch::Sender<bool>,
     /// Set when the member has stopped taking part in Raft, because it has halted, failed or shut down.
@@ -87,7 +65,7 @@ pub struct Cluster {
     pub(crate) download: Mutex<Download>,
     pub(crate) uploads: Uploads,
     /// The number of snapshots that the store has taken since the log was last purged.
-    unpurged_snapshots: AtomicU64,
+    pub(crate) unpurged_snapshots: AtomicU64,
     /// Held during a membership change.
     pub(crate) changing: tokio::sync::Mutex<()>,
     /// The log index that followers should have reached. A follower below this index is reported as lagging.
@@ -96,102 +74,17 @@ pub struct Cluster {
     /// The members whose checksum differed when it was last compared.
     pub(crate) diverged: Mutex<BTreeSet<u64>>,
     /// The member's background threads, or `None` after shutdown.
-    threads: Mutex<Option<Threads>>,
+    pub(crate) threads: Mutex<Option<Threads>>,
 }
 
-struct Threads {
-    log: Thread,
-    proposer: Proposer,
-    supervisor: JoinHandle<()>,
-    is_replaced: watch::Receiver<bool>,
-}
-
-struct EngineStore(Engine);
-
-impl Store for EngineStore {
-    fn snapshot_bytes(&self) -> u64 {
-        self.0.snapshot_bytes()
-    }
-
-    fn note_appended(&self, bytes: u64, durable: Revision) {
-        self.0.note_appended(bytes, durable);
-    }
-
-    fn now_ms(&self) -> u64 {
-        self.0.now().wall_ms()
-    }
+pub(crate) struct Threads {
+    pub(crate) log: Thread,
+    pub(crate) proposer: Proposer,
+    pub(crate) supervisor: JoinHandle<()>,
+    pub(crate) is_replaced: watch::Receiver<bool>,
 }
 
 impl Cluster {
-    /// Starts the member. Requires a multi-threaded tokio runtime. Fails if the log cannot be read or a thread cannot
-    /// be spawned.
-    pub async fn start(
-        member: Member,
-        disk: Arc<dyn Disk>,
-        carrier: Arc<dyn Transport>,
-        settings: Settings,
-        on_tokens: OnTokens,
-    ) -> io::Result<Arc<Cluster>> {
-        let Member { engine, applied, shared, writer, .. } = member;
-        let known = ClusterMetadata::from_bytes(&shared.note)?;
-        let purged = LogPosition { term: known.term, index: applied.0 };
-        let started =
-            Log::start(writer, disk, Some(purged), settings.newest_bytes, Box::new(EngineStore(engine.clone())));
-        let (log, log_thread) = started.map_err(io::Error::other)?;
-        let (peers, election_timeout) = (Peers::new(carrier), settings.election_timeout);
-        let applier =
-            Arc::new(LogApplier::new(engine.clone(), Arc::clone(&peers.clocks), applied, &shared, known, on_tokens));
-        engine.set_log(Arc::new(MemberLog { applier: Arc::downgrade(&applier), log: log.clone() }));
-        let (replaced, is_replaced) = watch::channel(false);
-        let newest = LatestSnapshot::new(log.clone());
-        let machine = Machine { applier: Arc::clone(&applier), log: log.clone(), is_replaced: replaced, newest };
-        let config = Arc::new(raft_config(settings).validate().map_err(io::Error::other)?);
-        let campaigns_from = Instant::now() + settings.lease();
-        let network = Network { peers: peers.clone(), applier: Arc::clone(&applier), election_timeout, campaigns_from };
-        let raft = Raft::new(log.id(), config, network, log.clone(), machine).await.map_err(io::Error::other)?;
-        let read_context = Arc::new(reads::ReadContext {
-            engine: engine.clone(),
-            applier: Arc::clone(&applier),
-            log: log.clone(),
-            raft: raft.clone(),
-            peers: peers.clone(),
-            timeout: election_timeout,
-            lease: settings.lease(),
-        });
-        let reads = Reads::start(&read_context, 0);
-        let proposer = Proposer::start(&applier, &engine, &raft, election_timeout)?;
-        let last_contact = Arc::new(LeaderContact::new(election_timeout));
-        let leader = leader::follow(&raft, applier.watch_leadership(), Arc::clone(&last_contact));
-        tokio::spawn(levels::agree(Arc::clone(&applier), raft.clone(), Arc::clone(&peers.levels), log.id()));
-        let cluster = Arc::new(Cluster {
-            engine,
-            applier,
-            log,
-            raft,
-            read_context,
-            reads,
-            peers,
-            leader,
-            has_followed_leader: watch::Sender::new(false),
-            has_left: watch::Sender::new(false),
-            leader_contact: last_contact,
-            started_at: Instant::now(),
-            election_timeout,
-            download: Mutex::default(),
-            uploads: Uploads::default(),
-            unpurged_snapshots: AtomicU64::new(0),
-            changing: tokio::sync::Mutex::default(),
-            expected_index: AtomicU64::new(0),
-            shared_settings: Mutex::default(),
-            diverged: Mutex::default(),
-            threads: Mutex::default(),
-        });
-        let supervisor = supervisor::run(Arc::downgrade(&cluster), election_timeout / 2);
-        let supervisor = tokio::spawn(supervisor.instrument(cluster.applier.span.clone()));
-        *cluster.threads() = Some(Threads { log: log_thread, proposer, supervisor, is_replaced });
-        Ok(cluster)
-    }
-
     /// How long the leader must be silent before a follower starts an election.
     pub fn election_timeout(&self) -> Duration {
         self.election_timeout
@@ -380,7 +273,7 @@ impl Cluster {
         let _ = tokio::task::spawn_blocking(move || log.join()).await;
     }
 
-    fn threads(&self) -> MutexGuard<'_, Option<Threads>> {
+    pub(crate) fn threads(&self) -> MutexGuard<'_, Option<Threads>> {
         self.threads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -393,12 +286,4 @@ pub(crate) fn matched_index(metrics: &RaftMetrics<Types>, id: u64) -> Option<u64
 /// Returns the time since member `id` last responded. Only available on the leader.
 fn last_contact_of(metrics: &RaftMetrics<Types>, id: u64) -> Option<Duration> {
     metrics.heartbeat.as_ref()?.get(&id)?.as_ref().map(|last_contact| last_contact.elapsed())
-}
-
-pub(crate) fn refused(error: &RaftError<Types, ClientWriteError<Types>>) -> ClusterError {
-    match error {
-        RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => ClusterError::NotLeader,
-        RaftError::APIError(error) => ClusterError::Members(error.to_string()),
-        RaftError::Fatal(fatal) => ClusterError::Stopped(fatal.to_string()),
-    }
 }

@@ -4,7 +4,7 @@
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
-use crate::cluster::ClusterError;
+use crate::error::ClusterError;
 
 pub(crate) type Outcome = Result<(), ClusterError>;
 

@@ -12,8 +12,6 @@ use minicbor::{Decode, Encode};
 
 use crate::halt::Halt;
 use crate::layout::Layout;
-use crate::records::Records;
-use crate::types::{LogId, Membership, StoredMembership, Vote};
 
 /// The header of a log entry, which gives its type and any data other than commits.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -80,6 +78,8 @@ const TERM_ENDS_MAX: usize = 256;
 /// Changes to client tokens, by token name. A value is the token's definition, or `None` if it was revoked.
 pub type Tokens = BTreeMap<String, Option<String>>;
 
+pub type Records = BTreeMap<ByteVec, ByteVec>;
+
 /// The first entry of a leadership period. Its random number distinguishes two logs whose terms and indexes are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct LeadershipStart {
@@ -120,9 +120,9 @@ pub struct Peer {
 pub(crate) struct Members {
     /// The voter sets. A joint configuration has two, and needs a quorum in each.
     #[n(0)]
-    voters: Vec<Vec<u64>>,
+    pub(crate) voters: Vec<Vec<u64>>,
     #[n(1)]
-    peers: BTreeMap<u64, Peer>,
+    pub(crate) peers: BTreeMap<u64, Peer>,
 }
 
 /// The term and index of a log entry.
@@ -226,6 +226,19 @@ pub(crate) fn from_bytes<'b, T: Decode<'b, ()>>(bytes: &'b [u8]) -> io::Result<T
     minicbor::decode(bytes).map_err(told)
 }
 
+/// Applies a mark, which is a CBOR map from record keys to new values, or to null for a deletion.
+pub(crate) fn apply_mark(records: &mut Option<Records>, mark: &[u8]) -> io::Result<()> {
+    let mut all = records.take().unwrap_or_default();
+    for (key, record) in from_bytes::<BTreeMap<ByteVec, Option<ByteVec>>>(mark)? {
+        match record {
+            Some(record) => all.insert(key, record),
+            None => all.remove(&key),
+        };
+    }
+    *records = Some(all).filter(|all| !all.is_empty());
+    Ok(())
+}
+
 impl ControlEntry {
     /// Decodes the header of a log entry.
     pub(crate) fn of(entry: &Encoded) -> io::Result<ControlEntry> {
@@ -260,10 +273,6 @@ impl ClusterMetadata {
             ends.push(LogPosition { term: std::mem::replace(&mut self.term, term), index: last_index });
             ends.drain(..ends.len().saturating_sub(TERM_ENDS_MAX));
         }
-    }
-
-    pub(crate) fn membership(&self) -> StoredMembership {
-        StoredMembership::new(self.members_at.map(LogId::from), (&self.members).into())
     }
 }
 
@@ -303,52 +312,10 @@ impl Members {
     }
 }
 
-impl From<&Membership> for Members {
-    fn from(membership: &Membership) -> Members {
-        let voters = membership.get_joint_config().iter().map(|group| group.iter().copied().collect()).collect();
-        let peers = membership.nodes().map(|(id, peer)| (*id, peer.clone())).collect();
-        Members { voters, peers }
-    }
-}
-
-impl From<&Members> for Membership {
-    fn from(members: &Members) -> Membership {
-        let groups: Vec<BTreeSet<u64>> = members.voters.iter().map(|group| group.iter().copied().collect()).collect();
-        if groups.is_empty() {
-            return Membership::default();
-        }
-        Membership::new(groups, members.peers.clone()).expect("the membership was valid when it was written")
-    }
-}
-
-impl From<&LogId> for LogPosition {
-    fn from(id: &LogId) -> LogPosition {
-        LogPosition { term: id.committed_leader_id().term, index: id.index() }
-    }
-}
-
-impl From<LogPosition> for LogId {
-    fn from(LogPosition { term, index }: LogPosition) -> LogId {
-        LogId::new_term_index(term, index)
-    }
-}
-
-impl From<&Vote> for WireVote {
-    fn from(vote: &Vote) -> WireVote {
-        let leader = vote.leader_id();
-        WireVote { term: leader.term, member: leader.voted_for, is_committed: vote.is_committed() }
-    }
-}
-
-impl From<WireVote> for Vote {
-    fn from(WireVote { term, member, is_committed }: WireVote) -> Vote {
-        if is_committed { Vote::new_committed(term, member) } else { Vote::new(term, member) }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::{Membership, Vote};
 
     #[test]
     fn batch_header_fits_the_reserved_space() {
@@ -384,10 +351,10 @@ mod tests {
         );
         assert_eq!(to_bytes(&note), b"\x82\x0a\x82\x85\x01\x02\x03\x04\x05\x81\x45\xa1\x41k\x41v");
         let mut known = ClusterMetadata::default();
-        crate::records::apply(&mut known.records, put).unwrap();
+        apply_mark(&mut known.records, put).unwrap();
         assert_eq!(known.to_bytes(), &b"\x8a\0\0\0\0\x82\x80\xa0\xf6\xa0\0\xf6\xa1\x41k\x41v"[..]);
         assert_eq!(ClusterMetadata::from_bytes(&known.to_bytes()).unwrap(), known);
-        crate::records::apply(&mut known.records, erase).unwrap();
+        apply_mark(&mut known.records, erase).unwrap();
         assert_eq!(known, ClusterMetadata::default());
     }
 

@@ -5,43 +5,12 @@ use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use minicbor::{Decode, Encode};
 use openraft::async_runtime::watch::WatchReceiver as _;
 
 use crate::applier::Leadership;
 use crate::cluster::{Cluster, MemberInfo, matched_index};
 use crate::halt::Halt;
-use crate::wire::{Problem, Status};
-
-/// The state of a Raft group, as its leader sees it. It changes only when a member's condition does.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct Health {
-    /// The number of voting members.
-    #[n(0)]
-    pub voters: u32,
-    /// The number of voters that are reachable and up to date, including the leader.
-    #[n(1)]
-    pub current: u32,
-    #[n(2)]
-    pub alarms: Vec<Alarm>,
-}
-
-/// A problem of one member.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub struct Alarm {
-    /// The member's ID in its Raft group.
-    #[n(0)]
-    pub member: u64,
-    /// The member's peer address.
-    #[n(1)]
-    pub address: String,
-    /// A stable name for the kind of problem, such as `unreachable`.
-    #[n(2)]
-    pub code: String,
-    /// A description of the problem and its remedy.
-    #[n(3)]
-    pub detail: String,
-}
+use crate::wire::{Alarm, Health, Problem, Status};
 
 /// The codes of alarms that occur briefly during normal operation. These alarms are not logged.
 pub(crate) const TRANSIENT: [&str; 3] = ["behind", "joining", "membership-change"];

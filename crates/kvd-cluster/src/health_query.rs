@@ -5,10 +5,9 @@ use std::time::Duration;
 use tracing::debug;
 
 use crate::cluster::Cluster;
-use crate::health::Health;
 use crate::leader::Leader;
 use crate::peers::Kind;
-use crate::wire::{PeerRequest, ResponseBody};
+use crate::wire::{Health, PeerRequest, ResponseBody};
 
 /// How long a follower waits for the leader's response. Monitoring needs a prompt result during an outage too.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -10,7 +10,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::applier::Leadership;
 use crate::control::Peer;
-use crate::types::Raft;
+use crate::machine::Raft;
 
 /// The current leader, as seen by this member.
 #[derive(Clone, Debug, PartialEq, Eq)]

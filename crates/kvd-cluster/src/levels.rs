@@ -11,7 +11,8 @@ use tracing::warn;
 
 use crate::applier::LogApplier;
 use crate::control::{ControlEntry, LEVEL};
-use crate::types::{Proposal, Raft};
+use crate::machine::Raft;
+use crate::types::Proposal;
 
 /// How often the leader rechecks the feature levels without being notified.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);

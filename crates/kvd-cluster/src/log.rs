@@ -1,5 +1,7 @@
 //! Implements openraft's log storage: the entries, the vote and the commit index. Recent entries are cached in memory
-//! for replication and for applying. `log_writer` performs the disk writes.
+//! for replication and for applying. `writer` performs the disk writes.
+
+mod writer;
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -18,11 +20,12 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
+use self::writer::{Appended, Command};
+pub(crate) use self::writer::{Store, Thread};
 use crate::control::{HardState, LogPosition, WireVote, from_bytes, to_bytes};
 use crate::disk_reader::{DiskReader, LoadedLog};
 use crate::entry::{from_log, to_log};
 use crate::halt::Halt;
-use crate::log_writer::{Appended, Command, Store, Thread};
 use crate::offload::offload;
 use crate::types::{Entry, LogId, Types, Vote};
 

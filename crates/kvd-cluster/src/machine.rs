@@ -27,6 +27,8 @@ const APPLY_COST: usize = 16;
 /// replicas of other partitions respond to heartbeats on the same threads.
 const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 
+pub(crate) type Raft = openraft::Raft<Types, Machine>;
+
 pub(crate) struct Machine {
     pub(crate) applier: Arc<LogApplier>,
     pub(crate) log: Log,

@@ -12,8 +12,9 @@ use openraft::{ChangeMembers, RaftMetrics};
 use tokio::time::timeout;
 use tracing::info;
 
-use crate::cluster::{Cluster, ClusterError, MemberInfo, matched_index, refused};
+use crate::cluster::{Cluster, MemberInfo, matched_index};
 use crate::control::{ControlEntry, LEVEL, Peer};
+use crate::error::{ClusterError, refused};
 use crate::joining::{CATCHING_UP, ask_leader};
 use crate::types::{Proposal, Types};
 use crate::wire::{Enter, PeerRequest, ResponseBody};

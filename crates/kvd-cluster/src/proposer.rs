@@ -14,7 +14,8 @@ use tokio::runtime::Handle;
 use tracing::{debug, error, warn};
 
 use crate::applier::LogApplier;
-use crate::types::{Outcome, Proposal, Raft};
+use crate::machine::Raft;
+use crate::types::{Outcome, Proposal};
 
 /// How often the leader advances the store's clock and checks that it still has a quorum.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -28,12 +28,12 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{LinearizableReadError, RaftError};
 
 use crate::applier::{LogApplier, VisibleState};
-use crate::cluster::ClusterError;
 use crate::coalescer::{Outcome, RequestCoalescer};
 use crate::control::Peer;
+use crate::error::ClusterError;
 use crate::log::Log;
+use crate::machine::Raft;
 use crate::peers::{Kind, Peers};
-use crate::types::Raft;
 use crate::wire::{PeerRequest, ReadIndex, ResponseBody, TermReport};
 
 /// If the usually fastest members have not responded after this long, the remaining members are asked too.

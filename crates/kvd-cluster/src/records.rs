@@ -1,33 +1,14 @@
 //! Replicated records for cross-partition writes, stored separately from the keys. A commit updates them by carrying a
 //! *mark*, and a new leader inherits them. Their contents are opaque to this crate.
 
-use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 
-use minicbor::bytes::ByteVec;
-
 use crate::cluster::Cluster;
-use crate::control::{RECORDS_LEVEL, from_bytes};
-
-pub type Records = BTreeMap<ByteVec, ByteVec>;
+use crate::control::{RECORDS_LEVEL, Records};
 
 /// A guard that prevents this member from starting a new leadership period. It ensures that work admitted under one
 /// leadership period cannot commit under another.
 pub struct LeadershipGuard(#[expect(dead_code, reason = "only its reference count is used")] Arc<()>);
-
-/// Applies a mark, which is a CBOR map from record keys to new values, or to null for a deletion.
-pub(crate) fn apply(records: &mut Option<Records>, mark: &[u8]) -> io::Result<()> {
-    let mut all = records.take().unwrap_or_default();
-    for (key, record) in from_bytes::<BTreeMap<ByteVec, Option<ByteVec>>>(mark)? {
-        match record {
-            Some(record) => all.insert(key, record),
-            None => all.remove(&key),
-        };
-    }
-    *records = Some(all).filter(|all| !all.is_empty());
-    Ok(())
-}
 
 impl Cluster {
     /// Returns the leadership ID and the committed records, or `None` if this member is not the leader.

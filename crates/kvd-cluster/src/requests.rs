@@ -11,9 +11,11 @@ use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::time::timeout;
 
-use crate::cluster::{Cluster, ClusterError};
+use crate::cluster::Cluster;
 use crate::control::{LEVEL, LogPosition, WireVote, from_bytes, to_bytes};
-use crate::halt::{Halt, check_entry};
+use crate::divergence::check_entry;
+use crate::error::ClusterError;
+use crate::halt::Halt;
 use crate::offload::{offload, offload_if_large};
 use crate::peer_clocks::wall_ms;
 use crate::peers::ANY_MEMBER;

@@ -10,11 +10,12 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::{debug, info, warn};
 
-use crate::cluster::{Cluster, ClusterError};
+use crate::cluster::Cluster;
 use crate::control::{CHECKPOINTS_LEVEL, ControlEntry, Peer};
-use crate::health::{Alarm, TRANSIENT};
+use crate::error::ClusterError;
+use crate::health::TRANSIENT;
 use crate::peers::Kind;
-use crate::wire::PeerRequest;
+use crate::wire::{Alarm, PeerRequest};
 
 /// A learner is removed when it has been unreachable for this long. It asks to be added again if it returns.
 const LEARNER_TIMEOUT: Duration = Duration::from_secs(60);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use kvd_journal::{IncomingSnapshot, Snapshot, Snapshots};
 
-use crate::control::{ClusterMetadata, LogPosition, Peer};
+use crate::control::{ClusterMetadata, LogPosition, Peer, WireVote};
 use crate::offload::offload;
 use crate::peers::{Kind, Peers};
 use crate::wire::{FilePart, Part, PeerRequest, ResponseBody};
@@ -73,6 +73,15 @@ async fn request(peers: &Peers, from: (u64, &Peer), part: Part) -> io::Result<Fi
         ResponseBody::Part(part) => Ok(part),
         other => Err(other.into_error()),
     }
+}
+
+#[derive(Default)]
+pub(crate) struct Download {
+    /// The vote of the last leader that requested the running download, if any. The snapshot is also valid for any
+    /// later leader.
+    pub(crate) leader: Option<WireVote>,
+    /// When and why the last download failed. Cleared when the member accepts entries again.
+    pub(crate) failure: Option<(Instant, String)>,
 }
 
 /// The snapshots that other members are downloading, by their last index. Each file stays open, so a newer snapshot does not

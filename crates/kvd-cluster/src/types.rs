@@ -1,5 +1,7 @@
-//! The type configuration for openraft. These types are never sent or stored; `control` defines the serialized forms.
+//! The type configuration for openraft. These types are never sent or stored, but converted to and from the serialized
+//! forms in `control`.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -8,8 +10,7 @@ use openraft::EntryPayload;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::type_config::alias::{EntryOf, LogIdOf, StoredMembershipOf, VoteOf};
 
-use crate::control::Peer;
-use crate::machine::Machine;
+use crate::control::{ClusterMetadata, LogPosition, Members, Peer, WireVote};
 
 openraft::declare_raft_types!(
     /// kvd's openraft type configuration.
@@ -22,7 +23,6 @@ openraft::declare_raft_types!(
         LeaderId = LeaderId<u64, u64>,
 );
 
-pub(crate) type Raft = openraft::Raft<Types, Machine>;
 pub(crate) type Entry = EntryOf<Types>;
 pub(crate) type LogId = LogIdOf<Types>;
 pub(crate) type Vote = VoteOf<Types>;
@@ -74,4 +74,53 @@ pub(crate) enum Outcome {
     Done,
     /// The proposal had no effect on any member, for example because its leadership had ended.
     Void,
+}
+
+impl ClusterMetadata {
+    pub(crate) fn membership(&self) -> StoredMembership {
+        StoredMembership::new(self.members_at.map(LogId::from), (&self.members).into())
+    }
+}
+
+impl From<&Membership> for Members {
+    fn from(membership: &Membership) -> Members {
+        let voters = membership.get_joint_config().iter().map(|group| group.iter().copied().collect()).collect();
+        let peers = membership.nodes().map(|(id, peer)| (*id, peer.clone())).collect();
+        Members { voters, peers }
+    }
+}
+
+impl From<&Members> for Membership {
+    fn from(members: &Members) -> Membership {
+        let groups: Vec<BTreeSet<u64>> = members.voters.iter().map(|group| group.iter().copied().collect()).collect();
+        if groups.is_empty() {
+            return Membership::default();
+        }
+        Membership::new(groups, members.peers.clone()).expect("the membership was valid when it was written")
+    }
+}
+
+impl From<&LogId> for LogPosition {
+    fn from(id: &LogId) -> LogPosition {
+        LogPosition { term: id.committed_leader_id().term, index: id.index() }
+    }
+}
+
+impl From<LogPosition> for LogId {
+    fn from(LogPosition { term, index }: LogPosition) -> LogId {
+        LogId::new_term_index(term, index)
+    }
+}
+
+impl From<&Vote> for WireVote {
+    fn from(vote: &Vote) -> WireVote {
+        let leader = vote.leader_id();
+        WireVote { term: leader.term, member: leader.voted_for, is_committed: vote.is_committed() }
+    }
+}
+
+impl From<WireVote> for Vote {
+    fn from(WireVote { term, member, is_committed }: WireVote) -> Vote {
+        if is_committed { Vote::new_committed(term, member) } else { Vote::new(term, member) }
+    }
 }

@@ -10,7 +10,6 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeader
 
 use crate::control::{LogPosition, Peer, Tokens, WireVote};
 use crate::entry::{from_encoded, to_log};
-use crate::health::Health;
 use crate::types::{Entry, LogId, Types};
 
 /// A request to another member.
@@ -68,7 +67,37 @@ pub(crate) struct Status {
     pub(crate) checksum: Option<Checksum>,
 }
 
-/// The code and the detail of an [`Alarm`](crate::Alarm).
+/// The state of a Raft group, as its leader sees it. It changes only when a member's condition does.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Health {
+    /// The number of voting members.
+    #[n(0)]
+    pub voters: u32,
+    /// The number of voters that are reachable and up to date, including the leader.
+    #[n(1)]
+    pub current: u32,
+    #[n(2)]
+    pub alarms: Vec<Alarm>,
+}
+
+/// A problem of one member.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Alarm {
+    /// The member's ID in its Raft group.
+    #[n(0)]
+    pub member: u64,
+    /// The member's peer address.
+    #[n(1)]
+    pub address: String,
+    /// A stable name for the kind of problem, such as `unreachable`.
+    #[n(2)]
+    pub code: String,
+    /// A description of the problem and its remedy.
+    #[n(3)]
+    pub detail: String,
+}
+
+/// The code and the detail of an [`Alarm`].
 #[derive(Clone, Encode, Decode)]
 pub(crate) struct Problem {
     #[n(0)]

@@ -18,7 +18,7 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader, RaftSnapshotBuilder, S
 use super::Log;
 use crate::bootstrap::join;
 use crate::control::{HardState, LogPosition, WireVote, from_bytes};
-use crate::log_writer::Store;
+use crate::log::Store;
 use crate::types::{Entry, LogId, Outcome, StoredMembership, Types, Vote};
 
 /// A stub store for testing the log on its own.

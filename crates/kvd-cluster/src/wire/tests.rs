@@ -4,8 +4,8 @@
 use super::*;
 use crate::control::{ControlEntry, HardState, LeadershipStart, Members, RaftBatch, from_bytes, to_bytes};
 use crate::halt::Halt;
-use crate::health::Alarm;
 use crate::link::{Client, Purpose};
+use crate::wire::Alarm;
 
 const AT: LogPosition = LogPosition { term: 2, index: 3 };
 const VOTE: WireVote = WireVote { term: 4, member: 5, is_committed: true };

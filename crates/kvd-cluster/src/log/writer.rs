@@ -14,7 +14,7 @@ use openraft::storage::IOFlushed;
 use tokio::sync::oneshot;
 use tracing::{Span, error, info, warn};
 
-use crate::log::Log;
+use super::Log;
 use crate::types::Types;
 
 /// The interval between write attempts while the disk is full.

@@ -1,0 +1,114 @@
+//! Starts a cluster member: its log, its Raft instance, and its background threads and tasks.
+
+use std::io;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use kvd_engine::{Engine, Member};
+use kvd_journal::Disk;
+use kvd_types::Revision;
+use tokio::sync::watch;
+use tracing::Instrument as _;
+
+use crate::applier::{LogApplier, OnTokens};
+use crate::cluster::{Cluster, Threads};
+use crate::control::{ClusterMetadata, LogPosition};
+use crate::leader::{self, LeaderContact};
+use crate::log::{Log, Store};
+use crate::machine::{LatestSnapshot, Machine, Raft};
+use crate::member_log::MemberLog;
+use crate::network::Network;
+use crate::peers::{Peers, Transport};
+use crate::proposer::Proposer;
+use crate::raft_config::{Settings, raft_config};
+use crate::reads::{self, Reads};
+use crate::transfer::Uploads;
+use crate::{levels, supervisor};
+
+struct EngineStore(Engine);
+
+impl Store for EngineStore {
+    fn snapshot_bytes(&self) -> u64 {
+        self.0.snapshot_bytes()
+    }
+
+    fn note_appended(&self, bytes: u64, durable: Revision) {
+        self.0.note_appended(bytes, durable);
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.0.now().wall_ms()
+    }
+}
+
+impl Cluster {
+    /// Starts the member. Requires a multi-threaded tokio runtime. Fails if the log cannot be read or a thread cannot
+    /// be spawned.
+    pub async fn start(
+        member: Member,
+        disk: Arc<dyn Disk>,
+        carrier: Arc<dyn Transport>,
+        settings: Settings,
+        on_tokens: OnTokens,
+    ) -> io::Result<Arc<Cluster>> {
+        let Member { engine, applied, shared, writer, .. } = member;
+        let known = ClusterMetadata::from_bytes(&shared.note)?;
+        let purged = LogPosition { term: known.term, index: applied.0 };
+        let started =
+            Log::start(writer, disk, Some(purged), settings.newest_bytes, Box::new(EngineStore(engine.clone())));
+        let (log, log_thread) = started.map_err(io::Error::other)?;
+        let (peers, election_timeout) = (Peers::new(carrier), settings.election_timeout);
+        let applier =
+            Arc::new(LogApplier::new(engine.clone(), Arc::clone(&peers.clocks), applied, &shared, known, on_tokens));
+        engine.set_log(Arc::new(MemberLog { applier: Arc::downgrade(&applier), log: log.clone() }));
+        let (replaced, is_replaced) = watch::channel(false);
+        let newest = LatestSnapshot::new(log.clone());
+        let machine = Machine { applier: Arc::clone(&applier), log: log.clone(), is_replaced: replaced, newest };
+        let config = Arc::new(raft_config(settings).validate().map_err(io::Error::other)?);
+        let campaigns_from = Instant::now() + settings.lease();
+        let network = Network { peers: peers.clone(), applier: Arc::clone(&applier), election_timeout, campaigns_from };
+        let raft = Raft::new(log.id(), config, network, log.clone(), machine).await.map_err(io::Error::other)?;
+        let read_context = Arc::new(reads::ReadContext {
+            engine: engine.clone(),
+            applier: Arc::clone(&applier),
+            log: log.clone(),
+            raft: raft.clone(),
+            peers: peers.clone(),
+            timeout: election_timeout,
+            lease: settings.lease(),
+        });
+        let reads = Reads::start(&read_context, 0);
+        let proposer = Proposer::start(&applier, &engine, &raft, election_timeout)?;
+        let last_contact = Arc::new(LeaderContact::new(election_timeout));
+        let leader = leader::follow(&raft, applier.watch_leadership(), Arc::clone(&last_contact));
+        tokio::spawn(levels::agree(Arc::clone(&applier), raft.clone(), Arc::clone(&peers.levels), log.id()));
+        let cluster = Arc::new(Cluster {
+            engine,
+            applier,
+            log,
+            raft,
+            read_context,
+            reads,
+            peers,
+            leader,
+            has_followed_leader: watch::Sender::new(false),
+            has_left: watch::Sender::new(false),
+            leader_contact: last_contact,
+            started_at: Instant::now(),
+            election_timeout,
+            download: Mutex::default(),
+            uploads: Uploads::default(),
+            unpurged_snapshots: AtomicU64::new(0),
+            changing: tokio::sync::Mutex::default(),
+            expected_index: AtomicU64::new(0),
+            shared_settings: Mutex::default(),
+            diverged: Mutex::default(),
+            threads: Mutex::default(),
+        });
+        let supervisor = supervisor::run(Arc::downgrade(&cluster), election_timeout / 2);
+        let supervisor = tokio::spawn(supervisor.instrument(cluster.applier.span.clone()));
+        *cluster.threads() = Some(Threads { log: log_thread, proposer, supervisor, is_replaced });
+        Ok(cluster)
+    }
+}
