@@ -6,6 +6,7 @@
 //! | `directory` | creates and syncs directories |
 //! | `atomic_file` | writes files atomically and durably |
 //! | `manual` | generates manual pages |
+//! | `quoting` | quotes paths for shell commands |
 //! | `signal_cleanup` | removes temporary files when a signal terminates the process |
 //!
 //! The journal crate manages the store's data files.
@@ -13,11 +14,13 @@
 mod atomic_file;
 mod directory;
 mod manual;
+mod quoting;
 mod signal_cleanup;
 mod tilde;
 
 pub use atomic_file::AtomicFile;
 pub use directory::{make_dir, make_shared_dir, sync_dir};
 pub use manual::write_manual;
+pub use quoting::quoted;
 pub use signal_cleanup::{SignalCleanup, skip_cleanup_on_sigint};
 pub use tilde::{TildeError, expand, expand_in};

@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, bail};
 use kvd_files::{AtomicFile, expand, make_shared_dir};
+use kvd_store::tokens::file::check_name;
 use kvd_tls::{quote, read_text};
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair, SanType};
 use rustix::process::geteuid;
@@ -19,7 +20,6 @@ use rustls::pki_types::DnsName;
 use self::authority::Authority;
 use crate::flags::CertCommand;
 use crate::service_group::{grant_read, service_group};
-use crate::tokens::check_name;
 use crate::{note, print_line};
 
 /// The prefix of the line in `server.pem` that lists its hosts. Renewal reads the hosts from this line.

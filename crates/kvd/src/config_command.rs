@@ -7,11 +7,11 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
+use kvd_config::{AvailableMemory, ConfigError, EXAMPLE, Loaded, known_keys};
 use kvd_files::{AtomicFile, make_dir};
 use rustix::process::geteuid;
 
-use crate::{print_line, server};
-use kvd_config::{AvailableMemory, ConfigError, EXAMPLE, Loaded, known_keys};
+use crate::print_line;
 
 /// Prints the explicit settings with their origins and any warnings, then checks the files that they refer to.
 pub(crate) fn check(loaded: &Loaded) -> anyhow::Result<ExitCode> {
@@ -33,8 +33,8 @@ pub(crate) fn check(loaded: &Loaded) -> anyhow::Result<ExitCode> {
             &available.warning(Some(max)).unwrap_or_else(|| format!("memory.max is {max} bytes, and {available}")),
         )?;
     }
-    server::check_files(&loaded.config).map_err(|error| ConfigError::new(format!("{error:#}")))?;
-    for warning in server::certificate_warnings(&loaded.config) {
+    kvd_server::check_files(&loaded.config).map_err(|error| ConfigError::new(format!("{error:#}")))?;
+    for warning in kvd_server::certificate_warnings(&loaded.config) {
         crate::note(&format!("warning: {warning}"));
     }
     print_line("ok")?;

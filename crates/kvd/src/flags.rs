@@ -4,14 +4,12 @@ mod cluster;
 mod security;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
+use kvd_config::{CommandLine, ConfigError, Fsync, LISTEN_DEFAULT, LogFormat, LogLevel, RESP_DEFAULT};
 use toml::Value;
 
-use crate::daemon::ServerSelector;
-use kvd_config::{CommandLine, ConfigError, Fsync, LISTEN_DEFAULT, LogFormat, LogLevel, RESP_DEFAULT};
-
+use crate::daemon::{ServerSelector, StopArgs};
 pub(crate) use cluster::ClusterCommand;
 pub(crate) use security::{CertCommand, NewToken, TokenCommand};
 
@@ -232,17 +230,6 @@ pub(crate) struct DataDir {
     data_dir: Option<PathBuf>,
 }
 
-/// Options for stopping a server.
-#[derive(Args)]
-pub(crate) struct StopArgs {
-    /// How long to wait for the server to exit, such as 30s or 2m [default: server.stop_timeout + 5s]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    pub(crate) timeout: Option<Duration>,
-    /// Proceed even if the disk is full or has failed; data that exists only in memory is lost
-    #[arg(long)]
-    pub(crate) force: bool,
-}
-
 #[derive(Subcommand)]
 pub(crate) enum ConfigCommand {
     /// Validate the configuration and show where each setting comes from. Prints `ok` if it is valid; otherwise prints
@@ -425,10 +412,6 @@ impl ServeArgs {
 /// Parses `--workers`, with a clearer error message than the default parser's.
 fn workers(text: &str) -> Result<u16, &'static str> {
     text.parse().map_err(|_| "expected a whole number of threads, such as 4")
-}
-
-fn duration(text: &str) -> Result<Duration, &'static str> {
-    humantime::parse_duration(text).map_err(|_| "expected a duration with a unit, such as 30s or 2m")
 }
 
 /// Converts an enum flag to its value in the configuration file.

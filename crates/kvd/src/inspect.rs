@@ -9,17 +9,16 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use kvd_files::SignalCleanup;
+use kvd_files::{SignalCleanup, quoted};
 use kvd_journal::{
     Checked, Commit, Content, Disk, Error, Group, History, HistoryMetadata, Inspected, Load, PartContents, RealDisk,
     ReplayProgress, Report, Salvaged, Snapshot, Version, inspect,
 };
+use kvd_store::{PARTITIONS_DIR, explain_damage};
 use kvd_types::{Database, Effect, Epoch, Key, Reason};
 
-use crate::daemon::{Instance, quoted};
-use crate::damage::explain;
+use crate::daemon::Instance;
 use crate::print_line;
-use crate::server::PARTITIONS_DIR;
 
 /// The maximum number of bytes shown of a key or value.
 const SHOWN_BYTES: usize = 64;
@@ -36,7 +35,7 @@ pub(crate) fn check(dir: &Path) -> anyhow::Result<ExitCode> {
         return member::check(dir);
     }
     let mut found = CountingLoader::default();
-    let checked = kvd_journal::check(Arc::new(disk), &mut found).map_err(|error| explain(error, dir))?;
+    let checked = kvd_journal::check(Arc::new(disk), &mut found).map_err(|error| explain_damage(error, dir))?;
     let Checked { epoch, report, .. } = &checked;
     let CountingLoader { keys, puts, deletes } = found;
     print_line(&format!("epoch      {epoch}"))?;

@@ -10,8 +10,8 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, fmt, reload};
 
-use crate::server::AUDIT;
 use kvd_config::{Log, LogFormat, LogLevel};
+use kvd_store::AUDIT;
 
 /// A handle for changing the log level and destination at run time.
 pub(crate) struct Logging(reload::Handle<Targets, Registry>);

@@ -1,14 +1,10 @@
 //! The entry point of the `kvd` binary. It dispatches subcommands and maps their results to exit codes.
 
-// The futures that execute nested requests exceed the compiler's default recursion limit.
-#![recursion_limit = "256"]
-
 mod advice;
 mod cert;
 mod cluster;
 mod config_command;
 mod daemon;
-mod damage;
 mod flags;
 mod inspect;
 mod logging;
@@ -16,15 +12,14 @@ mod notify;
 mod progress;
 mod reload;
 mod serve;
-mod server;
 mod service_group;
-mod socket_path;
 mod tokens;
 mod tuning;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use clap::CommandFactory;
@@ -162,4 +157,9 @@ fn report(error: &anyhow::Error) {
 #[expect(clippy::print_stderr, reason = "the only place that prints messages outside the log")]
 fn note(text: &str) {
     eprintln!("{text}");
+}
+
+/// Parses the value of a flag that is a duration.
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    humantime::parse_duration(text).map_err(|_| "expected a duration with a unit, such as 30s or 2m")
 }

@@ -5,13 +5,14 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::Context;
+use kvd_config::{AvailableMemory, Config, ConfigError, Loaded};
+use kvd_server::Supervisor;
 use toml::Table;
 use tracing::{error, warn};
 
 use crate::daemon::open_log;
 use crate::logging::Logging;
 use crate::notify;
-use kvd_config::{AvailableMemory, Config, ConfigError, Loaded};
 
 /// The settings that can change without a restart. They are also listed in `kvd reload --help` and kvd.example.toml.
 const RELOADABLE: [&str; 9] = [
@@ -51,21 +52,6 @@ impl Reload {
         Reload { read, started: loaded.settings.clone(), started_resp_counts, current, logging, log }
     }
 
-    /// Reloads the configuration and calls `apply` with it. Returns the changed settings that need a restart. If the
-    /// configuration is invalid, no setting changes.
-    pub(crate) async fn run(&self, apply: impl FnOnce(&Config) -> anyhow::Result<()>) -> anyhow::Result<Vec<String>> {
-        notify::reloading();
-        // Reopen the log even if the configuration turns out to be invalid.
-        if let Some(log) = &self.log
-            && let Err(error) = open_log(log).and_then(|file| Ok(self.logging.redirect_to(&file)?))
-        {
-            error!("cannot reopen the log, so logging continues in the old file: {error:#}");
-        }
-        let outcome = self.read_and(apply).await;
-        notify::ready();
-        outcome
-    }
-
     async fn read_and(&self, apply: impl FnOnce(&Config) -> anyhow::Result<()>) -> anyhow::Result<Vec<String>> {
         let read = Arc::clone(&self.read);
         // Loading can block on DNS lookups.
@@ -92,5 +78,25 @@ impl Reload {
     /// Locks the current configuration. Poisoning is ignored because the value is only ever replaced in one assignment.
     fn current(&self) -> MutexGuard<'_, Config> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Supervisor for Reload {
+    /// If the configuration is invalid, no setting changes.
+    async fn reload(&self, apply: impl FnOnce(&Config) -> anyhow::Result<()>) -> anyhow::Result<Vec<String>> {
+        notify::reloading();
+        // Reopen the log even if the configuration turns out to be invalid.
+        if let Some(log) = &self.log
+            && let Err(error) = open_log(log).and_then(|file| Ok(self.logging.redirect_to(&file)?))
+        {
+            error!("cannot reopen the log, so logging continues in the old file: {error:#}");
+        }
+        let outcome = self.read_and(apply).await;
+        notify::ready();
+        outcome
+    }
+
+    fn stopping(&self) {
+        notify::stopping();
     }
 }

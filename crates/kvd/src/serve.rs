@@ -7,14 +7,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
+use kvd_config::{AvailableMemory, Config, LogFormat};
+use kvd_server::CannotListen;
+use kvd_store::End;
 use tracing::{error, info, warn};
 
 use crate::daemon::{ANOTHER_DIR, Instance, Launch, PidFile, Ready, Sources, address_conflict_hint};
 use crate::flags::ServeArgs;
 use crate::reload::Reload;
-use crate::server::{CannotListen, End};
-use crate::{logging, notify, print_line, progress, server, tuning};
-use kvd_config::{AvailableMemory, Config, LogFormat};
+use crate::{logging, notify, print_line, progress, tuning};
 
 /// The interval between attempts to write the ready file to a full disk.
 const WRITE_PERIOD: Duration = Duration::from_secs(1);
@@ -89,7 +90,7 @@ fn run(
     let format = config.log.format;
     let mut is_first = true;
     let mut serve = || {
-        server::run(config, &home.socket_file(), reload, show(launch.is_some()), |started| {
+        kvd_server::run(config, &home.socket_file(), reload, show(launch.is_some()), |started| {
             let mut ready = Ready::new(started, &home, log);
             ready.mended.extend(config.data_dir_warning.clone());
             if config.durability.is_none() && home.has_data() {
@@ -133,7 +134,7 @@ fn is_privileged_port_error(config: &Config, error: &anyhow::Error) -> bool {
 }
 
 /// Returns the callback that reports loading progress.
-fn show(daemon: bool) -> server::Show {
+fn show(daemon: bool) -> kvd_server::Show {
     if daemon {
         return Box::new(progress::send);
     }
@@ -186,10 +187,7 @@ async fn write_later(ready: Ready, home: Instance, pid_file: Arc<PidFile>) {
                 );
             }
             Err(error) => {
-                return error!(
-                    "cannot write the ready file, so kvd commands cannot find this server: \
-                 {error}"
-                );
+                return error!("cannot write the ready file, so kvd commands cannot find this server: {error}");
             }
         }
     }

@@ -5,8 +5,8 @@ use std::fs;
 
 use rustix::process::{Resource, getrlimit};
 
-use crate::server::{BACKLOG, OTHER_FILES};
 use kvd_config::Config;
+use kvd_server::{BACKLOG, OTHER_FILES};
 
 const HUGE_PAGES: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
 
@@ -41,12 +41,8 @@ fn hints_for(system: &System, workers: usize, connections_max: usize) -> Vec<Str
         ));
     }
     if let Some(cores) = system.cores.filter(|cores| *cores != workers) {
-        let effect = if workers < cores {
-            "leaves cores unused"
-        } else {
-            "is slower, because workers compete for \
-             cores"
-        };
+        let effect =
+            if workers < cores { "leaves cores unused" } else { "is slower, because workers compete for cores" };
         hints.push(format!(
             "server.workers = {workers} {effect}: stop kvd, and start it without that setting or with `--workers {cores}`"
         ));

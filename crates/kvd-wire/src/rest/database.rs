@@ -101,12 +101,13 @@ pub fn of_command(command: &Command<'_>) -> Databases {
     }
 }
 
-/// Checks that a command uses only the database to which its transaction is restricted. Fails with 400 otherwise.
-pub fn check_within(database: Database, command: &Command<'_>) -> Result<(), Problem> {
-    let Some(other) = of_command(command).iter().find(|named| *named != database) else { return Ok(()) };
-    let detail = format!(
-        "the transaction was opened for database {database}, but this request is for database {other}: select \
-         database {database} in every request of the transaction"
-    );
-    Err(Problem::new(BAD_QUERY, detail))
+impl Problem {
+    /// Returns the 400 error for a request to database `other` in a transaction that is restricted to `database`.
+    pub fn other_database(database: Database, other: Database) -> Problem {
+        let detail = format!(
+            "the transaction was opened for database {database}, but this request is for database {other}: select \
+             database {database} in every request of the transaction"
+        );
+        Problem::new(BAD_QUERY, detail)
+    }
 }

@@ -124,6 +124,13 @@ pub enum Operation<'a> {
 }
 
 impl Operation<'_> {
+    /// Returns whether the operation reads or writes keys, as opposed to describing or administering the server.
+    pub fn uses_keys(&self) -> bool {
+        use Operation::{Batch, Begin, Commit, DeletePrefix, Export, Import, Put, RollBack, Rollback, Run, Watch};
+        let is_command = matches!(self, Run(_) | Put(_) | Batch(_) | Rollback(_) | DeletePrefix(_));
+        is_command || matches!(self, Begin(_) | Commit(_) | RollBack(_) | Watch(_) | Export(_) | Import(..))
+    }
+
     /// Returns the limit on the size of the buffered body, or `None` if the operation buffers no body.
     pub fn body_limit(&self) -> Option<Limit> {
         match self {

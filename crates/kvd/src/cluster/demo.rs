@@ -5,9 +5,9 @@ use std::process::{Command, ExitCode};
 use std::{env, fs};
 
 use anyhow::{Context, bail};
+use kvd_store::{PARTITIONS_DIR, SECRET_FILE};
 use kvd_types::Partitions;
 
-use crate::server::{PARTITIONS_DIR, SECRET_FILE};
 use crate::{note, print_line};
 
 /// The directory that holds the members' data directories.

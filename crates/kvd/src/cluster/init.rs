@@ -11,7 +11,10 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use futures_util::future::join_all;
 use kvd_cluster::Purpose;
+use kvd_config::{Config, ConfigError, member_address_error};
 use kvd_files::AtomicFile;
+use kvd_store::tokens::secret::new_secret;
+use kvd_store::{init_cluster, init_first_node, links_with_secret, secret_file};
 use kvd_types::Partitions;
 use rustix::fs::{Gid, Uid, chown};
 use rustix::process::geteuid;
@@ -19,11 +22,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::daemon::{Instance, PidFile};
-use crate::server::{found_partitions, init_cluster, links_with_secret, secret_file};
 use crate::service_group::{grant_read, service_group};
-use crate::tokens::new_secret;
 use crate::{note, print_line};
-use kvd_config::{Config, ConfigError, member_address_error};
 
 /// The timeout for probing an address in `cluster.join`. It applies separately to the TCP connection and to the
 /// handshake.
@@ -62,7 +62,7 @@ pub(crate) fn init(config: &Config, address: &str, partitions: Option<Partitions
         }
     }
     match partitions {
-        Some(partitions) => found_partitions(config, address, partitions)?,
+        Some(partitions) => init_first_node(config, address, partitions)?,
         None => init_cluster(config, address)?,
     }
     let split = partitions.map_or(String::new(), |partitions| format!(", with {} partitions", partitions.count()));

@@ -6,13 +6,14 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
+use kvd_config::{Config, ConfigError, member_address_error};
+use kvd_files::quoted;
+use kvd_store::{PARTITIONS_DIR, SECRET_FILE, recover_cluster};
 use rustix::fs::{Gid, Uid, chown};
 use rustix::process::geteuid;
 
-use crate::daemon::{Instance, PidFile, quoted};
-use crate::server::{self, PARTITIONS_DIR, SECRET_FILE};
+use crate::daemon::{Instance, PidFile};
 use crate::{note, print_line};
-use kvd_config::{Config, ConfigError, member_address_error};
 
 /// Creates the data directory of the new cluster's first member, which listens at `address`. The data in `old` is kept.
 pub(crate) fn recover(config: &Config, old: &Path, address: &str) -> anyhow::Result<ExitCode> {
@@ -49,7 +50,7 @@ pub(crate) fn recover(config: &Config, old: &Path, address: &str) -> anyhow::Res
             chown(&own, Some(Uid::from_raw(owner.uid())), Some(Gid::from_raw(owner.gid())))?;
         }
     }
-    let recovered = server::recover(config, old, address)?;
+    let recovered = recover_cluster(config, old, address)?;
     let (term, entry, keys) = (recovered.term, recovered.entry, recovered.keys);
     print_line(&format!("saved      {keys} keys, up to revision {}", recovered.revision))?;
     print_line(&format!("log ends   entry {entry} of term {term}"))?;

@@ -2,7 +2,6 @@
 //! socket is missing or inaccessible, the server's first non-TLS listen address is used.
 
 use std::io::ErrorKind;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow};
@@ -12,12 +11,13 @@ use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use kvd_config::Address;
+use kvd_server::SocketPath;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 
+use super::ready::reachable;
 use super::{Instance, Ready};
-use crate::socket_path::SocketPath;
-use kvd_config::Address;
 
 /// The time after which a server is considered unresponsive.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -81,14 +81,4 @@ pub(super) fn is_listened_on(address: &Address) -> bool {
     };
     // A permission error means that the socket belongs to another user, so treat it as in use.
     refused.is_none_or(|error| error.kind() == ErrorKind::PermissionDenied)
-}
-
-/// Converts a listen address to an address to connect to, replacing a wildcard IP with loopback.
-pub(super) fn reachable(address: SocketAddr) -> SocketAddr {
-    let ip = match address.ip() {
-        IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
-        IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
-        ip => ip,
-    };
-    SocketAddr::new(ip, address.port())
 }

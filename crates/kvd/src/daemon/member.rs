@@ -5,14 +5,12 @@ use std::path::Path;
 use anyhow::bail;
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use kvd_config::Config;
+use kvd_store::CLUSTER;
 use serde::Deserialize;
 
 use super::admin_client::send_request;
-use super::{Instance, Ready, ServerSelector, Sources, pidfile};
-use kvd_config::Config;
-
-/// The persistence policy name that cluster members report.
-pub(crate) const CLUSTER: &str = "cluster";
+use super::{Instance, Ready, ServerSelector, Sources, running};
 
 /// A handle to a running local server.
 pub(crate) struct RunningServer {
@@ -30,7 +28,7 @@ impl RunningServer {
     /// Returns the selected server, if it is running and ready.
     pub(crate) fn find(config: &Config, which: &ServerSelector) -> anyhow::Result<Option<RunningServer>> {
         for home in which.find(config)? {
-            if pidfile::holder(&home)?.is_some()
+            if running::holder(&home)?.is_some()
                 && let Some(ready) = Ready::read(&home)?
             {
                 return Ok(Some(RunningServer { home, ready }));

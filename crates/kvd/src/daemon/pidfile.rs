@@ -14,9 +14,10 @@ use anyhow::{Context, bail};
 use kvd_journal::make_for_owner;
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
-use rustix::process::{Flock, FlockType, Pid, fcntl_getlk, geteuid};
+use rustix::process::Pid;
 
-use super::{ANOTHER_DIR, Instance, running};
+use super::Instance;
+use super::running::{describe_path, holder};
 
 /// An exclusive lock on a data directory, released on drop or process exit.
 ///
@@ -93,26 +94,6 @@ impl Drop for PidFile {
     }
 }
 
-/// Returns the process that holds the instance's lock, if any.
-pub(super) fn holder(home: &Instance) -> anyhow::Result<Option<Pid>> {
-    let path = home.pid_file();
-    let named = match File::open(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        opened => opened.map_err(Into::into).and_then(|file| owner(&file)),
-    };
-    let named = named.with_context(|| format!("cannot read the pid file {}", describe_path(&path)))?;
-    Ok(named.or_else(|| running::deleted_pid_file_holder(home)))
-}
-
-/// Returns the process that has `file` locked, if any.
-pub(super) fn owner(file: &File) -> anyhow::Result<Option<Pid>> {
-    match fcntl_getlk(file, &Flock::from(FlockType::WriteLock))? {
-        None => Ok(None),
-        Some(Flock { pid: None, .. }) => bail!("it is locked by a process in another container or on another machine"),
-        Some(held) => Ok(held.pid),
-    }
-}
-
 /// Returns whether a process is exiting. The kernel frees a killed process's memory before it releases its locks.
 pub(super) fn is_exiting(pid: Pid) -> bool {
     // The command line reads as empty once the process has released its address space.
@@ -140,18 +121,6 @@ fn lock(home: &Instance) -> anyhow::Result<Result<File, Pid>> {
         if is_at(&file, &path).with_context(context)? {
             return Ok(Ok(file));
         }
-    }
-}
-
-/// Formats a path for an error message, with a hint if another user owns the file.
-fn describe_path(path: &Path) -> String {
-    // If the file's directory is inaccessible, use the owner of the directory instead.
-    match fs::metadata(path).or_else(|_| fs::metadata(path.parent().unwrap_or(path))) {
-        Ok(file) if file.uid() != geteuid().as_raw() => {
-            let (shown, uid) = (path.display(), file.uid());
-            format!("{shown}, owned by user ID {uid} (run kvd as that user, or {ANOTHER_DIR})")
-        }
-        _ => path.display().to_string(),
     }
 }
 

@@ -4,17 +4,17 @@
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
-use kvd_files::sync_dir;
+use kvd_config::Address;
+use kvd_files::{quoted, sync_dir};
+use kvd_server::Started;
 use serde::{Deserialize, Serialize};
 
-use super::admin_client::reachable;
-use super::{Instance, Launch, Sources, quoted};
-use crate::server::Started;
-use kvd_config::Address;
+use super::{Instance, Launch, Sources};
 
 /// The persistence policy name of an in-memory server.
 pub(super) const IN_MEMORY: &str = "in-memory";
@@ -144,4 +144,14 @@ impl fmt::Display for Ready {
         let (version, urls, dir, policy, pid) = (&self.version, self.urls(), &self.data_dir, &self.policy, self.pid);
         write!(f, "kvd {version} is ready: {urls}, data directory {dir}, policy {policy} ({data}), pid {pid}")
     }
+}
+
+/// Converts a listen address to an address to connect to, replacing a wildcard IP with loopback.
+pub(super) fn reachable(address: SocketAddr) -> SocketAddr {
+    let ip = match address.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+        ip => ip,
+    };
+    SocketAddr::new(ip, address.port())
 }

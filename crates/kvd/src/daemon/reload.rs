@@ -8,13 +8,13 @@ use std::time::SystemTime;
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use kvd_config::{Address, Config, ConfigError};
 use serde::Deserialize;
 
 use super::admin_client::send_request;
-use super::running::ready_servers;
-use super::{Instance, Ready, ServerSelector, pidfile};
+use super::running::{self, ready_servers};
+use super::{Instance, Ready, ServerSelector};
 use crate::print_line;
-use kvd_config::{Address, Config, ConfigError};
 
 /// The relevant fields of a reload response.
 #[derive(Default, Deserialize)]
@@ -33,10 +33,7 @@ pub(crate) fn reload(config: &Config, which: &ServerSelector, pid: Option<u32>) 
             let found = ready_servers().find(|(_, ready)| ready.pid == pid);
             found
                 .with_context(|| {
-                    format!(
-                        "process {pid} is not a ready kvd server owned by this user; nothing was \
-                 done"
-                    )
+                    format!("process {pid} is not a ready kvd server owned by this user; nothing was done")
                 })?
                 .0
         }
@@ -90,7 +87,7 @@ fn check_certificate(home: &Instance, needs_restart: &[String]) -> anyhow::Resul
 pub(crate) fn reload_running(config: &Config, which: &ServerSelector, tokens: &Path) -> anyhow::Result<Option<String>> {
     let mut is_told = false;
     for home in which.find(config)? {
-        if pidfile::holder(&home)?.is_some() {
+        if running::holder(&home)?.is_some() {
             request_reload(&home)?;
             is_told = true;
         }
@@ -115,7 +112,7 @@ pub(crate) fn reload_running(config: &Config, which: &ServerSelector, tokens: &P
 
 /// Sends the reload request, and returns the changed settings that need a restart.
 fn request_reload(home: &Instance) -> anyhow::Result<Vec<String>> {
-    let Some(pid) = pidfile::holder(home)? else { bail!("{}", home.not_running_message()) };
+    let Some(pid) = running::holder(home)? else { bail!("{}", home.not_running_message()) };
     let Some(ready) = Ready::read(home)? else {
         bail!("{}\nnothing was done", home.running_message(pid));
     };

@@ -4,14 +4,14 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, bail};
+use kvd_config::Config;
+use kvd_files::quoted;
 use kvd_journal::{Disk, RealDisk};
 
 use super::start::{launch, running};
 use super::stop::{check_saved, terminate};
-use super::{ANOTHER_DIR, Instance, Ready, ServerSelector, quoted};
-use crate::flags::StopArgs;
+use super::{ANOTHER_DIR, Instance, Ready, ServerSelector, StopArgs};
 use crate::print_line;
-use kvd_config::Config;
 
 /// The free disk space required for a restart. It covers the pid file, a log line and the start of a journal segment.
 const FREE_BYTES_MIN: u64 = 1 << 20;

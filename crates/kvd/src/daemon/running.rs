@@ -1,18 +1,19 @@
-//! Finds servers by scanning /proc for open pid files. This works even if a pid file was deleted or its directory is
-//! unknown. Only root can see the servers of other users.
+//! Finds running servers through the locks on their pid files. Scanning /proc also finds a server whose pid file was deleted or
+//! whose directory is unknown. Only root can see the servers of other users.
 
 use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use rustix::process::Pid;
+use anyhow::{Context, bail};
+use rustix::process::{Flock, FlockType, Pid, fcntl_getlk, geteuid};
 
 use super::instance::DELETED;
-use super::{Instance, Ready, pidfile};
-use kvd_config::Address;
+use super::{ANOTHER_DIR, Instance, Ready};
 
 /// Returns the server that still holds this instance's pid file after the file or its directory was deleted.
-pub(super) fn deleted_pid_file_holder(home: &Instance) -> Option<Pid> {
+fn deleted_pid_file_holder(home: &Instance) -> Option<Pid> {
     // Build the canonical path that /proc shows, even if the directory no longer exists.
     let there = home.dir().ancestors().find(|dir| dir.exists())?;
     let dir = fs::canonicalize(there).ok()?.join(home.dir().strip_prefix(there).ok()?);
@@ -27,25 +28,7 @@ pub(super) fn deleted_pid_file_holder(home: &Instance) -> Option<Pid> {
     };
     open_pid_files()
         .filter(|open| open.path.as_os_str() == removed && is_same(open))
-        .find_map(|open| pidfile::owner(&File::open(open.link).ok()?).ok()?)
-}
-
-/// If another kvd server is listening on `address`, returns a hint that identifies that server and shows how to stop
-/// it.
-pub(crate) fn address_conflict_hint(address: &Address) -> Option<String> {
-    // Compare network namespaces, because a server in another container can use the same address without a conflict.
-    let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
-    let is_same = |other: &Address| other == address || other.tcp().is_some_and(|other| Some(other) == address.tcp());
-    let (home, Ready { pid, .. }) = ready_servers().find(|(_, Ready { pid, listen, resp, .. })| {
-        listen.iter().chain(resp).any(is_same)
-            && *pid != std::process::id()
-            && network(&pid.to_string()) == network("self")
-    })?;
-    let (shown, flags) = (home.dir().display(), home.flags());
-    Some(format!(
-        "{address} is in use by the kvd with the data directory {shown} (pid {pid}): stop it with `kvd \
-         stop {flags}`"
-    ))
+        .find_map(|open| owner(&File::open(open.link).ok()?).ok()?)
 }
 
 /// Returns all visible servers that are ready, in any data directory.
@@ -78,4 +61,36 @@ fn open_pid_files() -> impl Iterator<Item = OpenPidFile> {
             Some(OpenPidFile { process: process.clone(), link, path })
         })
     })
+}
+
+/// Returns the process that holds the instance's lock, if any.
+pub(super) fn holder(home: &Instance) -> anyhow::Result<Option<Pid>> {
+    let path = home.pid_file();
+    let named = match File::open(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        opened => opened.map_err(Into::into).and_then(|file| owner(&file)),
+    };
+    let named = named.with_context(|| format!("cannot read the pid file {}", describe_path(&path)))?;
+    Ok(named.or_else(|| deleted_pid_file_holder(home)))
+}
+
+/// Returns the process that has `file` locked, if any.
+pub(super) fn owner(file: &File) -> anyhow::Result<Option<Pid>> {
+    match fcntl_getlk(file, &Flock::from(FlockType::WriteLock))? {
+        None => Ok(None),
+        Some(Flock { pid: None, .. }) => bail!("it is locked by a process in another container or on another machine"),
+        Some(held) => Ok(held.pid),
+    }
+}
+
+/// Formats a path for an error message, with a hint if another user owns the file.
+pub(super) fn describe_path(path: &Path) -> String {
+    // If the file's directory is inaccessible, use the owner of the directory instead.
+    match fs::metadata(path).or_else(|_| fs::metadata(path.parent().unwrap_or(path))) {
+        Ok(file) if file.uid() != geteuid().as_raw() => {
+            let (shown, uid) = (path.display(), file.uid());
+            format!("{shown}, owned by user ID {uid} (run kvd as that user, or {ANOTHER_DIR})")
+        }
+        _ => path.display().to_string(),
+    }
 }

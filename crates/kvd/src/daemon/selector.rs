@@ -4,12 +4,12 @@
 use std::iter;
 
 use anyhow::bail;
-use rustix::process::Pid;
+use kvd_config::{Address, Config};
 
 use super::admin_client::is_listened_on;
-use super::running::ready_servers;
-use super::{Instance, Ready, pidfile};
-use kvd_config::{Address, Config};
+use super::running::{holder, ready_servers};
+use super::state::{line, list_running, running};
+use super::{Instance, Ready};
 
 /// The command-line criteria that select a server.
 pub(crate) struct ServerSelector {
@@ -130,30 +130,8 @@ fn narrow(found: &mut Vec<Instance>, config: &Config) {
 fn one_of(mut found: Vec<Instance>, config: &Config) -> anyhow::Result<Option<Instance>> {
     if found.len() > 1 {
         let (count, dir) = (found.len(), config.data_dir.display());
-        let lines: anyhow::Result<Vec<String>> = found.iter().map(|home| line(home, pidfile::holder(home)?)).collect();
+        let lines: anyhow::Result<Vec<String>> = found.iter().map(|home| line(home, holder(home)?)).collect();
         bail!("{count} servers in {dir} match, so nothing was done; select one with:\n{}", lines?.join("\n"));
     }
     Ok(found.pop())
-}
-
-/// Lists the running servers, one per line, each with the flag that selects it.
-pub(super) fn list_running(homes: &[Instance]) -> anyhow::Result<String> {
-    let lines = running(homes)?.into_iter().map(|(home, pid)| line(&home, Some(pid)));
-    Ok(lines.collect::<anyhow::Result<Vec<String>>>()?.join("\n"))
-}
-
-fn line(home: &Instance, pid: Option<Pid>) -> anyhow::Result<String> {
-    let state = pid.map_or("was killed".to_owned(), |pid| format!("pid {}", pid.as_raw_nonzero()));
-    let address = Ready::read(home)?.and_then(|ready| ready.listen.into_iter().next());
-    Ok(match address {
-        // `--listen` alone finds only running servers. A killed one also needs `--in-memory` to locate its directory.
-        Some(address) if pid.is_none() && home.is_in_memory() => format!("  --in-memory --listen {address}  ({state})"),
-        Some(address) => format!("  --listen {address}  ({state})"),
-        None => format!("  {state}, not ready yet"),
-    })
-}
-
-fn running(homes: &[Instance]) -> anyhow::Result<Vec<(Instance, Pid)>> {
-    let held = |home: &Instance| Ok(pidfile::holder(home)?.map(|pid| (home.clone(), pid)));
-    homes.iter().filter_map(|home| held(home).transpose()).collect()
 }

@@ -8,12 +8,14 @@ use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use kvd_config::Loaded;
+use kvd_files::quoted;
+use kvd_store::has_data;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
 use super::stop::wait_for_exit;
-use super::{ANOTHER_DIR, Instance, Launch, open_log, pidfile, quoted};
+use super::{ANOTHER_DIR, Instance, Launch, open_log, pidfile, running};
 use crate::{note, print_line, progress, tuning};
-use kvd_config::Loaded;
 
 /// The maximum number of log bytes shown after a failed start.
 const TAIL_BYTES_MAX: u64 = 8 << 10;
@@ -29,7 +31,7 @@ pub(crate) fn start(loaded: &Loaded) -> anyhow::Result<ExitCode> {
         loaded.config.durability.is_some() && loaded.layers.settings().all(|(name, _)| name != "storage.dir");
     // If the default directory is empty but ./data has a store, the user probably forgot --data-dir. Starting an empty
     // server would look like total data loss.
-    if is_anywhere && !Instance::new(dir).has_data() && Instance::new(Path::new("data")).has_data() {
+    if is_anywhere && !has_data(dir) && has_data(Path::new("data")) {
         bail!(
             "there is a store in ./data, but none in {}: add --data-dir ./data to use the existing store, or \
              --data-dir {} to create a new one",
@@ -45,7 +47,7 @@ pub(crate) fn start(loaded: &Loaded) -> anyhow::Result<ExitCode> {
     let home = if loaded.config.durability.is_some() { home } else { home.skip_persistent() };
     // Skip `kvd start`. The remaining flags are also valid for `serve`.
     let status = launch(home, &Launch::of_this_process(2)?)?;
-    for warning in crate::server::certificate_warnings(&loaded.config) {
+    for warning in kvd_server::certificate_warnings(&loaded.config) {
         note(&format!("warning: {warning}"));
     }
     for hint in tuning::hints(&loaded.config) {
@@ -56,12 +58,12 @@ pub(crate) fn start(loaded: &Loaded) -> anyhow::Result<ExitCode> {
 
 /// Returns the running server of this instance, if any. First waits for a killed server to finish exiting.
 pub(super) fn running(home: &Instance) -> anyhow::Result<Option<Pid>> {
-    if let Some(pid) = pidfile::holder(home)?.filter(|pid| pidfile::is_exiting(*pid))
+    if let Some(pid) = running::holder(home)?.filter(|pid| pidfile::is_exiting(*pid))
         && let Ok(process) = pidfd_open(pid, PidfdFlags::empty())
     {
         wait_for_exit(&process, EXIT_TIMEOUT)?;
     }
-    pidfile::holder(home)
+    running::holder(home)
 }
 
 /// Starts a server as described by `how`, and waits until it is ready. It uses `home`, or the next free instance.

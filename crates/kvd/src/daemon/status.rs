@@ -5,13 +5,13 @@ use std::process::ExitCode;
 use anyhow::Context;
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use kvd_config::Config;
 use kvd_wire::rest::body::{Format, Message};
 use kvd_wire::rest::problem::Problem;
 
 use super::admin_client::send_request;
-use super::{Instance, Ready, ServerSelector, pidfile};
+use super::{Instance, Ready, ServerSelector, running};
 use crate::print_line;
-use kvd_config::Config;
 
 const EXIT_READY: u8 = 0;
 const EXIT_NOT_RUNNING: u8 = 3;
@@ -31,7 +31,7 @@ pub(crate) fn status(config: &Config, which: &ServerSelector) -> anyhow::Result<
 
 /// Prints the status of one server and returns its exit status.
 fn print_status(home: &Instance) -> anyhow::Result<u8> {
-    let Some(pid) = pidfile::holder(home)? else {
+    let Some(pid) = running::holder(home)? else {
         print_line(&home.not_running_message())?;
         return Ok(EXIT_NOT_RUNNING);
     };

@@ -6,15 +6,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use kvd_config::Config;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use super::status::readiness_problem;
-use super::{Instance, Ready, ServerSelector, pidfile};
-use crate::flags::StopArgs;
-use crate::print_line;
-use kvd_config::Config;
+use super::{Instance, Ready, ServerSelector, running};
+use crate::{duration, print_line};
 
 /// The extra time to wait for a server to exit, beyond `server.stop_timeout`.
 const MARGIN: Duration = Duration::from_secs(5);
@@ -22,7 +21,7 @@ const MARGIN: Duration = Duration::from_secs(5);
 /// Stops the selected server. Succeeds if it is not running.
 pub(crate) fn stop(config: &Config, which: &ServerSelector, ending: &StopArgs) -> anyhow::Result<ExitCode> {
     let found = which.find_one(config)?;
-    let holder = found.as_ref().map(pidfile::holder).transpose()?.flatten();
+    let holder = found.as_ref().map(running::holder).transpose()?.flatten();
     if holder.is_none() {
         which.check_unused(config)?;
     }
@@ -42,14 +41,14 @@ pub(super) fn terminate(home: &Instance, config: &Config, ending: &StopArgs) -> 
         print_line(&home.not_running_message())?;
         Ok(ExitCode::SUCCESS)
     };
-    let Some(pid) = pidfile::holder(home)? else { return not_running() };
+    let Some(pid) = running::holder(home)? else { return not_running() };
     let number = pid.as_raw_nonzero();
     let process = match pidfd_open(pid, PidfdFlags::empty()) {
         Err(Errno::SRCH) => return not_running(),
         opened => opened.with_context(|| format!("cannot open process {number}"))?,
     };
     // The server may have exited and its process ID been reused before `pidfd_open`, so check again.
-    if pidfile::holder(home)? != Some(pid) {
+    if running::holder(home)? != Some(pid) {
         return not_running();
     }
     if !ending.force {
@@ -110,4 +109,15 @@ pub(super) fn check_saved(home: &Instance, pid: Pid) -> anyhow::Result<()> {
 fn has_failed_disk(home: &Instance) -> anyhow::Result<bool> {
     let Some(ready) = Ready::read(home)? else { return Ok(false) };
     Ok(readiness_problem(home, &ready)?.is_some_and(|problem| problem.code() == "journal-failed"))
+}
+
+/// Options for stopping a server.
+#[derive(clap::Args)]
+pub(crate) struct StopArgs {
+    /// How long to wait for the server to exit, such as 30s or 2m [default: server.stop_timeout + 5s]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(crate) timeout: Option<Duration>,
+    /// Proceed even if the disk is full or has failed; data that exists only in memory is lost
+    #[arg(long)]
+    pub(crate) force: bool,
 }

@@ -6,7 +6,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use kvd_types::Database;
 
-use super::{SelectorArgs, duration};
+use super::SelectorArgs;
+use crate::duration;
 
 #[derive(Subcommand)]
 pub(crate) enum TokenCommand {

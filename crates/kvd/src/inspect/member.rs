@@ -9,17 +9,16 @@ use std::time::SystemTime;
 use anyhow::{Context, anyhow, bail, ensure};
 use kvd_cluster::{CheckedMember, Halt, SalvagedMember, Tokens};
 use kvd_journal::{Disk, RealDisk};
+use kvd_store::{PARTITIONS_DIR, explain_damage, is_replica_complete, replica_epoch};
 use kvd_types::Epoch;
 
 use super::{CountingLoader, print_damaged_snapshots, print_log_end};
-use crate::damage::explain;
-use crate::server::{PARTITIONS_DIR, replica_epoch, replica_is_whole};
 use crate::{print_line, report};
 
 fn check_one(dir: &Path) -> anyhow::Result<(CheckedMember, CountingLoader)> {
     let mut found = CountingLoader::default();
     let checked =
-        kvd_cluster::check(Arc::new(RealDisk::open(dir)?), &mut found).map_err(|error| explain(error, dir))?;
+        kvd_cluster::check(Arc::new(RealDisk::open(dir)?), &mut found).map_err(|error| explain_damage(error, dir))?;
     if let Some(halt @ Halt::Diverged(_)) = &checked.halt {
         bail!(
             "{}: {halt}. See \"A member has diverged\" in docs/cluster.md for how to export the member's data and \
@@ -68,7 +67,7 @@ pub(super) fn check(dir: &Path) -> anyhow::Result<ExitCode> {
 }
 
 fn check_replica(path: &Path, epoch: Epoch) -> anyhow::Result<(String, Option<CheckedMember>)> {
-    if !replica_is_whole(path).with_context(|| format!("cannot read {}", path.display()))? {
+    if !is_replica_complete(path).with_context(|| format!("cannot read {}", path.display()))? {
         return Ok((
             "no snapshot; the next start deletes this replica and copies it from another node".to_owned(),
             None,
@@ -86,14 +85,8 @@ fn check_replica(path: &Path, epoch: Epoch) -> anyhow::Result<(String, Option<Ch
 
 /// Saves a member's keys as a standalone store.
 pub(super) fn salvage(from: &dyn Disk, to: &Arc<dyn Disk>, entropy: u64) -> anyhow::Result<SalvagedMember> {
-    let random = || {
-        getrandom::u64().map_err(|error| {
-            anyhow!(
-                "cannot get random numbers from the operating system: \
-         {error}"
-            )
-        })
-    };
+    let random =
+        || getrandom::u64().map_err(|error| anyhow!("cannot get random numbers from the operating system: {error}"));
     let (epoch, hash_key) = (Epoch(random()? as u32), [random()?, random()?]);
     let config = kvd_engine::Config { epoch, hash_key, ..kvd_engine::Config::default() };
     let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);

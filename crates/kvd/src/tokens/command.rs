@@ -7,17 +7,18 @@ use std::process::ExitCode;
 use std::time::SystemTime;
 
 use anyhow::{Context, bail};
-use kvd_files::expand;
+use kvd_config::Loaded;
+use kvd_files::{expand, quoted};
+use kvd_store::tokens::Token;
+use kvd_store::tokens::copy::stale_file_warning;
+use kvd_store::tokens::file::{check_name, contents, date, write_tokens};
+use kvd_store::tokens::secret::{self, Hash, hash_secret, new_secret};
 use kvd_types::Grant;
 
-use super::copy::{self, stale_file_warning};
-use super::file::{check_name, contents, date, write};
-use super::storage::{Access, Listing, TokenStorage, Usage};
-use super::{Hash, Token, hash_secret, secret};
-use crate::daemon::{ServerSelector, quoted, reload_running};
+use super::storage::{Access, Listing, TokenStorage, Usage, update_file};
+use crate::daemon::{ServerSelector, reload_running};
 use crate::flags::{NewToken, TokenCommand};
 use crate::{note, print_line};
-use kvd_config::Loaded;
 
 pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenCommand) -> anyhow::Result<ExitCode> {
     let access = match command {
@@ -40,7 +41,7 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
                     new.name
                 );
             }
-            let secret = new.secret_from.as_deref().map_or_else(secret::new, read_secret)?;
+            let secret = new.secret_from.as_deref().map_or_else(new_secret, read_secret)?;
             let hash = hash_secret(secret.as_bytes());
             if let Some(other) = tokens.iter().find(|token| token.hash == hash) {
                 bail!("the token {} already uses this secret; each token needs its own", other.name);
@@ -83,7 +84,7 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
         TokenStorage::Cluster { path, .. } => {
             // The cluster has already applied the token change, so the command succeeds even if updating the local
             // token file fails.
-            note(&copy::update(&place, path));
+            note(&update_file(&place, path));
             Ok(ExitCode::SUCCESS)
         }
     }
@@ -100,7 +101,7 @@ fn export(tokens: &[Token], file: Option<&Path>) -> anyhow::Result<ExitCode> {
                 file.display()
             )
         }
-        Some(file) => write(&std::path::absolute(file)?, tokens)?,
+        Some(file) => write_tokens(&std::path::absolute(file)?, tokens)?,
         None => print_line(contents(tokens).trim_end())?,
     }
     Ok(ExitCode::SUCCESS)
@@ -135,10 +136,9 @@ fn reload_server(
          succeeds",
     )? {
         // A revocation must not report success while some server may still accept the token.
-        Some(others) if matches!(command, TokenCommand::Revoke { .. }) => bail!(
-            "the token file was changed, but \
-             {others}"
-        ),
+        Some(others) if matches!(command, TokenCommand::Revoke { .. }) => {
+            bail!("the token file was changed, but {others}")
+        }
         Some(others) => note(&others),
         None => {}
     }

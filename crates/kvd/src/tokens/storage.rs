@@ -5,15 +5,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use http::Method;
+use kvd_config::{Config, Loaded};
 use kvd_files::make_shared_dir;
+use kvd_store::secret_file;
+use kvd_store::tokens::Token;
+use kvd_store::tokens::copy::{UNCONFIRMED, stale_file_advice};
+use kvd_store::tokens::file::{parse_tokens, read_tokens, to_text, write_tokens};
 use rustix::process::geteuid;
 
-use super::Token;
-use super::copy::UNCONFIRMED;
-use super::file::{parse, read, to_text, write};
 use crate::daemon::{Instance, RunningServer, ServerSelector};
-use crate::server::SECRET_FILE;
-use kvd_config::{Config, Loaded};
 
 /// The name of the token file when `security.tokens` is not set.
 const FILE: &str = "tokens.toml";
@@ -101,12 +101,12 @@ impl TokenStorage {
         match self {
             // A missing file counts as empty, but any other read failure is an error.
             TokenStorage::File { path, .. } => {
-                Ok(Listing { tokens: if path.exists() { read(path)? } else { Vec::new() }, is_confirmed: true })
+                Ok(Listing { tokens: if path.exists() { read_tokens(path)? } else { Vec::new() }, is_confirmed: true })
             }
             TokenStorage::Cluster { member, .. } => {
                 let body = member.request(Method::GET, ROUTE, String::new())?;
                 let text = str::from_utf8(&body)?;
-                Ok(Listing { tokens: parse(text)?, is_confirmed: !text.starts_with(UNCONFIRMED) })
+                Ok(Listing { tokens: parse_tokens(text)?, is_confirmed: !text.starts_with(UNCONFIRMED) })
             }
         }
     }
@@ -116,7 +116,7 @@ impl TokenStorage {
         match self {
             TokenStorage::File { path, .. } => {
                 tokens.push(token);
-                write(path, &tokens)
+                write_tokens(path, &tokens)
             }
             TokenStorage::Cluster { member, .. } => member.request(Method::POST, ROUTE, to_text([&token])).map(drop),
         }
@@ -127,7 +127,7 @@ impl TokenStorage {
         match self {
             TokenStorage::File { path, .. } => {
                 tokens.retain(|token| token.name != name);
-                write(path, &tokens)
+                write_tokens(path, &tokens)
             }
             TokenStorage::Cluster { member, .. } => {
                 // The name belongs to an existing token, so it contains no characters that need URL escaping.
@@ -181,13 +181,29 @@ fn unconfigured(
 
 /// Returns whether the server is a cluster member, based on the presence of the cluster secret.
 fn is_member(config: &Config) -> bool {
-    let default = config.data_dir.join(SECRET_FILE);
-    config.cluster.secret_file.as_deref().unwrap_or(&default).exists()
+    secret_file(config).exists()
 }
 
 /// Locks the directory of a token file until the result is dropped.
-pub(super) fn lock(path: &Path) -> anyhow::Result<File> {
+fn lock(path: &Path) -> anyhow::Result<File> {
     let dir = path.parent().context("security.tokens is not a file path")?;
     let locked = make_shared_dir(dir).and_then(|()| File::open(dir)).and_then(|dir| dir.lock().map(|()| dir));
     locked.with_context(|| format!("cannot use the directory {}", dir.display()))
+}
+
+/// Rewrites the member's token file with the cluster's tokens. Returns a message for the user that reports success or
+/// failure.
+pub(super) fn update_file(cluster: &TokenStorage, path: &Path) -> String {
+    let update = || {
+        // Take the lock first, so that a concurrent command cannot overwrite a newer listing with an older one.
+        let _lock = lock(path)?;
+        write_tokens(path, &cluster.tokens()?.confirmed()?)
+    };
+    let shown = path.display();
+    match update() {
+        Ok(()) => format!("{shown} now has the cluster's tokens; the files of other members are unchanged"),
+        Err(error) => {
+            format!("the change is in effect, but {shown} was not updated: {error:#}. {}", stale_file_advice(path))
+        }
+    }
 }

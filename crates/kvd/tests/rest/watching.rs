@@ -217,9 +217,12 @@ fn unread_events_are_not_queued_per_watch() {
     let watch = stats(&server).watch;
     assert_eq!(watch.lagged, 0, "the watches timed out and did not lag");
     let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-    let peak: u64 = peak.split_whitespace().next().unwrap().parse::<u64>().unwrap() * 1024;
-    let cost = peak - watch.retained_bytes;
+    let bytes = |field| {
+        let kib = status.lines().find_map(|line| line.strip_prefix(field)).unwrap().split_whitespace().next().unwrap();
+        kib.parse::<u64>().unwrap() << 10
+    };
+    // Leave out the pages of the program itself.
+    let cost = bytes("VmHWM:") - bytes("RssFile:") - watch.retained_bytes;
     // A separate queue for each watch would take hundreds of MiB.
     assert!(cost < 64 << 20, "{} KiB for {WATCHES} watches and the server", cost >> 10);
 }

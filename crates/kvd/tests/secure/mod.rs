@@ -1,5 +1,6 @@
 //! Tests authentication, authorization and TLS with the real binaries.
 
+mod authorization;
 mod certificates;
 mod databases;
 mod guarded;

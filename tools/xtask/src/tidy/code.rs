@@ -36,11 +36,11 @@ const SLEEP_FILES: &[(&str, &str)] = &[
     ("crates/kvd-cluster/tests/members/time.rs", "polls members and simulates network delay"),
     ("tools/kvd-testkit/src/nodes.rs", "polls until replicas have moved"),
     ("tools/kvd-trials/src/time.rs", "times faults and paces clients"),
-    ("crates/kvd/src/server/member.rs", "times out responses from a former leader"),
-    ("crates/kvd/src/server/throttle.rs", "throttles background work"),
-    ("crates/kvd/src/server/listener.rs", "backs off when file descriptors run out"),
-    ("crates/kvd/src/server/unix_socket.rs", "polls a directory lock, because file locks have no timeout"),
-    ("crates/kvd/src/server/worker.rs", "times out in-flight requests at shutdown"),
+    ("crates/kvd-store/src/replicated/member.rs", "times out responses from a former leader"),
+    ("crates/kvd-store/src/local/throttle.rs", "throttles background work"),
+    ("crates/kvd-server/src/net/listener.rs", "backs off when file descriptors run out"),
+    ("crates/kvd-server/src/net/unix_socket.rs", "polls a directory lock, because file locks have no timeout"),
+    ("crates/kvd-server/src/worker.rs", "times out in-flight requests at shutdown"),
 ];
 
 pub(super) fn lexes(tree: &Tree) -> Vec<Violation> {

@@ -24,9 +24,8 @@ const GRAPH: &[(&str, &[&str])] = &[
     ("kvd-script", &[]),
     ("kvd-config", &["kvd-files", "kvd-resp", "kvd-wire", "kvd-types"]),
     (
-        "kvd",
+        "kvd-store",
         &[
-            "kvd-alloc",
             "kvd-atomic",
             "kvd-cluster",
             "kvd-config",
@@ -34,7 +33,36 @@ const GRAPH: &[(&str, &[&str])] = &[
             "kvd-files",
             "kvd-journal",
             "kvd-resp",
+            "kvd-wire",
+            "kvd-types",
+        ],
+    ),
+    (
+        "kvd-server",
+        &[
+            "kvd-alloc",
+            "kvd-cluster",
+            "kvd-config",
+            "kvd-engine",
+            "kvd-resp",
             "kvd-script",
+            "kvd-store",
+            "kvd-tls",
+            "kvd-wire",
+            "kvd-types",
+        ],
+    ),
+    (
+        "kvd",
+        &[
+            "kvd-alloc",
+            "kvd-cluster",
+            "kvd-config",
+            "kvd-engine",
+            "kvd-files",
+            "kvd-journal",
+            "kvd-server",
+            "kvd-store",
             "kvd-tls",
             "kvd-wire",
             "kvd-types",
@@ -48,7 +76,7 @@ const GRAPH: &[(&str, &[&str])] = &[
 ];
 
 /// The crates that are always allowed as dev-dependencies.
-const FOR_TESTS: &[&str] = &["kvd-testkit", "kvd-client"];
+const FOR_TESTS: &[&str] = &["kvd-testkit", "kvd-client", "kvd-resp"];
 
 /// A set of names that certain modules must not use outside tests.
 struct Boundary {
@@ -71,9 +99,14 @@ const BOUNDARIES: &[Boundary] = &[
         why: "the index must not depend on higher layers: combine them in `commit` or `load`",
     },
     Boundary {
-        modules: &["crates/kvd/src/server/rest/", "crates/kvd/src/server/resp/"],
-        names: &[". resources"],
-        why: "sessions must access the store and control through `ServerState::authorize`, which checks authorization",
+        modules: &["crates/kvd-server/src/"],
+        names: &["Store::Local", "Store::Replicated", "Store::Partitioned"],
+        why: "only the store knows the mode: add a method to `Store`",
+    },
+    Boundary {
+        modules: &["crates/kvd-store/src/local/", "crates/kvd-store/src/replicated/", "crates/kvd-store/src/store/"],
+        names: &["Problem", "ResponseBuilder", "RespError", "http", "kvd_resp"],
+        why: "the store returns replies and errors, never HTTP or RESP: add a variant to `StoreError`",
     },
     Boundary {
         modules: &["crates/kvd-types/src/", "crates/kvd-wire/src/", "crates/kvd-resp/src/"],

@@ -1,0 +1,34 @@
+//! The kvd server: connections, and the two protocols that translate between clients and the store.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `lifecycle`, `shutdown`, `network_wait`, `reloading` | Starting, reloading and stopping the server |
+//! | `worker` | The worker threads, which run the connections |
+//! | `peer` | Connections from other members |
+//! | `rest`, `resp` | REST and the Redis protocol |
+//! | `status` | The process's share of statistics |
+//! | `state`, `memory_settings` | The state that all threads share, and each worker's view of it |
+//! | `pubsub` | Subscriptions, key tracking and push messages |
+//! | `net` | Listeners, TLS and timeouts |
+
+// The futures that execute nested requests exceed the compiler's default recursion limit.
+#![recursion_limit = "256"]
+
+mod lifecycle;
+mod memory_settings;
+mod net;
+mod network_wait;
+mod peer;
+mod pubsub;
+mod reloading;
+mod resp;
+mod rest;
+mod shutdown;
+mod state;
+mod status;
+mod worker;
+
+pub use self::lifecycle::{OTHER_FILES, Show, Started, certificate_warnings, check_files, run};
+pub use self::net::listener::{BACKLOG, CannotListen};
+pub use self::net::socket_path::SocketPath;
+pub use self::reloading::Supervisor;

@@ -1,0 +1,273 @@
+//! Starts the server, runs it until it is asked to stop, and shuts it down gracefully. The caller loads the configuration and
+//! handles daemonization.
+
+use std::cell::Cell;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail};
+use futures_util::FutureExt as _;
+use futures_util::future::select_all;
+use kvd_cluster::OnTokens;
+use kvd_config::{Address, Config};
+use kvd_store::{
+    Auth, Backend, End, OpenHooks, PARTITIONS_DIR, avoid_huge_pages, blocking, has_data, may_succeed_later,
+    resume_rejoin,
+};
+use tokio::runtime::Runtime;
+use tracing::{info, warn};
+
+use crate::net::listener::Listeners;
+use crate::net::stream::Protocol;
+use crate::net::tls::Tls;
+use crate::network_wait;
+use crate::reloading::{self, Supervisor};
+use crate::shutdown::{self, Signals};
+use crate::state::ServerState;
+use crate::worker::Workers;
+
+/// The file descriptors reserved for everything except connections: listeners, the log and runtimes.
+pub const OTHER_FILES: u64 = 64;
+
+/// The connection limit of the private socket.
+const PRIVATE_CONNECTIONS_MAX: usize = 16;
+
+/// Information about a server that has become ready.
+pub struct Started {
+    /// The REST addresses, with their actual ports.
+    pub listen: Vec<Address>,
+    /// The RESP addresses, with their actual ports. Empty if RESP is off.
+    pub resp: Vec<Address>,
+    /// The name of the durability policy.
+    pub policy: &'static str,
+    /// The number of keys loaded.
+    pub keys: u64,
+    /// Warnings from loading, such as damage that recovery repaired.
+    pub warnings: Vec<String>,
+}
+
+/// A callback for loading progress messages. It may be called from any thread, and is dropped when loading is complete.
+pub type Show = Box<dyn Fn(&str) + Send + Sync>;
+
+/// Runs the server until it is asked to stop, then shuts it down gracefully.
+///
+/// `private` is the path of the owner's socket. `ready` is called inside the server's runtime once the store is loaded
+/// and all addresses are bound. The configuration can be reloaded from then on.
+pub fn run(
+    config: &Config,
+    private: &Path,
+    supervisor: &impl Supervisor,
+    show: Show,
+    ready: impl FnOnce(&Started),
+) -> anyhow::Result<End> {
+    let Some(rejoining) = resume_rejoin(config)? else { return serve(config, private, supervisor, show, ready) };
+    match serve(&rejoining, private, supervisor, show, ready) {
+        Err(error) if may_succeed_later(&error) => {
+            warn!("{error:#}. Retrying");
+            Ok(End::Restart)
+        }
+        ended => ended,
+    }
+}
+
+fn serve(
+    config: &Config,
+    private: &Path,
+    supervisor: &impl Supervisor,
+    show: Show,
+    ready: impl FnOnce(&Started),
+) -> anyhow::Result<End> {
+    // Huge pages must be disabled before the first thread starts. A joining server only learns later whether it is a
+    // node, so assume that it is.
+    let may_be_node =
+        config.data_dir.join(PARTITIONS_DIR).exists() || !config.cluster.join.is_empty() && !has_data(&config.data_dir);
+    if may_be_node {
+        avoid_huge_pages(true);
+    }
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the async runtime")?;
+    runtime.block_on(async {
+        let mut signals = Signals::new()?;
+        // Install the SIGHUP handler now, or the signal would kill a server that is still loading.
+        let hangup = shutdown::hangup()?;
+        let listeners = tokio::select! {
+            listeners = network_wait::bind_clients(config, &*show) => listeners?,
+            reason = signals.stop() => {
+                info!(reason, "stopped before listening: nothing was changed");
+                return Ok(End::Stopped);
+            }
+        };
+        let private = Listeners::bind_private(private).await;
+        let (listen, resp) = (listeners.addresses(Protocol::Rest)?, listeners.addresses(Protocol::Resp)?);
+        let (reload_requests, reloads) = tokio::sync::mpsc::unbounded_channel();
+        let server = Arc::new(ServerState::new(config, &listen, &resp, reload_requests)?);
+        let workers = Workers::start(config.workers, &server)?;
+        let assign = |connection| workers.assign(connection);
+        // The private socket has its own limit, so that clients cannot lock the owner out.
+        let accepting = [
+            listeners.accept(assign, connections_max(config)).boxed_local(),
+            private.accept(assign, PRIVATE_CONNECTIONS_MAX).boxed_local(),
+        ];
+        let mut accepting = select_all(accepting);
+
+        // Load the store while the workers already serve, so that probes can report the progress.
+        let loading = Arc::clone(&server);
+        let show: Arc<dyn Fn(&str) + Send + Sync> = Arc::new(move |progress| {
+            show(progress);
+            loading.set_progress(progress);
+        });
+        let backend = tokio::select! {
+            opened = blocking::detached({
+                let (server, show) = (Arc::clone(&server), Arc::clone(&show));
+                move || open_store(&server, &*show)
+            })? => opened??,
+            reason = stop_requested(&mut signals, &server) => {
+                info!(reason, "stopped while loading: nothing was changed");
+                return Ok(End::Stopped);
+            }
+            (error, ..) = &mut accepting => return Err(error),
+        };
+        if may_be_node != backend.is_partitioned() {
+            avoid_huge_pages(backend.is_partitioned());
+        }
+        assert!(server.backend.set(backend).is_ok(), "the store is opened once");
+        let backend = server.backend.wait().await;
+        // Apply the memory settings to the store, because the cluster may have overridden them while the store was
+        // loading.
+        server.change_memory(|_| {});
+        backend.start_threads(config)?;
+        let peers = tokio::select! {
+            peers = network_wait::bind_peers(config, &server, &*show) => peers,
+            reason = stop_requested(&mut signals, &server) => {
+                info!(reason, "stopped before listening for other members");
+                return backend.close(Ok(())).map(|()| End::Stopped);
+            }
+            (error, ..) = &mut accepting => Err(error),
+        };
+        let peers = match peers {
+            Ok(peers) => peers,
+            Err(error) => return backend.close(Err(error)).map(|()| End::Stopped),
+        };
+        let mut meeting = peers.accept(assign, connections_max(config)).boxed_local();
+        let entered = tokio::select! {
+            entered = backend.enter_cluster(config, &server.resp, show) => entered,
+            reason = stop_requested(&mut signals, &server) => Err(anyhow!("stopped before joining the cluster ({reason})")),
+            error = &mut meeting => Err(error),
+            (error, ..) = &mut accepting => Err(error),
+        };
+        if let Some(next) = entered.transpose() {
+            drop((accepting, meeting));
+            let next = next.and_then(|departure| departure.prepare(config, backend.member()));
+            return stop(next, workers, backend, config.stop_timeout, &server, &mut signals).await;
+        }
+        server.set_ready();
+        let (keys, warnings) = (backend.local_stats().keys, backend.warnings.clone());
+        ready(&Started { listen, resp, policy: server.policy(), keys, warnings });
+
+        let stop_timeout = Cell::new(config.stop_timeout);
+        let next = tokio::select! {
+            reason = stop_requested(&mut signals, &server) => {
+                info!(reason, "stopping: refusing new connections and finishing requests in flight");
+                Ok(End::Stopped)
+            }
+            (error, ..) = &mut accepting => Err(error),
+            error = &mut meeting => Err(error),
+            departure = backend.departure() => departure.prepare(config, backend.member()),
+            never = reloading::serve(supervisor, hangup, reloads, &server, &stop_timeout) => match never {},
+        };
+        drop(accepting);
+        if !matches!(next, Ok(End::Restart)) {
+            supervisor.stopping();
+        }
+        // Keep accepting connections from other members during the leadership transfer, because the next leader may
+        // need one to request this member's vote.
+        tokio::select! {
+            () = backend.transfer_leadership() => {}
+            error = meeting => warn!("{error:#}"),
+        }
+        stop(next, workers, backend, stop_timeout.get(), &server, &mut signals).await
+    })
+}
+
+fn open_store(server: &Arc<ServerState>, show: &(dyn Fn(&str) + Sync)) -> anyhow::Result<Backend> {
+    let (config, weak) = (&server.config, Arc::downgrade(server));
+    let on_tokens: OnTokens = Box::new(move |entries| {
+        // Upgrading the weak reference fails only after the server has stopped.
+        if let Some(server) = weak.upgrade() {
+            server.auth.apply_replicated(entries);
+            server.override_settings(entries);
+        }
+    });
+    let wait_for_network = &|runtime: &Runtime| runtime.block_on(network_wait::before_joining(config, show));
+    Backend::open(config, OpenHooks { buffers: &server.buffers, show, on_tokens, wait_for_network })
+}
+
+/// Drains the workers and closes the store. Returns `next` unless that fails.
+async fn stop(
+    next: anyhow::Result<End>,
+    workers: Workers,
+    backend: &Backend,
+    timeout: Duration,
+    server: &ServerState,
+    signals: &mut Signals,
+) -> anyhow::Result<End> {
+    server.set_stopping();
+    backend.begin_shutdown();
+    let drained = drain(workers, timeout, signals).await;
+    let (end, served) = match (next, drained) {
+        (Ok(End::Stopped), drained) => (End::Stopped, drained),
+        (next, drained) => {
+            if let Err(error) = drained {
+                warn!("{error:#}");
+            }
+            (End::Restart, next.map(drop))
+        }
+    };
+    // Close the store even if serving failed, so that acknowledged writes reach the disk.
+    backend.close(served).map(|()| end)
+}
+
+/// Checks that the configured token file and TLS certificate are usable.
+pub fn check_files(config: &Config) -> anyhow::Result<()> {
+    let hosts: Vec<_> = Tls::new(config)?.iter().flat_map(Tls::hosts).collect();
+    Auth::new(&hosts, config).map(drop)
+}
+
+/// Returns the TLS certificate warnings that a server with this configuration would log at startup.
+pub fn certificate_warnings(config: &Config) -> Vec<String> {
+    // Ignore unusable TLS files here, because the server reports those errors when it starts.
+    Tls::new(config).ok().flatten().map(|tls| tls.warnings).unwrap_or_default()
+}
+
+/// Waits for a stop signal or a SHUTDOWN command, and returns its name.
+async fn stop_requested(signals: &mut Signals, server: &ServerState) -> &'static str {
+    tokio::select! {
+        reason = signals.stop() => reason,
+        () = server.stop_requests.notified() => "SHUTDOWN",
+    }
+}
+
+/// Waits for requests in flight to finish. A second stop signal ends the wait.
+async fn drain(workers: Workers, timeout: Duration, signals: &mut Signals) -> anyhow::Result<()> {
+    tokio::select! {
+        drained = workers.drain(timeout) => drained,
+        reason = signals.stop() => bail!("received a second stop signal ({reason}): aborted the requests in flight"),
+    }
+}
+
+/// Returns the configured connection limit, capped by the open file limit.
+fn connections_max(config: &Config) -> usize {
+    let configured = config.limits.connections_max;
+    let allowed = match shutdown::raise_open_files_limit() {
+        Ok(limit) => usize::try_from(limit.saturating_sub(OTHER_FILES)).unwrap_or(usize::MAX).max(1),
+        Err(error) => {
+            warn!(%error, "cannot determine the open file limit");
+            return configured;
+        }
+    };
+    if allowed < configured {
+        warn!(allowed, configured, "the open file limit is too low for limits.connections_max");
+    }
+    configured.min(allowed)
+}

@@ -1,0 +1,12 @@
+//! Sockets: listening, TLS, timeouts and writing. Nothing here knows the store or the meaning of a request.
+
+pub(crate) mod certificate;
+pub(crate) mod connection_info;
+pub(crate) mod listener;
+pub(crate) mod socket_path;
+pub(crate) mod stopping;
+pub(crate) mod stream;
+pub(crate) mod timeouts;
+pub(crate) mod tls;
+pub(crate) mod unix_socket;
+pub(crate) mod write_output;

@@ -1,0 +1,226 @@
+//! A connection's byte stream over TCP, a Unix socket or TLS. It hides TLS record buffering from the rest of the
+//! server.
+
+use std::future::poll_fn;
+use std::io::{self, ErrorKind, IoSlice};
+use std::mem::MaybeUninit;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker, ready};
+
+use futures_util::FutureExt as _;
+use rustls::pki_types::CertificateDer;
+use socket2::SockRef;
+use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::net::{TcpStream, UnixStream};
+use tokio_rustls::server::TlsStream;
+
+/// The protocol of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Rest,
+    /// REST on the owner's private socket.
+    Private,
+    Resp,
+    /// The internal protocol between cluster members.
+    Peer,
+}
+
+/// An accepted connection that is not registered with a runtime yet.
+pub(crate) enum Accepted {
+    Tcp(std::net::TcpStream),
+    /// A TLS connection before its handshake.
+    Tls(std::net::TcpStream),
+    Unix(std::os::unix::net::UnixStream),
+}
+
+/// A connection that is registered with a worker's runtime.
+pub(crate) enum Stream {
+    Tcp(TcpStream),
+    Unix(UnixStream),
+    /// Boxed because it is much larger than the other variants.
+    Tls(Box<TlsStream<TcpStream>>),
+}
+
+impl Stream {
+    /// Returns the peer and local addresses, or `None` for a Unix socket.
+    pub(crate) fn addresses(&self) -> io::Result<Option<(SocketAddr, SocketAddr)>> {
+        let socket = match self {
+            Stream::Tcp(socket) => socket,
+            Stream::Tls(stream) => stream.get_ref().0,
+            Stream::Unix(_) => return Ok(None),
+        };
+        Ok(Some((socket.peer_addr()?, socket.local_addr()?)))
+    }
+
+    /// Returns the client's verified certificate, if it presented one.
+    pub(crate) fn certificate(&self) -> Option<&CertificateDer<'static>> {
+        match self {
+            Stream::Tls(stream) => stream.get_ref().1.peer_certificates()?.first(),
+            _ => None,
+        }
+    }
+
+    /// Polls until data is available or the client has closed the connection.
+    pub(crate) fn poll_read_ready(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self {
+            Stream::Tcp(socket) => socket.poll_read_ready(context),
+            Stream::Unix(socket) => socket.poll_read_ready(context),
+            Stream::Tls(stream) => poll_plain_text(stream, context).map_ok(drop),
+        }
+    }
+
+    /// Polls until more data can be written and all buffered data has reached the socket.
+    pub(crate) fn poll_write_ready(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self {
+            Stream::Tcp(socket) => socket.poll_write_ready(context),
+            Stream::Unix(socket) => socket.poll_write_ready(context),
+            Stream::Tls(stream) => Pin::new(stream).poll_flush(context),
+        }
+    }
+
+    pub(crate) async fn readable(&mut self) -> io::Result<()> {
+        poll_fn(|context| self.poll_read_ready(context)).await
+    }
+
+    pub(crate) async fn writable(&mut self) -> io::Result<()> {
+        poll_fn(|context| self.poll_write_ready(context)).await
+    }
+
+    /// Waits until the connection has failed.
+    pub(crate) async fn failed(&self) -> io::Result<()> {
+        match self {
+            Stream::Tcp(socket) => socket.ready(Interest::ERROR).await.map(drop),
+            Stream::Unix(socket) => socket.ready(Interest::ERROR).await.map(drop),
+            Stream::Tls(stream) => stream.get_ref().0.ready(Interest::ERROR).await.map(drop),
+        }
+    }
+
+    /// Returns whether the client has closed its side of the connection, even if unread data precedes the end.
+    pub(crate) fn is_read_closed(&self) -> bool {
+        let ready = match self {
+            Stream::Tcp(socket) => socket.ready(Interest::READABLE).now_or_never(),
+            Stream::Unix(socket) => socket.ready(Interest::READABLE).now_or_never(),
+            Stream::Tls(stream) => stream.get_ref().0.ready(Interest::READABLE).now_or_never(),
+        };
+        ready.is_some_and(|ready| ready.map_or(true, |ready| ready.is_read_closed()))
+    }
+
+    /// Returns whether written data is still buffered in the TLS layer.
+    #[inline]
+    pub(crate) fn has_buffered_output(&self) -> bool {
+        match self {
+            Stream::Tcp(_) | Stream::Unix(_) => false,
+            Stream::Tls(stream) => stream.get_ref().1.wants_write(),
+        }
+    }
+
+    #[inline]
+    pub(crate) fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            Stream::Tcp(socket) => socket.try_write(bytes),
+            Stream::Unix(socket) => socket.try_write(bytes),
+            Stream::Tls(_) => self.try_write_vectored(&[IoSlice::new(bytes)]),
+        }
+    }
+
+    pub(crate) fn try_write_vectored(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+        match self {
+            Stream::Tcp(socket) => socket.try_write_vectored(pieces),
+            Stream::Unix(socket) => socket.try_write_vectored(pieces),
+            Stream::Tls(stream) => {
+                // A no-op waker is enough, because a caller that gets `WouldBlock` waits in `poll_write_ready`.
+                let context = &mut Context::from_waker(Waker::noop());
+                if Pin::new(&mut *stream).poll_flush(context)?.is_pending() {
+                    return Err(ErrorKind::WouldBlock.into());
+                }
+                match Pin::new(stream).poll_write_vectored(context, pieces) {
+                    Poll::Ready(written) => written,
+                    Poll::Pending => Err(ErrorKind::WouldBlock.into()),
+                }
+            }
+        }
+    }
+
+    /// Returns 1 if data is available and 0 at end of stream, without consuming anything.
+    pub(crate) fn poll_peek(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        let mut byte = [MaybeUninit::uninit()];
+        loop {
+            let peeked = match self {
+                Stream::Tcp(socket) => {
+                    ready!(socket.poll_read_ready(context))?;
+                    socket.try_io(Interest::READABLE, || SockRef::from(&*socket).peek(&mut byte))
+                }
+                Stream::Unix(socket) => {
+                    ready!(socket.poll_read_ready(context))?;
+                    socket.try_io(Interest::READABLE, || SockRef::from(&*socket).peek(&mut byte))
+                }
+                Stream::Tls(stream) => return poll_plain_text(stream, context).map_ok(|text| text.min(1)),
+            };
+            match peeked {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                peeked => return Poll::Ready(peeked),
+            }
+        }
+    }
+}
+
+/// Returns the number of decrypted bytes available, or 0 at end of stream. A missing TLS `close_notify` is not an
+/// error, because both HTTP and RESP delimit their own requests.
+fn poll_plain_text(stream: &mut TlsStream<TcpStream>, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    match Pin::new(stream).poll_fill_buf(context).map_ok(<[u8]>::len) {
+        Poll::Ready(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => Poll::Ready(Ok(0)),
+        polled => polled,
+    }
+}
+
+impl AsyncRead for Stream {
+    #[inline]
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Stream::Tcp(socket) => Pin::new(socket).poll_read(context, buffer),
+            Stream::Unix(socket) => Pin::new(socket).poll_read(context, buffer),
+            Stream::Tls(stream) => match Pin::new(stream).poll_read(context, buffer) {
+                Poll::Ready(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
+                read => read,
+            },
+        }
+    }
+}
+
+/// Evaluates the same expression for every variant of `Stream`.
+macro_rules! on {
+    ($stream:expr, $own:ident => $call:expr) => {
+        match $stream {
+            Stream::Tcp($own) => $call,
+            Stream::Unix($own) => $call,
+            Stream::Tls($own) => $call,
+        }
+    };
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        on!(self.get_mut(), stream => Pin::new(stream).poll_write(context, bytes))
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        pieces: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        on!(self.get_mut(), stream => Pin::new(stream).poll_write_vectored(context, pieces))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        on!(self.get_mut(), stream => Pin::new(stream).poll_flush(context))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        on!(self.get_mut(), stream => Pin::new(stream).poll_shutdown(context))
+    }
+}

@@ -1,0 +1,291 @@
+//! Connection timeouts. Each connection is in one phase at a time, and each phase has its own limit. A periodic sweep
+//! on the worker closes connections that exceed it, so requests never set a timer or read a clock. Sessions report when
+//! a request starts and ends, and socket activity drives the other transitions.
+
+use std::cell::{Cell, OnceCell};
+use std::collections::VecDeque;
+use std::rc::{Rc, Weak};
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use kvd_store::LazyAccount;
+use kvd_types::Limits;
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
+use tracing::debug;
+
+/// How often slow work checks whether its client is still connected.
+pub(crate) const DISCONNECT_CHECK_PERIOD: Duration = Duration::from_millis(500);
+
+/// How long a client may stop reading while its response holds memory that other clients need.
+const STALLED_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// How long a client may take to authenticate, if authentication is required.
+const AUTH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Unauthenticated clients may use at most the connection limit divided by this value.
+const UNAUTHENTICATED_SHARE: usize = 4;
+
+/// Each worker allows at least this many unauthenticated connections.
+const UNAUTHENTICATED_MIN: usize = 4;
+
+/// The state of a connection, which determines its timeout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// Waiting for the client's next request. The timeout is `keep_alive_timeout`.
+    Idle,
+    /// Waiting for the rest of a partially received request header. The timeout is `header_timeout`.
+    Head,
+    /// Waiting for the server's response, for a request body (which has its own timeout), or for a RESP client's next
+    /// request. This phase has no timeout.
+    Request,
+    /// Waiting for the client to read the data sent to it. The timeout is `body_idle_timeout`.
+    Unread,
+    /// Waiting for the rest of a partially received RESP request. The timeout is `body_idle_timeout`.
+    PartialRequest,
+    /// Waiting for the next part of a streaming response. This phase has no timeout.
+    Stream,
+}
+
+/// One connection's timeout state. Its socket, its session and the sweep share it on a single thread.
+pub(crate) struct ConnectionTimer {
+    phase: Cell<Phase>,
+    since: Cell<Instant>,
+    clock: Rc<Cell<Instant>>,
+    /// Whether a streaming response is in progress, in which case an inactive connection is not idle.
+    is_streaming: Cell<bool>,
+    /// Whether only the client ends the stream, in which case a disconnect must be detected.
+    is_endless: Cell<bool>,
+    /// Wakes the stream's writer when the client has read some data.
+    unblocked: Cell<Option<Waker>>,
+    /// Aborts the connection's task from any thread. It is set before the task first runs.
+    ending: OnceCell<AbortHandle>,
+    /// The time since which the client has been unauthenticated. `None` if it has authenticated or does not need to.
+    unauthenticated_since: Cell<Option<Instant>>,
+    account: LazyAccount,
+}
+
+/// A guard that is held for the duration of a streaming response.
+pub(crate) struct Streaming(Rc<ConnectionTimer>);
+
+impl ConnectionTimer {
+    fn new(clock: Rc<Cell<Instant>>) -> Rc<ConnectionTimer> {
+        let (phase, since) = (Cell::new(Phase::Idle), Cell::new(clock.get()));
+        let (is_streaming, is_endless, unblocked) = (Cell::new(false), Cell::new(false), Cell::new(None));
+        let (ending, unauthenticated_since, account) = (OnceCell::new(), Cell::new(None), LazyAccount::default());
+        Rc::new(ConnectionTimer {
+            phase,
+            since,
+            clock,
+            is_streaming,
+            is_endless,
+            unblocked,
+            ending,
+            unauthenticated_since,
+            account,
+        })
+    }
+
+    /// Returns the place of the connection's account in the response budget.
+    pub(crate) fn account(&self) -> &LazyAccount {
+        &self.account
+    }
+
+    fn enter(&self, phase: Phase) {
+        self.phase.set(phase);
+        self.since.set(self.clock.get());
+    }
+
+    /// Records that a complete request header has arrived.
+    pub(crate) fn request_begins(&self) {
+        self.enter(Phase::Request);
+    }
+
+    /// Records that the response is ready and only has to be written.
+    pub(crate) fn request_ends(&self) {
+        self.enter(self.at_rest());
+    }
+
+    /// Starts a streaming response, which has no time limit. An endless stream lasts until the client disconnects.
+    pub(crate) fn stream_begins(self: &Rc<Self>, is_endless: bool) -> Streaming {
+        self.is_streaming.set(true);
+        self.is_endless.set(is_endless);
+        Streaming(Rc::clone(self))
+    }
+
+    pub(crate) fn is_streaming(&self) -> bool {
+        self.is_streaming.get()
+    }
+
+    /// Returns whether a stream is in progress that only the client ends.
+    pub(crate) fn is_endless(&self) -> bool {
+        self.is_endless.get()
+    }
+
+    /// Returns the phase to use when there is nothing to read or write.
+    fn at_rest(&self) -> Phase {
+        if self.is_streaming.get() { Phase::Stream } else { Phase::Idle }
+    }
+
+    /// Records that a request is partially received.
+    pub(crate) fn rest_is_due(&self) {
+        self.enter(Phase::PartialRequest);
+    }
+
+    /// Records that the client has not read the data sent to it.
+    pub(crate) fn reading_is_due(&self) {
+        self.enter(Phase::Unread);
+    }
+
+    /// Records that the client has authenticated.
+    pub(crate) fn set_authenticated(&self) {
+        self.unauthenticated_since.set(None);
+    }
+
+    /// Returns a handle that aborts the connection.
+    pub(crate) fn ending(&self) -> Option<AbortHandle> {
+        self.ending.get().cloned()
+    }
+
+    /// Returns the time of the last sweep.
+    pub(crate) fn now(&self) -> Instant {
+        self.clock.get()
+    }
+
+    /// Records that the client has sent data or closed its side.
+    pub(crate) fn has_read(&self) {
+        if self.phase.get() == Phase::Idle {
+            self.enter(Phase::Head);
+        }
+    }
+
+    /// Records that the socket has accepted some data.
+    pub(crate) fn has_written(&self) {
+        if self.phase.get() == Phase::Unread {
+            self.enter(self.at_rest());
+            if let Some(waker) = self.unblocked.take() {
+                waker.wake();
+            }
+        }
+    }
+
+    /// Records that the socket's send buffer is full.
+    pub(crate) fn cannot_write(&self) {
+        if matches!(self.phase.get(), Phase::Idle | Phase::Head | Phase::Stream) {
+            self.enter(Phase::Unread);
+        }
+    }
+}
+
+impl Streaming {
+    /// Returns whether output is waiting for the client to read. If so, the task is woken when the client does.
+    pub(crate) fn is_blocked(&self, context: &Context<'_>) -> bool {
+        let is_blocked = self.0.phase.get() == Phase::Unread;
+        if is_blocked {
+            self.0.unblocked.set(Some(context.waker().clone()));
+        }
+        is_blocked
+    }
+
+    /// Returns the time of the last sweep.
+    pub(crate) fn now(&self) -> Instant {
+        self.0.clock.get()
+    }
+}
+
+impl Drop for Streaming {
+    fn drop(&mut self) {
+        self.0.is_streaming.set(false);
+        self.0.is_endless.set(false);
+        if self.0.phase.get() == Phase::Stream {
+            self.0.enter(Phase::Idle);
+        }
+    }
+}
+
+/// One worker's connections and the time limit of each phase.
+pub(crate) struct Timeouts {
+    idle: Duration,
+    head: Duration,
+    unread: Duration,
+    ticks: Interval,
+    /// The time of the last tick, used as a coarse clock for `since`.
+    clock: Rc<Cell<Instant>>,
+    connections: Vec<Weak<ConnectionTimer>>,
+    /// The unauthenticated connections, oldest first.
+    unauthenticated: VecDeque<Weak<ConnectionTimer>>,
+    unauthenticated_max: usize,
+}
+
+impl Timeouts {
+    /// Creates the timeouts for one of `workers` workers, which share the connection limit. Each sweep advances `clock`.
+    pub(crate) fn new(limits: &Limits, workers: usize, clock: Rc<Cell<Instant>>) -> Timeouts {
+        let (idle, head, unread) = (limits.keep_alive_timeout, limits.header_timeout, limits.body_idle_timeout);
+        // Tick often enough for the shortest limit, but never in a busy loop.
+        let tick = (idle.min(head).min(unread) / 4).clamp(Duration::from_millis(10), Duration::from_secs(1));
+        let mut ticks = interval(tick);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // `since` can be up to one tick early, so add one tick to each limit.
+        let (idle, head, unread) = (idle + tick, head + tick, unread + tick);
+        let (connections, unauthenticated) = (Vec::new(), VecDeque::new());
+        let unauthenticated_max = (limits.connections_max / UNAUTHENTICATED_SHARE / workers).max(UNAUTHENTICATED_MIN);
+        Timeouts { idle, head, unread, ticks, clock, connections, unauthenticated, unauthenticated_max }
+    }
+
+    /// Creates the timer for a new connection.
+    pub(crate) fn begin(&self) -> Rc<ConnectionTimer> {
+        ConnectionTimer::new(Rc::clone(&self.clock))
+    }
+
+    /// Starts a connection's authentication deadline. If too many connections are unauthenticated, closes the oldest so
+    /// that new clients can connect.
+    pub(crate) fn require_auth(&mut self, timer: &Rc<ConnectionTimer>) {
+        timer.unauthenticated_since.set(Some(self.clock.get()));
+        if self.unauthenticated.len() >= self.unauthenticated_max {
+            let is_unauthenticated = |timer: Rc<ConnectionTimer>| timer.unauthenticated_since.get().is_some();
+            self.unauthenticated.retain(|timer| timer.upgrade().is_some_and(is_unauthenticated));
+        }
+        if self.unauthenticated.len() >= self.unauthenticated_max
+            && let Some(oldest) = self.unauthenticated.pop_front().and_then(|oldest| oldest.upgrade())
+        {
+            oldest.ending.get().into_iter().for_each(AbortHandle::abort);
+        }
+        self.unauthenticated.push_back(Rc::downgrade(timer));
+    }
+
+    /// Registers a connection with the sweep, along with the handle that aborts it.
+    pub(crate) fn register(&mut self, timer: &Rc<ConnectionTimer>, connection: AbortHandle) {
+        timer.ending.get_or_init(|| connection);
+        self.connections.push(Rc::downgrade(timer));
+    }
+
+    /// Waits for the next tick, closes the connections that have timed out, and returns the tick's time.
+    pub(crate) async fn sweep(&mut self) -> Instant {
+        let now = self.ticks.tick().await;
+        self.clock.set(now);
+        let (idle, head, unread) = (self.idle, self.head, self.unread);
+        self.connections.retain(|timer| {
+            let Some(timer) = timer.upgrade() else { return false };
+            let is_late = |since| now.saturating_duration_since(since) > AUTH_TIMEOUT;
+            if timer.unauthenticated_since.get().is_some_and(is_late) {
+                debug!("closed a connection that did not authenticate in time");
+                timer.ending.get().into_iter().for_each(AbortHandle::abort);
+                return false;
+            }
+            let limit = match timer.phase.get() {
+                Phase::Idle => idle,
+                Phase::Head => head,
+                Phase::Unread if timer.account.blocks_others() => unread.min(STALLED_TIMEOUT),
+                Phase::Unread | Phase::PartialRequest => unread,
+                Phase::Request | Phase::Stream => return true,
+            };
+            let overstayed = now.saturating_duration_since(timer.since.get()) > limit;
+            if overstayed {
+                debug!(phase = ?timer.phase.get(), "closed a connection that timed out");
+                timer.ending.get().into_iter().for_each(AbortHandle::abort);
+            }
+            !overstayed
+        });
+        now
+    }
+}

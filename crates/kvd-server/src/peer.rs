@@ -1,0 +1,117 @@
+//! Serves connections from other cluster members, which carry Raft messages, RPCs or proxied clients.
+
+use std::io::{self, ErrorKind};
+use std::os::fd::AsFd as _;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvd_cluster::{Incoming, Purpose, no_replica, receive, rpc, send};
+use kvd_store::{BatchResponse, Forwarded, ForwardedResponse, Protocols, RespBatch, ScriptCommand, Store};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::state::ServerState;
+use crate::net::connection_info::ConnectionInfo;
+use crate::net::stream::{Accepted, Stream};
+use crate::net::timeouts::ConnectionTimer;
+use crate::{resp, rest};
+
+/// The idle time before TCP keepalive probes start, and the interval between them.
+const SILENCE: Duration = Duration::from_secs(30);
+
+/// One worker's services for both protocols.
+pub(crate) struct Services {
+    pub(crate) rest: rest::Service,
+    pub(crate) resp: resp::Service,
+}
+
+impl Protocols for Services {
+    async fn rest(&self, store: &Store, request: &Forwarded) -> Option<ForwardedResponse> {
+        rest::serve_forwarded(&self.rest, store, request).await
+    }
+
+    async fn resp(&self, store: &Store, batch: &RespBatch) -> Option<BatchResponse> {
+        (self.resp.run_batch)(&self.resp, store, batch, &[]).await
+    }
+
+    fn scripts(&self, command: ScriptCommand) -> bool {
+        self.resp.shared.run_script_command(command)
+    }
+}
+
+/// Serves a member's connection until either side closes it or the server stops. Fails if the peer cannot authenticate
+/// as a member.
+pub(crate) async fn serve(
+    services: Rc<Services>,
+    socket: Accepted,
+    timer: Rc<ConnectionTimer>,
+    mut stopping: watch::Receiver<bool>,
+) -> anyhow::Result<()> {
+    let server = &services.rest.server;
+    // Close the connection while the store is still loading. The other member will retry.
+    let (Accepted::Tcp(socket), Some(member)) = (socket, server.member()) else { return Ok(()) };
+    SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE).with_interval(SILENCE))?;
+    let (purpose, incoming) = member.links().accept(TcpStream::from_std(socket)?).await?;
+    if let Purpose::Members | Purpose::Replicas(_) = purpose {
+        timer.set_authenticated();
+        // Exempt the connection from the idle timeout.
+        timer.request_begins();
+        // Dropping the set aborts the task.
+        let mut task = JoinSet::new();
+        task.spawn_on(serve_raft(Arc::clone(server), purpose, incoming), member.runtime());
+        return tokio::select! {
+            Some(ended) = task.join_next() => match ended? {
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(()),
+                ended => Ok(ended?),
+            },
+            _ = stopping.wait_for(|is_stopping| *is_stopping) => Ok(()),
+        };
+    }
+    let stream = Stream::Tls(Box::new(incoming));
+    match purpose {
+        Purpose::Members | Purpose::Replicas(_) => unreachable!("served above"),
+        Purpose::Calls => {
+            let Some(store) = services.rest.worker.store().filter(|store| store.partitions().is_some()) else {
+                return Ok(());
+            };
+            timer.set_authenticated();
+            timer.request_begins();
+            let answer = |request: Vec<u8>| {
+                let (store, services) = (store.clone(), Rc::clone(&services));
+                async move { store.serve_rpc(&request, &*services).await }
+            };
+            Ok(rpc::serve(stream, answer, stopping.wait_for(|is_stopping| *is_stopping)).await?)
+        }
+        Purpose::Rest(client) => {
+            let info = ConnectionInfo::forwarded(client, &stream)?;
+            rest::serve(&services.rest, stream, info, false, timer, stopping).await
+        }
+        Purpose::Resp(client) => {
+            let info = ConnectionInfo::forwarded(client, &stream)?;
+            Ok(resp::serve(&services.resp, stream, &info, &timer, stopping).await?)
+        }
+    }
+}
+
+/// Serves Raft requests on the cluster's threads, so that a worker that is busy with clients does not delay heartbeats.
+async fn serve_raft(server: Arc<ServerState>, purpose: Purpose, mut stream: Incoming) -> io::Result<()> {
+    // A socket is polled by the runtime that registered it. Move it to this runtime by registering a duplicate of its
+    // file descriptor.
+    let socket = stream.get_mut().0;
+    *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+    loop {
+        let request = receive(&mut stream, u32::MAX).await?;
+        // Keep the connection open even if the replica is closed. Otherwise the other node would keep reconnecting and
+        // repeating the handshake until the replica is reopened.
+        let partition = if let Purpose::Replicas(partition) = purpose { Some(partition) } else { None };
+        let cluster = server.backend.get().and_then(|backend| backend.raft_group(partition));
+        let response = match cluster {
+            Some(cluster) => cluster.handle_request(request).await,
+            None => no_replica(),
+        };
+        send(&mut stream, &response).await?;
+    }
+}

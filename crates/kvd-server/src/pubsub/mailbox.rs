@@ -1,0 +1,259 @@
+//! Per-connection queues of push messages. Any thread can enqueue, and only the connection dequeues. A connection that
+//! falls too far behind is closed, so a client never misses a message silently.
+
+use std::cmp::Reverse;
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+use std::task::Waker;
+
+use kvd_engine::Buffers;
+use kvd_resp::encode::Push;
+use kvd_store::{Counted, locked};
+use kvd_types::Revision;
+use tokio::task::AbortHandle;
+use tracing::warn;
+
+/// The backlog in bytes above which the next message closes the connection. It matches the Redis default.
+const WAITING_BYTES_MAX: usize = 32 << 20;
+
+/// The memory counted for one queue slot, doubled because a queue may be half empty.
+const PLACE_BYTES: usize = 2 * size_of::<usize>();
+
+/// The capacity that an empty queue retains.
+const KEPT_PLACES: usize = 32;
+
+/// The divisor of `memory.max` that gives each of the budgets for queued messages, subscriptions and tracked keys.
+const MEMORY_SHARE: u64 = 16;
+
+/// The upper limit on each of the budgets for queued messages, subscriptions and tracked keys.
+const SHARE_BYTES_MAX: u64 = 256 << 20;
+
+/// The memory budget of all mailboxes.
+#[derive(Default)]
+pub(crate) struct Mailboxes {
+    all: Mutex<Vec<Weak<Mailbox>>>,
+    /// The server's buffer memory.
+    pub(crate) buffers: Buffers,
+    /// The memory used by all queued push messages.
+    message_bytes: Buffers,
+    share_bytes: AtomicUsize,
+    /// How many connections were closed because they would have missed a message.
+    pub(crate) disconnected: AtomicU64,
+}
+
+/// The payload of a push message. An invalidation without a key applies to all keys.
+pub(crate) enum Content {
+    /// A pub/sub message.
+    Message(Push),
+    /// A line of MONITOR output.
+    Line(String),
+    /// An invalidation for a tracking connection, with the revision that caused it, if any.
+    Invalidation(Option<Box<[u8]>>, Option<Revision>),
+    /// An invalidation that another connection has redirected.
+    Redirected(Option<Box<[u8]>>),
+}
+
+/// A push message, which is stored and counted once for all its receivers.
+pub(crate) struct PushMessage {
+    pub(crate) content: Content,
+    bytes: usize,
+    /// Counts the message in both the server's buffer memory and the push message budget.
+    _counted: [Counted; 2],
+}
+
+/// The queue of push messages for one connection.
+pub(crate) struct Mailbox {
+    /// The connection's client ID.
+    id: u64,
+    queue: Mutex<Queue>,
+    /// Whether the queue is non-empty. Written under the queue's lock.
+    has_messages: AtomicBool,
+    /// Whether the mailbox has stopped accepting messages. It is written only while the queue's lock is held.
+    is_closed: AtomicBool,
+    waker: Waker,
+    ending: Option<AbortHandle>,
+}
+
+#[derive(Default)]
+struct Queue {
+    messages: VecDeque<Arc<PushMessage>>,
+    /// The total size of the queued messages and the messages being sent.
+    bytes: usize,
+}
+
+/// Enqueues push messages, and wakes their receivers when dropped. Deferring the wakeups lets a receiver send many
+/// messages in one write.
+pub(crate) struct PushSender<'s> {
+    pub(crate) mailboxes: &'s Mailboxes,
+    to_wake: Vec<Waker>,
+    /// The largest backlog among the receivers so far.
+    pub(crate) backlog_bytes: usize,
+}
+
+impl Mailboxes {
+    pub(crate) fn new(buffers: &Buffers) -> Mailboxes {
+        Mailboxes { buffers: buffers.clone(), ..Mailboxes::default() }
+    }
+
+    pub(crate) fn set_memory_bytes_max(&self, bytes: u64) {
+        let share = (bytes / MEMORY_SHARE).min(SHARE_BYTES_MAX);
+        self.share_bytes.store(share as usize, Ordering::Relaxed); // Relaxed: this limit guards no other data
+    }
+
+    /// Returns the memory budget that applies separately to queued messages, subscriptions and tracked keys.
+    pub(crate) fn share_bytes(&self) -> usize {
+        self.share_bytes.load(Ordering::Relaxed) // Relaxed: this limit guards no other data
+    }
+
+    /// Creates the mailbox of the connection `id`.
+    pub(crate) fn create(&self, id: u64, waker: Waker, ending: Option<AbortHandle>) -> Arc<Mailbox> {
+        let (has_messages, is_closed) = Default::default();
+        let mailbox = Arc::new(Mailbox { id, queue: Mutex::default(), has_messages, is_closed, waker, ending });
+        let mut all = locked(&self.all);
+        if all.len() == all.capacity() {
+            all.retain(|mailbox| mailbox.strong_count() > 0);
+        }
+        all.push(Arc::downgrade(&mailbox));
+        mailbox
+    }
+}
+
+impl Mailbox {
+    pub(crate) fn has_messages(&self) -> bool {
+        self.has_messages.load(Ordering::Acquire) // Acquire: pairs with the Release store in `PushSender::put`
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed) // Relaxed: the flag can be stale unless the caller holds the queue's lock
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        locked(&self.queue).messages.len()
+    }
+
+    /// Dequeues the oldest messages until they total at least `bytes_min`. They count toward the backlog until `sent`
+    /// is called.
+    pub(crate) fn take(&self, bytes_min: usize) -> Vec<Arc<PushMessage>> {
+        let messages = &mut locked(&self.queue).messages;
+        let mut bytes = 0;
+        let last = messages.iter().position(|message| {
+            bytes += message.bytes;
+            bytes >= bytes_min
+        });
+        let taken = messages.drain(..last.map_or(messages.len(), |last| last + 1)).collect();
+        if messages.is_empty() {
+            messages.shrink_to(KEPT_PLACES);
+            self.has_messages.store(false, Ordering::Relaxed); // Relaxed: the queue's lock orders writes to this flag
+        }
+        taken
+    }
+
+    pub(crate) fn sent(&self, messages: &[Arc<PushMessage>]) {
+        locked(&self.queue).bytes -= messages.iter().map(|message| message.bytes).sum::<usize>();
+    }
+
+    /// Discards all queued messages.
+    pub(crate) fn clear(&self) {
+        self.sent(&self.take(usize::MAX));
+    }
+
+    /// Stops accepting messages. Returns whether the mailbox was open.
+    pub(crate) fn close(&self) -> bool {
+        let queue = locked(&self.queue);
+        let was_closed = self.is_closed.swap(true, Ordering::Relaxed); // Relaxed: the queue's lock orders writes to this flag
+        drop(queue);
+        self.clear();
+        !was_closed
+    }
+
+    /// Disconnects the client, because it would otherwise miss a message.
+    pub(crate) fn disconnect(&self, mailboxes: &Mailboxes, why: &str) {
+        if self.close() {
+            warn!(client = self.id, "a subscriber was disconnected: {why}");
+            mailboxes.disconnected.fetch_add(1, Ordering::Relaxed); // Relaxed: this count guards no other data
+            self.ending.iter().for_each(AbortHandle::abort);
+        }
+    }
+}
+
+impl<'s> PushSender<'s> {
+    pub(crate) fn new(mailboxes: &'s Mailboxes) -> PushSender<'s> {
+        PushSender { mailboxes, to_wake: Vec::new(), backlog_bytes: 0 }
+    }
+
+    /// Creates a push message for up to `receivers` connections.
+    pub(crate) fn message(&self, content: Content, receivers: usize) -> Arc<PushMessage> {
+        if self.excess_bytes() > 0 {
+            self.disconnect_slowest();
+        }
+        let bytes = size_of::<PushMessage>()
+            + match &content {
+                Content::Message(push) => push.bytes(),
+                Content::Line(line) => line.capacity(),
+                Content::Invalidation(key, _) | Content::Redirected(key) => key.as_ref().map_or(0, |key| key.len()),
+            };
+        let sums = [&self.mailboxes.buffers, &self.mailboxes.message_bytes];
+        Arc::new(PushMessage {
+            content,
+            bytes,
+            _counted: sums.map(|sum| Counted::new(sum, bytes + receivers * PLACE_BYTES)),
+        })
+    }
+
+    pub(crate) fn put(&mut self, mailbox: &Mailbox, message: Arc<PushMessage>) {
+        let mut queue = locked(&mailbox.queue);
+        if mailbox.is_closed() {
+            return;
+        }
+        if queue.bytes > WAITING_BYTES_MAX {
+            drop(queue);
+            return mailbox.disconnect(self.mailboxes, "its backlog of messages exceeded 32 MiB");
+        }
+        if queue.messages.is_empty() {
+            mailbox.has_messages.store(true, Ordering::Release); // Release: pairs with the Acquire load in `has_messages`
+            self.to_wake.push(mailbox.waker.clone());
+        }
+        queue.bytes += message.bytes;
+        queue.messages.push_back(message);
+        self.backlog_bytes = self.backlog_bytes.max(queue.bytes);
+    }
+
+    /// Enqueues a message for a single receiver.
+    pub(crate) fn send(&mut self, mailbox: &Mailbox, content: Content) {
+        self.put(mailbox, self.message(content, 1));
+    }
+
+    /// Wakes the receivers of the messages enqueued so far.
+    pub(crate) fn wake(&mut self) {
+        self.to_wake.drain(..).for_each(Waker::wake);
+    }
+
+    fn excess_bytes(&self) -> usize {
+        (self.mailboxes.message_bytes.bytes() as usize).saturating_sub(self.mailboxes.share_bytes())
+    }
+
+    #[cold]
+    fn disconnect_slowest(&self) {
+        let bytes = |mailbox: &Mailbox| locked(&mailbox.queue).bytes;
+        let mut mailboxes: Vec<_> = locked(&self.mailboxes.all).iter().filter_map(Weak::upgrade).collect();
+        mailboxes.sort_by_cached_key(|mailbox| Reverse((mailbox.is_closed(), bytes(mailbox))));
+        // A disconnected client holds some messages until its task ends. Count them as freed, so that no other client
+        // is disconnected because of them.
+        let mut soon_free = 0;
+        for mailbox in mailboxes.iter().filter(|mailbox| bytes(mailbox) > 0) {
+            if self.excess_bytes() <= soon_free {
+                break;
+            }
+            mailbox
+                .disconnect(self.mailboxes, "the memory for queued messages is full, and it had the largest backlog");
+            soon_free += bytes(mailbox);
+        }
+    }
+}
+
+impl Drop for PushSender<'_> {
+    fn drop(&mut self) {
+        self.wake();
+    }
+}

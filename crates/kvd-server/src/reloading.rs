@@ -1,0 +1,58 @@
+//! Handles configuration reloads, triggered by SIGHUP or by a request, one at a time.
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use kvd_config::Config;
+use tokio::signal::unix::Signal;
+use tokio::sync::mpsc::UnboundedReceiver;
+use tracing::{error, info, warn};
+
+use super::state::ServerState;
+use crate::state::ReloadResponder;
+
+/// The program that runs the server.
+pub trait Supervisor {
+    /// Reads the configuration again and calls `apply` with it. Returns the changed settings that need a restart.
+    fn reload(
+        &self,
+        apply: impl FnOnce(&Config) -> anyhow::Result<()>,
+    ) -> impl Future<Output = anyhow::Result<Vec<String>>>;
+
+    /// Reports that the server is shutting down.
+    fn stopping(&self);
+}
+
+/// Reloads the configuration on every SIGHUP or reload request.
+pub(crate) async fn serve(
+    supervisor: &impl Supervisor,
+    mut hangup: Signal,
+    mut requesters: UnboundedReceiver<ReloadResponder>,
+    server: &ServerState,
+    stop_timeout: &Cell<Duration>,
+) -> Infallible {
+    loop {
+        let requester = tokio::select! {
+            _ = hangup.recv() => None,
+            Some(requester) = requesters.recv() => Some(requester),
+        };
+        let outcome = supervisor.reload(|config| {
+            server.adopt(config)?;
+            stop_timeout.set(config.stop_timeout);
+            Ok(())
+        });
+        let outcome = outcome.await.map_err(|error| format!("{error:#}"));
+        match &outcome {
+            Ok(waiting) if waiting.is_empty() => info!("reloaded the configuration"),
+            Ok(waiting) => {
+                warn!("reloaded the configuration; changes to these settings need a restart: {}", waiting.join(", "))
+            }
+            Err(error) => error!("cannot reload the configuration, so the previous one stays in effect: {error}"),
+        }
+        if let Some(requester) = requester {
+            // The client may have disconnected, but the result is also logged.
+            drop(requester.send(outcome));
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Describes what a Redis command accesses, and rejects commands that a partitioned store cannot run atomically.
+
+use std::slice;
+
+use kvd_resp::commands::{Action, CommandSpec, Commands, Naming, Plan};
+use kvd_resp::error::{RespError, shown};
+use kvd_resp::{events, glob};
+use kvd_store::{Access, Partition};
+use kvd_types::{Database, Databases};
+
+pub(crate) const NO_SWAP: &str = "\
+    ERR SWAPDB is not available in a partitioned store; nothing was done. Use MOVE to move a key to another database";
+
+/// Returns what a parsed command accesses. A connection or server command checks its own permissions when it runs.
+pub(crate) fn access_of<'p>(plan: &'p Plan<'_>, database: Database) -> Access<'p> {
+    match plan {
+        Plan::Get(key) => Access::Keys { read: slice::from_ref(key), written: None },
+        Plan::Data(Commands::One(command), _) => Access::Commands(slice::from_ref(command)),
+        Plan::Data(Commands::Several(commands), _) => Access::Commands(commands),
+        Plan::Action(action) => access_of_action(action, database),
+    }
+}
+
+pub(crate) fn access_of_action<'p>(action: &'p Action<'_>, database: Database) -> Access<'p> {
+    match action {
+        Action::Bits(key, bits) => Access::Keys { read: slice::from_ref(key), written: bits.written().map(|_| key) },
+        Action::Conditional(write) => Access::Keys { read: slice::from_ref(&write.key), written: Some(&write.key) },
+        Action::BitOp(_, target, sources) => Access::Keys { read: sources, written: Some(target) },
+        Action::Lcs(keys, _) => Access::Keys { read: keys, written: None },
+        Action::Watch(keys) => Access::Watch(keys),
+        Action::Eval(eval) => Access::Script { database, keys: eval.keys(), writes: !eval.is_read_only },
+        Action::Keys(pattern) => Access::Scan(database, glob::literal_prefix(pattern)),
+        Action::Scan(scan) => Access::Scan(database, glob::literal_prefix(scan.pattern.unwrap_or_default())),
+        Action::RandomKey => Access::Scan(database, b""),
+        Action::DbSize => Access::Count,
+        Action::SwapDb(one, other) => Access::Swap(Databases::from(*one).with(*other)),
+        Action::ScriptFlush => Access::Control("script flush"),
+        Action::Publish { channel, .. } => publishing(channel),
+        _ => Access::Connection,
+    }
+}
+
+pub(crate) fn publishing(channel: &[u8]) -> Access<'_> {
+    Access::Publish { channel, is_reserved: channel.starts_with(events::CHANNEL_PREFIX) }
+}
+
+pub(crate) fn subscribing(naming: Naming, name: &[u8]) -> Access<'_> {
+    let is_reserved =
+        naming != Naming::Shard && (name.starts_with(events::CHANNEL_PREFIX) || name == events::INVALIDATE_CHANNEL);
+    Access::Subscribe { prefix: if naming == Naming::Pattern { glob::literal_prefix(name) } else { name }, is_reserved }
+}
+
+/// Rejects a command that needs the whole keyspace inside MULTI or a script of a partitioned store.
+pub(crate) fn check_inside(spec: &CommandSpec, access: &Access<'_>, inside: &str) -> Result<(), RespError> {
+    match access {
+        Access::Swap(_) => Err(NO_SWAP.into()),
+        _ if access.spans_keyspace() => Err(format!(
+            "ERR in a partitioned store, {inside} can only use the keys that it names; nothing was done. Send {} as a \
+             separate command",
+            spec.name.to_ascii_uppercase()
+        )
+        .into()),
+        _ => Ok(()),
+    }
+}
+
+/// Rejects a script's call if it needs another partition. `own` is the replica that runs the script, or `None` for a
+/// cross-partition script. `has_keys` says whether the script declared any keys.
+pub(crate) fn check_call(
+    own: Option<Partition>,
+    has_keys: bool,
+    spec: &CommandSpec,
+    access: &Access<'_>,
+) -> Result<(), RespError> {
+    check_inside(spec, access, "a script")?;
+    if spec.name == "info" {
+        return Err("ERR a script cannot call INFO in a partitioned store; nothing was done".into());
+    }
+    let mut elsewhere = None;
+    access.each_key(&mut |_, key, _| {
+        // A script without keys runs in any partition, so it would find a key only by chance.
+        if elsewhere.is_none() && own.is_some_and(|own| !has_keys || own.of.of(key) != own.number) {
+            elsewhere = Some(shown(key).into_owned());
+        }
+    });
+    let Some(key) = elsewhere else { return Ok(()) };
+    let why = if has_keys { "which is in a different partition from its KEYS" } else { "but has no KEYS" };
+    Err(format!("ERR the script uses the key '{key}', {why}; nothing was done. Pass each key in KEYS").into())
+}

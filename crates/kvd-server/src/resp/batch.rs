@@ -1,0 +1,139 @@
+//! Runs a batch of requests that a node has routed to a store: a replica of a partition, the node group, or the node's own store
+//! if the keys are in several partitions. The batch gets a session of its own, and uses the same request loop as a connection.
+
+use bytes::Buf as _;
+use kvd_resp::commands::{self, Plan};
+use kvd_resp::encode::Protocol;
+use kvd_resp::parse::Request;
+use kvd_store::budget::outbound;
+use kvd_store::{BatchResponse, RespBatch, Rpc as _, RpcTarget, Store, WatchedKey};
+
+use super::commands::sizes::Sizes;
+use super::commands::transaction;
+use super::jobs::commands::plan;
+use super::pipeline::{Pause, Pipeline};
+use super::route::needs_clock;
+use super::scripts;
+use super::service::Service;
+use super::session::blocked::Blocked;
+use super::session::login::Login;
+use super::session::{Notification, OUTPUT_BYTES_MAX, Session};
+
+/// Executes a batch, and waits until its responses may be sent. `plans` are the parsed requests, or empty if the batch comes
+/// from another node. Returns `None` if nothing was done, and the batch must be sent again.
+pub(crate) async fn run(
+    service: &Service,
+    store: &Store,
+    batch: &RespBatch,
+    plans: &[Plan<'_>],
+) -> Option<BatchResponse> {
+    let (receipt, auth, now) = (store.receipt(batch.reads()), &service.worker.auth, service.worker.clock.get());
+    if store.confirms_reads()
+        && batch.needs() != RpcTarget::Any
+        && (receipt.leadership.is_none() || store.is_follower())
+    {
+        return None;
+    }
+    if let Err(error) = service.shared.scripts.adopt(batch.scripts.iter().flatten().map(|text| &text[..])) {
+        return Some(batch.refused(batch.requests.len(), &error));
+    }
+    let login = Login::of(batch.who.resolve(auth), auth.version(), now);
+    let mut session = Session::new(service, None, login, service.shared.clients.unlisted(now));
+    (session.store, session.database, session.receipt) = (Some(store), batch.database, receipt);
+    session.output.set_protocol(if batch.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 });
+    let buffers = session.acquire_buffers();
+    let count = execute(&mut session, store, batch, plans).await;
+    let len = session.output.len();
+    if outbound::is_refused() || !batch.may_write && !outbound::claim(len) {
+        return None;
+    }
+    let answers = session.output.copy_to_bytes(len);
+    session.release_buffers(buffers);
+    match store.barrier(session.receipt).await {
+        Ok(()) => {}
+        Err(error) if !error.is_no_leader() && batch.may_write && !answers.is_empty() => {
+            return Some(batch.refused(count, &session.error(error)));
+        }
+        Err(_) => return None,
+    }
+    if store.has_keys() && !store.is_replica() {
+        // Deliver the published messages here, because this server leads the node group and so serves all subscribers.
+        Box::pin(session.release(true)).await;
+    }
+    let messages = session.outbox.drain(..).filter_map(|(notification, _)| match notification {
+        Notification::Message(message) => Some(message),
+        Notification::Changed(..) | Notification::Cleared(..) => None,
+    });
+    let messages = messages.collect();
+    Some(BatchResponse {
+        count,
+        answers,
+        watched: session.watched.take().into_iter().map(WatchedKey::of).collect(),
+        messages,
+    })
+}
+
+/// Executes the requests, and returns how many ran. Stops when the output is full, when the response budget refuses a
+/// request, or before a script that this server has not cached.
+async fn execute(session: &mut Session<'_>, store: &Store, batch: &RespBatch, plans: &[Plan<'_>]) -> usize {
+    let (requests, database) = (&batch.requests, batch.database);
+    if store.is_clock_paused()
+        && requests.iter().any(|request| plan(&request).is_ok_and(|(_, plan)| needs_clock(store, &plan, database)))
+    {
+        store.wait_for_clock().await;
+    }
+    let known = &session.service.shared.scripts;
+    let may_run = |request: Request<'_>| {
+        batch.scripts.is_some() || scripts::digest(&request).is_none_or(|digest| known.has(digest))
+    };
+    // Only writes need an estimate. Reads reserve their exact response size afterwards.
+    let mut sizes = Sizes::new(session, usize::MAX).filter(|_| batch.may_write);
+    let mut estimate = |request: Request<'_>, plan| sizes.as_mut().map_or(0, |sizes| sizes.of(&request, plan));
+    if let Some(watched) = &batch.watched {
+        if !requests.iter().all(may_run)
+            || !outbound::admit(requests.iter().map(|request| estimate(request, None)).sum())
+        {
+            return 0;
+        }
+        match requests.iter().map(|request| commands::find(&request)).collect::<Result<Vec<_>, _>>() {
+            Ok(specs) => {
+                Box::pin(transaction::run_queued(
+                    session,
+                    &specs,
+                    requests,
+                    watched.iter().map(WatchedKey::check).collect(),
+                    None,
+                ))
+                .await
+            }
+            // The sender runs a newer version, with a command that this version does not know.
+            Err(error) => session.write_error(&kvd_resp::error::exec_abort(&error)),
+        }
+        return requests.len();
+    }
+    let (mut pipeline, mut count) = (Pipeline::new(requests), 0);
+    // Run the requests one at a time. These responses are copied, so a chunk of large values would use a lot of memory.
+    for request in requests.iter() {
+        if session.output.len() >= OUTPUT_BYTES_MAX
+            || !may_run(request)
+            || !outbound::admit(estimate(request, plans.get(count)))
+        {
+            break;
+        }
+        (pipeline.rest, pipeline.planned) = (count..count + 1, plans.get(count).cloned());
+        let mut blocked = if let Pause::Blocked(blocked) = pipeline.run(session).await { Some(blocked) } else { None };
+        while let Some(Blocked(waiting)) = blocked {
+            blocked = waiting.await(session);
+        }
+        if outbound::is_refused() {
+            break;
+        }
+        count += 1;
+    }
+    if count > 0 {
+        // The requests that ran must not be retried, so clear the response budget's rejection and report success. The next
+        // RPC resumes at the rejected request.
+        outbound::take_refusal();
+    }
+    count
+}

@@ -1,0 +1,301 @@
+//! The registry of open connections, used by CLIENT LIST and CLIENT KILL. Each connection updates its own entry, so
+//! ordinary commands do not lock the registry.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::future::poll_fn;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::task::{Poll, Waker};
+
+use kvd_resp::commands::{CommandSpec, Kill};
+use kvd_resp::encode::Protocol;
+use kvd_store::locked;
+use kvd_types::Database;
+use tokio::task::AbortHandle;
+use tokio::time::Instant;
+
+use super::traffic::Traffic;
+use crate::net::connection_info::ConnectionInfo;
+use crate::pubsub::channels::Channels;
+use crate::pubsub::mailbox::Mailbox;
+
+/// The size of each cluster member's client ID range. Ranges are disjoint so that a REDIRECT to an ID from another
+/// member cannot reach an unrelated client.
+const IDS_OF_MEMBER: u64 = 1_000_000_000_000;
+
+/// The number of ID ranges that fit in JavaScript's safe integers.
+const ID_RANGES: u64 = 9_000;
+
+/// All RESP connections of a server.
+pub(crate) struct Clients {
+    channels: Arc<Channels>,
+    /// The open connections, by client ID.
+    open: Mutex<BTreeMap<u64, Arc<Client>>>,
+    /// The total number of connections accepted, which is also the source of client IDs.
+    count: AtomicU64,
+    pub(crate) traffic: Traffic,
+}
+
+/// The part of a connection's state that other connections can see.
+pub(crate) struct Client {
+    /// The client's address, or `None` for a Unix socket.
+    address: Option<SocketAddr>,
+    /// The server's address, or `None` for a Unix socket.
+    local: Option<SocketAddr>,
+    since: Instant,
+    /// Aborts the connection's task from any thread.
+    ending: Option<AbortHandle>,
+    info: Mutex<ClientInfo>,
+    /// Wakes the connection's task.
+    waker: Waker,
+    /// The connection's queue of push messages, which is created on first use.
+    mailbox: OnceLock<Arc<Mailbox>>,
+}
+
+/// A summary of a connection's subscriptions and key tracking.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Listening {
+    pub(crate) channels: usize,
+    pub(crate) patterns: usize,
+    pub(crate) shard_channels: usize,
+    /// The tracking flags shown by CLIENT LIST, or an empty string if key tracking is off.
+    pub(crate) tracking_flags: &'static str,
+    /// The ID of the connection that receives this connection's invalidations, or 0.
+    pub(crate) redirect: i64,
+}
+
+impl Listening {
+    pub(crate) fn is_subscriber(self) -> bool {
+        self.channels + self.patterns + self.shard_channels > 0
+    }
+
+    pub(crate) fn is_tracking(self) -> bool {
+        !self.tracking_flags.is_empty()
+    }
+}
+
+/// The mutable details of a connection that CLIENT LIST shows.
+pub(crate) struct ClientInfo {
+    pub(crate) user: String,
+    /// The name set by CLIENT SETNAME, or an empty string.
+    pub(crate) name: String,
+    pub(crate) lib_name: String,
+    pub(crate) lib_version: String,
+    pub(crate) protocol: Protocol,
+    pub(crate) listening: Listening,
+    pub(crate) database: Database,
+    /// The most recent command.
+    pub(crate) command: Option<&'static CommandSpec>,
+    /// The time of the most recent command, on the coarse connection clock.
+    pub(crate) active: Instant,
+    /// The number of commands queued since MULTI.
+    pub(crate) queued: Option<usize>,
+}
+
+/// A connection's entry in the registry. Dropping it removes the entry.
+pub(crate) struct Registered<'s> {
+    clients: &'s Clients,
+    client: Arc<Client>,
+    /// The client ID, or 0 for a session that is not in the registry.
+    pub(crate) id: u64,
+}
+
+impl Client {
+    pub(crate) fn new(
+        info: Option<&ConnectionInfo>,
+        now: Instant,
+        ending: Option<AbortHandle>,
+        waker: Waker,
+    ) -> Client {
+        let (address, local) = info.map_or((None, None), |info| (info.address, info.local));
+        let info = ClientInfo {
+            user: "default".to_owned(),
+            name: String::new(),
+            lib_name: String::new(),
+            lib_version: String::new(),
+            protocol: Protocol::default(),
+            listening: Listening::default(),
+            database: Database::ZERO,
+            command: None,
+            active: now,
+            queued: None,
+        };
+        Client { address, local, since: now, ending, info: Mutex::new(info), waker, mailbox: OnceLock::new() }
+    }
+
+    fn mailbox(&self, id: u64, channels: &Channels) -> Arc<Mailbox> {
+        Arc::clone(self.mailbox.get_or_init(|| channels.mailboxes.create(id, self.waker.clone(), self.ending.clone())))
+    }
+
+    /// Formats the connection's line for CLIENT LIST.
+    fn line(&self, id: u64, now: Instant) -> String {
+        let info = locked(&self.info);
+        let seconds = |since: Instant| now.saturating_duration_since(since).as_secs();
+        let db = info.database;
+        let multi = info.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
+        let Listening { channels, patterns, shard_channels, tracking_flags, redirect } = info.listening;
+        let flag = |is_true, flag| if is_true { flag } else { "" };
+        let flags =
+            [flag(info.listening.is_subscriber(), "P"), flag(info.queued.is_some(), "x"), tracking_flags].concat();
+        let flags = if flags.is_empty() { "N" } else { &flags };
+        let redirect = if info.listening.is_tracking() { redirect } else { -1 };
+        format!(
+            "id={id} addr={} laddr={} name={} age={} idle={} flags={flags} db={db} sub={channels} psub={patterns} \
+             ssub={shard_channels} multi={multi} cmd={} user={} redir={redirect} resp={} lib-name={} lib-ver={}",
+            shown(self.address),
+            shown(self.local),
+            info.name,
+            seconds(self.since),
+            seconds(info.active),
+            info.command.map_or("NULL", |spec| spec.name),
+            info.user,
+            info.protocol.number(),
+            info.lib_name,
+            info.lib_version,
+        )
+    }
+}
+
+/// Formats an address for CLIENT LIST.
+pub(crate) fn shown(address: Option<SocketAddr>) -> String {
+    address.map_or("unix:0".to_owned(), |address| address.to_string())
+}
+
+impl Clients {
+    pub(crate) fn new(channels: &Arc<Channels>) -> Clients {
+        Clients {
+            channels: Arc::clone(channels),
+            open: Mutex::default(),
+            count: AtomicU64::new(0),
+            traffic: Traffic::default(),
+        }
+    }
+
+    /// Adds a connection to the registry and assigns its ID. `member` is this server's ID in its cluster, or 0.
+    pub(crate) fn register(&self, client: Client, member: u64) -> Registered<'_> {
+        let (client, first_id) = (Arc::new(client), member % ID_RANGES * IDS_OF_MEMBER);
+        let id = first_id + self.count.fetch_add(1, Ordering::Relaxed) + 1; // Relaxed: IDs only need to be unique
+        locked(&self.open).insert(id, Arc::clone(&client));
+        Registered { clients: self, client, id }
+    }
+
+    /// Creates an entry that other connections cannot see.
+    pub(crate) fn unlisted(&self, now: Instant) -> Registered<'_> {
+        Registered { clients: self, client: Arc::new(Client::new(None, now, None, Waker::noop().clone())), id: 0 }
+    }
+
+    /// Aborts the connections that match the filter, and returns their IDs. The connection `own` is not aborted,
+    /// because it closes itself.
+    pub(crate) fn kill(&self, kill: &Kill<'_>, own: u64) -> Vec<u64> {
+        let is = |wanted: Option<&[u8]>, address| wanted.is_none_or(|wanted| shown(address).as_bytes() == wanted);
+        let is_meant = |id: &u64, client: &mut Arc<Client>| {
+            !kill.is_of_other_type
+                && kill.is_subscriber.is_none_or(|wanted| locked(&client.info).listening.is_subscriber() == wanted)
+                && (kill.with_self || *id != own)
+                && kill.id.is_none_or(|wanted| u64::try_from(wanted) == Ok(*id))
+                && is(kill.address, client.address)
+                && is(kill.local, client.local)
+                && kill.user.is_none_or(|user| locked(&client.info).user.as_bytes() == user)
+        };
+        // Remove the entries now, so that a second CLIENT KILL does not count connections that are still closing.
+        let meant: Vec<_> = locked(&self.open).extract_if(.., is_meant).collect();
+        // Abort after releasing the registry lock, because a closing connection takes that lock too.
+        for (_, client) in meant.iter().filter(|(id, _)| *id != own) {
+            client.ending.iter().for_each(AbortHandle::abort);
+        }
+        meant.into_iter().map(|(id, _)| id).collect()
+    }
+
+    /// Returns the IDs of the connections that pass the filter.
+    pub(crate) fn ids(&self, is_wanted: impl Fn(Listening) -> bool) -> Vec<i64> {
+        let open = locked(&self.open);
+        open.iter().filter(|(_, client)| is_wanted(locked(&client.info).listening)).map(|(id, _)| *id as i64).collect()
+    }
+
+    /// Returns a connection's mailbox, provided that the connection belongs to `user`.
+    pub(crate) fn mailbox_of(&self, id: i64, user: &str) -> Option<Arc<Mailbox>> {
+        let id = u64::try_from(id).ok()?;
+        locked(&self.open)
+            .get(&id)
+            .filter(|client| locked(&client.info).user == user)
+            .map(|client| client.mailbox(id, &self.channels))
+    }
+
+    /// Returns the total number of connections accepted.
+    pub(crate) fn count(&self) -> u64 {
+        self.count.load(Ordering::Relaxed) // Relaxed: the counter guards no other data
+    }
+
+    /// Returns the number of open connections.
+    pub(crate) fn open(&self) -> usize {
+        locked(&self.open).len()
+    }
+
+    /// Returns the CLIENT LIST text for all connections, or only for `ids`, in ID order.
+    pub(crate) fn list(&self, ids: Option<&[i64]>, now: Instant) -> String {
+        let mut list = String::new();
+        for (id, client) in locked(&self.open).iter() {
+            if ids.is_none_or(|ids| ids.iter().any(|wanted| u64::try_from(*wanted) == Ok(*id))) {
+                writeln!(list, "{}", client.line(*id, now)).expect("writing to a String cannot fail");
+            }
+        }
+        list
+    }
+}
+
+impl Registered<'_> {
+    /// Returns a handle that aborts the connection.
+    pub(crate) fn ending(&self) -> Option<AbortHandle> {
+        self.client.ending.clone()
+    }
+
+    /// Returns the client's address, or `None` for a Unix socket.
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        self.client.address
+    }
+
+    /// Returns the server's address, or `None` for a Unix socket.
+    pub(crate) fn local_address(&self) -> Option<SocketAddr> {
+        self.client.local
+    }
+
+    pub(crate) fn info(&self) -> MutexGuard<'_, ClientInfo> {
+        locked(&self.client.info)
+    }
+
+    pub(crate) fn mailbox(&self) -> Arc<Mailbox> {
+        self.client.mailbox(self.id, &self.clients.channels)
+    }
+
+    #[inline]
+    pub(crate) fn has_messages(&self) -> bool {
+        self.client.mailbox.get().is_some_and(|mailbox| mailbox.has_messages())
+    }
+
+    /// Waits for a push message. Only the connection's own task may await this, because the mailbox wakes only that
+    /// task.
+    pub(crate) fn wait_for_message(&self) -> impl Future<Output = ()> {
+        poll_fn(|_| if self.has_messages() { Poll::Ready(()) } else { Poll::Pending })
+    }
+
+    /// Formats the connection's line for CLIENT INFO.
+    pub(crate) fn line(&self, now: Instant) -> String {
+        self.client.line(self.id, now)
+    }
+}
+
+impl Drop for Registered<'_> {
+    fn drop(&mut self) {
+        if self.id == 0 {
+            return;
+        }
+        // Hold the lock until the mailbox is closed, so that an unregistered connection never accepts messages.
+        let mut open = locked(&self.clients.open);
+        open.remove(&self.id);
+        if let Some(mailbox) = self.client.mailbox.get() {
+            mailbox.close();
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Applies CONFIG SET.
+//!
+//! A cluster replicates changed settings in the same map as tokens, so they apply on every member. Each entry has a
+//! name that is invalid for a token and a TOML comment as its text, so an older member keeps the entry without treating
+//! it as a token.
+
+use kvd_resp::error::RespError;
+use kvd_store::Access;
+
+use crate::resp::session::Session;
+use crate::resp::settings;
+
+/// Runs CONFIG SET. In a cluster it replicates the changed settings, which is not possible inside EXEC.
+pub(crate) async fn configure(
+    session: &Session<'_>,
+    pairs: &[(&[u8], &[u8])],
+    is_in_exec: bool,
+) -> Result<(), RespError> {
+    session.authorize(&Access::Control("config set"))?;
+    let entries = settings::set(session.server, pairs)?;
+    if entries.is_empty() {
+        return Ok(());
+    }
+    // While it loads, the server does not know whether it is a member of a cluster.
+    match session.server.backend().map_err(|error| session.error(error))?.member() {
+        None => session.server.override_settings(&entries),
+        Some(_) if is_in_exec => {
+            return Err(
+                "ERR changing a setting in a cluster requires replication; send CONFIG SET outside of MULTI".into()
+            );
+        }
+        Some(member) => {
+            let changed = member.change_tokens(entries).await;
+            changed.map_err(|error| format!("ERR CONFIG SET was not confirmed by the cluster: {error}"))?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::memory_settings::{COMMENT, MAX_ENTRY, POLICY_ENTRY};
+    use crate::pubsub::channels::NOTIFY_ENTRY;
+    use kvd_store::{check_name, parse_tokens};
+
+    #[test]
+    fn setting_is_not_parsed_as_token() {
+        for (name, value) in [(NOTIFY_ENTRY, "KEg$"), (MAX_ENTRY, "100mb"), (POLICY_ENTRY, "noeviction")] {
+            assert!(check_name(name).is_err());
+            assert_eq!(parse_tokens(&format!("{COMMENT}{value}")).unwrap(), []);
+        }
+    }
+}

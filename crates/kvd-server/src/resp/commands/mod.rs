@@ -1,0 +1,24 @@
+//! The commands that are more than one store command. They work on whichever store the session has.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `actions` | Dispatches the commands below, and implements connection and server commands |
+//! | `transaction` | MULTI, EXEC and WATCH |
+//! | `procedure` | Scripts and other commands that run as jobs |
+//! | `scan`, `reads` | KEYS, SCAN and RANDOMKEY; bit reads and LCS |
+//! | `pubsub`, `tracking` | Pub/sub and client-side caching |
+//! | `configure`, `wait` | CONFIG SET and WAIT |
+//! | `server` | Commands that never wait for keys, and so can also run inside EXEC |
+//! | `sizes` | Estimates of response sizes |
+
+pub(crate) mod actions;
+pub(crate) mod configure;
+pub(crate) mod procedure;
+pub(crate) mod pubsub;
+pub(crate) mod reads;
+pub(crate) mod scan;
+pub(crate) mod server;
+pub(crate) mod sizes;
+pub(crate) mod tracking;
+pub(crate) mod transaction;
+pub(crate) mod wait;

@@ -1,0 +1,99 @@
+//! Runs the commands whose writes depend on what they read, such as scripts, as jobs. The job's replies become the session's.
+
+use kvd_resp::commands::{Action, Plan};
+use kvd_resp::error::RespError;
+use kvd_resp::parse::Request;
+use kvd_store::budget::outbound;
+use kvd_store::{Access, Claims, Store};
+use kvd_types::Check;
+
+use super::server;
+use crate::resp::jobs;
+use crate::resp::jobs::types::{ClientContext, JobResult};
+use crate::resp::session::Session;
+
+/// Returns whether a command must run as a job. Inside EXEC, it makes the whole transaction a job.
+pub(crate) fn is_procedure(action: &Action<'_>, store: Option<&Store>) -> bool {
+    match action {
+        Action::Bits(..) | Action::BitOp(..) | Action::Conditional(_) | Action::Eval(_) | Action::SwapDb(..) => true,
+        Action::DbSize | Action::Keys(_) | Action::RandomKey | Action::Scan(_) => true,
+        // A job can compile a large script on a blocking thread, but it only reaches this server's script cache.
+        Action::ScriptLoad(_) | Action::ScriptExists(_) | Action::ScriptFlush => store.is_some_and(Store::has_keys),
+        _ => false,
+    }
+}
+
+/// Runs requests atomically, and writes their response. `parts` describe what they access. With `checks`, they are the queue of
+/// an EXEC with these preconditions.
+pub(crate) async fn run(
+    session: &mut Session<'_>,
+    requests: &[Request<'_>],
+    parts: &[Access<'_>],
+    checks: Option<&[Check<'static>]>,
+) -> Result<(), RespError> {
+    let (finished, _claims) = match session.account() {
+        Some(account) => {
+            let run = async || {
+                // The client's permissions may have changed while it waited for memory.
+                session.refresh_auth();
+                finish(session, requests, parts, checks.unwrap_or_default()).await
+            };
+            let (finished, claims) = account.bounded(run).await;
+            (finished, Some(claims))
+        }
+        None => (Box::pin(finish(session, requests, parts, checks.unwrap_or_default())).await, None),
+    };
+    let mut done = match finished {
+        // The sender of a forwarded batch waits for response memory and then sends the request again.
+        Err(_) if outbound::is_refused() => return Ok(()),
+        finished => finished?,
+    };
+    session.begin_response(done.position);
+    done.written.iter().for_each(|key| session.wrote(key, done.position));
+    if !done.checks_hold {
+        session.output.null_array();
+        return Ok(());
+    }
+    if checks.is_some() {
+        session.output.array(requests.len());
+    }
+    let (mut taken, mut action_bytes) = (0, 0);
+    for (offset, index) in done.left {
+        session.output.take_from(&mut done.output, offset - taken);
+        taken = offset;
+        let Ok((_, Plan::Action(action))) = jobs::plan(&requests[index]) else {
+            unreachable!("only actions are left to the session")
+        };
+        Box::pin(server::answer_queued(session, &action, &mut action_bytes)).await;
+    }
+    let rest = done.output.len();
+    session.output.take_from(&mut done.output, rest);
+    session.select(done.database);
+    done.messages.into_iter().for_each(|message| session.publish_later(message));
+    session.service.jobs.reuse(done.output);
+    Ok(())
+}
+
+async fn finish(
+    session: &Session<'_>,
+    requests: &[Request<'_>],
+    parts: &[Access<'_>],
+    checks: &[Check<'static>],
+) -> Result<JobResult, RespError> {
+    let (service, store) = (session.service, session.store()?);
+    let client = || ClientContext {
+        principal: (*session.login.principal).clone(),
+        protocol: session.output.protocol(),
+        database: session.database,
+        is_tracking: session.tracking().is_some(),
+        tracker: session.tracker(),
+        claims: Claims::current(),
+    };
+    let run = async |supplied| {
+        let mut result =
+            service.jobs.finish((&service.shared, store), client, (requests, parts), checks, supplied).await;
+        let write_set = result.as_mut().ok().and_then(|done| done.write_set.take());
+        (result, write_set)
+    };
+    store.run_procedure(&session.context(), parts, run).await.map_err(|error| session.error(error))?
+}

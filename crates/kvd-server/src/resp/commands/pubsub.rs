@@ -1,0 +1,126 @@
+//! SUBSCRIBE, UNSUBSCRIBE, PUBLISH and PUBSUB.
+
+use bytes::Bytes;
+use kvd_engine::Position;
+use kvd_resp::commands::{Messages, Naming};
+use kvd_resp::error::RespError;
+use kvd_resp::glob;
+use kvd_store::{Access, Published};
+
+use crate::pubsub::channels::receives_keyspace_events;
+use crate::pubsub::feed::Feed;
+use crate::resp::access::{publishing, subscribing};
+use crate::resp::session::Session;
+use crate::resp::session::blocked::Blocked;
+use crate::resp::session::subscriptions::check_pattern;
+
+/// Subscribes to all of these names, or to none if any check fails.
+pub(crate) async fn subscribe(session: &mut Session<'_>, naming: Naming, names: &[&[u8]]) {
+    if !session.outbox.is_empty() {
+        // Deliver this client's earlier messages first, so that the new subscriptions do not receive them.
+        session.wait_visible().await;
+    }
+    if let Err(refusal) = try_subscribe(session, naming, names) {
+        session.write_error(&refusal);
+    }
+    session.listener_changed();
+}
+
+fn try_subscribe(session: &mut Session<'_>, naming: Naming, names: &[&[u8]]) -> Result<(), RespError> {
+    names.iter().try_for_each(|name| session.authorize(&subscribing(naming, name)))?;
+    session.listen().subscriptions.check(naming, names)?;
+    let (service, store) = (session.service, session.store()?);
+    for &name in names {
+        if receives_keyspace_events(naming, name) && store.has_keys() && session.listen().subscriptions.feed.is_none() {
+            let engine = store
+                .engine(&session.login.principal, &subscribing(naming, name))
+                .map_err(|denied| session.error(denied))?;
+            session.listen().subscriptions.feed =
+                Some(Feed::join(&service.shared.feed, &service.worker.server.channels, engine));
+        }
+        session.listen().subscriptions.add(naming, name);
+        confirm(session, naming, ["subscribe", "psubscribe", "ssubscribe"][naming as usize], Some(name));
+    }
+    Ok(())
+}
+
+fn confirm(session: &mut Session<'_>, naming: Naming, word: &str, name: Option<&[u8]>) {
+    let own = &session.listen().subscriptions;
+    // Shard channels are counted separately from channels and patterns.
+    let shard_channels = own.count(Naming::Shard);
+    let total = if naming == Naming::Shard { shard_channels } else { own.total() - shard_channels };
+    session.begin_response(Position::NONE);
+    session.output.push(3);
+    session.output.bulk(word.as_bytes());
+    match name {
+        Some(name) => session.output.bulk(name),
+        None => session.output.null(),
+    }
+    session.output.count(total);
+}
+
+/// Executes PUBLISH. The caller must have called `begin_response`.
+pub(crate) fn publish(
+    session: &mut Session<'_>,
+    naming: Naming,
+    channel: &[u8],
+    message: &Bytes,
+) -> Result<(), RespError> {
+    session.authorize(&publishing(channel))?;
+    session.output.count(session.server.channels.receivers(naming, channel));
+    // Queue the message even without receivers: a client may subscribe and read the old value before this client's
+    // writes are visible.
+    session.publish_later(Published::new(naming, channel, message.clone()));
+    Ok(())
+}
+
+/// Executes PUBSUB. The caller must have called `begin_response`.
+pub(crate) fn write_pubsub(session: &mut Session<'_>, asked: &Messages<'_>) -> Result<(), RespError> {
+    session.authorize(&Access::Stats)?;
+    let (channels, principal) = (&session.server.channels, &session.login.principal);
+    match asked {
+        Messages::Channels(naming, pattern) => {
+            check_pattern(pattern)?;
+            let names = channels.names(*naming, |name| principal.sees_channel(name) && glob::matches(pattern, name));
+            session.output.array(names.len());
+            names.iter().for_each(|name| session.output.bulk(name));
+        }
+        Messages::CountSubscribers(naming, names) => {
+            session.output.array(2 * names.len());
+            for name in names {
+                session.output.bulk(name);
+                session.output.count(if principal.sees_channel(name) {
+                    channels.subscribers(*naming, name)
+                } else {
+                    0
+                });
+            }
+        }
+        Messages::CountPatterns => session.output.count(channels.count(Naming::Pattern)),
+        Messages::Subscribe(..) | Messages::Unsubscribe(..) => {
+            unreachable!("handled by `act` and never queued")
+        }
+    }
+    Ok(())
+}
+
+pub(crate) async fn unsubscribe<'s>(session: &mut Session<'s>, naming: Naming, names: &[&[u8]]) -> Option<Blocked<'s>> {
+    if !session.outbox.is_empty() {
+        session.wait_visible().await;
+    }
+    let names = session.listen().subscriptions.stop(naming, names);
+    let confirm_all = move |session: &mut Session<'s>, ()| {
+        let word = ["unsubscribe", "punsubscribe", "sunsubscribe"][naming as usize];
+        if names.is_empty() {
+            confirm(session, naming, word, None);
+        }
+        for name in names {
+            session.listen().subscriptions.forget(naming, &name);
+            confirm(session, naming, word, Some(&name));
+        }
+        session.listener_changed();
+        None
+    };
+    // Blocking delivers the queued messages first. A RESP2 client would misread a message after the confirmation as a response.
+    if session.client.has_messages() { Some(Blocked::new(async {}, confirm_all)) } else { confirm_all(session, ()) }
+}

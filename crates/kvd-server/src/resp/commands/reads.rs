@@ -1,0 +1,67 @@
+//! Bit reads and LCS outside a transaction. They only need their keys' values, so any cluster member can serve them. Long
+//! computations run on a blocking thread.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kvd_resp::bits::Bits;
+use kvd_resp::encode::Output;
+use kvd_resp::error::refusal;
+use kvd_resp::lcs::{self, Lcs};
+use kvd_store::Counted;
+use kvd_store::blocking::{self, LONG_WORK_BYTES};
+use kvd_types::{Command, Key, Reply};
+
+use crate::resp::chunk;
+use crate::resp::session::Session;
+
+/// Executes a read, and begins its response. Writes an error and returns `None` if the read fails.
+async fn read(session: &mut Session<'_>, command: Command<'_>) -> Option<Reply> {
+    let (result, position, _) = chunk::execute(session, command, false, true).await?;
+    session.begin_response(position);
+    result.inspect_err(|error| session.output.error(&refusal(error))).ok()
+}
+
+pub(crate) async fn read_bits(session: &mut Session<'_>, key: Key<'_>, bits: Bits) {
+    let Some(Reply::Got { entry, .. }) = read(session, Command::Get { key }).await else { return };
+    let value = entry.map(|entry| entry.value);
+    if bits.work_bytes(value.as_deref().map_or(0, <[u8]>::len)) < LONG_WORK_BYTES {
+        bits.answer(value.as_deref(), &mut session.output);
+        return;
+    }
+    let mut answer = Output::new(session.output.protocol());
+    let answered = blocking::run(move |_| {
+        bits.answer(value.as_deref(), &mut answer);
+        (answer.len(), answer)
+    });
+    match answered.await {
+        Ok((len, mut answer)) => session.output.take_from(&mut answer, len),
+        Err(error) => session.output.error(&session.error(error)),
+    }
+}
+
+/// Executes LCS. Its cost is the product of the two value lengths.
+pub(crate) async fn compare(session: &mut Session<'_>, keys: [Key<'_>; 2], options: Lcs) {
+    session.record_activity();
+    let Some(Reply::MultiGot { entries, .. }) =
+        read(session, Command::MultiGet { keys: keys.into(), require_all: false }).await
+    else {
+        return;
+    };
+    let mut values = entries.into_iter().map(|entry| entry.map_or(Bytes::new(), |entry| entry.value));
+    let (a, b) = (values.next().unwrap_or_default(), values.next().unwrap_or_default());
+    let Some(bytes) = lcs::table_bytes(&a, &b).filter(|bytes| !session.server.inbound.never_fits(*bytes as u64)) else {
+        return session.output.error("ERR Insufficient memory, transient memory for LCS exceeds 64 MiB");
+    };
+    let permits = Arc::clone(&session.service.shared.comparisons).acquire_many_owned(bytes as u32).await;
+    let counted = Counted::new(&session.server.buffers, bytes);
+    let comparing = blocking::run(move |_| {
+        // Keep the permits and the accounting until the computation ends, even if the client disconnects.
+        let _held = (permits, counted);
+        lcs::compare(&a, &b)
+    });
+    match comparing.await {
+        Ok(common) => options.write_reply(&mut session.output, &common),
+        Err(error) => session.output.error(&session.error(error)),
+    }
+}

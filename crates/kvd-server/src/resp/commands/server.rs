@@ -1,0 +1,231 @@
+//! Commands that act on the session or the server. They never wait for keys, so they can also run inside EXEC.
+
+use std::time::SystemTime;
+
+use futures_util::future::OptionFuture;
+use kvd_resp::commands::{Action, ClientAttribute, Hello, Kill};
+use kvd_resp::docs;
+use kvd_resp::error::{self, RespError};
+use kvd_store::{Access, Backend, RequestedSnapshots, ScriptCommand, Store};
+
+use super::{configure, pubsub, tracking};
+use crate::resp::session::{OUTPUT_BYTES_MAX, Session};
+use crate::resp::{info, settings};
+
+/// EXEC builds all its responses in memory, so the total size of responses to connection and server commands is
+/// limited.
+const RESPONSES_TOO_LARGE: &str = "\
+    ERR the responses to connection and server commands in this transaction exceed 1 MiB; send these commands \
+    outside of MULTI";
+
+/// Executes a command and writes its response. The caller must have called `begin_response`.
+pub(crate) async fn answer(session: &mut Session<'_>, action: &Action<'_>) {
+    if let Err(error) = try_action(session, action).await {
+        session.output.error(&error);
+    }
+}
+
+/// Executes a command inside EXEC. `action_bytes` accumulates the size of such responses.
+pub(crate) async fn answer_queued(session: &mut Session<'_>, action: &Action<'_>, action_bytes: &mut usize) {
+    // SELECT must always succeed, because later commands have already run in its database.
+    if *action_bytes >= OUTPUT_BYTES_MAX && !matches!(action, Action::Select(_)) {
+        return session.output.error(RESPONSES_TOO_LARGE);
+    }
+    let before = session.output.len();
+    answer(session, action).await;
+    *action_bytes += session.output.len() - before;
+}
+
+/// Runs SCRIPT FLUSH or SCRIPT KILL on every node.
+async fn broadcast(session: &Session<'_>, command: ScriptCommand) -> Result<(), RespError> {
+    let name = if command == ScriptCommand::Flush { "script flush" } else { "script kill" };
+    session.authorize(&Access::Control(name))?;
+    let (results, nodes) =
+        session.store()?.broadcast(command, || session.service.shared.run_script_command(command)).await;
+    if results.len() < nodes {
+        let (name, reached) = (name.to_ascii_uppercase(), results.len());
+        return Err(format!("ERR {name} reached only {reached} of {nodes} nodes; the others did not respond").into());
+    }
+    if results.contains(&true) { Ok(()) } else { Err(error::NOT_BUSY.into()) }
+}
+
+/// Writes no output if the command fails.
+async fn try_action(session: &mut Session<'_>, action: &Action<'_>) -> Result<(), RespError> {
+    let (shared, server) = (&session.service.shared, session.server);
+    let now = session.now();
+    match action {
+        Action::Ping(None) => session.output.simple("PONG"),
+        Action::Ping(Some(text)) | Action::Echo(text) => session.output.bulk(text),
+        Action::Auth(credentials) => {
+            session.authenticate(*credentials)?;
+            session.output.simple("OK");
+        }
+        Action::AclWhoami => session.output.bulk(session.login.principal.name().as_bytes()),
+        Action::Hello(hello) => greet(session, hello)?,
+        Action::Select(database) => {
+            session.select(*database);
+            session.output.simple("OK");
+        }
+        Action::ScriptKill => broadcast(session, ScriptCommand::Kill).await.map(|()| session.output.simple("OK"))?,
+        Action::ScriptFlush => broadcast(session, ScriptCommand::Flush).await.map(|()| session.output.simple("OK"))?,
+        Action::ScriptLoad(text) => {
+            session.authorize(&Access::Transaction)?;
+            session.output.bulk(session.service.jobs.cache_script(shared, text, true)?.to_string().as_bytes());
+        }
+        Action::ScriptExists(digests) => {
+            session.authorize(&Access::Transaction)?;
+            session.output.array(digests.len());
+            digests.iter().for_each(|digest| session.output.integer(shared.scripts.has(digest).into()));
+        }
+        Action::ClientNoEvict | Action::Unwatch => session.output.simple("OK"),
+        Action::ClientId => session.output.integer(session.client.id as i64),
+        Action::ClientGetName => {
+            let client = session.client.info();
+            if client.name.is_empty() { session.output.null() } else { session.output.bulk(client.name.as_bytes()) }
+        }
+        Action::ClientSetName(name) => {
+            session.client.info().name = text(name);
+            session.output.simple("OK");
+        }
+        Action::ClientSetInfo(attribute, value) => {
+            let mut client = session.client.info();
+            match attribute {
+                ClientAttribute::LibName => client.lib_name = text(value),
+                ClientAttribute::LibVersion => client.lib_version = text(value),
+            }
+            drop(client);
+            session.output.simple("OK");
+        }
+        Action::ClientInfo => session.output.verbatim(&(session.client.line(now) + "\n")),
+        Action::ClientKill(kill) => kill_clients(session, kill)?,
+        Action::ClientList(ids) => {
+            session.authorize(&Access::Settings)?;
+            session.output.verbatim(&shared.clients.list(ids.as_deref(), now));
+        }
+        Action::ClientListOfType { is_subscriber } => {
+            session.authorize(&Access::Settings)?;
+            let ids = shared.clients.ids(|listening| listening.is_subscriber() == *is_subscriber);
+            session.output.verbatim(&shared.clients.list(Some(&ids), now));
+        }
+        Action::Tracking(command) => tracking::track(session, command)?,
+        Action::Messages(command) => pubsub::write_pubsub(session, command)?,
+        Action::Publish { naming, channel, message } => pubsub::publish(session, *naming, channel, message)?,
+        Action::CommandInfo(names) => docs::info(&mut session.output, names.as_deref()),
+        Action::CommandCount => docs::count(&mut session.output),
+        Action::CommandList(filter) => docs::list(&mut session.output, *filter),
+        Action::ModuleList => session.output.array(0),
+        Action::Wait(_) => session.output.count(server.backend.get().map_or(0, Backend::guaranteed_followers)),
+        Action::CommandDocs(names) => docs::docs(&mut session.output, names.as_deref()),
+        Action::CommandKeys(keys) => {
+            session.output.array(keys.len());
+            keys.iter().for_each(|key| session.output.bulk(key));
+        }
+        Action::Help(container) => docs::help(&mut session.output, container),
+        Action::Info(sections) => {
+            session.authorize(&Access::Stats)?;
+            let stats = OptionFuture::from(session.store.map(Store::stats)).await;
+            session.output.verbatim(&info::text(shared, sections, stats));
+        }
+        Action::ConfigGet(patterns) => {
+            session.authorize(&Access::Settings)?;
+            settings::get(&mut session.output, server, patterns);
+        }
+        Action::ConfigSet(pairs) => {
+            configure::configure(session, pairs, true).await.map(|()| session.output.simple("OK"))?
+        }
+        Action::DbSize => {
+            let engine = session
+                .store()?
+                .engine(&session.login.principal, &Access::Count)
+                .map_err(|denied| session.error(denied))?;
+            session.output.integer(engine.stats().databases[session.database.index()].keys as i64);
+        }
+        Action::Role => {
+            session.output.array(3);
+            session.output.bulk(b"master");
+            session.output.integer(0);
+            session.output.array(0);
+        }
+        // The slow log is always empty, because timing would cost two clock reads per command.
+        Action::SlowLogGet => session.output.array(0),
+        Action::SlowLogLen => session.output.integer(0),
+        Action::SlowLogReset => session.output.simple("OK"),
+        Action::Time => info::write_time(&mut session.output, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()),
+        Action::LastSave => {
+            session.authorize(&Access::Stats)?;
+            let (last, _) = info::last_snapshot(server);
+            session.output.integer((last.made_ms / 1_000) as i64);
+        }
+        Action::BgSave => {
+            request_snapshots(session)?;
+            session.output.simple("Background saving started");
+        }
+        other => unreachable!("`actions` or a job handles this command: {other:?}"),
+    }
+    Ok(())
+}
+
+/// Executes CLIENT KILL. If the current connection matches, it closes after sending its pending responses.
+fn kill_clients(session: &mut Session<'_>, kill: &Kill<'_>) -> Result<(), RespError> {
+    session.authorize(&Access::Control("client kill"))?;
+
+    if let Some(user) = kill.user
+        && !session.service.worker.auth.read(|authenticator| authenticator.has_name(user))
+    {
+        return Err(format!("ERR No such user '{}'", error::shown(user)).into());
+    }
+    let own = session.client.id;
+    let ended = session.service.shared.clients.kill(kill, own);
+    session.should_close |= ended.contains(&own);
+    match (kill.is_named, ended.len()) {
+        (true, 0) => session.output.error("ERR No such client"),
+        (true, _) => session.output.simple("OK"),
+        (false, ended) => session.output.count(ended),
+    }
+    Ok(())
+}
+
+fn greet(session: &mut Session<'_>, hello: &Hello<'_>) -> Result<(), RespError> {
+    match hello.credentials {
+        Some(credentials) => session.authenticate(credentials)?,
+        None if session.login.is_unauthenticated() => return Err(error::HELLO_WITHOUT_AUTH.into()),
+        None => {}
+    }
+    if let Some(name) = hello.name {
+        session.client.info().name = text(name);
+    }
+    if let Some(protocol) = hello.protocol {
+        session.output.set_protocol(protocol);
+        session.client.info().protocol = protocol;
+    }
+    let id = session.client.id as i64;
+    let output = &mut session.output;
+    output.map(7);
+    for (name, value) in [("server", "redis"), ("version", info::REDIS_VERSION)] {
+        output.bulk(name.as_bytes());
+        output.bulk(value.as_bytes());
+    }
+    output.bulk(b"proto");
+    output.integer(output.protocol().number());
+    output.bulk(b"id");
+    output.integer(id);
+    for (name, value) in [("mode", info::mode(session.server)), ("role", "master")] {
+        output.bulk(name.as_bytes());
+        output.bulk(value.as_bytes());
+    }
+    output.bulk(b"modules");
+    output.array(0);
+    Ok(())
+}
+
+/// Requests a snapshot of the store, or of each of the node's replicas.
+pub(crate) fn request_snapshots<'s>(session: &Session<'s>) -> Result<(&'s Backend, RequestedSnapshots), RespError> {
+    session.authorize(&Access::Control("snapshot"))?;
+    let requested = session.server.backend().and_then(|backend| Ok((backend, backend.request_snapshots()?)));
+    requested.map_err(|error| session.error(error))
+}
+
+/// Converts an argument that has already been validated as printable.
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}

@@ -1,0 +1,147 @@
+//! CLIENT TRACKING and its related commands.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use kvd_resp::commands::{self, TrackingMode, TrackingOptions};
+use kvd_resp::error::{RespError, shown};
+use kvd_store::Access;
+
+use crate::pubsub::feed::{Feed, Tracker};
+use crate::pubsub::tracked::{Broadcast, Cache};
+use crate::resp::session::Session;
+use crate::resp::session::subscriptions::NameMemory;
+use crate::resp::session::tracking::Tracking;
+
+/// Executes a tracking command. The caller must have called `begin_response`.
+pub(crate) fn track(session: &mut Session<'_>, asked: &commands::Tracking<'_>) -> Result<(), RespError> {
+    match asked {
+        commands::Tracking::On(options) => track_on(session, options)?,
+        commands::Tracking::Off => {
+            session.listen().tracking = None;
+            session.listener_changed();
+        }
+        commands::Tracking::Caching(is_yes) => caching(session, *is_yes)?,
+        commands::Tracking::GetRedirect => {
+            write_redirect(session);
+            return Ok(());
+        }
+        commands::Tracking::Info => {
+            write_tracking_info(session);
+            return Ok(());
+        }
+    }
+    session.output.simple("OK");
+    Ok(())
+}
+
+fn track_on(session: &mut Session<'_>, options: &TrackingOptions<'_>) -> Result<(), RespError> {
+    let (shared, id, mode) = (&session.service.shared, session.client.id, options.mode);
+    let (channels, key_bytes_max) = (&session.server.channels, session.server.config.limits.key_bytes_max);
+    let engine = session
+        .store()?
+        .engine(&session.login.principal, &Access::Transaction)
+        .map_err(|denied| session.error(denied))?;
+    let find = |id| {
+        let target = shared.clients.mailbox_of(id, session.login.principal.name());
+        target.map(|target| (id, target)).ok_or("ERR The client ID you want redirect to does not exist")
+    };
+    let redirect = options.redirect.map(find).transpose()?;
+    check_switch(session.tracking().map_or(mode, |tracking| tracking.mode), mode)?;
+    NameMemory::check(channels, options.prefixes.iter().copied())?;
+    let prefixes = if mode == TrackingMode::Broadcast && options.prefixes.is_empty() {
+        vec![Box::default()]
+    } else {
+        merge_prefixes(session.tracking().map_or(&[], |tracking| &tracking.broadcast.prefixes), &options.prefixes)?
+    };
+    let listener = session.listen();
+    let tracking = listener.tracking.get_or_insert_with(|| {
+        let cache = Arc::new(Cache::new(Arc::clone(&listener.receiver), engine.revision()));
+        Tracking {
+            id,
+            tracker: Tracker {
+                feed: Feed::join(&shared.feed, channels, engine),
+                cache: Arc::clone(&cache),
+                key_bytes_max,
+            },
+            mode,
+            broadcast: Arc::new(Broadcast { cache, prefixes: Vec::new() }),
+            memory: NameMemory::new(channels),
+            redirect: None,
+            is_broken: false,
+            is_exception: false,
+            is_noting: false,
+            writes: BTreeSet::new(),
+        }
+    });
+    (tracking.mode, tracking.redirect) = (mode, redirect);
+    (tracking.is_broken, tracking.is_exception) = (false, false);
+    if !options.no_loop {
+        tracking.writes.clear();
+    }
+    tracking.tracker.cache.set_no_loop(options.no_loop);
+    options.prefixes.iter().for_each(|prefix| tracking.memory.add(prefix));
+    tracking.broadcast = Arc::new(Broadcast { cache: Arc::clone(&tracking.tracker.cache), prefixes });
+    tracking.keys().add(id, &tracking.broadcast);
+    session.listener_changed();
+    Ok(())
+}
+
+fn caching(session: &mut Session<'_>, is_yes: bool) -> Result<(), RespError> {
+    // Inside EXEC, `note_reads` has already applied this command.
+    let is_in_exec = session.newest.is_some_and(|spec| spec.name == "exec");
+    let tracking = session.tracking_mut().ok_or(
+        "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
+    )?;
+    if !tracking.takes_caching(is_yes) {
+        let (word, mode) = if is_yes { ("YES", "OPTIN") } else { ("NO", "OPTOUT") };
+        return Err(format!("ERR CLIENT CACHING {word} is only valid when tracking is enabled in {mode} mode.").into());
+    }
+    tracking.is_exception = !is_in_exec;
+    Ok(())
+}
+
+fn write_redirect(session: &mut Session<'_>) {
+    let id = session.tracking().map_or(-1, Tracking::redirect_id);
+    session.output.integer(id);
+}
+
+fn write_tracking_info(session: &mut Session<'_>) {
+    let words = session.tracking().map_or(vec!["off"], Tracking::words);
+    let prefixes = session.tracking().map_or(Vec::new(), |tracking| tracking.broadcast.prefixes.clone());
+    session.output.map(3);
+    session.output.bulk(b"flags");
+    session.output.set(words.len());
+    words.iter().for_each(|word| session.output.bulk(word.as_bytes()));
+    session.output.bulk(b"redirect");
+    write_redirect(session);
+    session.output.bulk(b"prefixes");
+    session.output.array(prefixes.len());
+    prefixes.iter().for_each(|prefix| session.output.bulk(prefix));
+}
+
+fn check_switch(from: TrackingMode, to: TrackingMode) -> Result<(), RespError> {
+    use TrackingMode::{Broadcast, OptIn, OptOut};
+    let what = match (from, to) {
+        (OptIn, OptOut) | (OptOut, OptIn) => "OPTIN/OPTOUT mode",
+        _ if (from == Broadcast) != (to == Broadcast) => "BCAST mode on/off",
+        _ => return Ok(()),
+    };
+    let advice = "before disabling tracking for this client, and then re-enabling it with a different mode.";
+    Err(format!("ERR You can't switch {what} {advice}").into())
+}
+
+/// Merges and sorts two lists of prefixes. Fails if one prefix starts with another.
+fn merge_prefixes(old: &[Box<[u8]>], new: &[&[u8]]) -> Result<Vec<Box<[u8]>>, RespError> {
+    let mut all: Vec<_> = old.iter().map(|prefix| &**prefix).chain(new.iter().copied()).zip(0..).collect();
+    all.sort_unstable();
+    if let Some(&[one, other]) = all.windows(2).find(|pair| pair[1].0.starts_with(pair[0].0)) {
+        let (earlier, later) = if one.1 < other.1 { (one, other) } else { (other, one) };
+        let (first, which, second) =
+            if earlier.1 < old.len() { (later, "an existing", earlier) } else { (earlier, "another provided", later) };
+        let (first, second) = (shown(first.0), shown(second.0));
+        let rule = "Prefixes for a single client must not overlap.";
+        return Err(format!("ERR Prefix '{first}' overlaps with {which} prefix '{second}'. {rule}").into());
+    }
+    Ok(all.into_iter().map(|(prefix, _)| prefix.into()).collect())
+}

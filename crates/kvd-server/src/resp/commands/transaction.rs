@@ -1,0 +1,269 @@
+//! MULTI, EXEC, DISCARD and WATCH. Queued requests run as one store transaction at EXEC. As in Redis, errors in their arguments
+//! are reported only then.
+
+use kvd_engine::Position;
+use kvd_resp::commands::{Action, CommandSpec, Commands, Flags, Plan};
+use kvd_resp::error::{self, RespError, never_fits, refusal};
+use kvd_resp::parse::{LARGE_BYTES, Request, Requests};
+use kvd_resp::reply::{self, ReplyFormat};
+use kvd_store::blocking::LONG_WORK_BYTES;
+use kvd_store::budget::outbound::FREE_BYTES;
+use kvd_store::{Access, Principal, Reserved, Store, StoreError};
+use kvd_types::{Check, Command, Condition, Database, Error, Key, LimitExceeded, OnFailure, Reply, Transaction};
+
+use super::sizes::Sizes;
+use super::{procedure, server};
+use crate::resp::access::{access_of, access_of_action, check_inside};
+use crate::resp::chunk;
+use crate::resp::session::Session;
+use crate::resp::session::queue::{OVER_BUDGET, Queue, check_ops};
+
+/// One element of the EXEC response.
+enum Element<'q> {
+    /// A response formatted from the transaction's replies.
+    Data(ReplyFormat),
+    /// A command that runs when its response is written, and its database.
+    Action(Action<'q>, Database),
+    Refused(RespError),
+}
+
+/// Parses a queued request for `database`. A SELECT updates `database` for the requests that follow.
+pub(crate) fn plan_queued<'r>(
+    spec: &'static CommandSpec,
+    request: &Request<'r>,
+    database: &mut Database,
+) -> Result<Plan<'r>, RespError> {
+    let plan = spec.plan(&request.in_database(*database))?;
+    if let Plan::Action(Action::Select(selected)) = plan {
+        *database = selected;
+    }
+    Ok(plan)
+}
+
+/// Checks a command when it is queued: the client's permissions, as Redis does, and that a partitioned store can run it. EXEC
+/// checks both again.
+fn check_queued(
+    principal: &Principal,
+    store: Option<&Store>,
+    spec: &'static CommandSpec,
+    request: &Request<'_>,
+    database: &mut Database,
+) -> Result<(), RespError> {
+    let is_partitioned = store.is_some_and(|store| !store.has_keys());
+    if matches!(principal, Principal::Anyone) && !is_partitioned {
+        return Ok(());
+    }
+    // Invalid arguments are reported at EXEC.
+    let Ok(plan) = plan_queued(spec, request, database) else { return Ok(()) };
+    let access = access_of(&plan, *database);
+    if is_partitioned {
+        check_inside(spec, &access, "MULTI")?;
+    }
+    principal.check_permission(&access).map_err(|denied| StoreError::from(denied).to_resp(spec.name))
+}
+
+pub(crate) fn multi(session: &mut Session<'_>) -> Result<(), RespError> {
+    if session.queue.is_some() {
+        return Err(error::NESTED_MULTI.into());
+    }
+    let (requests, specs, held, database) =
+        (Requests::default(), Vec::new(), session.server.inbound.reserve(), session.database);
+    session.queue = Some(Queue { requests, specs, bytes: 0, kept_bytes: 0, database, has_failed: false, held });
+    session.client.info().queued = Some(0);
+    session.ok();
+    Ok(())
+}
+
+pub(crate) fn enqueue(session: &mut Session<'_>, spec: &'static CommandSpec, request: &Request<'_>) {
+    let added = match spec.flags.has(Flags::NO_MULTI) {
+        true => Err(error::not_in_multi(spec.name, spec.flags.has(Flags::READ) || spec.flags.has(Flags::WRITE))),
+        false => add(session, spec, request),
+    };
+    if let Err(error) = added {
+        return reject(session, request, &error);
+    }
+    session.begin_response(Position::NONE);
+    session.output.simple("QUEUED");
+}
+
+fn add(session: &mut Session<'_>, spec: &'static CommandSpec, request: &Request<'_>) -> Result<(), RespError> {
+    let limits = &session.server.config.resp_limits;
+    let over = |error: LimitExceeded| refusal(&Error::LimitExceeded(error));
+    let Some(queue) = &mut session.queue else { unreachable!("only called between MULTI and EXEC") };
+    if queue.has_failed {
+        // The transaction will never run, so do not store the request.
+        return Ok(());
+    }
+    check_ops(limits, queue.specs.len() + 1).map_err(over)?;
+    check_queued(&session.login.principal, session.store, spec, request, &mut queue.database)?;
+    let bytes = queue.bytes + request.bytes();
+    limits.check_batch_bytes(bytes).map_err(over)?;
+    let kept_bytes = queue.kept_bytes + request.kept_bytes();
+    if !queue.held.resize(kept_bytes) {
+        let inbound = &session.server.inbound;
+        let most = inbound.bytes_max().saturating_sub(queue.kept_bytes);
+        let is_final = inbound.never_fits(kept_bytes as u64);
+        return Err(if is_final { never_fits(request.bytes(), most) } else { OVER_BUDGET.into() });
+    }
+    (queue.bytes, queue.kept_bytes) = (bytes, kept_bytes);
+    queue.requests.push(request);
+    queue.specs.push(spec);
+    session.client.info().queued = Some(queue.specs.len());
+    Ok(())
+}
+
+/// Rejects a request before it runs, which makes an open transaction fail. An invalid EXEC still ends the transaction.
+pub(crate) fn reject(session: &mut Session<'_>, request: &Request<'_>, error: &str) {
+    if request.get(0).eq_ignore_ascii_case(b"exec") {
+        session.end_transaction();
+        return session.write_error(&error::exec_abort(error));
+    }
+    session.fail_queue();
+    session.write_error(error);
+}
+
+pub(crate) fn discard(session: &mut Session<'_>) -> Result<(), RespError> {
+    session.queue.as_ref().ok_or(error::DISCARD_WITHOUT_MULTI)?;
+    session.end_transaction();
+    session.ok();
+    Ok(())
+}
+
+/// Records the current revision of each key. A key that is already watched keeps its earlier revision.
+pub(crate) fn watch(session: &mut Session<'_>, keys: Vec<Key<'_>>) -> Result<(), RespError> {
+    if session.queue.is_some() {
+        return Err(error::WATCH_IN_MULTI.into());
+    }
+    let (store, mut position) = (session.store()?, session.receipt.position);
+    for key in keys.into_iter().map(Key::into_owned) {
+        let mut peeked = None;
+        let executed = store.execute_each(
+            &session.login.principal,
+            &[Command::Peek { key: key.borrow() }],
+            position,
+            |result, waits_for| {
+                (position, peeked) = (position.and(waits_for), Some(result));
+            },
+        );
+        executed.map_err(|denied| session.error(denied))?;
+        let condition = match peeked.expect("every command has a result").map_err(|error| refusal(&error))? {
+            Reply::Got { entry: Some(entry), .. } => Condition::Revision(entry.revision),
+            _ => Condition::Absent,
+        };
+        session.watched.add(Check { key, condition }, &session.server.config.resp_limits)?;
+    }
+    session.begin_response(position);
+    session.output.simple("OK");
+    Ok(())
+}
+
+/// Ends the transaction, and returns its queue and preconditions. Fails if EXEC must not run them.
+pub(crate) fn begin_exec<'s>(session: &mut Session<'s>) -> Result<(Queue<'s>, Vec<Check<'static>>), RespError> {
+    // An EXEC without MULTI keeps the watched keys.
+    session.queue.as_ref().ok_or(error::EXEC_WITHOUT_MULTI)?;
+    let checks = session.watched.take();
+    Ok((session.end_transaction().filter(|queue| !queue.has_failed).ok_or(error::EXEC_ABORT)?, checks))
+}
+
+pub(crate) async fn exec(session: &mut Session<'_>) -> Result<(), RespError> {
+    let (mut queue, checks) = begin_exec(session)?;
+    session.store()?;
+    if session.server.outbound.is_full()
+        && let (Some(mut sizes), Some(account)) = (Sizes::new(session, LARGE_BYTES), session.account())
+        && let bytes @ FREE_BYTES.. = queue.requests.iter().map(|request| sizes.of(&request, None)).sum()
+    {
+        // Wait for capacity in the response budget, then drop the reservation. The connection later charges the actual size of
+        // the response.
+        drop(Box::pin(account.reserve(bytes)).await);
+        session.refresh_auth();
+    }
+    run_queued(session, &queue.specs, &queue.requests, checks, Some(&mut queue.held)).await;
+    Ok(())
+}
+
+/// Runs these requests as a transaction and writes the EXEC response. `held` is their reservation in the inbound budget.
+pub(crate) async fn run_queued(
+    session: &mut Session<'_>,
+    specs: &[&'static CommandSpec],
+    requests: &Requests,
+    checks: Vec<Check<'static>>,
+    held: Option<&mut Reserved<'_>>,
+) {
+    let (mut commands, mut database) = (Vec::new(), session.database);
+    let mut elements = Vec::with_capacity(specs.len());
+    for (spec, request) in specs.iter().zip(requests.iter()) {
+        let (planned, format) = match plan_queued(spec, &request, &mut database) {
+            Ok(Plan::Get(key)) => (vec![Command::Get { key }], ReplyFormat::Value),
+            Ok(Plan::Data(Commands::One(command), format)) => (vec![command], format),
+            Ok(Plan::Data(Commands::Several(several), format)) => (several, format),
+            Ok(Plan::Action(action)) => {
+                elements.push(Element::Action(action, database));
+                continue;
+            }
+            Err(error) => {
+                elements.push(Element::Refused(error));
+                continue;
+            }
+        };
+        // Check limits per command, so that only the offending command fails. The store would reject the whole transaction.
+        elements.push(match planned.iter().try_for_each(|command| session.server.config.resp_limits.check(command)) {
+            Ok(()) => {
+                commands.extend(planned);
+                Element::Data(format)
+            }
+            Err(error) => Element::Refused(refusal(&Error::LimitExceeded(error))),
+        });
+    }
+    let actions = || {
+        elements.iter().filter_map(|element| {
+            if let Element::Action(action, database) = element { Some((action, *database)) } else { None }
+        })
+    };
+    let clears = commands.iter().any(|command| matches!(command, Command::ClearDatabases(_)));
+    // A flush on its own runs as an ordinary clear, which cannot conflict and has no size limit.
+    if clears && commands.len() + checks.len() > 1
+        || actions().any(|(action, _)| procedure::is_procedure(action, session.store))
+    {
+        let parts = [Access::Checks(&checks), Access::Commands(&commands)].into_iter();
+        let parts: Vec<_> =
+            parts.chain(actions().map(|(action, database)| access_of_action(action, database))).collect();
+        if let Err(error) =
+            Box::pin(procedure::run(session, &Vec::from_iter(requests.iter()), &parts, Some(&checks))).await
+        {
+            session.write_error(&error);
+        }
+        return;
+    }
+    // From here on, large values count as store memory. A job keeps its reservation, because it may wait a long time.
+    if let Some(held) = held {
+        held.resize(0);
+    }
+    let is_long = requests.iter().map(|request| request.short_bytes()).sum::<usize>() >= LONG_WORK_BYTES;
+    let command = match clears {
+        true => commands.remove(0),
+        false => {
+            Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Continue })
+        }
+    };
+    let Some((result, position, now)) = chunk::execute(session, command, is_long, true).await else { return };
+    session.begin_response(position);
+    let mut replies = match result {
+        Ok(Reply::Transaction { replies, .. }) => replies.into_iter(),
+        Ok(cleared) => vec![Ok(cleared)].into_iter(),
+        Err(Error::PreconditionFailed { .. }) => return session.output.null_array(),
+        Err(error) => return session.output.error(&refusal(&error)),
+    };
+    session.output.array(elements.len());
+    let mut action_bytes = 0;
+    for element in elements {
+        match element {
+            Element::Data(format) => {
+                reply::write(&mut session.output, format, now, || {
+                    replies.next().expect("a transaction has a reply to each of its commands")
+                });
+            }
+            Element::Action(action, _) => Box::pin(server::answer_queued(session, &action, &mut action_bytes)).await,
+            Element::Refused(error) => session.output.error(&error),
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Gives priority to a job that conflicts repeatedly. The job takes a lane, which is a striped lock for the contended
+//! key, and new jobs on that key wait. Lanes only prevent starvation: correctness does not depend on them, and ordinary
+//! commands ignore them.
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use kvd_store::Access;
+use kvd_types::{Database, Key};
+use tokio::sync::{Mutex, MutexGuard};
+use tokio::time::{timeout, timeout_at};
+
+/// The number of lock stripes, large enough that two hot keys rarely share one.
+const LANES: usize = 1_024;
+
+/// A lease lasts twice as long as the job's previous run, plus this margin.
+const LEASE_SLACK: Duration = Duration::from_millis(10);
+
+#[derive(Default)]
+pub(crate) struct ContentionQueue {
+    /// The striped locks. They are allocated on first use.
+    lanes: OnceLock<Box<[Mutex<()>]>>,
+    hasher: RandomState,
+    /// The number of jobs that hold or await a lane (a striped lock for contended keys). While it is 0, jobs skip the
+    /// shared locks entirely.
+    takers: AtomicUsize,
+}
+
+/// A guard that holds a lane (a striped lock for contended keys) until it is dropped.
+pub(crate) struct ContentionGuard<'s> {
+    takers: &'s AtomicUsize,
+    held: Option<MutexGuard<'s, ()>>,
+    /// How long a run on a blocking thread may hold the lane, so that a hung script cannot block other jobs.
+    lease: Duration,
+}
+
+impl ContentionQueue {
+    fn of(&self, database: Database, key: &[u8]) -> &Mutex<()> {
+        let lanes = self.lanes.get_or_init(|| (0..LANES).map(|_| Mutex::new(())).collect());
+        &lanes[self.hasher.hash_one((database, key)) as usize % LANES]
+    }
+
+    pub(crate) fn any_taken(&self) -> bool {
+        self.takers.load(Ordering::Relaxed) > 0 // Relaxed: a stale count affects only fairness
+    }
+
+    /// Waits until no other job holds the lane (the striped lock) of any key that these procedures may write.
+    pub(crate) async fn wait_for_holders(&self, parts: &[Access<'_>]) {
+        let mut lanes = Vec::new();
+        for part in
+            parts.iter().filter(|part| matches!(part, Access::Script { .. } | Access::Keys { .. }) && part.writes())
+        {
+            part.each_key(&mut |database, key, _| lanes.push(self.of(database, key)));
+        }
+        for lane in lanes {
+            drop(lane.lock().await);
+        }
+    }
+
+    /// Acquires a key's lane (its striped lock) for a job whose previous run lasted `took`. Returns `None` if the
+    /// deadline passes first.
+    pub(crate) async fn take(&self, key: &Key<'_>, took: Duration, end: Instant) -> Option<ContentionGuard<'_>> {
+        self.takers.fetch_add(1, Ordering::Relaxed); // Relaxed: a stale count affects only fairness
+        let mut lane = ContentionGuard { takers: &self.takers, held: None, lease: 2 * took + LEASE_SLACK };
+        lane.held = Some(timeout_at(end.into(), self.of(key.database(), key.as_bytes()).lock()).await.ok()?);
+        Some(lane)
+    }
+}
+
+impl ContentionGuard<'_> {
+    /// Awaits a job's run, and holds the job's lane (its striped lock) until the run finishes or the lease expires.
+    pub(crate) async fn keep<T>(lane: Option<ContentionGuard<'_>>, mut run: impl Future<Output = T> + Unpin) -> T {
+        if let Some(lane) = lane
+            && let Ok(ran) = timeout(lane.lease, &mut run).await
+        {
+            return ran;
+        }
+        run.await
+    }
+}
+
+impl Drop for ContentionGuard<'_> {
+    fn drop(&mut self) {
+        self.takers.fetch_sub(1, Ordering::Relaxed); // Relaxed: a stale count affects only fairness
+    }
+}

@@ -1,0 +1,231 @@
+//! Splits a pipeline into one batch per destination, sends the batches concurrently, and returns the responses in request
+//! order. A batch stops early if its responses are large, and resumes after the client has received them.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use kvd_resp::answers;
+use kvd_resp::commands::{Action, Naming, Plan};
+use kvd_resp::encode::Protocol;
+use kvd_resp::error::RespError;
+use kvd_resp::parse::{LARGE_BYTES, Request, Requests};
+use kvd_store::budget::outbound::{self, FREE_BYTES};
+use kvd_store::{Access, Account, BatchResponse, Group, Published, RespBatch, Route, Store, StoreError};
+use kvd_wire::rest::reads::Reads;
+use tracing::warn;
+
+use crate::resp::access::{access_of, publishing};
+use crate::resp::service::Service;
+use crate::resp::session::{OUTPUT_BYTES_MAX, Session};
+
+/// Where a batch runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Destination {
+    Group(Group),
+    /// In this node's store, which coordinates several partitions.
+    Several,
+}
+
+/// The requests of one client for one destination.
+pub(crate) struct Part<'r> {
+    pub(crate) destination: Destination,
+    /// The requests that have not run yet.
+    pub(crate) batch: RespBatch,
+    /// The plans of those requests, if they have been parsed. They are used if the batch runs on this node.
+    plans: Vec<Plan<'r>>,
+    /// The responses that have not been passed to the client yet.
+    pub(crate) done: BatchResponse,
+    /// The client's account in the response budget.
+    account: Arc<Account>,
+}
+
+/// Routed requests whose responses are not in the output yet.
+#[derive(Default)]
+pub(crate) struct Pending<'r> {
+    parts: Vec<Part<'r>>,
+    /// The original request order, as runs of (part index, request count).
+    order: VecDeque<(usize, usize)>,
+    /// Whether the parts have been sent, after which no request may join them.
+    is_sent: bool,
+}
+
+/// Returns the store of a session that forwards requests.
+pub(crate) fn store_of<'s>(session: &Session<'s>) -> &'s Store {
+    session.store.expect("only a loaded store routes requests")
+}
+
+/// Appends responses from a partition to the output unchanged.
+pub(crate) fn pass(session: &mut Session<'_>, answers: Bytes) {
+    match session.account().filter(|_| answers.len() >= LARGE_BYTES) {
+        Some(account) => session.output.share(account.track(answers)),
+        None => session.output.extend(&answers),
+    }
+}
+
+/// Records where a request may write. After a write, reads are linearizable, so that the client reads its own writes.
+pub(crate) fn note_writes(session: &mut Session<'_>, access: &Access<'_>, route: Route) {
+    if access.writes() {
+        session.receipt.reads = Reads::Linearizable;
+        session.written.insert(if let Route::Partition { number, .. } = route { Some(number) } else { None });
+    }
+}
+
+/// Caches the script that a request contains, if any, so that this node can pass it to a leader that lacks it. Fails if the
+/// client is not authorized or the script is invalid.
+pub(crate) fn cache_script(session: &Session<'_>, plan: &Plan<'_>) -> Result<(), RespError> {
+    let (text, is_loaded) = match plan {
+        Plan::Action(Action::Eval(eval)) if !eval.is_digest => (eval.script, false),
+        Plan::Action(Action::ScriptLoad(text)) => (*text, true),
+        _ => return Ok(()),
+    };
+    session.authorize(&Access::Transaction)?;
+    session.service.jobs.cache_script(&session.service.shared, text, is_loaded).map(drop)
+}
+
+/// Sends the messages of a commit to the leader of the node group. Returns the reply for each command name and channel.
+pub(crate) async fn publish_all(
+    session: &Session<'_>,
+    messages: &[Published],
+) -> HashMap<(&'static str, Bytes), Bytes> {
+    let (mut part, mut published) = (Part::new(session, Destination::Group(Group::Nodes)), HashMap::new());
+    let command = |message: &Published| if message.naming() == Naming::Shard { "spublish" } else { "publish" };
+    for message in messages {
+        let arguments = [command(message).as_bytes(), &message.channel, &message.text];
+        part.batch.push(&Requests::default().only(&arguments), &publishing(&message.channel));
+    }
+    for message in messages {
+        Box::pin(part.ask(session.service, store_of(session))).await;
+        published.insert((command(message), message.channel.clone()), answers::take(&mut part.done.answers));
+    }
+    // Only log the failure, because a script's response cannot report it.
+    if let Some(why) = published.values().find_map(|answer| answers::refusal(answer)) {
+        warn!("a transaction committed, but its messages may not have been published: {why}");
+    }
+    published
+}
+
+impl Part<'_> {
+    /// Creates an empty part with a session's state.
+    pub(crate) fn new(session: &Session<'_>, destination: Destination) -> Self {
+        let is_resp3 = session.output.protocol() == Protocol::Resp3;
+        let batch = RespBatch::new(&session.login.principal, session.database, is_resp3, session.receipt.reads);
+        let account = Arc::clone(session.account().expect("a forwarded batch is not forwarded again"));
+        Part { destination, batch, plans: Vec::new(), done: BatchResponse::default(), account }
+    }
+
+    /// Creates a part with a single request.
+    pub(crate) fn of(session: &Session<'_>, group: Group, request: &Request<'_>, access: &Access<'_>) -> Self {
+        let mut part = Part::new(session, Destination::Group(group));
+        part.batch.push(request, access);
+        part
+    }
+
+    /// Runs the remaining requests once.
+    async fn run(&self, service: &Service, store: &Store) -> BatchResponse {
+        let local = async |store: &Store| (service.run_batch)(service, store, &self.batch, &self.plans).await;
+        let done = match self.destination {
+            Destination::Group(group) => store.forward(group, &self.batch, local).await,
+            Destination::Several => local(store).await.ok_or(StoreError::NoResponseMemory),
+        };
+        done.unwrap_or_else(|error| self.batch.refused(self.batch.requests.len(), &error.to_resp("")))
+    }
+
+    fn accept(&mut self, done: BatchResponse, service: &Service) {
+        self.done = BatchResponse { answers: self.account.track(done.answers), ..done };
+        self.batch.requests.remove_first(self.done.count);
+        self.plans.drain(..self.done.count.min(self.plans.len()));
+        if self.done.answers.is_empty() {
+            self.batch.scripts = Some(service.shared.scripts.texts(&self.batch.requests).map(Into::into).collect());
+        }
+    }
+
+    /// Runs this part's requests before their responses are needed. A request with a large response is left for [`Part::ask`],
+    /// so that a pipeline does not buffer a large response from every partition.
+    async fn prefetch(&mut self, service: &Service, store: &Store) {
+        if let Ok(done) = outbound::within(OUTPUT_BYTES_MAX + FREE_BYTES, self.run(service, store)).await {
+            self.accept(done, service);
+        }
+    }
+
+    /// Sends the remaining requests until the next response is available.
+    async fn ask(&mut self, service: &Service, store: &Store) {
+        while self.done.answers.is_empty() {
+            let (done, _claims) = self.account.bounded(async || self.run(service, store).await).await;
+            self.accept(done, service);
+        }
+    }
+
+    /// Returns the response to the next request. An error response is returned as `Err`.
+    pub(crate) async fn answer(&mut self, service: &Service, store: &Store) -> Result<Bytes, RespError> {
+        // Boxed to keep the futures of the many callers small. None of them is on a hot path.
+        Box::pin(self.ask(service, store)).await;
+        let answer = answers::take(&mut self.done.answers);
+        answers::refusal(&answer).map_or(Ok(answer), |text| Err(text.into()))
+    }
+}
+
+impl<'r> Pending<'r> {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.parts.is_empty()
+    }
+
+    /// Returns whether a request may run concurrently with the pending ones. Only requests for single partitions are independent:
+    /// a PUBLISH or a cross-partition request must keep its place among the others.
+    pub(crate) fn accepts(&self, destination: Destination) -> bool {
+        let is_partition = |destination| matches!(destination, Destination::Group(Group::Partition(_)));
+        let is_independent = |part: &Part<'_>| {
+            part.destination == destination || is_partition(part.destination) && is_partition(destination)
+        };
+        !self.is_sent && self.parts.first().is_none_or(is_independent)
+    }
+
+    pub(crate) fn push(
+        &mut self,
+        session: &Session<'_>,
+        destination: Destination,
+        request: &Request<'_>,
+        plan: Plan<'r>,
+    ) {
+        let index = self.parts.iter().position(|part| part.destination == destination).unwrap_or_else(|| {
+            self.parts.push(Part::new(session, destination));
+            self.parts.len() - 1
+        });
+        self.parts[index].batch.push(request, &access_of(&plan, session.database));
+        self.parts[index].plans.push(plan);
+        match self.order.back_mut() {
+            Some((last, count)) if *last == index => *count += 1,
+            _ => self.order.push_back((index, 1)),
+        }
+    }
+
+    /// Executes the pending requests and writes their responses in order. Returns `false` if it stopped because the output is
+    /// full, and must be called again.
+    pub(crate) async fn drain(&mut self, session: &mut Session<'_>) -> bool {
+        let Some(store) = session.store.filter(|_| !self.is_empty()) else { return true };
+        if !std::mem::replace(&mut self.is_sent, true) && self.parts.len() > 1 {
+            join_all(self.parts.iter_mut().map(|part| part.prefetch(session.service, store))).await;
+        }
+        while let Some((index, missing)) = self.order.front_mut() {
+            if session.output.len() >= OUTPUT_BYTES_MAX {
+                return false;
+            }
+            let part = &mut self.parts[*index];
+            Box::pin(part.ask(session.service, store)).await;
+            if !part.done.messages.is_empty() {
+                Box::pin(publish_all(session, &std::mem::take(&mut part.done.messages))).await;
+            }
+            let (count, answers) = match part.done.count {
+                count if count <= *missing => (count, std::mem::take(&mut part.done.answers)),
+                _ => (1, answers::take(&mut part.done.answers)),
+            };
+            (part.done.count, *missing) = (part.done.count - count, *missing - count);
+            self.order.pop_front_if(|(_, missing)| *missing == 0);
+            pass(session, answers);
+        }
+        *self = Pending::default();
+        true
+    }
+}

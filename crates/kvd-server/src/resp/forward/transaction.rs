@@ -1,0 +1,119 @@
+//! Forwards WATCH and EXEC. The node keeps the queue and the watched revisions, so a transaction survives a leader change. At
+//! EXEC, the commands with keys run at their destination, and the node fills in the other responses.
+
+use std::collections::BTreeMap;
+use std::slice;
+
+use futures_util::future::try_join_all;
+use kvd_resp::answers;
+use kvd_resp::commands::{Action, CommandSpec, Flags, Plan};
+use kvd_resp::error::RespError;
+use kvd_resp::parse::{Request, Requests};
+use kvd_store::{Access, Group, Route};
+use kvd_types::Key;
+
+use super::parts::{self, Destination, Part, pass, store_of};
+use super::{layout, messages};
+use crate::resp::access::{access_of, check_inside};
+use crate::resp::commands::server;
+use crate::resp::commands::transaction::{begin_exec, plan_queued};
+use crate::resp::session::{OUTPUT_BYTES_MAX, Session};
+
+/// Returns whether a queued command is forwarded. This includes SELECT, which affects later keys, and PUBLISH, which must stay in
+/// order.
+fn is_forwarded(spec: &CommandSpec) -> bool {
+    spec.keys.first != 0 || spec.flags.has(Flags::MOVABLE_KEYS) || spec.name == "select" || spec.publishes()
+}
+
+pub(crate) async fn watch(
+    session: &mut Session<'_>,
+    spec: &CommandSpec,
+    request: &Request<'_>,
+    keys: &[Key<'_>],
+) -> Result<(), RespError> {
+    let store = store_of(session);
+    let partitions = store.partitions().expect("only a partitioned store routes requests");
+    let earlier = Access::Watch(session.watched.first().map_or(&[], slice::from_ref)).route(partitions);
+    layout::destination_of(session, Access::Watch(keys).extend_route(earlier, partitions), spec, false)?;
+    let mut shares = BTreeMap::<u16, Vec<Key<'_>>>::new();
+    keys.iter().for_each(|key| shares.entry(partitions.of(key.as_bytes())).or_default().push(key.borrow()));
+    let part = |(partition, keys): (u16, Vec<Key<'_>>)| {
+        let arguments: Vec<_> = [request.get(0)].into_iter().chain(keys.iter().map(Key::as_bytes)).collect();
+        Part::of(session, Group::Partition(partition), &Requests::default().only(&arguments), &Access::Watch(&keys))
+    };
+    let mut parts: Vec<_> = shares.into_iter().map(part).collect();
+    try_join_all(parts.iter_mut().map(|part| part.answer(session.service, store))).await?;
+    let mut watched = parts.iter().flat_map(|part| &part.done.watched);
+    watched.try_for_each(|key| session.watched.add(key.check(), &session.server.config.resp_limits))?;
+    session.ok();
+    Ok(())
+}
+
+pub(crate) async fn exec(session: &mut Session<'_>, exec: &CommandSpec) -> Result<(), RespError> {
+    let ((queue, checks), store) = (begin_exec(session)?, store_of(session));
+    let partitions = store.partitions().expect("only a partitioned store routes requests");
+    let mut route = Access::Checks(&checks).extend_route(Route::AnyPartition, partitions);
+    let (mut part, mut database) = (Part::new(session, Destination::Several), session.database);
+    for (spec, request) in queue.queued() {
+        let plan = plan_queued(spec, &request, &mut database).ok();
+        let access = plan.as_ref().map_or(Access::Connection, |plan| access_of(plan, database));
+        // Check the command again, because it may have been queued while the node was still loading.
+        check_inside(spec, &access, "MULTI")?;
+        // Cache scripts before they run. An invalid script reports its error later, in its own response.
+        let _ = plan.as_ref().map(|plan| parts::cache_script(session, plan));
+        if is_forwarded(spec) {
+            route = access.extend_route(route, partitions);
+            part.batch.push(&request, &access);
+        }
+        if is_forwarded(spec) && !spec.publishes() {
+            parts::note_writes(session, &access, access.route(partitions));
+        }
+    }
+    part.destination = layout::destination_of(session, route, exec, false)?;
+    part.batch.set_watched(checks);
+    let mut rest = part.answer(session.service, store).await?;
+    if answers::open(&mut rest).is_none() {
+        session.output.null_array();
+        return Ok(());
+    }
+    let published = parts::publish_all(session, &part.done.messages).await;
+    session.output.array(queue.specs.len());
+    let mut action_bytes = 0;
+    for (spec, request) in queue.queued() {
+        if !is_forwarded(spec) {
+            answer_keyless(session, spec, &request, &mut action_bytes).await;
+            continue;
+        }
+        let answer = answers::take(&mut rest);
+        let has_run = answers::refusal(&answer).is_none();
+        if has_run
+            && spec.name == "select"
+            && let Ok(Plan::Action(Action::Select(database))) = spec.plan(&request)
+        {
+            session.select(database);
+        }
+        // Use the subscriber count from publishing, because only the leader of the node group has subscribers.
+        let counted = (has_run && spec.publishes()).then(|| published.get(&(spec.name, request.value(1)))).flatten();
+        pass(session, counted.cloned().unwrap_or(answer));
+    }
+    Ok(())
+}
+
+/// Executes a queued command that has no keys. `action_bytes` accumulates the size of such responses.
+async fn answer_keyless(
+    session: &mut Session<'_>,
+    spec: &'static CommandSpec,
+    request: &Request<'_>,
+    action_bytes: &mut usize,
+) {
+    match spec.plan(request) {
+        Ok(Plan::Action(Action::Messages(_))) if *action_bytes < OUTPUT_BYTES_MAX => {
+            let before = session.output.len();
+            messages::ask_nodes_leader(session, request).await.unwrap_or_else(|error| session.output.error(&error));
+            *action_bytes += session.output.len() - before;
+        }
+        Ok(Plan::Action(action)) => Box::pin(server::answer_queued(session, &action, action_bytes)).await,
+        Ok(_) => unreachable!("flushes are not queued, and all other store commands have keys"),
+        Err(error) => session.output.error(&error),
+    }
+}

@@ -1,0 +1,256 @@
+//! The INFO command. It reports the Redis fields that dashboards and client libraries read. Fields that kvd does not
+//! track are 0 or omitted; docs/redis.md lists them.
+
+use std::fmt::{Display, Write};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant, SystemTime};
+use std::{fs, process};
+
+use bytesize::ByteSize;
+use kvd_resp::commands::Naming;
+use kvd_resp::encode::Output;
+use kvd_store::{Backend, SnapshotRequests, SnapshotStatus, StoreInfo, locked};
+use kvd_wire::rest::body::StatsAnswer;
+
+use super::clients::Listening;
+use super::settings::eviction_policy;
+use super::shared::Shared;
+use crate::state::ServerState;
+use crate::status;
+
+/// The Redis version that kvd emulates and reports to clients. redis-py enables client-side caching only from 7.4.
+pub(crate) const REDIS_VERSION: &str = "7.4.0";
+
+/// A section's name and the function that writes it.
+type Section = (&'static str, fn(&mut Lines, &InfoSource<'_>));
+
+const SECTIONS: [Section; 9] = [
+    ("Server", server),
+    ("Clients", clients),
+    ("Memory", memory),
+    ("Persistence", persistence),
+    ("Stats", stats),
+    ("Replication", replication),
+    ("CPU", cpu),
+    ("Cluster", cluster),
+    ("Keyspace", keyspace),
+];
+
+/// The section names that select all sections.
+const ALL: [&str; 3] = ["all", "default", "everything"];
+
+/// The data from which sections are built.
+struct InfoSource<'s> {
+    shared: &'s Shared,
+    server: &'s ServerState,
+    /// `None` while the store is loading.
+    store: Option<StoreInfo>,
+    /// The store's statistics, or `None` while the store is loading.
+    stats: Option<StatsAnswer>,
+}
+
+/// Returns the INFO text for the wanted sections, or for all if none is given. `stats` is `None` while the store is loading.
+pub(crate) fn text(shared: &Shared, wanted: &[&[u8]], stats: Option<StatsAnswer>) -> String {
+    let server = &*shared.server;
+    let stats = stats.map(|stats| status::with_process(server, stats));
+    let source = InfoSource { shared, server, store: server.backend.get().map(Backend::info), stats };
+    let is_named = |name: &str| wanted.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
+    let is_all = wanted.is_empty() || ALL.into_iter().any(is_named);
+    let mut lines = Lines(String::new());
+    for (name, section) in SECTIONS {
+        if is_all || is_named(name) {
+            lines.begin(name);
+            section(&mut lines, &source);
+        }
+    }
+    lines.0
+}
+
+/// Returns the server mode that HELLO and INFO report.
+pub(crate) fn mode(server: &ServerState) -> &'static str {
+    if is_partitioned(server) { "cluster" } else { "standalone" }
+}
+
+fn is_partitioned(server: &ServerState) -> bool {
+    server.backend.get().is_some_and(Backend::is_partitioned)
+}
+
+/// Returns the status of the last snapshot, and whether one is in progress.
+pub(crate) fn last_snapshot(server: &ServerState) -> (SnapshotStatus, bool) {
+    server.backend.get().map_or_else(|| (SnapshotRequests::default().last(), false), Backend::last_snapshot)
+}
+
+/// Lines of `name:value`.
+struct Lines(String);
+
+impl Lines {
+    fn begin(&mut self, section: &str) {
+        let gap = if self.0.is_empty() { "" } else { "\r\n" };
+        self.write(format_args!("{gap}# {section}"));
+    }
+
+    fn field(&mut self, name: &str, value: impl Display) {
+        self.write(format_args!("{name}:{value}"));
+    }
+
+    fn write(&mut self, line: std::fmt::Arguments<'_>) {
+        write!(self.0, "{line}\r\n").expect("writing to a String cannot fail");
+    }
+}
+
+fn server(lines: &mut Lines, source: &InfoSource<'_>) {
+    let uptime_s = source.server.started.elapsed().as_secs();
+    lines.field("redis_version", REDIS_VERSION);
+    lines.field("kvd_version", env!("CARGO_PKG_VERSION"));
+    lines.field("redis_mode", mode(source.server));
+    lines.field("os", std::env::consts::OS);
+    lines.field("arch_bits", usize::BITS);
+    lines.field("process_id", process::id());
+    lines.field("run_id", run_id(source));
+    lines.field("tcp_port", source.server.resp_port());
+    lines.field("server_time_usec", SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros());
+    lines.field("uptime_in_seconds", uptime_s);
+    lines.field("uptime_in_days", uptime_s / (24 * 60 * 60));
+}
+
+/// Returns a 40-digit ID like Redis's. It is derived from the store's epoch.
+fn run_id(source: &InfoSource<'_>) -> String {
+    let epoch = source.store.as_ref().map_or(0, |store| store.epoch.0);
+    format!("{epoch:040x}")
+}
+
+fn clients(lines: &mut Lines, source: &InfoSource<'_>) {
+    lines.field("connected_clients", source.shared.clients.open());
+    lines.field("maxclients", source.server.config.limits.connections_max);
+    lines.field("blocked_clients", 0);
+    lines.field("tracking_clients", source.shared.clients.ids(Listening::is_tracking).len());
+    lines.field("pubsub_clients", source.shared.clients.ids(Listening::is_subscriber).len());
+}
+
+fn memory(lines: &mut Lines, source: &InfoSource<'_>) {
+    let Some(stats) = &source.stats else { return };
+    let (used, limit) = (stats.memory.used, stats.memory.limit.unwrap_or(0));
+    let human = |bytes: u64| ByteSize::b(bytes).display().iec_short().to_string();
+    lines.field("used_memory", used);
+    lines.field("used_memory_human", human(used));
+    if let Some(rss) = stats.memory.rss {
+        lines.field("used_memory_rss", rss);
+        lines.field("used_memory_rss_human", human(rss));
+        lines.field("mem_fragmentation_ratio", format_args!("{:.2}", rss as f64 / used.max(1) as f64));
+    }
+    let dataset = stats.key_bytes + stats.value_bytes;
+    lines.field("used_memory_overhead", used.saturating_sub(dataset));
+    lines.field("used_memory_dataset", dataset);
+    lines.field("used_memory_dataset_perc", format_args!("{:.2}%", 100.0 * dataset as f64 / used.max(1) as f64));
+    lines.field("number_of_cached_scripts", source.shared.scripts.count());
+    lines.field("maxmemory", limit);
+    lines.field("maxmemory_human", human(limit));
+    lines.field("maxmemory_policy", eviction_policy(source.server));
+    lines.field("mem_allocator", "mimalloc");
+}
+
+fn persistence(lines: &mut Lines, source: &InfoSource<'_>) {
+    let (last, is_under_way) = last_snapshot(source.server);
+    let durability = source.store.as_ref().and_then(|store| store.durability.as_ref());
+    let is_ok = |is_ok: bool| if is_ok { "ok" } else { "err" };
+    lines.field("loading", u8::from(source.stats.is_none()));
+    // Revisions of different partitions can't be compared.
+    if let (Some(stats), Some(durability), false) = (&source.stats, &durability, is_partitioned(source.server)) {
+        let saved = durability.snapshot.map_or(0, |revision| revision.0);
+        lines.field("rdb_changes_since_last_save", stats.revision.saturating_sub(saved));
+    }
+    lines.field("rdb_bgsave_in_progress", u8::from(is_under_way));
+    lines.field("rdb_last_save_time", last.made_ms / 1_000);
+    lines.field("rdb_last_bgsave_status", is_ok(last.failure.is_none()));
+    lines.field("aof_enabled", u8::from(durability.is_some()));
+    lines.field(
+        "aof_last_write_status",
+        is_ok(
+            durability.as_ref().is_none_or(|durability| durability.failure.is_none()) && store_error(source).is_none(),
+        ),
+    );
+    // The journal is never rewritten. Segments are deleted once a snapshot covers them.
+    lines.field("aof_rewrite_in_progress", 0);
+    if let (Some(stats), Some(_)) = (&source.stats, durability) {
+        lines.field("aof_current_size", stats.durability.journal_bytes);
+    }
+}
+
+fn stats(lines: &mut Lines, source: &InfoSource<'_>) {
+    let traffic = &source.shared.clients.traffic;
+    let totals = traffic.totals();
+    let in_a_second = traffic.per_second(totals, Instant::now());
+    let kib = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
+    lines.field("total_connections_received", source.shared.clients.count());
+    lines.field("total_commands_processed", totals.requests);
+    lines.field("instantaneous_ops_per_sec", in_a_second.requests);
+    lines.field("total_net_input_bytes", totals.received_bytes);
+    lines.field("total_net_output_bytes", totals.sent_bytes);
+    lines.field("instantaneous_input_kbps", kib(in_a_second.received_bytes));
+    lines.field("instantaneous_output_kbps", kib(in_a_second.sent_bytes));
+    // Connections over the limit wait instead of being rejected.
+    lines.field("rejected_connections", 0);
+    let channels = &source.server.channels;
+    lines.field("pubsub_channels", channels.count(Naming::Channel));
+    lines.field("pubsub_patterns", channels.count(Naming::Pattern));
+    lines.field("pubsubshard_channels", channels.count(Naming::Shard));
+    let feed = locked(&source.shared.feed).upgrade();
+    lines.field("tracking_total_keys", feed.map_or(0, |feed| feed.keys.count()));
+    let disconnected = channels.mailboxes.disconnected.load(Ordering::Relaxed); // Relaxed: this count guards no other data
+    lines.field("client_output_buffer_limit_disconnections", disconnected);
+    let Some(stats) = &source.stats else { return };
+    lines.field("expired_keys", stats.expired);
+    lines.field("evicted_keys", stats.evicted);
+    lines.field("keyspace_hits", stats.hits);
+    lines.field("keyspace_misses", stats.misses);
+}
+
+fn replication(lines: &mut Lines, source: &InfoSource<'_>) {
+    lines.field("role", "master");
+    lines.field("connected_slaves", 0);
+    lines.field("master_replid", run_id(source));
+    lines.field("master_repl_offset", 0);
+}
+
+/// Writes the CPU time in seconds. Only available on Linux.
+fn cpu(lines: &mut Lines, _: &InfoSource<'_>) {
+    let Ok(stat) = fs::read_to_string("/proc/self/stat") else { return };
+    // The process name in parentheses can contain any character. User and system time are the 12th and 13th fields
+    // after it.
+    let mut behind = stat.rsplit(')').next().unwrap_or_default().split_ascii_whitespace().skip(11);
+    for name in ["used_cpu_user", "used_cpu_sys"] {
+        let Some(Ok(ticks)) = behind.next().map(str::parse::<u64>) else { return };
+        lines.field(name, format_args!("{:.2}", ticks as f64 / rustix::param::clock_ticks_per_second() as f64));
+    }
+}
+
+/// Returns the error of a partitioned store, if a journal has failed or the key counts are incomplete.
+fn store_error<'a>(source: &'a InfoSource<'_>) -> Option<&'a str> {
+    source.stats.as_ref().filter(|_| is_partitioned(source.server))?.durability.error.as_deref()
+}
+
+fn cluster(lines: &mut Lines, source: &InfoSource<'_>) {
+    lines.field("cluster_enabled", u8::from(is_partitioned(source.server)));
+    if let Some(error) = store_error(source) {
+        lines.field("kvd_error", error);
+    }
+}
+
+fn keyspace(lines: &mut Lines, source: &InfoSource<'_>) {
+    let Some(stats) = &source.stats else { return };
+    let others = stats.databases.iter().map(|(number, one)| (*number, one.keys, one.expires));
+    // The counts for database 0 are the totals minus those of the other databases.
+    let first = others.clone().fold((0, stats.keys, stats.expires), |(_, keys, expires), other| {
+        (0, keys.saturating_sub(other.1), expires.saturating_sub(other.2))
+    });
+    for (number, keys, expires) in [first].into_iter().chain(others).filter(|(_, keys, _)| *keys > 0) {
+        lines.field(&format!("db{number}"), format_args!("keys={keys},expires={expires},avg_ttl=0"));
+    }
+}
+
+/// Writes the TIME response for a duration since the Unix epoch.
+pub(crate) fn write_time(output: &mut Output, time: Duration) {
+    output.array(2);
+    output.bulk(time.as_secs().to_string().as_bytes());
+    output.bulk(time.subsec_micros().to_string().as_bytes());
+}

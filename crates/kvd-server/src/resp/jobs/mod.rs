@@ -1,0 +1,176 @@
+//! Schedules and retries requests whose writes depend on what they read: scripts, bit writes, SWAPDB, and MULTI blocks
+//! that contain such commands or scans.
+//!
+//! They run as jobs in optimistic transactions, so a run that does not commit has no effect and can be repeated. A job
+//! starts on the worker thread, and moves to a blocking thread if it takes too long.
+
+pub(super) mod commands;
+pub(super) mod runner;
+mod threads;
+pub(crate) mod types;
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use kvd_engine::{Abort, Scope, SuppliedKeys};
+use kvd_resp::encode::Output;
+use kvd_resp::error::{RespError, refusal};
+use kvd_resp::parse::Request;
+use kvd_script::{Digest, Failure, Script};
+use kvd_store::{Access, Store, outbound};
+use kvd_types::{Check, Error};
+use tokio::time::timeout;
+
+pub(crate) use self::commands::plan;
+use self::runner::Runner;
+use self::types::{ClientContext, Job, JobResult, Stop, has_script};
+use super::shared::Shared;
+
+/// How long a job may block a worker thread.
+const BRIEF: Duration = Duration::from_millis(1);
+
+/// How often a job is tried on the worker thread while all blocking threads are busy. An earlier try may have timed out
+/// only because it was preempted.
+const BRIEF_RUNS_MAX: u32 = 3;
+
+/// The number of conflicts after which a job locks the contended key's lane (a striped lock), which gives it priority
+/// over new jobs.
+const CONFLICTS_BEFORE_LANE: u32 = 16;
+
+/// The number of conflicts after which a job reads from a pinned snapshot, so that it can conflict only if it writes.
+const CONFLICTS_BEFORE_LONG: u32 = 64;
+
+/// The number of arguments for which a job without a script gets one additional `script.time_max` of running time.
+const ARGUMENTS_PER_TIME_MAX: usize = 25_000;
+
+/// The job state shared by the connections of one worker.
+#[derive(Default)]
+pub(crate) struct Jobs {
+    /// This worker's job runner, which is created when the first job runs.
+    runner: RefCell<Option<Runner>>,
+    /// The time spent in jobs since the last yield to other connections.
+    busy: Cell<Duration>,
+}
+
+impl Jobs {
+    /// Retries a job until it commits, fails or times out. `parts` describe the keys that its requests declare.
+    pub(crate) async fn finish(
+        &self,
+        (shared, store): (&Arc<Shared>, &Store),
+        client: impl Fn() -> ClientContext,
+        (requests, parts): (&[Request<'_>], &[Access<'_>]),
+        checks: &[Check<'static>],
+        given: Option<Arc<SuppliedKeys>>,
+    ) -> Result<JobResult, RespError> {
+        let time_max = time_limit(shared.server.config.script.time_max, requests);
+        let (mut end, mut lane) = (None, None);
+        if shared.contention.any_taken() {
+            end = Some(Instant::now() + time_max);
+            // Stop waiting for other jobs after half of the time limit.
+            Box::pin(timeout(time_max / 2, shared.contention.wait_for_holders(parts))).await.unwrap_or(());
+        }
+        let (mut scope, mut conflicts, mut brief_runs) = (Scope::Brief, 0, 0);
+        loop {
+            if self.busy.get() >= BRIEF {
+                self.busy.take();
+                tokio::task::yield_now().await;
+            }
+            let begun = Instant::now();
+            let end = *end.get_or_insert(begun + time_max);
+            let ran = match scope {
+                _ if begun >= end => Err(Stop::Time),
+                Scope::Brief => {
+                    let job = Job { requests, checks, deadline: begun + BRIEF, given: given.clone() };
+                    let mut runner = self.runner.borrow_mut();
+                    let runner = runner.get_or_insert_with(|| Runner::new(shared, None));
+                    store.with_optimistic(|transaction| runner.run(transaction, &job, client(), || true))
+                }
+                Scope::Long => {
+                    let job = Job { requests, checks, deadline: end, given: given.clone() };
+                    Box::pin(threads::run(shared, store, &job, client(), lane.take())).await
+                }
+            };
+            let took = begun.elapsed();
+            self.busy.set(self.busy.get() + took);
+            match ran {
+                Ok(done) => return Ok(done),
+                Err(Stop::Abort(Abort::Conflict(key))) => {
+                    conflicts += 1;
+                    if conflicts >= CONFLICTS_BEFORE_LONG {
+                        scope = Scope::Long;
+                    }
+                    let is_due = scope == Scope::Long || conflicts >= CONFLICTS_BEFORE_LANE;
+                    if let Some(key) = key.filter(|_| is_due && lane.is_none()) {
+                        lane = Box::pin(shared.contention.take(&key, took, end)).await;
+                    }
+                }
+                Err(Stop::Time) if scope == Scope::Brief => {
+                    brief_runs += 1;
+                    if brief_runs >= BRIEF_RUNS_MAX || shared.long_jobs.has_capacity() {
+                        scope = Scope::Long;
+                    }
+                }
+                Err(Stop::Abort(Abort::NotBrief)) => scope = Scope::Long,
+                Err(Stop::Time) => return Err(timeout_error(requests, time_max, conflicts)),
+                Err(Stop::Abort(Abort::Rejected(Error::LimitExceeded(over)))) => {
+                    return Err(
+                        format!("ERR {over}; nothing has changed. Use smaller requests, or raise that limit").into()
+                    );
+                }
+                Err(Stop::Abort(Abort::Rejected(error))) => return Err(refusal(&error)),
+                Err(Stop::Refused(refusal)) => return Err(refusal),
+                Err(Stop::Budget(bytes)) => {
+                    // Record the response budget's rejection here rather than on the job's thread, which can outlive a
+                    // request that has timed out.
+                    outbound::refuse(bytes);
+                    return Err("TRYAGAIN not enough memory for the response; nothing has changed".into());
+                }
+            }
+        }
+    }
+
+    /// Keeps a job's empty output buffer for the next job.
+    pub(crate) fn reuse(&self, output: Output) {
+        if let Some(runner) = &mut *self.runner.borrow_mut() {
+            runner.reuse(output);
+        }
+    }
+
+    /// Adds a script to this server's cache without running it. `is_loaded` is true for SCRIPT LOAD. Fails if the
+    /// script is invalid.
+    pub(crate) fn cache_script(&self, shared: &Arc<Shared>, text: &[u8], is_loaded: bool) -> Result<Digest, RespError> {
+        let mut runner = self.runner.borrow_mut();
+        match runner.get_or_insert_with(|| Runner::new(shared, None)).load(text, is_loaded) {
+            Ok(script) => Ok(script.digest()),
+            Err(Failure::Error(text)) => Err(text.into()),
+            // The script is too large to compile on a worker thread, so it is compiled when it runs.
+            Err(_) => {
+                let script = Arc::new(Script::new(text)?);
+                shared.scripts.add(&script, is_loaded)?;
+                Ok(script.digest())
+            }
+        }
+    }
+}
+
+/// Returns how long a job may run. Without a script, the work is proportional to the size of the requests, and so is the limit.
+fn time_limit(time_max: Duration, requests: &[Request<'_>]) -> Duration {
+    let extra = requests.iter().map(Request::len).sum::<usize>() / ARGUMENTS_PER_TIME_MAX;
+    if extra == 0 || has_script(requests) { time_max } else { time_max.saturating_mul(1 + extra as u32) }
+}
+
+/// Returns the error for a job that exceeded its time limit.
+fn timeout_error(requests: &[Request<'_>], time_max: Duration, conflicts: u32) -> RespError {
+    let what = if has_script(requests) { "script" } else { "request" };
+    let ended =
+        format!("ERR the {what} ran for more than {} s and was stopped; nothing has changed", time_max.as_secs_f64());
+    match conflicts {
+        0 => format!("{ended}. Process less data per call, or raise script.time_max").into(),
+        _ => format!(
+            "{ended}. Other clients changed its keys {conflicts} times while it ran: retry when there is \
+                 less contention"
+        )
+        .into(),
+    }
+}

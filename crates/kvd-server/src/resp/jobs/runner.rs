@@ -1,0 +1,232 @@
+//! Runs a job, which is a group of requests, once in an optimistic transaction. A failing script rolls back only its
+//! own writes. This code does not use the session, so it can run on any thread.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use kvd_engine::{Position, Scope};
+use kvd_resp::commands::{Action, Eval, Plan};
+use kvd_resp::encode::{Output, Protocol};
+use kvd_resp::error::NO_SCRIPT;
+use kvd_resp::parse::Request;
+use kvd_script::{Digest, Failure, Interpreter, Run, Script};
+use kvd_store::{FREE_BYTES, Optimistic};
+use kvd_types::Error;
+
+use super::commands::{Context, plan};
+use super::types::{ClientContext, Job, JobResult, Stop};
+use crate::resp::scripts::{Cache, Handle};
+use crate::resp::shared::Shared;
+
+/// The largest capacity, in bytes, of a buffer that is kept for reuse.
+pub(crate) const KEPT_BYTES_MAX: usize = 256 << 10;
+
+/// The Lua memory limit on a worker thread, in bytes. It is small enough that no single instruction can take long.
+const BRIEF_MEMORY_BYTES: usize = 1 << 20;
+
+const TOO_MANY_VALUES: &str = "ERR the script passed too many values to or from a library function, and has changed nothing; \
+    use at most 7900 values in one call";
+
+/// Runs the jobs of one thread.
+pub(crate) struct Runner {
+    shared: Arc<Shared>,
+    /// The command context, which is shared with the Lua interpreter so that scripts can run commands.
+    context: Rc<RefCell<Context>>,
+    /// The Lua interpreter, which is created when the first script runs.
+    interpreter: Option<Interpreter>,
+    scripts: Cache,
+    /// A reusable buffer for the next job's responses.
+    output: Output,
+    /// A reusable buffer for a script's response.
+    reply: Vec<u8>,
+}
+
+impl Runner {
+    /// Creates a runner. `stop` is the cancellation flag on a blocking thread, and `None` on a worker thread.
+    pub(crate) fn new(shared: &Arc<Shared>, stop: Option<Arc<AtomicBool>>) -> Runner {
+        Runner {
+            shared: Arc::clone(shared),
+            context: Rc::new(RefCell::new(Context::new(shared, stop))),
+            interpreter: None,
+            scripts: Cache::default(),
+            output: Output::default(),
+            reply: Vec::new(),
+        }
+    }
+
+    /// Keeps an empty output buffer for the next job, unless it is too large.
+    pub(crate) fn reuse(&mut self, output: Output) {
+        if output.capacity() <= KEPT_BYTES_MAX {
+            self.output = output;
+        }
+    }
+
+    /// Runs a job once in `transaction`, and calls `may_commit` just before committing. On error, nothing is committed.
+    pub(crate) fn run(
+        &mut self,
+        transaction: Box<Optimistic>,
+        job: &Job<'_>,
+        client: ClientContext,
+        may_commit: impl FnOnce() -> bool,
+    ) -> (Box<Optimistic>, Result<JobResult, Stop>) {
+        self.context.borrow_mut().transaction.0 = Some(transaction);
+        let result = self.try_run(job, client, may_commit);
+        let mut context = self.context.borrow_mut();
+        context.end();
+        (context.transaction.0.take().expect("a run has a transaction"), result)
+    }
+
+    fn try_run(
+        &mut self,
+        job: &Job<'_>,
+        client: ClientContext,
+        may_commit: impl FnOnce() -> bool,
+    ) -> Result<JobResult, Stop> {
+        let (mut output, mut left) = (std::mem::take(&mut self.output), Vec::new());
+        output.set_protocol(client.protocol);
+        let checks_hold = self.context.borrow_mut().begin(job, client)?;
+        for (index, request) in job.requests.iter().enumerate().filter(|_| checks_hold) {
+            if !self.step(request, &mut output)? {
+                left.push((output.len(), index));
+            }
+            let context = self.context.borrow();
+            context.transaction.check_work(output.len())?;
+            self.shared.server.config.limits.check_answer(index + 1, output.len()).map_err(Error::from)?;
+            if output.len() >= FREE_BYTES {
+                context.reserve_copies(output.own_len())?;
+            }
+            if index + 1 < job.requests.len() {
+                context.limit.check()?;
+            }
+        }
+        if !may_commit() {
+            return Err(Stop::Time);
+        }
+        let mut context = self.context.borrow_mut();
+        let is_tracking = context.client.is_tracking;
+        let written = if is_tracking { context.transaction.written().cloned().collect() } else { Vec::new() };
+        let (position, write_set) = match job.given {
+            Some(_) => (Position::NONE, Some(context.transaction.take_write_set()?)),
+            // Validate the reads of a tracking client. A key that changed after it was read but before it was tracked would
+            // cause no invalidation.
+            None => (context.transaction.commit(is_tracking)?, None),
+        };
+        let (messages, database) = (std::mem::take(&mut context.messages), context.client.database);
+        Ok(JobResult { position, write_set, written, checks_hold, output, left, messages, database })
+    }
+
+    /// Executes one request. Returns false if the session must execute it instead.
+    fn step(&mut self, request: &Request<'_>, output: &mut Output) -> Result<bool, Stop> {
+        let mut context = self.context.borrow_mut();
+        context.transaction.check_work(request.kept_bytes())?;
+        let planned = plan(&request.in_database(context.client.database));
+        let ran = match planned.and_then(|(spec, plan)| context.authorize(spec, &plan).map(|()| plan)) {
+            Ok(Plan::Action(Action::Eval(eval))) => {
+                drop(context);
+                self.eval(&eval, output)
+            }
+            Ok(Plan::Action(Action::ScriptLoad(text))) => {
+                drop(context);
+                self.load(text, true).map(|script| output.bulk(script.digest().to_string().as_bytes()))
+            }
+            Ok(plan) => return context.run(plan, output),
+            Err(refusal) => Err(Failure::Error(refusal.into_owned())),
+        };
+        match ran {
+            Ok(()) => {}
+            Err(Failure::Error(text)) => output.error(&text),
+            Err(Failure::Memory) => output.error(&self.context.borrow().out_of_memory()?),
+            Err(Failure::Stack) => {
+                self.context.borrow().transaction.check_long()?;
+                output.error(TOO_MANY_VALUES);
+            }
+            Err(Failure::Time | Failure::Stopped) => return Err(Stop::Time),
+            Err(Failure::Halted) => return Err(self.context.borrow_mut().halted.take().expect("a halt has a reason")),
+        }
+        Ok(true)
+    }
+
+    fn interpreter(&mut self) -> &mut Interpreter {
+        self.interpreter.get_or_insert_with(|| {
+            let bytes_max = match self.context.borrow().limit.scope() {
+                Scope::Brief => BRIEF_MEMORY_BYTES,
+                Scope::Long => self.shared.server.config.script.memory_max,
+            };
+            Interpreter::new(self.context.clone(), bytes_max)
+        })
+    }
+
+    /// Returns the script with this source, compiling and caching it if necessary. `is_loaded` is true for SCRIPT LOAD.
+    pub(crate) fn load(&mut self, text: &[u8], is_loaded: bool) -> Result<Handle, Failure> {
+        let script = match self.scripts.find(&self.shared.scripts, Digest::of(text)) {
+            Some(script) if !is_loaded => return Ok(script),
+            Some(script) => script,
+            None => {
+                let script = Script::new(text).map_err(Failure::Error)?;
+                self.interpreter().compile(&script)?;
+                Rc::new(Arc::new(script))
+            }
+        };
+        self.shared.scripts.add(&script, is_loaded).map_err(Failure::Error)?;
+        Ok(script)
+    }
+
+    /// Runs a script. A script that fails changes nothing.
+    fn eval(&mut self, eval: &Eval<'_>, output: &mut Output) -> Result<(), Failure> {
+        let script = if eval.is_digest {
+            let found = Digest::parse(eval.script).and_then(|digest| self.scripts.find(&self.shared.scripts, digest));
+            found.ok_or_else(|| Failure::Error(NO_SCRIPT.to_owned()))?
+        } else {
+            self.load(eval.script, false)?
+        };
+        match self.run_script(&script, eval, output, Interpreter::run) {
+            Err(Failure::Stack) if matches!(self.context.borrow().limit.scope(), Scope::Long) => {
+                self.run_script(&script, eval, output, Interpreter::run_wide)
+            }
+            ran => ran,
+        }
+    }
+
+    /// Runs a script once, and rolls back its writes and messages if it fails.
+    fn run_script(
+        &mut self,
+        script: &Script,
+        eval: &Eval<'_>,
+        output: &mut Output,
+        method: fn(&mut Interpreter, &Script, &Run<'_>, &mut Vec<u8>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let mut context = self.context.borrow_mut();
+        let (database, messages) = (context.client.database, context.messages.len());
+        context.transaction.savepoint();
+        context.is_read_only = eval.is_read_only || script.is_read_only();
+        context.has_keys = !eval.keys().is_empty();
+        let run = Run {
+            keys: eval.keys(),
+            arguments: eval.arguments(),
+            is_resp3: output.protocol() == Protocol::Resp3,
+            seed: context.random(),
+            deadline: context.limit.deadline,
+            stop: context.limit.stop.clone(),
+            reply_bytes_max: match context.limit.scope() {
+                Scope::Brief => Scope::BRIEF_BYTES_MAX,
+                Scope::Long => self.shared.server.config.script.memory_max,
+            },
+        };
+        drop(context);
+        let mut reply = std::mem::take(&mut self.reply);
+        let ran = method(self.interpreter(), script, &run, &mut reply);
+        output.extend(&reply);
+        reply.clear();
+        self.reply = reply;
+        let mut context = self.context.borrow_mut();
+        // A SELECT inside a script does not affect the client.
+        context.client.database = database;
+        if ran.is_err() {
+            context.transaction.rollback_to_savepoint();
+            context.messages.truncate(messages);
+        }
+        ran
+    }
+}

@@ -1,0 +1,79 @@
+//! Runs long jobs on blocking threads. The connection enforces the deadline, so the client gets a timely response even
+//! if the thread hangs.
+//!
+//! An atomic flag resolves the race between commit and timeout. The thread sets it before committing, the connection
+//! sets it before returning an error, and only the first to set it proceeds. An error therefore guarantees that nothing
+//! was committed.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kvd_resp::parse::Requests;
+use kvd_store::{Store, blocking};
+use tokio::time::timeout_at;
+
+use super::runner::Runner;
+use super::types::{ClientContext, Job, JobResult, Stop, has_script};
+use crate::resp::contention::ContentionGuard;
+use crate::resp::shared::Shared;
+
+const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
+
+/// A handle to the commit-or-cancel flag. Dropping it sets the flag, which stops the script of a closed connection.
+struct CommitFlag(Arc<AtomicBool>);
+
+impl CommitFlag {
+    /// Sets the commit-or-cancel flag, and returns whether this caller was the first to set it.
+    fn claim(&self) -> bool {
+        !self.0.swap(true, Ordering::Relaxed) // Relaxed: only the order of the two swaps matters
+    }
+}
+
+impl Drop for CommitFlag {
+    fn drop(&mut self) {
+        self.claim();
+    }
+}
+
+/// Runs a job once on a blocking thread. If the job has a lane (a striped lock for a contended key), holds it during
+/// the run.
+pub(crate) async fn run(
+    shared: &Arc<Shared>,
+    store: &Store,
+    job: &Job<'_>,
+    client: ClientContext,
+    lane: Option<ContentionGuard<'_>>,
+) -> Result<JobResult, Stop> {
+    let (threads, has_script, deadline) = (&shared.long_jobs, has_script(job.requests), job.deadline);
+    let room = Arc::clone(if has_script { &threads.with_scripts } else { &threads.others });
+    let mut kills = has_script.then(|| threads.kills.subscribe());
+    let verdict = CommitFlag(Arc::default());
+    let on_thread = CommitFlag(Arc::clone(&verdict.0));
+    let (shared, transaction, checks) = (Arc::clone(shared), store.optimistic_for_thread(), job.checks.to_vec());
+    let given = job.given.clone();
+    let mut ran = pin!(async {
+        let permit = room.acquire_owned().await;
+        // Copy the requests only after acquiring a permit, so that the permits bound the memory used.
+        let mut requests = Requests::default();
+        job.requests.iter().for_each(|request| requests.push(request));
+        let ran = blocking::run(move |_| {
+            // Keep the permit until the job ends, even if the client disconnects.
+            let _permit = permit;
+            let job = Job { requests: &requests.iter().collect::<Vec<_>>(), checks: &checks, deadline, given };
+            Runner::new(&shared, Some(Arc::clone(&on_thread.0)))
+                .run(transaction(), &job, client, || on_thread.claim())
+                .1
+        });
+        ran.await.unwrap_or_else(|failed| Err(Stop::Refused(failed.to_resp(""))))
+    });
+    let stop = tokio::select! {
+        biased;
+        ran = timeout_at(deadline.into(), ContentionGuard::keep(lane, &mut ran)) => match ran {
+            Ok(ran) => return ran,
+            Err(_) => Stop::Time,
+        },
+        Some(_) = async { Some(kills.as_mut()?.changed().await) } => Stop::Refused(KILLED.into()),
+    };
+    if verdict.claim() { Err(stop) } else { ran.await }
+}

@@ -1,0 +1,84 @@
+//! The input and the result of a job.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use kvd_engine::{Abort, Position, SuppliedKeys, WriteSet};
+use kvd_resp::commands::{Group, find};
+use kvd_resp::encode::{Output, Protocol};
+use kvd_resp::error::RespError;
+use kvd_resp::parse::Request;
+use kvd_store::{Claims, Principal, Published};
+use kvd_types::{Check, Database, Error, Key};
+
+use crate::pubsub::feed::Tracker;
+
+/// Requests that commit atomically if the preconditions in `checks` hold.
+pub(crate) struct Job<'a> {
+    pub(crate) requests: &'a [Request<'a>],
+    pub(crate) checks: &'a [Check<'static>],
+    pub(crate) deadline: Instant,
+    /// The prefetched keys of a cross-partition job. Such a job produces a write set instead of committing.
+    pub(crate) given: Option<Arc<SuppliedKeys>>,
+}
+
+/// The client state that a job needs.
+#[derive(Clone)]
+pub(crate) struct ClientContext {
+    pub(crate) principal: Principal,
+    pub(crate) protocol: Protocol,
+    pub(crate) database: Database,
+    /// Whether client-side caching is enabled.
+    pub(crate) is_tracking: bool,
+    /// Records the keys that this job reads, for client-side caching.
+    pub(crate) tracker: Option<Tracker>,
+    /// The request's share of the response budget.
+    pub(crate) claims: Option<Arc<Claims>>,
+}
+
+/// The result of a successful job.
+pub(crate) struct JobResult {
+    /// The commit position that must be visible before the responses are sent.
+    pub(crate) position: Position,
+    /// The uncommitted write set of a cross-partition job.
+    pub(crate) write_set: Option<WriteSet>,
+    /// The modified keys. Collected only if client-side caching is enabled.
+    pub(crate) written: Vec<Key<'static>>,
+    /// Whether the preconditions held. If not, no request was executed.
+    pub(crate) checks_hold: bool,
+    pub(crate) output: Output,
+    /// The output offset and index of each request that the session must execute itself.
+    pub(crate) left: Vec<(usize, usize)>,
+    /// The messages to publish after the commit.
+    pub(crate) messages: Vec<Published>,
+    /// The database that is selected after the job.
+    pub(crate) database: Database,
+}
+
+/// The reason why a run ended without committing.
+pub(crate) enum Stop {
+    Abort(Abort),
+    /// The run timed out or was cancelled.
+    Time,
+    /// The response memory budget is exhausted. Contains the number of bytes that the job needs to reserve.
+    Budget(usize),
+    /// The run failed with this error for the client.
+    Refused(RespError),
+}
+
+impl From<Abort> for Stop {
+    fn from(abort: Abort) -> Stop {
+        Stop::Abort(abort)
+    }
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Stop {
+        Stop::Abort(error.into())
+    }
+}
+
+/// Returns whether any of the requests needs Lua.
+pub(crate) fn has_script(requests: &[Request<'_>]) -> bool {
+    requests.iter().any(|request| find(request).is_ok_and(|spec| spec.group == Group::Scripting))
+}

@@ -1,0 +1,53 @@
+//! The Redis protocol (RESP). `kvd-resp` parses requests and formats replies, and this module connects them to the store. Each
+//! module uses only those below it in this table.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `connection`, `proxy` | The I/O loop of a client, and proxying from a follower to the leader |
+//! | `batch` | Running the requests that a node has forwarded to a partition |
+//! | `pipeline` | The request loop, which both of the above use |
+//! | `route` | The slow path, which decides whether a request runs here |
+//! | `forward` | Sending requests to partitions, and merging their replies |
+//! | `commands` | Commands that are more than one store command, and connection and server commands |
+//! | `chunk`, `gets` | Executing store commands, and the GET fast path |
+//! | `session` | A client's state and its buffered replies, without I/O |
+//! | `service`, `jobs` | The state of a worker, and scripts and other procedures |
+//! | `info`, `settings`, `pages`, `cursors`, `access` | INFO, CONFIG, scanning, and what a command accesses |
+//! | `shared`, `clients`, `monitor`, `traffic`, `scripts`, `contention` | The state that all threads share |
+
+mod access;
+mod batch;
+mod chunk;
+mod clients;
+mod commands;
+mod connection;
+mod contention;
+mod cursors;
+mod forward;
+mod gets;
+mod info;
+mod jobs;
+mod monitor;
+mod pages;
+mod pipeline;
+mod proxy;
+mod route;
+mod scripts;
+mod service;
+mod session;
+mod settings;
+mod shared;
+mod traffic;
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+pub(crate) use self::connection::serve;
+pub(crate) use self::service::Service;
+pub(crate) use self::shared::Shared;
+use crate::state::WorkerState;
+
+/// Creates a worker's service.
+pub(crate) fn service(worker: &Rc<WorkerState>, shared: Arc<Shared>) -> Service {
+    Service::new(worker, shared, |service, store, batch, plans| Box::pin(batch::run(service, store, batch, plans)))
+}

@@ -1,0 +1,160 @@
+//! The request loop. It executes pipelined requests in order, in every mode, for a connection or for a forwarded batch. It
+//! does no I/O, and instead pauses when its caller has something to do.
+
+use std::ops::Range;
+
+use kvd_resp::commands::{self, Action, Commands, Flags, Plan};
+use kvd_resp::error::{LOADING, NO_AUTH};
+use kvd_resp::parse::{LARGE_BYTES, Request, Requests};
+use kvd_resp::reply::ReplyFormat;
+use kvd_store::Store;
+
+use super::chunk::{self, CHUNK, Chunk};
+use super::commands::{actions, transaction};
+use super::forward::parts::Pending;
+use super::route::{self, Next};
+use super::session::blocked::Blocked;
+use super::session::{OUTPUT_BYTES_MAX, Session};
+
+/// Requests that are being executed.
+pub(crate) struct Pipeline<'r> {
+    requests: &'r Requests,
+    /// The indexes of the requests that have not been started.
+    pub(crate) rest: Range<usize>,
+    /// The plan of the next request, if it has already been parsed.
+    pub(crate) planned: Option<Plan<'r>>,
+    /// The requests that wait to run together, in this store or in partitions.
+    chunk: Chunk<'r>,
+    pending: Pending<'r>,
+}
+
+/// The reason why the request loop has returned.
+pub(crate) enum Pause<'s> {
+    /// Every request has its response in the output, or the connection must close.
+    Done,
+    /// The output must be sent before the loop continues.
+    Full,
+    /// A request must wait before the loop continues.
+    Blocked(Blocked<'s>),
+    /// The remaining requests must go to the leader. `is_late` means that the wait for a leader has already timed out.
+    Proxy { is_late: bool },
+}
+
+/// The asynchronous work that remains for a request after `step`.
+enum Rest<'r> {
+    Nothing,
+    Commands(Box<Commands<'r>>, ReplyFormat),
+    Action(Action<'r>),
+}
+
+impl<'r> Pipeline<'r> {
+    pub(crate) fn new(requests: &'r Requests) -> Pipeline<'r> {
+        Pipeline {
+            requests,
+            rest: 0..requests.len(),
+            planned: None,
+            chunk: Chunk::new(requests.len()),
+            pending: Pending::default(),
+        }
+    }
+
+    /// Executes the remaining requests, until they are done or the caller must act.
+    pub(crate) async fn run<'s>(&mut self, session: &mut Session<'s>) -> Pause<'s> {
+        while !self.rest.is_empty() && !session.should_close {
+            if session.output.len() >= OUTPUT_BYTES_MAX {
+                return Pause::Full;
+            }
+            let request = self.requests.get(self.rest.start);
+            // The rare futures are boxed so that they do not add to the size of every connection.
+            if session.needs_slow_path {
+                match Box::pin(route::route(session, &mut self.chunk, &mut self.pending, request)).await {
+                    Next::Execute(plan) => self.planned = plan,
+                    Next::Full => return Pause::Full,
+                    Next::Proxy { is_late } => return Pause::Proxy { is_late },
+                    Next::Handled(blocked) => {
+                        self.rest.start += 1;
+                        match blocked {
+                            Some(blocked) => return Pause::Blocked(blocked),
+                            None => continue,
+                        }
+                    }
+                }
+            }
+            self.rest.start += 1;
+            if request.len() > CHUNK && session.server.outbound.is_full() {
+                Box::pin(self.wait_for_memory(session, &request)).await;
+            }
+            match self.step(session, request) {
+                Rest::Nothing => {}
+                Rest::Commands(commands, format) => Box::pin(chunk::run_alone(session, *commands, format)).await,
+                Rest::Action(action) => match Box::pin(actions::act(session, action, request)).await {
+                    Some(blocked) => return Pause::Blocked(blocked),
+                    None => session.refresh_auth(),
+                },
+            }
+        }
+        self.chunk.run(session);
+        if !self.pending.is_empty() && !Box::pin(self.pending.drain(session)).await {
+            return Pause::Full;
+        }
+        session.record_activity();
+        Pause::Done
+    }
+
+    /// Performs the synchronous part of a request, and returns the remaining work.
+    fn step(&mut self, session: &mut Session<'_>, request: Request<'r>) -> Rest<'r> {
+        let spec = match commands::find(&request) {
+            Ok(spec) => spec,
+            Err(error) => {
+                self.chunk.run(session);
+                transaction::reject(session, &request, &error);
+                return Rest::Nothing;
+            }
+        };
+        session.newest = Some(spec);
+        let plan = if let Some(plan) = self.planned.take() {
+            Ok(plan)
+        } else if session.needs_auth(spec) {
+            Err(NO_AUTH.into())
+        } else if session.queue.is_some() && !spec.flags.has(Flags::NOW) {
+            self.chunk.run(session);
+            transaction::enqueue(session, spec, &request);
+            return Rest::Nothing;
+        } else if session.store.is_none() && !spec.flags.has(Flags::LOADING) {
+            Err(LOADING.into())
+        } else {
+            spec.plan(&request.in_database(session.database))
+        };
+        match plan {
+            Ok(Plan::Get(key)) => self.chunk.push_get(session, key),
+            Ok(Plan::Data(commands, format))
+                if !chunk::is_long(&request, &commands) && session.store.is_some_and(Store::has_keys) =>
+            {
+                self.chunk.push(session, commands, format);
+            }
+            other => {
+                self.chunk.run(session);
+                match other {
+                    Ok(Plan::Data(commands, format)) => return Rest::Commands(Box::new(commands), format),
+                    Ok(Plan::Action(action)) => return Rest::Action(action),
+                    Ok(Plan::Get(_)) => unreachable!("handled above"),
+                    Err(error) => session.write_error(&error),
+                }
+            }
+        }
+        Rest::Nothing
+    }
+
+    /// Delays an MGET of many keys until the response budget has capacity. Small values are copied into the response, so many
+    /// of them can use a lot of memory.
+    async fn wait_for_memory(&mut self, session: &mut Session<'_>, request: &Request<'_>) {
+        let is_mget = request.get(0).eq_ignore_ascii_case(b"mget") && !session.login.is_unauthenticated();
+        if let Some(account) = session.account().filter(|_| is_mget) {
+            self.chunk.run(session);
+            // Wait for capacity, then drop the reservation. If the client does not read the response, the connection charges
+            // its actual size to the response budget.
+            drop(account.reserve(request.len() * LARGE_BYTES).await);
+            session.refresh_auth();
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! The slow path of the request loop. It decides whether a request runs here, on the leader or in partitions, and applies
+//! what a session's unusual state requires: a paused clock, muted replies, subscriptions, key tracking or MONITOR.
+
+use kvd_resp::commands::{self, Action, CommandSpec, Flags, Group, Hello, Plan, Tracking};
+use kvd_resp::parse::Request;
+use kvd_store::Store;
+use kvd_types::Database;
+use kvd_wire::rest::reads::Reads;
+
+use super::access::access_of;
+use super::chunk::Chunk;
+use super::forward;
+use super::forward::parts::Pending;
+use super::session::Session;
+use super::session::blocked::Blocked;
+use super::session::login::client_credentials;
+use super::session::pushes::Screened;
+
+/// What the request loop does with a request.
+pub(crate) enum Next<'s, 'r> {
+    /// Execute it here, with this plan if it has been parsed.
+    Execute(Option<Plan<'r>>),
+    /// It has been answered or forwarded, or it is blocked.
+    Handled(Option<Blocked<'s>>),
+    /// Send the output, and then route the request again.
+    Full,
+    Proxy {
+        is_late: bool,
+    },
+}
+
+/// Routes one request. `chunk` and `pending` hold earlier requests that have not run yet.
+pub(crate) async fn route<'s, 'r>(
+    session: &mut Session<'s>,
+    chunk: &mut Chunk<'r>,
+    pending: &mut Pending<'r>,
+    request: Request<'r>,
+) -> Next<'s, 'r> {
+    let (found, request) = (commands::find(&request).ok(), request.in_database(session.database));
+    let spec = found.filter(|spec| !session.needs_auth(spec) && session.store.is_some());
+    let is_queued = spec.is_some_and(|spec| session.queue.is_some() && !spec.flags.has(Flags::NOW));
+    // Without a plan, the request loop queues the request or reports its error.
+    let plan = spec.filter(|_| !is_queued).and_then(|spec| Some((spec, spec.plan(&request).ok()?)));
+
+    if let Some((spec, plan)) = &plan {
+        if (session.is_follower || session.is_relaxed) && !can_serve_locally(session, spec, plan) {
+            chunk.run(session);
+            if let Some(is_late) = needs_leader(session, spec, plan).await {
+                return Next::Proxy { is_late };
+            }
+        }
+        if let Some(store) = session.store.filter(|store| needs_clock(store, plan, session.database)) {
+            store.wait_for_clock().await;
+        }
+    }
+
+    let destination = match &plan {
+        Some((spec, plan)) if session.store.is_some_and(|store| !store.has_keys()) => {
+            forward::destination(session, spec, plan)
+        }
+        _ => Ok(None),
+    };
+    let is_muted = session.replies.mutes(found);
+    let keeps_state = is_muted == session.replies.muted_from.is_some();
+    let joins = keeps_state && session.listener.is_none() && matches!(destination, Ok(Some(to)) if pending.accepts(to));
+    if !joins && !pending.drain(session).await {
+        return Next::Full;
+    }
+
+    session.replies.end_skip();
+    if !keeps_state {
+        chunk.run(session);
+        session.set_muted(is_muted).await;
+    }
+    let screened = session.screen(&request);
+    if !matches!(screened, Screened::Run) {
+        chunk.run(session);
+        session.answer_screened(&screened);
+        return Next::Handled(None);
+    }
+    match (destination, plan) {
+        (Err(error), _) => session.write_error(&error),
+        (Ok(Some(to)), Some((_, plan))) => pending.push(session, to, &request, plan),
+        (_, Some((spec, Plan::Action(action)))) if session.store.is_some_and(|store| !store.has_keys()) => {
+            return match forward::act(session, spec, &request, &action).await {
+                forward::Acted::NotHere => Next::Execute(Some(Plan::Action(action))),
+                forward::Acted::Proxy => Next::Proxy { is_late: false },
+                forward::Acted::Done(blocked) => {
+                    session.refresh_auth();
+                    Next::Handled(blocked)
+                }
+            };
+        }
+        // Waiting may have changed the client's permissions, and the request loop checks them only if it parses the request.
+        (_, plan) => return Next::Execute(plan.filter(|(spec, _)| !session.needs_auth(spec)).map(|(_, plan)| plan)),
+    }
+    Next::Handled(None)
+}
+
+/// Returns whether a request must wait because it may depend on the TTL clock, which is currently stopped.
+pub(crate) fn needs_clock(store: &Store, plan: &Plan<'_>, database: Database) -> bool {
+    store.is_clock_paused()
+        && (matches!(plan, Plan::Action(Action::Exec)) || store.uses_ttl(&access_of(plan, database)))
+}
+
+/// Returns whether this member can serve a request without contacting another member.
+fn can_serve_locally(session: &Session<'_>, spec: &CommandSpec, plan: &Plan<'_>) -> bool {
+    let reads_locally = !session.is_follower || session.receipt.reads.is_local();
+    match plan {
+        _ if session.needs_auth(spec) => true,
+        // Forward unknown credentials, because the leader may have a token that is not replicated here yet.
+        Plan::Action(Action::Auth(credentials) | Action::Hello(Hello { credentials: Some(credentials), .. })) => {
+            let (credentials, now) = (client_credentials(*credentials), session.now());
+            session
+                .service
+                .worker
+                .auth
+                .read(|authenticator| !authenticator.requires_auth() || authenticator.find(&credentials, now).is_some())
+        }
+        // Tracking runs on the leader, and REDIRECT refers to a connection by its ID on the leader.
+        Plan::Action(Action::Tracking(Tracking::On(_))) => !session.is_follower,
+        Plan::Action(Action::ClientId) => reads_locally,
+        _ if spec.group == Group::Connection && !spec.flags.has(Flags::ADMIN) => true,
+        _ => (reads_locally || session.has_read_index) && access_of(plan, session.database).is_key_read(),
+    }
+}
+
+/// Handles a request that this member cannot serve yet. On a follower, a read waits for the read index. On the leader, the
+/// session switches to linearizable reads.
+///
+/// Returns `Some` if the request must go to the leader, with whether the wait for a leader has timed out.
+async fn needs_leader(session: &mut Session<'_>, spec: &CommandSpec, plan: &Plan<'_>) -> Option<bool> {
+    let mut is_late = false;
+    if session.is_follower && access_of(plan, session.database).is_key_read() {
+        let caught_up = session.store?.wait_read_index().await;
+        (session.has_read_index, is_late) = (matches!(caught_up, Ok(true)), caught_up.is_err());
+        if session.has_read_index {
+            // Catching up may have changed the client's permissions.
+            session.refresh_auth();
+            return None;
+        }
+        session.refresh_store();
+    }
+    if !session.is_follower {
+        session.read_from_now_on(Reads::Linearizable).await;
+    }
+    // Leadership may have moved during the wait.
+    (session.is_follower && !can_serve_locally(session, spec, plan)).then_some(is_late)
+}

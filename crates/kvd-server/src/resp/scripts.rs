@@ -1,0 +1,160 @@
+//! The server's script cache, keyed by SHA-1. Scripts are neither persisted nor replicated: after a restart or
+//! failover, a client gets NOSCRIPT and sends the source again.
+
+use std::collections::{BTreeSet, HashMap};
+use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use kvd_resp::parse::{Request, Requests};
+use kvd_script::{Digest, Script};
+use kvd_store::locked;
+
+/// The capacity of the script cache, in bytes.
+const BYTES_MAX: usize = 16 << 20;
+
+/// The maximum script size in bytes. Eviction frees at least this much space.
+const SCRIPT_BYTES_MAX: usize = BYTES_MAX / 4;
+
+/// The memory overhead of a cached script, in bytes.
+const OVERHEAD_BYTES: usize = 256;
+
+/// The script cache shared by all threads.
+#[derive(Default)]
+pub(crate) struct Scripts {
+    known: Mutex<Known>,
+    /// A generation counter that increases when scripts are removed, which invalidates the per-thread caches.
+    forgotten: AtomicU64,
+}
+
+#[derive(Default)]
+struct Known {
+    scripts: HashMap<Digest, (Rank, Arc<Script>)>,
+    bytes: usize,
+    /// The total number of scripts added.
+    added: u64,
+}
+
+/// A script's eviction priority: whether it came from SCRIPT LOAD, then its insertion order. The lowest is evicted
+/// first.
+type Rank = (bool, u64);
+
+/// A thread's reference to a script. The outer `Rc` avoids updating a reference count that other threads share.
+pub(crate) type Handle = Rc<Arc<Script>>;
+
+/// A per-thread script cache, which avoids locking the shared cache.
+#[derive(Default)]
+pub(crate) struct Cache {
+    scripts: HashMap<Digest, Handle>,
+    forgotten: u64,
+}
+
+fn bytes(script: &Script) -> usize {
+    script.text().len() + OVERHEAD_BYTES
+}
+
+/// Returns the SHA-1 argument if the request is an EVALSHA.
+pub(crate) fn digest<'r>(request: &Request<'r>) -> Option<&'r [u8]> {
+    let is_named = |name: &[u8]| request.get(0).eq_ignore_ascii_case(name);
+    (is_named(b"evalsha") || is_named(b"evalsha_ro")).then(|| request.from(1).next())?
+}
+
+impl Scripts {
+    /// Returns the source of each cached script that these requests refer to, for a node that lacks it.
+    pub(crate) fn texts(&self, requests: &Requests) -> impl Iterator<Item = Vec<u8>> {
+        let digests: BTreeSet<_> = requests.iter().filter_map(|request| digest(&request)).collect();
+        digests.into_iter().filter_map(|digest| self.get(digest)).map(|script| script.text().to_vec())
+    }
+
+    /// Caches scripts received from another node. Fails if this version rejects one of them.
+    pub(crate) fn adopt<'t>(&self, mut texts: impl Iterator<Item = &'t [u8]>) -> Result<(), String> {
+        texts.try_for_each(|text| self.add(&Arc::new(Script::new(text)?), false))
+    }
+
+    /// Returns whether the script with this hexadecimal SHA-1 is cached.
+    pub(crate) fn has(&self, digest: &[u8]) -> bool {
+        self.get(digest).is_some()
+    }
+
+    /// Returns the script with this hexadecimal SHA-1.
+    pub(crate) fn get(&self, digest: &[u8]) -> Option<Arc<Script>> {
+        let digest = Digest::parse(digest)?;
+        locked(&self.known).scripts.get(&digest).map(|(_, script)| Arc::clone(script))
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        locked(&self.known).scripts.len()
+    }
+
+    /// Caches a script, evicting others if necessary. `is_loaded` is true for SCRIPT LOAD. Fails if the script is too
+    /// large.
+    pub(crate) fn add(&self, script: &Arc<Script>, is_loaded: bool) -> Result<(), String> {
+        let len = script.text().len();
+        if len > SCRIPT_BYTES_MAX {
+            return Err(format!(
+                "ERR a script can have at most {SCRIPT_BYTES_MAX} bytes, but this one has {len}: pass data as \
+                 arguments"
+            ));
+        }
+        let known = &mut *locked(&self.known);
+        if let Some(((was_loaded, _), _)) = known.scripts.get_mut(&script.digest()) {
+            *was_loaded |= is_loaded;
+            return Ok(());
+        }
+        if known.bytes + bytes(script) > BYTES_MAX {
+            let mut ranked: Vec<_> = known.scripts.drain().collect();
+            ranked.sort_unstable_by_key(|(_, (rank, _))| *rank);
+            for (digest, (rank, script)) in ranked {
+                if known.bytes > BYTES_MAX - SCRIPT_BYTES_MAX {
+                    known.bytes -= bytes(&script);
+                } else {
+                    known.scripts.insert(digest, (rank, script));
+                }
+            }
+            self.forgotten.fetch_add(1, Ordering::Release); // Release: pairs with the Acquire load in `Cache::find`
+        }
+        known.added += 1;
+        known.bytes += bytes(script);
+        known.scripts.insert(script.digest(), ((is_loaded, known.added), Arc::clone(script)));
+        Ok(())
+    }
+
+    pub(crate) fn flush(&self) {
+        *locked(&self.known) = Known::default();
+        self.forgotten.fetch_add(1, Ordering::Release); // Release: pairs with the Acquire load in `Cache::find`
+    }
+}
+
+impl Cache {
+    pub(crate) fn find(&mut self, all: &Scripts, digest: Digest) -> Option<Handle> {
+        let forgotten = all.forgotten.load(Ordering::Acquire); // Acquire: pairs with the Release increments in `add` and `flush`
+        if forgotten != self.forgotten {
+            *self = Cache { scripts: HashMap::new(), forgotten };
+        }
+        if let Some(script) = self.scripts.get(&digest) {
+            return Some(Rc::clone(script));
+        }
+        let script = Rc::new(Arc::clone(&locked(&all.known).scripts.get(&digest)?.1));
+        self.scripts.insert(digest, Rc::clone(&script));
+        Some(script)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cache_is_bounded_and_evicts_oldest_eval_scripts_first() {
+        let (scripts, mut cache) = (Scripts::default(), Cache::default());
+        let digests: Vec<Digest> = (0..20)
+            .map(|n| {
+                let script = Arc::new(Script::new(format!("return {n}{}", " ".repeat(1 << 20)).as_bytes()).unwrap());
+                scripts.add(&script, n == 0).unwrap();
+                assert!(cache.find(&scripts, script.digest()).is_some() && locked(&scripts.known).bytes <= BYTES_MAX);
+                script.digest()
+            })
+            .collect();
+        assert_eq!([0, 1, 18].map(|n| cache.find(&scripts, digests[n]).is_some()), [true, false, true]);
+    }
+}

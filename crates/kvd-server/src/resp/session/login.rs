@@ -1,0 +1,123 @@
+//! Authenticates RESP connections with AUTH, HELLO or a client certificate. Permissions are refreshed whenever tokens
+//! change, and once a minute.
+
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use kvd_resp::commands::{CommandSpec, Credentials, Flags};
+use kvd_resp::error;
+use kvd_store::{AuthenticatedUser, Authentication, Authenticator, Principal};
+use kvd_wire::rest::authorization::ClientCredentials;
+use tokio::time::Instant;
+
+use super::Session;
+use crate::net::connection_info::ConnectionInfo;
+
+/// The refresh interval for a connection without a token, where nothing can expire.
+const FOR_LONG: Duration = Duration::from_secs(60 * 60);
+
+/// A client's identity, and the time until which it is valid without a refresh.
+pub(crate) struct Login {
+    pub(crate) principal: Rc<Principal>,
+    /// The authenticator's version when this identity was looked up.
+    version: u64,
+    until: Instant,
+    /// The credentials of AUTH, which are replayed if the connection is proxied to the leader.
+    pub(crate) credentials: Option<ClientCredentials>,
+}
+
+impl Login {
+    /// Returns the identity of a client that has not sent AUTH, based on the names in its certificate.
+    pub(crate) fn new(authenticator: &Authenticator, info: Option<&ConnectionInfo>, now: Instant) -> Login {
+        if let Some(found) = info.and_then(|info| authenticator.find_by_certificate(&info.names, now)) {
+            return Login::authenticated(found, authenticator, info.and_then(|info| info.address));
+        }
+        let principal = if authenticator.requires_auth() { Principal::Unauthenticated } else { Principal::Anyone };
+        Login::of(principal, authenticator.version, now)
+    }
+
+    /// Wraps an identity that is valid in this version of the authenticator.
+    pub(crate) fn of(principal: Principal, version: u64, now: Instant) -> Login {
+        Login { principal: Rc::new(principal), version, until: now + FOR_LONG, credentials: None }
+    }
+
+    fn authenticated(found: Authentication, authenticator: &Authenticator, address: Option<SocketAddr>) -> Login {
+        let principal = Principal::Authenticated(AuthenticatedUser { token: found.token, address });
+        Login { principal: Rc::new(principal), version: authenticator.version, until: found.until, credentials: None }
+    }
+
+    /// Returns whether the client still has to authenticate.
+    #[inline]
+    pub(crate) fn is_unauthenticated(&self) -> bool {
+        matches!(*self.principal, Principal::Unauthenticated)
+    }
+}
+
+/// Converts the arguments of AUTH or HELLO.
+pub(crate) fn client_credentials(Credentials { user, password }: Credentials<'_>) -> ClientCredentials {
+    ClientCredentials { name: user.map(<[u8]>::to_vec), secret: password.to_vec() }
+}
+
+impl Session<'_> {
+    /// Refreshes the client's identity if tokens have changed or it has expired.
+    #[inline]
+    pub(crate) fn refresh_auth(&mut self) {
+        if self.service.worker.auth.version() != self.login.version || self.now() >= self.login.until {
+            self.renew();
+        }
+    }
+
+    #[cold]
+    fn renew(&mut self) {
+        let login = self.service.worker.auth.read(|authenticator| match &*self.login.principal {
+            Principal::Authenticated(AuthenticatedUser { token, address }) if authenticator.requires_auth() => Some(
+                Login::authenticated(authenticator.find_by_hash(&token.hash, self.now())?, authenticator, *address),
+            ),
+            _ => None,
+        });
+        let credentials = self.login.credentials.take();
+        self.set_login(login);
+        self.login.credentials = credentials;
+    }
+
+    /// Sets the client's identity. `None` resets it to that of a new connection.
+    pub(crate) fn set_login(&mut self, login: Option<Login>) {
+        let (info, now) = (self.origin.map(|origin| origin.info), self.now());
+        self.login = login
+            .unwrap_or_else(|| self.service.worker.auth.read(|authenticator| Login::new(authenticator, info, now)));
+        self.client.info().user = self.login.principal.name().to_owned();
+    }
+
+    /// Checks the credentials of AUTH or HELLO. On failure, returns the Redis error text and keeps the current
+    /// identity.
+    pub(crate) fn authenticate(&mut self, credentials: Credentials<'_>) -> Result<(), &'static str> {
+        let (user, claim, now) = (credentials.user, client_credentials(credentials), self.now());
+        let login = self.service.worker.auth.read(|authenticator| {
+            if authenticator.requires_auth() {
+                let found = authenticator.find(&claim, now).ok_or(error::WRONG_PASSWORD)?;
+                return Ok(Some(Login::authenticated(found, authenticator, self.client.address())));
+            }
+            // Without tokens, only the default user exists, and it needs no password.
+            match user {
+                None => Err(error::NO_PASSWORD),
+                Some(b"default") => Ok(None),
+                Some(_) => Err(error::WRONG_PASSWORD),
+            }
+        });
+        // On a server without tokens, an AUTH attempt does not count as an authentication failure.
+        if login.is_err() && !matches!(*self.login.principal, Principal::Anyone) {
+            self.server.auth.failures.add(self.client.address());
+        }
+        if let Some(login) = login? {
+            self.set_login(Some(Login { credentials: self.server.member().map(|_| claim), ..login }));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the client must authenticate before running this command.
+    #[inline]
+    pub(crate) fn needs_auth(&self, spec: &CommandSpec) -> bool {
+        self.login.is_unauthenticated() && !spec.flags.has(Flags::NO_AUTH)
+    }
+}

@@ -1,0 +1,270 @@
+//! A client's state and its buffered replies. A session does no I/O: a connection or a forwarded batch feeds it requests, and
+//! takes its output.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `responses`, `reply_mode` | Holding back replies until their commits are visible, and CLIENT REPLY |
+//! | `login` | Authentication |
+//! | `queue` | The state of MULTI and WATCH |
+//! | `pushes`, `subscriptions`, `tracking` | Push messages: their order, subscriptions, and client-side caching |
+//! | `blocked` | Requests that wait |
+
+pub(crate) mod blocked;
+pub(crate) mod login;
+pub(crate) mod pushes;
+pub(crate) mod queue;
+pub(crate) mod reply_mode;
+pub(crate) mod responses;
+pub(crate) mod subscriptions;
+pub(crate) mod tracking;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use kvd_engine::Position;
+use kvd_resp::commands::CommandSpec;
+use kvd_resp::encode::Output;
+use kvd_resp::error::{LOADING, RespError};
+use kvd_store::{Access, Account, CommandRef, Context, Executed, LazyAccount, Published, Receipt, Store, StoreError};
+use kvd_types::{Database, Key, Revision};
+use kvd_wire::rest::reads::Reads;
+use tokio::time::Instant;
+
+use self::login::Login;
+use self::pushes::Listener;
+use self::queue::{Queue, Watched};
+use self::reply_mode::Replies;
+use self::responses::Waiting;
+use super::clients::Registered;
+use super::service::{IoBuffers, Service};
+use crate::net::connection_info::ConnectionInfo;
+use crate::state::ServerState;
+
+/// The amount of unsent output, in bytes, at which execution pauses until the client reads its responses.
+pub(crate) const OUTPUT_BYTES_MAX: usize = 1 << 20;
+
+/// The state of one client.
+pub(crate) struct Session<'s> {
+    pub(crate) service: &'s Service,
+    pub(crate) server: &'s ServerState,
+    /// `None` while the store is loading.
+    pub(crate) store: Option<&'s Store>,
+    /// `None` in the session of a forwarded batch.
+    pub(crate) origin: Option<Origin<'s>>,
+    pub(crate) login: Login,
+    /// This session's entry in the client registry.
+    pub(crate) client: Registered<'s>,
+    pub(crate) output: Output,
+    /// The database chosen with SELECT.
+    pub(crate) database: Database,
+    /// The most recent command.
+    pub(crate) newest: Option<&'static CommandSpec>,
+    /// The commands queued by MULTI. `None` outside a transaction.
+    pub(crate) queue: Option<Queue<'s>>,
+    /// The WATCH conditions that must hold for EXEC.
+    pub(crate) watched: Watched<'s>,
+    /// The read consistency level, and what the buffered responses must wait for.
+    pub(crate) receipt: Receipt,
+    /// The buffered responses that must pass the store's barrier, if any.
+    waiting: Option<Waiting>,
+    /// Whether every response must wait until a quorum confirms this member's leadership.
+    confirms: bool,
+    /// Whether this member is a follower, which must proxy requests that need the leader.
+    pub(crate) is_follower: bool,
+    /// Whether this follower has reached a read index obtained after the current requests arrived.
+    pub(crate) has_read_index: bool,
+    /// Whether reads in a cluster use a level weaker than linearizable. The first request that is not a read ends that.
+    pub(crate) is_relaxed: bool,
+    /// The state for push messages. `None` unless the client subscribes, tracks keys or runs MONITOR.
+    pub(crate) listener: Option<Box<Listener<'s>>>,
+    /// Messages and invalidations to deliver to other clients when the responses are sent.
+    pub(crate) outbox: Outbox,
+    pub(crate) replies: Replies,
+    /// The partitions that the client may have written to, for WAIT. `None` stands for any partition.
+    pub(crate) written: BTreeSet<Option<u16>>,
+    /// Whether requests must pass through `route`. A single flag keeps the fast path to one branch.
+    pub(crate) needs_slow_path: bool,
+    /// Whether a waiting request must reply now, because the client has finished or the server is stopping.
+    pub(crate) is_ending: bool,
+    /// Whether to close the connection after sending the buffered output.
+    pub(crate) should_close: bool,
+}
+
+/// A message or cache invalidation to deliver to other connections.
+pub(crate) enum Notification {
+    Message(Published),
+    Changed(Key<'static>, Revision),
+    Cleared(Database, Revision),
+}
+
+/// Outgoing notifications, each with a flag that says whether to drop it if the pending commit fails.
+pub(crate) type Outbox = Vec<(Notification, bool)>;
+
+/// The connection of a session's client.
+#[derive(Clone, Copy)]
+pub(crate) struct Origin<'s> {
+    pub(crate) info: &'s ConnectionInfo,
+    /// The connection's account in the response budget.
+    pub(crate) account: &'s LazyAccount,
+}
+
+impl<'s> Session<'s> {
+    pub(crate) fn new(
+        service: &'s Service,
+        origin: Option<Origin<'s>>,
+        login: Login,
+        client: Registered<'s>,
+    ) -> Session<'s> {
+        let server = &*service.worker.server;
+        Session {
+            service,
+            server,
+            store: None,
+            origin,
+            login,
+            client,
+            output: Output::default(),
+            database: Database::ZERO,
+            newest: None,
+            queue: None,
+            watched: Watched::new(&server.inbound),
+            receipt: Receipt { position: Position::NONE, leadership: None, reads: server.reads },
+            waiting: None,
+            confirms: false,
+            is_follower: false,
+            has_read_index: false,
+            is_relaxed: false,
+            listener: None,
+            outbox: Outbox::new(),
+            replies: Replies::default(),
+            written: BTreeSet::new(),
+            needs_slow_path: false,
+            is_ending: false,
+            should_close: false,
+        }
+    }
+
+    /// Returns the store, or the error for a server that is still loading.
+    #[inline]
+    pub(crate) fn store(&self) -> Result<&'s Store, RespError> {
+        self.store.ok_or(RespError::Borrowed(LOADING))
+    }
+
+    /// Returns the context for a request to the store.
+    pub(crate) fn context(&self) -> Context<'_> {
+        let cx = Context::new(&self.login.principal, &self.server.config.resp_limits);
+        Context { reads: self.receipt.reads, unacknowledged: self.receipt.position, needs_revisions: false, ..cx }
+    }
+
+    /// Executes one command, which sees this client's earlier writes. The caller must pass the result's position to
+    /// [`Session::begin_response`].
+    pub(crate) async fn execute(&self, command: CommandRef<'_>, needs_values: bool) -> Result<Executed, RespError> {
+        self.store()?
+            .execute(&Context { needs_values, ..self.context() }, command)
+            .await
+            .map_err(|error| self.error(error))
+    }
+
+    /// Authorizes a command that the server executes without the store.
+    pub(crate) fn authorize(&self, access: &Access<'_>) -> Result<(), RespError> {
+        self.login.principal.authorize(access).map_err(|denied| self.error(denied))
+    }
+
+    /// Converts a store error of the current command.
+    pub(crate) fn error(&self, error: impl Into<StoreError>) -> RespError {
+        error.into().to_resp(self.newest.map_or("", |spec| spec.name))
+    }
+
+    /// Returns the client's account in the response budget. A forwarded batch has none, because its sender accounts for it.
+    pub(crate) fn account(&self) -> Option<&'s Arc<Account>> {
+        Some(self.origin?.account.get(&self.server.outbound))
+    }
+
+    /// Returns whether another member proxies the client's connection.
+    pub(crate) fn is_proxied(&self) -> bool {
+        self.origin.is_some_and(|origin| origin.info.is_forwarded)
+    }
+
+    /// Returns the current time from the worker's coarse clock.
+    #[inline]
+    pub(crate) fn now(&self) -> Instant {
+        self.service.worker.clock.get()
+    }
+
+    /// Records the latest command and its time for CLIENT LIST.
+    pub(crate) fn record_activity(&mut self) {
+        let now = self.now();
+        let mut info = self.client.info();
+        info.command = self.newest;
+        info.active = now;
+    }
+
+    pub(crate) fn select(&mut self, database: Database) {
+        if std::mem::replace(&mut self.database, database) != database {
+            self.client.info().database = database;
+        }
+    }
+
+    /// Borrows I/O buffers from the worker's pool.
+    pub(crate) fn acquire_buffers(&mut self) -> IoBuffers {
+        let (mut buffers, protocol) = (self.service.acquire_buffers(), self.output.protocol());
+        std::mem::swap(&mut self.output, &mut buffers.output);
+        self.output.set_protocol(protocol);
+        buffers
+    }
+
+    /// Returns the empty I/O buffers to the worker's pool.
+    pub(crate) fn release_buffers(&mut self, mut buffers: IoBuffers) {
+        let protocol = self.output.protocol();
+        buffers.output = std::mem::replace(&mut self.output, Output::new(protocol));
+        self.service.release_buffers(buffers);
+    }
+
+    /// Refreshes the session's view of the store: whether it has loaded, whether this member leads, and what responses must
+    /// wait for.
+    #[inline]
+    pub(crate) fn refresh_store(&mut self) {
+        if self.store.is_none() {
+            self.store = self.service.worker.store().filter(|store| store.is_ready());
+        }
+        if let Some(store) = self.store.filter(|store| store.confirms_reads()) {
+            let reads = self.receipt.reads;
+            self.receipt.leadership = store.receipt(reads).leadership;
+            self.is_follower = self.receipt.leadership.is_none() || store.is_follower();
+            self.is_relaxed = reads != Reads::Linearizable;
+            self.confirms = !self.is_follower && !reads.is_local();
+        }
+        self.update_slow_path();
+    }
+
+    #[inline]
+    pub(crate) fn update_slow_path(&mut self) {
+        self.needs_slow_path = self.is_follower
+            || self.is_relaxed
+            || self.store.is_some_and(|store| !store.has_keys() || self.confirms && store.is_clock_paused())
+            || self.listener.is_some()
+            || self.replies.is_restricted()
+            || self.service.shared.monitors.any();
+    }
+
+    /// Changes the read consistency level, after confirming earlier responses under the old level.
+    pub(crate) async fn read_from_now_on(&mut self, reads: Reads) {
+        self.wait_visible().await;
+        self.receipt.reads = reads;
+        self.refresh_store();
+    }
+
+    /// Marks the open transaction as failed, so that EXEC aborts.
+    pub(crate) fn fail_queue(&mut self) {
+        if let Some(queue) = &mut self.queue {
+            queue.has_failed = true;
+        }
+    }
+
+    /// Ends the transaction, clears the watched keys, and returns the queue.
+    pub(crate) fn end_transaction(&mut self) -> Option<Queue<'s>> {
+        self.client.info().queued = None;
+        self.watched.take();
+        self.queue.take()
+    }
+}

@@ -1,0 +1,210 @@
+//! Orders push messages relative to responses. Messages that a connection publishes wait for the same commit as its
+//! response, and messages that it receives are sent after its pending responses.
+
+use std::sync::Arc;
+
+use kvd_engine::Position;
+use kvd_resp::commands::{self, Naming};
+use kvd_resp::encode::Protocol;
+use kvd_resp::error::NO_AUTH;
+use kvd_resp::parse::Request;
+use kvd_store::Published;
+use tokio::task::JoinSet;
+
+use super::subscriptions::Subscriptions;
+use super::tracking::Tracking;
+use super::{Notification, Session};
+use crate::pubsub::channels::Receiver;
+use crate::pubsub::mailbox::{Content, Mailbox, PushMessage};
+use crate::pubsub::relay::Relay;
+use crate::resp::clients::Listening;
+use crate::resp::monitor::Monitor;
+
+/// The amount of push messages copied to the output for one write, in bytes.
+pub(crate) const WRITE_BYTES: usize = 64 << 10;
+
+const RIGHTS_CHANGED: &str =
+    "ERR this connection's permissions changed while it was subscribed or tracking keys; reconnect";
+
+/// The state of a connection that subscribes, tracks keys or runs MONITOR.
+pub(crate) struct Listener<'s> {
+    pub(crate) receiver: Arc<Receiver>,
+    pub(crate) subscriptions: Subscriptions<'s>,
+    pub(crate) tracking: Option<Tracking>,
+    pub(crate) monitor: Option<Monitor<'s>>,
+    /// Extra state for a subscriber on a partitioned node.
+    pub(crate) on_node: OnNode,
+}
+
+/// A subscriber's state on the leader of the node group.
+#[derive(Default)]
+pub(crate) struct OnNode {
+    /// A task that closes the connection when leadership moves, because messages then go to the new leader.
+    pub(crate) ending: JoinSet<()>,
+    /// Keeps the relay running, starting with the first subscription that can receive keyspace notifications.
+    pub(crate) relay: Option<Arc<Relay>>,
+}
+
+/// How to handle a request from a subscribed or tracking connection.
+pub(crate) enum Screened<'r> {
+    Run,
+    /// PING in subscribed mode.
+    Pong(&'r [u8]),
+    /// The named command is not allowed in subscribed mode.
+    NotNow(&'static str),
+    RightsChanged,
+}
+
+impl<'s> Session<'s> {
+    /// Returns the listener state, creating it if necessary. Call `listener_changed` afterwards.
+    pub(crate) fn listen(&mut self) -> &mut Listener<'s> {
+        let channels = &*self.server.channels;
+        self.listener.get_or_insert_with(|| {
+            let receiver =
+                Arc::new(Receiver { mailbox: self.client.mailbox(), principal: (*self.login.principal).clone() });
+            Box::new(Listener {
+                subscriptions: Subscriptions::new(channels, &receiver),
+                receiver,
+                tracking: None,
+                monitor: None,
+                on_node: OnNode::default(),
+            })
+        })
+    }
+
+    /// Updates the connection's CLIENT LIST entry, and drops the listener state if it is no longer used.
+    pub(crate) fn listener_changed(&mut self) {
+        self.listener.take_if(|listener| {
+            listener.subscriptions.total() == 0 && listener.tracking.is_none() && listener.monitor.is_none()
+        });
+        self.client.info().listening = self.listener.as_ref().map_or_else(Listening::default, |listener| Listening {
+            channels: listener.subscriptions.count(Naming::Channel),
+            patterns: listener.subscriptions.count(Naming::Pattern),
+            shard_channels: listener.subscriptions.count(Naming::Shard),
+            tracking_flags: listener.tracking.as_ref().map_or("", Tracking::flags),
+            redirect: listener.tracking.as_ref().map_or(0, Tracking::redirect_id),
+        });
+        self.update_slow_path();
+    }
+
+    /// Ends all subscriptions and tracking for RESET, without sending confirmations.
+    pub(crate) fn stop_listening(&mut self) {
+        if let Some(listener) = self.listener.take() {
+            // Unsubscribe before clearing the mailbox, so that no new message can arrive.
+            drop(listener);
+            self.client.mailbox().clear();
+            self.listener_changed();
+        }
+    }
+
+    pub(crate) fn is_subscribed(&self) -> bool {
+        self.listener.as_ref().is_some_and(|listener| listener.subscriptions.total() > 0)
+    }
+
+    fn has_other_rights(&self) -> bool {
+        self.listener.as_ref().is_some_and(|listener| {
+            self.login.is_unauthenticated() || listener.receiver.principal.owner() != self.login.principal.owner()
+        })
+    }
+
+    /// Inspects a request before it runs: sends it to monitors, tracks the keys that it reads, and enforces subscribed
+    /// mode.
+    pub(crate) fn screen<'r>(&mut self, request: &Request<'r>) -> Screened<'r> {
+        if self.service.shared.monitors.any() {
+            self.service.shared.monitors.show(
+                &self.server.channels,
+                &request.in_database(self.database),
+                self.client.address(),
+            );
+        }
+        if self.listener.is_none() {
+            return Screened::Run;
+        }
+        if self.has_other_rights() {
+            return Screened::RightsChanged;
+        }
+        let spec = commands::find(request).ok();
+        self.note_reads(spec, request);
+        let Some(spec) = spec.filter(|_| self.output.protocol() == Protocol::Resp2 && self.is_subscribed()) else {
+            return Screened::Run;
+        };
+        match spec.name {
+            "ping" if request.len() <= 2 => Screened::Pong(request.from(1).next().unwrap_or_default()),
+            "ping" | "quit" | "reset" => Screened::Run,
+            _ if spec.changes_subscriptions() => Screened::Run,
+            name => Screened::NotNow(name),
+        }
+    }
+
+    /// Writes the response to a request that `screen` intercepted.
+    pub(crate) fn answer_screened(&mut self, screened: &Screened<'_>) {
+        match screened {
+            Screened::Run => {}
+            Screened::Pong(text) => {
+                self.begin_response(Position::NONE);
+                self.output.array(2);
+                self.output.bulk(b"pong");
+                self.output.bulk(text);
+            }
+            Screened::NotNow(name) => self.write_error(&format!(
+                "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
+                 context"
+            )),
+            Screened::RightsChanged => {
+                self.write_error(if self.login.is_unauthenticated() { NO_AUTH } else { RIGHTS_CHANGED });
+                self.should_close = true;
+            }
+        }
+    }
+
+    /// Queues a message to be published once the current response may be sent. It is dropped if that response's commit
+    /// fails.
+    pub(crate) fn publish_later(&mut self, message: Published) {
+        self.outbox.push((Notification::Message(message), self.is_waiting()));
+    }
+
+    /// Writes push messages that were taken from the mailbox. Every tracked read must already have its response in the output.
+    pub(crate) fn write_pushes(&mut self, mailbox: &Mailbox, messages: &[Arc<PushMessage>]) {
+        // Check the client's token after dequeuing, so that the check sees every revocation that precedes the messages.
+        self.refresh_auth();
+        self.should_close |= self.has_other_rights() || mailbox.is_closed();
+        let mut sender = self.server.channels.sender();
+        for message in if self.should_close { &[] } else { messages } {
+            match &message.content {
+                Content::Message(push) => self.output.pushed(push),
+                Content::Line(line) => self.output.simple(line),
+                Content::Invalidation(key, revision) => self.invalidate(&mut sender, key.as_deref(), *revision),
+                Content::Redirected(key) => self.write_invalidation(key.as_deref(), true),
+            }
+        }
+    }
+
+    /// Delivers the outbox to other connections. `is_reached` says whether the pending commits became visible.
+    pub(crate) async fn release(&mut self, is_reached: bool) {
+        let outbox = std::mem::take(&mut self.outbox);
+        let channels = &self.server.channels;
+        let (mut sender, keys) = (channels.sender(), self.tracking().map(Tracking::keys));
+        for (notification, _) in outbox.into_iter().filter(|(_, has_waited)| is_reached || !has_waited) {
+            match (notification, keys) {
+                (Notification::Message(message), _) => {
+                    let Published { channel, text, .. } = &message;
+                    channels.publish(&mut sender, message.naming(), channel, text, |principal| {
+                        principal.sees_channel(channel)
+                    });
+                }
+                (Notification::Changed(key, revision), Some(keys)) => keys.changed(&mut sender, &key, revision),
+                (Notification::Cleared(database, revision), Some(keys)) => {
+                    keys.flush(&mut sender, Some(database), revision)
+                }
+                // This connection no longer tracks keys. The feed thread sends the invalidations to the other tracking
+                // connections.
+                (_, None) => {}
+            }
+            // Yield, so that a subscriber is not disconnected as slow only because it could not run.
+            if std::mem::take(&mut sender.backlog_bytes) > WRITE_BYTES {
+                sender.wake();
+                tokio::task::yield_now().await;
+            }
+        }
+    }
+}

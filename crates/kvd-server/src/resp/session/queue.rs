@@ -1,0 +1,93 @@
+//! The state of MULTI and WATCH. Queued requests are copied from the read buffer unchanged.
+
+use std::collections::BTreeMap;
+
+use kvd_resp::commands::CommandSpec;
+use kvd_resp::error::{RespError, refusal};
+use kvd_resp::parse::{Request, Requests};
+use kvd_store::{Budget, Reserved};
+use kvd_types::{Check, Condition, Database, Error, Key, Limit, LimitExceeded, Limits};
+
+/// The error for an exhausted inbound budget.
+pub(crate) const OVER_BUDGET: &str = "ERR the requests of all clients together exceed limits.inbound_bytes_max or the memory \
+     left under memory.max; try again";
+
+/// The requests queued since MULTI.
+pub(crate) struct Queue<'s> {
+    pub(crate) requests: Requests,
+    pub(crate) specs: Vec<&'static CommandSpec>,
+    /// The total size of the arguments.
+    pub(crate) bytes: usize,
+    /// The memory that the queued requests use.
+    pub(crate) kept_bytes: usize,
+    /// The database in which the next request would run. Maintained only if the client's permissions are checked.
+    pub(crate) database: Database,
+    /// Whether a request was rejected while queuing, which makes EXEC fail.
+    pub(crate) has_failed: bool,
+    /// The queue's reservation in the inbound budget.
+    pub(crate) held: Reserved<'s>,
+}
+
+impl Queue<'_> {
+    /// Returns the queued requests with their command specifications.
+    pub(crate) fn queued(&self) -> impl Iterator<Item = (&'static CommandSpec, Request<'_>)> {
+        self.specs.iter().copied().zip(self.requests.iter())
+    }
+}
+
+/// The watched keys and the conditions that must hold for EXEC.
+pub(crate) struct Watched<'s> {
+    conditions: BTreeMap<Key<'static>, Condition>,
+    /// The total length of the watched keys.
+    pub(crate) bytes: usize,
+    /// The keys' reservation in the inbound budget.
+    pub(crate) held: Reserved<'s>,
+}
+
+impl<'s> Watched<'s> {
+    pub(crate) fn new(budget: &'s Budget) -> Watched<'s> {
+        Watched { conditions: BTreeMap::new(), bytes: 0, held: budget.reserve() }
+    }
+
+    /// Checks the limits and reserves memory for one more watched key.
+    fn reserve(&mut self, key: &Key<'_>, limits: &Limits) -> Result<(), RespError> {
+        let bytes = self.bytes + key.len();
+        let is_within = check_ops(limits, self.conditions.len() + 1).and(limits.check_batch_bytes(bytes));
+        is_within.map_err(|error| refusal(&Error::LimitExceeded(error)))?;
+        if !self.held.resize(bytes) {
+            return Err(OVER_BUDGET.into());
+        }
+        self.bytes = bytes;
+        Ok(())
+    }
+
+    /// Adds a key with its condition. A key that is already watched keeps its revision. Fails
+    /// if a limit is exceeded.
+    pub(crate) fn add(&mut self, Check { key, condition }: Check<'static>, limits: &Limits) -> Result<(), RespError> {
+        if !self.conditions.contains_key(&key) {
+            self.reserve(&key, limits)?;
+            self.conditions.insert(key, condition);
+        }
+        Ok(())
+    }
+
+    /// Returns the first watched key, if any.
+    pub(crate) fn first(&self) -> Option<&Key<'static>> {
+        self.conditions.keys().next()
+    }
+
+    /// Removes all conditions and returns them.
+    pub(crate) fn take(&mut self) -> Vec<Check<'static>> {
+        self.bytes = 0;
+        self.held.resize(0);
+        let conditions = std::mem::take(&mut self.conditions);
+        conditions.into_iter().map(|(key, condition)| Check { key, condition }).collect()
+    }
+}
+
+/// Checks the limit on operations per transaction before more is queued. The store checks it again.
+pub(crate) fn check_ops(limits: &Limits, ops: usize) -> Result<(), LimitExceeded> {
+    let max = limits.transaction_ops_max;
+    let over = LimitExceeded { limit: Limit::TransactionOps, max: max as u64, actual: Some(ops as u64), item: None };
+    if ops <= max { Ok(()) } else { Err(over) }
+}

@@ -1,0 +1,42 @@
+//! The state of CLIENT REPLY. Muted requests run as usual, and their replies are cut from the output before it is sent.
+//! Pushes are not muted.
+
+use kvd_resp::commands::{CommandSpec, ReplyMode};
+
+/// The CLIENT REPLY state of a connection.
+#[derive(Default)]
+pub(crate) struct Replies {
+    /// The mode that applies to the next request.
+    pub(crate) mode: ReplyMode,
+    /// The output offset from which replies are discarded, if they are.
+    pub(crate) muted_from: Option<usize>,
+}
+
+impl Replies {
+    /// Returns whether requests must pass through [`Replies::mutes`].
+    pub(crate) fn is_restricted(&self) -> bool {
+        self.muted_from.is_some() || self.mode != ReplyMode::On
+    }
+
+    /// Returns whether the reply to the next request must be discarded. Subscription confirmations are push messages, so they
+    /// are never discarded.
+    pub(crate) fn mutes(&self, spec: Option<&CommandSpec>) -> bool {
+        self.mode != ReplyMode::On && !spec.is_some_and(CommandSpec::changes_subscriptions)
+    }
+
+    /// Records that a request has arrived, which uses up CLIENT REPLY SKIP.
+    pub(crate) fn end_skip(&mut self) {
+        if self.mode == ReplyMode::Skip {
+            self.mode = ReplyMode::On;
+        }
+    }
+
+    /// Returns the request that restores the mode on a connection to the leader.
+    pub(crate) fn restoring_request(&self) -> &'static [u8] {
+        match self.mode {
+            ReplyMode::On => b"",
+            ReplyMode::Off => b"CLIENT REPLY OFF\r\n",
+            ReplyMode::Skip => b"CLIENT REPLY SKIP\r\n",
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! The state of the Redis protocol that all threads share.
+
+use std::sync::{Arc, Mutex, Weak};
+
+use kvd_resp::lcs::TABLE_BYTES_MAX;
+use kvd_store::ScriptCommand;
+use tokio::sync::{Semaphore, watch};
+
+use super::clients::Clients;
+use super::contention::ContentionQueue;
+use super::monitor::Monitors;
+use super::scripts::Scripts;
+use crate::pubsub::feed::Feed;
+use crate::pubsub::relay::Relay;
+use crate::state::ServerState;
+
+/// The state shared by all RESP connections of a server.
+pub(crate) struct Shared {
+    pub(crate) server: Arc<ServerState>,
+    pub(crate) clients: Clients,
+    pub(crate) monitors: Monitors,
+    pub(crate) scripts: Scripts,
+    pub(crate) long_jobs: LongJobs,
+    /// Gives priority to jobs that conflict repeatedly.
+    pub(crate) contention: ContentionQueue,
+    /// The memory budget for LCS comparisons, one permit per byte. A comparison waits if too little is free.
+    pub(crate) comparisons: Arc<Semaphore>,
+    /// The feed of committed changes, which runs only while a connection needs it.
+    pub(crate) feed: Mutex<Weak<Feed>>,
+    /// The relay, which replaces `feed` on a partitioned node. The lock is held while the relay starts.
+    pub(crate) relay: tokio::sync::Mutex<Weak<Relay>>,
+}
+
+impl Shared {
+    pub(crate) fn new(server: &Arc<ServerState>) -> Shared {
+        Shared {
+            server: Arc::clone(server),
+            clients: Clients::new(&server.channels),
+            monitors: Monitors::default(),
+            scripts: Scripts::default(),
+            long_jobs: LongJobs::default(),
+            contention: ContentionQueue::default(),
+            comparisons: Arc::new(Semaphore::new(TABLE_BYTES_MAX)),
+            feed: Mutex::default(),
+            relay: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Runs SCRIPT FLUSH or SCRIPT KILL on this server, and returns whether it had any effect.
+    pub(crate) fn run_script_command(&self, command: ScriptCommand) -> bool {
+        if command == ScriptCommand::Flush {
+            self.scripts.flush();
+        }
+        command == ScriptCommand::Flush || self.long_jobs.kill()
+    }
+}
+
+/// The maximum number of concurrent long jobs, counted separately for jobs with and without scripts. It bounds their
+/// memory use.
+const RUNS_MAX: usize = 16;
+
+/// The concurrency limits and the kill signal for a server's long jobs.
+pub(crate) struct LongJobs {
+    pub(crate) with_scripts: Arc<Semaphore>,
+    /// Permits for jobs without scripts. They are separate so that endless scripts cannot block other requests.
+    pub(crate) others: Arc<Semaphore>,
+    /// Signals SCRIPT KILL to every connection that is waiting for a long script.
+    pub(crate) kills: watch::Sender<()>,
+}
+
+impl Default for LongJobs {
+    fn default() -> LongJobs {
+        let room = || Arc::new(Semaphore::new(RUNS_MAX));
+        LongJobs { with_scripts: room(), others: room(), kills: watch::Sender::new(()) }
+    }
+}
+
+impl LongJobs {
+    /// Returns whether a long script could start immediately.
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.with_scripts.available_permits() > 0
+    }
+
+    /// Stops all long scripts. Returns whether any was running.
+    pub(crate) fn kill(&self) -> bool {
+        self.kills.send(()).is_ok()
+    }
+}

@@ -1,0 +1,172 @@
+//! Identifies the client of an HTTP connection. Every request carries credentials, so the last result is cached and
+//! reused while they stay the same.
+
+use std::cell::{Cell, RefCell, RefMut};
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use http_body_util::{Either, Empty};
+use hyper::body::Incoming;
+use hyper::client::conn::http1::SendRequest;
+use kvd_cluster::{Client, Peer};
+use kvd_store::{AuthenticatedUser, Authenticator, Principal, constant_time_eq};
+use kvd_wire::rest::authorization;
+use kvd_wire::rest::plain_get::Reader;
+use kvd_wire::rest::problem::Problem;
+use tokio::time::Instant;
+
+use crate::net::connection_info::ConnectionInfo;
+
+/// The leader and a connection to it.
+pub(crate) type LeaderConnection = (Peer, SendRequest<Sent>);
+
+/// The body of a proxied request: the client's body, or an empty one.
+pub(crate) type Sent = Either<Incoming, Empty<Bytes>>;
+
+/// The client state of one HTTP connection.
+pub(crate) struct HttpClientState {
+    info: ConnectionInfo,
+    /// The principal used when authentication is off.
+    anyone: Rc<Principal>,
+    /// The server's owner, who needs no token. Only set on the private socket.
+    owner: Option<Rc<Principal>>,
+    last: RefCell<Option<CachedAuth>>,
+    /// The parser for plain GETs, and the version of the authentication settings that it was last used with.
+    reader: RefCell<(u64, Reader)>,
+    /// The cached connection to the leader, opened by the first proxied request.
+    pub(crate) upstream: Cell<Option<LeaderConnection>>,
+    /// Set if the current request has already timed out waiting for a leader.
+    is_late: Cell<bool>,
+}
+
+struct CachedAuth {
+    /// The request's `Authorization` header. An empty header differs from a missing one, which is valid with a client
+    /// certificate.
+    authorization: Option<Vec<u8>>,
+    principal: Rc<Principal>,
+    /// The version of the authentication settings that accepted the credentials.
+    version: u64,
+    until: Instant,
+}
+
+impl HttpClientState {
+    pub(crate) fn new(info: ConnectionInfo, anyone: &Rc<Principal>, owner: Option<&Rc<Principal>>) -> HttpClientState {
+        HttpClientState {
+            info,
+            anyone: Rc::clone(anyone),
+            owner: owner.cloned(),
+            last: RefCell::default(),
+            reader: RefCell::default(),
+            upstream: Cell::default(),
+            is_late: Cell::default(),
+        }
+    }
+
+    /// Returns whether another cluster member proxies this connection.
+    pub(crate) fn is_forwarded(&self) -> bool {
+        self.info.is_forwarded
+    }
+
+    /// Returns whether requests may be proxied to another member. The owner has no identity on other members, and a
+    /// request is never proxied twice.
+    pub(crate) fn may_be_proxied(&self) -> bool {
+        !self.is_forwarded() && !self.is_owner()
+    }
+
+    /// Returns whether the client is the server's owner, on the private socket.
+    pub(crate) fn is_owner(&self) -> bool {
+        self.owner.is_some()
+    }
+
+    /// Returns the description of this client that is sent to another member.
+    pub(crate) fn client(&self) -> Client {
+        self.info.client()
+    }
+
+    /// Records that the current request timed out waiting for a leader.
+    pub(crate) fn set_leader_timed_out(&self) {
+        self.is_late.set(true);
+    }
+
+    /// Returns and clears the flag set by `set_leader_timed_out`.
+    pub(crate) fn take_leader_timed_out(&self) -> bool {
+        self.is_late.take()
+    }
+
+    /// Returns whether the client has ever authenticated on this connection.
+    pub(crate) fn is_authenticated(&self) -> bool {
+        self.last.borrow().is_some()
+    }
+
+    /// Returns the principal used when authentication is off.
+    pub(crate) fn anyone(&self) -> &Principal {
+        &self.anyone
+    }
+
+    /// Returns the parser for plain GETs. It is reset when the authentication settings change, so that cached
+    /// credentials are checked again.
+    pub(crate) fn reader(&self, version: u64) -> RefMut<'_, Reader> {
+        let mut reader = self.reader.borrow_mut();
+        if reader.0 != version {
+            *reader = (version, Reader::default());
+        }
+        RefMut::map(reader, |(_, reader)| reader)
+    }
+
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        self.info.address
+    }
+
+    /// Authenticates a request by its `Authorization` header.
+    /// Fails with 401 if the token is missing or wrong.
+    #[inline]
+    pub(crate) fn identify(
+        &self,
+        authenticator: &Authenticator,
+        authorization: Option<&[u8]>,
+        now: Instant,
+    ) -> Result<Rc<Principal>, Problem> {
+        if !authenticator.requires_auth() {
+            return Ok(Rc::clone(&self.anyone));
+        }
+        if let Some(owner) = &self.owner {
+            return Ok(Rc::clone(owner));
+        }
+        if let Some(last) = &*self.last.borrow()
+            && last.version == authenticator.version
+            && now < last.until
+            && last.authorization.is_some() == authorization.is_some()
+            && constant_time_eq(last.authorization.as_deref().unwrap_or_default(), authorization.unwrap_or_default())
+        {
+            return Ok(Rc::clone(&last.principal));
+        }
+        self.look_up(authenticator, authorization, now)
+    }
+
+    #[cold]
+    fn look_up(
+        &self,
+        authenticator: &Authenticator,
+        authorization: Option<&[u8]>,
+        now: Instant,
+    ) -> Result<Rc<Principal>, Problem> {
+        let admitted = match authenticator
+            .find_by_certificate(&self.info.names, now)
+            .filter(|_| authorization.is_none())
+        {
+            Some(admitted) => admitted,
+            None => authenticator.find(&authorization::read(authorization)?, now).ok_or_else(Problem::wrong_token)?,
+        };
+        let principal =
+            Rc::new(Principal::Authenticated(AuthenticatedUser { token: admitted.token, address: self.info.address }));
+        let authorization = authorization.map(<[u8]>::to_vec);
+        self.last.replace(Some(CachedAuth {
+            authorization,
+            principal: Rc::clone(&principal),
+            version: authenticator.version,
+            until: admitted.until,
+        }));
+        Ok(principal)
+    }
+}

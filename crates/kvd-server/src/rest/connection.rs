@@ -1,0 +1,109 @@
+//! The I/O loop of a REST connection. An idle connection has no buffers and no parser. The fast path in `gets` serves
+//! simple GETs. Any other request passes the connection to hyper, which returns it before reading the next request.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::FusedFuture;
+use http::Request;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use tokio::sync::watch;
+
+use super::client::HttpClientState;
+use super::dispatch;
+use super::gets::Remaining;
+use super::service::Service;
+use super::socket::{Handoff, Socket};
+use crate::net::connection_info::ConnectionInfo;
+use crate::net::stopping::stop_requested;
+use crate::net::stream::Stream;
+use crate::net::timeouts::ConnectionTimer;
+use crate::state::State;
+
+/// Serves a connection until either side closes it or the server stops. On shutdown, requests that were already read
+/// still get responses. Fails on invalid HTTP or an I/O error.
+///
+/// `is_private` is true on the private socket of the server's owner.
+pub(crate) async fn serve(
+    service: &Service,
+    stream: Stream,
+    info: ConnectionInfo,
+    is_private: bool,
+    timer: Rc<ConnectionTimer>,
+    stopping: watch::Receiver<bool>,
+) -> anyhow::Result<()> {
+    let client = service.client_state(info, is_private);
+    let socket = Socket::new(stream, &timer, &service.spare, &service.server.buffers);
+    let mut stop_signal = pin!(stop_requested(&stopping).fuse());
+    // Received bytes of requests that have not been handled yet.
+    let mut read = Bytes::new();
+    loop {
+        if read.is_empty() {
+            if service.server.state() == State::Stopping {
+                return Ok(());
+            }
+            // Poll the socket before the shutdown signal.
+            tokio::select! {
+                biased;
+                ready = socket.readable() => ready?,
+                _ = &mut stop_signal => return Ok(()),
+            }
+        }
+        read = match service.fast_path.serve(&socket, &client, &timer, read).await? {
+            Remaining::Nothing => Bytes::new(),
+            Remaining::End => return Ok(()),
+            // Boxed, because most connections never need this large future.
+            Remaining::Other(read) => {
+                let others = Box::pin(serve_with_hyper(service, &socket, &client, &timer, read, stop_signal.as_mut()));
+                match others.await? {
+                    Some(read) => read,
+                    None => return Ok(()),
+                }
+            }
+        };
+    }
+}
+
+/// Lets hyper serve a connection, starting with the buffered input `read`, until it is about to read the next
+/// request. Returns hyper's unconsumed input, or `None` if the connection has ended.
+async fn serve_with_hyper(
+    service: &Service,
+    socket: &Socket,
+    client: &HttpClientState,
+    timer: &Rc<ConnectionTimer>,
+    read: Bytes,
+    mut stop_signal: Pin<&mut impl FusedFuture>,
+) -> anyhow::Result<Option<Bytes>> {
+    let serve = |request: Request<Incoming>| {
+        socket.request_begins();
+        // Boxed, because hyper reserves space for this future for as long as it has the connection.
+        Box::pin(async move {
+            timer.request_begins();
+            let (response, is_read) = dispatch::serve(service, request, socket, client, timer).await;
+            timer.request_ends();
+            socket.request_ends(is_read);
+            Ok::<_, Infallible>(response)
+        })
+    };
+    socket.pass_to_hyper(read);
+    let mut connection = service.http.serve_connection(socket.clone(), service_fn(serve));
+    let turn = poll_fn(|context| {
+        let mut ended = Pin::new(&mut connection).poll(context);
+        if ended.is_pending() && !stop_signal.is_terminated() && stop_signal.as_mut().poll(context).is_ready() {
+            Pin::new(&mut connection).graceful_shutdown();
+            ended = Pin::new(&mut connection).poll(context);
+        }
+        socket.poll_turn(context, ended)
+    });
+    let turn = turn.await;
+    socket.send_rest().await?;
+    Ok(match turn? {
+        Handoff::FastPath => Some(connection.into_parts().read_buf),
+        Handoff::Closed => None,
+    })
+}

@@ -1,0 +1,167 @@
+//! The entry point of every REST request other than a plain GET. It authenticates the client, proxies the request if this
+//! member is a follower, parses the request, and passes it to the module for its operation.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use http::header::CONNECTION;
+use http::request::Parts;
+use http::{HeaderValue, Request, Response, Version};
+use hyper::body::{Body as _, Incoming};
+use kvd_engine::SHARED_BYTES;
+use kvd_store::{Access, Forwarded, ForwardedResponse, Principal, Store};
+use kvd_wire::rest::caching;
+use kvd_wire::rest::import::ImportReader;
+use kvd_wire::rest::problem::Problem;
+use kvd_wire::rest::request::{self, Operation};
+
+use super::body::{self, Outgoing, streamed};
+use super::client::HttpClientState;
+use super::keys::{self, Connection, Origin};
+use super::proxy::{self, NO_LEADER_HEADER, Relayed, RequestRoute};
+use super::service::Service;
+use super::socket::Socket;
+use super::streams::{self, StreamRequest};
+use super::{admin, import};
+use crate::net::timeouts::ConnectionTimer;
+
+/// Serves a client's request. Also returns whether its body was read to the end.
+pub(super) async fn serve(
+    service: &Service,
+    request: Request<Incoming>,
+    socket: &Socket,
+    client: &HttpClientState,
+    timer: &Rc<ConnectionTimer>,
+) -> (Response<Outgoing>, bool) {
+    let (head, mut body) = request.into_parts();
+    let relayed = |response: Result<Response<Relayed>, Problem>| match response {
+        Ok(response) => response.map(streamed),
+        Err(problem) => service.buffered(problem.respond(&service.worker.next_problem_id())),
+    };
+    let response = match proxy::route(service, &head, client, timer).await {
+        Ok(RequestRoute::Here { is_newest }) => {
+            match answer(service, &head, &mut body, is_newest, Connection { socket, timer }, client).await {
+                // Leadership moved during the request, so proxy it to the new leader.
+                Err(problem)
+                    if problem.is_no_leader() && head.method.is_safe() && proxy::may_retry(service, &head, client) =>
+                {
+                    let response = Box::pin(proxy::proxy(service, head, None, None, client, timer)).await;
+                    return (relayed(response), body.is_end_stream());
+                }
+                response => response,
+            }
+        }
+        Ok(RequestRoute::There(leader)) => {
+            let is_read = body.is_end_stream();
+            return (
+                relayed(Box::pin(proxy::proxy(service, head, Some(body), Some(leader), client, timer)).await),
+                is_read,
+            );
+        }
+        Err(problem) => Err(problem),
+    };
+    let is_read = body.is_end_stream();
+    let mut response = response.unwrap_or_else(|problem| {
+        let mut response = problem.respond(&service.worker.next_problem_id());
+        if client.is_forwarded() && problem.is_no_leader() {
+            response.headers_mut().insert(NO_LEADER_HEADER, HeaderValue::from_static("true"));
+        }
+        if !is_read {
+            // Drain the body instead of closing, because closing with unread input could discard the response.
+            response.headers_mut().remove(CONNECTION);
+            tokio::task::spawn_local(body::discard(body, service.server.config.limits.clone()));
+        }
+        service.buffered(response)
+    });
+    caching::set_cache_control(&head.method, &head.headers, response.headers_mut());
+    (response, is_read)
+}
+
+/// Executes a request on this server. `is_newest` means that this follower has reached the read index.
+async fn answer(
+    service: &Service,
+    head: &Parts,
+    incoming: &mut Incoming,
+    is_newest: bool,
+    connection: Connection<'_>,
+    client: &HttpClientState,
+) -> Result<Response<Outgoing>, Problem> {
+    let (limits, store) = (&service.server.config.limits, service.worker.store());
+    let mut principal = service.identify(head, client, connection.timer)?;
+    // While the store is loading, it is not known whether cursors and event IDs have the format for partitions.
+    let is_routed = store.is_none_or(|store| store.partitions().is_some());
+    let mut request = request::parse_for(&head.method, &head.uri, &head.headers, limits, is_routed)?;
+    if request.has_unused_body {
+        request::check_unused_body(&body::read_short(incoming, request::UNUSED_BODY_BYTES_MAX, limits).await?)?;
+        principal = service.identify(head, client, connection.timer)?;
+    }
+    if is_newest {
+        request.response_builder.use_local_read();
+    }
+    // Rare operations are boxed, because this future is copied for every request.
+    if !request.operation.uses_keys() {
+        let response = admin::serve(service, request.operation, &request.response_builder, incoming, principal);
+        return Ok(service.buffered(Box::pin(response).await?));
+    }
+    let Some(store) = store.filter(|store| store.is_ready()) else {
+        principal.authorize(&Access::Stats)?;
+        return Err(service.server.loading().into());
+    };
+    let response = match request.operation {
+        Operation::Watch(watch) => {
+            let stream = StreamRequest { service, store, principal: &principal, head, timer: connection.timer };
+            return Box::pin(streams::watch(stream, watch, &request.response_builder, is_newest)).await;
+        }
+        Operation::Export(export) => {
+            let stream = StreamRequest { service, store, principal: &principal, head, timer: connection.timer };
+            let export = Box::pin(streams::export(stream, export, &request.response_builder));
+            // A partition's export must be closed explicitly, so only a local one is dropped when the client disconnects.
+            let may_probe = head.version == Version::HTTP_11;
+            return if store.has_keys() {
+                connection.socket.while_connected(may_probe, export).await
+            } else {
+                export.await
+            };
+        }
+        Operation::Import(file, database) => {
+            let reader = ImportReader::new(file).with_target(database);
+            Box::pin(import::import(&service.worker, store, &principal, reader, &request.response_builder, incoming))
+                .await
+        }
+        _ => {
+            let (body, mut _reserved) = match request.operation.body_limit() {
+                Some(limit) => service
+                    .read_body(incoming, limit, &mut principal)
+                    .await
+                    .map(|(body, reserved)| (body, Some(reserved)))?,
+                None => (Bytes::new(), None),
+            };
+            if body.len() >= SHARED_BYTES && matches!(request.operation, Operation::Put(_)) && store.has_keys() {
+                // A large value is not copied, so from here on it counts as store memory instead.
+                _reserved = None;
+            }
+            let origin = Origin { worker: &service.worker, head, connection: Some(connection) };
+            keys::serve(origin, store, &principal, request, body).await
+        }
+    };
+    response.map(|response| service.buffered(response))
+}
+
+/// Serves a request that another node has forwarded to `store`, which is one of this node's replicas.
+pub(crate) async fn serve_forwarded(
+    service: &Service,
+    store: &Store,
+    forwarded: &Forwarded,
+) -> Option<ForwardedResponse> {
+    let (worker, mut head) = (&service.worker, Request::new(()).into_parts().0);
+    (head.method, head.uri, head.headers) =
+        (forwarded.method.clone(), forwarded.uri.clone(), forwarded.headers.0.clone());
+    let serving = async {
+        forwarded.sender.iter().try_for_each(|sender| sender.check(&worker.auth))?;
+        let principal = forwarded.who.as_ref().map_or(Principal::Anyone, |who| who.resolve(&worker.auth));
+        let request = request::parse(&head.method, &head.uri, &head.headers, &service.server.config.limits)?;
+        let origin = Origin { worker, head: &head, connection: None };
+        keys::serve(origin, store, &principal, request, forwarded.body.clone()).await
+    };
+    keys::forwarded_response(worker, store, serving.await)
+}

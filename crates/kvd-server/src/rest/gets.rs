@@ -1,0 +1,283 @@
+//! The REST fast path for plain GETs, which request only a value. Pipelined GETs are looked up in chunks, so that the
+//! store can prefetch their records, and their responses are sent in one write. `dispatch` handles all other requests.
+
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::rc::Rc;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use http::HeaderValue;
+use kvd_engine::Found;
+use kvd_store::{Principal, Store};
+use kvd_types::{Database, Key};
+use kvd_wire::output::Output;
+use kvd_wire::rest::plain_get::{HeadWriter, Next, Value};
+use tokio::time::Instant;
+
+use super::client::HttpClientState;
+use super::socket::Socket;
+use crate::net::timeouts::ConnectionTimer;
+use crate::state::{State, WorkerState};
+
+/// The buffer space reserved for each socket read, in bytes.
+const READ_BYTES: usize = 16 << 10;
+
+/// The number of keys that are looked up together.
+const CHUNK: usize = 16;
+
+/// The amount of unsent output, in bytes, at which lookups pause until the client reads its responses.
+const OUTPUT_BYTES_MAX: usize = 1 << 20;
+
+/// The largest capacity, in bytes, of a buffer that is kept for reuse.
+const KEPT_BYTES_MAX: usize = 256 << 10;
+
+/// The input that remains after the fast path has served all plain GETs.
+pub(crate) enum Remaining {
+    Nothing,
+    /// A request that the fast path cannot serve, or an incomplete request.
+    Other(Bytes),
+    /// The client has closed its write side.
+    End,
+}
+
+/// The I/O buffers of an active connection. A worker's connections share one reusable set.
+#[derive(Default)]
+struct Buffers {
+    /// Received bytes of requests that have not been handled yet.
+    input: Vec<u8>,
+    output: Output,
+}
+
+/// The kind of input that follows a chunk of GETs.
+enum NextInput {
+    /// More plain GETs may follow.
+    Any,
+    /// No input, or an incomplete request.
+    Part,
+    Other,
+    /// A GET that this follower can serve after it reaches the read index.
+    Late,
+}
+
+/// One worker's state for the fast path.
+pub(crate) struct FastPath {
+    worker: Rc<WorkerState>,
+    buffers: Cell<Buffers>,
+    heads: CurrentHeads,
+}
+
+impl FastPath {
+    pub(crate) fn new(worker: &Rc<WorkerState>) -> FastPath {
+        FastPath { worker: Rc::clone(worker), buffers: Cell::default(), heads: CurrentHeads::default() }
+    }
+
+    /// Serves the plain GETs that a client has sent. `read` is input that was already received.
+    pub(crate) async fn serve(
+        &self,
+        socket: &Socket,
+        client: &HttpClientState,
+        timer: &ConnectionTimer,
+        read: Bytes,
+    ) -> io::Result<Remaining> {
+        let mut buffers = self.buffers.take();
+        let Buffers { input, output } = &mut buffers;
+        input.extend_from_slice(&read);
+        let left = loop {
+            if input.is_empty() {
+                input.reserve(READ_BYTES);
+                match socket.read(input).await? {
+                    Some(0) => break Remaining::End,
+                    Some(_) => {}
+                    None => break Remaining::Nothing,
+                }
+            }
+            timer.request_begins();
+            let is_part = self.answer_gets(socket, client, timer, input, output).await?;
+            timer.request_ends();
+            if input.is_empty() {
+                break Remaining::Nothing;
+            }
+            // The rest of an incomplete request may have arrived by now. If not, let hyper wait for it.
+            input.reserve(READ_BYTES);
+            if !is_part
+                || self.worker.server.state() == State::Stopping
+                || !matches!(socket.read(input).await?, Some(1..))
+            {
+                break Remaining::Other(Bytes::copy_from_slice(input));
+            }
+            // Let other connections run.
+            tokio::task::yield_now().await;
+        };
+        input.clear();
+        if input.capacity().max(output.capacity()) <= KEPT_BYTES_MAX {
+            self.buffers.set(buffers);
+        }
+        Ok(left)
+    }
+
+    /// Serves and consumes the plain GETs at the start of `input`. Returns whether the remaining input could still
+    /// become a plain GET.
+    async fn answer_gets(
+        &self,
+        socket: &Socket,
+        client: &HttpClientState,
+        timer: &ConnectionTimer,
+        input: &mut Vec<u8>,
+        output: &mut Output,
+    ) -> io::Result<bool> {
+        let (mut answered, mut sent) = (0, 0);
+        let Some(store) = self.worker.store().filter(|store| store.has_keys()) else { return Ok(false) };
+        let (receipt, mut is_newest) = (store.receipt(self.worker.server.reads), false);
+        let is_confirmed = async || store.barrier(receipt).await.is_ok();
+        let is_part = loop {
+            let (length, follows) = self.look_up(store, &input[answered..], is_newest, client, timer, output);
+            answered += length;
+            match follows {
+                NextInput::Any if output.len() < OUTPUT_BYTES_MAX => {}
+                // If leadership cannot be confirmed, leave the requests to the normal path in `serve_with_hyper`.
+                NextInput::Any if !is_newest && store.confirms_reads() && !is_confirmed().await => break false,
+                NextInput::Any => {
+                    socket.send(output, &self.worker.server.buffers).await?;
+                    sent = answered;
+                }
+                // This member just lost leadership, and the responses that it buffered as leader still need
+                // confirmation.
+                NextInput::Late if answered > sent && !is_newest => break false,
+                NextInput::Late => match store.wait_read_index().await {
+                    Ok(true) => is_newest = true,
+                    Ok(false) => break false,
+                    Err(_) => {
+                        client.set_leader_timed_out();
+                        break false;
+                    }
+                },
+                NextInput::Part => break true,
+                NextInput::Other => break false,
+            }
+        };
+        if answered > sent && !is_newest && store.confirms_reads() && !is_confirmed().await {
+            output.truncate(0);
+            input.drain(..sent);
+            return Ok(false);
+        }
+        socket.send(output, &self.worker.server.buffers).await?;
+        input.drain(..answered);
+        Ok(is_part)
+    }
+
+    /// Serves one chunk of plain GETs. Returns the number of bytes consumed and the kind of input that follows.
+    fn look_up(
+        &self,
+        store: &Store,
+        input: &[u8],
+        is_newest: bool,
+        client: &HttpClientState,
+        timer: &ConnectionTimer,
+        output: &mut Output,
+    ) -> (usize, NextInput) {
+        let auth = &self.worker.auth;
+        if !is_newest && store.is_follower() && !self.worker.server.reads.is_local() {
+            // An unauthenticated client must not cause work on other members.
+            let may_ask = client.is_authenticated() || !auth.requires_auth();
+            let is_get = || {
+                auth.read(|authenticator| {
+                    matches!(client.reader(authenticator.version).read(input, &authenticator.hosts), Next::Get(..))
+                })
+            };
+            return (0, if may_ask && is_get() { NextInput::Late } else { NextInput::Other });
+        }
+        let mut keys = [const { Key::empty() }; CHUNK];
+        let (mut count, mut length, mut follows) = (0, 0, NextInput::Any);
+        let mut known: Option<Rc<Principal>> = None;
+        auth.read(|authenticator| {
+            let mut reader = client.reader(authenticator.version);
+            while count < CHUNK {
+                let (key, bytes, authorization) = match reader.read(&input[length..], &authenticator.hosts) {
+                    Next::Get(key, bytes, authorization) => (key, bytes, authorization),
+                    Next::Incomplete => return follows = NextInput::Part,
+                    Next::Other => return follows = NextInput::Other,
+                };
+                if authenticator.requires_auth() {
+                    match client.identify(authenticator, authorization, timer.now()) {
+                        // A chunk has a single identity, but a proxy may send requests of several clients on one
+                        // connection.
+                        Ok(own) if known.as_ref().is_none_or(|before| Rc::ptr_eq(before, &own)) => {
+                            timer.set_authenticated();
+                            known = Some(own);
+                        }
+                        Ok(_) => return,
+                        Err(_) => return follows = NextInput::Other,
+                    }
+                }
+                keys[count] = key;
+                length += bytes;
+                count += 1;
+            }
+        });
+        let principal = known.as_deref().unwrap_or(client.anyone());
+        if count > 0 && !self.answer_keys(store, principal, &keys[..count], timer.now(), output) {
+            // The normal path in `serve_with_hyper` produces the error response.
+            return (0, NextInput::Other);
+        }
+        (length, follows)
+    }
+
+    /// Writes the responses for these keys. Returns false without writing if the client may not read them.
+    fn answer_keys(
+        &self,
+        store: &Store,
+        principal: &Principal,
+        keys: &[Key<'_>],
+        now: Instant,
+        output: &mut Output,
+    ) -> bool {
+        let mut bytes: [&[u8]; CHUNK] = [&[]; CHUNK];
+        bytes.iter_mut().zip(keys).for_each(|(bytes, key)| *bytes = key.as_bytes());
+        let bytes = &bytes[..keys.len()];
+        // Read the revision before looking up the keys, so that a watch from this revision reports a missing key if it
+        // is created later.
+        let missing_at = store.revision();
+        self.heads.see(store, now, |heads| {
+            let looked_up = store.get_many(principal, Database::ZERO, bytes, |found| match found {
+                Some(found) => answer_value(store, found, heads, output),
+                None => heads.missing(missing_at, &self.worker.next_problem_id(), output),
+            });
+            looked_up.is_ok()
+        })
+    }
+}
+
+fn answer_value(store: &Store, found: Found<'_>, heads: &HeadWriter, output: &mut Output) {
+    let value = Value {
+        revision: found.revision(),
+        len: found.value().len(),
+        ttl_ms: found.expiry().map(|expiry| store.command_time().left_ms(expiry)),
+        content_type: found.content_type(),
+    };
+    heads.value(&value, output);
+    match found.shared_value() {
+        Some(shared) => output.share(shared.clone()),
+        None => output.extend(found.value()),
+    }
+}
+
+/// A cache of preformatted response headers.
+#[derive(Default)]
+struct CurrentHeads(RefCell<Option<(Instant, HeadWriter)>>);
+
+impl CurrentHeads {
+    /// Calls `see` with the cached headers, rebuilding them if `now` has changed. The coarse connection clock advances
+    /// at least once a second, so the `Date` header stays current without a clock read per request.
+    fn see(&self, store: &Store, now: Instant, see: impl FnOnce(&HeadWriter) -> bool) -> bool {
+        let mut heads = self.0.borrow_mut();
+        match &*heads {
+            Some((as_of, heads)) if *as_of == now => see(heads),
+            _ => {
+                let date = HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now()));
+                let date = date.expect("an HTTP date is a valid header value");
+                see(&heads.insert((now, HeadWriter::new(store.epoch(), date))).1)
+            }
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Streams an import into the store as it is uploaded, in batches. This module bounds memory use and tracks progress, and
+//! `kvd-wire` parses the records.
+
+use bytes::Bytes;
+use http::Response;
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use kvd_store::{Context, Importing, Principal, Reserved, Store, StoreRevision, blocking};
+use kvd_types::Command;
+use kvd_wire::rest::body::ImportAnswer;
+use kvd_wire::rest::import::{ImportChunk, ImportReader};
+use kvd_wire::rest::problem::Problem;
+use kvd_wire::rest::response::ResponseBuilder;
+use tokio::time::timeout;
+
+use crate::state::WorkerState;
+
+/// The number of bytes buffered before parsing. A longer item is buffered until it is complete.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// Input of at least this size is freed before its items are stored, so that a large value is not held in memory twice.
+const LARGE_BYTES: usize = 2 * PIECE_BYTES;
+
+struct Importer<'a> {
+    worker: &'a WorkerState,
+    store: &'a Store,
+    principal: &'a Principal,
+    reader: ImportReader,
+    progress: Importing,
+}
+
+/// Imports the file in `body`. After a failure, the error says how many items were imported.
+pub(super) async fn import(
+    worker: &WorkerState,
+    store: &Store,
+    principal: &Principal,
+    reader: ImportReader,
+    builder: &ResponseBuilder,
+    body: &mut Incoming,
+) -> Result<Response<Bytes>, Problem> {
+    let mut importer = Importer { worker, store, principal, reader, progress: store.begin_import(principal)? };
+    let result = importer.read_all(body).await;
+    let Importing { counts, revision, receipt, .. } = importer.progress;
+    store.barrier(receipt).await?;
+    let answer = ImportAnswer {
+        revision: revision.highest(),
+        skipped: counts.items.saturating_sub(counts.created + counts.replaced),
+        ..counts
+    };
+    match (result, revision) {
+        (Ok(()), StoreRevision::Whole(_)) => Ok(builder.imported(&answer)),
+        (Ok(()), StoreRevision::Partitions(revisions)) => Ok(builder.merged(&revisions, &answer)),
+        (Err(problem), _) if importer.reader.can_resume() => Err(problem.after_items(answer.items)),
+        (Err(problem), _) => Err(problem),
+    }
+}
+
+/// Uploaded bytes that have not been imported yet, and their memory reservation.
+struct Pending<'a> {
+    bytes: Vec<u8>,
+    reserved: Reserved<'a>,
+}
+
+impl Pending<'_> {
+    /// Appends `data`, or returns `false` if the memory budget does not allow it.
+    fn take(&mut self, data: &[u8]) -> bool {
+        let has_room = self.reserved.resize_for_item(self.bytes.len() + data.len());
+        if has_room {
+            self.bytes.extend_from_slice(data);
+        }
+        has_room
+    }
+}
+
+impl Importer<'_> {
+    /// Imports the body until it ends or an error occurs.
+    async fn read_all(&mut self, body: &mut Incoming) -> Result<(), Problem> {
+        let server = &self.worker.server;
+        let mut read = Pending { bytes: Vec::new(), reserved: server.inbound.reserve() };
+        let mut enough = PIECE_BYTES;
+        loop {
+            let frame = timeout(server.config.limits.body_idle_timeout, body.frame()).await;
+            let Some(frame) = frame.map_err(|_| Problem::request_timeout())? else {
+                return self.consume(&mut read, true).await;
+            };
+            // Ignore HTTP trailers.
+            let Ok(data) = frame.map_err(|_| Problem::incomplete_body())?.into_data() else { continue };
+            if !read.take(&data) {
+                // The memory budget is exhausted. Commit the items that are fully received, to free their part of the input
+                // buffer.
+                self.consume(&mut read, false).await?;
+                if !read.take(&data) {
+                    let (needed, max) = (read.bytes.len() + data.len(), server.inbound.item_bytes_max());
+                    return Err(if needed > max { Problem::item_without_room(max) } else { Problem::busy() });
+                }
+            }
+            if read.bytes.len() >= enough {
+                self.consume(&mut read, false).await?;
+                // Wait for the buffered input to double before parsing again, so that a long item is not reparsed for every
+                // packet.
+                enough = PIECE_BYTES.max(2 * read.bytes.len());
+            }
+        }
+    }
+
+    /// Stores all complete items, and removes their input from `read`. `is_end` means that no more input follows.
+    async fn consume(&mut self, read: &mut Pending<'_>, is_end: bool) -> Result<(), Problem> {
+        let (mut start, items_max) = (0, self.progress.batch_items);
+        loop {
+            let (mut reader, input) = (self.reader.clone(), std::mem::take(&mut read.bytes));
+            let parsing = blocking::run(move |_| {
+                let ImportChunk { bytes, sets, decode_error } = reader.read(&input[start..], is_end, items_max);
+                let commands: Vec<_> = sets.into_iter().map(|set| Command::Set(set.into_owned())).collect();
+                (bytes, commands, decode_error, reader, input)
+            });
+            let (parsed, commands, decode_error);
+            (parsed, commands, decode_error, self.reader, read.bytes) = parsing.await?;
+            start += parsed;
+            if parsed == 0 || parsed >= LARGE_BYTES {
+                read.bytes.drain(..std::mem::take(&mut start));
+            }
+            if parsed >= LARGE_BYTES {
+                // Release the memory of the parsed input, because the store accounts for the large value from now on.
+                read.bytes.shrink_to_fit();
+                read.reserved.resize(read.bytes.len());
+            }
+            if !commands.is_empty() {
+                // The client's token may have changed since the upload began.
+                let principal = self.worker.auth.refresh(self.principal).ok_or_else(Problem::wrong_token)?;
+                let cx = Context {
+                    request_bytes: read.bytes.len(),
+                    ..Context::new(&principal, &self.worker.server.config.limits)
+                };
+                self.store.import(&cx, commands, &mut self.progress).await?;
+            }
+            self.progress.counts.items = self.reader.items();
+            if parsed == 0 || decode_error.is_some() {
+                return decode_error.map_or(Ok(()), Err);
+            }
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! Serves REST requests for keys and transactions, in every mode. A command is parsed, routed, executed and encoded. If its
+//! route leads to a partition, the last two steps run on that partition's leader.
+
+use std::rc::Rc;
+use std::slice;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::request::Parts;
+use http::{Response, Version};
+use kvd_store::blocking::{self, LONG_WORK_BYTES};
+use kvd_store::budget::outbound::{self, encoded_bytes};
+use kvd_store::{
+    Access, CommandRef, Context, Executed, Forwarded, ForwardedResponse, Group, Principal, Route, Store, StoreError,
+    StoreRevision,
+};
+use kvd_types::{Command, Reply};
+use kvd_wire::rest::body::{BeginAnswer, DeletePrefixAnswer};
+use kvd_wire::rest::partitions::{CrossPartitionContext, ListCursor};
+use kvd_wire::rest::problem::Problem;
+use kvd_wire::rest::request::{Batch, Operation, Request};
+use kvd_wire::rest::response::{ResponseBuilder, StoreContext};
+use kvd_wire::rest::transaction::TransactionId;
+use tracing::error;
+
+use super::socket::Socket;
+use crate::net::timeouts::ConnectionTimer;
+use crate::state::WorkerState;
+
+/// Where a request came from.
+#[derive(Clone, Copy)]
+pub(super) struct Origin<'a> {
+    pub(super) worker: &'a WorkerState,
+    pub(super) head: &'a Parts,
+    /// `None` if another node has forwarded the request.
+    pub(super) connection: Option<Connection<'a>>,
+}
+
+/// A client's connection.
+#[derive(Clone, Copy)]
+pub(super) struct Connection<'a> {
+    pub(super) socket: &'a Socket,
+    pub(super) timer: &'a Rc<ConnectionTimer>,
+}
+
+type Answer = Result<Response<Bytes>, Problem>;
+
+/// Serves a request whose body has been read.
+pub(super) async fn serve(
+    origin: Origin<'_>,
+    store: &Store,
+    principal: &Principal,
+    request: Request<'_>,
+    body: Bytes,
+) -> Answer {
+    let (server, Request { operation, response_builder: mut builder, transaction, .. }) =
+        (&origin.worker.server, request);
+    let mut cx =
+        Context { reads: builder.reads(server.reads), transaction, ..Context::new(principal, &server.config.limits) };
+    // Only a request that may be forwarded needs its body after parsing.
+    let forwarded_body = if store.has_keys() { Bytes::new() } else { body.clone() };
+    let may_be_large = !store.has_keys() || matches!(operation, Operation::Batch(_));
+    let (brief, long);
+    let command = match operation {
+        Operation::Run(list @ Command::ListSorted(_)) => {
+            // A sorted listing scans every key.
+            long = Arc::new(list.into_owned());
+            CommandRef::Long(&long)
+        }
+        Operation::Batch(batch) if body.len() >= LONG_WORK_BYTES => {
+            cx.request_bytes = body.len();
+            let parsing = blocking::run(move |_| {
+                let command = parse_batch(&batch, &body, &mut builder, transaction)?.into_owned();
+                Ok::<_, Problem>((Arc::new(command), builder))
+            });
+            (long, builder) = Box::pin(parsing).await??;
+            CommandRef::Long(&long)
+        }
+        operation => {
+            brief = match operation {
+                Operation::Run(command) => command,
+                Operation::Put(put) => put.command(body),
+                Operation::Rollback(rollback) => rollback.command(&body)?,
+                Operation::Batch(batch) => parse_batch(&batch, &body, &mut builder, transaction)?,
+                other => return Box::pin(serve_other(store, &cx, other, body, &builder)).await,
+            };
+            CommandRef::Brief(&brief)
+        }
+    };
+    let is_list = matches!(*command, Command::List(_) | Command::ListSorted(_));
+    let Some(Connection { socket, timer }) = origin.connection.filter(|_| may_be_large || is_list) else {
+        return execute(store, &cx, command, &builder).await;
+    };
+    // The response may need a large copy of stored data, so it counts against the response budget. The request may be rerun
+    // if it has changed nothing.
+    let bounded = Box::pin(async {
+        let account = timer.account().get(&server.outbound);
+        let (response, _claims) =
+            account.bounded(async || route(origin, store, &cx, command, &builder, &forwarded_body).await).await;
+        Ok(response?.map(|body| account.track(body)))
+    });
+    if is_list { socket.while_connected(origin.head.version == Version::HTTP_11, bounded).await } else { bounded.await }
+}
+
+/// Parses a batch. Values are copied for an open transaction, because it retains them and would otherwise keep the whole body
+/// in memory.
+fn parse_batch<'b>(
+    batch: &Batch,
+    body: &'b Bytes,
+    builder: &mut ResponseBuilder,
+    transaction: Option<TransactionId>,
+) -> Result<Command<'b>, Problem> {
+    if transaction.is_some() { batch.command(body, builder) } else { batch.command_in(body, builder) }
+}
+
+/// Executes a command where its keys are.
+async fn route(
+    origin: Origin<'_>,
+    store: &Store,
+    cx: &Context<'_>,
+    command: CommandRef<'_>,
+    builder: &ResponseBuilder,
+    body: &Bytes,
+) -> Answer {
+    let access = Access::Commands(slice::from_ref(&command));
+    let partition = match store.route(cx, &access).map_err(|error| problem(error, &command, builder))? {
+        Route::Partition { number, .. } => number,
+        Route::AnyPartition => 0,
+        Route::Everywhere if !access.writes() => {
+            return Box::pin(list(origin.head, store, cx, &command, builder)).await;
+        }
+        _ => return execute(store, cx, command, builder).await,
+    };
+    let forwarding = async {
+        let (partition, subtransaction) = match cx.transaction {
+            Some(id) => store
+                .subtransaction(cx.principal, id, &access)
+                .await?
+                .map_or((0, None), |(partition, id)| (partition, Some(id))),
+            None => (partition, None),
+        };
+        // A subtransaction belongs to the coordinating node, and this node has already authorized the command.
+        let principal = if cx.transaction.is_some() { &Principal::Anyone } else { cx.principal };
+        let inner = Context { principal, transaction: subtransaction, ..*cx };
+        let request = Forwarded::new(origin.head, body.clone(), cx, &access, subtransaction);
+        let local = async |replica: &Store| {
+            forwarded_response(origin.worker, replica, execute(replica, &inner, command, builder).await)
+        };
+        Ok(store.forward(Group::Partition(partition), &request, local).await?.into())
+    };
+    Box::pin(forwarding).await
+}
+
+/// Converts the result of a request on a replica. Returns `None` if the request should go to another replica.
+pub(super) fn forwarded_response(worker: &WorkerState, replica: &Store, answer: Answer) -> Option<ForwardedResponse> {
+    match answer {
+        Ok(response) => Some(response.into()),
+        Err(problem) if replica.has_moved(&problem.clone().into()) => None,
+        Err(problem) => Some(problem.respond(&worker.next_problem_id()).into()),
+    }
+}
+
+/// Executes a command, waits until its result may be sent, and encodes the response.
+async fn execute(store: &Store, cx: &Context<'_>, command: CommandRef<'_>, builder: &ResponseBuilder) -> Answer {
+    let executed = store.execute(cx, command).await.map_err(|error| problem(error, &command, builder))?;
+    store.barrier(executed.receipt).await?;
+    // Report a TTL that was just set exactly as given, without subtracting the time since the write.
+    let access = Access::Commands(slice::from_ref(&command));
+    let context = StoreContext {
+        epoch: store.epoch(),
+        now: if store.uses_ttl(&access) { store.command_time() } else { store.now() },
+    };
+    let bytes = executed.result.as_ref().map_or(0, copied_bytes);
+    if bytes < LONG_WORK_BYTES {
+        return encode(context, &command, executed, builder);
+    }
+    let encoding = async {
+        let reserved = match access.writes() {
+            _ if executed.is_reserved => None,
+            true => outbound::wait_for(encoded_bytes(bytes)).await,
+            false if outbound::claim(encoded_bytes(bytes)) => None,
+            false => return Err(Problem::busy()),
+        };
+        let (command, builder) = (command.to_shared(), builder.clone());
+        let response = blocking::run(move |_| encode(context, &command, executed, &builder)).await??;
+        Ok(match reserved {
+            Some(reserved) => response.map(|body| reserved.attach(body)),
+            None => response,
+        })
+    };
+    Box::pin(encoding).await
+}
+
+fn encode(
+    store: StoreContext,
+    command: &Command<'_>,
+    Executed { result, partitions, .. }: Executed,
+    builder: &ResponseBuilder,
+) -> Answer {
+    match (partitions, result) {
+        (None, Ok(reply)) => builder.respond(store, command, reply),
+        (None, Err(error)) => Err(builder.command_error(command, error)),
+        (Some(versions), Ok(Reply::Cleared { revision, deleted })) => {
+            Ok(builder.merged(&versions.revisions, &DeletePrefixAnswer { deleted, revision }))
+        }
+        (Some(versions), result) => {
+            let context = CrossPartitionContext {
+                now: versions.now,
+                revisions: &versions.revisions,
+                place: &|key| versions.of(key),
+            };
+            builder.respond_cross_partition(&context, command, result)
+        }
+    }
+}
+
+/// Converts a store error, and points at the part of the command that caused it.
+fn problem(error: StoreError, command: &Command<'_>, builder: &ResponseBuilder) -> Problem {
+    match error {
+        StoreError::Engine(error) => builder.command_error(command, error),
+        StoreError::Denied(denied) => builder.forbid(command, denied.part(), denied.detail()),
+        other => other.into(),
+    }
+}
+
+/// Returns the number of bytes to encode into a response. A single value counts as zero because it is sent without copying.
+fn copied_bytes(reply: &Reply) -> usize {
+    let value_bytes =
+        |reply: &Reply| if let Reply::Got { entry: Some(entry), .. } = reply { entry.value.len() } else { 0 };
+    match reply {
+        Reply::MultiGot { entries, .. } => entries.iter().flatten().map(|entry| entry.value.len()).sum(),
+        Reply::Page(page) => page.items.iter().map(|item| item.key.len() + item.entry.value.len()).sum(),
+        Reply::SortedPage(page) => page.items.iter().map(|item| item.key.len() + item.entry.value.len()).sum(),
+        Reply::Transaction { replies, .. } => replies.iter().flatten().map(value_bytes).sum(),
+        _ => 0,
+    }
+}
+
+/// Lists one page of keys from several partitions.
+async fn list(
+    head: &Parts,
+    store: &Store,
+    cx: &Context<'_>,
+    command: &Command<'_>,
+    builder: &ResponseBuilder,
+) -> Answer {
+    let (partitions, is_sorted) =
+        (store.partitions().ok_or_else(Problem::internal)?, matches!(command, Command::ListSorted(_)));
+    let cursor = ListCursor::of_request(&head.uri, &head.headers, partitions, is_sorted)?.unwrap_or_default();
+    let merged = store.list(cx, command, cursor).await.map_err(|error| problem(error, command, builder))?;
+    if !outbound::claim(encoded_bytes(merged.bytes)) {
+        return Err(Problem::busy());
+    }
+    let builder = builder.clone();
+    Ok(blocking::run_if_long(merged.bytes, move || builder.merged(&merged.revisions, &merged.page)).await?)
+}
+
+/// Serves an operation that is not a single command.
+async fn serve_other(
+    store: &Store,
+    cx: &Context<'_>,
+    operation: Operation<'_>,
+    body: Bytes,
+    builder: &ResponseBuilder,
+) -> Answer {
+    Ok(match operation {
+        Operation::DeletePrefix(prefix) => match store.delete_prefix(cx, prefix.into_owned()).await? {
+            (deleted, StoreRevision::Whole(revision)) => builder.deleted_all(revision, deleted),
+            (deleted, StoreRevision::Partitions(revisions)) => {
+                builder.merged(&revisions, &DeletePrefixAnswer { deleted, revision: revisions.highest() })
+            }
+        },
+        Operation::Begin(begin) => {
+            cx.principal.check_permission(&Access::Transaction)?;
+            let database = begin.database;
+            let mode = blocking::run_if_long(body.len(), move || begin.mode(&body)).await??;
+            let (id, revision) = store.begin(cx.principal, mode, database).await?;
+            let idle_timeout_ms = cx.limits.transaction_idle_timeout.as_millis() as u64;
+            builder.begun(&BeginAnswer { id: id.to_string(), mode, revision, idle_timeout_ms })
+        }
+        Operation::Commit(id) => builder.committed(store.commit(cx.principal, id).await?),
+        Operation::RollBack(id) => store.roll_back(cx.principal, id).await.map(|()| builder.done())?,
+        other => {
+            error!("another node forwarded a request that a partition cannot serve: {other:?}");
+            return Err(Problem::internal());
+        }
+    })
+}

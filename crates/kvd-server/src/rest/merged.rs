@@ -1,0 +1,91 @@
+//! A streaming response body with backpressure, produced by a task that reads from several partitions.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use hyper::body::{Body, Frame};
+use kvd_engine::Buffers;
+use kvd_store::{Account, StoreError, counted_bytes};
+use tokio::sync::mpsc::{Receiver, Sender};
+use tracing::warn;
+
+use crate::net::timeouts::{ConnectionTimer, Streaming};
+use crate::state::ServerState;
+
+/// The frame size, in bytes, from which a frame counts against the response budget. Smaller frames are exempt, so the
+/// client of an export of small values may pause even while that budget is exhausted.
+const USUAL_FRAME_BYTES_MAX: usize = 1 << 20;
+
+/// A streaming response body that ends when its writer is dropped.
+pub(crate) struct Merged {
+    frames: Receiver<Result<Bytes, StreamAborted>>,
+    /// Prevents the connection from being treated as idle.
+    _streaming: Streaming,
+}
+
+/// The producer side of a `Merged` body.
+pub(crate) struct Writer {
+    frames: Sender<Result<Bytes, StreamAborted>>,
+    buffers: Buffers,
+    pub(crate) account: Arc<Account>,
+}
+
+/// The error that aborts a streaming response. The connection is closed so that the client cannot treat the response as
+/// complete.
+#[derive(Debug, thiserror::Error)]
+#[error("aborted a response from several partitions: {0}")]
+pub(crate) struct StreamAborted(StoreError);
+
+/// Creates a streaming body, and the writer that produces it.
+pub(crate) fn channel(server: &ServerState, timer: &ConnectionTimer, streaming: Streaming) -> (Merged, Writer) {
+    let ((sender, frames), account) =
+        (tokio::sync::mpsc::channel(1), Arc::clone(timer.account().get(&server.outbound)));
+    (Merged { frames, _streaming: streaming }, Writer { frames: sender, buffers: server.buffers.clone(), account })
+}
+
+impl Writer {
+    /// Sends a frame after the client has consumed the previous one. The frame is dropped if the client has
+    /// disconnected.
+    pub(crate) async fn write(&self, text: Vec<u8>) {
+        let text = if text.len() < USUAL_FRAME_BYTES_MAX {
+            counted_bytes(text, &self.buffers)
+        } else {
+            self.account.track(text.into())
+        };
+        if let Ok(room) = self.frames.reserve().await {
+            room.send(Ok(text));
+        }
+    }
+
+    /// Aborts the response with an error.
+    pub(crate) async fn abort(&self, error: StoreError) {
+        let broken = StreamAborted(error);
+        warn!("{broken}");
+        if let Ok(room) = self.frames.reserve().await {
+            room.send(Err(broken));
+        }
+    }
+
+    pub(crate) fn has_left(&self) -> bool {
+        self.frames.is_closed()
+    }
+
+    /// Waits until the client disconnects.
+    pub(crate) async fn is_left(&self) {
+        self.frames.closed().await;
+    }
+}
+
+impl Body for Merged {
+    type Data = Bytes;
+    type Error = StreamAborted;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, StreamAborted>>> {
+        self.frames.poll_recv(context).map(|frame| frame.map(|frame| frame.map(Frame::data)))
+    }
+}

@@ -1,0 +1,97 @@
+//! Streams the commits of one or all partitions as server-sent events. Commits are delivered as they arrive, in order within
+//! each partition.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvd_store::{Guard, MergedWatch, Polled, STOPPING};
+use kvd_types::{Epoch, Revision};
+use kvd_wire::rest::body::WatchLagged;
+use kvd_wire::rest::watch::{write_event, write_lagged_in, write_position};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+use tracing::error;
+
+use super::merged::Writer;
+use super::watch::KEEP_ALIVE_INTERVAL;
+use crate::state::ServerState;
+
+/// How soon a client is sent its updated position after commits that did not match its filter.
+const PASSED_MAX: Duration = Duration::from_secs(1);
+
+const INTERNAL_ERROR: &str = "the watch has ended: an internal error occurred (see the server's log); reconnect to \
+     resume";
+
+/// Streams commits until the client disconnects, the watch falls too far behind, its guard ends it, or the server stops.
+pub(super) async fn run(
+    server: Arc<ServerState>,
+    mut watch: MergedWatch,
+    epoch: Epoch,
+    guard: Rc<Guard>,
+    writer: Writer,
+) {
+    let comment = async |watch: &MergedWatch, text: &str| {
+        let mut frame = Vec::new();
+        write_position(text, &watch.place, &mut frame);
+        writer.write(frame).await;
+    };
+    comment(&watch, &format!("store {epoch}")).await;
+    // Poll in separate tasks, so that a client that stops reading cannot prevent a replica from closing.
+    let mut polls = JoinSet::new();
+    let poll = |watch: &MergedWatch, index, polls: &mut JoinSet<_>| {
+        let polling = watch.poll(index, &writer.account, guard.has_token());
+        polls.spawn_local(async move { (index, polling.await) });
+    };
+    (0..watch.partitions.len()).for_each(|index| poll(&watch, index, &mut polls));
+    let mut stops = pin!(server.member().expect("a node is a member").watches_end());
+    let (mut written_at, mut has_passed) = (Instant::now(), false);
+    loop {
+        let due = written_at + if has_passed { PASSED_MAX } else { KEEP_ALIVE_INTERVAL };
+        let polled = tokio::select! {
+            () = writer.is_left() => return,
+            () = &mut stops => return comment(&watch, STOPPING).await,
+            reason = poll_fn(|context| guard.poll_end(context)) => return comment(&watch, reason).await,
+            polled = timeout_at(due, polls.join_next()) => polled,
+        };
+        if let Some(reason) = guard.reason_to_end() {
+            return comment(&watch, reason).await;
+        }
+        let (mut frame, mut _reserved) = (Vec::new(), None);
+        match polled {
+            Ok(Some(Ok((index, (Ok(Polled::Events(events, place)), claims))))) => {
+                _reserved = Some(claims);
+                for (revision, event) in events {
+                    watch.place.0[index] = Revision(revision);
+                    write_event(&watch.place, &event, &mut frame);
+                }
+                has_passed = has_passed && frame.is_empty() || watch.place.0[index].0 < place;
+                watch.place.0[index] = Revision(place);
+                poll(&watch, index, &mut polls);
+            }
+            Ok(Some(Ok((index, (Ok(Polled::Gone(oldest)), _))))) => {
+                let revision = std::mem::replace(&mut watch.place.0[index], Revision(oldest - 1));
+                let lagged = WatchLagged { revision, oldest: Revision(oldest) };
+                write_lagged_in(watch.partitions.start + index as u16, lagged, &watch.place, &mut frame);
+                return writer.write(frame).await;
+            }
+            // The partition has no leader. Retry it while the other partitions continue.
+            Ok(Some(Ok((index, (Err(_), _))))) => poll(&watch, index, &mut polls),
+            Ok(failed) => {
+                error!("cannot poll a partition for a watch: {:?}", failed.and_then(Result::err));
+                return comment(&watch, INTERNAL_ERROR).await;
+            }
+            Err(_) => {}
+        }
+        if frame.is_empty() && Instant::now() >= due {
+            write_position(if has_passed { "nothing for this watch" } else { "quiet" }, &watch.place, &mut frame);
+            has_passed = false;
+        }
+        if !frame.is_empty() {
+            writer.write(frame).await;
+            written_at = Instant::now();
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! The REST protocol. `kvd-wire` parses requests and formats responses, and this module connects them to the store.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `connection`, `socket` | The I/O loop, which switches between the fast path and hyper |
+//! | `gets` | The fast path for plain GETs |
+//! | `dispatch` | The entry point of all other requests, from clients and from other nodes |
+//! | `proxy` | Proxying from a follower to the leader |
+//! | `keys` | Commands and transactions |
+//! | `streams`, `watch`, `merged_watch`, `export`, `merged` | Watches and exports |
+//! | `import` | Imports |
+//! | `admin` | Status and administration |
+//! | `service`, `client`, `body` | The state of a worker and of a connection, and bodies |
+
+mod admin;
+mod body;
+mod client;
+mod connection;
+mod dispatch;
+mod export;
+mod gets;
+mod import;
+mod keys;
+mod merged;
+mod merged_watch;
+mod proxy;
+mod service;
+mod socket;
+mod streams;
+mod watch;
+
+pub(crate) use self::connection::serve;
+pub(crate) use self::dispatch::serve_forwarded;
+pub(crate) use self::service::Service;

@@ -1,0 +1,308 @@
+//! Proxies REST requests from a follower to the leader. Each client connection has its own upstream connection, which
+//! lives as long as the client's.
+
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, EXPECT, HeaderName, TE, TRANSFER_ENCODING, UPGRADE};
+use http::request::Parts;
+use http::{HeaderMap, Request, Response, StatusCode, Version};
+use http_body_util::{Either, Empty};
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::client::conn::http1::{self, SendRequest};
+use hyper_util::rt::TokioIo;
+use kvd_cluster::{Leader, Outgoing, Peer, Purpose};
+use kvd_store::{LEADER_TIMEOUT, Member, STOPPING, Store, StoreError};
+use kvd_wire::rest::problem::Problem;
+use kvd_wire::rest::reads::{self, Reads};
+use kvd_wire::rest::request::{is_about_keys, is_local};
+use tokio::time::Instant;
+use tracing::debug;
+
+use super::client::{HttpClientState, LeaderConnection, Sent};
+use super::service::Service;
+use crate::net::timeouts::{ConnectionTimer, Streaming};
+
+/// The hop-by-hop headers, which a proxy must not forward.
+const HOP_BY_HOP_HEADERS: [HeaderName; 4] = [CONNECTION, HeaderName::from_static("keep-alive"), TE, UPGRADE];
+
+/// Where a request is executed.
+pub(crate) enum RequestRoute {
+    /// On this member. `is_newest` is true if the member has already reached the read index.
+    Here {
+        is_newest: bool,
+    },
+    There(LeaderConnection),
+}
+
+const HERE: RequestRoute = RequestRoute::Here { is_newest: false };
+
+/// How long a request for the member list waits for a leader before it is served locally.
+const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The response header that signals to a forwarding member that there is no leader and that nothing was done.
+pub(crate) const NO_LEADER_HEADER: HeaderName = HeaderName::from_static("kvd-nobody-leads");
+
+const LEADER_LOST: &str = "the watch has ended: this member lost its connection to the leader; reconnect to resume";
+
+/// The body of a response that is being relayed from the leader.
+pub(crate) struct Relayed {
+    body: Incoming,
+    /// The state of a proxied watch. `None` for any other response.
+    watch: Option<RelayedWatch>,
+    /// Prevents the connection from being treated as idle.
+    _streaming: Streaming,
+}
+
+/// The state of a proxied watch. It tracks event boundaries, so that this member can end the stream between events and
+/// report the reason to the client.
+struct RelayedWatch {
+    /// A future that completes when this server stops. `None` once it has completed.
+    stopping: Option<Pin<Box<dyn Future<Output = ()>>>>,
+    /// The last two bytes that were relayed.
+    tail: [u8; 2],
+    has_ended: bool,
+}
+
+/// The bytes that end a server-sent event. They never occur inside of one.
+const EVENT_END: [u8; 2] = *b"\n\n";
+
+/// Decides whether to execute a request locally or proxy it. Fails if there is no leader or the client is rejected.
+pub(crate) async fn route(
+    service: &Service,
+    head: &Parts,
+    client: &HttpClientState,
+    timer: &ConnectionTimer,
+) -> Result<RequestRoute, Problem> {
+    let (Some(member), Some(store)) = (service.server.member(), service.worker.store()) else { return Ok(HERE) };
+    // Always consume the flag, because it applies only to this request.
+    let is_late = client.take_leader_timed_out();
+    if client.is_owner() || member.leader() == Leader::Local || !needs_leader(store, head) {
+        return Ok(HERE);
+    }
+    // Boxed so that this future does not add to the size of every request.
+    Box::pin(route_on_follower(service, (store, member), head, is_late, client, timer)).await
+}
+
+/// Returns whether a request that found no leader here may be proxied to the next one.
+pub(crate) fn may_retry(service: &Service, head: &Parts, client: &HttpClientState) -> bool {
+    client.may_be_proxied() && service.worker.store().is_some_and(|store| needs_leader(store, head))
+}
+
+/// Returns whether a request concerns the leader of the cluster or of the node group. A partitioned store routes requests for
+/// keys by itself.
+fn needs_leader(store: &Store, head: &Parts) -> bool {
+    !is_local(&head.method, &head.uri) && (store.has_keys() || !is_about_keys(&head.method, &head.uri))
+}
+
+/// Decides whether a follower executes a request locally or proxies it.
+async fn route_on_follower(
+    service: &Service,
+    (store, member): (&Store, &Arc<Member>),
+    head: &Parts,
+    is_late: bool,
+    client: &HttpClientState,
+    timer: &ConnectionTimer,
+) -> Result<RequestRoute, Problem> {
+    // An unauthenticated client must not cause work on other members. An unknown token is still forwarded, because
+    // it may not be replicated here yet.
+    let reads = reads::requested_consistency(&head.method, &head.uri, &head.headers, service.server.reads);
+    match service.identify(head, client, timer) {
+        Ok(_) if reads.is_some_and(Reads::is_local) => return Ok(HERE),
+        Ok(_) if is_late => return Err(Problem::no_leader()),
+        // Every member has the same commits, so a watch that is served here survives a change of leader.
+        Ok(_)
+            if reads::is_member_independent(&head.method, &head.uri, &head.headers)
+                || head.uri.path() == "/v1/watch" =>
+        {
+            match store.wait_read_index().await {
+                Ok(true) => return Ok(RequestRoute::Here { is_newest: true }),
+                Ok(false) => {}
+                Err(_) => return Err(Problem::no_leader()),
+            }
+        }
+        Err(problem) if problem.status() != StatusCode::UNAUTHORIZED || !head.headers.contains_key(AUTHORIZATION) => {
+            return Err(problem);
+        }
+        _ => {}
+    }
+    if let Some((peer, mut sender)) = client.upstream.take()
+        && matches!(member.leader(), Leader::Remote(leader) if leader == peer)
+        && sender.ready().await.is_ok()
+    {
+        return Ok(RequestRoute::There((peer, sender)));
+    }
+    // Without a leader, the member list can still be served locally.
+    let is_about_members = head.uri.path() == "/v1/cluster";
+    let (is_forwarded, purpose) = (client.is_forwarded(), Purpose::Rest(client.client()));
+    let connecting = member.connect(is_forwarded, &purpose);
+    let connected = match is_about_members {
+        true => tokio::time::timeout(MEMBERS_TIMEOUT, connecting).await.unwrap_or(Err(StoreError::NoLeader)),
+        false => connecting.await,
+    };
+    match connected {
+        Ok(None) => Ok(HERE),
+        Ok(Some((peer, stream))) => {
+            let sender = begin(member, stream, &peer).await?;
+            Ok(RequestRoute::There((peer, sender)))
+        }
+        Err(_) if is_about_members => Ok(HERE),
+        Err(_) => Err(Problem::no_leader()),
+    }
+}
+
+/// Proxies a request to the leader, using the connection `upstream` if there is one. `body` is `None` if it was
+/// empty or already consumed. A read that finds no leader waits for the next one.
+///
+/// Fails if no leader is found in time. If the leader is lost during a write, the outcome is unknown.
+pub(crate) async fn proxy(
+    service: &Service,
+    mut head: Parts,
+    body: Option<Incoming>,
+    mut upstream: Option<LeaderConnection>,
+    client: &HttpClientState,
+    timer: &Rc<ConnectionTimer>,
+) -> Result<Response<Relayed>, Problem> {
+    let Some(member) = service.server.member() else { return Err(Problem::no_leader()) };
+    let (until, may_wait) = (Instant::now() + LEADER_TIMEOUT, head.method.is_safe() && !client.is_forwarded());
+    head.version = Version::HTTP_11;
+    remove_hops(&mut head.headers);
+    head.headers.remove(EXPECT);
+    let again = || Request::from_parts(head.clone(), Either::Right(Empty::new()));
+    let mut request = body.map_or_else(again, |body| Request::from_parts(head.clone(), Either::Left(body)));
+    loop {
+        let (peer, mut sender) = match upstream.take() {
+            Some(upstream) => upstream,
+            None => {
+                let purpose = Purpose::Rest(client.client());
+                let connected = tokio::time::timeout_at(until, member.connect_anywhere(&purpose)).await;
+                let (peer, stream) = connected.ok().and_then(Result::ok).ok_or_else(Problem::no_leader)?;
+                let sender = begin(member, stream, &peer).await?;
+                (peer, sender)
+            }
+        };
+        let may_wait = may_wait && Instant::now() < until;
+        request = match sender.try_send_request(request).await {
+            Ok(response) if may_wait && response.headers().contains_key(NO_LEADER_HEADER) => again(),
+            Ok(response) => {
+                // A 401 or 503 response does not show that the client's token is valid.
+                if !matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::SERVICE_UNAVAILABLE) {
+                    timer.set_authenticated();
+                }
+                client.upstream.set(Some((peer, sender)));
+                return Ok(relay(response, timer, member));
+            }
+            Err(mut error) => match error.take_message() {
+                Some(unsent) if Instant::now() < until => unsent,
+                None if may_wait => again(),
+                None if !head.method.is_safe() => return Err(Problem::outcome_unknown()),
+                _ => return Err(Problem::no_leader()),
+            },
+        };
+        member.wait_leader_change_briefly(&peer).await;
+    }
+}
+
+/// Starts an HTTP client on a connection to the leader. The connection is dropped when that member loses leadership,
+/// because a crashed machine never closes it.
+async fn begin(member: &Arc<Member>, stream: Outgoing, leader: &Peer) -> Result<SendRequest<Sent>, Problem> {
+    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|_| Problem::no_leader())?;
+    let (member, leader) = (Arc::clone(member), leader.clone());
+    tokio::task::spawn_local(async move {
+        let leader_is_lost = async {
+            member.wait_leader_change_with_grace(&leader).await;
+            // Keep the connection if the same member is the leader again, which is common when a heartbeat was only
+            // delayed.
+            while matches!(member.leader(), Leader::Remote(current) if current == leader) {
+                member.wait_leader_change_with_grace(&leader).await;
+            }
+        };
+        tokio::select! {
+            ended = connection => {
+                if let Err(error) = ended {
+                    debug!(%error, "connection to the leader failed");
+                }
+            }
+            () = leader_is_lost => {}
+        }
+    });
+    Ok(sender)
+}
+
+fn relay(response: Response<Incoming>, timer: &Rc<ConnectionTimer>, member: &Arc<Member>) -> Response<Relayed> {
+    let (mut head, body) = response.into_parts();
+    remove_hops(&mut head.headers);
+    head.headers.remove(TRANSFER_ENCODING);
+    head.headers.remove(NO_LEADER_HEADER);
+    let is_endless = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind == "text/event-stream");
+    let member = Arc::clone(member);
+    let stopping = async move { member.watches_end().await };
+    let watch =
+        is_endless.then(|| RelayedWatch { stopping: Some(Box::pin(stopping)), tail: EVENT_END, has_ended: false });
+    Response::from_parts(head, Relayed { body, watch, _streaming: timer.stream_begins(is_endless) })
+}
+
+fn remove_hops(headers: &mut HeaderMap) {
+    for name in &HOP_BY_HOP_HEADERS {
+        headers.remove(name);
+    }
+}
+
+impl RelayedWatch {
+    fn poll_frame(
+        &mut self,
+        body: &mut Incoming,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
+        self.stopping.take_if(|stopping| stopping.as_mut().poll(context).is_ready());
+        let is_between_events = self.tail == EVENT_END;
+        let reason = if self.stopping.is_none() && is_between_events {
+            STOPPING
+        } else {
+            match ready!(Pin::new(body).poll_frame(context)) {
+                Some(Ok(frame)) => {
+                    let data = frame.data_ref().map_or(&[][..], |data| &data[data.len().saturating_sub(2)..]);
+                    self.tail = data.iter().fold(self.tail, |[_, last], byte| [last, *byte]);
+                    return Poll::Ready(Some(Ok(frame)));
+                }
+                Some(Err(_)) if is_between_events => LEADER_LOST,
+                // Do not append a reason for ending the watch. Either the leader has already sent one, or the stream
+                // stopped in the middle of an event, which the client must discard.
+                end => return Poll::Ready(end),
+            }
+        };
+        self.has_ended = true;
+        Poll::Ready(Some(Ok(Frame::data(format!(": {reason}\n\n").into()))))
+    }
+}
+
+impl Body for Relayed {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        let Relayed { body, watch, .. } = &mut *self;
+        match watch {
+            Some(watch) => watch.poll_frame(body, context),
+            None => Pin::new(body).poll_frame(context),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

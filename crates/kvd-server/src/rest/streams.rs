@@ -1,0 +1,119 @@
+//! Starts watches and exports. Errors are detected before the response starts wherever possible.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::Response;
+use http::request::Parts;
+use kvd_store::{Context, Exporting, Principal, Store, StoreError, StoreRevision, Watching};
+use kvd_wire::rest::export::Export;
+use kvd_wire::rest::partitions::EventId;
+use kvd_wire::rest::problem::Problem;
+use kvd_wire::rest::response::ResponseBuilder;
+use kvd_wire::rest::watch::{self, Watch};
+
+use super::body::{Outgoing, streamed};
+use super::export::ExportBody;
+use super::service::Service;
+use super::watch::WatchOptions;
+use super::{merged, merged_watch};
+use crate::net::timeouts::ConnectionTimer;
+
+/// The client and the store of a streaming request.
+pub(super) struct StreamRequest<'a> {
+    pub(super) service: &'a Service,
+    pub(super) store: &'a Store,
+    pub(super) principal: &'a Rc<Principal>,
+    pub(super) head: &'a Parts,
+    pub(super) timer: &'a Rc<ConnectionTimer>,
+}
+
+/// Starts a watch, which streams until either side closes it.
+pub(super) async fn watch(
+    stream: StreamRequest<'_>,
+    watch: Watch<'_>,
+    builder: &ResponseBuilder,
+    is_follower: bool,
+) -> Result<Response<Outgoing>, Problem> {
+    let StreamRequest { service, store, principal, head, timer } = stream;
+    let (filter, base64) = (watch.filter.clone().into_owned(), watch.base64);
+    let watching = match store.watch(principal, watch, |count| Ok(EventId::of_request(&head.headers, count)?)).await {
+        // The leader may retain older commits than this follower. This error makes `dispatch` proxy the request.
+        Err(StoreError::CommitsNotKept(_)) if is_follower => return Err(Problem::no_leader()),
+        watching => watching?,
+    };
+    let revision = match &watching {
+        Watching::Local(watch) => StoreRevision::Whole(watch.place()),
+        Watching::Merged(watch) => StoreRevision::Partitions(watch.revisions()),
+    };
+    let epoch = store.epoch_of(&revision);
+    let head = with_revisions(watch::head(epoch, revision.highest()), &revision);
+    if builder.is_head() {
+        return Ok(service.buffered(head.map(|()| Bytes::new())));
+    }
+    let (guard, streaming) = (service.guards.add(principal), timer.stream_begins(true));
+    Ok(head.map(|()| match watching {
+        Watching::Local(watch) => {
+            let options = WatchOptions { filter, base64, epoch };
+            streamed(service.watches.begin(watch, options, guard, &service.server.buffers, streaming))
+        }
+        Watching::Merged(watch) => {
+            let (body, writer) = merged::channel(&service.server, timer, streaming);
+            tokio::task::spawn_local(merged_watch::run(Arc::clone(&service.server), watch, epoch, guard, writer));
+            streamed(body)
+        }
+    }))
+}
+
+/// Starts an export.
+pub(super) async fn export(
+    stream: StreamRequest<'_>,
+    export: Export<'_>,
+    builder: &ResponseBuilder,
+) -> Result<Response<Outgoing>, Problem> {
+    let (StreamRequest { service, store, principal, timer, .. }, export) = (stream, export.into_owned());
+    let cx = Context {
+        reads: builder.reads(service.server.reads),
+        ..Context::new(principal, &service.server.config.limits)
+    };
+    let exporting = store.export(&cx, export.clone(), !builder.is_head()).await?;
+    let (revision, databases) = match &exporting {
+        Exporting::Local { revision, databases, .. } => (StoreRevision::Whole(*revision), *databases),
+        Exporting::Merged(merged) => (StoreRevision::Partitions(merged.revisions.clone()), merged.databases),
+    };
+    let head = with_revisions(export.head(store.epoch_of(&revision), revision.highest(), databases), &revision);
+    let streaming = || service.export_begins(principal, timer, cx.reads);
+    let body = match exporting {
+        Exporting::Local { first, .. } => {
+            first.map(|first| streamed(ExportBody::new(first, &service.server.buffers, streaming())))
+        }
+        Exporting::Merged(merged) if builder.is_head() => {
+            merged.close().await;
+            None
+        }
+        Exporting::Merged(merged) => {
+            let (body, writer) = merged::channel(&service.server, timer, streaming());
+            tokio::task::spawn_local(async move {
+                if let Err(error) = merged.stream(async |text| writer.write(text).await, || writer.has_left()).await {
+                    writer.abort(error).await;
+                }
+                drop(writer);
+                merged.close().await;
+            });
+            Some(streamed(body))
+        }
+    };
+    Ok(match body {
+        Some(body) => head.map(|()| body),
+        None => service.buffered(head.map(|()| Bytes::new())),
+    })
+}
+
+/// Adds the `Kvd-Revisions` header if the result comes from partitions.
+pub(super) fn with_revisions<B>(mut response: Response<B>, revision: &StoreRevision) -> Response<B> {
+    if let StoreRevision::Partitions(revisions) = revision {
+        revisions.add_to(response.headers_mut());
+    }
+    response
+}

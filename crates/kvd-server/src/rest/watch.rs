@@ -1,0 +1,294 @@
+//! Streams commits to watches as server-sent events, only as fast as the client reads. This module handles keep-alives
+//! and termination, and `kvd-wire` formats the events.
+//!
+//! A watch has no queue or timer of its own. It holds only its position and the unsent part of one frame, and looks up
+//! its commit again for the next frame. A watch that falls too far behind ends with a `lagged` event, or is aborted if
+//! it is in the middle of an event.
+
+use std::cell::{Cell, RefCell};
+use std::pin::Pin;
+use std::rc::{Rc, Weak};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::body::{Body, Frame};
+use kvd_engine::{Buffers, Change, EffectCursor, NotRetained};
+use kvd_store::{Guard, STOPPING, counted_bytes};
+use kvd_types::{Epoch, Etag};
+use kvd_wire::rest::body::WatchLagged;
+use kvd_wire::rest::watch::{CommitEncoder, Filter, write_lagged, write_position};
+use tokio::time::Instant;
+
+use crate::net::timeouts::Streaming;
+
+/// A keep-alive comment is sent after this long without output.
+pub(crate) const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The target size of a frame. A client that stops reading holds this much memory, plus one piece of a value.
+const FRAME_BYTES: usize = 32 << 10;
+
+/// The number of commits fetched at a time.
+const COMMITS_AT_ONCE: usize = 64;
+
+/// The number of changes examined before yielding to other tasks, which takes about a millisecond.
+const EFFECTS_AT_ONCE: usize = 10_000;
+
+/// A watch sends its position to the client once the commits that it has filtered out add up to the watch retention
+/// size divided by this value.
+const PASSED_SHARE: u64 = 8;
+
+/// The watches of one worker, which a single sweep checks for due keep-alives.
+#[derive(Default)]
+pub(crate) struct Watches(RefCell<Vec<Weak<KeepAlive>>>);
+
+/// The keep-alive state of a watch.
+struct KeepAlive {
+    since: Cell<Instant>,
+    /// Set when a keep-alive comment is due.
+    is_long: Cell<bool>,
+    /// Wakes the watch to send the keep-alive.
+    waker: Cell<Option<Waker>>,
+}
+
+impl Watches {
+    /// Wakes the watches that are due for a keep-alive.
+    pub(crate) fn sweep(&self, now: Instant) {
+        self.0.borrow_mut().retain(|quiet| {
+            let Some(quiet) = quiet.upgrade() else { return false };
+            if now.saturating_duration_since(quiet.since.get()) >= KEEP_ALIVE_INTERVAL {
+                quiet.is_long.set(true);
+                if let Some(waker) = quiet.waker.take() {
+                    waker.wake();
+                }
+            }
+            true
+        });
+    }
+
+    /// Creates the response body that streams the commits of `watch`.
+    pub(crate) fn begin(
+        &self,
+        watch: kvd_engine::Watch,
+        shown: WatchOptions,
+        guard: Rc<Guard>,
+        buffers: &Buffers,
+        streaming: Streaming,
+    ) -> Events {
+        let since = Cell::new(streaming.now());
+        let quiet = Rc::new(KeepAlive { since, is_long: Cell::new(false), waker: Cell::new(None) });
+        self.0.borrow_mut().push(Rc::downgrade(&quiet));
+        let (state, buffers) = (State::Beginning, buffers.clone());
+        Events { watch, shown, guard, state, passed_bytes: 0, must_yield: false, quiet, buffers, streaming }
+    }
+}
+
+/// The filter and output format of a watch.
+pub(crate) struct WatchOptions {
+    pub(crate) filter: Filter<'static>,
+    /// Whether values are always encoded as base64.
+    pub(crate) base64: bool,
+    pub(crate) epoch: Epoch,
+}
+
+/// The response body of a watch.
+pub(crate) struct Events {
+    watch: kvd_engine::Watch,
+    shown: WatchOptions,
+    guard: Rc<Guard>,
+    state: State,
+    /// The size of the commits that were filtered out since the client last received its position.
+    passed_bytes: u64,
+    /// Set after a frame, to yield so that the socket can send it before the next is built.
+    must_yield: bool,
+    quiet: Rc<KeepAlive>,
+    /// Accounts for each frame until the socket has accepted it.
+    buffers: Buffers,
+    /// Prevents the connection from being closed as idle.
+    streaming: Streaming,
+}
+
+enum State {
+    Beginning,
+    /// Between two commits.
+    Waiting,
+    /// In the middle of a commit.
+    Writing(Writing),
+    Over,
+}
+
+/// A commit that is being written.
+struct Writing {
+    text: CommitEncoder,
+    /// The position just before the change that is being written.
+    place: EffectCursor,
+}
+
+/// The error returned when a watch falls too far behind in the middle of an event, which then cannot be completed.
+#[derive(Debug, thiserror::Error)]
+#[error("a watch fell too far behind")]
+pub(crate) struct Lagged;
+
+/// The reason why filling a frame stopped.
+enum Pause {
+    /// No more commits are available.
+    Nothing,
+    /// The frame is full, or it is time to yield to other tasks.
+    Yield,
+}
+
+impl Events {
+    /// Writes the available commits, up to the size of one frame.
+    fn fill(&mut self, context: &mut Context<'_>, to: &mut Vec<u8>) -> Result<Pause, Lagged> {
+        let mut effects = 0;
+        loop {
+            // A partly sent commit has already passed the guard's check. Finish sending it, so that a message that ends
+            // the watch never splits an event.
+            let is_mid_commit = matches!(self.state, State::Writing(_));
+            let polled = self.watch.poll_commits(context, if is_mid_commit { 1 } else { COMMITS_AT_ONCE });
+            // The guard is checked after the poll, so it sees every revocation that precedes these commits.
+            if !is_mid_commit && let Poll::Ready(reason) = self.guard.poll_end(context) {
+                return Ok(self.end(reason, to));
+            }
+            let commits = match polled {
+                Poll::Pending => return Ok(Pause::Nothing),
+                Poll::Ready(Ok(commits)) => commits,
+                Poll::Ready(Err(gone)) => return self.end_overtaken(gone, to).map(|()| Pause::Yield),
+            };
+            if commits.is_empty() {
+                return Ok(self.end(STOPPING, to));
+            }
+            for commit in commits {
+                if !self.show(&commit, to) || to.len() >= FRAME_BYTES {
+                    return Ok(Pause::Yield);
+                }
+                effects += commit.effects_count();
+                if effects >= EFFECTS_AT_ONCE {
+                    return Ok(Pause::Yield);
+                }
+            }
+        }
+    }
+
+    /// Writes or continues one commit. Returns whether it is complete.
+    fn show(&mut self, commit: &Change, to: &mut Vec<u8>) -> bool {
+        let mut writing = match std::mem::replace(&mut self.state, State::Waiting) {
+            State::Writing(writing) => writing,
+            _ => {
+                let etag = Etag { epoch: self.shown.epoch, revision: commit.revision() };
+                Writing { text: CommitEncoder::new(etag, self.shown.base64), place: EffectCursor::default() }
+            }
+        };
+        let (begin, has_begun) = (to.len(), writing.text.has_begun());
+        let mut place = writing.place;
+        while let Some(effect) = commit.next_effect(&mut place, |key| self.shown.filter.matches(key)) {
+            if !self.shown.filter.has_database_of(&effect) {
+                writing.place = place;
+                continue;
+            }
+            let mut is_written = false;
+            // Check for a full frame before each change, so that the event is always closed after its last change.
+            while !is_written && to.len() < FRAME_BYTES {
+                let before = to.len();
+                is_written = writing.text.write(&effect, to);
+                if to.len() == before {
+                    // The call only scanned a long value without writing. Yield to other tasks.
+                    break;
+                }
+            }
+            if !is_written {
+                if begin > 0 && !has_begun {
+                    // Defer the event to the next frame. A `lagged` event can only be sent between events, so avoid
+                    // splitting one.
+                    to.truncate(begin);
+                } else {
+                    self.state = State::Writing(writing);
+                }
+                return false;
+            }
+            writing.place = place;
+        }
+        self.watch.advance_past(commit.revision());
+        if writing.text.has_begun() {
+            writing.text.end(to);
+            self.passed_bytes = 0;
+        } else {
+            self.passed_bytes += commit.bytes();
+            // Report the position, so that a client with a narrow filter can still resume after older commits are
+            // discarded.
+            if self.passed_bytes >= self.watch.kept_bytes_min() / PASSED_SHARE {
+                self.write_place("nothing for this watch", to);
+            }
+        }
+        true
+    }
+
+    /// Ends the watch with a comment that gives the reason, and with the position to resume from.
+    fn end(&mut self, reason: &str, to: &mut Vec<u8>) -> Pause {
+        self.write_place(reason, to);
+        self.state = State::Over;
+        Pause::Yield
+    }
+
+    fn end_overtaken(&mut self, gone: NotRetained, to: &mut Vec<u8>) -> Result<(), Lagged> {
+        match std::mem::replace(&mut self.state, State::Over) {
+            State::Writing(writing) if writing.text.has_begun() => Err(Lagged),
+            _ => {
+                write_lagged(WatchLagged { revision: self.watch.place(), oldest: gone.oldest }, to);
+                Ok(())
+            }
+        }
+    }
+
+    fn write_place(&mut self, comment: &str, to: &mut Vec<u8>) {
+        write_position(comment, self.watch.place(), to);
+        self.passed_bytes = 0;
+    }
+}
+
+impl Body for Events {
+    type Data = Bytes;
+    type Error = Lagged;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Lagged>>> {
+        let this = &mut *self;
+        if matches!(this.state, State::Over) {
+            return Poll::Ready(None);
+        }
+        // Yield after each frame. Otherwise hyper would buffer about 400 KiB for each client that stops reading.
+        if std::mem::take(&mut this.must_yield) {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        if this.streaming.is_blocked(context) {
+            return Poll::Pending;
+        }
+        let mut frame = Vec::new();
+        match this.state {
+            State::Beginning => {
+                this.state = State::Waiting;
+                this.write_place(&format!("store {}", this.shown.epoch), &mut frame);
+            }
+            State::Waiting | State::Writing(_) | State::Over => {}
+        }
+        let pause = match this.fill(context, &mut frame) {
+            Ok(pause) => pause,
+            Err(overtaken) => return Poll::Ready(Some(Err(overtaken))),
+        };
+        if frame.is_empty() && this.quiet.is_long.get() && matches!(this.state, State::Waiting) {
+            this.write_place("quiet", &mut frame);
+        }
+        if !frame.is_empty() {
+            frame.shrink_to_fit();
+            this.quiet.since.set(this.streaming.now());
+            this.quiet.is_long.set(false);
+            this.must_yield = true;
+            return Poll::Ready(Some(Ok(Frame::data(counted_bytes(frame, &this.buffers)))));
+        }
+        match pause {
+            Pause::Yield => context.waker().wake_by_ref(),
+            Pause::Nothing => this.quiet.waker.set(Some(context.waker().clone())),
+        }
+        Poll::Pending
+    }
+}

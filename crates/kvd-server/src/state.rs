@@ -1,0 +1,272 @@
+//! The state that all threads of a server share, and each worker thread's view of it.
+
+use std::cell::{Cell, OnceCell};
+use std::rc::Rc;
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use arc_swap::ArcSwapOption;
+use kvd_cluster::Tokens as Agreed;
+use kvd_config::{Address, Config, ReadsDefault};
+use kvd_engine::Buffers;
+use kvd_store::{Auth, AuthCache, Backend, Budget, Member, Outbound, Store, StoreError, locked};
+use kvd_types::Revision;
+use kvd_wire::rest::reads::Reads;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::{Notify, SetOnce, oneshot};
+use tokio::time::Instant;
+
+use crate::memory_settings::MemorySettings;
+use crate::net::tls::Tls;
+use crate::pubsub::channels::Channels;
+
+/// The channel for a reload's result: the settings that need a restart, or the error that prevented the reload.
+pub(crate) type ReloadResponder = oneshot::Sender<Result<Vec<String>, String>>;
+
+/// The state shared by all threads of one server.
+pub(crate) struct ServerState {
+    /// The store. It is unset while it is loading.
+    pub(crate) backend: SetOnce<Backend>,
+    /// A human-readable description of the loading progress.
+    progress: Mutex<String>,
+    /// The configuration at startup. Reloads do not change it.
+    pub(crate) config: Config,
+    /// The REST listen addresses, which are always valid in a Host header.
+    own_hosts: Vec<String>,
+    /// The RESP listeners, with the ports that they are bound to.
+    pub(crate) resp: Vec<Address>,
+    /// The default consistency level of reads.
+    pub(crate) reads: Reads,
+    pub(crate) auth: Auth,
+    /// The TLS configuration, if any listener uses TLS.
+    pub(crate) tls: ArcSwapOption<Tls>,
+    /// The pub/sub subscriptions of RESP clients.
+    pub(crate) channels: Arc<Channels>,
+    memory: Mutex<MemorySettings>,
+    /// The memory used by requests and responses. It counts towards the store's memory limit.
+    pub(crate) buffers: Buffers,
+    pub(crate) inbound: Budget,
+    pub(crate) outbound: Arc<Outbound>,
+    /// The number of open connections per worker.
+    pub(crate) connections: Box<[Connections]>,
+    pub(crate) started: Instant,
+    state: AtomicU8,
+    pub(crate) reload_requests: UnboundedSender<ReloadResponder>,
+    /// Notified when a client requests a shutdown.
+    pub(crate) stop_requests: Notify,
+}
+
+/// The state that both protocols share on one worker thread.
+pub(crate) struct WorkerState {
+    pub(crate) index: usize,
+    pub(crate) server: Arc<ServerState>,
+    pub(crate) auth: Rc<AuthCache>,
+    /// A coarse clock, which advances at least once a second.
+    pub(crate) clock: Rc<Cell<Instant>>,
+    store: OnceCell<Store>,
+    /// The number of error responses so far, used to generate their IDs.
+    problems: Cell<u64>,
+}
+
+/// One worker's connection count, on its own cache line.
+#[derive(Default)]
+#[repr(align(64))]
+pub(crate) struct Connections(AtomicUsize);
+const LOADING: u8 = 0;
+const READY: u8 = 1;
+const STOPPING: u8 = 2;
+
+/// The server's state as reported to readiness probes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum State {
+    Loading,
+    Ready,
+    Stopping,
+}
+
+impl ServerState {
+    pub(crate) fn new(
+        config: &Config,
+        listen: &[Address],
+        resp: &[Address],
+        reload_requests: UnboundedSender<ReloadResponder>,
+    ) -> anyhow::Result<ServerState> {
+        let (buffers, tls) = (Buffers::default(), Tls::new(config)?);
+        tls.iter().for_each(Tls::log_warnings);
+        let own_hosts: Vec<_> = listen.iter().filter_map(Address::tcp).map(|address| address.to_string()).collect();
+        Ok(ServerState {
+            backend: SetOnce::new(),
+            progress: Mutex::new("the store is still loading".to_owned()),
+            config: config.clone(),
+            auth: Auth::new(&hosts(&own_hosts, tls.as_ref()), config)?,
+            own_hosts,
+            resp: resp.to_vec(),
+            reads: match config.cluster.reads {
+                ReadsDefault::Linearizable => Reads::Linearizable,
+                ReadsDefault::Lease => Reads::Lease,
+                ReadsDefault::Local => Reads::Local(Revision(0)),
+            },
+            tls: ArcSwapOption::from_pointee(tls),
+            channels: Arc::new(Channels::new(config, &buffers)),
+            memory: Mutex::new(MemorySettings::new(config)),
+            inbound: Budget::new(config.limits.inbound_bytes_max, config.workers, buffers.clone()),
+            outbound: Outbound::new(config.memory.max, buffers.clone()),
+            buffers,
+            connections: (0..config.workers).map(|_| Connections::default()).collect(),
+            started: Instant::now(),
+            state: AtomicU8::new(LOADING),
+            reload_requests,
+            stop_requests: Notify::new(),
+        })
+    }
+
+    /// Returns the store, or an error with the progress while it is loading.
+    pub(crate) fn backend(&self) -> Result<&Backend, StoreError> {
+        self.backend.get().ok_or_else(|| self.loading())
+    }
+
+    /// Returns this server's member of the cluster or of the node group. Returns `None` while loading and on a standalone
+    /// server.
+    #[inline]
+    pub(crate) fn member(&self) -> Option<&Arc<Member>> {
+        self.backend.get()?.member()
+    }
+
+    /// Returns the error for a request that arrives while the server is loading.
+    pub(crate) fn loading(&self) -> StoreError {
+        StoreError::Loading(locked(&self.progress).clone())
+    }
+
+    pub(crate) fn set_progress(&self, progress: &str) {
+        progress.clone_into(&mut locked(&self.progress));
+    }
+
+    /// Applies the settings of a reloaded configuration that can change at runtime. Changes nothing if a host, the token file
+    /// or the certificate is invalid.
+    pub(crate) fn adopt(&self, config: &Config) -> anyhow::Result<()> {
+        let tls = Tls::new(config)?;
+        if let (Some(new), Some(current)) = (&tls, &*self.tls.load()) {
+            new.check_replaces(current)?;
+        }
+        self.auth.reload(&hosts(&self.own_hosts, tls.as_ref()), config)?;
+        tls.iter().for_each(Tls::log_warnings);
+        self.tls.store(tls.map(Arc::new));
+        self.change_memory(|settings| settings.reload(config, self.member().is_some()));
+        if let Some(member) = self.member() {
+            // Update only `memory.max`, because the other cluster-wide settings need a restart to change.
+            let reloaded = config.shared_settings.clone().into_iter().filter(|(name, _)| name == "memory.max");
+            member.cluster().set_shared_settings(reloaded);
+        }
+        Ok(())
+    }
+
+    /// Applies the settings in `entries` that were overridden with CONFIG SET.
+    pub(crate) fn override_settings(&self, entries: &Agreed) {
+        self.channels.agree(entries);
+        self.change_memory(|settings| settings.adopt(entries));
+    }
+
+    pub(crate) fn memory_settings(&self) -> MutexGuard<'_, MemorySettings> {
+        locked(&self.memory)
+    }
+
+    /// Changes the memory settings, and applies them to the store and to all budgets that derive from them.
+    pub(crate) fn change_memory(&self, change: impl FnOnce(&mut MemorySettings)) {
+        // Hold the lock until the function returns, so that concurrent changes are applied to all budgets in the same order.
+        let mut settings = self.memory_settings();
+        change(&mut settings);
+        let memory = settings.current();
+        self.inbound.set_bytes_max(settings.inbound_bytes_max());
+        self.outbound.set_memory_max(memory.max);
+        self.channels.mailboxes.set_memory_bytes_max(memory.bytes_max());
+        if let Some(backend) = self.backend.get() {
+            backend.set_memory(&memory);
+        }
+    }
+
+    /// Returns the name of the durability policy.
+    pub(crate) fn policy(&self) -> &'static str {
+        self.backend.get().map_or(self.config.policy(), |backend| backend.info().durability_policy)
+    }
+
+    /// Returns the RESP port, or 0 if there is none.
+    pub(crate) fn resp_port(&self) -> u16 {
+        self.resp.iter().find_map(Address::tcp).map_or(0, |address| address.port())
+    }
+
+    pub(crate) fn set_ready(&self) {
+        // Release: pairs with the load in `state`.
+        self.state.store(READY, Ordering::Release);
+    }
+
+    pub(crate) fn set_stopping(&self) {
+        // Release: pairs with the load in `state`.
+        self.state.store(STOPPING, Ordering::Release);
+    }
+
+    pub(crate) fn state(&self) -> State {
+        // Acquire: pairs with the atomic stores in `set_ready` and `set_stopping`.
+        match self.state.load(Ordering::Acquire) {
+            LOADING => State::Loading,
+            READY => State::Ready,
+            _ => State::Stopping,
+        }
+    }
+
+    /// Returns the number of open connections across all workers.
+    pub(crate) fn connections_open(&self) -> usize {
+        self.connections.iter().map(Connections::open).sum()
+    }
+
+    /// Returns the index of the worker with the fewest open connections.
+    pub(crate) fn least_loaded(&self) -> usize {
+        let loads = self.connections.iter().map(Connections::open).enumerate();
+        loads.min_by_key(|(_, open)| *open).map_or(0, |(worker, _)| worker)
+    }
+}
+
+/// Returns the host names by which clients may address the server without further configuration.
+fn hosts(own_hosts: &[String], tls: Option<&Tls>) -> Vec<String> {
+    own_hosts.iter().cloned().chain(tls.into_iter().flat_map(Tls::hosts)).collect()
+}
+
+impl WorkerState {
+    pub(crate) fn new(index: usize, server: &Arc<ServerState>) -> WorkerState {
+        let (auth, clock) = (Rc::new(server.auth.cache()), Rc::new(Cell::new(Instant::now())));
+        WorkerState { index, server: Arc::clone(server), auth, clock, store: OnceCell::new(), problems: Cell::new(0) }
+    }
+
+    /// Returns this thread's handle to the store, or `None` while the store is loading. A node's store exists before its
+    /// replicas are loaded.
+    #[inline]
+    pub(crate) fn store(&self) -> Option<&Store> {
+        self.store.get().or_else(|| self.create_store())
+    }
+
+    #[cold]
+    fn create_store(&self) -> Option<&Store> {
+        let backend = self.server.backend.get()?;
+        Some(self.store.get_or_init(|| Store::new(self.index, backend, &self.auth)))
+    }
+
+    /// Returns a unique ID for an error response, which also identifies the error in the server's log.
+    pub(crate) fn next_problem_id(&self) -> String {
+        self.problems.update(|number| number + 1);
+        let epoch = self.store().map_or_else(|| "loading".to_owned(), |store| store.epoch().to_string());
+        format!("{epoch}-{}-{}", self.index, self.problems.get())
+    }
+}
+
+impl Connections {
+    pub(crate) fn opened(&self) {
+        self.0.fetch_add(1, Ordering::Relaxed); // Relaxed: the count publishes no other data.
+    }
+
+    pub(crate) fn closed(&self) {
+        self.0.fetch_sub(1, Ordering::Relaxed); // Relaxed: the count publishes no other data.
+    }
+
+    pub(crate) fn open(&self) -> usize {
+        self.0.load(Ordering::Relaxed) // Relaxed: the count publishes no other data.
+    }
+}

@@ -1,0 +1,59 @@
+//! Adds what the store does not know to its statistics and information: the state of the process.
+
+use std::borrow::Cow;
+use std::fs;
+
+use kvd_engine::MemoryPolicy;
+use kvd_store::Backend;
+use kvd_wire::rest::body::{InfoAnswer, InfoLimits, StatsAnswer};
+
+use crate::state::ServerState;
+
+/// Fills in the fields that describe the process.
+pub(crate) fn with_process(server: &ServerState, mut stats: StatsAnswer) -> StatsAnswer {
+    stats.memory.rss = resident_bytes();
+    stats.connections = server.connections_open() as u64;
+    stats.auth_failures = server.auth.failures.count();
+    stats.certificate_expires_s = server.tls.load().as_ref().map(|tls| tls.expires_s);
+    stats.uptime_s = server.started.elapsed().as_secs();
+    stats
+}
+
+/// Builds the response to `GET /v1/info`.
+pub(crate) fn info(server: &ServerState, backend: &Backend) -> InfoAnswer {
+    let store = backend.info();
+    let always = ["batch", "cbor", "conditions", "list", "range", "transactions", "ttl", "watch"];
+    let optional =
+        [(store.history_versions > 0).then_some("history"), backend.is_partitioned().then_some("partitions")];
+    InfoAnswer {
+        version: env!("CARGO_PKG_VERSION").into(),
+        api: 1,
+        epoch: store.epoch.to_string(),
+        revision: store.revision,
+        limits: InfoLimits {
+            inbound_bytes_max: server.inbound.bytes_max() as u64,
+            history_versions: store.history_versions as u64,
+            memory_bytes_max: store.memory_bytes_max,
+            memory_policy: store.memory_bytes_max.map(|_| policy_name(store.memory_policy).into()),
+            ..InfoLimits::from(&server.config.limits)
+        },
+        default_ttl_ms: server.config.default_ttl_ms,
+        features: always.into_iter().chain(optional.into_iter().flatten()).map(Cow::Borrowed).collect(),
+        uptime_s: server.started.elapsed().as_secs(),
+    }
+}
+
+/// Returns the policy's name in the configuration file.
+fn policy_name(policy: MemoryPolicy) -> &'static str {
+    match policy {
+        MemoryPolicy::Reject => "reject",
+        MemoryPolicy::Evict => "evict",
+    }
+}
+
+/// Returns the process's resident set size. Only available on Linux.
+fn resident_bytes() -> Option<u64> {
+    let statm = fs::read_to_string("/proc/self/statm").ok()?;
+    let pages: u64 = statm.split(' ').nth(1)?.parse().ok()?;
+    Some(pages * rustix::param::page_size() as u64)
+}

@@ -1,0 +1,6 @@
+//! Identifies clients and checks their permissions.
+
+pub(crate) mod authenticate;
+pub(crate) mod authorize;
+pub(crate) mod failures;
+pub mod tokens;

@@ -1,0 +1,78 @@
+//! Access tokens, each with a name, a secret and permissions.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `secret` | generating, validating and hashing secrets |
+//! | `file` | reading and writing tokens.toml |
+//! | `replicated` | token changes replicated through a cluster |
+//! | `copy` | comparing a member's tokens.toml with the cluster's tokens |
+
+pub mod copy;
+pub mod file;
+pub mod replicated;
+pub mod secret;
+
+use self::secret::Hash;
+use std::collections::HashMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use kvd_types::Grant;
+
+use self::secret::hash_secret;
+
+/// A named client credential with its permissions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Token {
+    pub name: String,
+    /// The SHA-256 hash of the secret. Only the client has the secret itself.
+    pub hash: Hash,
+    /// A fingerprint of the secret and the permissions, which changes when either does.
+    pub id: Hash,
+    pub grant: Grant,
+    /// The expiry time, in milliseconds since the Unix epoch.
+    pub expires_ms: Option<u64>,
+}
+
+/// A set of tokens, indexed by the hash of their secrets.
+#[derive(Clone, Debug, Default)]
+pub struct Tokens(HashMap<Hash, Arc<Token>>);
+
+impl Tokens {
+    /// Reads a token file. A missing, invalid or empty file is an error, so that it can never disable authentication.
+    pub fn read(path: &Path) -> anyhow::Result<Tokens> {
+        let tokens = file::read_tokens(path)?;
+        anyhow::ensure!(
+            !tokens.is_empty(),
+            "{} contains no tokens, so no client could authenticate; create one with `kvd token create NAME --admin`",
+            path.display()
+        );
+        Ok(Tokens(tokens.into_iter().map(|token| (token.hash, Arc::new(token))).collect()))
+    }
+
+    /// Iterates over the tokens in arbitrary order.
+    pub fn all(&self) -> impl Iterator<Item = &Token> {
+        self.0.values().map(|token| &**token)
+    }
+
+    pub fn named(&self, name: &str) -> Option<&Arc<Token>> {
+        self.0.values().find(|token| token.name == name)
+    }
+
+    /// Looks up a token by the hash of its secret.
+    pub fn find(&self, hash: &Hash) -> Option<&Arc<Token>> {
+        self.0.get(hash)
+    }
+}
+
+impl Token {
+    pub fn new(name: String, hash: Hash, grant: Grant, expires_ms: Option<u64>) -> Token {
+        let id = hash_secret(format!("{hash:?}{grant:?}").as_bytes());
+        Token { name, hash, id, grant, expires_ms }
+    }
+
+    /// Returns the remaining lifetime in milliseconds: 0 if the token has expired, `None` if it never expires.
+    pub fn left_ms(&self, now_ms: u64) -> Option<u64> {
+        self.expires_ms.map(|expires_ms| expires_ms.saturating_sub(now_ms))
+    }
+}

@@ -1,0 +1,151 @@
+//! The status of a store, and the administration of its snapshots and members. The caller authorizes these requests.
+
+use std::sync::Arc;
+
+use kvd_cluster::Leader;
+use kvd_engine::MemoryPolicy;
+use kvd_types::{Epoch, Revision};
+use kvd_wire::rest::body::{ClusterAnswer, HealthAnswer, PartitionsAnswer, StatsAnswer};
+use kvd_wire::rest::partitions::Revisions;
+
+use super::Backend;
+use crate::context::StoreRevision;
+use crate::error::StoreError;
+use crate::local::snapshot_requests::{SnapshotRequests, SnapshotStatus};
+use crate::local::storage::Storage;
+use crate::partitioned::replica::Replica;
+use crate::replicated::changes;
+use crate::replicated::health::{combine_health, group_health};
+use crate::replicated::member::Member;
+
+/// Facts about a store that do not depend on its mode.
+pub struct StoreInfo {
+    pub epoch: Epoch,
+    /// The latest revision. With partitions, this is the highest revision of any partition.
+    pub revision: u64,
+    /// The number of versions that are kept of each key.
+    pub history_versions: usize,
+    /// The memory limit in bytes, if there is one.
+    pub memory_bytes_max: Option<u64>,
+    pub memory_policy: MemoryPolicy,
+    /// The name of the durability policy.
+    pub durability_policy: &'static str,
+    /// The state of the journal, or `None` for an in-memory store.
+    pub durability: Option<kvd_engine::Durability>,
+}
+
+/// Snapshots that have been requested: one of the server's own store, and one of each replica.
+pub struct RequestedSnapshots(Vec<(Arc<Storage>, u64)>);
+
+impl Backend {
+    pub fn info(&self) -> StoreInfo {
+        let engine = &self.storage.engine;
+        StoreInfo {
+            epoch: engine.epoch(),
+            revision: self.node.as_ref().map_or(engine.revision().0, |node| node.revision()),
+            history_versions: engine.history_versions(),
+            memory_bytes_max: engine.memory_limit().map(|(max, _)| max),
+            memory_policy: engine.memory_policy(),
+            durability_policy: self.storage.policy,
+            durability: engine.durability(),
+        }
+    }
+
+    /// Returns the statistics of the data on this server. The fields that describe the process are left empty.
+    pub fn local_stats(&self) -> StatsAnswer {
+        self.node.as_ref().map_or_else(|| self.storage.stats(), |node| node.stats())
+    }
+
+    /// Checks that this server can serve requests. A ready server may still return a warning. Faults of other members are
+    /// ignored, because otherwise one failure would make a load balancer drop the whole cluster.
+    pub fn readiness(&self) -> Result<Option<String>, StoreError> {
+        let check = |storage: &Storage, member: Option<&Arc<Member>>| {
+            let alarm = || Some(StoreError::Unhealthy(member?.cluster().own_alarm()?.detail));
+            storage.journal_problem().or_else(alarm).map_or(Ok(()), Err)
+        };
+        check(&self.storage, self.member())?;
+        for replica in self.replicas() {
+            check(&replica.storage, Some(&replica.member)).map_err(|error| error.in_partition(replica.number))?;
+        }
+        if self.member().is_some_and(|member| member.leader() == Leader::Unknown) {
+            return Err(StoreError::NoLeader);
+        }
+        Ok(self.storage.clock_behind())
+    }
+
+    /// Returns the health of the whole store. On a follower this costs one request to the leader.
+    pub async fn health(&self) -> HealthAnswer {
+        let Some(member) = &self.member else { return HealthAnswer::new(1, 0, Vec::new()) };
+        let mut groups = vec![group_health(member).await];
+        groups.extend(self.node.iter().flat_map(|node| node.partition_health()));
+        combine_health(groups)
+    }
+
+    /// Returns the members of the cluster, or `None` on a standalone server.
+    pub fn members(&self) -> Option<ClusterAnswer> {
+        self.member().map(|member| member.members())
+    }
+
+    /// Returns the placement of the replicas, or `None` without partitions.
+    pub fn placement(&self) -> Option<PartitionsAnswer> {
+        self.node.as_ref().map(|node| node.places())
+    }
+
+    /// Returns how many followers have every acknowledged write. A partitioned store reports 0, because its Raft groups may
+    /// differ in size.
+    pub fn guaranteed_followers(&self) -> usize {
+        self.member().filter(|_| self.node.is_none()).map_or(0, |member| member.cluster().quorum_followers())
+    }
+
+    /// Transfers leadership to member `id`.
+    pub async fn transfer_to(&self, id: u64) -> Result<(), StoreError> {
+        changes::transfer_to(self.member.as_deref(), id).await
+    }
+
+    /// Removes member `id`. A node first moves its replicas away, which continues after this call returns.
+    pub async fn remove_member(&self, id: u64) -> Result<(), StoreError> {
+        let Some(node) = &self.node else { return changes::remove_member(self.member.as_deref(), id).await };
+        changes::find_member(self.member.as_deref(), id)?;
+        node.let_leave(id).await
+    }
+
+    /// Requests a snapshot of this server's store and of each of its replicas.
+    pub fn request_snapshots(&self) -> Result<RequestedSnapshots, StoreError> {
+        let replicas = self.replicas().into_iter().map(|replica| Arc::clone(&replica.storage));
+        let request = |storage: Arc<Storage>| storage.request_snapshot().map(|ticket| (storage, ticket));
+        [Arc::clone(&self.storage)]
+            .into_iter()
+            .chain(replicas)
+            .map(request)
+            .collect::<Result<_, _>>()
+            .map(RequestedSnapshots)
+    }
+
+    /// Waits for requested snapshots, and returns their revisions.
+    pub async fn wait_for_snapshots(&self, requested: RequestedSnapshots) -> Result<StoreRevision, StoreError> {
+        let (mut own, mut revisions) = (Revision(0), Revisions::default());
+        for (storage, ticket) in requested.0 {
+            match (storage.wait_for_snapshot(ticket).await, storage.partition) {
+                (made, None) => own = made?,
+                (Ok(revision), Some(partition)) => drop(revisions.0.insert(partition.number, revision)),
+                // The replica has moved to another node.
+                (Err(_), _) if storage.is_stopping() && !self.storage.is_stopping() => {}
+                (Err(error), Some(partition)) => return Err(error.in_partition(partition.number)),
+            }
+        }
+        Ok(if self.node.is_some() { StoreRevision::Partitions(revisions) } else { StoreRevision::Whole(own) })
+    }
+
+    /// Returns the status of the last snapshot, and whether one is in progress. A node reports a replica whose snapshot failed,
+    /// or else the replica with the oldest snapshot.
+    pub fn last_snapshot(&self) -> (SnapshotStatus, bool) {
+        let (replicas, own) = (self.replicas(), &self.storage.snapshots);
+        let all = replicas.iter().map(|replica| &replica.storage.snapshots);
+        let last = all.clone().map(SnapshotRequests::last).min_by_key(|last| (last.failure.is_none(), last.made_ms));
+        (last.unwrap_or_else(|| own.last()), all.chain([own]).any(SnapshotRequests::is_in_progress))
+    }
+
+    fn replicas(&self) -> Vec<Arc<Replica>> {
+        self.node.as_ref().map(|node| node.replicas()).unwrap_or_default()
+    }
+}

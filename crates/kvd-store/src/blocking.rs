@@ -1,0 +1,64 @@
+//! Runs slow work on the blocking thread pool so that it does not stall connections.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use kvd_engine::{Awaited, Waiter};
+use tracing::error;
+
+use crate::error::StoreError;
+
+/// The size from which a request is parsed, executed or encoded on a blocking thread. Parsing this much takes about a
+/// millisecond, which would stall the worker's other connections.
+pub const LONG_WORK_BYTES: usize = 256 << 10;
+
+tokio::task_local! {
+    static KEPT: Option<Arc<dyn Any + Send + Sync>>;
+}
+
+/// Holds `guard` until `future` and all blocking tasks that it started have finished. Blocking tasks keep running if
+/// the future is dropped.
+pub(crate) fn with_guard<F: Future>(
+    guard: Option<Arc<dyn Any + Send + Sync>>,
+    future: F,
+) -> impl Future<Output = F::Output> {
+    KEPT.scope(guard, future)
+}
+
+/// Runs `work` on the blocking thread pool. Its `Awaited` argument reports whether this future has been dropped, so
+/// that the work can stop early. Fails if the work panics.
+pub async fn run<T: Send + 'static>(work: impl FnOnce(Awaited) -> T + Send + 'static) -> Result<T, StoreError> {
+    let waiter = Waiter::default();
+    let (awaited, kept) = (waiter.awaited(), KEPT.try_with(Option::clone).ok());
+    let work = move || {
+        let _kept = kept;
+        work(awaited)
+    };
+    tokio::task::spawn_blocking(work).await.map_err(|error| {
+        error!(%error, "a request failed");
+        StoreError::Internal
+    })
+}
+
+/// Runs `work` on the blocking thread pool if it processes at least [`LONG_WORK_BYTES`], and on this thread otherwise.
+pub async fn run_if_long<T: Send + 'static>(
+    bytes: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, StoreError> {
+    if bytes < LONG_WORK_BYTES { Ok(work()) } else { run(move |_| work()).await }
+}
+
+/// Runs `work` on a thread that shutdown does not wait for. The outer error means that the thread could not start, and
+/// the inner error that it panicked.
+pub fn detached<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> anyhow::Result<impl Future<Output = anyhow::Result<T>>> {
+    let (done, result) = tokio::sync::oneshot::channel();
+    let work = move || {
+        // The receiver is gone if the server was stopped in the meantime.
+        let _ = done.send(work());
+    };
+    std::thread::Builder::new().name("kvd-loading".into()).spawn(work).context("cannot start a thread")?;
+    Ok(async move { result.await.context("a thread panicked") })
+}

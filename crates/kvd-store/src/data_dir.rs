@@ -1,0 +1,26 @@
+//! The names of files and directories in a data directory.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use kvd_config::Config;
+
+/// The directory that holds a node's replicas.
+pub const PARTITIONS_DIR: &str = "partitions";
+
+/// The name of the cluster secret file.
+pub const SECRET_FILE: &str = "cluster.secret";
+
+/// The directory to which a rejoining member moves its old data. Only the data from the most recent rejoin is kept.
+pub(crate) const SET_ASIDE: &str = "set-aside";
+
+/// Returns the path of the cluster secret file, which may not exist.
+pub fn secret_file(config: &Config) -> PathBuf {
+    config.cluster.secret_file.clone().unwrap_or_else(|| config.data_dir.join(SECRET_FILE))
+}
+
+/// Returns whether a directory contains a journal. An unreadable directory counts as empty.
+pub fn has_data(dir: &Path) -> bool {
+    let mut files = fs::read_dir(dir).into_iter().flatten().flatten();
+    files.any(|file| file.path().extension().is_some_and(|extension| extension == "journal"))
+}

@@ -1,0 +1,78 @@
+//! The store beneath both of kvd's protocols.
+//!
+//! A protocol parses a request, describes it with an [`Access`], and calls the worker thread's [`Store`]. The store
+//! authorizes, routes and executes the request, and returns a reply or a [`StoreError`].
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `store` | The interface for requests, which dispatches to one of the next three modules |
+//! | `partitioned` | Many Raft groups: routing, key latches and cross-partition requests |
+//! | `replicated` | One Raft group: a local store whose responses wait for a quorum |
+//! | `local` | One engine, its open transactions and its background threads |
+//! | `backend` | The state that all threads share: opening, status and shutdown |
+//! | `access`, `context`, `error` | What a request accesses, who sends it, and why it fails |
+//! | `auth`, `token_admin`, `watch_guard` | Tokens and permissions |
+//! | `budget` | Memory budgets for requests and responses |
+//! | `data_dir`, `damage` | File names in the data directory, and advice on damaged files |
+
+// The futures that execute nested requests exceed the compiler's default recursion limit.
+#![recursion_limit = "256"]
+
+mod access;
+mod auth;
+mod backend;
+pub mod blocking;
+pub mod budget;
+mod context;
+mod damage;
+mod data_dir;
+mod error;
+mod local;
+mod partitioned;
+mod replicated;
+mod store;
+mod token_admin;
+mod util;
+mod watch_guard;
+
+pub use self::access::{Access, Route};
+pub use self::auth::authenticate::{Auth, AuthCache, Authentication, Authenticator};
+pub use self::auth::authorize::{AUDIT, AuthenticatedUser, Principal};
+pub use self::auth::tokens;
+pub use self::auth::tokens::file::{check_name, parse_tokens};
+pub use self::auth::tokens::secret::constant_time_eq;
+pub use self::backend::Backend;
+pub use self::backend::open::OpenHooks;
+pub use self::backend::status::{RequestedSnapshots, StoreInfo};
+pub use self::budget::counted::{COUNTED_BYTES_MIN, Counted, counted_bytes};
+pub use self::budget::inbound::{Allowance, Budget, Reserved};
+pub use self::budget::outbound;
+pub use self::budget::outbound::{Account, Claims, FREE_BYTES, LazyAccount, Outbound};
+pub use self::context::{CommandRef, Context, Executed, Receipt, StoreRevision, replica_epoch};
+pub use self::damage::explain_damage;
+pub use self::data_dir::{PARTITIONS_DIR, SECRET_FILE, has_data, secret_file};
+pub use self::error::StoreError;
+pub use self::error::render::NO_LEADER;
+pub use self::local::export::{Chunk, Exporter};
+pub use self::local::optimistic::Optimistic;
+pub use self::local::snapshot_requests::{SnapshotRequests, SnapshotStatus};
+pub use self::local::storage::{CLUSTER, Partition};
+pub use self::partitioned::codec::forwarded::{Forwarded, ForwardedResponse};
+pub use self::partitioned::codec::resp_batch::{BatchResponse, Published, RespBatch, ScriptCommand, WatchedKey};
+pub use self::partitioned::commits::{MergedWatch, Polled};
+pub use self::partitioned::directory::{init_first_node, is_replica_complete};
+pub use self::partitioned::endpoints::Viewpoint;
+pub use self::partitioned::map::Map;
+pub use self::partitioned::node::{Node, avoid_huge_pages};
+pub use self::partitioned::rpc::{Group, Rpc, RpcTarget};
+pub use self::replicated::bootstrap::{init_cluster, recover_cluster};
+pub use self::replicated::cluster_secret::links_with_secret;
+pub use self::replicated::departure::End;
+pub use self::replicated::member::{LEADER_TIMEOUT, Member, own_address};
+pub use self::replicated::rejoin::{may_succeed_later, resume_rejoin};
+pub use self::store::Store;
+pub use self::store::bulk::{Exporting, Importing, Watching};
+pub use self::store::routing::Protocols;
+pub use self::token_admin::{check_token_file, create_tokens, list_tokens, revoke_token};
+pub use self::util::locked;
+pub use self::watch_guard::{Guard, Guards, STOPPING};

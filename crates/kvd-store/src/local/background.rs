@@ -1,0 +1,141 @@
+//! The background thread. It advances the store's clock, removes expired keys, ends idle transactions, and frees memory
+//! that worker threads have deferred.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow};
+use kvd_engine::Engine;
+use tracing::{info, warn};
+
+use super::clock::{Clock, STEP_MS, roughly};
+use super::storage::Storage;
+
+/// The interval between maintenance passes.
+const PERIOD: Duration = Duration::from_millis(100);
+
+/// The interval between clock updates while TTLs are in use.
+const TICK: Duration = Duration::from_millis(STEP_MS);
+
+/// The smallest system clock jump that is logged.
+const CLOCK_JUMP_LOG_MS: u64 = 1_000;
+
+/// The number of index segments swept between two clock updates. This takes about 100 ms when many keys expire
+/// together.
+const SWEEP_SEGMENTS: usize = 512;
+
+/// The maximum number of expiry sweeps per maintenance pass. This is enough to cover an index of about ten million
+/// keys.
+const SWEEPS: usize = 128;
+
+/// An unused sorted listing is kept for at least this long, and at most twice as long.
+const LIST_IDLE: Duration = Duration::from_secs(10);
+
+pub(crate) struct Background {
+    is_ending: Arc<AtomicBool>,
+    thread: JoinHandle<()>,
+}
+
+impl Background {
+    pub(crate) fn start(storage: &Arc<Storage>) -> anyhow::Result<Background> {
+        let is_ending = Arc::new(AtomicBool::new(false));
+        let (on_thread, ending) = (Arc::clone(storage), Arc::clone(&is_ending));
+        // Update the clock before the first request, because TTLs count from the store's current time.
+        storage.tick();
+        let work = move || {
+            let (engine, clock) = (&on_thread.engine, &on_thread.clock);
+            clock.register_ticker();
+            let mut clock_set = ClockJumpLog::default();
+            let mut worker = engine.worker();
+            let (mut rekeyed, mut forgot) = (0, Instant::now());
+            loop {
+                let mut lag_ms = 0;
+                for _ in 0..SWEEPS {
+                    clock.tick(engine);
+                    lag_ms = engine.sweep(&mut worker, SWEEP_SEGMENTS).max(lag_ms);
+                    // Publish the lag immediately, because a pass takes seconds when many keys expire together.
+                    if lag_ms > 0 {
+                        on_thread.set_expiry_lag_ms(lag_ms);
+                    }
+                    if engine.has_swept_all() {
+                        break;
+                    }
+                }
+                on_thread.set_expiry_lag_ms(lag_ms);
+                clock_set.log_jump(&on_thread);
+                let now = Instant::now();
+                on_thread.transactions.sweep(now);
+                if now.duration_since(forgot) >= LIST_IDLE {
+                    engine.forget_idle_lists();
+                    forgot = now;
+                }
+                let before = std::mem::replace(&mut rekeyed, engine.stats().rekeyed);
+                if rekeyed > before {
+                    warn!(
+                        "many keys have the same hash, which may indicate a hash flooding attack: the index now \
+                         uses SipHash"
+                    );
+                }
+                // Run maintenance in short slices, because the store's clock does not advance during a slice.
+                let wait = if engine.maintain(&mut worker) { Duration::ZERO } else { PERIOD };
+                if !pause(engine, clock, &ending, wait) {
+                    return;
+                }
+            }
+        };
+        let thread = std::thread::Builder::new().name("kvd-background".into()).spawn(work);
+        Ok(Background { is_ending, thread: thread.context("cannot start a thread")? })
+    }
+
+    /// Stops the thread and waits for it to exit.
+    pub(crate) fn stop(self) -> anyhow::Result<()> {
+        self.is_ending.store(true, Ordering::Release); // Release: pairs with the load in `pause`
+        self.thread.thread().unpark();
+        self.thread.join().map_err(|_| anyhow!("the background thread panicked"))
+    }
+}
+
+/// Sleeps for `wait` while keeping the store's clock up to date. Returns `false` if the thread must stop.
+fn pause(engine: &Engine, clock: &Clock, is_ending: &AtomicBool, wait: Duration) -> bool {
+    let until = Instant::now() + wait;
+    loop {
+        // Acquire: pairs with the atomic store in `stop`.
+        if is_ending.load(Ordering::Acquire) {
+            return false;
+        }
+        let left = until.saturating_duration_since(Instant::now());
+        clock.tick(engine);
+        if left.is_zero() {
+            return true;
+        }
+        let uses_ttl = clock.is_needed() || engine.has_expiries();
+        std::thread::park_timeout(if uses_ttl { left.min(TICK) } else { left });
+    }
+}
+
+/// The system clock's offset from elapsed time when a jump was last logged, in milliseconds.
+#[derive(Default)]
+struct ClockJumpLog(i64);
+
+impl ClockJumpLog {
+    fn log_jump(&mut self, storage: &Storage) {
+        let engine = &storage.engine;
+        let offset_ms = engine.now().offset_ms;
+        let by_ms = offset_ms.abs_diff(self.0);
+        if by_ms < CLOCK_JUMP_LOG_MS {
+            return;
+        }
+        let direction = if offset_ms > self.0 { "ahead" } else { "back" };
+        self.0 = offset_ms;
+        let by = roughly(by_ms);
+        info!(
+            "the system clock was set {direction} by {by}: relative TTLs are unaffected, and absolute expiry \
+             times follow the new time"
+        );
+        if engine.has_outdated_times() {
+            storage.snapshots.request();
+        }
+    }
+}

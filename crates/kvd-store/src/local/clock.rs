@@ -1,0 +1,158 @@
+//! Reads the two clocks that drive the store: monotonic elapsed time, which includes system suspend, and the system
+//! clock, which can jump. This module decides how often the store's time is updated. The engine handles expiry.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::Thread;
+use std::time::Duration;
+
+use kvd_engine::Engine;
+use kvd_types::Now;
+use rustix::time::{ClockId, clock_gettime};
+
+use crate::util::wall_ms;
+
+/// Two clock readings within this interval count as simultaneous.
+const SIMULTANEOUS_WITHIN: Duration = Duration::from_micros(500);
+
+/// The maximum number of attempts to read both clocks simultaneously. A busy machine may preempt any attempt.
+const TRIES: usize = 5;
+
+/// The interval between updates of the store's time while TTLs are in use.
+pub(crate) const STEP_MS: u64 = 4;
+
+/// The smallest clock difference that is logged.
+pub(crate) const SKEW_WARNING_MS: u64 = 60_000;
+
+/// Tracks elapsed time and the system clock from a common starting point.
+pub struct Clock {
+    /// The system time at the starting point, in milliseconds since 1970.
+    start_ms: u64,
+    begun: Duration,
+    /// Set once a command uses a TTL. From then on the store's time is updated frequently.
+    is_needed: AtomicBool,
+    /// The thread that updates the store's time. It is woken when `is_needed` is first set.
+    ticker: OnceLock<Thread>,
+    /// Whether the store uses the cluster's time, which arrives with replicated commits.
+    is_shared: bool,
+}
+
+impl Clock {
+    pub fn start() -> Clock {
+        let (begun, start_ms) = read_both_clocks();
+        Clock { start_ms, begun, is_needed: AtomicBool::new(false), ticker: OnceLock::new(), is_shared: false }
+    }
+
+    /// Converts this into a cluster member's clock, which measures time but does not update the store.
+    pub fn shared(self) -> Clock {
+        Clock { is_shared: true, ..self }
+    }
+
+    pub(crate) fn is_shared(&self) -> bool {
+        self.is_shared
+    }
+
+    /// Returns the system time at startup, in milliseconds since 1970.
+    pub(crate) fn start_ms(&self) -> u64 {
+        self.start_ms
+    }
+
+    /// Returns the system time at startup plus the monotonic time since then, in milliseconds.
+    pub fn elapsed_ms(&self) -> u64 {
+        self.elapsed_ms_at(boot_time())
+    }
+
+    /// Updates the store's time, unless the store uses the cluster's time.
+    pub fn tick(&self, engine: &Engine) {
+        if !self.is_shared {
+            engine.tick_to(self.now());
+        }
+    }
+
+    /// Updates the store's time before a command that uses a TTL, and turns on frequent updates.
+    pub(crate) fn tick_for_ttl(&self, engine: &Engine) {
+        self.tick(engine);
+        // AcqRel: pairs with the load in `is_needed`, so the woken thread sees the flag. Loading first avoids a write
+        // to a shared cache line.
+        if !self.is_needed()
+            && !self.is_needed.swap(true, Ordering::AcqRel)
+            && let Some(ticker) = self.ticker.get()
+        {
+            ticker.unpark();
+        }
+    }
+
+    /// Returns whether any command has used a TTL.
+    pub(crate) fn is_needed(&self) -> bool {
+        self.is_needed.load(Ordering::Acquire) // Acquire: pairs with the swap in `tick_for_ttl`
+    }
+
+    /// Registers the current thread as the one that updates the store's time.
+    pub(crate) fn register_ticker(&self) {
+        self.ticker.get_or_init(std::thread::current);
+    }
+
+    fn now(&self) -> Now {
+        let (boot_time, wall_ms) = read_both_clocks();
+        let elapsed_ms = self.elapsed_ms_at(boot_time);
+        let offset_ms = i64::try_from(i128::from(wall_ms) - i128::from(elapsed_ms)).unwrap_or(i64::MAX);
+        Now { elapsed_ms, offset_ms }
+    }
+
+    fn elapsed_ms_at(&self, boot_time: Duration) -> u64 {
+        let elapsed = boot_time.saturating_sub(self.begun).as_millis();
+        self.start_ms.saturating_add(u64::try_from(elapsed).unwrap_or(u64::MAX))
+    }
+}
+
+/// Reads both clocks as close together as possible. Returns the time since boot and the system time in milliseconds.
+fn read_both_clocks() -> (Duration, u64) {
+    let mut best = (Duration::MAX, (Duration::ZERO, 0));
+    for _ in 0..TRIES {
+        let read = (boot_time(), wall_ms());
+        let took = boot_time().saturating_sub(read.0);
+        if took < best.0 {
+            best = (took, read);
+        }
+        if took < SIMULTANEOUS_WITHIN {
+            break;
+        }
+    }
+    best.1
+}
+
+/// Formats a duration in its largest suitable unit, such as "2 hours".
+pub(crate) fn roughly(ms: u64) -> String {
+    let units = [(86_400_000, "days"), (3_600_000, "hours"), (60_000, "minutes"), (1_000, "seconds")];
+    let whole = units.into_iter().map(|(unit_ms, unit)| (ms / unit_ms, unit)).find(|(count, _)| *count >= 2);
+    let (count, unit) = whole.unwrap_or((ms, "ms"));
+    format!("{count} {unit}")
+}
+
+/// Returns the time since boot, including time spent suspended.
+fn boot_time() -> Duration {
+    // Outside Linux, the monotonic clock already includes suspend.
+    let clock = if cfg!(target_os = "linux") { ClockId::Boottime } else { ClockId::Monotonic };
+    let time = clock_gettime(clock);
+    Duration::new(time.tv_sec.try_into().unwrap_or(0), time.tv_nsec.try_into().unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_use_the_largest_unit() {
+        let told = [900, 59_999, 119_999, 7_200_000, 172_799_999, 364 * 86_400_000].map(roughly);
+        assert_eq!(told, ["900 ms", "59 seconds", "119 seconds", "2 hours", "47 hours", "364 days"]);
+    }
+
+    #[test]
+    fn both_clocks_advance_together() {
+        let clock = Clock::start();
+        let first = clock.now();
+        assert!(first.offset_ms.abs() <= 2, "{first:?}");
+        assert!(first.elapsed_ms.abs_diff(wall_ms()) < 1_000, "{first:?}");
+        assert!(clock.elapsed_ms() >= first.elapsed_ms);
+    }
+}

@@ -1,0 +1,305 @@
+//! Exports the keys at one revision, in chunks that are built on blocking threads.
+//! This module determines the key order, and `kvd-wire` the format.
+//!
+//! The exported revision is retained for as long as memory allows. If it is discarded, the response ends without its
+//! final record.
+
+use kvd_engine::{Awaited, Buffers, Engine, SHARED_BYTES, View, Worker};
+use kvd_types::{Command, Cursor, Database, Error, KEY_BYTES_CEILING, Key, List, ListValues, Page, PageItem, Reply};
+use kvd_wire::rest::export::{Export, ExportEncoder};
+
+use crate::budget::counted::Counted;
+
+/// The target size of a chunk. A single large value may exceed it.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// The page size when scanning keys without their values.
+const PAGE_ITEMS: usize = 1_000;
+
+/// The page size when scanning keys with their values. It is smaller because short values are copied and held while the
+/// client reads.
+const PAGE_VALUES: usize = 100;
+
+/// The default amount of key data sorted per pass. Each pass scans all keys and yields between half of this amount and
+/// all of it.
+const SORTED_BYTES_MIN: usize = 64 << 20;
+
+/// In a large store, the sort buffer is the total size of all keys divided by this value. A sorted export then needs at
+/// most twice this many passes.
+const SORTED_SHARE: usize = 16;
+
+const KEY_OVERHEAD_BYTES: usize = 48;
+
+/// Sorted keys may use at most the memory limit divided by this value.
+const LIMIT_SHARE: u64 = 16;
+
+/// The sort buffer must fit two maximum-length keys. Otherwise halving it could leave nothing, and a pass would make no
+/// progress.
+const SORTED_BYTES_FLOOR: usize = 2 * (KEY_BYTES_CEILING + KEY_OVERHEAD_BYTES);
+
+pub struct Exporter {
+    engine: Engine,
+    view: View,
+    /// The export's parameters. Their key prefix also identifies the database that is currently being read.
+    export: Export<'static>,
+    /// The output encoder, or `None` before the first chunk is built.
+    text: Option<ExportEncoder>,
+    source: Source,
+    /// The size of the sort buffer.
+    sorted_bytes: usize,
+    /// The memory that the export uses in addition to the store.
+    held: Counted,
+}
+
+/// The source of the next items.
+enum Source {
+    /// Pages of the index, in index order.
+    Index { page: std::vec::IntoIter<PageItem>, next: Option<Next> },
+    /// A batch of sorted keys, and the key at which the next batch starts.
+    Sorted { keys: std::vec::IntoIter<Key<'static>>, next: Option<Key<'static>> },
+}
+
+enum Next {
+    First,
+    At(Cursor),
+}
+
+/// A key and its encoded export record.
+pub(crate) type Keyed = (Key<'static>, Vec<u8>);
+
+/// A piece of an export file.
+pub struct Chunk {
+    pub text: Vec<u8>,
+    /// The state for the next chunk, or `None` after the last chunk.
+    pub rest: Option<Exporter>,
+}
+
+impl Source {
+    fn new(export: &Export<'_>) -> Source {
+        let first = Key::empty().in_database(export.prefix.database());
+        match export.sorted {
+            false => Source::Index { page: Vec::new().into_iter(), next: Some(Next::First) },
+            true => Source::Sorted { keys: Vec::new().into_iter(), next: Some(first) },
+        }
+    }
+}
+
+impl Exporter {
+    pub fn new(engine: &Engine, view: View, export: Export<'static>, buffers: &Buffers) -> Exporter {
+        let source = Source::new(&export);
+        let totals = engine.stats().totals;
+        let all_bytes = totals.key_bytes as usize + totals.keys as usize * KEY_OVERHEAD_BYTES;
+        let share = engine.memory_limit().map_or(u64::MAX, |(max, _)| max / LIMIT_SHARE);
+        let sorted_bytes = SORTED_BYTES_MIN.max(all_bytes / SORTED_SHARE).min(share as usize).max(SORTED_BYTES_FLOOR);
+        let held = Counted::new(buffers, 0);
+        Exporter { engine: engine.clone(), view, export, text: None, source, sorted_bytes, held }
+    }
+
+    /// Builds the next chunk. This is slow, so call it on a blocking thread.
+    ///
+    /// Fails if the exported revision was discarded, the index was reordered, or the caller stopped waiting.
+    pub fn next_chunk(mut self, awaited: &Awaited) -> Result<Chunk, Error> {
+        let mut worker = self.engine.worker();
+        let mut to = Vec::new();
+        let begin = |to: &mut Vec<u8>| ExportEncoder::begin(&self.export, self.view.revision(), to);
+        let mut text = self.text.take().unwrap_or_else(|| begin(&mut to));
+        while to.len() < CHUNK_BYTES {
+            let Some(item) = self.next(&mut worker, awaited)? else {
+                text.end(&mut to);
+                return Ok(Chunk { text: to, rest: None });
+            };
+            text.item(item, self.engine.now(), &mut to);
+        }
+        self.text = Some(text);
+        self.held.set(self.held_bytes());
+        Ok(Chunk { text: to, rest: Some(self) })
+    }
+
+    /// Returns about `bytes_max` bytes of records with their keys, and whether they are the last. A node uses this to
+    /// merge the exports of partitions.
+    pub(crate) fn records(&mut self, bytes_max: usize, awaited: &Awaited) -> Result<(Vec<Keyed>, bool), Error> {
+        let (mut worker, mut records, mut bytes) = (self.engine.worker(), Vec::new(), 0);
+        while bytes < bytes_max {
+            let Some(item) = self.next(&mut worker, awaited)? else { return Ok((records, true)) };
+            let (key, record) = (item.key.clone(), ExportEncoder::record(self.export.format, item, self.engine.now()));
+            bytes += bytes_of(&key) + record.len();
+            records.push((key, record));
+        }
+        self.held.set(self.held_bytes());
+        Ok((records, false))
+    }
+
+    fn next(&mut self, worker: &mut Worker, awaited: &Awaited) -> Result<Option<PageItem>, Error> {
+        loop {
+            if let Some(item) = self.next_in_database(worker, awaited)? {
+                return Ok(Some(item));
+            }
+            let is_later = |database: &Database| *database > self.export.prefix.database();
+            let Some(database) = self.export.databases().iter().find(is_later) else { return Ok(None) };
+            self.export.prefix = self.export.prefix.clone().in_database(database);
+            self.source = Source::new(&self.export);
+        }
+    }
+
+    fn next_in_database(&mut self, worker: &mut Worker, awaited: &Awaited) -> Result<Option<PageItem>, Error> {
+        loop {
+            match &mut self.source {
+                Source::Index { page, next } => {
+                    if let Some(item) = page.next() {
+                        return Ok(Some(item));
+                    }
+                    let cursor = match next.take() {
+                        None => return Ok(None),
+                        Some(Next::First) => None,
+                        Some(Next::At(cursor)) => Some(cursor),
+                    };
+                    let values = ListValues::Full;
+                    let list = List { prefix: self.export.prefix.borrow(), limit: PAGE_VALUES, cursor, values };
+                    let found = list_while(awaited, &self.view, &self.engine, worker, &list)?;
+                    (*page, *next) = (found.items.into_iter(), found.cursor.map(Next::At));
+                }
+                Source::Sorted { keys, next } => {
+                    if let Some(key) = keys.next() {
+                        let command = Command::Peek { key: key.borrow() };
+                        return match self.view.execute(&self.engine, worker, &command)? {
+                            Reply::Got { entry: Some(entry), .. } => Ok(Some(PageItem { key, entry })),
+                            other => unreachable!("the key exists at this revision: {other:?}"),
+                        };
+                    }
+                    let Some(from) = next.take() else { return Ok(None) };
+                    let (sorted, rest) = self.sorted(worker, awaited, &from)?;
+                    self.source = Source::Sorted { keys: sorted.into_iter(), next: rest };
+                }
+            }
+        }
+    }
+
+    /// Returns the next batch of keys starting at `from`, in byte order, and the first key of the following batch.
+    fn sorted(
+        &mut self,
+        worker: &mut Worker,
+        awaited: &Awaited,
+        from: &Key<'_>,
+    ) -> Result<(Vec<Key<'static>>, Option<Key<'static>>), Error> {
+        loop {
+            match self.nearest(worker, awaited, from) {
+                // The index was reordered. That does not affect the sort order, so just restart the scan.
+                Err(Error::StaleCursor) => {}
+                outcome => return outcome,
+            }
+        }
+    }
+
+    fn nearest(
+        &mut self,
+        worker: &mut Worker,
+        awaited: &Awaited,
+        from: &Key<'_>,
+    ) -> Result<(Vec<Key<'static>>, Option<Key<'static>>), Error> {
+        let (mut keys, mut bytes) = (Vec::new(), 0);
+        let mut rest: Option<Key<'static>> = None;
+        let mut cursor = None;
+        loop {
+            let list =
+                List { prefix: self.export.prefix.borrow(), limit: PAGE_ITEMS, cursor, values: ListValues::None };
+            let page = list_while(awaited, &self.view, &self.engine, worker, &list)?;
+            for PageItem { key, .. } in page.items {
+                if key >= *from && rest.as_ref().is_none_or(|rest| key < *rest) {
+                    bytes += bytes_of(&key);
+                    keys.push(key);
+                }
+            }
+            if bytes > self.sorted_bytes {
+                // The sort buffer is full. Drop the upper half of the keys, which a later pass will collect.
+                let half = keys.len() / 2;
+                let (_, middle, _) = keys.select_nth_unstable(half);
+                rest = Some(middle.clone());
+                keys.truncate(half);
+                bytes = keys.iter().map(bytes_of).sum();
+            }
+            self.held.set(bytes);
+            cursor = page.cursor;
+            if cursor.is_none() {
+                keys.sort_unstable();
+                return Ok((keys, rest));
+            }
+        }
+    }
+
+    /// Returns the memory held between two chunks, excluding data shared with the store.
+    fn held_bytes(&self) -> usize {
+        match &self.source {
+            Source::Index { page, .. } => page.as_slice().iter().map(item_bytes).sum(),
+            Source::Sorted { keys, .. } => keys.as_slice().iter().map(bytes_of).sum(),
+        }
+    }
+}
+
+fn list_while(
+    awaited: &Awaited,
+    view: &View,
+    engine: &Engine,
+    worker: &mut Worker,
+    list: &List<'_>,
+) -> Result<Page, Error> {
+    if awaited.is_awaited() { view.list(engine, worker, list) } else { Err(Error::Abandoned) }
+}
+
+fn bytes_of(key: &Key<'_>) -> usize {
+    key.len() + KEY_OVERHEAD_BYTES
+}
+
+/// Returns an item's memory usage. A long value is shared with the store and counted there.
+fn item_bytes(item: &PageItem) -> usize {
+    let value = item.entry.value.len();
+    bytes_of(&item.key) + if value < SHARED_BYTES { value } else { 0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvd_engine::Config;
+    use kvd_engine::Waiter;
+    use kvd_types::Set;
+    use kvd_wire::rest::body::Format;
+
+    use super::*;
+
+    #[test]
+    fn abandoned_export_stops_and_frees_its_memory() {
+        let (engine, buffers) = (Engine::open(Config::default()), Buffers::default());
+        let mut worker = engine.worker();
+        for n in 0..100_000 {
+            let key = Key::new(format!("key:{n}").into_bytes()).unwrap();
+            engine.execute(&mut worker, &Command::Set(Set::new(key, "v"))).unwrap();
+        }
+        let begin = |sorted| {
+            let export = Export { prefix: Key::empty(), all_databases: false, sorted, format: Format::Json };
+            Exporter::new(&engine, engine.view().unwrap(), export, &buffers)
+        };
+        let waiter = Waiter::default();
+        let awaited = waiter.awaited();
+        let piece = begin(true).next_chunk(&awaited).unwrap();
+        assert!(buffers.bytes() > 1 << 20, "sorted keys are retained and counted between chunks");
+        drop((piece, waiter));
+        for sorted in [false, true] {
+            assert_eq!(begin(sorted).next_chunk(&awaited).map(|_| ()), Err(Error::Abandoned), "sorted: {sorted}");
+            assert_eq!(buffers.bytes(), 0);
+        }
+    }
+
+    #[test]
+    fn longest_keys_are_sorted_with_a_small_memory_limit() {
+        let engine = Engine::open(Config { memory_bytes_max: 1 << 20, ..Config::default() });
+        let (mut worker, buffers) = (engine.worker(), Buffers::default());
+        for begin in [b'd', b'a', b'c', b'b'] {
+            let key = Key::new(vec![begin; KEY_BYTES_CEILING]).unwrap();
+            engine.execute(&mut worker, &Command::Set(Set::new(key, "v"))).unwrap();
+        }
+        let export = Export { prefix: Key::empty(), all_databases: false, sorted: true, format: Format::Json };
+        let mut exporter = Exporter::new(&engine, engine.view().unwrap(), export, &buffers);
+        let waiter = Waiter::default();
+        let awaited = waiter.awaited();
+        let next = || exporter.next(&mut worker, &awaited).unwrap().map(|item| item.key.as_bytes()[0]);
+        assert_eq!(std::iter::from_fn(next).collect::<Vec<_>>(), b"abcd");
+    }
+}

@@ -1,0 +1,192 @@
+//! A worker thread's handle to a local store. It executes commands that are already authorized. Slow commands run on the
+//! blocking thread pool.
+
+use std::cell::{Cell, RefCell};
+use std::slice;
+use std::sync::Arc;
+
+use kvd_engine::{Engine, Position, Worker};
+use kvd_types::{Command, Error, Key, Reply, Revision};
+
+use super::optimistic::Optimistic;
+use super::storage::Storage;
+use super::transactions::{Committing, Outcome, TransactionKey};
+use super::visibility_wait::VisibilityWaiters;
+use crate::access::is_read;
+use crate::blocking::{self, LONG_WORK_BYTES};
+use crate::budget::outbound::{Claims, encoded_bytes};
+use crate::context::{CommandRef, Context, Executed, Receipt};
+use crate::error::StoreError;
+
+/// One worker thread's handle to a [`Storage`].
+pub struct Local {
+    pub storage: Arc<Storage>,
+    worker: RefCell<Worker>,
+    waiters: VisibilityWaiters,
+    /// The transaction that this thread's scripts reuse. It is created when the first script runs.
+    optimistic: Cell<Option<Box<Optimistic>>>,
+}
+
+/// The part of a request's context that a blocking thread needs.
+struct Call {
+    transaction: Option<TransactionKey>,
+    unacknowledged: Position,
+    receipt: Receipt,
+    /// The claims in which a write must reserve memory for its response before it runs, if any.
+    claims: Option<Arc<Claims>>,
+}
+
+impl Local {
+    pub fn new(storage: &Arc<Storage>) -> Local {
+        let (worker, storage) = (RefCell::new(storage.engine.worker()), Arc::clone(storage));
+        Local { storage, worker, waiters: VisibilityWaiters::default(), optimistic: Cell::default() }
+    }
+
+    #[inline]
+    pub fn engine(&self) -> &Engine {
+        &self.storage.engine
+    }
+
+    /// Calls `work` with this thread's engine worker.
+    #[inline]
+    pub fn with_worker<R>(&self, work: impl FnOnce(&mut Worker) -> R) -> R {
+        let mut worker = self.worker.borrow_mut();
+        worker.follow_memory_policy();
+        work(&mut worker)
+    }
+
+    /// Lends this thread's optimistic transaction to `work`, which must return it.
+    pub fn with_optimistic<R>(&self, work: impl FnOnce(Box<Optimistic>) -> (Box<Optimistic>, R)) -> R {
+        let (transaction, result) = work(self.optimistic.take().unwrap_or_else(|| Optimistic::new(&self.storage)));
+        self.optimistic.set(Some(transaction));
+        result
+    }
+
+    /// Executes one command, directly or in an open transaction. `leadership` is copied to the receipt.
+    pub async fn execute(
+        &self,
+        cx: &Context<'_>,
+        command: CommandRef<'_>,
+        leadership: Option<u64>,
+    ) -> Result<Executed, StoreError> {
+        // The REST parser only checks each array of a transaction separately, and the engine enforces the higher limits of
+        // the Redis protocol.
+        if matches!(*command, Command::Transaction(_))
+            && let Err(exceeded) = cx.limits.check(&command)
+        {
+            self.with_worker(|worker| worker.count_rejected(&command));
+            return Err(exceeded.into());
+        }
+        // A request on a replica holds latches, and a long request builds a large result. Neither may wait for response
+        // memory after it has written.
+        let reserves_first = self.storage.partition.is_some() || matches!(command, CommandRef::Long(_));
+        let call = Call {
+            transaction: cx.transaction.map(|id| TransactionKey { id, owner: cx.principal.owner() }),
+            unacknowledged: cx.unacknowledged,
+            receipt: Receipt { position: Position::NONE, leadership, reads: cx.reads },
+            claims: if reserves_first && cx.transaction.is_none() && !is_read(&command) {
+                Claims::current()
+            } else {
+                None
+            },
+        };
+        match command {
+            CommandRef::Brief(command) => self.with_worker(|worker| execute(&self.storage, worker, call, command)),
+            CommandRef::Long(command) => {
+                let (storage, command, request_bytes) =
+                    (Arc::clone(&self.storage), Arc::clone(command), cx.request_bytes);
+                let work = blocking::run(move |awaited| {
+                    let mut worker = storage.engine.worker();
+                    worker.set_request_bytes(request_bytes);
+                    worker.scan_while(awaited);
+                    execute(&storage, &mut worker, call, &command)
+                });
+                Box::pin(work).await?
+            }
+        }
+    }
+
+    /// Executes a client's pipelined commands in order, each as a separate operation. Passes each result to `each`, with the
+    /// position that must be visible before the result is sent.
+    #[inline]
+    pub fn execute_each(
+        &self,
+        commands: &[Command<'_>],
+        unacknowledged: Position,
+        mut each: impl FnMut(Result<Reply, Error>, Position),
+    ) {
+        self.storage.tick_for(commands);
+        self.with_worker(|worker| {
+            self.engine().execute_batch(worker, commands, unacknowledged, |_, result, position| each(result, position));
+        });
+    }
+
+    /// Commits an open transaction, or repeats the outcome if it was already committed.
+    pub async fn commit(&self, key: TransactionKey) -> Result<Arc<Outcome>, StoreError> {
+        // TTLs set in the transaction count from the commit.
+        self.storage.clock.tick_for_ttl(self.engine());
+        Ok(match self.storage.transactions.commit(key)? {
+            Committing::Ended(outcome) => outcome,
+            Committing::Leased(lease) if lease.bytes() < LONG_WORK_BYTES => {
+                self.with_worker(|worker| lease.commit(self.engine(), worker))
+            }
+            Committing::Leased(lease) => {
+                let engine = self.engine().clone();
+                blocking::run(move |_| lease.commit(&engine, &mut engine.worker())).await?
+            }
+        })
+    }
+
+    /// Fails unless the store has reached the minimum revision of a read.
+    pub(crate) fn check_revision(&self, revision: Revision) -> Result<(), StoreError> {
+        let newest = self.engine().revision();
+        if revision <= newest { Ok(()) } else { Err(Error::FutureRevision { revision, newest }.into()) }
+    }
+
+    /// Waits until `position` is visible to readers. Fails if it never will be.
+    pub async fn wait_visible(&self, position: Position) -> Result<(), StoreError> {
+        self.waiters.wait_visible(self.engine(), position).await.map_err(|_| StoreError::OUTCOME_UNKNOWN)
+    }
+}
+
+fn execute(storage: &Storage, worker: &mut Worker, call: Call, command: &Command<'_>) -> Result<Executed, StoreError> {
+    let engine = &storage.engine;
+    if call.claims.as_ref().is_some_and(|claims| !claims.admit(encoded_bytes(returned_bytes(engine, worker, command))))
+    {
+        return Err(StoreError::NoResponseMemory);
+    }
+    storage.tick_for(slice::from_ref(command));
+    let result = match call.transaction {
+        None if call.unacknowledged == Position::NONE => engine.execute(worker, command),
+        None => {
+            let mut only = None;
+            engine.execute_batch(worker, slice::from_ref(command), call.unacknowledged, |_, result, _| {
+                only = Some(result)
+            });
+            only.expect("every command has a result")
+        }
+        Some(key) => storage.transactions.lease(key, slice::from_ref(command))?.execute(engine, worker, command),
+    };
+    let is_reserved = call.claims.is_some() || storage.partition.is_some() && !is_read(command);
+    let receipt = Receipt { position: worker.position(), ..call.receipt };
+    Ok(Executed { result, receipt, is_reserved, partitions: None })
+}
+
+/// Returns the size of a key's value. The lookup does not count as an access to the key.
+pub(crate) fn stored_bytes(engine: &Engine, worker: &mut Worker, key: &Key<'_>) -> usize {
+    match engine.execute(worker, &Command::Peek { key: key.borrow() }) {
+        Ok(Reply::Got { entry: Some(entry), .. }) => entry.value.len(),
+        _ => 0,
+    }
+}
+
+/// Estimates the size of the values that a write transaction will return, from the values that are currently stored.
+fn returned_bytes(engine: &Engine, worker: &mut Worker, command: &Command<'_>) -> usize {
+    let Command::Transaction(transaction) = command else { return 0 };
+    let mut branch_bytes = |commands: &[Command<'_>]| -> usize {
+        let keys =
+            commands.iter().filter(|command| matches!(command, Command::Get { .. })).filter_map(Command::single_key);
+        keys.map(|key| stored_bytes(engine, worker, key)).sum()
+    };
+    branch_bytes(transaction.branch(true)).max(branch_bytes(transaction.branch(false)))
+}

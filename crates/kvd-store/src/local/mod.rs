@@ -1,0 +1,32 @@
+//! The local store: one engine, its open transactions and its background threads.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `handle` | One worker thread's handle, which executes requests |
+//! | `storage` | The state that all threads share |
+//! | `settings`, `recovery` | Configuring the engine, and loading it from disk |
+//! | `transactions`, `optimistic` | Open transactions, and the transactions of scripts |
+//! | `export`, `import`, `delete_prefix` | Bulk operations |
+//! | `visibility_wait` | Waiting until a commit is visible |
+//! | `threads` | Starting and stopping `background`, `flusher`, `relay` and `snapshots` |
+//! | `clock`, `group_commit`, `throttle`, `snapshot_requests` | The policies and state of those threads |
+
+pub(crate) mod background;
+pub(crate) mod clock;
+pub(crate) mod delete_prefix;
+pub(crate) mod export;
+pub(crate) mod flusher;
+pub(crate) mod group_commit;
+pub(crate) mod handle;
+pub(crate) mod import;
+pub(crate) mod optimistic;
+pub(crate) mod recovery;
+pub(crate) mod relay;
+pub(crate) mod settings;
+pub(crate) mod snapshot_requests;
+pub(crate) mod snapshots;
+pub(crate) mod storage;
+pub(crate) mod threads;
+pub(crate) mod throttle;
+pub(crate) mod transactions;
+pub(crate) mod visibility_wait;

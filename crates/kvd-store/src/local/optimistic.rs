@@ -1,0 +1,74 @@
+//! The optimistic transaction in which a script or another procedure runs. It adds the store's clock to the engine's
+//! transaction.
+
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+
+use kvd_engine::{Abort, OptimisticTxn, Position, Scope, SuppliedKeys};
+use kvd_types::{Command, Error, Reply};
+
+use super::storage::{Partition, Storage};
+use crate::access::uses_ttl;
+
+/// A reusable optimistic transaction. Its caller must authorize each command.
+pub struct Optimistic {
+    transaction: OptimisticTxn,
+    storage: Arc<Storage>,
+    /// Whether any command of the current run depends on the TTL clock.
+    uses_ttl: bool,
+}
+
+impl Optimistic {
+    pub fn new(storage: &Arc<Storage>) -> Box<Optimistic> {
+        Box::new(Optimistic { transaction: storage.engine.attempt(), storage: Arc::clone(storage), uses_ttl: false })
+    }
+
+    /// Starts a run. With `supplied`, the run may use only those keys, and produces a write set instead of committing.
+    pub fn begin(&mut self, scope: Scope, supplied: Option<&SuppliedKeys>) -> Result<(), Abort> {
+        self.uses_ttl = false;
+        self.storage.tick();
+        match supplied {
+            Some(supplied) => self.transaction.begin_given(scope, supplied),
+            None => self.transaction.begin(scope),
+        }
+    }
+
+    /// Executes a command. After an outer error, the caller must discard the run.
+    pub fn execute(&mut self, command: &Command<'_>) -> Result<Result<Reply, Error>, Abort> {
+        self.uses_ttl |= uses_ttl(command, self.storage.default_ttl_ms.is_some());
+        self.transaction.execute(&self.storage.engine, command)
+    }
+
+    /// Commits the run. `validates_reads` makes even a read-only run fail if a key that it read has changed.
+    pub fn commit(&mut self, validates_reads: bool) -> Result<Position, Abort> {
+        if self.uses_ttl {
+            // A TTL counts from the time of the commit.
+            self.storage.clock.tick_for_ttl(&self.storage.engine);
+        }
+        if validates_reads { self.transaction.commit_checked() } else { self.transaction.commit() }
+    }
+
+    /// Returns whether the run can reach only some of the store's keys.
+    pub fn is_partial(&self) -> bool {
+        self.storage.partition.is_some() || self.is_given()
+    }
+
+    /// Returns the partition in which the run executes. Returns `None` without partitions, and for a run on supplied keys.
+    pub fn partition(&self) -> Option<Partition> {
+        self.storage.partition
+    }
+}
+
+impl Deref for Optimistic {
+    type Target = OptimisticTxn;
+
+    fn deref(&self) -> &OptimisticTxn {
+        &self.transaction
+    }
+}
+
+impl DerefMut for Optimistic {
+    fn deref_mut(&mut self) -> &mut OptimisticTxn {
+        &mut self.transaction
+    }
+}

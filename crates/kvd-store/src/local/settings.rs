@@ -1,0 +1,58 @@
+//! Derives the settings of the engine and the journal from the configuration.
+
+use anyhow::Context;
+use kvd_config::{Config, Durability, Fsync, MemoryPolicy};
+use kvd_engine::Buffers;
+use kvd_journal::{Options, Policy};
+use kvd_types::Epoch;
+
+/// The size of a journal segment when disk space is plentiful. It is large so that new segments are rarely needed.
+const SEGMENT_BYTES: u64 = 64 << 20;
+
+const NO_RANDOM: &str = "cannot get random numbers from the operating system";
+
+/// Derives the engine's configuration from the server's.
+pub(crate) fn engine_config(config: &Config, buffers: &Buffers) -> anyhow::Result<kvd_engine::Config> {
+    Ok(kvd_engine::Config {
+        epoch: Epoch(getrandom::u32().context(NO_RANDOM)?),
+        hash_key: [random()?, random()?],
+        // The engine enforces the RESP limits, which are never lower than the REST limits. `Local::execute` checks the REST
+        // limits first.
+        limits: config.resp_limits.clone(),
+        update_keys_max: config.limits.batch_items_max,
+        history: config.history.versions,
+        history_deleted_max: config.history.deleted_keys,
+        memory_bytes_max: config.memory.bytes_max(),
+        memory_policy: engine_policy(config.memory.policy),
+        buffers: buffers.clone(),
+        watch_bytes: config.watch_bytes,
+        transactions_max: config.limits.transactions_max,
+        default_ttl_ms: config.default_ttl_ms,
+        ..kvd_engine::Config::default()
+    })
+}
+
+/// Derives the journal's options from the server's configuration.
+pub(crate) fn options(engine: &kvd_engine::Config, durability: Durability) -> anyhow::Result<Options> {
+    Ok(Options { epoch: engine.epoch, entropy: random()?, segment_bytes: SEGMENT_BYTES, policy: policy(&durability) })
+}
+
+fn random() -> anyhow::Result<u64> {
+    getrandom::u64().context(NO_RANDOM)
+}
+
+fn policy(durability: &Durability) -> Policy {
+    match durability.fsync {
+        Fsync::Always => Policy::Always,
+        Fsync::Interval => Policy::Interval(u64::try_from(durability.interval.as_millis()).unwrap_or(u64::MAX)),
+        Fsync::Off => Policy::Off,
+    }
+}
+
+/// Converts the configured policy to the engine's.
+pub(crate) fn engine_policy(policy: MemoryPolicy) -> kvd_engine::MemoryPolicy {
+    match policy {
+        MemoryPolicy::Reject => kvd_engine::MemoryPolicy::Reject,
+        MemoryPolicy::Evict => kvd_engine::MemoryPolicy::Evict,
+    }
+}

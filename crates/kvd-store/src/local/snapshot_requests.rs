@@ -1,0 +1,188 @@
+//! Snapshot requests and their results, shared between the requesters and the snapshot thread.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use kvd_engine::{Engine, SnapshotResult};
+use kvd_journal::Error;
+use tokio::sync::watch;
+
+use crate::util::wall_ms;
+
+/// The error for a snapshot that was interrupted by shutdown.
+const STOPPED: &str = "the server is being stopped";
+
+/// Returns whether the current data fits within the memory limit, so that a restart could load it.
+fn fits(engine: &Engine) -> bool {
+    engine.memory_limit().is_none_or(|(max, _)| engine.stats().totals.memory_bytes() <= max)
+}
+
+/// Snapshot requests and the latest result, storage between requesters and the snapshot thread.
+pub struct SnapshotRequests {
+    /// The latest request, and the latest request that the thread has started.
+    tickets: Mutex<Tickets>,
+    is_asked: Condvar,
+    outcome: watch::Sender<SnapshotStatus>,
+    /// Set if the memory limit was lowered after the latest snapshot, which may now be too large to load. A new
+    /// snapshot is due as soon as the data fits.
+    is_outgrown: AtomicBool,
+}
+
+/// Sequence numbers of snapshot requests, starting at 1.
+#[derive(Default)]
+struct Tickets {
+    asked: u64,
+    begun: u64,
+    /// The latest request for a throttled snapshot.
+    paced: u64,
+}
+
+/// The status of the latest snapshot.
+#[derive(Clone, Debug)]
+pub struct SnapshotStatus {
+    /// All requests up to this number have completed.
+    ticket: u64,
+    /// Whether a snapshot is in progress.
+    is_in_progress: bool,
+    /// Set at shutdown to release all waiters.
+    is_ending: bool,
+    /// The time of the last successful snapshot, in milliseconds since 1970. Initially the start time of the process.
+    pub made_ms: u64,
+    /// The error of the latest attempt, if it failed.
+    pub failure: Option<String>,
+}
+
+impl Default for SnapshotRequests {
+    fn default() -> SnapshotRequests {
+        let outcome =
+            SnapshotStatus { ticket: 0, is_in_progress: false, is_ending: false, made_ms: wall_ms(), failure: None };
+        let (is_asked, is_outgrown) = (Condvar::new(), AtomicBool::new(false));
+        SnapshotRequests { tickets: Mutex::default(), is_asked, outcome: watch::Sender::new(outcome), is_outgrown }
+    }
+}
+
+impl SnapshotRequests {
+    /// Requests a snapshot that starts after this call. Returns the request number to wait for.
+    pub fn request(&self) -> u64 {
+        self.next_ticket(false)
+    }
+
+    /// Requests a throttled snapshot, which interferes less with clients.
+    pub(crate) fn request_throttled(&self) -> u64 {
+        self.next_ticket(true)
+    }
+
+    pub(crate) fn is_paced(&self, ticket: u64) -> bool {
+        self.tickets().paced == ticket
+    }
+
+    fn next_ticket(&self, is_paced: bool) -> u64 {
+        let mut tickets = self.tickets();
+        tickets.asked += 1;
+        let ticket = tickets.asked;
+        if is_paced {
+            tickets.paced = ticket;
+        }
+        drop(tickets);
+        self.is_asked.notify_all();
+        ticket
+    }
+
+    /// Records that the memory limit was lowered, so the latest snapshot may be too large to load.
+    pub(crate) fn limit_is_lowered(&self) {
+        self.is_outgrown.store(true, Ordering::Release); // Release: pairs with the swap in `take_outgrown`
+    }
+
+    /// Returns whether a snapshot is due because the memory limit was lowered. It returns `true` only once, so a failed
+    /// snapshot is retried on the normal schedule.
+    pub(crate) fn take_outgrown(&self, engine: &Engine) -> bool {
+        // Acquire: pairs with `limit_is_lowered`. Clear the flag before checking the data, so that a concurrent change
+        // is not missed.
+        let is_outgrown = self.is_outgrown.swap(false, Ordering::Acquire);
+        let fits = !is_outgrown || fits(engine);
+        if !fits {
+            self.limit_is_lowered();
+        }
+        is_outgrown && fits
+    }
+
+    /// Waits for the result of a snapshot request.
+    pub(crate) async fn wait_for_result(&self, ticket: u64) -> Result<(), String> {
+        let mut outcomes = self.outcome.subscribe();
+        let outcome = outcomes.wait_for(|outcome| outcome.ticket >= ticket || outcome.is_ending).await;
+        let failure = match outcome {
+            Ok(outcome) if outcome.ticket >= ticket => outcome.failure.clone(),
+            _ => Some(STOPPED.to_owned()),
+        };
+        failure.map_or(Ok(()), Err)
+    }
+
+    /// Fails all pending waits at shutdown.
+    pub(crate) fn end_waiting(&self) {
+        self.outcome.send_modify(|outcome| outcome.is_ending = true);
+    }
+
+    /// Returns the status of the latest snapshot.
+    pub fn last(&self) -> SnapshotStatus {
+        self.outcome.borrow().clone()
+    }
+
+    pub(crate) fn is_in_progress(&self) -> bool {
+        self.outcome.borrow().is_in_progress
+    }
+
+    /// Waits up to `timeout` for a new request, and returns the latest request number.
+    pub fn wait(&self, timeout: Duration) -> Option<u64> {
+        let waited =
+            self.is_asked.wait_timeout_while(self.tickets(), timeout, |tickets| tickets.asked == tickets.begun);
+        let mut tickets = waited.unwrap_or_else(PoisonError::into_inner).0;
+        let is_new = tickets.asked > tickets.begun;
+        tickets.begun = tickets.asked;
+        is_new.then_some(tickets.begun)
+    }
+
+    /// Runs `make`, and publishes its progress and result to waiters.
+    pub(crate) fn while_made(
+        &self,
+        asked: Option<u64>,
+        make: impl FnOnce() -> Result<Option<SnapshotResult>, Error>,
+    ) -> Result<Option<SnapshotResult>, Error> {
+        self.outcome.send_modify(|outcome| outcome.is_in_progress = true);
+        let made = make();
+        self.outcome.send_modify(|outcome| {
+            outcome.is_in_progress = false;
+            outcome.ticket = asked.unwrap_or(outcome.ticket);
+            match &made {
+                Ok(Some(_)) => (outcome.made_ms, outcome.failure) = (wall_ms(), None),
+                Ok(None) => outcome.failure = Some(STOPPED.to_owned()),
+                Err(error) => outcome.failure = Some(error.to_string()),
+            }
+        });
+        made
+    }
+
+    /// Locks the counters. Poisoning is ignored because they are always consistent.
+    fn tickets(&self) -> MutexGuard<'_, Tickets> {
+        self.tickets.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn shutdown_releases_snapshot_waiters() {
+        let asked = SnapshotRequests::default();
+        let (before, after) = (asked.request(), asked.request());
+        asked.while_made(Some(before), || Err(Error::Closed)).unwrap_err();
+        asked.end_waiting();
+        assert_eq!(
+            asked.wait_for_result(before).await,
+            Err(Error::Closed.to_string()),
+            "a completed request keeps its result"
+        );
+        assert_eq!(asked.wait_for_result(after).await, Err(STOPPED.to_owned()));
+    }
+}

@@ -1,0 +1,242 @@
+//! The state of a local store that all threads share. A standalone server or a cluster member has one. A node has one for
+//! each of its replicas, and one without keys for the node group.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use kvd_config::{Config, Memory};
+use kvd_engine::{Buffers, Engine, Pause};
+use kvd_types::{Command, Database, Databases, Limits, Now, Partitions, Revision};
+use kvd_wire::rest::body::{
+    ClockStats, DatabaseStats, DurabilityStats, MemoryStats, OperationStats, StatsAnswer, WatchStats,
+};
+
+use super::clock::{Clock, SKEW_WARNING_MS, STEP_MS, roughly};
+use super::settings::engine_policy;
+use super::snapshot_requests::SnapshotRequests;
+use super::throttle::PriorityLock;
+use super::transactions::Transactions;
+use crate::access::uses_ttl;
+use crate::error::StoreError;
+
+/// The name of a cluster member's durability policy.
+pub const CLUSTER: &str = "cluster";
+
+/// A partition number and the store's partition count.
+#[derive(Clone, Copy, Debug)]
+pub struct Partition {
+    pub number: u16,
+    pub of: Partitions,
+}
+
+/// An opened engine, and the state that belongs to it.
+pub struct Storage {
+    pub engine: Engine,
+    pub clock: Clock,
+    /// The open interactive transactions.
+    pub transactions: Arc<Transactions>,
+    pub snapshots: SnapshotRequests,
+    /// Held during a snapshot, so that the replicas of a node take snapshots one at a time.
+    pub(crate) snapshot_lock: Arc<PriorityLock>,
+    /// The memory outside the engine that counts towards its limit.
+    pub buffers: Buffers,
+    /// The limits of REST requests.
+    pub limits: Limits,
+    /// The TTL of keys that are set without one.
+    pub default_ttl_ms: Option<u64>,
+    /// The name of the durability policy.
+    pub policy: &'static str,
+    /// Set if this is a replica of a partition.
+    pub partition: Option<Partition>,
+    /// The system time of the last write before this start, in milliseconds since 1970. It is 0 for a new store.
+    pub(crate) written_ms: u64,
+    /// The number of keys that were loaded from disk, and the total size of those keys and their values.
+    pub loaded: (u64, u64),
+    /// The longest delay between a key's expiry and its removal during the last sweep, in milliseconds.
+    pub(crate) expiry_lag_ms: AtomicU64,
+    pub is_stopping: AtomicBool,
+}
+
+impl Storage {
+    /// Wraps an engine that has just been loaded.
+    pub fn new(config: &Config, engine: Engine, clock: Clock, buffers: Buffers) -> Storage {
+        let totals = engine.stats().totals;
+        Storage {
+            policy: if clock.is_shared() { CLUSTER } else { config.policy() },
+            engine,
+            clock,
+            transactions: Arc::new(Transactions::new(&config.limits, config.memory.max, buffers.clone())),
+            snapshots: SnapshotRequests::default(),
+            snapshot_lock: Arc::default(),
+            buffers,
+            limits: config.limits.clone(),
+            default_ttl_ms: config.default_ttl_ms,
+            partition: None,
+            written_ms: 0,
+            loaded: (totals.keys, totals.key_bytes + totals.value_bytes),
+            expiry_lag_ms: AtomicU64::new(0),
+            is_stopping: AtomicBool::new(false),
+        }
+    }
+
+    /// Updates the store's time if any of these commands sets an expiry.
+    #[inline]
+    pub(crate) fn tick_for(&self, commands: &[Command<'_>]) {
+        if commands.iter().any(|command| uses_ttl(command, self.default_ttl_ms.is_some())) {
+            self.clock.tick_for_ttl(&self.engine);
+        }
+    }
+
+    /// Updates the store's time.
+    pub fn tick(&self) {
+        self.clock.tick(&self.engine);
+    }
+
+    /// Returns the store's current time, for responses that include expiry times.
+    #[inline]
+    pub fn now(&self) -> Now {
+        let now = self.engine.now();
+        // The store's time advances in steps and can be stale, so correct it. Ignore a lag of up to one step, so that
+        // the response to a write shows the full TTL that it set.
+        let elapsed_ms =
+            if self.engine.has_expiries() && !self.clock.is_shared() { self.clock.elapsed_ms() } else { 0 };
+        if elapsed_ms > now.elapsed_ms + STEP_MS { Now { elapsed_ms, ..now } } else { now }
+    }
+
+    /// Returns a warning if the system clock is well behind the time of the last stored write.
+    pub(crate) fn clock_behind(&self) -> Option<String> {
+        let behind_ms = self.written_ms.saturating_sub(self.now().wall_ms());
+        (behind_ms >= SKEW_WARNING_MS).then(|| {
+            let behind = roughly(behind_ms);
+            format!(
+                "the system clock is {behind} behind the time of the last write, so it is wrong now or was wrong \
+                 then. Check it, because keys expire by the system clock"
+            )
+        })
+    }
+
+    /// Applies a new memory limit and policy.
+    pub fn set_memory(&self, memory: &Memory) {
+        self.transactions.set_memory_bytes_max(memory.max);
+        let before = self.engine.memory_limit().map_or(u64::MAX, |(max, _)| max);
+        self.engine.set_memory_policy(engine_policy(memory.policy));
+        self.engine.set_memory_limit(memory.bytes_max());
+        if memory.bytes_max() < before {
+            self.snapshots.limit_is_lowered();
+        }
+    }
+
+    /// Ends the watches and the waits for snapshots, so that shutdown does not wait for them.
+    pub fn begin_shutdown(&self) {
+        self.is_stopping.store(true, Ordering::Release); // Release: pairs with the load in `is_stopping`
+        self.engine.end_watches();
+        self.snapshots.end_waiting();
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Acquire) // Acquire: pairs with `begin_shutdown`
+    }
+
+    /// Records how late the last sweep removed expired keys.
+    pub(crate) fn set_expiry_lag_ms(&self, lag_ms: u64) {
+        self.expiry_lag_ms.store(lag_ms, Ordering::Relaxed); // Relaxed: the metric publishes no other data.
+    }
+
+    /// Requests a snapshot, and returns the ticket for [`Storage::wait_for_snapshot`].
+    pub(crate) fn request_snapshot(&self) -> Result<u64, StoreError> {
+        match self.engine.durability().ok_or(StoreError::InMemory)?.failure {
+            Some(reason) => Err(StoreError::JournalFailed(reason)),
+            None => Ok(self.snapshots.request()),
+        }
+    }
+
+    /// Waits for a requested snapshot, and returns its revision.
+    pub(crate) async fn wait_for_snapshot(&self, ticket: u64) -> Result<Revision, StoreError> {
+        self.snapshots.wait_for_result(ticket).await.map_err(StoreError::SnapshotFailed)?;
+        Ok(self.engine.durability().and_then(|durability| durability.snapshot).unwrap_or_default())
+    }
+
+    /// Returns the problem that keeps the journal from accepting writes, if any.
+    pub(crate) fn journal_problem(&self) -> Option<StoreError> {
+        let durability = self.engine.durability()?;
+        match (durability.failure, durability.pause) {
+            // `kvd stop` does not stop a server that reports this problem.
+            (Some(reason), _) | (None, Some(Pause::Unwritten(reason))) => Some(StoreError::JournalFailed(reason)),
+            (None, Some(Pause::System(reason))) => Some(StoreError::Shortage(reason)),
+            (None, Some(Pause::Space(reason))) => Some(StoreError::DiskFull(Some(reason))),
+            (None, None) => durability.is_full.then_some(StoreError::DiskFull(None)),
+        }
+    }
+
+    /// Returns the databases that have keys.
+    pub(crate) fn used_databases(&self) -> Databases {
+        let totals = self.engine.stats().databases;
+        Database::all().filter(|database| totals[database.index()].keys > 0).collect()
+    }
+
+    /// Returns the statistics of this store. The fields that describe the process are left empty.
+    pub fn stats(&self) -> StatsAnswer {
+        let (engine, stats) = (&self.engine, self.engine.stats());
+        let (operations, totals) = (&stats.operations, &stats.totals);
+        let others = Database::all().zip(&stats.databases).skip(1).filter(|(_, held)| held.keys > 0);
+        let databases = others.map(|(database, held)| {
+            let (keys, expires, key_bytes, value_bytes) = (held.keys, held.expires, held.key_bytes, held.value_bytes);
+            (database.number(), DatabaseStats { keys, expires, key_bytes, value_bytes })
+        });
+        StatsAnswer {
+            keys: totals.keys,
+            expires: totals.expiring,
+            value_bytes: totals.value_bytes,
+            key_bytes: totals.key_bytes,
+            ops: OperationStats {
+                get: operations.gets(),
+                set: operations.sets,
+                delete: operations.deletes,
+                total: operations.total(),
+            },
+            hits: operations.hits,
+            misses: operations.misses,
+            delete_misses: operations.delete_misses,
+            rejected: operations.rejected,
+            expired: operations.expired,
+            evicted: operations.evicted,
+            expiry_lag_ms: self.expiry_lag_ms.load(Ordering::Relaxed), // Relaxed: the metric publishes no other data.
+            memory: MemoryStats {
+                used: totals.memory_bytes(),
+                limit: engine.memory_limit().map(|(max, _)| max),
+                index: totals.index_bytes,
+                history: totals.history_bytes,
+                retired: totals.retired_bytes,
+                buffers: totals.buffer_bytes + totals.watch_bytes,
+                rss: None,
+            },
+            connections: 0,
+            transactions: self.transactions.open() as u64,
+            watch: WatchStats {
+                watches: stats.watching.watches,
+                lagged: stats.watching.lagged,
+                retained_bytes: totals.watch_bytes,
+            },
+            auth_failures: 0,
+            certificate_expires_s: None,
+            uptime_s: 0,
+            revision: stats.revision.0,
+            durability: self.durability_stats(),
+            clock: ClockStats { set_ms: engine.now().offset_ms, warning: self.clock_behind() },
+            databases: databases.collect(),
+        }
+    }
+
+    fn durability_stats(&self) -> DurabilityStats {
+        let mut stats = DurabilityStats { policy: self.policy.into(), ..DurabilityStats::default() };
+        if let Some(durability) = self.engine.durability() {
+            (stats.loaded_keys, stats.loaded_bytes) = self.loaded;
+            stats.revision_durable = Some(durability.durable.0);
+            stats.journal_bytes = durability.journal_bytes;
+            stats.snapshot_revision = durability.snapshot.map(|revision| revision.0);
+            let no_snapshot = || self.snapshots.last().failure.map(|failure| format!("no snapshot: {failure}"));
+            stats.error = self.journal_problem().map(|error| error.to_string()).or_else(no_snapshot);
+        }
+        stats
+    }
+}

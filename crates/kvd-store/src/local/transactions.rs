@@ -1,0 +1,464 @@
+//! The table of interactive transactions, which stay open across requests. It tracks their IDs, owners and timeouts,
+//! and briefly retains commit outcomes. The table is only locked to take a transaction out or put it back, and a
+//! request has exclusive use of it in between.
+//!
+//! ```text
+//!  begin --> idle --lease--> busy --commit--> ended: its outcome is kept for a minute
+//!             ^ |               |
+//!             | |<---put back---'
+//!             | '--> timed out or rolled back: removed
+//! ```
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use kvd_engine::{Buffers, Engine, Position, Update, View, Worker};
+use kvd_types::{Check, Command, Database, Error, Limit, LimitExceeded, Limits, Reply, Revision, Transaction};
+use kvd_wire::rest::database;
+use kvd_wire::rest::transaction::{Mode, TransactionId};
+use tokio::sync::Notify;
+
+use super::export::Exporter;
+use crate::auth::authorize::Owner;
+use crate::budget::counted::Counted;
+use crate::error::StoreError;
+
+/// How long a commit's outcome is retained, so that a client that retries the commit gets the same result.
+pub(crate) const OUTCOME_KEPT: Duration = Duration::from_secs(60);
+
+/// The memory limit for retained outcomes, beyond which the oldest are dropped early. It fits about 250,000 commits per
+/// minute.
+const OUTCOME_BYTES_MAX: usize = 64 << 20;
+
+/// Retained outcomes may use at most the memory limit divided by this value.
+const OUTCOME_SHARE: usize = 16;
+
+/// The estimated overhead of a table entry, excluding its keys.
+const OVERHEAD_BYTES: usize = 256;
+
+/// All open transactions of a server.
+pub struct Transactions {
+    table: Mutex<Table>,
+    /// Notified when the last open transaction ends.
+    none_open: Notify,
+    bytes_max: usize,
+    /// The maximum memory for retained commit outcomes, in bytes. It is updated when the server's memory limit changes.
+    outcome_bytes_max: AtomicUsize,
+    /// Accounts for retained outcomes. The engine accounts for open transactions.
+    buffers: Buffers,
+    idle_timeout: Duration,
+    age_max: Duration,
+}
+
+/// The key of a transaction. It includes the owner, so that other clients cannot find the transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct TransactionKey {
+    pub id: TransactionId,
+    pub owner: Owner,
+}
+
+#[derive(Default)]
+struct Table {
+    open: HashMap<TransactionKey, Slot>,
+    /// The total memory used by open transactions.
+    bytes: usize,
+    outcomes: HashMap<TransactionKey, Kept>,
+    /// The commit time of each retained outcome, oldest first.
+    ended: VecDeque<(Instant, TransactionKey)>,
+    outcome_bytes: usize,
+}
+
+enum Slot {
+    Idle {
+        open: Open,
+        since: Instant,
+    },
+    /// A request is using the transaction.
+    Busy,
+}
+
+struct Open {
+    kind: Kind,
+    /// The only database that the transaction may access. `None` allows all.
+    database: Option<Database>,
+    begun: Instant,
+    /// The transaction's memory usage.
+    bytes: usize,
+    /// Set if the transaction exports a partition. An export lasts as long as its client reads, so the maximum age does
+    /// not apply.
+    exporter: Option<Box<Exporter>>,
+}
+
+enum Kind {
+    ReadOnly(View),
+    ReadWrite(Update),
+}
+
+/// A newly opened transaction.
+pub struct Begun {
+    pub name: TransactionKey,
+    pub revision: Revision,
+    /// The position that must be visible before the response is sent.
+    pub position: Position,
+}
+
+/// The outcome of a commit.
+pub struct Outcome {
+    pub result: Result<Revision, Error>,
+    /// The position that must be visible before the response is sent.
+    pub position: Position,
+}
+
+struct Kept {
+    outcome: Arc<Outcome>,
+    _counted: Counted,
+}
+
+/// The state of a transaction that a client asks to commit.
+pub enum Committing {
+    /// The transaction is still open.
+    Leased(Box<Lease>),
+    /// The transaction was already committed, but the client may have missed the response.
+    Ended(Arc<Outcome>),
+}
+
+/// A request's exclusive use of an open transaction. Dropping the lease puts the transaction back.
+pub struct Lease {
+    transactions: Arc<Transactions>,
+    name: TransactionKey,
+    open: Option<Open>,
+    /// The transaction's memory usage, including the reservation for this request.
+    bytes: usize,
+}
+
+pub(crate) fn random_transaction_id() -> TransactionId {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).expect("the random source worked at startup");
+    TransactionId(u128::from_be_bytes(bytes))
+}
+
+fn outcome_bytes_max(memory_bytes_max: Option<usize>) -> usize {
+    memory_bytes_max.map_or(OUTCOME_BYTES_MAX, |max| OUTCOME_BYTES_MAX.min(max / OUTCOME_SHARE))
+}
+
+impl Transactions {
+    pub fn new(limits: &Limits, memory_bytes_max: Option<usize>, buffers: Buffers) -> Transactions {
+        Transactions {
+            table: Mutex::default(),
+            none_open: Notify::new(),
+            bytes_max: limits.transactions_bytes_max,
+            outcome_bytes_max: AtomicUsize::new(outcome_bytes_max(memory_bytes_max)),
+            buffers,
+            idle_timeout: limits.transaction_idle_timeout,
+            age_max: limits.transaction_age_max,
+        }
+    }
+
+    /// Applies a new memory limit to the retained outcomes.
+    pub fn set_memory_bytes_max(&self, bytes: Option<usize>) {
+        // Relaxed: the limit publishes no other data.
+        self.outcome_bytes_max.store(outcome_bytes_max(bytes), Ordering::Relaxed);
+    }
+
+    pub fn open(&self) -> usize {
+        self.table().open.len()
+    }
+
+    /// Opens a transaction. Fails if too many are open or the store is closed.
+    pub fn begin(&self, engine: &Engine, mode: Mode, database: Option<Database>, owner: Owner) -> Result<Begun, Error> {
+        let name = TransactionKey { id: random_transaction_id(), owner };
+        let begin = || match mode {
+            Mode::ReadOnly => engine.view().map(|view| (view.revision(), Position::NONE, Kind::ReadOnly(view))),
+            Mode::ReadWrite => {
+                engine.update().map(|update| (update.revision(), update.position(), Kind::ReadWrite(update)))
+            }
+        };
+        let begun = begin().or_else(|error| match error {
+            Error::TooManyTransactions { .. } => {
+                // Some transactions may have timed out since the last sweep.
+                self.sweep(Instant::now());
+                begin()
+            }
+            other => Err(other),
+        });
+        let (revision, position, kind) = begun?;
+        let now = Instant::now();
+        let open = Open { kind, database, begun: now, bytes: OVERHEAD_BYTES, exporter: None };
+        let mut table = self.table();
+        table.bytes += open.bytes;
+        table.open.insert(name, Slot::Idle { open, since: now });
+        Ok(Begun { name, revision, position })
+    }
+
+    /// Leases a transaction to a request, and reserves memory for the request's commands. Fails if the transaction does not
+    /// exist or is busy, if open transactions use too much memory, or if a command uses the wrong database.
+    pub fn lease(self: &Arc<Self>, name: TransactionKey, commands: &[Command<'_>]) -> Result<Lease, StoreError> {
+        let bytes = commands.iter().map(remembered_bytes).sum();
+        let lease = self.lease_from(&mut self.table(), name, bytes)?;
+        let mut used = commands.iter().flat_map(|command| database::of_command(command).iter());
+        match lease
+            .open
+            .as_ref()
+            .and_then(|open| open.database)
+            .and_then(|own| Some((own, used.find(|one| *one != own)?)))
+        {
+            Some((own, other)) => Err(StoreError::OtherDatabase(own, other)),
+            None => Ok(lease),
+        }
+    }
+
+    fn lease_from(
+        self: &Arc<Self>,
+        table: &mut Table,
+        name: TransactionKey,
+        bytes: usize,
+    ) -> Result<Lease, StoreError> {
+        let mut open = self.take(table, name)?;
+        if matches!(open.kind, Kind::ReadWrite(_)) {
+            // Always allow a request that needs no memory, because a commit frees memory.
+            if bytes > 0 && table.bytes + bytes > self.bytes_max {
+                let actual = Some((table.bytes + bytes) as u64);
+                table.open.insert(name, Slot::Idle { open, since: Instant::now() });
+                let (limit, max) = (Limit::TransactionsBytes, self.bytes_max as u64);
+                return Err(StoreError::TransactionsFull(LimitExceeded { limit, max, actual, item: None }));
+            }
+            table.bytes += bytes;
+            open.bytes += bytes;
+        }
+        let bytes = open.bytes;
+        Ok(Lease { transactions: Arc::clone(self), name, open: Some(open), bytes })
+    }
+
+    /// Leases a transaction for committing, or returns the outcome of its earlier commit.
+    pub fn commit(self: &Arc<Self>, name: TransactionKey) -> Result<Committing, StoreError> {
+        let mut table = self.table();
+        match table.outcomes.get(&name) {
+            Some(kept) => Ok(Committing::Ended(Arc::clone(&kept.outcome))),
+            None => self.lease_from(&mut table, name, 0).map(Box::new).map(Committing::Leased),
+        }
+    }
+
+    pub fn roll_back(self: &Arc<Self>, name: TransactionKey) -> Result<(), StoreError> {
+        self.lease(name, &[]).map(Lease::end)
+    }
+
+    /// Resets a transaction's idle timeout.
+    pub(crate) fn touch(&self, name: TransactionKey) {
+        if let Some(Slot::Idle { since, .. }) = self.table().open.get_mut(&name) {
+            *since = Instant::now();
+        }
+    }
+
+    /// Rolls back transactions that are idle or too old, and drops expired outcomes.
+    pub fn sweep(&self, now: Instant) {
+        let mut table = self.table();
+        let overdue = table.open.extract_if(|_, slot| match slot {
+            Slot::Idle { open, since } => self.is_overdue(open, *since, now),
+            Slot::Busy => false,
+        });
+        // Drop these after unlocking, because each one releases its read snapshot in the engine.
+        let overdue: Vec<Slot> = overdue.map(|(_, slot)| slot).collect();
+        table.bytes -= overdue.iter().map(Slot::bytes).sum::<usize>();
+        while table.ended.front().is_some_and(|(ended, _)| now.duration_since(*ended) > OUTCOME_KEPT) {
+            table.forget_oldest();
+        }
+        self.notify_if_empty(&table);
+        drop(table);
+        drop(overdue);
+    }
+
+    /// Waits until no transaction is open.
+    pub(crate) async fn wait_until_none_open(&self) {
+        let none_open = self.none_open.notified();
+        if self.open() > 0 {
+            none_open.await;
+        }
+    }
+
+    fn notify_if_empty(&self, table: &Table) {
+        if table.open.is_empty() {
+            self.none_open.notify_waiters();
+        }
+    }
+
+    /// Takes a transaction out of the table and marks its slot as busy.
+    fn take(&self, table: &mut Table, name: TransactionKey) -> Result<Open, StoreError> {
+        let slot = table.open.get_mut(&name).ok_or(StoreError::TransactionEnded)?;
+        match std::mem::replace(slot, Slot::Busy) {
+            Slot::Busy => Err(StoreError::TransactionBusy),
+            Slot::Idle { open, since } if self.is_overdue(&open, since, Instant::now()) => {
+                table.open.remove(&name);
+                table.bytes -= open.bytes;
+                Err(StoreError::TransactionEnded)
+            }
+            Slot::Idle { open, .. } => Ok(open),
+        }
+    }
+
+    fn is_overdue(&self, open: &Open, since: Instant, now: Instant) -> bool {
+        now.duration_since(since) > self.idle_timeout
+            || open.exporter.is_none() && now.duration_since(open.begun) > self.age_max
+    }
+
+    /// Retains an outcome for a client that retries its commit. The newest outcome is kept even if it exceeds the
+    /// limit.
+    fn remember(&self, name: TransactionKey, outcome: Arc<Outcome>) {
+        let bytes_max = self.outcome_bytes_max.load(Ordering::Relaxed); // Relaxed: the limit publishes no other data.
+        let mut table = self.table();
+        table.outcome_bytes += outcome.bytes();
+        let counted = Counted::new(&self.buffers, outcome.bytes());
+        table.outcomes.insert(name, Kept { outcome, _counted: counted });
+        table.ended.push_back((Instant::now(), name));
+        while table.outcome_bytes > bytes_max && table.ended.len() > 1 {
+            table.forget_oldest();
+        }
+    }
+
+    fn table(&self) -> MutexGuard<'_, Table> {
+        // Poisoning is ignored because the table is consistent between any two statements.
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Table {
+    fn forget_oldest(&mut self) {
+        let oldest = self.ended.pop_front().and_then(|(_, name)| self.outcomes.remove(&name));
+        self.outcome_bytes -= oldest.map_or(0, |kept| kept.outcome.bytes());
+    }
+}
+
+impl Slot {
+    fn bytes(&self) -> usize {
+        match self {
+            Slot::Idle { open, .. } => open.bytes,
+            Slot::Busy => 0,
+        }
+    }
+}
+
+impl Outcome {
+    fn bytes(&self) -> usize {
+        let keys = match &self.result {
+            Err(Error::Conflict { keys }) => keys.iter().map(|key| key.len() + size_of_val(key)).sum(),
+            _ => 0,
+        };
+        OVERHEAD_BYTES + keys
+    }
+}
+
+impl Lease {
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn exporter(&mut self) -> &mut Option<Box<Exporter>> {
+        &mut self.open.as_mut().expect("the lease is still active").exporter
+    }
+
+    /// Executes one command. If it fails, it has no effect and the transaction stays open.
+    pub fn execute(&mut self, engine: &Engine, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
+        let open = self.open.as_mut().expect("the lease is still active");
+        let Command::Transaction(Transaction { commands, .. }) = command else {
+            return open.kind.execute(engine, worker, command);
+        };
+        // This is a write followed by a read for its response. The pair is atomic, because the lease is exclusive and
+        // the read changes nothing.
+        let mut replies = Vec::with_capacity(commands.len());
+        for (index, command) in commands.iter().enumerate() {
+            let reply = open.kind.execute(engine, worker, command);
+            replies.push(Ok(reply.map_err(|error| Error::OperationFailed { index, error: Box::new(error) })?));
+        }
+        Ok(Reply::Transaction { revision: open.kind.revision(), failed_checks: Vec::new(), replies })
+    }
+
+    /// Commits the transaction, and retains the outcome for a client that retries.
+    pub fn commit(mut self, engine: &Engine, worker: &mut Worker) -> Arc<Outcome> {
+        let open = self.open.take().expect("the lease is still active");
+        let (result, position) = match open.kind {
+            Kind::ReadOnly(view) => (Ok(view.revision()), Position::NONE),
+            Kind::ReadWrite(update) => {
+                let result = update.commit(engine, worker);
+                (result, worker.position())
+            }
+        };
+        let outcome = Arc::new(Outcome { result, position });
+        // Store the outcome before the lease is dropped, so that a concurrent retry finds either a busy transaction or
+        // the outcome.
+        self.transactions.remember(self.name, Arc::clone(&outcome));
+        outcome
+    }
+
+    /// Ends the transaction and returns the checks and writes of its commit. Fails if its snapshot was discarded.
+    pub fn into_parts(mut self) -> Result<(Vec<Check<'static>>, Vec<Command<'static>>), Error> {
+        match self.open.take().expect("the lease is still active").kind {
+            Kind::ReadOnly(_) => Ok(Default::default()),
+            Kind::ReadWrite(update) => update.into_parts(),
+        }
+    }
+
+    /// Rolls the transaction back.
+    pub fn end(mut self) {
+        // Release the read snapshot without holding the table's lock.
+        drop(self.open.take());
+    }
+}
+
+impl Kind {
+    fn execute(&mut self, engine: &Engine, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
+        match self {
+            Kind::ReadOnly(view) => view.execute(engine, worker, command),
+            Kind::ReadWrite(update) => update.execute(engine, worker, command),
+        }
+    }
+
+    fn revision(&self) -> Revision {
+        match self {
+            Kind::ReadOnly(view) => view.revision(),
+            Kind::ReadWrite(update) => update.revision(),
+        }
+    }
+
+    /// Returns the transaction's memory usage.
+    fn bytes(&self) -> usize {
+        match self {
+            Kind::ReadOnly(_) => OVERHEAD_BYTES,
+            Kind::ReadWrite(update) => OVERHEAD_BYTES + update.bytes() + update.keys() * OVERHEAD_BYTES,
+        }
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        let mut table = self.transactions.table();
+        match self.open.take() {
+            Some(open) => {
+                // Replace the reservation with the actual usage, which may be larger or smaller.
+                let bytes = open.kind.bytes();
+                table.bytes = table.bytes - self.bytes + bytes;
+                table.open.insert(self.name, Slot::Idle { open: Open { bytes, ..open }, since: Instant::now() });
+            }
+            None => {
+                table.open.remove(&self.name);
+                table.bytes -= self.bytes;
+                self.transactions.notify_if_empty(&table);
+            }
+        }
+    }
+}
+
+/// Estimates the memory that a command adds to its transaction: its keys and the values that it writes.
+fn remembered_bytes(command: &Command<'_>) -> usize {
+    match command {
+        Command::MultiGet { keys, .. } => keys.iter().map(|key| key.len() + OVERHEAD_BYTES).sum(),
+        Command::Set(set) => set.key.len() + set.value.len() + OVERHEAD_BYTES,
+        Command::MultiSet { sets } => sets.iter().map(|set| set.key.len() + set.value.len() + OVERHEAD_BYTES).sum(),
+        Command::MultiDelete { deletes, .. } => deletes.iter().map(|delete| delete.key.len() + OVERHEAD_BYTES).sum(),
+        Command::Transaction(Transaction { commands, .. }) => commands.iter().map(remembered_bytes).sum(),
+        other => other.single_key().map_or(0, |key| key.len() + OVERHEAD_BYTES),
+    }
+}
+
+#[cfg(test)]
+mod tests;

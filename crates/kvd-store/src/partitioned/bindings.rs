@@ -1,0 +1,262 @@
+//! The table of transactions opened on this node. It records each transaction's subtransactions (its "parts", one per
+//! partition), and keeps commit outcomes for a while so that a commit can be retried. The partition leaders hold the
+//! reads and writes.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use kvd_atomic::PerPartition;
+use kvd_types::{Database, Error, Key, Limits, Revision};
+use kvd_wire::rest::transaction::Mode;
+use tokio::time::Instant;
+
+use super::codec::WireId;
+use crate::error::StoreError;
+use crate::local::transactions::{OUTCOME_KEPT, TransactionKey};
+
+/// The memory limit for retained commit outcomes. Above it, the oldest are discarded early.
+const OUTCOME_BYTES_MAX: usize = 16 << 20;
+
+/// The memory overhead of an outcome in bytes, excluding its keys.
+const OVERHEAD_BYTES: usize = 256;
+
+/// A key, or a prefix with a hash tag, together with its partition.
+pub(crate) type Placed = (Key<'static>, u16);
+
+/// The result of a commit.
+pub(crate) type Outcome = Result<Revision, StoreError>;
+
+/// A node's open transactions and recent commit outcomes.
+#[derive(Default)]
+pub(crate) struct Bindings(Mutex<Table>);
+
+#[derive(Default)]
+struct Table {
+    open: HashMap<TransactionKey, Binding>,
+    outcomes: HashMap<TransactionKey, Outcome>,
+    /// When each outcome was recorded, oldest first.
+    ended: VecDeque<(Instant, TransactionKey)>,
+    outcome_bytes: usize,
+}
+
+/// An open transaction.
+#[derive(Clone)]
+pub(crate) struct Binding {
+    pub mode: Mode,
+    /// The only database that the transaction may use, or `None` if it may use any.
+    pub database: Option<Database>,
+    /// The first key used and its partition. `None` until a key is used.
+    pub first: Option<Placed>,
+    /// The subtransaction ID on each partition's leader. Clients never see these IDs.
+    pub parts: PerPartition<WireId>,
+    /// Whether a cross-partition commit is collecting the subtransactions.
+    is_committing: bool,
+    /// The ID of the batch that is currently writing to the subtransactions, if any. A commit during that time would
+    /// include only some of the batch's writes.
+    batch: Option<u64>,
+    /// When a keepalive was last sent to all subtransactions.
+    touched: Instant,
+    begun: Instant,
+    used: Instant,
+}
+
+/// The work that remains for a commit or rollback.
+pub(crate) enum Ending {
+    /// The transaction has already ended with this outcome.
+    Ended(Outcome),
+    /// These subtransactions must be committed or rolled back.
+    At(PerPartition<WireId>),
+}
+
+impl Bindings {
+    /// Opens a transaction. Fails if the limit on open transactions is reached.
+    pub(crate) fn begin(
+        &self,
+        name: TransactionKey,
+        mode: Mode,
+        database: Option<Database>,
+        limits: &Limits,
+    ) -> Result<(), Error> {
+        let (mut table, now) = (self.table(), Instant::now());
+        if table.open.len() >= limits.transactions_max {
+            table.open.retain(|_, binding| !binding.is_overdue(limits, now));
+        }
+        if table.open.len() >= limits.transactions_max {
+            return Err(Error::TooManyTransactions { max: limits.transactions_max });
+        }
+        let (first, parts, is_committing, batch) = Default::default();
+        table.open.insert(
+            name,
+            Binding { mode, database, first, parts, is_committing, batch, touched: now, begun: now, used: now },
+        );
+        Ok(())
+    }
+
+    /// Marks a transaction as used and returns its state, or fails if it is not open. Adds the subtransaction `begun`,
+    /// unless the transaction cannot grow or already has one in that partition.
+    pub(crate) fn used(
+        &self,
+        name: TransactionKey,
+        begun: Option<(Placed, WireId)>,
+        limits: &Limits,
+    ) -> Result<Binding, StoreError> {
+        let mut table = self.table();
+        let binding = table.used(name, limits)?;
+        if let Some((placed, id)) = begun.filter(|_| binding.may_grow()) {
+            binding.parts.entry(placed.1).or_insert(id);
+            binding.first.get_or_insert(placed);
+        }
+        Ok(binding.clone())
+    }
+
+    /// Records that a batch has started or finished writing. Fails if the transaction is not open or another batch is
+    /// writing.
+    pub(crate) fn set_writing(
+        &self,
+        name: TransactionKey,
+        (batch, is_writing): (u64, bool),
+        limits: &Limits,
+    ) -> Result<(), StoreError> {
+        let mut table = self.table();
+        let binding = table.used(name, limits)?;
+        if binding.batch.is_some_and(|other| other != batch) {
+            return Err(StoreError::TransactionBusy);
+        }
+        binding.batch = is_writing.then_some(batch);
+        Ok(())
+    }
+
+    /// Returns whether to send a keepalive to all subtransactions now. They need one because a request reaches only
+    /// some of them.
+    pub(crate) fn is_to_touch(&self, name: TransactionKey, limits: &Limits) -> bool {
+        let (mut table, now) = (self.table(), Instant::now());
+        let is_due =
+            |one: &&mut Binding| one.parts.len() > 1 && now - one.touched > limits.transaction_idle_timeout / 10;
+        table.open.get_mut(&name).filter(is_due).map(|binding| binding.touched = now).is_some()
+    }
+
+    /// Starts a commit or rollback. A transaction that has used no key ends immediately. Fails if the transaction is
+    /// not open, unless this repeats an earlier commit.
+    pub(crate) fn end(&self, name: TransactionKey, commits: bool, limits: &Limits) -> Result<Ending, StoreError> {
+        let mut table = self.table();
+        if let Some(outcome) = table.outcomes.get(&name).filter(|_| commits) {
+            return Ok(Ending::Ended(outcome.clone()));
+        }
+        let binding = table.used(name, limits)?;
+        if commits && binding.batch.is_some() {
+            let detail = "a batch in this transaction is still running or was interrupted; wait for its response, \
+                 or roll back the transaction";
+            return Err(StoreError::TransactionBusy.explained(detail));
+        }
+        if !binding.parts.is_empty() {
+            binding.is_committing = commits && binding.parts.len() > 1;
+            return Ok(Ending::At(binding.parts.clone()));
+        }
+        let outcome = Ok(Revision(0));
+        table.ended(name, commits.then(|| outcome.clone()));
+        Ok(Ending::Ended(outcome))
+    }
+
+    /// Closes a transaction, and retains its commit outcome if there is one.
+    pub(crate) fn ended(&self, name: TransactionKey, outcome: Option<Outcome>) {
+        self.table().ended(name, outcome);
+    }
+
+    /// Removes transactions that have been idle or open for too long, and old outcomes. The partitions expire their
+    /// subtransactions independently.
+    pub(crate) fn sweep(&self, limits: &Limits, now: Instant) {
+        let mut table = self.table();
+        table.open.retain(|_, binding| !binding.is_overdue(limits, now));
+        while table.ended.front().is_some_and(|(ended, _)| now.duration_since(*ended) > OUTCOME_KEPT) {
+            table.forget_oldest();
+        }
+    }
+
+    fn table(&self) -> MutexGuard<'_, Table> {
+        // Ignore poisoning, because the table is consistent between any two statements.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Binding {
+    /// Returns whether the transaction may extend to another partition. Subtransactions start at different times, so
+    /// only a read-write transaction, whose commit validates all reads, can span several.
+    pub(crate) fn may_grow(&self) -> bool {
+        self.mode == Mode::ReadWrite || self.parts.is_empty()
+    }
+
+    fn is_overdue(&self, limits: &Limits, now: Instant) -> bool {
+        now.duration_since(self.used) > limits.transaction_idle_timeout
+            || now.duration_since(self.begun) > limits.transaction_age_max
+    }
+}
+
+impl Table {
+    fn used(&mut self, name: TransactionKey, limits: &Limits) -> Result<&mut Binding, StoreError> {
+        let now = Instant::now();
+        let binding = self.open.get_mut(&name).filter(|binding| !binding.is_overdue(limits, now));
+        let binding = binding.ok_or(StoreError::TransactionEnded)?;
+        if binding.is_committing {
+            return Err(StoreError::TransactionBusy);
+        }
+        binding.used = now;
+        Ok(binding)
+    }
+
+    fn ended(&mut self, name: TransactionKey, outcome: Option<Outcome>) {
+        self.open.remove(&name);
+        let Some(outcome) = outcome.filter(|_| !self.outcomes.contains_key(&name)) else { return };
+        self.outcome_bytes += bytes_of(&outcome);
+        self.outcomes.insert(name, outcome);
+        self.ended.push_back((Instant::now(), name));
+        while self.outcome_bytes > OUTCOME_BYTES_MAX && self.ended.len() > 1 {
+            self.forget_oldest();
+        }
+    }
+
+    fn forget_oldest(&mut self) {
+        let oldest = self.ended.pop_front().and_then(|(_, name)| self.outcomes.remove(&name));
+        self.outcome_bytes -= oldest.as_ref().map_or(0, bytes_of);
+    }
+}
+
+fn bytes_of(outcome: &Outcome) -> usize {
+    OVERHEAD_BYTES + outcome.as_ref().err().map_or(0, StoreError::key_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use kvd_wire::rest::transaction::TransactionId;
+
+    use super::*;
+    use crate::auth::authorize::Owner;
+
+    #[test]
+    fn commit_is_rejected_while_a_batch_writes() {
+        let (bindings, limits) = (Bindings::default(), Limits::DEFAULT);
+        let name = TransactionKey { id: TransactionId(1), owner: Owner::default() };
+        bindings.begin(name, Mode::ReadWrite, None, &limits).unwrap();
+        bindings.set_writing(name, (7, true), &limits).unwrap();
+        assert!(bindings.end(name, true, &limits).is_err() && bindings.set_writing(name, (8, false), &limits).is_err());
+        bindings.set_writing(name, (7, false), &limits).unwrap();
+        assert!(bindings.end(name, true, &limits).is_ok());
+    }
+
+    #[test]
+    fn open_transactions_and_outcomes_are_bounded_and_expire() {
+        let (bindings, limits) = (Bindings::default(), Limits { transactions_max: 1, ..Limits::DEFAULT });
+        let name = |number| TransactionKey { id: TransactionId(number), owner: Owner::default() };
+        let begin = |number| bindings.begin(name(number), Mode::ReadWrite, None, &limits);
+        let commits = |number| bindings.end(name(number), true, &limits).is_ok();
+        begin(0).unwrap();
+        assert_eq!(begin(1), Err(Error::TooManyTransactions { max: 1 }));
+        bindings.sweep(&limits, Instant::now() + 2 * limits.transaction_idle_timeout);
+        assert!(!commits(0), "the idle transaction should have expired");
+
+        let last = (OUTCOME_BYTES_MAX / OVERHEAD_BYTES + 1) as u128;
+        assert!((1..=last).all(|number| begin(number).is_ok() && commits(number)));
+        assert_eq!([1, 2, last].map(commits), [false, true, true], "the oldest outcome should have been evicted");
+        bindings.sweep(&limits, Instant::now() + 2 * OUTCOME_KEPT);
+        assert!(!commits(last));
+    }
+}

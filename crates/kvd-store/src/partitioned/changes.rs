@@ -1,0 +1,124 @@
+//! Long-polls the changed keys of a partition, for keyspace notifications.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvd_atomic::cbor::WireKey;
+use kvd_engine::EffectCursor;
+use kvd_types::{Effect, Reason, Revision};
+use minicbor::{Decode, Encode};
+use tokio::time::Instant;
+
+use super::commits::{NextCommits, next_commits};
+use super::router::{Handler, Target};
+use super::rpc::{Kind, Rpc, RpcTarget};
+
+/// How long a replica waits for a commit before responding. A stopping node waits for that response.
+const POLL_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The total size of keys at which no more commits are added to a response.
+const RESPONSE_BYTES: usize = 1 << 20;
+
+/// Requests a partition's commits after this revision. With `None`, only the current revision is returned.
+#[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub(crate) struct NextChanges(#[n(0)] pub Option<u64>);
+
+/// The response to `NextChanges`.
+#[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub struct Changes {
+    /// The revision to pass in the next request.
+    #[n(0)]
+    pub place: u64,
+    /// `None` if commits were missed because they are no longer retained.
+    #[n(1)]
+    pub changes: Option<Vec<KeyChange>>,
+}
+
+/// A key, and what happened to it.
+#[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub struct KeyChange {
+    #[n(0)]
+    key: WireKey,
+    #[n(1)]
+    event: Event,
+}
+
+#[derive(Clone, Copy, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+#[cbor(index_only)]
+enum Event {
+    #[n(0)]
+    Set,
+    #[n(1)]
+    Deleted,
+    #[n(2)]
+    Expired,
+    #[n(3)]
+    Evicted,
+}
+
+impl KeyChange {
+    fn of(effect: Effect<'_>) -> Option<KeyChange> {
+        let (key, event) = match effect {
+            Effect::Put { key, .. } => (key, Event::Set),
+            Effect::Delete { key, reason: Reason::Asked } => (key, Event::Deleted),
+            Effect::Delete { key, reason: Reason::Expired } => (key, Event::Expired),
+            Effect::Delete { key, reason: Reason::Evicted } => (key, Event::Evicted),
+            Effect::Clear(_) => return None,
+        };
+        Some(KeyChange { key: WireKey(key.into_owned()), event })
+    }
+
+    /// Converts the change to an effect with only the fields that notifications use.
+    pub fn effect(self) -> Effect<'static> {
+        let KeyChange { key: WireKey(key), event } = self;
+        match event {
+            Event::Set => Effect::Put { key, value: Bytes::new(), content_type: None, expires_at_ms: None },
+            Event::Deleted => Effect::Delete { key, reason: Reason::Asked },
+            Event::Expired => Effect::Delete { key, reason: Reason::Expired },
+            Event::Evicted => Effect::Delete { key, reason: Reason::Evicted },
+        }
+    }
+}
+
+impl Rpc for NextChanges {
+    const KIND: Kind = Kind::RespChanges;
+    type Response = Changes;
+
+    fn needs(&self) -> RpcTarget {
+        // Get the starting revision from the leader. A lagging follower would replay commits from before the
+        // subscription.
+        if self.0.is_none() { RpcTarget::Leader } else { RpcTarget::Any }
+    }
+}
+
+impl Handler for NextChanges {
+    async fn run(&self, at: &Target<'_>) -> Option<Changes> {
+        let replica = &at.served?.replica;
+        let (engine, mut changes) = (replica.engine(), Vec::new());
+        let Some(mut place) = self.0 else {
+            return Some(Changes { place: engine.revision().0, changes: Some(changes) });
+        };
+        let commits = match next_commits(replica, Revision(place), Instant::now() + POLL_TIMEOUT).await {
+            NextCommits::Commits(commits) => commits,
+            NextCommits::Behind => Vec::new(),
+            NextCommits::Gone(_) => return Some(Changes { place: engine.revision().0, changes: None }),
+            NextCommits::Closed => return None,
+        };
+        let mut bytes = 0;
+        for commit in commits {
+            let mut cursor = EffectCursor::default();
+            while let Some(effect) = commit.next_effect(&mut cursor, |_| true) {
+                changes.extend(KeyChange::of(effect).inspect(|change| bytes += change.key.0.len()));
+            }
+            place = commit.revision().0;
+            if bytes >= RESPONSE_BYTES {
+                break;
+            }
+        }
+        Some(Changes { place, changes: Some(changes) })
+    }
+}

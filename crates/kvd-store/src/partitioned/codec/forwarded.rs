@@ -1,0 +1,252 @@
+//! The RPC that carries one REST request to the leader of a partition on another node.
+
+use bytes::Bytes;
+use http::header::{ACCEPT, CONTENT_TYPE};
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Uri};
+use kvd_atomic::LockSet;
+use kvd_atomic::cbor::bytes as as_bytes;
+use kvd_types::Database;
+use kvd_wire::rest::body::{Format, Message, encode_begin};
+use kvd_wire::rest::problem::Problem;
+use kvd_wire::rest::transaction::{KVD_TX, Mode, PATH, TransactionId};
+use minicbor::encode::{self, Write};
+use minicbor::{Decode, Decoder, Encode, Encoder, decode};
+use tracing::error;
+
+use super::text;
+use crate::access::Access;
+use crate::context::Context;
+use crate::error::StoreError;
+use crate::partitioned::rpc::{Kind, Rpc, RpcTarget, WirePrincipal};
+
+const CBOR: HeaderValue = HeaderValue::from_static(Format::Cbor.content_type());
+
+/// An HTTP request forwarded to a replica.
+#[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub struct Forwarded {
+    /// The client's identity. `None` inside a transaction, where the sending node has already checked permissions.
+    #[n(0)]
+    pub who: Option<WirePrincipal>,
+    #[cbor(n(1), with = "text")]
+    pub method: Method,
+    #[cbor(n(2), with = "text")]
+    pub uri: Uri,
+    #[n(3)]
+    pub headers: Headers,
+    #[cbor(n(4), with = "as_bytes")]
+    pub body: Bytes,
+    #[n(5)]
+    kind: AccessKind,
+    /// The keys to latch. `None` if the sender's version predates prepared locks.
+    #[n(6)]
+    pub(crate) locks: Option<LockSet>,
+    /// The client's identity inside a transaction, used to check that its token is still valid.
+    #[n(7)]
+    pub sender: Option<WirePrincipal>,
+}
+
+/// The kind of access that a request needs, which determines how it is routed.
+#[derive(Clone, Copy, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+#[cbor(index_only)]
+pub(crate) enum AccessKind {
+    #[n(0)]
+    Read,
+    #[n(1)]
+    LocalRead,
+    #[n(2)]
+    Write,
+    /// The request opens a transaction.
+    #[n(3)]
+    Begin,
+}
+
+/// A replica's HTTP response.
+#[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub struct ForwardedResponse {
+    #[cbor(n(0), with = "status")]
+    status: StatusCode,
+    #[n(1)]
+    headers: Headers,
+    #[cbor(n(2), with = "as_bytes")]
+    body: Bytes,
+}
+
+/// HTTP headers, encoded as a CBOR map.
+#[cfg_attr(test, derive(Debug))]
+pub struct Headers(pub HeaderMap);
+
+impl Forwarded {
+    /// Wraps a client's request, keeping only the headers that affect its meaning. The client's token is not forwarded.
+    /// `subtransaction` is the ID that the client's transaction has in the partition, if it has one.
+    pub fn new(
+        head: &Parts,
+        body: Bytes,
+        cx: &Context<'_>,
+        access: &Access<'_>,
+        subtransaction: Option<TransactionId>,
+    ) -> Forwarded {
+        let matters = |name: &str| {
+            matches!(name, "accept" | "content-type" | "prefer" | "range")
+                || name.starts_with("if-")
+                || name.starts_with("kvd-") && name != "kvd-tx"
+        };
+        let headers = head.headers.iter().filter(|(name, _)| matters(name.as_str()));
+        let mut headers: HeaderMap = headers.map(|(name, value)| (name.clone(), value.clone())).collect();
+        headers.extend(subtransaction.map(|id| {
+            (HeaderName::from_static(KVD_TX), id.to_string().try_into().expect("an ID is a valid header value"))
+        }));
+        let kind = match access.writes() {
+            true => AccessKind::Write,
+            false if cx.reads.is_local() => AccessKind::LocalRead,
+            false => AccessKind::Read,
+        };
+        let (mut who, mut sender, mut locks) = (Some(WirePrincipal::of(cx.principal)), None, LockSet::NONE);
+        match cx.transaction {
+            None => access.add_locks(&mut locks),
+            // No latch is needed, because reads use the snapshot that was pinned when the transaction began, and writes are
+            // buffered until the commit.
+            Some(_) => sender = who.take(),
+        }
+        let (method, uri) = (head.method.clone(), head.uri.clone());
+        Forwarded { who, method, uri, headers: Headers(headers), body, kind, locks: Some(locks), sender }
+    }
+
+    /// Creates the request that begins a subtransaction.
+    pub fn begin(mode: Mode, database: Option<Database>) -> Forwarded {
+        let url = database.map_or(PATH.to_owned(), |database| format!("{PATH}?db={database}"));
+        Forwarded::own(Method::POST, url, encode_begin(mode, Format::Cbor), AccessKind::Begin)
+    }
+
+    /// Creates the request that commits a subtransaction.
+    pub fn commit(id: TransactionId, client: &WirePrincipal) -> Forwarded {
+        let request = Forwarded::own(Method::POST, format!("{PATH}/{id}/commit"), Vec::new(), AccessKind::Write);
+        Forwarded { sender: Some(client.clone()), ..request }
+    }
+
+    /// Creates the request that rolls a subtransaction back. It needs no latch.
+    pub fn roll_back(id: TransactionId) -> Forwarded {
+        let request = Forwarded::own(Method::DELETE, format!("{PATH}/{id}"), Vec::new(), AccessKind::Write);
+        Forwarded { locks: Some(LockSet::NONE), ..request }
+    }
+
+    fn own(method: Method, url: String, body: Vec<u8>, kind: AccessKind) -> Forwarded {
+        let uri = url.try_into().expect("this node built a valid URL");
+        let headers = Headers(HeaderMap::from_iter([(CONTENT_TYPE, CBOR), (ACCEPT, CBOR)]));
+        // Latch the whole partition to begin a transaction, which pins all keys, and to commit it, because only the leader
+        // knows its keys.
+        Forwarded {
+            who: None,
+            method,
+            uri,
+            headers,
+            body: body.into(),
+            kind,
+            locks: Some(LockSet::Whole),
+            sender: None,
+        }
+    }
+}
+
+impl ForwardedResponse {
+    /// Returns the error that the response reports, if any.
+    pub fn check(&self) -> Result<(), StoreError> {
+        if self.status.is_success() { Ok(()) } else { Err(self.decode_as::<Problem>(Format::Json)?.into()) }
+    }
+
+    /// Decodes the body of a response to one of this node's own requests.
+    pub fn message<M: Message>(&self) -> Result<M, StoreError> {
+        self.check().and_then(|()| self.decode_as(Format::Cbor))
+    }
+
+    fn decode_as<M: Message>(&self, format: Format) -> Result<M, StoreError> {
+        M::decode(format, &self.body).map_err(|error| {
+            error!(%error, "cannot decode a partition's response");
+            StoreError::Internal
+        })
+    }
+}
+
+impl From<Response<Bytes>> for ForwardedResponse {
+    fn from(response: Response<Bytes>) -> ForwardedResponse {
+        let (head, body) = response.into_parts();
+        ForwardedResponse { status: head.status, headers: Headers(head.headers), body }
+    }
+}
+
+impl From<ForwardedResponse> for Response<Bytes> {
+    fn from(ForwardedResponse { status, headers, body }: ForwardedResponse) -> Response<Bytes> {
+        let mut response = Response::new(body);
+        (*response.status_mut(), *response.headers_mut()) = (status, headers.0);
+        response
+    }
+}
+
+impl Rpc for Forwarded {
+    const KIND: Kind = Kind::Forwarded;
+    type Response = ForwardedResponse;
+
+    fn needs(&self) -> RpcTarget {
+        match self.kind {
+            AccessKind::LocalRead => RpcTarget::Any,
+            AccessKind::Read | AccessKind::Write => RpcTarget::Leader,
+            AccessKind::Begin => RpcTarget::LeaderForTransaction,
+        }
+    }
+
+    fn locks(&self) -> LockSet {
+        self.locks.clone().unwrap_or(LockSet::Whole)
+    }
+
+    fn is_repeatable(&self) -> bool {
+        // A request that begins a transaction can be repeated, because an unused transaction times out.
+        !matches!(self.kind, AccessKind::Write)
+    }
+
+    fn is_read(&self) -> bool {
+        matches!(self.kind, AccessKind::Read | AccessKind::LocalRead)
+    }
+
+    fn asks_for_admission(&self) -> bool {
+        matches!(self.kind, AccessKind::Write)
+    }
+}
+
+impl<C> Encode<C> for Headers {
+    fn encode<W: Write>(&self, to: &mut Encoder<W>, _: &mut C) -> Result<(), encode::Error<W::Error>> {
+        to.map(self.0.len() as u64)?;
+        self.0.iter().try_for_each(|(name, value)| to.bytes(name.as_ref())?.bytes(value.as_bytes()).map(drop))
+    }
+}
+
+impl<C> Decode<'_, C> for Headers {
+    fn decode(from: &mut Decoder<'_>, _: &mut C) -> Result<Headers, decode::Error> {
+        let count = from.map()?.ok_or_else(|| decode::Error::message("expected a definite-length map of headers"))?;
+        let header = |_| {
+            let name = HeaderName::from_bytes(from.bytes()?).map_err(decode::Error::message)?;
+            Ok((name, HeaderValue::from_bytes(from.bytes()?).map_err(decode::Error::message)?))
+        };
+        (0..count).map(header).collect::<Result<_, _>>().map(Headers)
+    }
+}
+
+mod status {
+    use minicbor::{decode as de, encode as en};
+
+    use super::{Decoder, Encoder, StatusCode, Write};
+
+    pub(crate) fn encode<C, W: Write>(
+        status: &StatusCode,
+        to: &mut Encoder<W>,
+        _: &mut C,
+    ) -> Result<(), en::Error<W::Error>> {
+        to.u16(status.as_u16()).map(drop)
+    }
+
+    pub(crate) fn decode<C>(from: &mut Decoder<'_>, _: &mut C) -> Result<StatusCode, de::Error> {
+        StatusCode::from_u16(from.u16()?).map_err(de::Error::message)
+    }
+}

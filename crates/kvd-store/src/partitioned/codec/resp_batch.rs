@@ -1,0 +1,279 @@
+//! The RPCs that carry Redis commands to another node. A batch includes all the connection state that its requests need, so
+//! any leader can execute it.
+
+use ::bytes::Bytes;
+use kvd_atomic::LockSet;
+use kvd_atomic::cbor::{WireKey, bytes};
+use kvd_resp::commands::Naming;
+use kvd_resp::parse::{Request, Requests};
+use kvd_types::{Check, Condition, Database, Revision};
+use kvd_wire::rest::reads::Reads;
+use minicbor::bytes::ByteVec;
+use minicbor::{Decode, Encode};
+
+use crate::access::Access;
+use crate::auth::authorize::Principal;
+use crate::partitioned::rpc::{Kind, Rpc, RpcTarget, WirePrincipal};
+
+/// A batch of RESP requests that run in order.
+#[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub struct RespBatch {
+    #[n(0)]
+    pub who: WirePrincipal,
+    #[cbor(n(1), with = "database")]
+    pub database: Database,
+    #[n(2)]
+    pub is_resp3: bool,
+    #[n(3)]
+    freshness: Freshness,
+    /// Whether any of the requests may write.
+    #[n(4)]
+    pub may_write: bool,
+    #[cbor(n(5), with = "requests")]
+    pub requests: Requests,
+    /// The watched keys. If set, the requests form a transaction with a single response.
+    #[n(6)]
+    pub watched: Option<Vec<WatchedKey>>,
+    /// The script sources for EVALSHA. If `None`, execution stops before the first script that the replica has not
+    /// cached.
+    #[n(7)]
+    pub scripts: Option<Vec<ByteVec>>,
+    /// The keys to latch. `None` means the whole partition.
+    #[n(8)]
+    locks: Option<LockSet>,
+}
+
+/// The wire form of [`Reads`], without the revision.
+#[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+#[cbor(index_only)]
+enum Freshness {
+    #[n(0)]
+    Linearizable,
+    #[n(1)]
+    Lease,
+    #[n(2)]
+    Local,
+}
+
+/// A watched key and its revision.
+#[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub struct WatchedKey {
+    #[n(0)]
+    key: WireKey,
+    /// `None` if the key did not exist.
+    #[n(1)]
+    revision: Option<u64>,
+}
+
+/// A pub/sub message to publish after a commit.
+#[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub struct Published {
+    #[cbor(n(0), with = "bytes")]
+    pub channel: Bytes,
+    #[cbor(n(1), with = "bytes")]
+    pub text: Bytes,
+    /// `Some(true)` for SPUBLISH. It is absent for PUBLISH, as in the messages of older versions.
+    #[n(2)]
+    is_shard: Option<bool>,
+}
+
+impl Published {
+    pub fn new(naming: Naming, channel: &[u8], text: Bytes) -> Published {
+        Published {
+            channel: Bytes::copy_from_slice(channel),
+            text,
+            is_shard: (naming == Naming::Shard).then_some(true),
+        }
+    }
+
+    pub fn naming(&self) -> Naming {
+        if self.is_shard == Some(true) { Naming::Shard } else { Naming::Channel }
+    }
+}
+
+/// The result of executing a batch.
+#[derive(Default, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub struct BatchResponse {
+    /// The number of requests that ran, counted from the start of the batch.
+    #[n(0)]
+    pub count: usize,
+    #[cbor(n(1), with = "bytes")]
+    pub answers: Bytes,
+    /// The key revisions recorded by WATCH.
+    #[n(2)]
+    pub watched: Vec<WatchedKey>,
+    #[n(3)]
+    pub messages: Vec<Published>,
+}
+
+impl WatchedKey {
+    pub fn of(Check { key, condition }: Check<'static>) -> WatchedKey {
+        WatchedKey {
+            key: WireKey(key),
+            revision: if let Condition::Revision(revision) = condition { Some(revision.0) } else { None },
+        }
+    }
+
+    pub fn check(&self) -> Check<'static> {
+        let condition = self.revision.map_or(Condition::Absent, |revision| Condition::Revision(Revision(revision)));
+        Check { key: self.key.0.clone(), condition }
+    }
+}
+
+impl RespBatch {
+    /// Creates an empty batch with a connection's state.
+    pub fn new(principal: &Principal, database: Database, is_resp3: bool, reads: Reads) -> RespBatch {
+        let freshness = match reads {
+            Reads::Linearizable => Freshness::Linearizable,
+            Reads::Lease => Freshness::Lease,
+            Reads::Local(_) => Freshness::Local,
+        };
+        let (who, locks, requests) = (WirePrincipal::of(principal), Some(LockSet::NONE), Requests::default());
+        RespBatch {
+            who,
+            database,
+            is_resp3,
+            freshness,
+            may_write: false,
+            requests,
+            watched: None,
+            scripts: None,
+            locks,
+        }
+    }
+
+    /// Returns the consistency level of the batch's reads.
+    pub fn reads(&self) -> Reads {
+        match self.freshness {
+            Freshness::Linearizable => Reads::Linearizable,
+            Freshness::Lease => Reads::Lease,
+            Freshness::Local => Reads::Local(Revision(0)),
+        }
+    }
+
+    /// Appends a request.
+    pub fn push(&mut self, request: &Request<'_>, access: &Access<'_>) {
+        self.add_access(access);
+        self.requests.share(request);
+    }
+
+    fn add_access(&mut self, access: &Access<'_>) {
+        // Only reads of named keys may return stale data.
+        if !access.is_key_read() {
+            self.freshness = Freshness::Linearizable;
+        }
+        self.may_write |= access.writes();
+        self.locks.iter_mut().for_each(|locks| access.add_locks(locks));
+    }
+
+    /// Turns the batch into a transaction with these preconditions.
+    pub fn set_watched(&mut self, checks: Vec<Check<'static>>) {
+        self.add_access(&Access::Checks(&checks));
+        self.watched = Some(checks.into_iter().map(WatchedKey::of).collect());
+    }
+
+    /// Returns a result in which the first `count` requests fail with this error.
+    pub fn refused(&self, count: usize, text: &str) -> BatchResponse {
+        let answers = format!("-{text}\r\n").repeat(if self.watched.is_some() { 1 } else { count });
+        BatchResponse { count, answers: answers.into(), ..BatchResponse::default() }
+    }
+}
+
+impl Rpc for RespBatch {
+    const KIND: Kind = Kind::RespUnit;
+    type Response = BatchResponse;
+
+    fn needs(&self) -> RpcTarget {
+        match self.freshness {
+            Freshness::Local => RpcTarget::Any,
+            // The read-only requests without keys are KEYS, SCAN, DBSIZE, RANDOMKEY and WAIT.
+            _ if !self.may_write && self.locks == Some(LockSet::NONE) => RpcTarget::LeaderAfterLocks,
+            _ => RpcTarget::Leader,
+        }
+    }
+
+    fn locks(&self) -> LockSet {
+        self.locks.clone().unwrap_or(LockSet::Whole)
+    }
+
+    fn is_repeatable(&self) -> bool {
+        !self.may_write
+    }
+
+    fn is_read(&self) -> bool {
+        !self.may_write
+    }
+
+    fn asks_for_admission(&self) -> bool {
+        self.may_write
+    }
+}
+
+/// A script command that is broadcast to all nodes. The client's node has already authorized it.
+#[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+#[cbor(index_only)]
+pub enum ScriptCommand {
+    #[n(0)]
+    Flush,
+    #[n(1)]
+    Kill,
+}
+
+impl Rpc for ScriptCommand {
+    const KIND: Kind = Kind::RespScripts;
+    /// Whether the command had any effect.
+    type Response = bool;
+
+    fn needs(&self) -> RpcTarget {
+        RpcTarget::Any
+    }
+}
+
+/// Encodes a database in CBOR as its number.
+mod database {
+    use kvd_types::Database;
+    use minicbor::encode::{Error, Write};
+    use minicbor::{Decoder, Encoder};
+
+    pub(crate) fn encode<C, W: Write>(one: &Database, to: &mut Encoder<W>, _: &mut C) -> Result<(), Error<W::Error>> {
+        to.u8(one.number()).map(drop)
+    }
+
+    pub(crate) fn decode<C>(from: &mut Decoder<'_>, _: &mut C) -> Result<Database, minicbor::decode::Error> {
+        Database::new(from.u8()?).ok_or_else(|| minicbor::decode::Error::message("database number is out of range"))
+    }
+}
+
+/// Encodes each request in CBOR as an array of its arguments.
+mod requests {
+    use kvd_resp::parse::Requests;
+    use minicbor::encode::{Error, Write};
+    use minicbor::{Decoder, Encoder};
+
+    pub(crate) fn encode<C, W: Write>(all: &Requests, to: &mut Encoder<W>, _: &mut C) -> Result<(), Error<W::Error>> {
+        to.array(all.len() as u64)?;
+        all.iter().try_for_each(|request| {
+            to.array(request.len() as u64)?;
+            request.from(0).try_for_each(|argument| to.bytes(argument).map(drop))
+        })
+    }
+
+    pub(crate) fn decode<C>(from: &mut Decoder<'_>, _: &mut C) -> Result<Requests, minicbor::decode::Error> {
+        let (mut arguments, mut ends, mut requests) = (Vec::new(), Vec::new(), Requests::default());
+        let malformed = || minicbor::decode::Error::message("expected an array of arguments for each request");
+        for _ in 0..from.array()?.ok_or_else(malformed)? {
+            for _ in 0..from.array()?.filter(|len| *len > 0).ok_or_else(malformed)? {
+                arguments.push(from.bytes()?);
+            }
+            ends.push(arguments.len());
+        }
+        requests.copy(&arguments, &ends);
+        Ok(requests)
+    }
+}

@@ -1,0 +1,299 @@
+//! Long-polls the commits of partitions. A replica keeps no state between polls, and all replicas have the same commits, so
+//! any replica can serve the next poll. Moving a replica or its leadership therefore neither skips nor repeats a commit.
+
+use std::future::poll_fn;
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use kvd_atomic::cbor::WireKey;
+use kvd_cluster::Leader;
+use kvd_engine::{Change, EffectCursor, NotRetained};
+use kvd_types::{Epoch, Etag, Revision};
+use kvd_wire::rest::partitions::{EventId, Revisions};
+use kvd_wire::rest::watch::{CommitEncoder, Filter, Watch};
+use minicbor::bytes::ByteVec;
+use minicbor::{Decode, Encode};
+use tokio::task::yield_now;
+use tokio::time::{Instant, timeout_at};
+
+use super::codec::RpcResult;
+use super::replica::Replica;
+use super::router::{Handler, Partitioned, Target};
+use super::rpc::{Kind, Rpc, RpcTarget};
+use crate::blocking::{self, LONG_WORK_BYTES};
+use crate::budget::outbound::{self, Account, Claims};
+use crate::error::StoreError;
+
+/// How long a poll waits for commits. A stopping node may wait this long for the response.
+const WAIT: Duration = Duration::from_secs(2);
+
+/// The response size in bytes at which no more commits are added.
+const ANSWER_BYTES: usize = 64 << 10;
+
+/// The number of commits processed before yielding to other tasks.
+const COMMITS_AT_ONCE: usize = 256;
+
+/// Asks the leader for the latest revision.
+#[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub(crate) struct Newest;
+
+/// Asks a replica, or the node that has one, for the commits after a revision.
+#[derive(Clone, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub(crate) struct Commits {
+    #[n(0)]
+    pub partition: u16,
+    #[n(1)]
+    pub after: u64,
+    #[n(2)]
+    pub key: WireKey,
+    /// Whether `key` is a prefix rather than a single key.
+    #[n(3)]
+    pub(crate) is_prefix: bool,
+    /// Whether values are always encoded in base64.
+    #[n(4)]
+    pub base64: bool,
+    /// Whether to wait for new events if there are none yet.
+    #[n(5)]
+    pub(crate) waits: bool,
+}
+
+/// The result of a poll.
+#[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub enum Polled {
+    /// The events, each with its revision but without an event ID, and the last revision that was examined.
+    #[n(0)]
+    Events(#[n(0)] Vec<(u64, ByteVec)>, #[n(1)] u64),
+    /// The next commit is no longer retained. Contains the oldest revision that is.
+    #[n(1)]
+    Gone(#[n(0)] u64),
+}
+
+impl Rpc for Newest {
+    const KIND: Kind = Kind::Newest;
+    type Response = RpcResult<u64>;
+}
+
+impl Handler for Newest {
+    async fn run(&self, at: &Target<'_>) -> Option<RpcResult<u64>> {
+        let (receipt, revision) = (at.group.receipt(), at.storage().engine.revision());
+        at.unless_moved(at.group.barrier(receipt).await.map(|()| revision.0))
+    }
+}
+
+impl Rpc for Commits {
+    const KIND: Kind = Kind::Commits;
+    type Response = Polled;
+
+    fn is_read(&self) -> bool {
+        true
+    }
+
+    fn needs(&self) -> RpcTarget {
+        RpcTarget::Any
+    }
+}
+
+impl Handler for Commits {
+    async fn run(&self, at: &Target<'_>) -> Option<Polled> {
+        let replica = at.store.node.replica(self.partition)?;
+        // A replica without a leader may be isolated and never see new commits, so let another replica serve the poll.
+        if self.waits && replica.member.leader() == Leader::Unknown {
+            return None;
+        }
+        let until = Instant::now() + if self.waits { WAIT } else { Duration::ZERO };
+        let (mut events, mut bytes, mut after) = (Vec::new(), 0, Revision(self.after));
+        loop {
+            let commits = match next_commits(&replica, after, until).await {
+                NextCommits::Commits(commits) => commits,
+                NextCommits::Gone(oldest) if after.0 == self.after => return Some(Polled::Gone(oldest.0)),
+                // The next poll reports the missing commits.
+                NextCommits::Gone(_) => Vec::new(),
+                NextCommits::Behind | NextCommits::Closed => return None,
+            };
+            let is_all = commits.len() < COMMITS_AT_ONCE;
+            let mut is_done = commits.is_empty();
+            for commit in commits {
+                let (revision, epoch) = (commit.revision(), replica.engine().epoch());
+                let event = if commit.bytes() < LONG_WORK_BYTES as u64 {
+                    self.event(&commit, epoch)
+                } else {
+                    let (request, filter) = (self.clone(), self.filter());
+                    let is_shown =
+                        commit.next_effect(&mut EffectCursor::default(), |key| filter.matches(key)).is_some();
+                    if is_shown && !outbound::claim(outbound::encoded_bytes(commit.bytes() as usize)) {
+                        return None;
+                    }
+                    blocking::run(move |_| request.event(&commit, epoch)).await.ok()?
+                };
+                (after, bytes) = (revision, bytes + event.len());
+                events.extend((!event.is_empty()).then(|| (revision.0, event.into())));
+                if bytes >= ANSWER_BYTES {
+                    is_done = true;
+                    break;
+                }
+            }
+            if is_done || is_all && bytes > 0 || Instant::now() >= until {
+                return Some(Polled::Events(events, after.0));
+            }
+            yield_now().await;
+        }
+    }
+}
+
+/// The result of waiting for a replica's next commits.
+pub(crate) enum NextCommits {
+    /// The next commits. There are none if the deadline has passed.
+    Commits(Vec<Change>),
+    /// The next commit is no longer retained. Contains the oldest revision that is.
+    Gone(Revision),
+    /// The replica did not reach the starting revision before the deadline.
+    Behind,
+    Closed,
+}
+
+/// Waits until `until` for the commits of a replica that follow the revision `after`.
+pub(crate) async fn next_commits(replica: &Replica, after: Revision, until: Instant) -> NextCommits {
+    if after > replica.engine().revision()
+        && timeout_at(until, replica.member.cluster().wait_visible(after)).await.is_err()
+    {
+        return NextCommits::Behind;
+    }
+    let polling = async {
+        let mut watch = replica.engine().watch(Some(Revision(after.0 + 1)))?;
+        poll_fn(|context| watch.poll_commits(context, COMMITS_AT_ONCE)).await
+    };
+    match timeout_at(until, polling).await {
+        Err(_) => NextCommits::Commits(Vec::new()),
+        Ok(Ok(commits)) if commits.is_empty() => NextCommits::Closed,
+        Ok(Ok(commits)) => NextCommits::Commits(commits),
+        Ok(Err(gone)) => NextCommits::Gone(gone.oldest),
+    }
+}
+
+impl Commits {
+    fn filter(&self) -> Filter<'_> {
+        if self.is_prefix { Filter::Prefix(self.key.0.borrow()) } else { Filter::Key(self.key.0.borrow()) }
+    }
+
+    /// Formats a commit as a watch event. Returns an empty buffer if no change matches the filter.
+    fn event(&self, commit: &Change, epoch: Epoch) -> Vec<u8> {
+        let filter = self.filter();
+        let etag = Etag { epoch, revision: commit.revision() };
+        let mut text = CommitEncoder::new(etag, self.base64).in_partition(self.partition);
+        let (mut place, mut event) = (EffectCursor::default(), Vec::new());
+        while let Some(effect) = commit.next_effect(&mut place, |key| filter.matches(key)) {
+            while filter.has_database_of(&effect) && !text.write(&effect, &mut event) {}
+        }
+        text.end(&mut event);
+        event
+    }
+}
+
+/// The revision of a partition's initial commit, which changes no key and is not retained for watches.
+const FIRST_COMMIT: Revision = Revision(1);
+
+/// A watch of one or all partitions.
+pub struct MergedWatch {
+    store: Rc<Partitioned>,
+    /// The request for the first partition, used as the template for the others.
+    request: Commits,
+    pub partitions: Range<u16>,
+    /// The last revision that the watch has passed in each of `partitions`.
+    pub place: EventId,
+}
+
+impl MergedWatch {
+    /// Starts an authorized watch. `resumed` returns the position to resume from, given the number of partitions.
+    pub async fn begin(
+        store: &Rc<Partitioned>,
+        Watch { filter, from, base64 }: Watch<'_>,
+        resumed: impl FnOnce(usize) -> Result<Option<EventId>, StoreError>,
+    ) -> Result<MergedWatch, StoreError> {
+        let (partitions, is_prefix, key) = match filter.into_owned() {
+            Filter::Prefix(prefix) => (store.node.spanned_by(&prefix), true, prefix),
+            Filter::Key(key) => {
+                let partition = store.node.partitions.of(key.as_bytes());
+                (partition..partition + 1, false, key)
+            }
+        };
+        let seen = match (resumed(partitions.len())?, from) {
+            (None, Some(Revision(2..))) if partitions.len() > 1 => return Err(StoreError::WatchAcrossPartitions),
+            (None, Some(from)) => Some(EventId(vec![Revision(from.0.saturating_sub(1)); partitions.len()])),
+            (seen, _) => seen,
+        };
+        let request =
+            Commits { partition: partitions.start, after: 0, key: WireKey(key), is_prefix, base64, waits: false };
+        let start = |(index, partition)| {
+            start_of(store, Commits { partition, ..request.clone() }, seen.as_ref().map(|seen: &EventId| seen.0[index]))
+        };
+        let place = EventId(try_join_all(partitions.clone().enumerate().map(start)).await?);
+        Ok(MergedWatch { store: Rc::clone(store), request: Commits { waits: true, ..request }, partitions, place })
+    }
+
+    /// Returns the current position in each partition.
+    pub fn revisions(&self) -> Revisions {
+        Revisions(self.partitions.clone().zip(self.place.0.iter().copied()).collect())
+    }
+
+    /// Returns a future that waits for the next commits of the partition with this index in `partitions`, within the response
+    /// budget. With `syncs`, it also applies every token revocation that precedes those commits.
+    pub fn poll(
+        &self,
+        index: usize,
+        account: &Arc<Account>,
+        syncs: bool,
+    ) -> impl Future<Output = (Result<Polled, StoreError>, Arc<Claims>)> + use<> {
+        let request = Commits {
+            partition: self.partitions.start + index as u16,
+            after: self.place.0[index].0,
+            ..self.request.clone()
+        };
+        let (store, account) = (Rc::clone(&self.store), Arc::clone(account));
+        async move {
+            let (polled, claims) = account.bounded(async || poll_replicas(&store, &request).await).await;
+            if syncs && matches!(&polled, Ok(Polled::Events(events, _)) if !events.is_empty()) {
+                store.nodes.sync().await;
+            }
+            (polled, claims)
+        }
+    }
+}
+
+/// Returns the revision after which a watch starts in one partition: `seen`, or else the latest revision.
+async fn start_of(store: &Rc<Partitioned>, request: Commits, seen: Option<Revision>) -> Result<Revision, StoreError> {
+    let partition = request.partition;
+    let newest = Revision(store.call(partition, &Newest).await?);
+    let Some(seen) = seen.map(|seen| seen.max(FIRST_COMMIT)).filter(|seen| *seen != newest) else { return Ok(newest) };
+    let oldest = match seen < newest {
+        true => match poll_replicas(store, &Commits { after: seen.0, ..request }).await? {
+            Polled::Events(..) => return Ok(seen),
+            Polled::Gone(oldest) => Revision(oldest),
+        },
+        false => newest,
+    };
+    let gone = NotRetained { wanted: Revision(seen.0.saturating_add(1)), oldest, newest };
+    Err(StoreError::CommitsNotKept(gone.to_string()).in_partition(partition))
+}
+
+/// Polls a partition for its next commits. Reports them as lost only if no replica has them, because a newly copied replica
+/// has no earlier commits.
+async fn poll_replicas(store: &Rc<Partitioned>, request: &Commits) -> Result<Polled, StoreError> {
+    let mut oldest = match store.try_call(request.partition, request).await? {
+        Polled::Gone(oldest) => oldest,
+        events => return Ok(events),
+    };
+    let request = Commits { waits: false, ..request.clone() };
+    for (_, polled) in store.call_all_nodes(&request, async |at| request.run(at).await).await {
+        match polled {
+            Polled::Gone(own) => oldest = oldest.min(own),
+            events => return Ok(events),
+        }
+    }
+    Ok(Polled::Gone(oldest))
+}

@@ -1,0 +1,163 @@
+//! Cross-partition requests. The client's node reads the keys, runs the request as a local optimistic transaction, and
+//! has the partitions commit the write set. The atomic commit protocol is in `kvd-atomic`.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `read_set` | Converts read results into transaction input, and the write set into changes |
+//! | `command` | Runs an engine command in such a transaction |
+//! | `steps` | Sends protocol messages as RPCs, and runs the recovery task |
+//! | `part` | Implements the protocol's store interface for a replica |
+
+pub(crate) mod command;
+pub(crate) mod part;
+pub(crate) mod read_set;
+pub(crate) mod steps;
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use kvd_atomic::{Applied, Change, Failure, KeyRequest, PerPartition, Plan, ReadResult};
+use kvd_engine::{SuppliedKeys, WriteSet};
+use kvd_types::{Now, Revision};
+use kvd_wire::rest::partitions::Revisions;
+
+use self::read_set::{ReadSet, RequestedKeys};
+use self::steps::LeaderNetwork;
+use super::router::{Failed, Partitioned, no_response};
+use super::rpc::{Group, WirePrincipal};
+use crate::budget::outbound;
+use crate::error::StoreError;
+
+/// How a request accesses its keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Intent {
+    /// A read that any replica of each partition may serve.
+    LocalRead,
+    Read,
+    Write,
+    /// A write whose response includes the new revisions, which costs one more Raft round trip.
+    WriteWithRevisions,
+}
+
+/// The result of a cross-partition request.
+pub(crate) struct CrossResult<T> {
+    pub outcome: T,
+    /// The time at which the request was evaluated.
+    pub now: Now,
+    /// The revision at which each partition was read.
+    pub read: Revisions,
+    /// The commit revisions, for the partitions where they are known.
+    pub written: Revisions,
+}
+
+impl Partitioned {
+    /// Calls `run` with a consistent view of the keys and commits its write set atomically. `run` may be called several
+    /// times, and only the last call takes effect.
+    pub(crate) async fn run_cross_partition<T>(
+        self: &Rc<Self>,
+        who: WirePrincipal,
+        wanted: RequestedKeys,
+        intent: Intent,
+        mut run: impl AsyncFnMut(Arc<SuppliedKeys>) -> (T, Option<WriteSet>),
+    ) -> Result<CrossResult<T>, StoreError> {
+        if !self.node.supports_prepared_locks() {
+            return Err(StoreError::OlderNode);
+        }
+        let (is_local, waits) = (intent == Intent::LocalRead, intent == Intent::WriteWithRevisions);
+        let (network, plan) = (
+            LeaderNetwork::new(self, Some(who), is_local),
+            Plan { is_local, waits, ..self.plan(wanted.parts.clone()) },
+        );
+        let mut work = async |found: PerPartition<ReadResult>| {
+            let read_set = ReadSet::new(&wanted, found);
+            let (outcome, write_set) = run(Arc::clone(&read_set.given)).await;
+            let changes = write_set.as_ref().map(|write_set| read_set.changes(write_set)).unwrap_or_default();
+            ((read_set.ran(outcome), write_set), changes)
+        };
+        let ages = &self.node.ages;
+        let ((mut ran, write_set), applied) = match intent {
+            Intent::LocalRead | Intent::Read => {
+                let found = kvd_atomic::read(&network, ages, plan).await.map_err(|failure| self.error_of(failure))?;
+                if !outbound::claim(outbound::encoded_bytes(found.values().map(ReadResult::bytes).sum())) {
+                    return Err(StoreError::NoResponseMemory);
+                }
+                (work(found).await.0, PerPartition::new())
+            }
+            Intent::Write | Intent::WriteWithRevisions => {
+                let admitted = async |found: PerPartition<ReadResult>| {
+                    let bytes = outbound::encoded_bytes(found.values().map(ReadResult::bytes).sum());
+                    let worked = if outbound::admit(bytes) { Some(work(found).await) } else { None };
+                    // Defer the memory refusal until the locks are released. The router stops forwarding RPCs for a
+                    // refused request, which would include the RPCs that release the locks.
+                    match (outbound::take_refusal(), worked) {
+                        (None, Some((done, changes))) => (Ok(done), changes),
+                        (needed, _) => (Err(needed.unwrap_or(bytes)), PerPartition::new()),
+                    }
+                };
+                match kvd_atomic::write(&network, ages, plan, admitted)
+                    .await
+                    .map_err(|failure| self.error_of(failure))?
+                {
+                    (Ok(done), applied) => (done, applied),
+                    (Err(needed), _) => {
+                        outbound::refuse(needed);
+                        return Err(StoreError::NoResponseMemory);
+                    }
+                }
+            }
+        };
+        ran.written.0.extend(applied.into_iter().map(|(partition, applied)| (partition, Revision(applied.revision))));
+        if let Some(write_set) = write_set {
+            self.nodes.local.with_worker(|worker| write_set.count(worker));
+        }
+        Ok(ran)
+    }
+
+    /// Locks all keys of these partitions while `run` executes, then applies `change`, if any, to each partition.
+    pub(crate) async fn with_partitions_locked<T>(
+        self: &Rc<Self>,
+        who: WirePrincipal,
+        partitions: Range<u16>,
+        change: Option<Change>,
+        mut run: impl AsyncFnMut() -> T,
+    ) -> Result<(T, PerPartition<Applied>), StoreError> {
+        let whole =
+            partitions.clone().map(|partition| (partition, KeyRequest { is_whole: true, ..KeyRequest::default() }));
+        let plan = Plan { waits: true, ..self.plan(whole.collect()) };
+        let changes = || partitions.clone().filter_map(|partition| Some((partition, change.clone()?))).collect();
+        let network = LeaderNetwork::new(self, Some(who), false);
+        kvd_atomic::write(&network, &self.node.ages, plan, async |_| (run().await, changes()))
+            .await
+            .map_err(|failure| self.error_of(failure))
+    }
+
+    fn error_of(&self, failure: Failure) -> StoreError {
+        match failure {
+            Failure::Busy => StoreError::KeysLocked,
+            Failure::NoLeader(partition) => no_response(Group::Partition(partition), Failed::NoLeader),
+            Failure::Refused(rejection) => rejection.into(),
+            Failure::TooLarge(bytes) => {
+                self.node.config.limits.check_batch_bytes(bytes).expect_err("the size exceeds the limit").into()
+            }
+            Failure::OutcomeUnknown => StoreError::DecisionUnknown,
+        }
+    }
+
+    /// Plans a request. A leaderless partition is preferred as the primary, so that the request waits for the election
+    /// before it holds any locks.
+    fn plan(&self, parts: PerPartition<KeyRequest>) -> Plan {
+        let (node, map) = (&self.node, self.node.map.load());
+        let rank = |leader: Option<&str>| leader.map(|leader| leader != node.address);
+        let primary = parts.keys().copied().min_by_key(|partition| rank(map.leader(*partition)));
+        let (primary, bytes_max) = (primary.expect("a request has a key"), node.config.limits.batch_bytes_max);
+        Plan { parts, primary, bytes_max, ..Plan::default() }
+    }
+}
+
+impl<T> CrossResult<T> {
+    /// Returns each partition's commit revision, or the revision that was read if it has no known commit.
+    pub(crate) fn revisions(&self) -> Revisions {
+        Revisions(self.read.0.iter().chain(&self.written.0).map(|(partition, at)| (*partition, *at)).collect())
+    }
+}

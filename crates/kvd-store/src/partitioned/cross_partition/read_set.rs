@@ -1,0 +1,116 @@
+//! Builds an optimistic transaction's input from the partitions' read results, and splits its write set into changes
+//! per partition.
+//!
+//! Each partition has its own clock. The transaction uses the earliest time, so no key that was read appears expired. A
+//! new TTL counts from the time of the key's own partition.
+
+use std::sync::Arc;
+
+use kvd_atomic::cbor::WireKey;
+use kvd_atomic::{Change, KeyRequest, PerPartition, ReadResult, Value, Version};
+use kvd_engine::{SuppliedKeys, WriteSet};
+use kvd_types::{ContentType, Entry, Expiry, Key, Now, Partitions, Revision};
+use kvd_wire::rest::partitions::Revisions;
+
+use super::CrossResult;
+use crate::access::Access;
+use crate::util::wall_ms;
+
+/// The keys of a request, by partition.
+#[derive(Clone)]
+pub(crate) struct RequestedKeys {
+    partitions: Partitions,
+    pub parts: PerPartition<KeyRequest>,
+}
+
+/// The data that a cross-partition transaction has read.
+pub(crate) struct ReadSet {
+    pub given: Arc<SuppliedKeys>,
+    partitions: Partitions,
+    /// How far each partition's clock is ahead of the transaction's time.
+    ahead_ms: PerPartition<u64>,
+    read: Revisions,
+}
+
+impl RequestedKeys {
+    pub(crate) fn new(partitions: Partitions) -> RequestedKeys {
+        RequestedKeys { partitions, parts: PerPartition::new() }
+    }
+
+    /// Adds the keys of a request. With `needs_values` off, the request only needs to know which keys exist.
+    pub(crate) fn add(&mut self, access: &Access<'_>, needs_values: bool) {
+        access.each_key(&mut |database, key, needs_value| {
+            // A script may declare a key that is too long to exist.
+            let Ok(key) = Key::new(key) else { return };
+            let request = self.parts.entry(self.partitions.of(key.as_bytes())).or_default();
+            *request.keys.entry(WireKey(key.in_database(database).into_owned())).or_default() |=
+                needs_value && needs_values;
+        });
+    }
+}
+
+/// Converts an entry for sending to another node, with its expiry as an absolute time based on `now`.
+pub(crate) fn to_value(entry: Entry, now: Now) -> Value {
+    Value {
+        bytes: entry.value,
+        content_type: entry.content_type.map(|text| text.as_str().to_owned()),
+        expires_at_ms: entry.expiry.map(|expiry| now.wall_ms_at(expiry)),
+    }
+}
+
+/// Converts an entry and its revision for sending to another node.
+pub(crate) fn to_version(entry: Entry, now: Now) -> Version {
+    let revision = entry.revision.0;
+    Version(to_value(entry, now), revision)
+}
+
+/// Returns the content type of a value received from another node.
+pub(crate) fn content_type(value: &Value) -> Option<ContentType> {
+    value
+        .content_type
+        .as_ref()
+        .map(|text| ContentType::new(text.as_bytes()).expect("it was checked when it was stored"))
+}
+
+impl ReadSet {
+    pub(crate) fn new(wanted: &RequestedKeys, found: PerPartition<ReadResult>) -> ReadSet {
+        let now_ms = found.values().filter_map(|found| found.now_ms).min().unwrap_or_else(wall_ms);
+        let (mut keys, mut ahead_ms, mut read) = (Vec::new(), PerPartition::new(), Revisions::default());
+        for (partition, found) in found {
+            ahead_ms.insert(partition, found.now_ms.map_or(0, |own_ms| own_ms - now_ms));
+            read.0.insert(partition, Revision(found.revision));
+            let entry = |Version(value, revision)| Entry {
+                content_type: content_type(&value),
+                value: value.bytes,
+                expiry: value.expires_at_ms.map(Expiry::Wall),
+                revision: Revision(revision),
+            };
+            let names = wanted.parts[&partition].keys.keys().map(|key| key.0.clone());
+            keys.extend(names.zip(found.versions.into_iter().map(|version| version.map(entry))));
+        }
+        ReadSet {
+            given: Arc::new(SuppliedKeys { now: Now::at(now_ms), keys }),
+            partitions: wanted.partitions,
+            ahead_ms,
+            read,
+        }
+    }
+
+    pub(crate) fn changes(&self, write_set: &WriteSet) -> PerPartition<Change> {
+        let mut changes = PerPartition::<Vec<_>>::new();
+        for (key, entry) in &write_set.writes {
+            let partition = self.partitions.of(key.as_bytes());
+            let now = Now { offset_ms: self.ahead_ms[&partition] as i64, ..self.given.now };
+            changes
+                .entry(partition)
+                .or_default()
+                .push((WireKey(key.clone()), entry.clone().map(|entry| to_value(entry, now))));
+        }
+        changes.into_iter().map(|(partition, keys)| (partition, Change::Keys(keys))).collect()
+    }
+
+    /// Returns the result of a transaction that has not written anything yet.
+    pub(crate) fn ran<T>(self, outcome: T) -> CrossResult<T> {
+        CrossResult { outcome, now: self.given.now, read: self.read, written: Revisions::default() }
+    }
+}

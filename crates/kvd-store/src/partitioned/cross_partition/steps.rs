@@ -1,0 +1,114 @@
+//! Carries the atomic commit protocol's messages as RPCs, and runs the task that recovers interrupted transactions.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use kvd_atomic::{CallError, Leader, MAINTENANCE_PERIOD, Message, Network, Response, Store as _};
+use kvd_types::Error;
+use minicbor::{Decode, Encode};
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::part::ReplicaStore;
+use crate::error::StoreError;
+use crate::partitioned::replica::Replica;
+use crate::partitioned::router::{Handler, Partitioned, Target};
+use crate::partitioned::rpc::{Kind, Rpc, RpcTarget, WirePrincipal};
+
+/// An RPC that carries one protocol message.
+#[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub(crate) struct Step {
+    /// The client's identity. `None` for messages between partition leaders.
+    #[n(0)]
+    who: Option<WirePrincipal>,
+    #[n(1)]
+    is_local: bool,
+    #[n(2)]
+    message: Message,
+}
+
+/// Sends protocol messages from one worker to partition leaders, optionally on behalf of a client.
+#[derive(Clone)]
+pub(crate) struct LeaderNetwork {
+    store: Rc<Partitioned>,
+    who: Option<WirePrincipal>,
+    is_local: bool,
+}
+
+impl LeaderNetwork {
+    pub(crate) fn new(store: &Rc<Partitioned>, who: Option<WirePrincipal>, is_local: bool) -> LeaderNetwork {
+        LeaderNetwork { store: Rc::clone(store), who, is_local }
+    }
+}
+
+impl Network for LeaderNetwork {
+    async fn call(&self, partition: u16, message: Message) -> Result<Response, CallError> {
+        // Authenticate only the first message to a partition. A started transaction must finish even if its token is
+        // revoked.
+        let is_first = matches!(message, Message::Begin(..) | Message::Prepare(..) | Message::Read(_));
+        let step = Step { who: self.who.clone().filter(|_| is_first), is_local: self.is_local, message };
+        Box::pin(self.store.try_call(partition, &step)).await.map_err(|error| match error {
+            StoreError::Engine(Error::OutcomeUnknown) => CallError::Unknown,
+            _ => CallError::NotDone,
+        })
+    }
+}
+
+impl Rpc for Step {
+    const KIND: Kind = Kind::Step;
+    type Response = Response;
+
+    fn needs(&self) -> RpcTarget {
+        if self.is_local { RpcTarget::Any } else { RpcTarget::TransferableLeader }
+    }
+
+    fn is_repeatable(&self) -> bool {
+        self.message.is_repeatable()
+    }
+
+    fn is_read(&self) -> bool {
+        matches!(self.message, Message::Read(_))
+    }
+}
+
+impl Handler for Step {
+    async fn run(&self, at: &Target<'_>) -> Option<Response> {
+        if let Err(error) = at.check(self.who.as_ref()) {
+            return Some(Response::Refused(error.into()));
+        }
+        let served = at.served?;
+        match &self.message {
+            Message::Read(want) if self.is_local => {
+                let found = ReplicaStore::new(Rc::clone(served), None).read(want, false).await;
+                Some(found.map_or_else(Response::Refused, Response::Found))
+            }
+            message => at.store.leader(served.replica.number)?.handle(message.clone()).await,
+        }
+    }
+}
+
+impl Partitioned {
+    /// Returns the protocol handler for a partition, or `None` unless this node leads it.
+    fn leader(self: &Rc<Self>, partition: u16) -> Option<Leader<ReplicaStore, LeaderNetwork>> {
+        let served = self.served(partition)?;
+        let participant_state = served.replica.participant_state()?;
+        Some(Leader {
+            store: ReplicaStore::new(served, Some(participant_state.leadership())),
+            ledger: participant_state,
+            network: LeaderNetwork::new(self, None, false),
+        })
+    }
+
+    /// Periodically recovers interrupted transactions on the partitions that this node leads. One worker runs this task.
+    pub(crate) async fn run_recovery(self: &Rc<Self>) {
+        let mut ticks = interval(MAINTENANCE_PERIOD);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            // Skip idle replicas, to avoid creating handles for them.
+            let is_busy = |replica: &Arc<Replica>| replica.participant_state().is_some_and(|state| !state.is_idle());
+            let busy = self.node.replicas().into_iter().filter(is_busy);
+            busy.filter_map(|replica| self.leader(replica.number)).for_each(|leader| leader.maintain());
+        }
+    }
+}

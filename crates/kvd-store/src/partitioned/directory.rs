@@ -1,0 +1,132 @@
+//! Manages the directories of a node's replicas. Each is `partitions/NUMBER` in the data directory, with the same
+//! layout as a cluster member's directory.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, bail, ensure};
+use kvd_cluster::Peer;
+use kvd_config::Config;
+use kvd_engine::{Buffers, Engine};
+use kvd_journal::{Disk, Error, Options, RealDisk};
+use kvd_types::{Epoch, Partitions, Revision};
+use rustix::fs::{AtFlags, CWD, Gid, Uid, chownat};
+use rustix::process::geteuid;
+
+use crate::context::replica_epoch;
+use crate::data_dir::{PARTITIONS_DIR, SET_ASIDE};
+use crate::local::settings::{engine_config, options};
+use crate::util::wall_ms;
+
+/// The minimum share of a node-wide size limit that one replica gets.
+const SHARE_BYTES_MIN: u64 = 1 << 20;
+
+/// Returns one partition's share of a node-wide size limit.
+pub(crate) fn share(bytes: u64, partitions: Partitions) -> u64 {
+    (bytes / u64::from(partitions.count())).max(SHARE_BYTES_MIN.min(bytes))
+}
+
+/// Returns the engine and journal settings of a replica.
+pub(crate) fn settings(
+    config: &Config,
+    partitions: Partitions,
+    epoch: Epoch,
+    buffers: &Buffers,
+) -> anyhow::Result<(kvd_engine::Config, Options)> {
+    let engine = engine_config(config, buffers)?;
+    let history_deleted_max = engine.history_deleted_max.div_ceil(partitions.count().into());
+    let engine =
+        kvd_engine::Config { epoch, watch_bytes: share(engine.watch_bytes, partitions), history_deleted_max, ..engine };
+    let options = options(&engine, config.durability.context("a cluster member requires on-disk storage")?)?;
+    Ok((engine, Options { segment_bytes: share(options.segment_bytes, partitions), ..options }))
+}
+
+pub(crate) fn path(config: &Config, partition: u16) -> PathBuf {
+    config.data_dir.join(PARTITIONS_DIR).join(partition.to_string())
+}
+
+/// Returns whether `path` holds a complete replica. An interrupted copy has no snapshot.
+pub fn is_replica_complete(path: &Path) -> io::Result<bool> {
+    let mut files = match fs::read_dir(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+        files => files?,
+    };
+    files.try_fold(false, |is_whole, file| {
+        Ok(is_whole || file?.path().extension().is_some_and(|kind| kind == "snapshot"))
+    })
+}
+
+/// Creates an empty replica directory, replacing any existing one.
+pub(crate) fn create(path: &Path) -> anyhow::Result<Arc<dyn Disk>> {
+    let made = remove(path).and_then(|()| path.parent().into_iter().chain([path]).try_for_each(make));
+    made.with_context(|| format!("cannot create {}", path.display()))?;
+    Ok(Arc::new(RealDisk::open(path)?))
+}
+
+/// Creates a directory durably. When run as root, it gives the directory the owner of its parent.
+fn make(path: &Path) -> io::Result<()> {
+    let parent = File::open(path.parent().expect("the path is inside the data directory"))?;
+    match DirBuilder::new().mode(0o700).create(path) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+        Ok(()) if geteuid().is_root() => {
+            let owner = parent.metadata()?;
+            let (user, group) = (Uid::from_raw(owner.uid()), Gid::from_raw(owner.gid()));
+            chownat(CWD, path, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
+        }
+        made => made?,
+    }
+    parent.sync_all()
+}
+
+/// Deletes a replica. The directory is renamed first, so that a partially deleted replica can never be started.
+pub(crate) fn remove(path: &Path) -> io::Result<()> {
+    let unless_gone = |done: io::Result<()>| {
+        done.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    };
+    let dropped = path.with_extension("dropped");
+    unless_gone(fs::remove_dir_all(&dropped))?;
+    unless_gone(fs::rename(path, &dropped).and_then(|()| {
+        File::open(path.parent().expect("the path is inside the data directory"))?.sync_all()?;
+        fs::remove_dir_all(&dropped)
+    }))
+}
+
+/// Moves a replica's directory aside, replacing any that was moved aside earlier, and returns the new path.
+pub(crate) fn set_aside(path: &Path) -> io::Result<PathBuf> {
+    let target = path.with_extension(SET_ASIDE);
+    remove(&target)?;
+    fs::rename(path, &target)?;
+    File::open(path.parent().expect("the path is inside the data directory"))?.sync_all()?;
+    Ok(target)
+}
+
+/// Initializes an unused data directory as the first node, with the cluster address `address`. Fails if the directory
+/// has data.
+pub fn init_first_node(config: &Config, address: &str, partitions: Partitions) -> anyhow::Result<()> {
+    let (dir, buffers, peer) = (config.data_dir.display(), Buffers::default(), Peer { address: address.to_owned() });
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(&config.data_dir)?);
+    let own = engine_config(config, &buffers)?;
+    let (own, options) = settings(config, partitions, own.epoch, &buffers)?;
+    let engine = match Engine::recover(own.clone(), Arc::clone(&disk), options, wall_ms(), 1, &|_| {}) {
+        Err(Error::Replicated { .. }) => bail!("{dir} already belongs to a cluster member: start it with `kvd start`"),
+        recovered => recovered.with_context(|| format!("the data in {dir}"))?.0,
+    };
+    let (of_nodes, is_unused) = (engine.epoch(), engine.revision() == Revision(0));
+    engine.close();
+    engine.finish(wall_ms())?;
+    drop(engine);
+    ensure!(
+        is_unused,
+        "{dir} contains data, but a partitioned store must start empty. Use another --data-dir, and copy the data \
+         with `kvcli export --db all` and `kvcli import`"
+    );
+    for partition in 0..partitions.count() {
+        let (engine, options) = settings(config, partitions, replica_epoch(of_nodes, partition), &buffers)?;
+        kvd_cluster::bootstrap(&create(&path(config, partition))?, engine, options, peer.clone(), wall_ms())?;
+    }
+    // Create the node group last, so that an interrupted command can be repeated.
+    Ok(kvd_cluster::bootstrap_nodes(partitions, &disk, own, options, peer, wall_ms())?)
+}

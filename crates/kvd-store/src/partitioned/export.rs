@@ -1,0 +1,176 @@
+//! Exports a consistent snapshot of all partitions, by locking all keys while each partition opens its view. A sorted
+//! export merges the partitions, and an unsorted export reads them one after another.
+
+use std::cell::RefCell;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::ops::Range;
+use std::rc::Rc;
+
+use futures_util::future::join_all;
+use kvd_atomic::cbor::WireKey;
+use kvd_types::{Database, Databases, Revision};
+use kvd_wire::rest::body::Format;
+use kvd_wire::rest::export::{Export, ExportEncoder};
+use kvd_wire::rest::partitions::Revisions;
+use tokio::time::{Instant, interval_at};
+use tracing::debug;
+
+use super::codec::WireId;
+use super::records::{KeepAlive, OpenExport, Record, Records};
+use super::router::Partitioned;
+use super::rpc::WirePrincipal;
+use crate::context::Context;
+use crate::error::StoreError;
+
+/// The bytes of records requested at a time, divided among the partitions being merged.
+const RECORDS_BYTES: usize = 2 << 20;
+
+/// The buffer size in bytes at which output is sent to the client.
+const FRAME_BYTES: usize = 256 << 10;
+
+/// An export of several partitions.
+pub struct MergedExport {
+    export: Export<'static>,
+    pub revisions: Revisions,
+    /// The databases that have keys.
+    pub databases: Databases,
+    store: Rc<Partitioned>,
+    /// The exports of the partitions that are still open.
+    open: RefCell<BTreeMap<u16, WireId>>,
+}
+
+impl MergedExport {
+    /// Opens an authorized export in each partition that it spans.
+    pub async fn begin(
+        store: &Rc<Partitioned>,
+        cx: &Context<'_>,
+        export: Export<'static>,
+    ) -> Result<MergedExport, StoreError> {
+        let (partitions, who) = (store.node.spanned_by(&export.prefix), WirePrincipal::of(cx.principal));
+        let request = OpenExport {
+            prefix: WireKey(export.prefix.clone()),
+            all_databases: export.all_databases,
+            sorted: export.sorted,
+            is_cbor: export.format == Format::Cbor,
+            reads: store.node.reads_of(cx.reads, partitions.len())?,
+            who: Some(who.clone()),
+            is_held: partitions.len() > 1 && store.node.supports_prepared_locks() && !cx.reads.is_local(),
+        };
+        let (revisions, databases, open) = Default::default();
+        let merged = MergedExport { export, revisions, databases, store: Rc::clone(store), open };
+        let open = async || merged.open(partitions.clone(), &request).await;
+        let opened = match request.is_held {
+            true => match Box::pin(store.with_partitions_locked(who, partitions.clone(), None, open)).await {
+                Ok((opened, _)) => opened,
+                Err(StoreError::DecisionUnknown) => Err(StoreError::NoLeader),
+                Err(error) => Err(error),
+            },
+            false => open().await,
+        };
+        match opened {
+            Ok((revisions, databases)) => Ok(MergedExport { revisions, databases, ..merged }),
+            Err(error) => {
+                merged.close().await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Passes the export file to `send` in pieces, and keeps the partitions' exports alive meanwhile. Stops early once
+    /// `is_cancelled` returns true. Call [`MergedExport::close`] afterwards.
+    pub async fn stream(&self, send: impl AsyncFn(Vec<u8>), is_cancelled: impl Fn() -> bool) -> Result<(), StoreError> {
+        let keeping_alive = async {
+            let period = self.store.node.config.limits.transaction_idle_timeout / 3;
+            let mut ticks = interval_at(Instant::now() + period, period);
+            loop {
+                ticks.tick().await;
+                self.hold(true).await;
+            }
+        };
+        tokio::select! {
+            written = self.write(send, is_cancelled) => written,
+            never = keeping_alive => never,
+        }
+    }
+
+    /// Closes the partitions' exports.
+    pub async fn close(self) {
+        self.hold(false).await;
+    }
+
+    /// Opens the export in each partition, replacing those from an earlier attempt. Returns their revisions and the
+    /// non-empty databases.
+    async fn open(&self, partitions: Range<u16>, open: &OpenExport) -> Result<(Revisions, Databases), StoreError> {
+        self.hold(false).await;
+        self.open.borrow_mut().clear();
+        let opened = join_all(partitions.clone().map(|partition| self.store.call(partition, open))).await;
+        let (mut revisions, mut used, mut failure) = (Revisions::default(), Databases::default(), None);
+        for (partition, opened) in partitions.zip(opened) {
+            match opened {
+                Ok(opened) => {
+                    self.open.borrow_mut().insert(partition, opened.id);
+                    revisions.0.insert(partition, Revision(opened.revision));
+                    used = opened.databases.into_iter().filter_map(Database::new).fold(used, Databases::with);
+                }
+                Err(error) => failure = failure.or(Some(error)),
+            }
+        }
+        failure.map_or(Ok((revisions, used)), Err)
+    }
+
+    async fn write(&self, send: impl AsyncFn(Vec<u8>), is_cancelled: impl Fn() -> bool) -> Result<(), StoreError> {
+        let (export, revision) = (&self.export, self.revisions.highest());
+        let mut to = Vec::new();
+        let mut text = ExportEncoder::begin(export, revision, &mut to);
+        let partitions: Vec<u16> = self.open.borrow().keys().copied().collect();
+        for merged in partitions.chunks(if export.sorted { partitions.len() } else { 1 }) {
+            let bytes = RECORDS_BYTES / merged.len();
+            let firsts = join_all(merged.iter().map(|partition| self.next(*partition, bytes))).await;
+            let mut sources = firsts.into_iter().collect::<Result<Vec<_>, _>>()?;
+            // A min-heap with the next record of each partition.
+            let heads = sources.iter_mut().enumerate().filter_map(|(at, source)| Some(Reverse((source.next()?, at))));
+            let mut heads: BinaryHeap<Reverse<(Record, usize)>> = heads.collect();
+            while let Some(Reverse(((_, record), at))) = heads.pop() {
+                text.add(record.into(), &mut to);
+                if to.len() >= FRAME_BYTES {
+                    send(std::mem::take(&mut to)).await;
+                }
+                // Check for a disconnect only between requests, because a partition's export cannot be closed while it
+                // is being read.
+                if is_cancelled() {
+                    return Ok(());
+                }
+                if sources[at].len() == 0 {
+                    sources[at] = self.next(merged[at], bytes).await?;
+                }
+                heads.extend(sources[at].next().map(|record| Reverse((record, at))));
+            }
+        }
+        text.end(&mut to);
+        send(to).await;
+        Ok(())
+    }
+
+    /// Fetches the next records of a partition. Returns none once the partition is exhausted.
+    async fn next(&self, partition: u16, bytes: usize) -> Result<std::vec::IntoIter<Record>, StoreError> {
+        let Some(id) = self.open.borrow().get(&partition).copied() else { return Ok(Vec::new().into_iter()) };
+        let (records, is_last) = self.store.call(partition, &Records(id, bytes)).await?;
+        if is_last {
+            self.open.borrow_mut().remove(&partition);
+        }
+        Ok(records.into_iter())
+    }
+
+    /// Keeps the open per-partition exports alive, or closes them if `is_needed` is false. The export on an unreachable
+    /// partition times out, and its next read fails.
+    async fn hold(&self, is_needed: bool) {
+        let hold = async |(partition, id)| {
+            if let Err(error) = self.store.call(partition, &KeepAlive { id, is_needed }).await {
+                debug!(partition, "cannot reach a partition during an export: {error}");
+            }
+        };
+        let open = self.open.borrow().clone();
+        join_all(open.into_iter().map(hold)).await;
+    }
+}

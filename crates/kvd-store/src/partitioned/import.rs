@@ -1,0 +1,102 @@
+//! Imports a batch of items into a partitioned store. Each partition commits its share separately, so some items of a failed
+//! batch may be stored.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use kvd_atomic::LockSet;
+use kvd_atomic::cbor::bytes as as_bytes;
+use kvd_types::Command;
+use kvd_wire::rest::body::ImportAnswer;
+use kvd_wire::rest::import::{pack, unpack};
+use kvd_wire::rest::partitions::Revisions;
+use minicbor::{Decode, Encode};
+
+use super::codec::{RpcResult, Wire};
+use super::router::{Handler, Partitioned, Target};
+use super::rpc::{Kind, Rpc, WirePrincipal};
+use crate::auth::authorize::Principal;
+use crate::blocking;
+use crate::context::Receipt;
+use crate::error::StoreError;
+use crate::local::import::import_batch;
+
+/// The number of items in an import batch. It equals the default batch limit, because all items may belong to one
+/// partition.
+pub(crate) const PARTITIONED_BATCH_ITEMS: usize = 10_000;
+
+/// One partition's items from an import batch. They are written in a single commit.
+#[derive(Clone, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub(crate) struct Sets(#[n(0)] Vec<Packed>, #[n(1)] Option<WirePrincipal>);
+
+#[derive(Clone, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+#[cbor(transparent)]
+struct Packed(#[cbor(n(0), with = "as_bytes")] Bytes);
+
+/// Stores a batch of authorized set commands, and adds the results to `counts` and `revisions`.
+pub(crate) async fn import_partitions(
+    store: &Rc<Partitioned>,
+    principal: &Principal,
+    commands: Vec<Command<'static>>,
+    (counts, revisions): (&mut ImportAnswer, &mut Revisions),
+) -> Result<(), StoreError> {
+    let (partitions, who) = (store.node.partitions, WirePrincipal::of(principal));
+    let splitting = blocking::run(move |_| {
+        let mut shares = BTreeMap::<u16, Sets>::new();
+        for command in &commands {
+            let Command::Set(set) = command else { unreachable!("an import only sets keys") };
+            let share =
+                shares.entry(partitions.of(set.key.as_bytes())).or_insert_with(|| Sets(Vec::new(), Some(who.clone())));
+            share.0.push(Packed(pack(set).into()));
+        }
+        shares
+    });
+    let shares = splitting.await?;
+    let results = join_all(shares.iter().map(|(partition, share)| store.call(*partition, share))).await;
+    for (partition, result) in shares.keys().zip(results) {
+        let Wire(share) = result.map_err(|error| {
+            let message = format!("{error}; other partitions may have stored later items");
+            if shares.len() > 1 { error.explained(message) } else { error }
+        })?;
+        counts.created += share.created;
+        counts.replaced += share.replaced;
+        revisions.0.insert(*partition, share.revision);
+    }
+    Ok(())
+}
+
+impl Rpc for Sets {
+    const KIND: Kind = Kind::Sets;
+    type Response = RpcResult<Wire<ImportAnswer>>;
+
+    fn locks(&self) -> LockSet {
+        LockSet::Whole
+    }
+
+    fn is_repeatable(&self) -> bool {
+        false
+    }
+}
+
+impl Handler for Sets {
+    async fn run(&self, at: &Target<'_>) -> Option<Self::Response> {
+        at.group.wait_for_clock().await;
+        let (receipt, storage, items) = (at.group.receipt(), Arc::clone(at.storage()), self.0.clone());
+        let importing = async {
+            at.check(self.1.as_ref())?;
+            let committing = blocking::run(move |_| {
+                let commands = items.iter().map(|Packed(set)| unpack(set).map(Command::Set)).collect::<Result<_, _>>();
+                commands.map(|commands| import_batch(&storage, commands, 0))
+            });
+            let (counts, position) = committing.await??;
+            at.group.barrier(Receipt { position, ..receipt }).await?;
+            Ok(Wire(counts?))
+        };
+        at.unless_moved(importing.await)
+    }
+}

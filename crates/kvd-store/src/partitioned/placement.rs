@@ -1,0 +1,182 @@
+//! The node-wide maintenance task. It polls the other nodes and divides memory among the replicas. On the leader of the
+//! node group, it also rebalances the layout and removes a leaving node once it has no replicas.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvd_cluster::ClusterError;
+use kvd_cluster::rpc::RpcPool;
+use kvd_config::Address;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
+use tracing::{debug, info};
+
+use super::map::{REPORT_PERIOD, Report};
+use super::node::Node;
+use super::node_rpcs::NextReport;
+use super::reconciler;
+use super::rpc::{Group, RpcOutcome, encode_request};
+use crate::error::StoreError;
+use crate::util::locked;
+
+/// Runs until the task is aborted.
+async fn run(node: Arc<Node>) {
+    let every = |period| {
+        let mut turns = interval(period);
+        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        turns
+    };
+    let listening = async {
+        let (mut tasks, mut listened, mut turns) = (JoinSet::new(), BTreeMap::new(), every(REPORT_PERIOD));
+        loop {
+            turns.tick().await;
+            listen(&node, &mut tasks, &mut listened);
+            node.record_own_report();
+            share_memory(&node);
+            node.bindings.sweep(&node.config.limits, Instant::now());
+        }
+    };
+    let planning = async {
+        let mut turns = every(REPORT_PERIOD);
+        loop {
+            turns.tick().await;
+            if node.cluster.is_leader()
+                && let Err(error) = plan(&node).await
+            {
+                debug!("cannot update the layout yet: {error}");
+            }
+        }
+    };
+    tokio::join!(listening, planning).0
+}
+
+/// Keeps exactly one polling task running for each other node.
+fn listen(node: &Arc<Node>, tasks: &mut JoinSet<()>, listened: &mut BTreeMap<String, AbortHandle>) {
+    let others: BTreeSet<String> = node.addresses().into_values().filter(|address| *address != node.address).collect();
+    for (address, task) in listened.extract_if(.., |address, _| !others.contains(address)) {
+        task.abort();
+        node.record_report(&address, None);
+    }
+    while tasks.try_join_next().is_some() {}
+    for address in others {
+        listened.entry(address.clone()).or_insert_with(|| tasks.spawn(poll_reports(Arc::clone(node), address)));
+    }
+}
+
+/// A node is considered unreachable after this long without a report.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The minimum interval between two polls of the same node.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Polls another node for reports and updates the map, until the task is aborted.
+async fn poll_reports(node: Arc<Node>, address: String) {
+    let (calls, mut turns) = (RpcPool::new(node.links.clone()), interval(PAUSE));
+    let (mut seen, mut until) = (None, Instant::now() + REPORT_TIMEOUT);
+    loop {
+        turns.tick().await;
+        turns.reset();
+        match timeout_at(until, next_report(&calls, &address, seen)).await {
+            Ok(Some(report)) => {
+                (seen, until) = (Some(report.version), Instant::now() + REPORT_TIMEOUT);
+                node.record_report(&address, Some(report));
+            }
+            Ok(None) if Instant::now() < until => seen = None,
+            _ => {
+                (seen, until) = (None, Instant::now() + REPORT_TIMEOUT);
+                node.record_report(&address, None);
+                calls.forget(&address);
+            }
+        }
+    }
+}
+
+async fn next_report(calls: &RpcPool, address: &str, seen: Option<u64>) -> Option<Report> {
+    let connection = calls.connection(address).await.ok()?;
+    let answer = connection.call(encode_request(Group::Nodes, &NextReport(seen)))?.await.ok()?;
+    match minicbor::decode(&answer).ok()? {
+        RpcOutcome::Done(report) => Some(report),
+        RpcOutcome::Elsewhere(_) | RpcOutcome::TooLarge(_) => None,
+    }
+}
+
+/// Gives every replica an equal share of `memory.max`, sized so that the replicas fit on the fullest node, even during
+/// moves.
+fn share_memory(node: &Node) {
+    let mut placed = BTreeMap::<u64, usize>::new();
+    node.layout().places.iter().flatten().for_each(|id| *placed.entry(*id).or_default() += 1);
+    let map = node.map.load_full();
+    let most = placed.into_values().chain(map.reachable().map(|(_, report)| report.replicas.len())).max();
+    let share = match node.memory_bytes_max() {
+        u64::MAX => u64::MAX,
+        max => max / most.unwrap_or(1).max(1) as u64,
+    };
+    for replica in node.replicas() {
+        replica.engine().set_memory_policy(node.cluster.engine().memory_policy());
+        let before = replica.engine().memory_limit().map_or(u64::MAX, |(max, _)| max);
+        if share != before {
+            replica.engine().set_memory_limit(share);
+        }
+    }
+}
+
+/// Returns the nodes that are eligible for replicas: voters that are not leaving.
+pub(crate) fn staying(node: &Node) -> BTreeSet<u64> {
+    let (layout, addresses) = (node.layout(), node.addresses());
+    let voters = node.cluster.members().into_iter().filter(|member| member.is_voter).map(|member| member.id);
+    voters.filter(|id| addresses.contains_key(id) && !layout.leaving.contains(id)).collect()
+}
+
+async fn plan(node: &Node) -> Result<(), ClusterError> {
+    // A learner may be about to inherit the replicas of the node that it replaces.
+    if node.cluster.members().iter().any(|member| !member.is_voter) {
+        return Ok(());
+    }
+    let (layout, staying) = (node.layout(), staying(node));
+    let places = layout.balanced(&staying);
+    if places != layout.places {
+        info!(nodes = staying.len(), "rebalancing replicas");
+        return node.cluster.set_placement(places).await;
+    }
+    let (map, addresses) = (node.map.load_full(), node.addresses());
+    let holds_nothing = |address: &String| {
+        let is_without = |partition| {
+            map.leader_report(partition).is_some_and(|(_, lead)| lead.members.iter().all(|one| one.address != *address))
+        };
+        // A running node deletes its replicas before it is removed.
+        (0..node.partitions.count()).all(is_without)
+            && map.report(address).is_none_or(|report| report.replicas.is_empty())
+    };
+    let may_go =
+        |id: &u64| !places.iter().flatten().any(|placed| placed == id) && addresses.get(id).is_none_or(holds_nothing);
+    match layout.leaving.iter().copied().find(may_go) {
+        Some(id) if id == node.cluster.id() => _ = node.cluster.transfer_leadership().await,
+        Some(id) => node.cluster.remove(id).await?,
+        None => {}
+    }
+    Ok(())
+}
+
+impl Node {
+    /// Starts the tasks that report status and move replicas. `listeners` are the addresses of the Redis protocol.
+    pub fn start(self: &Arc<Self>, listeners: &[Address]) {
+        self.change_report(|report| report.set_endpoints(&self.address, listeners, &self.config.advertise));
+        let mut tasks = locked(&self.tasks);
+        tasks.spawn_on(run(Arc::clone(self)), &self.runtime);
+        for partition in 0..self.partitions.count() {
+            tasks.spawn_on(reconciler::run(Arc::clone(self), partition), &self.runtime);
+        }
+    }
+
+    /// Marks a node as leaving. It is removed once its replicas have moved. Call this on the leader of the node group.
+    /// Fails if no other node remains.
+    pub(crate) async fn let_leave(&self, id: u64) -> Result<(), StoreError> {
+        if staying(self).iter().all(|other| *other == id) {
+            return Err(StoreError::MembersUnchanged(format!(
+                "no other node could take the replicas of member {id}: add one first"
+            )));
+        }
+        self.cluster.mark_leaving(id).await.map_err(|_| StoreError::OUTCOME_UNKNOWN)
+    }
+}

@@ -1,0 +1,158 @@
+//! Exports one partition. The export lives in a read-only transaction on the leader, which defers leadership transfers
+//! until the last record is read. The transaction times out if the requesting node disappears.
+
+use kvd_atomic::LockSet;
+use kvd_atomic::cbor::WireKey;
+use kvd_types::Database;
+use kvd_wire::rest::body::Format;
+use kvd_wire::rest::export::Export;
+use kvd_wire::rest::reads::Reads;
+use kvd_wire::rest::transaction::Mode;
+use minicbor::bytes::ByteVec;
+use minicbor::{Decode, Encode};
+
+use super::codec::{RpcResult, WireId, text};
+use super::router::{Handler, Target};
+use super::rpc::{Kind, Rpc, RpcTarget, WirePrincipal};
+use crate::auth::authorize::Owner;
+use crate::blocking;
+use crate::context::Receipt;
+use crate::error::StoreError;
+use crate::local::export::Exporter;
+use crate::local::storage::Storage;
+use crate::local::transactions::TransactionKey;
+
+/// A request to open one partition's export. The fields match those of an export request.
+#[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub(crate) struct OpenExport {
+    #[n(0)]
+    pub prefix: WireKey,
+    #[n(1)]
+    pub(crate) all_databases: bool,
+    #[n(2)]
+    pub(crate) sorted: bool,
+    #[n(3)]
+    pub(crate) is_cbor: bool,
+    #[cbor(n(4), with = "text")]
+    pub reads: Reads,
+    #[n(5)]
+    pub who: Option<WirePrincipal>,
+    /// Whether the sender has locked the whole partition.
+    #[n(6)]
+    #[cbor(default)]
+    pub(crate) is_held: bool,
+}
+
+/// The response to `OpenExport`.
+#[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub(crate) struct OpenedExport {
+    #[n(0)]
+    pub id: WireId,
+    /// The revision at which all records are read.
+    #[n(1)]
+    pub revision: u64,
+    /// The numbers of the non-empty databases.
+    #[n(2)]
+    pub databases: Vec<u8>,
+}
+
+/// A request for about this many bytes of the next records. The export is closed after its last record.
+#[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub(crate) struct Records(#[n(0)] pub WireId, #[n(1)] pub usize);
+
+/// A key and its encoded export record.
+pub(crate) type Record = (WireKey, ByteVec);
+
+/// A request to keep a partition's export or subtransaction alive, or to close it.
+#[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub(crate) struct KeepAlive {
+    #[n(0)]
+    pub id: WireId,
+    #[n(1)]
+    pub(crate) is_needed: bool,
+}
+
+pub(crate) fn subtransaction_key(WireId(id): WireId) -> TransactionKey {
+    TransactionKey { id, owner: Owner::default() }
+}
+
+impl Rpc for OpenExport {
+    const KIND: Kind = Kind::OpenExport;
+    type Response = RpcResult<OpenedExport>;
+
+    fn needs(&self) -> RpcTarget {
+        // While all keys are locked, waiting for a leadership transfer could deadlock, because the transfer may wait
+        // for a commit of those keys.
+        if self.is_held { RpcTarget::Leader } else { RpcTarget::LeaderForTransaction }
+    }
+
+    fn locks(&self) -> LockSet {
+        if self.is_held { LockSet::NONE } else { LockSet::Whole }
+    }
+}
+
+impl Handler for OpenExport {
+    async fn run(&self, at: &Target<'_>) -> Option<RpcResult<OpenedExport>> {
+        at.unless_moved(self.open(at).await)
+    }
+}
+
+impl OpenExport {
+    async fn open(&self, at: &Target<'_>) -> Result<OpenedExport, StoreError> {
+        at.check(self.who.as_ref())?;
+        at.group.wait_for_revision(self.reads).await?;
+        let (receipt, Storage { engine, transactions, buffers, .. }) = (at.group.receipt(), &**at.storage());
+        let view = engine.view()?;
+        at.group.barrier(Receipt { reads: self.reads, ..receipt }).await?;
+        let name = transactions.begin(engine, Mode::ReadOnly, None, Owner::default())?.name;
+        let (prefix, format) = (self.prefix.0.clone(), if self.is_cbor { Format::Cbor } else { Format::Json });
+        let export = Export { prefix, all_databases: self.all_databases, sorted: self.sorted, format };
+        let (revision, databases) = (view.revision().0, at.storage().used_databases().iter().map(Database::number));
+        *transactions.lease(name, &[])?.exporter() = Some(Box::new(Exporter::new(engine, view, export, buffers)));
+        Ok(OpenedExport { id: WireId(name.id), revision, databases: databases.collect() })
+    }
+}
+
+impl Rpc for Records {
+    const KIND: Kind = Kind::Records;
+    /// The records, and whether they are the last ones.
+    type Response = RpcResult<(Vec<Record>, bool)>;
+
+    fn is_repeatable(&self) -> bool {
+        false
+    }
+}
+
+impl Handler for Records {
+    async fn run(&self, at: &Target<'_>) -> Option<Self::Response> {
+        let (lease, bytes_max) = (at.storage().transactions.lease(subtransaction_key(self.0), &[]), self.1);
+        let reading = blocking::run(move |awaited| {
+            let mut lease = lease?;
+            let read = lease.exporter().as_mut().ok_or(StoreError::TransactionEnded)?.records(bytes_max, &awaited);
+            // Close the export after an error too, because continuing would skip records.
+            if !matches!(read, Ok((_, false))) {
+                lease.end();
+            }
+            let (records, is_last) = read?;
+            Ok((records.into_iter().map(|(key, record)| (WireKey(key), record.into())).collect(), is_last))
+        });
+        at.unless_moved(reading.await.flatten())
+    }
+}
+
+impl Rpc for KeepAlive {
+    const KIND: Kind = Kind::HoldExport;
+    type Response = RpcResult<()>;
+}
+
+impl Handler for KeepAlive {
+    async fn run(&self, at: &Target<'_>) -> Option<RpcResult<()>> {
+        let (transactions, key) = (&at.storage().transactions, subtransaction_key(self.id));
+        transactions.touch(key);
+        at.unless_moved(if self.is_needed { Ok(()) } else { transactions.roll_back(key) })
+    }
+}

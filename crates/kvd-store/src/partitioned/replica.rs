@@ -1,0 +1,167 @@
+//! An open replica: its store, Raft member and threads. This module starts and closes it, and transfers its leadership
+//! without failing requests.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use kvd_atomic::{LamportClock, LatchGuard, LockSet, ParticipantState};
+use kvd_cluster::{Leader, LeadershipGuard};
+use kvd_config::Durability;
+use kvd_engine::Engine;
+use tokio::sync::{RwLock, RwLockReadGuard, watch};
+use tokio::time::timeout;
+use tracing::{Span, error, info_span};
+
+use super::map::{Holding, Lead, Listed};
+use super::rpc::RpcTarget;
+use crate::local::storage::Storage;
+use crate::local::threads::Threads;
+use crate::replicated::member::Member;
+use crate::util::locked;
+
+/// How long to wait for the next leader after a leadership transfer.
+const ELECTION: Duration = Duration::from_secs(2);
+
+/// How long a request waits for locked keys before its router looks up the leader again.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub struct Replica {
+    pub number: u16,
+    pub storage: Arc<Storage>,
+    pub member: Arc<Member>,
+    /// Requests that need the leader hold this lock shared. A leadership transfer holds it exclusively.
+    admission: RwLock<()>,
+    /// Lets a leadership transfer block new transactions while the open ones finish. Lock order: `opening`, then
+    /// `admission`.
+    opening: RwLock<()>,
+    /// The cross-partition transaction state of this replica's most recent leadership.
+    participant_state: Mutex<Option<Arc<ParticipantState>>>,
+    ages: Arc<LamportClock>,
+    /// The replica's helper threads, or `None` once the replica is closed.
+    threads: Mutex<Option<Threads>>,
+    is_closed: watch::Sender<bool>,
+}
+
+/// Returns a tracing span that adds the partition number to log lines.
+pub(crate) fn span(number: u16) -> Span {
+    info_span!("partition", number)
+}
+
+impl Replica {
+    /// Starts the threads of a replica that has been loaded.
+    pub fn start(
+        number: u16,
+        storage: Storage,
+        member: Member,
+        durability: Option<Durability>,
+        ages: &Arc<LamportClock>,
+    ) -> anyhow::Result<Replica> {
+        let storage = Arc::new(storage);
+        let threads = Mutex::new(Some(Threads::start(&storage, durability, Some(member.on_snapshot()))?));
+        Ok(Replica {
+            number,
+            storage,
+            member: Arc::new(member),
+            admission: RwLock::new(()),
+            opening: RwLock::new(()),
+            participant_state: Mutex::default(),
+            ages: Arc::clone(ages),
+            threads,
+            is_closed: watch::Sender::new(false),
+        })
+    }
+
+    pub fn engine(&self) -> &Engine {
+        &self.storage.engine
+    }
+
+    /// Returns this replica's entry for the node's status report.
+    pub(crate) fn holding(&self) -> Holding {
+        let (stats, cluster) = (self.engine().stats(), self.member.cluster());
+        let lead = cluster.health().filter(|_| self.member.leader() == Leader::Local).map(|health| {
+            let members = cluster.members().into_iter();
+            let members = members.map(|about| Listed { id: about.id, address: about.address, votes: about.is_voter });
+            Lead { term: cluster.term(), members: members.collect(), health: Some(health) }
+        });
+        let bytes = stats.totals.key_bytes + stats.totals.value_bytes;
+        Holding { lead, revision: stats.revision.0, keys: stats.totals.keys, bytes }
+    }
+
+    /// Returns the cross-partition transaction state, or `None` unless this replica is the leader.
+    pub(crate) fn participant_state(&self) -> Option<Arc<ParticipantState>> {
+        let (cluster, mut state) = (self.member.cluster(), locked(&self.participant_state));
+        let leadership = cluster.leadership_id();
+        state.take_if(|state| Some(state.leadership()) != leadership).inspect(|ended| ended.end());
+        if state.is_none() && leadership.is_some() {
+            let (leadership, records) = cluster.records()?;
+            let unreadable = |why: &_| {
+                error!(
+                    self.number,
+                    "a cross-partition lock or decision was written by a newer version of \
+                     kvd: upgrade this node ({why})"
+                )
+            };
+            *state = ParticipantState::new(self.number, leadership, &self.ages, &records).inspect_err(unreadable).ok();
+        }
+        state.clone()
+    }
+
+    /// Waits until no cross-partition write locks these keys, and keeps such writes out until the guard is dropped.
+    pub(crate) async fn latch(&self, locks: LockSet) -> Option<(LatchGuard, LeadershipGuard)> {
+        let state = self.participant_state()?;
+        let pass = timeout(LOCK_TIMEOUT, state.latch(locks)).await.ok()??;
+        Some((pass, self.member.cluster().leadership_guard(state.leadership())?))
+    }
+
+    /// Waits for any leadership transfer in progress, and blocks new transfers until the guard is dropped.
+    pub async fn admit(&self, needs: RpcTarget) -> RwLockReadGuard<'_, ()> {
+        let _opening = if needs == RpcTarget::LeaderForTransaction { Some(self.opening.read().await) } else { None };
+        self.admission.read().await
+    }
+
+    /// Transfers leadership to member `to`, or to any member. New requests wait in the meantime, so that no write is in
+    /// flight when the leader changes.
+    ///
+    /// Returns `false` if this replica remains the leader, because requests did not finish within `patience`, a
+    /// transaction is open, or the target is behind.
+    pub async fn transfer_leadership(&self, to: Option<u64>, patience: Duration) -> bool {
+        let (member, transactions) = (&self.member, &self.storage.transactions);
+        if !member.cluster().is_leader() {
+            return false;
+        }
+        let _opening = self.opening.write().await;
+        // A stopping node transfers leadership even if transactions are still open.
+        if timeout(patience, transactions.wait_until_none_open()).await.is_err() && to.is_some() {
+            return false;
+        }
+        let alone = timeout(patience, self.admission.write()).await;
+        let is_asked = match to {
+            Some(to) => alone.is_ok() && transactions.open() == 0 && member.cluster().transfer(to).await.is_ok(),
+            None => member.cluster().transfer_leadership().await,
+        };
+        is_asked && timeout(ELECTION, member.wait_leader_change(None)).await.is_ok()
+    }
+
+    pub fn is_closed(&self) -> bool {
+        *self.is_closed.borrow()
+    }
+
+    /// Waits until the replica is closed. Its files can be reopened once no task holds a reference to it.
+    pub async fn closed(&self) {
+        // This cannot fail, because `self` owns the sender.
+        let _ = self.is_closed.subscribe().wait_for(|is_closed| *is_closed).await;
+    }
+
+    /// Closes the replica gracefully. This blocks, so do not call it on a runtime thread.
+    pub fn close(&self) -> anyhow::Result<()> {
+        let _span = span(self.number).entered();
+        self.is_closed.send_replace(true);
+        locked(&self.participant_state).iter().for_each(|state| state.end());
+        self.storage.begin_shutdown();
+        let stop_member = || {
+            self.member.shutdown();
+            Ok(())
+        };
+        locked(&self.threads).take().map_or(Ok(()), |threads| threads.stop(Ok(()), stop_member))
+    }
+}

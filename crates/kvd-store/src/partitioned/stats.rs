@@ -1,0 +1,163 @@
+//! Store-wide statistics of a partitioned store: totals over all replicas, and replica placement.
+
+use std::rc::Rc;
+
+use kvd_wire::rest::body::{Format, Message as _, PartitionNode, PartitionPlace, PartitionsAnswer, StatsAnswer};
+use tracing::warn;
+
+use super::node::Node;
+use super::node_rpcs::{CatchUp, Figured, Figures};
+use super::router::{Handler, Partitioned};
+
+impl Partitioned {
+    /// Returns statistics for the whole store. Sizes come from each partition's newest replica. Counters are summed
+    /// over all replicas on reachable nodes.
+    pub async fn stats(self: &Rc<Self>) -> StatsAnswer {
+        let mut whole = self.node.storage.stats();
+        let mut newest: Vec<Option<StatsAnswer>> = vec![None; self.node.partitions.count().into()];
+        for (address, figured) in self.call_all_nodes(&Figures, async |at| Figures.run(at).await).await {
+            for Figured { partition, stats } in figured {
+                let Ok(stats) = StatsAnswer::decode(Format::Cbor, &stats) else { continue };
+                let newest = newest.get_mut(usize::from(partition));
+                // This node's own counters are already included.
+                if newest.is_some() || address != self.node.address {
+                    add_counters(&mut whole, &stats);
+                }
+                let Some(newest) = newest else { continue };
+                if newest.as_ref().is_none_or(|newest| newest.revision < stats.revision) {
+                    *newest = Some(stats);
+                }
+            }
+        }
+        newest.iter().flatten().for_each(|stats| add_sizes(&mut whole, stats));
+        self.node.own_stats().iter().for_each(|stats| add_memory(&mut whole, stats));
+        let missing = newest.iter().filter(|stats| stats.is_none()).count();
+        if missing > 0 {
+            whole.durability.error =
+                Some(format!("{missing} partitions have no reachable replica, so their keys are not counted"));
+        }
+        whole
+    }
+
+    /// Waits until every reachable node has applied the latest token and setting changes. Logs the nodes that did not
+    /// respond.
+    pub async fn let_nodes_catch_up(self: &Rc<Self>) {
+        let reached = self.call_all_nodes(&CatchUp, async |at| CatchUp.run(at).await).await;
+        for missed in self.node.addresses().into_values().filter(|node| reached.iter().all(|(one, ())| one != node)) {
+            warn!("the node at {missed} is unreachable: it will apply this token or setting change when it returns");
+        }
+    }
+}
+
+impl Node {
+    fn own_stats(&self) -> Vec<StatsAnswer> {
+        self.replicas().iter().map(|replica| replica.storage.stats()).collect()
+    }
+
+    /// Returns the statistics of this node, summed over its replicas.
+    pub fn stats(&self) -> StatsAnswer {
+        let mut sum = self.storage.stats();
+        for stats in self.own_stats() {
+            add_counters(&mut sum, &stats);
+            add_sizes(&mut sum, &stats);
+            add_memory(&mut sum, &stats);
+        }
+        sum
+    }
+
+    /// Returns the highest reported revision of any partition.
+    pub fn revision(&self) -> u64 {
+        let map = self.map.load_full();
+        map.reachable().flat_map(|(_, report)| report.replicas.values()).map(|held| held.revision).max().unwrap_or(0)
+    }
+
+    /// Returns the reported and the desired placement of all replicas.
+    pub fn places(&self) -> PartitionsAnswer {
+        let (map, layout, addresses) = (self.map.load_full(), self.layout(), self.addresses());
+        let id_at = |address: &str| addresses.iter().find(|(_, other)| *other == address).map(|(id, _)| *id);
+        let partitions = (0..self.partitions.count()).zip(&layout.places).map(|(number, wanted)| {
+            let holders =
+                map.reachable().filter_map(|(address, report)| Some((address, report.replicas.get(&number)?)));
+            let newest =
+                holders.clone().map(|(_, held)| held).max_by_key(|held| held.revision).cloned().unwrap_or_default();
+            let mut replicas: Vec<u64> = match map.leader_report(number) {
+                Some((_, lead)) => {
+                    lead.members.iter().filter(|one| one.votes).filter_map(|one| id_at(&one.address)).collect()
+                }
+                None => holders.filter_map(|(address, _)| id_at(address)).collect(),
+            };
+            replicas.sort_unstable();
+            let (slots, leader) = (self.partitions.slots(number), map.leader(number).and_then(id_at));
+            PartitionPlace {
+                number,
+                slots: [*slots.start(), *slots.end()],
+                epoch: self.epoch_of(number).to_string(),
+                leader,
+                replicas,
+                wanted: wanted.clone(),
+                revision: newest.revision,
+                keys: newest.keys,
+                bytes: newest.bytes,
+            }
+        });
+        let nodes = self.cluster.members().into_iter().map(|member| {
+            let report = addresses.get(&member.id).and_then(|address| map.report(address));
+            let held = || report.into_iter().flat_map(|report| report.replicas.values());
+            PartitionNode {
+                id: member.id,
+                answers: report.is_some(),
+                is_leaving: layout.leaving.contains(&member.id),
+                replicas: held().count() as u64,
+                keys: held().map(|held| held.keys).sum(),
+                bytes: held().map(|held| held.bytes).sum(),
+                address: member.address,
+            }
+        });
+        PartitionsAnswer { nodes: nodes.collect(), partitions: partitions.collect() }
+    }
+}
+
+/// Adds the operations that a replica has counted since it was opened.
+fn add_counters(sum: &mut StatsAnswer, one: &StatsAnswer) {
+    sum.ops.get += one.ops.get;
+    sum.ops.set += one.ops.set;
+    sum.ops.delete += one.ops.delete;
+    sum.ops.total += one.ops.total;
+    sum.hits += one.hits;
+    sum.misses += one.misses;
+    sum.delete_misses += one.delete_misses;
+    sum.rejected += one.rejected;
+    sum.expired += one.expired;
+    sum.evicted += one.evicted;
+    sum.transactions += one.transactions;
+    sum.expiry_lag_ms = sum.expiry_lag_ms.max(one.expiry_lag_ms);
+}
+
+fn add_sizes(sum: &mut StatsAnswer, one: &StatsAnswer) {
+    sum.keys += one.keys;
+    sum.expires += one.expires;
+    sum.key_bytes += one.key_bytes;
+    sum.value_bytes += one.value_bytes;
+    sum.revision = sum.revision.max(one.revision);
+    for (number, one) in &one.databases {
+        let sum = sum.databases.entry(*number).or_default();
+        sum.keys += one.keys;
+        sum.expires += one.expires;
+        sum.key_bytes += one.key_bytes;
+        sum.value_bytes += one.value_bytes;
+    }
+}
+
+/// Adds a replica's memory and disk usage.
+fn add_memory(sum: &mut StatsAnswer, one: &StatsAnswer) {
+    sum.memory.used += one.memory.used;
+    sum.memory.index += one.memory.index;
+    sum.memory.history += one.memory.history;
+    sum.memory.retired += one.memory.retired;
+    sum.memory.buffers += one.memory.buffers;
+    sum.watch.retained_bytes += one.watch.retained_bytes;
+    sum.durability.journal_bytes += one.durability.journal_bytes;
+    sum.durability.loaded_keys += one.durability.loaded_keys;
+    sum.durability.loaded_bytes += one.durability.loaded_bytes;
+    sum.durability.error = sum.durability.error.take().or_else(|| one.durability.error.clone());
+}

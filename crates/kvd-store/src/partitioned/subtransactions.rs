@@ -1,0 +1,224 @@
+//! Open transactions that span several partitions. Each partition has a subtransaction that records its reads and
+//! buffers its writes. The commit collects these from all partitions and applies them as one cross-partition write.
+
+use std::rc::Rc;
+
+use futures_util::future::join_all;
+use kvd_atomic::cbor::WireKey;
+use kvd_atomic::{KeyRequest, PerPartition, ReadResult, Value};
+use kvd_types::{
+    Check, Command, Condition, Delete, Entry, Error, Expiry, Key, Now, OnFailure, Reply, Revision, Set, Transaction,
+    Ttl,
+};
+use minicbor::{Decode, Encode};
+
+use super::codec::{RpcResult, WireId};
+use super::cross_partition::Intent;
+use super::cross_partition::command::Runnable;
+use super::cross_partition::read_set::{content_type, to_value, to_version};
+use super::records::subtransaction_key;
+use super::router::{Handler, Partitioned, Target};
+use super::rpc::{Kind, Rpc, WirePrincipal};
+use crate::blocking;
+use crate::error::StoreError;
+
+/// An RPC to one subtransaction.
+#[derive(Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub(crate) struct SubtransactionRequest {
+    #[n(0)]
+    pub id: WireId,
+    #[n(1)]
+    pub who: WirePrincipal,
+    #[n(2)]
+    pub order: SubtransactionOp,
+}
+
+#[derive(Clone, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub(crate) enum SubtransactionOp {
+    #[n(0)]
+    Read(#[n(0)] KeyRequest),
+    #[n(1)]
+    Write(#[n(0)] Vec<Written>),
+    /// Ends the subtransaction and returns its reads and writes.
+    #[n(2)]
+    Take,
+}
+
+/// A subtransaction's response. Only the fields that the operation produces are filled in.
+#[derive(Default, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub(crate) struct SubtransactionResponse {
+    #[n(0)]
+    pub found: ReadResult,
+    /// The revision read for each key, or `None` if the key did not exist.
+    #[n(1)]
+    read: Vec<(WireKey, Option<u64>)>,
+    #[n(2)]
+    written: Vec<Written>,
+}
+
+/// A buffered write: a set, or a delete if there is no value.
+#[derive(Clone, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+pub(crate) struct Written(#[n(0)] WireKey, #[n(1)] Option<(Value, WireTtl)>);
+
+/// The wire form of [`Ttl`]. A duration starts at the commit.
+#[derive(Clone, Copy, Encode, Decode)]
+#[cfg_attr(test, derive(Debug))]
+enum WireTtl {
+    #[n(0)]
+    AsConfigured,
+    #[n(1)]
+    AsBefore,
+    #[n(2)]
+    For(#[n(0)] u64),
+    /// Uses the absolute expiry stored in the value, or never expires if there is none.
+    #[n(3)]
+    AsSaid,
+}
+
+impl Written {
+    pub(crate) fn of_entry(key: Key<'static>, entry: Option<Entry>, now: Now) -> Written {
+        let put = entry.map(|entry| match entry.expiry {
+            Some(duration @ Expiry::Elapsed(_)) => (to_value(entry, now), WireTtl::For(now.left_ms(duration))),
+            _ => (to_value(entry, now), WireTtl::AsSaid),
+        });
+        Written(WireKey(key), put)
+    }
+
+    fn of_command(command: Command<'static>) -> Written {
+        let Set { key, value, content_type, ttl, .. } = match command {
+            Command::Set(set) => set,
+            Command::Delete(delete) => return Written(WireKey(delete.key), None),
+            other => unreachable!("a transaction buffers only sets and deletes: {other:?}"),
+        };
+        let (lives, expiry) = match ttl {
+            Ttl::Default => (WireTtl::AsConfigured, None),
+            Ttl::Keep => (WireTtl::AsBefore, None),
+            Ttl::Ms(ms) => (WireTtl::For(ms), None),
+            Ttl::At(at_ms) => (WireTtl::AsSaid, Some(Expiry::Wall(at_ms))),
+            Ttl::None => (WireTtl::AsSaid, None),
+        };
+        let entry = Entry { value, content_type, expiry, revision: Revision(0) };
+        Written(WireKey(key), Some((to_value(entry, Now::default()), lives)))
+    }
+
+    fn into_command(self) -> Command<'static> {
+        let Written(WireKey(key), put) = self;
+        let Some((value, lives)) = put else { return Command::Delete(Delete::new(key)) };
+        let ttl = match lives {
+            WireTtl::AsConfigured => Ttl::Default,
+            WireTtl::AsBefore => Ttl::Keep,
+            WireTtl::For(ms) => Ttl::Ms(ms),
+            WireTtl::AsSaid => value.expires_at_ms.map_or(Ttl::None, Ttl::At),
+        };
+        Command::Set(Set { content_type: content_type(&value), ttl, ..Set::new(key, value.bytes) })
+    }
+}
+
+/// Commits a cross-partition transaction. All its subtransactions end, whatever the outcome.
+pub(crate) async fn commit_parts(
+    store: &Rc<Partitioned>,
+    who: &WirePrincipal,
+    parts: PerPartition<WireId>,
+) -> Result<Revision, StoreError> {
+    let take = async |(partition, id)| {
+        store.call(partition, &SubtransactionRequest { id, who: who.clone(), order: SubtransactionOp::Take }).await
+    };
+    // Do not return a retryable error, because a repeated commit would find no subtransactions.
+    let ended = |error: StoreError| match &*error.code() {
+        "no-leader" | "tx-busy" => StoreError::TransactionEnded
+            .explained(format!("the transaction has ended without a commit; begin another. {}", error)),
+        _ => error,
+    };
+    let (mut checks, mut commands) = (Vec::new(), Vec::new());
+    for SubtransactionResponse { read, written, .. } in
+        join_all(parts.into_iter().map(take)).await.into_iter().collect::<Result<Vec<_>, _>>().map_err(ended)?
+    {
+        let condition = |read: Option<u64>| read.map_or(Condition::Absent, |at| Condition::Revision(Revision(at)));
+        checks.extend(read.into_iter().map(|(WireKey(key), read)| Check { key, condition: condition(read) }));
+        commands.extend(written.into_iter().map(Written::into_command));
+    }
+    if checks.is_empty() && commands.is_empty() {
+        return Ok(Revision(0));
+    }
+    let intent = if commands.is_empty() { Intent::Read } else { Intent::WriteWithRevisions };
+    let keys: Vec<Key<'static>> = checks.iter().map(|check| check.key.clone()).collect();
+    let whole = Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Abort };
+    let (runnable, wanted) = Runnable::new(&store.node, Command::Transaction(whole), true);
+    let ran = runnable.across(store, who.clone(), wanted, intent).await;
+    let ran = ran.map_err(ended)?;
+    let revision = ran.revisions().highest();
+    ran.outcome?.map(|_| revision).map_err(|error| {
+        StoreError::from(match error {
+            Error::PreconditionFailed { failures, .. } => {
+                Error::Conflict { keys: failures.iter().map(|failure| keys[failure.index].clone()).collect() }
+            }
+            Error::OperationFailed { error, .. } => *error,
+            other => other,
+        })
+    })
+}
+
+impl Rpc for SubtransactionRequest {
+    const KIND: Kind = Kind::InPart;
+    type Response = RpcResult<SubtransactionResponse>;
+
+    fn is_repeatable(&self) -> bool {
+        // A delayed duplicate of a write could overwrite a later write to the same key.
+        !matches!(self.order, SubtransactionOp::Write(_))
+    }
+}
+
+impl Handler for SubtransactionRequest {
+    async fn run(&self, at: &Target<'_>) -> Option<RpcResult<SubtransactionResponse>> {
+        at.unless_moved(self.execute(at).await)
+    }
+}
+
+impl SubtransactionRequest {
+    async fn execute(&self, at: &Target<'_>) -> Result<SubtransactionResponse, StoreError> {
+        at.check(Some(&self.who))?;
+        let storage = at.storage();
+        let commands: Vec<Command<'static>> = match self.order.clone() {
+            SubtransactionOp::Read(want) => want.keys.into_keys().map(|WireKey(key)| Command::Peek { key }).collect(),
+            SubtransactionOp::Write(writes) => writes.into_iter().map(Written::into_command).collect(),
+            SubtransactionOp::Take => {
+                let (checks, writes) = storage.transactions.lease(subtransaction_key(self.id), &[])?.into_parts()?;
+                let read = |Check { key, condition }| match condition {
+                    Condition::Revision(revision) => (WireKey(key), Some(revision.0)),
+                    _ => (WireKey(key), None),
+                };
+                let (read, written) = (checks.into_iter().map(read), writes.into_iter().map(Written::of_command));
+                return Ok(SubtransactionResponse {
+                    read: read.collect(),
+                    written: written.collect(),
+                    ..SubtransactionResponse::default()
+                });
+            }
+        };
+        at.group.wait_for_clock().await;
+        let mut lease = storage.transactions.lease(subtransaction_key(self.id), &commands)?;
+        let (engine, limits, order) = (storage.engine.clone(), storage.limits.clone(), self.order.clone());
+        let running = blocking::run(move |_| {
+            let (mut worker, now, mut bytes) = (engine.worker(), engine.now(), 0);
+            let mut found = ReadResult { now_ms: Some(now.wall_ms()), ..ReadResult::default() };
+            let mut needs =
+                if let SubtransactionOp::Read(want) = order { want.keys } else { Default::default() }.into_values();
+            for command in commands {
+                if let Reply::Got { mut entry, revision } = lease.execute(&engine, &mut worker, &command)? {
+                    let needs_value = needs.next() == Some(true);
+                    entry.iter_mut().filter(|_| !needs_value).for_each(|entry| entry.value.clear());
+                    bytes += entry.as_ref().map_or(0, |entry| entry.value.len());
+                    limits.check_batch_bytes(bytes)?;
+                    found.revision = revision.0;
+                    found.versions.push(entry.map(|entry| to_version(entry, now)));
+                }
+            }
+            Ok::<_, Error>(found)
+        });
+        Ok(SubtransactionResponse { found: running.await??, ..SubtransactionResponse::default() })
+    }
+}

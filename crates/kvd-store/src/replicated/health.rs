@@ -1,0 +1,112 @@
+//! Builds the response to `GET /v1/health` from the health that the leader of each Raft group reports.
+
+use std::sync::Arc;
+
+use kvd_cluster::{Alarm, Health, HealthUnknown};
+use kvd_wire::rest::body::{HealthAlarm, HealthAnswer};
+
+use super::member::Member;
+
+const NO_LEADER: &str = "No leader is reachable from the member that responded. Either that member is cut off, or no quorum is \
+                         running. Start the stopped members, and check the network between the members.";
+
+const OLD_VERSION: &str =
+    "The leader runs an older version of kvd, which does not report its health. Finish upgrading the members.";
+
+const DEGRADED: &str = "Not every voter is up to date. If this persists, check the logs of the members.";
+
+/// Returns the health of a member's Raft group. On a follower this costs one request to the leader.
+pub(crate) async fn group_health(member: &Member) -> GroupHealth {
+    let cluster = Arc::clone(member.cluster());
+    // Run the request on the cluster's runtime, which owns the connections between members. The task is only cancelled
+    // when that runtime shuts down.
+    let reported = member.runtime().spawn(async move { cluster.health_from_leader().await }).await;
+    let reported = reported.unwrap_or(Err(HealthUnknown::NoLeader));
+    GroupHealth::new(reported.as_ref().map_err(|unknown| *unknown), member.cluster().own_alarm().as_ref())
+}
+
+/// The redundancy of one Raft group.
+pub(crate) struct GroupHealth {
+    copies: u32,
+    tolerated_failures: u32,
+    /// The group's active alarms. The list is empty only if the group is healthy.
+    pub(crate) alarms: Vec<HealthAlarm>,
+}
+
+impl GroupHealth {
+    /// Combines the leader's report with this server's `own` alarm in the group, which the leader may not have received.
+    pub(crate) fn new(reported: Result<&Health, HealthUnknown>, own: Option<&Alarm>) -> GroupHealth {
+        let unknown = |copies, code, detail| GroupHealth {
+            copies,
+            tolerated_failures: 0,
+            alarms: vec![HealthAlarm::new(code, detail)],
+        };
+        let mut group = match reported {
+            Ok(Health { voters, current, alarms }) => {
+                let mut alarms: Vec<_> = alarms.iter().map(to_wire).collect();
+                if current < voters && alarms.is_empty() {
+                    alarms.push(HealthAlarm::new("degraded", DEGRADED));
+                }
+                GroupHealth { copies: *current, tolerated_failures: current.saturating_sub(voters / 2 + 1), alarms }
+            }
+            Err(HealthUnknown::NoLeader) => unknown(0, HealthAlarm::NO_LEADER, NO_LEADER),
+            Err(HealthUnknown::OldLeader) => unknown(1, HealthAlarm::OLD_VERSION, OLD_VERSION),
+        };
+        if let Some(own) = own.map(to_wire)
+            && !group.alarms.iter().any(|alarm| (&alarm.code, alarm.member) == (&own.code, own.member))
+        {
+            group.alarms.push(own);
+        }
+        group
+    }
+}
+
+fn to_wire(Alarm { member, address, code, detail }: &Alarm) -> HealthAlarm {
+    let mut alarm = HealthAlarm::new(code, detail);
+    (alarm.member, alarm.address) = (Some(*member), Some(address.clone()));
+    alarm
+}
+
+/// Combines the health of all Raft groups. The store is only as redundant as its least redundant group.
+pub(crate) fn combine_health(groups: Vec<GroupHealth>) -> HealthAnswer {
+    let copies = groups.iter().map(|group| group.copies).min().unwrap_or(0);
+    let tolerated_failures = groups.iter().map(|group| group.tolerated_failures).min().unwrap_or(0);
+    HealthAnswer::new(copies, tolerated_failures, groups.into_iter().flat_map(|group| group.alarms).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn group(voters: u32, current: u32) -> GroupHealth {
+        GroupHealth::new(Ok(&Health { voters, current, alarms: Vec::new() }), None)
+    }
+
+    #[test]
+    fn the_weakest_group_determines_the_redundancy() {
+        let unknown = |why| GroupHealth::new(Err(why), None);
+        for (groups, expected) in [
+            (vec![group(1, 1)], (true, 1, 0)),
+            (vec![group(2, 2)], (true, 2, 0)),
+            (vec![group(4, 4)], (true, 4, 1)),
+            (vec![group(5, 4)], (false, 4, 1)),
+            (vec![group(3, 1)], (false, 1, 0)),
+            (vec![group(5, 5), group(3, 3)], (true, 3, 1)),
+            (vec![group(5, 3), group(3, 3)], (false, 3, 0)),
+            (vec![group(3, 3), unknown(HealthUnknown::NoLeader)], (false, 0, 0)),
+            (vec![group(3, 3), unknown(HealthUnknown::OldLeader)], (false, 1, 0)),
+        ] {
+            let health = combine_health(groups);
+            assert_eq!((health.healthy, health.copies, health.tolerated_failures), expected);
+        }
+    }
+
+    #[test]
+    fn own_alarm_is_reported_exactly_once() {
+        let own = Alarm { member: 2, address: "b:7490".into(), code: "disk-full".into(), detail: "Free space.".into() };
+        for alarms in [Vec::new(), vec![own.clone()]] {
+            let group = GroupHealth::new(Ok(&Health { voters: 3, current: 3, alarms }), Some(&own));
+            assert_eq!(group.alarms, [to_wire(&own)]);
+        }
+    }
+}

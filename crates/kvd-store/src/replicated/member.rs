@@ -1,0 +1,351 @@
+//! A member of a Raft group, as all threads share it: its lifecycle, and connections to the leader. Raft runs on a separate
+//! runtime.
+
+use std::future::pending;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use std::{fs, io};
+
+use anyhow::{Context, bail};
+use kvd_cluster::{
+    Cluster, ClusterError, Leader, Links, OnTokens, Outgoing, Peer, PeerPool, Purpose, Settings, Tokens,
+};
+use kvd_config::Config;
+use kvd_journal::Disk;
+use kvd_wire::rest::body::{ClusterAnswer, ClusterMember};
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::watch;
+use tracing::debug;
+
+use super::cluster_secret::links_with_secret;
+use crate::data_dir::secret_file;
+use crate::error::StoreError;
+use crate::local::snapshots::OnSnapshot;
+
+/// How long the cluster's threads may take to stop.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a request waits for a leader.
+pub const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The timeout for a token change. `kvd token` waits slightly longer.
+const TOKENS_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The pause between attempts to reach the leader.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// The number of log entries retained for lagging followers. Debug builds keep few, so that tests exercise catching up
+/// from a snapshot.
+const KEPT_ENTRIES: u64 = if cfg!(debug_assertions) { 200 } else { 10_000 };
+
+/// The number of threads for communication between members.
+const THREADS: usize = 2;
+
+/// The size of the in-memory cache of recent log entries.
+pub(crate) const NEWEST_BYTES: u64 = 16 << 20;
+
+pub struct Member {
+    cluster: Arc<Cluster>,
+    links: Links,
+    leader: watch::Receiver<Leader>,
+    /// Set at shutdown to end streaming responses that are proxied from another member.
+    is_stopping: watch::Sender<bool>,
+    /// The cluster's runtime. `None` after shutdown, and for a replica, which uses its node's runtime.
+    runtime: Mutex<Option<Runtime>>,
+    handle: Handle,
+}
+
+/// Creates the runtime for communication between members.
+pub(crate) fn runtime() -> anyhow::Result<Runtime> {
+    let runtime = Builder::new_multi_thread().worker_threads(THREADS).thread_name("kvd-cluster").enable_all().build();
+    runtime.context("cannot start the cluster's threads")
+}
+
+/// Returns the Raft settings for a member that caches `newest_bytes` of its log in memory.
+pub(crate) fn settings(config: &Config, newest_bytes: u64) -> Settings {
+    let election_timeout = config.cluster.election_timeout;
+    Settings { election_timeout, kept_entries: KEPT_ENTRIES, newest_bytes: newest_bytes as usize }
+}
+
+/// Reads the cluster secret and returns the connector for other members.
+pub(crate) fn links(config: &Config) -> anyhow::Result<Links> {
+    let path = secret_file(config);
+    let secret = fs::read(&path).with_context(|| {
+        format!("cannot read the cluster secret {}: copy the file from another member", path.display())
+    })?;
+    links_with_secret(&path, &secret)
+}
+
+impl Member {
+    /// Starts Raft on a newly opened store.
+    pub fn start(
+        member: kvd_engine::Member,
+        disk: Arc<dyn Disk>,
+        links: Links,
+        config: &Config,
+        runtime: Runtime,
+        on_tokens: OnTokens,
+    ) -> anyhow::Result<Member> {
+        let links = links.of(member.engine.epoch());
+        let transport = Arc::new(PeerPool::new(links.clone(), None));
+        let cluster =
+            runtime.block_on(Cluster::start(member, disk, transport, settings(config, NEWEST_BYTES), on_tokens))?;
+        cluster.set_shared_settings(config.shared_settings.clone());
+        let member = Member::new(cluster, links, runtime.handle().clone());
+        Ok(Member { runtime: Mutex::new(Some(runtime)), ..member })
+    }
+
+    /// Wraps a cluster member that is already running on the given runtime.
+    pub fn new(cluster: Arc<Cluster>, links: Links, handle: Handle) -> Member {
+        let (leader, is_stopping) = (cluster.watch_leader(), watch::Sender::new(false));
+        Member { cluster, links, leader, is_stopping, runtime: Mutex::new(None), handle }
+    }
+
+    pub fn cluster(&self) -> &Arc<Cluster> {
+        &self.cluster
+    }
+
+    pub fn runtime(&self) -> &Handle {
+        &self.handle
+    }
+
+    /// Returns this member's cluster address: the one recorded in the membership, else the configured one, else the
+    /// local address of the route to the other members. Fails if the configured and recorded addresses differ, or if
+    /// there is none.
+    pub fn address(&self, config: &Config) -> anyhow::Result<String> {
+        match (&config.cluster.address, self.cluster.peer()) {
+            (Some(address), Some(Peer { address: known })) if *address != known => bail!(
+                "this member's address in the cluster is {known}, but {address} is configured: omit --cluster \
+                 (cluster.address), or remove this member and join again with an empty data directory"
+            ),
+            (_, Some(Peer { address })) => Ok(address),
+            (_, None) if config.cluster.join.is_empty() => bail!(
+                "this server is not a member of a cluster: start it with --join, and with an empty data directory \
+                 if it was removed"
+            ),
+            (Some(address), None) => Ok(address.clone()),
+            (None, None) => own_address(&config.cluster.join)
+                .context("cannot determine this member's address: set it with --cluster HOST:PORT"),
+        }
+    }
+
+    /// Joins as a voter with this address, unless this member is one already. Fails if no leader can be reached.
+    pub(crate) async fn join_as_voter(&self, address: &str, members: &[String]) -> io::Result<()> {
+        let (cluster, members) = (Arc::clone(&self.cluster), members.to_vec());
+        let peer = Peer { address: address.to_owned() };
+        let entered = self.handle.spawn(async move { cluster.join_as_voter(peer, &members).await });
+        entered.await.map_err(io::Error::other)?
+    }
+
+    /// Waits until this member is the leader or a leader replicates to it. The wait is limited to two election
+    /// timeouts, because the other members may be down.
+    pub(crate) async fn wait_until_counted(&self) {
+        let _ = tokio::time::timeout(2 * self.cluster.election_timeout(), self.cluster.wait_active()).await;
+    }
+
+    /// Returns the current leader.
+    pub fn leader(&self) -> Leader {
+        self.leader.borrow().clone()
+    }
+
+    /// Returns the leader, or `None` if this member is the leader. Waits up to `LEADER_TIMEOUT` for one. A forwarded request is
+    /// never forwarded again, so it waits for this member to become the leader.
+    pub async fn remote_leader(&self, is_forwarded: bool) -> Result<Option<Peer>, StoreError> {
+        let mut leader = self.leader.clone();
+        let is_known = |leader: &Leader| match leader {
+            Leader::Unknown => false,
+            Leader::Local => true,
+            Leader::Remote(_) => !is_forwarded,
+        };
+        let known = tokio::select! {
+            biased;
+            known = tokio::time::timeout(LEADER_TIMEOUT, leader.wait_for(is_known)) => known,
+            // A member that is shutting down no longer receives the leader's messages, so waiting for a leader would
+            // only delay its exit.
+            () = self.watches_end() => return Err(StoreError::NoLeader),
+        };
+        match known {
+            Ok(Ok(leader)) => match &*leader {
+                Leader::Local => Ok(None),
+                Leader::Remote(peer) => Ok(Some(peer.clone())),
+                Leader::Unknown => Err(StoreError::NoLeader),
+            },
+            _ => Err(StoreError::NoLeader),
+        }
+    }
+
+    /// Waits until `peer` is no longer the leader. With `None`, waits until this member is no longer the leader.
+    pub async fn wait_leader_change(&self, peer: Option<&Peer>) {
+        let is_over = |leader: &Leader| match (leader, peer) {
+            (Leader::Remote(now), Some(peer)) => now != peer,
+            (Leader::Local, None) => false,
+            _ => true,
+        };
+        if self.leader.clone().wait_for(is_over).await.is_err() {
+            // The member has stopped, and the server is about to stop too.
+            pending().await
+        }
+    }
+
+    /// Waits until `peer` is no longer the leader, and then one election timeout for responses that are still in
+    /// flight.
+    pub async fn wait_leader_change_with_grace(&self, peer: &Peer) {
+        self.wait_leader_change(Some(peer)).await;
+        tokio::time::sleep(self.cluster.election_timeout()).await;
+    }
+
+    /// Returns the current leadership ID, or `None` on a follower.
+    pub fn leadership(&self) -> Option<u64> {
+        self.cluster.leadership_id()
+    }
+
+    /// Ends the watches that are proxied to another member, at shutdown.
+    pub(crate) fn end_watches(&self) {
+        self.is_stopping.send_replace(true);
+    }
+
+    /// Waits until `end_watches` is called.
+    pub async fn watches_end(&self) {
+        // This cannot fail, because `self` owns the sender.
+        let _ = self.is_stopping.subscribe().wait_for(|is_stopping| *is_stopping).await;
+    }
+
+    /// Connects to the leader, or returns `None` if this member is the leader. If the leader is unreachable, retries
+    /// until `LEADER_TIMEOUT`.
+    pub async fn connect(&self, is_forwarded: bool, purpose: &Purpose) -> Result<Option<(Peer, Outgoing)>, StoreError> {
+        let connecting = async {
+            loop {
+                let Some(peer) = self.remote_leader(is_forwarded).await? else { return Ok(None) };
+                tokio::select! {
+                    connected = self.links.connect(&peer.address, purpose) => match connected {
+                        Ok(stream) => return Ok(Some((peer, stream))),
+                        Err(error) => debug!(%error, "cannot connect to the leader"),
+                    },
+                    () = self.wait_leader_change(Some(&peer)) => {}
+                }
+                self.wait_leader_change_briefly(&peer).await;
+            }
+        };
+        tokio::time::timeout(LEADER_TIMEOUT, connecting).await.unwrap_or(Err(StoreError::NoLeader))
+    }
+
+    /// Connects to the leader, even if that is this member.
+    pub async fn connect_anywhere(&self, purpose: &Purpose) -> Result<(Peer, Outgoing), StoreError> {
+        if let Some(connected) = self.connect(false, purpose).await? {
+            return Ok(connected);
+        }
+        let own = self.cluster.peer().ok_or(StoreError::NoLeader)?;
+        let stream = self.links.connect(&own.address, purpose).await.map_err(|_| StoreError::NoLeader)?;
+        Ok((own, stream))
+    }
+
+    /// Waits until this member has been the leader and has lost leadership.
+    pub async fn wait_leadership_lost(&self) {
+        // This fails only if the member has stopped, and then the server is about to stop too.
+        if self.leader.clone().wait_for(|leader| *leader == Leader::Local).await.is_err() {
+            pending().await
+        }
+        self.wait_leader_change(None).await;
+    }
+
+    /// Waits briefly for a leader other than `peer`. The wait is short because `peer` may remain the leader and become
+    /// reachable again.
+    pub async fn wait_leader_change_briefly(&self, peer: &Peer) {
+        let _ = tokio::time::timeout(PAUSE, self.wait_leader_change(Some(peer))).await;
+    }
+
+    /// Returns the connector that authenticates other members.
+    pub fn links(&self) -> &Links {
+        &self.links
+    }
+
+    /// Transfers leadership if this member is the leader, so that clients do not have to wait for an election timeout.
+    pub async fn transfer_leadership(&self) {
+        let cluster = Arc::clone(&self.cluster);
+        let handed_over = self.handle.spawn(async move { cluster.transfer_leadership().await });
+        if matches!(handed_over.await, Ok(true)) {
+            // If the transfer does not complete, the other members hold a normal election.
+            let mut leader = self.leader.clone();
+            let has_successor = leader.wait_for(|leader| matches!(leader, Leader::Remote(_)));
+            let _ = tokio::time::timeout(self.cluster.election_timeout(), has_successor).await;
+        }
+    }
+
+    /// Replicates a token change to all members. Fails if there is no leader or the outcome is unknown.
+    pub async fn change_tokens(&self, tokens: Tokens) -> Result<(), StoreError> {
+        let cluster = Arc::clone(&self.cluster);
+        // Abandon the change at the timeout, so that it is not retried indefinitely after the client has received
+        // "outcome unknown".
+        let changing = async move { tokio::time::timeout(TOKENS_TIMEOUT, cluster.change_tokens(tokens)).await };
+        match self.handle.spawn(changing).await {
+            Ok(Ok(Ok(()))) => Ok(()),
+            Ok(Ok(Err(ClusterError::NotLeader | ClusterError::NoQuorum))) => Err(StoreError::NoLeader),
+            Ok(Ok(Err(refused @ ClusterError::Members(_)))) => Err(StoreError::MembersUnchanged(refused.to_string())),
+            _ => Err(StoreError::OUTCOME_UNKNOWN),
+        }
+    }
+
+    /// Waits until a snapshot from the leader has replaced the store, which must then be reopened.
+    pub(crate) async fn wait_store_replaced(&self) {
+        self.cluster.is_replaced().await;
+    }
+
+    /// Returns a callback that notifies Raft of a new snapshot, so that it can purge the log.
+    pub(crate) fn on_snapshot(&self) -> OnSnapshot {
+        let (cluster, handle) = (Arc::clone(&self.cluster), self.handle.clone());
+        Box::new(move || handle.block_on(cluster.on_snapshot_taken()))
+    }
+
+    /// Returns this member's view of the cluster membership.
+    pub fn members(&self) -> ClusterAnswer {
+        // A former leader that cannot reach a quorum is not shown as the leader.
+        let has_leader = self.leader() != Leader::Unknown;
+        let members = self.cluster.members().into_iter().map(|member| ClusterMember {
+            id: member.id,
+            address: member.address,
+            role: if member.is_leader && has_leader {
+                "leader".into()
+            } else if member.is_voter {
+                "follower".into()
+            } else {
+                "joining".into()
+            },
+            behind: member.behind,
+            heard_ms: member.last_contact.map(|heard| heard.as_millis() as u64),
+            clock_ahead_ms: member.clock_ahead_ms,
+        });
+        ClusterAnswer { member: Some(self.cluster.id()), members: members.collect(), term: self.cluster.term() }
+    }
+
+    /// Shuts the member down gracefully. This blocks, so do not call it on a worker thread.
+    pub fn shutdown(&self) {
+        let runtime = self.runtime.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.handle.block_on(self.cluster.shutdown());
+        if let Some(runtime) = runtime {
+            runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+        }
+    }
+}
+
+/// Returns the local address of the route to one of `members`, with that member's port.
+pub fn own_address(members: &[String]) -> io::Result<String> {
+    let mut failure = io::Error::other("no member address is configured");
+    for member in members {
+        match member.to_socket_addrs().and_then(|mut found| found.next().map(address_towards).transpose()) {
+            Ok(Some(address)) => return Ok(address.to_string()),
+            Ok(None) => {}
+            Err(error) => failure = error,
+        }
+    }
+    Err(failure)
+}
+
+/// Returns the local address of the route to `member`. Connecting a UDP socket selects the route without sending
+/// anything.
+fn address_towards(member: SocketAddr) -> io::Result<SocketAddr> {
+    let anywhere: IpAddr = if member.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((anywhere, 0))?;
+    socket.connect(member)?;
+    Ok(SocketAddr::new(socket.local_addr()?.ip(), member.port()))
+}

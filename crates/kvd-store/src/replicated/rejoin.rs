@@ -1,0 +1,93 @@
+//! Lets a member whose data directory is an outdated copy rejoin its cluster under a new ID.
+//!
+//! A marker file stores the addresses needed for joining, so that the join resumes after a crash at any step. The old
+//! data is moved to a subdirectory instead of being deleted, because it is the last resort if the other members are
+//! lost in the meantime.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write as _};
+use std::path::Path;
+
+use anyhow::Context;
+use kvd_config::Config;
+use kvd_files::AtomicFile;
+use tracing::warn;
+
+use super::member::Member;
+use crate::data_dir::SET_ASIDE;
+
+/// The marker file. Its first line is this member's address, and the remaining lines are the other members' addresses.
+const MARKER: &str = "cluster.rejoin";
+
+/// The staging directory, which exists until all old files have been moved into it.
+const STAGING: &str = "set-aside.new";
+
+/// Writes the marker file that makes this member rejoin its cluster at the next start.
+pub(crate) fn request_rejoin(config: &Config, member: &Member) -> anyhow::Result<()> {
+    let own = member.address(config)?;
+    let known = member.cluster().members().into_iter().map(|member| member.address);
+    let mut others: Vec<String> = known.chain(config.cluster.join.clone()).filter(|address| *address != own).collect();
+    others.sort();
+    others.dedup();
+    let write = || {
+        fs::create_dir_all(config.data_dir.join(STAGING))?;
+        File::open(&config.data_dir)?.sync_all()?;
+        let mut marker = AtomicFile::new(&config.data_dir.join(MARKER))?;
+        writeln!(marker, "{own}\n{}", others.join("\n"))?;
+        marker.replace()
+    };
+    write().with_context(|| format!("cannot write {}", config.data_dir.join(MARKER).display()))
+}
+
+/// If a rejoin is pending, sets the old data aside and returns the configuration with which to join.
+pub fn resume_rejoin(config: &Config) -> anyhow::Result<Option<Config>> {
+    let path = config.data_dir.join(MARKER);
+    if config.durability.is_none() {
+        return Ok(None);
+    }
+    let marker = match fs::read_to_string(&path) {
+        // If the directory itself is unusable, opening the store reports that with a better message.
+        Err(_) if !path.exists() => return Ok(None),
+        marker => marker.with_context(|| format!("cannot read {}", path.display()))?,
+    };
+    set_aside(&config.data_dir)
+        .with_context(|| format!("cannot move the old data in {}", config.data_dir.display()))?;
+    let (mut addresses, mut config) = (marker.lines().map(str::to_owned), config.clone());
+    config.cluster.address = addresses.next();
+    config.cluster.join = addresses.collect();
+    Ok(Some(config))
+}
+
+fn set_aside(dir: &Path) -> io::Result<()> {
+    let (staging, target) = (dir.join(STAGING), dir.join(SET_ASIDE));
+    if !staging.exists() {
+        return Ok(());
+    }
+    for entry in fs::read_dir(dir)? {
+        let name = entry?.file_name();
+        if Path::new(&name).extension().is_some_and(|kind| kind == "journal" || kind == "snapshot") {
+            fs::rename(dir.join(&name), staging.join(&name))?;
+        }
+    }
+    File::open(&staging)?.sync_all()?;
+    File::open(dir)?.sync_all()?;
+    unless_missing(fs::remove_dir_all(&target))?;
+    fs::rename(&staging, &target)?;
+    warn!("the old data is in {}. Delete it when `kvcli status` shows no alarm", target.display());
+    File::open(dir)?.sync_all()
+}
+
+/// Removes the rejoin marker file, if there is one, once the member has joined.
+pub(crate) fn finish_rejoin(config: &Config) -> anyhow::Result<()> {
+    let path = config.data_dir.join(MARKER);
+    unless_missing(fs::remove_file(&path)).with_context(|| format!("cannot remove {}", path.display()))
+}
+
+/// Returns whether startup failed only because the cluster had no reachable leader, so that a retry may succeed.
+pub fn may_succeed_later(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::NotConnected)
+}
+
+fn unless_missing(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}

@@ -1,0 +1,192 @@
+//! Requests that concern many keys: listing across partitions, watching, exporting, importing and deleting by prefix.
+
+use std::slice;
+use std::sync::Arc;
+
+use kvd_atomic::Change;
+use kvd_atomic::cbor::WireKey;
+use kvd_types::{Command, Databases, Epoch, Key, Partitions, Revision};
+use kvd_wire::rest::body::ImportAnswer;
+use kvd_wire::rest::export::Export;
+use kvd_wire::rest::partitions::{EventId, ListCursor, Revisions};
+use kvd_wire::rest::reads::Reads;
+use kvd_wire::rest::watch::{Filter, Watch};
+
+use super::Store;
+use crate::access::Access;
+use crate::auth::authorize::Principal;
+use crate::blocking;
+use crate::context::{Context, Receipt, StoreRevision, replica_epoch};
+use crate::error::StoreError;
+use crate::local::delete_prefix::delete_prefix;
+use crate::local::export::{Chunk, Exporter};
+use crate::local::import::import_batch;
+use crate::partitioned::commits::MergedWatch;
+use crate::partitioned::export::MergedExport;
+use crate::partitioned::import::{PARTITIONED_BATCH_ITEMS, import_partitions};
+use crate::partitioned::list::{MergedPage, list_partitions};
+
+/// The number of imported items per commit, small enough not to delay other clients.
+const IMPORT_BATCH_ITEMS: usize = 1_000;
+
+/// A watch that has started.
+pub enum Watching {
+    /// The commits of one engine.
+    Local(kvd_engine::Watch),
+    Merged(MergedWatch),
+}
+
+/// An export that has started.
+pub enum Exporting {
+    /// The first chunk of one engine's keys. It is `None` if only the head of the response was asked for.
+    Local {
+        revision: Revision,
+        databases: Databases,
+        first: Option<Chunk>,
+    },
+    Merged(MergedExport),
+}
+
+/// The progress of an import.
+pub struct Importing {
+    pub counts: ImportAnswer,
+    pub revision: StoreRevision,
+    /// Must pass the barrier before the progress is reported.
+    pub receipt: Receipt,
+    /// The number of items to pass to each call of [`Store::import`].
+    pub batch_items: usize,
+}
+
+impl Store {
+    /// Returns the number of partitions, or `None` if the store has none. Cursors and event IDs depend on it.
+    #[inline]
+    pub fn partitions(&self) -> Option<Partitions> {
+        if let Store::Partitioned(store) = self { Some(store.node.partitions) } else { None }
+    }
+
+    /// Returns the epoch in which the revisions of a result count.
+    pub fn epoch_of(&self, revision: &StoreRevision) -> Epoch {
+        match revision {
+            StoreRevision::Partitions(Revisions(all)) if all.len() == 1 => {
+                all.keys().fold(self.epoch(), |epoch, only| replica_epoch(epoch, *only))
+            }
+            _ => self.epoch(),
+        }
+    }
+
+    /// Executes a list command whose route is [`Route::Everywhere`](crate::Route::Everywhere).
+    pub async fn list(
+        &self,
+        cx: &Context<'_>,
+        command: &Command<'_>,
+        cursor: ListCursor,
+    ) -> Result<MergedPage, StoreError> {
+        cx.principal.authorize(&Access::Commands(slice::from_ref(command)))?;
+        cx.limits.check(command)?;
+        list_partitions(self.partitioned(), cx, command.clone().into_owned(), cursor).await
+    }
+
+    /// Deletes all keys that start with `prefix`, and returns their number. Without partitions, some keys may already be
+    /// deleted after a failure, and the error says how many.
+    pub async fn delete_prefix(
+        &self,
+        cx: &Context<'_>,
+        prefix: Key<'static>,
+    ) -> Result<(u64, StoreRevision), StoreError> {
+        cx.principal.authorize(&Access::DeletePrefix(&prefix))?;
+        if let Store::Partitioned(store) = self {
+            let (deleted, revisions) =
+                store.delete_all(cx, store.node.spanned_by(&prefix), Change::DeletePrefix(WireKey(prefix))).await?;
+            return Ok((deleted, StoreRevision::Partitions(revisions)));
+        }
+        let (receipt, engine) = (self.receipt(Reads::Linearizable), self.local().engine().clone());
+        // Like every write, the deletion continues if the client disconnects.
+        let deletion = blocking::run(move |_| delete_prefix(&engine, &prefix)).await?;
+        self.barrier(Receipt { position: deletion.position, ..receipt }).await?;
+        deletion.failure.map_or(Ok((deletion.deleted, StoreRevision::Whole(deletion.revision))), Err)
+    }
+
+    /// Starts a watch. With partitions, `resumed` returns the position to resume from, given the number of watched partitions.
+    pub async fn watch(
+        &self,
+        principal: &Principal,
+        watch: Watch<'_>,
+        resumed: impl FnOnce(usize) -> Result<Option<EventId>, StoreError>,
+    ) -> Result<Watching, StoreError> {
+        let (Filter::Prefix(key) | Filter::Key(key)) = &watch.filter;
+        let engine = self.engine(principal, &Access::Scan(key.database(), key.as_bytes()))?;
+        match self {
+            Store::Partitioned(store) => MergedWatch::begin(store, watch, resumed).await.map(Watching::Merged),
+            _ => engine
+                .watch(watch.from)
+                .map(Watching::Local)
+                .map_err(|gone| StoreError::CommitsNotKept(gone.to_string())),
+        }
+    }
+
+    /// Starts an export of a consistent snapshot. Errors are detected here wherever possible, before the response starts.
+    pub async fn export(
+        &self,
+        cx: &Context<'_>,
+        export: Export<'static>,
+        needs_data: bool,
+    ) -> Result<Exporting, StoreError> {
+        let mut databases = export.databases().with(export.prefix.database()).iter();
+        databases.try_for_each(|database| cx.principal.authorize(&Access::Scan(database, export.prefix.as_bytes())))?;
+        match (self, cx.reads) {
+            (Store::Partitioned(store), _) => {
+                return MergedExport::begin(store, cx, export).await.map(Exporting::Merged);
+            }
+            (Store::Replicated(replicated), reads) => replicated.wait_for_revision(reads).await?,
+            (Store::Local(local), Reads::Local(revision)) => local.check_revision(revision)?,
+            (Store::Local(_), _) => {}
+        }
+        let (receipt, storage) = (self.receipt(cx.reads), &self.local().storage);
+        let view = storage.engine.view()?;
+        let (revision, databases, mut first) = (view.revision(), storage.used_databases(), None);
+        if needs_data {
+            let exporter = Exporter::new(&storage.engine, view, export, &storage.buffers);
+            first = Some(blocking::run(move |awaited| exporter.next_chunk(&awaited)).await??);
+            self.barrier(receipt).await?;
+        }
+        Ok(Exporting::Local { revision, databases, first })
+    }
+
+    /// Starts an import.
+    pub fn begin_import(&self, principal: &Principal) -> Result<Importing, StoreError> {
+        principal.authorize(&Access::Import)?;
+        let (revision, batch_items) = match self {
+            Store::Partitioned(_) => (StoreRevision::Partitions(Revisions::default()), PARTITIONED_BATCH_ITEMS),
+            _ => (StoreRevision::Whole(self.revision()), IMPORT_BATCH_ITEMS),
+        };
+        Ok(Importing {
+            counts: ImportAnswer::default(),
+            revision,
+            receipt: self.receipt(Reads::Linearizable),
+            batch_items,
+        })
+    }
+
+    /// Stores one batch of an import's set commands.
+    pub async fn import(
+        &self,
+        cx: &Context<'_>,
+        commands: Vec<Command<'static>>,
+        progress: &mut Importing,
+    ) -> Result<(), StoreError> {
+        cx.principal.authorize(&Access::Commands(&commands))?;
+        if let StoreRevision::Partitions(revisions) = &mut progress.revision {
+            return import_partitions(self.partitioned(), cx.principal, commands, (&mut progress.counts, revisions))
+                .await;
+        }
+        self.wait_for_clock().await;
+        let (storage, request_bytes) = (Arc::clone(&self.local().storage), cx.request_bytes);
+        let (counts, position) = blocking::run(move |_| import_batch(&storage, commands, request_bytes)).await?;
+        progress.receipt.position = progress.receipt.position.and(position);
+        let counts = counts?;
+        progress.counts.created += counts.created;
+        progress.counts.replaced += counts.replaced;
+        progress.revision = StoreRevision::Whole(counts.revision.max(progress.revision.highest()));
+        Ok(())
+    }
+}

@@ -1,0 +1,208 @@
+//! Decides where a request runs, forwards it there, and serves the requests that other nodes forward.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use kvd_types::{Command, Key, List, ListSorted, tag};
+use kvd_wire::rest::transaction::TransactionId;
+use minicbor::Decoder;
+use tracing::warn;
+
+use super::Store;
+use crate::access::{Access, Route};
+use crate::auth::authorize::Principal;
+use crate::budget::counted::{COUNTED_BYTES_MIN, counted_bytes};
+use crate::context::Context;
+use crate::error::StoreError;
+use crate::partitioned::changes::{Changes, NextChanges};
+use crate::partitioned::codec::forwarded::{Forwarded, ForwardedResponse};
+use crate::partitioned::codec::resp_batch::{BatchResponse, RespBatch, ScriptCommand};
+use crate::partitioned::commits::{Commits, Newest};
+use crate::partitioned::cross_partition::steps::Step;
+use crate::partitioned::import::Sets;
+use crate::partitioned::node::Node;
+use crate::partitioned::node_rpcs::{CatchUp, Figures, IsMember, NewSnapshot, NextReport};
+use crate::partitioned::page::Page;
+use crate::partitioned::records::{KeepAlive, OpenExport, Records};
+use crate::partitioned::router::{Handler, Partitioned, Target};
+use crate::partitioned::rpc::{Group, Kind, Rpc, RpcOutcome, encode_cbor};
+use crate::partitioned::subtransactions::SubtransactionRequest;
+use crate::partitioned::transactions::{self, Bind, EndTransaction};
+use crate::replicated::member::Member;
+
+/// Executes the requests that other nodes forward in a client's protocol. The server implements this trait. A method returns
+/// `None` if the request had no effect and should go to another replica.
+pub trait Protocols {
+    fn rest(&self, store: &Store, request: &Forwarded) -> impl Future<Output = Option<ForwardedResponse>>;
+    fn resp(&self, store: &Store, batch: &RespBatch) -> impl Future<Output = Option<BatchResponse>>;
+    /// Returns whether the command had any effect.
+    fn scripts(&self, command: ScriptCommand) -> bool;
+}
+
+impl Store {
+    /// Returns the router. Panics without partitions, where no route leads to a caller of this method.
+    pub(crate) fn partitioned(&self) -> &Rc<Partitioned> {
+        let Store::Partitioned(store) = self else {
+            unreachable!("only a partitioned store routes requests elsewhere")
+        };
+        store
+    }
+
+    /// Returns the node, for describing the layout to clients. Returns `None` without partitions.
+    pub fn node(&self) -> Option<&Node> {
+        if let Store::Partitioned(store) = self { Some(&store.node) } else { None }
+    }
+
+    /// Returns whether the store has loaded all its data.
+    #[inline]
+    pub fn is_ready(&self) -> bool {
+        self.node().is_none_or(Node::is_serving)
+    }
+
+    /// Returns whether this server is a follower in an unpartitioned cluster. A follower serves a read of named keys after
+    /// [`Store::wait_read_index`], and passes all other requests to the leader.
+    #[inline]
+    pub fn is_follower(&self) -> bool {
+        self.replicated().is_some_and(|group| group.local.engine().is_follower())
+    }
+
+    /// Waits until this follower has applied every acknowledged write. Returns `false` if the read must go to the leader, which
+    /// may be this server. Fails if no leader is found in time.
+    pub async fn wait_read_index(&self) -> Result<bool, StoreError> {
+        match self.group() {
+            Some(group) => group.wait_read_index().await,
+            None => Ok(false),
+        }
+    }
+
+    /// Decides where a request runs. A request is authorized before it leaves this store, so that a client cannot cause work
+    /// on other nodes without permission.
+    #[inline]
+    pub fn route(&self, cx: &Context<'_>, access: &Access<'_>) -> Result<Route, StoreError> {
+        let Some(partitions) = self.partitions() else { return Ok(Route::Here) };
+        let route = access.route(partitions);
+        if let Some(prefix) = listed_prefix(access).filter(|_| cx.transaction.is_some()) {
+            cx.principal.check_permission(access)?;
+            // A transaction can only list the keys of one hash tag.
+            tag(prefix.as_bytes()).ok_or(StoreError::ListAcrossPartitions)?;
+            return Ok(Route::Partition { number: partitions.of(prefix.as_bytes()), slot: 0 });
+        }
+        if matches!(route, Route::Partition { .. } | Route::AnyPartition | Route::NodeGroup) {
+            cx.principal.check_permission(access)?;
+        }
+        Ok(route)
+    }
+
+    /// Returns whether this store is a replica of a partition.
+    pub fn is_replica(&self) -> bool {
+        self.local().storage.partition.is_some()
+    }
+
+    /// Returns the member that replicates this store's keys, or `None` unless exactly one Raft group does.
+    pub fn member(&self) -> Option<&Member> {
+        self.replicated().map(|group| &*group.member)
+    }
+
+    /// Returns the partition for a request in the open transaction `id`, and the ID of the subtransaction there. Returns `None`
+    /// if neither the request nor the transaction has a key.
+    pub async fn subtransaction(
+        &self,
+        principal: &Principal,
+        id: TransactionId,
+        access: &Access<'_>,
+    ) -> Result<Option<(u16, TransactionId)>, StoreError> {
+        let (store, mut first) = (self.partitioned(), listed_prefix(access).map(|prefix| prefix.borrow().into_owned()));
+        access.each_key(&mut |database, key, _| {
+            first = first.take().or_else(|| Some(Key::new(key).ok()?.in_database(database).into_owned()));
+        });
+        let placed =
+            first.map(|key| (store.node.partitions.of(key.as_bytes()), key)).map(|(partition, key)| (key, partition));
+        Ok(transactions::bind(store, principal, id, placed).await?.map(|(partition, id)| (partition, id.0)))
+    }
+
+    /// Executes a request in a Raft group. If this node can execute it, this calls `local` with the group's store, while the
+    /// request's keys are latched. Otherwise it sends `request` to another node.
+    pub async fn forward<W: Rpc>(
+        &self,
+        group: Group,
+        request: &W,
+        local: impl AsyncFn(&Store) -> Option<W::Response>,
+    ) -> Result<W::Response, StoreError> {
+        self.partitioned().deliver(group, request, async |at| local(&store_of(at)).await, |response| response).await
+    }
+
+    /// Returns whether this store did nothing because it lost its leadership or is closing.
+    pub fn has_moved(&self, error: &StoreError) -> bool {
+        self.replicated().is_some_and(|group| group.has_moved(error))
+    }
+
+    /// Sends a script command to all other nodes, and calls `local` for this one. Returns the result of each node that responded,
+    /// and the number of nodes.
+    pub async fn broadcast(&self, command: ScriptCommand, local: impl Fn() -> bool) -> (Vec<bool>, usize) {
+        let Store::Partitioned(store) = self else { return (vec![local()], 1) };
+        let results = Box::pin(store.call_all_nodes(&command, async |_| Some(local()))).await;
+        (results.into_iter().map(|(_, result)| result).collect(), store.node.addresses().len())
+    }
+
+    /// Waits briefly for a partition's changes after a revision. With `None`, only returns the current revision.
+    pub async fn changes(&self, partition: u16, after: Option<u64>) -> Result<Changes, StoreError> {
+        self.partitioned().try_call(partition, &NextChanges(after)).await
+    }
+
+    /// Waits until every reachable node has applied the latest token and setting changes.
+    pub async fn let_nodes_catch_up(&self) {
+        if let Store::Partitioned(store) = self {
+            Box::pin(store.let_nodes_catch_up()).await;
+        }
+    }
+
+    /// Executes an RPC from another node, and returns the encoded response.
+    pub async fn serve_rpc(&self, request: &[u8], protocols: &impl Protocols) -> Bytes {
+        let response = dispatch(self.partitioned(), request, protocols).await.unwrap_or_else(|error| {
+            warn!("another node sent a request that this version of kvd does not understand: {error}");
+            encode_cbor(&RpcOutcome::<()>::Elsewhere(None))
+        });
+        // The calling node has already reserved memory for this response, so this node only counts it as buffer usage.
+        if response.len() < COUNTED_BYTES_MIN {
+            response.into()
+        } else {
+            counted_bytes(response, &self.local().storage.buffers)
+        }
+    }
+}
+
+fn store_of(at: &Target<'_>) -> Store {
+    Store::Replicated(Rc::clone(at.group))
+}
+
+fn listed_prefix<'a>(access: &Access<'a>) -> Option<&'a Key<'a>> {
+    match access {
+        Access::Commands([Command::List(List { prefix, .. }) | Command::ListSorted(ListSorted { prefix, .. })]) => {
+            Some(prefix)
+        }
+        _ => None,
+    }
+}
+
+async fn dispatch(
+    store: &Rc<Partitioned>,
+    request: &[u8],
+    protocols: &impl Protocols,
+) -> Result<Vec<u8>, minicbor::decode::Error> {
+    let mut rest = Decoder::new(request);
+    let (kind, group): (Kind, Group) = rest.decode()?;
+    macro_rules! dispatch {
+        ($($rpc:ident)*) => {
+            match kind {
+                Forwarded::KIND => store.serve(group, rest, async |rpc, at| protocols.rest(&store_of(at), rpc).await).await,
+                RespBatch::KIND => store.serve(group, rest, async |rpc, at| protocols.resp(&store_of(at), rpc).await).await,
+                ScriptCommand::KIND => store.serve(group, rest, async |rpc, _| Some(protocols.scripts(*rpc))).await,
+                $($rpc::KIND => store.serve(group, rest, async |rpc: &$rpc, at| rpc.run(at).await).await,)*
+            }
+        };
+    }
+    dispatch!(
+        NextReport IsMember CatchUp Figures NewSnapshot Step SubtransactionRequest NextChanges Page Bind EndTransaction Sets
+        OpenExport Records KeepAlive Newest Commits
+    )
+}

@@ -1,0 +1,89 @@
+//! Open transactions, which span several requests, and procedures, which find out what they write as they run.
+
+use std::sync::Arc;
+
+use kvd_engine::{SuppliedKeys, WriteSet};
+use kvd_types::{Database, Revision};
+use kvd_wire::rest::reads::Reads;
+use kvd_wire::rest::transaction::{Mode, TransactionId};
+
+use super::Store;
+use crate::access::Access;
+use crate::auth::authorize::Principal;
+use crate::context::{Context, Receipt};
+use crate::error::StoreError;
+use crate::local::optimistic::Optimistic;
+use crate::local::transactions::TransactionKey;
+use crate::partitioned::transactions;
+
+impl Store {
+    /// Opens a transaction, optionally restricted to one database. Returns its ID and the revision at which it reads.
+    pub async fn begin(
+        &self,
+        principal: &Principal,
+        mode: Mode,
+        database: Option<Database>,
+    ) -> Result<(TransactionId, Revision), StoreError> {
+        principal.authorize(&Access::Transaction)?;
+        if let Store::Partitioned(store) = self {
+            return Ok((transactions::begin(&store.node, principal.owner(), mode, database)?, Revision(0)));
+        }
+        let (receipt, storage) = (self.receipt(Reads::Linearizable), &self.local().storage);
+        let begun = storage.transactions.begin(&storage.engine, mode, database, principal.owner())?;
+        // The transaction reads the newest commits, which a power failure could still undo.
+        self.barrier(Receipt { position: begun.position, ..receipt }).await?;
+        Ok((begun.name.id, begun.revision))
+    }
+
+    /// Commits a transaction, or repeats the outcome if it was already committed. Fails with a conflict if a key that the
+    /// transaction read has changed.
+    pub async fn commit(&self, principal: &Principal, id: TransactionId) -> Result<Revision, StoreError> {
+        principal.authorize(&Access::Transaction)?;
+        let key = TransactionKey { id, owner: principal.owner() };
+        match self {
+            Store::Local(local) => {
+                let outcome = local.commit(key).await?;
+                local.wait_visible(outcome.position).await?;
+                Ok(outcome.result.clone()?)
+            }
+            Store::Replicated(replicated) => replicated.commit(key).await,
+            Store::Partitioned(store) => Box::pin(transactions::end(store, principal, id, true)).await,
+        }
+    }
+
+    pub async fn roll_back(&self, principal: &Principal, id: TransactionId) -> Result<(), StoreError> {
+        principal.authorize(&Access::Transaction)?;
+        match self {
+            Store::Partitioned(store) => Box::pin(transactions::end(store, principal, id, false)).await.map(drop),
+            _ => self.local().storage.transactions.roll_back(TransactionKey { id, owner: principal.owner() }),
+        }
+    }
+
+    /// Runs a procedure, such as a script, atomically. `parts` describe the keys that it declares.
+    ///
+    /// If the keys are on this server, `run` gets `None`, and commits its own [`Optimistic`] transaction. Otherwise it gets
+    /// the keys and returns a write set, which the store commits. It may be called again after a conflict.
+    pub async fn run_procedure<T>(
+        &self,
+        cx: &Context<'_>,
+        parts: &[Access<'_>],
+        mut run: impl AsyncFnMut(Option<Arc<SuppliedKeys>>) -> (T, Option<WriteSet>),
+    ) -> Result<T, StoreError> {
+        cx.principal.authorize(&Access::Transaction)?;
+        let Store::Partitioned(store) = self else { return Ok(run(None).await.0) };
+        // Check permissions before locking any key. The procedure checks them again as it runs.
+        parts.iter().try_for_each(|part| cx.principal.check_permission(part))?;
+        Box::pin(store.run_procedure(cx, parts, async |supplied| run(Some(supplied)).await)).await
+    }
+
+    /// Lends this thread's optimistic transaction to a procedure, which must return it.
+    pub fn with_optimistic<R>(&self, work: impl FnOnce(Box<Optimistic>) -> (Box<Optimistic>, R)) -> R {
+        self.local().with_optimistic(work)
+    }
+
+    /// Returns a function that creates an optimistic transaction on another thread.
+    pub fn optimistic_for_thread(&self) -> impl FnOnce() -> Box<Optimistic> + Send + use<> {
+        let storage = Arc::clone(&self.local().storage);
+        move || Optimistic::new(&storage)
+    }
+}

@@ -1,0 +1,112 @@
+//! Lists, creates and revokes tokens on request. Only a cluster's tokens can be changed this way. A standalone server
+//! uses its token file.
+
+use std::time::Duration;
+
+use kvd_cluster::Tokens as Agreed;
+use kvd_wire::text::decode_utf8;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+use tracing::warn;
+
+use super::blocking;
+use crate::auth::authenticate::Auth;
+use crate::auth::tokens::copy::{UNCONFIRMED, stale_file_warning};
+use crate::auth::tokens::file::{parse_tokens, to_text};
+use crate::auth::tokens::replicated::{created, revoked};
+use crate::auth::tokens::{Token, Tokens};
+use crate::error::StoreError;
+use crate::replicated::member::Member;
+use crate::store::Store;
+
+/// How long a request to list the tokens waits for a quorum. `kvd token` waits longer than this for the response.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How often a member checks whether its tokens have changed.
+const CHECK_PERIOD: Duration = Duration::from_secs(2);
+
+/// Returns the tokens in effect, in the format of tokens.toml. If this member cannot confirm that it knows the latest changes,
+/// the text starts with a comment that says so.
+pub async fn list_tokens(store: &Store, auth: &Auth) -> String {
+    let is_confirmed = timeout(SYNC_TIMEOUT, store.sync()).await.is_ok();
+    let text = to_text(auth.current().tokens().into_iter().flat_map(Tokens::all));
+    if is_confirmed { text } else { format!("{UNCONFIRMED}{text}") }
+}
+
+/// Logs a warning if a member's tokens.toml differs from the cluster's tokens. The check runs after startup, and after
+/// each reload or token change.
+pub async fn check_token_file(store: &Store, auth: &Auth) {
+    if store.group().is_none() {
+        return;
+    }
+    let mut ticks = interval(CHECK_PERIOD);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut seen, mut checked) = (None, None);
+    loop {
+        ticks.tick().await;
+        let version = auth.current().version;
+        // After a token change, wait one period before comparing, so that `kvd token` has time to update the file.
+        if seen.replace(version) != Some(version) || checked == seen {
+            continue;
+        }
+        if auth.current().requires_auth() {
+            store.sync().await;
+        }
+        let authenticator = auth.current();
+        if auth.current().version != version {
+            continue;
+        }
+        let compare = move |_| stale_file_warning(authenticator.file.as_deref()?, authenticator.tokens()?.all());
+        if let Ok(warning) = blocking::run(compare).await {
+            checked = seen;
+            if let Some(warning) = warning {
+                warn!("{warning}");
+            }
+        }
+    }
+}
+
+/// Adds the tokens in `text`, which has the format of tokens.toml. Fails if the text is invalid, a name is taken, the
+/// server is standalone, or there is no leader.
+pub async fn create_tokens(store: &Store, auth: &Auth, text: &[u8]) -> Result<(), StoreError> {
+    let member = member(store)?;
+    let text = decode_utf8(text).map_err(|error| StoreError::BadTokens(error.to_string()))?;
+    let tokens = parse_tokens(&text).map_err(|error| StoreError::BadTokens(format!("{error:#}")))?;
+    let authenticator = auth.current();
+    if !authenticator.requires_auth() {
+        let why = "this cluster does not require tokens: set security.tokens on all members first";
+        return Err(StoreError::MembersUnchanged(why.to_owned()));
+    }
+    if let Some(token) = tokens.iter().find(|token| authenticator.has_name(token.name.as_bytes())) {
+        return Err(StoreError::BadTokens(format!("a token named {} already exists", token.name)));
+    }
+    change(store, member, created(&tokens)).await
+}
+
+/// Revokes a token. Fails if it does not exist or is the last one.
+pub async fn revoke_token(store: &Store, auth: &Auth, name: &str) -> Result<(), StoreError> {
+    let member = member(store)?;
+    let authenticator = auth.current();
+    let named = |token: &Token| token.name == name;
+    let tokens = || authenticator.tokens().into_iter().flat_map(Tokens::all);
+    if !tokens().any(named) {
+        return Err(StoreError::BadTokens(format!("there is no token named {name}")));
+    }
+    if tokens().all(named) {
+        return Err(StoreError::BadTokens(format!(
+            "cannot revoke {name}: it is the only token, so no client could authenticate"
+        )));
+    }
+    change(store, member, revoked(name)).await
+}
+
+/// Replicates a token change. With partitions it also waits for the other nodes, because each of them authenticates clients.
+async fn change(store: &Store, member: &Member, tokens: Agreed) -> Result<(), StoreError> {
+    member.change_tokens(tokens).await?;
+    store.let_nodes_catch_up().await;
+    Ok(())
+}
+
+fn member(store: &Store) -> Result<&Member, StoreError> {
+    let why = "this server is not a member of a cluster: use `kvd token` to change its token file";
+    store.group().map(|group| &*group.member).ok_or_else(|| StoreError::MembersUnchanged(why.to_owned()))
+}

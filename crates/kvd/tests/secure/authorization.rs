@@ -1,0 +1,214 @@
+//! Checks which clients may use each REST route and Redis command. The tests fail if a route or command is missing from
+//! these tables.
+
+use std::collections::BTreeSet;
+
+use kvd_resp::commands::RECORDS;
+use kvd_testkit::{RawConnection, RawResponse, RespConnection};
+use serde_json::Value;
+
+use super::guarded::AuthServer;
+
+/// Each test client's letter and the flags that create its token. There are also `-`, which has no token, and `!`, an admin.
+const CLIENTS: [(char, &[&str]); 4] =
+    [('n', &[]), ('r', &["--read"]), ('p', &["--write=a", "--write=k"]), ('w', &["--write"])];
+
+/// Each row holds the non-admin clients that are allowed, the request, its body, and its OpenAPI
+/// path.
+const ROUTES: &[(&str, &str, &str, &str)] = &[
+    ("rpw", "GET /v1/keys/a", "", "/v1/keys/{key}"),
+    ("pw", "PUT /v1/keys/a", "1", "/v1/keys/{key}"),
+    ("pw", "DELETE /v1/keys/a", "", "/v1/keys/{key}"),
+    ("rpw", "POST /v1/mget", r#"{"keys":["a"]}"#, "/v1/mget"),
+    ("rw", "POST /v1/mget", r#"{"keys":["a","b"]}"#, "/v1/mget"),
+    ("pw", "POST /v1/mset", r#"{"items":[{"key":"a","value":"1"}]}"#, "/v1/mset"),
+    ("w", "POST /v1/mset", r#"{"items":[{"key":"a","value":"1"},{"key":"b","value":"1"}]}"#, "/v1/mset"),
+    ("pw", "POST /v1/mdelete", r#"{"keys":["a"]}"#, "/v1/mdelete"),
+    ("rpw", "POST /v1/txn", r#"{"ops":[{"op":"get","key":"a"}]}"#, "/v1/txn"),
+    ("rw", "POST /v1/txn", r#"{"checks":[{"key":"b","exists":true}],"ops":[{"op":"get","key":"a"}]}"#, "/v1/txn"),
+    ("rw", "GET /v1/keys", "", "/v1/keys"),
+    ("rpw", "GET /v1/keys?prefix=ab", "", "/v1/keys"),
+    ("rw", "GET /v1/keys?sort=key", "", "/v1/keys"),
+    ("pw", "DELETE /v1/keys?prefix=a", "", "/v1/keys"),
+    ("w", "DELETE /v1/keys?all=true", "", "/v1/keys"),
+    ("rpw", "GET /v1/ttl/a", "", "/v1/ttl/{key}"),
+    ("pw", "PUT /v1/ttl/a?ttl=1h", "", "/v1/ttl/{key}"),
+    ("pw", "DELETE /v1/ttl/a", "", "/v1/ttl/{key}"),
+    ("pw", "POST /v1/incr/a", "", "/v1/incr/{key}"),
+    ("rpw", "GET /v1/history/a", "", "/v1/history/{key}"),
+    ("pw", "POST /v1/rollback/a", r#"{"to_revision":1}"#, "/v1/rollback/{key}"),
+    ("rpw", "POST /v1/tx", "", "/v1/tx"),
+    ("rpw", "POST /v1/tx/00000000000000000000000000000001/commit", "", "/v1/tx/{id}/commit"),
+    ("rpw", "DELETE /v1/tx/00000000000000000000000000000001", "", "/v1/tx/{id}"),
+    ("rw", "HEAD /v1/watch", "", "/v1/watch"),
+    ("rpw", "HEAD /v1/watch?key=a", "", "/v1/watch"),
+    ("rw", "HEAD /v1/export", "", "/v1/export"),
+    ("pw", "POST /v1/import", "", "/v1/import"),
+    ("nrpw", "GET /v1/stats", "", "/v1/stats"),
+    ("nrpw", "GET /metrics", "", "/metrics"),
+    ("nrpw", "GET /v1/info", "", "/v1/info"),
+    ("nrpw", "GET /v1/cluster", "", "/v1/cluster"),
+    ("nrpw", "GET /v1/health", "", "/v1/health"),
+    ("nrpw", "GET /v1/partitions", "", "/v1/partitions"),
+    ("nrpw", "GET /v1/whoami", "", "/v1/whoami"),
+    ("", "POST /v1/admin/snapshot", "", "/v1/admin/snapshot"),
+    ("", "POST /v1/admin/lead?member=2", "", "/v1/admin/lead"),
+    ("", "POST /v1/admin/remove?member=2", "", "/v1/admin/remove"),
+    ("", "POST /v1/admin/reload", "", "/v1/admin/reload"),
+    ("", "GET /v1/admin/tokens", "", "/v1/admin/tokens"),
+    ("", "POST /v1/admin/tokens", "x", "/v1/admin/tokens"),
+    ("", "DELETE /v1/admin/tokens?name=x", "", "/v1/admin/tokens"),
+    ("-nrpw", "GET /healthz", "", "/healthz"),
+    ("-nrpw", "OPTIONS /healthz", "", "/healthz"),
+    ("-nrpw", "GET /readyz", "", "/readyz"),
+    ("-nrpw", "OPTIONS /readyz", "", "/readyz"),
+    ("-nrpw", "GET /openapi.json", "", "/openapi.json"),
+];
+
+/// Each row holds the non-admin clients that are allowed, and commands. Commands joined by `then`
+/// share a connection.
+const COMMANDS: &[(&str, &str)] = &[
+    ("rpw", "get k"),
+    ("rw", "get b"),
+    (
+        "rpw",
+        "exists k, expiretime k, getrange k 0 1, memory|usage k, mget k, object|encoding k, object|freq k, object|idletime k, \
+         object|refcount k, pexpiretime k, pttl k, strlen k, substr k 0 1, touch k, ttl k, type k, watch k",
+    ),
+    (
+        "pw",
+        "append k v, decr k, decrby k 1, del k, expire k 9, expireat k 9, getdel k, getex k ex 9, getset k v, incr k, incrby k \
+         1, incrbyfloat k 1, mset k v, msetnx k v, persist k, pexpire k 9, pexpireat k 9, psetex k 9 v, set k v, setex k 9 v, \
+         setnx k v, setrange k 0 v, unlink k",
+    ),
+    ("w", "copy a b, flushall, flushdb, rename a b, renamenx a b, multi then set b 1 then exec, mset a 1 b 2"),
+    ("rw", "lcs a b, multi then get b then exec, mget a b"),
+    ("rpw", "bitcount k, bitfield_ro k, bitpos k 1, getbit k 0"),
+    ("pw", "move k 1, delex k, delex k ifeq v, delifeq k v, msetex 1 k b ex 9"),
+    ("w", "msetex 2 a 1 b 2, delifeq b v"),
+    ("rpw", "digest k"),
+    ("rw", "digest b"),
+    ("pw", "delex k ifne v, set k v ifne v get"),
+    ("w", "delex b ifne v, set b v ifdeq 0000000000000000 get"),
+    ("pw", "spublish a m"),
+    ("w", "spublish b m"),
+    ("rpw", "ssubscribe a"),
+    ("rw", "ssubscribe b, ssubscribe __keyevent@0__:set"),
+    ("nrpw", "pubsub|shardchannels, pubsub|shardnumsub a"),
+    ("", "config|set maxmemory 1gb, config|set maxmemory-policy allkeys-lru"),
+    ("nrpw", "client|reply on, command|list, module|help, module|list, sunsubscribe, wait 0 0"),
+    ("rpw", "eval return 1 k, eval_ro return 0, evalsha x 0, evalsha_ro x 0, script|exists x, script|load return"),
+    ("pw", r#"bitfield k set u1 0 0, bitop not k a, setbit k 0 0, eval "redis.call('del','k')" 0"#),
+    ("rw", r#"eval return 1 b, eval "redis.call('keys','*')" 0, multi then randomkey then exec"#),
+    (
+        "w",
+        r#"bitop not k b, swapdb 0 1, eval "redis.call('publish','b','')" 0, multi then flushdb then dbsize then exec"#,
+    ),
+    ("", "script|flush"),
+    ("", "publish __keyevent@0__:expired k"),
+    ("", "monitor, script|kill"),
+    ("nrpw", "script|help, command|getkeys get k"),
+    // A server without partitions rejects these commands as unknown.
+    (
+        "nrpw",
+        "asking, cluster|help, cluster|info, cluster|keyslot k, cluster|myid, cluster|nodes, cluster|shards, cluster|slots",
+    ),
+    ("rw", "keys *, randomkey, scan 0"),
+    ("rpw", "keys a*, scan 0 match k?"),
+    ("nrpw", "dbsize, info, lastsave"),
+    ("pw", "publish a m"),
+    ("w", "publish b m"),
+    ("rpw", "subscribe a, psubscribe a*, psubscribe __key*, subscribe __redis__:invalidate"),
+    ("rw", "subscribe a b, psubscribe *"),
+    ("rpw", "client|tracking on, client|tracking on bcast"),
+    ("nrpw", "pubsub|channels, pubsub|numpat, pubsub|numsub a"),
+    ("nrpw", "client|caching yes, client|getredir, client|trackinginfo, pubsub|help, punsubscribe, unsubscribe"),
+    ("", "client|list type pubsub"),
+    ("", "client|list, config|get port"),
+    ("", "bgsave, client|kill 127.0.0.1:1, config|set port 1, save"),
+    // These commands concern only the connection, the protocol, or features that kvd lacks.
+    ("-nrpw", "auth p, quit, reset"),
+    (
+        "nrpw",
+        "acl|help, acl|whoami, client|getname, client|help, client|id, client|info, client|no-evict on, client|setinfo lib-name \
+         x, client|setname x, command, command|count, command|docs, command|help, command|info, config|help, discard, echo x, \
+         hello, memory|help, multi, object|help, ping, readonly, readwrite, role, select 0, slowlog|get, slowlog|help, \
+         slowlog|len, slowlog|reset, time, unwatch",
+    ),
+];
+
+/// Starts a server, and returns it with each client's letter and secret.
+fn start() -> (AuthServer, Vec<(char, String)>) {
+    let server = AuthServer::start("", &[]);
+    let create = |(letter, flags): (char, &[&str])| {
+        (letter, server.token(&[&["create", &format!("token-{letter}")], flags].concat()))
+    };
+    let mut clients = Vec::from(CLIENTS.map(create));
+    clients.extend([('-', String::new()), ('!', server.admin.clone())]);
+    (server, clients)
+}
+
+fn request(server: &AuthServer, secret: &str, line: &str, body: &str) -> RawResponse {
+    let header = if secret.is_empty() { String::new() } else { format!("Bearer {secret}") };
+    if !line.starts_with("HEAD") {
+        return server.request(&header, line, body);
+    }
+    let mut connection = RawConnection::open(server.server.address());
+    let header = if header.is_empty() { header } else { format!("Authorization: {header}\r\n") };
+    connection.send(format!("{line} HTTP/1.1\r\nHost: localhost\r\n{header}\r\n").as_bytes());
+    connection.read_head_response()
+}
+
+fn connect(server: &AuthServer, secret: &str) -> RespConnection {
+    if secret.is_empty() { RespConnection::open(server.server.resp_address()) } else { server.resp(secret) }
+}
+
+#[test]
+fn every_route_is_authorized() {
+    let (server, clients) = start();
+    let document: Value = serde_json::from_slice(&request(&server, "", "GET /openapi.json", "").body).unwrap();
+    let mut untested = BTreeSet::new();
+    for (path, methods) in document["paths"].as_object().unwrap() {
+        let methods = methods.as_object().unwrap().keys().filter(|method| *method != "parameters" && *method != "head");
+        // Skip the duplicate routes that take the key in base64url.
+        untested.extend(methods.filter(|_| !path.contains("64/")).map(|method| (method.to_uppercase(), path.clone())));
+    }
+    for (allowed, line, body, path) in ROUTES {
+        for (letter, secret) in &clients {
+            let response = request(&server, secret, line, body);
+            let denied = if *letter == '-' { 401 } else { 403 };
+            let is_allowed = *letter == '!' || allowed.contains(*letter);
+            assert_eq!(response.status == denied, !is_allowed, "{line} by {letter}: {response:?}");
+            assert!(response.status != 401 || *letter == '-', "{line} by {letter}: {response:?}");
+        }
+        untested.remove(&(line.split(' ').next().unwrap().replace("HEAD", "GET"), (*path).to_owned()));
+    }
+    assert!(untested.is_empty(), "missing in ROUTES: {untested:?}");
+}
+
+#[test]
+fn every_command_is_authorized() {
+    let (server, clients) = start();
+    let mut untested: BTreeSet<_> = RECORDS.iter().map(|record| record.name).collect();
+    // Container commands are tested through their subcommands.
+    untested.retain(|name| !RECORDS.iter().any(|record| record.container() == Some(*name)) || *name == "command");
+    // SHUTDOWN is not in the table, because the admin would stop the server with it.
+    for (allowed, lines) in COMMANDS.iter().chain([&("", "shutdown")]) {
+        for line in lines.split(", ") {
+            for (letter, secret) in clients.iter().filter(|(letter, _)| (*letter, line) != ('!', "shutdown")) {
+                let mut connection = connect(&server, secret);
+                let replies: Vec<_> =
+                    line.split(" then ").map(|line| connection.run_line(&line.replace('|', " "))).collect();
+                let denied = if *letter == '-' { "(error) NOAUTH" } else { "(error) NOPERM" };
+                let is_allowed = *letter == '!' || allowed.contains(*letter);
+                assert_eq!(
+                    replies.iter().any(|reply| reply.starts_with(denied)),
+                    !is_allowed,
+                    "{line} by {letter}: {replies:?}"
+                );
+            }
+            untested.remove(line.rsplit(" then ").next().unwrap().split(' ').next().unwrap());
+        }
+    }
+    assert!(untested.is_empty(), "missing in COMMANDS: {untested:?}");
+}
