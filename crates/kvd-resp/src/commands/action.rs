@@ -4,13 +4,13 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvd_types::{Database, Key};
+use kvd_types::{Command, Database, Key};
 
-use super::messages::{Messages, Naming, Tracking};
-use super::{Cluster, Conditional, Eval};
 use crate::bits::{Bits, Operator};
+use crate::compare::Comparison;
 use crate::encode::Protocol;
 use crate::lcs::Lcs;
+use crate::reply::ReplyFormat;
 
 /// A parsed Redis command that the connection or server handles.
 #[derive(Clone, Debug, PartialEq)]
@@ -204,4 +204,118 @@ pub struct Scan<'r> {
     pub count: usize,
     /// Set if the TYPE option names a type other than string, so no key matches.
     pub is_of_other_type: bool,
+}
+
+/// The kind of a subscription.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Naming {
+    /// A single channel.
+    Channel,
+    /// All channels that match a glob.
+    Pattern,
+    /// A single shard channel. Shard channels have their own namespace, which patterns do not match.
+    Shard,
+}
+
+/// A pub/sub command that changes or inspects subscriptions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Messages<'r> {
+    /// SUBSCRIBE, PSUBSCRIBE, SSUBSCRIBE.
+    Subscribe(Naming, Vec<&'r [u8]>),
+    /// UNSUBSCRIBE, PUNSUBSCRIBE or SUNSUBSCRIBE. An empty list removes all subscriptions of that kind.
+    Unsubscribe(Naming, Vec<&'r [u8]>),
+    /// PUBSUB CHANNELS or SHARDCHANNELS, with a glob pattern.
+    Channels(Naming, &'r [u8]),
+    /// PUBSUB NUMSUB or SHARDNUMSUB.
+    CountSubscribers(Naming, Vec<&'r [u8]>),
+    /// PUBSUB NUMPAT.
+    CountPatterns,
+}
+
+/// A client-side caching command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Tracking<'r> {
+    On(TrackingOptions<'r>),
+    Off,
+    /// CLIENT CACHING, where `true` means YES.
+    Caching(bool),
+    GetRedirect,
+    Info,
+}
+
+/// Selects the keys for which a client receives invalidation messages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TrackingMode {
+    /// Every key that the client reads.
+    #[default]
+    Reads,
+    /// Only keys that the client reads directly after CLIENT CACHING YES.
+    OptIn,
+    /// Every key that the client reads, except directly after CLIENT CACHING NO.
+    OptOut,
+    /// Every key that matches one of the client's prefixes (BCAST).
+    Broadcast,
+}
+
+/// The options of CLIENT TRACKING ON.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TrackingOptions<'r> {
+    pub mode: TrackingMode,
+    /// The key prefixes to track in broadcast mode.
+    pub prefixes: Vec<&'r [u8]>,
+    /// The ID of the connection that gets the invalidations.
+    pub redirect: Option<i64>,
+    /// Suppresses invalidations for the connection's own writes.
+    pub no_loop: bool,
+}
+
+/// A Redis Cluster command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cluster {
+    Asking,
+    Info,
+    /// CLUSTER KEYSLOT, with the key's hash slot already computed.
+    KeySlot(u16),
+    MyId,
+    Nodes,
+    Shards,
+    Slots,
+}
+
+/// A write of one key that happens only if a comparison with the key's current value passes.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Conditional<'r> {
+    pub key: Key<'r>,
+    pub comparison: Comparison,
+    /// The unconditional set or delete to execute if the comparison passes.
+    pub write: Command<'r>,
+    /// The format of the reply: [`ReplyFormat::Set`], [`ReplyFormat::Deleted`], or [`ReplyFormat::Previous`] for SET
+    /// with GET.
+    pub shape: ReplyFormat,
+}
+
+/// A request to run a script.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Eval<'r> {
+    /// The script's source, or its SHA-1 digest in hexadecimal.
+    pub script: &'r [u8],
+    /// Whether `script` is a digest rather than source code.
+    pub is_digest: bool,
+    pub is_read_only: bool,
+    /// The keys, followed by the other arguments.
+    pub(super) words: Vec<&'r [u8]>,
+    /// The number of keys at the start of `words`.
+    pub(super) keys: usize,
+}
+
+impl<'r> Eval<'r> {
+    /// Returns the declared keys, which the script sees as KEYS.
+    pub fn keys(&self) -> &[&'r [u8]] {
+        &self.words[..self.keys]
+    }
+
+    /// Returns the non-key arguments, which the script sees as ARGV.
+    pub fn arguments(&self) -> &[&'r [u8]] {
+        &self.words[self.keys..]
+    }
 }

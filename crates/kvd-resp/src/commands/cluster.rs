@@ -2,21 +2,8 @@
 
 use kvd_types::slot;
 
-use super::{Action, Built, CommandSpec, action};
+use super::{Action, Built, Cluster, CommandSpec, action};
 use crate::parse::Request;
-
-/// A Redis Cluster command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cluster {
-    Asking,
-    Info,
-    /// CLUSTER KEYSLOT, with the key's hash slot already computed.
-    KeySlot(u16),
-    MyId,
-    Nodes,
-    Shards,
-    Slots,
-}
 
 macro_rules! plain {
     ($($name:ident $asked:ident;)*) => {

@@ -1,25 +1,13 @@
 //! Parses the conditions of SET, DELEX and DELIFEQ. A condition that the engine supports becomes part of the store
 //! command. Any other condition becomes a [`Conditional`].
 
-use kvd_types::{Command, Condition, Delete, Key};
+use kvd_types::{Command, Condition, Delete};
 
-use super::{Action, Built, CommandSpec, action, is, key, one};
+use super::{Action, Built, CommandSpec, Conditional, action, is, key, one};
 use crate::compare::Comparison;
 use crate::error;
 use crate::parse::Request;
 use crate::reply::ReplyFormat;
-
-/// A write of one key that happens only if a comparison with the key's current value passes.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Conditional<'r> {
-    pub key: Key<'r>,
-    pub comparison: Comparison,
-    /// The unconditional set or delete to execute if the comparison passes.
-    pub write: Command<'r>,
-    /// The format of the reply: [`ReplyFormat::Set`], [`ReplyFormat::Deleted`], or [`ReplyFormat::Previous`] for SET
-    /// with GET.
-    pub shape: ReplyFormat,
-}
 
 /// A parsed condition.
 pub(super) enum Test {

@@ -1,74 +1,13 @@
 //! Parses pub/sub commands and CLIENT TRACKING into an [`Action`].
 
-use super::{Action, Built, CommandSpec, action, integer, is};
+use super::{
+    Action, Built, CommandSpec, Messages, Naming, Tracking, TrackingMode, TrackingOptions, action, integer, is,
+};
 use crate::error;
 use crate::parse::Request;
 
 /// The maximum length of a channel name. The limit bounds the cost of pattern matching.
 const CHANNEL_BYTES_MAX: usize = 64 << 10;
-
-/// The kind of a subscription.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Naming {
-    /// A single channel.
-    Channel,
-    /// All channels that match a glob.
-    Pattern,
-    /// A single shard channel. Shard channels have their own namespace, which patterns do not match.
-    Shard,
-}
-
-/// A pub/sub command that changes or inspects subscriptions.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Messages<'r> {
-    /// SUBSCRIBE, PSUBSCRIBE, SSUBSCRIBE.
-    Subscribe(Naming, Vec<&'r [u8]>),
-    /// UNSUBSCRIBE, PUNSUBSCRIBE or SUNSUBSCRIBE. An empty list removes all subscriptions of that kind.
-    Unsubscribe(Naming, Vec<&'r [u8]>),
-    /// PUBSUB CHANNELS or SHARDCHANNELS, with a glob pattern.
-    Channels(Naming, &'r [u8]),
-    /// PUBSUB NUMSUB or SHARDNUMSUB.
-    CountSubscribers(Naming, Vec<&'r [u8]>),
-    /// PUBSUB NUMPAT.
-    CountPatterns,
-}
-
-/// A client-side caching command.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Tracking<'r> {
-    On(TrackingOptions<'r>),
-    Off,
-    /// CLIENT CACHING, where `true` means YES.
-    Caching(bool),
-    GetRedirect,
-    Info,
-}
-
-/// Selects the keys for which a client receives invalidation messages.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum TrackingMode {
-    /// Every key that the client reads.
-    #[default]
-    Reads,
-    /// Only keys that the client reads directly after CLIENT CACHING YES.
-    OptIn,
-    /// Every key that the client reads, except directly after CLIENT CACHING NO.
-    OptOut,
-    /// Every key that matches one of the client's prefixes (BCAST).
-    Broadcast,
-}
-
-/// The options of CLIENT TRACKING ON.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TrackingOptions<'r> {
-    pub mode: TrackingMode,
-    /// The key prefixes to track in broadcast mode.
-    pub prefixes: Vec<&'r [u8]>,
-    /// The ID of the connection that gets the invalidations.
-    pub redirect: Option<i64>,
-    /// Suppresses invalidations for the connection's own writes.
-    pub no_loop: bool,
-}
 
 /// Returns whether a pub/sub command applies to channels, patterns or shard channels.
 fn naming(record: &CommandSpec) -> Naming {

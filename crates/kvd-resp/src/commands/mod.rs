@@ -28,11 +28,10 @@ use super::error::{self, RespError};
 use super::parse::Request;
 use super::reply::ReplyFormat;
 
-pub use action::{Action, ClientAttribute, CommandFilter, Credentials, Hello, Kill, ReplyMode, Scan, Wait};
-pub use cluster::Cluster;
-pub use conditional::Conditional;
-pub use messages::{Messages, Naming, Tracking, TrackingMode, TrackingOptions};
-pub use scripts::Eval;
+pub use action::{
+    Action, ClientAttribute, Cluster, CommandFilter, Conditional, Credentials, Eval, Hello, Kill, Messages, Naming,
+    ReplyMode, Scan, Tracking, TrackingMode, TrackingOptions, Wait,
+};
 pub use table::RECORDS;
 
 /// The metadata and parser of one command. A subcommand's name includes its parent, as in `client|id`.

@@ -1,33 +1,7 @@
 //! Parses EVAL and SCRIPT commands into an [`Action`].
 
-use super::{Action, Built, CommandSpec, Flags, action, integer, is};
+use super::{Action, Built, CommandSpec, Eval, Flags, action, integer, is};
 use crate::parse::Request;
-
-/// A request to run a script.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Eval<'r> {
-    /// The script's source, or its SHA-1 digest in hexadecimal.
-    pub script: &'r [u8],
-    /// Whether `script` is a digest rather than source code.
-    pub is_digest: bool,
-    pub is_read_only: bool,
-    /// The keys, followed by the other arguments.
-    words: Vec<&'r [u8]>,
-    /// The number of keys at the start of `words`.
-    keys: usize,
-}
-
-impl<'r> Eval<'r> {
-    /// Returns the declared keys, which the script sees as KEYS.
-    pub fn keys(&self) -> &[&'r [u8]] {
-        &self.words[..self.keys]
-    }
-
-    /// Returns the non-key arguments, which the script sees as ARGV.
-    pub fn arguments(&self) -> &[&'r [u8]] {
-        &self.words[self.keys..]
-    }
-}
 
 /// Parses EVAL, EVALSHA and their read-only variants.
 pub(super) fn eval<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {

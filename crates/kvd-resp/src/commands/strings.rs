@@ -6,7 +6,8 @@ use std::ops::Range;
 
 use kvd_types::{Command, Condition, Delete, ExpiryCondition, Key, Modify, Rule, Set, Ttl};
 
-use super::conditional::{Conditional, Test};
+use super::Conditional;
+use super::conditional::Test;
 use super::expiry::{self, TimeFormat};
 use super::{Action, Built, CommandSpec, Commands, Plan, action, integer, is, key, keys_from, one};
 use crate::error::{self, RespError};
