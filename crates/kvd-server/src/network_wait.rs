@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use kvd_config::Config;
-use kvd_store::{own_address, secret_file};
-use tokio::time::{MissedTickBehavior, interval};
+use kvd_store::{every, own_address, secret_file};
 use tracing::{info, warn};
 
 use super::state::ServerState;
@@ -62,8 +61,7 @@ pub(crate) async fn before_joining(config: &Config, show: &dyn Fn(&str)) -> anyh
 /// Retries `attempt` for as long as it fails because a host name does not resolve, or an IP address or route is
 /// unavailable. Each such error is passed to `show`.
 async fn retry<T>(show: &dyn Fn(&str), attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let (mut attempts, mut warned) = (interval(RETRY_PERIOD), None::<Instant>);
-    attempts.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut attempts, mut warned) = (every(RETRY_PERIOD), None::<Instant>);
     loop {
         attempts.tick().await;
         match attempt().await {

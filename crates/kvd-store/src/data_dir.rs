@@ -1,5 +1,7 @@
 //! The names of files and directories in a data directory.
 
+use anyhow::Context as _;
+use kvd_journal::Disk;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -23,4 +25,10 @@ pub fn secret_file(config: &Config) -> PathBuf {
 pub fn has_data(dir: &Path) -> bool {
     let mut files = fs::read_dir(dir).into_iter().flatten().flatten();
     files.any(|file| file.path().extension().is_some_and(|extension| extension == "journal"))
+}
+
+/// Returns whether the data directory has a file whose name ends with `suffix`.
+pub(crate) fn has_file(disk: &dyn Disk, suffix: &str) -> anyhow::Result<bool> {
+    let names = disk.list().with_context(|| format!("cannot read {}", disk.location()))?;
+    Ok(names.iter().any(|name| name.ends_with(suffix)))
 }

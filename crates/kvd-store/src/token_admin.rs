@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kvd_cluster::Tokens as Agreed;
 use kvd_wire::text::decode_utf8;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::timeout;
 use tracing::warn;
 
 use super::blocking;
@@ -17,6 +17,7 @@ use crate::auth::tokens::{Token, Tokens};
 use crate::error::StoreError;
 use crate::replicated::member::Member;
 use crate::store::Store;
+use crate::util::every;
 
 /// How long a request to list the tokens waits for a quorum. `kvd token` waits longer than this for the response.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
@@ -38,8 +39,7 @@ pub async fn check_token_file(store: &Store, auth: &Auth) {
     if store.group().is_none() {
         return;
     }
-    let mut ticks = interval(CHECK_PERIOD);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = every(CHECK_PERIOD);
     let (mut seen, mut checked) = (None, None);
     loop {
         ticks.tick().await;

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use futures_util::future::select_all;
 use kvd_config::{Address, Config};
+use kvd_store::RepeatedFailure;
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -34,9 +35,6 @@ const OUT_OF_FILES_PAUSE: Duration = Duration::from_millis(100);
 
 /// Only the server's user and root may open the private socket.
 const PRIVATE_MODE: u32 = 0o600;
-
-/// The minimum interval between log lines about accept failures.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The error context for a failed bind, which identifies the listen address.
 #[derive(Debug, thiserror::Error)]
@@ -132,7 +130,7 @@ impl Listeners {
         if self.0.is_empty() {
             return pending().await;
         }
-        let mut failures = Failures::default();
+        let mut failures = RepeatedFailure::default();
         let permits = Arc::new(Semaphore::new(connections_max.min(Semaphore::MAX_PERMITS)));
         loop {
             // Take one permit for all listeners, so that an idle listener does not withhold a permit from the others.
@@ -158,26 +156,6 @@ impl Listeners {
                 }
             }
         }
-    }
-}
-
-/// Rate-limits the logging of accept failures, which repeat until file descriptors become available.
-#[derive(Default)]
-struct Failures {
-    unlogged: u64,
-    logged_at: Option<Instant>,
-}
-
-impl Failures {
-    /// Records a failure and returns the number to log now, if any. The first is logged immediately, and later ones are
-    /// summed once a minute.
-    fn add(&mut self, now: Instant) -> Option<u64> {
-        self.unlogged += 1;
-        if self.logged_at.is_some_and(|at| now.duration_since(at) < LOG_INTERVAL) {
-            return None;
-        }
-        self.logged_at = Some(now);
-        Some(std::mem::take(&mut self.unlogged))
     }
 }
 
@@ -245,21 +223,4 @@ fn is_connection_error(error: &io::Error) -> bool {
             | ErrorKind::ConnectionRefused
             | ErrorKind::NotConnected
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn accept_failures_are_logged_immediately_then_once_a_minute() {
-        let (mut failures, begin) = (Failures::default(), Instant::now());
-        // Simulate ten failures per second for just over three minutes.
-        let lines: Vec<(u64, u64)> = (0..1_850)
-            .filter_map(|n| failures.add(begin + n * OUT_OF_FILES_PAUSE).map(|times| (u64::from(n) / 10, times)))
-            .collect();
-        assert_eq!(lines, [(0, 1), (60, 600), (120, 600), (180, 600)]);
-        // After an hour without failures, the next one is logged immediately.
-        assert_eq!(failures.add(begin + 60 * LOG_INTERVAL), Some(50));
-    }
 }

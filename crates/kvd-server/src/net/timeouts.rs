@@ -8,10 +8,10 @@ use std::rc::{Rc, Weak};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use kvd_store::LazyAccount;
+use kvd_store::{LazyAccount, every};
 use kvd_types::Limits;
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
+use tokio::time::{Instant, Interval};
 use tracing::debug;
 
 /// How often slow work checks whether its client is still connected.
@@ -70,19 +70,16 @@ pub(crate) struct Streaming(Rc<ConnectionTimer>);
 
 impl ConnectionTimer {
     fn new(clock: Rc<Cell<Instant>>) -> Rc<ConnectionTimer> {
-        let (phase, since) = (Cell::new(Phase::Idle), Cell::new(clock.get()));
-        let (is_streaming, is_endless, unblocked) = (Cell::new(false), Cell::new(false), Cell::new(None));
-        let (ending, unauthenticated_since, account) = (OnceCell::new(), Cell::new(None), LazyAccount::default());
         Rc::new(ConnectionTimer {
-            phase,
-            since,
+            phase: Cell::new(Phase::Idle),
+            since: Cell::new(clock.get()),
             clock,
-            is_streaming,
-            is_endless,
-            unblocked,
-            ending,
-            unauthenticated_since,
-            account,
+            is_streaming: Cell::new(false),
+            is_endless: Cell::new(false),
+            unblocked: Cell::new(None),
+            ending: OnceCell::new(),
+            unauthenticated_since: Cell::new(None),
+            account: LazyAccount::default(),
         })
     }
 
@@ -223,8 +220,7 @@ impl Timeouts {
         let (idle, head, unread) = (limits.keep_alive_timeout, limits.header_timeout, limits.body_idle_timeout);
         // Tick often enough for the shortest limit, but never in a busy loop.
         let tick = (idle.min(head).min(unread) / 4).clamp(Duration::from_millis(10), Duration::from_secs(1));
-        let mut ticks = interval(tick);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let ticks = every(tick);
         // `since` can be up to one tick early, so add one tick to each limit.
         let (idle, head, unread) = (idle + tick, head + tick, unread + tick);
         let (connections, unauthenticated) = (Vec::new(), VecDeque::new());

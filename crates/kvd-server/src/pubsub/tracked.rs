@@ -1,4 +1,4 @@
-//! The tracking table for client-side caching, which specs which clients may have cached which keys. All threads
+//! The tracking table for client-side caching, which records which clients may have cached which keys. All threads
 //! share it. As in Redis, it does not distinguish databases.
 //!
 //! These rules ensure that no stale value stays cached:

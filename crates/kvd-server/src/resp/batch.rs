@@ -5,7 +5,7 @@ use bytes::Buf as _;
 use kvd_resp::commands::{self, Plan};
 use kvd_resp::encode::Protocol;
 use kvd_resp::parse::Request;
-use kvd_store::budget::outbound;
+use kvd_store::outbound;
 use kvd_store::{BatchResponse, RespBatch, Rpc as _, RpcTarget, Store, WatchedKey};
 
 use super::commands::sizes::Sizes;

@@ -41,12 +41,12 @@ pub(crate) struct Clients {
 /// The part of a connection's state that other connections can see.
 pub(crate) struct Client {
     /// The client's address, or `None` for a Unix socket.
-    address: Option<SocketAddr>,
+    pub(crate) address: Option<SocketAddr>,
     /// The server's address, or `None` for a Unix socket.
-    local: Option<SocketAddr>,
+    pub(crate) local: Option<SocketAddr>,
     since: Instant,
     /// Aborts the connection's task from any thread.
-    ending: Option<AbortHandle>,
+    pub(crate) ending: Option<AbortHandle>,
     info: Mutex<ClientInfo>,
     /// Wakes the connection's task.
     waker: Waker,
@@ -97,7 +97,7 @@ pub(crate) struct ClientInfo {
 /// A connection's entry in the registry. Dropping it removes the entry.
 pub(crate) struct Registered<'s> {
     clients: &'s Clients,
-    client: Arc<Client>,
+    pub(crate) entry: Arc<Client>,
     /// The client ID, or 0 for a session that is not in the registry.
     pub(crate) id: u64,
 }
@@ -178,12 +178,12 @@ impl Clients {
         let (client, first_id) = (Arc::new(client), member % ID_RANGES * IDS_OF_MEMBER);
         let id = first_id + self.count.fetch_add(1, Ordering::Relaxed) + 1; // Relaxed: IDs only need to be unique
         locked(&self.open).insert(id, Arc::clone(&client));
-        Registered { clients: self, client, id }
+        Registered { clients: self, entry: client, id }
     }
 
     /// Creates an entry that other connections cannot see.
     pub(crate) fn unlisted(&self, now: Instant) -> Registered<'_> {
-        Registered { clients: self, client: Arc::new(Client::new(None, now, None, Waker::noop().clone())), id: 0 }
+        Registered { clients: self, entry: Arc::new(Client::new(None, now, None, Waker::noop().clone())), id: 0 }
     }
 
     /// Aborts the connections that match the filter, and returns their IDs. The connection `own` is not aborted,
@@ -246,32 +246,17 @@ impl Clients {
 }
 
 impl Registered<'_> {
-    /// Returns a handle that aborts the connection.
-    pub(crate) fn ending(&self) -> Option<AbortHandle> {
-        self.client.ending.clone()
-    }
-
-    /// Returns the client's address, or `None` for a Unix socket.
-    pub(crate) fn address(&self) -> Option<SocketAddr> {
-        self.client.address
-    }
-
-    /// Returns the server's address, or `None` for a Unix socket.
-    pub(crate) fn local_address(&self) -> Option<SocketAddr> {
-        self.client.local
-    }
-
     pub(crate) fn info(&self) -> MutexGuard<'_, ClientInfo> {
-        locked(&self.client.info)
+        locked(&self.entry.info)
     }
 
     pub(crate) fn mailbox(&self) -> Arc<Mailbox> {
-        self.client.mailbox(self.id, &self.clients.channels)
+        self.entry.mailbox(self.id, &self.clients.channels)
     }
 
     #[inline]
     pub(crate) fn has_messages(&self) -> bool {
-        self.client.mailbox.get().is_some_and(|mailbox| mailbox.has_messages())
+        self.entry.mailbox.get().is_some_and(|mailbox| mailbox.has_messages())
     }
 
     /// Waits for a push message. Only the connection's own task may await this, because the mailbox wakes only that
@@ -282,7 +267,7 @@ impl Registered<'_> {
 
     /// Formats the connection's line for CLIENT INFO.
     pub(crate) fn line(&self, now: Instant) -> String {
-        self.client.line(self.id, now)
+        self.entry.line(self.id, now)
     }
 }
 
@@ -294,7 +279,7 @@ impl Drop for Registered<'_> {
         // Hold the lock until the mailbox is closed, so that an unregistered connection never accepts messages.
         let mut open = locked(&self.clients.open);
         open.remove(&self.id);
-        if let Some(mailbox) = self.client.mailbox.get() {
+        if let Some(mailbox) = self.entry.mailbox.get() {
             mailbox.close();
         }
     }

@@ -10,7 +10,7 @@ use bytes::{Buf as _, BytesMut};
 use kvd_resp::commands::ReplyMode;
 use kvd_resp::error::never_fits;
 use kvd_resp::parse::{LARGE_BYTES, Parser, ProtocolError};
-use kvd_store::budget::outbound::FREE_BYTES;
+use kvd_store::outbound::FREE_BYTES;
 use kvd_store::{Counted, Reserved, Store};
 use kvd_types::RECORD_OVERHEAD_BYTES;
 use tokio::io::AsyncReadExt as _;

@@ -178,16 +178,16 @@ fn persistence(lines: &mut Lines, source: &InfoSource<'_>) {
 
 fn stats(lines: &mut Lines, source: &InfoSource<'_>) {
     let traffic = &source.shared.clients.traffic;
-    let totals = traffic.totals();
-    let in_a_second = traffic.per_second(totals, Instant::now());
+    let totals @ [requests, received_bytes, sent_bytes] = traffic.totals();
+    let [request_rate, receive_rate, send_rate] = traffic.per_second(totals, Instant::now());
     let kib = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
     lines.field("total_connections_received", source.shared.clients.count());
-    lines.field("total_commands_processed", totals.requests);
-    lines.field("instantaneous_ops_per_sec", in_a_second.requests);
-    lines.field("total_net_input_bytes", totals.received_bytes);
-    lines.field("total_net_output_bytes", totals.sent_bytes);
-    lines.field("instantaneous_input_kbps", kib(in_a_second.received_bytes));
-    lines.field("instantaneous_output_kbps", kib(in_a_second.sent_bytes));
+    lines.field("total_commands_processed", requests);
+    lines.field("instantaneous_ops_per_sec", request_rate);
+    lines.field("total_net_input_bytes", received_bytes);
+    lines.field("total_net_output_bytes", sent_bytes);
+    lines.field("instantaneous_input_kbps", kib(receive_rate));
+    lines.field("instantaneous_output_kbps", kib(send_rate));
     // Connections over the limit wait instead of being rejected.
     lines.field("rejected_connections", 0);
     let channels = &source.server.channels;

@@ -83,7 +83,7 @@ impl Pages<'_> {
         }
     }
 
-    /// Returns all keys that match a pattern. Stops early with a partial result if `goes_on` returns false.
+    /// Returns all keys that match a pattern. Stops early with a partial result if `continues` returns false.
     pub(crate) fn matching(
         &mut self,
         database: Database,
@@ -141,7 +141,7 @@ impl Pages<'_> {
     }
 }
 
-/// Returns the keys that match a pattern, or `None` if `goes_on` cancels the matching.
+/// Returns the keys that match a pattern, or `None` if `continues` cancels the matching.
 pub(crate) fn filter_by_pattern<'k>(
     pattern: &[u8],
     keys: Vec<Key<'k>>,

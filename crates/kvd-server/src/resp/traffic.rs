@@ -2,8 +2,10 @@
 //! line.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+
+use kvd_store::locked;
 
 /// The shortest interval over which a rate is computed.
 const PERIOD_MIN: Duration = Duration::from_secs(1);
@@ -26,13 +28,8 @@ pub(crate) struct WorkerCounters {
 #[derive(Default)]
 pub(crate) struct Counter(AtomicU64);
 
-/// Traffic counts, either since startup or per second.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Totals {
-    pub(crate) requests: u64,
-    pub(crate) received_bytes: u64,
-    pub(crate) sent_bytes: u64,
-}
+/// The numbers of requests, received bytes and sent bytes, either since startup or per second.
+pub(crate) type Totals = [u64; 3];
 
 /// The last sample, and the rate since the sample before it.
 struct Speed {
@@ -62,51 +59,27 @@ impl Traffic {
     /// Registers the counters of a new worker.
     pub(crate) fn line(&self) -> Arc<WorkerCounters> {
         let line = Arc::new(WorkerCounters::default());
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&line));
+        locked(&self.lines).push(Arc::clone(&line));
         line
     }
 
     pub(crate) fn totals(&self) -> Totals {
-        let lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
-        lines.iter().fold(Totals::default(), |sum, line| sum.with(line.totals(), u64::wrapping_add))
+        let lines = locked(&self.lines);
+        let sum = |count: fn(&WorkerCounters) -> &Counter| lines.iter().map(|line| count(line).get()).sum();
+        [sum(|line| &line.requests), sum(|line| &line.received_bytes), sum(|line| &line.sent_bytes)]
     }
 
     /// Returns the rate per second since the last sample. If that sample is less than a second old, returns the
     /// previous rate.
     pub(crate) fn per_second(&self, totals: Totals, now: Instant) -> Totals {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = locked(&self.last);
         let period = now.saturating_duration_since(last.asked);
         if period >= PERIOD_MIN {
             // Saturate, because concurrent callers may take the lock in a different order than they read the totals.
-            let since = totals.with(last.totals, u64::saturating_sub);
-            *last = Speed { asked: now, totals, in_a_second: since.in_each_second_of(period) };
+            let rate = |index: usize| totals[index].saturating_sub(last.totals[index]) as f64 / period.as_secs_f64();
+            *last = Speed { asked: now, totals, in_a_second: std::array::from_fn(|index| rate(index).round() as u64) };
         }
         last.in_a_second
-    }
-}
-
-impl WorkerCounters {
-    fn totals(&self) -> Totals {
-        Totals {
-            requests: self.requests.get(),
-            received_bytes: self.received_bytes.get(),
-            sent_bytes: self.sent_bytes.get(),
-        }
-    }
-}
-
-impl Totals {
-    /// Combines each count with the corresponding count of `other`.
-    fn with(self, other: Totals, become_one: impl Fn(u64, u64) -> u64) -> Totals {
-        Totals {
-            requests: become_one(self.requests, other.requests),
-            received_bytes: become_one(self.received_bytes, other.received_bytes),
-            sent_bytes: become_one(self.sent_bytes, other.sent_bytes),
-        }
-    }
-
-    fn in_each_second_of(self, period: Duration) -> Totals {
-        self.with(self, |count, _| (count as f64 / period.as_secs_f64()).round() as u64)
     }
 }
 
@@ -125,10 +98,10 @@ mod tests {
         other.sent_bytes.add(5_000);
         let ask = |ms| traffic.per_second(traffic.totals(), after(ms));
         assert_eq!(ask(999), Totals::default(), "the interval is too short for a rate");
-        assert_eq!(ask(2_000), Totals { requests: 1_000, received_bytes: 0, sent_bytes: 2_500 });
+        assert_eq!(ask(2_000), [1_000, 0, 2_500]);
         one.requests.add(100);
-        assert_eq!(ask(2_500).requests, 1_000);
-        assert_eq!(ask(4_000), Totals { requests: 50, ..Totals::default() });
-        assert_eq!(traffic.totals().requests, 2_100);
+        assert_eq!(ask(2_500)[0], 1_000);
+        assert_eq!(ask(4_000), [50, 0, 0]);
+        assert_eq!(traffic.totals()[0], 2_100);
     }
 }

@@ -2,14 +2,13 @@
 //! reused while they stay the same.
 
 use std::cell::{Cell, RefCell, RefMut};
-use std::net::SocketAddr;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use http_body_util::{Either, Empty};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
-use kvd_cluster::{Client, Peer};
+use kvd_cluster::Peer;
 use kvd_store::{AuthenticatedUser, Authenticator, Principal, constant_time_eq};
 use kvd_wire::rest::authorization;
 use kvd_wire::rest::plain_get::Reader;
@@ -26,9 +25,9 @@ pub(crate) type Sent = Either<Incoming, Empty<Bytes>>;
 
 /// The client state of one HTTP connection.
 pub(crate) struct HttpClientState {
-    info: ConnectionInfo,
+    pub(super) info: ConnectionInfo,
     /// The principal used when authentication is off.
-    anyone: Rc<Principal>,
+    pub(super) anyone: Rc<Principal>,
     /// The server's owner, who needs no token. Only set on the private socket.
     owner: Option<Rc<Principal>>,
     last: RefCell<Option<CachedAuth>>,
@@ -37,7 +36,7 @@ pub(crate) struct HttpClientState {
     /// The cached connection to the leader, opened by the first proxied request.
     pub(crate) upstream: Cell<Option<LeaderConnection>>,
     /// Set if the current request has already timed out waiting for a leader.
-    is_late: Cell<bool>,
+    pub(super) is_late: Cell<bool>,
 }
 
 struct CachedAuth {
@@ -63,15 +62,10 @@ impl HttpClientState {
         }
     }
 
-    /// Returns whether another cluster member proxies this connection.
-    pub(crate) fn is_forwarded(&self) -> bool {
-        self.info.is_forwarded
-    }
-
     /// Returns whether requests may be proxied to another member. The owner has no identity on other members, and a
     /// request is never proxied twice.
     pub(crate) fn may_be_proxied(&self) -> bool {
-        !self.is_forwarded() && !self.is_owner()
+        !self.info.is_forwarded && !self.is_owner()
     }
 
     /// Returns whether the client is the server's owner, on the private socket.
@@ -79,29 +73,9 @@ impl HttpClientState {
         self.owner.is_some()
     }
 
-    /// Returns the description of this client that is sent to another member.
-    pub(crate) fn client(&self) -> Client {
-        self.info.client()
-    }
-
-    /// Records that the current request timed out waiting for a leader.
-    pub(crate) fn set_leader_timed_out(&self) {
-        self.is_late.set(true);
-    }
-
-    /// Returns and clears the flag set by `set_leader_timed_out`.
-    pub(crate) fn take_leader_timed_out(&self) -> bool {
-        self.is_late.take()
-    }
-
     /// Returns whether the client has ever authenticated on this connection.
     pub(crate) fn is_authenticated(&self) -> bool {
         self.last.borrow().is_some()
-    }
-
-    /// Returns the principal used when authentication is off.
-    pub(crate) fn anyone(&self) -> &Principal {
-        &self.anyone
     }
 
     /// Returns the parser for plain GETs. It is reset when the authentication settings change, so that cached
@@ -112,10 +86,6 @@ impl HttpClientState {
             *reader = (version, Reader::default());
         }
         RefMut::map(reader, |(_, reader)| reader)
-    }
-
-    pub(crate) fn address(&self) -> Option<SocketAddr> {
-        self.info.address
     }
 
     /// Authenticates a request by its `Authorization` header.

@@ -63,7 +63,7 @@ pub(super) async fn serve(
     let is_read = body.is_end_stream();
     let mut response = response.unwrap_or_else(|problem| {
         let mut response = problem.respond(&service.worker.next_problem_id());
-        if client.is_forwarded() && problem.is_no_leader() {
+        if client.info.is_forwarded && problem.is_no_leader() {
             response.headers_mut().insert(NO_LEADER_HEADER, HeaderValue::from_static("true"));
         }
         if !is_read {

@@ -148,7 +148,7 @@ impl FastPath {
                     Ok(true) => is_newest = true,
                     Ok(false) => break false,
                     Err(_) => {
-                        client.set_leader_timed_out();
+                        client.is_late.set(true);
                         break false;
                     }
                 },
@@ -215,7 +215,7 @@ impl FastPath {
                 count += 1;
             }
         });
-        let principal = known.as_deref().unwrap_or(client.anyone());
+        let principal = known.as_deref().unwrap_or(&client.anyone);
         if count > 0 && !self.answer_keys(store, principal, &keys[..count], timer.now(), output) {
             // The normal path in `serve_with_hyper` produces the error response.
             return (0, NextInput::Other);

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{Response, Version};
 use kvd_store::blocking::{self, LONG_WORK_BYTES};
-use kvd_store::budget::outbound::{self, encoded_bytes};
+use kvd_store::outbound::{self, encoded_bytes};
 use kvd_store::{
     Access, CommandRef, Context, Executed, Forwarded, ForwardedResponse, Group, Principal, Route, Store, StoreError,
     StoreRevision,

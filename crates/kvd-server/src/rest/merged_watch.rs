@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tracing::error;
 
-use super::merged::Writer;
+use super::channel_body::Writer;
 use super::watch::KEEP_ALIVE_INTERVAL;
 use crate::state::ServerState;
 

@@ -7,13 +7,14 @@
 //! | `dispatch` | The entry point of all other requests, from clients and from other nodes |
 //! | `proxy` | Proxying from a follower to the leader |
 //! | `keys` | Commands and transactions |
-//! | `streams`, `watch`, `merged_watch`, `export`, `merged` | Watches and exports |
+//! | `streams`, `watch`, `merged_watch`, `export`, `channel_body` | Watches and exports |
 //! | `import` | Imports |
 //! | `admin` | Status and administration |
 //! | `service`, `client`, `body` | The state of a worker and of a connection, and bodies |
 
 mod admin;
 mod body;
+mod channel_body;
 mod client;
 mod connection;
 mod dispatch;
@@ -21,7 +22,6 @@ mod export;
 mod gets;
 mod import;
 mod keys;
-mod merged;
 mod merged_watch;
 mod proxy;
 mod service;

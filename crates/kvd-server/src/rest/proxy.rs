@@ -80,7 +80,7 @@ pub(crate) async fn route(
 ) -> Result<RequestRoute, Problem> {
     let (Some(member), Some(store)) = (service.server.member(), service.worker.store()) else { return Ok(HERE) };
     // Always consume the flag, because it applies only to this request.
-    let is_late = client.take_leader_timed_out();
+    let is_late = client.is_late.take();
     if client.is_owner() || member.leader() == Leader::Local || !needs_leader(store, head) {
         return Ok(HERE);
     }
@@ -138,7 +138,7 @@ async fn route_on_follower(
     }
     // Without a leader, the member list can still be served locally.
     let is_about_members = head.uri.path() == "/v1/cluster";
-    let (is_forwarded, purpose) = (client.is_forwarded(), Purpose::Rest(client.client()));
+    let (is_forwarded, purpose) = (client.info.is_forwarded, Purpose::Rest(client.info.client()));
     let connecting = member.connect(is_forwarded, &purpose);
     let connected = match is_about_members {
         true => tokio::time::timeout(MEMBERS_TIMEOUT, connecting).await.unwrap_or(Err(StoreError::NoLeader)),
@@ -168,7 +168,7 @@ pub(crate) async fn proxy(
     timer: &Rc<ConnectionTimer>,
 ) -> Result<Response<Relayed>, Problem> {
     let Some(member) = service.server.member() else { return Err(Problem::no_leader()) };
-    let (until, may_wait) = (Instant::now() + LEADER_TIMEOUT, head.method.is_safe() && !client.is_forwarded());
+    let (until, may_wait) = (Instant::now() + LEADER_TIMEOUT, head.method.is_safe() && !client.info.is_forwarded);
     head.version = Version::HTTP_11;
     remove_hops(&mut head.headers);
     head.headers.remove(EXPECT);
@@ -178,7 +178,7 @@ pub(crate) async fn proxy(
         let (peer, mut sender) = match upstream.take() {
             Some(upstream) => upstream,
             None => {
-                let purpose = Purpose::Rest(client.client());
+                let purpose = Purpose::Rest(client.info.client());
                 let connected = tokio::time::timeout_at(until, member.connect_anywhere(&purpose)).await;
                 let (peer, stream) = connected.ok().and_then(Result::ok).ok_or_else(Problem::no_leader)?;
                 let sender = begin(member, stream, &peer).await?;

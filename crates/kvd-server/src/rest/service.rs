@@ -120,7 +120,7 @@ impl Service {
         let identified = self.worker.auth.read(|authenticator| {
             // Skip the host check for a forwarded request, because the forwarding member has checked it against its own
             // names.
-            if !client.is_forwarded()
+            if !client.info.is_forwarded
                 && authenticator.hosts.check(*version, method, uri, headers)? == Admission::ProbeOnly
             {
                 return Ok(None);
@@ -136,7 +136,7 @@ impl Service {
             }
             Err(_) if is_public(method, uri) => Ok(Rc::new(Principal::Unauthenticated)),
             Err(problem) => {
-                self.server.auth.failures.add(client.address());
+                self.server.auth.failures.add(client.info.address);
                 Err(problem)
             }
         }

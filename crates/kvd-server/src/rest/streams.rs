@@ -14,10 +14,9 @@ use kvd_wire::rest::response::ResponseBuilder;
 use kvd_wire::rest::watch::{self, Watch};
 
 use super::body::{Outgoing, streamed};
-use super::export::ExportBody;
 use super::service::Service;
 use super::watch::WatchOptions;
-use super::{merged, merged_watch};
+use super::{channel_body, merged_watch};
 use crate::net::timeouts::ConnectionTimer;
 
 /// The client and the store of a streaming request.
@@ -59,7 +58,7 @@ pub(super) async fn watch(
             streamed(service.watches.begin(watch, options, guard, &service.server.buffers, streaming))
         }
         Watching::Merged(watch) => {
-            let (body, writer) = merged::channel(&service.server, timer, streaming);
+            let (body, writer) = channel_body::channel(&service.server, timer, streaming);
             tokio::task::spawn_local(merged_watch::run(Arc::clone(&service.server), watch, epoch, guard, writer));
             streamed(body)
         }
@@ -85,15 +84,17 @@ pub(super) async fn export(
     let head = with_revisions(export.head(store.epoch_of(&revision), revision.highest(), databases), &revision);
     let streaming = || service.export_begins(principal, timer, cx.reads);
     let body = match exporting {
-        Exporting::Local { first, .. } => {
-            first.map(|first| streamed(ExportBody::new(first, &service.server.buffers, streaming())))
-        }
+        Exporting::Local { first, .. } => first.map(|first| {
+            let (body, writer) = channel_body::channel(&service.server, timer, streaming());
+            tokio::task::spawn_local(super::export::run(first, service.server.buffers.clone(), writer));
+            streamed(body)
+        }),
         Exporting::Merged(merged) if builder.is_head() => {
             merged.close().await;
             None
         }
         Exporting::Merged(merged) => {
-            let (body, writer) = merged::channel(&service.server, timer, streaming());
+            let (body, writer) = channel_body::channel(&service.server, timer, streaming());
             tokio::task::spawn_local(async move {
                 if let Err(error) = merged.stream(async |text| writer.write(text).await, || writer.has_left()).await {
                     writer.abort(error).await;

@@ -264,12 +264,9 @@ impl Body for Events {
             return Poll::Pending;
         }
         let mut frame = Vec::new();
-        match this.state {
-            State::Beginning => {
-                this.state = State::Waiting;
-                this.write_place(&format!("store {}", this.shown.epoch), &mut frame);
-            }
-            State::Waiting | State::Writing(_) | State::Over => {}
+        if matches!(this.state, State::Beginning) {
+            this.state = State::Waiting;
+            this.write_place(&format!("store {}", this.shown.epoch), &mut frame);
         }
         let pause = match this.fill(context, &mut frame) {
             Ok(pause) => pause,

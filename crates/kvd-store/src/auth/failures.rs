@@ -3,13 +3,15 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-/// The minimum interval between log lines for one address.
+use crate::util::locked;
+
+/// The minimum interval between log lines about one failure.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The maximum number of tracked addresses. Further addresses share one log line.
@@ -19,13 +21,7 @@ const ADDRESSES_MAX: usize = 1_000;
 pub struct AuthFailures {
     count: AtomicU64,
     /// The key `None` covers Unix socket clients and addresses beyond `ADDRESSES_MAX`.
-    by_address: Mutex<HashMap<Option<IpAddr>, Unlogged>>,
-}
-
-/// An address's failures since its last log line.
-struct Unlogged {
-    count: u64,
-    logged_at: Instant,
+    by_address: Mutex<HashMap<Option<IpAddr>, RepeatedFailure>>,
 }
 
 impl AuthFailures {
@@ -42,28 +38,37 @@ impl AuthFailures {
         }
     }
 
-    /// Returns the number of failures to log now, if any. The first failure is logged immediately, and later ones are
-    /// summed once a minute.
+    /// Returns the number of failures to log now, if any.
     fn count_to_log(&self, address: Option<IpAddr>, now: Instant) -> Option<u64> {
-        let is_due = |unlogged: &Unlogged| now.duration_since(unlogged.logged_at) >= LOG_INTERVAL;
-        let mut by_address = self.by_address.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_address = locked(&self.by_address);
         if by_address.len() >= ADDRESSES_MAX {
-            by_address.retain(|_, unlogged| !is_due(unlogged));
+            by_address.retain(|_, failure| !failure.is_due(now));
         }
         let has_room = by_address.len() < ADDRESSES_MAX || by_address.contains_key(&address);
-        match by_address.get_mut(&address.filter(|_| has_room)) {
-            Some(unlogged) => {
-                unlogged.count += 1;
-                is_due(unlogged).then(|| {
-                    unlogged.logged_at = now;
-                    std::mem::take(&mut unlogged.count)
-                })
-            }
-            None => {
-                by_address.insert(address.filter(|_| has_room), Unlogged { count: 0, logged_at: now });
-                Some(1)
-            }
-        }
+        by_address.entry(address.filter(|_| has_room)).or_default().add(now)
+    }
+}
+
+/// Limits the log lines about a failure that repeats.
+#[derive(Default)]
+pub struct RepeatedFailure {
+    unlogged: u64,
+    logged_at: Option<Instant>,
+}
+
+impl RepeatedFailure {
+    /// Records a failure and returns the number to log now, if any. The first is logged immediately, and later ones are
+    /// summed once a minute.
+    pub fn add(&mut self, now: Instant) -> Option<u64> {
+        self.unlogged += 1;
+        self.is_due(now).then(|| {
+            self.logged_at = Some(now);
+            std::mem::take(&mut self.unlogged)
+        })
+    }
+
+    fn is_due(&self, now: Instant) -> bool {
+        self.logged_at.is_none_or(|at| now.duration_since(at) >= LOG_INTERVAL)
     }
 }
 
@@ -86,5 +91,19 @@ mod tests {
         let logged_at = (0..100_000).filter(|host| tell(100 + host, 61).is_some()).count();
         assert!(logged_at <= ADDRESSES_MAX, "{logged_at}");
         assert!(failures.by_address.lock().unwrap().len() <= ADDRESSES_MAX + 1);
+    }
+
+    #[test]
+    fn repeated_failures_are_summed() {
+        let (mut failures, begin) = (RepeatedFailure::default(), Instant::now());
+        // Simulate ten failures per second for just over three minutes.
+        let lines: Vec<(u64, u64)> = (0..1_850)
+            .filter_map(|n| {
+                failures.add(begin + n * Duration::from_millis(100)).map(|times| (u64::from(n) / 10, times))
+            })
+            .collect();
+        assert_eq!(lines, [(0, 1), (60, 600), (120, 600), (180, 600)]);
+        // After an hour without failures, the next one is logged immediately.
+        assert_eq!(failures.add(begin + 60 * LOG_INTERVAL), Some(50));
     }
 }

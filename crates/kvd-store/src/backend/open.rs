@@ -15,7 +15,7 @@ use tracing::info;
 
 use super::Backend;
 use crate::damage::explain_damage;
-use crate::data_dir::PARTITIONS_DIR;
+use crate::data_dir::{PARTITIONS_DIR, has_file};
 use crate::local::clock::Clock;
 use crate::local::recovery::{Progress, log_recovery, recover_engine};
 use crate::local::settings::{engine_config, options};
@@ -71,7 +71,7 @@ impl Backend {
             let storage = Storage::new(config, member.cluster().engine().clone(), clock.shared(), buffers.clone());
             Backend::of_member(config, Arc::new(storage), member)
         };
-        if !has_journal(&*disk)? {
+        if !has_file(&*disk, ".journal")? {
             if joins {
                 return open_member(true, clock);
             }
@@ -127,11 +127,6 @@ impl Backend {
             threads: Mutex::default(),
         })
     }
-}
-
-fn has_journal(disk: &dyn Disk) -> anyhow::Result<bool> {
-    let names = disk.list().with_context(|| format!("cannot read {}", disk.location()))?;
-    Ok(names.iter().any(|name| name.ends_with(".journal")))
 }
 
 /// Removes a store that was never written to. A system service creates such a store as soon as it is installed.

@@ -33,21 +33,18 @@ impl Drop for Counted {
     }
 }
 
-/// A buffer together with the guard that accounts for it.
-struct Owned<T> {
-    memory: T,
-    _counted: Counted,
-}
+/// A buffer, and the guard that accounts for it.
+pub(super) struct Owned<T, Guard>(pub(super) T, pub(super) Guard);
 
-impl<T: AsRef<[u8]>> AsRef<[u8]> for Owned<T> {
+impl<T: AsRef<[u8]>, Guard> AsRef<[u8]> for Owned<T, Guard> {
     fn as_ref(&self) -> &[u8] {
-        self.memory.as_ref()
+        self.0.as_ref()
     }
 }
 
 /// Wraps outgoing data so that it counts as buffer usage until its last slice is dropped. Counting the body would not
 /// be enough, because hyper drops the body while it still buffers unsent data.
 pub fn counted_bytes(memory: impl AsRef<[u8]> + Send + 'static, buffers: &Buffers) -> Bytes {
-    let _counted = Counted::new(buffers, memory.as_ref().len());
-    Bytes::from_owner(Owned { memory, _counted })
+    let counted = Counted::new(buffers, memory.as_ref().len());
+    Bytes::from_owner(Owned(memory, counted))
 }

@@ -10,6 +10,7 @@
 //! A reservation of any size is granted while the total is below the limit. The total can therefore exceed the limit by
 //! one response, and no response is too large to be sent.
 
+use super::counted::Owned;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -201,7 +202,7 @@ impl Account {
         match response.len() {
             len if len < COUNTED_BYTES_MIN || !response.is_unique() => response,
             len if len < FREE_BYTES => counted_bytes(response, &self.outbound.buffers),
-            len => Bytes::from_owner(Tracked { response, _reservation: self.charge(len) }),
+            len => Bytes::from_owner(Owned(response, self.charge(len))),
         }
     }
 
@@ -216,17 +217,6 @@ impl Account {
             drop((result, claims));
             reservation = self.reserve(needed).await;
         }
-    }
-}
-
-struct Tracked {
-    response: Bytes,
-    _reservation: Reservation,
-}
-
-impl AsRef<[u8]> for Tracked {
-    fn as_ref(&self) -> &[u8] {
-        &self.response
     }
 }
 

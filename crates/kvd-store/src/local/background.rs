@@ -1,16 +1,13 @@
 //! The background thread. It advances the store's clock, removes expired keys, ends idle transactions, and frees memory
 //! that worker threads have deferred.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow};
 use kvd_engine::Engine;
 use tracing::{info, warn};
 
 use super::clock::{Clock, STEP_MS, roughly};
+use super::helper::Stop;
 use super::storage::Storage;
 
 /// The interval between maintenance passes.
@@ -33,76 +30,53 @@ const SWEEPS: usize = 128;
 /// An unused sorted listing is kept for at least this long, and at most twice as long.
 const LIST_IDLE: Duration = Duration::from_secs(10);
 
-pub(crate) struct Background {
-    is_ending: Arc<AtomicBool>,
-    thread: JoinHandle<()>,
-}
-
-impl Background {
-    pub(crate) fn start(storage: &Arc<Storage>) -> anyhow::Result<Background> {
-        let is_ending = Arc::new(AtomicBool::new(false));
-        let (on_thread, ending) = (Arc::clone(storage), Arc::clone(&is_ending));
-        // Update the clock before the first request, because TTLs count from the store's current time.
-        storage.tick();
-        let work = move || {
-            let (engine, clock) = (&on_thread.engine, &on_thread.clock);
-            clock.register_ticker();
-            let mut clock_set = ClockJumpLog::default();
-            let mut worker = engine.worker();
-            let (mut rekeyed, mut forgot) = (0, Instant::now());
-            loop {
-                let mut lag_ms = 0;
-                for _ in 0..SWEEPS {
-                    clock.tick(engine);
-                    lag_ms = engine.sweep(&mut worker, SWEEP_SEGMENTS).max(lag_ms);
-                    // Publish the lag immediately, because a pass takes seconds when many keys expire together.
-                    if lag_ms > 0 {
-                        on_thread.set_expiry_lag_ms(lag_ms);
-                    }
-                    if engine.has_swept_all() {
-                        break;
-                    }
-                }
-                on_thread.set_expiry_lag_ms(lag_ms);
-                clock_set.log_jump(&on_thread);
-                let now = Instant::now();
-                on_thread.transactions.sweep(now);
-                if now.duration_since(forgot) >= LIST_IDLE {
-                    engine.forget_idle_lists();
-                    forgot = now;
-                }
-                let before = std::mem::replace(&mut rekeyed, engine.stats().rekeyed);
-                if rekeyed > before {
-                    warn!(
-                        "many keys have the same hash, which may indicate a hash flooding attack: the index now \
-                         uses SipHash"
-                    );
-                }
-                // Run maintenance in short slices, because the store's clock does not advance during a slice.
-                let wait = if engine.maintain(&mut worker) { Duration::ZERO } else { PERIOD };
-                if !pause(engine, clock, &ending, wait) {
-                    return;
-                }
+pub(super) fn run(storage: &Storage, stop: &Stop) -> anyhow::Result<()> {
+    let (engine, clock) = (&storage.engine, &storage.clock);
+    clock.register_ticker();
+    let mut clock_set = ClockJumpLog::default();
+    let mut worker = engine.worker();
+    let (mut rekeyed, mut forgot) = (0, Instant::now());
+    loop {
+        let mut lag_ms = 0;
+        for _ in 0..SWEEPS {
+            clock.tick(engine);
+            lag_ms = engine.sweep(&mut worker, SWEEP_SEGMENTS).max(lag_ms);
+            // Publish the lag immediately, because a pass takes seconds when many keys expire together.
+            if lag_ms > 0 {
+                storage.set_expiry_lag_ms(lag_ms);
             }
-        };
-        let thread = std::thread::Builder::new().name("kvd-background".into()).spawn(work);
-        Ok(Background { is_ending, thread: thread.context("cannot start a thread")? })
-    }
-
-    /// Stops the thread and waits for it to exit.
-    pub(crate) fn stop(self) -> anyhow::Result<()> {
-        self.is_ending.store(true, Ordering::Release); // Release: pairs with the load in `pause`
-        self.thread.thread().unpark();
-        self.thread.join().map_err(|_| anyhow!("the background thread panicked"))
+            if engine.has_swept_all() {
+                break;
+            }
+        }
+        storage.set_expiry_lag_ms(lag_ms);
+        clock_set.log_jump(storage);
+        let now = Instant::now();
+        storage.transactions.sweep(now);
+        if now.duration_since(forgot) >= LIST_IDLE {
+            engine.forget_idle_lists();
+            forgot = now;
+        }
+        let before = std::mem::replace(&mut rekeyed, engine.stats().rekeyed);
+        if rekeyed > before {
+            warn!(
+                "many keys have the same hash, which may indicate a hash flooding attack: the index now \
+                         uses SipHash"
+            );
+        }
+        // Run maintenance in short slices, because the store's clock does not advance during a slice.
+        let wait = if engine.maintain(&mut worker) { Duration::ZERO } else { PERIOD };
+        if !pause(engine, clock, stop, wait) {
+            return Ok(());
+        }
     }
 }
 
 /// Sleeps for `wait` while keeping the store's clock up to date. Returns `false` if the thread must stop.
-fn pause(engine: &Engine, clock: &Clock, is_ending: &AtomicBool, wait: Duration) -> bool {
+fn pause(engine: &Engine, clock: &Clock, stop: &Stop, wait: Duration) -> bool {
     let until = Instant::now() + wait;
     loop {
-        // Acquire: pairs with the atomic store in `stop`.
-        if is_ending.load(Ordering::Acquire) {
+        if stop.is_set() {
             return false;
         }
         let left = until.saturating_duration_since(Instant::now());

@@ -8,7 +8,7 @@
 //! | `transactions`, `optimistic` | Open transactions, and the transactions of scripts |
 //! | `export`, `import`, `delete_prefix` | Bulk operations |
 //! | `visibility_wait` | Waiting until a commit is visible |
-//! | `threads` | Starting and stopping `background`, `flusher`, `relay` and `snapshots` |
+//! | `threads`, `helper` | Starting and stopping `background`, `flusher` and `snapshots` |
 //! | `clock`, `group_commit`, `throttle`, `snapshot_requests` | The policies and state of those threads |
 
 pub(crate) mod background;
@@ -18,10 +18,10 @@ pub(crate) mod export;
 pub(crate) mod flusher;
 pub(crate) mod group_commit;
 pub(crate) mod handle;
+mod helper;
 pub(crate) mod import;
 pub(crate) mod optimistic;
 pub(crate) mod recovery;
-pub(crate) mod relay;
 pub(crate) mod settings;
 pub(crate) mod snapshot_requests;
 pub(crate) mod snapshots;

@@ -1,14 +1,14 @@
 //! Snapshot requests and their results, shared between the requesters and the snapshot thread.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use kvd_engine::{Engine, SnapshotResult};
 use kvd_journal::Error;
 use tokio::sync::watch;
 
-use crate::util::wall_ms;
+use crate::util::{locked, wall_ms};
 
 /// The error for a snapshot that was interrupted by shutdown.
 const STOPPED: &str = "the server is being stopped";
@@ -18,7 +18,7 @@ fn fits(engine: &Engine) -> bool {
     engine.memory_limit().is_none_or(|(max, _)| engine.stats().totals.memory_bytes() <= max)
 }
 
-/// Snapshot requests and the latest result, storage between requesters and the snapshot thread.
+/// Snapshot requests and the latest result, shared between requesters and the snapshot thread.
 pub struct SnapshotRequests {
     /// The latest request, and the latest request that the thread has started.
     tickets: Mutex<Tickets>,
@@ -74,11 +74,11 @@ impl SnapshotRequests {
     }
 
     pub(crate) fn is_paced(&self, ticket: u64) -> bool {
-        self.tickets().paced == ticket
+        locked(&self.tickets).paced == ticket
     }
 
     fn next_ticket(&self, is_paced: bool) -> u64 {
-        let mut tickets = self.tickets();
+        let mut tickets = locked(&self.tickets);
         tickets.asked += 1;
         let ticket = tickets.asked;
         if is_paced {
@@ -135,7 +135,7 @@ impl SnapshotRequests {
     /// Waits up to `timeout` for a new request, and returns the latest request number.
     pub fn wait(&self, timeout: Duration) -> Option<u64> {
         let waited =
-            self.is_asked.wait_timeout_while(self.tickets(), timeout, |tickets| tickets.asked == tickets.begun);
+            self.is_asked.wait_timeout_while(locked(&self.tickets), timeout, |tickets| tickets.asked == tickets.begun);
         let mut tickets = waited.unwrap_or_else(PoisonError::into_inner).0;
         let is_new = tickets.asked > tickets.begun;
         tickets.begun = tickets.asked;
@@ -160,11 +160,6 @@ impl SnapshotRequests {
             }
         });
         made
-    }
-
-    /// Locks the counters. Poisoning is ignored because they are always consistent.
-    fn tickets(&self) -> MutexGuard<'_, Tickets> {
-        self.tickets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

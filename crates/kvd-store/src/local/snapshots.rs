@@ -1,17 +1,15 @@
 //! The thread that takes snapshots, on the engine's schedule or on request. It works in slices and yields to other
 //! threads between them.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use kvd_config::Durability;
 use kvd_engine::{Engine, Schedule};
 use kvd_journal::Error;
-use tracing::{Span, info, warn};
+use tracing::{info, warn};
 
+use super::helper::Stop;
 use super::storage::Storage;
 use super::throttle::Throttle;
 
@@ -27,59 +25,30 @@ const PACED_GROWTH_BYTES: u64 = 4 << 20;
 /// The start of log messages about stale TTLs after a system clock jump.
 const OUTDATED: &str = "the TTLs on disk predate a change of the system clock";
 
-/// A handle to the snapshot thread. Stopping the thread discards any snapshot in progress.
-pub(crate) struct Snapshots {
-    storage: Arc<Storage>,
-    is_ending: Arc<AtomicBool>,
-    thread: JoinHandle<anyhow::Result<()>>,
-}
-
 /// A function that is called after each snapshot.
 pub(crate) type OnSnapshot = Box<dyn Fn() + Send>;
 
-impl Snapshots {
-    pub(crate) fn start(
-        storage: &Arc<Storage>,
-        durability: Durability,
-        on_snapshot: Option<OnSnapshot>,
-    ) -> anyhow::Result<Snapshots> {
-        let is_ending = Arc::new(AtomicBool::new(false));
-        let (on_thread, ending) = (Arc::clone(storage), Arc::clone(&is_ending));
-        let span = Span::current();
-        let work = move || span.in_scope(|| run(&on_thread, durability, on_snapshot, &ending));
-        let thread = std::thread::Builder::new().name("kvd-snapshots".into()).spawn(work);
-        Ok(Snapshots { storage: Arc::clone(storage), is_ending, thread: thread.context("cannot start a thread")? })
-    }
-
-    /// Stops the thread. Fails if data files are missing and a final snapshot could not replace them.
-    pub(crate) fn stop(self) -> anyhow::Result<()> {
-        self.is_ending.store(true, Ordering::Release); // Release: pairs with the load in `run`
-        self.storage.snapshots.request();
-        self.thread.join().map_err(|_| anyhow!("the snapshot thread panicked")).flatten()
-    }
-}
-
-fn run(
+/// Takes snapshots until the thread is stopped, which discards any snapshot in progress. Fails if data files are missing and a
+/// final snapshot could not replace them.
+pub(super) fn run(
     storage: &Storage,
     durability: Durability,
     on_snapshot: Option<OnSnapshot>,
-    is_ending: &AtomicBool,
+    stop: &Stop,
 ) -> anyhow::Result<()> {
     let (engine, clock) = (&storage.engine, &storage.clock);
     let mut schedule =
         Schedule::new(durability.snapshot_journal_bytes, durability.snapshot_interval, clock.elapsed_ms());
     let (mut seen_bytes, mut last_failure) = (0, None);
-    // Acquire: pairs with the atomic store in `stop`.
-    let is_ending = || is_ending.load(Ordering::Acquire);
     let continues = |pace: Option<&Throttle>| {
         pace.map_or_else(std::thread::yield_now, Throttle::pause);
-        !is_ending()
+        !stop.is_set()
     };
     loop {
         let journal_bytes = engine.durability().map_or(0, |durability| durability.journal_bytes);
         let has_grown = std::mem::replace(&mut seen_bytes, journal_bytes) != journal_bytes;
         let asked = storage.snapshots.wait(if has_grown { PERIOD_IN_USE } else { PERIOD });
-        let is_last = is_ending();
+        let is_last = stop.is_set();
         let mut has_lost = false;
         if is_last {
             // Data from a lost file now exists only in memory, so take a final snapshot before exiting.

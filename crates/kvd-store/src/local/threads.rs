@@ -2,24 +2,23 @@
 
 use std::sync::Arc;
 
+use anyhow::Context as _;
 use kvd_config::Durability;
 use tracing::{error, info};
 
-use super::background::Background;
-use super::flusher::Flusher;
-use super::relay::Relay;
-use super::snapshots::{OnSnapshot, Snapshots};
+use super::helper::Helper;
+use super::snapshots::{self, OnSnapshot};
 use super::storage::Storage;
+use super::{background, flusher};
 
 /// The threads that a store runs in addition to the workers.
 pub(crate) struct Threads {
     storage: Arc<Storage>,
-    background: Background,
-    /// The journal flusher thread. `None` on an in-memory server and on a cluster member.
-    flusher: Option<Flusher>,
-    snapshots: Option<Snapshots>,
-    /// The thread that delivers commits to watches. Only an in-memory server has one.
-    relay: Option<Relay>,
+    background: Helper,
+    /// `None` on a cluster member, whose log is written by Raft.
+    flusher: Option<Helper>,
+    /// `None` on an in-memory server.
+    snapshots: Option<Helper>,
 }
 
 impl Threads {
@@ -28,13 +27,22 @@ impl Threads {
         durability: Option<Durability>,
         on_snapshot: Option<OnSnapshot>,
     ) -> anyhow::Result<Threads> {
-        let background = Background::start(storage)?;
-        // A cluster member needs no flusher, because Raft writes its log.
-        let flushed = durability.filter(|_| !storage.clock.is_shared());
-        let flusher = flushed.map(|durability| Flusher::start(storage, durability)).transpose()?;
-        let snapshots = durability.map(|durability| Snapshots::start(storage, durability, on_snapshot)).transpose()?;
-        let relay = if durability.is_none() { Some(Relay::start(storage)?) } else { None };
-        Ok(Threads { storage: Arc::clone(storage), background, flusher, snapshots, relay })
+        // Update the clock before the first request, because TTLs count from the store's current time.
+        storage.tick();
+        let background = Helper::start("background", storage, background::run)?;
+        let flusher = match durability {
+            Some(_) if storage.clock.is_shared() => None,
+            Some(durability) => {
+                Some(Helper::start("flusher", storage, move |storage, stop| flusher::run(storage, durability, stop))?)
+            }
+            None => Some(Helper::start("flusher", storage, flusher::run_in_memory)?),
+        };
+        let snapshots = durability.map(|durability| {
+            Helper::start("snapshots", storage, move |storage, stop| {
+                snapshots::run(storage, durability, on_snapshot, stop)
+            })
+        });
+        Ok(Threads { storage: Arc::clone(storage), background, flusher, snapshots: snapshots.transpose()? })
     }
 
     /// Closes the store, calls `stop_replication`, and stops all threads, even if one fails. Returns the first error, starting
@@ -44,16 +52,23 @@ impl Threads {
         served: anyhow::Result<()>,
         stop_replication: impl FnOnce() -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let engine = &self.storage.engine;
+        let Storage { engine, clock, snapshots, .. } = &*self.storage;
         engine.close();
+        let stop_flusher = |flusher: Helper| {
+            flusher.stop(|| engine.wake_flusher())?;
+            if engine.durability().is_none() {
+                return Ok(());
+            }
+            clock.tick(engine);
+            engine.finish(clock.elapsed_ms()).context("cannot close the journal cleanly")
+        };
         let ends = [
             stop_replication(),
             // Stop the snapshot thread before the flusher, so that acknowledged writes keep reaching the disk in the
             // meantime.
-            self.snapshots.map_or(Ok(()), Snapshots::stop),
-            self.flusher.map_or(Ok(()), Flusher::stop),
-            self.relay.map_or(Ok(()), Relay::stop),
-            self.background.stop(),
+            self.snapshots.map_or(Ok(()), |thread| thread.stop(|| _ = snapshots.request())),
+            self.flusher.map_or(Ok(()), stop_flusher),
+            self.background.stop(|| {}),
         ];
         let stats = engine.stats();
         info!(keys = stats.totals.keys, revision = stats.revision.0, "stopped");

@@ -1,8 +1,10 @@
 //! Throttles background work. The thread sleeps between short steps, to leave CPU time and disk bandwidth for requests.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+
+use crate::util::locked;
 
 /// The ratio of sleep time to work time.
 const SLEEP_RATIO: u32 = 4;
@@ -25,7 +27,7 @@ impl Throttle {
 
     /// Sleeps in proportion to the work done since the last sleep.
     pub(crate) fn pause(&self) {
-        let mut rested = self.rested.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rested = locked(&self.rested);
         let step = rested.elapsed();
         if step >= STEP_MIN {
             std::thread::sleep(SLEEP_RATIO * step.min(STEP_MAX));
@@ -44,7 +46,7 @@ pub(crate) struct PriorityLock {
 impl PriorityLock {
     pub(crate) fn take(&self, is_urgent: bool) -> MutexGuard<'_, ()> {
         self.urgent.fetch_add(is_urgent.into(), Ordering::Relaxed); // Relaxed: the count is only a hint.
-        let taken = self.lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let taken = locked(&self.lock);
         self.urgent.fetch_sub(is_urgent.into(), Ordering::Relaxed); // Relaxed: the count is only a hint.
         taken
     }

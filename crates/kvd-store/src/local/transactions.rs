@@ -11,7 +11,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use kvd_engine::{Buffers, Engine, Position, Update, View, Worker};
@@ -24,6 +24,7 @@ use super::export::Exporter;
 use crate::auth::authorize::Owner;
 use crate::budget::counted::Counted;
 use crate::error::StoreError;
+use crate::util::locked;
 
 /// How long a commit's outcome is retained, so that a client that retries the commit gets the same result.
 pub(crate) const OUTCOME_KEPT: Duration = Duration::from_secs(60);
@@ -163,7 +164,7 @@ impl Transactions {
     }
 
     pub fn open(&self) -> usize {
-        self.table().open.len()
+        locked(&self.table).open.len()
     }
 
     /// Opens a transaction. Fails if too many are open or the store is closed.
@@ -186,7 +187,7 @@ impl Transactions {
         let (revision, position, kind) = begun?;
         let now = Instant::now();
         let open = Open { kind, database, begun: now, bytes: OVERHEAD_BYTES, exporter: None };
-        let mut table = self.table();
+        let mut table = locked(&self.table);
         table.bytes += open.bytes;
         table.open.insert(name, Slot::Idle { open, since: now });
         Ok(Begun { name, revision, position })
@@ -196,7 +197,7 @@ impl Transactions {
     /// exist or is busy, if open transactions use too much memory, or if a command uses the wrong database.
     pub fn lease(self: &Arc<Self>, name: TransactionKey, commands: &[Command<'_>]) -> Result<Lease, StoreError> {
         let bytes = commands.iter().map(remembered_bytes).sum();
-        let lease = self.lease_from(&mut self.table(), name, bytes)?;
+        let lease = self.lease_from(&mut locked(&self.table), name, bytes)?;
         let mut used = commands.iter().flat_map(|command| database::of_command(command).iter());
         match lease
             .open
@@ -233,7 +234,7 @@ impl Transactions {
 
     /// Leases a transaction for committing, or returns the outcome of its earlier commit.
     pub fn commit(self: &Arc<Self>, name: TransactionKey) -> Result<Committing, StoreError> {
-        let mut table = self.table();
+        let mut table = locked(&self.table);
         match table.outcomes.get(&name) {
             Some(kept) => Ok(Committing::Ended(Arc::clone(&kept.outcome))),
             None => self.lease_from(&mut table, name, 0).map(Box::new).map(Committing::Leased),
@@ -246,14 +247,14 @@ impl Transactions {
 
     /// Resets a transaction's idle timeout.
     pub(crate) fn touch(&self, name: TransactionKey) {
-        if let Some(Slot::Idle { since, .. }) = self.table().open.get_mut(&name) {
+        if let Some(Slot::Idle { since, .. }) = locked(&self.table).open.get_mut(&name) {
             *since = Instant::now();
         }
     }
 
     /// Rolls back transactions that are idle or too old, and drops expired outcomes.
     pub fn sweep(&self, now: Instant) {
-        let mut table = self.table();
+        let mut table = locked(&self.table);
         let overdue = table.open.extract_if(|_, slot| match slot {
             Slot::Idle { open, since } => self.is_overdue(open, *since, now),
             Slot::Busy => false,
@@ -306,7 +307,7 @@ impl Transactions {
     /// limit.
     fn remember(&self, name: TransactionKey, outcome: Arc<Outcome>) {
         let bytes_max = self.outcome_bytes_max.load(Ordering::Relaxed); // Relaxed: the limit publishes no other data.
-        let mut table = self.table();
+        let mut table = locked(&self.table);
         table.outcome_bytes += outcome.bytes();
         let counted = Counted::new(&self.buffers, outcome.bytes());
         table.outcomes.insert(name, Kept { outcome, _counted: counted });
@@ -314,11 +315,6 @@ impl Transactions {
         while table.outcome_bytes > bytes_max && table.ended.len() > 1 {
             table.forget_oldest();
         }
-    }
-
-    fn table(&self) -> MutexGuard<'_, Table> {
-        // Poisoning is ignored because the table is consistent between any two statements.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -431,7 +427,7 @@ impl Kind {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let mut table = self.transactions.table();
+        let mut table = locked(&self.transactions.table);
         match self.open.take() {
             Some(open) => {
                 // Replace the reservation with the actual usage, which may be larger or smaller.

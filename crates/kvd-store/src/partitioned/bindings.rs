@@ -3,7 +3,7 @@
 //! reads and writes.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use kvd_atomic::PerPartition;
 use kvd_types::{Database, Error, Key, Limits, Revision};
@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::codec::WireId;
 use crate::error::StoreError;
 use crate::local::transactions::{OUTCOME_KEPT, TransactionKey};
+use crate::util::locked;
 
 /// The memory limit for retained commit outcomes. Above it, the oldest are discarded early.
 const OUTCOME_BYTES_MAX: usize = 16 << 20;
@@ -77,7 +78,7 @@ impl Bindings {
         database: Option<Database>,
         limits: &Limits,
     ) -> Result<(), Error> {
-        let (mut table, now) = (self.table(), Instant::now());
+        let (mut table, now) = (locked(&self.0), Instant::now());
         if table.open.len() >= limits.transactions_max {
             table.open.retain(|_, binding| !binding.is_overdue(limits, now));
         }
@@ -100,7 +101,7 @@ impl Bindings {
         begun: Option<(Placed, WireId)>,
         limits: &Limits,
     ) -> Result<Binding, StoreError> {
-        let mut table = self.table();
+        let mut table = locked(&self.0);
         let binding = table.used(name, limits)?;
         if let Some((placed, id)) = begun.filter(|_| binding.may_grow()) {
             binding.parts.entry(placed.1).or_insert(id);
@@ -117,7 +118,7 @@ impl Bindings {
         (batch, is_writing): (u64, bool),
         limits: &Limits,
     ) -> Result<(), StoreError> {
-        let mut table = self.table();
+        let mut table = locked(&self.0);
         let binding = table.used(name, limits)?;
         if binding.batch.is_some_and(|other| other != batch) {
             return Err(StoreError::TransactionBusy);
@@ -129,7 +130,7 @@ impl Bindings {
     /// Returns whether to send a keepalive to all subtransactions now. They need one because a request reaches only
     /// some of them.
     pub(crate) fn is_to_touch(&self, name: TransactionKey, limits: &Limits) -> bool {
-        let (mut table, now) = (self.table(), Instant::now());
+        let (mut table, now) = (locked(&self.0), Instant::now());
         let is_due =
             |one: &&mut Binding| one.parts.len() > 1 && now - one.touched > limits.transaction_idle_timeout / 10;
         table.open.get_mut(&name).filter(is_due).map(|binding| binding.touched = now).is_some()
@@ -138,7 +139,7 @@ impl Bindings {
     /// Starts a commit or rollback. A transaction that has used no key ends immediately. Fails if the transaction is
     /// not open, unless this repeats an earlier commit.
     pub(crate) fn end(&self, name: TransactionKey, commits: bool, limits: &Limits) -> Result<Ending, StoreError> {
-        let mut table = self.table();
+        let mut table = locked(&self.0);
         if let Some(outcome) = table.outcomes.get(&name).filter(|_| commits) {
             return Ok(Ending::Ended(outcome.clone()));
         }
@@ -159,22 +160,17 @@ impl Bindings {
 
     /// Closes a transaction, and retains its commit outcome if there is one.
     pub(crate) fn ended(&self, name: TransactionKey, outcome: Option<Outcome>) {
-        self.table().ended(name, outcome);
+        locked(&self.0).ended(name, outcome);
     }
 
     /// Removes transactions that have been idle or open for too long, and old outcomes. The partitions expire their
     /// subtransactions independently.
     pub(crate) fn sweep(&self, limits: &Limits, now: Instant) {
-        let mut table = self.table();
+        let mut table = locked(&self.0);
         table.open.retain(|_, binding| !binding.is_overdue(limits, now));
         while table.ended.front().is_some_and(|(ended, _)| now.duration_since(*ended) > OUTCOME_KEPT) {
             table.forget_oldest();
         }
-    }
-
-    fn table(&self) -> MutexGuard<'_, Table> {
-        // Ignore poisoning, because the table is consistent between any two statements.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -20,13 +20,11 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 const RESPONSE_BYTES: usize = 1 << 20;
 
 /// Requests a partition's commits after this revision. With `None`, only the current revision is returned.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub(crate) struct NextChanges(#[n(0)] pub Option<u64>);
 
 /// The response to `NextChanges`.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub struct Changes {
     /// The revision to pass in the next request.
     #[n(0)]
@@ -37,8 +35,7 @@ pub struct Changes {
 }
 
 /// A key, and what happened to it.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub struct KeyChange {
     #[n(0)]
     key: WireKey,
@@ -46,8 +43,7 @@ pub struct KeyChange {
     event: Event,
 }
 
-#[derive(Clone, Copy, Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Clone, Copy, Debug, Encode, Decode)]
 #[cbor(index_only)]
 enum Event {
     #[n(0)]

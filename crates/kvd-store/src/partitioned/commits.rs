@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout_at};
 use super::codec::RpcResult;
 use super::replica::Replica;
 use super::router::{Handler, Partitioned, Target};
-use super::rpc::{Kind, Rpc, RpcTarget};
+use super::rpc::{Kind, Repetition, Rpc, RpcTarget};
 use crate::blocking::{self, LONG_WORK_BYTES};
 use crate::budget::outbound::{self, Account, Claims};
 use crate::error::StoreError;
@@ -37,13 +37,11 @@ const ANSWER_BYTES: usize = 64 << 10;
 const COMMITS_AT_ONCE: usize = 256;
 
 /// Asks the leader for the latest revision.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub(crate) struct Newest;
 
 /// Asks a replica, or the node that has one, for the commits after a revision.
-#[derive(Clone, Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Clone, Debug, Encode, Decode)]
 pub(crate) struct Commits {
     #[n(0)]
     pub partition: u16,
@@ -63,8 +61,7 @@ pub(crate) struct Commits {
 }
 
 /// The result of a poll.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub enum Polled {
     /// The events, each with its revision but without an event ID, and the last revision that was examined.
     #[n(0)]
@@ -90,8 +87,8 @@ impl Rpc for Commits {
     const KIND: Kind = Kind::Commits;
     type Response = Polled;
 
-    fn is_read(&self) -> bool {
-        true
+    fn repetition(&self) -> Repetition {
+        Repetition::Read
     }
 
     fn needs(&self) -> RpcTarget {

@@ -19,7 +19,7 @@ use rustix::process::geteuid;
 use crate::context::replica_epoch;
 use crate::data_dir::{PARTITIONS_DIR, SET_ASIDE};
 use crate::local::settings::{engine_config, options};
-use crate::util::wall_ms;
+use crate::util::{unless_missing, wall_ms};
 
 /// The minimum share of a node-wide size limit that one replica gets.
 const SHARE_BYTES_MIN: u64 = 1 << 20;
@@ -83,12 +83,9 @@ fn make(path: &Path) -> io::Result<()> {
 
 /// Deletes a replica. The directory is renamed first, so that a partially deleted replica can never be started.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
-    let unless_gone = |done: io::Result<()>| {
-        done.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
-    };
     let dropped = path.with_extension("dropped");
-    unless_gone(fs::remove_dir_all(&dropped))?;
-    unless_gone(fs::rename(path, &dropped).and_then(|()| {
+    unless_missing(fs::remove_dir_all(&dropped))?;
+    unless_missing(fs::rename(path, &dropped).and_then(|()| {
         File::open(path.parent().expect("the path is inside the data directory"))?.sync_all()?;
         fs::remove_dir_all(&dropped)
     }))

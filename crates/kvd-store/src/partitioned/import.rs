@@ -17,7 +17,7 @@ use minicbor::{Decode, Encode};
 
 use super::codec::{RpcResult, Wire};
 use super::router::{Handler, Partitioned, Target};
-use super::rpc::{Kind, Rpc, WirePrincipal};
+use super::rpc::{Kind, Repetition, Rpc, WirePrincipal};
 use crate::auth::authorize::Principal;
 use crate::blocking;
 use crate::context::Receipt;
@@ -29,12 +29,10 @@ use crate::local::import::import_batch;
 pub(crate) const PARTITIONED_BATCH_ITEMS: usize = 10_000;
 
 /// One partition's items from an import batch. They are written in a single commit.
-#[derive(Clone, Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Clone, Debug, Encode, Decode)]
 pub(crate) struct Sets(#[n(0)] Vec<Packed>, #[n(1)] Option<WirePrincipal>);
 
-#[derive(Clone, Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Clone, Debug, Encode, Decode)]
 #[cbor(transparent)]
 struct Packed(#[cbor(n(0), with = "as_bytes")] Bytes);
 
@@ -78,8 +76,8 @@ impl Rpc for Sets {
         LockSet::Whole
     }
 
-    fn is_repeatable(&self) -> bool {
-        false
+    fn repetition(&self) -> Repetition {
+        Repetition::Never
     }
 }
 

@@ -28,7 +28,7 @@ const PAGE_BYTES: usize = 16 << 20;
 /// The time after which an unsorted page does not start another partition. A short page is better than a slow one.
 const PAGE_TIME: Duration = Duration::from_secs(1);
 
-/// Each partition is request for twice its share of the page plus this many names, so that a second request is rarely
+/// Each partition is asked for twice its share of the page plus this many names, so that a second request is rarely
 /// needed.
 const SPARE_NAMES: usize = 8;
 

@@ -14,8 +14,7 @@ use crate::local::storage::Storage;
 
 /// Long-polls for a node's status report. The call returns when the report's version differs from the given version, or
 /// after `REPORT_PERIOD`.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub(crate) struct NextReport(#[n(0)] pub Option<u64>);
 
 impl Rpc for NextReport {
@@ -36,8 +35,7 @@ impl Handler for NextReport {
 }
 
 /// Asks whether the replica with this ID is a member of its Raft group.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub(crate) struct IsMember(#[n(0)] pub u64);
 
 impl Rpc for IsMember {
@@ -53,8 +51,7 @@ impl Handler for IsMember {
 
 /// Asks a replica to take a snapshot if its latest one is old. Copying a snapshot is throttled, but replicating the log
 /// after it is not.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub(crate) struct NewSnapshot;
 
 /// Before a replica is copied, a new snapshot is taken if more than this much log has been written since the latest
@@ -82,8 +79,7 @@ impl Handler for NewSnapshot {
 }
 
 /// Waits until the node has applied everything that the node group has committed so far.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub(crate) struct CatchUp;
 
 /// How long a node tries to catch up with the leader. It is shorter than the time that `kvd token` waits for a
@@ -106,16 +102,14 @@ impl Handler for CatchUp {
 }
 
 /// Requests the statistics of each replica on a node.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub(crate) struct Figures;
 
 /// The pseudo partition number for the node's own statistics, which count cross-partition operations.
 const OF_NODE: u16 = u16::MAX;
 
 /// The statistics of one replica.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub(crate) struct Figured {
     #[n(0)]
     pub partition: u16,

@@ -11,14 +11,13 @@ use minicbor::{Decode, Encode};
 
 use super::codec::{RpcResult, Wire, text};
 use super::router::{Handler, Target};
-use super::rpc::{Kind, Rpc, RpcTarget, WirePrincipal};
+use super::rpc::{Kind, Repetition, Rpc, RpcTarget, WirePrincipal};
 use crate::blocking;
 use crate::context::Receipt;
 use crate::error::StoreError;
 
 /// A request for one partition's share of a page. The fields match those of a sorted list.
-#[derive(Clone, Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Clone, Debug, Encode, Decode)]
 pub(crate) struct Page {
     #[n(0)]
     pub prefix: WireKey,
@@ -44,8 +43,7 @@ pub(crate) struct Page {
 }
 
 /// One partition's share of a page.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub(crate) struct Part {
     #[n(0)]
     pub page: Wire<ListAnswer>,
@@ -64,8 +62,8 @@ impl Rpc for Page {
         if self.reads.is_local() { RpcTarget::Any } else { RpcTarget::LeaderAfterLocks }
     }
 
-    fn is_read(&self) -> bool {
-        true
+    fn repetition(&self) -> Repetition {
+        Repetition::Read
     }
 }
 

@@ -9,7 +9,7 @@ use kvd_cluster::ClusterError;
 use kvd_cluster::rpc::RpcPool;
 use kvd_config::Address;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
+use tokio::time::{Instant, interval, timeout_at};
 use tracing::{debug, info};
 
 use super::map::{REPORT_PERIOD, Report};
@@ -18,15 +18,10 @@ use super::node_rpcs::NextReport;
 use super::reconciler;
 use super::rpc::{Group, RpcOutcome, encode_request};
 use crate::error::StoreError;
-use crate::util::locked;
+use crate::util::{every, locked};
 
 /// Runs until the task is aborted.
 async fn run(node: Arc<Node>) {
-    let every = |period| {
-        let mut turns = interval(period);
-        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        turns
-    };
     let listening = async {
         let (mut tasks, mut listened, mut turns) = (JoinSet::new(), BTreeMap::new(), every(REPORT_PERIOD));
         loop {

@@ -98,7 +98,7 @@ impl ReplicaReconciler {
             return self.handle_halt(&halt).await;
         }
         match &replica {
-            Some(replica) if replica.member.wait_store_replaced().now_or_never().is_some() => {
+            Some(replica) if replica.member.cluster().is_replaced().now_or_never().is_some() => {
                 info!("restarting the replica with a snapshot from another node");
                 return self.close().await;
             }
@@ -234,7 +234,7 @@ impl ReplicaReconciler {
         tokio::select! {
             entered = member.cluster().join_as_voter(peer, &leader) => entered.context("the replica is not a member yet")?,
             // The leader has purged the log entries that follow the copy, and has sent a snapshot instead.
-            () = member.wait_store_replaced() => return Ok(()),
+            () = member.cluster().is_replaced() => return Ok(()),
         }
         info!("this node now has a replica");
         Ok(())

@@ -13,7 +13,7 @@ use minicbor::{Decode, Encode};
 
 use super::codec::{RpcResult, WireId, text};
 use super::router::{Handler, Target};
-use super::rpc::{Kind, Rpc, RpcTarget, WirePrincipal};
+use super::rpc::{Kind, Repetition, Rpc, RpcTarget, WirePrincipal};
 use crate::auth::authorize::Owner;
 use crate::blocking;
 use crate::context::Receipt;
@@ -23,8 +23,7 @@ use crate::local::storage::Storage;
 use crate::local::transactions::TransactionKey;
 
 /// A request to open one partition's export. The fields match those of an export request.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub(crate) struct OpenExport {
     #[n(0)]
     pub prefix: WireKey,
@@ -45,8 +44,7 @@ pub(crate) struct OpenExport {
 }
 
 /// The response to `OpenExport`.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub(crate) struct OpenedExport {
     #[n(0)]
     pub id: WireId,
@@ -59,16 +57,14 @@ pub(crate) struct OpenedExport {
 }
 
 /// A request for about this many bytes of the next records. The export is closed after its last record.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub(crate) struct Records(#[n(0)] pub WireId, #[n(1)] pub usize);
 
 /// A key and its encoded export record.
 pub(crate) type Record = (WireKey, ByteVec);
 
 /// A request to keep a partition's export or subtransaction alive, or to close it.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub(crate) struct KeepAlive {
     #[n(0)]
     pub id: WireId,
@@ -122,8 +118,8 @@ impl Rpc for Records {
     /// The records, and whether they are the last ones.
     type Response = RpcResult<(Vec<Record>, bool)>;
 
-    fn is_repeatable(&self) -> bool {
-        false
+    fn repetition(&self) -> Repetition {
+        Repetition::Never
     }
 }
 

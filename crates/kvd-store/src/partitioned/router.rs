@@ -18,7 +18,7 @@ use super::capped;
 use super::codec::{RpcResult, WireError};
 use super::node::Node;
 use super::replica::Replica;
-use super::rpc::{Group, Rpc, RpcOutcome, RpcTarget, WirePrincipal, encode_cbor, encode_request};
+use super::rpc::{Group, Repetition, Rpc, RpcOutcome, RpcTarget, WirePrincipal, encode_cbor, encode_request};
 use crate::auth::authenticate::AuthCache;
 use crate::blocking;
 use crate::budget::outbound;
@@ -155,7 +155,11 @@ impl Partitioned {
                     Ok(RpcOutcome::Done(done)) => return Ok(decode(done)),
                     Ok(RpcOutcome::Elsewhere(next)) => leader = next,
                     Ok(RpcOutcome::TooLarge(_)) => return Err(StoreError::NoResponseMemory),
-                    Err(Failed::OutcomeUnknown) if !rpc.is_repeatable() => break 'retry Failed::OutcomeUnknown,
+                    Err(Failed::OutcomeUnknown)
+                        if matches!(rpc.repetition(), Repetition::Never | Repetition::IfNoMemory) =>
+                    {
+                        break 'retry Failed::OutcomeUnknown;
+                    }
                     Err(_) => {}
                 }
             }
@@ -290,7 +294,7 @@ impl Partitioned {
         let bytes_max = rest.decode()?;
         // Only limit the encoded response of a read. Rejecting the response of a completed write would make the caller
         // execute the write again.
-        let encoded_max = if rpc.is_read() { bytes_max } else { usize::MAX };
+        let encoded_max = if rpc.repetition() == Repetition::Read { bytes_max } else { usize::MAX };
         let encoded =
             outbound::within(bytes_max, running).await.and_then(|outcome| capped::encode(&outcome, encoded_max));
         Ok(encoded.unwrap_or_else(|needed| encode_cbor(&RpcOutcome::<()>::TooLarge(needed))))
@@ -306,7 +310,8 @@ pub(crate) async fn send_rpc<W: Rpc>(
     group: Group,
     rpc: &W,
 ) -> Result<RpcOutcome<W::Response>, Failed> {
-    let is_capped = (rpc.is_read() || rpc.asks_for_admission()) && outbound::Claims::current().is_some();
+    let is_capped =
+        matches!(rpc.repetition(), Repetition::Read | Repetition::IfNoMemory) && outbound::Claims::current().is_some();
     let mut claimed = 0;
     loop {
         let mut request = encode_request(group, rpc);
@@ -317,7 +322,7 @@ pub(crate) async fn send_rpc<W: Rpc>(
         let outcome = minicbor::decode(&response).map_err(|_| Failed::OutcomeUnknown)?;
         let needed = match outcome {
             RpcOutcome::TooLarge(needed) => needed,
-            _ if rpc.is_read() => response.len(),
+            _ if rpc.repetition() == Repetition::Read => response.len(),
             _ => return Ok(outcome),
         };
         if is_capped && !outbound::claim(needed.saturating_sub(claimed)) {

@@ -91,22 +91,21 @@ pub trait Rpc: Encode<()> + for<'b> Decode<'b, ()> + 'static {
         LockSet::NONE
     }
 
-    /// Returns whether the RPC may be resent if its response was lost.
-    fn is_repeatable(&self) -> bool {
-        true
+    fn repetition(&self) -> Repetition {
+        Repetition::Harmless
     }
+}
 
-    /// Returns whether the RPC changes nothing and may have a large response. Such an RPC runs again if there is no
-    /// memory for its response.
-    fn is_read(&self) -> bool {
-        false
-    }
-
-    /// Returns whether the RPC is a write that first reserves memory for its response, and changes nothing if that
-    /// fails.
-    fn asks_for_admission(&self) -> bool {
-        false
-    }
+/// Whether an RPC may be sent again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Repetition {
+    /// It may be resent if its response was lost.
+    Harmless,
+    /// It changes nothing and may have a large response. It also runs again if there was no memory for that response.
+    Read,
+    /// It is a write that first reserves memory for its response. It runs again only if that fails, which changes nothing.
+    IfNoMemory,
+    Never,
 }
 
 /// The identity of the client on whose behalf an RPC runs. The executing node looks up the token again.
@@ -165,8 +164,7 @@ pub enum Group {
 }
 
 /// A member's response to an RPC.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub(crate) enum RpcOutcome<Done> {
     #[n(0)]
     Done(#[n(0)] Done),

@@ -18,13 +18,12 @@ use super::cross_partition::command::Runnable;
 use super::cross_partition::read_set::{content_type, to_value, to_version};
 use super::records::subtransaction_key;
 use super::router::{Handler, Partitioned, Target};
-use super::rpc::{Kind, Rpc, WirePrincipal};
+use super::rpc::{Kind, Repetition, Rpc, WirePrincipal};
 use crate::blocking;
 use crate::error::StoreError;
 
 /// An RPC to one subtransaction.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub(crate) struct SubtransactionRequest {
     #[n(0)]
     pub id: WireId,
@@ -34,8 +33,7 @@ pub(crate) struct SubtransactionRequest {
     pub order: SubtransactionOp,
 }
 
-#[derive(Clone, Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Clone, Debug, Encode, Decode)]
 pub(crate) enum SubtransactionOp {
     #[n(0)]
     Read(#[n(0)] KeyRequest),
@@ -47,8 +45,7 @@ pub(crate) enum SubtransactionOp {
 }
 
 /// A subtransaction's response. Only the fields that the operation produces are filled in.
-#[derive(Default, Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Default, Encode, Decode)]
 pub(crate) struct SubtransactionResponse {
     #[n(0)]
     pub found: ReadResult,
@@ -60,13 +57,11 @@ pub(crate) struct SubtransactionResponse {
 }
 
 /// A buffered write: a set, or a delete if there is no value.
-#[derive(Clone, Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Clone, Debug, Encode, Decode)]
 pub(crate) struct Written(#[n(0)] WireKey, #[n(1)] Option<(Value, WireTtl)>);
 
 /// The wire form of [`Ttl`]. A duration starts at the commit.
-#[derive(Clone, Copy, Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Clone, Copy, Debug, Encode, Decode)]
 enum WireTtl {
     #[n(0)]
     AsConfigured,
@@ -166,9 +161,9 @@ impl Rpc for SubtransactionRequest {
     const KIND: Kind = Kind::InPart;
     type Response = RpcResult<SubtransactionResponse>;
 
-    fn is_repeatable(&self) -> bool {
+    fn repetition(&self) -> Repetition {
         // A delayed duplicate of a write could overwrite a later write to the same key.
-        !matches!(self.order, SubtransactionOp::Write(_))
+        if matches!(self.order, SubtransactionOp::Write(_)) { Repetition::Never } else { Repetition::Harmless }
     }
 }
 

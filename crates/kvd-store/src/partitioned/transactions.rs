@@ -20,7 +20,7 @@ use super::codec::{RpcResult, WireError, WireId};
 use super::node::Node;
 use super::records::{KeepAlive, subtransaction_key};
 use super::router::{Failed, Handler, Partitioned, Target};
-use super::rpc::{Group, Kind, Rpc, RpcTarget, WirePrincipal};
+use super::rpc::{Group, Kind, Repetition, Rpc, RpcTarget, WirePrincipal};
 use super::subtransactions::commit_parts;
 use crate::access::Access;
 use crate::auth::authorize::{Owner, Principal};
@@ -32,8 +32,7 @@ use crate::local::transactions::{TransactionKey, random_transaction_id};
 const RANDOM_BITS: u32 = 96;
 
 /// Asks a transaction's coordinating node which subtransaction must execute a request with this key.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub(crate) struct Bind {
     #[n(0)]
     who: WirePrincipal,
@@ -48,8 +47,7 @@ pub(crate) struct Bind {
 }
 
 /// Asks a transaction's coordinating node to commit it or roll it back.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub(crate) struct EndTransaction {
     #[n(0)]
     who: WirePrincipal,
@@ -123,7 +121,7 @@ async fn call_coordinator<T>(
     // Boxed, because the future of an RPC that calls other partitions is large.
     match Box::pin(store.call_node(&address, rpc, &async |at| rpc.run(at).await)).await {
         Ok(done) => done.map_err(|WireError(error)| error),
-        Err(Failed::OutcomeUnknown) if !rpc.is_repeatable() => Err(StoreError::OUTCOME_UNKNOWN),
+        Err(Failed::OutcomeUnknown) if rpc.repetition() == Repetition::Never => Err(StoreError::OUTCOME_UNKNOWN),
         Err(_) => Err(StoreError::NoLeader.explained(format!(
             "the node at {address} coordinates this transaction and is not responding. Nothing was done; try again, or \
              begin a new transaction"
@@ -199,8 +197,8 @@ impl Rpc for EndTransaction {
         RpcTarget::Any
     }
 
-    fn is_repeatable(&self) -> bool {
-        false
+    fn repetition(&self) -> Repetition {
+        Repetition::Never
     }
 }
 

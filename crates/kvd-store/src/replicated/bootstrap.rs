@@ -13,7 +13,7 @@ use tracing::info;
 
 use super::member::{self, Member};
 use crate::damage::explain_damage;
-use crate::data_dir::secret_file;
+use crate::data_dir::{has_file, secret_file};
 use crate::local::settings::{engine_config, options};
 use crate::util::wall_ms;
 
@@ -92,7 +92,7 @@ impl MemberOpener<'_> {
                  quorum is running, and that this server has a copy of the cluster secret",
             )
         };
-        if joins || !config.cluster.join.is_empty() && !has_snapshot(&*disk)? {
+        if joins || !config.cluster.join.is_empty() && !has_file(&*disk, ".snapshot")? {
             join()?;
         }
         let opened = Engine::recover_member(engine, Arc::clone(&disk), options, now_ms, config.workers, report);
@@ -100,9 +100,4 @@ impl MemberOpener<'_> {
         let opened = opened.with_context(|| format!("the data in {}", config.data_dir.display()))?;
         Member::start(opened, disk, links, config, runtime, on_tokens)
     }
-}
-
-fn has_snapshot(disk: &dyn Disk) -> anyhow::Result<bool> {
-    let names = disk.list().with_context(|| format!("cannot read {}", disk.location()))?;
-    Ok(names.iter().any(|name| name.ends_with(".snapshot")))
 }

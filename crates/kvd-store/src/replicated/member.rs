@@ -3,7 +3,7 @@
 
 use std::future::pending;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -22,6 +22,7 @@ use super::cluster_secret::links_with_secret;
 use crate::data_dir::secret_file;
 use crate::error::StoreError;
 use crate::local::snapshots::OnSnapshot;
+use crate::util::locked;
 
 /// How long the cluster's threads may take to stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -286,11 +287,6 @@ impl Member {
         }
     }
 
-    /// Waits until a snapshot from the leader has replaced the store, which must then be reopened.
-    pub(crate) async fn wait_store_replaced(&self) {
-        self.cluster.is_replaced().await;
-    }
-
     /// Returns a callback that notifies Raft of a new snapshot, so that it can purge the log.
     pub(crate) fn on_snapshot(&self) -> OnSnapshot {
         let (cluster, handle) = (Arc::clone(&self.cluster), self.handle.clone());
@@ -320,7 +316,7 @@ impl Member {
 
     /// Shuts the member down gracefully. This blocks, so do not call it on a worker thread.
     pub fn shutdown(&self) {
-        let runtime = self.runtime.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let runtime = locked(&self.runtime).take();
         self.handle.block_on(self.cluster.shutdown());
         if let Some(runtime) = runtime {
             runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);

@@ -15,6 +15,7 @@ use tracing::warn;
 
 use super::member::Member;
 use crate::data_dir::SET_ASIDE;
+use crate::util::unless_missing;
 
 /// The marker file. Its first line is this member's address, and the remaining lines are the other members' addresses.
 const MARKER: &str = "cluster.rejoin";
@@ -86,8 +87,4 @@ pub(crate) fn finish_rejoin(config: &Config) -> anyhow::Result<()> {
 /// Returns whether startup failed only because the cluster had no reachable leader, so that a retry may succeed.
 pub fn may_succeed_later(error: &anyhow::Error) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::NotConnected)
-}
-
-fn unless_missing(result: io::Result<()>) -> io::Result<()> {
-    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }

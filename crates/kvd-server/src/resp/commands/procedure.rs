@@ -3,7 +3,7 @@
 use kvd_resp::commands::{Action, Plan};
 use kvd_resp::error::RespError;
 use kvd_resp::parse::Request;
-use kvd_store::budget::outbound;
+use kvd_store::outbound;
 use kvd_store::{Access, Claims, Store};
 use kvd_types::Check;
 

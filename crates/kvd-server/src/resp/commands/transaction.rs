@@ -7,7 +7,7 @@ use kvd_resp::error::{self, RespError, never_fits, refusal};
 use kvd_resp::parse::{LARGE_BYTES, Request, Requests};
 use kvd_resp::reply::{self, ReplyFormat};
 use kvd_store::blocking::LONG_WORK_BYTES;
-use kvd_store::budget::outbound::FREE_BYTES;
+use kvd_store::outbound::FREE_BYTES;
 use kvd_store::{Access, Principal, Reserved, Store, StoreError};
 use kvd_types::{Check, Command, Condition, Database, Error, Key, LimitExceeded, OnFailure, Reply, Transaction};
 

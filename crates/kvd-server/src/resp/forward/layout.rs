@@ -61,8 +61,8 @@ fn viewpoint<'s>(session: &Session<'s>) -> Viewpoint<'s> {
     Viewpoint {
         node: &node_of(session).address,
         is_tls: session.origin.and_then(|origin| origin.info.is_tls).unwrap_or_else(has_no_plain_port),
-        is_local: session.client.address().is_none_or(|client| client.ip().to_canonical().is_loopback()),
-        listener: session.client.local_address().filter(|_| !session.is_proxied()),
+        is_local: session.client.entry.address.is_none_or(|client| client.ip().to_canonical().is_loopback()),
+        listener: session.client.entry.local.filter(|_| !session.is_proxied()),
     }
 }
 

@@ -44,7 +44,7 @@ pub(crate) async fn subscribe(session: &mut Session<'_>, naming: Naming, names: 
         relay = Some(joining.await.map_err(|error| session.error(error))?);
     }
     pubsub::subscribe(session, naming, names).await;
-    let (member, ending) = (Arc::clone(member), session.client.ending());
+    let (member, ending) = (Arc::clone(member), session.client.entry.ending.clone());
     if let Some(own) = session.listener.as_mut().map(|listener| &mut listener.on_node) {
         own.relay = own.relay.take().or(relay);
         if own.ending.is_empty() {

@@ -209,9 +209,7 @@ impl Context {
 
     fn answer(&mut self, command: &Command<'_>, format: ReplyFormat, output: &mut Output) -> Result<(), Abort> {
         let mut result = Some(self.transaction.execute(command)?);
-        reply::write(output, format, self.transaction.now(), || {
-            result.take().expect("this format uses exactly one reply")
-        });
+        reply::write(output, format, self.transaction.now(), || result.take().expect("there is one reply"));
         Ok(())
     }
 

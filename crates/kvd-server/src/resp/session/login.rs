@@ -96,7 +96,7 @@ impl Session<'_> {
         let login = self.service.worker.auth.read(|authenticator| {
             if authenticator.requires_auth() {
                 let found = authenticator.find(&claim, now).ok_or(error::WRONG_PASSWORD)?;
-                return Ok(Some(Login::authenticated(found, authenticator, self.client.address())));
+                return Ok(Some(Login::authenticated(found, authenticator, self.client.entry.address)));
             }
             // Without tokens, only the default user exists, and it needs no password.
             match user {
@@ -107,7 +107,7 @@ impl Session<'_> {
         });
         // On a server without tokens, an AUTH attempt does not count as an authentication failure.
         if login.is_err() && !matches!(*self.login.principal, Principal::Anyone) {
-            self.server.auth.failures.add(self.client.address());
+            self.server.auth.failures.add(self.client.entry.address);
         }
         if let Some(login) = login? {
             self.set_login(Some(Login { credentials: self.server.member().map(|_| claim), ..login }));

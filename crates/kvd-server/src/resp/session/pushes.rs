@@ -114,7 +114,7 @@ impl<'s> Session<'s> {
             self.service.shared.monitors.show(
                 &self.server.channels,
                 &request.in_database(self.database),
-                self.client.address(),
+                self.client.entry.address,
             );
         }
         if self.listener.is_none() {

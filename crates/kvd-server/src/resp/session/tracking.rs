@@ -58,7 +58,7 @@ impl Tracking {
         self.redirect.as_ref().map_or(0, |(id, _)| *id)
     }
 
-    /// Discards the NOLOOP specs up to `notified`, whose invalidations have all been handled.
+    /// Discards the NOLOOP records up to `notified`, whose invalidations have all been handled.
     pub(crate) fn forget_writes(&mut self, notified: Revision) {
         while self.writes.first().is_some_and(|(revision, _)| *revision <= notified) {
             self.writes.pop_first();

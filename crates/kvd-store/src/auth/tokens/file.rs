@@ -95,7 +95,7 @@ pub fn check_name(name: &str) -> anyhow::Result<()> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     ensure!(
         !name.is_empty() && name.len() <= NAME_BYTES_MAX && name.bytes().all(is_plain) && name != "default",
-        "invalid token name {name:?}: use up to {NAME_BYTES_MAX} messages, digits, dots, underscores and dashes; \
+        "invalid token name {name:?}: use up to {NAME_BYTES_MAX} letters, digits, dots, underscores and dashes; \
          \"default\" is reserved"
     );
     Ok(())

@@ -18,13 +18,12 @@ use super::text;
 use crate::access::Access;
 use crate::context::Context;
 use crate::error::StoreError;
-use crate::partitioned::rpc::{Kind, Rpc, RpcTarget, WirePrincipal};
+use crate::partitioned::rpc::{Kind, Repetition, Rpc, RpcTarget, WirePrincipal};
 
 const CBOR: HeaderValue = HeaderValue::from_static(Format::Cbor.content_type());
 
 /// An HTTP request forwarded to a replica.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub struct Forwarded {
     /// The client's identity. `None` inside a transaction, where the sending node has already checked permissions.
     #[n(0)]
@@ -48,8 +47,7 @@ pub struct Forwarded {
 }
 
 /// The kind of access that a request needs, which determines how it is routed.
-#[derive(Clone, Copy, Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Clone, Copy, Debug, Encode, Decode)]
 #[cbor(index_only)]
 pub(crate) enum AccessKind {
     #[n(0)]
@@ -64,8 +62,7 @@ pub(crate) enum AccessKind {
 }
 
 /// A replica's HTTP response.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub struct ForwardedResponse {
     #[cbor(n(0), with = "status")]
     status: StatusCode,
@@ -76,7 +73,7 @@ pub struct ForwardedResponse {
 }
 
 /// HTTP headers, encoded as a CBOR map.
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug)]
 pub struct Headers(pub HeaderMap);
 
 impl Forwarded {
@@ -201,17 +198,13 @@ impl Rpc for Forwarded {
         self.locks.clone().unwrap_or(LockSet::Whole)
     }
 
-    fn is_repeatable(&self) -> bool {
-        // A request that begins a transaction can be repeated, because an unused transaction times out.
-        !matches!(self.kind, AccessKind::Write)
-    }
-
-    fn is_read(&self) -> bool {
-        matches!(self.kind, AccessKind::Read | AccessKind::LocalRead)
-    }
-
-    fn asks_for_admission(&self) -> bool {
-        matches!(self.kind, AccessKind::Write)
+    fn repetition(&self) -> Repetition {
+        match self.kind {
+            AccessKind::Read | AccessKind::LocalRead => Repetition::Read,
+            AccessKind::Write => Repetition::IfNoMemory,
+            // An unused transaction times out.
+            AccessKind::Begin => Repetition::Harmless,
+        }
     }
 }
 

@@ -19,17 +19,15 @@ use crate::error::StoreError;
 pub(crate) type RpcResult<T> = Result<T, WireError>;
 
 /// An error that is sent as a REST problem in CBOR, without HTTP headers.
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug)]
 pub(crate) struct WireError(pub StoreError);
 
 /// A REST message, sent in the same CBOR encoding that clients receive.
-#[derive(Clone)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Clone, Debug)]
 pub(crate) struct Wire<M>(pub M);
 
 /// The wire form of a transaction ID.
-#[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct WireId(#[cbor(n(0), with = "text")] pub TransactionId);
 
 impl From<StoreError> for WireError {

@@ -13,11 +13,10 @@ use minicbor::{Decode, Encode};
 
 use crate::access::Access;
 use crate::auth::authorize::Principal;
-use crate::partitioned::rpc::{Kind, Rpc, RpcTarget, WirePrincipal};
+use crate::partitioned::rpc::{Kind, Repetition, Rpc, RpcTarget, WirePrincipal};
 
 /// A batch of RESP requests that run in order.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub struct RespBatch {
     #[n(0)]
     pub who: WirePrincipal,
@@ -45,8 +44,7 @@ pub struct RespBatch {
 }
 
 /// The wire form of [`Reads`], without the revision.
-#[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 enum Freshness {
     #[n(0)]
@@ -58,8 +56,7 @@ enum Freshness {
 }
 
 /// A watched key and its revision.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub struct WatchedKey {
     #[n(0)]
     key: WireKey,
@@ -69,8 +66,7 @@ pub struct WatchedKey {
 }
 
 /// A pub/sub message to publish after a commit.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub struct Published {
     #[cbor(n(0), with = "bytes")]
     pub channel: Bytes,
@@ -96,8 +92,7 @@ impl Published {
 }
 
 /// The result of executing a batch.
-#[derive(Default, Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Default, Encode, Decode)]
 pub struct BatchResponse {
     /// The number of requests that ran, counted from the start of the batch.
     #[n(0)]
@@ -201,22 +196,13 @@ impl Rpc for RespBatch {
         self.locks.clone().unwrap_or(LockSet::Whole)
     }
 
-    fn is_repeatable(&self) -> bool {
-        !self.may_write
-    }
-
-    fn is_read(&self) -> bool {
-        !self.may_write
-    }
-
-    fn asks_for_admission(&self) -> bool {
-        self.may_write
+    fn repetition(&self) -> Repetition {
+        if self.may_write { Repetition::IfNoMemory } else { Repetition::Read }
     }
 }
 
 /// A script command that is broadcast to all nodes. The client's node has already authorized it.
-#[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum ScriptCommand {
     #[n(0)]

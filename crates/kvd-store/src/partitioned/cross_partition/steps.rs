@@ -6,17 +6,16 @@ use std::sync::Arc;
 use kvd_atomic::{CallError, Leader, MAINTENANCE_PERIOD, Message, Network, Response, Store as _};
 use kvd_types::Error;
 use minicbor::{Decode, Encode};
-use tokio::time::{MissedTickBehavior, interval};
 
 use super::part::ReplicaStore;
 use crate::error::StoreError;
 use crate::partitioned::replica::Replica;
 use crate::partitioned::router::{Handler, Partitioned, Target};
-use crate::partitioned::rpc::{Kind, Rpc, RpcTarget, WirePrincipal};
+use crate::partitioned::rpc::{Kind, Repetition, Rpc, RpcTarget, WirePrincipal};
+use crate::util::every;
 
 /// An RPC that carries one protocol message.
-#[derive(Encode, Decode)]
-#[cfg_attr(test, derive(Debug))]
+#[derive(Debug, Encode, Decode)]
 pub(crate) struct Step {
     /// The client's identity. `None` for messages between partition leaders.
     #[n(0)]
@@ -62,12 +61,12 @@ impl Rpc for Step {
         if self.is_local { RpcTarget::Any } else { RpcTarget::TransferableLeader }
     }
 
-    fn is_repeatable(&self) -> bool {
-        self.message.is_repeatable()
-    }
-
-    fn is_read(&self) -> bool {
-        matches!(self.message, Message::Read(_))
+    fn repetition(&self) -> Repetition {
+        match &self.message {
+            Message::Read(_) => Repetition::Read,
+            message if message.is_repeatable() => Repetition::Harmless,
+            _ => Repetition::Never,
+        }
     }
 }
 
@@ -101,8 +100,7 @@ impl Partitioned {
 
     /// Periodically recovers interrupted transactions on the partitions that this node leads. One worker runs this task.
     pub(crate) async fn run_recovery(self: &Rc<Self>) {
-        let mut ticks = interval(MAINTENANCE_PERIOD);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = every(MAINTENANCE_PERIOD);
         loop {
             ticks.tick().await;
             // Skip idle replicas, to avoid creating handles for them.

@@ -1,4 +1,4 @@
-//! A streaming response body with backpressure, produced by a task that reads from several partitions.
+//! A streaming response body with backpressure, which a task produces.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use crate::state::ServerState;
 const USUAL_FRAME_BYTES_MAX: usize = 1 << 20;
 
 /// A streaming response body that ends when its writer is dropped.
-pub(crate) struct Merged {
+pub(crate) struct ChannelBody {
     frames: Receiver<Result<Bytes, StreamAborted>>,
     /// Prevents the connection from being treated as idle.
     _streaming: Streaming,
 }
 
-/// The producer side of a `Merged` body.
+/// The producer side of a `ChannelBody` body.
 pub(crate) struct Writer {
     frames: Sender<Result<Bytes, StreamAborted>>,
     buffers: Buffers,
@@ -35,14 +35,14 @@ pub(crate) struct Writer {
 /// The error that aborts a streaming response. The connection is closed so that the client cannot treat the response as
 /// complete.
 #[derive(Debug, thiserror::Error)]
-#[error("aborted a response from several partitions: {0}")]
+#[error("an export was aborted: {0}")]
 pub(crate) struct StreamAborted(StoreError);
 
 /// Creates a streaming body, and the writer that produces it.
-pub(crate) fn channel(server: &ServerState, timer: &ConnectionTimer, streaming: Streaming) -> (Merged, Writer) {
+pub(crate) fn channel(server: &ServerState, timer: &ConnectionTimer, streaming: Streaming) -> (ChannelBody, Writer) {
     let ((sender, frames), account) =
         (tokio::sync::mpsc::channel(1), Arc::clone(timer.account().get(&server.outbound)));
-    (Merged { frames, _streaming: streaming }, Writer { frames: sender, buffers: server.buffers.clone(), account })
+    (ChannelBody { frames, _streaming: streaming }, Writer { frames: sender, buffers: server.buffers.clone(), account })
 }
 
 impl Writer {
@@ -54,8 +54,13 @@ impl Writer {
         } else {
             self.account.track(text.into())
         };
+        self.send(text).await;
+    }
+
+    /// Like `write`, for a frame whose memory is already counted.
+    pub(super) async fn send(&self, frame: Bytes) {
         if let Ok(room) = self.frames.reserve().await {
-            room.send(Ok(text));
+            room.send(Ok(frame));
         }
     }
 
@@ -78,7 +83,7 @@ impl Writer {
     }
 }
 
-impl Body for Merged {
+impl Body for ChannelBody {
     type Data = Bytes;
     type Error = StreamAborted;
 
