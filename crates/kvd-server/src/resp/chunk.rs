@@ -9,7 +9,7 @@ use kvd_resp::error::refusal;
 use kvd_resp::parse::{LARGE_BYTES, Request};
 use kvd_resp::reply::{self, ReplyFormat};
 use kvd_store::blocking::LONG_WORK_BYTES;
-use kvd_store::budget::outbound;
+use kvd_store::outbound;
 use kvd_store::{CommandRef, Executed, Receipt, Store};
 use kvd_types::{Command, Error, Key, Modify, Now, OnFailure, Reply, Rule, Transaction};
 
@@ -23,7 +23,7 @@ pub(crate) struct Chunk<'r> {
     gets: Vec<Key<'r>>,
     commands: Vec<Command<'r>>,
     kinds: Vec<ReplyKind>,
-    /// The maximum number of commands that this chunk will hold.
+    /// The maximum number of commands that this chunk will hold. If it is 1, the command runs at once, without allocating.
     capacity: usize,
 }
 
@@ -46,6 +46,9 @@ impl<'r> Chunk<'r> {
         if !self.commands.is_empty() {
             self.run(session);
         }
+        if let Some(store) = session.store.filter(|store| self.capacity == 1 && can_read_visible(session, store)) {
+            return run_gets(session, store, &[key.as_bytes()]);
+        }
         // Allocate the full capacity at once to avoid reallocations.
         self.gets.reserve_exact(self.capacity - self.gets.len());
         self.gets.push(key);
@@ -59,9 +62,12 @@ impl<'r> Chunk<'r> {
         if !self.gets.is_empty() {
             self.run(session);
         }
+        let (command, kind) = as_one(commands, format);
+        if let Some(store) = session.store.filter(|_| self.capacity == 1) {
+            return run_commands(session, store, &[command], &[kind]);
+        }
         self.commands.reserve_exact(self.capacity - self.commands.len());
         self.kinds.reserve_exact(self.capacity - self.kinds.len());
-        let (command, kind) = as_one(commands, format);
         self.commands.push(command);
         self.kinds.push(kind);
         if self.commands.len() == CHUNK {
@@ -205,9 +211,7 @@ fn write_reply(session: &mut Session<'_>, kind: ReplyKind, now: Now, result: Res
     match kind {
         ReplyKind::One(format) => {
             let mut result = Some(result);
-            reply::write(&mut session.output, format, now, || {
-                result.take().expect("this format uses exactly one reply")
-            });
+            reply::write(&mut session.output, format, now, || result.take().expect("there is one reply"));
         }
         ReplyKind::Several(format) => match result {
             Ok(Reply::Transaction { replies, .. }) => {
