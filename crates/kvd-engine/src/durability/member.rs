@@ -59,7 +59,7 @@ impl Engine {
         // Cluster time comes from the log. The local clock may be ahead, and the store's time can never go back.
         store.sequencer.resume(shared.revision, Now::at(0));
         store.sequencer.follow();
-        let journal = Journal::for_member(&writer, report.journal_bytes, applied);
+        let journal = Journal::for_member(&writer, report.journal_bytes, shared.revision);
         assert!(store.durable.set(journal).is_ok(), "a store is recovered once");
         Ok(Member { engine, applied, shared, writer, report })
     }

@@ -213,9 +213,10 @@ impl SnapshotRun {
             // discarded.
             let decided = log.wait_committed(end).filter(|_| store.sequencer.leadership_epoch() == self.reign);
             let (index, shared) = decided.ok_or(Error::LeadershipChanged)?;
+            let revision = shared.revision;
             writer.set_shared(shared);
             writer.finish(index, index, time)?;
-            journal.note_snapshot(index, self.bytes);
+            journal.note_snapshot(revision, self.bytes);
             // The Raft log decides what can be purged.
             return Ok(SnapshotResult { revision: index, purged: Purged::default() });
         }
