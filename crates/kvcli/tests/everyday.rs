@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use kvd_testkit::{Nodes, Server, binary};
+use kvd_testkit::{Nodes, RespConnection, Server, binary};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -111,6 +111,17 @@ fn copy_and_rename_work_across_partitions_and_json_keeps_revisions() {
         let revisions = ["0", "1"].map(|partition| response["revisions"][partition].as_u64().expect(line));
         assert_eq!(response["revision"], revisions[0].max(revisions[1]), "{line}");
     }
+}
+
+#[test]
+fn rename_that_frees_memory_works_at_the_memory_limit() {
+    let server = Server::start_with(&["--in-memory", "--max-memory", "64MiB"]);
+    let user = User::of(&server);
+    user.ok("for key in a b $(seq 20); do head -c 200000 /dev/zero | kvcli set $key --value-file -; done");
+    assert_eq!(RespConnection::open(server.resp_address()).run_line("config set maxmemory 2mb"), "OK");
+    assert_ne!(user.run("kvcli copy a d").0, 0);
+    user.ok("kvcli rename a b --force");
+    assert_eq!(user.ok("kvcli list | grep '[a-z]'"), "b\n");
 }
 
 #[test]

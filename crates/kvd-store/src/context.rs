@@ -27,8 +27,9 @@ pub struct Context<'a> {
     pub request_bytes: usize,
     /// Whether the response contains the revisions of a write. Across partitions, that costs one more round trip.
     pub needs_revisions: bool,
-    /// Whether the response depends on the values that are read, and not only on which keys exist.
-    pub needs_values: bool,
+    /// Whether the response depends on the values that a command reads, and not only on which keys exist. The argument is the
+    /// command's index in a transaction, or 0.
+    pub needs_values: &'a dyn Fn(usize) -> bool,
 }
 
 impl<'a> Context<'a> {
@@ -43,7 +44,7 @@ impl<'a> Context<'a> {
             unacknowledged: Position::NONE,
             request_bytes: 0,
             needs_revisions: true,
-            needs_values: true,
+            needs_values: &|_| true,
         }
     }
 }

@@ -121,6 +121,7 @@ async fn execute(session: &mut Session<'_>, store: &Store, batch: &RespBatch, pl
             break;
         }
         (pipeline.rest, pipeline.planned) = (count..count + 1, plans.get(count).cloned());
+        // Only WAIT blocks here. It names no key, so the batch holds no latch.
         let mut blocked = if let Pause::Blocked(blocked) = pipeline.run(session).await { Some(blocked) } else { None };
         while let Some(Blocked(waiting)) = blocked {
             blocked = waiting.await(session);

@@ -158,10 +158,14 @@ pub(crate) fn is_long(request: &Request<'_>, commands: &Commands<'_>) -> bool {
 /// Executes a request that cannot join a chunk, because it is long or its keys are in several partitions.
 pub(crate) async fn run_alone(session: &mut Session<'_>, commands: Commands<'_>, format: ReplyFormat) {
     let (command, kind) = as_one(commands, format);
-    let needs_values = !matches!(format, ReplyFormat::Count | ReplyFormat::Found { .. });
-    if let Some((result, position, now)) = execute(session, command, true, needs_values).await {
+    if let Some((result, position, now)) = execute(session, command, true, &|_| !counts_keys(format)).await {
         write_reply(session, kind, now, result, position);
     }
+}
+
+/// Returns whether a reply only says how many keys exist, so that their values need not be fetched from other nodes.
+pub(crate) fn counts_keys(format: ReplyFormat) -> bool {
+    matches!(format, ReplyFormat::Count | ReplyFormat::Found { .. })
 }
 
 /// Executes one command. Returns its result, its position and the time for its reply, or writes an error and returns `None`.
@@ -169,7 +173,7 @@ pub(crate) async fn execute(
     session: &mut Session<'_>,
     command: Command<'_>,
     is_long: bool,
-    needs_values: bool,
+    needs_values: &dyn Fn(usize) -> bool,
 ) -> Option<(Result<Reply, Error>, Position, Now)> {
     let (brief, long);
     let command = if is_long && session.store.is_some_and(Store::has_keys) {

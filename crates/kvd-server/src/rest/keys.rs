@@ -171,7 +171,7 @@ async fn execute(store: &Store, cx: &Context<'_>, command: CommandRef<'_>, build
         now: if store.uses_ttl(&access) { store.command_time() } else { store.now() },
     };
     let bytes = executed.result.as_ref().map_or(0, copied_bytes);
-    if bytes < LONG_WORK_BYTES {
+    if bytes < LONG_WORK_BYTES && matches!(command, CommandRef::Brief(_)) {
         return encode(context, &command, executed, builder);
     }
     let encoding = async {

@@ -1,5 +1,5 @@
 //! Memory that requests and responses use outside the engine. It counts towards the store's memory limit.
 
-pub mod counted;
-pub mod inbound;
+pub(crate) mod counted;
+pub(crate) mod inbound;
 pub mod outbound;

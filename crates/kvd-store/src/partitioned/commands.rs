@@ -113,7 +113,7 @@ impl Partitioned {
             return Err(StoreError::OlderNode);
         }
         let (principal, (runnable, keys)) =
-            (cx.principal, Runnable::new(&self.node, command.clone().into_owned(), true));
+            (cx.principal, Runnable::new(&self.node, command.clone().into_owned(), &|_| true));
         let call = async |partition: u16, id, order| {
             self.call(partition, &SubtransactionRequest { id, who: WirePrincipal::of(principal), order }).await
         };

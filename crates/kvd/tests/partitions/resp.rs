@@ -435,3 +435,32 @@ fn unpartitioned_store_does_not_report_cluster_mode() {
     expect(&mut client, "cluster slots => (error) ERR unknown command 'cluster'\nmset a 1 b 2 => OK");
     assert!(client.run_line("info").contains("cluster_enabled:0") && client.run_line("hello").contains("standalone"));
 }
+
+#[test]
+fn exists_inside_multi_does_not_fetch_values() {
+    let nodes = Nodes::start_with(
+        PARTITIONS,
+        1,
+        &["--set", "limits.batch_bytes_max=1MiB", "--set", "limits.value_bytes_max=512KiB"],
+    );
+    let mut client = open(&nodes[0]);
+    for key in ["a", "b", "c", "d"] {
+        assert_eq!(client.run_line(&format!("setrange {key} 399999 x")), "(integer) 400000");
+    }
+    // SETBIT makes the transaction run as a procedure.
+    for write in ["set e 1", "setbit f 0 1"] {
+        let replies = pipeline(&mut client, &["multi", "exists a b c d", "touch a b c d", write, "exec"]);
+        assert_eq!(replies[4].matches("(integer) 4").count(), 2, "{write}: {replies:?}");
+    }
+}
+
+#[test]
+fn member_reports_the_revision_of_its_snapshot() {
+    let members = Nodes::unpartitioned(1);
+    let mut client = open(&members[0]);
+    // Pipelined commits share a log entry, so the log index falls behind the revision.
+    pipeline(&mut client, &["incr a"; 200]);
+    assert_eq!(pipeline(&mut client, &["incr a", "save"])[1], "OK");
+    let info = client.run_line("info persistence");
+    assert!(info.contains("rdb_changes_since_last_save:0"), "{info}");
+}

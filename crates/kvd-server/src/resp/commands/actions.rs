@@ -54,6 +54,8 @@ async fn try_act<'s>(
         }
         Action::Wait(wait) => return Ok(Some(wait::wait(session.store()?, wait))),
         Action::Save => {
+            // The snapshot must contain this client's earlier writes.
+            session.wait_visible().await;
             let (backend, requested) = server::request_snapshots(session)?;
             let failed = |error| StoreError::Internal.explained(format!("cannot take a snapshot: {error}"));
             let saving = async move { backend.wait_for_snapshots(requested).await.map_err(failed) };

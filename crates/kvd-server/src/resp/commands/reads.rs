@@ -17,7 +17,7 @@ use crate::resp::session::Session;
 
 /// Executes a read, and begins its response. Writes an error and returns `None` if the read fails.
 async fn read(session: &mut Session<'_>, command: Command<'_>) -> Option<Reply> {
-    let (result, position, _) = chunk::execute(session, command, false, true).await?;
+    let (result, position, _) = chunk::execute(session, command, false, &|_| true).await?;
     session.begin_response(position);
     result.inspect_err(|error| session.output.error(&refusal(error))).ok()
 }

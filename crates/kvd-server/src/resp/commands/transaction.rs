@@ -10,6 +10,7 @@ use kvd_store::blocking::LONG_WORK_BYTES;
 use kvd_store::outbound::FREE_BYTES;
 use kvd_store::{Access, Principal, Reserved, Store, StoreError};
 use kvd_types::{Check, Command, Condition, Database, Error, Key, LimitExceeded, OnFailure, Reply, Transaction};
+use std::slice;
 
 use super::sizes::Sizes;
 use super::{procedure, server};
@@ -189,7 +190,7 @@ pub(crate) async fn run_queued(
     checks: Vec<Check<'static>>,
     held: Option<&mut Reserved<'_>>,
 ) {
-    let (mut commands, mut database) = (Vec::new(), session.database);
+    let (mut commands, mut only_counts, mut database) = (Vec::new(), Vec::new(), session.database);
     let mut elements = Vec::with_capacity(specs.len());
     for (spec, request) in specs.iter().zip(requests.iter()) {
         let (planned, format) = match plan_queued(spec, &request, &mut database) {
@@ -209,6 +210,7 @@ pub(crate) async fn run_queued(
         elements.push(match planned.iter().try_for_each(|command| session.server.config.resp_limits.check(command)) {
             Ok(()) => {
                 commands.extend(planned);
+                only_counts.resize(commands.len(), chunk::counts_keys(format));
                 Element::Data(format)
             }
             Err(error) => Element::Refused(refusal(&Error::LimitExceeded(error))),
@@ -224,7 +226,12 @@ pub(crate) async fn run_queued(
     if clears && commands.len() + checks.len() > 1
         || actions().any(|(action, _)| procedure::is_procedure(action, session.store))
     {
-        let parts = [Access::Checks(&checks), Access::Commands(&commands)].into_iter();
+        let parts = commands.iter().zip(only_counts).map(|(command, only_counts)| match command {
+            Command::MultiGet { keys, .. } if only_counts => Access::Watch(keys),
+            Command::Get { key } | Command::Peek { key } if only_counts => Access::Watch(slice::from_ref(key)),
+            command => Access::Commands(slice::from_ref(command)),
+        });
+        let parts = parts.chain([Access::Checks(&checks)]);
         let parts: Vec<_> =
             parts.chain(actions().map(|(action, database)| access_of_action(action, database))).collect();
         if let Err(error) =
@@ -245,7 +252,11 @@ pub(crate) async fn run_queued(
             Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Continue })
         }
     };
-    let Some((result, position, now)) = chunk::execute(session, command, is_long, true).await else { return };
+    let Some((result, position, now)) =
+        chunk::execute(session, command, is_long, &|index| only_counts.get(index) != Some(&true)).await
+    else {
+        return;
+    };
     session.begin_response(position);
     let mut replies = match result {
         Ok(Reply::Transaction { replies, .. }) => replies.into_iter(),

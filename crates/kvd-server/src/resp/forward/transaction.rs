@@ -6,7 +6,7 @@ use std::slice;
 
 use futures_util::future::try_join_all;
 use kvd_resp::answers;
-use kvd_resp::commands::{Action, CommandSpec, Flags, Plan};
+use kvd_resp::commands::{Action, CommandSpec, Plan};
 use kvd_resp::error::RespError;
 use kvd_resp::parse::{Request, Requests};
 use kvd_store::{Access, Group, Route};
@@ -18,12 +18,6 @@ use crate::resp::access::{access_of, check_inside};
 use crate::resp::commands::server;
 use crate::resp::commands::transaction::{begin_exec, plan_queued};
 use crate::resp::session::{OUTPUT_BYTES_MAX, Session};
-
-/// Returns whether a queued command is forwarded. This includes SELECT, which affects later keys, and PUBLISH, which must stay in
-/// order.
-fn is_forwarded(spec: &CommandSpec) -> bool {
-    spec.keys.first != 0 || spec.flags.has(Flags::MOVABLE_KEYS) || spec.name == "select" || spec.publishes()
-}
 
 pub(crate) async fn watch(
     session: &mut Session<'_>,
@@ -54,20 +48,26 @@ pub(crate) async fn exec(session: &mut Session<'_>, exec: &CommandSpec) -> Resul
     let partitions = store.partitions().expect("only a partitioned store routes requests");
     let mut route = Access::Checks(&checks).extend_route(Route::AnyPartition, partitions);
     let (mut part, mut database) = (Part::new(session, Destination::Several), session.database);
+    // The plan of each command, and whether it is forwarded.
+    let mut plans = Vec::new();
     for (spec, request) in queue.queued() {
-        let plan = plan_queued(spec, &request, &mut database).ok();
+        let plan = plan_queued(spec, &request, &mut database);
         let access = plan.as_ref().map_or(Access::Connection, |plan| access_of(plan, database));
         // Check the command again, because it may have been queued while the node was still loading.
         check_inside(spec, &access, "MULTI")?;
         // Cache scripts before they run. An invalid script reports its error later, in its own response.
         let _ = plan.as_ref().map(|plan| parts::cache_script(session, plan));
-        if is_forwarded(spec) {
+        let own_route = access.route(partitions);
+        if !matches!(own_route, Route::Here | Route::NodeGroup) {
+            parts::note_writes(session, &access, own_route);
+        }
+        // SELECT affects later keys, and PUBLISH must stay in order.
+        let is_forwarded = own_route != Route::Here || matches!(plan, Ok(Plan::Action(Action::Select(_))));
+        if is_forwarded {
             route = access.extend_route(route, partitions);
             part.batch.push(&request, &access);
         }
-        if is_forwarded(spec) && !spec.publishes() {
-            parts::note_writes(session, &access, access.route(partitions));
-        }
+        plans.push((plan, is_forwarded));
     }
     part.destination = layout::destination_of(session, route, exec, false)?;
     part.batch.set_watched(checks);
@@ -79,17 +79,14 @@ pub(crate) async fn exec(session: &mut Session<'_>, exec: &CommandSpec) -> Resul
     let published = parts::publish_all(session, &part.done.messages).await;
     session.output.array(queue.specs.len());
     let mut action_bytes = 0;
-    for (spec, request) in queue.queued() {
-        if !is_forwarded(spec) {
-            answer_keyless(session, spec, &request, &mut action_bytes).await;
+    for ((spec, request), (plan, is_forwarded)) in queue.queued().zip(plans) {
+        if !is_forwarded {
+            answer_keyless(session, plan, &request, &mut action_bytes).await;
             continue;
         }
         let answer = answers::take(&mut rest);
         let has_run = answers::refusal(&answer).is_none();
-        if has_run
-            && spec.name == "select"
-            && let Ok(Plan::Action(Action::Select(database))) = spec.plan(&request)
-        {
+        if let (true, Ok(Plan::Action(Action::Select(database)))) = (has_run, plan) {
             session.select(database);
         }
         // Use the subscriber count from publishing, because only the leader of the node group has subscribers.
@@ -102,11 +99,11 @@ pub(crate) async fn exec(session: &mut Session<'_>, exec: &CommandSpec) -> Resul
 /// Executes a queued command that has no keys. `action_bytes` accumulates the size of such responses.
 async fn answer_keyless(
     session: &mut Session<'_>,
-    spec: &'static CommandSpec,
+    plan: Result<Plan<'_>, RespError>,
     request: &Request<'_>,
     action_bytes: &mut usize,
 ) {
-    match spec.plan(request) {
+    match plan {
         Ok(Plan::Action(Action::Messages(_))) if *action_bytes < OUTPUT_BYTES_MAX => {
             let before = session.output.len();
             messages::ask_nodes_leader(session, request).await.unwrap_or_else(|error| session.output.error(&error));

@@ -158,7 +158,11 @@ impl<'s> Session<'s> {
 
     /// Executes one command, which sees this client's earlier writes. The caller must pass the result's position to
     /// [`Session::begin_response`].
-    pub(crate) async fn execute(&self, command: CommandRef<'_>, needs_values: bool) -> Result<Executed, RespError> {
+    pub(crate) async fn execute(
+        &self,
+        command: CommandRef<'_>,
+        needs_values: &dyn Fn(usize) -> bool,
+    ) -> Result<Executed, RespError> {
         self.store()?
             .execute(&Context { needs_values, ..self.context() }, command)
             .await

@@ -51,9 +51,22 @@ fn adopt_tags(node: &Node, command: &mut Command<'_>) {
 
 impl Runnable {
     /// Prepares a command that has passed the permission and limit checks, and returns the keys that it needs.
-    pub(crate) fn new(node: &Node, mut command: Command<'static>, needs_values: bool) -> (Runnable, RequestedKeys) {
+    pub(crate) fn new(
+        node: &Node,
+        mut command: Command<'static>,
+        needs_values: &dyn Fn(usize) -> bool,
+    ) -> (Runnable, RequestedKeys) {
         let mut wanted = RequestedKeys::new(node.partitions);
-        wanted.add(&Access::Commands(slice::from_ref(&command)), needs_values);
+        let (checks, commands, otherwise) = match &command {
+            Command::Transaction(all) => {
+                (&all.checks[..], &all.commands[..], all.otherwise.as_deref().unwrap_or_default())
+            }
+            one => (&[][..], slice::from_ref(one), &[][..]),
+        };
+        wanted.add(&Access::Checks(checks), true);
+        for (index, one) in commands.iter().chain(otherwise).enumerate() {
+            wanted.add(&Access::Commands(slice::from_ref(one)), needs_values(index));
+        }
         adopt_tags(node, &mut command);
         (Runnable { command: Arc::new(command), engine: node.cluster.engine().clone() }, wanted)
     }
