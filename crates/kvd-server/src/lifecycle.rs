@@ -24,7 +24,7 @@ use crate::net::tls::Tls;
 use crate::network_wait;
 use crate::reloading::{self, Supervisor};
 use crate::shutdown::{self, Signals};
-use crate::state::ServerState;
+use crate::state::{ServerState, State};
 use crate::worker::Workers;
 
 /// The file descriptors reserved for everything except connections: listeners, the log and runtimes.
@@ -161,7 +161,7 @@ fn serve(
             let next = next.and_then(|departure| departure.prepare(config, backend.member()));
             return stop(next, workers, backend, config.stop_timeout, &server, &mut signals).await;
         }
-        server.set_ready();
+        server.set_state(State::Ready);
         let (keys, warnings) = (backend.local_stats().keys, backend.warnings.clone());
         ready(&Started { listen, resp, policy: server.policy(), keys, warnings });
 
@@ -212,7 +212,7 @@ async fn stop(
     server: &ServerState,
     signals: &mut Signals,
 ) -> anyhow::Result<End> {
-    server.set_stopping();
+    server.set_state(State::Stopping);
     backend.begin_shutdown();
     let drained = drain(workers, timeout, signals).await;
     let (end, served) = match (next, drained) {

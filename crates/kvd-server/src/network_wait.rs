@@ -30,7 +30,7 @@ pub(crate) async fn bind_peers(
     server: &ServerState,
     show: &dyn Fn(&str),
 ) -> anyhow::Result<Listeners> {
-    let Some(member) = server.member() else { return Ok(Listeners::nowhere()) };
+    let Some(member) = server.member() else { return Ok(Listeners::default()) };
     let attempt = async || {
         let bound = Listeners::bind_peers(&member.address(config)?).await;
         if bound.is_err() {

@@ -72,10 +72,6 @@ pub(crate) struct WorkerState {
 #[derive(Default)]
 #[repr(align(64))]
 pub(crate) struct Connections(AtomicUsize);
-const LOADING: u8 = 0;
-const READY: u8 = 1;
-const STOPPING: u8 = 2;
-
 /// The server's state as reported to readiness probes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
@@ -114,7 +110,7 @@ impl ServerState {
             buffers,
             connections: (0..config.workers).map(|_| Connections::default()).collect(),
             started: Instant::now(),
-            state: AtomicU8::new(LOADING),
+            state: AtomicU8::new(State::Loading as u8),
             reload_requests,
             stop_requests: Notify::new(),
         })
@@ -194,23 +190,13 @@ impl ServerState {
         self.resp.iter().find_map(Address::tcp).map_or(0, |address| address.port())
     }
 
-    pub(crate) fn set_ready(&self) {
-        // Release: pairs with the load in `state`.
-        self.state.store(READY, Ordering::Release);
-    }
-
-    pub(crate) fn set_stopping(&self) {
-        // Release: pairs with the load in `state`.
-        self.state.store(STOPPING, Ordering::Release);
+    pub(crate) fn set_state(&self, state: State) {
+        self.state.store(state as u8, Ordering::Release); // Release: pairs with the load in `state`
     }
 
     pub(crate) fn state(&self) -> State {
-        // Acquire: pairs with the atomic stores in `set_ready` and `set_stopping`.
-        match self.state.load(Ordering::Acquire) {
-            LOADING => State::Loading,
-            READY => State::Ready,
-            _ => State::Stopping,
-        }
+        let state = self.state.load(Ordering::Acquire); // Acquire: pairs with the store in `set_state`
+        [State::Loading, State::Ready].into_iter().find(|one| *one as u8 == state).unwrap_or(State::Stopping)
     }
 
     /// Returns the number of open connections across all workers.

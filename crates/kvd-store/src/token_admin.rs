@@ -29,7 +29,7 @@ const CHECK_PERIOD: Duration = Duration::from_secs(2);
 /// the text starts with a comment that says so.
 pub async fn list_tokens(store: &Store, auth: &Auth) -> String {
     let is_confirmed = timeout(SYNC_TIMEOUT, store.sync()).await.is_ok();
-    let text = to_text(auth.current().tokens().into_iter().flat_map(Tokens::all));
+    let text = to_text(auth.current().tokens.iter().flat_map(Tokens::all));
     if is_confirmed { text } else { format!("{UNCONFIRMED}{text}") }
 }
 
@@ -55,7 +55,7 @@ pub async fn check_token_file(store: &Store, auth: &Auth) {
         if auth.current().version != version {
             continue;
         }
-        let compare = move |_| stale_file_warning(authenticator.file.as_deref()?, authenticator.tokens()?.all());
+        let compare = move |_| stale_file_warning(authenticator.file.as_deref()?, authenticator.tokens.as_ref()?.all());
         if let Ok(warning) = blocking::run(compare).await {
             checked = seen;
             if let Some(warning) = warning {
@@ -87,7 +87,7 @@ pub async fn revoke_token(store: &Store, auth: &Auth, name: &str) -> Result<(), 
     let member = member(store)?;
     let authenticator = auth.current();
     let named = |token: &Token| token.name == name;
-    let tokens = || authenticator.tokens().into_iter().flat_map(Tokens::all);
+    let tokens = || authenticator.tokens.iter().flat_map(Tokens::all);
     if !tokens().any(named) {
         return Err(StoreError::BadTokens(format!("there is no token named {name}")));
     }

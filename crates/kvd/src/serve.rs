@@ -93,7 +93,7 @@ fn run(
         kvd_server::run(config, &home.socket_file(), reload, show(launch.is_some()), |started| {
             let mut ready = Ready::new(started, &home, log);
             ready.mended.extend(config.data_dir_warning.clone());
-            if config.durability.is_none() && home.has_data() {
+            if config.durability.is_none() && kvd_store::has_data(home.dir()) {
                 ready.mended.push("the existing store in that directory was neither loaded nor changed".to_owned());
             }
             let format = std::mem::take(&mut is_first).then_some(format);

@@ -55,6 +55,7 @@ pub(crate) struct NewConnection {
 }
 
 /// The listening sockets and their protocols.
+#[derive(Default)]
 pub(crate) struct Listeners(Vec<(Listener, Protocol)>);
 
 enum Listener {
@@ -76,7 +77,7 @@ impl Listeners {
                     "`kvd status` and `kvd reload` will use the first listen address, because the socket {path} \
                      cannot be created: {error:#}"
                 );
-                Listeners(Vec::new())
+                Listeners::default()
             }
         }
     }
@@ -86,10 +87,6 @@ impl Listeners {
         let found = tokio::net::lookup_host(address).await.with_context(|| Unresolved(address.to_owned()))?;
         let bind = |address| Ok((Listener::Tcp(bind_tcp(address, Protocol::Peer)?), Protocol::Peer));
         found.map(bind).collect::<anyhow::Result<_>>().map(Listeners)
-    }
-
-    pub(crate) fn nowhere() -> Listeners {
-        Listeners(Vec::new())
     }
 
     /// Listens on all configured addresses. If one fails, none stays open.

@@ -62,7 +62,8 @@ pub(crate) struct ConnectionTimer {
     ending: OnceCell<AbortHandle>,
     /// The time since which the client has been unauthenticated. `None` if it has authenticated or does not need to.
     unauthenticated_since: Cell<Option<Instant>>,
-    account: LazyAccount,
+    /// The connection's account in the response budget.
+    pub(crate) account: LazyAccount,
 }
 
 /// A guard that is held for the duration of a streaming response.
@@ -81,11 +82,6 @@ impl ConnectionTimer {
             unauthenticated_since: Cell::new(None),
             account: LazyAccount::default(),
         })
-    }
-
-    /// Returns the place of the connection's account in the response budget.
-    pub(crate) fn account(&self) -> &LazyAccount {
-        &self.account
     }
 
     fn enter(&self, phase: Phase) {

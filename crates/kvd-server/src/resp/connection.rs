@@ -97,7 +97,7 @@ async fn serve_requests(
     if !login.is_unauthenticated() {
         timer.set_authenticated();
     }
-    let session = Session::new(service, Some(Origin { info, account: timer.account() }), login, client);
+    let session = Session::new(service, Some(Origin { info, account: &timer.account }), login, client);
     let mut connection = Connection { socket, timer, session, held: server.inbound.reserve() };
     timer.request_begins();
     let mut parser = Parser::new(&server.config.limits);
@@ -288,7 +288,7 @@ impl<'s> Connection<'s> {
     async fn send(&mut self) -> io::Result<()> {
         let Connection { socket, timer, session, .. } = self;
         let (server, mut charged) = (session.server, None);
-        let charge = |bytes| Some(timer.account().get(&server.outbound).charge(bytes));
+        let charge = |bytes| Some(timer.account.get(&server.outbound).charge(bytes));
         if session.must_wait() {
             // Charge large output to the response budget before waiting, because many connections can hold large responses
             // while they wait for the same commit.

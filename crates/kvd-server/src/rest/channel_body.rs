@@ -40,8 +40,7 @@ pub(crate) struct StreamAborted(StoreError);
 
 /// Creates a streaming body, and the writer that produces it.
 pub(crate) fn channel(server: &ServerState, timer: &ConnectionTimer, streaming: Streaming) -> (ChannelBody, Writer) {
-    let ((sender, frames), account) =
-        (tokio::sync::mpsc::channel(1), Arc::clone(timer.account().get(&server.outbound)));
+    let ((sender, frames), account) = (tokio::sync::mpsc::channel(1), Arc::clone(timer.account.get(&server.outbound)));
     (ChannelBody { frames, _streaming: streaming }, Writer { frames: sender, buffers: server.buffers.clone(), account })
 }
 

@@ -94,7 +94,7 @@ pub(super) async fn serve(
     // The response may need a large copy of stored data, so it counts against the response budget. The request may be rerun
     // if it has changed nothing.
     let bounded = Box::pin(async {
-        let account = timer.account().get(&server.outbound);
+        let account = timer.account.get(&server.outbound);
         let (response, _claims) =
             account.bounded(async || route(origin, store, &cx, command, &builder, &forwarded_body).await).await;
         Ok(response?.map(|body| account.track(body)))

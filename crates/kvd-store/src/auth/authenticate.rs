@@ -47,7 +47,7 @@ pub struct Authenticator {
     /// The tokens from the local file.
     own: Option<Arc<Tokens>>,
     /// The effective tokens, including the cluster's replicated changes. `None` if authentication is off.
-    tokens: Option<Tokens>,
+    pub(crate) tokens: Option<Tokens>,
 }
 
 /// A successful authentication, and the time until which it may be cached.
@@ -135,11 +135,6 @@ impl Authenticator {
         let tokens = config.tokens.as_deref().map(Tokens::read).transpose().context("security.tokens")?;
         let own = tokens.clone().map(Arc::new);
         Ok(Authenticator { version: 0, hosts: Arc::new(hosts), file: config.tokens.clone(), own, tokens })
-    }
-
-    /// Returns the effective tokens, or `None` if authentication is off.
-    pub fn tokens(&self) -> Option<&Tokens> {
-        self.tokens.as_ref()
     }
 
     /// Returns whether clients must authenticate.

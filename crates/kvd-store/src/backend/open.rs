@@ -67,7 +67,7 @@ impl Backend {
                 on_tokens,
                 wait_for_network,
             };
-            let member = opener.open(clock.start_ms(), joins, &|loading| progress.report(loading))?;
+            let member = opener.open(clock.start_ms, joins, &|loading| progress.report(loading))?;
             let storage = Storage::new(config, member.cluster().engine().clone(), clock.shared(), buffers.clone());
             Backend::of_member(config, Arc::new(storage), member)
         };
@@ -77,7 +77,7 @@ impl Backend {
             }
             refuse_wiped_member(config)?;
         }
-        let recovered = recover_engine(&engine, &disk, options, (clock.start_ms(), config.workers), &progress);
+        let recovered = recover_engine(&engine, &disk, options, (clock.start_ms, config.workers), &progress);
         if let Err(Error::Replicated { .. }) = recovered {
             return open_member(false, clock);
         }

@@ -27,14 +27,14 @@ pub(crate) const SKEW_WARNING_MS: u64 = 60_000;
 /// Tracks elapsed time and the system clock from a common starting point.
 pub struct Clock {
     /// The system time at the starting point, in milliseconds since 1970.
-    start_ms: u64,
+    pub(crate) start_ms: u64,
     begun: Duration,
     /// Set once a command uses a TTL. From then on the store's time is updated frequently.
     is_needed: AtomicBool,
     /// The thread that updates the store's time. It is woken when `is_needed` is first set.
     ticker: OnceLock<Thread>,
     /// Whether the store uses the cluster's time, which arrives with replicated commits.
-    is_shared: bool,
+    pub(crate) is_shared: bool,
 }
 
 impl Clock {
@@ -46,15 +46,6 @@ impl Clock {
     /// Converts this into a cluster member's clock, which measures time but does not update the store.
     pub fn shared(self) -> Clock {
         Clock { is_shared: true, ..self }
-    }
-
-    pub(crate) fn is_shared(&self) -> bool {
-        self.is_shared
-    }
-
-    /// Returns the system time at startup, in milliseconds since 1970.
-    pub(crate) fn start_ms(&self) -> u64 {
-        self.start_ms
     }
 
     /// Returns the system time at startup plus the monotonic time since then, in milliseconds.

@@ -53,15 +53,10 @@ pub struct Exporter {
 
 /// The source of the next items.
 enum Source {
-    /// Pages of the index, in index order.
-    Index { page: std::vec::IntoIter<PageItem>, next: Option<Next> },
+    /// Pages of the index, in index order. `next` is `None` after the last page, and holds no cursor before the first.
+    Index { page: std::vec::IntoIter<PageItem>, next: Option<Option<Cursor>> },
     /// A batch of sorted keys, and the key at which the next batch starts.
     Sorted { keys: std::vec::IntoIter<Key<'static>>, next: Option<Key<'static>> },
-}
-
-enum Next {
-    First,
-    At(Cursor),
 }
 
 /// A key and its encoded export record.
@@ -78,7 +73,7 @@ impl Source {
     fn new(export: &Export<'_>) -> Source {
         let first = Key::empty().in_database(export.prefix.database());
         match export.sorted {
-            false => Source::Index { page: Vec::new().into_iter(), next: Some(Next::First) },
+            false => Source::Index { page: Vec::new().into_iter(), next: Some(None) },
             true => Source::Sorted { keys: Vec::new().into_iter(), next: Some(first) },
         }
     }
@@ -148,15 +143,11 @@ impl Exporter {
                     if let Some(item) = page.next() {
                         return Ok(Some(item));
                     }
-                    let cursor = match next.take() {
-                        None => return Ok(None),
-                        Some(Next::First) => None,
-                        Some(Next::At(cursor)) => Some(cursor),
-                    };
+                    let Some(cursor) = next.take() else { return Ok(None) };
                     let values = ListValues::Full;
                     let list = List { prefix: self.export.prefix.borrow(), limit: PAGE_VALUES, cursor, values };
                     let found = list_while(awaited, &self.view, &self.engine, worker, &list)?;
-                    (*page, *next) = (found.items.into_iter(), found.cursor.map(Next::At));
+                    (*page, *next) = (found.items.into_iter(), found.cursor.map(Some));
                 }
                 Source::Sorted { keys, next } => {
                     if let Some(key) = keys.next() {
@@ -181,28 +172,20 @@ impl Exporter {
         awaited: &Awaited,
         from: &Key<'_>,
     ) -> Result<(Vec<Key<'static>>, Option<Key<'static>>), Error> {
-        loop {
-            match self.nearest(worker, awaited, from) {
-                // The index was reordered. That does not affect the sort order, so just restart the scan.
-                Err(Error::StaleCursor) => {}
-                outcome => return outcome,
-            }
-        }
-    }
-
-    fn nearest(
-        &mut self,
-        worker: &mut Worker,
-        awaited: &Awaited,
-        from: &Key<'_>,
-    ) -> Result<(Vec<Key<'static>>, Option<Key<'static>>), Error> {
         let (mut keys, mut bytes) = (Vec::new(), 0);
         let mut rest: Option<Key<'static>> = None;
         let mut cursor = None;
         loop {
             let list =
                 List { prefix: self.export.prefix.borrow(), limit: PAGE_ITEMS, cursor, values: ListValues::None };
-            let page = list_while(awaited, &self.view, &self.engine, worker, &list)?;
+            let page = match list_while(awaited, &self.view, &self.engine, worker, &list) {
+                // The index was reordered. That does not affect the sort order, so just restart the scan.
+                Err(Error::StaleCursor) => {
+                    (keys, bytes, rest, cursor) = (Vec::new(), 0, None, None);
+                    continue;
+                }
+                page => page?,
+            };
             for PageItem { key, .. } in page.items {
                 if key >= *from && rest.as_ref().is_none_or(|rest| key < *rest) {
                     bytes += bytes_of(&key);

@@ -62,7 +62,7 @@ impl Storage {
     pub fn new(config: &Config, engine: Engine, clock: Clock, buffers: Buffers) -> Storage {
         let totals = engine.stats().totals;
         Storage {
-            policy: if clock.is_shared() { CLUSTER } else { config.policy() },
+            policy: if clock.is_shared { CLUSTER } else { config.policy() },
             engine,
             clock,
             transactions: Arc::new(Transactions::new(&config.limits, config.memory.max, buffers.clone())),
@@ -98,8 +98,7 @@ impl Storage {
         let now = self.engine.now();
         // The store's time advances in steps and can be stale, so correct it. Ignore a lag of up to one step, so that
         // the response to a write shows the full TTL that it set.
-        let elapsed_ms =
-            if self.engine.has_expiries() && !self.clock.is_shared() { self.clock.elapsed_ms() } else { 0 };
+        let elapsed_ms = if self.engine.has_expiries() && !self.clock.is_shared { self.clock.elapsed_ms() } else { 0 };
         if elapsed_ms > now.elapsed_ms + STEP_MS { Now { elapsed_ms, ..now } } else { now }
     }
 

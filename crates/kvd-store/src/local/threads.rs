@@ -31,7 +31,7 @@ impl Threads {
         storage.tick();
         let background = Helper::start("background", storage, background::run)?;
         let flusher = match durability {
-            Some(_) if storage.clock.is_shared() => None,
+            Some(_) if storage.clock.is_shared => None,
             Some(durability) => {
                 Some(Helper::start("flusher", storage, move |storage, stop| flusher::run(storage, durability, stop))?)
             }

@@ -160,7 +160,7 @@ impl Node {
         let (disk, clock): (Arc<dyn Disk>, _) = (Arc::new(RealDisk::open(&path)?), Clock::start());
         let threads = if pace.is_some() { 1 } else { config.workers };
         let pause = |_| pace.iter().filter(|_| !self.is_stopping()).for_each(Throttle::pause);
-        let opened = Engine::recover_member(engine, Arc::clone(&disk), options, clock.start_ms(), threads, &pause);
+        let opened = Engine::recover_member(engine, Arc::clone(&disk), options, clock.start_ms, threads, &pause);
         let opened = opened.map_err(|error| explain_damage(error, &path));
         let opened = opened.with_context(|| format!("the replica in {}", path.display()))?;
         let engine = opened.engine.clone();

@@ -115,8 +115,7 @@ impl Store {
         access.each_key(&mut |database, key, _| {
             first = first.take().or_else(|| Some(Key::new(key).ok()?.in_database(database).into_owned()));
         });
-        let placed =
-            first.map(|key| (store.node.partitions.of(key.as_bytes()), key)).map(|(partition, key)| (key, partition));
+        let placed = first.map(|key| (key.clone(), store.node.partitions.of(key.as_bytes())));
         Ok(transactions::bind(store, principal, id, placed).await?.map(|(partition, id)| (partition, id.0)))
     }
 

@@ -33,7 +33,7 @@ pub(crate) fn recover(config: &Config, old: &Path, address: &str) -> anyhow::Res
     let owner = fs::metadata(old).context("cannot read the old data directory")?;
     let home = Instance::create(&config.data_dir, "choose another directory with --data-dir")?;
     ensure!(
-        !home.has_data(),
+        !kvd_store::has_data(home.dir()),
         "{} already contains data: move it elsewhere and pass the new path as the old directory, or choose an empty \
          directory with --data-dir",
         config.data_dir.display()

@@ -85,11 +85,6 @@ impl Instance {
         Ok(Instance::new(dir))
     }
 
-    /// Returns whether the directory contains a journal.
-    pub(crate) fn has_data(&self) -> bool {
-        kvd_store::has_data(&self.dir)
-    }
-
     pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }

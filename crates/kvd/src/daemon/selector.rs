@@ -54,7 +54,7 @@ impl ServerSelector {
             // directory has data or a killed server, consider only the first instance, because the others are unrelated
             // in-memory servers.
             let first = Instance::new(&config.data_dir);
-            let is_alone = killed.is_empty() && !first.has_data();
+            let is_alone = killed.is_empty() && !kvd_store::has_data(first.dir());
             let may_be_meant = |home: &&Instance| !self.is_in_memory_named && (is_alone || **home == first);
             meant = running.iter().filter(may_be_meant).cloned().collect();
         }

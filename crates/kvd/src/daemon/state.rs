@@ -28,7 +28,7 @@ impl Instance {
             Ok(Some(ready)) => ready.policy == IN_MEMORY,
             // Without a ready file, assume that the first instance is a persistent server still loading, if the
             // directory has data.
-            _ => self.number() > 1 || !self.has_data(),
+            _ => self.number() > 1 || !kvd_store::has_data(self.dir()),
         }
     }
 
@@ -80,7 +80,7 @@ impl Instance {
 
     /// Returns whether both the pid file and the journal are gone, for example because the directory was deleted.
     pub(super) fn is_emptied(&self) -> bool {
-        !self.pid_file().exists() && !self.has_data()
+        !self.pid_file().exists() && !kvd_store::has_data(self.dir())
     }
 
     /// Returns the name of a missing or damaged file that the next start needs, if any. The running server still has

@@ -32,9 +32,7 @@ fn try_subscribe(session: &mut Session<'_>, naming: Naming, names: &[&[u8]]) -> 
     let (service, store) = (session.service, session.store()?);
     for &name in names {
         if receives_keyspace_events(naming, name) && store.has_keys() && session.listen().subscriptions.feed.is_none() {
-            let engine = store
-                .engine(&session.login.principal, &subscribing(naming, name))
-                .map_err(|denied| session.error(denied))?;
+            let engine = session.engine(&subscribing(naming, name))?;
             session.listen().subscriptions.feed =
                 Some(Feed::join(&service.shared.feed, &service.worker.server.channels, engine));
         }

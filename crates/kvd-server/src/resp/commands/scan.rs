@@ -5,6 +5,7 @@ use kvd_resp::commands::{Action, Scan};
 use kvd_resp::error::{RespError, refusal};
 use kvd_store::{Store, blocking};
 use kvd_types::Key;
+use std::hash::{BuildHasher as _, RandomState};
 
 use crate::resp::access::access_of_action;
 use crate::resp::cursors::Cursors;
@@ -30,9 +31,7 @@ pub(crate) async fn scan<'s>(session: &mut Session<'s>, action: &Action<'_>) -> 
     // A scan reads the visible data, so this client's own writes must be visible first.
     session.wait_visible().await;
     let (store, database) = (session.store()?, session.database);
-    let engine = store
-        .engine(&session.login.principal, &access_of_action(action, database))
-        .map_err(|denied| session.error(denied))?;
+    let engine = session.engine(&access_of_action(action, database))?;
     match action {
         Action::Keys(pattern) => {
             let (engine, limits, pattern) = (engine.clone(), session.server.config.limits.clone(), pattern.to_vec());
@@ -45,8 +44,7 @@ pub(crate) async fn scan<'s>(session: &mut Session<'s>, action: &Action<'_>) -> 
         }
         Action::Scan(scan) => scan_page(session, store, engine, scan).await,
         _ => {
-            let hash = getrandom::u64()
-                .map_err(|error| format!("ERR cannot get random numbers from the operating system: {error}"))?;
+            let hash = RandomState::new().hash_one(());
             let key = store
                 .with_worker(|worker| Pages::Visible(engine, worker).random(database, hash))
                 .map_err(|error| refusal(&error))?;

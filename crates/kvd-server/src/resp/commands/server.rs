@@ -134,10 +134,7 @@ async fn try_action(session: &mut Session<'_>, action: &Action<'_>) -> Result<()
             configure::configure(session, pairs, true).await.map(|()| session.output.simple("OK"))?
         }
         Action::DbSize => {
-            let engine = session
-                .store()?
-                .engine(&session.login.principal, &Access::Count)
-                .map_err(|denied| session.error(denied))?;
+            let engine = session.engine(&Access::Count)?;
             session.output.integer(engine.stats().databases[session.database.index()].keys as i64);
         }
         Action::Role => {

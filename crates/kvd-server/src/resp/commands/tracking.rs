@@ -38,10 +38,7 @@ pub(crate) fn track(session: &mut Session<'_>, asked: &commands::Tracking<'_>) -
 fn track_on(session: &mut Session<'_>, options: &TrackingOptions<'_>) -> Result<(), RespError> {
     let (shared, id, mode) = (&session.service.shared, session.client.id, options.mode);
     let (channels, key_bytes_max) = (&session.server.channels, session.server.config.limits.key_bytes_max);
-    let engine = session
-        .store()?
-        .engine(&session.login.principal, &Access::Transaction)
-        .map_err(|denied| session.error(denied))?;
+    let engine = session.engine(&Access::Transaction)?;
     let find = |id| {
         let target = shared.clients.mailbox_of(id, session.login.principal.name());
         target.map(|target| (id, target)).ok_or("ERR The client ID you want redirect to does not exist")

@@ -8,6 +8,7 @@ use kvd_resp::commands::{Action, Scan};
 use kvd_resp::error::RespError;
 use kvd_resp::parse::{Request, Requests};
 use kvd_store::{Access, Group};
+use std::hash::{BuildHasher as _, RandomState};
 
 use super::layout;
 use super::parts::{Part, pass, store_of};
@@ -37,8 +38,7 @@ pub(crate) async fn merge(
     }
     let is_random = *action == Action::RandomKey;
     if is_random {
-        let random = getrandom::u32()
-            .map_err(|error| format!("ERR cannot get random numbers from the operating system: {error}"))?;
+        let random = RandomState::new().hash_one(());
         let first = random as usize % partitions.len().max(1);
         partitions.rotate_left(first);
     }

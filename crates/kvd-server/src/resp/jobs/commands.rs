@@ -221,11 +221,10 @@ impl Context {
                 let time = self.time.get_or_insert_with(|| SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
                 info::write_time(output, *time);
             }
-            Action::Info(sections) => output.verbatim(&info::text(
-                &self.shared,
-                &sections,
-                self.shared.server.backend.get().map(Backend::local_stats),
-            )),
+            Action::Info(sections) => {
+                let stats = self.shared.server.backend.get().map(Backend::local_stats);
+                output.verbatim(&info::text(&self.shared, &sections, stats));
+            }
             Action::Select(database) => {
                 self.client.database = database;
                 output.simple("OK");
@@ -274,14 +273,8 @@ impl Context {
         let value = self.value(&read)?;
         let (len, begin) = (value.as_ref().map_or(0, Bytes::len), output.len());
         self.transaction.check_work(bits.work_bytes(len))?;
-        let failure = match self
-            .shared
-            .server
-            .config
-            .limits
-            .check_value_bytes(end, len)
-            .map(|()| bits.answer(value.as_deref(), output))
-        {
+        let fits = self.shared.server.config.limits.check_value_bytes(end, len);
+        let failure = match fits.map(|()| bits.answer(value.as_deref(), output)) {
             Ok(None) => None,
             Ok(Some(Patch { offset, bytes })) => {
                 let rule = Rule::SetRange { offset, bytes: bytes.into() };
@@ -395,13 +388,8 @@ impl Context {
                 if self.transaction.is_partial() {
                     // Abort the whole run, because a script that caught this error could commit only part of its
                     // writes.
-                    check_call(
-                        self.transaction.partition(),
-                        self.has_keys,
-                        spec,
-                        &access_of(&plan, self.client.database),
-                    )
-                    .map_err(Stop::Refused)?;
+                    let access = access_of(&plan, self.client.database);
+                    check_call(self.transaction.partition(), self.has_keys, spec, &access).map_err(Stop::Refused)?;
                 }
                 if let Some(tracker) = &self.client.tracker {
                     tracker.note_request(spec, request);

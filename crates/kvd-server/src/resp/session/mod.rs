@@ -18,6 +18,7 @@ pub(crate) mod responses;
 pub(crate) mod subscriptions;
 pub(crate) mod tracking;
 
+use kvd_engine::Engine;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -172,6 +173,11 @@ impl<'s> Session<'s> {
     /// Authorizes a command that the server executes without the store.
     pub(crate) fn authorize(&self, access: &Access<'_>) -> Result<(), RespError> {
         self.login.principal.authorize(access).map_err(|denied| self.error(denied))
+    }
+
+    /// Authorizes a command that reads the engine directly, and returns the engine.
+    pub(crate) fn engine(&self, access: &Access<'_>) -> Result<&'s Engine, RespError> {
+        self.store()?.engine(&self.login.principal, access).map_err(|denied| self.error(denied))
     }
 
     /// Converts a store error of the current command.
