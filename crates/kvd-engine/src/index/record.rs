@@ -112,17 +112,20 @@ impl<'g> Record<'g> {
 
     #[inline]
     fn parts(self) -> Parts {
-        let flags = self.flags();
-        if flags & FLAGS == 0 { self.parts_plain() } else { self.parts_by_flags(flags) }
+        match self.flags() & FLAGS {
+            0 => self.parts_short(0),
+            flags if flags & !ELAPSED == EXPIRES => self.parts_short(TIME_BYTES),
+            flags => self.parts_by_flags(flags),
+        }
     }
 
-    /// Returns the layout in the common case: a short key and value with no optional fields.
+    /// Returns the layout in the common case: a short key and value, with no optional field other than the expiry.
     #[inline]
-    fn parts_plain(self) -> Parts {
+    fn parts_short(self, expiry_bytes: usize) -> Parts {
         let (key_len, value_len) = (self.byte_at(HEAD), self.byte_at(HEAD + 1));
-        let key = HEAD + 2;
+        let (expiry, key) = (HEAD + 2, HEAD + 2 + expiry_bytes);
         let value = key + key_len;
-        Parts { expiry: key, written: key, content_type: key, content_type_len: 0, key, key_len, value, value_len }
+        Parts { expiry, written: key, content_type: key, content_type_len: 0, key, key_len, value, value_len }
     }
 
     #[inline(never)]
@@ -183,7 +186,7 @@ impl<'g> Record<'g> {
         if self.flags() & FLAGS != 0 {
             return self.value_by_flags();
         }
-        let parts = self.parts_plain();
+        let parts = self.parts_short(0);
         self.bytes_at(parts.value, parts.value_len)
     }
 

@@ -19,6 +19,9 @@ const SCRIPT_BYTES_MAX: usize = BYTES_MAX / 4;
 /// The memory overhead of a cached script, in bytes.
 const OVERHEAD_BYTES: usize = 256;
 
+/// The number of scripts that a thread can find by their source without computing its SHA-1.
+const RECENT_MAX: usize = 8;
+
 /// The script cache shared by all threads.
 #[derive(Default)]
 pub(crate) struct Scripts {
@@ -46,6 +49,8 @@ pub(crate) type Handle = Rc<Arc<Script>>;
 #[derive(Default)]
 pub(crate) struct Cache {
     scripts: HashMap<Digest, Handle>,
+    /// The scripts that were last found by their source, newest first.
+    recent: Vec<Handle>,
     forgotten: u64,
 }
 
@@ -111,7 +116,7 @@ impl Scripts {
                     known.scripts.insert(digest, (rank, script));
                 }
             }
-            self.forgotten.fetch_add(1, Ordering::Release); // Release: pairs with the Acquire load in `Cache::find`
+            self.forgotten.fetch_add(1, Ordering::Release); // Release: pairs with the Acquire load in `Cache::refresh`
         }
         known.added += 1;
         known.bytes += bytes(script);
@@ -121,16 +126,33 @@ impl Scripts {
 
     pub(crate) fn flush(&self) {
         *locked(&self.known) = Known::default();
-        self.forgotten.fetch_add(1, Ordering::Release); // Release: pairs with the Acquire load in `Cache::find`
+        self.forgotten.fetch_add(1, Ordering::Release); // Release: pairs with the Acquire load in `Cache::refresh`
     }
 }
 
 impl Cache {
-    pub(crate) fn find(&mut self, all: &Scripts, digest: Digest) -> Option<Handle> {
+    /// Empties this cache if scripts were removed from the shared cache.
+    fn refresh(&mut self, all: &Scripts) {
         let forgotten = all.forgotten.load(Ordering::Acquire); // Acquire: pairs with the Release increments in `add` and `flush`
         if forgotten != self.forgotten {
-            *self = Cache { scripts: HashMap::new(), forgotten };
+            *self = Cache { forgotten, ..Cache::default() };
         }
+    }
+
+    /// Returns the cached script with this source. Comparing sources is much faster than hashing one.
+    pub(crate) fn find_by_text(&mut self, all: &Scripts, text: &[u8]) -> Option<Handle> {
+        self.refresh(all);
+        if let Some(script) = self.recent.iter().find(|script| script.text() == text) {
+            return Some(Rc::clone(script));
+        }
+        let script = self.find(all, Digest::of(text))?;
+        self.recent.truncate(RECENT_MAX - 1);
+        self.recent.insert(0, Rc::clone(&script));
+        Some(script)
+    }
+
+    pub(crate) fn find(&mut self, all: &Scripts, digest: Digest) -> Option<Handle> {
+        self.refresh(all);
         if let Some(script) = self.scripts.get(&digest) {
             return Some(Rc::clone(script));
         }
@@ -156,5 +178,17 @@ mod tests {
             })
             .collect();
         assert_eq!([0, 1, 18].map(|n| cache.find(&scripts, digests[n]).is_some()), [true, false, true]);
+    }
+
+    #[test]
+    fn script_is_found_by_its_source_until_it_is_flushed() {
+        let (scripts, mut cache) = (Scripts::default(), Cache::default());
+        let texts: Vec<_> = (0..=RECENT_MAX).map(|n| format!("return {n}").into_bytes()).collect();
+        texts.iter().for_each(|text| scripts.add(&Arc::new(Script::new(text).unwrap()), false).unwrap());
+        for text in texts.iter().chain(texts.iter().rev()) {
+            assert_eq!(cache.find_by_text(&scripts, text).unwrap().text(), text);
+        }
+        scripts.flush();
+        assert!(texts.iter().all(|text| cache.find_by_text(&scripts, text).is_none()));
     }
 }

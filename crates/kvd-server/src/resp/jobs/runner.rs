@@ -160,7 +160,7 @@ impl Runner {
 
     /// Returns the script with this source, compiling and caching it if necessary. `is_loaded` is true for SCRIPT LOAD.
     pub(crate) fn load(&mut self, text: &[u8], is_loaded: bool) -> Result<Handle, Failure> {
-        let script = match self.scripts.find(&self.shared.scripts, Digest::of(text)) {
+        let script = match self.scripts.find_by_text(&self.shared.scripts, text) {
             Some(script) if !is_loaded => return Ok(script),
             Some(script) => script,
             None => {
