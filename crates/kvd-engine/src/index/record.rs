@@ -112,11 +112,8 @@ impl<'g> Record<'g> {
 
     #[inline]
     fn parts(self) -> Parts {
-        match self.flags() & FLAGS {
-            0 => self.parts_short(0),
-            flags if flags & !ELAPSED == EXPIRES => self.parts_short(TIME_BYTES),
-            flags => self.parts_by_flags(flags),
-        }
+        let flags = self.flags();
+        if flags & FLAGS == 0 { self.parts_short(0) } else { self.parts_by_flags(flags) }
     }
 
     /// Returns the layout in the common case: a short key and value, with no optional field other than the expiry.
@@ -130,6 +127,9 @@ impl<'g> Record<'g> {
 
     #[inline(never)]
     fn parts_by_flags(self, flags: u64) -> Parts {
+        if flags & FLAGS & !ELAPSED == EXPIRES {
+            return self.parts_short(TIME_BYTES);
+        }
         let key_width = if flags & LONG_KEY == 0 { 1 } else { 4 };
         let value_width = 1 << (flags >> VALUE_WIDTH_SHIFT & 0b11);
         let key_len = self.number_at(HEAD, key_width);
