@@ -80,7 +80,7 @@ impl CommandRef<'_> {
     }
 }
 
-/// What must hold before a response may be sent. `Store::barrier` waits for it.
+/// The condition that must hold before a response may be sent. `Store::barrier` waits for it.
 #[derive(Clone, Copy)]
 pub struct Receipt {
     /// The commit position that the response reflects.

@@ -16,7 +16,7 @@ use super::session::blocked::Blocked;
 use super::session::login::client_credentials;
 use super::session::pushes::Screened;
 
-/// What the request loop does with a request.
+/// The way in which the request loop handles a request.
 pub(crate) enum Next<'s, 'r> {
     /// Execute it here, with this plan if it has been parsed.
     Execute(Option<Plan<'r>>),

@@ -27,7 +27,7 @@ use crate::replicated::member::Member;
 /// The segment size for the node group, which has no keys.
 const NODES_SEGMENT_BYTES: u64 = 1 << 20;
 
-/// What the server provides for opening its store.
+/// The inputs that the server provides to open its store.
 pub struct OpenHooks<'a> {
     /// The memory of the server's buffers, which counts towards the store's limit.
     pub buffers: &'a Buffers,

@@ -96,7 +96,7 @@ impl StoreError {
         }
     }
 
-    /// Returns the error's stable code, such as `tx-busy`. Errors from other nodes can be told apart only by their codes.
+    /// Returns the error's stable code, such as `tx-busy`. Only the code identifies an error from another node.
     pub fn code(&self) -> String {
         Problem::from(self.clone()).code().to_owned()
     }

@@ -1,4 +1,4 @@
-//! A helper thread that runs until it is told to stop.
+//! A helper thread that runs until it receives a stop signal.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +17,7 @@ pub(super) struct Helper {
     thread: JoinHandle<anyhow::Result<()>>,
 }
 
-/// The signal that tells a helper thread to stop.
+/// The signal that stops a helper thread.
 #[derive(Default)]
 pub(super) struct Stop(AtomicBool);
 
