@@ -19,15 +19,17 @@ bench-alloc: ## Compare allocators, in memory and speed; takes 15 minutes and a 
 bench-compare: build ## Compare the server with redis-server, memcached and fasthttp; installs them and wrk from Debian's packages; takes about 20 minutes, 4 GiB and a quiet machine
 	$(CARGO) run --release --locked -p kvd-bench -- compare --bin-dir $(BIN)
 
-bench-quick: has-python3 has-redis-server $(if $(BIN_DIR),,build) ## Measure the three headline results of the README against redis-server; takes a minute and a quiet machine
-	python3 -B bench/quick.py --bin-dir $(or $(BIN_DIR),$(BIN))
-
 bench-aims: build ## Measure single requests, writes and batches against their targets; installs the peers; takes 15 minutes and a quiet machine
 	$(CARGO) run --release --locked -p kvd-bench -- aims --bin-dir $(BIN)
 
-# BIN_DIR names prebuilt binaries. OLDER names an older kvd to include in the GET comparison.
-bench-redis: has-python3 has-redis-server $(if $(BIN_DIR),,build) ## Compare scripts, bits, messages and GET with redis-server; takes 3 minutes and a quiet machine
-	python3 bench/beside_redis.py --bin-dir $(or $(BIN_DIR),$(BIN)) $(if $(OLDER),--older $(OLDER))
+# BIN_DIR names prebuilt binaries. PEERS names a directory whose */bin is searched for Valkey and Redis, in addition to PATH.
+compare-with-peers = python3 bench/peers.py --bin-dir $(or $(BIN_DIR),$(BIN)) --peers $(or $(PEERS),$(TARGET_DIR)/peers)
+
+bench-redis: has-python3 $(if $(BIN_DIR),,build) ## Measure the README's comparison with the newest Valkey and Redis; takes 8 minutes and a quiet machine
+	$(compare-with-peers) --output docs/bench/redis.json
+
+bench-quick: has-python3 $(if $(BIN_DIR),,build) ## Measure only pipelined GET and SET against Valkey and Redis; takes a minute and a quiet machine
+	$(compare-with-peers) --rounds 3 --only get-16 set-16
 
 budgets: build ## Check the sizes of kvd and kvcli, the number of crates and the start time of kvcli; needs a quiet machine
 	$(CARGO) --locked xtask budgets --bin-dir $(BIN)

@@ -1,6 +1,18 @@
 # Long tests, model checkers, fault tests and tests with third-party clients.
 
-.PHONY: test-clients test-libraries test-cluster-clients test-browser models loom shuttle crash asan valgrind trial-builds cluster-faults cluster-faults-all cluster-upgrade tree
+.PHONY: check-python test-clients test-libraries test-cluster-clients test-browser models loom shuttle crash asan valgrind trial-builds cluster-faults cluster-faults-all cluster-upgrade tree
+
+# The Python files that have type annotations. Add every new file here.
+TYPED_PYTHON := bench/peers.py
+LINTERS := $(TARGET_DIR)/python-linters
+
+$(LINTERS)/bin/mypy: | has-python3
+	python3 -m venv $(LINTERS)
+	$(LINTERS)/bin/pip install --quiet 'ruff==0.17.*' 'mypy==2.5.*'
+
+check-python: $(LINTERS)/bin/mypy ## Check the typed Python files with ruff and mypy; installs them
+	$(LINTERS)/bin/ruff check --no-cache --line-length 130 --extend-select B,E,I,UP $(TYPED_PYTHON)
+	$(LINTERS)/bin/mypy --strict --cache-dir $(LINTERS)/cache $(TYPED_PYTHON)
 
 # These tests need third-party programs, so they are not part of `make test`. They reuse its binaries.
 test-clients: ## Test with redis-cli, redis-py, three libraries, redis-benchmark, curl and openssl; installs them

@@ -1,0 +1,280 @@
+#!/usr/bin/env python3
+"""Compares kvd with the newest Valkey and Redis that are installed.
+
+Every server runs on one core with its default settings, except that Valkey and Redis get an append-only file that is synced as
+often as kvd's journal. The load comes from the other cores. Runs alternate between the servers. A result is the median of the
+rounds, and a ratio is the median of kvd's result divided by that of each round's better peer.
+"""
+
+import argparse
+import contextlib
+import json
+import os
+import re
+import socket
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+CONNECTIONS, KEYS, BITS, SUBSCRIBERS = 50, 200_000, 8_192, 100
+KEY, VALUE = "key:__rand_int__", "v" * 64
+LIMITER = """local count = redis.call('incr', KEYS[1])
+if count == 1 then redis.call('expire', KEYS[1], ARGV[1]) end
+return count <= tonumber(ARGV[2]) and 1 or 0"""
+CORES = sorted(os.sched_getaffinity(0))
+INSTALL = """Install the peers from conda-forge, or add the directories of other builds to PATH:
+    micromamba create -p target/peers/valkey -c conda-forge valkey-server
+    micromamba create -p target/peers/redis -c conda-forge redis-server"""
+
+
+@dataclass(frozen=True)
+class Program:
+    name: str
+    version: str
+    path: Path
+
+
+def output(*command: object) -> str:
+    return subprocess.run([str(word) for word in command], capture_output=True, text=True, check=True).stdout.strip()
+
+
+def newest(name: str, directories: Iterable[Path]) -> Program:
+    """Finds the newest server of a product. Valkey also installs itself as redis-server, so the version text decides."""
+    paths = [directory / f"{name.lower()}-server" for directory in directories]
+    matches = [(re.match(rf"{name} server v=([\d.]+)", output(path, "--version")), path) for path in paths if path.is_file()]
+    found = [Program(name, match[1], path) for match, path in matches if match]
+    if not found:
+        sys.exit(f"error: {name} is not installed. {INSTALL}")
+    return max(found, key=lambda program: [int(part) for part in program.version.split(".")])
+
+
+def expect(what: str, found: object, expected: object) -> None:
+    if found != expected:
+        sys.exit(f"error: {what}: found {str(found)[:200]}, expected {str(expected)[:200]}")
+
+
+def encode(*words: object) -> bytes:
+    return (f"*{len(words)}\r\n" + "".join(f"${len(str(word))}\r\n{word}\r\n" for word in words)).encode()
+
+
+def receive(connection: socket.socket, expected: bytes) -> None:
+    while expected:
+        part = connection.recv(len(expected))
+        expect("a reply", part, expected[: len(part) or None])
+        expected = expected[len(part) :]
+
+
+class Server:
+    """A server with a new data directory. Closing `stack` stops it. `tools` is the directory of Valkey's client programs."""
+
+    def __init__(self, stack: contextlib.ExitStack, program: Program, tools: Path, *, syncs_always: bool) -> None:
+        directory, self.tools = stack.enter_context(tempfile.TemporaryDirectory()), tools
+        with socket.create_server(("127.0.0.1", 0)) as free:
+            self.port: int = free.getsockname()[1]
+        if program.name == "kvd":
+            arguments = ["serve", "--listen", "127.0.0.1:0", "--resp", f"127.0.0.1:{self.port}", "--data-dir", directory]
+            arguments += ["--fsync", "always"] if syncs_always else []
+        else:
+            arguments = ["--bind", "127.0.0.1", "--port", str(self.port), "--dir", directory, "--appendonly", "yes"]
+            arguments += ["--appendfsync", "always" if syncs_always else "everysec"]
+        command = ["taskset", "--cpu-list", str(CORES[0]), str(program.path), *arguments]
+        log, environment = Path(directory, "output"), {"PATH": os.environ["PATH"], "KVD_CONFIG": "/dev/null"}
+        with log.open("w") as file:
+            self.process = stack.enter_context(subprocess.Popen(command, stdout=file, stderr=file, env=environment))
+        stack.callback(self.process.kill)
+        while not re.search("Ready to accept|is ready:", log.read_text()):
+            if self.process.poll() is not None:
+                sys.exit(f"error: {program.name} did not start: {log.read_text()}")
+            time.sleep(0.02)
+
+    def ask(self, *words: object) -> str:
+        return output(self.tools / "valkey-cli", "-e", "-p", self.port, *words)
+
+    def connect(self) -> socket.socket:
+        return socket.create_connection(("127.0.0.1", self.port), timeout=60)
+
+    def fill(self, keys: range) -> None:
+        """Sets 16-byte keys to 64-byte values. The names are those that valkey-benchmark generates."""
+        template = encode("SET", KEY, VALUE).replace(b"__rand_int__", b"%012d")
+        command = [str(self.tools / "valkey-cli"), "-p", str(self.port), "--pipe"]
+        subprocess.run(command, input=b"".join(template % key for key in keys), capture_output=True, check=True)
+        expect("keys", self.ask("DBSIZE"), str(keys.stop))
+        self.wait_for_background_work()
+
+    def wait_for_background_work(self) -> None:
+        while re.search("(aof_rewrite|rdb_bgsave)_in_progress:1", self.ask("INFO", "persistence")):
+            time.sleep(0.1)
+
+    def cpu_seconds(self) -> float:
+        """Returns the CPU time of all threads (see clock_getcpuclockid(3)) and of the child processes that have exited."""
+        children = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()[13:15]
+        return time.clock_gettime(~self.process.pid << 3 | 2) + sum(map(int, children)) / os.sysconf("SC_CLK_TCK")
+
+    def resident_bytes(self) -> int:
+        return int(Path(f"/proc/{self.process.pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+
+    def cpu_us(self, requests: int, load: Callable[[], object]) -> float:
+        """Returns the CPU time per request, including that of any snapshot or log rewrite that the load starts."""
+        before = self.cpu_seconds()
+        load()
+        self.wait_for_background_work()
+        return (self.cpu_seconds() - before) * 1e6 / requests
+
+    def benchmark(self, requests: int, depth: int, *words: object, connections: int = CONNECTIONS) -> None:
+        """Runs valkey-benchmark, which fails on the first error reply."""
+        options = ["-q", "-p", self.port, "-c", connections, "-n", requests, "-P", depth, "-r", KEYS]
+        output(self.tools / "valkey-benchmark", *options, *words)
+
+
+# A workload gets a new server and returns one result for each of its rows.
+Workload = Callable[[Server], list[float]]
+
+
+def command(requests: int, depth: int, *words: object) -> Workload:
+    """Sends one command for random keys among 200,000. The keys exist already, unless the command counts."""
+
+    def run(server: Server) -> list[float]:
+        if words[0] in ("GET", "SET"):
+            server.fill(range(KEYS))
+        result = server.cpu_us(requests, lambda: server.benchmark(requests, depth, *words))
+        if words[0] == "GET":
+            expect("misses", re.findall(r"keyspace_misses:(\d+)", server.ask("INFO", "stats")), ["0"])
+        return [result]
+
+    return run
+
+
+def setbit(server: Server) -> list[float]:
+    """Changes a bit with every request, because the peers log only changes. valkey-benchmark cannot vary the offset."""
+    requests, depth = 160_000, 16
+    bitmaps = requests // BITS + 1
+    commands = [encode("SETBIT", f"bits:{n % bitmaps}", n // bitmaps, 1) for n in range(requests)]
+    batches = [b"".join(commands[first : first + depth]) for first in range(0, requests, depth)]
+    for bitmap in range(bitmaps):
+        server.ask("SETBIT", f"bits:{bitmap}", BITS - 1, 0)
+    with contextlib.ExitStack() as stack:
+        connections = [stack.enter_context(server.connect()) for _ in range(CONNECTIONS)]
+
+        def load() -> None:
+            for turn in range(len(batches) + CONNECTIONS):
+                connection = connections[turn % CONNECTIONS]
+                if turn >= CONNECTIONS:
+                    receive(connection, b":0\r\n" * depth)
+                if turn < len(batches):
+                    connection.sendall(batches[turn])
+
+        return [server.cpu_us(requests, load)]
+
+
+def publish(server: Server) -> list[float]:
+    """Publishes in batches, and waits until every subscriber has received the exact bytes before sending the next batch."""
+    requests, depth = 6_400, 16
+    with contextlib.ExitStack() as stack:
+        publisher, *subscribers = [stack.enter_context(server.connect()) for _ in range(SUBSCRIBERS + 1)]
+        for subscriber in subscribers:
+            subscriber.sendall(encode("SUBSCRIBE", "news"))
+            receive(subscriber, b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n")
+
+        def load() -> None:
+            for first in range(0, requests, depth):
+                texts = [f"{n:064}" for n in range(first, first + depth)]
+                publisher.sendall(b"".join(encode("PUBLISH", "news", text) for text in texts))
+                receive(publisher, b":%d\r\n" % SUBSCRIBERS * depth)
+                messages = b"".join(encode("message", "news", text) for text in texts)
+                for subscriber in subscribers:
+                    receive(subscriber, messages)
+
+        return [server.cpu_us(requests, load)]
+
+
+def durable(server: Server) -> list[float]:
+    """Returns the elapsed time per write, because waiting for the disk takes no CPU time."""
+    requests, begun = 50_000, time.monotonic()
+    server.benchmark(requests, 1, "SET", KEY, VALUE, connections=64)
+    return [(time.monotonic() - begun) * 1e6 / requests]
+
+
+def memory(server: Server) -> list[float]:
+    """Returns all resident memory per key at 2 million keys, and the growth per key up to 4 million."""
+    step, sizes = 2_000_000, []
+    for first in (0, step):
+        server.fill(range(first, first + step))
+        # Give the server time to return its buffers.
+        time.sleep(3)
+        server.wait_for_background_work()
+        sizes.append(server.resident_bytes())
+    return [sizes[0] / step, (sizes[1] - sizes[0]) / step]
+
+
+# The name, workload, unit and row titles of each case. Each request count takes about a second.
+CASES: list[tuple[str, Workload, str, list[str]]] = [
+    ("get", command(100_000, 1, "GET", KEY), "us", ["GET"]),
+    ("get-16", command(1_000_000, 16, "GET", KEY), "us", ["GET, 16 pipelined"]),
+    ("set", command(100_000, 1, "SET", KEY, VALUE), "us", ["SET"]),
+    ("set-16", command(600_000, 16, "SET", KEY, VALUE), "us", ["SET, 16 pipelined"]),
+    ("set-ex", command(600_000, 16, "SET", KEY, VALUE, "EX", 3600), "us", ["SET with EX, 16 pipelined"]),
+    ("incr", command(600_000, 16, "INCR", KEY), "us", ["INCR, 16 pipelined"]),
+    ("eval", command(200_000, 16, "EVAL", LIMITER, 1, KEY, 3600, 100), "us", ["EVAL of a rate limiter, 16 pipelined"]),
+    ("setbit", setbit, "us", ["SETBIT in 1 KiB, 16 pipelined"]),
+    ("publish", publish, "us", ["PUBLISH to 100 subscribers, 16 pipelined"]),
+    ("durable", durable, "us", ["Elapsed time per SET with an fsync before each reply, 64 clients"]),
+    ("memory", memory, "B", ["Resident memory per key, 2 million keys", "Resident memory for each further key, up to 4 million"]),
+]
+
+
+def measure(programs: list[Program], tools: Path, workload: Workload, rounds: int) -> dict[str, list[list[float]]]:
+    """Returns each program's results by round."""
+    results: dict[str, list[list[float]]] = {program.name: [] for program in programs}
+    for turn in range(rounds):
+        first = turn % len(programs)
+        for program in programs[first:] + programs[:first]:
+            with contextlib.ExitStack() as stack:
+                results[program.name].append(workload(Server(stack, program, tools, syncs_always=workload is durable)))
+    return results
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, epilog=INSTALL, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--bin-dir", type=Path, default="target/release", help="the directory of kvd")
+    parser.add_argument("--peers", type=Path, default="target/peers", help="a directory whose */bin is searched, like PATH")
+    parser.add_argument("--rounds", type=int, default=7, help="at most three of them measure memory")
+    parser.add_argument("--only", nargs="+", choices=[case[0] for case in CASES], help="the cases to run")
+    parser.add_argument("--output", type=Path, help="a file for the results of every round, as JSON")
+    options = parser.parse_args()
+    if len(CORES) < 2:
+        sys.exit("error: the benchmark needs two cores, one for the server and one for the load")
+    directories = [*options.peers.glob("*/bin"), *map(Path, os.get_exec_path())]
+    kvd, valkey = (options.bin_dir / "kvd").resolve(), newest("Valkey", directories)
+    programs = [Program("kvd", output(kvd, "--version").split()[-1], kvd), valkey, newest("Redis", directories)]
+    os.sched_setaffinity(0, CORES[1:])
+
+    print("| Work |" + "".join(f" {program.name} {program.version} |" for program in programs) + " kvd / better peer |")
+    print("|---|" + "--:|" * (len(programs) + 1))
+    rows = {}
+    for name, workload, unit, titles in CASES:
+        if options.only and name not in options.only:
+            continue
+        results = measure(programs, valkey.path.parent, workload, min(options.rounds, 3) if unit == "B" else options.rounds)
+        for index, title in enumerate(titles):
+            row = rows[title] = {program: [round(run[index], 3) for run in runs] for program, runs in results.items()}
+            ratio = statistics.median(ours / min(theirs) for ours, *theirs in zip(*row.values(), strict=True))
+            cells = "".join(f" {statistics.median(runs):#.3g}".rstrip(".") + f" {unit} |" for runs in row.values())
+            print(f"| {title} |{cells} {ratio:.2f} |", flush=True)
+    if options.output:
+        processor = re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())[:1]
+        summary = {"versions": {program.name: program.version for program in programs}, "processor": processor, "rows": rows}
+        options.output.write_text(json.dumps(summary, indent=1) + "\n")
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except subprocess.CalledProcessError as error:
+        sys.exit(f"error: {error.cmd[0]} failed: {error.stdout}{error.stderr}")
+    except OSError as error:
+        sys.exit(f"error: {error}")
