@@ -106,7 +106,11 @@ impl<'g> Record<'g> {
     }
 
     /// Reads a little-endian integer of 1 to 8 bytes.
+    #[inline]
     fn number_at(self, at: usize, width: usize) -> usize {
+        if width == 1 {
+            return self.byte_at(at);
+        }
         self.bytes_at(at, width).iter().rev().fold(0, |number, byte| number << 8 | usize::from(*byte))
     }
 
