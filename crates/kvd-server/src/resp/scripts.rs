@@ -49,7 +49,7 @@ pub(crate) type Handle = Rc<Arc<Script>>;
 #[derive(Default)]
 pub(crate) struct Cache {
     scripts: HashMap<Digest, Handle>,
-    /// The scripts that were last found by their source, newest first.
+    /// The scripts whose sources were last hashed, newest first.
     recent: Vec<Handle>,
     forgotten: u64,
 }
