@@ -34,6 +34,8 @@ pub(crate) enum Work {
     BatchedGet,
     /// Gets interleaved with the given percentage of sets.
     Mixed(u32),
+    /// The operations of [`Work::Mixed`], in pipelines of [`KEYS_PER_CALL`].
+    Pipelined(u32),
     /// Separate calls that set [`KEYS_PER_CALL`] keys.
     SetSingly,
     /// One call that sets [`KEYS_PER_CALL`] keys non-atomically.
@@ -128,6 +130,10 @@ impl Turn<'_> {
                 let mut due = 0;
                 time(handle, job, barrier, |access| self.mixed(access, percent, &mut due))
             }
+            Work::Pipelined(percent) => {
+                let mut due = 0;
+                time(handle, job, barrier, |access| self.pipelined(access, percent, &mut due))
+            }
             Work::SetSingly => time(handle, job, barrier, |access| self.set_singly(access)),
             Work::BatchedSet => time(handle, job, barrier, |access| self.set_batched(access)),
             Work::SetTogether => time(handle, job, barrier, |access| self.set_together(access)),
@@ -164,13 +170,18 @@ impl Turn<'_> {
     fn mixed(&mut self, access: &mut impl Access, percent: u32, due: &mut u32) {
         for _ in 0..BATCH {
             let index = self.walk.next();
-            *due += percent;
-            if *due >= 100 {
-                *due -= 100;
+            if is_set_due(percent, due) {
                 access.set(&keys::key(index), self.value);
             } else {
                 self.get_one(access, index);
             }
+        }
+    }
+
+    fn pipelined(&mut self, access: &mut impl Access, percent: u32, due: &mut u32) {
+        for _ in 0..BATCH / KEYS_PER_CALL {
+            let pipeline = std::array::from_fn(|_| (keys::key(self.walk.next()), is_set_due(percent, due)));
+            access.pipeline(&pipeline, self.value, self.out);
         }
     }
 
@@ -199,6 +210,17 @@ impl Turn<'_> {
         let first = self.walk.next() as usize;
         std::array::from_fn(|offset| keys::key(((first + offset) % self.keys) as u32))
     }
+}
+
+/// Returns true for `percent` of every 100 calls, evenly spaced. `due` carries the remainder between calls.
+#[inline]
+fn is_set_due(percent: u32, due: &mut u32) -> bool {
+    *due += percent;
+    let is_due = *due >= 100;
+    if is_due {
+        *due -= 100;
+    }
+    is_due
 }
 
 fn borrowed(keys: &[[u8; KEY_BYTES]; KEYS_PER_CALL]) -> [&[u8]; KEYS_PER_CALL] {

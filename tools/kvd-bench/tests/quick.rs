@@ -23,8 +23,8 @@ fn quick_engine_run_covers_all_scenarios_and_preserves_other_text() {
     let results: Value = serde_json::from_slice(&fs::read(raw.join("engine.json")).unwrap()).unwrap();
     let count = |name: &str| results[name].as_array().unwrap().len();
     // Count the expected measurements: gets on six maps plus kvd's batched gets, at two thread counts; chained gets on
-    // six maps; and three write percentages on five maps, at two thread counts.
-    let spread = (6 + 1) * 2 + 6 + 3 * 5 * 2;
+    // six maps; and three write percentages on five maps plus kvd's pipelines, at two thread counts.
+    let spread = (6 + 1) * 2 + 6 + (3 * 5 + 1) * 2;
     // Add the hot-key workload on five maps at two thread counts, and three ways to set 16 keys.
     assert_eq!(count("cells"), 2 * spread + 5 * 2 + 3);
     assert_eq!([count("growth"), count("noise"), count("memory"), count("left_out")], [5, 1, 5, 0]);

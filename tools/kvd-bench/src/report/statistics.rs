@@ -40,6 +40,7 @@ pub(super) fn name(place: &Workload) -> String {
         Work::ChainedGet => "chained gets".to_owned(),
         Work::BatchedGet => "gets in batches of 16".to_owned(),
         Work::Mixed(percent) => format!("{percent}% sets"),
+        Work::Pipelined(percent) => format!("{percent}% sets in pipelines of 16"),
         Work::SetSingly => "16 single sets".to_owned(),
         Work::BatchedSet => "sets in batches of 16".to_owned(),
         Work::SetTogether => "atomic sets of 16".to_owned(),

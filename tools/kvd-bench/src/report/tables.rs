@@ -38,7 +38,8 @@ pub(super) fn engine(results: &EngineResults) -> String {
         let gets = of(|work| matches!(work, Work::Get | Work::BatchedGet));
         section(&mut text, &named("Gets"), GETS, costs(results, &gets));
         section(&mut text, &named("Chained gets"), CHAINED, costs(results, &of(|work| *work == Work::ChainedGet)));
-        section(&mut text, &named("Gets and sets"), SETS, costs(results, &of(|work| matches!(work, Work::Mixed(_)))));
+        let mixed = of(|work| matches!(work, Work::Mixed(_) | Work::Pipelined(_)));
+        section(&mut text, &named("Gets and sets"), SETS, costs(results, &mixed));
         let together = of(|work| matches!(work, Work::SetSingly | Work::BatchedSet | Work::SetTogether));
         section(&mut text, &named("Atomic sets"), ATOMIC, costs(results, &together));
     }
@@ -61,7 +62,9 @@ Values are nanoseconds per get on each thread. Consecutive gets can overlap in t
 one call.";
 const CHAINED: &str = "\
 Values are nanoseconds per get. Each key depends on the previous value, so gets cannot overlap.";
-const SETS: &str = "Values are nanoseconds per operation on each thread. Sets overwrite existing keys.";
+const SETS: &str = "\
+Values are nanoseconds per operation on each thread. Sets overwrite existing keys. Only kvd has pipelines, so a
+pipelined row is compared with single operations on the other maps.";
 const ATOMIC: &str = "Values are nanoseconds per key for setting 16 keys individually, in one batch, and atomically.";
 const SCALING: &str = "Values are read throughput relative to one thread.";
 const GROWTH: &str = "\
@@ -120,8 +123,12 @@ fn costs(results: &EngineResults, places: &[Workload]) -> Option<String> {
     head.extend(peers.then(|| "best map / kvd".to_owned()));
     head.extend(floor.then(|| "kvd / floor".to_owned()));
     let rows = places.iter().map(|&place| {
-        // Compare kvd's batched gets with the other maps' single gets.
-        let others = if place.work == Work::BatchedGet { Workload { work: Work::Get, ..place } } else { place };
+        // Compare kvd's batches and pipelines with the other maps' single operations.
+        let others = match place.work {
+            Work::BatchedGet => Workload { work: Work::Get, ..place },
+            Work::Pipelined(percent) => Workload { work: Work::Mixed(percent), ..place },
+            _ => place,
+        };
         let mut row = vec![statistics::name(&place)];
         row.extend(sides.iter().map(|&side| cost(&results.ns(side, place))));
         row.extend(

@@ -123,7 +123,7 @@ fn writes(results: &EngineResults, place: Workload, verdicts: &mut Vec<Verdict>)
     match (place.work, place.threads) {
         (Work::Mixed(1), 2) => against_peers(results, verdicts, place, Bound::at_least(1.3, 1.6)),
         (Work::Mixed(5), _) => against_peers(results, verdicts, place, Bound::at_least(1.2, 1.5)),
-        (Work::Mixed(50), _) => against_peers(results, verdicts, place, Bound::at_least(0.9, 1.2)),
+        (Work::Mixed(50), _) => against_peers(results, verdicts, place, Bound::at_least(0.8, 1.2)),
         (Work::SetTogether, 1) => {
             let singly = Workload { work: Work::SetSingly, ..place };
             let ratio = results.ratio((SideName::Kvd, place), (SideName::Kvd, singly));

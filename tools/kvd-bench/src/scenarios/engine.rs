@@ -16,6 +16,9 @@ use crate::results::{Cell, EngineResults, Workload};
 use crate::sides::{Loaded, SideName};
 use crate::{report, results};
 
+/// The lowest percentage of sets at which kvd is also measured with pipelines.
+const PIPELINED_PERCENT_MIN: u32 = 50;
+
 /// The maps that are currently loaded.
 type Present = BTreeMap<SideName, Box<dyn Loaded>>;
 
@@ -136,7 +139,11 @@ impl Run<'_> {
             self.gets(present, keys, dist, &threads)?;
             if self.wants(Scenario::Write) {
                 for percent in self.options.writes.clone().into_iter().filter(|&percent| percent > 0) {
-                    self.group(present, keys, dist, maps(present, Work::Mixed(percent), &threads))?;
+                    let mut all = maps(present, Work::Mixed(percent), &threads);
+                    if percent >= PIPELINED_PERCENT_MIN && present.contains_key(&SideName::Kvd) {
+                        all.extend(lanes([&SideName::Kvd], Work::Pipelined(percent), &threads));
+                    }
+                    self.group(present, keys, dist, all)?;
                 }
             }
         }

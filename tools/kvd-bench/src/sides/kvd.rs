@@ -5,9 +5,9 @@ use std::hint::black_box;
 
 use bytes::Bytes;
 use kvd_engine::{Config, Engine, Found, Position, Worker};
-use kvd_types::{Command, Delete, Key, Set};
+use kvd_types::{Command, Delete, Key, Reply, Set};
 
-use super::{Access, Handle, Side};
+use super::{Access, Handle, Pipeline, Side};
 
 pub(super) struct Kvd(Engine);
 
@@ -76,6 +76,20 @@ impl Access for &mut Session<'_> {
         let sets: Vec<_> = keys.iter().map(|key| Command::Set(Set::new(borrowed(key), value.clone()))).collect();
         self.engine.execute_batch(&mut self.worker, &sets, Position::NONE, |_, reply, _| {
             reply.expect("keys and values are within the limits");
+        });
+    }
+
+    fn pipeline(&mut self, pipeline: &Pipeline, value: &Bytes, out: &mut [u8]) {
+        let commands = pipeline.each_ref().map(|(key, is_set)| match is_set {
+            true => Command::Set(Set::new(borrowed(key), value.clone())),
+            false => Command::Get { key: borrowed(key) },
+        });
+        self.engine.execute_batch(&mut self.worker, &commands, Position::NONE, |_, reply, _| {
+            if let Reply::Got { entry, .. } = reply.expect("keys and values are within the limits") {
+                let value = entry.expect("every key has a value").value;
+                out[..value.len()].copy_from_slice(&value);
+                black_box(&*out);
+            }
         });
     }
 

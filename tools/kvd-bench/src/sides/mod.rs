@@ -18,8 +18,8 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 use crate::args::MemoryOptions;
-use crate::keys;
-use crate::measure::{self, Job};
+use crate::keys::{self, KEY_BYTES};
+use crate::measure::{self, Job, KEYS_PER_CALL};
 use crate::results::MemoryResult;
 use crate::scenarios::{self, Grown};
 
@@ -28,6 +28,9 @@ pub(crate) const BATCH: usize = 64;
 
 /// The hash function used by every map except kvd.
 type Hasher = rapidhash::fast::RandomState;
+
+/// The keys of pipelined operations. The flag is true for a set and false for a get.
+pub(crate) type Pipeline = [([u8; KEY_BYTES], bool); KEYS_PER_CALL];
 
 /// A concurrent map under test.
 pub(crate) trait Side: Sync + Sized {
@@ -79,6 +82,17 @@ pub(crate) trait Access {
     fn set_each(&mut self, keys: &[&[u8]], value: &Bytes) {
         for key in keys {
             self.set(key, value);
+        }
+    }
+
+    /// Executes gets and sets of existing keys in order. Maps with a pipeline API override this method.
+    fn pipeline(&mut self, pipeline: &Pipeline, value: &Bytes, out: &mut [u8]) {
+        for (key, is_set) in pipeline {
+            if *is_set {
+                self.set(key, value);
+            } else {
+                self.get(key, out).expect("every key has a value");
+            }
         }
     }
 
@@ -235,6 +249,10 @@ mod tests {
         assert_eq!(access.get(keys[0], &mut out), Some(100));
         access.set_many(&keys[..10], &keys::value(33));
         assert_eq!(access.get(keys[9], &mut out), Some(33));
+        // Each key is set and then read, so the last get returns the new value.
+        let pipeline = std::array::from_fn(|at| (keys::key(at as u32 / 2), at % 2 == 0));
+        access.pipeline(&pipeline, &Bytes::from_static(b"pipelined"), &mut out);
+        assert_eq!(&out[..9], b"pipelined");
         access.remove(keys[0]);
         assert_eq!(access.get(keys[0], &mut out), None);
         access.insert(keys[0], &value);
