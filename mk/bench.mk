@@ -1,6 +1,6 @@
 # Benchmarks and size budgets.
 
-.PHONY: bench bench-alloc bench-compare bench-quick bench-aims bench-redis budgets bench-durable bench-eviction bench-cluster bench-partitions
+.PHONY: bench bench-alloc bench-quick bench-aims bench-redis budgets bench-eviction bench-cluster bench-partitions
 
 bench: ## Compare the engine with other maps; takes 18 minutes, 17 GiB and a quiet machine
 	$(CARGO) run --release --locked -p kvd-bench -- engine
@@ -16,14 +16,13 @@ bench-alloc: ## Compare allocators, in memory and speed; takes 15 minutes and a 
 	$(TARGET_DIR)/bench-mimalloc/release/kvd-bench allocators \
 		$(foreach allocator,$(ALLOCATORS),--binary $(TARGET_DIR)/bench-$(allocator)/release/kvd-bench)
 
-bench-compare: build ## Compare the server with redis-server, memcached and fasthttp; installs them and wrk from Debian's packages; takes about 20 minutes, 4 GiB and a quiet machine
-	$(CARGO) run --release --locked -p kvd-bench -- compare --bin-dir $(BIN)
-
-bench-aims: build ## Measure single requests, writes and batches against their targets; installs the peers; takes 15 minutes and a quiet machine
-	$(CARGO) run --release --locked -p kvd-bench -- aims --bin-dir $(BIN)
-
 # BIN_DIR names prebuilt binaries. PEERS names a directory whose */bin is searched for Valkey and Redis, in addition to PATH.
-compare-with-peers = python3 bench/peers.py --bin-dir $(or $(BIN_DIR),$(BIN)) --peers $(or $(PEERS),$(TARGET_DIR)/peers)
+bin-dir-option = --bin-dir $(or $(BIN_DIR),$(BIN))
+peers-option = --peers $(or $(PEERS),$(TARGET_DIR)/peers)
+compare-with-peers = python3 bench/peers.py $(bin-dir-option) $(peers-option)
+
+bench-aims: $(if $(BIN_DIR),,build) ## Check REST, durable writes and the engine against their targets, and compare latency with Valkey and Redis; takes 8 minutes and a quiet machine
+	$(CARGO) run --release --locked -p kvd-bench -- aims $(bin-dir-option) $(peers-option) $(addprefix --only=,$(ONLY))
 
 bench-redis: has-python3 $(if $(BIN_DIR),,build) ## Measure the README's comparison with the newest Valkey and Redis; takes 8 minutes and a quiet machine
 	$(compare-with-peers) --output docs/bench/redis.json
@@ -34,11 +33,8 @@ bench-quick: has-python3 $(if $(BIN_DIR),,build) ## Measure only pipelined GET a
 budgets: build ## Check the sizes of kvd and kvcli, the number of crates and the start time of kvcli; needs a quiet machine
 	$(CARGO) --locked xtask budgets --bin-dir $(BIN)
 
-bench-durable: build ## Compare durability with redis-server; installs it from Debian's packages; takes 9 minutes, 6 GiB and a quiet machine
-	$(CARGO) run --release --locked -p kvd-bench -- durable --bin-dir $(BIN)
-
-bench-eviction: ## Compare hit ratios with exact LRU, the optimum and redis-server; installs it from Debian's packages; takes 10 minutes
-	$(CARGO) run --release --locked -p kvd-bench -- eviction
+bench-eviction: ## Compare hit ratios with exact LRU, the optimum, Valkey and Redis; takes about 20 minutes
+	$(CARGO) run --release --locked -p kvd-bench -- eviction $(peers-option)
 
 bench-cluster: has-ip has-nft has-wirefilter has-etcd has-etcdctl build ## Compare a cluster with one of etcd; takes 15 minutes and a quiet machine
 	$(CARGO) run --release --locked -p kvd-trials -- figures --bin-dir $(BIN)

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::keys::Dist;
 use crate::load::{KEY_BYTES_MIN, Protocol};
+use crate::scenarios::Trace;
 use crate::sides::SideName;
 
 /// Benchmark kvd's engine and server against other maps and servers
@@ -27,15 +28,10 @@ pub(crate) enum Command {
     Memory(MemoryOptions),
     /// Measure each map with each allocator, and update the raw data and the report
     Allocators(AllocatorOptions),
-    /// Compare the cost of durability with Redis, and update the raw data and the report
-    Durable(DurableOptions),
-    /// Compare cache hit ratios with exact LRU, the optimal policy and Redis, and update the raw data and the report
+    /// Compare cache hit ratios with exact LRU, the optimal policy, Valkey and Redis, and update the raw data and the report
     Eviction(EvictionOptions),
-    /// Compare the server with Redis, memcached and fasthttp, and update the raw data and the report
-    Compare(CompareOptions),
-    /// Check single requests, writes and batches against their targets, and update this processor's column in the
-    /// report
-    Aims(CompareOptions),
+    /// Compare kvd with Valkey, Redis and other baselines, check its targets, and update the raw data and the report
+    Aims(AimsOptions),
     /// Send load to a running server, and print the results as JSON
     Load(LoadOptions),
     /// Start a minimal epoll server that serves GETs over HTTP and RESP, as a baseline for `load`
@@ -49,7 +45,7 @@ pub(crate) struct Paths {
     /// Directory for the raw data [default: docs/bench]
     #[arg(long)]
     pub(crate) raw_dir: Option<PathBuf>,
-    /// Report file; only the sections between markers are replaced [default: docs/bench/tables.md]
+    /// Report file, which is overwritten [default: docs/bench/tables.md]
     #[arg(long)]
     pub(crate) report: Option<PathBuf>,
 }
@@ -187,34 +183,20 @@ pub(crate) struct AllocatorOptions {
 }
 
 #[derive(Clone, Args)]
-pub(crate) struct DurableOptions {
-    /// Directory that contains the release build of kvd
-    #[arg(long, default_value = "target/release")]
-    pub(crate) bin_dir: PathBuf,
-    /// Directory on the disk under test, for temporary server data [default: the parent of --bin-dir]
+pub(crate) struct PeerOptions {
+    /// Directory whose */bin is searched for the newest Valkey and Redis, in addition to PATH
+    #[arg(long, default_value = "target/peers")]
+    pub(crate) peers: PathBuf,
+    /// Skip third-party servers
     #[arg(long)]
-    pub(crate) dir: Option<PathBuf>,
-    /// Number of keys for the snapshot and restart benchmarks
-    #[arg(long, value_parser = count, default_value = "10m")]
-    pub(crate) keys: usize,
-    /// Duration of each measurement in seconds, plus 25% for warm-up
-    #[arg(long, default_value_t = 3.0)]
-    pub(crate) seconds: f64,
-    /// Number of rounds of the write benchmark
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) rounds: u32,
-    /// Number of rounds of the snapshot and restart benchmarks
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) key_rounds: u32,
-    /// Skip Redis
-    #[arg(long)]
-    pub(crate) without_redis: bool,
-    #[command(flatten)]
-    pub(crate) paths: Paths,
+    pub(crate) without_peers: bool,
 }
 
 #[derive(Clone, Args)]
 pub(crate) struct EvictionOptions {
+    /// Traces to run
+    #[arg(long, value_delimiter = ',', value_enum, default_values_t = Trace::value_variants().to_vec())]
+    pub(crate) traces: Vec<Trace>,
     /// Memory limit of each cache, in bytes
     #[arg(long, default_value_t = 32 << 20, value_parser = clap::value_parser!(u64).range(1 << 20..))]
     pub(crate) memory_bytes: u64,
@@ -227,9 +209,8 @@ pub(crate) struct EvictionOptions {
     /// Value size in bytes
     #[arg(long, default_value_t = 64, value_parser = value_bytes)]
     pub(crate) value_bytes: usize,
-    /// Skip Redis
-    #[arg(long)]
-    pub(crate) without_redis: bool,
+    #[command(flatten)]
+    pub(crate) peers: PeerOptions,
     #[command(flatten)]
     pub(crate) paths: Paths,
 }
@@ -237,36 +218,30 @@ pub(crate) struct EvictionOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Part {
-    /// GET and SET over the Redis protocol, compared with Redis and memcached
-    Resp,
-    /// Redis commands, with redis-benchmark as the client
-    Witness,
     /// GET over HTTP, compared with a bare epoll loop and fasthttp
-    Rest,
-    /// GET over HTTP, with wrk as the client
-    Wrk,
-    /// Multi-key requests, compared with MGET and MSET in Redis
+    Http,
+    /// Multi-key requests, compared with MGET and MSET
     Batches,
-    /// SET with a journal that is synced every second, compared with Redis
+    /// Writes that are synced before each response
+    Durable,
+    /// Half gets and half sets in the engine, compared with other maps
+    Maps,
+    /// Sets in the engine with a journal, on one and two threads
     Journal,
-    /// GET latency at increasing request rates
-    Latency,
-    /// GETs at three times the server's peak throughput
-    Overload,
-    /// GET cost and memory per key, from a thousand keys to millions
-    Keys,
-    /// GET latency while the store grows to millions of keys
-    Growth,
-    /// Memory per key and per idle connection
-    Memory,
+    /// Memory per idle connection
+    Connections,
+    /// GET latency during a snapshot, and restart time
+    Snapshot,
     /// GET latency while many keys expire at once
     Expiry,
-    /// Run time of `kvcli get`, compared with redis-cli
+    /// GET latency while the store grows
+    Growth,
+    /// Run time of `kvcli get`
     Process,
 }
 
 #[derive(Clone, Args)]
-pub(crate) struct CompareOptions {
+pub(crate) struct AimsOptions {
     /// Benchmarks to run; the report keeps its existing results for the others
     #[arg(long, value_delimiter = ',', value_enum, default_values_t = Part::value_variants().to_vec())]
     pub(crate) only: Vec<Part>,
@@ -276,27 +251,20 @@ pub(crate) struct CompareOptions {
     /// Directory for temporary server data [default: the parent of --bin-dir]
     #[arg(long)]
     pub(crate) dir: Option<PathBuf>,
-    /// Number of keys; reduced automatically for large values
+    /// Number of keys
     #[arg(long, value_parser = count, default_value = "1m")]
     pub(crate) keys: usize,
-    /// Number of rounds; each round measures every server on every workload
+    /// Number of rounds; the connections, snapshot, expiry and growth benchmarks run at most three
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) rounds: u32,
-    /// Duration of each measurement in seconds, plus 25% for warm-up
-    #[arg(long, default_value_t = 0.4)]
+    /// Base duration of a measurement in seconds; each benchmark uses from 0.5 to 1.5 times this duration
+    #[arg(long, default_value_t = 1.0)]
     pub(crate) seconds: f64,
-    /// Duration of the overload, in seconds
-    #[arg(long, default_value_t = 60.0)]
-    pub(crate) overload_seconds: f64,
-    /// Maximum number of keys in the scaling benchmarks; 10 million need 3.5 GiB in total
-    #[arg(long, value_parser = count, default_value = "10m")]
-    pub(crate) keys_max: usize,
-    /// Number of idle connections
-    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..))]
+    /// Number of idle connections; by default, Valkey and Redis accept at most 10,000 clients
+    #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) idle: u32,
-    /// Skip third-party servers and clients
-    #[arg(long)]
-    pub(crate) without_peers: bool,
+    #[command(flatten)]
+    pub(crate) peers: PeerOptions,
     /// Run a short smoke test with 1,000 keys; the results are not meaningful and go to a temporary directory by
     /// default
     #[arg(long)]
@@ -305,12 +273,11 @@ pub(crate) struct CompareOptions {
     pub(crate) paths: Paths,
 }
 
-impl CompareOptions {
+impl AimsOptions {
     /// Applies the overrides implied by `--quick`.
     pub(crate) fn settled(mut self) -> Self {
         if self.quick {
             (self.keys, self.rounds, self.seconds, self.idle) = (1_000, 1, 0.005, 100);
-            (self.overload_seconds, self.keys_max) = (0.05, 4_000);
             self.paths.make_temporary();
         }
         self

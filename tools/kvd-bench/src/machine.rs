@@ -1,8 +1,8 @@
 //! Records the benchmark environment: processor, kernel, allocator and crate versions.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::process::Command;
+use std::{env, fs};
 
 use procfs::Current;
 use serde::{Deserialize, Serialize};
@@ -68,13 +68,37 @@ fn line(path: &str) -> String {
     fs::read_to_string(path).map_or_else(|_| "unknown".to_owned(), |text| text.trim().to_owned())
 }
 
-/// Returns the current Git commit, or "unknown" outside a repository.
+/// Returns the current Git commit, or "unknown" outside a repository. Changes to the benchmark results do not mark it as
+/// dirty, because one benchmark writes them before the next one starts.
 fn commit() -> String {
-    let output = Command::new("git").args(["describe", "--always", "--dirty", "--exclude=*"]).output();
-    match output {
-        Ok(output) if output.status.success() => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
-        _ => "unknown".to_owned(),
+    let git = |arguments: &[&str]| {
+        let output = Command::new("git").args(arguments).output().ok().filter(|output| output.status.success())?;
+        Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    };
+    let changes = git(&["status", "--porcelain", "--untracked-files=no", "--", ":/", ":(top,exclude)docs/bench"]);
+    match git(&["rev-parse", "--short", "HEAD"]).zip(changes) {
+        Some((commit, changes)) if changes.is_empty() => commit,
+        Some((commit, _)) => format!("{commit}-dirty"),
+        None => "unknown".to_owned(),
     }
+}
+
+/// Returns the command line, without the paths that are specific to this machine.
+pub(crate) fn command() -> String {
+    without_paths(env::args().skip(1))
+}
+
+fn without_paths(mut arguments: impl Iterator<Item = String>) -> String {
+    const PATHS: [&str; 6] = ["--bin-dir", "--binary", "--dir", "--peers", "--raw-dir", "--report"];
+    let mut words = vec!["kvd-bench".to_owned()];
+    while let Some(argument) = arguments.next() {
+        if PATHS.contains(&argument.as_str()) {
+            arguments.next();
+        } else if !argument.split_once('=').is_some_and(|(option, _)| PATHS.contains(&option)) {
+            words.push(argument);
+        }
+    }
+    words.join(" ")
 }
 
 /// Returns the crate versions from Cargo.lock at build time. Multiple versions of a crate are joined with commas.
@@ -94,6 +118,12 @@ fn versions() -> BTreeMap<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn recorded_command_has_no_paths() {
+        let arguments = ["aims", "--peers", "/opt", "--rounds", "3", "--dir=/mnt", "--keys=1k"];
+        assert_eq!(without_paths(arguments.into_iter().map(str::to_owned)), "kvd-bench aims --rounds 3 --keys=1k");
+    }
 
     #[test]
     fn all_reported_crates_have_a_version() {

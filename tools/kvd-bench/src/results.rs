@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::args::{Part, Paths};
-use crate::keys::{Dist, count};
+use crate::keys::Dist;
 use crate::machine::Machine;
 use crate::measure::Work;
 use crate::sides::SideName;
@@ -115,74 +115,6 @@ pub(crate) struct AllocatorResults {
     pub(crate) memory: Vec<MemoryResult>,
 }
 
-/// The output of `kvd-bench durable`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct DurableResults {
-    pub(crate) machine: Machine,
-    pub(crate) command: String,
-    /// Version strings by server name.
-    pub(crate) servers: BTreeMap<String, String>,
-    pub(crate) keys: usize,
-    pub(crate) seconds: f64,
-    pub(crate) rounds: u32,
-    pub(crate) key_rounds: u32,
-    /// The GET rate before and during a snapshot.
-    pub(crate) gets_per_second: u32,
-    /// The disk's rate of small writes with fdatasync, measured without a server in each round.
-    pub(crate) disk_syncs_per_second: Vec<f64>,
-    pub(crate) writes: Vec<Writes>,
-    pub(crate) many_keys: Vec<ManyKeys>,
-}
-
-/// One server's results in one round of the write benchmark.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Writes {
-    pub(crate) round: u32,
-    pub(crate) side: String,
-    pub(crate) fsync: String,
-    pub(crate) clients: usize,
-    pub(crate) writes_per_second: f64,
-    pub(crate) server_cpu_us_per_write: f64,
-    pub(crate) p50_us: f64,
-    pub(crate) p99_9_us: f64,
-    /// CPU time stolen by the hypervisor across all cores, if the kernel reports it.
-    pub(crate) steal_ms_per_second: Option<f64>,
-}
-
-/// One server's results in one round of the snapshot and restart benchmark.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct ManyKeys {
-    pub(crate) round: u32,
-    pub(crate) side: String,
-    pub(crate) fill_seconds: f64,
-    pub(crate) snapshots: Vec<Snapshot>,
-    /// Time from process start to the first response when recovering from the journal alone.
-    pub(crate) journal_start_seconds: f64,
-    pub(crate) snapshot_start_seconds: f64,
-    pub(crate) journal_bytes: u64,
-    /// Size of the first snapshot.
-    pub(crate) snapshot_bytes: u64,
-    /// Total size of the journal and snapshots after the last snapshot.
-    pub(crate) total_bytes: u64,
-}
-
-/// The duration of a snapshot, and GET latency before and during it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Snapshot {
-    pub(crate) seconds: f64,
-    pub(crate) gets_during: Gets,
-    pub(crate) gets_before: Gets,
-}
-
-/// GET latency at a fixed request rate, measured from the scheduled send time.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Gets {
-    pub(crate) count: u64,
-    pub(crate) p50_us: f64,
-    pub(crate) p99_9_us: f64,
-    pub(crate) longest_us: f64,
-}
-
 /// The output of `kvd-bench load`.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Turn {
@@ -209,80 +141,41 @@ pub(crate) struct ServerUsage {
     pub(crate) resident_bytes: u64,
 }
 
-/// The output of `kvd-bench compare`: the latest results of each benchmark.
-pub(crate) type CompareResults = BTreeMap<Part, Compared>;
+/// The output of `kvd-bench aims`: the latest results of each benchmark.
+pub(crate) type AimResults = BTreeMap<Part, PartResults>;
 
-/// The results of one benchmark in the server comparison.
+/// The results of one benchmark of `kvd-bench aims`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Compared {
+pub(crate) struct PartResults {
     pub(crate) machine: Machine,
     pub(crate) command: String,
-    /// Version strings by server name.
+    /// Versions by server name.
     pub(crate) servers: BTreeMap<String, String>,
-    pub(crate) rounds: u32,
-    /// Duration of each measurement.
-    pub(crate) seconds: f64,
     pub(crate) keys: usize,
-    pub(crate) figures: Vec<Metric>,
+    pub(crate) metrics: Vec<Metric>,
 }
 
-/// The values of one metric for one server and workload.
+/// The values of one metric for one side.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Metric {
-    /// The workload name, such as "GET, 64 B, 50 connections, 16 deep".
-    pub(crate) what: String,
-    /// The metric name and unit, such as "p50, us".
-    pub(crate) figure: String,
+    /// The name and unit. If the unit ends in `/s`, the highest value is the best. Otherwise the lowest value is.
+    pub(crate) name: String,
+    /// The name of the side. It begins with `kvd` unless the side is an alternative to kvd.
     pub(crate) side: String,
     /// One value per round.
     pub(crate) values: Vec<f64>,
 }
 
-/// Connection counts to test.
-pub(crate) const CONNECTIONS: [usize; 3] = [1, 50, 500];
-/// Pipeline depths to test.
-pub(crate) const DEPTHS: [usize; 3] = [1, 16, 64];
-/// Request rates to test, in thousands per second.
-pub(crate) const PACES: [u32; 7] = [5, 10, 20, 40, 60, 80, 100];
+// The names of the metrics that have targets.
+pub(crate) const HTTP_GET_CPU: &str = "GET: server CPU per request, us";
+pub(crate) const MSET_CPU: &str = "Set of 100 keys: server CPU per key, us";
+pub(crate) const DURABLE_RATE: &str = "Writes/s";
+pub(crate) const MAPS_UNIFORM: &str = "Uniform: million operations/s";
+pub(crate) const MAPS_ZIPF: &str = "Zipf: million operations/s";
+pub(crate) const JOURNAL_SCALING: &str = "Two threads / one thread";
 
-/// Key counts at which the cost of a GET is measured.
-pub(crate) const KEYS: [u32; 4] = [1_000, 100_000, 1_000_000, 10_000_000];
-/// Key counts that delimit the steps of the growth benchmark.
-pub(crate) const GROWTH: [u32; 7] = [1_000, 4_000, 16_000, 64_000, 250_000, 1_000_000, 4_000_000];
-
-/// The workload name for the memory overhead of keys set in batches.
-pub(crate) const BATCHED_KEYS: &str = "above key and value, set in batches";
-
-/// Returns the workload name used in [`Metric::what`].
-pub(crate) fn load_name(request: &str, value_bytes: usize, connections: usize, depth: usize) -> String {
-    let value = match value_bytes {
-        bytes if bytes >= 1 << 20 => format!("{} MiB", bytes >> 20),
-        bytes if bytes >= 1 << 10 => format!("{} KiB", bytes >> 10),
-        bytes => format!("{bytes} B"),
-    };
-    let plural = if connections == 1 { "" } else { "s" };
-    format!("{request}, {value}, {connections} connection{plural}, {depth} deep")
-}
-
-/// Returns the workload name for GETs at a fixed rate.
-pub(crate) fn pace_name(thousands: u32) -> String {
-    format!("GET, {thousands},000 requests/s")
-}
-
-/// Returns the workload name for the memory use of a store with `keys` keys.
-pub(crate) fn store_name(keys: u32) -> String {
-    format!("a store of {} keys", count(keys as usize))
-}
-
-/// Returns the workload name for GETs on a store with `keys` keys.
-pub(crate) fn keys_name(keys: u32, depth: usize) -> String {
-    format!("GET, {} keys, {depth} deep", count(keys as usize))
-}
-
-/// Returns the workload name for the growth step that ends at `keys` keys.
-pub(crate) fn growth_name(keys: u32) -> String {
-    format!("GET while the store grows to {} keys", count(keys as usize))
-}
+/// The name of the side that sends pipelines to the engine.
+pub(crate) const PIPELINED: &str = "kvd, 16 pipelined";
 
 /// The output of `kvd-bench eviction`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -310,27 +203,6 @@ pub(crate) struct HitRatio {
     pub(crate) hit_ratio: f64,
 }
 
-/// The output of `kvd-bench aims`, keyed by processor name.
-pub(crate) type AimResults = BTreeMap<String, Column>;
-
-/// The latest results for one processor.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Column {
-    pub(crate) commit: String,
-    pub(crate) ratios: Vec<Ratio>,
-}
-
-/// The result for one performance target.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Ratio {
-    pub(crate) row: String,
-    /// The median per-round ratio, or the median of `ours` if there is no baseline.
-    pub(crate) ratio: f64,
-    /// kvd's value in each round.
-    pub(crate) ours: Vec<f64>,
-    pub(crate) theirs: Vec<f64>,
-}
-
 impl Paths {
     pub(crate) fn aims(&self) -> PathBuf {
         self.raw("aims.json")
@@ -338,14 +210,6 @@ impl Paths {
 
     pub(crate) fn eviction(&self) -> PathBuf {
         self.raw("eviction.json")
-    }
-
-    pub(crate) fn compare(&self) -> PathBuf {
-        self.raw("compare.json")
-    }
-
-    pub(crate) fn durable(&self) -> PathBuf {
-        self.raw("durable.json")
     }
 
     pub(crate) fn engine(&self) -> PathBuf {
@@ -360,12 +224,12 @@ impl Paths {
         self.report.as_deref().unwrap_or(Path::new("docs/bench/tables.md"))
     }
 
-    pub(crate) fn plot(&self, name: &str) -> PathBuf {
-        self.raw(name)
+    pub(crate) fn raw_dir(&self) -> &Path {
+        self.raw_dir.as_deref().unwrap_or(Path::new("docs/bench"))
     }
 
     fn raw(&self, name: &str) -> PathBuf {
-        self.raw_dir.as_deref().unwrap_or(Path::new("docs/bench")).join(name)
+        self.raw_dir().join(name)
     }
 }
 

@@ -1,9 +1,9 @@
 //! Smoke tests that check that each benchmark runs and produces raw data and a report. They make no assertions about
 //! speed.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use assert_cmd::Command;
@@ -14,10 +14,10 @@ fn bench() -> Command {
 }
 
 #[test]
-fn quick_engine_run_covers_all_scenarios_and_preserves_other_text() {
+fn quick_engine_run_covers_all_scenarios() {
     let directory = tempfile::tempdir().unwrap();
     let [raw, report] = ["raw", "benchmarks.md"].map(|name| directory.path().join(name));
-    fs::write(&report, "# Benchmarks\n\nBy hand.\n").unwrap();
+    fs::write(&report, "## Results without raw data\n").unwrap();
     bench().args(["engine", "--quick", "--raw-dir"]).arg(&raw).arg("--report").arg(&report).assert().success();
 
     let results: Value = serde_json::from_slice(&fs::read(raw.join("engine.json")).unwrap()).unwrap();
@@ -34,7 +34,7 @@ fn quick_engine_run_covers_all_scenarios_and_preserves_other_text() {
         assert!(ns.iter().all(|ns| ns.as_f64().unwrap() > 0.0), "{cell}");
     }
     let text = fs::read_to_string(&report).unwrap();
-    assert!(text.starts_with("# Benchmarks\n\nBy hand.\n"), "{text}");
+    assert_eq!(text.lines().filter(|line| line.starts_with("## ")).collect::<Vec<_>>(), ["## Engine"]);
     for section in ["Gets, 1 thread", "Gets and sets, 2 threads", "Atomic sets, 1 thread", "More threads", "Memory"] {
         assert!(text.contains(&format!("\n### {section}\n")), "{section}: {text}");
     }
@@ -58,144 +58,79 @@ fn allocator_benchmark_writes_its_section() {
         .assert();
     assert.success();
     let text = fs::read_to_string(&report).unwrap();
-    assert!(text.contains("\n### Allocators\n"), "{text}");
+    assert!(text.contains("\n## Allocators\n"), "{text}");
     assert!(text.contains("| kvd | 1 k |") && text.contains("| shards | 1 k |"), "{text}");
 }
 
 #[test]
-fn durability_benchmark_runs_against_kvd() {
+fn aims_runs_every_benchmark() {
     let directory = tempfile::tempdir().unwrap();
-    let report = directory.path().join("benchmarks.md");
-    fs::write(&report, "# Benchmarks\n\nBy hand.\n").unwrap();
-    // The test build puts kvd in the same directory as kvd-bench.
-    let programs = Path::new(env!("CARGO_BIN_EXE_kvd-bench")).parent().unwrap();
-    let assert = bench()
-        .args([
-            "durable",
-            "--without-redis",
-            "--keys",
-            "20k",
-            "--seconds",
-            "0.05",
-            "--rounds",
-            "2",
-            "--key-rounds",
-            "1",
-        ])
-        .arg("--bin-dir")
-        .arg(programs)
-        .arg("--dir")
-        .arg(directory.path())
-        .arg("--raw-dir")
-        .arg(directory.path())
-        .arg("--report")
-        .arg(&report)
-        .assert();
-    assert.success();
-
-    let results: Value = serde_json::from_slice(&fs::read(directory.path().join("durable.json")).unwrap()).unwrap();
-    let writes = results["writes"].as_array().unwrap();
-    // Two protocols, two rounds and four write configurations.
-    assert_eq!(writes.len(), 2 * 2 * 4, "{writes:?}");
-    assert!(writes.iter().all(|run| run["writes_per_second"].as_f64().unwrap() > 0.0), "{writes:?}");
-    let many = &results["many_keys"][0];
-    for part in ["gets_before", "gets_during"] {
-        let snapshots = many["snapshots"].as_array().unwrap();
-        assert!(snapshots.iter().all(|made| made[part]["count"].as_u64().unwrap() > 0), "{many}");
-    }
-    // Each file holds 20,000 16-byte keys with 64-byte values.
-    for bytes in ["journal_bytes", "snapshot_bytes"] {
-        assert!(many[bytes].as_u64().unwrap() >= 20_000 * 80, "{many}");
-    }
-    assert!(many["total_bytes"].as_u64().unwrap() >= many["snapshot_bytes"].as_u64().unwrap(), "{many}");
-    let text = fs::read_to_string(&report).unwrap();
-    assert!(text.starts_with("# Benchmarks\n\nBy hand.\n\n<!-- durable:begin -->\n"), "{text}");
-    for row in ["always, 1 client: writes/s", "each second, 64 clients: server CPU per write, us", "snapshot, MiB"] {
-        assert!(text.contains(&format!("\n| {row} | ")), "{row}: {text}");
-    }
-    // Only the report and the raw data remain, because the server data was removed.
-    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 2);
-}
-
-#[test]
-fn compare_runs_every_benchmark() {
-    let directory = tempfile::tempdir().unwrap();
-    let report = directory.path().join("benchmarks.md");
+    let report = directory.path().join("tables.md");
     // The test build puts kvd and kvcli in the same directory as kvd-bench.
     let programs = Path::new(env!("CARGO_BIN_EXE_kvd-bench")).parent().unwrap();
-    let compare = |more: &[&str]| {
+    let aims = |more: &[&str]| {
         let mut command = bench();
         command
-            .args(["compare", "--quick", "--without-peers", "--bin-dir"])
+            .args(["aims", "--quick", "--without-peers", "--bin-dir"])
             .arg(programs)
             .arg("--dir")
             .arg(directory.path());
         command.arg("--raw-dir").arg(directory.path()).arg("--report").arg(&report).args(more).assert().success();
-        let raw = fs::read(directory.path().join("compare.json")).unwrap();
-        serde_json::from_slice::<Value>(&raw).unwrap()
+        serde_json::from_slice::<Value>(&fs::read(directory.path().join("aims.json")).unwrap()).unwrap()
     };
-    let results = compare(&[]);
-    let parts: BTreeSet<&str> = results.as_object().unwrap().keys().map(String::as_str).collect();
-    assert_eq!(
-        Vec::from_iter(parts),
-        [
-            "batches", "expiry", "growth", "journal", "keys", "latency", "memory", "overload", "process", "resp",
-            "rest", "witness", "wrk"
-        ]
-    );
-    for (part, compared) in results.as_object().unwrap() {
-        let figures = compared["figures"].as_array().unwrap();
-        // `--without-peers` also skips the third-party clients.
-        assert_eq!(figures.is_empty(), part == "witness" || part == "wrk", "{part}");
-        for figure in figures {
-            let values = figure["values"].as_array().unwrap();
+    let results = aims(&[]);
+    assert_eq!(results.as_object().unwrap().len(), 10);
+    for (part, results) in results.as_object().unwrap() {
+        let metrics = results["metrics"].as_array().unwrap();
+        assert!(!metrics.is_empty() && results["servers"]["kvd"].is_string(), "{part}");
+        for metric in metrics {
+            let values = metric["values"].as_array().unwrap();
             // A small increase in memory may be measured as zero.
-            let is_measured = |value: &Value| value.as_f64().unwrap() > 0.0 || part == "memory" || part == "keys";
-            assert!(values.len() == 1 && values.iter().all(is_measured), "{part}: {figure}");
+            assert!(values.len() == 1 && (values[0].as_f64().unwrap() > 0.0 || part == "connections"), "{metric}");
         }
     }
     let text = fs::read_to_string(&report).unwrap();
     for row in [
-        "| GET, 4 KiB, 50 connections, 1 deep | ",
-        "| SET, 16 MiB, 4 connections, 1 deep | ",
-        "| client CPU per key, us | kvd | epoll loop |\n",
-        "| GET, 1 k keys, 64 deep | ",
-        "| a store of 1 k keys | ",
-        "| GET while the store grows to 4 k keys | ",
-        "| three times as many, part 6 of 6 | ",
-        "| p99.9 while they expire | ",
-        "GET over HTTP: GET, 64 B, ",
-        "](latency.svg)",
-        "](growth.svg)",
+        "| GET over HTTP: CPU / bare epoll loop | ",
+        "| Half sets, Zipf, pipelined: rate / best map | ",
+        "| Sets with a journal: two threads / one thread | ",
+        "| Two threads: flusher CPU per commit, ns | ",
+        "| Restart after the snapshot, s | ",
     ] {
         assert!(text.contains(row), "{row}: {text}");
     }
     // Rerunning one benchmark must preserve the results of the others.
-    let again = compare(&["--only", "process"]);
-    assert_eq!(again["resp"], results["resp"]);
+    let again = aims(&["--only", "process"]);
+    assert_eq!(again["http"]["command"], results["http"]["command"]);
     assert_ne!(again["process"], results["process"]);
+    // Only the report and the raw data remain, because the data directories were removed.
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 2);
 }
 
 #[test]
-fn aims_adds_a_column_and_keeps_other_processors() {
-    let directory = tempfile::tempdir().unwrap();
-    let (raw, report) = (directory.path().join("aims.json"), directory.path().join("tables.md"));
-    fs::write(&raw, r#"{"Other": {"commit": "abc", "ratios": []}}"#).unwrap();
-    let mut command = bench();
-    command.args(["aims", "--quick", "--without-peers", "--only", "rest,overload,memory", "--bin-dir"]);
-    command.arg(Path::new(env!("CARGO_BIN_EXE_kvd-bench")).parent().unwrap()).arg("--dir").arg(directory.path());
-    command.arg("--raw-dir").arg(directory.path()).arg("--report").arg(&report).assert().success();
-    let mut columns: serde_json::Map<String, Value> = serde_json::from_slice(&fs::read(raw).unwrap()).unwrap();
-    assert!(columns.remove("Other").is_some() && columns.len() == 1, "{columns:?}");
-    let ratios = columns.values().flat_map(|column| column["ratios"].as_array().unwrap());
-    let rows: Vec<&str> = ratios.filter_map(|ratio| ratio["row"].as_str()?.split([',', ':']).next()).collect();
-    assert_eq!(
-        rows,
-        ["GET", "overload", "overload", "engine", "memory above key and value"],
-        "the other rows need \
-         a third-party server"
-    );
-    assert!(fs::read_to_string(report).unwrap().contains("| Other, at abc |"));
+fn newest_peers_are_chosen_and_missing_ones_are_explained() {
+    let peers = tempfile::tempdir().unwrap();
+    // Each mock prints its version and exits, so a run fails after it has announced the peers.
+    let install = |file: &str, product: &str, version: &str| {
+        let directory = peers.path().join(version).join("bin");
+        fs::create_dir_all(&directory).unwrap();
+        fs::write(directory.join(file), format!("#!/bin/sh\necho {product} server v={version} sha=0\n")).unwrap();
+        fs::set_permissions(directory.join(file), fs::Permissions::from_mode(0o755)).unwrap();
+    };
+    let errors = || {
+        let mut command = bench();
+        command.args(["eviction", "--keys", "1k", "--requests", "1k", "--peers"]).arg(peers.path());
+        String::from_utf8(command.env("PATH", peers.path()).assert().failure().get_output().stderr.clone()).unwrap()
+    };
+    install("valkey-server", "Valkey", "9.1.0");
+    install("redis-server", "Valkey", "9.1.0");
+    let text = errors();
+    assert!(text.contains("Redis is not installed") && text.contains("micromamba create"), "{text}");
+    for version in ["7.0.15", "8.10.1", "8.8.0"] {
+        install("redis-server", "Redis", version);
+    }
+    let text = errors();
+    assert!(text.contains("using Valkey 9.1.0") && text.contains("using Redis 8.10.1"), "{text}");
 }
 
 #[test]
@@ -241,7 +176,7 @@ fn eviction_reports_hit_ratios_for_every_trace() {
     let directory = tempfile::tempdir().unwrap();
     let report = directory.path().join("benchmarks.md");
     let assert = bench()
-        .args(["eviction", "--without-redis", "--memory-bytes", "1048576", "--keys", "50k", "--requests", "200k"])
+        .args(["eviction", "--without-peers", "--memory-bytes", "1048576", "--keys", "50k", "--requests", "200k"])
         .arg("--raw-dir")
         .arg(directory.path())
         .arg("--report")

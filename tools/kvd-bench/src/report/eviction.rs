@@ -1,6 +1,6 @@
 //! Renders the eviction section of the report: the hit ratio of each cache on each trace.
 
-use super::statistics::count;
+use super::statistics::{count, distinct};
 use super::tables::table;
 use crate::results::{EvictionResults, HitRatio};
 
@@ -8,7 +8,8 @@ const SETUP: &str = "\
 The hit ratio is the share of requests that find their key in the cache. Keys are requested 32 at a time and
 inserted after a miss. The first quarter of each trace is warm-up. *LRU* is exact LRU with kvd's overhead per
 key and no cost for its list. *optimum* is Belady's policy, the upper bound for a cache with as many keys as
-LRU. Redis has the same memory limit (`maxmemory`), its own overhead per key, and otherwise default settings.";
+LRU. Valkey and Redis have the same memory limit (`maxmemory`) and their own overhead per key. No cache has
+persistence, and all other settings are the defaults.";
 
 const KEYS: &str = "The table shows the number of keys in each cache at the end of the trace.";
 
@@ -17,7 +18,10 @@ pub(super) fn section(results: &EvictionResults) -> String {
     let facts = [
         ("machine", format!("{}, {} cores, Linux {}", machine.cpu, machine.cores, machine.kernel)),
         ("commit", machine.commit.clone()),
-        ("servers", results.servers.values().cloned().collect::<Vec<_>>().join("; ")),
+        (
+            "servers",
+            results.servers.iter().map(|(name, version)| format!("{name} {version}")).collect::<Vec<_>>().join("; "),
+        ),
         ("memory of each cache", format!("{:.1} MiB", *memory_bytes as f64 / f64::from(1 << 20))),
         (
             "each kind of traffic",
@@ -42,15 +46,4 @@ pub(super) fn section(results: &EvictionResults) -> String {
     let held = table(&head, rows(&|ratio| ratio.keys.to_string())).unwrap_or_default();
     let facts = table(&["", ""], facts).unwrap_or_default();
     format!("{SETUP}\n\n{facts}\n### Hits\n\n{hits}\n### Keys\n\n{KEYS}\n\n{held}")
-}
-
-/// Returns the distinct names in order of first appearance.
-fn distinct<'r>(ratios: &'r [HitRatio], of: impl Fn(&'r HitRatio) -> &'r String) -> Vec<&'r str> {
-    let mut found: Vec<&str> = Vec::new();
-    for name in ratios.iter().map(of) {
-        if !found.contains(&name.as_str()) {
-            found.push(name);
-        }
-    }
-    found
 }

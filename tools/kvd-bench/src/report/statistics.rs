@@ -17,6 +17,17 @@ pub(super) fn cell(figures: &[f64]) -> String {
     if figures.is_empty() { String::new() } else { tables::short(median(figures)) }
 }
 
+/// Returns the distinct names in order of first appearance.
+pub(super) fn distinct<'r, T>(results: &'r [T], name: impl Fn(&'r T) -> &'r String) -> Vec<&'r str> {
+    let mut found: Vec<&str> = Vec::new();
+    for name in results.iter().map(name) {
+        if !found.contains(&name.as_str()) {
+            found.push(name);
+        }
+    }
+    found
+}
+
 /// Returns the median, or NaN for an empty slice.
 pub(super) fn median(figures: &[f64]) -> f64 {
     let mut sorted = figures.to_vec();

@@ -50,11 +50,9 @@ pub(super) fn engine(results: &EngineResults) -> String {
 }
 
 pub(super) fn allocators(results: &AllocatorResults) -> String {
-    let mut text = String::new();
     let facts = machine(&results.machine, &results.command);
-    let under = format!("{ALLOCATORS}\n\n{}", facts.trim_end());
-    section(&mut text, "Allocators", &under, memory(&results.memory));
-    text
+    let section = |table| format!("\n## Allocators\n\n{ALLOCATORS}\n{MEMORY}\n\n{facts}\n{table}");
+    memory(&results.memory).map(section).unwrap_or_default()
 }
 
 const GETS: &str = "\

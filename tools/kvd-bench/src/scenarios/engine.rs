@@ -2,7 +2,6 @@
 //! on the same workload.
 
 use std::collections::BTreeMap;
-use std::env;
 
 use anyhow::ensure;
 use procfs::Current;
@@ -10,7 +9,7 @@ use procfs::Current;
 use super::{growth, memory};
 use crate::args::{EngineOptions, Scenario};
 use crate::keys::{self, Dist};
-use crate::machine::Machine;
+use crate::machine::{self, Machine};
 use crate::measure::{self, Job, Work};
 use crate::results::{Cell, EngineResults, Workload};
 use crate::sides::{Loaded, SideName};
@@ -54,7 +53,7 @@ pub(crate) fn engine(options: &EngineOptions) -> anyhow::Result<()> {
 
     let results = EngineResults {
         machine,
-        command: command(),
+        command: machine::command(),
         rounds: options.rounds,
         seconds_per_cell: options.seconds_per_cell,
         value_bytes: options.value_bytes,
@@ -66,11 +65,6 @@ pub(crate) fn engine(options: &EngineOptions) -> anyhow::Result<()> {
     };
     results::save(&options.paths.engine(), &results)?;
     report::write(&options.paths)
-}
-
-/// Returns the command line, without the program's directory.
-pub(crate) fn command() -> String {
-    ["kvd-bench".to_owned()].into_iter().chain(env::args().skip(1)).collect::<Vec<_>>().join(" ")
 }
 
 impl Run<'_> {

@@ -54,7 +54,7 @@ pub(super) fn turn(
     let (seconds, requests) = (measured.seconds, measured.requests);
     let mut server = None;
     if let (Some(pid), Some(before)) = (pid, before) {
-        let cpu = (cpu_time(pid)? - before).as_secs_f64();
+        let cpu = cpu_time(pid)?.saturating_sub(before).as_secs_f64();
         server = Some(ServerUsage {
             cpu_us_per_request: cpu * 1e6 / requests as f64,
             cpu_share: cpu / seconds,
@@ -77,8 +77,8 @@ pub(super) fn turn(
     })
 }
 
-/// Returns the user and system time of the load generator's thread, in seconds.
-fn own_cpu_time() -> f64 {
+/// Returns the user and system time of the calling thread, in seconds.
+pub(super) fn own_cpu_time() -> f64 {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }

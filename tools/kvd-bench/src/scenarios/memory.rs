@@ -14,7 +14,7 @@ use rand::{RngExt, SeedableRng};
 use crate::allocator::VARIANTS;
 use crate::args::{AllocatorOptions, EngineOptions, MemoryOptions};
 use crate::keys::{self, Dist, KEY_BYTES};
-use crate::machine::Machine;
+use crate::machine::{self, Machine};
 use crate::measure::{self, Job, Work};
 use crate::results::{AllocatorResults, Footprint, MemoryResult};
 use crate::sides::{Access, BATCH, Handle, Side, SideName};
@@ -183,7 +183,7 @@ pub(crate) fn allocators(options: &AllocatorOptions) -> anyhow::Result<()> {
             memory.push(child.run()?);
         }
     }
-    let results = AllocatorResults { machine, command: super::engine::command(), value_bytes, memory };
+    let results = AllocatorResults { machine, command: machine::command(), value_bytes, memory };
     results::save(&options.paths.allocators(), &results)?;
     report::write(&options.paths)
 }

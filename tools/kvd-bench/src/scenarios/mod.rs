@@ -1,9 +1,6 @@
 //! The benchmark scenarios. For fairness, each round of a timed comparison measures every implementation.
 
 mod aims;
-mod compare;
-mod durable;
-mod during;
 mod engine;
 mod eviction;
 mod floor;
@@ -12,10 +9,8 @@ mod load;
 mod memory;
 
 pub(crate) use aims::aims;
-pub(crate) use compare::compare;
-pub(crate) use durable::durable;
 pub(crate) use engine::engine;
-pub(crate) use eviction::eviction;
+pub(crate) use eviction::{Trace, eviction};
 pub(crate) use floor::floor;
 pub(crate) use growth::{Grown, grow};
 pub(crate) use load::load;

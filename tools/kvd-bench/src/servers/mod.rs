@@ -1,28 +1,29 @@
-//! Installs, starts and stops the servers under test, and reads their resource usage.
+//! Finds, starts and stops the servers under test, and reads their resource usage.
 
 mod program;
 mod request;
 
 use std::io::{BufRead, BufReader};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use procfs::WithCurrentSystemInfo;
 use procfs::process::Process;
-use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 
 use crate::load::Protocol;
 use crate::measure::pinned;
-pub(crate) use program::Program;
+pub(crate) use program::{Installed, Program, announce, build_fasthttp, find_own, find_peers};
 
 /// Polling interval of `wait_until`.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The time without background work after which a server counts as idle. Servers under load check every 100 ms.
+const SETTLE: Duration = Duration::from_millis(150);
 
 /// A server under test and the protocol used to reach it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,32 +33,26 @@ pub(crate) struct Side {
     pub(crate) protocol: Protocol,
 }
 
+impl Side {
+    /// Returns a side that is named after its program.
+    pub(crate) const fn of(program: Program, protocol: Protocol) -> Side {
+        Side { name: program.name(), program, protocol }
+    }
+}
+
 /// The policy for syncing writes to disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fsync {
     /// Sync before acknowledging each write.
     Always,
-    /// Sync once per second.
+    /// Sync once per second, which is kvd's default.
     Second,
-    /// Keep the data in memory only.
-    Never,
-}
-
-impl Fsync {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Fsync::Always => "always",
-            Fsync::Second => "each second",
-            Fsync::Never => "never",
-        }
-    }
 }
 
 /// Options for starting a server.
 #[derive(Clone, Copy)]
 pub(crate) struct Setup<'a> {
-    /// Directory that contains the kvd binary.
-    pub(crate) bin_dir: &'a Path,
+    pub(crate) binary: &'a Path,
     pub(crate) data: &'a Path,
     pub(crate) fsync: Fsync,
     /// The core to pin the server to. If `None`, the server uses all cores and its default thread count.
@@ -72,7 +67,7 @@ pub(crate) struct Server {
     /// Time from process start to the first response.
     pub(crate) started: Duration,
     http: Option<SocketAddr>,
-    other: Option<SocketAddr>,
+    resp: Option<SocketAddr>,
     child: Child,
 }
 
@@ -87,16 +82,16 @@ struct Startup {
 impl Server {
     /// Starts a server and waits until it is ready.
     pub(crate) fn start(program: Program, setup: &Setup<'_>) -> anyhow::Result<Server> {
-        // Redis and memcached cannot bind to an ephemeral port, so find a free port for them.
+        // Valkey and Redis cannot bind to an ephemeral port, so find a free port for them.
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-        let mut command = program.command(setup, port)?;
+        let mut command = program.command(setup, port);
         let begun = Instant::now();
         // The child inherits this thread's CPU affinity.
         let child = pinned(setup.core, || command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn())?;
         let child = child.with_context(|| format!("cannot start {command:?}"))?;
         // From here on, dropping `server` kills the process.
-        let other = Some(SocketAddr::from(([127, 0, 0, 1], port)));
-        let mut server = Server { program, started: Duration::ZERO, http: None, other, child };
+        let resp = Some(SocketAddr::from(([127, 0, 0, 1], port)));
+        let mut server = Server { program, started: Duration::ZERO, http: None, resp, child };
         server.wait_until_ready().with_context(|| format!("{} is not ready", program.name()))?;
         server.started = begun.elapsed();
         Ok(server)
@@ -106,31 +101,18 @@ impl Server {
         let mut output = BufReader::new(self.child.stdout.take().context("stdout is piped")?);
         let mut line = String::new();
         match self.program {
-            // memcached prints nothing at startup, so poll its port.
-            Program::Memcached => {
-                let address = self.address(Protocol::Memcached)?;
-                wait_until(|| match self.child.try_wait()? {
-                    Some(status) => bail!("the process exited with {status}"),
-                    None => Ok(TcpStream::connect(address).is_ok()),
-                })?;
-            }
-            Program::Redis => {
+            Program::Valkey | Program::Redis => {
                 while !line.contains("Ready to accept connections") {
-                    line.clear();
-                    ensure!(output.read_line(&mut line)? > 0, "the process exited");
+                    ensure!(output.read_line(&mut line)? > 0, "the process exited: {line}");
                 }
                 let pong = self.resp("PING")?;
                 ensure!(pong == "PONG", "unexpected response to PING: {pong}");
             }
             Program::Kvd | Program::Fasthttp | Program::Floor => {
                 ensure!(output.read_line(&mut line)? > 0, "the process exited");
-                let startup: Startup = serde_json::from_str(&line).with_context(|| {
-                    format!(
-                        "unexpected output: \
-                     {line:?}"
-                    )
-                })?;
-                (self.http, self.other) = (startup.listen.first().copied(), startup.resp.first().copied());
+                let startup: Startup =
+                    serde_json::from_str(&line).with_context(|| format!("unexpected output: {line:?}"))?;
+                (self.http, self.resp) = (startup.listen.first().copied(), startup.resp.first().copied());
                 if self.program == Program::Kvd {
                     self.http("GET", "/readyz")?;
                 }
@@ -144,7 +126,8 @@ impl Server {
     pub(crate) fn address(&self, protocol: Protocol) -> anyhow::Result<SocketAddr> {
         let address = match protocol {
             Protocol::Http | Protocol::Cbor => self.http,
-            Protocol::Resp | Protocol::Memcached => self.other,
+            Protocol::Resp => self.resp,
+            Protocol::Memcached => None,
         };
         address.with_context(|| format!("{} does not support {protocol:?}", self.program.name()))
     }
@@ -171,12 +154,22 @@ impl Server {
         self.child.id()
     }
 
-    /// Stops the server with SIGTERM, and fails unless it exits successfully.
-    pub(crate) fn stop(mut self) -> anyhow::Result<()> {
-        kill_process(Pid::from_child(&self.child), Signal::TERM)?;
-        let status = self.child.wait()?;
-        ensure!(status.success(), "{} exited with {status}", self.program.name());
-        Ok(())
+    /// Returns whether a snapshot or a rewrite of the append-only file is in progress or about to start.
+    pub(crate) fn has_background_work(&self) -> anyhow::Result<bool> {
+        let info = self.resp("INFO persistence")?;
+        let flags = ["rdb_bgsave_in_progress:1", "aof_rewrite_in_progress:1", "aof_rewrite_scheduled:1"];
+        Ok(flags.iter().any(|flag| info.contains(flag)))
+    }
+
+    pub(crate) fn wait_for_background_work(&self) -> anyhow::Result<()> {
+        // Servers decide periodically whether to start such work, so they must be idle for more than one period.
+        let mut busy = Instant::now();
+        wait_until(|| {
+            if self.has_background_work()? {
+                busy = Instant::now();
+            }
+            Ok(busy.elapsed() >= SETTLE)
+        })
     }
 
     /// Kills the server with SIGKILL to simulate a crash.
@@ -195,16 +188,16 @@ impl Drop for Server {
     }
 }
 
-/// Returns the user and system time of a process. Scheduler statistics are precise but omit exited threads, so the
-/// coarser tick count is used when it is larger.
+/// Returns the user and system time of a process and of its children that have exited. Scheduler statistics are precise
+/// but omit exited threads, so the coarser tick count is used when it is larger.
 pub(crate) fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
     let process =
         Process::new(i32::try_from(pid)?).with_context(|| format!("cannot read the status of process {pid}"))?;
     let threads = process.tasks()?.flatten().filter_map(|task| task.schedstat().ok());
     let exact = Duration::from_nanos(threads.map(|thread| thread.sum_exec_runtime).sum());
     let stat = process.stat()?;
-    let ticks = (stat.utime + stat.stime) as f64 / procfs::ticks_per_second() as f64;
-    Ok(exact.max(Duration::from_secs_f64(ticks)))
+    let time = |ticks: f64| Duration::from_secs_f64(ticks / procfs::ticks_per_second() as f64);
+    Ok(exact.max(time((stat.utime + stat.stime) as f64)) + time((stat.cutime + stat.cstime) as f64))
 }
 
 pub(crate) fn resident_bytes(pid: u32) -> anyhow::Result<u64> {
@@ -220,29 +213,5 @@ pub(crate) fn wait_until(mut is_so: impl FnMut() -> anyhow::Result<bool>) -> any
         let tick = ticks.recv_timeout(POLL_INTERVAL);
         ensure!(tick == Err(RecvTimeoutError::Timeout), "the timer channel closed unexpectedly");
     }
-    Ok(())
-}
-
-/// Installs any missing Debian packages for `programs`. Without root privileges, fails with the command to run.
-pub(crate) fn install_missing(programs: &[Program]) -> anyhow::Result<()> {
-    let is_there = |package: &str, program: &str| {
-        program::package_version(package).is_some()
-            || (!program.is_empty() && Command::new(program).arg("--version").output().is_ok())
-    };
-    let all = programs.iter().flat_map(|program| program.packages());
-    let missing: Vec<&str> =
-        all.filter(|(package, program)| !is_there(package, program)).map(|(package, _)| *package).collect();
-    if missing.is_empty() {
-        return Ok(());
-    }
-    // Do not start the packaged services, because the benchmark starts its own servers.
-    let install =
-        format!("apt-get update && RUNLEVEL=1 apt-get install --yes --no-install-recommends {}", missing.join(" "));
-    if Process::myself()?.uid()? != 0 {
-        bail!("required programs are missing; run `{install}` as root, or see --help for how to skip them");
-    }
-    anstream::eprintln!("installing required programs: {install}");
-    let status = Command::new("sh").args(["-c", &install]).status().context("cannot run apt-get")?;
-    ensure!(status.success(), "apt-get failed ({status}); see --help for how to skip third-party programs");
     Ok(())
 }

@@ -1,147 +1,157 @@
-//! The packages, versions and command lines of the servers under test.
+//! Finds the servers under test, and builds their command lines.
 
-use std::env;
-use std::fs;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{env, fs, io};
 
 use anyhow::{Context, ensure};
 
 use super::{Fsync, Setup};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+const INSTALL_PEERS: &str = "\
+Install the peers from conda-forge, add the directories of other builds to PATH, or pass --without-peers:
+    micromamba create -p target/peers/valkey -c conda-forge valkey-server
+    micromamba create -p target/peers/redis -c conda-forge redis-server";
+
+/// The Debian package with the source code of fasthttp.
+const FASTHTTP_PACKAGE: &str = "golang-github-valyala-fasthttp-dev";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Program {
     Kvd,
+    Valkey,
     Redis,
-    Memcached,
     /// The Go server in bench/fasthttp, which returns the same responses as kvd.
     Fasthttp,
     /// `kvd-bench floor`, a bare epoll loop that serves GETs.
     Floor,
 }
 
+/// The executable of a program, and its version.
+#[derive(Clone, Debug)]
+pub(crate) struct Binary {
+    pub(crate) path: PathBuf,
+    pub(crate) version: String,
+}
+
+/// The programs that take part in a benchmark.
+pub(crate) type Installed = BTreeMap<Program, Binary>;
+
 impl Program {
-    pub(crate) fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Program::Kvd => "kvd",
-            Program::Redis => "redis",
-            Program::Memcached => "memcached",
+            Program::Valkey => "Valkey",
+            Program::Redis => "Redis",
             Program::Fasthttp => "fasthttp",
-            Program::Floor => "floor",
+            Program::Floor => "epoll loop",
         }
     }
 
-    /// Returns the Debian packages for the server and its benchmark client, each with a command that shows whether it
-    /// is installed.
-    pub(super) fn packages(self) -> &'static [(&'static str, &'static str)] {
+    /// Builds the command line. Stores keep their default settings, apart from addresses, logging and durability.
+    pub(super) fn command(self, setup: &Setup<'_>, port: u16) -> Command {
+        let mut command = Command::new(setup.binary);
         match self {
-            Program::Redis => &[("redis-server", "redis-server"), ("redis-tools", "redis-benchmark")],
-            Program::Memcached => &[("memcached", "memcached")],
-            Program::Fasthttp => &[("golang-go", "go"), ("golang-github-valyala-fasthttp-dev", ""), ("wrk", "wrk")],
-            Program::Kvd | Program::Floor => &[],
+            Program::Kvd => {
+                // Ignore the user's configuration file and environment variables.
+                command.env_clear().env("KVD_CONFIG", "/dev/null");
+                command.args(["serve", "--listen", "127.0.0.1:0", "--resp", "127.0.0.1:0", "--log-format", "json"]);
+                command.args(["--set", "log.level=warn", "--data-dir"]).arg(setup.data);
+                if setup.fsync == Fsync::Always {
+                    command.args(["--fsync", "always"]);
+                }
+            }
+            Program::Valkey | Program::Redis => {
+                let fsync = if setup.fsync == Fsync::Always { "always" } else { "everysec" };
+                command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--dir"]).arg(setup.data);
+                command.args(["--appendonly", "yes", "--appendfsync", fsync]);
+            }
+            Program::Fasthttp | Program::Floor => {
+                command.args((self == Program::Floor).then_some("floor"));
+                command.arg(format!("--keys={}", setup.keys)).arg(format!("--value-bytes={}", setup.value_bytes));
+            }
+        }
+        command
+    }
+}
+
+/// Finds kvd in `bin_dir`, and the epoll loop.
+pub(crate) fn find_own(bin_dir: &Path) -> anyhow::Result<Installed> {
+    let path = bin_dir.join("kvd");
+    let printed = output(Command::new(&path).arg("--version"))?;
+    let kvd = Binary { path, version: printed.trim_start_matches("kvd ").to_owned() };
+    let path = env::current_exe().context("cannot find the current executable")?;
+    let floor = Binary { path, version: env!("CARGO_PKG_VERSION").to_owned() };
+    Ok([(Program::Kvd, kvd), (Program::Floor, floor)].into())
+}
+
+/// Finds the newest Valkey and the newest Redis in `peers/*/bin` and `PATH`.
+pub(crate) fn find_peers(peers: &Path) -> anyhow::Result<Installed> {
+    let mut directories = Vec::new();
+    if peers.exists() {
+        for entry in fs::read_dir(peers).with_context(|| format!("cannot read {}", peers.display()))? {
+            directories.push(entry?.path().join("bin"));
         }
     }
+    directories.extend(env::split_paths(&env::var_os("PATH").unwrap_or_default()));
+    [Program::Valkey, Program::Redis].into_iter().map(|peer| Ok((peer, newest(peer, &directories)?))).collect()
+}
 
-    pub(crate) fn version(self, bin_dir: &Path) -> String {
-        match self {
-            Program::Kvd => first_line(&bin_dir.join("kvd"), "version"),
-            Program::Redis => first_line(Path::new("redis-server"), "--version"),
-            Program::Memcached => first_line(Path::new("memcached"), "--version"),
-            Program::Fasthttp => {
-                let package = package_version("golang-github-valyala-fasthttp-dev").unwrap_or_default();
-                format!("fasthttp {package}, {}", first_line(Path::new("go"), "version"))
-            }
-            Program::Floor => format!("kvd-bench {}", env!("CARGO_PKG_VERSION")),
-        }
+fn newest(peer: Program, directories: &[PathBuf]) -> anyhow::Result<Binary> {
+    let name = peer.name();
+    let paths = directories.iter().map(|directory| directory.join(format!("{}-server", name.to_lowercase())));
+    let mut found = Vec::new();
+    for path in paths.filter(|path| path.is_file()) {
+        let printed = output(Command::new(&path).arg("--version"))?;
+        // Valkey also installs itself as redis-server, so the version text decides which product this is.
+        let version = printed.strip_prefix(&format!("{name} server v=")).and_then(|rest| rest.split(' ').next());
+        found.extend(version.map(|version| Binary { path, version: version.to_owned() }));
     }
+    let numbers = |binary: &Binary| binary.version.split('.').map_while(|part| part.parse().ok()).collect::<Vec<u32>>();
+    found.into_iter().max_by_key(numbers).with_context(|| format!("{name} is not installed. {INSTALL_PEERS}"))
+}
 
-    pub(super) fn command(self, setup: &Setup<'_>, port: u16) -> anyhow::Result<Command> {
-        Ok(match self {
-            Program::Kvd => kvd(setup),
-            Program::Redis => redis(setup, port),
-            Program::Memcached => memcached(port),
-            Program::Fasthttp => with_preload(Command::new(fasthttp(setup.bin_dir)?), setup),
-            Program::Floor => {
-                let mut command = Command::new(env::current_exe().context("cannot find the current executable")?);
-                command.arg("floor");
-                with_preload(command, setup)
-            }
-        })
+/// Builds the fasthttp server offline from Debian's source package, or returns `None` if the package is not installed.
+/// A clean build takes a minute, so the build cache is kept in `parent`.
+pub(crate) fn build_fasthttp(parent: &Path) -> anyhow::Result<Option<Binary>> {
+    let package =
+        match Command::new("dpkg-query").args(["--show", "--showformat=${Version}", FASTHTTP_PACKAGE]).output() {
+            Ok(output) => String::from_utf8(output.stdout)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            Err(error) => return Err(error).context("cannot run dpkg-query"),
+        };
+    if package.is_empty() {
+        anstream::eprintln!(
+            "note: skipping fasthttp; to include it, run `apt-get install golang-go {FASTHTTP_PACKAGE}`"
+        );
+        return Ok(None);
     }
-}
-
-/// Runs a program and returns the first line of its output.
-fn first_line(program: &Path, argument: &str) -> String {
-    let output = Command::new(program).arg(argument).output();
-    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
-    text.lines().next().unwrap_or("unknown").to_owned()
-}
-
-/// Returns the version of a Debian package, or `None` if it is not installed.
-pub(super) fn package_version(package: &str) -> Option<String> {
-    let output = Command::new("dpkg-query").args(["--show", "--showformat=${Version}", package]).output().ok()?;
-    let version = String::from_utf8(output.stdout).ok()?;
-    (output.status.success() && !version.is_empty()).then_some(version)
-}
-
-/// Builds kvd's command line. Automatic snapshots are disabled, because they would distort some measurements and not
-/// others.
-fn kvd(setup: &Setup<'_>) -> Command {
-    let mut command = Command::new(setup.bin_dir.join("kvd"));
-    command.args(["serve", "--listen", "127.0.0.1:0", "--resp", "127.0.0.1:0", "--log-format", "json"]);
-    command.args(["--set", "log.level=warn"]);
-    command.args(["--set", "storage.snapshot_journal_bytes=1TiB", "--set", "storage.snapshot_interval=24h"]);
-    command.arg("--data-dir").arg(setup.data);
-    if setup.core.is_some() {
-        command.args(["--workers", "1"]);
-    }
-    match setup.fsync {
-        Fsync::Always => command.args(["--fsync", "always"]),
-        Fsync::Second => command.args(["--fsync", "interval"]),
-        Fsync::Never => command.arg("--in-memory"),
-    };
-    command
-}
-
-fn redis(setup: &Setup<'_>, port: u16) -> Command {
-    let mut command = Command::new("redis-server");
-    command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", "", "--daemonize", "no"]);
-    command.args(["--maxclients", "16000", "--auto-aof-rewrite-percentage", "0", "--dir"]).arg(setup.data);
-    match setup.fsync {
-        Fsync::Always => command.args(["--appendonly", "yes", "--appendfsync", "always"]),
-        Fsync::Second => command.args(["--appendonly", "yes", "--appendfsync", "everysec"]),
-        Fsync::Never => command.args(["--appendonly", "no"]),
-    };
-    command
-}
-
-/// Builds memcached's command line, with one thread like the other servers. memcached needs `--user` to run as root.
-fn memcached(port: u16) -> Command {
-    let mut command = Command::new("memcached");
-    command.args(["--listen=127.0.0.1", &format!("--port={port}"), "--udp-port=0", "--threads=1", "--user=root"]);
-    command.args(["--memory-limit=4096", "--max-item-size=32m", "--conn-limit=16000"]);
-    command
-}
-
-/// Builds the fasthttp server offline from Debian's source package. A clean build takes a minute, so the build cache is
-/// kept next to `bin_dir`.
-fn fasthttp(bin_dir: &Path) -> anyhow::Result<PathBuf> {
-    let source = Path::new("bench/fasthttp");
-    let directory = bin_dir.parent().unwrap_or(Path::new(".")).join("bench-fasthttp");
+    let directory = parent.join("bench-fasthttp");
     fs::create_dir_all(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
     let directory = directory.canonicalize()?;
-    let binary = directory.join("fasthttp");
+    let path = directory.join("fasthttp");
     let mut build = Command::new("go");
-    build.args(["build", "-trimpath", "-o"]).arg(&binary).arg("main.go").current_dir(source);
+    build.args(["build", "-trimpath", "-o"]).arg(&path).arg("main.go").current_dir("bench/fasthttp");
     build.envs([("GO111MODULE", "off"), ("GOPATH", "/usr/share/gocode"), ("GOFLAGS", "")]);
-    let status = build.env("GOCACHE", directory.join("go-cache")).status();
-    let status = status.with_context(|| format!("cannot build {} (run this in the repository)", source.display()))?;
-    ensure!(status.success(), "go could not build {} ({status})", source.display());
-    Ok(binary)
+    output(build.env("GOCACHE", directory.join("go-cache")))
+        .context("cannot build bench/fasthttp; install golang-go and run the benchmark in the repository")?;
+    let go = output(Command::new("go").args(["env", "GOVERSION"]))?;
+    Ok(Some(Binary { path, version: format!("{package} with {go}") }))
 }
 
-/// Adds the arguments that make a GET-only server preload its keys.
-fn with_preload(mut command: Command, setup: &Setup<'_>) -> Command {
-    command.arg(format!("--keys={}", setup.keys)).arg(format!("--value-bytes={}", setup.value_bytes));
-    command
+/// Prints the versions of the programs, and returns them by program name.
+pub(crate) fn announce(installed: &Installed) -> BTreeMap<String, String> {
+    for (program, Binary { path, version }) in installed {
+        anstream::eprintln!("using {} {version} ({})", program.name(), path.display());
+    }
+    installed.iter().map(|(program, binary)| (program.name().to_owned(), binary.version.clone())).collect()
+}
+
+/// Runs a command and returns its standard output. Fails unless the command succeeds.
+fn output(command: &mut Command) -> anyhow::Result<String> {
+    let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{command:?} failed with {}: {errors}", output.status);
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

@@ -1,20 +1,18 @@
-//! `kvd-bench eviction` compares kvd's hit ratio with exact LRU, Redis and the optimal policy on several traces.
+//! `kvd-bench eviction` compares kvd's hit ratio with exact LRU, Valkey, Redis and the optimal policy on several traces.
 
 mod caches;
 mod redis;
 mod traces;
 
-use std::collections::BTreeMap;
-use std::path::Path;
-
 use crate::args::EvictionOptions;
-use crate::machine::Machine;
+use crate::machine::{self, Machine};
 use crate::results::{EvictionResults, HitRatio};
-use crate::servers::{self, Program};
+use crate::servers::{self, Installed};
 use crate::{report, results};
 use caches::{Kvd, Lru, hit_ratio, optimum};
 use redis::Redis;
-use traces::{Extent, Kind};
+use traces::Extent;
+pub(crate) use traces::Trace;
 
 /// Approximate bytes per key in kvd, excluding the value. Used to size the loop and scan traces.
 const BYTES_PER_KEY: usize = 56;
@@ -25,9 +23,8 @@ const WARM_UP_SHARE: usize = 4;
 const REDIS_POLICIES: [&str; 2] = ["allkeys-lru", "allkeys-lfu"];
 
 pub(crate) fn eviction(options: &EvictionOptions) -> anyhow::Result<()> {
-    if !options.without_redis {
-        servers::install_missing(&[Program::Redis])?;
-    }
+    let peers = if options.peers.without_peers { Installed::new() } else { servers::find_peers(&options.peers.peers)? };
+    let servers = servers::announce(&peers);
     let machine = Machine::current()?;
     let extent = Extent {
         keys: options.keys,
@@ -36,16 +33,12 @@ pub(crate) fn eviction(options: &EvictionOptions) -> anyhow::Result<()> {
         value_bytes: options.value_bytes,
     };
     let mut ratios = Vec::new();
-    for kind in traces::ALL {
-        run(kind, extent, options, &mut ratios)?;
-    }
-    let mut servers = BTreeMap::new();
-    if !options.without_redis {
-        servers.insert("redis".to_owned(), Program::Redis.version(Path::new("")));
+    for kind in &options.traces {
+        run(*kind, extent, options, &peers, &mut ratios)?;
     }
     let results = EvictionResults {
         machine,
-        command: super::engine::command(),
+        command: machine::command(),
         servers,
         memory_bytes: options.memory_bytes,
         keys: options.keys,
@@ -57,7 +50,13 @@ pub(crate) fn eviction(options: &EvictionOptions) -> anyhow::Result<()> {
     report::write(&options.paths)
 }
 
-fn run(kind: Kind, extent: Extent, options: &EvictionOptions, ratios: &mut Vec<HitRatio>) -> anyhow::Result<()> {
+fn run(
+    kind: Trace,
+    extent: Extent,
+    options: &EvictionOptions,
+    peers: &Installed,
+    ratios: &mut Vec<HitRatio>,
+) -> anyhow::Result<()> {
     let requests = kind.requests(extent);
     let warm_up = requests.len() / WARM_UP_SHARE;
     let value_bytes = |key: u32| kind.value_bytes(key, extent);
@@ -82,11 +81,11 @@ fn run(kind: Kind, extent: Extent, options: &EvictionOptions, ratios: &mut Vec<H
     if longest == options.value_bytes {
         add("optimum", keys, optimum(&requests, keys as usize, warm_up));
     }
-    if !options.without_redis {
+    for (peer, binary) in peers {
         for policy in REDIS_POLICIES {
-            let mut redis = Redis::start(policy, options.memory_bytes, &value_bytes, longest)?;
+            let mut redis = Redis::start(&binary.path, policy, options.memory_bytes, &value_bytes, longest)?;
             let ratio = hit_ratio(&mut redis, &requests, warm_up)?;
-            add(&format!("redis {policy}"), redis.keys()?, ratio);
+            add(&format!("{} {policy}", peer.name()), redis.keys()?, ratio);
         }
     }
     Ok(())

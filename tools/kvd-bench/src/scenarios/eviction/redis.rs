@@ -1,7 +1,9 @@
-//! Runs redis-server as a cache with a memory limit and an eviction policy.
+//! Runs Valkey or Redis as a cache with a memory limit and an eviction policy. Persistence is off, because kvd's engine
+//! has no journal in this benchmark.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, bail, ensure};
@@ -20,8 +22,9 @@ pub(super) struct Redis<'a> {
 }
 
 impl<'a> Redis<'a> {
-    /// Starts redis-server and waits until it is ready.
+    /// Starts the server and waits until it is ready.
     pub(super) fn start(
+        binary: &Path,
         policy: &str,
         memory_bytes: u64,
         value_bytes: ValueBytes<'a>,
@@ -29,7 +32,7 @@ impl<'a> Redis<'a> {
     ) -> anyhow::Result<Redis<'a>> {
         // Redis cannot bind to an ephemeral port, so find a free port for it.
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
-        let mut command = Command::new("redis-server");
+        let mut command = Command::new(binary);
         command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", "", "--appendonly", "no"]);
         command.args(["--maxmemory", &memory_bytes.to_string(), "--maxmemory-policy", policy]);
         let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn();
@@ -55,7 +58,7 @@ impl<'a> Redis<'a> {
 
     fn line(&mut self) -> anyhow::Result<String> {
         let mut line = String::new();
-        ensure!(self.stream.read_line(&mut line)? > 0, "redis closed the connection");
+        ensure!(self.stream.read_line(&mut line)? > 0, "the server closed the connection");
         Ok(line.trim_end().to_owned())
     }
 
@@ -119,7 +122,7 @@ fn connect(child: &mut Child, port: u16) -> anyhow::Result<TcpStream> {
     let mut output = BufReader::new(child.stdout.take().context("stdout is piped")?);
     let mut said = String::new();
     while !said.contains("Ready to accept connections") {
-        ensure!(output.read_line(&mut said)? > 0, "redis exited before it was ready: {said}");
+        ensure!(output.read_line(&mut said)? > 0, "the server exited before it was ready: {said}");
     }
     // Discard further output so that the pipe does not fill up.
     std::thread::spawn(move || std::io::copy(&mut output, &mut std::io::sink()));

@@ -5,25 +5,26 @@ use std::time::Instant;
 
 use anyhow::{Context, ensure};
 
-use super::{KVD, REDIS, Run, VALUE_BYTES};
+use super::{Instance, Run, STORES, in_order};
 use crate::load::Protocol;
 use crate::measure::pinned;
-use crate::servers::{Fsync, Program};
+use crate::servers::Program;
 
 /// Number of invocations per round.
 const RUNS: u32 = 50;
 const KEY: &str = "key:000000000001";
 
 pub(super) fn process(run: &Run<'_>) -> anyhow::Result<()> {
-    let servers = run.start_all(&[KVD, REDIS], Fsync::Never, VALUE_BYTES)?;
-    for round in 1..=run.options.rounds {
-        for (side, server) in run.turn(round, &servers) {
+    let instances = run.start_all(&STORES, 2)?;
+    for round in run.rounds() {
+        for Instance { side, server, .. } in in_order(round, &instances) {
             let mut command = if side.program == Program::Kvd {
                 let mut command = Command::new(run.options.bin_dir.join("kvcli"));
                 command.args(["--url", &format!("http://{}", server.address(Protocol::Http)?), "get", KEY]);
                 command
             } else {
-                let mut command = Command::new("redis-cli");
+                let client = format!("{}-cli", side.name.to_lowercase());
+                let mut command = Command::new(run.installed[&side.program].path.with_file_name(client));
                 command.args(["-p", &server.address(Protocol::Resp)?.port().to_string(), "get", KEY]);
                 command
             };
@@ -38,9 +39,7 @@ pub(super) fn process(run: &Run<'_>) -> anyhow::Result<()> {
             let mut took =
                 pinned(Some(run.client_core), || (0..RUNS).map(|_| once()).collect::<anyhow::Result<Vec<_>>>())??;
             took.sort_by(f64::total_cmp);
-            let median = took[took.len() / 2];
-            run.record("get of one key", "milliseconds", *side, median);
-            anstream::eprintln!("round {round}: one process: {}: {median:.2} ms", side.name);
+            run.record("Run time, ms", side.name, took[took.len() / 2]);
         }
     }
     Ok(())

@@ -6,9 +6,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
 
+use super::Run;
 use crate::load::Measured;
-use crate::results::Gets;
-use crate::servers::wait_until;
+use crate::servers::{Side, wait_until};
+
+/// The number of connections that send GETs.
+pub(super) const CONNECTIONS: usize = 16;
+/// A rate far below any server's capacity, so that high latency indicates a pause.
+pub(super) const GETS_PER_SECOND: f64 = 5_000.0;
 
 /// Calls `begin`, and runs `gets_until` on another thread until `is_done` returns true. Returns the elapsed seconds and
 /// the GET results.
@@ -32,13 +37,10 @@ pub(super) fn until_done(
     })
 }
 
-pub(super) fn gets(measured: &Measured) -> Gets {
-    let us = |ns: u64| ns as f64 / 1e3;
-    let latency = &measured.latency;
-    Gets {
-        count: latency.len(),
-        p50_us: us(latency.value_at_quantile(0.5)),
-        p99_9_us: us(latency.value_at_quantile(0.999)),
-        longest_us: us(latency.max()),
+/// Records the latency of the GETs. `when` describes the period in which they were sent.
+pub(super) fn record_latency(run: &Run<'_>, when: &str, side: Side, gets: &Measured) {
+    for (name, quantile) in [("p50", 0.5), ("p99.9", 0.999), ("Maximum", 1.0)] {
+        let us = gets.latency.value_at_quantile(quantile) as f64 / 1e3;
+        run.record(&format!("{name} latency {when}, us"), side.name, us);
     }
 }

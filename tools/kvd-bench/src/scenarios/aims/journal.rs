@@ -1,0 +1,157 @@
+//! Measures how the engine's sets of different keys scale from one thread to two, with a journal on a real disk.
+//!
+//! Each measurement has a new data directory and a limit on its commits, which bounds the disk usage without snapshots.
+
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::{Arc, Barrier};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, anyhow, bail};
+use kvd_engine::{Config, Engine, Position};
+use kvd_journal::{Options, Policy, RealDisk};
+use kvd_types::{Command, Key, Set};
+
+use super::{Run, VALUE_BYTES, in_order};
+use crate::keys::{self, KEY_BYTES, KeyCursor};
+use crate::measure::{KEYS_PER_CALL, pin};
+use crate::results::{JOURNAL_SCALING, PIPELINED};
+use crate::scenarios::load::own_cpu_time;
+
+/// The server's default fsync interval.
+const FSYNC_INTERVAL_MS: u64 = 1_000;
+/// The server's segment size.
+const SEGMENT_BYTES: u64 = 64 << 20;
+/// The time for which the server's flusher lets commits accumulate between flushes.
+const GATHER: Duration = Duration::from_millis(5);
+/// The limit on the commits of one measurement. They fill about 1 GiB of journal.
+const COMMITS_MAX: u64 = 8_000_000;
+/// The number of groups of [`KEYS_PER_CALL`] sets between clock reads.
+const GROUPS_PER_CLOCK_READ: u64 = 64;
+
+pub(super) fn journal(run: &Run<'_>) -> anyhow::Result<()> {
+    for round in run.rounds() {
+        for (side, is_pipelined) in [("kvd", false), (PIPELINED, true)] {
+            let mut rates = [0.0; 2];
+            for &(threads, label) in in_order(round, &[(1, "One thread"), (2, "Two threads")]) {
+                let (rate, flusher_ns) = once(run, threads, is_pipelined)?;
+                run.record(&format!("{label}: commits/s"), side, rate);
+                run.record(&format!("{label}: flusher CPU per commit, ns"), side, flusher_ns);
+                rates[threads - 1] = rate;
+            }
+            run.record(JOURNAL_SCALING, side, rates[1] / rates[0]);
+        }
+    }
+    Ok(())
+}
+
+/// Returns the commits per second, and the flusher's CPU time per commit in nanoseconds.
+fn once(run: &Run<'_>, threads: usize, is_pipelined: bool) -> anyhow::Result<(f64, f64)> {
+    let (data, config, opened) = (run.data()?, Config::default(), Instant::now());
+    let policy = Policy::Interval(FSYNC_INTERVAL_MS);
+    let options = Options { epoch: config.epoch, entropy: 1, segment_bytes: SEGMENT_BYTES, policy };
+    let (engine, _) = Engine::recover(config, Arc::new(RealDisk::open(data.path())?), options, 0, 1, &|_| {})?;
+
+    // Each thread owns every `threads`th key, and visits its keys in a scattered order.
+    let share = run.options.keys / threads;
+    let own =
+        |thread: usize| (0..share).map(|rank| keys::scramble(rank, share) * threads as u32 + thread as u32).collect();
+    let sequences: Vec<Vec<u32>> = (0..threads).map(own).collect();
+    let write = |is_over: &(dyn Fn(Duration, u64) -> bool + Sync)| {
+        let barrier = Barrier::new(threads);
+        thread::scope(|scope| {
+            let writers = sequences.iter().zip([run.server_core, run.client_core]).map(|(sequence, core)| {
+                let (engine, barrier) = (&engine, &barrier);
+                scope.spawn(move || {
+                    let pinned = pin(core);
+                    barrier.wait();
+                    pinned.and_then(|()| set_until(engine, sequence, is_pipelined, is_over))
+                })
+            });
+            let writers: Vec<_> = writers.collect();
+            let results = writers.into_iter().map(|writer| writer.join().map_err(|_| anyhow!("a writer panicked"))?);
+            results.collect::<anyhow::Result<Vec<_>>>()
+        })
+    };
+    // Insert the keys first, so that the measured sets overwrite them.
+    with_flusher(&engine, opened, || write(&|_, commits| commits >= share as u64))?;
+    let (length, commits_max) = (run.length(1.5), COMMITS_MAX / threads as u64);
+    let measure = || write(&|elapsed, commits| elapsed >= length || commits >= commits_max);
+    let (written, flusher_seconds) = with_flusher(&engine, opened, measure)?;
+    let commits = written.iter().map(|(commits, _)| *commits as f64).sum::<f64>();
+    let seconds = written.iter().map(|(_, elapsed)| elapsed.as_secs_f64()).fold(0.0, f64::max);
+    Ok((commits / seconds, flusher_seconds * 1e9 / commits))
+}
+
+/// Sets the keys of `sequence` until `is_over(elapsed, commits)` returns true. Returns the commits and the elapsed time.
+fn set_until(
+    engine: &Engine,
+    sequence: &[u32],
+    is_pipelined: bool,
+    is_over: &dyn Fn(Duration, u64) -> bool,
+) -> anyhow::Result<(u64, Duration)> {
+    let _reuse = crate::allocator::reuse();
+    let (mut worker, mut cursor, value) = (engine.worker(), KeyCursor::new(sequence, 0), keys::value(VALUE_BYTES));
+    let (begun, mut commits) = (Instant::now(), 0);
+    loop {
+        for _ in 0..GROUPS_PER_CLOCK_READ {
+            let keys: [[u8; KEY_BYTES]; KEYS_PER_CALL] = std::array::from_fn(|_| keys::key(cursor.next()));
+            let sets = keys
+                .each_ref()
+                .map(|key| Command::Set(Set::new(Key::new(key).expect("keys are short"), value.clone())));
+            let mut failure = None;
+            if is_pipelined {
+                engine.execute_batch(&mut worker, &sets, Position::NONE, |_, reply, _| {
+                    if let Err(error) = reply {
+                        failure = Some(error);
+                    }
+                });
+            } else {
+                failure = sets.iter().find_map(|set| engine.execute(&mut worker, set).err());
+            }
+            if let Some(error) = failure {
+                bail!("a set failed: {error}");
+            }
+        }
+        commits += GROUPS_PER_CLOCK_READ * KEYS_PER_CALL as u64;
+        let elapsed = begun.elapsed();
+        if is_over(elapsed, commits) {
+            return Ok((commits, elapsed));
+        }
+    }
+}
+
+/// Runs `work` while another thread flushes the journal. Also returns that thread's CPU time in seconds.
+fn with_flusher<T>(
+    engine: &Engine,
+    opened: Instant,
+    work: impl FnOnce() -> anyhow::Result<T>,
+) -> anyhow::Result<(T, f64)> {
+    thread::scope(|scope| {
+        let (running, stop) = mpsc::channel();
+        let flusher = scope.spawn(move || flush_until(engine, opened, &stop));
+        let result = work();
+        drop(running);
+        engine.wake_flusher();
+        let seconds =
+            flusher.join().map_err(|_| anyhow!("the flusher panicked"))?.context("cannot flush the journal")?;
+        Ok((result?, seconds))
+    })
+}
+
+/// Flushes commits as the server's flusher does with `--fsync interval`, until the sender of `stop` is dropped. Returns
+/// the thread's CPU time in seconds.
+fn flush_until(engine: &Engine, opened: Instant, stop: &Receiver<()>) -> anyhow::Result<f64> {
+    let now_ms = || opened.elapsed().as_millis() as u64;
+    let mut due_ms = None;
+    loop {
+        let timeout_ms = due_ms.map_or(FSYNC_INTERVAL_MS, |due_ms: u64| due_ms.saturating_sub(now_ms()));
+        let is_woken = engine.sleep_until_commits(Duration::from_millis(timeout_ms));
+        engine.tick(now_ms());
+        due_ms = engine.flush(now_ms())?.due_ms;
+        if stop.recv_timeout(if is_woken { GATHER } else { Duration::ZERO }) == Err(RecvTimeoutError::Disconnected) {
+            engine.flush(now_ms())?;
+            return Ok(own_cpu_time());
+        }
+    }
+}
