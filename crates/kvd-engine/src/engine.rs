@@ -123,7 +123,7 @@ impl Engine {
     /// Seals the current commit group and returns its last revision and its batches in order. Only the consumer of the
     /// commit queue may call this.
     pub fn seal(&self) -> (Revision, Vec<Batch>) {
-        let (sealed, batches) = self.0.sequencer.seal(&mut Queue::default());
+        let (sealed, batches) = self.0.sequencer.seal(&mut Queue::default(), None);
         self.0.sequencer.note_unqueued(batches.iter().map(Batch::memory_bytes).sum());
         (sealed, batches)
     }

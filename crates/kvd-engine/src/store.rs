@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, atomic};
 
 use kvd_journal::{ENTRY_BYTES, EncodeBuffer};
-use kvd_types::{Database, Databases, Epoch, Error, Key, Limits, Now, Revision};
+use kvd_types::{Database, Databases, Epoch, Error, Key, Limits, Now, Reply, Revision};
 use siphasher::sip::SipHasher13;
 
 use crate::awaited::Awaited;
@@ -12,7 +12,7 @@ use crate::command::moment::Moment;
 use crate::commit::change_feed::ChangeFeed;
 use crate::commit::history_range::History;
 use crate::commit::position::Position;
-use crate::commit::queue::Mark;
+use crate::commit::queue::{LaneWriter, Mark};
 use crate::commit::sequencer::{INITIAL_PINS, Sequencer};
 use crate::commit::waiting::Waiting;
 use crate::config::Config;
@@ -76,6 +76,9 @@ pub(crate) struct Store {
     /// builds, because it synchronizes no other data.
     sweep_from: Mutex<(Database, u64)>,
     pub(crate) registry: Registry,
+    /// The number of workers created so far. It is a standard atomic even in model checker builds, because it synchronizes no
+    /// other data.
+    workers: atomic::AtomicUsize,
     pub(crate) closed: AtomicBool,
     /// Set permanently when the journal fails.
     failed: AtomicBool,
@@ -90,8 +93,11 @@ pub struct Worker {
     pub(crate) uses: AccessLog,
     pub(crate) reader: Reader,
     pub(crate) trash: Trash,
-    /// The buffer in which this worker's commits are encoded.
+    /// The buffer in which this worker's commits are encoded, unless they use its lane.
     pub(crate) space: EncodeBuffer,
+    pub(crate) lane: LaneWriter,
+    /// A reusable buffer for the replies to a pipeline's writes.
+    pub(crate) replies: Vec<Reply>,
     /// A reusable buffer for read points, which avoids allocating under the sequencer lock.
     pub(crate) points: ReadPoints,
     /// The position that the response to the last command must wait for.
@@ -217,6 +223,7 @@ impl Engine {
             history_time_ms: atomic::AtomicU64::new(0),
             sweep_from: Mutex::default(),
             registry: Registry::default(),
+            workers: atomic::AtomicUsize::new(0),
             closed: AtomicBool::new(false),
             failed: AtomicBool::new(false),
         }))
@@ -236,6 +243,8 @@ impl Engine {
             reader,
             trash,
             space,
+            lane: LaneWriter::new(self.0.workers.fetch_add(1, atomic::Ordering::Relaxed)), // Relaxed: any lane is correct
+            replies: Vec::new(),
             points,
             position,
             request_bytes,

@@ -16,6 +16,7 @@ mod history;
 mod memory;
 mod model;
 mod pins;
+mod pipelines;
 mod refusal;
 mod rekeying;
 mod sorted;

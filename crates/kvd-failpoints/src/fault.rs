@@ -164,6 +164,10 @@ pub enum Fault {
     VisibleRemembered,
     /// The commit fast path checks for readers of the old version only before taking the sequencer lock.
     NeedNotChecked,
+    /// The writes of a pipeline wait for their bucket locks, which they take in no particular order.
+    PassWaitsForLocks,
+    /// The writes of a pipeline do not check whether a key that they read has expired before they commit.
+    PassIgnoresExpiry,
     /// A recreated key takes a second slot while its tombstone is still retained.
     SecondSlot,
     /// A commit reserves slots one key at a time instead of all in advance.

@@ -110,8 +110,7 @@ impl Encoded {
         let (mut shared, mut shared_len) = (Vec::new(), 0);
         let (mut count, mut has_databases) = (0_u32, false);
         if let Some(time_ms) = time_ms {
-            bytes.put_slice(&[TIME, 0, 0, 0]);
-            bytes.put_u64_le(time_ms);
+            encode_time(&mut bytes, time_ms);
             count += 1;
         }
         for effect in effects {
@@ -153,7 +152,11 @@ impl Encoded {
 
     /// Returns the size of the timestamp that precedes the effects, or 0 if there is none.
     pub(crate) fn time_bytes(&self) -> usize {
-        if self.bytes.first() == Some(&TIME) { TIME_BYTES } else { 0 }
+        if Encoded::starts_with_time(&self.bytes) { TIME_BYTES } else { 0 }
+    }
+
+    pub(crate) fn starts_with_time(effects: &[u8]) -> bool {
+        effects.first() == Some(&TIME)
     }
 
     pub fn size(&self) -> BatchSize {
@@ -197,8 +200,13 @@ pub(crate) fn database_of(effect: &Effect<'_>) -> Database {
     }
 }
 
+pub(crate) fn encode_time(to: &mut impl BufMut, time_ms: u64) {
+    to.put_slice(&[TIME, 0, 0, 0]);
+    to.put_u64_le(time_ms);
+}
+
 /// Encodes an effect. A large value is not copied, but returned so that the caller can share it.
-fn encode_effect(to: &mut BytesMut, effect: &Effect<'_>) -> Option<Bytes> {
+pub(crate) fn encode_effect(to: &mut impl BufMut, effect: &Effect<'_>) -> Option<Bytes> {
     match effect {
         Effect::Put { key, value, content_type, expires_at_ms } => {
             encode_put_head(to, key, value, content_type.as_ref(), *expires_at_ms);
@@ -223,10 +231,11 @@ fn encode_effect(to: &mut BytesMut, effect: &Effect<'_>) -> Option<Bytes> {
 }
 
 /// Encodes a put in the format used by both the journal and snapshots.
+#[inline]
 pub(crate) fn encode_put(
     to: &mut Vec<u8>,
     key: &Key<'_>,
-    value: &Bytes,
+    value: &[u8],
     content_type: Option<&ContentType>,
     expires_at_ms: Option<u64>,
 ) {
@@ -235,24 +244,28 @@ pub(crate) fn encode_put(
 }
 
 /// Encodes a put up to, but not including, its value.
+#[inline]
 fn encode_put_head(
     to: &mut impl BufMut,
     key: &Key<'_>,
-    value: &Bytes,
+    value: &[u8],
     content_type: Option<&ContentType>,
     expires_at_ms: Option<u64>,
 ) {
     let content_type = content_type.map_or(&[][..], |content_type| content_type.as_bytes());
     let flags = if expires_at_ms.is_some() { HAS_EXPIRY } else { 0 };
     let content_type_len = u8::try_from(content_type.len()).expect("ContentType has at most 255 bytes");
-    to.put_slice(&[PUT, flags, content_type_len, key.database().number()]);
-    to.put_u32_le(u32_len(key.len()));
-    to.put_u32_le(u32_len(value.len()));
+    let mut head = [PUT, flags, content_type_len, key.database().number(), 0, 0, 0, 0, 0, 0, 0, 0];
+    head[4..8].copy_from_slice(&u32_len(key.len()).to_le_bytes());
+    head[8..].copy_from_slice(&u32_len(value.len()).to_le_bytes());
+    to.put_slice(&head);
     if let Some(at) = expires_at_ms {
         to.put_u64_le(at);
     }
     to.put_slice(key.as_bytes());
-    to.put_slice(content_type);
+    if !content_type.is_empty() {
+        to.put_slice(content_type);
+    }
 }
 
 /// Narrows a length to 32 bits. A saturated length never reaches the disk, because its batch is rejected as too large.

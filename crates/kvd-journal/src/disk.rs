@@ -2,6 +2,7 @@
 //! disk that can lose power.
 
 use std::io::{self, IoSlice};
+use std::ops::Range;
 
 /// A directory of files. File names are relative to it and contain no `/`.
 ///
@@ -55,6 +56,12 @@ pub trait DiskFile: Send + Sync {
 
     /// Extends the file to `len` bytes of zeros and preallocates their disk space.
     fn allocate(&self, len: u64) -> io::Result<()>;
+
+    /// Prepares a preallocated range that has not been written, so that later writes to it can be fsynced faster. The range
+    /// still reads as zeros.
+    fn initialize(&self, _range: Range<u64>) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Frees the disk space from `offset` to the end by punching a hole, which reads as zeros. The length is unchanged.
     /// Fails with `Unsupported` if the file system cannot do this.

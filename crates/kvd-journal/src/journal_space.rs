@@ -12,8 +12,14 @@ use crate::error::{Error, ReserveError};
 use crate::record::record_bytes;
 
 /// How far the last assigned revision may run ahead of the last fsync. The other half of `REVISION_JUMP` is a margin
-/// for threads that pass the check concurrently.
+/// for threads that pass the check concurrently, or that have reserved space for further commits in advance.
 pub(crate) const AHEAD_MAX: u64 = crate::REVISION_JUMP / 2;
+
+/// The most space that a thread reserves in advance for its next commits.
+const CREDIT_BYTES_MAX: u64 = 64 << 10;
+
+/// A thread reserves at most the free space divided by this number in advance.
+const CREDIT_SHARE: u64 = 64;
 
 /// Writes are accepted if there is space.
 const OPEN: u8 = 0;
@@ -83,7 +89,38 @@ impl JournalSpace {
         last: Revision,
     ) -> Result<Reservation, ReserveError> {
         // In the worst case, the batch is alone in its record.
-        let needed = record_bytes(batch.bytes() as u64);
+        self.reserve_bytes(record_bytes(batch.bytes() as u64), purpose, last)
+    }
+
+    /// Reserves `needed` bytes and, if space is plentiful, some more for later commits.
+    #[cold]
+    pub(crate) fn reserve_ahead(
+        self: &Arc<JournalSpace>,
+        needed: u64,
+        purpose: Purpose,
+        last: Revision,
+    ) -> Result<Reservation, ReserveError> {
+        let mut reservation = self.reserve_bytes(needed, purpose, last)?;
+        let more = (self.free_bytes() / CREDIT_SHARE).min(CREDIT_BYTES_MAX);
+        if self.has_plenty() && !failpoint!(UnreservedRoom) && self.take(more, 2 * self.headroom()) {
+            reservation.bytes += more;
+        }
+        Ok(reservation)
+    }
+
+    /// Returns whether the journal accepts writes and the disk is not full. Otherwise, no space is reserved in advance.
+    #[inline]
+    pub(crate) fn has_plenty(&self) -> bool {
+        // Acquire: pairs with the atomic stores in `stall`, `resume` and `shut`.
+        self.state.load(Ordering::Acquire) == OPEN && self.refused.load(Ordering::Acquire) == u64::MAX // pairs with `refuse_from` and `refuse_none`
+    }
+
+    fn reserve_bytes(
+        self: &Arc<JournalSpace>,
+        needed: u64,
+        purpose: Purpose,
+        last: Revision,
+    ) -> Result<Reservation, ReserveError> {
         failpoint!(UnreservedRoom, return Ok(Reservation { room: Arc::clone(self), bytes: 0 }));
         // Pairs with the atomic stores in `stall`, `resume` and `shut`.
         match self.state.load(Ordering::Acquire) {
@@ -196,6 +233,21 @@ impl Reservation {
     /// Merges `other` into this reservation, so that their unused space is released in one step.
     pub fn join(&mut self, mut other: Reservation) {
         self.bytes += std::mem::take(&mut other.bytes);
+    }
+
+    /// Moves up to `bytes` of this reservation to a new one.
+    pub(crate) fn split(&mut self, bytes: u64) -> Reservation {
+        let bytes = bytes.min(self.bytes);
+        self.bytes -= bytes;
+        Reservation { room: Arc::clone(&self.room), bytes }
+    }
+
+    /// Moves up to `bytes` of this reservation to `other`. If `other` exists, this writes to no shared memory.
+    #[inline]
+    pub(crate) fn transfer(&mut self, bytes: u64, other: &mut Option<Reservation>) {
+        let bytes = bytes.min(self.bytes);
+        other.get_or_insert_with(|| self.split(0)).bytes += bytes;
+        self.bytes -= bytes;
     }
 
     /// Consumes `bytes` of the reservation and releases the rest.

@@ -14,6 +14,9 @@
 //! | [`Writer::ensure_space`] | flusher | starts the next segment before the current one is full |
 //! | [`Writer::mark`], [`Writer::close`] | flusher | records how much of the journal is durable when no group follows |
 //!
+//! Small commits take a cheaper path. The committer reserves space for many of them at once, and encodes them in a
+//! [`Staging`] buffer. They wait in its own [`Lane`], and the flusher calls [`merge`] and [`Writer::append_runs`].
+//!
 //! A write either succeeds, is rejected without any effect, or has an unknown outcome because a write or fsync failed
 //! after it was appended. Such a failure is permanent: the kernel may have dropped the dirty pages and report the next
 //! fsync as successful. So nothing is retried, and every later call fails until the process restarts.
@@ -96,12 +99,15 @@ mod error;
 mod group;
 mod inspect;
 mod journal_space;
+mod lane;
 mod new_segment;
 mod read;
 mod real_disk;
 mod record;
 mod recover;
 mod report;
+mod reread;
+mod run;
 mod salvage;
 mod segment;
 mod snapshot;
@@ -117,10 +123,12 @@ pub use error::{Error, ReserveError};
 pub use group::{Commit, Group};
 pub use inspect::{Inspected, PartContents, inspect};
 pub use journal_space::{JournalSpace, Purpose, Reservation};
+pub use lane::{Lane, STAGED_BYTES_MAX, Staging, merge};
 pub use read::{between, entries_between};
 pub use real_disk::{RealDisk, make_for_owner};
 pub use recover::{Checked, Load, Recovery, ReplayProgress, Replayed, check, check_files, check_member, lock_shared};
 pub use report::{Jump, Report, TornTail};
+pub use run::{Appended, Commits, RecordAddress, Run};
 pub use salvage::{Salvaged, create_store, is_member, read_member, salvage};
 pub use snapshot::{
     Chunk, Content, ENTRY_BYTES, Entry, History, HistoryMetadata, IncomingSnapshot, Purged, SharedState, Snapshot,

@@ -3,6 +3,7 @@
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -188,9 +189,17 @@ impl DiskFile for RealFile {
         let _ = ioctl_getflags(&self.0).and_then(|flags| ioctl_setflags(&self.0, flags | IFlags::NOCOW));
         match retry_on_intr(|| fallocate(&self.0, FallocateFlags::empty(), 0, len)) {
             // Without fallocate support, preallocate by writing zeros.
-            Err(Errno::OPNOTSUPP) => write_zeros(self, len),
+            Err(Errno::OPNOTSUPP) => self.initialize(self.size()?..len),
             done => Ok(done?),
         }
+    }
+
+    fn initialize(&self, range: Range<u64>) -> io::Result<()> {
+        static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
+        range.clone().step_by(ZEROS.len()).try_for_each(|at| {
+            let count = (range.end - at).min(ZEROS.len() as u64);
+            self.write_at(at, &mut [IoSlice::new(&ZEROS[..count as usize])])
+        })
     }
 
     fn release(&self, offset: u64) -> io::Result<()> {
@@ -216,17 +225,6 @@ impl DiskFile for RealFile {
         }
         Ok(())
     }
-}
-
-fn write_zeros(file: &RealFile, len: u64) -> io::Result<()> {
-    static BLOCK: [u8; 64 << 10] = [0; 64 << 10];
-    let mut at = file.size()?;
-    while at < len {
-        let count = (len - at).min(BLOCK.len() as u64);
-        file.write_at(at, &mut [IoSlice::new(&BLOCK[..count as usize])])?;
-        at += count;
-    }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -320,11 +318,12 @@ mod tests {
     }
 
     #[test]
-    fn preallocation_fallback_writes_zeros() {
+    fn initializing_writes_zeros_to_exactly_its_range() {
         let dir = tempfile::tempdir().unwrap();
         let file = RealFile(File::create_new(dir.path().join("a")).unwrap());
-        write_zeros(&file, (64 << 10) + 5).unwrap();
-        assert_eq!(file.size().unwrap(), (64 << 10) + 5);
+        file.write_at(0, &mut [IoSlice::new(b"abc")]).unwrap();
+        file.initialize(3..(64 << 10) + 5).unwrap();
+        assert!(std::fs::read(dir.path().join("a")).unwrap() == [&b"abc"[..], &[0; (64 << 10) + 2]].concat());
     }
 
     #[test]

@@ -14,20 +14,27 @@ use kvd_types::{Epoch, Revision};
 
 use self::gather::gather;
 use self::rotate::{headroom, segment_capacity};
-use crate::batch::{Batch, Encoded};
+use crate::batch::Batch;
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 use crate::journal_space::{AHEAD_MAX, JournalSpace, Reservation};
 use crate::record::{self, HEAD_BYTES, Kind, RecordHeader};
+use crate::run::{Appended, RecordAddress, Run};
 use crate::segment::{self, HEADER_BYTES, HardState, Header};
 use crate::snapshot::Snapshots;
 use crate::start::Start;
 
-/// The size limit of a group that has more than one batch.
-const GROUP_BYTES: usize = 8 << 20;
+/// The size limit of a group that has more than one run.
+const GROUP_BYTES: u64 = 8 << 20;
 
 /// The capacity that the buffer for assembling groups retains between writes.
 const GATHERED_BYTES_KEPT: usize = 1 << 20;
+
+/// The number of bytes that are filled with zeros at once, ahead of small records that are fsynced one by one.
+const INITIALIZED_BYTES: u64 = 256 << 10;
+
+/// The largest record that is followed by zeros. For larger records, writing every block twice costs more than it saves.
+const INITIALIZED_RECORD_BYTES_MAX: u64 = 32 << 10;
 
 /// The bounds of the space reserved for deletes, which is normally an eighth of a segment.
 const HEADROOM_BYTES: RangeInclusive<u64> = 128 << 10..=1 << 20;
@@ -74,6 +81,8 @@ pub struct Writer {
     end: u64,
     /// The offset up to which the segment is durable.
     synced: u64,
+    /// The offset up to which the space after `end` has been filled with zeros.
+    initialized: u64,
     /// The value of `end` after the last mark record.
     marked: u64,
     /// The last revision appended.
@@ -101,7 +110,7 @@ pub struct Writer {
 
 /// Commits whose write to preallocated space failed because the disk was full. They must be written before any others.
 struct Unwritten {
-    batches: Vec<Batch>,
+    runs: Vec<Run>,
     /// The size of the record that could not be written.
     bytes: u64,
     /// The OS error message.
@@ -131,6 +140,7 @@ impl Writer {
             room,
             end,
             synced: end,
+            initialized: end,
             marked: end,
             last,
             durable: last,
@@ -181,50 +191,53 @@ impl Writer {
     /// returns the cause.
     ///
     /// Every error is fatal and leaves the outcome of the batches unknown.
-    pub fn append(&mut self, mut batches: Vec<Batch>, now_ms: u64) -> Result<Vec<(Revision, Encoded)>, Error> {
+    pub fn append(&mut self, batches: Vec<Batch>, now_ms: u64) -> Result<Vec<Appended>, Error> {
+        self.append_runs(batches.into_iter().map(Run::from).collect(), now_ms)
+    }
+
+    /// Like [`append`](Writer::append), for runs of any number of commits.
+    pub fn append_runs(&mut self, mut runs: Vec<Run>, now_ms: u64) -> Result<Vec<Appended>, Error> {
         self.check()?;
         self.now_ms = now_ms;
-        let waiting = self.unwritten.take().map(|unwritten| unwritten.batches);
-        let before = self.last.0 + waiting.as_ref().map_or(0, |waiting| waiting.len() as u64);
-        for (index, batch) in batches.iter_mut().enumerate() {
-            let (expected, found) = (Revision(before + index as u64 + 1), batch.revision);
+        let waiting = self.unwritten.take().map(|unwritten| unwritten.runs);
+        let mut before = self.last.0 + waiting.iter().flatten().map(|run| run.commits.count()).sum::<u64>();
+        for Run { commits, reservation, .. } in &runs {
+            let (expected, found) = (Revision(before + 1), commits.first());
             if found != expected && !failpoint!(AnyOrder) {
                 return Err(self.fail(Error::OutOfOrder { expected, found }));
             }
-            let needed = record::record_bytes(batch.encoded.len() as u64);
-            if batch.reservation.bytes() < needed && !failpoint!(UnreservedRoom) {
+            if reservation.bytes() < record::record_bytes(commits.bytes()) && !failpoint!(UnreservedRoom) {
                 return Err(self.fail(Error::Unreserved { revision: found }));
             }
-            batch.encoded.stamp(found);
+            before += commits.count();
         }
         self.write_pending_state()?;
         let had_waiting = waiting.is_some();
         if let Some(mut waiting) = waiting {
-            waiting.append(&mut batches);
-            batches = waiting;
+            waiting.append(&mut runs);
+            runs = waiting;
         }
-        let mut appended = Vec::with_capacity(batches.len());
-        while !batches.is_empty() {
-            let (mut bytes, term) = (0, batches[0].term);
-            let fits = |batch: &Batch| {
-                bytes += batch.encoded.len();
-                bytes <= GROUP_BYTES && batch.term == term
+        let mut appended = Vec::with_capacity(runs.len());
+        while !runs.is_empty() {
+            let (mut bytes, term) = (0, runs[0].term);
+            let fits = |run: &Run| {
+                bytes += run.commits.bytes();
+                bytes <= GROUP_BYTES && run.term == term
             };
-            // A group has at least one batch, however large.
-            let count = batches.iter().map(fits).take_while(|fits| *fits).count().max(1);
-            let mut rest = batches.split_off(count);
-            match self.append_group(&mut batches, &mut appended) {
-                // The retry starts with the same batches, so it overwrites any part of this group that reached the
-                // disk.
+            // A group has at least one run, however large.
+            let count = runs.iter().map(fits).take_while(|fits| *fits).count().max(1);
+            let mut rest = runs.split_off(count);
+            match self.append_group(&mut runs, &mut appended) {
+                // The retry starts with the same runs, so it overwrites any part of this group that reached the disk.
                 Err(ref error @ Error::Unwritten { needed, ref cause, .. }) => {
-                    batches.append(&mut rest);
-                    self.unwritten = Some(Unwritten { batches, bytes: needed, cause: cause.clone() });
+                    runs.append(&mut rest);
+                    self.unwritten = Some(Unwritten { runs, bytes: needed, cause: cause.clone() });
                     self.room.stall(error.to_string());
                     return Ok(appended);
                 }
                 done => done?,
             }
-            batches = rest;
+            runs = rest;
         }
         if had_waiting {
             self.room.resume();
@@ -244,39 +257,61 @@ impl Writer {
         self.unwritten.is_some()
     }
 
-    /// Writes `batches` as one record and moves them to `appended`.
-    fn append_group(&mut self, batches: &mut Vec<Batch>, appended: &mut Vec<(Revision, Encoded)>) -> Result<(), Error> {
-        assert!(batches[0].term == 0 || self.is_replicated(), "only a replicated log has terms");
-        if !self.segment.has_databases && batches.iter().any(|batch| batch.encoded.has_databases) {
+    /// Writes `runs` as one record and moves their commits to `appended`.
+    fn append_group(&mut self, runs: &mut Vec<Run>, appended: &mut Vec<Appended>) -> Result<(), Error> {
+        assert!(runs[0].term == 0 || self.is_replicated(), "only a replicated log has terms");
+        if !self.segment.has_databases && runs.iter().any(|run| run.commits.has_databases()) {
             self.raise_version()?;
         }
         let mut gathered = std::mem::take(&mut self.gathered);
-        let body = gather(batches.iter().flat_map(|batch| batch.encoded.parts()), &mut gathered);
+        let body = gather(runs.iter().flat_map(|run| run.commits.parts()), &mut gathered);
         let body_len: usize = body.iter().map(|part| part.len()).sum();
+        let count: u64 = runs.iter().map(|run| run.commits.count()).sum();
         let head = RecordHeader {
             body_len: u32::try_from(body_len).expect("a group is one batch or at most 8 MiB"),
-            count: u32::try_from(batches.len()).expect("each batch has at least 16 bytes, so the count fits"),
-            term: batches[0].term,
-            ..RecordHeader::bare(Kind::Group, self.synced, batches[0].revision, self.now_ms)
+            count: u32::try_from(count).expect("each batch has at least 16 bytes, so the count fits"),
+            term: runs[0].term,
+            ..RecordHeader::bare(Kind::Group, self.synced, runs[0].commits.first(), self.now_ms)
         };
+        let record = RecordAddress { segment: self.segment.number, offset: self.end };
         let spent = self.write(head, &body)?;
         gathered.clear();
         gathered.shrink_to(GATHERED_BYTES_KEPT);
         self.gathered = gathered;
-        self.last = Revision(self.last.0 + batches.len() as u64);
+        self.last = Revision(self.last.0 + count);
         failpoint!(DurableBeforeSync, self.durable = self.last);
+        if self.options.policy == Policy::Always && spent <= INITIALIZED_RECORD_BYTES_MAX {
+            self.initialize_ahead()?;
+        }
         let mut reserved: Option<Reservation> = None;
-        for Batch { revision, encoded, reservation, .. } in batches.drain(..) {
+        for Run { commits, reservation, .. } in runs.drain(..) {
             match &mut reserved {
                 Some(reserved) => reserved.join(reservation),
                 None => reserved = Some(reservation),
             }
-            appended.push((revision, encoded));
+            appended.push(Appended { record, commits });
         }
         if let Some(reserved) = reserved {
             reserved.spend(spent);
         }
         Ok(())
+    }
+
+    /// Writes zeros to the space that the next records will use.
+    ///
+    /// The first write to a preallocated block changes the file's metadata, which doubles the time of the following fsync. One
+    /// large write pays that cost for many small records.
+    fn initialize_ahead(&mut self) -> Result<(), Error> {
+        let from = self.initialized.max(self.end);
+        if from >= (self.end + INITIALIZED_RECORD_BYTES_MAX).min(self.segment.size) {
+            return Ok(());
+        }
+        self.initialized = (from + INITIALIZED_BYTES).min(self.segment.size);
+        match self.file.initialize(from..self.initialized).map_err(Error::appending(&self.segment.name(), 0)) {
+            // The zeros are optional. If the disk is full, the next record reports that.
+            Err(error) if error.is_transient() => Ok(()),
+            done => done.map_err(|error| self.fail(error)),
+        }
     }
 
     /// Durably marks the current segment as containing databases other than 0. It is updated in place, because a new

@@ -7,7 +7,7 @@ use kvd_types::{Databases, Effect, Error, Reply, Revision};
 use crate::commit::position::Position;
 use crate::commit::protocol::CommitAbort;
 use crate::commit::queue::Batch;
-use crate::durability::flusher;
+use crate::durability::space;
 use crate::index::Index;
 use crate::memory::version_gc;
 use crate::store::{Store, Worker};
@@ -39,7 +39,7 @@ fn try_clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result
     let indexes: Vec<&Index> = in_use().collect();
     let effects: Vec<Effect<'_>> = indexes.iter().map(|index| Effect::Clear(index.database)).collect();
     let size = effects.iter().fold(BatchSize::EMPTY, |size, _| size.clear());
-    let reservation = flusher::reserve(store, worker, size, Purpose::Delete)?;
+    let reservation = space::reserve(store, worker, size, Purpose::Delete)?;
     // Always build the journal batch in advance. Whether it is needed is known only under the sequencer lock, where
     // allocating is not allowed.
     let mut batch =

@@ -3,7 +3,9 @@
 use kvd_types::{Command, Database, Error, Reply};
 
 use crate::command::{clear, history, read, read_your_writes, rollback, sorted, write};
+use crate::commit::pipeline;
 use crate::commit::position::Position;
+use crate::index::Hashed;
 use crate::large_commit;
 use crate::store::{Engine, Store, Worker};
 use crate::txn::batch_transaction;
@@ -34,7 +36,8 @@ impl Engine {
     }
 
     /// Executes a client's pipelined commands in order, each independently, and passes each result and its position to
-    /// `answer`. Prefetching makes this faster than executing short commands one by one.
+    /// `answer`. This is faster than executing short commands one by one, because it prefetches their keys and commits
+    /// consecutive writes together.
     ///
     /// `unanswered` is the position of the client's earlier responses that have not been sent yet. While that position
     /// is not visible, gets, peeks and multi-gets read the newest commit, so the client reads its own writes. Listings
@@ -46,15 +49,30 @@ impl Engine {
         mut unanswered: Position,
         mut answer: impl FnMut(usize, Result<Reply, Error>, Position),
     ) {
-        for (chunk, some) in commands.chunks(read::BATCH_KEYS).enumerate() {
-            read::prefetch(self.store(worker), worker, some.iter().filter_map(Command::single_key));
-            for (at, command) in some.iter().enumerate() {
-                let result = match read_your_writes::needed(self, unanswered, command) {
-                    false => self.execute(worker, command),
-                    true => read_your_writes::read(command, |transaction| self.execute(worker, transaction)),
+        let (store, mut next) = (self.store(worker), 0);
+        for some in commands.chunks(read::BATCH_KEYS) {
+            let hashed = &mut [Hashed::NONE; read::BATCH_KEYS][..some.len()];
+            read::prefetch(store, worker, some, hashed);
+            let mut at = 0;
+            while let Some(command) = some.get(at) {
+                let is_own_read = read_your_writes::needed(self, unanswered, command);
+                let mut answer = |result, position| {
+                    unanswered = unanswered.and(position);
+                    answer(next, result, position);
+                    next += 1;
                 };
-                unanswered = unanswered.and(worker.position);
-                answer(chunk * read::BATCH_KEYS + at, result, worker.position);
+                let committed = match pipeline::key_of(command) {
+                    Some(_) => pipeline::commit(store, worker, &some[at..], &hashed[at..], &mut answer),
+                    None => 0,
+                };
+                if committed == 0 {
+                    let result = match is_own_read {
+                        false => self.execute(worker, command),
+                        true => read_your_writes::read(command, |transaction| self.execute(worker, transaction)),
+                    };
+                    answer(result, worker.position);
+                }
+                at += committed.max(1);
             }
         }
         worker.position = unanswered;

@@ -53,10 +53,10 @@ pub(crate) fn apply(
 ) -> Result<Outcome, Error> {
     let value = held.map(|held| held.value);
     match rule {
-        Rule::Increment { by } => increment(value, *by).map(|sum| changed(value, sum)),
+        Rule::Increment { by } => increment(value, *by).map(|sum| changed(value, itoa::Buffer::new().format(sum))),
         // Assume that the client meant the shortest decimal that parses to this float.
-        Rule::IncrementFloat { by } => increment_decimal(value, &by.to_string()).map(|sum| changed(value, sum)),
-        Rule::IncrementDecimal { by } => increment_decimal(value, by).map(|sum| changed(value, sum)),
+        Rule::IncrementFloat { by } => increment_decimal(value, &by.to_string()).map(|sum| changed(value, &sum)),
+        Rule::IncrementDecimal { by } => increment_decimal(value, by).map(|sum| changed(value, &sum)),
         Rule::Append { bytes } => {
             let old = value.unwrap_or_default();
             overwrite(value, old.len(), bytes, limits)
@@ -85,21 +85,29 @@ pub(crate) fn result_bytes_max(rule: &Rule, value_len: impl FnOnce() -> usize, l
     if limits.check_value_bytes(len, before).is_ok() { len } else { 0 }
 }
 
-fn changed(value: Option<&[u8]>, new: String) -> Outcome {
-    if value == Some(new.as_bytes()) { Outcome::Unchanged } else { Outcome::Value(new.into()) }
+fn changed(value: Option<&[u8]>, new: &str) -> Outcome {
+    if value == Some(new.as_bytes()) {
+        Outcome::Unchanged
+    } else {
+        Outcome::Value(Bytes::copy_from_slice(new.as_bytes()))
+    }
 }
 
-fn increment(value: Option<&[u8]>, by: i64) -> Result<String, Error> {
-    let number = value.map_or(Ok(0), integer)?;
-    number.checked_add(by).map(|sum| sum.to_string()).ok_or(Error::Overflow)
+fn increment(value: Option<&[u8]>, by: i64) -> Result<i64, Error> {
+    let Some(number) = value.map_or(Some(0), integer) else { return Err(Error::NotAnInteger) };
+    let Some(sum) = number.checked_add(by) else { return Err(Error::Overflow) };
+    Ok(sum)
 }
 
 /// Parses an integer in canonical form, without a plus sign or leading zeros.
-fn integer(text: &[u8]) -> Result<i64, Error> {
-    let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let has_one_spelling = text == b"0" || matches!(digits.first(), Some(b'1'..=b'9'));
-    let text = std::str::from_utf8(text).ok().filter(|_| has_one_spelling);
-    text.and_then(|text| text.parse().ok()).ok_or(Error::NotAnInteger)
+fn integer(text: &[u8]) -> Option<i64> {
+    let (sign, digits) = text.strip_prefix(b"-").map_or((1, text), |digits| (-1, digits));
+    if text != b"0" && !matches!(digits.first(), Some(b'1'..=b'9')) {
+        return None;
+    }
+    digits.iter().try_fold(0_i64, |number, digit| {
+        number.checked_mul(10)?.checked_add(sign * i64::from(char::from(*digit).to_digit(10)?))
+    })
 }
 
 fn increment_decimal(value: Option<&[u8]>, by: &str) -> Result<String, Error> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvd_failpoints::failpoint;
-use kvd_types::{Cursor, Database, Entry, Error, Expiry, Key, List, Now, Page, PageItem, Reply, Revision};
+use kvd_types::{Command, Cursor, Database, Entry, Error, Expiry, Key, List, Now, Page, PageItem, Reply, Revision};
 
 use crate::commit::sequencer::Visible;
 use crate::index::{At, Hashed, Horizon, Index, Lookup, Newest, Reordered, Version};
@@ -116,7 +116,9 @@ pub(crate) fn get_many(
         let mut hashed = [Hashed::NONE; BATCH_KEYS];
         let hashed = &mut hashed[..keys.len()];
         hashed.iter_mut().zip(keys).for_each(|(hashed, key)| *hashed = index.hash(key));
-        index.prefetch(hashed, &guard);
+        if hashed.len() > 1 {
+            index.prefetch(hashed, &guard);
+        }
         for (at, key) in hashed.iter().enumerate() {
             // Read the clock again for each key, so that a later get in the pipeline does not check expiry against a
             // stale time.
@@ -131,17 +133,18 @@ pub(crate) fn get_many(
     worker.counters.gets(hits, keys.len() - hits);
 }
 
-/// Prefetches the index entries of up to [`BATCH_KEYS`] keys.
-pub(crate) fn prefetch<'k>(store: &Store, worker: &mut Worker, keys: impl Iterator<Item = &'k Key<'k>>) {
-    let mut hashed = [Hashed::NONE; BATCH_KEYS];
+/// Prefetches the records of up to [`BATCH_KEYS`] commands that have a single key, and stores each key's hash in `hashed`.
+pub(crate) fn prefetch<'k>(store: &Store, worker: &mut Worker, commands: &'k [Command<'_>], hashed: &mut [Hashed<'k>]) {
     let mut databases = [Database::ZERO; BATCH_KEYS];
-    let mut count = 0;
-    for key in keys.take(BATCH_KEYS) {
-        (hashed[count], databases[count]) = (store.hash(key), key.database());
-        count += 1;
+    for ((command, hashed), database) in commands.iter().zip(&mut *hashed).zip(&mut databases) {
+        if let Some(key) = command.single_key() {
+            (*hashed, *database) = (store.hash(key), key.database());
+        }
     }
-    let guard = worker.reader.pin();
-    store.by_database(&hashed[..count], |at| databases[at], |index, hashed| index.prefetch(hashed, &guard));
+    if commands.len() > 1 {
+        let guard = worker.reader.pin();
+        store.by_database(hashed, |at| databases[at], |index, hashed| index.prefetch(hashed, &guard));
+    }
 }
 
 pub(crate) fn get(store: &Store, worker: &mut Worker, key: &Key<'_>) -> Reply {

@@ -11,8 +11,8 @@ use crate::store::Engine;
 /// Returns whether `command` is a read that must see the client's not yet visible writes up to `unanswered`.
 #[inline]
 pub(crate) fn needed(engine: &Engine, unanswered: Position, command: &Command<'_>) -> bool {
-    !engine.is_visible(unanswered)
-        && matches!(command, Command::Get { .. } | Command::Peek { .. } | Command::MultiGet { .. })
+    matches!(command, Command::Get { .. } | Command::Peek { .. } | Command::MultiGet { .. })
+        && !engine.is_visible(unanswered)
         && !failpoint!(OwnWritesNotSeen)
 }
 

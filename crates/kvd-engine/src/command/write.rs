@@ -113,7 +113,7 @@ pub(crate) fn modify(store: &Store, worker: &mut Worker, modify: &Modify<'_>) ->
 }
 
 /// Returns the key's entry after `outcome`. The caller fills in the commit's revision.
-fn after(outcome: Outcome, alive: Option<Version<'_>>, moment: Moment) -> Option<Entry> {
+pub(crate) fn after(outcome: Outcome, alive: Option<Version<'_>>, moment: Moment) -> Option<Entry> {
     let revision = Revision(0);
     match outcome {
         Outcome::Unchanged => alive.map(|version| version.record.entry(version.revision)),

@@ -1,24 +1,33 @@
-//! A buffer of recent commits, shared by all watches. Each watch only holds a cursor into the buffer.
+//! The recent commits, shared by all watches. Each watch only holds a cursor. A standalone store with a journal keeps the
+//! commits on disk (`journaled`), and any other store keeps them in memory (`buffered`).
 //!
 //! | Guarantee | Mechanism |
 //! |---|---|
 //! | No watch is ahead of readers | The flusher advances VISIBLE before it adds commits |
-//! | Every commit is delivered once, in order | The buffer has no gaps; a cursor that falls out of it gets an error |
-//! | Memory is bounded | `watch_bytes` plus at most one commit are kept; the oldest is dropped even if unread |
-//! | No wake-up is lost | Watches check and register under the lock that `add` takes |
+//! | Every commit is delivered once, in order | The feed has no gaps; a cursor that falls out of it gets an error |
+//! | Memory is bounded | Little more than `watch_bytes` is retained; the oldest commits are dropped even if unread |
+//! | No wake-up is lost | Watches check and register under the lock that adding or loading commits takes |
 //!
-//! A store without a journal queues no commits until the first watch starts. The buffer does not survive a restart: it
+//! A store without a journal queues no commits until the first watch starts. The feed does not survive a restart: it
 //! starts after the newest commit and after any revisions that recovery skipped. A watch that had seen the newest
 //! commit can resume there.
 
-use std::collections::{BTreeMap, VecDeque};
+mod buffered;
+mod journaled;
+mod skipped;
+
+use std::collections::BTreeMap;
 use std::fmt;
 use std::task::{Context, Poll, Waker};
 
 use kvd_failpoints::failpoint;
-use kvd_journal::{Encoded, Jump};
+use kvd_journal::{Appended, Encoded, Jump};
 use kvd_types::{Effect, Revision};
 
+use self::buffered::Buffered;
+pub(crate) use self::journaled::Extent;
+use self::journaled::Journaled;
+use self::skipped::Skipped;
 use crate::commit::queue::{Batch, Queue};
 use crate::commit::sequencer::Sequencer;
 use crate::stats::WatchStats;
@@ -93,91 +102,47 @@ pub(crate) struct ChangeFeed {
     kept: Mutex<FeedState>,
     /// The number of bytes of commits to retain. It scales with the memory limit.
     bytes_min: AtomicU64,
-    /// A copy of `FeedState::bytes` that can be read without the lock.
+    /// The memory that the retained commits use. It can be read without the lock.
     bytes: AtomicU64,
     watches: AtomicU64,
     /// The number of watches that fell behind the oldest retained commit.
     lagged: AtomicU64,
 }
 
+#[derive(Default)]
 struct FeedState {
-    /// Consecutive commits, ending just before revision `next`.
-    commits: VecDeque<Change>,
+    /// The retained commits, which end just before revision `next`. A store uses only one of these two fields.
+    buffered: Buffered,
+    journaled: Journaled,
     /// The revision of the next commit.
     next: u64,
     /// The revisions that recovery skipped at startup.
     skipped: Skipped,
-    bytes: u64,
     /// Wakers of the waiting watches, by ticket.
     waiting: BTreeMap<u64, Waker>,
     next_ticket: u64,
+    /// Wakes the thread that loads commits from the journal.
+    loader: Option<Waker>,
     /// Whether the feed is closed. Watches end once they have read the remaining commits.
     is_closed: bool,
     /// A reusable queue buffer for stores without a journal.
     spare: Queue,
 }
 
-/// The unused revisions just before the first commit after startup.
-#[derive(Default)]
-struct Skipped {
-    /// The first revision of each skipped range. A watch that asks for one of these revisions continues at `to`.
-    from: Vec<Revision>,
-    to: Revision,
-}
-
-impl Skipped {
-    /// Collects the adjacent ranges of skipped revisions that end at `to`. There are several if the store restarted
-    /// without a commit in between.
-    fn new(jumps: &[Jump], to: Revision) -> Skipped {
-        let mut from: Vec<Revision> = Vec::new();
-        for jump in jumps.iter().rev() {
-            if after(jump.to) != *from.last().unwrap_or(&to) {
-                break;
-            }
-            from.push(after(jump.from));
-        }
-        Skipped { from, to }
-    }
-
-    /// Returns the revision at which a watch continues: `to` if `wanted` starts a skipped range, and `wanted`
-    /// otherwise.
-    fn pass(&self, wanted: Revision) -> Revision {
-        if self.from.contains(&wanted) { self.to } else { wanted }
-    }
-}
-
-fn after(revision: Revision) -> Revision {
-    Revision(revision.0 + 1)
-}
-
 impl FeedState {
-    fn oldest(&self) -> u64 {
-        self.next - self.commits.len() as u64
+    fn oldest(&self) -> Revision {
+        self.journaled.oldest().or(self.buffered.oldest()).unwrap_or(Revision(self.next))
     }
 
-    fn drop_oldest(&mut self) -> Option<Change> {
-        let oldest = self.commits.pop_front()?;
-        self.bytes -= oldest.bytes();
-        Some(oldest)
+    fn memory_bytes(&self) -> u64 {
+        self.buffered.memory_bytes() + self.journaled.memory_bytes()
     }
 }
 
 impl ChangeFeed {
     pub(crate) fn new(bytes_min: u64) -> ChangeFeed {
-        let commits = VecDeque::new();
-        let (skipped, waiting) = (Skipped::default(), BTreeMap::new());
-        let kept = FeedState {
-            commits,
-            next: 1,
-            skipped,
-            bytes: 0,
-            waiting,
-            next_ticket: 0,
-            is_closed: false,
-            spare: Queue::default(),
-        };
         ChangeFeed {
-            kept: Mutex::new(kept),
+            kept: Mutex::new(FeedState { next: 1, ..FeedState::default() }),
             bytes_min: AtomicU64::new(bytes_min),
             bytes: AtomicU64::new(0),
             watches: AtomicU64::new(0),
@@ -189,7 +154,7 @@ impl ChangeFeed {
     pub(crate) fn resume(&self, last: Revision, jumps: &[Jump]) {
         let mut kept = lock(&self.kept);
         kept.next = last.0 + 1;
-        kept.skipped = Skipped::new(jumps, after(last));
+        kept.skipped = Skipped::new(jumps, Revision(kept.next));
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -212,27 +177,70 @@ impl ChangeFeed {
     fn add_locked(&self, mut kept: MutexGuard<'_, FeedState>, commits: Vec<(Revision, Encoded)>) {
         let mut gone = Vec::new();
         for (revision, encoded) in commits {
-            if revision.0 != kept.next {
-                // Another consumer of the commit queue took the preceding commits. Drop all buffered commits, so that
-                // the feed has no gap.
-                while let Some(oldest) = kept.drop_oldest() {
-                    gone.push(oldest);
-                }
-            }
-            let change = Change { revision, encoded };
             kept.next = revision.0 + 1;
-            kept.bytes += change.bytes();
-            kept.commits.push_back(change);
-            while kept.commits.front().is_some_and(|oldest| kept.bytes - oldest.bytes() >= self.bytes_min()) {
-                gone.extend(kept.drop_oldest());
-            }
+            kept.buffered.add(Change { revision, encoded }, self.bytes_min(), &mut gone);
         }
-        self.bytes.store(kept.bytes, Ordering::Relaxed); // Relaxed: the value is only a statistic
+        self.wake_watches(kept);
+    }
+
+    /// Like `add`, for commits that can be read from the journal again.
+    pub(crate) fn add_journaled(&self, appended: Vec<Appended>) {
+        if appended.is_empty() {
+            return;
+        }
+        let mut kept = lock(&self.kept);
+        let is_watched = self.watching().watches > 0;
+        for appended in appended {
+            kept.next = appended.commits.first().0 + appended.commits.count();
+            kept.journaled.add(appended, is_watched, self.bytes_min());
+        }
+        kept.journaled.trim(self.bytes_min());
+        self.wake_watches(kept);
+    }
+
+    /// Releases the lock after a change of the retained commits, and wakes the watches.
+    fn wake_watches(&self, mut kept: MutexGuard<'_, FeedState>) {
+        self.note_bytes(&kept);
         let waiting = std::mem::take(&mut kept.waiting);
         drop(kept);
-        // Free the commits and wake the watches outside the lock.
-        drop(gone);
         waiting.into_values().for_each(Waker::wake);
+    }
+
+    fn note_bytes(&self, kept: &FeedState) {
+        self.bytes.store(kept.memory_bytes(), Ordering::Relaxed); // Relaxed: the value is only a statistic
+    }
+
+    /// Returns commits that a watch needs from the journal. If there are none, `loader` is woken when there are.
+    pub(crate) fn wanted(&self, loader: &Waker) -> Option<Extent> {
+        let mut kept = lock(&self.kept);
+        kept.loader = Some(loader.clone());
+        kept.journaled.trim(self.bytes_min());
+        self.note_bytes(&kept);
+        kept.journaled.wanted()
+    }
+
+    /// Provides the commits of an [`Extent`] that starts at revision `first`.
+    pub(crate) fn set_loaded(&self, first: Revision, commits: Vec<Encoded>) {
+        let mut kept = lock(&self.kept);
+        kept.journaled.set_loaded(first, commits);
+        self.wake_watches(kept);
+    }
+
+    /// Gives up the commits of an unreadable [`Extent`] that starts at revision `first`, and all older ones.
+    pub(crate) fn drop_through(&self, first: Revision) {
+        let mut kept = lock(&self.kept);
+        kept.journaled.drop_through(first);
+        self.wake_watches(kept);
+    }
+
+    /// See [`Journaled::oldest_on_disk`].
+    pub(crate) fn oldest_on_disk(&self) -> Option<Revision> {
+        lock(&self.kept).journaled.oldest_on_disk()
+    }
+
+    /// See [`Journaled::detach_through`].
+    pub(crate) fn detach_through(&self, revision: Revision) -> Option<Extent> {
+        lock(&self.kept).journaled.detach_through(revision)
     }
 
     pub(crate) fn bytes_min(&self) -> u64 {
@@ -251,16 +259,19 @@ impl ChangeFeed {
         self.shrink_to(self.bytes_min())
     }
 
-    /// Trims the feed to at most `bytes`, which may be below `bytes_min`. Returns whether anything was dropped.
+    /// Reduces the feed's memory to at most `bytes`, which may be below `bytes_min`. Returns whether anything was freed.
     pub(crate) fn shrink_to(&self, bytes: u64) -> bool {
-        let mut kept = lock(&self.kept);
         let mut gone = Vec::new();
-        while kept.bytes > bytes {
-            gone.extend(kept.drop_oldest());
+        let mut kept = lock(&self.kept);
+        let before = kept.memory_bytes();
+        kept.buffered.shrink_to(bytes, &mut gone);
+        kept.journaled.shrink_to(bytes);
+        let has_shrunk = kept.memory_bytes() < before;
+        if has_shrunk {
+            // A watch may be waiting for commits that were dropped before they could be loaded.
+            self.wake_watches(kept);
         }
-        self.bytes.store(kept.bytes, Ordering::Relaxed); // Relaxed: the value is only a statistic
-        drop(kept);
-        !gone.is_empty()
+        has_shrunk
     }
 
     /// Makes the queued commits visible and adds them to the feed, for a store without a journal. Returns the number of
@@ -268,7 +279,7 @@ impl ChangeFeed {
     pub(crate) fn relay(&self, sequence: &Sequencer) -> usize {
         // Lock the feed before the sequencer, so that concurrent callers add their commits in order.
         let mut kept = lock(&self.kept);
-        let (sealed, batches) = sequence.seal(&mut kept.spare);
+        let (sealed, batches) = sequence.seal(&mut kept.spare, None);
         sequence.note_unqueued(batches.iter().map(Batch::memory_bytes).sum());
         sequence.make_visible(sealed);
         let count = batches.len();
@@ -285,7 +296,7 @@ impl ChangeFeed {
         if !sequence.queues() {
             kept.next = sequence.start_queueing().0 + 1;
         }
-        let (oldest, newest) = (Revision(kept.oldest()), sequence.visible());
+        let (oldest, newest) = (kept.oldest(), sequence.visible());
         let upcoming = Revision(newest.0 + 1);
         // Revisions start at 1, so 0 means the first commit.
         let next = from.map_or(upcoming.max(oldest), |from| kept.skipped.pass(from.max(Revision(1))));
@@ -293,7 +304,7 @@ impl ChangeFeed {
             return Err(NotRetained { wanted: next, oldest, newest });
         }
         self.watches.fetch_add(1, Ordering::Relaxed); // Relaxed: the value is only a statistic
-        Ok(FeedCursor { next, ticket: None, has_lagged: false })
+        Ok(FeedCursor { next, ticket: None, claim: None, has_lagged: false })
     }
 
     /// Polls for up to `most` commits. Returns an empty list when the feed is closed and fully read, and [`NotRetained`] if
@@ -306,19 +317,20 @@ impl ChangeFeed {
         most: usize,
     ) -> Poll<Result<Vec<Change>, NotRetained>> {
         let mut kept = lock(&self.kept);
-        let (next, oldest) = (place.next.0, kept.oldest());
+        let (next, oldest) = (place.next, kept.oldest());
+        kept.journaled.claim(&mut place.claim, Some(next));
         if next < oldest {
             if !std::mem::replace(&mut place.has_lagged, true) {
                 self.lagged.fetch_add(1, Ordering::Relaxed); // Relaxed: the value is only a statistic
             }
-            let newest = sequence.visible();
-            return Poll::Ready(Err(NotRetained { wanted: place.next, oldest: Revision(oldest), newest }));
+            return Poll::Ready(Err(NotRetained { wanted: next, oldest, newest: sequence.visible() }));
         }
-        if next < kept.next {
-            let from = usize::try_from(next - oldest).expect("an index into the feed fits in usize");
-            return Poll::Ready(Ok(kept.commits.range(from..).take(most).cloned().collect()));
-        }
-        if kept.is_closed {
+        if next.0 < kept.next {
+            match kept.journaled.read(next, most).or_else(|| kept.buffered.read(next, most)) {
+                Some(commits) => return Poll::Ready(Ok(commits)),
+                None => kept.loader.iter().for_each(Waker::wake_by_ref),
+            }
+        } else if kept.is_closed {
             return Poll::Ready(Ok(Vec::new()));
         }
         if failpoint!(CheckedThenRegistered) {
@@ -331,21 +343,24 @@ impl ChangeFeed {
         Poll::Pending
     }
 
-    pub(crate) fn leave(&self, place: &FeedCursor) {
-        self.watches.fetch_sub(1, Ordering::Relaxed); // Relaxed: the value is only a statistic
-        if let Some(ticket) = place.ticket {
-            let waker = lock(&self.kept).waiting.remove(&ticket);
-            // Drop the waker outside the lock, because it may hold the last reference to its task.
-            drop(waker);
+    pub(crate) fn leave(&self, place: &mut FeedCursor) {
+        let mut kept = lock(&self.kept);
+        kept.journaled.claim(&mut place.claim, None);
+        // Relaxed: the count only changes under the lock.
+        if self.watches.fetch_sub(1, Ordering::Relaxed) == 1 {
+            kept.journaled.unload_all_unused();
+            self.note_bytes(&kept);
         }
+        let waker = place.ticket.and_then(|ticket| kept.waiting.remove(&ticket));
+        drop(kept);
+        // Drop the waker outside the lock, because it may hold the last reference to its task.
+        drop(waker);
     }
 
     pub(crate) fn end(&self) {
         let mut kept = lock(&self.kept);
         kept.is_closed = true;
-        let waiting = std::mem::take(&mut kept.waiting);
-        drop(kept);
-        waiting.into_values().for_each(Waker::wake);
+        self.wake_watches(kept);
     }
 }
 
@@ -355,5 +370,7 @@ pub(crate) struct FeedCursor {
     pub(crate) next: Revision,
     /// The key of this watch's waker in `FeedState::waiting`.
     ticket: Option<u64>,
+    /// The first revision of the chunk that this watch keeps in memory.
+    claim: Option<Revision>,
     has_lagged: bool,
 }

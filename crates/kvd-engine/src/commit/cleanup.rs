@@ -43,10 +43,15 @@ pub(crate) fn resize(index: &Index, worker: &mut Worker, counted: &[Hashed<'_>])
 
 /// Wakes the flusher and does incremental maintenance after a commit. No lock may be held.
 pub(crate) fn after_commit(store: &Store, worker: &mut Worker) {
+    after_commits(store, worker, 1);
+}
+
+/// Like `after_commit`, for `count` commits.
+pub(crate) fn after_commits(store: &Store, worker: &mut Worker, count: usize) {
     if store.sequencer.queues() {
         store.waiting.notify_flusher(&store.sequencer);
     }
-    version_gc::settle_due(store, worker, PRUNED_PER_COMMIT);
+    version_gc::settle_due(store, worker, count * PRUNED_PER_COMMIT);
     version_gc::forget_due(store, worker);
-    rehash::move_some(store, worker, REHASHED_PER_COMMIT);
+    rehash::move_some(store, worker, count * REHASHED_PER_COMMIT);
 }

@@ -4,7 +4,7 @@ use kvd_failpoints::failpoint;
 use kvd_types::{Reason, Revision};
 
 use crate::commit::mutation::Mutation;
-use crate::commit::queue::Batch;
+use crate::commit::queue::Queued;
 use crate::commit::sequencer::{Sequencer, SequencerGuard};
 use crate::stats::Delta;
 
@@ -13,7 +13,7 @@ pub(crate) fn commit_in_two_steps(
     sequencer: &Sequencer,
     mut seq: SequencerGuard<'_>,
     delta: &Delta,
-    batch: Option<Batch>,
+    batch: Option<Queued<'_>>,
     publish: impl FnOnce(Revision),
 ) -> Revision {
     let revision;

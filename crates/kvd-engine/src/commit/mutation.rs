@@ -181,12 +181,14 @@ impl DatabaseDelta {
     }
 
     /// Adds (`sign` = 1) or subtracts (`sign` = -1) the sizes of a record.
+    #[inline]
     fn count(&mut self, record: Record<'_>, sign: i64) {
-        let (key, value) = (record.key().len() as i64, record.value_len() as i64);
+        let (key, value, bytes) = record.sizes();
+        let (key, value) = (key as i64, value as i64);
         self.keys += sign;
-        self.expiring += sign * i64::from(record.expiry().is_some());
+        self.expiring += sign * i64::from(record.has_expiry());
         self.key_bytes += sign * key;
         self.value_bytes += sign * value;
-        self.record_bytes += sign * (record.bytes() as i64 - key - value);
+        self.record_bytes += sign * (bytes as i64 - key - value);
     }
 }

@@ -21,8 +21,8 @@
 //! locks, so it restarts with a larger reservation instead.
 
 use kvd_failpoints::failpoint;
-use kvd_journal::{BatchSize, EncodeBuffer, Encoded, Purpose, Reservation};
-use kvd_types::{Database, Databases, Effect, Error, Expiry, Key, Now, Revision};
+use kvd_journal::{BatchSize, Purpose};
+use kvd_types::{Database, Error, Expiry, Key};
 
 use crate::command::current::{Current, EarliestExpiry};
 use crate::command::moment::Moment;
@@ -30,38 +30,14 @@ use crate::commit::cleanup::{after_commit, prune_target, resize};
 use crate::commit::faulty_steps;
 use crate::commit::mutation::{CapacityDemand, Mutation};
 use crate::commit::position::Position;
-use crate::commit::queue::Batch;
-use crate::commit::sequencer::SequencerGuard;
-use crate::durability::flusher;
-use crate::index::{Commit, Hashed, HomeBucket, Index, Root, Target};
+pub(crate) use crate::commit::preconditions::{CommitAbort, Committed};
+use crate::commit::preconditions::{CommitPreconditions, Roots};
+use crate::durability::space::Space;
+use crate::index::{Commit, Hashed, HomeBucket, Index, Target};
 use crate::large_commit;
 use crate::memory::reclaim::Guard;
 use crate::stats::Delta;
 use crate::store::{Store, Worker};
-
-pub(crate) struct Committed {
-    /// The commit's revision or, if nothing changed, the newest revision at that time.
-    pub(crate) revision: Revision,
-    /// The number of keys changed.
-    pub(crate) changed: usize,
-    /// Whether keys were added or removed, so that segments may need resizing.
-    counted: bool,
-}
-
-/// The reason why a commit attempt stopped. Nothing has changed.
-pub(crate) enum CommitAbort {
-    /// A precondition changed, for example through an expiry or a clear. The commit must be retried.
-    Retry,
-    /// The commit must be retried with this larger reservation.
-    NeedsCapacity(CapacityDemand),
-    Rejected(Error),
-}
-
-impl From<Error> for CommitAbort {
-    fn from(error: Error) -> CommitAbort {
-        CommitAbort::Rejected(error)
-    }
-}
 
 /// Checks that the reserved capacity covers what the commit needs.
 pub(crate) fn check_capacity(granted: &CapacityDemand, needed: CapacityDemand) -> Result<(), CommitAbort> {
@@ -90,8 +66,8 @@ pub(crate) fn commit_one<'c>(
     decide: &mut impl FnMut(&Current<'_>, Moment, &CapacityDemand) -> Result<Option<Mutation<'c>>, CommitAbort>,
 ) -> Result<Outcome, Error> {
     let hashed = store.hash(key);
-    let outcome = attempt(store, worker, room, |worker, reservation| {
-        try_one(store, worker, key, hashed, reservation, |current, moment| decide(current, moment, room))
+    let outcome = attempt(store, worker, room, |worker, space| {
+        try_one(store, worker, key, hashed, space, |current, moment| decide(current, moment, room))
     })?;
     if let Outcome::Done(committed) = &outcome {
         if committed.counted {
@@ -118,10 +94,10 @@ pub(crate) fn commit_many<'c>(
         let new_keys = room.puts.min(hashed.len());
         presized.extend(index.presize(new_keys, &worker.reader.pin(), &mut worker.trash).then_some((index, new_keys)));
     });
-    let outcome = attempt(store, worker, room, |worker, reservation| {
+    let outcome = attempt(store, worker, room, |worker, space| {
         tries += 1;
         large_commit::check_tries(worker, keys.len(), tries)?;
-        try_many(store, worker, keys, &hashed, reservation, |current, moment| decide(current, moment, room))
+        try_many(store, worker, keys, &hashed, space, |current, moment| decide(current, moment, room))
     });
     for (index, new_keys) in presized {
         index.end_presize(new_keys, &worker.reader.pin(), &mut worker.trash);
@@ -137,10 +113,9 @@ pub(crate) fn commit_many<'c>(
 
 /// Makes an empty commit, which gets a revision and appears in the journal and in watches.
 pub(crate) fn commit_empty(store: &Store, worker: &mut Worker) -> Result<(), Error> {
-    let reservation = flusher::reserve(store, worker, BatchSize::EMPTY, Purpose::Delete)?;
-    store.sequencer.reserve_queue_slot();
+    let space = Space::reserve(store, worker, BatchSize::EMPTY, Purpose::Delete)?;
     let reign = store.sequencer.leadership_epoch();
-    let batch = batch(&mut worker.space, None, &[], reservation).marked(&worker.mark);
+    let batch = space.encode((&mut worker.lane, &mut worker.space), None, &[], &worker.mark);
     let mut seq = store.sequencer.enter();
     store.check_writable()?;
     seq.check_role(worker.is_applying)?;
@@ -157,13 +132,12 @@ fn attempt(
     store: &Store,
     worker: &mut Worker,
     room: &CapacityDemand,
-    mut try_it: impl FnMut(&mut Worker, Option<Reservation>) -> Result<Committed, CommitAbort>,
+    mut try_it: impl FnMut(&mut Worker, Space) -> Result<Committed, CommitAbort>,
 ) -> Result<Outcome, Error> {
     loop {
-        let reservation = flusher::reserve(store, worker, room.journal, room.purpose)?;
-        store.sequencer.reserve_queue_slot();
+        let space = Space::reserve(store, worker, room.journal, room.purpose)?;
         let reign = store.sequencer.leadership_epoch();
-        match try_it(worker, reservation) {
+        match try_it(worker, space) {
             Ok(committed) => {
                 worker.position = Position::new(reign, committed.revision);
                 return Ok(Outcome::Done(committed));
@@ -189,12 +163,12 @@ fn try_one<'c>(
     worker: &mut Worker,
     key: &'c Key<'_>,
     hashed: Hashed<'_>,
-    reservation: Option<Reservation>,
+    space: Space,
     decide: impl FnOnce(&Current<'_>, Moment) -> Result<Option<Mutation<'c>>, CommitAbort>,
 ) -> Result<Committed, CommitAbort> {
     let guard = worker.reader.pin();
     let index = store.index_of(key.database());
-    let roots = Roots { first: (index, index.newest(&guard)), others: Vec::new() };
+    let roots = Roots::one(index, index.newest(&guard));
     let home = index.lock(roots.first.1, hashed, &guard);
     let mut premise = CommitPreconditions::new(store, roots, worker.unchanged, worker.is_applying, &guard);
     let now = premise.now;
@@ -203,7 +177,8 @@ fn try_one<'c>(
     let time_ms = store.version_time(now, worker.applied_time_ms);
     let (change, expiry) = (mutation.change(key.as_bytes(), time_ms), mutation.expiry());
     current.record_access(&change, hashed, &mut worker.uses);
-    let batch = premise.is_queued.then(|| batch(&mut worker.space, time_ms, &[mutation.effect(key, now)], reservation));
+    let buffers = (&mut worker.lane, &mut worker.space);
+    let batch = premise.is_queued.then(|| space.encode(buffers, time_ms, &[mutation.effect(key, now)], &None));
     premise.earliest_expiry = EarliestExpiry::NEVER.or(current.expiry());
     premise.has_durations = matches!(expiry, Some(Expiry::Elapsed(_)));
     let target = current.target.unwrap_or_else(|| {
@@ -260,7 +235,7 @@ fn try_many<'c>(
     worker: &mut Worker,
     keys: &[&'c Key<'_>],
     hashed: &[Hashed<'_>],
-    reservation: Option<Reservation>,
+    space: Space,
     decide: impl FnOnce(&[Current<'_>], Moment) -> Result<Mutations<'c>, CommitAbort>,
 ) -> Result<Committed, CommitAbort> {
     let guard = worker.reader.pin();
@@ -307,7 +282,8 @@ fn try_many<'c>(
         target.install(change, Some(commit));
         targets.push((target, expiry, index_of(at)));
     }
-    let batch = is_queued.then(|| batch(&mut worker.space, time_ms, &effects, reservation).marked(&worker.mark));
+    let buffers = (&mut worker.lane, &mut worker.space);
+    let batch = is_queued.then(|| space.encode(buffers, time_ms, &effects, &worker.mark));
 
     let judged = if worker.expired_meanwhile.is_some() { &[] } else { &current[..] };
     premise.earliest_expiry = judged.iter().map(Current::expiry).fold(EarliestExpiry::NEVER, EarliestExpiry::or);
@@ -344,20 +320,6 @@ fn try_many<'c>(
     Ok(Committed { revision, changed: targets.len(), counted })
 }
 
-/// The index roots that a commit started with, one for each database that it touches.
-struct Roots<'g> {
-    /// The first database's index and root, stored inline so that a single-database commit does not allocate.
-    first: (&'g Index, &'g Root),
-    others: Vec<(&'g Index, &'g Root)>,
-}
-
-impl Roots<'_> {
-    fn are_newest(&self, guard: &Guard<'_>) -> bool {
-        let is_newest = |(index, root): &(&Index, &Root)| index.is_newest(root, guard);
-        is_newest(&self.first) && (self.others.iter().all(is_newest) || failpoint!(OtherRootsNotChecked))
-    }
-}
-
 /// Locks the home buckets of all keys, in database order. The third result maps each key to the index of its bucket.
 fn lock_many<'g>(
     store: &'g Store,
@@ -369,7 +331,7 @@ fn lock_many<'g>(
     if keys.iter().all(|key| key.database() == index.database) {
         let root = index.newest(guard);
         let (homes, home_of) = index.lock_many(root, hashed, guard);
-        return Ok((Roots { first: (index, root), others: Vec::new() }, homes, home_of));
+        return Ok((Roots::one(index, root), homes, home_of));
     }
     let (mut roots, mut homes, mut home_of) = (Vec::new(), Vec::new(), vec![0; keys.len()]);
     let database_of = |at: usize| keys[at].database();
@@ -388,88 +350,4 @@ fn lock_many<'g>(
     let are_newest = roots.are_newest(guard);
     drop(seq);
     if are_newest { Ok((roots, homes, home_of)) } else { Err(CommitAbort::Retry) }
-}
-
-/// The assumptions of a commit that must be checked again under the sequencer lock.
-struct CommitPreconditions<'a> {
-    store: &'a Store,
-    roots: Roots<'a>,
-    unchanged: Option<(Databases, Revision)>,
-    guard: &'a Guard<'a>,
-    /// The time at which the commit was evaluated. The expiry times in its batch use this clock offset.
-    now: Now,
-    /// The earliest expiry among the keys that the commit treated as live.
-    earliest_expiry: EarliestExpiry,
-    /// Whether the commit sets a relative TTL.
-    has_durations: bool,
-    /// Whether the commit has a batch to queue. It has none if queueing was off when it started.
-    is_queued: bool,
-    /// Whether the commit is replicated from another store.
-    is_applied: bool,
-}
-
-impl<'a> CommitPreconditions<'a> {
-    /// Records the assumptions at the start of a commit, whose buckets must be locked. The caller sets `earliest_expiry`
-    /// and `has_durations` once it knows the mutations.
-    #[inline]
-    fn new(
-        store: &'a Store,
-        roots: Roots<'a>,
-        unchanged: Option<(Databases, Revision)>,
-        is_applied: bool,
-        guard: &'a Guard<'a>,
-    ) -> Self {
-        let (now, is_queued) = (store.sequencer.now(), store.sequencer.queues());
-        let (earliest_expiry, has_durations) = (EarliestExpiry::NEVER, false);
-        Self { store, roots, unchanged, guard, now, earliest_expiry, has_durations, is_queued, is_applied }
-    }
-
-    /// Ends a commit that changes nothing, at the newest revision. Requests a retry if a database was cleared since its
-    /// root was loaded, because keys may have been recreated.
-    #[inline]
-    fn finish_without_changes(&self) -> Result<Committed, CommitAbort> {
-        let revision = self.store.sequencer.last(); // read before checking the roots, to detect any clear up to this revision
-        if let Some(unchanged) = self.unchanged {
-            self.store.sequencer.enter().check_unchanged(unchanged)?;
-        }
-        let committed = Committed { revision, changed: 0, counted: false };
-        if self.roots.are_newest(self.guard) { Ok(committed) } else { Err(CommitAbort::Retry) }
-    }
-
-    /// Checks, under the sequencer lock, that the commit's assumptions still hold.
-    fn check(&self, seq: &mut SequencerGuard<'_>, delta: &Delta) -> Result<(), CommitAbort> {
-        self.store.check_writable()?;
-        seq.check_role(self.is_applied)?;
-        let now = seq.now();
-        let has_ended = self.earliest_expiry.is_past(now) && !failpoint!(NoExpiryRecheck);
-        let is_clock_set = now.offset_ms != self.now.offset_ms && !failpoint!(ClockNotChecked);
-        let is_missed = seq.queues() && !self.is_queued && !failpoint!(QueueNotChecked);
-        if has_ended || is_clock_set || is_missed || !self.roots.are_newest(self.guard) {
-            return Err(CommitAbort::Retry);
-        }
-        if let Some(unchanged) = self.unchanged {
-            seq.check_unchanged(unchanged)?;
-        }
-        for part in delta.parts().filter(|part| part.database != Database::ZERO) {
-            if !self.is_applied {
-                self.store.in_use.check_allowed(part.database)?;
-            }
-            self.store.in_use.add(part.database);
-        }
-        if self.has_durations {
-            seq.note_duration();
-        }
-        Ok(())
-    }
-}
-
-/// Encodes a commit for the journal and watches, before its revision is assigned.
-fn batch(
-    space: &mut EncodeBuffer,
-    time_ms: Option<u64>,
-    effects: &[Effect<'_>],
-    reservation: Option<Reservation>,
-) -> Batch {
-    let encoded = Encoded::within(space, time_ms, effects).expect("oversized commits are rejected earlier");
-    Batch::new(encoded, reservation)
 }

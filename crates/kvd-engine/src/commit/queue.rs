@@ -1,10 +1,18 @@
 //! The queue of commits from the sequencer to the journal and watches. Blocks are allocated in advance, so that a push
 //! under the sequencer lock does not allocate.
+//!
+//! The small commits of a standalone store with a journal bypass this shared queue. Each worker has a lane for them, whose cache
+//! lines no other worker writes. The sequencer lock protects the lanes too, so a flush takes exactly the commits up to SEALED.
 
 use std::sync::Arc;
 
-use kvd_journal::{Encoded, Reservation};
+use kvd_journal::{Encoded, Lane, Reservation, Run, Staging};
 use kvd_types::{Effect, Revision};
+
+use crate::sync::Padded;
+
+/// The number of lanes. If there are more workers, some of them share a lane.
+const LANES: usize = 32;
 
 /// The number of commits per block.
 const BLOCK: usize = 512;
@@ -58,6 +66,46 @@ impl Batch {
 
     pub fn effects(&self) -> Vec<Effect<'static>> {
         self.encoded.effects()
+    }
+}
+
+/// A commit that is encoded and can be queued once it has a revision.
+pub(crate) enum Queued<'w> {
+    Batch(Batch),
+    Staged(&'w mut LaneWriter),
+}
+
+/// A worker's access to its lane.
+pub(crate) struct LaneWriter {
+    lane: usize,
+    pub(crate) staging: Staging,
+}
+
+impl LaneWriter {
+    /// Creates the writer of the store's `number`th worker.
+    pub(crate) fn new(number: usize) -> LaneWriter {
+        LaneWriter { lane: number % LANES, staging: Staging::default() }
+    }
+}
+
+/// The lanes of all workers.
+#[derive(Default)]
+pub(crate) struct Lanes(Box<[Padded<Lane>; LANES]>);
+
+impl Lanes {
+    pub(crate) fn are_empty(&self) -> bool {
+        self.0.iter().all(|lane| lane.is_empty())
+    }
+
+    /// Queues a worker's staged commits with revisions from `first` on, and returns their size in bytes.
+    #[inline]
+    pub(crate) fn push(&mut self, writer: &mut LaneWriter, first: Revision) -> u64 {
+        self.0[writer.lane].0.push(&mut writer.staging, first)
+    }
+
+    /// See [`kvd_journal::merge`].
+    pub(crate) fn merge(&mut self, batches: Vec<kvd_journal::Batch>) -> (Vec<Run>, u64) {
+        kvd_journal::merge(self.0.iter_mut().map(|lane| &mut lane.0), batches)
     }
 }
 

@@ -11,6 +11,7 @@
 //! These values are stored with Release under the lock and loaded with Acquire outside it, so a thread that sees commit
 //! `r` sees all commits up to `r`.
 
+mod committing;
 mod following;
 mod sizes;
 
@@ -21,10 +22,9 @@ use kvd_types::{Database, Error, Now, Revision};
 
 use self::sizes::Sizes;
 use crate::commit::clocks::{Clocks, LockedClockState};
-use crate::commit::queue::{Batch, Queue};
+use crate::commit::queue::{Batch, Lanes, Queue};
 use crate::index::{HistoryLimits, Horizon, ReadPoints};
-use crate::stats::Delta;
-use crate::sync::{AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering, Padded, injectable, lock};
+use crate::sync::{AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering, injectable, lock};
 use crate::txn::pinned::Pinned;
 
 /// The initial capacity of the pin list. Larger lists are allocated outside the sequencer lock.
@@ -39,18 +39,18 @@ pub enum Visibility {
     WhenDurable,
 }
 
-/// The sequencer. The field order minimizes the cache lines that a commit writes: the four fields after `state` share
-/// one line, and commits rarely write the fields after `clocks`.
-#[repr(C)]
+/// The sequencer. The field order minimizes the cache lines that a commit writes: the first four fields share one line with the
+/// start of `state`, and commits rarely write the fields after `state`.
+#[repr(C, align(128))]
 pub(crate) struct Sequencer {
-    /// The sequencer lock (SEQ).
-    state: Padded<Mutex<State>>,
     visible: AtomicU64,
     last: AtomicU64,
     /// The total size of all records, in bytes. Written under the sequencer lock.
     used: AtomicU64,
     /// The cumulative number of bytes queued. Written under the sequencer lock.
     queued: AtomicU64,
+    /// The sequencer lock (SEQ).
+    state: Mutex<State>,
     pub(crate) clocks: Clocks,
     /// The revision of the oldest pin, or `u64::MAX` if there is none.
     oldest_pin: AtomicU64,
@@ -72,7 +72,7 @@ pub(crate) struct Sequencer {
     transactions_max: usize,
 }
 
-/// The state under the sequencer lock. The field order puts the mutex, `last` and database 0 in one cache line.
+/// The state under the sequencer lock. `last` and the start of database 0 share a cache line with the mutex.
 #[repr(C)]
 struct State {
     last: u64,
@@ -83,6 +83,7 @@ struct State {
     /// The number of pins that belong to transactions.
     transactions: usize,
     queue: Queue,
+    lanes: Lanes,
     time: LockedClockState,
 }
 
@@ -112,10 +113,11 @@ impl Sequencer {
             pins,
             transactions: 0,
             queue,
+            lanes: Lanes::default(),
             time: LockedClockState::default(),
         };
         Sequencer {
-            state: Padded(Mutex::new(state)),
+            state: Mutex::new(state),
             visible: AtomicU64::new(0),
             last: AtomicU64::new(0),
             clocks: Clocks::default(),
@@ -327,8 +329,9 @@ impl Sequencer {
     }
 
     /// Seals the next group of commits to sync, and returns its last revision and its batches. `spare` is an empty
-    /// queue that is swapped with the live one; frequent callers should reuse it.
-    pub(crate) fn seal(&self, spare: &mut Queue) -> (Revision, Vec<Batch>) {
+    /// queue that is swapped with the live one; frequent callers should reuse it. A journal also passes empty `lanes`, which
+    /// receive the group's other commits.
+    pub(crate) fn seal(&self, spare: &mut Queue, lanes: Option<&mut Lanes>) -> (Revision, Vec<Batch>) {
         if spare.is_nearly_full() {
             *spare = Queue::with_block();
         }
@@ -337,6 +340,9 @@ impl Sequencer {
         self.clocks.seal(&mut seq.state.time);
         let sealed = Revision(seq.state.sealed);
         std::mem::swap(&mut seq.state.queue, spare);
+        if let Some(lanes) = lanes {
+            std::mem::swap(&mut seq.state.lanes, lanes);
+        }
         self.is_queue_short.store(false, Ordering::Relaxed); // Relaxed: the flag only suggests growing the queue
         drop(seq);
         (sealed, spare.take_all())
@@ -358,7 +364,8 @@ impl Sequencer {
     pub(crate) fn queued_after(&self, sealed: Revision) -> u64 {
         let seq = self.enter();
         // The group may have been discarded in the meantime.
-        if seq.state.queue.is_empty() { 0 } else { seq.state.last - sealed.0.min(seq.state.sealed) }
+        let is_empty = seq.state.queue.is_empty() && seq.state.lanes.are_empty();
+        if is_empty { 0 } else { seq.state.last - sealed.0.min(seq.state.sealed) }
     }
 
     /// Initializes the sequencer after recovery, with all recovered commits visible. Must be called before the store is
@@ -412,41 +419,6 @@ impl SequencerGuard<'_> {
     /// Returns whether a reader may need the versions that the next commit replaces.
     pub(crate) fn keeps_versions(&self) -> bool {
         self.sequence.visibility == Visibility::WhenDurable || self.sequence.history > 0 || !self.state.pins.is_empty()
-    }
-
-    /// Assigns the next revision, queues the batch and calls `publish`. This is the commit point and cannot fail.
-    pub(crate) fn commit(&mut self, delta: &Delta, batch: Option<Batch>, publish: impl FnOnce(Revision)) -> Revision {
-        self.count(delta);
-        let revision = self.commit_batch(batch, publish);
-        delta.parts().for_each(|part| self.state.databases[part.database.index()].changed_at = revision);
-        revision
-    }
-
-    fn commit_batch(&mut self, batch: Option<Batch>, publish: impl FnOnce(Revision)) -> Revision {
-        let revision = Revision(self.state.last + 1);
-        self.state.last = revision.0;
-        self.queue(batch, revision);
-        publish(revision);
-        self.sequence.last.store(revision.0, Ordering::Release); // Release: pairs with the load in `last`
-        if self.sequence.visibility == Visibility::Immediate {
-            // Store after `publish`, so that a reader that sees this revision also sees its changes.
-            self.sequence.visible.store(revision.0, injectable(Ordering::Release)); // pairs with the load in `visible`
-        }
-        revision
-    }
-
-    /// Queues the batch, if there is one, for the journal and watches.
-    pub(crate) fn queue(&mut self, batch: Option<Batch>, revision: Revision) {
-        if let Some(mut batch) = batch {
-            batch.revision = revision;
-            // Relaxed: this statistic is only written under the sequencer lock.
-            let queued = self.sequence.queued.load(Ordering::Relaxed) + batch.memory_bytes();
-            self.sequence.queued.store(queued, Ordering::Relaxed); // Relaxed: the value is only a statistic
-            self.state.queue.push(batch);
-            if self.state.queue.is_nearly_full() {
-                self.sequence.is_queue_short.store(true, Ordering::Relaxed); // Relaxed: the flag is only advisory
-            }
-        }
     }
 
     /// Copies the revisions at which readers may still read into `points`, and releases the sequencer lock.

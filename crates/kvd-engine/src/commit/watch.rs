@@ -1,4 +1,4 @@
-//! The watch API, which delivers commits in order as they become visible. `change_feed` buffers them.
+//! The watch API, which delivers commits in order as they become visible. `change_feed` retains them.
 
 use std::task::{Context, Poll};
 
@@ -8,6 +8,8 @@ use crate::commit::change_feed::{Change, FeedCursor, NotRetained};
 use crate::store::Engine;
 
 /// A cursor over the store's commits. A commit becomes available once [`Engine::flush`] has processed it.
+///
+/// On a store with a journal, a watch that is behind also depends on [`Engine::load_for_watches`].
 pub struct Watch {
     engine: Engine,
     place: FeedCursor,
@@ -42,7 +44,7 @@ impl Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        self.engine.parts().changes.leave(&self.place);
+        self.engine.parts().changes.leave(&mut self.place);
     }
 }
 

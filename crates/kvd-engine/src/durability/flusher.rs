@@ -1,4 +1,4 @@
-//! Reserves journal space for commits and flushes them to disk in groups (group commit).
+//! Flushes commits to disk in groups (group commit).
 //!
 //! Each flush performs these steps:
 //!
@@ -9,7 +9,8 @@
 //! 4. Publish the commits to watches. This follows step 3 so that no event is ahead of what readers see.
 //! 5. Wake waiters and preallocate space. If that fails, writes are rejected and the next flush retries.
 //!
-//! A writer that finds no journal space runs a flush itself before taking any lock, or waits for the running flush.
+//! A writer that finds no journal space runs a flush itself before taking any lock, or waits for the running flush
+//! (see `space`).
 //!
 //! **Positions.** A command that saw commits that are not visible yet records in its worker the position that its
 //! response must wait for. That is its own commit, or LAST if it changed nothing. So no response exposes data that a
@@ -21,8 +22,8 @@
 use std::time::Duration;
 
 use kvd_failpoints::failpoint;
-use kvd_journal::{BatchSize, Error as JournalError, Policy, Purged, Purpose, Reservation, ReserveError, Writer};
-use kvd_types::{Error, Limit, LimitExceeded, Revision};
+use kvd_journal::{Error as JournalError, Policy, Writer};
+use kvd_types::{Error, Revision};
 
 use crate::commit::position::Position;
 use crate::commit::queue::Batch;
@@ -30,7 +31,7 @@ use crate::commit::visibility::VisibilityFuture;
 use crate::commit::waiting::Halt;
 use crate::durability::journal::{Journal, WriterState};
 use crate::durability::pause::Pause;
-use crate::store::{Engine, Store, Worker};
+use crate::store::{Engine, Store};
 use crate::sync::{MutexGuard, Ordering, lock};
 
 /// Exclusive access to the journal writer. A panic while it is held fails the journal, because waiters would otherwise
@@ -79,7 +80,7 @@ pub struct Durability {
 
 impl Journal {
     /// Runs one flush on the calling thread. `must_sync` forces an fsync regardless of the policy.
-    fn flush(&self, store: &Store, now_ms: u64, must_sync: bool) -> Result<Flushed, JournalError> {
+    pub(super) fn flush(&self, store: &Store, now_ms: u64, must_sync: bool) -> Result<Flushed, JournalError> {
         if let Some(log) = self.log() {
             log.wait_for_space();
             return Ok(Flushed::default());
@@ -105,21 +106,22 @@ impl Journal {
         now_ms: u64,
         must_sync: bool,
     ) -> Result<Flushed, JournalError> {
-        let (_, batches) = store.sequencer.seal(&mut writer_state.spare);
-        let commits = batches.len();
+        let (_, batches) = store.sequencer.seal(&mut writer_state.spare, Some(&mut writer_state.spare_lanes));
+        let batch_bytes: u64 = batches.iter().map(Batch::memory_bytes).sum();
+        let (runs, lane_bytes) = writer_state.spare_lanes.merge(batches.into_iter().map(into_journal).collect());
+        let commits = runs.iter().map(|run| run.commits().count()).sum::<u64>() as usize;
         if commits > 0 || writer_state.writer.has_unwritten() {
-            let bytes: u64 = batches.iter().map(|batch| batch.encoded.size().bytes() as u64).sum();
+            let bytes: u64 = runs.iter().map(|run| run.commits().bytes()).sum();
             self.bytes.fetch_add(bytes, Ordering::Relaxed); // Relaxed: the value is only a statistic
             writer_state.is_marked = false;
-            writer_state.unwritten_bytes += batches.iter().map(Batch::memory_bytes).sum::<u64>();
-            let result =
-                writer_state.writer.append(batches.into_iter().map(into_journal).collect(), store.wall_ms(now_ms));
+            writer_state.unwritten_bytes += batch_bytes + lane_bytes;
+            let result = writer_state.writer.append_runs(runs, store.wall_ms(now_ms));
             if !writer_state.writer.has_unwritten() {
                 store.sequencer.note_unqueued(std::mem::take(&mut writer_state.unwritten_bytes));
             }
             writer_state.unpublished.extend(result?);
         }
-        failpoint!(WatchedBeforeSync, store.changes.add(std::mem::take(&mut writer_state.unpublished)));
+        failpoint!(WatchedBeforeSync, store.changes.add_journaled(std::mem::take(&mut writer_state.unpublished)));
         if must_sync {
             writer_state.writer.sync()?;
         } else {
@@ -151,7 +153,7 @@ impl Journal {
         // A group that did not fit on the disk completely is not visible yet.
         let is_seen = !is_held && store.sequencer.visible() >= writer_state.writer.durable();
         if is_seen || store.sequencer.is_visibility_immediate() {
-            store.changes.add(std::mem::take(&mut writer_state.unpublished));
+            store.changes.add_journaled(std::mem::take(&mut writer_state.unpublished));
         }
     }
 
@@ -230,48 +232,6 @@ impl Journal {
 fn into_journal(batch: Batch) -> kvd_journal::Batch {
     let reservation = batch.reservation.expect("every commit has a reservation if there is a journal");
     kvd_journal::Batch { revision: batch.revision, term: 0, encoded: batch.encoded, reservation }
-}
-
-/// Reserves journal space for a commit, if the store has a journal. May block, so the caller must hold no lock. Only
-/// this step and the memory limit make a commit wait for capacity.
-pub(crate) fn reserve(
-    store: &Store,
-    worker: &Worker,
-    size: BatchSize,
-    purpose: Purpose,
-) -> Result<Option<Reservation>, Error> {
-    // A replicated commit is already in the log.
-    let Some(journal) = store.durable.get().filter(|_| !worker.is_applying) else { return Ok(None) };
-    let size = if store.keeps_history() { size.timed() } else { size };
-    let size = if journal.is_member() { size.in_entry() } else { size };
-    let size = worker.mark.as_ref().map_or(size, |mark| size.put(0, mark.len(), 0));
-    size.check().map_err(|large| {
-        let (max, actual) = (large.max as u64, Some(large.actual as u64));
-        Error::LimitExceeded(LimitExceeded { limit: Limit::BatchBytes, max, actual, item: None })
-    })?;
-    let mut has_tried = false;
-    loop {
-        let refused = match journal.room.reserve(size, purpose, store.sequencer.last()) {
-            Ok(reservation) => return Ok(Some(reservation)),
-            Err(refused) => refused,
-        };
-        let must_sync = match refused {
-            ReserveError::Wait { .. } => false,
-            ReserveError::Behind => true,
-            ReserveError::DiskFull { needed } => match *lock(&journal.pause) {
-                // Running out of file descriptors or memory is usually brief, so retry once.
-                Some(Pause::System(_)) if !std::mem::replace(&mut has_tried, true) => false,
-                Some(Pause::System(_)) => return Err(Error::Shortage),
-                _ => return Err(Error::DiskFull { needed }),
-            },
-            ReserveError::Failed => {
-                store.check_open()?;
-                return Err(Error::JournalFailed);
-            }
-        };
-        // The next reservation attempt reports any failure of this flush.
-        let _ = journal.flush(store, store.sequencer.now().elapsed_ms, must_sync);
-    }
 }
 
 /// Flushes all commits so that the memory held for them can be freed. Returns `false` if they are still not visible,
@@ -363,12 +323,6 @@ impl Engine {
         journal.flush(store, now_ms, true)?;
         let Some(writer_state) = lock(&journal.writer_state).take() else { return Err(JournalError::Closed) };
         journal.note_failure(store, writer_state.writer.close(store.wall_ms(now_ms)))
-    }
-
-    /// Purges the files that the two newest snapshots do not need, without taking a new snapshot. Panics if the store
-    /// has no journal.
-    pub fn purge(&self) -> Result<Purged, JournalError> {
-        self.journal().snapshots.purge()
     }
 
     /// Returns the name of a file that recovery needs but that was removed or truncated, with a description of the

@@ -2,10 +2,10 @@
 
 use std::sync::{Arc, OnceLock};
 
-use kvd_journal::{Encoded, JournalSpace, Policy, Snapshots, Writer};
+use kvd_journal::{Appended, JournalSpace, Policy, Snapshots, Writer};
 use kvd_types::Revision;
 
-use crate::commit::queue::Queue;
+use crate::commit::queue::{Lanes, Queue};
 use crate::durability::pause::Pause;
 use crate::durability::replicated_log::ReplicatedLog;
 use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering, lock};
@@ -41,10 +41,12 @@ pub(crate) struct WriterState {
     pub(crate) is_marked: bool,
     /// An empty queue that is swapped in at the next flush to reuse its allocation.
     pub(crate) spare: Queue,
+    /// Empty lanes that are swapped in with `spare`.
+    pub(crate) spare_lanes: Lanes,
     /// The memory of commits that the writer has accepted but not written yet, in bytes.
     pub(crate) unwritten_bytes: u64,
     /// Commits that will be published to watches once they are visible.
-    pub(crate) unpublished: Vec<(Revision, Encoded)>,
+    pub(crate) unpublished: Vec<Appended>,
 }
 
 impl Journal {
@@ -56,6 +58,7 @@ impl Journal {
             writer,
             is_marked: false,
             spare: Queue::default(),
+            spare_lanes: Lanes::default(),
             unwritten_bytes: 0,
             unpublished: Vec::new(),
         });

@@ -10,3 +10,5 @@ pub(crate) mod recover;
 pub(crate) mod replicated_log;
 pub(crate) mod schedule;
 pub(crate) mod snapshot;
+pub(crate) mod space;
+mod watch_backlog;

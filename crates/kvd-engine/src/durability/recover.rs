@@ -181,12 +181,15 @@ impl Load for Loader<'_> {
             self.replay = Some(Replay::new(Engine::to_load(config, 0), self.threads));
             return Ok(());
         };
-        let keys = snapshot.entries_count();
+        let (keys, limit) = (snapshot.entries_count(), config.memory_bytes_max);
+        // The scan can have found both a key that was evicted during the snapshot and the key that replaced it. Every such
+        // new key is also in the tail, and needs at most twice its encoded size.
+        let entries_limit = limit.saturating_add(limit.min(2 * snapshot.tail_bytes()));
         if snapshot.past().is_none() {
             // Check the memory limit up front: loading can take minutes and end in an out-of-memory kill. A snapshot
             // with history cannot be estimated, because the retained size is known only after loading.
             let values = snapshot.entries_bytes().saturating_sub(keys * (ENTRY_BYTES - load::RECORD_BYTES));
-            usage::check_loaded(values + keys * index::KEY_BYTES, config.memory_bytes_max)?;
+            usage::check_loaded(values + keys * index::KEY_BYTES, entries_limit)?;
         }
         // A snapshot has no per-database key counts, so with several databases the indexes grow during loading.
         let engine = Engine::to_load(config, if snapshot.has_databases() { 0 } else { keys });
@@ -194,7 +197,9 @@ impl Load for Loader<'_> {
         engine.parts().history.begin_at(snapshot.past().map_or(snapshot.revision(), |past| past.begins));
         self.loading.entries_total = keys;
         let loading = self.loading;
+        engine.parts().memory_max.set(entries_limit);
         load::snapshot(&engine, snapshot, self.threads, &|entries| (self.progress)(Loading { entries, ..loading }))?;
+        engine.parts().memory_max.set(limit);
         self.loading.entries = keys;
         let replay = self.replay.insert(Replay::new(engine, self.threads));
         replay.begin_tail();

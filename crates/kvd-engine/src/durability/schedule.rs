@@ -5,6 +5,7 @@ use std::time::Duration;
 use kvd_journal::Error;
 
 use crate::durability::snapshot::SnapshotResult;
+use crate::durability::watch_backlog;
 use crate::store::{Engine, Worker};
 
 /// The delay before an automatic snapshot is retried after a failure.
@@ -150,6 +151,10 @@ fn make(
     if let Ok(Some(made)) = &mut made {
         let damaged = &mut made.purged.damaged;
         damaged.extend(lost.filter(|(file, _)| damaged.iter().all(|(known, _)| known != file)));
+        if !damaged.is_empty() {
+            // Damaged files must be gone after the next snapshots, so they are not kept for watches.
+            watch_backlog::move_to_memory(engine.parts(), engine.journal(), made.revision);
+        }
     }
     made
 }

@@ -18,7 +18,7 @@ use kvd_types::{Database, Key, Now, Revision};
 
 use crate::command::scan::Scan;
 use crate::commit::protocol;
-use crate::commit::queue::Batch;
+use crate::commit::queue::{Batch, Queued};
 use crate::durability::journal::Journal;
 use crate::durability::replicated_log::ReplicatedLog;
 use crate::index::{self, KeyHistory};
@@ -233,7 +233,7 @@ impl SnapshotRun {
             journal.note_snapshot(end, self.bytes);
             store.sequencer.clocks.correct(self.sets);
             journal.publish_again(store)?;
-            journal.snapshots.purge()
+            self.engine.purge()
         });
         if purged.is_err() && journal.snapshots.check().is_err() {
             // The error also failed the journal. Flush so that waiting requests are notified now.
@@ -258,7 +258,7 @@ fn commit_nothing(store: &Store, journal: &Journal) -> u64 {
     let mut seq = store.sequencer.enter();
     // If the journal has failed, the snapshot fails too and reports the error.
     if store.check_writable().is_ok() && seq.check_role(false).is_ok() {
-        seq.commit(&Delta::default(), Some(batch), |_| {});
+        seq.commit(&Delta::default(), Some(Queued::Batch(batch)), |_| {});
         return bytes;
     }
     0

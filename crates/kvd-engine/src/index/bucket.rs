@@ -155,6 +155,13 @@ impl Bucket {
         }
     }
 
+    /// Locks the bucket if it is not locked.
+    #[inline]
+    pub(super) fn try_lock(&self) -> Option<Locked<'_>> {
+        // Acquire: pairs with the unlock. The guard is built lazily, because dropping one unlocks the bucket.
+        (self.header.fetch_or(LOCKED, Ordering::Acquire) & LOCKED == 0).then(|| Locked { bucket: self })
+    }
+
     /// Parks the thread until the lock is released, if it is still held.
     #[cold]
     fn wait(&self) {
@@ -263,18 +270,21 @@ impl<'g> Locked<'g> {
     /// Returns the slot that holds `key`, if any.
     pub(crate) fn find(&self, tag: u16, key: &[u8], guard: &'g Guard<'_>) -> Option<Slot<'g>> {
         let mut bucket = self.bucket;
-        'chain: loop {
-            for slot in &bucket.slots {
-                let word = Slot(slot).word();
-                if let DecodedWord::Link(next) = word.view(guard) {
-                    bucket = next;
-                    continue 'chain;
+        loop {
+            let mut candidates = search::slots_with_tag(bucket, tag);
+            while candidates != 0 {
+                let slot = Slot(&bucket.slots[candidates.trailing_zeros() as usize]);
+                let word = slot.word();
+                let has_key = match word.plain_record(tag, guard) {
+                    Some(record) => record.has_key(key),
+                    None => version::has_key(word, key, guard),
+                };
+                if has_key {
+                    return Some(slot);
                 }
-                if word.tag() == tag && version::has_key(word, key, guard) {
-                    return Some(Slot(slot));
-                }
+                candidates &= candidates - 1;
             }
-            return None;
+            bucket = bucket.chained(guard)?;
         }
     }
 

@@ -28,10 +28,11 @@ mod scan;
 mod search;
 mod segment;
 mod table;
+mod target;
 mod version;
 mod word;
 
-use bucket::{Bucket, Locked, Slot};
+use bucket::Bucket;
 pub(crate) use hash::Hashed;
 use hash::Hashing;
 pub(crate) use history::{Content, HistoryLimits, HistoryVersion, KeyHistory};
@@ -42,8 +43,8 @@ use resize::Step;
 use root::Place;
 pub(crate) use root::Root;
 pub(crate) use scan::Reordered;
-use segment::SegmentWord;
 pub(crate) use table::Shape;
+pub(crate) use target::{HomeBucket, Target};
 pub(crate) use version::{At, Change, Commit, Horizon, Newest, ReadPoints, Version};
 pub(crate) use word::{Removal, Word};
 
@@ -51,7 +52,7 @@ use crate::memory::reclaim::{Guard, Trash};
 use crate::prefetch::prefetch;
 use crate::sync::{AtomicBool, AtomicPtr, AtomicU64, Mutex, Ordering, lock};
 use kvd_failpoints::failpoint;
-use kvd_types::{Database, Expiry, Revision};
+use kvd_types::{Database, Revision};
 
 /// The hash index of one database.
 pub(crate) struct Index {
@@ -71,27 +72,6 @@ pub(crate) struct Index {
     /// The switch that pauses resizing, so that a large commit can lock all its buckets while other writers insert
     /// keys.
     resizing: ResizeSwitch,
-}
-
-/// A key's locked home bucket. Only the holder may change the key.
-pub(crate) struct HomeBucket<'g> {
-    locked: Locked<'g>,
-    segment: SegmentWord,
-    root: &'g Root,
-}
-
-/// A key's slot in a locked bucket, with its content before the current commit.
-#[derive(Clone, Copy)]
-pub(crate) struct Target<'g> {
-    slot: Slot<'g>,
-    /// The slot's previous word. The commit is evaluated against it, and an undo restores it.
-    before: Word,
-    /// The key's hash under the hash function of `root`.
-    hash: u64,
-    segment: SegmentWord,
-    root: &'g Root,
-    /// Whether the slot was empty, so that the key is new to its segment.
-    is_new: bool,
 }
 
 /// The result of a lookup, with enough state to detect a later change.
@@ -198,6 +178,15 @@ impl Index {
                 return HomeBucket { locked, segment, root };
             }
         }
+    }
+
+    /// Locks the home bucket of `key`, unless that requires waiting or the bucket has just moved.
+    #[inline]
+    pub(crate) fn try_lock<'g>(&self, root: &'g Root, key: Hashed<'_>, guard: &'g Guard<'_>) -> Option<HomeBucket<'g>> {
+        failpoint!(PassWaitsForLocks, return Some(self.lock(root, key, guard)));
+        let Place { root, segment, bucket, .. } = root.place(key, &self.hashing, guard);
+        let locked = bucket.try_lock()?;
+        (!bucket.is_moved()).then_some(HomeBucket { locked, segment, root })
     }
 
     /// Locks the distinct home buckets of `keys` in address order. The second result maps each key to the index of its
@@ -313,9 +302,9 @@ impl Index {
     }
 
     /// Returns whether cleared roots exist and the oldest read point has changed since they were last pruned.
-    pub(crate) fn is_pruning_due(&self, oldest_read_point: u64, guard: &Guard<'_>) -> bool {
+    pub(crate) fn is_pruning_due(&self, oldest_read_point: impl FnOnce() -> u64, guard: &Guard<'_>) -> bool {
         // Relaxed: the value only decides whether to attempt pruning.
-        self.newest(guard).has_before() && self.pruned_at.load(Ordering::Relaxed) != oldest_read_point
+        self.newest(guard).has_before() && self.pruned_at.load(Ordering::Relaxed) != oldest_read_point()
     }
 
     /// Retires the cleared roots that no reader needs. `copy` fetches the read points under the `change` lock, so that
@@ -352,123 +341,6 @@ fn get_slowly<'g>(
     guard: &'g Guard<'_>,
 ) -> Option<Version<'g>> {
     version::resolve(bucket.find(Word::tag_of(hash), key.key(), guard), horizon, guard)
-}
-
-impl<'g> HomeBucket<'g> {
-    /// Returns the key's slot and its newest version.
-    pub(crate) fn find(
-        &self,
-        index: &Index,
-        key: Hashed<'_>,
-        guard: &'g Guard<'_>,
-    ) -> (Option<Target<'g>>, Option<Version<'g>>) {
-        let hash = index.hashing.place(key, self.root.is_keyed);
-        let Some(slot) = self.locked.find(Word::tag_of(hash), key.key(), guard) else { return (None, None) };
-        let before = slot.word();
-        let newest = version::resolve(before, Newest, guard);
-        if failpoint!(SecondSlot) && newest.is_none() {
-            return (None, None);
-        }
-        (Some(Target { slot, before, hash, segment: self.segment, root: self.root, is_new: false }), newest)
-    }
-
-    /// Ensures that `slots` slots are empty. This can move words, so slots found earlier must be looked up again.
-    pub(crate) fn reserve(&self, slots: usize, guard: &Guard<'_>) {
-        let bytes = if slots == 0 { 0 } else { self.locked.reserve(slots, guard) };
-        // Avoid needless writes, because every lookup loads this counter's cache line.
-        if bytes > 0 {
-            self.root.table.bytes.fetch_add(bytes, Ordering::Relaxed); // Relaxed: the counter synchronizes no other data
-        }
-    }
-
-    /// Returns a reserved empty slot for a new key.
-    pub(crate) fn vacant(&self, index: &Index, key: Hashed<'_>, guard: &'g Guard<'_>) -> Target<'g> {
-        let hash = index.hashing.place(key, self.root.is_keyed);
-        let slot = self.locked.vacant(guard);
-        Target { slot, before: Word::EMPTY, hash, segment: self.segment, root: self.root, is_new: true }
-    }
-}
-
-impl Target<'_> {
-    fn tag(&self) -> u16 {
-        Word::tag_of(self.hash)
-    }
-
-    /// Returns the key's hash in its root, which identifies the key for later pruning.
-    pub(crate) fn hash(&self) -> u64 {
-        self.hash
-    }
-
-    /// Returns whether the slot is empty or holds a single version that all readers see.
-    pub(crate) fn is_plain(&self) -> bool {
-        !self.before.is_node()
-    }
-
-    /// Writes the change directly into the slot (the commit fast path) and returns the replaced record. Call it under
-    /// the sequencer lock, just before VISIBLE advances.
-    pub(crate) fn replace(&self, change: Change, revision: Revision) -> Option<Record<'static>> {
-        match change {
-            Change::Put(draft) => {
-                let record = draft.publish();
-                record.set_revision(revision);
-                self.slot.store(Word::record(record, self.tag()));
-            }
-            Change::Delete(_) => self.slot.store(Word::EMPTY),
-        }
-        self.before.is_record().then(|| Record::from_address(self.before.address()))
-    }
-
-    /// Installs a version node. Readers see the previous version until the commit has a revision.
-    pub(crate) fn install(&self, change: Change, commit: Option<&Commit>) {
-        let node = version::Node::new(change.word(self.tag()), self.before, commit);
-        if let Change::Put(draft) = change {
-            draft.publish();
-        }
-        self.slot.store(Word::node(node, self.tag()));
-    }
-
-    /// Sets the revision of the installed node.
-    pub(crate) fn set_revision(&self, revision: Revision, guard: &Guard<'_>) {
-        version::set_head_revision(self.slot.word(), revision, guard);
-    }
-
-    /// Removes the installed node of a commit that was aborted before it got a revision.
-    pub(crate) fn undo(&self, guard: &Guard<'_>, trash: &mut Trash) {
-        self.slot.store(version::undo(self.slot.word(), guard, trash));
-    }
-
-    /// Prunes the key's unneeded versions. Returns its newest revision if the key must be pruned again later.
-    pub(crate) fn prune(&self, points: &ReadPoints, guard: &Guard<'_>, trash: &mut Trash) -> Option<Revision> {
-        let held = version::held_bytes(self.before, guard);
-        let before = self.slot.word();
-        let settled = version::prune(before, points, guard, trash);
-        if settled.word != before {
-            self.slot.store(settled.word);
-        }
-        self.root.count_held(held, settled.freed_bytes);
-        settled.waits.then(|| Revision(version::head_revision(settled.word, guard)))
-    }
-
-    /// Updates the segment's key count and expiry bound after a commit, under the bucket lock. Returns whether the
-    /// count changed. A plain overwrite skips the segment header to avoid a cache miss.
-    pub(crate) fn account(&self, index: &Index, expiry: Option<Expiry>, guard: &Guard<'_>) -> bool {
-        let is_empty = self.slot.word().is_empty();
-        let is_counted = self.is_new != is_empty;
-        if !is_counted && expiry.is_none() {
-            return false;
-        }
-        let header = self.segment.header(guard);
-        let change = u64::from(!is_empty).wrapping_sub(u64::from(!self.is_new));
-        header.keys.fetch_add(change, Ordering::Relaxed); // Relaxed: a resize reads the count under all bucket locks
-        if let Some(expiry) = expiry {
-            header.earliest.lower(expiry);
-            // Avoid needless writes, because every lookup loads this flag's cache line.
-            if !index.has_expiries() {
-                index.expires.store(true, Ordering::Relaxed); // Relaxed: a later expiry sweep will see the flag
-            }
-        }
-        is_counted
-    }
 }
 
 impl Lookup<'_> {

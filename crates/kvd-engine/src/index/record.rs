@@ -55,7 +55,6 @@ unsafe impl Send for OwnedRecord {}
 
 /// The offsets and lengths of a record's fields.
 struct Parts {
-    expiry: usize,
     written: usize,
     content_type: usize,
     content_type_len: usize,
@@ -115,6 +114,13 @@ impl<'g> Record<'g> {
     }
 
     #[inline]
+    fn time_at(self, at: usize) -> u64 {
+        let mut bytes = [0; size_of::<u64>()];
+        bytes[..TIME_BYTES].copy_from_slice(self.bytes_at(at, TIME_BYTES));
+        u64::from_le_bytes(bytes)
+    }
+
+    #[inline]
     fn parts(self) -> Parts {
         let flags = self.flags();
         if flags & FLAGS == 0 { self.parts_short(0) } else { self.parts_by_flags(flags) }
@@ -124,9 +130,9 @@ impl<'g> Record<'g> {
     #[inline]
     fn parts_short(self, expiry_bytes: usize) -> Parts {
         let (key_len, value_len) = (self.byte_at(HEAD), self.byte_at(HEAD + 1));
-        let (expiry, key) = (HEAD + 2, HEAD + 2 + expiry_bytes);
+        let key = HEAD + 2 + expiry_bytes;
         let value = key + key_len;
-        Parts { expiry, written: key, content_type: key, content_type_len: 0, key, key_len, value, value_len }
+        Parts { written: key, content_type: key, content_type_len: 0, key, key_len, value, value_len }
     }
 
     #[inline(never)]
@@ -134,8 +140,7 @@ impl<'g> Record<'g> {
         if flags & FLAGS & !ELAPSED == EXPIRES {
             return self.parts_short(TIME_BYTES);
         }
-        let key_width = if flags & LONG_KEY == 0 { 1 } else { 4 };
-        let value_width = 1 << (flags >> VALUE_WIDTH_SHIFT & 0b11);
+        let (key_width, value_width) = (key_width(flags), value_width(flags));
         let key_len = self.number_at(HEAD, key_width);
         let value_len = self.number_at(HEAD + key_width, value_width);
         let expiry = HEAD + key_width + value_width;
@@ -149,7 +154,7 @@ impl<'g> Record<'g> {
         }
         let value = key + key_len;
         let value = if flags & SHARED == 0 { value } else { value.next_multiple_of(align_of::<Bytes>()) };
-        Parts { expiry, written, content_type, content_type_len, key, key_len, value, value_len }
+        Parts { written, content_type, content_type_len, key, key_len, value, value_len }
     }
 
     fn layout(self) -> Layout {
@@ -159,10 +164,21 @@ impl<'g> Record<'g> {
     }
 
     /// Returns the record's size in bytes, including a shared value.
+    #[inline]
     pub(crate) fn bytes(self) -> u64 {
+        self.sizes().2
+    }
+
+    /// Returns the sizes of the key, the value and the whole record.
+    #[inline]
+    pub(crate) fn sizes(self) -> (u64, u64, u64) {
         let parts = self.parts();
         let reference = if self.flags() & SHARED == 0 { 0 } else { size_of::<Bytes>() };
-        (parts.value + reference + parts.value_len) as u64
+        (parts.key_len as u64, parts.value_len as u64, (parts.value + reference + parts.value_len) as u64)
+    }
+
+    pub(crate) fn has_expiry(self) -> bool {
+        self.flags() & EXPIRES != 0
     }
 
     #[inline]
@@ -225,14 +241,14 @@ impl<'g> Record<'g> {
     pub(crate) fn expiry(self) -> Option<Expiry> {
         let flags = self.flags();
         (flags & EXPIRES != 0).then(|| {
-            let at_ms = self.number_at(self.parts().expiry, TIME_BYTES) as u64;
+            let at_ms = self.time_at(HEAD + key_width(flags) + value_width(flags));
             if flags & ELAPSED == 0 { Expiry::Wall(at_ms) } else { Expiry::Elapsed(at_ms) }
         })
     }
 
     /// Returns the write time in milliseconds since the Unix epoch, if it was recorded.
     pub(crate) fn written_at_ms(self) -> Option<u64> {
-        (self.flags() & TIMED != 0).then(|| self.number_at(self.parts().written, TIME_BYTES) as u64)
+        (self.flags() & TIMED != 0).then(|| self.time_at(self.parts().written))
     }
 
     #[inline]
@@ -328,8 +344,13 @@ impl OwnedRecord {
         };
         // SAFETY: the head is at offset 0, and the layout aligns it to 8 bytes.
         unsafe { pointer.cast::<AtomicU64>().write(AtomicU64::new(flags)) };
-        write(HEAD, &(key.len() as u64).to_le_bytes()[..key_width]);
-        write(HEAD + key_width, &(value.len() as u64).to_le_bytes()[..1 << value_width_log2]);
+        if let (Ok(key_len), Ok(value_len)) = (u8::try_from(key.len()), u8::try_from(value.len())) {
+            // A copy of a constant size needs no call to `memcpy`.
+            write(HEAD, &[key_len, value_len]);
+        } else {
+            write(HEAD, &(key.len() as u64).to_le_bytes()[..key_width]);
+            write(HEAD + key_width, &(value.len() as u64).to_le_bytes()[..1 << value_width_log2]);
+        }
         for (place, time) in [(expiry_at, expires_at_ms), (written_at, written_at_ms)] {
             if let Some(at) = time {
                 // Clamp the time to 48 bits. The maximum is thousands of years away, so it is equivalent to never.
@@ -368,6 +389,18 @@ impl Drop for OwnedRecord {
         // SAFETY: the record was never published.
         unsafe { free(self.0.0.as_ptr().cast()) };
     }
+}
+
+/// Returns the size of the key length field.
+#[inline]
+fn key_width(flags: u64) -> usize {
+    if flags & LONG_KEY == 0 { 1 } else { 4 }
+}
+
+/// Returns the size of the value length field.
+#[inline]
+fn value_width(flags: u64) -> usize {
+    1 << (flags >> VALUE_WIDTH_SHIFT & 0b11)
 }
 
 #[inline]

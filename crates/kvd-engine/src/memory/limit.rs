@@ -48,6 +48,16 @@ fn write_bytes_max(store: &Store) -> u64 {
     }
 }
 
+/// Returns the bytes that writes may use without waiting or evicting.
+#[inline]
+pub(crate) fn available_bytes(store: &Store, worker: &mut Worker) -> u64 {
+    match store.memory_max.get() {
+        _ if store.collector.retired_bytes() > RETIRED_BYTES_MAX => 0,
+        u64::MAX => u64::MAX,
+        max => max.saturating_sub(Memory::of(store, &mut worker.reader).used),
+    }
+}
+
 /// Ensures that `needed` bytes fit within the memory limit. May block or evict, so the caller must hold no lock.
 pub(crate) fn ensure_capacity(store: &Store, worker: &mut Worker, needed: u64) -> Result<(), Error> {
     ensure_capacity_for_txn(store, worker, needed, 0)

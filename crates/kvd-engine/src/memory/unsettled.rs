@@ -25,10 +25,14 @@ impl GcQueue {
         self.len.store(waiting.len() as u64, Ordering::Relaxed); // Relaxed: `pop` tolerates a stale length
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        // Relaxed: a stale length is harmless, because the next commit picks up any entry that is missed now.
+        self.len.load(Ordering::Relaxed) == 0
+    }
+
     /// Removes and returns the next key whose old versions are no longer needed.
     pub(crate) fn pop(&self, oldest_read_point: u64) -> Option<(Database, u64)> {
-        // Relaxed: a stale length is harmless, because the next commit picks up any entry that is missed now.
-        if self.len.load(Ordering::Relaxed) == 0 {
+        if self.is_empty() {
             return None;
         }
         let mut waiting = lock(&self.waiting);

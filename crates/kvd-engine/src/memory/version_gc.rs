@@ -12,7 +12,9 @@ const FORGOTTEN_AT_ONCE: usize = 256;
 /// Collects the old versions of up to `keys` keys that are due, and returns whether more may remain. The caller must
 /// hold no lock and no pin.
 pub(crate) fn settle_due(store: &Store, worker: &mut Worker, keys: usize) -> bool {
-    if !settle_roots(store, worker) {
+    prune_roots(store, worker);
+    // Check the queue first, because the visible revision is in the cache line that all commits write.
+    if store.settling.is_empty() || !are_clears_visible(store, worker) {
         return false;
     }
     for _ in 0..keys {
@@ -37,19 +39,19 @@ pub(crate) fn settle_one(store: &Store, worker: &mut Worker, database: Database,
     worker.trash.submit_if_full();
 }
 
-/// Frees cleared index roots that no reader needs. Returns whether all clears are visible. Until then a clear could be
-/// discarded, so older keys must stay queued.
-fn settle_roots(store: &Store, worker: &mut Worker) -> bool {
+/// Frees cleared index roots that no reader needs.
+fn prune_roots(store: &Store, worker: &mut Worker) {
     let guard = worker.reader.pin();
-    let mut are_seen = true;
-    for index in store.indexes() {
-        if index.is_pruning_due(store.sequencer.oldest_read_point(), &guard) {
-            let copy = |points: &mut ReadPoints| store.sequencer.enter().read_points(points);
-            index.prune_roots(&mut worker.points, copy, &guard, &mut worker.trash);
-        }
-        are_seen &= index.cleared_at(&guard) <= store.sequencer.visible();
+    for index in store.indexes().filter(|index| index.is_pruning_due(|| store.sequencer.oldest_read_point(), &guard)) {
+        let copy = |points: &mut ReadPoints| store.sequencer.enter().read_points(points);
+        index.prune_roots(&mut worker.points, copy, &guard, &mut worker.trash);
     }
-    are_seen
+}
+
+/// Returns whether all clears are visible. Until then a clear could be discarded, so older keys must stay queued.
+fn are_clears_visible(store: &Store, worker: &mut Worker) -> bool {
+    let guard = worker.reader.pin();
+    store.indexes().all(|index| index.cleared_at(&guard) <= store.sequencer.visible())
 }
 
 /// Drops the history of the oldest deleted keys above the configured maximum. The caller must hold no lock and no pin.

@@ -12,7 +12,7 @@ use crate::commit::apply;
 use crate::commit::position::Position;
 use crate::commit::protocol::{self, Outcome};
 use crate::commit::sequencer::Visible;
-use crate::durability::flusher;
+use crate::durability::space;
 use crate::index::Newest;
 use crate::memory::limit;
 use crate::memory::usage::Memory;
@@ -48,7 +48,7 @@ impl Engine {
         let store = self.store(worker);
         if bytes > 0 {
             limit::ensure_capacity(store, worker, bytes)?;
-            flusher::reserve(store, worker, BatchSize::EMPTY.put(0, bytes as usize, 0), Purpose::Write)?;
+            space::reserve(store, worker, BatchSize::EMPTY.put(0, bytes as usize, 0), Purpose::Write)?;
         }
         let free = match store.memory_max.get() {
             _ if store.durable.get().is_some_and(|journal| journal.room.is_full()) => 0,

@@ -15,7 +15,7 @@ use kvd_testkit::disk::{Call, SimDisk};
 use kvd_types::*;
 use rustix::io::Errno;
 
-use crate::durable::life::{compare, key, open, options, replica};
+use crate::durable::life::{compare, key, open, open_with, options, replica};
 use crate::durable::start::Busy;
 
 fn set(engine: &Engine, worker: &mut Worker, name: &str, len: usize) -> Result<Revision, Error> {
@@ -256,7 +256,9 @@ fn snapshot_replaces_externally_deleted_files() {
     ];
     for (number, harm) in harms.into_iter().enumerate() {
         let disk = SimDisk::new();
-        let (engine, _) = open(&disk, options(Policy::Always), 1).unwrap();
+        // Segments that are kept for watches would make up for the lost snapshots.
+        let config = Config { watch_bytes: 0, ..Config::default() };
+        let (engine, _) = open_with(config, &disk, options(Policy::Always), 0, 1).unwrap();
         let mut worker = engine.worker();
         let mut schedule = Schedule::new(u64::MAX, Duration::MAX, 0);
         let snapshots = if [1, 2].contains(&number) { 3 } else { 0 };

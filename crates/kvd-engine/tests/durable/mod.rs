@@ -17,3 +17,4 @@ mod model;
 mod past;
 mod read_your_writes;
 mod start;
+mod watch_backlog;

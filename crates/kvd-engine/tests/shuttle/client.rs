@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use kvd_engine::{Batch, Config, Engine, Update, View, Visibility, Worker};
+use kvd_engine::{Batch, Config, Engine, Position, Update, View, Visibility, Worker};
 use kvd_types::{
     Check, Command, Condition, Delete, Effect, Entry, Error, Key, List, ListValues, Modify, OnFailure, Page, Reply,
     Revision, Rule, Set, Transaction, Ttl,
@@ -89,6 +89,14 @@ impl Client {
 
     pub(crate) fn execute(&mut self, command: &Command<'_>) -> Result<Reply, Error> {
         self.engine.execute(&mut self.worker, command)
+    }
+
+    /// Runs commands as one pipeline, and returns their replies.
+    pub(crate) fn pipeline(&mut self, commands: &[Command<'_>]) -> Vec<Reply> {
+        let mut replies = Vec::new();
+        self.engine
+            .execute_batch(&mut self.worker, commands, Position::NONE, |_, result, _| replies.push(result.unwrap()));
+        replies
     }
 
     pub(crate) fn get(&mut self, number: u64) -> Found {

@@ -169,6 +169,11 @@ impl Snapshot {
         self.chunks.iter().map(|(_, head)| u64::from(head.body_len)).sum()
     }
 
+    /// Returns the encoded size of the commits that were made while the snapshot was taken.
+    pub fn tail_bytes(&self) -> u64 {
+        self.groups.iter().map(|(_, head)| u64::from(head.body_len)).sum()
+    }
+
     /// Returns the number of chunks. Each key is in exactly one chunk, so chunks can be loaded on any thread and in any
     /// order.
     pub fn chunks_count(&self) -> usize {

@@ -26,16 +26,26 @@ impl Snapshots {
     ///
     /// After an error, some unnecessary files may already be gone. If the directory fsync fails, the journal fails too.
     pub fn purge(&self) -> Result<Purged, Error> {
-        self.purge_through(Revision(u64::MAX))
+        self.purge_keeping(&|snapshot| snapshot)
+    }
+
+    /// Like [`purge`](Snapshots::purge), but may keep more of the journal. `keep_after` receives the revision of the older
+    /// snapshot that stays, and returns the revision after which all commits must remain readable.
+    pub fn purge_keeping(&self, keep_after: &dyn Fn(Revision) -> Revision) -> Result<Purged, Error> {
+        self.purge_with(Revision(u64::MAX), keep_after)
     }
 
     /// Purges a Raft log, keeping every entry after `through`, which followers may still need.
     pub fn purge_through(&self, through: Revision) -> Result<Purged, Error> {
+        self.purge_with(through, &|snapshot| snapshot)
+    }
+
+    fn purge_with(&self, through: Revision, keep_after: &dyn Fn(Revision) -> Revision) -> Result<Purged, Error> {
         let _purging = self.lock_purging();
         self.check()?;
         // The list is copied, because reading a snapshot takes long and `needed_bytes` must not wait for it.
         let mut verified = locked(&self.verified).clone();
-        let purged = purge(self, self.disk(), &mut verified, through);
+        let purged = purge(self, self.disk(), &mut verified, through, keep_after);
         *locked(&self.verified) = verified;
         purged
     }
@@ -48,6 +58,7 @@ fn purge(
     disk: &dyn Disk,
     known: &mut Vec<Revision>,
     through: Revision,
+    keep_after: &dyn Fn(Revision) -> Revision,
 ) -> Result<Purged, Error> {
     let location = disk.location();
     let names = disk.list().map_err(Error::trying("list", &location))?;
@@ -94,11 +105,12 @@ fn purge(
     for revision in snapshots.iter().filter(|revision| **revision < oldest) {
         remove(snapshot::name(*revision))?;
     }
-    // Keep the newest segment that starts at or before the older snapshot, and all later segments.
+    // Keep the segment that contains the first commit that is still needed, and all later segments.
+    let needed_after = keep_after(oldest).min(oldest);
     let segments = segment::numbers(&names);
     for (older, number) in segments.iter().enumerate().rev() {
         match begin(disk, *number) {
-            Ok(base) if base > oldest => {}
+            Ok(base) if base > needed_after => {}
             Ok(_) => {
                 segments[..older].iter().try_for_each(|number| remove(segment::name(*number)))?;
                 break;

@@ -30,3 +30,4 @@ pub(crate) mod threads;
 pub(crate) mod throttle;
 pub(crate) mod transactions;
 pub(crate) mod visibility_wait;
+mod watch_loader;

@@ -9,7 +9,7 @@ use tracing::{error, info};
 use super::helper::Helper;
 use super::snapshots::{self, OnSnapshot};
 use super::storage::Storage;
-use super::{background, flusher};
+use super::{background, flusher, watch_loader};
 
 /// The threads that a store runs in addition to the workers.
 pub(crate) struct Threads {
@@ -19,6 +19,8 @@ pub(crate) struct Threads {
     flusher: Option<Helper>,
     /// `None` on an in-memory server.
     snapshots: Option<Helper>,
+    /// Only on a standalone server with a journal.
+    watch_loader: Option<Helper>,
 }
 
 impl Threads {
@@ -42,7 +44,15 @@ impl Threads {
                 snapshots::run(storage, durability, on_snapshot, stop)
             })
         });
-        Ok(Threads { storage: Arc::clone(storage), background, flusher, snapshots: snapshots.transpose()? })
+        let has_journal = durability.is_some() && flusher.is_some();
+        let watch_loader = has_journal.then(|| Helper::start("watches", storage, watch_loader::run)).transpose()?;
+        Ok(Threads {
+            storage: Arc::clone(storage),
+            background,
+            flusher,
+            snapshots: snapshots.transpose()?,
+            watch_loader,
+        })
     }
 
     /// Closes the store, calls `stop_replication`, and stops all threads, even if one fails. Returns the first error, starting
@@ -68,6 +78,7 @@ impl Threads {
             // meantime.
             self.snapshots.map_or(Ok(()), |thread| thread.stop(|| _ = snapshots.request())),
             self.flusher.map_or(Ok(()), stop_flusher),
+            self.watch_loader.map_or(Ok(()), |thread| thread.stop(|| {})),
             self.background.stop(|| {}),
         ];
         let stats = engine.stats();

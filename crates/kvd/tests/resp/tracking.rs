@@ -106,7 +106,7 @@ fn no_stale_value_stays_in_a_random_run() {
 
 #[test]
 fn no_stale_value_stays_when_the_feed_misses_commits() {
-    let server = Server::start_with(&["--set", "watch.retain_bytes=1MiB"]);
+    let server = Server::start_with(&["--in-memory", "--set", "watch.retain_bytes=1MiB"]);
     let mut writer = RespConnection::open(server.resp_address());
     // Each COPY of this value evicts the earlier commits from the buffer of commits retained for watches.
     writer.run_line("SETRANGE large 1100000 x");

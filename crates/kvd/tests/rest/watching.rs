@@ -423,3 +423,16 @@ fn idle_watches_need_no_threads_and_all_get_events() {
         thread::yield_now();
     }
 }
+
+#[test]
+fn watch_resumes_from_the_journal_without_memory_in_between() {
+    let server = Server::start_with(&["--fsync", "always"]);
+    let (client, value) = (client(&server), "v".repeat(5_000));
+    (0..200).for_each(|number| _ = client.set(number.to_string(), value.clone()).unwrap());
+    assert_eq!(stats(&server).watch.retained_bytes, 0);
+    let mut stream = EventStream::open(server.address(), "/v1/watch?from=3", "");
+    client.set("200", value.clone()).unwrap();
+    for number in 2..=200 {
+        assert_eq!(commit(&mut stream), (number + 1, json!([set(&number.to_string(), &value)])));
+    }
+}

@@ -26,6 +26,7 @@ const GRAPH: &[(&str, &[&str])] = &[
     (
         "kvd-store",
         &[
+            "kvd-alloc",
             "kvd-atomic",
             "kvd-cluster",
             "kvd-config",
@@ -69,7 +70,7 @@ const GRAPH: &[(&str, &[&str])] = &[
         ],
     ),
     ("kvcli", &["kvd-client", "kvd-files", "kvd-wire", "kvd-types"]),
-    ("kvd-bench", &["kvd-alloc", "kvd-engine", "kvd-types"]),
+    ("kvd-bench", &["kvd-alloc", "kvd-engine", "kvd-journal", "kvd-types"]),
     ("kvd-testkit", &["kvd-journal", "kvd-types"]),
     ("kvd-trials", &["kvd-client", "kvd-testkit", "kvd-types"]),
     ("xtask", &[]),

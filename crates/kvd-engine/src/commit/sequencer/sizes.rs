@@ -3,20 +3,22 @@
 use kvd_types::{Database, Databases, Error, Revision};
 
 use super::SequencerGuard;
-use crate::commit::queue::Batch;
+use crate::commit::queue::{Batch, Queued};
 use crate::stats::{DatabaseDelta, Delta, Totals};
 use crate::sync::Ordering;
 
-/// The sizes of one database. The fields match those of [`Totals`].
+/// The sizes of one database, as in [`Totals`]. The fields that an overwrite changes come first, so that for database 0 they
+/// share the sequencer's cache line.
 #[derive(Clone, Copy, Default)]
+#[repr(C)]
 pub(super) struct Sizes {
+    /// An upper bound on the revision of the database's last change.
+    pub(super) changed_at: Revision,
+    value_bytes: u64,
     keys: u64,
     expiring: u64,
     key_bytes: u64,
-    value_bytes: u64,
     record_bytes: u64,
-    /// An upper bound on the revision of the database's last change.
-    pub(super) changed_at: Revision,
 }
 
 impl Sizes {
@@ -29,11 +31,13 @@ impl Sizes {
         let add = |total: &mut u64, change: i64| {
             *total = total.checked_add_signed(change).expect("a size never becomes negative");
         };
-        add(&mut self.keys, delta.keys);
-        add(&mut self.expiring, delta.expiring);
-        add(&mut self.key_bytes, delta.key_bytes);
         add(&mut self.value_bytes, delta.value_bytes);
-        add(&mut self.record_bytes, delta.record_bytes);
+        if delta.keys | delta.expiring | delta.key_bytes | delta.record_bytes != 0 {
+            add(&mut self.keys, delta.keys);
+            add(&mut self.expiring, delta.expiring);
+            add(&mut self.key_bytes, delta.key_bytes);
+            add(&mut self.record_bytes, delta.record_bytes);
+        }
     }
 }
 
@@ -83,7 +87,7 @@ impl SequencerGuard<'_> {
     ) -> (Revision, u64) {
         let sizes = self.databases();
         databases.iter().for_each(|database| self.set_sizes(database, Totals::default()));
-        let revision = self.commit_batch(batch, |revision| publish(revision, &sizes));
+        let revision = self.commit(&Delta::default(), batch.map(Queued::Batch), |revision| publish(revision, &sizes));
         databases.iter().for_each(|database| self.state.databases[database.index()].changed_at = revision);
         (revision, databases.iter().map(|database| sizes[database.index()].keys).sum())
     }

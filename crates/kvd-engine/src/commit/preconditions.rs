@@ -1,0 +1,127 @@
+//! The assumptions that a commit checks under the sequencer lock, and the ways in which a commit can end.
+
+use kvd_failpoints::failpoint;
+use kvd_types::{Database, Databases, Error, Now, Revision};
+
+use crate::command::current::EarliestExpiry;
+use crate::commit::mutation::CapacityDemand;
+use crate::commit::sequencer::SequencerGuard;
+use crate::index::{Index, Root};
+use crate::memory::reclaim::Guard;
+use crate::stats::Delta;
+use crate::store::Store;
+
+pub(crate) struct Committed {
+    /// The commit's revision or, if nothing changed, the newest revision at that time.
+    pub(crate) revision: Revision,
+    /// The number of keys changed.
+    pub(crate) changed: usize,
+    /// Whether keys were added or removed, so that segments may need resizing.
+    pub(super) counted: bool,
+}
+
+/// The reason why a commit attempt stopped. Nothing has changed.
+pub(crate) enum CommitAbort {
+    /// A precondition changed, for example through an expiry or a clear. The commit must be retried.
+    Retry,
+    /// The commit must be retried with this larger reservation.
+    NeedsCapacity(CapacityDemand),
+    Rejected(Error),
+}
+
+impl From<Error> for CommitAbort {
+    fn from(error: Error) -> CommitAbort {
+        CommitAbort::Rejected(error)
+    }
+}
+
+/// The index roots that a commit started with, one for each database that it touches.
+pub(super) struct Roots<'g> {
+    /// The first database's index and root, stored inline so that a single-database commit does not allocate.
+    pub(super) first: (&'g Index, &'g Root),
+    pub(super) others: Vec<(&'g Index, &'g Root)>,
+}
+
+impl<'g> Roots<'g> {
+    pub(super) fn one(index: &'g Index, root: &'g Root) -> Roots<'g> {
+        Roots { first: (index, root), others: Vec::new() }
+    }
+
+    pub(super) fn are_newest(&self, guard: &Guard<'_>) -> bool {
+        let is_newest = |(index, root): &(&Index, &Root)| index.is_newest(root, guard);
+        is_newest(&self.first) && (self.others.iter().all(is_newest) || failpoint!(OtherRootsNotChecked))
+    }
+}
+
+/// The assumptions of a commit that must be checked again under the sequencer lock.
+pub(super) struct CommitPreconditions<'a> {
+    store: &'a Store,
+    roots: Roots<'a>,
+    unchanged: Option<(Databases, Revision)>,
+    guard: &'a Guard<'a>,
+    /// The time at which the commit was evaluated. The expiry times in its batch use this clock offset.
+    pub(super) now: Now,
+    /// The earliest expiry among the keys that the commit treated as live.
+    pub(super) earliest_expiry: EarliestExpiry,
+    /// Whether the commit sets a relative TTL.
+    pub(super) has_durations: bool,
+    /// Whether the commit has a batch to queue. It has none if queueing was off when it started.
+    pub(super) is_queued: bool,
+    /// Whether the commit is replicated from another store.
+    is_applied: bool,
+}
+
+impl<'a> CommitPreconditions<'a> {
+    /// Records the assumptions at the start of a commit. The caller sets `earliest_expiry` and
+    /// `has_durations` once it knows the mutations.
+    #[inline]
+    pub(super) fn new(
+        store: &'a Store,
+        roots: Roots<'a>,
+        unchanged: Option<(Databases, Revision)>,
+        is_applied: bool,
+        guard: &'a Guard<'a>,
+    ) -> Self {
+        let (now, is_queued) = (store.sequencer.now(), store.sequencer.queues());
+        let (earliest_expiry, has_durations) = (EarliestExpiry::NEVER, false);
+        Self { store, roots, unchanged, guard, now, earliest_expiry, has_durations, is_queued, is_applied }
+    }
+
+    /// Ends a commit that changes nothing, at the newest revision. Requests a retry if a database was cleared since its
+    /// root was loaded, because keys may have been recreated.
+    #[inline]
+    pub(super) fn finish_without_changes(&self) -> Result<Committed, CommitAbort> {
+        let revision = self.store.sequencer.last(); // read before checking the roots, to detect any clear up to this revision
+        if let Some(unchanged) = self.unchanged {
+            self.store.sequencer.enter().check_unchanged(unchanged)?;
+        }
+        let committed = Committed { revision, changed: 0, counted: false };
+        if self.roots.are_newest(self.guard) { Ok(committed) } else { Err(CommitAbort::Retry) }
+    }
+
+    /// Checks, under the sequencer lock, that the commit's assumptions still hold.
+    pub(super) fn check(&self, seq: &mut SequencerGuard<'_>, delta: &Delta) -> Result<(), CommitAbort> {
+        self.store.check_writable()?;
+        seq.check_role(self.is_applied)?;
+        let now = seq.now();
+        let has_ended = self.earliest_expiry.is_past(now) && !failpoint!(NoExpiryRecheck);
+        let is_clock_set = now.offset_ms != self.now.offset_ms && !failpoint!(ClockNotChecked);
+        let is_missed = seq.queues() && !self.is_queued && !failpoint!(QueueNotChecked);
+        if has_ended || is_clock_set || is_missed || !self.roots.are_newest(self.guard) {
+            return Err(CommitAbort::Retry);
+        }
+        if let Some(unchanged) = self.unchanged {
+            seq.check_unchanged(unchanged)?;
+        }
+        for part in delta.parts().filter(|part| part.database != Database::ZERO) {
+            if !self.is_applied {
+                self.store.in_use.check_allowed(part.database)?;
+            }
+            self.store.in_use.add(part.database);
+        }
+        if self.has_durations {
+            seq.note_duration();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,114 @@
+//! Reserves journal space for a commit, and encodes the commit for the journal.
+//!
+//! Only this step and the memory limit make a commit wait for capacity, so the caller must hold no lock while it reserves.
+
+use kvd_journal::{BatchSize, EncodeBuffer, Encoded, Purpose, Reservation, ReserveError};
+use kvd_types::{Effect, Error, Limit, LimitExceeded};
+
+use crate::commit::queue::{Batch, LaneWriter, Mark, Queued};
+use crate::durability::journal::Journal;
+use crate::durability::pause::Pause;
+use crate::store::{Store, Worker};
+use crate::sync::lock;
+
+/// The journal space of one commit.
+pub(crate) enum Space {
+    /// The worker's staging buffer holds the space, and the commit goes to the worker's lane.
+    InLane,
+    /// The commit is queued as a batch. It has no reservation if the store has no journal or the commit is already in the log.
+    InBatch(Option<Reservation>),
+}
+
+impl Space {
+    /// Reserves space for a commit. A small commit of a standalone store uses a lane.
+    #[inline]
+    pub(crate) fn reserve(
+        store: &Store,
+        worker: &mut Worker,
+        size: BatchSize,
+        purpose: Purpose,
+    ) -> Result<Space, Error> {
+        if let Some(journal) = store.durable.get().filter(|journal| !journal.is_member() && !worker.is_applying) {
+            let (staging, timed) = (&mut worker.lane.staging, size.timed());
+            staging.clear();
+            if staging.fits(timed) && worker.mark.is_none() {
+                let size = if store.keeps_history() { timed } else { size };
+                wait_for(store, journal, || staging.reserve(&journal.room, size, purpose, || store.sequencer.last()))?;
+                return Ok(Space::InLane);
+            }
+        }
+        let reservation = reserve(store, worker, size, purpose)?;
+        store.sequencer.reserve_queue_slot();
+        Ok(Space::InBatch(reservation))
+    }
+
+    /// Encodes a commit for the journal and watches, before its revision is assigned.
+    #[inline]
+    pub(crate) fn encode<'w>(
+        self,
+        (lane, buffer): (&'w mut LaneWriter, &mut EncodeBuffer),
+        time_ms: Option<u64>,
+        effects: &[Effect<'_>],
+        mark: &Option<Mark>,
+    ) -> Queued<'w> {
+        match self {
+            Space::InLane => {
+                lane.staging.push(time_ms, effects);
+                Queued::Staged(lane)
+            }
+            Space::InBatch(reservation) => {
+                let encoded =
+                    Encoded::within(buffer, time_ms, effects).expect("oversized commits are rejected earlier");
+                Queued::Batch(Batch::new(encoded, reservation).marked(mark))
+            }
+        }
+    }
+}
+
+/// Reserves space for a commit that will be queued as a batch, if the store has a journal.
+pub(crate) fn reserve(
+    store: &Store,
+    worker: &Worker,
+    size: BatchSize,
+    purpose: Purpose,
+) -> Result<Option<Reservation>, Error> {
+    // A replicated commit is already in the log.
+    let Some(journal) = store.durable.get().filter(|_| !worker.is_applying) else { return Ok(None) };
+    let size = if store.keeps_history() { size.timed() } else { size };
+    let size = if journal.is_member() { size.in_entry() } else { size };
+    let size = worker.mark.as_ref().map_or(size, |mark| size.put(0, mark.len(), 0));
+    size.check().map_err(|large| {
+        let (max, actual) = (large.max as u64, Some(large.actual as u64));
+        Error::LimitExceeded(LimitExceeded { limit: Limit::BatchBytes, max, actual, item: None })
+    })?;
+    wait_for(store, journal, || journal.room.reserve(size, purpose, store.sequencer.last())).map(Some)
+}
+
+/// Repeats `try_reserve` until it succeeds, and flushes the journal in between. Fails if flushing cannot provide the space.
+#[inline]
+fn wait_for<T>(
+    store: &Store,
+    journal: &Journal,
+    mut try_reserve: impl FnMut() -> Result<T, ReserveError>,
+) -> Result<T, Error> {
+    let mut has_tried = false;
+    loop {
+        let must_sync = match try_reserve() {
+            Ok(reserved) => return Ok(reserved),
+            Err(ReserveError::Wait { .. }) => false,
+            Err(ReserveError::Behind) => true,
+            Err(ReserveError::DiskFull { needed }) => match *lock(&journal.pause) {
+                // Running out of file descriptors or memory is usually brief, so retry once.
+                Some(Pause::System(_)) if !std::mem::replace(&mut has_tried, true) => false,
+                Some(Pause::System(_)) => return Err(Error::Shortage),
+                _ => return Err(Error::DiskFull { needed }),
+            },
+            Err(ReserveError::Failed) => {
+                store.check_open()?;
+                return Err(Error::JournalFailed);
+            }
+        };
+        // The next reservation attempt reports any failure of this flush.
+        let _ = journal.flush(store, store.sequencer.now().elapsed_ms, must_sync);
+    }
+}

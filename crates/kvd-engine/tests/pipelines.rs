@@ -1,0 +1,93 @@
+//! Tests that a pipeline, whose writes are committed together, behaves exactly like the same commands executed one by one.
+
+use std::sync::Arc;
+
+use kvd_engine::{Config, Engine, Position};
+use kvd_journal::{Commit, Options, Policy};
+use kvd_testkit::disk::SimDisk;
+use kvd_types::*;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+
+fn open(disk: &SimDisk, memory_bytes_max: u64) -> Engine {
+    let options = Options { epoch: Epoch(1), entropy: 2, segment_bytes: 1 << 20, policy: Policy::Interval(1_000) };
+    let limits = Limits { value_bytes_max: 20_000, ..Limits::DEFAULT };
+    let config = Config { segment_buckets_max: 2, memory_bytes_max, limits, ..Config::default() };
+    Engine::recover(config, Arc::new(disk.clone()), options, 0, 1, &|_| {}).unwrap().0
+}
+
+fn command(random: &mut SmallRng) -> Command<'static> {
+    let database = Database::new(u8::from(random.random_ratio(1, 10))).unwrap();
+    let key = Key::new(random.random_range(0..60).to_string().into_bytes()).unwrap().in_database(database);
+    let conditions = [Condition::Absent, Condition::Exists];
+    let condition = conditions.get(random.random_range(0..12)).cloned().unwrap_or(Condition::Always);
+    match random.random_range(0..20) {
+        0 => Command::Get { key },
+        1..4 => Command::Delete(Delete { condition, ..Delete::new(key) }),
+        4..10 => {
+            let by = [0, 1, -7, i64::MAX][random.random_range(0..4)];
+            Command::Modify(Modify { key, rule: Rule::Increment { by }, condition })
+        }
+        _ => {
+            let len = [0, 1, 2, 2, 3, 300, 3_000, 9_000, 17_000, 21_000][random.random_range(0..10)];
+            let ttl = [Ttl::Default, Ttl::Keep, Ttl::Ms(30), Ttl::At(500)][random.random_range(0..4)];
+            let content_type = random.random_ratio(1, 5).then(|| ContentType::new(b"text/plain").unwrap());
+            Command::Set(Set { ttl, condition, content_type, ..Set::new(key, vec![b'7'; len]) })
+        }
+    }
+}
+
+fn journal(engine: &Engine, disk: &SimDisk) -> Vec<Commit> {
+    engine.flush(0).unwrap();
+    let mut commits = Vec::new();
+    kvd_journal::between(disk, Revision(0), engine.revision(), &mut |commit| Ok(commits.push(commit))).unwrap();
+    commits
+}
+
+#[test]
+fn pipeline_equals_single_commands() {
+    for seed in 0..4 {
+        let (mut random, disks) = (SmallRng::seed_from_u64(seed), [SimDisk::new(), SimDisk::new()]);
+        let [piped, single] = disks.each_ref().map(|disk| open(disk, u64::MAX));
+        let (mut piped_worker, mut single_worker) = (piped.worker(), single.worker());
+        for now_ms in (0..1_000).step_by(10) {
+            [&piped, &single].iter().for_each(|engine| engine.tick(now_ms));
+            // An open view makes commits keep old versions.
+            let _view = random.random_ratio(1, 10).then(|| piped.view().unwrap());
+            let commands: Vec<_> = (0..random.random_range(1..40)).map(|_| command(&mut random)).collect();
+            let mut next = 0;
+            piped.execute_batch(&mut piped_worker, &commands, Position::NONE, |at, result, position| {
+                assert_eq!(at, next);
+                next += 1;
+                assert!(
+                    result == single.execute(&mut single_worker, &commands[at]),
+                    "seed {seed} at {now_ms} ms, command {at}"
+                );
+                assert_eq!(position, single_worker.position());
+            });
+            assert_eq!(next, commands.len());
+        }
+        assert!(journal(&piped, &disks[0]) == journal(&single, &disks[1]), "seed {seed}");
+        let [piped, single] = [piped, single].map(|engine| engine.stats());
+        assert_eq!((piped.operations, piped.databases), (single.operations, single.databases));
+        assert_eq!((piped.totals.record_bytes, piped.totals.queue_bytes), (single.totals.record_bytes, 0));
+    }
+}
+
+#[test]
+fn pipeline_stops_at_the_memory_limit_and_on_a_full_disk() {
+    for (memory_bytes_max, disk_bytes) in [(256 << 10, u64::MAX), (u64::MAX, 512 << 10)] {
+        let disk = SimDisk::new();
+        disk.set_capacity(disk_bytes);
+        let engine = open(&disk, memory_bytes_max);
+        let set = |number: u32| Command::Set(Set::new(Key::new(number.to_le_bytes().to_vec()).unwrap(), vec![0; 200]));
+        let (commands, mut stored): (Vec<_>, _) = ((0..4_000).map(set).collect(), 0);
+        engine.execute_batch(&mut engine.worker(), &commands, Position::NONE, |_, result, _| match result {
+            Ok(_) => stored += 1,
+            Err(error) => assert!(matches!(error, Error::MemoryFull { .. } | Error::DiskFull { .. }), "{error}"),
+        });
+        let totals = engine.stats().totals;
+        assert!((300..2_500).contains(&stored) && totals.value_bytes <= memory_bytes_max, "{stored} keys, {totals:?}");
+        assert_eq!((totals.keys, journal(&engine, &disk).len() as u64), (stored, stored));
+    }
+}
