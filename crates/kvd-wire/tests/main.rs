@@ -13,6 +13,7 @@ mod one_key;
 mod openapi;
 mod origin;
 mod plain_gets;
+mod plain_puts;
 mod problems;
 mod ranges;
 mod roundtrips;

@@ -85,7 +85,7 @@ fn partial_request_is_incomplete() {
 }
 
 /// Generates requests that are plain GETs or differ from one only slightly.
-fn requests() -> impl Strategy<Value = String> {
+pub(crate) fn requests() -> impl Strategy<Value = String> {
     const TARGETS: &[&str] = &[
         "/v1/keys/a",
         "/v1/keys/a/b%2fc",

@@ -1,5 +1,5 @@
 //! The I/O loop of a REST connection. An idle connection has no buffers and no parser. The fast path in `gets` serves
-//! simple GETs. Any other request passes the connection to hyper, which returns it before reading the next request.
+//! plain GETs and PUTs. Any other request passes the connection to hyper, which returns it before reading the next request.
 
 use std::convert::Infallible;
 use std::future::poll_fn;

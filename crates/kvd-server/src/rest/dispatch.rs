@@ -1,4 +1,4 @@
-//! The entry point of every REST request other than a plain GET. It authenticates the client, proxies the request if this
+//! The entry point of every REST request that no fast path serves. It authenticates the client, proxies the request if this
 //! member is a follower, parses the request, and passes it to the module for its operation.
 
 use std::rc::Rc;

@@ -1,5 +1,6 @@
 //! The REST fast path for plain GETs, which request only a value. Pipelined GETs are looked up in chunks, so that the
-//! store can prefetch their records, and their responses are sent in one write. `dispatch` handles all other requests.
+//! store can prefetch their records, and their responses are sent in one write. `puts` serves plain PUTs between
+//! them, and `dispatch` handles all other requests.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -62,9 +63,9 @@ enum NextInput {
 
 /// One worker's state for the fast path.
 pub(crate) struct FastPath {
-    worker: Rc<WorkerState>,
+    pub(super) worker: Rc<WorkerState>,
     buffers: Cell<Buffers>,
-    heads: CurrentHeads,
+    pub(super) heads: CurrentHeads,
 }
 
 impl FastPath {
@@ -72,7 +73,7 @@ impl FastPath {
         FastPath { worker: Rc::clone(worker), buffers: Cell::default(), heads: CurrentHeads::default() }
     }
 
-    /// Serves the plain GETs that a client has sent. `read` is input that was already received.
+    /// Serves the plain GETs and PUTs that a client has sent. `read` is input that was already received.
     pub(crate) async fn serve(
         &self,
         socket: &Socket,
@@ -116,7 +117,7 @@ impl FastPath {
         Ok(left)
     }
 
-    /// Serves and consumes the plain GETs at the start of `input`. Returns whether the remaining input could still
+    /// Serves and consumes the plain GETs and PUTs at the start of `input`. Returns whether the remaining input could still
     /// become a plain GET.
     async fn answer_gets(
         &self,
@@ -153,7 +154,10 @@ impl FastPath {
                     }
                 },
                 NextInput::Part => break true,
-                NextInput::Other => break false,
+                NextInput::Other => match self.answer_put(store, &input[answered..], client, timer, output).await {
+                    Some(length) => answered += length,
+                    None => break false,
+                },
             }
         };
         if answered > sent && !is_newest && store.confirms_reads() && !is_confirmed().await {
@@ -264,12 +268,12 @@ fn answer_value(store: &Store, found: Found<'_>, heads: &HeadWriter, output: &mu
 
 /// A cache of preformatted response headers.
 #[derive(Default)]
-struct CurrentHeads(RefCell<Option<(Instant, HeadWriter)>>);
+pub(super) struct CurrentHeads(RefCell<Option<(Instant, HeadWriter)>>);
 
 impl CurrentHeads {
     /// Calls `see` with the cached headers, rebuilding them if `now` has changed. The coarse connection clock advances
     /// at least once a second, so the `Date` header stays current without a clock read per request.
-    fn see(&self, store: &Store, now: Instant, see: impl FnOnce(&HeadWriter) -> bool) -> bool {
+    pub(super) fn see<T>(&self, store: &Store, now: Instant, see: impl FnOnce(&HeadWriter) -> T) -> T {
         let mut heads = self.0.borrow_mut();
         match &*heads {
             Some((as_of, heads)) if *as_of == now => see(heads),

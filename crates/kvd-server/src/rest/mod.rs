@@ -24,6 +24,7 @@ mod import;
 mod keys;
 mod merged_watch;
 mod proxy;
+mod puts;
 mod service;
 mod socket;
 mod streams;

@@ -25,6 +25,7 @@ pub mod origin;
 pub mod partitions;
 pub mod path;
 pub mod plain_get;
+pub mod plain_put;
 pub mod problem;
 pub mod query;
 mod range;

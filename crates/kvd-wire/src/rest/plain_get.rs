@@ -23,10 +23,10 @@ use crate::output::Output;
 
 /// The longest request head that the fast path accepts, in bytes. It is within the limits of every server
 /// configuration.
-const HEAD_BYTES_MAX: usize = 8 << 10;
+pub(super) const HEAD_BYTES_MAX: usize = 8 << 10;
 
 /// The maximum number of headers, small enough to keep them on the stack.
-const HEADERS_MAX: usize = 32;
+pub(super) const HEADERS_MAX: usize = 32;
 
 /// The maximum size of the cached headers, which stay allocated while a connection is idle.
 const REMEMBERED_BYTES_MAX: usize = 512;
@@ -137,12 +137,16 @@ fn parse<'b>(input: &'b [u8], access: &HostAllowlist) -> Next<'b> {
         Ok(Status::Partial) if input.len() < HEAD_BYTES_MAX => return Next::Incomplete,
         _ => return Next::Other,
     };
-    let path = request.path.and_then(|path| path.strip_prefix(PATH_PREFIX)).map(str::as_bytes);
-    let path = path.filter(|path| path.iter().copied().all(in_path));
-    match path.and_then(key_in).filter(|_| request.version == Some(1)) {
-        Some(key) => credentials(request.headers, access).map_or(Next::Other, |said| Next::Get(key, length, said)),
-        None => Next::Other,
+    match (key_of(&request), credentials(request.headers, &SLOW_PATH_HEADERS, access)) {
+        (Some(key), Some(said)) => Next::Get(key, length, said),
+        _ => Next::Other,
     }
+}
+
+/// Returns the key of an HTTP/1.1 request whose target is only the path of a key.
+pub(super) fn key_of<'b>(request: &httparse::Request<'_, 'b>) -> Option<Key<'b>> {
+    let path = request.path?.strip_prefix(PATH_PREFIX)?.as_bytes();
+    if request.version == Some(1) && path.iter().copied().all(in_path) { key_in(path) } else { None }
 }
 
 fn key_in(path: &[u8]) -> Option<Key<'_>> {
@@ -170,7 +174,11 @@ fn in_path(byte: u8) -> bool {
 }
 
 /// Returns the optional `Authorization` value, or `None` if the headers require the slow path.
-fn credentials<'b>(headers: &[httparse::Header<'b>], access: &HostAllowlist) -> Option<Option<&'b [u8]>> {
+pub(super) fn credentials<'b>(
+    headers: &[httparse::Header<'b>],
+    slow_path_headers: &[&str],
+    access: &HostAllowlist,
+) -> Option<Option<&'b [u8]>> {
     let (mut host, mut authorization) = (None, None);
     for header in headers {
         let is = |name: &str| header.name.eq_ignore_ascii_case(name);
@@ -186,7 +194,7 @@ fn credentials<'b>(headers: &[httparse::Header<'b>], access: &HostAllowlist) -> 
             if authorization.replace(header.value).is_some() {
                 return None;
             }
-        } else if SLOW_PATH_HEADERS.into_iter().any(is) {
+        } else if slow_path_headers.iter().copied().any(is) {
             return None;
         }
     }
@@ -211,6 +219,8 @@ pub struct Value<'v> {
 pub struct HeadWriter {
     /// The constant start of a 200 response, up to the revision in the ETag.
     value: Vec<u8>,
+    /// The constant part of the response to a PUT, from the `Date` header up to the revision in the ETag.
+    stored: Vec<u8>,
     date: HeaderValue,
 }
 
@@ -223,10 +233,12 @@ impl HeadWriter {
             write_header(name.as_str(), same.as_bytes(), &mut value);
         }
         write_header(CACHE_CONTROL.as_str(), NO_CACHE.as_bytes(), &mut value);
-        write_header(DATE.as_str(), date.as_bytes(), &mut value);
-        value.extend_from_slice(b"etag: \"");
-        write_epoch(epoch, &mut value);
-        HeadWriter { value, date }
+        let mut stored = Vec::new();
+        write_header(DATE.as_str(), date.as_bytes(), &mut stored);
+        stored.extend_from_slice(b"etag: \"");
+        write_epoch(epoch, &mut stored);
+        value.extend_from_slice(&stored);
+        HeadWriter { value, stored, date }
     }
 
     /// Writes the head of a 200 response. The caller appends the value.
@@ -250,7 +262,30 @@ impl HeadWriter {
 
     /// Writes the complete 404 response for a key that does not exist at `revision`.
     pub fn missing(&self, revision: Revision, request_id: &str, output: &mut Output) {
-        self.whole(&Problem::missing_key(revision).respond(request_id), output);
+        let mut response = Problem::missing_key(revision).respond(request_id);
+        response.headers_mut().insert(CACHE_CONTROL, NO_CACHE);
+        self.whole(&response, output);
+    }
+
+    /// Writes the complete response to a PUT that has created or replaced a key.
+    pub fn stored(&self, revision: Revision, created: bool, output: &mut Output) {
+        let mut digits = itoa::Buffer::new();
+        let revision = digits.format(revision.0).as_bytes();
+        output.extend(if created {
+            b"HTTP/1.1 201 Created\r\ncontent-length: 0\r\n"
+        } else {
+            b"HTTP/1.1 204 No Content\r\n"
+        });
+        output.extend(&self.stored);
+        output.extend(revision);
+        output.extend(b"\"\r\nkvd-revision: ");
+        output.extend(revision);
+        output.extend(b"\r\n\r\n");
+    }
+
+    /// Writes the complete response to a PUT that has failed.
+    pub fn rejected(&self, problem: &Problem, request_id: &str, output: &mut Output) {
+        self.whole(&problem.respond(request_id), output);
     }
 
     fn whole(&self, response: &Response<Bytes>, output: &mut Output) {
@@ -260,7 +295,6 @@ impl HeadWriter {
         for (name, value) in response.headers() {
             write_header(name.as_str(), value.as_bytes(), &mut head);
         }
-        write_header(CACHE_CONTROL.as_str(), NO_CACHE.as_bytes(), &mut head);
         write_header(CONTENT_LENGTH.as_str(), body.len().to_string().as_bytes(), &mut head);
         write_header(DATE.as_str(), self.date.as_bytes(), &mut head);
         head.extend_from_slice(b"\r\n");

@@ -126,3 +126,30 @@ fn mixed_pipeline_works_when_split_at_any_byte() {
         }
     }
 }
+
+/// A small PUT takes the fast path, unless a header such as `Prefer` sends it to hyper.
+#[test]
+fn both_paths_answer_a_put_alike() {
+    for fsync in ["always", "interval"] {
+        let [fast, slow] = ["Unknown: 1", "Prefer: respond-async"].map(|header| {
+            let server = Server::start_with(&["--fsync", fsync, "--set", "memory.max=2MiB"]);
+            let mut connection = RawConnection::open(server.address());
+            let mut put = |key: u32| {
+                let head = format!(
+                    "PUT /v1/keys/{key} HTTP/1.1\r\nHost: localhost\r\n{header}\r\nContent-Length: 9000\r\n\r\n"
+                );
+                connection.send(&[head.as_bytes(), &[0; 9_000]].concat());
+                let response = connection.read_response();
+                let mut names: Vec<_> = response.headers.iter().map(|(name, _)| name.to_lowercase()).collect();
+                names.sort();
+                let revision = response.header("kvd-revision").map(str::to_owned);
+                let is_tagged =
+                    |revision: &String| response.header("etag").unwrap().ends_with(&format!("-{revision}\""));
+                assert!(revision.iter().all(is_tagged));
+                (response.status, names, revision)
+            };
+            [put(0), put(0), (1..1_000).map(put).find(|(status, ..)| *status != 201).unwrap()]
+        });
+        assert_eq!((fast.each_ref().map(|(status, ..)| *status), &fast), ([201, 204, 507], &slow));
+    }
+}
