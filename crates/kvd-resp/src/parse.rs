@@ -110,6 +110,14 @@ fn spare_capacity(large: &mut Vec<u8>, len: usize) -> usize {
     large.capacity().min(len) - large.len()
 }
 
+/// Returns the range of the bulk string whose length line starts at `at`, if it is complete and has at most 999 bytes.
+#[inline]
+fn short_argument(input: &[u8], at: usize) -> Option<Range<usize>> {
+    let (len, line_len) = number::short_line(input[at..].strip_prefix(b"$")?)?;
+    let range = at + 1 + line_len..at + 1 + line_len + len as usize;
+    (input.get(range.end..range.end + 2)? == b"\r\n").then_some(range)
+}
+
 impl Parser {
     pub fn new(limits: &Limits) -> Parser {
         let mut parser = Parser {
@@ -235,6 +243,7 @@ impl Parser {
         if self.missing == 0 {
             match input.get(self.at) {
                 None => return Ok(false),
+                Some(b'*') if self.short_request(input) => return Ok(true),
                 Some(b'*') => {
                     let Some(count) = self.number(input, "too big mbulk count string")? else { return Ok(false) };
                     let count = count.filter(|count| *count <= self.arguments_max as i64);
@@ -261,6 +270,29 @@ impl Parser {
         }
         self.end_request();
         Ok(true)
+    }
+
+    /// Parses a complete request of short arguments without recording any intermediate state. If the input holds anything else,
+    /// this returns `false` and changes nothing.
+    #[inline]
+    fn short_request(&mut self, input: &[u8]) -> bool {
+        let (before, mut at) = (self.arguments.len(), self.at + 1);
+        let Some((count @ 1.., line_len)) = number::short_line(&input[at..]) else { return false };
+        at += line_len;
+        for _ in 0..count {
+            let Some(range) = short_argument(input, at) else { break };
+            at = range.end + 2;
+            self.arguments.push(Argument::Here(range));
+        }
+        let count = count as usize;
+        if self.arguments.len() - before < count || count > self.arguments_max || at - self.at > self.request_bytes_max
+        {
+            self.arguments.truncate(before);
+            return false;
+        }
+        self.at = at;
+        self.end_request();
+        true
     }
 
     fn end_request(&mut self) {

@@ -28,6 +28,9 @@ const SHORT_TEXT_BYTES_MAX: usize = 8 << 10;
 const PIECE_BYTES: usize = 256;
 /// Lua's memory overhead for each string in an array.
 const ELEMENT_BYTES: usize = 64;
+/// The number and the length of keys or arguments up to which passing them to Lua needs no deadline check.
+const FEW_STRINGS: usize = 16;
+const SHORT_STRING_BYTES: usize = 256;
 
 /// Runs scripts on one thread, which needs a stack of 2 MiB.
 pub struct Interpreter {
@@ -239,16 +242,28 @@ impl State {
         // The script's keys and arguments are known to fit, so disable the memory limit. Otherwise mlua would wrap each
         // allocation in a slow protected call.
         lua.set_memory_limit(0)?;
-        let outcome = self.input_names.iter().zip(lists).try_for_each(|(name, list)| {
-            let table = lua.create_table_with_capacity(list.len(), 0)?;
-            for (index, string) in list.iter().enumerate() {
-                limits.spend(ELEMENT_BYTES + string.len())?;
-                table.raw_set(index + 1, lua.create_string(string)?)?;
-            }
-            Ok(self.globals.raw_set(name, table)?)
-        });
+        let mut inputs = self.input_names.iter().zip(lists);
+        let outcome = inputs.try_for_each(|(name, list)| Ok(self.globals.raw_set(name, self.array_of(list)?)?));
         lua.set_memory_limit(limits.memory_bytes_max)?;
         outcome
+    }
+
+    fn array_of(&self, strings: &[&[u8]]) -> Outcome<Table> {
+        let (lua, limits) = (&self.lua, &self.context.limits);
+        if strings.len() <= FEW_STRINGS
+            && strings.iter().all(|string| string.len() <= SHORT_STRING_BYTES && string.is_ascii())
+        {
+            // mlua pushes a `str` straight onto Lua's stack, whereas other strings need a handle first.
+            return Ok(
+                lua.create_sequence_from(strings.iter().map(|string| str::from_utf8(string).expect("it is ASCII")))?
+            );
+        }
+        let table = lua.create_table_with_capacity(strings.len(), 0)?;
+        for (index, string) in strings.iter().enumerate() {
+            limits.spend(ELEMENT_BYTES + string.len())?;
+            table.raw_set(index + 1, lua.create_string(string)?)?;
+        }
+        Ok(table)
     }
 
     fn uncaught(&self, script: &Script, error: Value) -> Outcome<String> {

@@ -133,6 +133,12 @@ impl Limits {
         self.spend(count * STEPS_PER_VALUE)
     }
 
+    /// Charges a command that the host has run. A state that is tuned for short runs checks the deadline after every
+    /// fourth command, because reading the clock is a noticeable part of a short command.
+    pub(crate) fn spend_command(&self) -> Outcome<()> {
+        if self.memory_bytes_max <= SMALL_STATE_BYTES_MAX { self.spend(STEPS_BETWEEN_CHECKS / 4) } else { self.check() }
+    }
+
     /// Fails if the run has been aborted, the stop flag is set, or the deadline has passed.
     pub(crate) fn check(&self) -> Outcome<()> {
         if self.abort_reason.borrow().is_some() {

@@ -318,7 +318,7 @@ const fn place(name: &[u8]) -> usize {
 /// Looks up a command, or its subcommand `sub`, ignoring case.
 pub fn lookup(name: &[u8], sub: Option<&[u8]>) -> Option<&'static CommandSpec> {
     let Some(sub) = sub else {
-        return if name.contains(&b'|') { None } else { indexed(name) };
+        return indexed(name).filter(|_| !name.iter().any(|byte| *byte == b'|'));
     };
     let mut whole = [0; NAME_BYTES_MAX];
     let mut len = 0;
@@ -336,7 +336,10 @@ fn indexed(name: &[u8]) -> Option<&'static CommandSpec> {
     let mut place = place(name);
     loop {
         let record = &RECORDS[usize::from(INDEX[place]).checked_sub(1)?];
-        if record.name.as_bytes().eq_ignore_ascii_case(name) {
+        // The names in the table are in lower case.
+        if record.name.len() == name.len()
+            && record.name.bytes().zip(name).all(|(own, given)| own == given.to_ascii_lowercase())
+        {
             return Some(record);
         }
         place = (place + 1) % PLACES;

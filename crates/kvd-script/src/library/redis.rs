@@ -72,7 +72,7 @@ impl Redis {
         let mut reply = self.reply.take();
         let is_resp3 = call.context.is_resp3.get();
         match self.call_host(call, |host, arguments| host.call(arguments, is_resp3, &mut reply))? {
-            Ok(Ok(())) => call.limits.check()?,
+            Ok(Ok(())) => call.limits.spend_command()?,
             Ok(Err(Halt)) => return Err(call.limits.abort(Failure::Halted)),
             Err(error) => return Ok(Err(error)),
         }

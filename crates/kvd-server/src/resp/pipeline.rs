@@ -10,7 +10,7 @@ use kvd_resp::reply::ReplyFormat;
 use kvd_store::Store;
 
 use super::chunk::{self, CHUNK, Chunk};
-use super::commands::{actions, transaction};
+use super::commands::{actions, procedure, transaction};
 use super::forward::parts::Pending;
 use super::route::{self, Next};
 use super::session::blocked::Blocked;
@@ -136,6 +136,7 @@ impl<'r> Pipeline<'r> {
                 self.chunk.run(session);
                 match other {
                     Ok(Plan::Data(commands, format)) => return Rest::Commands(Box::new(commands), format),
+                    Ok(Plan::Action(action)) if procedure::try_run_at_once(session, &action, request) => {}
                     Ok(Plan::Action(action)) => return Rest::Action(action),
                     Ok(Plan::Get(_)) => unreachable!("handled above"),
                     Err(error) => session.write_error(&error),

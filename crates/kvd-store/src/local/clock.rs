@@ -55,7 +55,8 @@ impl Clock {
 
     /// Updates the store's time, unless the store uses the cluster's time.
     pub fn tick(&self, engine: &Engine) {
-        if !self.is_shared {
+        // Within one millisecond, one clock read is enough. A change of the system clock is noticed in the next millisecond.
+        if !self.is_shared && self.elapsed_ms() != engine.now().elapsed_ms {
             engine.tick_to(self.now());
         }
     }

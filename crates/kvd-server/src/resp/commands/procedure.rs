@@ -23,6 +23,27 @@ pub(crate) fn is_procedure(action: &Action<'_>, store: Option<&Store>) -> bool {
     }
 }
 
+/// Tries to run a single script or conditional write without waiting, and writes its response. Returns `false` if the request
+/// has had no effect and must take the normal path. Most requests succeed here, and so avoid the cost of its futures.
+pub(crate) fn try_run_at_once(session: &mut Session<'_>, action: &Action<'_>, request: Request<'_>) -> bool {
+    let is_short = match action {
+        Action::Eval(_) | Action::Conditional(_) => true,
+        Action::Bits(_, bits) => bits.written().is_some(),
+        _ => false,
+    };
+    let Some(store) = session.store.filter(|store| is_short && store.has_keys()) else { return false };
+    if session.login.principal.check_permission(&Access::Transaction).is_err() {
+        return false;
+    }
+    let service = session.service;
+    let Some(done) = service.jobs.try_at_once((&service.shared, store), client_context(session), request) else {
+        return false;
+    };
+    begin_response(session, &done);
+    end_response(session, done);
+    true
+}
+
 /// Runs requests atomically, and writes their response. `parts` describe what they access. With `checks`, they are the queue of
 /// an EXEC with these preconditions.
 pub(crate) async fn run(
@@ -48,8 +69,7 @@ pub(crate) async fn run(
         Err(_) if outbound::is_refused() => return Ok(()),
         finished => finished?,
     };
-    session.begin_response(done.position);
-    done.written.iter().for_each(|key| session.wrote(key, done.position));
+    begin_response(session, &done);
     if !done.checks_hold {
         session.output.null_array();
         return Ok(());
@@ -58,7 +78,7 @@ pub(crate) async fn run(
         session.output.array(requests.len());
     }
     let (mut taken, mut action_bytes) = (0, 0);
-    for (offset, index) in done.left {
+    for (offset, index) in std::mem::take(&mut done.left) {
         session.output.take_from(&mut done.output, offset - taken);
         taken = offset;
         let Ok((_, Plan::Action(action))) = jobs::plan(&requests[index]) else {
@@ -66,12 +86,33 @@ pub(crate) async fn run(
         };
         Box::pin(server::answer_queued(session, &action, &mut action_bytes)).await;
     }
+    end_response(session, done);
+    Ok(())
+}
+
+fn begin_response(session: &mut Session<'_>, done: &JobResult) {
+    session.begin_response(done.position);
+    done.written.iter().for_each(|key| session.wrote(key, done.position));
+}
+
+/// Writes the rest of a job's output, and applies the job's effects on the session.
+fn end_response(session: &mut Session<'_>, mut done: JobResult) {
     let rest = done.output.len();
     session.output.take_from(&mut done.output, rest);
     session.select(done.database);
     done.messages.into_iter().for_each(|message| session.publish_later(message));
     session.service.jobs.reuse(done.output);
-    Ok(())
+}
+
+fn client_context(session: &Session<'_>) -> ClientContext {
+    ClientContext {
+        principal: (*session.login.principal).clone(),
+        protocol: session.output.protocol(),
+        database: session.database,
+        is_tracking: session.tracking().is_some(),
+        tracker: session.tracker(),
+        claims: Claims::current(),
+    }
 }
 
 async fn finish(
@@ -81,14 +122,7 @@ async fn finish(
     checks: &[Check<'static>],
 ) -> Result<JobResult, RespError> {
     let (service, store) = (session.service, session.store()?);
-    let client = || ClientContext {
-        principal: (*session.login.principal).clone(),
-        protocol: session.output.protocol(),
-        database: session.database,
-        is_tracking: session.tracking().is_some(),
-        tracker: session.tracker(),
-        claims: Claims::current(),
-    };
+    let client = || client_context(session);
     let run = async |supplied| {
         let mut result =
             service.jobs.finish((&service.shared, store), client, (requests, parts), checks, supplied).await;

@@ -18,7 +18,7 @@ use kvd_resp::encode::Output;
 use kvd_resp::error::{RespError, refusal};
 use kvd_resp::parse::Request;
 use kvd_script::{Digest, Failure, Script};
-use kvd_store::{Access, Store, outbound};
+use kvd_store::{Access, FREE_BYTES, Store, outbound};
 use kvd_types::{Check, Error};
 use tokio::time::timeout;
 
@@ -54,6 +54,28 @@ pub(crate) struct Jobs {
 }
 
 impl Jobs {
+    /// Runs a request once on this thread, unless other work should go first. Returns `None`, without any effect, if the request
+    /// must be run by [`Jobs::finish`] instead.
+    pub(crate) fn try_at_once(
+        &self,
+        (shared, store): (&Arc<Shared>, &Store),
+        client: ClientContext,
+        request: Request<'_>,
+    ) -> Option<JobResult> {
+        if self.busy.get() >= BRIEF || shared.contention.any_taken() {
+            return None;
+        }
+        let begun = Instant::now();
+        let job = Job { requests: &[request], checks: &[], deadline: begun + BRIEF, given: None };
+        let mut runner = self.runner.borrow_mut();
+        let runner = runner.get_or_insert_with(|| Runner::new(shared, None));
+        // A large response must wait for the response budget.
+        let is_small = |output_bytes| output_bytes < FREE_BYTES;
+        let ran = store.with_optimistic(|transaction| runner.run(transaction, &job, client, is_small));
+        self.busy.set(self.busy.get() + begun.elapsed());
+        ran.ok()
+    }
+
     /// Retries a job until it commits, fails or times out. `parts` describe the keys that its requests declare.
     pub(crate) async fn finish(
         &self,
@@ -84,7 +106,7 @@ impl Jobs {
                     let job = Job { requests, checks, deadline: begun + BRIEF, given: given.clone() };
                     let mut runner = self.runner.borrow_mut();
                     let runner = runner.get_or_insert_with(|| Runner::new(shared, None));
-                    store.with_optimistic(|transaction| runner.run(transaction, &job, client(), || true))
+                    store.with_optimistic(|transaction| runner.run(transaction, &job, client(), |_| true))
                 }
                 Scope::Long => {
                     let job = Job { requests, checks, deadline: end, given: given.clone() };

@@ -63,13 +63,14 @@ impl Runner {
         }
     }
 
-    /// Runs a job once in `transaction`, and calls `may_commit` just before committing. On error, nothing is committed.
+    /// Runs a job once in `transaction`, and calls `may_commit` with the size of its output just before committing.
+    /// On error, nothing is committed.
     pub(crate) fn run(
         &mut self,
         transaction: Box<Optimistic>,
         job: &Job<'_>,
         client: ClientContext,
-        may_commit: impl FnOnce() -> bool,
+        may_commit: impl FnOnce(usize) -> bool,
     ) -> (Box<Optimistic>, Result<JobResult, Stop>) {
         self.context.borrow_mut().transaction.0 = Some(transaction);
         let result = self.try_run(job, client, may_commit);
@@ -82,7 +83,7 @@ impl Runner {
         &mut self,
         job: &Job<'_>,
         client: ClientContext,
-        may_commit: impl FnOnce() -> bool,
+        may_commit: impl FnOnce(usize) -> bool,
     ) -> Result<JobResult, Stop> {
         let (mut output, mut left) = (std::mem::take(&mut self.output), Vec::new());
         output.set_protocol(client.protocol);
@@ -101,7 +102,7 @@ impl Runner {
                 context.limit.check()?;
             }
         }
-        if !may_commit() {
+        if !may_commit(output.len()) {
             return Err(Stop::Time);
         }
         let mut context = self.context.borrow_mut();

@@ -62,7 +62,7 @@ pub(crate) async fn run(
             let _permit = permit;
             let job = Job { requests: &requests.iter().collect::<Vec<_>>(), checks: &checks, deadline, given };
             Runner::new(&shared, Some(Arc::clone(&on_thread.0)))
-                .run(transaction(), &job, client, || on_thread.claim())
+                .run(transaction(), &job, client, |_| on_thread.claim())
                 .1
         });
         ran.await.unwrap_or_else(|failed| Err(Stop::Refused(failed.to_resp(""))))
