@@ -77,6 +77,11 @@ get_resp() { pipeline_resp "$1" $'*2\r\n$3\r\nGET\r\n$8\r\nkey:0000\r\n' $'$64\r
 set_resp() { pipeline_resp "$1" $'*3\r\n$3\r\nSET\r\n$8\r\nkey:0000\r\n$64\r\n'"$value"$'\r\n' $'+OK\r\n'; }
 put() { ask --request PUT --data "$value" "$url/v1/keys/key:[0000-0999]"; }
 mget() { ask --json "{\"keys\":[$(printf '"key:%04d",' {0..98})\"key:0099\"]}" "$url/v1/mget#[1-1000]"; }
+mset() {
+    local items
+    items=$(printf "{\"key\":\"key:%04d\",\"value\":\"$value\"}," {0..99})
+    ask --json "{\"items\":[${items%,}]}" "$url/v1/mset#[1-1000]"
+}
 
 # The worker is the thread with the highest instruction count.
 count() {
@@ -93,6 +98,7 @@ count "GET, 16 in one write" get_16
 count "GET, Redis protocol" get_inline
 count "PUT" put
 count "mget of 100 keys" mget
+count "mset of 100 keys" mset
 count "RESP GET" get_resp 1
 count "RESP GET, 16 in one write" get_resp 16
 count "RESP SET" set_resp 1

@@ -205,7 +205,7 @@ def memory(server: Server) -> list[float]:
     for first in (0, step):
         server.fill(range(first, first + step))
         # Give the server time to return its buffers.
-        time.sleep(3)
+        time.sleep(5)
         server.wait_for_background_work()
         sizes.append(server.resident_bytes())
     return [sizes[0] / step, (sizes[1] - sizes[0]) / step]

@@ -8,7 +8,7 @@ mod recent;
 use std::alloc::{GlobalAlloc, Layout};
 
 use libmimalloc_sys::{
-    mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
+    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
 };
 
 pub use recent::Reuse;
@@ -17,6 +17,16 @@ pub use recent::Reuse;
 const ALWAYS_ALIGNED: usize = 8;
 
 pub struct Mimalloc;
+
+/// Gives up the current thread's empty pages, and returns unused memory to the operating system. Memory that was freed within
+/// the last second is only returned if the server `is_idle`.
+///
+/// mimalloc only does this while it allocates. Call it about once a second on threads that allocate much, so that an idle server
+/// does not keep the buffers of its last load.
+pub fn release_unused(is_idle: bool) {
+    // SAFETY: the function has no preconditions.
+    unsafe { mi_collect(is_idle) }
+}
 
 // SAFETY: mimalloc meets the `GlobalAlloc` contract. Blocks are disjoint, aligned and at least as large as requested, a
 // failed allocation returns null, and freeing or resizing needs only the address. Every block is word-aligned by

@@ -92,10 +92,25 @@ pub(crate) fn take(layout: Layout) -> Option<*mut u8> {
     LISTS.with(|lists| {
         let block = Some(lists.newest[words].get()).filter(|block| !block.is_null())?;
         // SAFETY: the cache owns the block, and `keep` wrote the pointer to the next block at its start.
-        lists.newest[words].set(unsafe { block.cast::<*mut u8>().read() });
+        let next = unsafe { block.cast::<*mut u8>().read() };
+        lists.newest[words].set(next);
+        prefetch(next);
+        prefetch(next.wrapping_add(layout.size() - 1));
         lists.capacity_left.set(lists.capacity_left.get() + words * WORD);
         Some(block)
     })
+}
+
+/// Starts loading the cache line at `address`, so that the next allocation does not wait for it.
+#[inline(always)]
+fn prefetch(address: *const u8) {
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: a prefetch never faults, whatever the address.
+    unsafe {
+        std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(address.cast());
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    let _ = address;
 }
 
 /// Tries to cache a freed block, and returns whether it did.

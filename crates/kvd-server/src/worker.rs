@@ -131,6 +131,7 @@ async fn serve(
             now = timeouts.sweep() => {
                 protocols.rest.sweep(now);
                 reuse.release();
+                kvd_alloc::release_unused(false);
             }
             timeout = &mut drain_signal => break timeout,
         }

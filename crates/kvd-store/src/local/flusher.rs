@@ -48,6 +48,9 @@ pub(super) fn run(storage: &Storage, durability: Durability, stop: &Stop) -> any
             error!("{error}. Reads continue, but writes are rejected until kvd is restarted");
             return Ok(());
         }
+        if is_idle {
+            kvd_alloc::release_unused(true);
+        }
         let pause = engine.durability().and_then(|durability| durability.pause);
         let is_full = pause.is_some();
         match pause {

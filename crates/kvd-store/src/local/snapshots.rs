@@ -80,6 +80,7 @@ pub(super) fn run(
         };
         let made = storage.snapshots.while_made(asked, make);
         drop(turn);
+        kvd_alloc::release_unused(false);
         let failure = made.as_ref().err().map(Error::to_string);
         let is_known = failure == last_failure;
         last_failure = failure;
