@@ -64,7 +64,7 @@ enum NextInput {
 /// One worker's state for the fast path.
 pub(crate) struct FastPath {
     pub(super) worker: Rc<WorkerState>,
-    buffers: Cell<Buffers>,
+    buffers: Cell<Option<Box<Buffers>>>,
     pub(super) heads: CurrentHeads,
 }
 
@@ -81,8 +81,8 @@ impl FastPath {
         timer: &ConnectionTimer,
         read: Bytes,
     ) -> io::Result<Remaining> {
-        let mut buffers = self.buffers.take();
-        let Buffers { input, output } = &mut buffers;
+        let mut buffers = self.buffers.take().unwrap_or_default();
+        let Buffers { input, output } = &mut *buffers;
         input.extend_from_slice(&read);
         let left = loop {
             if input.is_empty() {
@@ -112,7 +112,7 @@ impl FastPath {
         };
         input.clear();
         if input.capacity().max(output.capacity()) <= KEPT_BYTES_MAX {
-            self.buffers.set(buffers);
+            self.buffers.set(Some(buffers));
         }
         Ok(left)
     }
