@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use kvd_engine::{Batch, Config, Engine, Position, Update, View, Visibility, Worker};
+use kvd_testkit::disk::SimDisk;
 use kvd_types::{
     Check, Command, Condition, Delete, Effect, Entry, Error, Key, List, ListValues, Modify, OnFailure, Page, Reply,
     Revision, Rule, Set, Transaction, Ttl,
@@ -23,7 +24,11 @@ pub(crate) fn open(visibility: Visibility, segment_buckets_max: usize) -> Engine
 
 /// Returns a store with several segments, and two absent keys that hash to the first and the last segment.
 pub(crate) fn open_with_two_far_apart() -> (Engine, u64, u64) {
-    let engine = open(Visibility::Immediate, 1);
+    with_two_far_apart(open(Visibility::Immediate, 1))
+}
+
+/// Like `open_with_two_far_apart`, for an empty store whose segments have one bucket.
+pub(crate) fn with_two_far_apart(engine: Engine) -> (Engine, u64, u64) {
     let mut client = Client::new(&engine);
     (10..20).for_each(|number| {
         client.set(number, number);
@@ -304,12 +309,30 @@ pub(crate) struct Journal {
 impl Journal {
     /// Replays the batches, which must start at revision 1 and have no gaps.
     pub(crate) fn replay(batches: &[Batch]) -> Journal {
+        Journal::of_commits(batches.iter().map(|batch| (batch.revision, batch.effects())))
+    }
+
+    /// Flushes a store that has a real journal, replays that journal, and asserts that the store matches it.
+    pub(crate) fn on_disk(engine: &Engine, disk: &SimDisk) -> Journal {
+        engine.flush(0).unwrap();
+        let mut commits = Vec::new();
+        let mut collect = |commit: kvd_journal::Commit| {
+            commits.push((commit.revision, commit.effects));
+            Ok(())
+        };
+        kvd_journal::between(disk, Revision(0), engine.revision(), &mut collect).unwrap();
+        let journal = Journal::of_commits(commits.into_iter());
+        journal.compare(engine);
+        journal
+    }
+
+    fn of_commits(commits: impl Iterator<Item = (Revision, Vec<Effect<'static>>)>) -> Journal {
         let mut states = vec![State::new()];
-        for (before, batch) in batches.iter().enumerate() {
+        for (before, (found, effects)) in commits.enumerate() {
             let revision = before as u64 + 1;
-            assert_eq!(batch.revision, Revision(revision), "the journal has a gap or is out of order");
+            assert_eq!(found, Revision(revision), "the journal has a gap or is out of order");
             let mut state = states[before].clone();
-            for effect in &batch.effects() {
+            for effect in &effects {
                 match effect {
                     Effect::Put { key, value, .. } => {
                         state.insert(number(key), (value_of(value), revision));

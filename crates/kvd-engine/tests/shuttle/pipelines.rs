@@ -3,14 +3,21 @@
 
 use std::sync::Arc;
 
-use kvd_engine::{Config, Engine, Visibility};
+use kvd_engine::{Config, Engine};
 use kvd_failpoints::Fault;
 use kvd_journal::{Options, Policy};
 use kvd_testkit::disk::SimDisk;
 use kvd_types::{Command, Condition, Delete, Epoch, Reply};
 
-use crate::client::{Client, Journal, increment, key, open, open_with_two_far_apart, put, put_if, put_until, spawn};
+use crate::client::{Client, Journal, increment, key, put, put_if, put_until, spawn, with_two_far_apart};
 use crate::run::{catches, passes};
+
+/// Opens a store with a real journal. A store whose commit queue has another consumer would not use passes.
+fn open(disk: &SimDisk) -> Engine {
+    let options = Options { epoch: Epoch(1), entropy: 1, segment_bytes: 16 << 10, policy: Policy::Interval(1_000) };
+    let config = Config { segment_buckets_max: 1, ..Config::default() };
+    Engine::recover(config, Arc::new(disk.clone()), options, 0, 1, &|_| {}).unwrap().0
+}
 
 fn set(number: u64, value: u64) -> Command<'static> {
     Command::Set(put(number, value))
@@ -18,18 +25,20 @@ fn set(number: u64, value: u64) -> Command<'static> {
 
 /// Two pipelines increment two keys in opposite orders. Neither may block the other forever or lose an increment.
 fn opposite_orders() {
-    let (engine, x, y) = open_with_two_far_apart();
+    let disk = SimDisk::new();
+    let (engine, x, y) = with_two_far_apart(open(&disk));
     let writers = [(x, y), (y, x)]
         .map(|(a, b)| spawn(&engine, move |client| client.pipeline(&[increment(a, 1), increment(b, 1)])));
     writers.into_iter().for_each(|writer| drop(writer.join().unwrap()));
     let mut client = Client::new(&engine);
     assert_eq!([x, y].map(|number| client.get(number).unwrap().0), [2, 2]);
-    Journal::of(&engine);
+    Journal::on_disk(&engine, &disk);
 }
 
 /// Readers must see a pipeline's writes in order, and a view must keep the versions that the pipeline replaces.
 fn beside_readers() {
-    let (engine, x, y) = open_with_two_far_apart();
+    let disk = SimDisk::new();
+    let (engine, x, y) = with_two_far_apart(open(&disk));
     Client::new(&engine).multi_set(&[(x, 1), (y, 1)]);
     let writer =
         spawn(&engine, move |client| client.pipeline(&[set(x, 2), set(y, 2), Command::Delete(Delete::new(key(x)))]));
@@ -47,23 +56,24 @@ fn beside_readers() {
     });
     writer.join().unwrap();
     let seen = [viewer, reader].map(|reader| reader.join().unwrap());
-    let journal = Journal::of(&engine);
+    let journal = Journal::on_disk(&engine, &disk);
     seen.iter().for_each(|seen| journal.check(seen));
 }
 
 /// Inserts keys while another writer splits segments and clears the store. The keys must match the journal.
 fn beside_splits_and_a_clear() {
-    let (engine, x, y) = open_with_two_far_apart();
+    let disk = SimDisk::new();
+    let (engine, x, y) = with_two_far_apart(open(&disk));
     let writer = spawn(&engine, move |client| client.pipeline(&[set(x, 1), set(y, 1), set(3, 1), set(4, 1)]));
     let other = spawn(&engine, |client| (client.multi_set(&[(5, 1), (6, 1), (7, 1), (8, 1)]), client.clear()));
     writer.join().unwrap();
     other.join().unwrap();
-    Journal::of(&engine);
+    Journal::on_disk(&engine, &disk);
 }
 
 /// A key that a reader has seen expire must not be revived by a write that required it to exist.
 fn beside_the_clock() {
-    let engine = open(Visibility::Immediate, 1);
+    let engine = open(&SimDisk::new());
     Client::new(&engine).try_set(put_until(1, 1, 10)).unwrap();
     let writer = spawn(&engine, |client| {
         let commands = [Command::Set(put_if(1, 2, Condition::Exists)), set(2, 2)];
@@ -82,11 +92,7 @@ fn beside_the_clock() {
 /// Two workers write to their lanes and the shared queue while the flusher takes them. A restart must find every commit.
 fn beside_the_flusher() {
     let disk = SimDisk::new();
-    let recover = || {
-        let options = Options { epoch: Epoch(1), entropy: 1, segment_bytes: 32 << 10, policy: Policy::Interval(1_000) };
-        Engine::recover(Config::default(), Arc::new(disk.clone()), options, 0, 1, &|_| {}).unwrap().0
-    };
-    let engine = recover();
+    let engine = open(&disk);
     let first = spawn(&engine, |client| (client.pipeline(&[set(1, 1), set(2, 1)]), client.set(1, 2)).0);
     let second = spawn(&engine, |client| {
         client.clear();
@@ -101,7 +107,7 @@ fn beside_the_flusher() {
     engine.close();
     engine.finish(0).unwrap();
     drop(engine);
-    assert_eq!(state(&recover()), before);
+    assert_eq!(state(&open(&disk)), before);
 }
 
 #[test]
