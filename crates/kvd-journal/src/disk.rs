@@ -63,6 +63,9 @@ pub trait DiskFile: Send + Sync {
         Ok(())
     }
 
+    /// Starts writing a range to the disk without waiting for it. This makes nothing durable, but shortens the next fsync.
+    fn start_writeback(&self, _range: Range<u64>) {}
+
     /// Frees the disk space from `offset` to the end by punching a hole, which reads as zeros. The length is unchanged.
     /// Fails with `Unsupported` if the file system cannot do this.
     fn release(&self, offset: u64) -> io::Result<()>;

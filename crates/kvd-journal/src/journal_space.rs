@@ -102,7 +102,7 @@ impl JournalSpace {
     ) -> Result<Reservation, ReserveError> {
         let mut reservation = self.reserve_bytes(needed, purpose, last)?;
         let more = (self.free_bytes() / CREDIT_SHARE).min(CREDIT_BYTES_MAX);
-        if self.has_plenty() && !failpoint!(UnreservedRoom) && self.take(more, 2 * self.headroom()) {
+        if self.is_open_and_not_full() && !failpoint!(UnreservedRoom) && self.take(more, 2 * self.headroom()) {
             reservation.bytes += more;
         }
         Ok(reservation)
@@ -110,7 +110,7 @@ impl JournalSpace {
 
     /// Returns whether the journal accepts writes and the disk is not full. Otherwise, no space is reserved in advance.
     #[inline]
-    pub(crate) fn has_plenty(&self) -> bool {
+    pub(crate) fn is_open_and_not_full(&self) -> bool {
         // Acquire: pairs with the atomic stores in `stall`, `resume` and `shut`.
         self.state.load(Ordering::Acquire) == OPEN && self.refused.load(Ordering::Acquire) == u64::MAX // pairs with `refuse_from` and `refuse_none`
     }

@@ -95,7 +95,7 @@ impl Staging {
         if self.spare.is_none() {
             self.spare = Some(Box::new(Block { bytes: Vec::with_capacity(BLOCK_BYTES), older: None }));
         }
-        if !(space.has_plenty() && self.credit.as_ref().is_some_and(|credit| credit.bytes() >= needed)) {
+        if !(space.is_open_and_not_full() && self.credit.as_ref().is_some_and(|credit| credit.bytes() >= needed)) {
             // Release the old credit first, because it may be the last space on a full disk.
             self.credit = None;
             self.credit = Some(space.reserve_ahead(needed, purpose, last())?);

@@ -3,14 +3,15 @@
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice};
+use std::num::NonZero;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::fs::{
-    AtFlags, Dir, FallocateFlags, Gid, IFlags, Mode, OFlags, Uid, fallocate, fchown, fstatvfs, ioctl_getflags,
-    ioctl_setflags, openat, renameat, unlinkat,
+    Advice, AtFlags, Dir, FallocateFlags, Gid, IFlags, Mode, OFlags, Uid, fadvise, fallocate, fchown, fstatvfs,
+    ioctl_getflags, ioctl_setflags, openat, renameat, unlinkat,
 };
 use rustix::io::{Errno, retry_on_intr};
 use rustix::process::geteuid;
@@ -200,6 +201,11 @@ impl DiskFile for RealFile {
             let count = (range.end - at).min(ZEROS.len() as u64);
             self.write_at(at, &mut [IoSlice::new(&ZEROS[..count as usize])])
         })
+    }
+
+    fn start_writeback(&self, range: Range<u64>) {
+        // Linux writes the dirty pages in the range, and keeps them cached. A write error is reported by the next fsync.
+        let _ = fadvise(&self.0, range.start, NonZero::new(range.end - range.start), Advice::DontNeed);
     }
 
     fn release(&self, offset: u64) -> io::Result<()> {

@@ -1,6 +1,7 @@
 //! Appends groups of commits to the journal, fsyncs them, and rotates segments. A single thread, the flusher, drives
 //! the writer and supplies the time.
 
+mod fast_sync;
 mod gather;
 mod replicated;
 mod rotate;
@@ -29,12 +30,6 @@ const GROUP_BYTES: u64 = 8 << 20;
 
 /// The capacity that the buffer for assembling groups retains between writes.
 const GATHERED_BYTES_KEPT: usize = 1 << 20;
-
-/// The number of bytes that are filled with zeros at once, ahead of small records that are fsynced one by one.
-const INITIALIZED_BYTES: u64 = 256 << 10;
-
-/// The largest record that is followed by zeros. For larger records, writing every block twice costs more than it saves.
-const INITIALIZED_RECORD_BYTES_MAX: u64 = 32 << 10;
 
 /// The bounds of the space reserved for deletes, which is normally an eighth of a segment.
 const HEADROOM_BYTES: RangeInclusive<u64> = 128 << 10..=1 << 20;
@@ -83,6 +78,8 @@ pub struct Writer {
     synced: u64,
     /// The offset up to which the space after `end` has been filled with zeros.
     initialized: u64,
+    /// The offset up to which the disk has been asked to write the segment.
+    written_back: u64,
     /// The value of `end` after the last mark record.
     marked: u64,
     /// The last revision appended.
@@ -141,6 +138,7 @@ impl Writer {
             end,
             synced: end,
             initialized: end,
+            written_back: end,
             marked: end,
             last,
             durable: last,
@@ -280,9 +278,7 @@ impl Writer {
         self.gathered = gathered;
         self.last = Revision(self.last.0 + count);
         failpoint!(DurableBeforeSync, self.durable = self.last);
-        if self.options.policy == Policy::Always && spent <= INITIALIZED_RECORD_BYTES_MAX {
-            self.initialize_ahead()?;
-        }
+        self.prepare_sync(spent)?;
         let mut reserved: Option<Reservation> = None;
         for Run { commits, reservation, .. } in runs.drain(..) {
             match &mut reserved {
@@ -295,23 +291,6 @@ impl Writer {
             reserved.spend(spent);
         }
         Ok(())
-    }
-
-    /// Writes zeros to the space that the next records will use.
-    ///
-    /// The first write to a preallocated block changes the file's metadata, which doubles the time of the following fsync. One
-    /// large write pays that cost for many small records.
-    fn initialize_ahead(&mut self) -> Result<(), Error> {
-        let from = self.initialized.max(self.end);
-        if from >= (self.end + INITIALIZED_RECORD_BYTES_MAX).min(self.segment.size) {
-            return Ok(());
-        }
-        self.initialized = (from + INITIALIZED_BYTES).min(self.segment.size);
-        match self.file.initialize(from..self.initialized).map_err(Error::appending(&self.segment.name(), 0)) {
-            // The zeros are optional. If the disk is full, the next record reports that.
-            Err(error) if error.is_transient() => Ok(()),
-            done => done.map_err(|error| self.fail(error)),
-        }
     }
 
     /// Durably marks the current segment as containing databases other than 0. It is updated in place, because a new

@@ -235,7 +235,7 @@ impl Writer {
         self.file = file;
         self.end = self.segment.filled;
         self.synced = self.end;
-        self.initialized = self.end;
+        (self.initialized, self.written_back) = (self.end, self.end);
         self.marked = self.end;
         // The new segment starts with the latest hard state.
         self.is_state_pending = false;

@@ -34,8 +34,9 @@ pub(super) fn journal(run: &Run<'_>) -> anyhow::Result<()> {
         for (side, is_pipelined) in [("kvd", false), (PIPELINED, true)] {
             let mut rates = [0.0; 2];
             for &(threads, label) in in_order(round, &[(1, "One thread"), (2, "Two threads")]) {
-                let (rate, flusher_ns) = once(run, threads, is_pipelined)?;
+                let (rate, writer_ns, flusher_ns) = once(run, threads, is_pipelined)?;
                 run.record(&format!("{label}: commits/s"), side, rate);
+                run.record(&format!("{label}: writer CPU per commit, ns"), side, writer_ns);
                 run.record(&format!("{label}: flusher CPU per commit, ns"), side, flusher_ns);
                 rates[threads - 1] = rate;
             }
@@ -45,8 +46,8 @@ pub(super) fn journal(run: &Run<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the commits per second, and the flusher's CPU time per commit in nanoseconds.
-fn once(run: &Run<'_>, threads: usize, is_pipelined: bool) -> anyhow::Result<(f64, f64)> {
+/// Returns the commits per second, and the CPU time per commit of the writers and of the flusher, in nanoseconds.
+fn once(run: &Run<'_>, threads: usize, is_pipelined: bool) -> anyhow::Result<(f64, f64, f64)> {
     let (data, config, opened) = (run.data()?, Config::default(), Instant::now());
     let policy = Policy::Interval(FSYNC_INTERVAL_MS);
     let options = Options { epoch: config.epoch, entropy: 1, segment_bytes: SEGMENT_BYTES, policy };
@@ -78,18 +79,20 @@ fn once(run: &Run<'_>, threads: usize, is_pipelined: bool) -> anyhow::Result<(f6
     let (length, commits_max) = (run.length(1.5), COMMITS_MAX / threads as u64);
     let measure = || write(&|elapsed, commits| elapsed >= length || commits >= commits_max);
     let (written, flusher_seconds) = with_flusher(&engine, opened, measure)?;
-    let commits = written.iter().map(|(commits, _)| *commits as f64).sum::<f64>();
-    let seconds = written.iter().map(|(_, elapsed)| elapsed.as_secs_f64()).fold(0.0, f64::max);
-    Ok((commits / seconds, flusher_seconds * 1e9 / commits))
+    let commits = written.iter().map(|(commits, ..)| *commits as f64).sum::<f64>();
+    let seconds = written.iter().map(|(_, elapsed, _)| elapsed.as_secs_f64()).fold(0.0, f64::max);
+    let writer_seconds = written.iter().map(|(.., cpu_seconds)| cpu_seconds).sum::<f64>();
+    Ok((commits / seconds, writer_seconds * 1e9 / commits, flusher_seconds * 1e9 / commits))
 }
 
-/// Sets the keys of `sequence` until `is_over(elapsed, commits)` returns true. Returns the commits and the elapsed time.
+/// Sets the keys of `sequence` until `is_over(elapsed, commits)` returns true. Returns the commits, the elapsed time, and
+/// the thread's CPU time in seconds.
 fn set_until(
     engine: &Engine,
     sequence: &[u32],
     is_pipelined: bool,
     is_over: &dyn Fn(Duration, u64) -> bool,
-) -> anyhow::Result<(u64, Duration)> {
+) -> anyhow::Result<(u64, Duration, f64)> {
     let _reuse = crate::allocator::reuse();
     let (mut worker, mut cursor, value) = (engine.worker(), KeyCursor::new(sequence, 0), keys::value(VALUE_BYTES));
     let (begun, mut commits) = (Instant::now(), 0);
@@ -116,7 +119,7 @@ fn set_until(
         commits += GROUPS_PER_CLOCK_READ * KEYS_PER_CALL as u64;
         let elapsed = begun.elapsed();
         if is_over(elapsed, commits) {
-            return Ok((commits, elapsed));
+            return Ok((commits, elapsed, own_cpu_time()));
         }
     }
 }

@@ -1,0 +1,52 @@
+//! Work that shortens later fsyncs. None of it changes what the journal contains or when it is durable.
+
+use super::{Policy, Writer};
+use crate::error::Error;
+
+/// The number of bytes that are filled with zeros at once, ahead of small records that are fsynced one by one.
+const INITIALIZED_BYTES: u64 = 256 << 10;
+
+/// The largest record that is followed by zeros. For larger records, writing every block twice costs more than it saves.
+const INITIALIZED_RECORD_BYTES_MAX: u64 = 32 << 10;
+
+/// The unsynced bytes after which the disk starts to write them.
+const WRITEBACK_BYTES: u64 = 4 << 20;
+
+impl Writer {
+    /// Prepares for the next fsyncs, after a record of `bytes` has been written.
+    pub(super) fn prepare_sync(&mut self, bytes: u64) -> Result<(), Error> {
+        match self.options.policy {
+            Policy::Always if bytes <= INITIALIZED_RECORD_BYTES_MAX => self.initialize_ahead()?,
+            Policy::Always => {}
+            Policy::Interval(_) | Policy::Off => self.write_back(),
+        }
+        Ok(())
+    }
+
+    /// Lets the disk work while commits continue. Otherwise it would be idle between fsyncs, and commits would pile up in memory
+    /// during each fsync.
+    fn write_back(&mut self) {
+        let from = self.written_back.max(self.synced);
+        if self.end - from >= WRITEBACK_BYTES {
+            self.file.start_writeback(from..self.end);
+            self.written_back = self.end;
+        }
+    }
+
+    /// Writes zeros to the space that the next records will use.
+    ///
+    /// The first write to a preallocated block changes the file's metadata, which doubles the time of the following fsync. One
+    /// large write pays that cost for many small records.
+    fn initialize_ahead(&mut self) -> Result<(), Error> {
+        let from = self.initialized.max(self.end);
+        if from >= (self.end + INITIALIZED_RECORD_BYTES_MAX).min(self.segment.size) {
+            return Ok(());
+        }
+        self.initialized = (from + INITIALIZED_BYTES).min(self.segment.size);
+        match self.file.initialize(from..self.initialized).map_err(Error::appending(&self.segment.name(), 0)) {
+            // The zeros are optional. If the disk is full, the next record reports that.
+            Err(error) if error.is_transient() => Ok(()),
+            done => done.map_err(|error| self.fail(error)),
+        }
+    }
+}
