@@ -5,7 +5,7 @@
 //! |---|---|
 //! | No watch is ahead of readers | The flusher advances VISIBLE before it adds commits |
 //! | Every commit is delivered once, in order | The feed has no gaps; a cursor that falls out of it gets an error |
-//! | Memory is bounded | Little more than `watch_bytes` is retained; the oldest commits are dropped even if unread |
+//! | Memory is bounded | Little more than `watch_bytes` is retained, in memory or on disk; older commits are dropped even if unread |
 //! | No wake-up is lost | Watches check and register under the lock that adding or loading commits takes |
 //!
 //! A store without a journal queues no commits until the first watch starts. The feed does not survive a restart: it
@@ -162,7 +162,7 @@ impl ChangeFeed {
     }
 
     pub(crate) fn watching(&self) -> WatchStats {
-        // Relaxed: both counters are only statistics.
+        // Relaxed: the counters change only under the lock, and other readers use them as statistics.
         let watches = self.watches.load(Ordering::Relaxed);
         WatchStats { watches, lagged: self.lagged.load(Ordering::Relaxed) } // Relaxed: the value is only a statistic
     }
@@ -251,10 +251,13 @@ impl ChangeFeed {
     pub(crate) fn set_bytes_min(&self, bytes: u64) {
         self.bytes_min.store(bytes, Ordering::Relaxed); // Relaxed: the setting synchronizes no other data
         self.shrink();
+        let mut kept = lock(&self.kept);
+        kept.journaled.trim(bytes);
+        self.wake_watches(kept);
     }
 
-    /// Trims the feed to `bytes_min` under memory pressure, even if that drops its only commit. Returns whether
-    /// anything was dropped.
+    /// Reduces the feed's memory to `bytes_min` under memory pressure, even if that drops its only commit. Returns whether
+    /// anything was freed.
     pub(crate) fn shrink(&self) -> bool {
         self.shrink_to(self.bytes_min())
     }
@@ -303,7 +306,7 @@ impl ChangeFeed {
         if next < oldest || next > upcoming.max(oldest) {
             return Err(NotRetained { wanted: next, oldest, newest });
         }
-        self.watches.fetch_add(1, Ordering::Relaxed); // Relaxed: the value is only a statistic
+        self.watches.fetch_add(1, Ordering::Relaxed); // Relaxed: the count only changes under the lock
         Ok(FeedCursor { next, ticket: None, claim: None, has_lagged: false })
     }
 

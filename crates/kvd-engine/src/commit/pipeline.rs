@@ -4,7 +4,10 @@
 //! `protocol`) between which no other thread enters the sequencer.
 //!
 //! A pass never waits and never reports an error. It ends before the first command that would wait, fail or change nothing,
-//! and that command then runs through `protocol`. In particular, a pass only *tries* to lock each bucket. It can therefore
+//! and that command then runs through `protocol`. If the journal lacks space or a precondition fails under the sequencer lock,
+//! the pass commits nothing, and its first command runs through `protocol` instead.
+//!
+//! A pass only *tries* to lock each bucket. It can therefore
 //! lock the buckets in any order without a deadlock, and it ends at a second write to the same bucket.
 
 use std::borrow::Cow;

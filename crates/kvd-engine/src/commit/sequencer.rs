@@ -143,12 +143,12 @@ impl Sequencer {
     /// Returns the newest revision that readers see (VISIBLE).
     #[inline]
     pub(crate) fn visible(&self) -> Revision {
-        Revision(self.visible.load(Ordering::Acquire)) // Acquire: pairs with the atomic stores in `commit` and `make_visible`
+        Revision(self.visible.load(Ordering::Acquire)) // Acquire: pairs with the atomic stores in `advance` and `make_visible`
     }
 
     /// Returns the revision of the newest commit (LAST), which may not be visible yet.
     pub(crate) fn last(&self) -> Revision {
-        Revision(self.last.load(Ordering::Acquire)) // Acquire: pairs with the atomic store in `commit`
+        Revision(self.last.load(Ordering::Acquire)) // Acquire: pairs with the atomic store in `advance`
     }
 
     pub(crate) fn now(&self) -> Now {

@@ -52,7 +52,8 @@ fn load(store: &Store, journal: &Journal, Extent { record, revisions }: Extent) 
     Ok(())
 }
 
-/// Loads the retained commits up to `revision` for good, so that their segments can be purged.
+/// Loads the retained commits up to `revision`, so that their segments can be purged. They stay in memory until they are no
+/// longer retained. The oldest are dropped if they do not fit, because small commits need more memory than disk space.
 pub(super) fn move_to_memory(store: &Store, journal: &Journal, revision: Revision) {
     while let Some(extent) = store.changes.detach_through(revision) {
         let first = *extent.revisions.start();
@@ -60,5 +61,7 @@ pub(super) fn move_to_memory(store: &Store, journal: &Journal, revision: Revisio
         if load(store, journal, extent).is_err() {
             store.changes.drop_through(first);
         }
+        store.changes.detach_through(first);
+        store.changes.shrink();
     }
 }

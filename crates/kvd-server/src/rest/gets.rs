@@ -94,7 +94,7 @@ impl FastPath {
                 }
             }
             timer.request_begins();
-            let is_part = self.answer_gets(socket, client, timer, input, output).await?;
+            let is_part = self.answer_plain(socket, client, timer, input, output).await?;
             timer.request_ends();
             if input.is_empty() {
                 break Remaining::Nothing;
@@ -119,7 +119,7 @@ impl FastPath {
 
     /// Serves and consumes the plain GETs and PUTs at the start of `input`. Returns whether the remaining input could still
     /// become a plain GET.
-    async fn answer_gets(
+    async fn answer_plain(
         &self,
         socket: &Socket,
         client: &HttpClientState,
@@ -155,7 +155,12 @@ impl FastPath {
                 },
                 NextInput::Part => break true,
                 NextInput::Other => match self.answer_put(store, &input[answered..], client, timer, output).await {
-                    Some(length) => answered += length,
+                    Some(length) if output.len() < OUTPUT_BYTES_MAX => answered += length,
+                    Some(length) => {
+                        socket.send(output, &self.worker.server.buffers).await?;
+                        answered += length;
+                        sent = answered;
+                    }
                     None => break false,
                 },
             }

@@ -54,7 +54,8 @@ impl FastPath {
             Some((put, principal))
         })?;
         timer.set_authenticated();
-        // The body is held only briefly, but it must fit in the budget like any other.
+        // The body is held only while the command runs, so it is the only one in the space set aside for small bodies. Without
+        // such space, it must fit in the shared budget.
         let (inbound, bytes) = (&self.worker.server.inbound, set.value.len());
         if inbound.allow(&Allowance::default(), bytes as u64).is_none() && !inbound.reserve().grow(bytes) {
             return None;

@@ -25,7 +25,7 @@ pub(super) fn run(storage: &Storage, durability: Durability, stop: &Stop) -> any
     let gather = if durability.fsync == Fsync::Always { Duration::ZERO } else { DELAY_MAX };
 
     let (engine, clock) = (&storage.engine, &storage.clock);
-    let mut was_full = false;
+    let (mut was_full, mut released) = (false, Instant::now());
     let (mut last, mut group) = (Flushed::default(), GroupCommit::default());
     loop {
         let until_due = |due_ms: u64| Duration::from_millis(due_ms.saturating_sub(clock.elapsed_ms()));
@@ -48,7 +48,8 @@ pub(super) fn run(storage: &Storage, durability: Durability, stop: &Stop) -> any
             error!("{error}. Reads continue, but writes are rejected until kvd is restarted");
             return Ok(());
         }
-        if is_idle {
+        if is_idle && released.elapsed() >= IDLE {
+            released = Instant::now();
             kvd_alloc::release_unused(true);
         }
         let pause = engine.durability().and_then(|durability| durability.pause);

@@ -108,7 +108,7 @@ impl Journaled {
 
     /// Reduces the memory to `bytes`. If unloading the unused chunks is not enough, the oldest commits are dropped.
     pub(super) fn shrink_to(&mut self, bytes: u64) {
-        self.unload_all_unused();
+        self.unload_unused(bytes, self.chunks.len());
         while self.memory_bytes > bytes {
             self.drop_oldest();
         }

@@ -1,5 +1,6 @@
 //! Runs the commands whose writes depend on what they read, such as scripts, as jobs. The job's replies become the session's.
 
+use kvd_engine::Scope;
 use kvd_resp::commands::{Action, Plan};
 use kvd_resp::error::RespError;
 use kvd_resp::parse::Request;
@@ -36,9 +37,8 @@ pub(crate) fn try_run_at_once(session: &mut Session<'_>, action: &Action<'_>, re
         return false;
     }
     let service = session.service;
-    let Some(done) = service.jobs.try_at_once((&service.shared, store), client_context(session), request) else {
-        return false;
-    };
+    let tried = service.jobs.try_at_once((&service.shared, store), client_context(session), request);
+    let Ok(done) = tried.inspect_err(|scope| session.job_scope.set(*scope)) else { return false };
     begin_response(session, &done);
     end_response(session, done);
     true
@@ -121,11 +121,12 @@ async fn finish(
     parts: &[Access<'_>],
     checks: &[Check<'static>],
 ) -> Result<JobResult, RespError> {
+    let scope = session.job_scope.replace(Scope::Brief);
     let (service, store) = (session.service, session.store()?);
     let client = || client_context(session);
     let run = async |supplied| {
         let mut result =
-            service.jobs.finish((&service.shared, store), client, (requests, parts), checks, supplied).await;
+            service.jobs.finish((&service.shared, store), client, (requests, parts), (checks, scope), supplied).await;
         let write_set = result.as_mut().ok().and_then(|done| done.write_set.take());
         (result, write_set)
     };

@@ -54,16 +54,16 @@ pub(crate) struct Jobs {
 }
 
 impl Jobs {
-    /// Runs a request once on this thread, unless other work should go first. Returns `None`, without any effect, if the request
-    /// must be run by [`Jobs::finish`] instead.
+    /// Runs a request once on this thread, unless other work should go first. If that does not complete the request, it has had
+    /// no effect, and the error is the scope with which [`Jobs::finish`] should start.
     pub(crate) fn try_at_once(
         &self,
         (shared, store): (&Arc<Shared>, &Store),
         client: ClientContext,
         request: Request<'_>,
-    ) -> Option<JobResult> {
+    ) -> Result<JobResult, Scope> {
         if self.busy.get() >= BRIEF || shared.contention.any_taken() {
-            return None;
+            return Err(Scope::Brief);
         }
         let begun = Instant::now();
         let job = Job { requests: &[request], checks: &[], deadline: begun + BRIEF, given: None };
@@ -73,16 +73,21 @@ impl Jobs {
         let is_small = |output_bytes| output_bytes < FREE_BYTES;
         let ran = store.with_optimistic(|transaction| runner.run(transaction, &job, client, is_small));
         self.busy.set(self.busy.get() + begun.elapsed());
-        ran.ok()
+        ran.map_err(|stop| match stop {
+            Stop::Abort(Abort::NotBrief) => Scope::Long,
+            Stop::Time if shared.long_jobs.has_capacity() => Scope::Long,
+            _ => Scope::Brief,
+        })
     }
 
-    /// Retries a job until it commits, fails or times out. `parts` describe the keys that its requests declare.
+    /// Retries a job until it commits, fails or times out. `parts` describe the keys that its requests declare, and
+    /// `scope` is that of the first run.
     pub(crate) async fn finish(
         &self,
         (shared, store): (&Arc<Shared>, &Store),
         client: impl Fn() -> ClientContext,
         (requests, parts): (&[Request<'_>], &[Access<'_>]),
-        checks: &[Check<'static>],
+        (checks, mut scope): (&[Check<'static>], Scope),
         given: Option<Arc<SuppliedKeys>>,
     ) -> Result<JobResult, RespError> {
         let time_max = time_limit(shared.server.config.script.time_max, requests);
@@ -92,7 +97,7 @@ impl Jobs {
             // Stop waiting for other jobs after half of the time limit.
             Box::pin(timeout(time_max / 2, shared.contention.wait_for_holders(parts))).await.unwrap_or(());
         }
-        let (mut scope, mut conflicts, mut brief_runs) = (Scope::Brief, 0, 0);
+        let (mut conflicts, mut brief_runs) = (0, 0);
         loop {
             if self.busy.get() >= BRIEF {
                 self.busy.take();

@@ -18,11 +18,11 @@ pub(crate) mod responses;
 pub(crate) mod subscriptions;
 pub(crate) mod tracking;
 
-use kvd_engine::Engine;
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kvd_engine::Position;
+use kvd_engine::{Engine, Position, Scope};
 use kvd_resp::commands::CommandSpec;
 use kvd_resp::encode::Output;
 use kvd_resp::error::{LOADING, RespError};
@@ -74,6 +74,8 @@ pub(crate) struct Session<'s> {
     pub(crate) is_follower: bool,
     /// Whether this follower has reached a read index obtained after the current requests arrived.
     pub(crate) has_read_index: bool,
+    /// The scope with which the next job starts. It is `Long` if a first attempt at that job has already proved too long.
+    pub(crate) job_scope: Cell<Scope>,
     /// Whether reads in a cluster use a level weaker than linearizable. The first request that is not a read ends that.
     pub(crate) is_relaxed: bool,
     /// The state for push messages. `None` unless the client subscribes, tracks keys or runs MONITOR.
@@ -134,6 +136,7 @@ impl<'s> Session<'s> {
             confirms: false,
             is_follower: false,
             has_read_index: false,
+            job_scope: Cell::new(Scope::Brief),
             is_relaxed: false,
             listener: None,
             outbox: Outbox::new(),
