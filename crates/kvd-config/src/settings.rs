@@ -129,7 +129,7 @@ pub struct History {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Watch {
-    /// The size, in bytes, of the buffer of recent commits kept for watches.
+    /// The size, in bytes, of the recent commits kept for watches.
     #[serde(with = "units::size")]
     pub retain_bytes: usize,
 }

@@ -23,7 +23,7 @@ pub struct Config {
     /// [`Engine::recover`](crate::Engine::recover) sets up its own journal.
     pub journal: bool,
     /// The number of bytes of recent commits retained for watches, once there is a journal or a watch. It can be
-    /// exceeded by one commit, and is capped at one eighth of the memory limit.
+    /// exceeded by one commit, or by one chunk of the journal, and is capped at one eighth of the memory limit.
     pub watch_bytes: u64,
     /// The TTL of values that are set without one, in milliseconds. With `None`, they never expire.
     pub default_ttl_ms: Option<u64>,

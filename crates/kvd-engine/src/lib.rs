@@ -46,7 +46,8 @@
 //! ```
 //!
 //! Fast path: a single-key commit needs no node if no reader needs the old version (checked in SEQ). The record is
-//! stored in the slot in SEQ, just before VISIBLE advances.
+//! stored in the slot in SEQ, just before VISIBLE advances. The consecutive writes of a pipeline take this path together,
+//! and enter SEQ only once (see `pipeline`).
 //!
 //! **Reads are wait-free.** They only perform loads and never retry, even if a writer is descheduled mid-commit.
 //!
@@ -125,9 +126,9 @@
 //! # Watches
 //!
 //! [`Engine::watch`] delivers all visible commits in order, from a given revision. The flusher adds the journaled
-//! batches to a shared in-memory buffer (`change_feed`). A watch has no queue of its own, so a slow watch uses no extra
-//! memory, but fails once it falls out of the buffer. A store without a journal starts queueing commits when its first
-//! watch starts.
+//! batches to a shared feed (`change_feed`). A watch has no queue of its own, and fails once it falls out of the feed. A
+//! standalone store with a journal keeps the feed on disk, and [`Engine::load_for_watches`] reads the parts that watches
+//! need. A store without a journal starts queueing commits when its first watch starts.
 //!
 //! # Memory reclamation
 //!

@@ -40,7 +40,11 @@ fn command(random: &mut SmallRng) -> Command<'static> {
 fn journal(engine: &Engine, disk: &SimDisk) -> Vec<Commit> {
     engine.flush(0).unwrap();
     let mut commits = Vec::new();
-    kvd_journal::between(disk, Revision(0), engine.revision(), &mut |commit| Ok(commits.push(commit))).unwrap();
+    let mut collect = |commit| {
+        commits.push(commit);
+        Ok(())
+    };
+    kvd_journal::between(disk, Revision(0), engine.revision(), &mut collect).unwrap();
     commits
 }
 

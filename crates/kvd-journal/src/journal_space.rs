@@ -112,7 +112,8 @@ impl JournalSpace {
     #[inline]
     pub(crate) fn is_open_and_not_full(&self) -> bool {
         // Acquire: pairs with the atomic stores in `stall`, `resume` and `shut`.
-        self.state.load(Ordering::Acquire) == OPEN && self.refused.load(Ordering::Acquire) == u64::MAX // pairs with `refuse_from` and `refuse_none`
+        let is_open = self.state.load(Ordering::Acquire) == OPEN;
+        is_open && self.refused.load(Ordering::Acquire) == u64::MAX // pairs with `refuse_from` and `refuse_none`
     }
 
     fn reserve_bytes(

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | No watch is ahead of readers | The flusher advances VISIBLE before it adds commits |
 //! | Every commit is delivered once, in order | The feed has no gaps; a cursor that falls out of it gets an error |
-//! | Memory is bounded | Little more than `watch_bytes` is retained, in memory or on disk; older commits are dropped even if unread |
+//! | Memory is bounded | About `watch_bytes` is retained, in memory or on disk; older commits are dropped even if unread |
 //! | No wake-up is lost | Watches check and register under the lock that adding or loading commits takes |
 //!
 //! A store without a journal queues no commits until the first watch starts. The feed does not survive a restart: it

@@ -53,7 +53,7 @@ pub(crate) fn key_of<'c, 'k>(command: &'c Command<'k>) -> Option<&'c Key<'k>> {
 }
 
 /// Commits as many of the first `commands` as possible, and passes their replies to `answer`. Returns their number. `hashed`
-/// holds the hash of each command's key.
+/// holds the hash of each command's key. There must be at most 64 commands.
 pub(crate) fn commit(
     store: &Store,
     worker: &mut Worker,
@@ -71,8 +71,9 @@ pub(crate) fn commit(
     let mut count = 0;
     if let Some((first, counted)) = try_pass(store, worker, journal, commands, hashed, &mut replies) {
         count = replies.len();
-        if let Some(key) = key_of(&commands[0]).filter(|_| counted) {
-            resize(store.index_of(key.database()), worker, &hashed[..count]);
+        for at in (0..count).filter(|at| counted & 1 << at != 0) {
+            let key = key_of(&commands[at]).expect("the command was committed");
+            resize(store.index_of(key.database()), worker, &hashed[at..=at]);
         }
         after_commits(store, worker, count);
         worker.trash.submit_if_full();
@@ -90,8 +91,8 @@ pub(crate) fn commit(
     count
 }
 
-/// Runs one pass, and adds a reply for each commit to `replies`. Returns the first revision and whether keys were added or
-/// removed, or `None` if nothing was committed.
+/// Runs one pass, and adds a reply for each commit to `replies`. Returns the first revision and a bit for each
+/// commit that added or removed a key, or `None` if nothing was committed.
 fn try_pass(
     store: &Store,
     worker: &mut Worker,
@@ -99,7 +100,7 @@ fn try_pass(
     commands: &[Command<'_>],
     hashed: &[Hashed<'_>],
     replies: &mut Vec<Reply>,
-) -> Option<(Revision, bool)> {
+) -> Option<(Revision, u64)> {
     let database = key_of(commands.first()?)?.database();
     let mut memory_left = Some(limit::available_bytes(store, worker)).filter(|bytes| *bytes > 0)?;
     let guard = worker.reader.pin();
@@ -158,9 +159,9 @@ fn try_pass(
     });
     let first = seq.commit_each(&delta, journal.map(|_| &mut worker.lane), publishers);
     drop(seq);
-    let mut counted = false;
-    for write in prepared {
-        counted |= write.target.account(index, write.expiry, &guard);
+    let mut counted = 0;
+    for (at, write) in prepared.into_iter().enumerate() {
+        counted |= u64::from(write.target.account(index, write.expiry, &guard)) << at;
         if let Some(record) = write.target.replaced() {
             worker.trash.retire(record.into_garbage());
         }

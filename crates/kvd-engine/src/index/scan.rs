@@ -19,13 +19,20 @@ impl Index {
     /// Prefetches the buckets of `keys`, and then their records.
     #[inline]
     pub(crate) fn prefetch(&self, keys: &[Hashed<'_>], guard: &Guard<'_>) {
+        self.prefetch_buckets(keys, guard);
         let root = self.newest(guard);
-        for key in keys {
-            root.table.prefetch(self.hashing.place(*key, root.is_keyed), guard);
-        }
         for key in keys {
             let place = root.place(*key, &self.hashing, guard);
             place.bucket.prefetch(Word::tag_of(place.hash));
+        }
+    }
+
+    /// Prefetches only the buckets of these keys. Unlike `prefetch`, this does not wait for any of them.
+    #[inline]
+    pub(crate) fn prefetch_buckets(&self, keys: &[Hashed<'_>], guard: &Guard<'_>) {
+        let root = self.newest(guard);
+        for key in keys {
+            root.table.prefetch(self.hashing.place(*key, root.is_keyed), guard);
         }
     }
 

@@ -158,6 +158,12 @@ impl OptimisticTxn {
         }
     }
 
+    /// Starts loading a key's bucket into the CPU cache, for a key that the transaction is likely to use soon.
+    pub fn prefetch(&mut self, database: Database, key: &[u8]) {
+        let index = self.engine.parts().index_of(database);
+        index.prefetch_buckets(&[index.hash(key)], &self.worker.reader.pin());
+    }
+
     /// Returns the time that the transaction uses for expiry.
     pub fn now(&self) -> Now {
         self.now

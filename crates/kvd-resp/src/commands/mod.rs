@@ -242,20 +242,24 @@ impl CommandSpec {
 /// Looks up the command that `request` names. Fails if the command is unknown or has the wrong number of arguments.
 #[inline]
 pub fn find(request: &Request<'_>) -> Result<&'static CommandSpec, RespError> {
-    // GET and SET are the most frequent commands, so they skip the hash lookup.
+    // The most frequent commands skip the hash lookup.
     match (request.get(0), request.len()) {
         (b"GET" | b"get", 2) => Ok(GET),
         (b"SET" | b"set", 3..) => Ok(const { named(b"set") }),
+        (b"INCR" | b"incr", 2) => Ok(const { named(b"incr") }),
+        (b"EXPIRE" | b"expire", 3..) => Ok(const { named(b"expire") }),
+        (b"EVAL" | b"eval", 3..) => Ok(const { named(b"eval") }),
+        (b"EVALSHA" | b"evalsha", 3..) => Ok(const { named(b"evalsha") }),
         _ => find_other(request),
     }
 }
 
 pub const GET: &CommandSpec = named(b"get");
 
-/// Looks up a command with a three-letter name at compile time.
-const fn named(name: &[u8; 3]) -> &'static CommandSpec {
+/// Looks up a command at compile time.
+const fn named(name: &[u8]) -> &'static CommandSpec {
     let mut at = 0;
-    while !matches!(RECORDS[at].name.as_bytes(), [a, b, c] if *a == name[0] && *b == name[1] && *c == name[2]) {
+    while !RECORDS[at].name.as_bytes().eq_ignore_ascii_case(name) {
         at += 1;
     }
     &RECORDS[at]
@@ -318,7 +322,7 @@ const fn place(name: &[u8]) -> usize {
 /// Looks up a command, or its subcommand `sub`, ignoring case.
 pub fn lookup(name: &[u8], sub: Option<&[u8]>) -> Option<&'static CommandSpec> {
     let Some(sub) = sub else {
-        return indexed(name).filter(|_| !name.iter().any(|byte| *byte == b'|'));
+        return if name.contains(&b'|') { None } else { indexed(name) };
     };
     let mut whole = [0; NAME_BYTES_MAX];
     let mut len = 0;
@@ -336,10 +340,7 @@ fn indexed(name: &[u8]) -> Option<&'static CommandSpec> {
     let mut place = place(name);
     loop {
         let record = &RECORDS[usize::from(INDEX[place]).checked_sub(1)?];
-        // The names in the table are in lower case.
-        if record.name.len() == name.len()
-            && record.name.bytes().zip(name).all(|(own, given)| own == given.to_ascii_lowercase())
-        {
+        if record.name.as_bytes().eq_ignore_ascii_case(name) {
             return Some(record);
         }
         place = (place + 1) % PLACES;

@@ -68,7 +68,7 @@ pub(super) fn text(version: &str, stats: &StatsAnswer, cluster: OfCluster<'_>) -
     text.one(
         "kvd_watch_retained_bytes",
         GAUGE,
-        "Size of the commits retained for watches.",
+        "Memory used by the commits retained for watches.",
         stats.watch.retained_bytes,
     );
 

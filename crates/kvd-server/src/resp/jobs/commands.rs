@@ -102,8 +102,8 @@ pub(crate) struct Context {
     time: Option<Duration>,
     /// The number of lines that this run has logged.
     logged: usize,
-    /// A random number generator: a keyed hash and the counter that it hashes.
-    random: (RandomState, u64),
+    /// The state of a SplitMix64 generator (Steele, Lea, Flood 2014).
+    random: u64,
     /// Reusable buffers for a script's command and its response.
     call: (Requests, Output),
 }
@@ -131,7 +131,7 @@ impl Context {
             time: None,
 
             logged: 0,
-            random: Default::default(),
+            random: RandomState::new().hash_one(()),
             call: Default::default(),
         }
     }
@@ -163,8 +163,10 @@ impl Context {
     }
 
     pub(crate) fn random(&mut self) -> u64 {
-        self.random.1 += 1;
-        self.random.0.hash_one(self.random.1)
+        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.random ^ self.random >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ mixed >> 31
     }
 
     /// Returns the error text for a script that ran out of memory. On a worker thread, aborts instead so that the

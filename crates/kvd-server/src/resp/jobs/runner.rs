@@ -203,6 +203,9 @@ impl Runner {
         context.transaction.savepoint();
         context.is_read_only = eval.is_read_only || script.is_read_only();
         context.has_keys = !eval.keys().is_empty();
+        if let Some(key) = eval.keys().first() {
+            context.transaction.prefetch(database, key);
+        }
         let run = Run {
             keys: eval.keys(),
             arguments: eval.arguments(),

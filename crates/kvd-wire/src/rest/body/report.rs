@@ -126,7 +126,7 @@ pub struct WatchStats {
     pub watches: u64,
     /// The number of watches that were closed because they fell too far behind.
     pub lagged: u64,
-    /// The size of the commits retained for watches, in bytes.
+    /// The memory used by the commits retained for watches, in bytes. Commits that are only on disk do not count.
     pub retained_bytes: u64,
 }
 
