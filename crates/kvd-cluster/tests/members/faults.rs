@@ -15,7 +15,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::runtime::Builder;
 use tokio::sync::RwLock;
 
-use crate::members::group::{Group, read, read_at, write};
+use crate::members::group::{Group, SHORT_ELECTION, read, read_at, write};
 use crate::members::network::Network;
 use crate::members::time::pass;
 
@@ -183,7 +183,7 @@ async fn fault(group: &mut Group, random: &mut SmallRng) {
 /// Runs a cluster through random faults. Returns the number of acknowledged writes. Fails as soon as a member halts,
 /// because the members can then never converge.
 async fn run(seed: u64) -> Result<usize, String> {
-    let group = Group::of_three(seed).await;
+    let group = Group::of_three(seed, SHORT_ELECTION).await;
     let network = group.network.clone();
     tokio::select! {
         result = run_faults(group, seed) => result,

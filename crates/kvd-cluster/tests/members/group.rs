@@ -14,8 +14,11 @@ use kvd_types::{Command, Database, Epoch, Key, Reply, Revision, Set};
 use crate::members::network::{Network, address};
 use crate::members::time;
 
-/// A short election timeout, so that leaders change often.
-const ELECTION_TIMEOUT: Duration = Duration::from_millis(150);
+/// An election timeout for tests in which the leader should change often.
+pub(crate) const SHORT_ELECTION: Duration = Duration::from_millis(150);
+
+/// An election timeout for tests that expect the leader to stay, even on a busy machine.
+pub(crate) const LONG_ELECTION: Duration = Duration::from_secs(2);
 
 pub(crate) fn options(life: u64) -> Options {
     Options { epoch: Epoch(7), entropy: life, segment_bytes: 1 << 20, policy: Policy::Always }
@@ -44,11 +47,7 @@ pub(crate) struct Group {
 
 impl Group {
     /// Bootstraps a single-member cluster from the standalone store on `disk`.
-    pub(crate) async fn bootstrap(seed: u64, disk: SimDisk) -> Group {
-        Group::bootstrap_with(seed, disk, ELECTION_TIMEOUT).await
-    }
-
-    pub(crate) async fn bootstrap_with(seed: u64, disk: SimDisk, election_timeout: Duration) -> Group {
+    pub(crate) async fn bootstrap(seed: u64, disk: SimDisk, election_timeout: Duration) -> Group {
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         bootstrap(&shared, config(), options(1), peer(1), 1_000).unwrap();
         drop(shared);
@@ -59,8 +58,8 @@ impl Group {
         group
     }
 
-    pub(crate) async fn of_three(seed: u64) -> Group {
-        let mut group = Group::bootstrap(seed, SimDisk::new()).await;
+    pub(crate) async fn of_three(seed: u64, election_timeout: Duration) -> Group {
+        let mut group = Group::bootstrap(seed, SimDisk::new(), election_timeout).await;
         for id in [2, 3] {
             group.add(id).await;
         }

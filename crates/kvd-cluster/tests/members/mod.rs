@@ -9,7 +9,7 @@ mod time;
 use kvd_testkit::disk::SimDisk;
 use kvd_types::Revision;
 
-use crate::members::group::{Group, read, read_at, write};
+use crate::members::group::{Group, LONG_ELECTION, read, read_at, write};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn standalone_store_keeps_its_data_when_converted_to_a_cluster() {
@@ -26,7 +26,7 @@ async fn standalone_store_keeps_its_data_when_converted_to_a_cluster() {
         engine.close();
         engine.finish(0).unwrap();
     }
-    let mut group = Group::bootstrap(1, disk).await;
+    let mut group = Group::bootstrap(1, disk, LONG_ELECTION).await;
     let leader = group.leader().await;
     assert_eq!(read(&group.running[&leader].engine, "before").as_deref(), Some("1"));
     assert_eq!(write(&group.running[&leader].engine, "after", "2").await, Ok(Revision(2)));
@@ -48,7 +48,7 @@ async fn standalone_store_keeps_its_data_when_converted_to_a_cluster() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_far_behind_gets_a_snapshot() {
     let _alone = faults::INJECTION_LOCK.read().await;
-    let mut group = Group::of_three(2).await;
+    let mut group = Group::of_three(2, LONG_ELECTION).await;
     let leader = group.leader().await;
     let behind = [1, 2, 3].into_iter().find(|id| *id != leader).unwrap();
     group.stop(behind).await;

@@ -15,7 +15,7 @@ use crate::members::group::{Group, config, options, read, write};
 use crate::members::time::until;
 
 async fn group_of(size: u64) -> Group {
-    let mut group = Group::bootstrap_with(size, SimDisk::new(), Duration::from_secs(1)).await;
+    let mut group = Group::bootstrap(size, SimDisk::new(), Duration::from_secs(1)).await;
     for machine in 2..=size {
         group.add(machine).await;
     }
