@@ -213,6 +213,11 @@ impl Journal {
         })?
     }
 
+    /// Returns whether `file` is the segment that receives new commits.
+    pub(crate) fn is_active_segment(&self, file: &str) -> bool {
+        lock(&self.writer_state).as_ref().is_some_and(|writer_state| writer_state.writer.is_active_segment(file))
+    }
+
     /// Returns whether this process has created a journal segment. After a startup on a full disk, there is none until
     /// space is freed. Until then the starting revision is not on disk, so no snapshot may be taken at that revision.
     pub(crate) fn has_begun(&self) -> bool {
@@ -325,8 +330,8 @@ impl Engine {
         journal.note_failure(store, writer_state.writer.close(store.wall_ms(now_ms)))
     }
 
-    /// Returns the name of a file that recovery needs but that was removed or truncated, with a description of the
-    /// loss. The data is still in memory, so a new snapshot repairs the loss.
+    /// Returns the name of a file that recovery needs but that was removed, truncated or found damaged, with a
+    /// description of the loss. The data is still in memory, so a new snapshot repairs the loss.
     ///
     /// Do not call it while a snapshot is being taken. Panics if the store has no journal.
     pub fn lost_file(&self) -> Option<(String, String)> {
@@ -337,7 +342,7 @@ impl Engine {
         match journal.snapshots.check_files() {
             Err(JournalError::Missing { file, what } | JournalError::Damaged { file, what, .. }) => Some((file, what)),
             // The writer will detect any other error itself.
-            _ => None,
+            _ => lock(&journal.damage).clone(),
         }
     }
 

@@ -20,6 +20,8 @@ pub(crate) struct Journal {
     pub(crate) snapshots: Snapshots,
     /// Whether a snapshot is being taken.
     pub(crate) has_snapshot_begun: AtomicBool,
+    /// The file and the description of damage that a read for a watch found, until a snapshot replaces the file.
+    pub(crate) damage: Mutex<Option<(String, String)>>,
     pub(crate) policy: Policy,
     /// The newest revision on disk.
     pub(crate) durable: AtomicU64,
@@ -81,6 +83,7 @@ impl Journal {
             room: writer.room(),
             snapshots: writer.snapshots(),
             has_snapshot_begun: AtomicBool::new(false),
+            damage: Mutex::new(None),
             policy,
             durable: AtomicU64::new(writer.durable().0),
             bytes: AtomicU64::new(found_bytes),

@@ -7,6 +7,7 @@ use kvd_journal::Error;
 use crate::durability::snapshot::SnapshotResult;
 use crate::durability::watch_backlog;
 use crate::store::{Engine, Worker};
+use crate::sync::lock;
 
 /// The delay before an automatic snapshot is retried after a failure.
 const RETRY: Duration = Duration::from_secs(60);
@@ -137,6 +138,11 @@ fn make(
     now_ms: &dyn Fn() -> u64,
 ) -> Result<Option<SnapshotResult>, Error> {
     let mut lost = engine.lost_file();
+    let damage = lock(&engine.journal().damage).clone();
+    if damage.as_ref().is_some_and(|(file, _)| engine.journal().is_active_segment(file)) {
+        // Recovery would read the damaged segment from its beginning.
+        engine.journal().leave_segment(engine.parts())?;
+    }
     let mut made = try_to_make(engine, worker, goes_on, now_ms);
     match &made {
         Err(Error::Damaged { file, what, .. }) if !engine.journal().is_member() => {
@@ -149,6 +155,8 @@ fn make(
         _ => {}
     }
     if let Ok(Some(made)) = &mut made {
+        // Damage that was found during the snapshot needs another one.
+        lock(&engine.journal().damage).take_if(|found| damage.as_ref() == Some(found));
         let damaged = &mut made.purged.damaged;
         damaged.extend(lost.filter(|(file, _)| damaged.iter().all(|(known, _)| known != file)));
         if !damaged.is_empty() {

@@ -8,6 +8,7 @@ use kvd_types::Revision;
 use crate::commit::change_feed::Extent;
 use crate::durability::journal::Journal;
 use crate::store::{Engine, Store};
+use crate::sync::lock;
 
 /// Segments are kept for watches only while the free disk space is at least this many times the retained bytes.
 const FREE_SPACE_FACTOR: u64 = 4;
@@ -17,10 +18,15 @@ impl Engine {
     /// and wakes `waker` as soon as one is. Meant for a thread that may block. Panics if the store has no journal.
     ///
     /// After a [transient](Error::is_transient) error, call it again later. After any other error, the unreadable commits are no
-    /// longer retained, and the watches that need them end.
+    /// longer retained, and the watches that need them end. Damage also makes a snapshot due, because recovery may need the
+    /// same file.
     pub fn load_for_watches(&self, waker: &Waker) -> Result<bool, Error> {
         let Some(extent) = self.parts().changes.wanted(waker) else { return Ok(false) };
-        load(self.parts(), self.journal(), extent).map(|()| true)
+        let loaded = load(self.parts(), self.journal(), extent);
+        if let Err(Error::Damaged { file, what, .. }) = &loaded {
+            *lock(&self.journal().damage) = Some((file.clone(), what.clone()));
+        }
+        loaded.map(|()| true)
     }
 
     /// Purges the files that neither the two newest snapshots nor watches need, without taking a new snapshot. Panics if the
@@ -57,7 +63,7 @@ fn load(store: &Store, journal: &Journal, Extent { record, revisions }: Extent) 
 pub(super) fn move_to_memory(store: &Store, journal: &Journal, revision: Revision) {
     while let Some(extent) = store.changes.detach_through(revision) {
         let first = *extent.revisions.start();
-        // The purge matters more than the watches. A watch that needs these commits is told that they are gone.
+        // The purge matters more than the watches. A watch that needs these commits ends with `lagged`.
         if load(store, journal, extent).is_err() {
             store.changes.drop_through(first);
         }

@@ -1,8 +1,9 @@
 //! Tests that a store with a journal serves watches from its journal, and keeps commits in memory only while they are read.
 
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
-use kvd_engine::{Config, Engine, NotRetained, Watch};
+use kvd_engine::{Config, Engine, NotRetained, Schedule, Watch};
 use kvd_journal::{Options, Policy};
 use kvd_testkit::disk::{Call, SimDisk};
 use kvd_types::*;
@@ -144,4 +145,34 @@ fn unreadable_commits_end_only_the_watches_that_need_them() {
     let oldest = catch_up(&engine, &mut watch).unwrap_err().oldest;
     write(&engine, 10);
     catch_up(&engine, &mut engine.watch(Some(oldest)).unwrap()).unwrap();
+}
+
+#[test]
+fn damage_that_a_watch_finds_is_repaired_by_a_snapshot() {
+    // The damaged segment is the active one after 50 commits, and an older one after 500.
+    for count in [50, 500] {
+        let disk = SimDisk::new();
+        let engine = open(&disk, 0);
+        let mut schedule = Schedule::new(u64::MAX, Duration::MAX, 0);
+        write(&engine, count);
+        let first = disk.names().into_iter().filter(|name| name.ends_with(".journal")).min().unwrap();
+        let mut bytes = disk.bytes(&first);
+        bytes[1_000] ^= 1;
+        disk.put(&first, bytes);
+        assert!(!schedule.is_due(&engine, 1_000));
+
+        let mut watch = engine.watch(Some(Revision(1))).unwrap();
+        assert!(watch.poll_commits(&mut Context::from_waker(Waker::noop()), 1).is_pending());
+        assert!(matches!(engine.load_for_watches(Waker::noop()), Err(kvd_journal::Error::Damaged { .. })));
+        assert!(schedule.is_due(&engine, 2_000));
+        schedule.take_snapshot(&engine, &mut engine.worker(), &|| true, &|| 2_000).unwrap().unwrap();
+        assert!(!schedule.is_due(&engine, 3_000));
+
+        write(&engine, 1);
+        drop(watch);
+        engine.close();
+        engine.finish(3_000).unwrap();
+        drop(engine);
+        assert_eq!(open(&disk, 0).revision(), Revision(count + 1));
+    }
 }

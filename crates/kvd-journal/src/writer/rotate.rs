@@ -94,6 +94,11 @@ impl Writer {
         self.rotate(0, segment_capacity(&self.options, &*self.disk), 0)
     }
 
+    /// Returns whether `file` is the segment that receives new commits.
+    pub fn is_active_segment(&self, file: &str) -> bool {
+        self.segment.name() == file
+    }
+
     /// Starts a new segment if space is low or a reservation was rejected, and returns whether it did. The flusher
     /// calls this in every cycle.
     ///

@@ -5,6 +5,7 @@ use std::task::{Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+use kvd_journal::Error;
 use tracing::warn;
 
 use super::helper::Stop;
@@ -30,6 +31,13 @@ pub(super) fn run(storage: &Storage, stop: &Stop) -> anyhow::Result<()> {
             Err(error) if error.is_transient() => {
                 warn!("cannot read the journal for a watch, which will wait: {error}");
                 stop.wait(RETRY);
+            }
+            // The messages of these errors give advice for a failed start, which does not apply to a running server.
+            Err(Error::Damaged { file, what, .. }) => {
+                warn!("{file} is damaged: {what}. A watch ends as lagged, and kvd takes a snapshot to replace the file")
+            }
+            Err(Error::Io { file, cause, .. }) => {
+                warn!("cannot read {file} for a watch, which ends as lagged: {cause}")
             }
             Err(error) => warn!("cannot read the journal for a watch, which will end as lagged: {error}"),
         }
