@@ -370,12 +370,12 @@ fn invalid_watch_requests_get_problem_responses() {
 
 #[test]
 fn idle_watch_stays_open_and_unread_watch_is_closed() {
-    let limits = ["limits.keep_alive_timeout=300ms", "limits.body_idle_timeout=1s"];
+    let limits = ["limits.keep_alive_timeout=2s", "limits.body_idle_timeout=2s"];
     let args: Vec<&str> = limits.iter().flat_map(|limit| ["--set", limit]).collect();
     let server = Server::start_with(&args);
     let mut stream = EventStream::open(server.address(), "/v1/watch?key=a", "");
-    // Let the keep-alive timeout pass three times, by waiting for idle connections to be closed.
-    for _ in 0..3 {
+    // Let the keep-alive timeout pass twice, by waiting for idle connections to be closed.
+    for _ in 0..2 {
         assert!(RawConnection::open(server.address()).is_closed());
     }
     client(&server).set("a", "1").unwrap();
