@@ -138,9 +138,11 @@ impl World {
             Condition::AnyOf(tags) => alive.is_some_and(|entry| tags[0].revision == entry.revision),
             _ => true,
         };
+        let may_be_cut = self.chronicle.may_be_cut(&key, self.depth, self.last);
         let reply = self.run(&Command::Rollback(Rollback { key: key.clone(), to, condition }));
         match old {
             Err(error) => assert_eq!(reply, Err(error)),
+            Ok(None) if may_be_cut && reply == Err(Error::VersionDropped { revision: to }) => {}
             Ok(None) => assert_eq!(reply, Err(Error::NoVersion { revision: to })),
             Ok(Some(_)) if !holds => assert!(matches!(reply, Err(Error::PreconditionFailed { .. })), "{reply:?}"),
             Ok(Some(old)) => {
@@ -176,6 +178,18 @@ impl World {
             }
         }
     }
+}
+
+#[test]
+fn version_dropped_above_a_pinned_deletion_is_not_reported_as_absent() {
+    let mut world = World::new(1, 1, false);
+    let set = || Step::Set { key: 4, size: 0, ttl: Ttl::None };
+    let delete = || Step::Delete { key: 4 };
+    for step in [set(), Step::BeginView, delete(), Step::BeginView, set(), delete(), set()] {
+        world.step(step);
+    }
+    let revision = Revision(3);
+    assert_eq!(world.run(&Command::GetAt { key: key(4), revision }), Err(Error::VersionDropped { revision }));
 }
 
 fn keys() -> impl Strategy<Value = Vec<u8>> {

@@ -70,11 +70,13 @@ impl<'g> KeyHistory<'g> {
                 DecodedWord::Empty | DecodedWord::Tombstone(_) | DecodedWord::Link(_) => return past,
             };
             if revision <= visible {
-                if matches!(content, Content::Deleted(_)) && revision.0 <= depth.forgotten {
-                    return past;
-                }
+                // Check the depth first. Beyond it, the chain may have gaps, so a deletion there does not prove that the
+                // key was absent until the oldest retained version.
                 if past.versions.len() > depth.older {
                     past.is_truncated = true;
+                    return past;
+                }
+                if matches!(content, Content::Deleted(_)) && revision.0 <= depth.forgotten {
                     return past;
                 }
                 past.versions.push(HistoryVersion { revision, content });
