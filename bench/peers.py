@@ -62,11 +62,12 @@ def encode(*words: object) -> bytes:
     return (f"*{len(words)}\r\n" + "".join(f"${len(str(word))}\r\n{word}\r\n" for word in words)).encode()
 
 
-def receive(connection: socket.socket, expected: bytes) -> None:
-    while expected:
-        part = connection.recv(len(expected))
-        expect("a reply", part, expected[: len(part) or None])
-        expected = expected[len(part) :]
+def wait_until(what: str, is_done: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + 60
+    while not is_done():
+        if time.monotonic() > deadline:
+            sys.exit(f"error: timed out waiting for {what}")
+        time.sleep(0.02)
 
 
 class Server:
@@ -94,9 +95,6 @@ class Server:
 
     def ask(self, *words: object) -> str:
         return output(self.tools / "valkey-cli", "-e", "-p", self.port, *words)
-
-    def connect(self) -> socket.socket:
-        return socket.create_connection(("127.0.0.1", self.port), timeout=60)
 
     def fill(self, keys: range) -> None:
         """Sets 16-byte keys to 64-byte values. The names are those that valkey-benchmark generates."""
@@ -150,44 +148,27 @@ def command(requests: int, depth: int, *words: object) -> Workload:
 
 
 def setbit(server: Server) -> list[float]:
-    """Changes a bit with every request, because the peers log only changes. valkey-benchmark cannot vary the offset."""
-    requests, depth = 160_000, 16
-    bitmaps = requests // BITS + 1
-    commands = [encode("SETBIT", f"bits:{n % bitmaps}", n // bitmaps, 1) for n in range(requests)]
-    batches = [b"".join(commands[first : first + depth]) for first in range(0, requests, depth)]
-    for bitmap in range(bitmaps):
-        server.ask("SETBIT", f"bits:{bitmap}", BITS - 1, 0)
-    with contextlib.ExitStack() as stack:
-        connections = [stack.enter_context(server.connect()) for _ in range(CONNECTIONS)]
-
-        def load() -> None:
-            for turn in range(len(batches) + CONNECTIONS):
-                connection = connections[turn % CONNECTIONS]
-                if turn >= CONNECTIONS:
-                    receive(connection, b":0\r\n" * depth)
-                if turn < len(batches):
-                    connection.sendall(batches[turn])
-
-        return [server.cpu_us(requests, load)]
+    """Sets and clears a bit in turn, because the peers log only changes."""
+    requests = 160_000
+    server.ask("SETBIT", "bits", BITS - 1, 0)
+    return [server.cpu_us(requests, lambda: server.benchmark(requests, 16, "SETBIT", "bits", 0, 1, ";", "SETBIT", "bits", 0, 0))]
 
 
 def publish(server: Server) -> list[float]:
-    """Publishes in batches, and waits until every subscriber has received the exact bytes before sending the next batch."""
-    requests, depth = 6_400, 16
+    """Publishes to subscribers that are instances of valkey-cli. The time ends when all of them have every message."""
+    requests = 6_400
+    subscribe = [str(server.tools / "valkey-cli"), "-p", str(server.port), "SUBSCRIBE", "news"]
+    # valkey-cli prints the confirmation and each message as three lines.
+    expected_bytes = len("subscribe\nnews\n1\n") + requests * len(f"message\nnews\n{VALUE}\n")
     with contextlib.ExitStack() as stack:
-        publisher, *subscribers = [stack.enter_context(server.connect()) for _ in range(SUBSCRIBERS + 1)]
-        for subscriber in subscribers:
-            subscriber.sendall(encode("SUBSCRIBE", "news"))
-            receive(subscriber, b"*3\r\n$9\r\nsubscribe\r\n$4\r\nnews\r\n:1\r\n")
+        outputs = [stack.enter_context(tempfile.TemporaryFile()) for _ in range(SUBSCRIBERS)]
+        for file in outputs:
+            stack.callback(stack.enter_context(subprocess.Popen(subscribe, stdout=file)).kill)
+        wait_until("the subscriptions", lambda: server.ask("PUBSUB", "NUMSUB", "news").split() == ["news", str(SUBSCRIBERS)])
 
         def load() -> None:
-            for first in range(0, requests, depth):
-                texts = [f"{n:064}" for n in range(first, first + depth)]
-                publisher.sendall(b"".join(encode("PUBLISH", "news", text) for text in texts))
-                receive(publisher, b":%d\r\n" % SUBSCRIBERS * depth)
-                messages = b"".join(encode("message", "news", text) for text in texts)
-                for subscriber in subscribers:
-                    receive(subscriber, messages)
+            server.benchmark(requests, 16, "PUBLISH", "news", VALUE, connections=1)
+            wait_until("the messages", lambda: all(os.fstat(file.fileno()).st_size == expected_bytes for file in outputs))
 
         return [server.cpu_us(requests, load)]
 
