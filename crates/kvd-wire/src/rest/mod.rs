@@ -4,6 +4,8 @@
 //! `watch`, `export` and `import` implement the streaming routes. `authorization` parses credentials, `origin` blocks
 //! cross-site browser requests, and `caching` sets `Cache-Control`.
 
+#[warn(missing_docs)]
+pub mod activity;
 pub mod authorization;
 #[warn(missing_docs)]
 pub mod body;
