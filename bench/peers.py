@@ -73,12 +73,22 @@ def wait_until(what: str, is_done: Callable[[], bool]) -> None:
 class Server:
     """A server with a new data directory. Closing `stack` stops it. `tools` is the directory of Valkey's client programs."""
 
-    def __init__(self, stack: contextlib.ExitStack, program: Program, tools: Path, *, syncs_always: bool) -> None:
+    def __init__(
+        self,
+        stack: contextlib.ExitStack,
+        program: Program,
+        tools: Path,
+        *,
+        syncs_always: bool = False,
+        settings: Iterable[str] = (),
+    ) -> None:
         directory, self.tools = stack.enter_context(tempfile.TemporaryDirectory()), tools
-        with socket.create_server(("127.0.0.1", 0)) as free:
+        with socket.create_server(("127.0.0.1", 0)) as free, socket.create_server(("127.0.0.1", 0)) as other:
             self.port: int = free.getsockname()[1]
+            self.http_port: int = other.getsockname()[1]
         if program.name == "kvd":
-            arguments = ["serve", "--listen", "127.0.0.1:0", "--resp", f"127.0.0.1:{self.port}", "--data-dir", directory]
+            arguments = ["serve", "--listen", f"127.0.0.1:{self.http_port}", "--resp", f"127.0.0.1:{self.port}"]
+            arguments += ["--data-dir", directory, *(f"--set={setting}" for setting in settings)]
             arguments += ["--fsync", "always"] if syncs_always else []
         else:
             arguments = ["--bind", "127.0.0.1", "--port", str(self.port), "--dir", directory, "--appendonly", "yes"]
@@ -123,9 +133,9 @@ class Server:
         self.wait_for_background_work()
         return (self.cpu_seconds() - before) * 1e6 / requests
 
-    def benchmark(self, requests: int, depth: int, *words: object, connections: int = CONNECTIONS) -> None:
+    def benchmark(self, requests: int, depth: int, *words: object, connections: int = CONNECTIONS, keys: int = KEYS) -> None:
         """Runs valkey-benchmark, which fails on the first error reply."""
-        options = ["-q", "-p", self.port, "-c", connections, "-n", requests, "-P", depth, "-r", KEYS]
+        options = ["-q", "-p", self.port, "-c", connections, "-n", requests, "-P", depth, "-r", keys]
         output(self.tools / "valkey-benchmark", *options, *words)
 
 

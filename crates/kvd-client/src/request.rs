@@ -28,7 +28,7 @@ pub struct ListOptions {
     pub limit: Option<usize>,
     /// The level of detail to return for each key.
     pub values: ListValues,
-    /// Whether to sort the keys in byte order. Sorting makes the server scan all keys several times.
+    /// Whether to sort the keys in byte order. A server without an ordered index then scans all keys several times.
     pub sorted: bool,
     /// A delimiter that groups keys like directories. Keys that contain it after the prefix are reported as one common
     /// prefix, up to and including the delimiter. Implies `sorted`.

@@ -44,8 +44,8 @@ pub use layer::{Layers, known_keys};
 pub use locate::in_memory_dir;
 pub use paths::{DataDir, data_dir};
 pub use settings::{
-    Cluster, Fsync, History, LISTEN_DEFAULT, Log, LogFormat, LogLevel, Memory, MemoryPolicy, RESP_DEFAULT,
-    ReadsDefault, Script, Tls,
+    Cluster, Fsync, History, LISTEN_DEFAULT, Log, LogFormat, LogLevel, Memory, MemoryPolicy, OrderedIndex,
+    RESP_DEFAULT, ReadsDefault, Script, Tls,
 };
 
 /// A sample configuration file that documents every setting and its default.
@@ -94,6 +94,7 @@ pub struct Config {
     pub memory: Memory,
     /// The size, in bytes, of the buffer of recent commits kept for watches.
     pub watch_bytes: u64,
+    pub ordered_index: OrderedIndex,
     /// The path of the token file. Without one, every client has full access.
     pub tokens: Option<PathBuf>,
     /// The TLS files. The certificate and key are set if any listen address uses TLS.
@@ -287,6 +288,7 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
         script: settings.script,
         history: settings.history,
         memory: settings.memory,
+        ordered_index: settings.index.ordered,
         watch_bytes: settings.watch.retain_bytes as u64,
         tokens: settings.security.tokens,
         tls: settings.tls,

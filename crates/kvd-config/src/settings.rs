@@ -28,6 +28,7 @@ pub(crate) struct Settings {
     pub storage: Storage,
     pub history: History,
     pub memory: Memory,
+    pub index: Index,
     pub watch: Watch,
     pub expiry: Expiry,
     #[serde(with = "LimitsTable")]
@@ -123,6 +124,24 @@ pub struct History {
     /// The number of most recently deleted keys whose history is kept.
     #[serde(deserialize_with = "units::count")]
     pub deleted_keys: usize,
+}
+
+/// The `[index]` table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
+pub(crate) struct Index {
+    pub ordered: OrderedIndex,
+}
+
+/// When a database has an ordered index, which makes listing by prefix cheap.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum OrderedIndex {
+    /// While the database is being listed and memory allows it.
+    #[default]
+    Auto,
+    Always,
+    Never,
 }
 
 /// The `[watch]` table.

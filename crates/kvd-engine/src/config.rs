@@ -42,12 +42,24 @@ pub struct Config {
     pub memory_bytes_max: u64,
     /// The policy for writes at the memory limit. A write that frees more memory than it uses is never rejected.
     pub memory_policy: MemoryPolicy,
+    pub ordered_index: OrderedIndexPolicy,
     /// Buffers outside the store that count toward its memory limit.
     pub buffers: Buffers,
     /// The maximum number of open transactions. Pins held for a single call do not count.
     pub transactions_max: usize,
     /// The maximum number of buckets per index segment, from 1 to 63. Tests use small values to trigger splits early.
     pub segment_buckets_max: usize,
+}
+
+/// When a database has an ordered index.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum OrderedIndexPolicy {
+    /// The first listing starts the build. The index is dropped when it is unused, or when writes need its memory.
+    #[default]
+    Auto,
+    /// The index is built without a listing, and keeps its memory even if keys must be evicted.
+    Always,
+    Never,
 }
 
 impl Default for Config {
@@ -67,6 +79,7 @@ impl Default for Config {
             history_deleted_max: 100_000,
             memory_bytes_max: u64::MAX,
             memory_policy: MemoryPolicy::Reject,
+            ordered_index: OrderedIndexPolicy::Auto,
             buffers: Buffers::default(),
             transactions_max: 1_024,
             segment_buckets_max: 63,

@@ -102,6 +102,10 @@
 //! words are copied before the bucket is marked as moved, and a thread that sees the mark continues in the next root
 //! (see `index/rehash`).
 //!
+//! **Listing in order.** A database that is listed gets a second index, a B+tree of its keys. Commits only log the keys
+//! that appear and disappear, and [`Engine::maintain_ordered_indexes`] or the next listing applies the logs (see
+//! `index/ordered`).
+//!
 //! # Durability
 //!
 //! [`Engine::recover`] opens a store in a data directory, and [`Engine::open`] opens one without persistence. A commit
@@ -155,6 +159,7 @@ mod engine;
 mod index;
 mod large_commit;
 mod memory;
+mod ordering;
 mod prefetch;
 mod rehash;
 mod stats;
@@ -171,7 +176,7 @@ pub use commit::queue::Batch;
 pub use commit::sequencer::Visibility;
 pub use commit::visibility::VisibilityFuture;
 pub use commit::watch::Watch;
-pub use config::Config;
+pub use config::{Config, OrderedIndexPolicy};
 pub use durability::flusher::{Durability, Flushed};
 pub use durability::member::Member;
 pub use durability::pause::Pause;

@@ -20,7 +20,7 @@ pub struct Stats {
     pub watching: WatchStats,
     /// The number of rehashes started because of hash flooding.
     pub rekeyed: u64,
-    /// The number of keys scanned for sorted lists.
+    /// The number of keys examined by sorted listings, in scans and in the ordered index.
     pub listed: u64,
 }
 
@@ -61,6 +61,7 @@ pub struct Totals {
     pub value_bytes: u64,
     /// The size of record headers, excluding keys, values and allocator overhead.
     pub record_bytes: u64,
+    /// The size of the hash indexes and the ordered indexes.
     pub index_bytes: u64,
     /// The size of older versions and their nodes, kept for history or for readers.
     pub history_bytes: u64,

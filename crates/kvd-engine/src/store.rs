@@ -15,7 +15,7 @@ use crate::commit::position::Position;
 use crate::commit::queue::{LaneWriter, Mark};
 use crate::commit::sequencer::{INITIAL_PINS, Sequencer};
 use crate::commit::waiting::Waiting;
-use crate::config::Config;
+use crate::config::{Config, OrderedIndexPolicy};
 use crate::databases::InUse;
 use crate::durability::journal::Journal;
 use crate::index::{Hashed, HistoryLimits, Index, ReadPoints, Shape};
@@ -58,6 +58,7 @@ pub(crate) struct Store {
     pub(crate) watch_bytes: u64,
     pub(crate) memory_max: MemoryMax,
     pub(crate) eviction: Eviction,
+    pub(crate) ordered_index: OrderedIndexPolicy,
     /// Key names that sorted lists have found and cached for later pages.
     pub(crate) remainders: ListCache,
     /// Memory outside the store that counts toward its limit.
@@ -215,6 +216,7 @@ impl Engine {
             watch_bytes: config.watch_bytes,
             memory_max: MemoryMax::new(config.memory_bytes_max),
             eviction: Eviction::new(config.memory_policy),
+            ordered_index: config.ordered_index,
             remainders: ListCache::new(config.buffers.clone()),
             buffers: config.buffers,
             transactions_bytes: atomic::AtomicU64::new(0),

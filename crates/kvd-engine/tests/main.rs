@@ -15,6 +15,7 @@ mod histories;
 mod history;
 mod memory;
 mod model;
+mod ordered;
 mod pins;
 mod pipelines;
 mod refusal;

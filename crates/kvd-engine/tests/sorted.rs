@@ -1,4 +1,4 @@
-//! Tests sorted listings. The index is unordered, so a listing scans all keys and caches names for later pages.
+//! Tests sorted listings without an ordered index, where a listing scans all keys and caches names for later pages.
 //!
 //! Each key or common prefix must appear once and in order, for any page size and despite concurrent writes. The cache
 //! counts towards memory usage, and dropping it must not change the results.

@@ -168,6 +168,18 @@ pub enum Fault {
     PassWaitsForLocks,
     /// The writes of a pipeline do not check whether a key that they read has expired before they commit.
     PassIgnoresExpiry,
+    /// A new key is logged for the ordered index only after its commit is visible.
+    KeyLoggedAfterCommit,
+    /// A deleted key leaves the ordered index at once, even if a reader still needs its old version.
+    KeyUnloggedAtDelete,
+    /// A listing uses the ordered index without applying its logs.
+    KeyLogsNotApplied,
+    /// A listing uses an ordered index for which logging has stopped.
+    InvalidTreeUsed,
+    /// The build of an ordered index reads buckets without locking them, and so misses commits in flight.
+    BuildSkipsBucketLock,
+    /// A listing shows a folder whose keys are in the ordered index, but are all deleted.
+    FolderOfDeletedKey,
     /// A recreated key takes a second slot while its tombstone is still retained.
     SecondSlot,
     /// A commit reserves slots one key at a time instead of all in advance.

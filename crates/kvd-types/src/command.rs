@@ -282,7 +282,7 @@ pub struct List<'a> {
     pub values: ListValues,
 }
 
-/// A request for one page of the keys with a given prefix, in byte order. The index is unordered, so the store scans
+/// A request for one page of the keys with a given prefix, in byte order. Without an ordered index, the store scans
 /// all keys and caches the remaining keys for the following pages.
 ///
 /// Keys that contain the delimiter after the prefix are grouped into one common prefix, which ends with the delimiter.
@@ -298,7 +298,7 @@ pub struct ListSorted<'a> {
     /// The last item or common prefix of the previous page, or `None` for the first page.
     pub after: Option<Key<'a>>,
     /// The ID of the cached list of remaining keys, as returned with the previous page. If it is `None` or the list is
-    /// no longer cached, the store scans all keys again.
+    /// no longer cached, a store without an ordered index scans all keys again.
     pub rest: Option<u64>,
     /// How much detail to return for each key.
     pub values: ListValues,

@@ -10,6 +10,7 @@ mod injected_bugs;
 mod late_network;
 mod member_data;
 mod mounts;
+mod ordered_index;
 mod partitions;
 mod process;
 mod resp;

@@ -243,7 +243,7 @@ pub(crate) struct List {
     #[arg(long, value_name = "TEXT")]
     pub(crate) delimiter: Option<OsString>,
 
-    /// Sort keys in byte order; the server has to scan all keys several times
+    /// Sort keys in byte order
     #[arg(long)]
     pub(crate) sort: bool,
 

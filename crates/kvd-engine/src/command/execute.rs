@@ -2,7 +2,7 @@
 
 use kvd_types::{Command, Database, Error, Reply};
 
-use crate::command::{clear, history, read, read_your_writes, rollback, sorted, write};
+use crate::command::{clear, history, read, read_your_writes, rollback, sorted, unsorted, write};
 use crate::commit::pipeline;
 use crate::commit::position::Position;
 use crate::index::Hashed;
@@ -96,7 +96,7 @@ fn run_other(store: &Store, worker: &mut Worker, command: &Command<'_>) -> Resul
         Command::Get { key } => Ok(read::get(store, worker, key)),
         Command::Peek { key } => Ok(read::peek(store, worker, key)),
         Command::MultiGet { keys, require_all } => read::multi_get(store, worker, keys, *require_all),
-        Command::List(list) => read::list(store, worker, list),
+        Command::List(list) => unsorted::list(store, worker, list),
         Command::ListSorted(list) => sorted::list(store, worker, list),
         Command::Set(set) => write::set(store, worker, set),
         Command::MultiSet { sets } => {

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use kvd_types::{Error, Key, ListSorted};
+use kvd_types::{Error, Key, ListSorted, ListValues};
 
 use crate::command::list_cache::{Names, cost};
-use crate::command::read::alive;
-use crate::index::{At, Reordered};
+use crate::command::read::{Found, alive};
+use crate::index::{At, Reordered, SHARED_BYTES};
 use crate::rehash;
 use crate::store::{Store, Worker};
 use crate::txn::pinned::Pinned;
@@ -94,6 +94,26 @@ fn scan(
     Ok(Ok(()))
 }
 
+/// Returns the name under which a key is listed (the key itself or its folder), and whether that name is a folder.
+/// Returns `None` if the key lacks the listing's prefix.
+pub(crate) fn listed_name<'k>(list: &ListSorted<'_>, key: &'k [u8]) -> Option<(&'k [u8], bool)> {
+    let prefix = list.prefix.as_bytes();
+    let rest = key.strip_prefix(prefix)?;
+    let ends_at = list.delimiter.as_ref().map(Key::as_bytes).and_then(|delimiter| {
+        let begins_at = rest.windows(delimiter.len()).position(|window| window == delimiter)?;
+        Some(prefix.len() + begins_at + delimiter.len())
+    });
+    Some(ends_at.map_or((key, false), |end| (&key[..end], true)))
+}
+
+/// Returns the bytes that a key or folder adds to a page. A large value counts only if it was requested, because it is
+/// shared rather than copied.
+pub(crate) fn item_bytes(list: &ListSorted<'_>, name: &[u8], found: Found<'_>, is_folder: bool) -> usize {
+    let value = found.value().len();
+    let is_copied = !is_folder && (list.values == ListValues::Full || value < SHARED_BYTES);
+    name.len() + if is_copied { value } else { 0 }
+}
+
 /// A collector of the first key and folder names that sort after a given position, within a memory budget.
 struct NameCollector<'l> {
     list: &'l ListSorted<'l>,
@@ -109,20 +129,8 @@ struct NameCollector<'l> {
 }
 
 impl NameCollector<'_> {
-    /// Returns the name under which a key is listed (the key itself or its folder), and whether that name is a folder.
-    fn name<'k>(&self, key: &'k [u8]) -> Option<(&'k [u8], bool)> {
-        let prefix = self.list.prefix.as_bytes();
-        let rest = key.strip_prefix(prefix)?;
-        let delimiter = self.list.delimiter.as_ref().map(Key::as_bytes);
-        let ends_at = delimiter.and_then(|delimiter| {
-            let begins_at = rest.windows(delimiter.len()).position(|window| window == delimiter)?;
-            Some(prefix.len() + begins_at + delimiter.len())
-        });
-        Some(ends_at.map_or((key, false), |end| (&key[..end], true)))
-    }
-
     fn offer(&mut self, key: &[u8]) {
-        let Some((name, is_folder)) = self.name(key) else { return };
+        let Some((name, is_folder)) = listed_name(self.list, key) else { return };
         if self.after.is_some_and(|after| name <= after) {
             return;
         }

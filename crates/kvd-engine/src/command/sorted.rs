@@ -1,5 +1,5 @@
-//! Lists keys in byte order. The index is unordered, so a full scan finds the next names (`names`), and names that do
-//! not fit on the page are cached for later pages (`list_cache`).
+//! Lists keys in byte order. If the database has an ordered index, `indexed` reads the page. Otherwise a full scan finds
+//! the next names (`names`), and names that do not fit on the page are cached for later pages (`list_cache`).
 //!
 //! ```text
 //!  after < [ the page, at most `limit` and `PAGE_BYTES_MAX` ] < [ cached names ] < names for the next scan
@@ -8,12 +8,14 @@
 //! Only names are cached. Each page reads its keys at its own revision and skips deleted keys. A key created after the
 //! scan may be missed, but a key that exists throughout the listing is always returned.
 
-use kvd_types::{Error, Key, ListSorted, ListValues, PageItem, Reply, SortedPage};
+use kvd_types::{Error, Key, ListSorted, PageItem, Reply, SortedPage};
 
+use crate::command::indexed;
 use crate::command::list_cache::{Name, Names, State};
-use crate::command::names::{self, PAGE_BYTES_MAX};
+use crate::command::names::{self, PAGE_BYTES_MAX, item_bytes};
 use crate::command::read::{BATCH_KEYS, ReadPoint, get_in};
-use crate::index::{At, Hashed, Index, SHARED_BYTES};
+use crate::index::At;
+use crate::ordering;
 use crate::store::{Engine, Store, Worker};
 use crate::txn::pinned::Pinned;
 
@@ -40,6 +42,9 @@ fn page(
     pinned: &Pinned,
     state: State,
 ) -> Result<SortedPage, Error> {
+    if let Some(tree) = ordering::wanted(store, worker, list.prefix.database(), pinned.revision).current(true) {
+        return indexed::sorted_page(store, worker, list, pinned, &tree);
+    }
     let shown = worker.keeps_shown.then(Vec::new);
     let mut filling = PageBuilder { list, page: SortedPage::default(), bytes: 0, gone: None, shown };
     filling.page.revision = pinned.revision;
@@ -100,7 +105,7 @@ impl PageBuilder<'_> {
         let index = store.index_of(self.list.prefix.database());
         for turn in 0_usize.. {
             if turn % BATCH_KEYS == 0 {
-                prefetch(index, worker, names);
+                indexed::prefetch(index, &mut worker.reader, names.keys());
             }
             let Some((name, key, is_folder)) = names.first() else { break };
             let guard = worker.reader.pin();
@@ -113,7 +118,7 @@ impl PageBuilder<'_> {
                 self.gone = names.take_first(index.database);
                 continue;
             };
-            let cost = self.cost(name, found.value().len(), is_folder);
+            let cost = item_bytes(self.list, name, found, is_folder);
             let count = self.page.items.len() + self.page.prefixes.len();
             if count >= self.list.limit.max(1) || count > 0 && self.bytes + cost > PAGE_BYTES_MAX {
                 return true;
@@ -131,24 +136,6 @@ impl PageBuilder<'_> {
         }
         false
     }
-
-    /// Returns the bytes that an item adds to the page. A large value counts only if it was requested, because it is
-    /// shared rather than copied.
-    fn cost(&self, name: &[u8], value: usize, is_folder: bool) -> usize {
-        let is_copied = !is_folder && (self.list.values == ListValues::Full || value < SHARED_BYTES);
-        name.len() + if is_copied { value } else { 0 }
-    }
-}
-
-/// Prefetches the index entries of the next keys.
-fn prefetch(index: &Index, worker: &mut Worker, names: &Names) {
-    let mut hashed = [Hashed::NONE; BATCH_KEYS];
-    let mut count = 0;
-    for (hashed, key) in hashed.iter_mut().zip(names.keys()) {
-        *hashed = index.hash(key);
-        count += 1;
-    }
-    index.prefetch(&hashed[..count], &worker.reader.pin());
 }
 
 impl Engine {

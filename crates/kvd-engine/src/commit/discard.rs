@@ -81,7 +81,7 @@ fn discard_key(store: &Store, worker: &mut Worker, key: &Key<'_>, delta: &mut De
     let (Some(target), _) = home.find(index, hashed, &guard) else { return };
     // Copy the revisions that readers still use while the bucket is locked, as a commit does before pruning.
     store.sequencer.enter().read_points(&mut worker.points);
-    let restored = target.discard_uncommitted(&worker.points, &guard, &mut worker.trash);
+    let restored = target.discard_uncommitted(hashed, &worker.points, &guard, &mut worker.trash);
     delta.of(index.database).restore(restored.gone, restored.back);
     if let Some(revision) = restored.waits {
         store.settling.note(revision, index.database, target.hash());

@@ -98,7 +98,7 @@ fn try_pass(
     worker: &mut Worker,
     journal: Option<&Journal>,
     commands: &[Command<'_>],
-    hashed: &[Hashed<'_>],
+    keys: &[Hashed<'_>],
     replies: &mut Vec<Reply>,
 ) -> Option<(Revision, u64)> {
     let database = key_of(commands.first()?)?.database();
@@ -112,7 +112,7 @@ fn try_pass(
     let (now, moment) = (premise.now, store.moment(premise.now));
     let (mut prepared, mut delta) = (Vec::with_capacity(commands.len()), Delta::default());
     worker.lane.staging.clear();
-    for (command, hashed) in commands.iter().zip(hashed) {
+    for (command, hashed) in commands.iter().zip(keys) {
         let Some(key) = key_of(command).filter(|key| key.database() == database) else { break };
         let Some(home) = index.try_lock(root, *hashed, &guard) else { break };
         let current = Current::find(index, &home, *hashed, now, &guard);
@@ -129,7 +129,9 @@ fn try_pass(
             if !staging.fits(demand.journal) {
                 break;
             }
-            staging.reserve(&journal.room, demand.journal, Purpose::Write, || store.sequencer.last()).ok()?;
+            if staging.reserve(&journal.room, demand.journal, Purpose::Write, || store.sequencer.last()).is_err() {
+                return abandon(&prepared, keys);
+            }
             stage(&mut worker.lane, key, &mutation, moment);
         }
         let (change, expiry) = (mutation.change(key.as_bytes(), None), mutation.expiry());
@@ -152,7 +154,8 @@ fn try_pass(
 
     let mut seq = store.sequencer.enter();
     if seq.keeps_versions() && !failpoint!(NeedNotChecked) || premise.check(&mut seq, &delta).is_err() {
-        return None;
+        drop(seq);
+        return abandon(&prepared, keys);
     }
     let publishers = prepared.iter_mut().map(|write| {
         |revision| _ = write.target.replace(write.change.take().expect("a change is published once"), revision)
@@ -161,12 +164,19 @@ fn try_pass(
     drop(seq);
     let mut counted = 0;
     for (at, write) in prepared.into_iter().enumerate() {
-        counted |= u64::from(write.target.account(index, write.expiry, &guard)) << at;
+        counted |= u64::from(write.target.account(index, keys[at], write.expiry, &guard)) << at;
         if let Some(record) = write.target.replaced() {
             worker.trash.retire(record.into_garbage());
         }
     }
     Some((first, counted))
+}
+
+/// Ends a pass that commits nothing.
+#[cold]
+fn abandon(prepared: &[Prepared<'_>], keys: &[Hashed<'_>]) -> Option<(Revision, u64)> {
+    prepared.iter().zip(keys).for_each(|(write, key)| write.target.abandon(*key));
+    None
 }
 
 /// Returns a command's reply without its revision, or `None` if the command fails or changes nothing.

@@ -33,7 +33,7 @@ use crate::commit::position::Position;
 pub(crate) use crate::commit::preconditions::{CommitAbort, Committed};
 use crate::commit::preconditions::{CommitPreconditions, Roots};
 use crate::durability::space::Space;
-use crate::index::{Commit, Hashed, HomeBucket, Index, Target};
+use crate::index::{Commit, Hashed, HomeBucket, Target};
 use crate::large_commit;
 use crate::memory::reclaim::Guard;
 use crate::stats::Delta;
@@ -190,7 +190,11 @@ fn try_one<'c>(
 
     if target.is_plain() && !store.sequencer.keeps_versions() {
         let mut seq = store.sequencer.enter();
-        premise.check(&mut seq, &delta)?;
+        if let Err(stop) = premise.check(&mut seq, &delta) {
+            drop(seq);
+            target.abandon(hashed);
+            return Err(stop);
+        }
         if !seq.keeps_versions() || failpoint!(NeedNotChecked) {
             let mut gone = None;
             let publish = |revision| gone = target.replace(change, revision);
@@ -201,7 +205,7 @@ fn try_one<'c>(
                 revision = seq.commit(&delta, batch, publish);
                 drop(seq);
             }
-            let counted = target.account(index, expiry, &guard);
+            let counted = target.account(index, hashed, expiry, &guard);
             drop(home);
             if let Some(record) = gone {
                 worker.trash.retire(record.into_garbage());
@@ -220,13 +224,13 @@ fn try_one<'c>(
     let mut seq = store.sequencer.enter();
     if let Err(stop) = premise.check(&mut seq, &delta) {
         drop(seq);
-        target.undo(&guard, &mut worker.trash);
+        target.undo(hashed, &guard, &mut worker.trash);
         return Err(stop);
     }
     let revision = seq.commit(&delta, batch, |revision| target.set_revision(revision, &guard));
     seq.read_points(&mut worker.points);
     prune_target(store, index.database, &worker.points, &mut worker.trash, &target, &guard);
-    let counted = target.account(index, expiry, &guard);
+    let counted = target.account(index, hashed, expiry, &guard);
     Ok(Committed { revision, changed: 1, counted })
 }
 
@@ -267,7 +271,7 @@ fn try_many<'c>(
     let time_ms = store.version_time(now, worker.applied_time_ms);
     let mut delta = Delta::default();
     let mut effects = Vec::with_capacity(if is_queued { mutations.len() } else { 0 });
-    let mut targets: Vec<(Target<'_>, Option<Expiry>, &Index)> = Vec::with_capacity(mutations.len());
+    let mut targets: Vec<(Target<'_>, Option<Expiry>, usize)> = Vec::with_capacity(mutations.len());
     for (at, mutation) in mutations {
         let (change, expiry) = (mutation.change(keys[at].as_bytes(), time_ms), mutation.expiry());
         current[at].record_access(&change, hashed[at], &mut worker.uses);
@@ -280,7 +284,7 @@ fn try_many<'c>(
         failpoint!(SlotsReservedPerKey, home.reserve(usize::from(current[at].target.is_none()), &guard));
         let target = current[at].target.take().unwrap_or_else(|| home.vacant(index_of(at), hashed[at], &guard));
         target.install(change, Some(commit));
-        targets.push((target, expiry, index_of(at)));
+        targets.push((target, expiry, at));
     }
     let buffers = (&mut worker.lane, &mut worker.space);
     let batch = is_queued.then(|| space.encode(buffers, time_ms, &effects, &worker.mark));
@@ -292,7 +296,7 @@ fn try_many<'c>(
     if let Err(stop) = premise.check(&mut seq, &delta) {
         drop(seq);
         failpoint!(UndoForgetsSlot, targets.remove(0));
-        targets.iter().for_each(|(target, ..)| target.undo(&guard, &mut worker.trash));
+        targets.iter().for_each(|(target, _, at)| target.undo(hashed[*at], &guard, &mut worker.trash));
         worker.trash.retire(commit.as_garbage());
         return Err(stop);
     }
@@ -310,10 +314,11 @@ fn try_many<'c>(
         *expired = large_commit::expired_by(committed_at, keys, &current);
     }
     let mut counted = false;
-    for (target, expiry, index) in &targets {
+    for (target, expiry, at) in &targets {
+        let index = index_of(*at);
         target.set_revision(revision, &guard);
         prune_target(store, index.database, &worker.points, &mut worker.trash, target, &guard);
-        counted |= target.account(index, *expiry, &guard);
+        counted |= target.account(index, hashed[*at], *expiry, &guard);
     }
     drop(homes);
     worker.trash.retire(commit.as_garbage());

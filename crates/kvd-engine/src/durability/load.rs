@@ -274,7 +274,7 @@ fn apply_one(
     } else if let Some(record) = target.replace(change, stamp.revision) {
         trash.retire(record.into_garbage());
     }
-    target.account(index, expiry, guard)
+    target.account(index, key, expiry, guard)
 }
 
 /// Loads a key with its older versions, up to the configured history depth.
@@ -319,7 +319,7 @@ fn history(store: &Store, worker: &mut Worker, one: History<'static>, delta: &mu
     if let Some(revision) = target.deleted_at(&guard) {
         store.history.note_deleted(revision, index.database, target.hash());
     }
-    let counted = target.account(index, expiry, &guard);
+    let counted = target.account(index, hashed, expiry, &guard);
     drop(home);
     drop(guard);
     cleanup::resize(index, worker, &[hashed][..usize::from(counted)]);
@@ -334,7 +334,7 @@ fn erase(store: &Store, worker: &mut Worker, index: &Index, key: &[u8], delta: &
     let (Some(target), newest) = home.find(index, hashed, &guard) else { return };
     delta.of(index.database).replace(newest.map(|version| version.record), &Change::Delete(Removal::default()));
     target.erase(&guard, &mut worker.trash);
-    let counted = target.account(index, None, &guard);
+    let counted = target.account(index, hashed, None, &guard);
     drop(home);
     drop(guard);
     cleanup::resize(index, worker, &[hashed][..usize::from(counted)]);

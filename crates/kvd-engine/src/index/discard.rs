@@ -5,7 +5,7 @@ use kvd_types::Revision;
 
 use super::record::Record;
 use super::version::{self, Newest, ReadPoints};
-use super::{Index, Target, root};
+use super::{Hashed, Index, Target, root};
 use crate::memory::reclaim::{Guard, Trash};
 use crate::stats::Totals;
 use crate::sync::{Ordering, lock};
@@ -45,6 +45,7 @@ impl<'g> Target<'g> {
     /// Discards the key's invisible versions. The key's home bucket must be locked.
     pub(crate) fn discard_uncommitted(
         &self,
+        key: Hashed<'_>,
         points: &ReadPoints,
         guard: &'g Guard<'_>,
         trash: &mut Trash,
@@ -64,6 +65,7 @@ impl<'g> Target<'g> {
         let header = self.segment.header(guard);
         if settled.word.is_empty() {
             header.keys.fetch_sub(1, Ordering::Relaxed); // Relaxed: a resize reads the count under all bucket locks
+            self.root.ordered.log(key, false);
         }
         if let Some(expiry) = back.and_then(|record| record.expiry()) {
             header.earliest.lower(expiry);

@@ -19,6 +19,7 @@ mod discard;
 mod earliest;
 mod hash;
 mod history;
+mod ordered;
 mod presize;
 mod record;
 mod rehash;
@@ -36,6 +37,7 @@ use bucket::Bucket;
 pub(crate) use hash::Hashed;
 use hash::Hashing;
 pub(crate) use history::{Content, HistoryLimits, HistoryVersion, KeyHistory};
+pub(crate) use ordered::{KeyLog, OrderedIndex};
 use presize::ResizeSwitch;
 pub(crate) use record::{EXPIRES_AT_MS_MAX, OwnedRecord, Record, SHARED_BYTES};
 pub(crate) use resize::KEY_BYTES;
@@ -281,6 +283,7 @@ impl Index {
             let mut emptied = 0;
             locked.nodes(Word::tag_of(hash), guard, |slot| {
                 let before = slot.word();
+                let record = version::any_record(before, guard);
                 let settled = version::prune(before, points, guard, trash);
                 root.count_held(0, settled.freed_bytes);
                 if settled.word != before {
@@ -289,7 +292,10 @@ impl Index {
                 if settled.waits {
                     left = left.max(Some(Revision(version::head_revision(settled.word, guard))));
                 }
-                emptied += u64::from(settled.word.is_empty());
+                if settled.word.is_empty() {
+                    emptied += 1;
+                    record.iter().for_each(|record| root.ordered.log(self.hash(record.key()), false));
+                }
             });
             // Relaxed: a resize reads the count under all bucket locks
             segment.header(guard).keys.fetch_sub(emptied, Ordering::Relaxed);

@@ -20,6 +20,7 @@ use kvd_types::Revision;
 
 use super::bucket::Bucket;
 use super::hash::{Hashed, Hashing};
+use super::ordered::OrderedIndex;
 use super::rehash;
 use super::segment::SegmentWord;
 use super::table::{Shape, Table};
@@ -50,6 +51,8 @@ pub(crate) struct Root {
     /// The bytes used by older versions. The counter is shared with `next`, because a version counted in one root may
     /// be freed in the other.
     held: Arc<AtomicU64>,
+    /// The table's keys in byte order. It is shared with `next`, because a rehash does not change the keys.
+    pub(super) ordered: Arc<OrderedIndex>,
     /// The data sizes at the time when this root was cleared. It is a standard mutex even in model checker builds,
     /// because it synchronizes no other data.
     cleared: std::sync::Mutex<Totals>,
@@ -67,24 +70,24 @@ pub(super) struct Place<'g> {
 
 impl Root {
     pub(super) fn new(shape: Shape, is_keyed: bool) -> Box<Root> {
-        Root::counting(Table::new(shape), is_keyed, Arc::new(AtomicU64::new(0)))
+        Root::counting(Table::new(shape), is_keyed, Arc::new(AtomicU64::new(0)), Arc::default())
     }
 
     /// Creates a root presized for loading at least `keys` keys.
     pub(super) fn to_load(shape: Shape, keys: u64) -> Box<Root> {
-        Root::counting(Table::to_load(shape, keys), false, Arc::new(AtomicU64::new(0)))
+        Root::counting(Table::to_load(shape, keys), false, Arc::new(AtomicU64::new(0)), Arc::default())
     }
 
     /// Creates the destination root for a rehash. It inherits `since`, which is final because keys only move after the
     /// clear has committed.
     pub(super) fn successor(&self, shape: Shape) -> Box<Root> {
-        let next = Root::counting(Table::new(shape), true, Arc::clone(&self.held));
+        let next = Root::counting(Table::new(shape), true, Arc::clone(&self.held), Arc::clone(&self.ordered));
         // Relaxed: the new root is published by the store in `set_next`.
         next.since.store(self.since.load(Ordering::Relaxed), Ordering::Relaxed);
         next
     }
 
-    fn counting(table: Table, is_keyed: bool, held: Arc<AtomicU64>) -> Box<Root> {
+    fn counting(table: Table, is_keyed: bool, held: Arc<AtomicU64>, ordered: Arc<OrderedIndex>) -> Box<Root> {
         Box::new(Root {
             before: AtomicPtr::new(null_mut()),
             since: AtomicU64::new(0),
@@ -94,6 +97,7 @@ impl Root {
             moved_below: AtomicU64::new(0),
             flooded: AtomicU64::new(rehash::NONE),
             held,
+            ordered,
             cleared: std::sync::Mutex::default(),
         })
     }
@@ -165,9 +169,9 @@ impl Root {
         Revision(self.since.load(Ordering::Acquire)) // Acquire: pairs with the atomic store in `set_since`
     }
 
-    /// Returns the size of the table in bytes, including the destination of a running rehash.
+    /// Returns the size of the table in bytes, including its ordered index and the destination of a running rehash.
     pub(super) fn index_bytes(&self, guard: &Guard<'_>) -> u64 {
-        self.table.bytes() + self.next(guard).map_or(0, |next| next.table.bytes())
+        self.table.bytes() + self.ordered.bytes() + self.next(guard).map_or(0, |next| next.table.bytes())
     }
 
     /// Adds `kept` bytes to, and subtracts `freed` bytes from, the size of older versions.

@@ -57,10 +57,14 @@ impl<'g> HomeBucket<'g> {
         }
     }
 
-    /// Returns a reserved empty slot for a new key.
+    /// Returns a reserved empty slot for a new key. The commit must end with [`Target::account`] or
+    /// [`Target::abandon`].
     pub(crate) fn vacant(&self, index: &Index, key: Hashed<'_>, guard: &'g Guard<'_>) -> Target<'g> {
         let hash = index.hashing.place(key, self.root.is_keyed);
         let slot = self.locked.vacant(guard);
+        if !failpoint!(KeyLoggedAfterCommit) {
+            self.root.ordered.log(key, true);
+        }
         Target { slot, before: Word::EMPTY, hash, segment: self.segment, root: self.root, is_new: true }
     }
 }
@@ -114,8 +118,16 @@ impl Target<'_> {
     }
 
     /// Removes the installed node of a commit that was aborted before it got a revision.
-    pub(crate) fn undo(&self, guard: &Guard<'_>, trash: &mut Trash) {
+    pub(crate) fn undo(&self, key: Hashed<'_>, guard: &Guard<'_>, trash: &mut Trash) {
         self.slot.store(version::undo(self.slot.word(), guard, trash));
+        self.abandon(key);
+    }
+
+    /// Ends an aborted commit that has left the slot unchanged.
+    pub(crate) fn abandon(&self, key: Hashed<'_>) {
+        if self.is_new {
+            self.root.ordered.log(key, false);
+        }
     }
 
     /// Prunes the key's unneeded versions. Returns its newest revision if the key must be pruned again later.
@@ -130,14 +142,21 @@ impl Target<'_> {
         settled.waits.then(|| Revision(version::head_revision(settled.word, guard)))
     }
 
-    /// Updates the segment's key count and expiry bound after a commit, under the bucket lock. Returns whether the
-    /// count changed. A plain overwrite skips the segment header to avoid a cache miss.
-    pub(crate) fn account(&self, index: &Index, expiry: Option<Expiry>, guard: &Guard<'_>) -> bool {
+    /// Updates the segment's key count and expiry bound and the ordered index after a commit, under the bucket lock.
+    /// Returns whether the count changed. A plain overwrite skips the segment header to avoid a cache miss.
+    pub(crate) fn account(&self, index: &Index, key: Hashed<'_>, expiry: Option<Expiry>, guard: &Guard<'_>) -> bool {
         let is_empty = self.slot.word().is_empty();
-        let is_counted = self.is_new != is_empty;
-        if !is_counted && expiry.is_none() {
+        failpoint!(KeyLoggedAfterCommit, self.root.ordered.log(key, true));
+        if failpoint!(KeyUnloggedAtDelete) && self.deleted_at(guard).is_some() {
+            self.root.ordered.log(key, false);
+        }
+        if !self.is_new && !is_empty && expiry.is_none() {
             return false;
         }
+        if is_empty {
+            self.root.ordered.log(key, false);
+        }
+        let is_counted = self.is_new != is_empty;
         let header = self.segment.header(guard);
         if is_counted {
             let change = u64::from(!is_empty).wrapping_sub(u64::from(!self.is_new));

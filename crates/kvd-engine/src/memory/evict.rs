@@ -23,8 +23,8 @@ use crate::commit::protocol::{self, Outcome};
 use crate::index::{Index, Newest, Reordered, Version};
 use crate::memory::policy::Chooser;
 use crate::memory::usage::Memory;
-use crate::rehash;
 use crate::store::{Store, Worker};
+use crate::{ordering, rehash};
 
 /// The number of keys sampled in one step.
 const CANDIDATES: usize = if cfg!(any(kvd_loom, kvd_shuttle)) { 4 } else { 64 };
@@ -201,6 +201,9 @@ pub(crate) fn evict_in_background(store: &Store, worker: &mut Worker) -> bool {
         // Stop at the target, or if even evicting every key could not reach it.
         if memory.used - memory.transient_bytes() <= target || memory.permanent_bytes() > target {
             return false;
+        }
+        if ordering::release_memory(store, worker) {
+            continue;
         }
         // Errors can be ignored here. If the store is closed or its disk is full or failed, client writes report the
         // same error.

@@ -5,9 +5,10 @@
 //! 1. Free old versions and retired memory that no reader needs, and drop caches.
 //! 2. Wait for readers to release retired memory, if there is a lot of it or eviction is off. A pin lasts only one
 //!    call.
-//! 3. Flush the journal, which frees queued commits and versions whose removal was not durable yet.
-//! 4. Revoke the oldest transaction, if old versions exceed their share of the limit.
-//! 5. Evict a few keys at a time, if the policy allows it.
+//! 3. Drop the ordered indexes, unless they are configured to stay.
+//! 4. Flush the journal, which frees queued commits and versions whose removal was not durable yet.
+//! 5. Revoke the oldest transaction, if old versions exceed their share of the limit.
+//! 6. Evict a few keys at a time, if the policy allows it.
 //!
 //! If none of that is enough, the write is rejected. A write that would not fit even in an empty store is rejected
 //! first, with a non-retryable error, so that nothing is evicted in vain.
@@ -17,9 +18,9 @@ use kvd_types::Error;
 use crate::durability::flusher;
 use crate::memory::usage::{Memory, clean_up};
 use crate::memory::{evict, version_gc};
-use crate::rehash;
 use crate::store::{Engine, Store, Worker};
 use crate::sync::yield_now;
+use crate::{ordering, rehash};
 
 /// The amount of retired memory, in bytes, above which writers wait for reclamation.
 const RETIRED_BYTES_MAX: u64 = 256 << 20;
@@ -108,6 +109,9 @@ pub(crate) fn ensure_capacity_for_txn(store: &Store, worker: &mut Worker, needed
         if fits(memory.used - memory.retired) && memory.retired > store.eviction.slack(max) {
             // A reader holds its pin for only one call, so the wait is short.
             yield_now();
+            continue;
+        }
+        if ordering::release_memory(store, worker) {
             continue;
         }
         let refused = Err(Error::MemoryFull { needed, used: memory.used, max });

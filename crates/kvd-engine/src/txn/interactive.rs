@@ -7,11 +7,14 @@ use std::sync::atomic::Ordering;
 
 use kvd_failpoints::failpoint;
 use kvd_journal::Purpose;
-use kvd_types::{Check, Command, Condition, Delete, Entry, Error, Key, Limits, List, Page, Reply, Revision, Set};
+use kvd_types::{
+    Check, Command, Condition, Delete, Entry, Error, Key, Limits, List, ListSorted, Page, Reply, Revision, Set,
+    SortedPage,
+};
 
 use crate::command::current::Current;
 use crate::command::moment::Moment;
-use crate::command::{condition, read, sorted};
+use crate::command::{condition, read, sorted, unsorted};
 use crate::commit::mutation::{CapacityDemand, nominal_bytes};
 use crate::commit::position::Position;
 use crate::commit::protocol::Committed;
@@ -98,7 +101,7 @@ impl View {
                 read::multi_get_at(store, worker, &keys, *require_all, &self.0.pinned)
             }
             Command::List(list) => self.list(engine, worker, list).map(Reply::Page),
-            Command::ListSorted(list) => sorted::list_at(store, worker, list, &self.0.pinned).map(Reply::SortedPage),
+            Command::ListSorted(list) => self.list_sorted(engine, worker, list).map(Reply::SortedPage),
             _ => {
                 worker.counters.rejected(command);
                 Err(Error::NotInTransaction {
@@ -120,7 +123,17 @@ impl View {
 
     /// Lists one page of keys. All pages of a transaction show the same revision.
     pub fn list(&self, engine: &Engine, worker: &mut Worker, list: &List<'_>) -> Result<Page, Error> {
-        read::list_at(self.0.store(engine, worker), worker, list, &self.0.pinned)
+        unsorted::list_at(self.0.store(engine, worker), worker, list, &self.0.pinned)
+    }
+
+    /// Lists one page of keys in byte order.
+    pub fn list_sorted(
+        &self,
+        engine: &Engine,
+        worker: &mut Worker,
+        list: &ListSorted<'_>,
+    ) -> Result<SortedPage, Error> {
+        sorted::list_at(self.0.store(engine, worker), worker, list, &self.0.pinned)
     }
 
     /// Returns a checksum of all keys at this revision, with their values, content types, expiries and revisions.

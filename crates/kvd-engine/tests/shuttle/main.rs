@@ -20,6 +20,7 @@ mod durable;
 mod eviction;
 mod history;
 mod order;
+mod ordered;
 mod pipelines;
 mod reads;
 mod rekeying;

@@ -1,11 +1,34 @@
 //! Finds the keys for KEYS, SCAN and RANDOMKEY, page by page, and writes the responses.
 
 use kvd_engine::{Engine, OptimisticTxn, View, Worker};
+use kvd_resp::commands::Scan;
 use kvd_resp::encode::Output;
 use kvd_resp::glob;
-use kvd_types::{Command, Cursor, Database, Error, Key, LIST_ITEMS_MAX, Limits, List, ListValues, Page, Reply};
+use kvd_types::{
+    Command, Cursor, Database, Error, Key, LIST_ITEMS_MAX, Limits, List, ListSorted, ListValues, Page, Reply,
+};
 
 use super::cursors::{self, Cursors};
+
+/// The least page size of a SCAN that uses the ordered index. Each such page reads all keys with the prefix, so small
+/// pages would repeat that work too often.
+const INDEXED_SCAN_COUNT: usize = 1_000;
+
+/// The part of a SCAN command that determines its page.
+pub(crate) struct ScanRequest {
+    /// The literal prefix of the pattern, in the scanned database.
+    prefix: Key<'static>,
+    cursor: u64,
+    count: usize,
+}
+
+impl ScanRequest {
+    pub(crate) fn new(scan: &Scan<'_>, database: Database) -> ScanRequest {
+        let prefix = scan.pattern.and_then(|pattern| Key::new(glob::literal_prefix(pattern)).ok());
+        let prefix = prefix.map_or(Key::empty(), Key::into_owned).in_database(database);
+        ScanRequest { prefix, cursor: scan.cursor, count: scan.count }
+    }
+}
 
 /// The source from which pages of keys are read.
 pub(crate) enum Pages<'a> {
@@ -36,8 +59,17 @@ impl Pages<'_> {
         }
     }
 
-    fn page(&mut self, database: Database, cursor: Option<Cursor>, limit: usize) -> Result<Page, Error> {
-        self.list(&List { prefix: Key::empty().in_database(database), limit, cursor, values: ListValues::None })
+    fn page(&mut self, prefix: &Key<'_>, cursor: Option<Cursor>, limit: usize) -> Result<Page, Error> {
+        self.list(&List { prefix: prefix.borrow(), limit, cursor, values: ListValues::None })
+    }
+
+    fn lists_from_index(&mut self, prefix: &Key<'_>, limit: usize) -> bool {
+        match self {
+            Pages::Visible(engine, worker) | Pages::View(engine, worker, _) => {
+                engine.lists_from_index(worker, prefix, limit)
+            }
+            Pages::Attempt(attempt) => attempt.lists_from_index(prefix, limit),
+        }
     }
 
     fn is_ahead_of(&mut self, key: &Key<'_>, cursor: Cursor) -> bool {
@@ -47,20 +79,23 @@ impl Pages<'_> {
         }
     }
 
-    /// Returns the next cursor, which is 0 at the end, and about `count` keys from `cursor` on.
-    pub(crate) fn scan(
-        &mut self,
-        database: Database,
-        cursor: u64,
-        count: usize,
-        cursors: Cursors,
-    ) -> Result<(u64, Vec<Key<'static>>), Error> {
-        let first = cursors.decode(cursor, self.cursor(database, 0));
+    /// Returns the next cursor, which is 0 at the end, and the next keys. The caller must still match them against the
+    /// pattern.
+    pub(crate) fn scan(&mut self, request: &ScanRequest, cursors: Cursors) -> Result<(u64, Vec<Key<'static>>), Error> {
+        let (database, count) = (request.prefix.database(), request.count.min(LIST_ITEMS_MAX));
+        let indexed_count = count.max(INDEXED_SCAN_COUNT);
+        // Without the ordered index, the count limits the keys that are examined, as in Redis.
+        let (prefix, count) = match !request.prefix.is_empty() && self.lists_from_index(&request.prefix, indexed_count)
+        {
+            true => (request.prefix.borrow(), indexed_count),
+            false => (Key::empty().in_database(database), count),
+        };
+        let first = cursors.decode(request.cursor, self.cursor(database, 0));
         let mut start_hash = first.next_hash;
         let mut place = Some(first).filter(|_| start_hash != 0);
         let mut keys = Vec::new();
         loop {
-            let page = match self.page(database, place, count.min(LIST_ITEMS_MAX)) {
+            let page = match self.page(&prefix, place, count) {
                 // The order of the keys has just changed, so the scan starts again.
                 Err(Error::StaleCursor) if place.is_some() => {
                     (place, start_hash) = (None, 0);
@@ -91,27 +126,37 @@ impl Pages<'_> {
         pattern: &[u8],
         continues: impl Fn() -> bool,
     ) -> Result<Vec<Key<'static>>, Error> {
-        let prefix = glob::literal_prefix(pattern);
-        let mut list = List {
-            // A prefix that is not a valid key cannot match any key.
-            prefix: match Key::new(prefix) {
-                Ok(prefix) => prefix.in_database(database),
-                Err(_) => return Ok(Vec::new()),
-            },
-            limit: LIST_ITEMS_MAX,
-            cursor: None,
-            values: ListValues::None,
+        // A prefix that is not a valid key cannot match any key.
+        let Ok(prefix) = Key::new(glob::literal_prefix(pattern)) else { return Ok(Vec::new()) };
+        let (prefix, limit, values) = (prefix.in_database(database), LIST_ITEMS_MAX, ListValues::None);
+        let mut sorted =
+            ListSorted { prefix: prefix.borrow(), delimiter: None, limit, after: None, rest: None, values };
+        let is_sorted = match self {
+            Pages::View(engine, worker, view) if !prefix.is_empty() => {
+                engine.has_ordered_index(worker, database, view.revision())
+            }
+            _ => false,
         };
-        let (mut keys, mut bytes) = (Vec::new(), 0);
+        let (mut keys, mut bytes, mut cursor) = (Vec::new(), 0, None);
         loop {
-            let page = self.list(&list)?;
-            let page_keys = page.items.into_iter().map(|item| item.key).collect();
+            let items = match self {
+                Pages::View(engine, worker, view) if is_sorted => {
+                    let page = view.list_sorted(engine, worker, &sorted)?;
+                    (sorted.after, sorted.rest) = (page.after, page.rest);
+                    page.items
+                }
+                _ => {
+                    let page = self.page(&prefix, cursor, limit)?;
+                    cursor = page.cursor;
+                    page.items
+                }
+            };
+            let page_keys = items.into_iter().map(|item| item.key).collect();
             let Some(found) = filter_by_pattern(pattern, page_keys, &continues) else { return Ok(keys) };
             bytes += found.iter().map(|key| key.len()).sum::<usize>();
             keys.extend(found);
             limits.check_batch_bytes(bytes)?;
-            list.cursor = page.cursor;
-            if list.cursor.is_none() || !continues() {
+            if cursor.is_none() && sorted.after.is_none() || !continues() {
                 return Ok(keys);
             }
         }
@@ -121,7 +166,7 @@ impl Pages<'_> {
     pub(crate) fn random(&mut self, database: Database, hash: u64) -> Result<Option<Key<'static>>, Error> {
         let (mut place, mut has_wrapped) = (Some(self.cursor(database, hash)), false);
         loop {
-            let page = match self.page(database, place, 1) {
+            let page = match self.page(&Key::empty().in_database(database), place, 1) {
                 Err(Error::StaleCursor) if place.is_some() => {
                     place = None;
                     continue;
@@ -176,11 +221,14 @@ mod tests {
 
     use super::*;
 
+    fn all_keys(cursor: u64, count: usize) -> ScanRequest {
+        ScanRequest { prefix: Key::empty(), cursor, count }
+    }
+
     /// Scans from `cursor` to the end, and adds the keys to `shown`.
     fn rest(engine: &Engine, worker: &mut Worker, mut cursor: u64, shown: &mut BTreeSet<Key<'static>>) {
         loop {
-            let (next, keys) =
-                Pages::Visible(engine, worker).scan(Database::ZERO, cursor, 10, Cursors::default()).unwrap();
+            let (next, keys) = Pages::Visible(engine, worker).scan(&all_keys(cursor, 10), Cursors::default()).unwrap();
             shown.extend(keys);
             if next == 0 {
                 return;
@@ -199,8 +247,7 @@ mod tests {
         }
         let mut cursor = 0;
         for _ in 0..50 {
-            cursor =
-                Pages::Visible(&engine, &mut worker).scan(Database::ZERO, cursor, 10, Cursors::default()).unwrap().0;
+            cursor = Pages::Visible(&engine, &mut worker).scan(&all_keys(cursor, 10), Cursors::default()).unwrap().0;
         }
         let mut half = BTreeSet::new();
         rest(&engine, &mut worker, cursor, &mut half);
@@ -234,7 +281,7 @@ mod tests {
         let (mut cursor, mut seen) = (0, BTreeSet::new());
         loop {
             let (next, keys) =
-                Pages::Visible(&engine, &mut worker).scan(Database::ZERO, cursor, 1, Cursors::default()).unwrap();
+                Pages::Visible(&engine, &mut worker).scan(&all_keys(cursor, 1), Cursors::default()).unwrap();
             keys.into_iter().for_each(|key| assert_eq!(seen.replace(key), None));
             if next == 0 {
                 break;

@@ -14,7 +14,7 @@ use kvd_store::{
     Access, CommandRef, Context, Executed, Forwarded, ForwardedResponse, Group, Principal, Route, Store, StoreError,
     StoreRevision,
 };
-use kvd_types::{Command, Reply};
+use kvd_types::{Command, List, ListSorted, Reply};
 use kvd_wire::rest::body::{BeginAnswer, DeletePrefixAnswer};
 use kvd_wire::rest::partitions::{CrossPartitionContext, ListCursor};
 use kvd_wire::rest::problem::Problem;
@@ -62,8 +62,14 @@ pub(super) async fn serve(
     let may_be_large = !store.has_keys() || matches!(operation, Operation::Batch(_));
     let (brief, long);
     let command = match operation {
+        Operation::Run(Command::List(list)) if transaction.is_none() && store.is_cheaper_sorted(&list) => {
+            let List { prefix, limit, values, .. } = list;
+            let sorted = ListSorted { prefix, delimiter: None, limit, after: None, rest: None, values };
+            long = Arc::new(Command::ListSorted(sorted).into_owned());
+            CommandRef::Long(&long)
+        }
         Operation::Run(list @ Command::ListSorted(_)) => {
-            // A sorted listing scans every key.
+            // A sorted listing may have to scan every key, or to wait for an update of the ordered index.
             long = Arc::new(list.into_owned());
             CommandRef::Long(&long)
         }

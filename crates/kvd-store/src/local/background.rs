@@ -8,6 +8,7 @@ use tracing::{info, warn};
 
 use super::clock::{Clock, STEP_MS, roughly};
 use super::helper::Stop;
+use super::indexer::Indexer;
 use super::storage::Storage;
 
 /// The interval between maintenance passes.
@@ -31,6 +32,11 @@ const SWEEPS: usize = 128;
 const LIST_IDLE: Duration = Duration::from_secs(10);
 
 pub(super) fn run(storage: &Storage, stop: &Stop) -> anyhow::Result<()> {
+    std::thread::scope(|scope| maintain(storage, Indexer::new(scope), stop));
+    Ok(())
+}
+
+fn maintain<'env>(storage: &'env Storage, mut indexer: Indexer<'_, 'env>, stop: &'env Stop) {
     let (engine, clock) = (&storage.engine, &storage.clock);
     clock.register_ticker();
     let mut clock_set = ClockJumpLog::default();
@@ -64,10 +70,11 @@ pub(super) fn run(storage: &Storage, stop: &Stop) -> anyhow::Result<()> {
                          uses SipHash"
             );
         }
+        indexer.poll(engine, &mut worker, stop);
         // Run maintenance in short slices, because the store's clock does not advance during a slice.
         let wait = if engine.maintain(&mut worker) { Duration::ZERO } else { PERIOD };
         if !pause(engine, clock, stop, wait) {
-            return Ok(());
+            return;
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Deletes all keys with a prefix by scanning them and committing one page at a time. The operation is not atomic:
+//! Deletes all keys with a prefix by listing them and committing one page at a time. The operation is not atomic:
 //! other clients can see a partial result, and keys added during the scan may survive.
 
 use kvd_engine::{Engine, Position, Worker};
-use kvd_types::{Command, Delete, Error, Key, List, ListValues, Reply, Revision};
+use kvd_types::{Command, Delete, Error, Key, List, ListSorted, ListValues, Reply, Revision};
 
 use crate::error::StoreError;
 
@@ -41,15 +41,34 @@ pub(crate) fn delete_prefix(engine: &Engine, prefix: &Key<'_>) -> Deletion {
 }
 
 fn scan_and_delete(engine: &Engine, worker: &mut Worker, prefix: &Key<'_>, done: &mut Deletion) -> Result<(), Error> {
-    let mut cursor = None;
+    // Either position alone finds all remaining keys, so each page can use the faster way of listing.
+    let (mut cursor, mut after) = (None, None);
     loop {
-        let list = List { prefix: prefix.borrow(), limit: BATCH_KEYS, cursor, values: ListValues::None };
-        let page = match engine.execute(worker, &Command::List(list))? {
-            Reply::Page(page) => page,
+        let (prefix, limit, values) = (prefix.borrow(), BATCH_KEYS, ListValues::None);
+        let list = match engine.has_ordered_index(worker, prefix.database(), engine.revision()) {
+            true => Command::ListSorted(ListSorted {
+                prefix,
+                delimiter: None,
+                limit,
+                after: after.take(),
+                rest: None,
+                values,
+            }),
+            false => Command::List(List { prefix, limit, cursor, values }),
+        };
+        let (revision, items, is_last) = match engine.execute(worker, &list)? {
+            Reply::Page(page) => {
+                cursor = page.cursor;
+                (page.revision, page.items, cursor.is_none())
+            }
+            Reply::SortedPage(page) => {
+                after = page.after;
+                (page.revision, page.items, after.is_none())
+            }
             other => unreachable!("expected a page in reply to a list: {other:?}"),
         };
-        done.revision = done.revision.max(page.revision);
-        let deletes: Vec<Delete<'_>> = page.items.into_iter().map(|item| Delete::new(item.key)).collect();
+        done.revision = done.revision.max(revision);
+        let deletes: Vec<Delete<'_>> = items.into_iter().map(|item| Delete::new(item.key)).collect();
         if !deletes.is_empty() {
             match engine.execute_internal(worker, &Command::MultiDelete { deletes, require_all: false })? {
                 Reply::MultiDeleted { revision, deleted, .. } => {
@@ -60,8 +79,7 @@ fn scan_and_delete(engine: &Engine, worker: &mut Worker, prefix: &Key<'_>, done:
                 other => unreachable!("unexpected reply to a multi-key delete: {other:?}"),
             }
         }
-        cursor = page.cursor;
-        if cursor.is_none() {
+        if is_last {
             return Ok(());
         }
     }

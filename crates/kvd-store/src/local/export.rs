@@ -5,7 +5,9 @@
 //! final record.
 
 use kvd_engine::{Awaited, Buffers, Engine, SHARED_BYTES, View, Worker};
-use kvd_types::{Command, Cursor, Database, Error, KEY_BYTES_CEILING, Key, List, ListValues, Page, PageItem, Reply};
+use kvd_types::{
+    Command, Cursor, Database, Error, KEY_BYTES_CEILING, Key, List, ListSorted, ListValues, Page, PageItem, Reply,
+};
 use kvd_wire::rest::export::{Export, ExportEncoder};
 
 use crate::budget::counted::Counted;
@@ -55,8 +57,8 @@ pub struct Exporter {
 enum Source {
     /// Pages of the index, in index order. `next` is `None` after the last page, and holds no cursor before the first.
     Index { page: std::vec::IntoIter<PageItem>, next: Option<Option<Cursor>> },
-    /// A batch of sorted keys, and the key at which the next batch starts.
-    Sorted { keys: std::vec::IntoIter<Key<'static>>, next: Option<Key<'static>> },
+    /// A batch of sorted keys. `next` is `None` after the last batch, and otherwise holds the last key so far, if any.
+    Sorted { keys: std::vec::IntoIter<Key<'static>>, next: Option<Option<Key<'static>>> },
 }
 
 /// A key and its encoded export record.
@@ -70,18 +72,22 @@ pub struct Chunk {
 }
 
 impl Source {
-    fn new(export: &Export<'_>) -> Source {
-        let first = Key::empty().in_database(export.prefix.database());
-        match export.sorted {
+    /// Starts reading the database of the export's prefix. With an ordered index, key order is the cheapest way to find
+    /// the keys with a prefix.
+    fn new(engine: &Engine, worker: &mut Worker, view: &View, export: &Export<'_>) -> Source {
+        let prefix = &export.prefix;
+        match export.sorted
+            || !prefix.is_empty() && engine.has_ordered_index(worker, prefix.database(), view.revision())
+        {
             false => Source::Index { page: Vec::new().into_iter(), next: Some(None) },
-            true => Source::Sorted { keys: Vec::new().into_iter(), next: Some(first) },
+            true => Source::Sorted { keys: Vec::new().into_iter(), next: Some(None) },
         }
     }
 }
 
 impl Exporter {
     pub fn new(engine: &Engine, view: View, export: Export<'static>, buffers: &Buffers) -> Exporter {
-        let source = Source::new(&export);
+        let source = Source::new(engine, &mut engine.worker(), &view, &export);
         let totals = engine.stats().totals;
         let all_bytes = totals.key_bytes as usize + totals.keys as usize * KEY_OVERHEAD_BYTES;
         let share = engine.memory_limit().map_or(u64::MAX, |(max, _)| max / LIMIT_SHARE);
@@ -132,7 +138,7 @@ impl Exporter {
             let is_later = |database: &Database| *database > self.export.prefix.database();
             let Some(database) = self.export.databases().iter().find(is_later) else { return Ok(None) };
             self.export.prefix = self.export.prefix.clone().in_database(database);
-            self.source = Source::new(&self.export);
+            self.source = Source::new(&self.engine, worker, &self.view, &self.export);
         }
     }
 
@@ -157,21 +163,34 @@ impl Exporter {
                             other => unreachable!("the key exists at this revision: {other:?}"),
                         };
                     }
-                    let Some(from) = next.take() else { return Ok(None) };
-                    let (sorted, rest) = self.sorted(worker, awaited, &from)?;
-                    self.source = Source::Sorted { keys: sorted.into_iter(), next: rest };
+                    let Some(after) = next.take() else { return Ok(None) };
+                    let (database, revision) = (self.export.prefix.database(), self.view.revision());
+                    let (sorted, has_more) = match self.engine.has_ordered_index(worker, database, revision) {
+                        true => self.indexed(worker, after)?,
+                        false => self.sorted(worker, awaited, after.as_ref())?,
+                    };
+                    let next = has_more.then(|| sorted.last().cloned());
+                    self.source = Source::Sorted { keys: sorted.into_iter(), next };
                 }
             }
         }
     }
 
-    /// Returns the next batch of keys starting at `from`, in byte order, and the first key of the following batch.
+    /// Reads the next batch of keys from the ordered index. The second result says whether more keys follow.
+    fn indexed(&self, worker: &mut Worker, after: Option<Key<'static>>) -> Result<(Vec<Key<'static>>, bool), Error> {
+        let (prefix, values) = (self.export.prefix.borrow(), ListValues::None);
+        let list = ListSorted { prefix, delimiter: None, limit: PAGE_VALUES, after, rest: None, values };
+        let page = self.view.list_sorted(&self.engine, worker, &list)?;
+        Ok((page.items.into_iter().map(|item| item.key).collect(), page.after.is_some()))
+    }
+
+    /// Finds the next batch of keys by scanning all keys, and sorts it. The second result says whether more keys follow.
     fn sorted(
         &mut self,
         worker: &mut Worker,
         awaited: &Awaited,
-        from: &Key<'_>,
-    ) -> Result<(Vec<Key<'static>>, Option<Key<'static>>), Error> {
+        after: Option<&Key<'static>>,
+    ) -> Result<(Vec<Key<'static>>, bool), Error> {
         let (mut keys, mut bytes) = (Vec::new(), 0);
         let mut rest: Option<Key<'static>> = None;
         let mut cursor = None;
@@ -187,7 +206,7 @@ impl Exporter {
                 page => page?,
             };
             for PageItem { key, .. } in page.items {
-                if key >= *from && rest.as_ref().is_none_or(|rest| key < *rest) {
+                if after.is_none_or(|after| key > *after) && rest.as_ref().is_none_or(|rest| key < *rest) {
                     bytes += bytes_of(&key);
                     keys.push(key);
                 }
@@ -204,7 +223,7 @@ impl Exporter {
             cursor = page.cursor;
             if cursor.is_none() {
                 keys.sort_unstable();
-                return Ok((keys, rest));
+                return Ok((keys, rest.is_some()));
             }
         }
     }

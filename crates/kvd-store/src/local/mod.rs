@@ -20,6 +20,7 @@ pub(crate) mod group_commit;
 pub(crate) mod handle;
 mod helper;
 pub(crate) mod import;
+mod indexer;
 pub(crate) mod optimistic;
 pub(crate) mod recovery;
 pub(crate) mod settings;

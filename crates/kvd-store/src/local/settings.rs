@@ -1,8 +1,8 @@
 //! Derives the settings of the engine and the journal from the configuration.
 
 use anyhow::Context;
-use kvd_config::{Config, Durability, Fsync, MemoryPolicy};
-use kvd_engine::Buffers;
+use kvd_config::{Config, Durability, Fsync, MemoryPolicy, OrderedIndex};
+use kvd_engine::{Buffers, OrderedIndexPolicy};
 use kvd_journal::{Options, Policy};
 use kvd_types::Epoch;
 
@@ -24,6 +24,11 @@ pub(crate) fn engine_config(config: &Config, buffers: &Buffers) -> anyhow::Resul
         history_deleted_max: config.history.deleted_keys,
         memory_bytes_max: config.memory.bytes_max(),
         memory_policy: engine_policy(config.memory.policy),
+        ordered_index: match config.ordered_index {
+            OrderedIndex::Auto => OrderedIndexPolicy::Auto,
+            OrderedIndex::Always => OrderedIndexPolicy::Always,
+            OrderedIndex::Never => OrderedIndexPolicy::Never,
+        },
         buffers: buffers.clone(),
         watch_bytes: config.watch_bytes,
         transactions_max: config.limits.transactions_max,

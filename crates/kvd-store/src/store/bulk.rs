@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use kvd_atomic::Change;
 use kvd_atomic::cbor::WireKey;
-use kvd_types::{Command, Databases, Epoch, Key, Partitions, Revision};
+use kvd_types::{Command, Databases, Epoch, Key, List, Partitions, Revision};
 use kvd_wire::rest::body::ImportAnswer;
 use kvd_wire::rest::export::Export;
 use kvd_wire::rest::partitions::{EventId, ListCursor, Revisions};
+use kvd_wire::rest::path::URL_KEY_BYTES_MAX;
 use kvd_wire::rest::reads::Reads;
 use kvd_wire::rest::watch::{Filter, Watch};
 
@@ -72,6 +73,17 @@ impl Store {
             }
             _ => self.epoch(),
         }
+    }
+
+    /// Returns whether an unsorted listing should be answered in key order, because it starts with this page and an
+    /// ordered index can find its prefix. The cursor then contains a key, so all keys must fit in a URL.
+    pub fn is_cheaper_sorted(&self, list: &List<'_>) -> bool {
+        let (engine, database) = (self.local().engine(), list.prefix.database());
+        let is_indexed = |worker: &mut _| {
+            engine.has_ordered_index(worker, database, engine.revision())
+                && engine.longest_ordered_key(worker, database) <= URL_KEY_BYTES_MAX
+        };
+        list.cursor.is_none() && !list.prefix.is_empty() && self.has_keys() && self.with_worker(is_indexed)
     }
 
     /// Executes a list command whose route is [`Route::Everywhere`](crate::Route::Everywhere).

@@ -184,7 +184,10 @@ impl<'a> Query<'a> {
         if delimiter.as_ref().is_some_and(Key::is_empty) {
             return Err(Problem::new(BAD_QUERY, "`delimiter` must not be empty"));
         }
-        if !is_sorted && delimiter.is_none() {
+        // The server may answer an unsorted list with a prefix in key order, and then returns the cursor of a sorted list.
+        let continues_sorted =
+            !prefix.is_empty() && cursor.as_ref().is_some_and(|text| text.starts_with(&[SORTED_CURSOR]));
+        if !is_sorted && delimiter.is_none() && !continues_sorted {
             let cursor = cursor.as_deref().map(parse_cursor).transpose()?;
             return Ok(Command::List(List { prefix, limit, cursor, values }));
         }

@@ -24,7 +24,7 @@ mod metrics;
 mod pipelines;
 mod slow;
 mod stopping;
-mod support;
+pub(crate) mod support;
 mod transactions;
 mod txn;
 mod watching;

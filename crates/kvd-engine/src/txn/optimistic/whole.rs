@@ -8,7 +8,7 @@ use kvd_types::{
 use super::keys::TrackedKey;
 use super::{Abort, OptimisticTxn};
 use crate::command::moment::PendingExpiry;
-use crate::command::read;
+use crate::command::unsorted;
 use crate::commit::mutation::CapacityDemand;
 use crate::memory::usage::Memory;
 use crate::txn::overlay::{Overlay, PENDING, Write};
@@ -32,6 +32,11 @@ impl OptimisticTxn {
     /// [`Engine::is_ahead_of`](crate::Engine::is_ahead_of).
     pub fn is_ahead_of(&mut self, key: &Key<'_>, cursor: Cursor) -> bool {
         self.engine.is_ahead_of(&mut self.worker, key, cursor)
+    }
+
+    /// See [`Engine::lists_from_index`](crate::Engine::lists_from_index).
+    pub fn lists_from_index(&mut self, prefix: &Key<'_>, limit: usize) -> bool {
+        self.engine.lists_from_index(&mut self.worker, prefix, limit)
     }
 
     /// Lists one page of keys, overlaid with pending writes. Keys created by the transaction appear on the last page.
@@ -141,6 +146,6 @@ impl OptimisticTxn {
 
     fn page_below(&mut self, list: &List<'_>) -> Result<Page, Error> {
         let Some(pinned) = &self.pinned else { return Err(self.give_up(Abort::NotBrief)) };
-        read::list_at(self.engine.parts(), &mut self.worker, list, pinned)
+        unsorted::list_at(self.engine.parts(), &mut self.worker, list, pinned)
     }
 }

@@ -9,7 +9,7 @@ use std::hash::{BuildHasher as _, RandomState};
 
 use crate::resp::access::access_of_action;
 use crate::resp::cursors::Cursors;
-use crate::resp::pages::{Pages, filter_by_pattern, write_keys, write_scan};
+use crate::resp::pages::{Pages, ScanRequest, filter_by_pattern, write_keys, write_scan};
 use crate::resp::session::Session;
 use crate::resp::session::blocked::Blocked;
 
@@ -64,14 +64,12 @@ async fn scan_page<'s>(
     engine: &Engine,
     scan: &Scan<'_>,
 ) -> Result<Option<Blocked<'s>>, RespError> {
-    let (database, cursor, count, cursors) = (session.database, scan.cursor, scan.count, Cursors::of(store));
-    let scanned = if count <= SHORT_SCAN {
-        store.with_worker(|worker| Pages::Visible(engine, worker).scan(database, cursor, count, cursors))
+    let (request, cursors) = (ScanRequest::new(scan, session.database), Cursors::of(store));
+    let scanned = if scan.count <= SHORT_SCAN {
+        store.with_worker(|worker| Pages::Visible(engine, worker).scan(&request, cursors))
     } else {
         let engine = engine.clone();
-        let scanning = blocking::run(move |_| {
-            Pages::Visible(&engine, &mut engine.worker()).scan(database, cursor, count, cursors)
-        });
+        let scanning = blocking::run(move |_| Pages::Visible(&engine, &mut engine.worker()).scan(&request, cursors));
         scanning.await.map_err(|error| session.error(error))?
     };
     let (next, keys) = scanned.map_err(|error| refusal(&error))?;

@@ -354,7 +354,7 @@ impl Context {
                 );
             }
             Action::Scan(scan) => {
-                let (next, keys) = pages.scan(database, scan.cursor, scan.count, Cursors::default())?;
+                let (next, keys) = pages.scan(&pages::ScanRequest::new(scan, database), Cursors::default())?;
                 let keys = match scan.pattern {
                     _ if scan.is_of_other_type => Vec::new(),
                     Some(pattern) => pages::filter_by_pattern(pattern, keys, continues).ok_or(Stop::Time)?,
