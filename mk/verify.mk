@@ -1,6 +1,6 @@
 # Long tests, model checkers, fault tests and tests with third-party clients.
 
-.PHONY: check-python test-clients test-libraries test-cluster-clients test-browser models loom shuttle crash asan valgrind trial-builds cluster-faults cluster-faults-all cluster-upgrade tree
+.PHONY: check-python test-clients test-libraries test-cluster-clients models loom shuttle crash asan valgrind trial-builds cluster-faults cluster-faults-all cluster-upgrade tree
 
 # The Python files that have type annotations. Add every new file here.
 TYPED_PYTHON := bench/listing.py bench/peers.py
@@ -26,11 +26,6 @@ test-libraries: has-python3 ## Run the test suites of Redis libraries (or SUITE=
 test-cluster-clients: has-python3 ## Run clients of Redis Cluster against three nodes with partitions; installs them
 	$(CARGO) build --locked --bins --tests
 	python3 -B crates/kvd/tests/clients/libraries/cluster.py --bin-dir $(TARGET_DIR)/debug --work $(TARGET_DIR)/test-libraries
-
-test-browser: ## Check in Chromium that a page of another site cannot reach the server
-	@command -v chromium >/dev/null || { echo "make test-browser needs chromium: apt-get install chromium"; exit 1; }
-	$(CARGO) build --locked -p kvd -p kvcli
-	bash crates/kvd/tests/clients/browser.sh $(TARGET_DIR)/debug $(TARGET_DIR)/test-browser
 
 # Each model checker replaces the locks and atomics, so it needs a separate build.
 models: loom shuttle ## Run loom and shuttle on the engine, and the large models of cross-partition writes

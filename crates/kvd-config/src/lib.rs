@@ -33,6 +33,7 @@ use kvd_files::expand_in;
 use kvd_resp::events::Events;
 use kvd_resp::parse::KEYS_MAX_DEFAULT;
 use kvd_types::Limits;
+use kvd_wire::rest::settings::SettingEntry;
 use kvd_wire::text::decode_utf8;
 use toml::{Table, Value};
 
@@ -72,6 +73,10 @@ pub struct Config {
     pub stop_timeout: Duration,
     /// Host names, or patterns such as `*.example`, that clients may use besides localhost and IP addresses.
     pub allowed_hosts: Vec<String>,
+    /// Whether the web console is served.
+    pub console: bool,
+    /// Every setting with its value and origin, in the order of [`known_keys`].
+    pub listed_settings: Vec<SettingEntry>,
     /// The TTL of values that are set without one, in milliseconds. `None` means no expiry.
     pub default_ttl_ms: Option<u64>,
     /// The limits on client requests. `inbound_bytes_max` is capped according to the memory limit.
@@ -276,6 +281,8 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
         workers: settings.server.workers,
         stop_timeout: settings.server.stop_timeout,
         allowed_hosts: settings.http.allowed_hosts,
+        console: settings.http.console,
+        listed_settings: list_settings(&layers, &table),
         default_ttl_ms: settings.expiry.default_ttl.map(|ttl| ttl.as_millis() as u64),
         limits,
         uncapped_inbound_bytes_max: settings.limits.inbound_bytes_max,
@@ -298,6 +305,16 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
         log: settings.log,
     };
     Ok(Loaded { config, file: file.map(|(path, _)| path), layers, settings: table })
+}
+
+/// Lists every setting with its value as written, or else with its default from `effective`.
+fn list_settings(layers: &Layers, effective: &Table) -> Vec<SettingEntry> {
+    let entry = |name: String| {
+        let written = layers.value(&name);
+        let value = written.or_else(|| layer::find(effective, &name)).map(Value::to_string);
+        SettingEntry { value, origin: written.map(|_| layers.origin(&name).to_owned()), name }
+    };
+    known_keys().map(entry).collect()
 }
 
 /// Reads the file given by `--config` or `KVD_CONFIG`, which must exist, or else the first default file that exists.

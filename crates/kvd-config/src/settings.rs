@@ -85,12 +85,20 @@ pub struct Script {
 }
 
 /// The `[http]` table.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a table")]
 pub(crate) struct Http {
     /// Host names, without a port, that are accepted in the `Host` header in addition to localhost, IP addresses and
     /// the listen addresses.
     pub allowed_hosts: Vec<String>,
+    /// Whether the web console is served.
+    pub console: bool,
+}
+
+impl Default for Http {
+    fn default() -> Self {
+        Http { allowed_hosts: Vec::new(), console: true }
+    }
 }
 
 /// The `[storage]` table.

@@ -12,6 +12,7 @@ use kvd_engine::Buffers;
 use kvd_store::{Auth, AuthCache, Backend, Budget, Member, Outbound, Store, StoreError, locked};
 use kvd_types::Revision;
 use kvd_wire::rest::reads::Reads;
+use kvd_wire::rest::settings::SettingEntry;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Notify, SetOnce, oneshot};
 use tokio::time::Instant;
@@ -31,6 +32,8 @@ pub(crate) struct ServerState {
     progress: Mutex<String>,
     /// The configuration at startup. Reloads do not change it.
     pub(crate) config: Config,
+    /// The settings as `GET /v1/admin/settings` lists them. Reloads update them.
+    pub(crate) listed_settings: Mutex<Vec<SettingEntry>>,
     /// The REST listen addresses, which are always valid in a Host header.
     own_hosts: Vec<String>,
     /// The RESP listeners, with the ports that they are bound to.
@@ -94,6 +97,7 @@ impl ServerState {
             backend: SetOnce::new(),
             progress: Mutex::new("the store is still loading".to_owned()),
             config: config.clone(),
+            listed_settings: Mutex::new(config.listed_settings.clone()),
             auth: Auth::new(&hosts(&own_hosts, tls.as_ref()), config)?,
             own_hosts,
             resp: resp.to_vec(),
@@ -147,6 +151,7 @@ impl ServerState {
         self.auth.reload(&hosts(&self.own_hosts, tls.as_ref()), config)?;
         tls.iter().for_each(Tls::log_warnings);
         self.tls.store(tls.map(Arc::new));
+        locked(&self.listed_settings).clone_from(&config.listed_settings);
         self.change_memory(|settings| settings.reload(config, self.member().is_some()));
         if let Some(member) = self.member() {
             // Update only `memory.max`, because the other cluster-wide settings need a restart to change.

@@ -40,7 +40,7 @@ fn target(method: &Method, path: &str) -> String {
 }
 
 /// The names of all operations. Only the plain variants of list, get and delete are included.
-const OPERATIONS: [&str; 33] = [
+const OPERATIONS: [&str; 34] = [
     "get",
     "delete",
     "peek",
@@ -60,6 +60,7 @@ const OPERATIONS: [&str; 33] = [
     "stats",
     "metrics",
     "reload",
+    "settings",
     "info",
     "snapshot",
     "healthz",

@@ -87,6 +87,7 @@ pub(crate) fn operation_name(operation: &Operation<'_>) -> &'static str {
         Operation::RevokeToken(_) => "revoke token",
         Operation::Remove(_) => "remove",
         Operation::Whoami => "whoami",
+        Operation::Settings => "settings",
         Operation::Healthz => "healthz",
         Operation::Readyz => "readyz",
         Operation::Snapshot { .. } => "snapshot",

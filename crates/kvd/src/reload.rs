@@ -58,6 +58,12 @@ impl Reload {
         let loaded = tokio::task::spawn_blocking(move || read()).await.context("reading the configuration")??;
         let mut config = loaded.config;
         let kept = self.current().retain_security_settings(&mut config);
+        // The server reports the old value of a setting until the restart that applies the new value.
+        for (next, current) in config.listed_settings.iter_mut().zip(&self.current().listed_settings) {
+            if !RELOADABLE.contains(&next.name.as_str()) || kept.contains(&next.name.as_str()) {
+                next.clone_from(current);
+            }
+        }
         apply(&config)?;
         self.logging.set_level(config.log.level)?;
         if let Some(warning) = AvailableMemory::detect().warning(config.memory.max) {

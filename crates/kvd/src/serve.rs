@@ -91,7 +91,7 @@ fn run(
     let mut is_first = true;
     let mut serve = || {
         kvd_server::run(config, &home.socket_file(), reload, show(launch.is_some()), |started| {
-            let mut ready = Ready::new(started, &home, log);
+            let mut ready = Ready::new(started, &home, log, config.console);
             ready.mended.extend(config.data_dir_warning.clone());
             if config.durability.is_none() && kvd_store::has_data(home.dir()) {
                 ready.mended.push("the existing store in that directory was neither loaded nor changed".to_owned());

@@ -5,6 +5,7 @@ mod packages;
 mod parts;
 mod test_clients;
 mod tidy;
+mod vendored;
 
 use std::process::ExitCode;
 

@@ -10,6 +10,8 @@ use anyhow::{Context, ensure};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::vendored::{self, Library};
+
 /// The version of Lua that mlua compiles into the server. Its source is in a build dependency, which [`linked`] omits.
 const LUA_VERSION: &str = "5.1.5";
 
@@ -67,9 +69,10 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
     parts.sort_by(|a, b| (&a.name, &a.version).cmp(&(&b.name, &b.version)));
     parts.retain(|package| package.source.is_some());
 
-    let materials = serde_json::to_string_pretty(&materials(&parts)?)?;
+    let libraries = vendored::libraries(Path::new(vendored::DIR))?;
+    let materials = serde_json::to_string_pretty(&materials(&parts, &libraries)?)?;
     fs::write(options.dir.join("kvd.cdx.json"), materials + "\n")?;
-    fs::write(options.dir.join("licences.txt"), licences(&parts, lua_licence)?)?;
+    fs::write(options.dir.join("licences.txt"), licences(&parts, &libraries, lua_licence)?)?;
     let sysroot = PathBuf::from(output("rustc", &["--print", "sysroot"])?.trim());
     let copyright = sysroot.join("share/doc/rust/COPYRIGHT-library.html");
     let copied = fs::copy(&copyright, options.dir.join("licences-of-rust.html"));
@@ -89,7 +92,7 @@ fn linked(target: &str) -> anyhow::Result<HashSet<String>> {
 }
 
 /// Builds a bill of materials in CycloneDX format.
-fn materials(parts: &[Package]) -> anyhow::Result<Value> {
+fn materials(parts: &[Package], libraries: &[Library]) -> anyhow::Result<Value> {
     let lock: Lock = toml::from_str(&fs::read_to_string("Cargo.lock")?)?;
     let mut components = vec![
         system_part(
@@ -117,6 +120,13 @@ fn materials(parts: &[Package]) -> anyhow::Result<Value> {
             "hashes": [{ "alg": "SHA-256", "content": checksum }],
         }));
     }
+    for Library { name, version, licence, .. } in libraries {
+        let url = format!("pkg:npm/{name}@{version}");
+        components.push(json!({
+            "type": "library", "bom-ref": url, "name": name, "version": version, "purl": url,
+            "licenses": [{ "expression": licence }],
+        }));
+    }
     Ok(json!({
         "bomFormat": "CycloneDX", "specVersion": "1.5", "version": 1,
         "metadata": { "component": {
@@ -142,7 +152,7 @@ fn licence(part: &Package) -> anyhow::Result<String> {
 }
 
 /// Lists the licences of all components, including each distinct text once.
-fn licences(parts: &[Package], lua_licence: String) -> anyhow::Result<String> {
+fn licences(parts: &[Package], libraries: &[Library], lua_licence: String) -> anyhow::Result<String> {
     let mut of_text: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let mut all = String::from(
         "kvd and kvcli include the following components. Their licence texts follow the \
@@ -154,6 +164,10 @@ fn licences(parts: &[Package], lua_licence: String) -> anyhow::Result<String> {
         for text in texts(part.manifest_path.parent().context("a manifest is in a directory")?)? {
             of_text.entry(text).or_default().push(name.clone());
         }
+    }
+    for Library { name, version, licence, licence_text } in libraries {
+        all.push_str(&format!("{name} {version} (in the web console): {licence}\n"));
+        of_text.entry(licence_text.clone()).or_default().push(format!("{name} {version}"));
     }
     all.push_str(&format!("Lua {LUA_VERSION}: MIT\n"));
     of_text.insert(lua_licence, vec![format!("Lua {LUA_VERSION}")]);

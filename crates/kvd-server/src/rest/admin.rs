@@ -5,7 +5,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::Response;
 use hyper::body::Incoming;
-use kvd_store::{Access, AuthenticatedUser, Backend, Principal, create_tokens, list_tokens, revoke_token};
+use kvd_store::{Access, AuthenticatedUser, Backend, Principal, create_tokens, list_tokens, locked, revoke_token};
 use kvd_types::{Grant, Limit};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::request::Operation;
@@ -68,6 +68,7 @@ pub(super) async fn serve(
         Operation::Lead(member) => backend.transfer_to(member).await.map(|()| builder.done())?,
         Operation::Remove(member) => backend.remove_member(member).await.map(|()| builder.done())?,
         Operation::Tokens => builder.tokens(list_tokens(store, &server.auth).await),
+        Operation::Settings => builder.settings(&locked(&server.listed_settings)),
         Operation::CreateTokens => {
             let (text, _reserved) = service.read_body(body, Limit::BatchBytes, &mut principal).await?;
             // The client may have lost its permission while it sent the body.

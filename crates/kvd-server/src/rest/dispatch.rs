@@ -11,6 +11,7 @@ use hyper::body::{Body as _, Incoming};
 use kvd_engine::SHARED_BYTES;
 use kvd_store::{Access, Forwarded, ForwardedResponse, Principal, Store};
 use kvd_wire::rest::caching;
+use kvd_wire::rest::console::ConsoleRequest;
 use kvd_wire::rest::import::ImportReader;
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::request::{self, Operation};
@@ -22,7 +23,7 @@ use super::proxy::{self, NO_LEADER_HEADER, Relayed, RequestRoute};
 use super::service::Service;
 use super::socket::Socket;
 use super::streams::{self, StreamRequest};
-use super::{admin, import};
+use super::{admin, console, import};
 use crate::net::timeouts::ConnectionTimer;
 
 /// Serves a client's request. Also returns whether its body was read to the end.
@@ -88,6 +89,9 @@ async fn answer(
 ) -> Result<Response<Outgoing>, Problem> {
     let (limits, store) = (&service.server.config.limits, service.worker.store());
     let mut principal = service.identify(head, client, connection.timer)?;
+    if let Some(request) = ConsoleRequest::parse(&head.method, &head.uri, &head.headers) {
+        return console::serve(&service.server.config, request, head).map(|response| service.buffered(response));
+    }
     // While the store is loading, it is not known whether cursors and event IDs have the format for partitions.
     let is_routed = store.is_none_or(|store| store.partitions().is_some());
     let mut request = request::parse_for(&head.method, &head.uri, &head.headers, limits, is_routed)?;

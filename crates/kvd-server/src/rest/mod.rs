@@ -10,6 +10,7 @@
 //! | `streams`, `watch`, `merged_watch`, `export`, `channel_body` | Watches and exports |
 //! | `import` | Imports |
 //! | `admin` | Status and administration |
+//! | `console` | The files of the web console |
 //! | `service`, `client`, `body` | The state of a worker and of a connection, and bodies |
 
 mod admin;
@@ -17,6 +18,7 @@ mod body;
 mod channel_body;
 mod client;
 mod connection;
+mod console;
 mod dispatch;
 mod export;
 mod gets;

@@ -14,6 +14,7 @@ use hyper::server::conn::http1;
 use kvd_cluster::Leader;
 use kvd_store::{Allowance, Guards, Principal, Reserved};
 use kvd_types::{KEY_HEAD_BYTES_MAX, Limit, Limits};
+use kvd_wire::rest::console::ConsoleRequest;
 use kvd_wire::rest::origin::Admission;
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::reads::Reads;
@@ -134,7 +135,9 @@ impl Service {
                 timer.set_authenticated();
                 Ok(principal)
             }
-            Err(_) if is_public(method, uri) => Ok(Rc::new(Principal::Unauthenticated)),
+            Err(_) if is_public(method, uri) || ConsoleRequest::parse(method, uri, headers).is_some() => {
+                Ok(Rc::new(Principal::Unauthenticated))
+            }
             Err(problem) => {
                 self.server.auth.failures.add(client.info.address);
                 Err(problem)

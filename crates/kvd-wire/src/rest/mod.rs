@@ -2,7 +2,7 @@
 //!
 //! `request` parses requests, and `response` and `problem` build responses. `body` defines the JSON and CBOR bodies.
 //! `watch`, `export` and `import` implement the streaming routes. `authorization` parses credentials, `origin` blocks
-//! cross-site browser requests, and `caching` sets `Cache-Control`.
+//! cross-site browser requests, and `caching` sets `Cache-Control`. `console` recognizes requests for the web console.
 
 #[warn(missing_docs)]
 pub mod activity;
@@ -13,6 +13,7 @@ pub mod caching;
 pub mod code;
 pub mod condition;
 mod consistency;
+pub mod console;
 pub mod database;
 mod error_mapping;
 mod etag;
@@ -35,6 +36,7 @@ pub mod reads;
 pub mod request;
 pub mod response;
 mod route_path;
+pub mod settings;
 mod single_key;
 mod store;
 pub mod transaction;

@@ -11,6 +11,8 @@
 //! is legitimate. A page on another port of the same host is a different origin, so `Origin` must equal `Host`,
 //! including the port.
 //!
+//! A link on another site may open the web console's page, which contains no data and cannot be framed.
+//!
 //! Probes are served under any host name, because orchestrators use names that the server cannot know. Such a request
 //! may come from a rebound page, so its response must not contain details.
 
@@ -20,6 +22,7 @@ use http::header::{HOST, ORIGIN};
 use http::{HeaderMap, HeaderName, Method, Uri, Version};
 
 use super::code::{BAD_HEADER, CROSS_SITE, UNKNOWN_HOST};
+use super::console;
 use super::problem::Problem;
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -108,7 +111,8 @@ impl HostAllowlist {
         if !is_ours && !is_probe(method, uri.path()) {
             return Err(unknown_host(authority));
         }
-        if from_other_site(method, headers) || from_other_origin(authority, headers) {
+        let is_cross_site = from_other_site(method, headers) || from_other_origin(authority, headers);
+        if is_cross_site && !console::is_navigation(method, uri, headers) {
             return Err(Problem::new(CROSS_SITE, "cross-origin requests from web pages are not allowed"));
         }
         Ok(if is_ours { Admission::Full } else { Admission::ProbeOnly })

@@ -113,6 +113,8 @@ pub enum Operation<'a> {
     },
     /// `POST /v1/admin/reload`
     Reload,
+    /// `GET /v1/admin/settings`
+    Settings,
     /// `GET /healthz`, the liveness probe.
     Healthz,
     /// `GET /readyz`, the readiness probe.

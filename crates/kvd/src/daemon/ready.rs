@@ -12,6 +12,7 @@ use anyhow::Context;
 use kvd_config::Address;
 use kvd_files::{quoted, sync_dir};
 use kvd_server::Started;
+use kvd_wire::rest::console;
 use serde::{Deserialize, Serialize};
 
 use super::{Instance, Launch, Sources};
@@ -29,6 +30,9 @@ pub(crate) struct Ready {
     /// The RESP addresses, with the ports that were actually bound.
     #[serde(default)]
     pub(crate) resp: Vec<Address>,
+    /// The URL of the web console. Absent if the console is disabled, or if the server has only Unix sockets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) console: Option<String>,
     pub(crate) data_dir: String,
     pub(crate) policy: String,
     /// The number of keys loaded at startup.
@@ -51,13 +55,14 @@ pub(crate) struct Ready {
 
 impl Ready {
     /// Describes the current process, which has just become ready.
-    pub(crate) fn new(started: &Started, home: &Instance, log: Option<&Path>) -> Self {
+    pub(crate) fn new(started: &Started, home: &Instance, log: Option<&Path>, has_console: bool) -> Self {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Ready {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             pid: std::process::id(),
             listen: started.listen.clone(),
             resp: started.resp.clone(),
+            console: started.listen.iter().find_map(console_url).filter(|_| has_console),
             data_dir: home.dir().display().to_string(),
             policy: started.policy.to_owned(),
             keys: started.keys,
@@ -144,6 +149,12 @@ impl fmt::Display for Ready {
         let (version, urls, dir, policy, pid) = (&self.version, self.urls(), &self.data_dir, &self.policy, self.pid);
         write!(f, "kvd {version} is ready: {urls}, data directory {dir}, policy {policy} ({data}), pid {pid}")
     }
+}
+
+/// Returns the URL at which a browser on this machine finds the web console, or `None` for a Unix socket.
+fn console_url(address: &Address) -> Option<String> {
+    let scheme = if matches!(address, Address::Tls(_)) { "https" } else { "http" };
+    address.tcp().map(|address| format!("{scheme}://{}{}", reachable(address), console::PATH))
 }
 
 /// Converts a listen address to an address to connect to, replacing a wildcard IP with loopback.

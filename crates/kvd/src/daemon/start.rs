@@ -14,7 +14,7 @@ use kvd_store::has_data;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
 use super::stop::wait_for_exit;
-use super::{ANOTHER_DIR, Instance, Launch, open_log, pidfile, running};
+use super::{ANOTHER_DIR, Instance, Launch, Ready, open_log, pidfile, running};
 use crate::{note, print_line, progress, tuning};
 
 /// The maximum number of log bytes shown after a failed start.
@@ -84,6 +84,12 @@ pub(super) fn launch(mut home: Instance, how: &Launch) -> anyhow::Result<ExitCod
     let line = startup_line(BufReader::new(stdout)).context("cannot read the new server's output")?;
     if line.ends_with('\n') {
         print_line(line.trim_end())?;
+        // Scripts expect a single line on standard output. A JSON line already has the URL in a field.
+        if !line.starts_with('{')
+            && let Some(url) = Ready::read(&home)?.and_then(|ready| ready.console)
+        {
+            note(&format!("web console: {url}"));
+        }
         return Ok(ExitCode::SUCCESS);
     }
     let status = child.wait()?;

@@ -64,6 +64,9 @@ fn describe(ready: &Ready) -> anyhow::Result<()> {
         humantime::format_duration(age).to_string()
     });
     print_line(&format!("  url             {}", ready.urls()))?;
+    if let Some(url) = &ready.console {
+        print_line(&format!("  web console     {url}"))?;
+    }
     print_line(&format!("  pid             {}", ready.pid))?;
     print_line(&format!("  uptime          {uptime}"))?;
     print_line(&format!("  data directory  {}", ready.data_dir))?;

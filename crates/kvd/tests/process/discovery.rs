@@ -161,11 +161,10 @@ fn start_requires_a_data_directory_if_a_local_store_exists() {
     place.kvd(&["stop"]).exits_with(0);
     let kvd = |args: &[&str]| Outcome::of(place.bare_command(args).output().unwrap());
     let other = ["--listen", "127.0.0.1:0", "--data-dir", "other"];
-    assert_eq!(
-        kvd(&[&["start"], &other[..]].concat()).exits_with(0).stderr,
-        "",
-        "an explicit directory needs no \
-         warning"
+    let notes = kvd(&[&["start"], &other[..]].concat()).exits_with(0).stderr;
+    assert!(
+        notes.lines().all(|line| line.starts_with("web console: ")),
+        "an explicit directory needs no warning: {notes}"
     );
     kvd(&["stop", "--data-dir", "other"]).exits_with(0);
     if rustix::process::geteuid().is_root() {

@@ -35,6 +35,19 @@ fn invalid_configuration_file_does_not_prevent_stop() {
 }
 
 #[test]
+fn start_and_status_print_the_address_of_the_console_if_it_is_enabled() {
+    let place = Sandbox::new();
+    let started = place.kvd(&["start", "--listen", "127.0.0.1:0"]).exits_with(0);
+    let url = started.stdout.split([' ', ',']).find(|word| word.starts_with("http://")).unwrap();
+    assert!(started.stderr.contains(&format!("web console: {url}/ui/\n")), "{}", started.stderr);
+    assert!(place.kvd(&["status"]).exits_with(0).stdout.contains(&format!("web console     {url}/ui/\n")));
+    place.kvd(&["stop"]).exits_with(0);
+    let disabled = place.kvd(&["start", "--listen", "127.0.0.1:0", "--set", "http.console=false"]).exits_with(0);
+    assert!(!disabled.stderr.contains("web console"), "{}", disabled.stderr);
+    place.kvd(&["stop"]).exits_with(0);
+}
+
+#[test]
 fn start_suggests_a_worker_count_only_when_it_would_help() {
     let place = Sandbox::new();
     let start = |workers: &str| {
@@ -321,13 +334,13 @@ fn loading_progress_is_shown_only_on_a_terminal() {
         "{}",
         piped.stdout
     );
-    assert_eq!(piped.stderr, "");
+    assert!(piped.stderr.lines().all(|line| line.starts_with("web console: ")), "{}", piped.stderr);
     place.kvd(&["stop"]).exits_with(0);
     let shown = on_terminal(start());
     let (loading, ready) = shown.rsplit_once("\r\x1b[K").expect("the progress line is erased");
     assert_eq!(loading, "\r\x1b[Kloading: 1 keys of the snapshot (100%)");
     assert!(
-        ready.starts_with(concat!("kvd ", env!("CARGO_PKG_VERSION"), " is ready")) && ready.lines().count() == 1,
+        ready.starts_with(concat!("kvd ", env!("CARGO_PKG_VERSION"), " is ready")) && ready.lines().count() == 2,
         "{ready}"
     );
 }

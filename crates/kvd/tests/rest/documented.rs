@@ -246,6 +246,7 @@ fn reports(api: &mut Checker) {
     {
         api.expect(200, head, "");
     }
+    api.expect(200, "GET /v1/admin/settings", "");
     api.expect(410, "GET /v1/watch?key=a&from=999999", "");
     api.expect(204, "POST /v1/admin/snapshot?wait=true", "");
     api.expect(202, "POST /v1/admin/snapshot", "");

@@ -6,6 +6,7 @@ mod bodies;
 mod browsers;
 mod caches;
 mod conditions;
+mod console;
 mod containers;
 mod counters;
 mod databases;

@@ -55,6 +55,7 @@ const ROUTES: &[(&str, &str, &str, &str)] = &[
     ("", "POST /v1/admin/lead?member=2", "", "/v1/admin/lead"),
     ("", "POST /v1/admin/remove?member=2", "", "/v1/admin/remove"),
     ("", "POST /v1/admin/reload", "", "/v1/admin/reload"),
+    ("", "GET /v1/admin/settings", "", "/v1/admin/settings"),
     ("", "GET /v1/admin/tokens", "", "/v1/admin/tokens"),
     ("", "POST /v1/admin/tokens", "x", "/v1/admin/tokens"),
     ("", "DELETE /v1/admin/tokens?name=x", "", "/v1/admin/tokens"),

@@ -65,6 +65,10 @@ pub(super) fn reload<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
     Ok(Operation::Reload)
 }
 
+pub(super) fn settings<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
+    Ok(Operation::Settings)
+}
+
 pub(super) fn healthz<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
     Ok(Operation::Healthz)
 }

@@ -300,6 +300,15 @@ pub(crate) static ROUTES: &[Route] = &[
             )],
     },
     Route {
+        path: Path::Exact("/v1/admin/settings"),
+        records: &[record(Method::GET, "settings", "list the server's settings", admin::settings)
+            .local()
+            .success_responses(
+                &[answer(200, "The settings", ResponseContent::Other(&[("application/json", "Settings")], &[]))],
+                &[],
+            )],
+    },
+    Route {
         path: Path::Exact("/v1/admin/lead"),
         records: &[record(Method::POST, "lead", "transfer leadership to a member", admin::lead)
             .fields(&["Member"])

@@ -1,0 +1,60 @@
+// Every view is accessible and fits in the light, dark and narrow layouts.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { button, editor, go, keyHash, region, sees, signIn } from "./support/browser.js";
+import { review } from "./support/review.js";
+import { encode, startWithTokens } from "./support/server.js";
+import { LABEL_KEY, fillShop, order } from "./support/shop.js";
+import { inTab } from "./support/suite.js";
+
+test("every view is accessible in every layout", async (t) => {
+  const server = await startWithTokens(t, "--history", "5", "--set", "memory.max=1GiB");
+  const key = "orders/2026-12/1009";
+  await inTab(server, { failures: /401|412/ }, async (page) => {
+    await sees(page, "requires a token");
+    await review(page, "sign-in");
+    await signIn(page, server.token);
+    await sees(page, "This database is empty");
+    await review(page, "empty");
+
+    await go(page, "#live");
+    await sees(page, "Watching");
+    await fillShop(server);
+    await server.kvcli("delete", "orders/2026-12/1004");
+    await page.getByRole("link", { name: "orders/2026-12/lock" }).waitFor();
+    await review(page, "live");
+
+    await go(page, `#keys?prefix=${encode("orders/2026-12/")}`);
+    await button(page, "Delete folder").waitFor();
+    await review(page, "list");
+    await button(page, "New key").click();
+    await review(page, "new-key");
+    await button(page, "Cancel").click();
+    await go(page, keyHash(LABEL_KEY));
+    await region(page, "Hex").waitFor();
+    await review(page, "hex");
+    await go(page, keyHash(key));
+    await editor(page).waitFor();
+    await sees(region(page, "Versions"), "Compare");
+    await review(page, "keys");
+    await editor(page).fill(order(1009, "cancelled"));
+    await server.set(key, order(1009, "shipped"));
+    await button(page, "Save").click();
+    await region(page, "Their version").waitFor();
+    await review(page, "conflict");
+
+    await page.setViewportSize({ width: 360, height: 740 });
+    assert.ok(await region(page, "Keys").isHidden(), "the value covers the list");
+    await page.getByRole("link", { name: "Back to the list" }).click();
+    await region(page, "Keys").waitFor();
+
+    await go(page, "#overview");
+    await sees(page, "sampled over");
+    await review(page, "overview");
+    await go(page, "#server");
+    await sees(page, "memory.max");
+    await review(page, "server");
+  });
+});

@@ -1,0 +1,118 @@
+// The Overview, Live and Server views of a standalone server.
+
+import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+
+import { button, chooseFile, download, editor, region, sees } from "./support/browser.js";
+import { Server, encode, eventually, startServer } from "./support/server.js";
+import { inTab } from "./support/suite.js";
+
+test("the Overview plots samples, and links to hot keys and slow requests", async (t) => {
+  const server = await startServer(t, "--set", "slow_log.threshold=0s");
+  await server.fill(1234, (index) => `key/${index}`);
+  await inTab(server, { hash: "#overview" }, async (page) => {
+    await sees(region(page, "Keys"), "1,234");
+    const hotKey = region(page, "Hot keys").getByRole("link", { name: "key/7" });
+    await eventually(async () => {
+      await Promise.all(Array.from({ length: 20 }, () => server.get("key/7")));
+      assert.equal(await hotKey.count(), 1);
+      assert.equal(await region(page, "Hit rate").locator("b").textContent(), "100%");
+      assert.match(String(await region(page, "Latency").locator("b").first().textContent()), /\d (µs|ms|s)$/);
+      assert.ok(await region(page, "Slow requests").getByRole("link", { name: "key/7" }).count());
+    });
+    assert.match(String(await region(page, "Keys").locator("polyline").getAttribute("points")), /^\d+,\d+ .*1000,383$/);
+    await sees(region(page, "Disk"), "interval");
+    const [cleared] = await Promise.all([page.waitForResponse("**/v1/slow"), button(page, "Clear").click()]);
+    assert.deepEqual([cleared.request().method(), cleared.ok()], ["DELETE", true]);
+    await hotKey.click();
+    assert.equal(await editor(page).inputValue(), "7");
+  });
+});
+
+test("Live shows the changes under a prefix, pauses, and reports a gap", async (t) => {
+  const server = await startServer(t, "--in-memory");
+  await inTab(server, { hash: `#live?prefix=${encode("jobs/")}`, failures: /net::ERR_|410|503/ }, async (page) => {
+    const rows = () =>
+      page
+        .locator("tbody tr")
+        .evaluateAll((all) => all.map(({ children }) => `${children[1].textContent} ${children[2].textContent}`));
+    await sees(page, "Watching");
+    await server.set("other", "x");
+    await server.set("jobs/1", "x".repeat(1_000_000), { "Kvd-TTL": "1ms" });
+    await eventually(async () => assert.deepEqual(await rows(), ["expire jobs/1", "set jobs/1"]));
+
+    await button(page, "Pause").click();
+    await server.set("jobs/2", "x");
+    await server.kvcli("delete", "jobs/2");
+    await sees(page, "2 changes since the pause");
+    assert.equal((await rows()).length, 2);
+    await button(page, "Resume").click();
+    await eventually(async () => assert.deepEqual((await rows()).slice(0, 2), ["delete jobs/2", "set jobs/2"]));
+
+    await server.kill();
+    await server.start();
+    await sees(page, "Some changes were missed.");
+    await sees(page, "Watching");
+    await server.fill(1000, (index) => `jobs/${index}`);
+    await sees(page, "the last 200 are shown");
+    assert.equal((await rows()).length, 200);
+    await page.locator("tbody a").first().click();
+    assert.match(await editor(page).inputValue(), /^\d+$/);
+  });
+});
+
+test("the Server view lists the settings in effect, reloads them and takes a snapshot", async (t) => {
+  const server = new Server(t);
+  const file = (server.env.KVD_CONFIG = join(server.dir, "kvd.toml"));
+  writeFileSync(file, "log.level = 'warn'\n");
+  await server.start();
+  await server.set("key", "x");
+  await inTab(server, { hash: "#server", failures: /422/ }, async (page) => {
+    const setting = (/** @type {string} */ name) => page.getByRole("row").filter({ hasText: name });
+    await sees(setting("log.level"), "warn");
+    await sees(region(page, "Limits"), "64 MiB");
+    writeFileSync(file, "log.level = 'error'\nhistory.versions = 9\n");
+    await button(page, "Reload configuration").click();
+    await sees(page, "need a restart: history.versions");
+    await sees(setting("log.level"), "error");
+    await sees(setting("history.versions"), "default");
+    writeFileSync(file, "log.level = 'loud'\n");
+    await button(page, "Reload configuration").click();
+    await sees(page, "loud");
+    await button(page, "Take a snapshot").click();
+    await sees(page, "The snapshot is complete.");
+    assert.equal((await server.json("stats")).durability.snapshot_revision, 1);
+  });
+});
+
+test("an export can be imported, and an export that is too large becomes a command", async (t) => {
+  const server = await startServer(t);
+  const binary = Buffer.from([0, 0xff]);
+  await server.set(binary, binary, {}, 4);
+  await server.set("kept", "exported");
+  await inTab(server, { hash: "#server", failures: /422/ }, async (page) => {
+    const exported = await download(page, "Export");
+    const cbor = await server.kvcli("export", "--format", "cbor");
+    await server.request("keys?all=true&db=4", { method: "DELETE" });
+    await server.set("kept", "newer");
+    await chooseFile(page, exported);
+    await button(page, "Import").click();
+    await sees(page, "1 created, 0 replaced, 1 skipped");
+    assert.deepEqual([await server.get(binary, 4), String(await server.get("kept"))], [binary, "newer"]);
+    await chooseFile(page, cbor);
+    await page.getByLabel("Existing keys").selectOption("Overwrite");
+    await button(page, "Import").click();
+    await sees(page, "0 created, 1 replaced");
+    await chooseFile(page, exported.subarray(0, exported.lastIndexOf('{"end"')));
+    await button(page, "Import").click();
+    await sees(page, "may have been imported");
+
+    const large = Buffer.alloc(52 << 20);
+    for (let index = 0; index < 5; index++) await server.set(`large/${index}`, large);
+    await page.reload();
+    await button(page, "Export").click();
+    await sees(page, `kvcli --url ${server.url} export --db all -f kvd-export.ndjson`);
+  });
+});

@@ -1,0 +1,89 @@
+// The entry point: the header, the connection banner, and the view that the URL selects.
+
+import { KeysView } from "./keys/view.js";
+import { getToken } from "./lib/api.js";
+import { clock } from "./lib/format.js";
+import { useListener, useShortcuts } from "./lib/hooks.js";
+import { html, render, useEffect, useState } from "./lib/preact.js";
+import { href, navigate, useRoute } from "./lib/route.js";
+import { Dialog, Facts } from "./lib/widgets.js";
+import { LiveView } from "./live/view.js";
+import { OverviewView } from "./overview/view.js";
+import { ServerView } from "./server/view.js";
+import { SignIn, signOut, useSession } from "./session.js";
+
+const VIEWS = [
+  { view: "overview", title: "Overview", View: OverviewView },
+  { view: "keys", title: "Keys", View: KeysView, needsKeys: true },
+  { view: "live", title: "Live", View: LiveView, needsKeys: true },
+  { view: "server", title: "Server", View: ServerView },
+];
+
+const SHORTCUTS = {
+  "Switch views": "1 – 4",
+  "Search by prefix": "/",
+  "Move through the list": "↑ ↓",
+  "Open a key or folder": "Enter",
+  "Edit the value": "e",
+  "Save the value": "Ctrl S",
+  "Create a key": "n",
+  "Pause or resume Live": "p",
+  "Leave a field, or go back": "Esc",
+  "Show the shortcuts": "?",
+};
+
+function App() {
+  const { needsToken, onSignIn, info, access, error, unreachableSince } = useSession();
+  const route = useRoute(access.databases[0]);
+  const [showsHelp, setShowsHelp] = useState(false);
+  const views = VIEWS.filter(({ needsKeys }) => !needsKeys || !access.whoami || access.readable.length);
+  const current = views.find(({ view }) => view === (route.view || "keys")) ?? views[0];
+  const { db } = route;
+
+  useEffect(() => {
+    document.title = `${needsToken ? "Sign in" : current.title} · kvd ${location.host}`;
+  }, [current, needsToken]);
+  useShortcuts({
+    "?": () => setShowsHelp(true),
+    ...Object.fromEntries(views.map(({ view }, index) => [index + 1, () => navigate({ view, db })])),
+  });
+  useListener(window, "keydown", (/** @type {KeyboardEvent} */ event) => {
+    const field = /** @type {HTMLElement} */ (event.target);
+    if (event.key === "Escape" && field.matches("input, textarea, select") && !field.closest("dialog")) field.blur();
+  });
+
+  const problem = unreachableSince ? `The server has not responded since ${clock(unreachableSince)}` : error?.message;
+  const isReady = info && (access.whoami || !current.needsKeys);
+  return html`
+    <header>
+      <span class="logo">kvd</span>
+      ${
+        !needsToken &&
+        html`
+        <nav aria-label="Views">
+          ${views.map(({ view, title }) => html`<a href=${href({ view, db })} aria-current=${view === current.view ? "page" : undefined}>${title}</a>`)}
+        </nav>`
+      }
+      <span class="host right"><span class=${error && !needsToken ? "dot down" : "dot"} />${location.host}</span>
+      ${access.whoami?.name && html`<span class="identity quiet">${access.whoami.name}, ${access.summary}</span>`}
+      <button class="help" aria-label="Keyboard shortcuts" onClick=${() => setShowsHelp(true)}>?</button>
+      ${!needsToken && getToken() && html`<button onClick=${signOut}>Sign out</button>`}
+    </header>
+    ${!needsToken && problem && html`<p class="banner" role="alert">${problem}. Retrying…</p>`}
+    ${
+      needsToken
+        ? html`<${SignIn} onSignIn=${onSignIn} />`
+        : isReady
+          ? html`<${current.View} route=${{ ...route, view: current.view }} info=${info} access=${access} />`
+          : html`<main class="centered quiet">Connecting…</main>`
+    }
+    ${
+      showsHelp &&
+      html`
+      <${Dialog} title="Keyboard shortcuts" onClose=${() => setShowsHelp(false)}>
+        <${Facts} facts=${Object.fromEntries(Object.entries(SHORTCUTS).map(([action, keys]) => [action, html`<kbd>${keys}</kbd>`]))} />
+      <//>`
+    }`;
+}
+
+render(html`<${App} />`, document.body);

@@ -1,0 +1,96 @@
+// The left side of the Keys view: search, the current path, its entries and the actions on the folder.
+
+import { requestJson } from "../lib/api.js";
+import { EMPTY, startsWith, toBase64Url } from "../lib/bytes.js";
+import { compact, count } from "../lib/format.js";
+import { useRequest, useShortcuts } from "../lib/hooks.js";
+import { html, useRef, useState } from "../lib/preact.js";
+import { PrefixField } from "../lib/prefix-field.js";
+import { folderOf, href, navigate } from "../lib/route.js";
+import { databaseSize } from "../lib/stats.js";
+import { DatabaseSelect, KeyName, LoadError } from "../lib/widgets.js";
+import { DeleteFolderDialog, NewKeyDialog } from "./dialogs.js";
+import { useFolder } from "./folder.js";
+import { Rows } from "./rows.js";
+
+/**
+ * @param {{ route: Route, access: ViewProps["access"], writes: number, onWrite: () => void, onCreate: (key: Bytes) => void }}
+ *   props
+ */
+export function KeyList({ route, access, writes, onWrite, onCreate }) {
+  const { db, prefix, delimiter } = route;
+  const { entries, error, reload, loadMore } = useFolder(route, access, writes);
+  const stats = useRequest((signal) => requestJson("stats", { signal }), [writes], 10_000).data;
+  const [dialog, setDialog] = useState("");
+  // Set when the next list that appears should take the keyboard focus.
+  const wantsFocus = useRef(false);
+  const [, rerender] = useState({});
+  const focusRows = () => {
+    wantsFocus.current = true;
+    rerender({});
+  };
+
+  const folder = folderOf(prefix, delimiter);
+  const canWriteHere = access.canWrite({ db, key: prefix });
+  // A new key starts with the current prefix, or else with a prefix that the token may write.
+  const newKey = canWriteHere ? prefix : access.databases.includes(db) && access.writable.find((key) => startsWith(key, prefix));
+  const canDelete = canWriteHere && folder.length > 0 && folder.length === prefix.length && Boolean(entries?.length);
+  useShortcuts({ n: () => newKey && setDialog("new"), ArrowDown: focusRows });
+
+  const keyCount = (/** @type {number} */ number) => stats && databaseSize(stats, number).keys;
+  const onDelimiter = (/** @type {FieldEvent} */ event) => navigate({ ...route, delimiter: event.currentTarget.value });
+  const onClose = () => setDialog("");
+  return html`
+    <section class="list" aria-label="Keys">
+      <${PrefixField} route=${route} onLeave=${focusRows} />
+      <div class="bar">
+        <${DatabaseSelect} databases=${access.databases} db=${db} onChange=${(/** @type {number} */ to) => navigate({ db: to, delimiter })}
+          label=${(/** @type {number} */ number) => (keyCount(number) ? ` (${compact(keyCount(number))})` : "")} />
+        <select aria-label="Folder separator" value=${delimiter} onChange=${onDelimiter}>
+          <option value="/">Folders by /</option><option value=":">Folders by :</option><option value="">No folders</option>
+        </select>
+        <button class="right" onClick=${reload}>Refresh</button>
+      </div>
+      <${Path} route=${route} folder=${folder} />
+      <${LoadError} error=${error} />
+      ${
+        entries?.length
+          ? html`<${Rows} key="${db}/${toBase64Url(prefix)}/${delimiter}" route=${route} entries=${entries} wantsFocus=${wantsFocus} onEnd=${loadMore} />`
+          : html`<div class="empty quiet">${entries ? html`<${NoKeys} route=${route} canWrite=${canWriteHere} />` : !error && "Loading…"}</div>`
+      }
+      <div class="bar foot">
+        <span class="quiet" role="status">${entries && `${count(entries.length)}${loadMore ? "+" : ""} shown`}</span>
+        ${loadMore && html`<button onClick=${loadMore}>More</button>`}
+        <span class="right" />
+        ${canDelete && html`<button class="danger" onClick=${() => setDialog("delete")}>Delete folder</button>`}
+        ${newKey && html`<button onClick=${() => setDialog("new")}>New key</button>`}
+      </div>
+      ${dialog === "new" && html`<${NewKeyDialog} db=${db} start=${newKey} onCreate=${onCreate} onClose=${onClose} />`}
+      ${dialog === "delete" && html`<${DeleteFolderDialog} route=${route} onWrite=${onWrite} onClose=${onClose} />`}
+    </section>`;
+}
+
+/**
+ * Links to each folder on the way to `folder`.
+ * @param {{ route: Route, folder: Bytes }} props
+ */
+function Path({ route: { db, delimiter }, folder }) {
+  const ends = [...folder.keys()].filter((index) => folder[index] === delimiter.charCodeAt(0)).map((index) => index + 1);
+  return html`
+    <nav class="path" aria-label="Folder path">
+      <a href=${href({ db, delimiter, prefix: EMPTY })}>All keys</a>
+      ${ends.map(
+        (end, index) => html`
+        <span aria-hidden="true">›</span>
+        <a href=${href({ db, delimiter, prefix: folder.slice(0, end) })}><${KeyName} bytes=${folder.slice(ends[index - 1], end)} /></a>`,
+      )}
+    </nav>`;
+}
+
+/** @param {{ route: Route, canWrite: boolean }} props */
+function NoKeys({ route: { db, prefix }, canWrite }) {
+  if (prefix.length || !canWrite) return html`<p>No keys${prefix.length ? " start with this prefix" : " to show"}.</p>`;
+  return html`
+    <p>This database is empty. Create the first key with New key, or run:</p>
+    <pre>kvcli set greeting=hello${db ? ` --db ${db}` : ""}</pre>`;
+}

@@ -1,0 +1,128 @@
+// Reads and writes values. Every write of a key is conditional, so it cannot overwrite a change that the user has not seen.
+
+import { URL_PART_MAX, nullFor, request } from "../lib/api.js";
+import { encodeKey } from "../lib/route.js";
+
+/** A value is read in parts of this size. */
+export const PART_BYTES = 64 * 1024;
+
+/** A larger value cannot be edited. */
+export const EDITABLE_BYTES_MAX = 256 * 1024;
+
+/** @param {Value} value */
+export const isComplete = (value) => value.bytes.length === value.size;
+
+/**
+ * @param {string} route
+ * @param {Place} place
+ * @param {import("../lib/api.js").Options} options
+ */
+function requestKey(route, { db, key }, { query, headers, ...init } = {}) {
+  const encoded = encodeKey(key);
+  const isLong = encoded.length > URL_PART_MAX;
+  const keyHeader = isLong ? { "Kvd-Key": encoded } : undefined;
+  return request(`${route}/${isLong ? "" : encoded}`, {
+    ...init,
+    query: { db, ...query },
+    headers: { ...headers, ...keyHeader },
+  });
+}
+
+/**
+ * Requires that the key is still at `seen`, or still absent.
+ * @param {Value | null} seen
+ * @returns {Record<string, string>}
+ */
+const unchanged = (seen) => (seen ? { "If-Match": seen.etag } : { "If-None-Match": "*" });
+
+/** @type {Record<string, number>} */
+const UNIT_MS = { ms: 1, s: 1000, m: 60_000, h: 3_600_000, d: 86_400_000 };
+
+/** @param {string} ttl A duration such as "30s", or "none". */
+const expiryOf = (ttl) => (ttl === "none" ? undefined : Date.now() + parseInt(ttl) * UNIT_MS[ttl.replace(/\d+/, "")]);
+
+/** @param {Response} response */
+const versionOf = ({ headers }) => ({ etag: headers.get("ETag") ?? "", revision: Number(headers.get("Kvd-Revision")) });
+
+/**
+ * @param {Response} response
+ * @returns {Promise<Value>}
+ */
+async function valueOf(response) {
+  const bytes = new Uint8Array(await response.arrayBuffer());
+  const [, offset = 0, size = bytes.length] = response.headers.get("Content-Range")?.match(/(\d+)-\d+\/(\d+)/) ?? [];
+  const contentType = response.headers.get("Content-Type") ?? "";
+  const expiresAt = expiryOf(response.headers.get("Kvd-TTL") ?? "none");
+  return { bytes, offset: Number(offset), size: Number(size), contentType, expiresAt, ...versionOf(response) };
+}
+
+/**
+ * Reads the start of a value. Returns null if the key does not exist.
+ * @param {Place} place
+ * @param {{ length?: number, revision?: number, signal?: AbortSignal }} options
+ */
+export function readValue(place, { length = PART_BYTES, revision, signal } = {}) {
+  const options = { query: { rev: revision }, signal };
+  return requestKey("k64", place, { ...options, headers: { Range: `bytes=0-${length - 1}` } })
+    .catch(nullFor(416)) // An empty value has no first byte.
+    .then((response) => response ?? requestKey("k64", place, options))
+    .then(valueOf, nullFor(404));
+}
+
+/**
+ * Reads another part of the same version.
+ * @param {Place} place
+ * @param {Value} seen
+ * @param {number} offset
+ * @param {number} length
+ */
+export const readPart = (place, seen, offset, length) =>
+  requestKey("k64", place, { headers: { ...unchanged(seen), Range: `bytes=${offset}-${offset + length - 1}` } }).then(valueOf);
+
+/**
+ * @param {Place} place
+ * @param {Value | null} seen
+ * @param {{ body: Bytes | File, contentType: string, ttl?: string }} content
+ */
+export function writeValue(place, seen, { body, contentType, ttl = "keep" }) {
+  const headers = { ...unchanged(seen), "Content-Type": contentType };
+  return requestKey("k64", place, { method: "PUT", headers: { ...headers, "Kvd-TTL": ttl }, body }).then(versionOf);
+}
+
+/**
+ * Changing the expiry creates a new version, which is returned.
+ * @param {Place} place
+ * @param {Value} seen
+ * @param {string} ttl
+ */
+export async function writeExpiry(place, seen, ttl) {
+  const response = await requestKey("ttl64", place, { method: "PUT", headers: { ...unchanged(seen), "Kvd-TTL": ttl } });
+  return { ...seen, ...versionOf(response), expiresAt: expiryOf(ttl) };
+}
+
+/**
+ * @param {Place} place
+ * @param {Value} seen
+ */
+export const deleteValue = (place, seen) => requestKey("k64", place, { method: "DELETE", headers: unchanged(seen) });
+
+/**
+ * Returns the versions, newest first.
+ * @param {Place} place
+ * @param {AbortSignal} signal
+ * @returns {Promise<Api.Version[]>}
+ */
+export async function readVersions(place, signal) {
+  const response = await requestKey("history64", place, { signal }).catch(nullFor(404));
+  return response ? (await response.json()).items : [];
+}
+
+/**
+ * @param {Place} place
+ * @param {Value | null} seen
+ * @param {number} revision
+ */
+export function restoreVersion(place, seen, revision) {
+  const headers = { ...unchanged(seen), "Content-Type": "application/json" };
+  return requestKey("rollback64", place, { method: "POST", headers, body: JSON.stringify({ to_revision: revision }) });
+}

@@ -1,0 +1,146 @@
+// The right side of the Keys view: one key with its content, versions and actions.
+
+import { saveFile } from "../lib/api.js";
+import { escapeKey } from "../lib/bytes.js";
+import { plural, remaining, size } from "../lib/format.js";
+import { useAction, useNow, useRequest, useShortcuts } from "../lib/hooks.js";
+import { html, useRef, useState } from "../lib/preact.js";
+import { folderOf, href, navigate } from "../lib/route.js";
+import { Facts, KeyName, LoadError, Outcome } from "../lib/widgets.js";
+import { Comparison } from "./compare.js";
+import { Content } from "./content.js";
+import { DeleteDialog, ExpiryDialog, ReplaceDialog } from "./dialogs.js";
+import { explainConflict, useEditor } from "./editor.js";
+import { isComplete, readPart, readVersions, restoreVersion } from "./store.js";
+import { OldVersion, Versions } from "./versions.js";
+
+const DIALOGS = { Replace: ReplaceDialog, Expiry: ExpiryDialog, Delete: DeleteDialog };
+
+/** @param {{ place: Place, route: Route, canWrite: boolean, hasHistory: boolean, onWrite: () => void }} props */
+export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
+  const editor = useEditor(place, onWrite);
+  const { value, conflict, isDirty } = editor;
+  const action = useAction();
+  const [dialog, setDialog] = useState(/** @type {keyof DIALOGS | null} */ (null));
+  const versions = useRequest(
+    async (signal) => (hasHistory && value !== undefined ? readVersions(place, signal) : undefined),
+    [value && value.etag],
+  );
+
+  const reload = () => action.run(editor.reload);
+  const save = () => isDirty && canSave && overwrite();
+  const overwrite = () => action.run(async () => ((await editor.save()) ? "Saved." : undefined));
+  useShortcuts({ "Ctrl s": save });
+
+  /**
+   * @param {number} offset
+   * @param {number} length
+   */
+  const load = (offset, length) =>
+    value && action.run(() => explainConflict(readPart(place, value, offset, length)).then(editor.show));
+  const download = () =>
+    value &&
+    action.run(async () => {
+      const { bytes } = isComplete(value) ? value : await explainConflict(readPart(place, value, 0, value.size));
+      saveFile([bytes], escapeKey(place.key.slice(folderOf(place.key, "/").length)) || "value");
+    });
+  /** @param {number} revision */
+  const restore = (revision) =>
+    action.run(async () => {
+      await explainConflict(restoreVersion(place, value ?? null, revision));
+      await editor.reload();
+      onWrite();
+      navigate({ ...route, revision: undefined }, "replace");
+      return `Restored revision ${revision}, without an expiry.`;
+    });
+
+  function body() {
+    if (value === undefined) return html`<${LoadError} error=${editor.error} />`;
+    if (conflict) {
+      return html`
+        <p class="notice" role="alert">
+          This key was ${conflict.theirs ? "changed by someone else" : "deleted or has expired"} while you were editing. Your version is not saved yet.
+        </p>
+        <${Comparison} left=${conflict.theirs} leftTitle="Their version" right=${conflict.mine} rightTitle="Your version" />
+        <div class="bar">
+          <button onClick=${reload}>Use their version</button>
+          <button class="primary danger" onClick=${overwrite}>Overwrite with mine</button>
+        </div>`;
+    }
+    if (route.revision) {
+      return html`<${OldVersion} place=${place} route=${route} current=${value} onRestore=${canWrite && !isDirty && restore} />`;
+    }
+    if (value === null) {
+      const last = versions.data?.find(({ op }) => op === "set");
+      return html`
+        <div class="panel centered">
+          <p>This key does not exist.</p>
+          <div class="bar">
+            <button onClick=${reload}>Reload</button>
+            ${canWrite && last && html`<button class="primary" onClick=${() => restore(last.revision)}>Restore</button>`}
+          </div>
+        </div>`;
+    }
+    const open = (/** @type {keyof DIALOGS} */ name) =>
+      html`<button class=${name === "Delete" ? "danger" : undefined} onClick=${() => setDialog(name)}>${name}</button>`;
+    return html`
+      <${Content} value=${value} text=${editor.text} onEdit=${canWrite && editor.edit} onLoad=${load}>
+        ${!isDirty && html`<button onClick=${reload}>Reload</button>`}
+        <button onClick=${download}>Download</button>
+        ${canWrite && [open("Replace"), open("Expiry"), open("Delete")]}
+      <//>`;
+  }
+
+  const canSave = canWrite && editor.text !== undefined && !conflict && !route.revision;
+  const saveButtons = html`
+    <button class="primary" disabled=${!isDirty} onClick=${save}>Save</button><kbd>Ctrl S</kbd>
+    ${isDirty && html`<button onClick=${reload}>Discard changes</button><span class="escape">Not saved</span>`}`;
+  return html`
+    <section class="value" aria-label="Value">
+      <${Heading} place=${place} route=${route} value=${value} />
+      <div class="columns">
+        <div class="content">
+          ${body()}
+          <div class="bar">${canSave && saveButtons}<${Outcome} action=${isDirty ? { ...action, message: undefined } : action} /></div>
+        </div>
+        ${hasHistory && !conflict && html`<${Versions} ...${versions} route=${route} current=${value} />`}
+      </div>
+      ${
+        dialog &&
+        value &&
+        html`
+        <${DIALOGS[dialog]} place=${place} value=${value} editor=${editor} hasHistory=${hasHistory} onWrite=${onWrite} onClose=${() => setDialog(null)} />`
+      }
+    </section>`;
+}
+
+/** @param {{ place: Place, route: Route, value?: Value | null }} props */
+function Heading({ place, route, value }) {
+  const title = /** @type {Ref<HTMLElement>} */ (useRef(null));
+  const action = useAction();
+  const now = useNow();
+  const copy = () =>
+    action.run(async () => {
+      if (title.current) getSelection()?.selectAllChildren(title.current);
+      // Browsers provide the clipboard only to secure pages.
+      if (!navigator.clipboard) return "Press Ctrl C to copy.";
+      await navigator.clipboard.writeText(escapeKey(place.key, true));
+      return "Copied.";
+    });
+  const facts = value && {
+    Size: value.size < 1024 ? plural(value.size, "byte") : `${size(value.size)} (${plural(value.size, "byte")})`,
+    Type: value.contentType,
+    Revision: value.revision,
+    "Expires in": value.expiresAt && html`<span class="escape">${remaining(value.expiresAt, now)}</span>`,
+  };
+  return html`
+    <div class="heading">
+      <a class="back" href=${href({ ...route, key: undefined, revision: undefined })}>‹ Back to the list</a>
+      <div class="bar">
+        <h1 ref=${title}><${KeyName} bytes=${place.key} asArgument /></h1>
+        ${place.key.length > 0 && html`<button class="small" onClick=${copy}>Copy</button>`}
+        <${Outcome} action=${action} />
+      </div>
+      ${facts && html`<${Facts} facts=${facts} />`}
+    </div>`;
+}

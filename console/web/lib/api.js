@@ -1,0 +1,85 @@
+// Sends requests to the REST API with the user's token. The token is kept in sessionStorage until the tab closes.
+
+const TOKEN = "kvd-token";
+
+/** A longer key or query is sent in a header, because the length of a URL is limited. */
+export const URL_PART_MAX = 8000;
+
+/** Dispatches "unauthenticated" for every 401 response. */
+export const apiEvents = new EventTarget();
+
+export const getToken = () => sessionStorage.getItem(TOKEN);
+
+/** @param {string | null} token */
+export const setToken = (token) => (token ? sessionStorage.setItem(TOKEN, token) : sessionStorage.removeItem(TOKEN));
+
+/** An error response. The status is 0 if the server did not respond. */
+export class ApiError extends Error {
+  /**
+   * @param {number} status
+   * @param {string} detail
+   */
+  constructor(status, detail) {
+    super(detail.charAt(0).toUpperCase() + detail.slice(1));
+    this.status = status;
+  }
+}
+
+/**
+ * @param {unknown} error
+ * @param {number[]} statuses
+ */
+export const hasStatus = (error, ...statuses) => error instanceof ApiError && statuses.includes(error.status);
+
+/**
+ * Returns a `catch` handler that turns one status into null.
+ * @param {number} status
+ */
+export const nullFor = (status) => (/** @type {unknown} */ error) => {
+  if (hasStatus(error, status)) return null;
+  throw error;
+};
+
+/** @typedef {RequestInit & { query?: Record<string, string | number | undefined> }} Options */
+
+/**
+ * Returns a successful response, or throws an ApiError.
+ * @param {string} path
+ * @param {Options} options
+ */
+export async function request(path, { query = {}, ...init } = {}) {
+  const headers = new Headers(init.headers);
+  if (getToken()) headers.set("Authorization", `Bearer ${getToken()}`);
+  let search = Object.entries(query)
+    .flatMap(([name, value]) => (value === undefined || value === "" ? [] : `${name}=${encodeURIComponent(value)}`))
+    .join("&");
+  if (search.length > URL_PART_MAX) {
+    headers.set("Kvd-Query", search);
+    search = "query=header";
+  }
+  // "no-store" keeps values out of the browser's disk cache.
+  const response = await fetch(`../v1/${path}${search && "?"}${search}`, { ...init, headers, cache: "no-store" }).catch(() => {
+    throw new ApiError(0, `The server did not respond.${init.method ? " The change may or may not have been applied." : ""}`);
+  });
+  if (response.ok) return response;
+  if (response.status === 401) apiEvents.dispatchEvent(new Event("unauthenticated"));
+  const problem = response.headers.get("Content-Type")?.includes("problem+json") ? await response.json() : {};
+  throw new ApiError(response.status, problem.detail ?? `The server responded with status ${response.status}.`);
+}
+
+/**
+ * @param {string} path
+ * @param {Options} [options]
+ */
+export const requestJson = async (path, options) => (await request(path, options)).json();
+
+/**
+ * Saves data as a file. The type prevents the browser from displaying it.
+ * @param {BlobPart[]} parts
+ * @param {string} name
+ */
+export function saveFile(parts, name) {
+  const href = URL.createObjectURL(new Blob(parts, { type: "application/octet-stream" }));
+  Object.assign(document.createElement("a"), { href, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(href), 10_000);
+}

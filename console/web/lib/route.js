@@ -1,0 +1,63 @@
+// Keeps the view and the selection in the URL's fragment, as in #keys/BASE64URL?db=1, so that links and Back work.
+
+import { EMPTY, compare, fromBase64, toBase64Url } from "./bytes.js";
+import { useListener } from "./hooks.js";
+import { useMemo, useState } from "./preact.js";
+
+const BASE64URL = /^([\w-]{4})*([\w-]{2,3})?$/;
+
+/**
+ * Returns `key` up to and including its last delimiter.
+ * @param {Bytes} key
+ * @param {string} delimiter
+ */
+export const folderOf = (key, delimiter) => (delimiter ? key.slice(0, key.lastIndexOf(delimiter.charCodeAt(0)) + 1) : EMPTY);
+
+/**
+ * Like the REST API, the URL uses "-" for the empty key.
+ * @param {Bytes} key
+ */
+export const encodeKey = (key) => toBase64Url(key) || "-";
+
+/** @param {string | null | undefined} text */
+const decodeKey = (text) => (text === "-" ? EMPTY : text && BASE64URL.test(text) ? fromBase64(text) : undefined);
+
+/**
+ * Invalid parts get their defaults.
+ * @param {string} hash
+ * @param {number} defaultDb
+ * @returns {Route}
+ */
+function parse(hash, defaultDb) {
+  const [path, search] = hash.slice(1).split("?");
+  const [view, encodedKey] = path.split("/");
+  const query = new URLSearchParams(search);
+  const key = decodeKey(encodedKey);
+  const delimiter = ["/", ":", ""].find((known) => known === query.get("delimiter")) ?? "/";
+  const prefix = decodeKey(query.get("prefix")) ?? folderOf(key ?? EMPTY, delimiter);
+  const db = /^(\d|1[0-5])$/.test(query.get("db") ?? "") ? Number(query.get("db")) : key ? 0 : defaultDb;
+  return { view, db, key, prefix, delimiter, revision: Number(query.get("compare")) || undefined };
+}
+
+/** @param {Partial<Route>} route */
+export function href({ view = "keys", db, key, prefix, delimiter = "/", revision }) {
+  const query = new URLSearchParams();
+  if (db) query.set("db", String(db));
+  if (prefix && compare(prefix, folderOf(key ?? EMPTY, delimiter))) query.set("prefix", encodeKey(prefix));
+  if (delimiter !== "/") query.set("delimiter", delimiter);
+  if (revision) query.set("compare", String(revision));
+  return `#${view}${key ? `/${encodeKey(key)}` : ""}${query.size ? `?${query}` : ""}`;
+}
+
+/**
+ * @param {Partial<Route>} route
+ * @param {"assign" | "replace"} how
+ */
+export const navigate = (route, how = "assign") => location[how](href(route));
+
+/** @param {number} defaultDb The database for a URL that names neither a database nor a key. */
+export function useRoute(defaultDb) {
+  const [hash, setHash] = useState(location.hash);
+  useListener(window, "hashchange", () => setHash(location.hash));
+  return useMemo(() => parse(hash, defaultDb), [hash, defaultDb]);
+}

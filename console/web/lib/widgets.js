@@ -1,0 +1,104 @@
+// Small components that several views use.
+
+import { hasStatus } from "./api.js";
+import { escapeKey } from "./bytes.js";
+import { useAction } from "./hooks.js";
+import { html, useLayoutEffect, useRef } from "./preact.js";
+import { href } from "./route.js";
+
+/**
+ * Shows a key with its escapes highlighted.
+ * @param {{ bytes: Bytes, asArgument?: boolean, empty?: string }} props
+ */
+export function KeyName({ bytes, asArgument, empty = "(empty key)" }) {
+  if (!bytes.length) return html`<span class="key quiet">${empty}</span>`;
+  const parts = escapeKey(bytes, asArgument).split(/((?:\\x..|\\.)+)/);
+  return html`<span class="key">${parts.map((part, index) => (index % 2 ? html`<span class="escape">${part}</span>` : part))}</span>`;
+}
+
+/** @param {Place} place */
+export const KeyLink = ({ db, key }) => html`<a href=${href({ db, key })}><${KeyName} bytes=${key} /></a>`;
+
+/**
+ * Shows why loading failed. The page's banner reports an unreachable server.
+ * @param {{ error?: Error }} props
+ */
+export const LoadError = ({ error }) => error && !hasStatus(error, 0) && html`<p class="bad" role="alert">${error.message}</p>`;
+
+/**
+ * Shows the progress or the result of a user's action.
+ * @param {{ action: ReturnType<typeof useAction> }} props
+ */
+export const Outcome = ({ action: { isBusy, message, error } }) =>
+  html`<p class=${error ? "outcome bad" : "outcome quiet"} role="status">${isBusy ? "Working…" : (error?.message ?? message)}</p>`;
+
+/** @param {{ title: string, aside?: Children, span?: string, error?: Error, children: Children }} props */
+export const Card = ({ title, aside, span = "", error, children }) => html`
+  <section class="card ${span}" aria-label=${title}>
+    <div class="bar"><h2>${title}</h2>${aside}</div>
+    <${LoadError} error=${error} />${children}
+  </section>`;
+
+/**
+ * Lists named facts, and skips those whose value is false or undefined.
+ * @param {{ facts: Record<string, Children> }} props
+ */
+export const Facts = ({ facts }) => html`
+  <dl>${Object.entries(facts).map(([name, value]) => (value ?? false) !== false && html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`;
+
+/**
+ * A column whose name ends with "#" is aligned as numbers.
+ * @param {{ columns: string[], rows: Children[][], empty?: string }} props
+ */
+export function Table({ columns, rows, empty }) {
+  if (!rows.length) return html`<p class="quiet">${empty}</p>`;
+  const align = columns.map((name) => (name.endsWith("#") ? "number" : undefined));
+  return html`
+    <div class="table" tabindex="0"><table>
+      <thead><tr>${columns.map((name, at) => html`<th class=${align[at]}>${name.replace("#", "")}</th>`)}</tr></thead>
+      <tbody>${rows.map((cells) => html`<tr>${cells.map((cell, at) => html`<td class=${align[at]}>${cell}</td>`)}</tr>`)}</tbody>
+    </table></div>`;
+}
+
+/** @param {{ databases: number[], db: number, onChange: (db: number) => void, label?: (db: number) => string }} props */
+export const DatabaseSelect = ({ databases, db, onChange, label = () => "" }) => html`
+  <select aria-label="Database" value=${db} onChange=${(/** @type {FieldEvent} */ event) => onChange(Number(event.currentTarget.value))}>
+    ${databases.map((number) => html`<option value=${number}>db ${number}${label(number)}</option>`)}
+  </select>`;
+
+/**
+ * Returns a submit handler that passes on the form's fields.
+ * @param {(fields: Record<string, any>) => void} submit
+ */
+export const withFields = (submit) => (/** @type {SubmitEvent} */ event) => {
+  event.preventDefault();
+  submit(Object.fromEntries(new FormData(/** @type {HTMLFormElement} */ (event.target))));
+};
+
+/**
+ * A modal form. It closes when `onSubmit` succeeds, and otherwise shows the error and keeps the input.
+ * @param {{ title: string, submit?: string, isDangerous?: boolean, children: Children, onClose: () => void, onSubmit?: (fields:
+ *   Record<string, any>) => Promise<unknown> }} props
+ */
+export function Dialog({ title, submit, isDangerous, children, onSubmit, onClose }) {
+  const dialog = /** @type {Ref<HTMLDialogElement>} */ (useRef(null));
+  const action = useAction();
+  useLayoutEffect(() => dialog.current?.showModal(), []);
+  // Closing the element, unlike removing it, returns the focus to where it was.
+  const close = () => {
+    dialog.current?.close();
+    onClose();
+  };
+  return html`
+    <dialog ref=${dialog} aria-label=${title} onCancel=${close}>
+      <form autocomplete="off" onSubmit=${withFields((fields) => action.run(async () => onSubmit?.(fields).then(close)))}>
+        <h2>${title}</h2>
+        ${children}
+        <${Outcome} action=${action} />
+        <div class="bar end">
+          <button type="button" onClick=${close}>${submit ? "Cancel" : "Close"}</button>
+          ${submit && html`<button class=${isDangerous ? "primary danger" : "primary"}>${submit}</button>`}
+        </div>
+      </form>
+    </dialog>`;
+}

@@ -1,0 +1,82 @@
+// Follows /v1/watch. It uses fetch, because EventSource cannot send a token.
+
+import { ApiError, hasStatus, request } from "../lib/api.js";
+import { fromBase64, keyOf, toBase64Url, utf8 } from "../lib/bytes.js";
+import { RETRY_MS } from "../lib/hooks.js";
+
+const PREVIEW_BYTES = 120;
+
+/**
+ * Yields the fields of each server-sent event.
+ * @param {Response} response
+ */
+async function* serverEvents(response) {
+  const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
+  /** @type {Record<string, string>} */
+  let fields = {};
+  let unfinished = "";
+  for (let chunk; (chunk = (await reader?.read())?.value) !== undefined;) {
+    const lines = chunk.split("\n");
+    lines[0] = unfinished + lines[0];
+    unfinished = lines.pop() ?? "";
+    for (const line of lines) {
+      if (line) fields[line.slice(0, line.indexOf(":"))] = line.slice(line.indexOf(":") + 2);
+      else {
+        yield fields;
+        fields = {};
+      }
+    }
+  }
+}
+
+/**
+ * Keeps only the start of each value.
+ * @param {Api.Commit} commit
+ * @returns {Change[]}
+ */
+const changesOf = ({ revision, partition, events }) =>
+  events.map((event) => ({
+    time: Date.now(),
+    op: event.op,
+    revision,
+    partition: event.partition ?? partition,
+    key: event.op === "clear" ? undefined : keyOf(event),
+    size: event.size,
+    preview: event.value_b64
+      ? fromBase64(event.value_b64.slice(0, PREVIEW_BYTES))
+      : utf8(event.value?.slice(0, PREVIEW_BYTES) ?? ""),
+  }));
+
+/**
+ * Reports changes until `signal` aborts. After an interruption it resumes at the last position, or else reports a gap.
+ * @param {Place} place
+ * @param {{ signal: AbortSignal, onChanges: (changes: Change[]) => void, onStatus: (status: string) => void }} options
+ */
+export async function watch({ db, key }, { signal, onChanges, onStatus }) {
+  let position = "";
+  let store = "";
+  const reportGap = () => {
+    position = "";
+    onChanges([{ time: Date.now(), op: "gap" }]);
+  };
+  while (!signal.aborted) {
+    try {
+      const headers = position ? { "Last-Event-ID": position } : undefined;
+      const response = await request("watch", { query: { db, prefix_b64: toBase64Url(key) }, headers, signal });
+      if (position && store !== response.headers.get("Kvd-Store")) reportGap();
+      store = response.headers.get("Kvd-Store") ?? "";
+      onStatus("Watching");
+      for await (const { id, event, data } of serverEvents(response)) {
+        position = id ?? position;
+        if (event === "commit") onChanges(changesOf(JSON.parse(data)));
+        if (event === "lagged") reportGap();
+      }
+      onStatus("Reconnecting…");
+    } catch (error) {
+      if (signal.aborted) return;
+      if (position && hasStatus(error, 400, 410)) reportGap();
+      onStatus(error instanceof ApiError && error.status ? `${error.message}. Retrying…` : "Reconnecting…");
+    }
+    await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
+  }
+}

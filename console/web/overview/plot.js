@@ -1,0 +1,88 @@
+// A card that plots metrics over time as SVG lines, with their values as text. The text follows the pointer.
+
+import { clock } from "../lib/format.js";
+import { html, useMemo, useState } from "../lib/preact.js";
+import { Card } from "../lib/widgets.js";
+
+/** The plot's coordinates run from 0 to this number on both axes. */
+const EXTENT = 1000;
+const SPAN_MIN_MS = 60_000;
+
+/**
+ * @typedef {(sample: Api.Sample) => number | null} Series
+ * @typedef {object} Chart
+ * @property {string} title
+ * @property {Record<string, Series>} series The first series is the headline figure.
+ * @property {import("../lib/format.js").Format} format
+ * @property {import("../lib/format.js").Format} [axis] A shorter format for the axis.
+ * @property {number} [max] The top of the axis, if it is fixed.
+ * @property {boolean} [isBytes] Whether the top of the axis is a power of two.
+ * @property {string} [span]
+ */
+
+/**
+ * Returns a round, even number above `highest`.
+ * @param {number} highest
+ * @param {boolean} [isBytes]
+ */
+function axisTop(highest, isBytes) {
+  if (isBytes) return 2 ** Math.floor(Math.log2(highest) + 1);
+  const magnitude = 10 ** Math.floor(Math.log10(highest));
+  return magnitude * ([2, 4, 6, 8].find((step) => step * magnitude > highest) ?? 10);
+}
+
+/**
+ * Computes the axes, and the points of each series. A missing value has no point.
+ * @param {Chart} chart
+ * @param {Api.Sample[]} samples
+ */
+function layOut({ series, max, isBytes }, samples) {
+  const readers = Object.values(series);
+  const end = samples.at(-1)?.time_ms ?? Date.now();
+  const start = Math.min(samples.at(0)?.time_ms ?? end, end - SPAN_MIN_MS);
+  const top = max ?? axisTop(Math.max(1, ...readers.flatMap((read) => samples.map((sample) => read(sample) ?? 0))), isBytes);
+  const xOf = (/** @type {Api.Sample} */ sample) => Math.round((EXTENT * (sample.time_ms - start)) / (end - start));
+  const lines = readers.map((read) =>
+    samples.flatMap((sample) => {
+      const value = read(sample);
+      return value === null ? [] : [[xOf(sample), Math.round(EXTENT * (1 - value / top))]];
+    }),
+  );
+  return { start, end, top, xOf, lines };
+}
+
+/** @param {{ chart: Chart, samples: Api.Sample[], note?: string }} props */
+export function Plot({ chart, samples, note }) {
+  const { title, format, axis = format } = chart;
+  const { start, end, top, xOf, lines } = useMemo(() => layOut(chart, samples), [samples]);
+  const [pointer, setPointer] = useState(/** @type {number | null} */ (null));
+  const onPointerMove = (/** @type {PointerEvent & { currentTarget: Element }} */ { clientX, currentTarget }) => {
+    const { left, width } = currentTarget.getBoundingClientRect();
+    setPointer((EXTENT * (clientX - left)) / width);
+  };
+  const hovered = pointer === null ? undefined : samples.find((sample) => xOf(sample) >= pointer);
+  const sample = hovered ?? samples.at(-1);
+  const [filled] = lines;
+
+  return html`
+    <${Card} title=${title} span=${chart.span} aside=${html`<span class="quiet right">${hovered ? clock(hovered.time_ms) : note}</span>`}>
+      <p class="figures">
+        ${Object.entries(chart.series).map(
+          ([name, read], at) => html`
+          <span class="series-${at}">
+            ${lines.length > 1 && html`<i />`}<b>${format(sample && read(sample))}</b> <span class="quiet">${name}</span>
+          </span>`,
+        )}
+      </p>
+      <div class="plot" role="img" aria-label="${title} from ${clock(start)} to ${clock(end)}">
+        <div class="y-axis">${[top, top / 2, 0].map((tick) => html`<span>${axis(tick)}</span>`)}</div>
+        <svg viewBox="0 0 ${EXTENT} ${EXTENT}" preserveAspectRatio="none" onPointerMove=${onPointerMove} onPointerLeave=${() => setPointer(null)}>
+          <path class="grid" d=${[0, EXTENT / 2, EXTENT].map((y) => `M0 ${y}H${EXTENT}`).join("")} />
+          ${filled.length > 0 && html`<polygon points="${filled[0][0]},${EXTENT} ${filled.join(" ")} ${filled.at(-1)?.[0]},${EXTENT}" />`}
+          ${lines.map((points, at) => html`<polyline class="series-${at}" points=${points.join(" ")} />`)}
+          ${hovered && html`<path class="cursor" d="M${xOf(hovered)} 0V${EXTENT}" />`}
+        </svg>
+        <div class="x-axis"><span>${clock(start)}</span><span>${clock(end)}</span></div>
+      </div>
+    <//>`;
+}

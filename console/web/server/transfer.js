@@ -1,0 +1,96 @@
+// Exports keys to a file, and imports them from one.
+
+import { DATABASES } from "../lib/access.js";
+import { request, requestJson, saveFile } from "../lib/api.js";
+import { escapeKey, toBase64Url, unescapeKey } from "../lib/bytes.js";
+import { count, size } from "../lib/format.js";
+import { useAction } from "../lib/hooks.js";
+import { html, useState } from "../lib/preact.js";
+import { databaseSize } from "../lib/stats.js";
+import { Card, Outcome, withFields } from "../lib/widgets.js";
+
+/** A link cannot carry a token, so an export has to fit in the tab's memory. */
+const EXPORT_BYTES_MAX = 256 * 1024 * 1024;
+
+/** @param {number[]} databases */
+const databaseOptions = (databases) => databases.map((db) => html`<option value=${db}>Database ${db}</option>`);
+
+/**
+ * Returns the body's chunks, or null if the body is too large.
+ * @param {Response} response
+ */
+async function readLimited(response) {
+  const reader = response.body?.getReader();
+  const chunks = [];
+  for (let total = 0; total <= EXPORT_BYTES_MAX;) {
+    const chunk = (await reader?.read())?.value;
+    if (!chunk) return chunks;
+    chunks.push(chunk);
+    total += chunk.length;
+  }
+  await reader?.cancel();
+  return null;
+}
+
+/** @param {{ access: ViewProps["access"], stats: Api.Stats }} props */
+export function Export({ access, stats }) {
+  const action = useAction();
+  const [command, setCommand] = useState("");
+  const firstPrefix = access.readable.toSorted((a, b) => a.length - b.length)[0];
+
+  /**
+   * @param {string} db
+   * @param {Bytes} prefix
+   */
+  async function download(db, prefix) {
+    setCommand("");
+    const stored = db === "all" ? stats.key_bytes + stats.value_bytes : databaseSize(stats, Number(db)).bytes;
+    const mayFit = prefix.length > 0 || stored <= EXPORT_BYTES_MAX;
+    const chunks = mayFit && (await readLimited(await request("export", { query: { db, prefix_b64: toBase64Url(prefix) } })));
+    if (chunks) {
+      saveFile(chunks, "kvd-export.ndjson");
+      return `Exported ${size(chunks.reduce((sum, chunk) => sum + chunk.length, 0))}.`;
+    }
+    const argument = prefix.length ? ` -- '${escapeKey(prefix, true).replaceAll("'", "\\x27")}'` : "";
+    setCommand(`kvcli --url ${location.origin} export --db ${db} -f kvd-export.ndjson${argument}`);
+    return `The export is larger than ${size(EXPORT_BYTES_MAX)}. Run this command instead:`;
+  }
+  return html`
+    <${Card} title="Export">
+      <form onSubmit=${withFields(({ db, prefix }) => action.run(async () => download(db, unescapeKey(prefix))))}>
+        <label>From<select name="db">
+          ${access.databases.length === DATABASES.length && html`<option value="all">All databases</option>`}${databaseOptions(access.databases)}
+        </select></label>
+        <label>Prefix<input name="prefix" defaultValue=${escapeKey(firstPrefix)} placeholder="All keys" spellcheck=${false} /></label>
+        <button>Export</button>
+        <${Outcome} action=${action} />
+        ${command && html`<pre class="wrap">${command}</pre>`}
+      </form>
+    <//>`;
+}
+
+/** @param {{ access: ViewProps["access"] }} props */
+export function Import({ access }) {
+  const action = useAction();
+  async function upload(/** @type {Record<string, any>} */ { file, db, mode }) {
+    // An export is either NDJSON, which starts with a brace, or CBOR.
+    const isJson = /^\s*\{/.test(await file.slice(0, 64).text());
+    const headers = { "Content-Type": isJson ? "application/x-ndjson" : "application/cbor-seq" };
+    const result = await requestJson("import", { method: "POST", query: { db, mode }, headers, body: file }).catch((error) => {
+      throw new Error(`${error.message} (Keys before the error may have been imported.)`);
+    });
+    return `Imported: ${count(result.created)} created, ${count(result.replaced)} replaced, ${count(result.skipped)} skipped.`;
+  }
+  return html`
+    <${Card} title="Import">
+      <form onSubmit=${withFields((fields) => action.run(() => upload(fields)))}>
+        <label>File from an export<input name="file" type="file" required /></label>
+        <div class="pair">
+          <label>Into<select name="db"><option value="">As in the file</option>${databaseOptions(access.databases)}</select></label>
+          <label>Existing keys<select name="mode"><option value="insert">Keep</option><option value="upsert">Overwrite</option></select></label>
+        </div>
+        <button>Import</button>
+        <${Outcome} action=${action} />
+      </form>
+    <//>`;
+}

@@ -1,0 +1,183 @@
+// The types that the console's modules share, and the parts of the REST API's responses that the console reads.
+
+type Bytes = Uint8Array<ArrayBuffer>;
+type Children = import("preact").ComponentChildren;
+type Ref<T> = { current: T | null };
+type FieldEvent = Event & { currentTarget: HTMLInputElement };
+
+/** A key, or a key prefix, in a database. */
+interface Place {
+  db: number;
+  key: Bytes;
+}
+
+/** The state that the URL contains. */
+interface Route {
+  view: string;
+  db: number;
+  /** The open key. */
+  key?: Bytes;
+  /** The prefix of the listed or watched keys. */
+  prefix: Bytes;
+  /** The character that separates folders, or an empty string for a flat list. */
+  delimiter: string;
+  /** The revision that the open key is compared with. */
+  revision?: number;
+}
+
+/** One version of a value. `bytes` is the part that has been read, and starts at `offset`. */
+interface Value {
+  bytes: Bytes;
+  offset: number;
+  size: number;
+  contentType: string;
+  etag: string;
+  revision: number;
+  /** The expiry time on the browser's clock. */
+  expiresAt?: number;
+}
+
+/** A row of the key list. A folder has no size. */
+interface Entry {
+  key: Bytes;
+  size?: number;
+  expiresAt?: number;
+}
+
+/** A row of the Live view. A row without a key is a `clear`, or a `gap` in the stream. */
+interface Change {
+  time: number;
+  op: string;
+  revision?: number;
+  partition?: number;
+  key?: Bytes;
+  size?: number;
+  preview?: Bytes;
+}
+
+interface ViewProps {
+  route: Route;
+  info: Api.Info;
+  access: import("./lib/access.js").Access;
+}
+
+declare namespace Api {
+  interface Key {
+    key?: string;
+    key_b64?: string;
+    truncated?: boolean;
+  }
+  interface Info {
+    version: string;
+    epoch: string;
+    features: string[];
+    uptime_s: number;
+    limits: Record<string, number | string | null>;
+  }
+  interface Whoami {
+    name: string | null;
+    admin: boolean;
+    read: string[];
+    write: string[];
+    read_b64?: string[];
+    write_b64?: string[];
+    databases?: number[];
+    expires_at_ms?: number | null;
+  }
+  interface Size {
+    keys: number;
+    key_bytes: number;
+    value_bytes: number;
+  }
+  interface Stats extends Size {
+    revision: number;
+    databases?: Record<string, Size>;
+    memory: {
+      used: number;
+      limit: number | null;
+      index: number;
+      history: number;
+      retired: number;
+      buffers: number;
+      rss: number | null;
+    };
+    durability: {
+      policy: string;
+      revision_durable: number | null;
+      snapshot_revision: number | null;
+      journal_bytes: number;
+      error: string | null;
+    };
+  }
+  interface Page {
+    items: (Key & { size: number; ttl_ms?: number })[];
+    prefixes?: string[];
+    prefixes_b64?: string[];
+    cursor?: string;
+  }
+  interface Version {
+    revision: number;
+    op: string;
+    size: number;
+    time_ms: number | null;
+  }
+  interface Commit {
+    revision: number;
+    partition?: number;
+    events: (Key & { op: string; size?: number; value?: string; value_b64?: string; partition?: number })[];
+  }
+  type Metric = "requests" | "errors" | "gets" | "hits" | "misses" | "sets" | "deletes" | "keys" | "memory_bytes" | "connections";
+  type Sample = Record<"time_ms" | Metric, number> & Record<"p50_us" | "p99_us", number | null>;
+  interface Popular {
+    window_ms: number;
+    keys: (Key & { db: number; requests_per_second: number })[];
+  }
+  interface Slow {
+    threshold_us: number | null;
+    entries: {
+      time_ms: number;
+      duration_us: number;
+      protocol: string;
+      operation: string;
+      db: number;
+      keys: Key[];
+      keys_omitted: number;
+      client: string;
+    }[];
+  }
+  interface Cluster {
+    member: number | null;
+    term: number;
+    members: { id: number; address: string; role: string; behind: number | null; heard_ms: number | null }[];
+  }
+  interface Health {
+    healthy: boolean;
+    copies: number;
+    tolerated_failures: number;
+    alarms: { code: string; partition: number | null; member: number | null; detail: string }[];
+  }
+  interface Partition {
+    number: number;
+    slots: [number, number];
+    leader: number | null;
+    replicas: number[];
+    wanted: number[];
+    keys: number;
+    bytes: number;
+  }
+  interface Partitions {
+    nodes: {
+      id: number;
+      address: string;
+      answers: boolean;
+      is_leaving: boolean;
+      replicas: number;
+      keys: number;
+      bytes: number;
+    }[];
+    partitions: Partition[];
+  }
+  interface Settings {
+    settings: { name: string; value: string | null; origin: string | null }[];
+  }
+}
