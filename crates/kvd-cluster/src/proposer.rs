@@ -15,6 +15,7 @@ use tracing::{debug, error, warn};
 
 use crate::applier::LogApplier;
 use crate::machine::Raft;
+use crate::raft_config::Settings;
 use crate::types::{Outcome, Proposal};
 
 /// How often the leader advances the store's clock and checks that it still has a quorum.
@@ -45,6 +46,7 @@ struct Leader {
     runtime: Handle,
     /// The leader steps down if a quorum has not responded for this long.
     quorum_timeout: Duration,
+    on_commit: fn(Duration),
     is_ending: Arc<AtomicBool>,
 }
 
@@ -54,7 +56,7 @@ impl Proposer {
         applier: &Arc<LogApplier>,
         engine: &Engine,
         raft: &Raft,
-        quorum_timeout: Duration,
+        settings: Settings,
     ) -> std::io::Result<Proposer> {
         let is_ending = Arc::new(AtomicBool::new(false));
         tokio::spawn(wake_at_elections(raft.clone(), engine.clone()));
@@ -64,7 +66,8 @@ impl Proposer {
             engine: engine.clone(),
             raft,
             runtime: Handle::current(),
-            quorum_timeout,
+            quorum_timeout: settings.election_timeout,
+            on_commit: settings.on_commit,
             is_ending: Arc::clone(&is_ending),
         };
         let thread = std::thread::Builder::new().name("kvd-rounds".into()).spawn(move || leader.run())?;
@@ -165,7 +168,10 @@ impl Leader {
         loop {
             tokio::select! {
                 next = written.next() => match next {
-                    None => return true,
+                    None => {
+                        (self.on_commit)(begun.elapsed());
+                        return true;
+                    }
                     Some(Ok(Ok(written))) if written.response == Outcome::Done => {}
                     Some(Ok(Ok(_))) => return false,
                     Some(Ok(Err(error))) => {

@@ -13,6 +13,8 @@ pub struct Settings {
     pub kept_entries: u64,
     /// Bytes of the newest entries that are kept in memory.
     pub newest_bytes: usize,
+    /// Receives the time that each batch of commits took to replicate, on the leader.
+    pub on_commit: fn(Duration),
 }
 
 impl Settings {

@@ -79,7 +79,7 @@ impl Cluster {
             lease: settings.lease(),
         });
         let reads = Reads::start(&read_context, 0);
-        let proposer = Proposer::start(&applier, &engine, &raft, election_timeout)?;
+        let proposer = Proposer::start(&applier, &engine, &raft, settings)?;
         let last_contact = Arc::new(LeaderContact::new(election_timeout));
         let leader = leader::follow(&raft, applier.watch_leadership(), Arc::clone(&last_contact));
         tokio::spawn(levels::agree(Arc::clone(&applier), raft.clone(), Arc::clone(&peers.levels), log.id()));

@@ -17,6 +17,9 @@ const WORKERS_MAX: usize = 1024;
 /// The maximum number of versions per key. It is limited because every write traverses the versions of its key.
 const HISTORY_VERSIONS_MAX: usize = 1_000;
 
+/// The maximum length of the slow log. An entry takes up to 2.5 KB.
+pub const SLOW_LOG_ENTRIES_MAX: usize = 10_000;
+
 /// The minimum Lua memory limit. With less memory, an interpreter accepts only short scripts.
 const SCRIPT_BYTES_MIN: usize = 4 << 20;
 
@@ -72,6 +75,7 @@ fn check_counts(settings: &Settings) -> Result<(), Problem> {
         ("limits.header_bytes_max", limits.header_bytes_max, HEADER_BYTES_MIN, usize::MAX),
         ("limits.connections_max", limits.connections_max, 1, usize::MAX),
         ("script.memory_max", settings.script.memory_max, SCRIPT_BYTES_MIN, usize::MAX),
+        ("slow_log.entries_max", settings.slow_log.entries_max, 0, SLOW_LOG_ENTRIES_MAX),
         ("history.versions", settings.history.versions, 0, HISTORY_VERSIONS_MAX),
         ("watch.retain_bytes", settings.watch.retain_bytes, WATCH_BYTES_MIN, usize::MAX),
         ("storage.snapshot_journal_bytes", settings.storage.snapshot_journal_bytes, SNAPSHOT_BYTES_MIN, usize::MAX),

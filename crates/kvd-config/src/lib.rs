@@ -40,13 +40,13 @@ use toml::{Table, Value};
 pub use address::Address;
 pub use advertised::Advertised;
 pub use available_memory::AvailableMemory;
-pub use check::{MEMORY_BYTES_MIN, member_address_error};
+pub use check::{MEMORY_BYTES_MIN, SLOW_LOG_ENTRIES_MAX, member_address_error};
 pub use layer::{Layers, known_keys};
 pub use locate::in_memory_dir;
 pub use paths::{DataDir, data_dir};
 pub use settings::{
     Cluster, Fsync, History, LISTEN_DEFAULT, Log, LogFormat, LogLevel, Memory, MemoryPolicy, OrderedIndex,
-    RESP_DEFAULT, ReadsDefault, Script, Tls,
+    RESP_DEFAULT, ReadsDefault, Script, SlowLog, Tls,
 };
 
 /// A sample configuration file that documents every setting and its default.
@@ -95,6 +95,7 @@ pub struct Config {
     /// The persistence settings, or `None` for an in-memory store.
     pub durability: Option<Durability>,
     pub script: Script,
+    pub slow_log: SlowLog,
     pub history: History,
     pub memory: Memory,
     /// The size, in bytes, of the buffer of recent commits kept for watches.
@@ -293,6 +294,7 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
             snapshot_interval: settings.storage.snapshot_interval,
         }),
         script: settings.script,
+        slow_log: settings.slow_log,
         history: settings.history,
         memory: settings.memory,
         ordered_index: settings.index.ordered,

@@ -24,6 +24,7 @@ pub(crate) struct Settings {
     pub server: Server,
     pub resp: Resp,
     pub script: Script,
+    pub slow_log: SlowLog,
     pub http: Http,
     pub storage: Storage,
     pub history: History,
@@ -82,6 +83,18 @@ pub struct Script {
     /// The Lua memory limit for one script, in bytes.
     #[serde(with = "units::size")]
     pub memory_max: usize,
+}
+
+/// The `[slow_log]` table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
+pub struct SlowLog {
+    /// The duration from which a request is logged. `None` turns the log off.
+    #[serde(with = "units::duration_or_none")]
+    pub threshold: Option<Duration>,
+    /// The number of requests that the log keeps.
+    #[serde(deserialize_with = "units::count")]
+    pub entries_max: usize,
 }
 
 /// The `[http]` table.
@@ -364,6 +377,12 @@ impl Default for Resp {
 impl Default for Script {
     fn default() -> Self {
         Script { time_max: Duration::from_secs(5), memory_max: 16 << 20 }
+    }
+}
+
+impl Default for SlowLog {
+    fn default() -> Self {
+        SlowLog { threshold: Some(Duration::from_millis(10)), entries_max: 128 }
     }
 }
 

@@ -5,6 +5,8 @@ use std::ops::{Deref, DerefMut};
 use bytes::Bytes;
 use kvd_wire::output;
 
+use crate::number;
+
 /// Values of at least this many bytes are passed to the socket by reference instead of being copied.
 const SHARED_BYTES: usize = 16 << 10;
 
@@ -33,6 +35,8 @@ impl Protocol {
 pub struct Output {
     bytes: output::Output,
     protocol: Protocol,
+    /// Whether an error may have been written since the last call of `take_errors`.
+    may_have_errors: bool,
 }
 
 /// A push message that is encoded once for all receivers. It omits the leading type byte, which differs between RESP2
@@ -108,10 +112,55 @@ impl Output {
     /// Writes an error whose first word is the error code. Line breaks would end the reply early, so they are replaced
     /// with spaces.
     pub fn error(&mut self, text: &str) {
+        self.may_have_errors = true;
         if text.bytes().any(|byte| matches!(byte, b'\r' | b'\n')) {
             self.line(b'-', text.replace(['\r', '\n'], " ").as_bytes());
         } else {
             self.line(b'-', text.as_bytes());
+        }
+    }
+
+    /// Moves the first `len` bytes of `other` to this buffer.
+    pub fn take_from(&mut self, other: &mut Output, len: usize) {
+        self.bytes.take_from(&mut other.bytes, len);
+        self.may_have_errors |= other.may_have_errors;
+        other.may_have_errors &= !other.is_empty();
+    }
+
+    /// Notes that replies which were encoded elsewhere have been appended, and may contain errors.
+    pub fn note_foreign_replies(&mut self) {
+        self.may_have_errors = true;
+    }
+
+    /// Calls `see` with the message of each error in the buffer, including errors inside arrays. Call this once before sending
+    /// the buffer, which must start with a reply. It costs only a branch if no error has been written.
+    #[inline]
+    pub fn take_errors(&mut self, see: impl FnMut(&[u8])) {
+        if self.may_have_errors {
+            self.scan_errors(see);
+        }
+    }
+
+    #[cold]
+    fn scan_errors(&mut self, mut see: impl FnMut(&[u8])) {
+        self.may_have_errors = false;
+        // Only the contents of a string can continue in the next chunk.
+        let mut skipped = 0;
+        for mut chunk in self.chunks() {
+            while let Some(rest) = chunk.get(skipped..)
+                && let Some(end) = rest.iter().position(|byte| *byte == b'\r')
+            {
+                let mut string_len = None;
+                match &rest[..end] {
+                    [b'-', message @ ..] => see(message),
+                    [b'$' | b'=', len @ ..] => {
+                        string_len = number::integer(len).and_then(|len| usize::try_from(len).ok())
+                    }
+                    _ => {}
+                }
+                (chunk, skipped) = (rest, end + 2 + string_len.map_or(0, |len| len + 2));
+            }
+            skipped = skipped.saturating_sub(chunk.len());
         }
     }
 
@@ -247,5 +296,21 @@ mod tests {
         output.value(&Bytes::from(vec![7; SHARED_BYTES]));
         assert_eq!(output.own_len(), output.len() - SHARED_BYTES);
         assert!(bytes(output).ends_with(b"\x07\r\n"));
+    }
+
+    #[test]
+    fn errors_are_found_once_and_not_inside_strings() {
+        let (mut output, mut found) = (Output::new(Protocol::Resp3), Vec::new());
+        output.error("ERR first");
+        output.bulk(b"\r\n-NOT an error\r\n");
+        output.value(&Bytes::from(b"-NOT\r\n".repeat(SHARED_BYTES)));
+        output.array(3);
+        output.verbatim("\r\n-NOT");
+        output.null();
+        output.error("OOM nested");
+        for _ in 0..2 {
+            output.take_errors(|message| found.push(message.to_vec()));
+        }
+        assert_eq!(found, [&b"ERR first"[..], b"OOM nested"]);
     }
 }

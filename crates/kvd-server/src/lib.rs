@@ -6,14 +6,16 @@
 //! | `worker` | The worker threads, which run the connections |
 //! | `peer` | Connections from other members |
 //! | `rest`, `resp` | REST and the Redis protocol |
-//! | `status` | The process's share of statistics |
-//! | `state`, `memory_settings` | The state that all threads share, and each worker's view of it |
+//! | `status` | The process's share of statistics, and the task that samples them |
+//! | `state`, `memory_settings`, `slow_log_settings` | The state that all threads share, and each worker's view of it |
+//! | `activity` | Request counts, latencies, hot keys and the slow log |
 //! | `pubsub` | Subscriptions, key tracking and push messages |
 //! | `net` | Listeners, TLS and timeouts |
 
 // The futures that execute nested requests exceed the compiler's default recursion limit.
 #![recursion_limit = "256"]
 
+mod activity;
 mod lifecycle;
 mod memory_settings;
 mod net;
@@ -24,6 +26,7 @@ mod reloading;
 mod resp;
 mod rest;
 mod shutdown;
+mod slow_log_settings;
 mod state;
 mod status;
 mod worker;

@@ -25,6 +25,7 @@ use crate::network_wait;
 use crate::reloading::{self, Supervisor};
 use crate::shutdown::{self, Signals};
 use crate::state::{ServerState, State};
+use crate::status;
 use crate::worker::Workers;
 
 /// The file descriptors reserved for everything except connections: listeners, the log and runtimes.
@@ -175,6 +176,7 @@ fn serve(
             error = &mut meeting => Err(error),
             departure = backend.departure() => departure.prepare(config, backend.member()),
             never = reloading::serve(supervisor, hangup, reloads, &server, &stop_timeout) => match never {},
+            never = status::take_samples(&server, backend) => match never {},
         };
         drop(accepting);
         if !matches!(next, Ok(End::Restart)) {

@@ -14,7 +14,7 @@ pub(crate) const POLICY_ENTRY: &str = "setting:memory.policy";
 pub(crate) const COMMENT: &str = "#";
 
 /// The CONFIG SET value that removes an override and restores the configured setting.
-const DEFAULT: &str = "default";
+pub(crate) const DEFAULT: &str = "default";
 
 pub(crate) struct MemorySettings {
     configured: Memory,

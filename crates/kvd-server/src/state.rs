@@ -17,9 +17,11 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Notify, SetOnce, oneshot};
 use tokio::time::Instant;
 
+use crate::activity::{Activity, Recorder};
 use crate::memory_settings::MemorySettings;
 use crate::net::tls::Tls;
 use crate::pubsub::channels::Channels;
+use crate::slow_log_settings;
 
 /// The channel for a reload's result: the settings that need a restart, or the error that prevented the reload.
 pub(crate) type ReloadResponder = oneshot::Sender<Result<Vec<String>, String>>;
@@ -52,6 +54,7 @@ pub(crate) struct ServerState {
     pub(crate) outbound: Arc<Outbound>,
     /// The number of open connections per worker.
     pub(crate) connections: Box<[Connections]>,
+    pub(crate) activity: Arc<Activity>,
     pub(crate) started: Instant,
     state: AtomicU8,
     pub(crate) reload_requests: UnboundedSender<ReloadResponder>,
@@ -66,6 +69,7 @@ pub(crate) struct WorkerState {
     pub(crate) auth: Rc<AuthCache>,
     /// A coarse clock, which advances at least once a second.
     pub(crate) clock: Rc<Cell<Instant>>,
+    pub(crate) recorder: Recorder,
     store: OnceCell<Store>,
     /// The number of error responses so far, used to generate their IDs.
     problems: Cell<u64>,
@@ -113,6 +117,7 @@ impl ServerState {
             outbound: Outbound::new(config.memory.max, buffers.clone()),
             buffers,
             connections: (0..config.workers).map(|_| Connections::default()).collect(),
+            activity: Arc::new(Activity::new(config)),
             started: Instant::now(),
             state: AtomicU8::new(State::Loading as u8),
             reload_requests,
@@ -164,6 +169,9 @@ impl ServerState {
     /// Applies the settings in `entries` that were overridden with CONFIG SET.
     pub(crate) fn override_settings(&self, entries: &Agreed) {
         self.channels.agree(entries);
+        self.activity
+            .slow_log
+            .change_settings(|settings| slow_log_settings::adopt(settings, entries, self.config.slow_log));
         self.change_memory(|settings| settings.adopt(entries));
     }
 
@@ -224,7 +232,16 @@ fn hosts(own_hosts: &[String], tls: Option<&Tls>) -> Vec<String> {
 impl WorkerState {
     pub(crate) fn new(index: usize, server: &Arc<ServerState>) -> WorkerState {
         let (auth, clock) = (Rc::new(server.auth.cache()), Rc::new(Cell::new(Instant::now())));
-        WorkerState { index, server: Arc::clone(server), auth, clock, store: OnceCell::new(), problems: Cell::new(0) }
+        let recorder = Recorder::new(&server.activity, index);
+        WorkerState {
+            index,
+            server: Arc::clone(server),
+            auth,
+            clock,
+            recorder,
+            store: OnceCell::new(),
+            problems: Cell::new(0),
+        }
     }
 
     /// Returns this thread's handle to the store, or `None` while the store is loading. A node's store exists before its

@@ -1,12 +1,16 @@
 //! Adds what the store does not know to its statistics and information: the state of the process.
 
 use std::borrow::Cow;
+use std::convert::Infallible;
 use std::fs;
 
 use kvd_engine::MemoryPolicy;
-use kvd_store::Backend;
+use kvd_store::timing::{Distribution, FSYNCS, RAFT_COMMITS, SNAPSHOTS};
+use kvd_store::{Backend, every};
 use kvd_wire::rest::body::{InfoAnswer, InfoLimits, StatsAnswer};
+use kvd_wire::rest::metrics::{Buckets, OperationTimings, Timings};
 
+use crate::activity::{INTERVAL, Protocol};
 use crate::state::ServerState;
 
 /// Fills in the fields that describe the process.
@@ -17,6 +21,39 @@ pub(crate) fn with_process(server: &ServerState, mut stats: StatsAnswer) -> Stat
     stats.certificate_expires_s = server.tls.load().as_ref().map(|tls| tls.expires_s);
     stats.uptime_s = server.started.elapsed().as_secs();
     stats
+}
+
+/// Adds a sample to the server's history once a second. This runs on the main thread, so it delays no request.
+pub(crate) async fn take_samples(server: &ServerState, backend: &Backend) -> Infallible {
+    let mut ticks = every(INTERVAL);
+    loop {
+        ticks.tick().await;
+        let stats = StatsAnswer { connections: server.connections_open() as u64, ..backend.local_stats() };
+        server.activity.end_interval(&stats);
+    }
+}
+
+/// Returns the request counts and the histograms for `/metrics`.
+pub(crate) fn timings(server: &ServerState, backend: &Backend) -> Timings {
+    let buckets = |durations: &Distribution| Buckets {
+        cumulative: durations.by_powers_of_two().collect(),
+        count: durations.count(),
+        sum_us: durations.sum_us(),
+    };
+    let (totals, is_durable) = (server.activity.totals(), server.config.durability.is_some());
+    let operations = totals.operations.iter().map(|(operation, total)| OperationTimings {
+        protocol: operation.protocol().name(),
+        operation: operation.name(),
+        requests: total.requests,
+        durations: buckets(&total.durations),
+    });
+    Timings {
+        operations: operations.collect(),
+        errors: Protocol::ALL.map(|protocol| (protocol.name(), totals.errors(protocol))).into(),
+        fsyncs: is_durable.then(|| buckets(&FSYNCS.read())),
+        raft_commits: backend.member().map(|_| buckets(&RAFT_COMMITS.read())),
+        snapshots: is_durable.then(|| buckets(&SNAPSHOTS.read())),
+    }
 }
 
 /// Builds the response to `GET /v1/info`.

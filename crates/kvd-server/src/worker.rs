@@ -130,6 +130,7 @@ async fn serve(
             Some(connection) = incoming.recv() => services.begin(connection, &mut timeouts),
             now = timeouts.sweep() => {
                 protocols.rest.sweep(now);
+                services.worker.recorder.rearm();
                 reuse.release();
                 kvd_alloc::release_unused(false);
             }

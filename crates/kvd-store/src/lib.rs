@@ -13,6 +13,7 @@
 //! | `access`, `context`, `error` | What a request accesses, who sends it, and why it fails |
 //! | `auth`, `token_admin`, `watch_guard` | Tokens and permissions |
 //! | `budget` | Memory budgets for requests and responses |
+//! | `timing` | Histograms, and the durations of fsyncs, Raft commits and snapshots |
 //! | `data_dir`, `damage` | File names in the data directory, and advice on damaged files |
 
 // The futures that execute nested requests exceed the compiler's default recursion limit.
@@ -31,6 +32,7 @@ mod local;
 mod partitioned;
 mod replicated;
 mod store;
+pub mod timing;
 mod token_admin;
 mod util;
 mod watch_guard;

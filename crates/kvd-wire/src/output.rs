@@ -47,6 +47,11 @@ impl Output {
         self.parts.is_empty().then(|| &self.tail[self.sent..])
     }
 
+    /// Returns the unsent bytes. Each call of [`Output::extend`] has written to only one of the chunks.
+    pub fn chunks(&self) -> impl Iterator<Item = &[u8]> {
+        self.parts.iter().map(|part| &part.bytes[..]).chain([&self.tail[self.sent..]])
+    }
+
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }

@@ -40,7 +40,7 @@ fn target(method: &Method, path: &str) -> String {
 }
 
 /// The names of all operations. Only the plain variants of list, get and delete are included.
-const OPERATIONS: [&str; 34] = [
+const OPERATIONS: [&str; 38] = [
     "get",
     "delete",
     "peek",
@@ -59,6 +59,10 @@ const OPERATIONS: [&str; 34] = [
     "import",
     "stats",
     "metrics",
+    "samples",
+    "popular",
+    "slow",
+    "clear slow",
     "reload",
     "settings",
     "info",

@@ -9,6 +9,7 @@ mod durability;
 mod injected_bugs;
 mod late_network;
 mod member_data;
+mod monitoring;
 mod mounts;
 mod ordered_index;
 mod partitions;

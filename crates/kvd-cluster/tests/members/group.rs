@@ -83,7 +83,12 @@ impl Group {
         };
         let member = time::until("the directory", open).await;
         let engine = member.engine.clone();
-        let settings = Settings { election_timeout: self.election_timeout, kept_entries: 20, newest_bytes: 16 << 20 };
+        let settings = Settings {
+            election_timeout: self.election_timeout,
+            kept_entries: 20,
+            newest_bytes: 16 << 20,
+            on_commit: drop,
+        };
         let cluster =
             Cluster::start(member, disk, self.network.transport(id), settings, Box::new(|_| {})).await.unwrap();
         self.network.join(id, &cluster);

@@ -77,9 +77,7 @@ pub enum Action<'r> {
     DbSize,
     Monitor,
     Role,
-    SlowLogGet,
-    SlowLogLen,
-    SlowLogReset,
+    Diagnostics(Diagnostics<'r>),
     Time,
     LastSave,
     Save,
@@ -109,6 +107,25 @@ pub enum Action<'r> {
     Discard,
     Watch(Vec<Key<'r>>),
     Unwatch,
+}
+
+/// A command that reads or resets the slow log or the statistics.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Diagnostics<'r> {
+    /// SLOWLOG GET, with the maximum number of entries.
+    SlowLogGet(usize),
+    SlowLogLen,
+    SlowLogReset,
+    LatencyDoctor,
+    /// LATENCY HISTOGRAM, with the names of commands. An empty list selects all commands.
+    LatencyHistogram(Vec<&'r [u8]>),
+    /// LATENCY HISTORY, with the name of an event.
+    LatencyHistory(&'r [u8]),
+    LatencyLatest,
+    /// LATENCY RESET, with the names of events. An empty list selects all events.
+    LatencyReset(Vec<&'r [u8]>),
+    /// CONFIG RESETSTAT.
+    ResetStatistics,
 }
 
 /// The CLIENT REPLY mode, which controls the replies that a client receives.

@@ -4,7 +4,7 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `table` | The command table, which drives dispatch, COMMAND and COMMAND DOCS |
-//! | `strings`, `keys`, `expiry`, `bits`, `scripts`, `messages`, `cluster`, `others` | Argument parsing |
+//! | `strings`, `keys`, `expiry`, `bits`, `scripts`, `messages`, `cluster`, `diagnostics`, `others` | Argument parsing |
 //! | `conditional` | The conditions of SET, DELEX and DELIFEQ |
 //! | `action` | Commands that the server handles itself |
 //! | `missing` | Errors for unsupported data types |
@@ -13,6 +13,7 @@ mod action;
 mod bits;
 mod cluster;
 mod conditional;
+mod diagnostics;
 mod expiry;
 mod keys;
 mod messages;
@@ -29,14 +30,16 @@ use super::parse::Request;
 use super::reply::ReplyFormat;
 
 pub use action::{
-    Action, ClientAttribute, Cluster, CommandFilter, Conditional, Credentials, Eval, Hello, Kill, Messages, Naming,
-    ReplyMode, Scan, Tracking, TrackingMode, TrackingOptions, Wait,
+    Action, ClientAttribute, Cluster, CommandFilter, Conditional, Credentials, Diagnostics, Eval, Hello, Kill,
+    Messages, Naming, ReplyMode, Scan, Tracking, TrackingMode, TrackingOptions, Wait,
 };
 pub use table::RECORDS;
 
 /// The metadata and parser of one command. A subcommand's name includes its parent, as in `client|id`.
 #[derive(Debug)]
 pub struct CommandSpec {
+    /// The command's position in [`RECORDS`].
+    pub index: u16,
     /// The command name in lower case.
     pub name: &'static str,
     /// The number of arguments, including the command name. A negative value -N means at least N.
@@ -221,6 +224,19 @@ impl CommandSpec {
     /// Parses the arguments of `request`, which must be a request for this command.
     pub fn plan<'r>(&'static self, request: &Request<'r>) -> Built<'r> {
         (self.build)(self, request)
+    }
+
+    /// Returns whether requests for this command can name keys.
+    #[inline]
+    pub fn has_keys(&self) -> bool {
+        self.keys.first != 0 || self.flags.has(Flags::MOVABLE_KEYS)
+    }
+
+    /// Returns the keys that `request` names, including the KEYS of a script. A script with an invalid number of keys has none.
+    pub fn keys_of<'r>(&self, request: &Request<'r>) -> impl Iterator<Item = &'r [u8]> + use<'r> {
+        let count = self.flags.has(Flags::MOVABLE_KEYS).then(|| super::number::integer(request.get(2))).flatten();
+        let count = count.and_then(|count| usize::try_from(count).ok()).filter(|count| *count <= request.from(3).len());
+        self.keys.of(request).chain(request.from(3).take(count.unwrap_or(0)))
     }
 
     /// Returns whether the command is PUBLISH or SPUBLISH.
@@ -417,7 +433,7 @@ mod tests {
         let names = |name: &str| -> Vec<_> {
             lookup(name.as_bytes(), None).unwrap().subcommands().map(|record| record.name).collect()
         };
-        assert_eq!(names("config"), ["config|get", "config|help", "config|set"]);
+        assert_eq!(names("config"), ["config|get", "config|help", "config|resetstat", "config|set"]);
         assert_eq!(names("get"), [""; 0]);
     }
 }

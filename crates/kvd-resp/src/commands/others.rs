@@ -47,8 +47,6 @@ plain! {
     reset Reset;
     role Role;
     save Save;
-    slowlog_len SlowLogLen;
-    slowlog_reset SlowLogReset;
     time Time;
     unwatch Unwatch;
 }
@@ -212,16 +210,6 @@ pub(super) fn client_kill<'r>(_: &'static CommandSpec, request: &Request<'r>) ->
         }
     }
     action(Action::ClientKill(kill))
-}
-
-pub(super) fn slowlog_get<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    match request.len() {
-        2 => {}
-        3 if number::integer(request.get(2)).is_some_and(|count| count >= -1) => {}
-        3 => return Err("ERR count should be greater than or equal to -1".into()),
-        _ => return Err(error::arity(record.name)),
-    }
-    action(Action::SlowLogGet)
 }
 
 pub(super) fn client_list<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {

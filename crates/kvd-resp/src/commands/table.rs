@@ -2,14 +2,15 @@
 //! complexity`, followed by the argument syntax, a summary and the parser function.
 
 use super::{
-    CommandSpec, Flags, Group, KeyArguments, bits, cluster, conditional, expiry, keys, messages, others, scripts,
-    strings,
+    CommandSpec, Flags, Group, KeyArguments, bits, cluster, conditional, diagnostics, expiry, keys, messages, others,
+    scripts, strings,
 };
 
 macro_rules! records {
     ($($name:literal $arity:literal [$($flag:ident)*] $keys:ident $group:ident $since:literal $complexity:literal
         $syntax:literal $summary:literal $module:ident::$build:ident;)*) => {
-        &[$(CommandSpec {
+        &numbered([$(CommandSpec {
+            index: 0,
             name: $name,
             arity: $arity,
             flags: Flags(0)$(.with(Flags::$flag))*,
@@ -20,8 +21,18 @@ macro_rules! records {
             syntax: $syntax,
             summary: $summary,
             build: $module::$build,
-        }),*]
+        }),*])
     };
+}
+
+/// Gives each command its position in the table.
+const fn numbered<const N: usize>(mut records: [CommandSpec; N]) -> [CommandSpec; N] {
+    let mut at = 0;
+    while at < N {
+        records[at].index = at as u16;
+        at += 1;
+    }
+    records
 }
 
 pub static RECORDS: &[CommandSpec] = records! {
@@ -118,6 +129,8 @@ pub static RECORDS: &[CommandSpec] = records! {
         "parameter..." "Returns the effective values of configuration parameters." others::config_get;
     "config|help" 2 [LOADING STALE] NONE Server "5.0.0" "O(1)"
         "" "Returns helpful text about the different subcommands." others::help;
+    "config|resetstat" 2 [ADMIN NOSCRIPT LOADING STALE] NONE Server "2.0.0" "O(1)"
+        "" "Resets the statistics that INFO reports." diagnostics::config_resetstat;
     "config|set" -4 [ADMIN NOSCRIPT LOADING STALE] NONE Server "2.0.0" "O(N) where N is the number of settings"
         "parameter value [parameter value...]" "Sets configuration parameters in-flight." others::config_set;
     "copy" -3 [WRITE DENYOOM] TWO Generic "6.2.0" "O(1)"
@@ -190,6 +203,20 @@ pub static RECORDS: &[CommandSpec] = records! {
         "pattern" "Returns all key names that match a pattern." others::keys;
     "lastsave" 1 [LOADING STALE FAST] NONE Server "1.0.0" "O(1)"
         "" "Returns the Unix timestamp of the last snapshot." others::lastsave;
+    "latency" -2 [CONTAINER] NONE Server "2.8.13" "Depends on subcommand."
+        "" "A container for latency diagnostics commands." others::container;
+    "latency|doctor" 2 [ADMIN NOSCRIPT LOADING STALE] NONE Server "2.8.13" "O(1)"
+        "" "Returns a summary of the latency spikes." diagnostics::latency_doctor;
+    "latency|help" 2 [LOADING STALE] NONE Server "2.8.13" "O(1)"
+        "" "Returns helpful text about the different subcommands." others::help;
+    "latency|histogram" -2 [ADMIN NOSCRIPT LOADING STALE] NONE Server "7.0.0" "O(N) where N is the number of commands"
+        "[command...]" "Returns the cumulative distribution of the latencies of commands." diagnostics::latency_histogram;
+    "latency|history" 3 [ADMIN NOSCRIPT LOADING STALE] NONE Server "2.8.13" "O(1)"
+        "event" "Returns the time and latency of an event's recent spikes." diagnostics::latency_history;
+    "latency|latest" 2 [ADMIN NOSCRIPT LOADING STALE] NONE Server "2.8.13" "O(1)"
+        "" "Returns the latest and the longest latency spike." diagnostics::latency_latest;
+    "latency|reset" -2 [ADMIN NOSCRIPT LOADING STALE] NONE Server "2.8.13" "O(1)"
+        "[event...]" "Forgets the latency spikes." diagnostics::latency_reset;
     "lcs" -3 [READ NO_MULTI] TWO String "7.0.0" "O(N*M) where N and M are the lengths of the values"
         "key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]" "Finds the longest common substring." strings::lcs;
     "memory" -2 [CONTAINER] NONE Server "4.0.0" "Depends on subcommand."
@@ -317,14 +344,14 @@ pub static RECORDS: &[CommandSpec] = records! {
         "[NOSAVE|SAVE] [NOW] [FORCE]" "Shuts down the server gracefully." others::shutdown;
     "slowlog" -2 [CONTAINER] NONE Server "2.2.12" "Depends on subcommand."
         "" "A container for slow log commands." others::container;
-    "slowlog|get" -2 [ADMIN LOADING STALE] NONE Server "2.2.12" "O(1)"
-        "[count]" "Returns an empty list, because kvd does not keep a slow log." others::slowlog_get;
+    "slowlog|get" -2 [ADMIN LOADING STALE] NONE Server "2.2.12" "O(N) where N is the number of entries returned"
+        "[count]" "Returns the newest entries of the slow log." diagnostics::slowlog_get;
     "slowlog|help" 2 [LOADING STALE] NONE Server "6.2.0" "O(1)"
         "" "Returns helpful text about the different subcommands." others::help;
     "slowlog|len" 2 [ADMIN LOADING STALE] NONE Server "2.2.12" "O(1)"
-        "" "Returns the number of entries in the slow log." others::slowlog_len;
+        "" "Returns the number of entries in the slow log." diagnostics::slowlog_len;
     "slowlog|reset" 2 [ADMIN LOADING STALE] NONE Server "2.2.12" "O(1)"
-        "" "Clears all entries from the slow log." others::slowlog_reset;
+        "" "Clears all entries from the slow log." diagnostics::slowlog_reset;
     "spublish" 3 [STALE FAST] NONE PubSub "7.0.0" "O(N) where N is the number of receivers"
         "shardchannel message" "Sends a message to the subscribers of a shard channel." messages::publish;
     "ssubscribe" -2 [NOSCRIPT STALE NO_MULTI] NONE PubSub "7.0.0" "O(N) where N is the number of shard channels"

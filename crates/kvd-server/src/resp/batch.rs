@@ -111,7 +111,7 @@ async fn execute(session: &mut Session<'_>, store: &Store, batch: &RespBatch, pl
         }
         return requests.len();
     }
-    let (mut pipeline, mut count) = (Pipeline::new(requests), 0);
+    let (mut pipeline, mut count) = (Pipeline::new(requests, None), 0);
     // Run the requests one at a time. These responses are copied, so a chunk of large values would use a lot of memory.
     for request in requests.iter() {
         if session.output.len() >= OUTPUT_BYTES_MAX

@@ -41,6 +41,11 @@ impl<'r> Chunk<'r> {
         Chunk { gets: Vec::new(), commands: Vec::new(), kinds: Vec::new(), capacity: requests.min(CHUNK) }
     }
 
+    /// Returns the number of requests that are waiting.
+    pub(crate) fn len(&self) -> usize {
+        self.gets.len() + self.commands.len()
+    }
+
     #[inline]
     pub(crate) fn push_get(&mut self, session: &mut Session<'_>, key: Key<'r>) {
         if !self.commands.is_empty() {
@@ -77,7 +82,7 @@ impl<'r> Chunk<'r> {
 
     /// Executes the commands in the chunk, and empties it.
     pub(crate) fn run(&mut self, session: &mut Session<'_>) {
-        let Some(store) = session.store.filter(|_| self.gets.len() + self.commands.len() > 0) else { return };
+        let Some(store) = session.store.filter(|_| self.len() > 0) else { return };
         if self.commands.is_empty() && can_read_visible(session, store) {
             let mut keys: [&[u8]; CHUNK] = [&[]; CHUNK];
             keys.iter_mut().zip(&self.gets).for_each(|(place, key)| *place = key.as_bytes());

@@ -5,12 +5,13 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::task::Poll;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, BytesMut};
 use kvd_resp::commands::ReplyMode;
 use kvd_resp::error::never_fits;
 use kvd_resp::parse::{LARGE_BYTES, Parser, ProtocolError};
-use kvd_store::outbound::FREE_BYTES;
+use kvd_store::outbound::{FREE_BYTES, Reservation};
 use kvd_store::{Counted, Reserved, Store};
 use kvd_types::RECORD_OVERHEAD_BYTES;
 use tokio::io::AsyncReadExt as _;
@@ -25,6 +26,7 @@ use super::session::blocked::Blocked;
 use super::session::login::Login;
 use super::session::pushes::WRITE_BYTES;
 use super::session::{Origin, Session};
+use super::stopwatch::Stopwatch;
 use crate::net::connection_info::ConnectionInfo;
 use crate::net::stopping::stop_requested;
 use crate::net::stream::Stream;
@@ -203,15 +205,34 @@ impl<'s> Connection<'s> {
                 self.held.resize(0);
             }
             self.session.service.traffic.requests.add(buffers.requests.len());
-            let mut pipeline = Pipeline::new(&buffers.requests);
+            let mut pipeline = Pipeline::new(&buffers.requests, Some(Instant::now()));
             let handover = loop {
-                match pipeline.run(&mut self.session).await {
+                let pause = pipeline.run(&mut self.session).await;
+                let mut waited = Duration::ZERO;
+                if self.session.must_wait() {
+                    let start = Instant::now();
+                    drop(self.wait_for_commits().await);
+                    waited = start.elapsed();
+                }
+                pipeline.stopwatch.record(&self.session, &buffers.requests, waited);
+                match pause {
                     Pause::Done => break None,
                     Pause::Proxy { is_late } => {
                         break Some(Box::new(Handover::new(&buffers.requests, pipeline.rest.clone(), is_late)));
                     }
-                    Pause::Full => self.send().await?,
-                    Pause::Blocked(blocked) => Box::pin(self.wait(blocked)).await?,
+                    Pause::Full => {
+                        let start = Instant::now();
+                        self.send().await?;
+                        pipeline.stopwatch.exclude_since(start);
+                    }
+                    Pause::Blocked(blocked) => {
+                        let result = Box::pin(self.wait(blocked, &mut pipeline.stopwatch)).await;
+                        pipeline.lap(&self.session);
+                        // Record the request even if its client has given up.
+                        result.inspect_err(|_| {
+                            pipeline.stopwatch.record(&self.session, &buffers.requests, Duration::ZERO)
+                        })?;
+                    }
                 }
                 // The client's permissions may have changed during the pause.
                 self.session.refresh_auth();
@@ -262,45 +283,53 @@ impl<'s> Connection<'s> {
 
     /// Waits until a blocked request has written its reply. Earlier replies and push messages are sent meanwhile. Fails if the
     /// client disconnects.
-    async fn wait(&mut self, blocked: Blocked<'s>) -> io::Result<()> {
+    async fn wait(&mut self, blocked: Blocked<'s>, stopwatch: &mut Stopwatch) -> io::Result<()> {
+        // The client has asked for the delay of WAIT, whereas commands such as KEYS and SAVE wait for real work.
+        let is_deliberate = self.session.newest.is_some_and(|spec| spec.name == "wait");
         let mut blocked = Some(blocked);
         while let Some(Blocked(waiting)) = blocked {
-            if self.session.client.has_messages() {
-                self.deliver().await?;
-            } else {
-                self.send().await?;
-            }
+            let start = Instant::now();
+            let sent = if self.session.client.has_messages() { self.deliver().await } else { self.send().await };
+            stopwatch.exclude_since(start);
+            sent?;
+            let start = Instant::now();
             let resume = tokio::select! {
                 biased;
-                resume = waiting => resume,
+                resume = waiting => Ok(resume),
                 // Wait for an error rather than EOF, because a client that closed only its write side still reads responses.
-                failed = self.socket.failed() => return failed.and(Err(io::ErrorKind::ConnectionReset.into())),
+                failed = self.socket.failed() => failed.and(Err(io::ErrorKind::ConnectionReset.into())),
             };
+            if is_deliberate {
+                stopwatch.exclude_since(start);
+            }
             let session = &mut self.session;
             session.is_ending =
                 session.should_close || self.socket.is_read_closed() || session.server.state() == State::Stopping;
-            blocked = resume(session);
+            blocked = resume?(session);
         }
         Ok(())
     }
 
+    /// Waits for the commits on which the buffered responses depend. Large output is first charged to the response budget,
+    /// because many connections can hold large responses while they wait for the same commit.
+    async fn wait_for_commits(&mut self) -> Option<Reservation> {
+        let Connection { timer, session, .. } = self;
+        let is_large = session.output.len() >= FREE_BYTES && session.output.own_len() >= FREE_BYTES;
+        let charged = is_large.then(|| timer.account.get(&session.server.outbound).charge(session.output.own_len()));
+        session.wait_visible().await;
+        charged
+    }
+
     /// Sends all buffered responses, after waiting for their commits.
     async fn send(&mut self) -> io::Result<()> {
+        let mut charged = if self.session.must_wait() { self.wait_for_commits().await } else { None };
         let Connection { socket, timer, session, .. } = self;
-        let (server, mut charged) = (session.server, None);
-        let charge = |bytes| Some(timer.account.get(&server.outbound).charge(bytes));
-        if session.must_wait() {
-            // Charge large output to the response budget before waiting, because many connections can hold large responses
-            // while they wait for the same commit.
-            if session.output.len() >= FREE_BYTES && session.output.own_len() >= FREE_BYTES {
-                charged = charge(session.output.own_len());
-            }
-            session.wait_visible().await;
-        }
+        let server = session.server;
         if session.replies.muted_from.is_some() {
             session.discard_muted();
             session.replies.muted_from = Some(0);
         }
+        session.output.take_errors(|message| session.service.worker.recorder.count_resp_error(message));
         // Count the output only if the socket blocks. Output that is sent immediately is not worth updating a shared counter.
         let mut _counted = None;
         while write_output::is_left(socket, &session.output) {
@@ -313,7 +342,7 @@ impl<'s> Connection<'s> {
                     // Keep the existing charge, because the buffer does not shrink until all of it is sent.
                     _ if charged.is_some() => {}
                     bytes if bytes < FREE_BYTES => _counted = Some(Counted::new(&server.buffers, bytes)),
-                    bytes => charged = charge(bytes),
+                    bytes => charged = Some(timer.account.get(&server.outbound).charge(bytes)),
                 }
                 socket.writable().await?;
             }

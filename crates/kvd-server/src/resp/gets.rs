@@ -6,6 +6,7 @@ use kvd_store::Store;
 
 use super::chunk::{CHUNK, can_read_visible, run_gets};
 use super::session::{OUTPUT_BYTES_MAX, Session};
+use crate::activity::Protocol;
 
 /// The request bytes handled on the fast path before switching to the normal path, which yields to other connections.
 const ANSWERED_BYTES_MAX: usize = 16 << 10;
@@ -26,7 +27,11 @@ pub(crate) fn answer_plain_gets(session: &mut Session<'_>, input: &[u8]) -> usiz
         }
         if count > 0 {
             session.service.traffic.requests.add(count);
+            let recorder = &session.service.worker.recorder;
+            let begun = recorder.begin_gets(Protocol::Resp);
             run_gets(session, store, &keys[..count]);
+            recorder
+                .end_gets(Protocol::Resp, begun, &keys[..count], || (session.database, session.client.entry.address));
         }
         if count < CHUNK {
             break;

@@ -15,6 +15,8 @@ use kvd_wire::rest::body::StatsAnswer;
 use super::clients::Listening;
 use super::settings::eviction_policy;
 use super::shared::Shared;
+use super::statistics::Statistics;
+use crate::activity::Protocol;
 use crate::state::ServerState;
 use crate::status;
 
@@ -24,7 +26,7 @@ pub(crate) const REDIS_VERSION: &str = "7.4.0";
 /// A section's name and the function that writes it.
 type Section = (&'static str, fn(&mut Lines, &InfoSource<'_>));
 
-const SECTIONS: [Section; 9] = [
+const SECTIONS: [Section; 12] = [
     ("Server", server),
     ("Clients", clients),
     ("Memory", memory),
@@ -32,12 +34,18 @@ const SECTIONS: [Section; 9] = [
     ("Stats", stats),
     ("Replication", replication),
     ("CPU", cpu),
+    ("Commandstats", command_stats),
+    ("Errorstats", error_stats),
+    ("Latencystats", latency_stats),
     ("Cluster", cluster),
     ("Keyspace", keyspace),
 ];
 
 /// The section names that select all sections.
-const ALL: [&str; 3] = ["all", "default", "everything"];
+const ALL: [&str; 2] = ["all", "everything"];
+
+/// The sections that INFO leaves out by default, as in Redis.
+const OPTIONAL: [&str; 2] = ["Commandstats", "Latencystats"];
 
 /// The data from which sections are built.
 struct InfoSource<'s> {
@@ -47,18 +55,21 @@ struct InfoSource<'s> {
     store: Option<StoreInfo>,
     /// The store's statistics, or `None` while the store is loading.
     stats: Option<StatsAnswer>,
+    /// The counters since CONFIG RESETSTAT.
+    statistics: Statistics,
 }
 
-/// Returns the INFO text for the wanted sections, or for all if none is given. `stats` is `None` while the store is loading.
+/// Returns the INFO text for the wanted sections, or for the default sections. `stats` is `None` while the store is loading.
 pub(crate) fn text(shared: &Shared, wanted: &[&[u8]], stats: Option<StatsAnswer>) -> String {
     let server = &*shared.server;
     let stats = stats.map(|stats| status::with_process(server, stats));
-    let source = InfoSource { shared, server, store: server.backend.get().map(Backend::info), stats };
+    let statistics = shared.baseline.since(|| Statistics::read(server, &shared.clients, stats.as_ref()));
+    let source = InfoSource { shared, server, store: server.backend.get().map(Backend::info), stats, statistics };
     let is_named = |name: &str| wanted.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
-    let is_all = wanted.is_empty() || ALL.into_iter().any(is_named);
+    let (is_all, is_default) = (ALL.into_iter().any(is_named), wanted.is_empty() || is_named("default"));
     let mut lines = Lines(String::new());
     for (name, section) in SECTIONS {
-        if is_all || is_named(name) {
+        if is_all || is_default && !OPTIONAL.contains(&name) || is_named(name) {
             lines.begin(name);
             section(&mut lines, &source);
         }
@@ -138,6 +149,10 @@ fn memory(lines: &mut Lines, source: &InfoSource<'_>) {
         lines.field("used_memory_rss_human", human(rss));
         lines.field("mem_fragmentation_ratio", format_args!("{:.2}", rss as f64 / used.max(1) as f64));
     }
+    let peak = source.server.activity.memory_peak_bytes(used);
+    lines.field("used_memory_peak", peak);
+    lines.field("used_memory_peak_human", human(peak));
+    lines.field("used_memory_peak_perc", format_args!("{:.2}%", 100.0 * used as f64 / peak.max(1) as f64));
     let dataset = stats.key_bytes + stats.value_bytes;
     lines.field("used_memory_overhead", used.saturating_sub(dataset));
     lines.field("used_memory_dataset", dataset);
@@ -178,14 +193,11 @@ fn persistence(lines: &mut Lines, source: &InfoSource<'_>) {
 
 fn stats(lines: &mut Lines, source: &InfoSource<'_>) {
     let traffic = &source.shared.clients.traffic;
-    let totals @ [requests, received_bytes, sent_bytes] = traffic.totals();
-    let [request_rate, receive_rate, send_rate] = traffic.per_second(totals, Instant::now());
+    let [request_rate, receive_rate, send_rate] = traffic.per_second(traffic.totals(), Instant::now());
     let kib = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
-    lines.field("total_connections_received", source.shared.clients.count());
-    lines.field("total_commands_processed", requests);
+    source.statistics.fields.iter().for_each(|(name, count)| lines.field(name, count));
+    lines.field("total_error_replies", source.statistics.totals.errors(Protocol::Resp));
     lines.field("instantaneous_ops_per_sec", request_rate);
-    lines.field("total_net_input_bytes", received_bytes);
-    lines.field("total_net_output_bytes", sent_bytes);
     lines.field("instantaneous_input_kbps", kib(receive_rate));
     lines.field("instantaneous_output_kbps", kib(send_rate));
     // Connections over the limit wait instead of being rejected.
@@ -198,11 +210,29 @@ fn stats(lines: &mut Lines, source: &InfoSource<'_>) {
     lines.field("tracking_total_keys", feed.map_or(0, |feed| feed.keys.count()));
     let disconnected = channels.mailboxes.disconnected.load(Ordering::Relaxed); // Relaxed: this count guards no other data
     lines.field("client_output_buffer_limit_disconnections", disconnected);
-    let Some(stats) = &source.stats else { return };
-    lines.field("expired_keys", stats.expired);
-    lines.field("evicted_keys", stats.evicted);
-    lines.field("keyspace_hits", stats.hits);
-    lines.field("keyspace_misses", stats.misses);
+}
+
+fn command_stats(lines: &mut Lines, source: &InfoSource<'_>) {
+    for (name, total) in source.statistics.commands() {
+        let (calls, usec) = (total.requests, total.durations.sum_us());
+        let per_call = usec as f64 / total.durations.count().max(1) as f64;
+        lines.field(&format!("cmdstat_{name}"), format_args!("calls={calls},usec={usec},usec_per_call={per_call:.2}"));
+    }
+}
+
+fn error_stats(lines: &mut Lines, source: &InfoSource<'_>) {
+    for (code, count) in &source.statistics.totals.resp_errors {
+        lines.field(&format!("errorstat_{code}"), format_args!("count={count}"));
+    }
+}
+
+fn latency_stats(lines: &mut Lines, source: &InfoSource<'_>) {
+    for (name, total) in source.statistics.commands() {
+        let percentiles = [0.5, 0.99, 0.999].map(|quantile| total.durations.quantile_us(quantile));
+        let [Some(p50), Some(p99), Some(p999)] = percentiles else { continue };
+        let field = format!("latency_percentiles_usec_{name}");
+        lines.field(&field, format_args!("p50={p50}.000,p99={p99}.000,p99.9={p999}.000"));
+    }
 }
 
 fn replication(lines: &mut Lines, source: &InfoSource<'_>) {

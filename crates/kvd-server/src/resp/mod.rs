@@ -10,10 +10,11 @@
 //! | `forward` | Sending requests to partitions, and merging their replies |
 //! | `commands` | Commands that are more than one store command, and connection and server commands |
 //! | `chunk`, `gets` | Executing store commands, and the GET fast path |
+//! | `stopwatch` | Timing the requests of a pipeline |
 //! | `session` | A client's state and its buffered replies, without I/O |
 //! | `service`, `jobs` | The state of a worker, and scripts and other procedures |
 //! | `info`, `settings`, `pages`, `cursors`, `access` | INFO, CONFIG, scanning, and what a command accesses |
-//! | `shared`, `clients`, `monitor`, `traffic`, `scripts`, `contention` | The state that all threads share |
+//! | `shared`, `clients`, `monitor`, `traffic`, `statistics`, `scripts`, `contention` | The state that all threads share |
 
 mod access;
 mod batch;
@@ -37,6 +38,8 @@ mod service;
 mod session;
 mod settings;
 mod shared;
+mod statistics;
+mod stopwatch;
 mod traffic;
 
 use std::rc::Rc;

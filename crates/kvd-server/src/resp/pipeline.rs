@@ -2,6 +2,7 @@
 //! does no I/O, and instead pauses when its caller has something to do.
 
 use std::ops::Range;
+use std::time::Instant;
 
 use kvd_resp::commands::{self, Action, Commands, Flags, Plan};
 use kvd_resp::error::{LOADING, NO_AUTH};
@@ -15,6 +16,7 @@ use super::forward::parts::Pending;
 use super::route::{self, Next};
 use super::session::blocked::Blocked;
 use super::session::{OUTPUT_BYTES_MAX, Session};
+use super::stopwatch::Stopwatch;
 
 /// Requests that are being executed.
 pub(crate) struct Pipeline<'r> {
@@ -26,6 +28,7 @@ pub(crate) struct Pipeline<'r> {
     /// The requests that wait to run together, in this store or in partitions.
     chunk: Chunk<'r>,
     pending: Pending<'r>,
+    pub(crate) stopwatch: Stopwatch,
 }
 
 /// The reason why the request loop has returned.
@@ -48,13 +51,15 @@ enum Rest<'r> {
 }
 
 impl<'r> Pipeline<'r> {
-    pub(crate) fn new(requests: &'r Requests) -> Pipeline<'r> {
+    /// Creates a pipeline. Its requests are timed from `start`, unless that is `None`.
+    pub(crate) fn new(requests: &'r Requests, start: Option<Instant>) -> Pipeline<'r> {
         Pipeline {
             requests,
             rest: 0..requests.len(),
             planned: None,
             chunk: Chunk::new(requests.len()),
             pending: Pending::default(),
+            stopwatch: Stopwatch::new(start),
         }
     }
 
@@ -67,16 +72,22 @@ impl<'r> Pipeline<'r> {
             let request = self.requests.get(self.rest.start);
             // The rare futures are boxed so that they do not add to the size of every connection.
             if session.needs_slow_path {
-                match Box::pin(route::route(session, &mut self.chunk, &mut self.pending, request)).await {
+                let Pipeline { chunk, pending, stopwatch, rest, .. } = self;
+                match Box::pin(route::route(session, chunk, pending, stopwatch, rest.start, request)).await {
                     Next::Execute(plan) => self.planned = plan,
                     Next::Full => return Pause::Full,
-                    Next::Proxy { is_late } => return Pause::Proxy { is_late },
+                    Next::Proxy { is_late } => {
+                        self.lap(session);
+                        return Pause::Proxy { is_late };
+                    }
                     Next::Handled(blocked) => {
                         self.rest.start += 1;
                         match blocked {
                             Some(blocked) => return Pause::Blocked(blocked),
-                            None => continue,
+                            None if self.pending.is_empty() => self.lap(session),
+                            None => {}
                         }
+                        continue;
                     }
                 }
             }
@@ -85,6 +96,7 @@ impl<'r> Pipeline<'r> {
                 Box::pin(self.wait_for_memory(session, &request)).await;
             }
             match self.step(session, request) {
+                Rest::Nothing if self.stopwatch.lap_len(self.rest.start - self.chunk.len()) < CHUNK => continue,
                 Rest::Nothing => {}
                 Rest::Commands(commands, format) => Box::pin(chunk::run_alone(session, *commands, format)).await,
                 Rest::Action(action) => match Box::pin(actions::act(session, action, request)).await {
@@ -92,13 +104,20 @@ impl<'r> Pipeline<'r> {
                     None => session.refresh_auth(),
                 },
             }
+            self.lap(session);
         }
         self.chunk.run(session);
         if !self.pending.is_empty() && !Box::pin(self.pending.drain(session)).await {
             return Pause::Full;
         }
+        self.lap(session);
         session.record_activity();
         Pause::Done
+    }
+
+    /// Ends the stopwatch's lap after the last request that has run. No request may be pending in a partition.
+    pub(crate) fn lap(&mut self, session: &Session<'_>) {
+        self.stopwatch.lap(session, self.rest.start - self.chunk.len());
     }
 
     /// Performs the synchronous part of a request, and returns the remaining work.
@@ -112,12 +131,18 @@ impl<'r> Pipeline<'r> {
             }
         };
         session.newest = Some(spec);
+        let index = self.rest.start - 1;
+        self.stopwatch.note(index, spec);
         let plan = if let Some(plan) = self.planned.take() {
             Ok(plan)
         } else if session.needs_auth(spec) {
             Err(NO_AUTH.into())
         } else if session.queue.is_some() && !spec.flags.has(Flags::NOW) {
             self.chunk.run(session);
+            if spec.name == "select" {
+                // All keys of a lap must be in the same database.
+                self.stopwatch.lap(session, index);
+            }
             transaction::enqueue(session, spec, &request);
             return Rest::Nothing;
         } else if session.store.is_none() && !spec.flags.has(Flags::LOADING) {
@@ -134,9 +159,12 @@ impl<'r> Pipeline<'r> {
             }
             other => {
                 self.chunk.run(session);
+                self.stopwatch.lap(session, index);
                 match other {
                     Ok(Plan::Data(commands, format)) => return Rest::Commands(Box::new(commands), format),
-                    Ok(Plan::Action(action)) if procedure::try_run_at_once(session, &action, request) => {}
+                    Ok(Plan::Action(action)) if procedure::try_run_at_once(session, &action, request) => {
+                        self.lap(session)
+                    }
                     Ok(Plan::Action(action)) => return Rest::Action(action),
                     Ok(Plan::Get(_)) => unreachable!("handled above"),
                     Err(error) => session.write_error(&error),

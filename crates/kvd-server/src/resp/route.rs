@@ -15,6 +15,7 @@ use super::session::Session;
 use super::session::blocked::Blocked;
 use super::session::login::client_credentials;
 use super::session::pushes::Screened;
+use super::stopwatch::Stopwatch;
 
 /// The way in which the request loop handles a request.
 pub(crate) enum Next<'s, 'r> {
@@ -29,11 +30,13 @@ pub(crate) enum Next<'s, 'r> {
     },
 }
 
-/// Routes one request. `chunk` and `pending` hold earlier requests that have not run yet.
+/// Routes the request at `index` of its pipeline. `chunk` and `pending` hold earlier requests that have not run yet.
 pub(crate) async fn route<'s, 'r>(
     session: &mut Session<'s>,
     chunk: &mut Chunk<'r>,
     pending: &mut Pending<'r>,
+    stopwatch: &mut Stopwatch,
+    index: usize,
     request: Request<'r>,
 ) -> Next<'s, 'r> {
     let (found, request) = (commands::find(&request).ok(), request.in_database(session.database));
@@ -63,8 +66,11 @@ pub(crate) async fn route<'s, 'r>(
     let is_muted = session.replies.mutes(found);
     let keeps_state = is_muted == session.replies.muted_from.is_some();
     let joins = keeps_state && session.listener.is_none() && matches!(destination, Ok(Some(to)) if pending.accepts(to));
-    if !joins && !pending.drain(session).await {
-        return Next::Full;
+    if !joins && !pending.is_empty() {
+        if !pending.drain(session).await {
+            return Next::Full;
+        }
+        stopwatch.lap(session, index);
     }
 
     session.replies.end_skip();
@@ -80,8 +86,15 @@ pub(crate) async fn route<'s, 'r>(
     }
     match (destination, plan) {
         (Err(error), _) => session.write_error(&error),
-        (Ok(Some(to)), Some((_, plan))) => pending.push(session, to, &request, plan),
+        (Ok(Some(to)), Some((spec, plan))) => {
+            if pending.is_empty() {
+                stopwatch.lap(session, index);
+            }
+            stopwatch.note(index, spec);
+            pending.push(session, to, &request, plan);
+        }
         (_, Some((spec, Plan::Action(action)))) if session.store.is_some_and(|store| !store.has_keys()) => {
+            stopwatch.lap(session, index);
             return match forward::act(session, spec, &request, &action).await {
                 forward::Acted::NotHere => Next::Execute(Some(Plan::Action(action))),
                 forward::Acted::Proxy => Next::Proxy { is_late: false },

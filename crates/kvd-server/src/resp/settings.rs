@@ -1,5 +1,5 @@
-//! CONFIG GET, and the validation of CONFIG SET. `maxmemory`, `maxmemory-policy` and `notify-keyspace-events` can change. Any
-//! other setting can only be set to its current value.
+//! CONFIG GET, and the validation of CONFIG SET. `maxmemory`, `maxmemory-policy`, `notify-keyspace-events` and the settings of
+//! the slow log can change. Any other setting can only be set to its current value.
 
 use kvd_cluster::Tokens as Agreed;
 use kvd_engine::MemoryPolicy;
@@ -7,10 +7,12 @@ use kvd_resp::encode::Output;
 use kvd_resp::error::{self, RespError};
 use kvd_resp::events::Events;
 use kvd_resp::glob;
+use kvd_store::timing::micros;
 use kvd_types::Database;
 
 use crate::memory_settings::{COMMENT, MAX_ENTRY, POLICY_ENTRY, parse_max, parse_policy};
 use crate::pubsub::channels::NOTIFY_ENTRY;
+use crate::slow_log_settings::{ENTRIES_MAX_ENTRY, THRESHOLD_ENTRY, parse_entries_max, parse_threshold};
 use crate::state::ServerState;
 
 /// Returns the name of the Redis eviction policy that is closest to kvd's memory policy.
@@ -22,7 +24,8 @@ pub(crate) fn eviction_policy(server: &ServerState) -> &'static str {
 }
 
 /// Returns the Redis-compatible settings as name-value pairs, sorted by name.
-fn settings(server: &ServerState) -> [(&'static str, String); 12] {
+fn settings(server: &ServerState) -> [(&'static str, String); 14] {
+    let slow_log = server.activity.slow_log.settings();
     let is_durable = server.policy() != "in-memory";
     let text = str::to_owned;
     let append_fsync = match server.policy() {
@@ -43,6 +46,8 @@ fn settings(server: &ServerState) -> [(&'static str, String); 12] {
         ("requirepass", String::new()),
         // Snapshots are triggered by journal growth, not by a number of changes.
         ("save", String::new()),
+        ("slowlog-log-slower-than", slow_log.threshold.map_or(text("-1"), |threshold| micros(threshold).to_string())),
+        ("slowlog-max-len", slow_log.entries_max.to_string()),
         ("timeout", text("0")),
     ]
 }
@@ -100,6 +105,14 @@ pub(crate) fn set(server: &ServerState, pairs: &[(&[u8], &[u8])]) -> Result<Agre
                 let (policy, memory) = (parse_policy(&text).map_err(|why| failed(&why))?, server.memory_settings());
                 let is_in_effect = !is_member && policy == Some(memory.current().policy);
                 (policy != memory.policy && !is_in_effect).then_some(POLICY_ENTRY)
+            }
+            b"slowlog-log-slower-than" => {
+                parse_threshold(&text, server.config.slow_log).map_err(|why| failed(&why))?;
+                Some(THRESHOLD_ENTRY)
+            }
+            b"slowlog-max-len" => {
+                parse_entries_max(&text, server.config.slow_log).map_err(|why| failed(&why))?;
+                Some(ENTRIES_MAX_ENTRY)
             }
             _ if now.as_bytes() == *value => None,
             _ => return Err(failed("can't set immutable config")),

@@ -10,6 +10,7 @@ use super::clients::Clients;
 use super::contention::ContentionQueue;
 use super::monitor::Monitors;
 use super::scripts::Scripts;
+use super::statistics::Baseline;
 use crate::pubsub::feed::Feed;
 use crate::pubsub::relay::Relay;
 use crate::state::ServerState;
@@ -19,6 +20,7 @@ pub(crate) struct Shared {
     pub(crate) server: Arc<ServerState>,
     pub(crate) clients: Clients,
     pub(crate) monitors: Monitors,
+    pub(crate) baseline: Baseline,
     pub(crate) scripts: Scripts,
     pub(crate) long_jobs: LongJobs,
     /// Gives priority to jobs that conflict repeatedly.
@@ -37,6 +39,7 @@ impl Shared {
             server: Arc::clone(server),
             clients: Clients::new(&server.channels),
             monitors: Monitors::default(),
+            baseline: Baseline::default(),
             scripts: Scripts::default(),
             long_jobs: LongJobs::default(),
             contention: ContentionQueue::default(),

@@ -1,11 +1,12 @@
 //! Request and byte counters for RESP connections, and their rates per second. Each worker counts on its own cache
 //! line.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use kvd_store::locked;
+
+use crate::activity::Counter;
 
 /// The shortest interval over which a rate is computed.
 const PERIOD_MIN: Duration = Duration::from_secs(1);
@@ -25,9 +26,6 @@ pub(crate) struct WorkerCounters {
     pub(crate) sent_bytes: Counter,
 }
 
-#[derive(Default)]
-pub(crate) struct Counter(AtomicU64);
-
 /// The numbers of requests, received bytes and sent bytes, either since startup or per second.
 pub(crate) type Totals = [u64; 3];
 
@@ -36,16 +34,6 @@ struct Speed {
     asked: Instant,
     totals: Totals,
     in_a_second: Totals,
-}
-
-impl Counter {
-    pub(crate) fn add(&self, more: usize) {
-        self.0.store(self.get() + more as u64, Ordering::Relaxed); // Relaxed: the counter guards no other data
-    }
-
-    fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed) // Relaxed: the counter guards no other data
-    }
 }
 
 impl Default for Traffic {

@@ -39,6 +39,8 @@ pub(super) async fn serve(
         Operation::Reload => Access::Control("reload"),
         Operation::Stats | Operation::Metrics | Operation::Info | Operation::Whoami => Access::Stats,
         Operation::Cluster | Operation::Health | Operation::Partitions => Access::Stats,
+        Operation::Samples(_) | Operation::Popular(_) | Operation::Slow(_) => Access::Stats,
+        Operation::ClearSlow => Access::Control("reset slow log"),
         _ => Access::Settings,
     };
     principal.authorize(&access)?;
@@ -56,8 +58,16 @@ pub(super) async fn serve(
             builder.metrics(
                 env!("CARGO_PKG_VERSION"),
                 &stats,
+                &status::timings(server, backend),
                 members.as_ref().map(|members| (members, &health, placement.as_ref())),
             )
+        }
+        Operation::Samples(since_ms) => builder.activity(&server.activity.samples.report(since_ms)),
+        Operation::Popular(limit) => builder.activity(&server.activity.hot_keys.report(&principal, limit)),
+        Operation::Slow(limit) => builder.activity(&server.activity.slow_log.report(&principal, limit)),
+        Operation::ClearSlow => {
+            server.activity.slow_log.clear();
+            builder.done()
         }
         Operation::Whoami => match &*principal {
             Principal::Authenticated(AuthenticatedUser { token, .. }) => {

@@ -37,6 +37,8 @@ pub(crate) struct HttpClientState {
     pub(crate) upstream: Cell<Option<LeaderConnection>>,
     /// Set if the current request has already timed out waiting for a leader.
     pub(super) is_late: Cell<bool>,
+    /// The start of the current request, if it has already waited for the leader on the fast path.
+    pub(super) waiting_since: Cell<Option<std::time::Instant>>,
 }
 
 struct CachedAuth {
@@ -59,6 +61,7 @@ impl HttpClientState {
             reader: RefCell::default(),
             upstream: Cell::default(),
             is_late: Cell::default(),
+            waiting_since: Cell::default(),
         }
     }
 

@@ -2,6 +2,7 @@
 //! member is a follower, parses the request, and passes it to the module for its operation.
 
 use std::rc::Rc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use http::header::CONNECTION;
@@ -23,6 +24,7 @@ use super::proxy::{self, NO_LEADER_HEADER, Relayed, RequestRoute};
 use super::service::Service;
 use super::socket::Socket;
 use super::streams::{self, StreamRequest};
+use super::timing::Timing;
 use super::{admin, console, import};
 use crate::net::timeouts::ConnectionTimer;
 
@@ -35,13 +37,20 @@ pub(super) async fn serve(
     timer: &Rc<ConnectionTimer>,
 ) -> (Response<Outgoing>, bool) {
     let (head, mut body) = request.into_parts();
+    let timing = &Timing::begin(&service.worker.recorder, &head, client);
     let relayed = |response: Result<Response<Relayed>, Problem>| match response {
-        Ok(response) => response.map(streamed),
-        Err(problem) => service.buffered(problem.respond(&service.worker.next_problem_id())),
+        Ok(response) => {
+            timing.discard();
+            response.map(streamed)
+        }
+        Err(problem) => {
+            timing.count_status(problem.status());
+            service.buffered(problem.respond(&service.worker.next_problem_id()))
+        }
     };
     let response = match proxy::route(service, &head, client, timer).await {
         Ok(RequestRoute::Here { is_newest }) => {
-            match answer(service, &head, &mut body, is_newest, Connection { socket, timer }, client).await {
+            match answer(service, &head, &mut body, is_newest, Connection { socket, timer, timing }, client).await {
                 // Leadership moved during the request, so proxy it to the new leader.
                 Err(problem)
                     if problem.is_no_leader() && head.method.is_safe() && proxy::may_retry(service, &head, client) =>
@@ -74,6 +83,7 @@ pub(super) async fn serve(
         }
         service.buffered(response)
     });
+    timing.count_status(response.status());
     caching::set_cache_control(&head.method, &head.headers, response.headers_mut());
     (response, is_read)
 }
@@ -90,6 +100,7 @@ async fn answer(
     let (limits, store) = (&service.server.config.limits, service.worker.store());
     let mut principal = service.identify(head, client, connection.timer)?;
     if let Some(request) = ConsoleRequest::parse(&head.method, &head.uri, &head.headers) {
+        connection.timing.discard();
         return console::serve(&service.server.config, request, head).map(|response| service.buffered(response));
     }
     // While the store is loading, it is not known whether cursors and event IDs have the format for partitions.
@@ -128,16 +139,19 @@ async fn answer(
             };
         }
         Operation::Import(file, database) => {
+            connection.timing.count_only();
             let reader = ImportReader::new(file).with_target(database);
             Box::pin(import::import(&service.worker, store, &principal, reader, &request.response_builder, incoming))
                 .await
         }
         _ => {
             let (body, mut _reserved) = match request.operation.body_limit() {
-                Some(limit) => service
-                    .read_body(incoming, limit, &mut principal)
-                    .await
-                    .map(|(body, reserved)| (body, Some(reserved)))?,
+                Some(limit) => {
+                    let start = Instant::now();
+                    let read = service.read_body(incoming, limit, &mut principal).await;
+                    connection.timing.exclude_since(start);
+                    read.map(|(body, reserved)| (body, Some(reserved)))?
+                }
                 None => (Bytes::new(), None),
             };
             if body.len() >= SHARED_BYTES && matches!(request.operation, Operation::Put(_)) && store.has_keys() {

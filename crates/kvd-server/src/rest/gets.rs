@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use http::HeaderValue;
+use http::{HeaderValue, Method};
 use kvd_engine::Found;
 use kvd_store::{Principal, Store};
 use kvd_types::{Database, Key};
@@ -17,7 +17,9 @@ use kvd_wire::rest::plain_get::{HeadWriter, Next, Value};
 use tokio::time::Instant;
 
 use super::client::HttpClientState;
+use super::held_gets::HeldGets;
 use super::socket::Socket;
+use crate::activity::{Operation, Protocol};
 use crate::net::timeouts::ConnectionTimer;
 use crate::state::{State, WorkerState};
 
@@ -66,11 +68,15 @@ pub(crate) struct FastPath {
     pub(super) worker: Rc<WorkerState>,
     buffers: Cell<Option<Box<Buffers>>>,
     pub(super) heads: CurrentHeads,
+    /// The operations under which plain GETs and PUTs are recorded.
+    get: Operation,
+    pub(super) put: Operation,
 }
 
 impl FastPath {
     pub(crate) fn new(worker: &Rc<WorkerState>) -> FastPath {
-        FastPath { worker: Rc::clone(worker), buffers: Cell::default(), heads: CurrentHeads::default() }
+        let [get, put] = [Method::GET, Method::PUT].map(|method| Operation::of_key_route(&method));
+        FastPath { worker: Rc::clone(worker), buffers: Cell::default(), heads: CurrentHeads::default(), get, put }
     }
 
     /// Serves the plain GETs and PUTs that a client has sent. `read` is input that was already received.
@@ -131,25 +137,28 @@ impl FastPath {
         let Some(store) = self.worker.store().filter(|store| store.has_keys()) else { return Ok(false) };
         let (receipt, mut is_newest) = (store.receipt(self.worker.server.reads), false);
         let is_confirmed = async || store.barrier(receipt).await.is_ok();
+        let mut held = HeldGets::begin(store);
         let is_part = loop {
-            let (length, follows) = self.look_up(store, &input[answered..], is_newest, client, timer, output);
+            let (length, count, follows) = self.look_up(store, &input[answered..], is_newest, client, timer, output);
             answered += length;
+            held.add(count);
             match follows {
                 NextInput::Any if output.len() < OUTPUT_BYTES_MAX => {}
                 // If leadership cannot be confirmed, leave the requests to the normal path in `serve_with_hyper`.
                 NextInput::Any if !is_newest && store.confirms_reads() && !is_confirmed().await => break false,
                 NextInput::Any => {
+                    held.record(&self.worker, self.get, client, &input[sent..answered]);
                     socket.send(output, &self.worker.server.buffers).await?;
-                    sent = answered;
+                    (sent, held) = (answered, HeldGets::begin(store));
                 }
                 // This member just lost leadership, and the responses that it buffered as leader still need
                 // confirmation.
                 NextInput::Late if answered > sent && !is_newest => break false,
                 NextInput::Late => match store.wait_read_index().await {
                     Ok(true) => is_newest = true,
-                    Ok(false) => break false,
-                    Err(_) => {
-                        client.is_late.set(true);
+                    failed => {
+                        client.is_late.set(failed.is_err());
+                        held.pass_on(client);
                         break false;
                     }
                 },
@@ -168,14 +177,16 @@ impl FastPath {
         if answered > sent && !is_newest && store.confirms_reads() && !is_confirmed().await {
             output.truncate(0);
             input.drain(..sent);
+            held.pass_on(client);
             return Ok(false);
         }
+        held.record(&self.worker, self.get, client, &input[sent..answered]);
         socket.send(output, &self.worker.server.buffers).await?;
         input.drain(..answered);
         Ok(is_part)
     }
 
-    /// Serves one chunk of plain GETs. Returns the number of bytes consumed and the kind of input that follows.
+    /// Serves one chunk of plain GETs. Returns the numbers of bytes and requests consumed, and the kind of input that follows.
     fn look_up(
         &self,
         store: &Store,
@@ -184,7 +195,7 @@ impl FastPath {
         client: &HttpClientState,
         timer: &ConnectionTimer,
         output: &mut Output,
-    ) -> (usize, NextInput) {
+    ) -> (usize, usize, NextInput) {
         let auth = &self.worker.auth;
         if !is_newest && store.is_follower() && !self.worker.server.reads.is_local() {
             // An unauthenticated client must not cause work on other members.
@@ -194,7 +205,7 @@ impl FastPath {
                     matches!(client.reader(authenticator.version).read(input, &authenticator.hosts), Next::Get(..))
                 })
             };
-            return (0, if may_ask && is_get() { NextInput::Late } else { NextInput::Other });
+            return (0, 0, if may_ask && is_get() { NextInput::Late } else { NextInput::Other });
         }
         let mut keys = [const { Key::empty() }; CHUNK];
         let (mut count, mut length, mut follows) = (0, 0, NextInput::Any);
@@ -225,11 +236,11 @@ impl FastPath {
             }
         });
         let principal = known.as_deref().unwrap_or(&client.anyone);
-        if count > 0 && !self.answer_keys(store, principal, &keys[..count], timer.now(), output) {
+        if count > 0 && !self.answer_keys(store, principal, &keys[..count], client, timer.now(), output) {
             // The normal path in `serve_with_hyper` produces the error response.
-            return (0, NextInput::Other);
+            return (0, 0, NextInput::Other);
         }
-        (length, follows)
+        (length, count, follows)
     }
 
     /// Writes the responses for these keys. Returns false without writing if the client may not read them.
@@ -238,6 +249,7 @@ impl FastPath {
         store: &Store,
         principal: &Principal,
         keys: &[Key<'_>],
+        client: &HttpClientState,
         now: Instant,
         output: &mut Output,
     ) -> bool {
@@ -247,13 +259,20 @@ impl FastPath {
         // Read the revision before looking up the keys, so that a watch from this revision reports a missing key if it
         // is created later.
         let missing_at = store.revision();
-        self.heads.see(store, now, |heads| {
+        // In a cluster, the responses may still have to wait, so `HeldGets` records the requests.
+        let recorder = (!store.confirms_reads()).then_some(&self.worker.recorder);
+        let begun = recorder.and_then(|recorder| recorder.begin_gets(Protocol::Http));
+        let is_answered = self.heads.see(store, now, |heads| {
             let looked_up = store.get_many(principal, Database::ZERO, bytes, |found| match found {
                 Some(found) => answer_value(store, found, heads, output),
                 None => heads.missing(missing_at, &self.worker.next_problem_id(), output),
             });
             looked_up.is_ok()
-        })
+        });
+        if let Some(recorder) = recorder.filter(|_| is_answered) {
+            recorder.end_gets(Protocol::Http, begun, bytes, || (Database::ZERO, client.info.address));
+        }
+        is_answered
     }
 }
 

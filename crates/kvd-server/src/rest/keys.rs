@@ -24,6 +24,7 @@ use kvd_wire::rest::transaction::TransactionId;
 use tracing::error;
 
 use super::socket::Socket;
+use super::timing::Timing;
 use crate::net::timeouts::ConnectionTimer;
 use crate::state::WorkerState;
 
@@ -41,6 +42,8 @@ pub(super) struct Origin<'a> {
 pub(super) struct Connection<'a> {
     pub(super) socket: &'a Socket,
     pub(super) timer: &'a Rc<ConnectionTimer>,
+    /// The timing of the current request.
+    pub(super) timing: &'a Timing<'a>,
 }
 
 type Answer = Result<Response<Bytes>, Problem>;
@@ -93,8 +96,9 @@ pub(super) async fn serve(
             CommandRef::Brief(&brief)
         }
     };
+    let _timed = origin.connection.map(|connection| connection.timing.of_command(&command));
     let is_list = matches!(*command, Command::List(_) | Command::ListSorted(_));
-    let Some(Connection { socket, timer }) = origin.connection.filter(|_| may_be_large || is_list) else {
+    let Some(Connection { socket, timer, .. }) = origin.connection.filter(|_| may_be_large || is_list) else {
         return execute(store, &cx, command, &builder).await;
     };
     // The response may need a large copy of stored data, so it counts against the response budget. The request may be rerun

@@ -11,6 +11,7 @@
 //! | `import` | Imports |
 //! | `admin` | Status and administration |
 //! | `console` | The files of the web console |
+//! | `timing`, `held_gets` | Timing requests, and a cluster's plain GETs |
 //! | `service`, `client`, `body` | The state of a worker and of a connection, and bodies |
 
 mod admin;
@@ -22,6 +23,7 @@ mod console;
 mod dispatch;
 mod export;
 mod gets;
+mod held_gets;
 mod import;
 mod keys;
 mod merged_watch;
@@ -30,6 +32,7 @@ mod puts;
 mod service;
 mod socket;
 mod streams;
+mod timing;
 mod watch;
 
 pub(crate) use self::connection::serve;

@@ -1,10 +1,11 @@
 //! The REST fast path for plain PUTs on a standalone server. It runs within the loop that serves plain GETs.
 
 use std::slice;
+use std::time::Instant;
 
 use kvd_engine::Position;
 use kvd_store::{Allowance, Receipt, Store};
-use kvd_types::{Command, Reply};
+use kvd_types::{Command, Key, Reply};
 use kvd_wire::output::Output;
 use kvd_wire::rest::plain_put::{self, PlainPut};
 use kvd_wire::rest::problem::Problem;
@@ -12,7 +13,19 @@ use kvd_wire::rest::response::ResponseBuilder;
 
 use super::client::HttpClientState;
 use super::gets::FastPath;
+use crate::activity::Finished;
 use crate::net::timeouts::ConnectionTimer;
+
+/// A PUT whose response is in the output.
+struct Executed<'a> {
+    /// The length of the request in bytes.
+    length: usize,
+    /// The position that the response must wait for.
+    position: Position,
+    key: Key<'a>,
+    begun: Instant,
+    is_rejected: bool,
+}
 
 impl FastPath {
     /// Serves the request at the start of `input` if it is a plain PUT, and returns its length. Returns `None` if the request
@@ -26,25 +39,37 @@ impl FastPath {
         output: &mut Output,
     ) -> Option<usize> {
         let start = output.len();
-        let (length, position) = self.execute_put(store, input, client, timer, output)?;
+        let Executed { length, position, key, begun, mut is_rejected } =
+            self.execute_put(store, input, client, timer, output)?;
         if !store.is_visible(position)
             && let Err(error) = store.barrier(Receipt { position, ..store.receipt(self.worker.server.reads) }).await
         {
             output.truncate(start);
             self.reject_put(store, &error.into(), timer, output);
+            is_rejected = true;
         }
+        if is_rejected {
+            self.worker.recorder.count_http_error();
+        }
+        self.worker.recorder.record(&Finished {
+            operation: self.put,
+            count: 1,
+            duration: begun.elapsed(),
+            client: client.info.address,
+            keys: Some(&|_, see| see(key.database(), key.as_bytes())),
+        });
         Some(length)
     }
 
-    /// Executes a plain PUT and writes its response. Returns its length and the position that the response must wait for.
-    fn execute_put(
+    /// Executes a plain PUT and writes its response.
+    fn execute_put<'a>(
         &self,
         store: &Store,
-        input: &[u8],
+        input: &'a [u8],
         client: &HttpClientState,
         timer: &ConnectionTimer,
         output: &mut Output,
-    ) -> Option<(usize, Position)> {
+    ) -> Option<Executed<'a>> {
         if store.confirms_reads() {
             return None;
         }
@@ -62,9 +87,9 @@ impl FastPath {
         }
         let command = Command::Set(set);
         self.worker.server.config.limits.check(&command).ok()?;
-        let mut awaited = Position::NONE;
+        let (begun, mut awaited, mut is_rejected) = (Instant::now(), Position::NONE, false);
         let executed = store.execute_each(&principal, slice::from_ref(&command), Position::NONE, |result, position| {
-            awaited = position;
+            (awaited, is_rejected) = (position, result.is_err());
             match result {
                 Ok(Reply::Set { revision, created }) => {
                     self.heads.see(store, timer.now(), |heads| heads.stored(revision, created, output));
@@ -75,7 +100,8 @@ impl FastPath {
                 }
             }
         });
-        executed.ok().map(|()| (length, awaited))
+        let Command::Set(set) = command else { unreachable!("the command was built above") };
+        executed.ok().map(|()| Executed { length, position: awaited, key: set.key, begun, is_rejected })
     }
 
     #[cold]

@@ -8,7 +8,7 @@ use anyhow::{Context as _, ensure};
 use kvd_cluster::OnTokens;
 use kvd_config::{Config, Fsync};
 use kvd_engine::{Buffers, Engine};
-use kvd_journal::{Disk, Error, RealDisk};
+use kvd_journal::{Disk, Error};
 use kvd_types::Revision;
 use tokio::runtime::Runtime;
 use tracing::info;
@@ -23,6 +23,7 @@ use crate::local::storage::Storage;
 use crate::partitioned::node::Node;
 use crate::replicated::bootstrap::{MemberOpener, refuse_wiped_member};
 use crate::replicated::member::Member;
+use crate::timing::open_timed_disk;
 
 /// The segment size for the node group, which has no keys.
 const NODES_SEGMENT_BYTES: u64 = 1 << 20;
@@ -56,7 +57,7 @@ impl Backend {
         if config.data_dir.join(PARTITIONS_DIR).exists() {
             options.segment_bytes = NODES_SEGMENT_BYTES;
         }
-        let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(&config.data_dir)?);
+        let disk = open_timed_disk(&config.data_dir)?;
         let joins = !config.cluster.join.is_empty();
         let open_member = |joins, clock: Clock| {
             let opener = MemberOpener {

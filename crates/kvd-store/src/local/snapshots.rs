@@ -12,6 +12,7 @@ use tracing::{info, warn};
 use super::helper::Stop;
 use super::storage::Storage;
 use super::throttle::Throttle;
+use crate::timing::{SNAPSHOTS, micros};
 
 /// The interval between checks for a due snapshot.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -75,8 +76,12 @@ pub(super) fn run(
             || pace.as_ref().filter(|_| may_throttle(engine, journal_bytes) && !storage.snapshot_lock.is_urgent());
         let begun = Instant::now();
         let make = || {
-            schedule
-                .take_snapshot(engine, &mut engine.worker(), &|| is_last || continues(pace()), &|| clock.elapsed_ms())
+            let (may_continue, now_ms) = (|| is_last || continues(pace()), || clock.elapsed_ms());
+            let made = schedule.take_snapshot(engine, &mut engine.worker(), &may_continue, &now_ms);
+            if let Ok(Some(_)) = made {
+                SNAPSHOTS.record(micros(begun.elapsed()), 1);
+            }
+            made
         };
         let made = storage.snapshots.while_made(asked, make);
         drop(turn);

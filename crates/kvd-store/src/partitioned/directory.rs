@@ -19,6 +19,7 @@ use rustix::process::geteuid;
 use crate::context::replica_epoch;
 use crate::data_dir::{PARTITIONS_DIR, SET_ASIDE};
 use crate::local::settings::{engine_config, options};
+use crate::timing::open_timed_disk;
 use crate::util::{unless_missing, wall_ms};
 
 /// The minimum share of a node-wide size limit that one replica gets.
@@ -63,7 +64,7 @@ pub fn is_replica_complete(path: &Path) -> io::Result<bool> {
 pub(crate) fn create(path: &Path) -> anyhow::Result<Arc<dyn Disk>> {
     let made = remove(path).and_then(|()| path.parent().into_iter().chain([path]).try_for_each(make));
     made.with_context(|| format!("cannot create {}", path.display()))?;
-    Ok(Arc::new(RealDisk::open(path)?))
+    Ok(open_timed_disk(path)?)
 }
 
 /// Creates a directory durably. When run as root, it gives the directory the owner of its parent.

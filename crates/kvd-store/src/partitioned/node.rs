@@ -15,7 +15,6 @@ use kvd_cluster::rpc::RpcPool;
 use kvd_cluster::{Cluster, Layout, Links, MemberInfo, PeerPool};
 use kvd_config::{Config, Durability};
 use kvd_engine::{Buffers, Engine};
-use kvd_journal::{Disk, RealDisk};
 use kvd_types::{Epoch, Key, Partitions, Revision};
 use kvd_wire::rest::reads::Reads;
 use tokio::runtime::Handle;
@@ -35,6 +34,7 @@ use crate::local::clock::Clock;
 use crate::local::storage::{Partition, Storage};
 use crate::local::throttle::Throttle;
 use crate::replicated::member::{self, Member};
+use crate::timing::open_timed_disk;
 use crate::util::locked;
 
 /// How long a stopping node waits for requests in flight before it transfers leadership anyway.
@@ -157,7 +157,7 @@ impl Node {
         let (mut engine, options) = directory::settings(config, partitions, epoch, &buffers)?;
         // Start with the node's entire memory limit. A background task later lowers it to this replica's share.
         engine.memory_bytes_max = self.memory_bytes_max();
-        let (disk, clock): (Arc<dyn Disk>, _) = (Arc::new(RealDisk::open(&path)?), Clock::start());
+        let (disk, clock) = (open_timed_disk(&path)?, Clock::start());
         let threads = if pace.is_some() { 1 } else { config.workers };
         let pause = |_| pace.iter().filter(|_| !self.is_stopping()).for_each(Throttle::pause);
         let opened = Engine::recover_member(engine, Arc::clone(&disk), options, clock.start_ms, threads, &pause);

@@ -22,6 +22,7 @@ use super::cluster_secret::links_with_secret;
 use crate::data_dir::secret_file;
 use crate::error::StoreError;
 use crate::local::snapshots::OnSnapshot;
+use crate::timing::{RAFT_COMMITS, micros};
 use crate::util::locked;
 
 /// How long the cluster's threads may take to stop.
@@ -66,7 +67,8 @@ pub(crate) fn runtime() -> anyhow::Result<Runtime> {
 /// Returns the Raft settings for a member that caches `newest_bytes` of its log in memory.
 pub(crate) fn settings(config: &Config, newest_bytes: u64) -> Settings {
     let election_timeout = config.cluster.election_timeout;
-    Settings { election_timeout, kept_entries: KEPT_ENTRIES, newest_bytes: newest_bytes as usize }
+    let on_commit = |took| RAFT_COMMITS.record(micros(took), 1);
+    Settings { election_timeout, kept_entries: KEPT_ENTRIES, newest_bytes: newest_bytes as usize, on_commit }
 }
 
 /// Reads the cluster secret and returns the connector for other members.

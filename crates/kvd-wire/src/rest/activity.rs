@@ -2,7 +2,20 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http::Response;
 use serde::{Deserialize, Serialize};
+
+use super::body::Format;
+use super::response::ResponseBuilder;
+
+impl ResponseBuilder {
+    /// Builds the response to `GET /v1/samples`, `GET /v1/popular` or `GET /v1/slow`.
+    pub fn activity(&self, answer: &impl Serialize) -> Response<Bytes> {
+        let body = serde_json::to_vec(answer).expect("the activity types have no maps and no failing serializers");
+        self.text(Format::Json.content_type(), body.into())
+    }
+}
 
 /// The response to `GET /v1/samples`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,7 +33,7 @@ pub struct SamplesAnswer {
 pub struct Sample {
     /// The end of the interval, in Unix milliseconds.
     pub time_ms: u64,
-    /// The number of HTTP requests and Redis commands.
+    /// The number of Redis commands and of REST requests for keys.
     pub requests: u64,
     /// The number of error responses. A key that is not found is not an error.
     pub errors: u64,
@@ -99,7 +112,7 @@ pub struct SlowEntry {
     pub keys: Vec<ReportedKey>,
     /// The number of the request's keys that are not in `keys`.
     pub keys_omitted: u64,
-    /// The address of the client that sent the request.
+    /// The address of the client that sent the request. It is empty unless an admin asks.
     pub client: String,
 }
 

@@ -4,16 +4,69 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 use std::time::Duration;
 
+use bytes::Bytes;
+use http::Response;
+
 use super::body::{ClusterAnswer, DatabaseStats, HealthAnswer, PartitionsAnswer, StatsAnswer};
+use super::response::ResponseBuilder;
 
 /// The media type of the Prometheus text exposition format, version 0.0.4.
-pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The members and the health of a cluster, and its partitions if it has any. `None` on a standalone server.
-pub(super) type OfCluster<'a> = Option<(&'a ClusterAnswer, &'a HealthAnswer, Option<&'a PartitionsAnswer>)>;
+pub type OfCluster<'a> = Option<(&'a ClusterAnswer, &'a HealthAnswer, Option<&'a PartitionsAnswer>)>;
+
+/// The shortest bucket bound of a request's duration, and of any other duration, in microseconds.
+const REQUEST_BOUND_MIN_US: u64 = 4;
+const STORAGE_BOUND_MIN_US: u64 = 64;
+
+/// The longest bucket bound before `+Inf`, in microseconds.
+const BOUND_MAX_US: u64 = 1 << 26;
+
+/// The request counts and the durations that a server has measured since it started.
+pub struct Timings {
+    pub operations: Vec<OperationTimings>,
+    /// The number of error responses of each protocol.
+    pub errors: Vec<(&'static str, u64)>,
+    /// `None` on an in-memory server.
+    pub fsyncs: Option<Buckets>,
+    /// `None` on a standalone server.
+    pub raft_commits: Option<Buckets>,
+    /// `None` on an in-memory server.
+    pub snapshots: Option<Buckets>,
+}
+
+/// The requests for one Redis command or REST route.
+pub struct OperationTimings {
+    pub protocol: &'static str,
+    pub operation: &'static str,
+    pub requests: u64,
+    pub durations: Buckets,
+}
+
+/// A histogram of durations.
+pub struct Buckets {
+    /// Ascending bounds in microseconds, each with the number of durations that do not exceed it.
+    pub cumulative: Vec<(u64, u64)>,
+    pub count: u64,
+    pub sum_us: u64,
+}
+
+impl ResponseBuilder {
+    /// Builds the response to `GET /metrics`.
+    pub fn metrics(
+        &self,
+        version: &str,
+        stats: &StatsAnswer,
+        timings: &Timings,
+        cluster: OfCluster<'_>,
+    ) -> Response<Bytes> {
+        self.text(CONTENT_TYPE, text(version, stats, timings, cluster).into())
+    }
+}
 
 /// Renders all metrics. Metrics that do not apply to the server are omitted rather than reported as 0.
-pub(super) fn text(version: &str, stats: &StatsAnswer, cluster: OfCluster<'_>) -> String {
+fn text(version: &str, stats: &StatsAnswer, timings: &Timings, cluster: OfCluster<'_>) -> String {
     let mut text = Text(String::with_capacity(8 << 10));
     let seconds = |ms| Duration::from_millis(ms).as_secs_f64();
 
@@ -80,6 +133,7 @@ pub(super) fn text(version: &str, stats: &StatsAnswer, cluster: OfCluster<'_>) -
     text.one("kvd_loaded_bytes", GAUGE, "Size of the keys and values loaded at startup.", durability.loaded_bytes);
     let is_failed = u8::from(durability.error.is_some());
     text.one("kvd_disk_failed", GAUGE, "1 if the disk has failed or is full, otherwise 0.", is_failed);
+    text.timings(timings);
     if let Some((cluster, health, partitions)) = cluster {
         text.cluster(cluster);
         text.health(health);
@@ -90,6 +144,7 @@ pub(super) fn text(version: &str, stats: &StatsAnswer, cluster: OfCluster<'_>) -
 
 const GAUGE: &str = "gauge";
 const COUNTER: &str = "counter";
+const HISTOGRAM: &str = "histogram";
 
 struct Text(String);
 
@@ -113,6 +168,42 @@ impl Text {
         each("kvd_database_value_bytes", "Total size of the values in the database.", |database| database.value_bytes);
     }
 
+    fn timings(&mut self, Timings { operations, errors, fsyncs, raft_commits, snapshots }: &Timings) {
+        let labels = |one: &OperationTimings| [("protocol", one.protocol), ("operation", one.operation)];
+        if !operations.is_empty() {
+            self.family("kvd_requests_total", COUNTER, "Requests by Redis command or REST operation.");
+            operations.iter().for_each(|one| self.sample("kvd_requests_total", &labels(one), one.requests));
+            let name = "kvd_request_duration_seconds";
+            self.family(name, HISTOGRAM, "Time to execute a request and wait for its commit. Plain GETs are sampled.");
+            operations.iter().for_each(|one| self.buckets(name, &labels(one), REQUEST_BOUND_MIN_US, &one.durations));
+        }
+        let name = "kvd_request_errors_total";
+        self.family(name, COUNTER, "Error responses to Redis commands, and to REST requests for keys.");
+        errors.iter().for_each(|(protocol, count)| self.sample(name, &[("protocol", protocol)], count));
+        for (name, help, buckets) in [
+            ("kvd_fsync_duration_seconds", "Time to fsync the journal.", fsyncs),
+            ("kvd_raft_commit_duration_seconds", "Time for the leader to commit a batch on a quorum.", raft_commits),
+            ("kvd_snapshot_duration_seconds", "Time to take a snapshot.", snapshots),
+        ] {
+            let Some(buckets) = buckets else { continue };
+            self.family(name, HISTOGRAM, help);
+            self.buckets(name, &[], STORAGE_BOUND_MIN_US, buckets);
+        }
+    }
+
+    /// Writes the samples of one histogram.
+    fn buckets(&mut self, name: &str, labels: &[(&str, &str)], bound_min_us: u64, buckets: &Buckets) {
+        let seconds = |us: u64| us as f64 / 1e6;
+        let finite = buckets.cumulative.iter().filter(|(us, _)| (bound_min_us..=BOUND_MAX_US).contains(us));
+        let finite = finite.map(|(us, count)| (seconds(*us).to_string(), *count));
+        let bucket = format!("{name}_bucket");
+        for (bound, count) in finite.chain([("+Inf".to_owned(), buckets.count)]) {
+            self.sample(&bucket, &[labels, &[("le", &bound)]].concat(), count);
+        }
+        self.sample(&format!("{name}_sum"), labels, seconds(buckets.sum_us));
+        self.sample(&format!("{name}_count"), labels, buckets.count);
+    }
+
     /// Writes the cluster metrics as seen from this member.
     fn cluster(&mut self, ClusterAnswer { member, members, term }: &ClusterAnswer) {
         let leader = members.iter().find(|member| member.role == "leader").map(|leader| leader.id);
@@ -125,7 +216,7 @@ impl Text {
         );
         let leads = u8::from(leader.is_some() && leader == *member);
         self.one("kvd_cluster_leads", GAUGE, "1 if this member is the leader, otherwise 0.", leads);
-        self.one("kvd_cluster_term", COUNTER, "Current Raft term.", term);
+        self.one("kvd_cluster_term", GAUGE, "Current Raft term.", term);
         let others = || members.iter().filter(|other| Some(other.id) != *member);
         self.each(
             "kvd_cluster_behind_entries",
@@ -191,13 +282,16 @@ impl Text {
 
     /// Writes a sample. Label values are not escaped, because they never come from clients.
     fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
+        if labels.is_empty() {
+            return self.line(format_args!("{name} {value}"));
+        }
         let labels: Vec<String> = labels.iter().map(|(label, value)| format!("{label}=\"{value}\"")).collect();
         self.line(format_args!("{name}{{{}}} {value}", labels.join(",")));
     }
 
     fn one(&mut self, name: &str, kind: &str, help: &str, value: impl Display) {
         self.family(name, kind, help);
-        self.line(format_args!("{name} {value}"));
+        self.sample(name, &[], value);
     }
 
     fn some(&mut self, name: &str, kind: &str, help: &str, value: Option<u64>) {

@@ -21,7 +21,7 @@ pub mod export;
 mod head;
 pub mod history;
 pub mod import;
-mod metrics;
+pub mod metrics;
 mod negotiate;
 pub mod openapi;
 pub mod origin;

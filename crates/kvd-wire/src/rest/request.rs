@@ -11,7 +11,7 @@ use http::{HeaderMap, Method, Uri};
 use kvd_types::{Command, Condition, ContentType, Database, Delete, Key, Limit, Limits, Ttl};
 
 pub use pending::{Batch, Begin, Put};
-pub use scope::{is_about_keys, is_local, is_public};
+pub use scope::{is_about_keys, is_local, is_public, operation_index, operations};
 
 use self::endpoint::Body;
 use self::routes::Route;
@@ -86,6 +86,14 @@ pub enum Operation<'a> {
     Stats,
     /// `GET /metrics`
     Metrics,
+    /// `GET /v1/samples`, with the time after which to start.
+    Samples(u64),
+    /// `GET /v1/popular`, with the maximum number of keys.
+    Popular(usize),
+    /// `GET /v1/slow`, with the maximum number of entries.
+    Slow(usize),
+    /// `DELETE /v1/slow`
+    ClearSlow,
     /// `GET /v1/info`
     Info,
     /// `GET /v1/cluster`

@@ -22,7 +22,6 @@ use super::code::PRECONDITION_FAILED;
 use super::condition::TagList;
 use super::consistency::Reads;
 use super::etag::quoted;
-use super::metrics;
 use super::problem::{ItemProblem, Problem};
 use super::range::{ByteRange, Part};
 use super::store::KVD_REVISION;
@@ -229,10 +228,6 @@ impl ResponseBuilder {
 
     pub fn stats(&self, stats: &StatsAnswer) -> Response<Bytes> {
         self.message(Revision(stats.revision), stats)
-    }
-
-    pub fn metrics(&self, version: &str, stats: &StatsAnswer, cluster: metrics::OfCluster<'_>) -> Response<Bytes> {
-        self.text(metrics::CONTENT_TYPE, metrics::text(version, stats, cluster).into())
     }
 
     pub fn tokens(&self, toml: String) -> Response<Bytes> {

@@ -39,6 +39,14 @@ impl Path {
         }
     }
 
+    /// Returns whether `path` has this pattern, without decoding its parameter.
+    pub(super) fn matches(&self, path: &str) -> bool {
+        match self {
+            Path::Key(plain, base64) => path.starts_with(plain) || path.starts_with(base64),
+            _ => self.read(path).is_some(),
+        }
+    }
+
     /// Returns the OpenAPI path templates. For key routes, the second one is the base64url variant.
     pub(super) fn templates(&self) -> Vec<String> {
         match self {

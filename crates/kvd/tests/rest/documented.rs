@@ -249,6 +249,10 @@ fn reports(api: &mut Checker) {
     api.expect(200, "GET /v1/admin/settings", "");
     api.expect(410, "GET /v1/watch?key=a&from=999999", "");
     api.expect(204, "POST /v1/admin/snapshot?wait=true", "");
+    for path in ["samples", "popular", "slow"] {
+        api.expect(200, &format!("GET /v1/{path}"), "");
+    }
+    api.expect(204, "DELETE /v1/slow", "");
     api.expect(202, "POST /v1/admin/snapshot", "");
 }
 

@@ -9,7 +9,7 @@ use crate::rest::support::{ask, code, json};
 
 /// Returns the samples by name and labels. Asserts that HELP and TYPE appear once before the samples of each metric,
 /// and that no sample is repeated.
-fn samples(response: &RawResponse) -> BTreeMap<String, f64> {
+pub(crate) fn samples(response: &RawResponse) -> BTreeMap<String, f64> {
     assert_eq!(response.header("content-type"), Some("text/plain; version=0.0.4; charset=utf-8"));
     let (mut samples, mut families) = (BTreeMap::new(), Vec::new());
     let mut lines = response.text().strip_suffix('\n').expect("the last line ends with a newline").lines();
@@ -19,11 +19,17 @@ fn samples(response: &RawResponse) -> BTreeMap<String, f64> {
         assert!(help.ends_with('.') && !families.contains(&name), "{name} {help}");
         families.push(name);
         let kind = lines.next().and_then(|kind| kind.strip_prefix("# TYPE ")?.strip_prefix(name)).expect(name);
-        assert_eq!(kind, if name.ends_with("_total") { " counter" } else { " gauge" }, "{name}");
+        let (expected, suffixes) = match name {
+            _ if name.ends_with("_total") => (" counter", &[""][..]),
+            _ if name.ends_with("_duration_seconds") => (" histogram", &["_bucket", "_sum", "_count"][..]),
+            _ => (" gauge", &[""][..]),
+        };
+        assert_eq!(kind, expected, "{name}");
         line = lines.next();
         while let Some(sample) = line.filter(|line| !line.starts_with('#')) {
             let (series, value) = sample.rsplit_once(' ').expect(sample);
-            assert_eq!(series.split('{').next(), Some(name));
+            let suffix = series.split('{').next().and_then(|own| own.strip_prefix(name));
+            assert!(suffix.is_some_and(|suffix| suffixes.contains(&suffix)), "{series} in {name}");
             assert!(samples.insert(series.to_owned(), value.parse().expect(sample)).is_none(), "{series} twice");
             line = lines.next();
         }
@@ -68,7 +74,9 @@ fn metrics_match_the_stats() {
 fn metrics_of_disabled_features_are_omitted() {
     let server = Server::start_with(&["--in-memory"]);
     let samples = samples(&ask(server.address(), "GET /metrics", b""));
-    for absent in ["kvd_memory_limit_bytes", "kvd_durable_revision", "kvd_snapshot_revision"] {
+    for absent in
+        ["kvd_memory_limit_bytes", "kvd_durable_revision", "kvd_snapshot_revision", "kvd_fsync_duration_seconds_count"]
+    {
         assert!(!samples.contains_key(absent), "{absent}");
     }
     assert_eq!(samples["kvd_disk_failed"], 0.0);

@@ -21,7 +21,7 @@ mod hostile;
 mod keys;
 mod lowered_limits;
 mod memory;
-mod metrics;
+pub(crate) mod metrics;
 mod pipelines;
 mod slow;
 mod stopping;

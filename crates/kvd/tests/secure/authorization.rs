@@ -46,6 +46,10 @@ const ROUTES: &[(&str, &str, &str, &str)] = &[
     ("pw", "POST /v1/import", "", "/v1/import"),
     ("nrpw", "GET /v1/stats", "", "/v1/stats"),
     ("nrpw", "GET /metrics", "", "/metrics"),
+    ("nrpw", "GET /v1/samples", "", "/v1/samples"),
+    ("nrpw", "GET /v1/popular", "", "/v1/popular"),
+    ("nrpw", "GET /v1/slow", "", "/v1/slow"),
+    ("", "DELETE /v1/slow", "", "/v1/slow"),
     ("nrpw", "GET /v1/info", "", "/v1/info"),
     ("nrpw", "GET /v1/cluster", "", "/v1/cluster"),
     ("nrpw", "GET /v1/health", "", "/v1/health"),
@@ -116,7 +120,9 @@ const COMMANDS: &[(&str, &str)] = &[
     ),
     ("rw", "keys *, randomkey, scan 0"),
     ("rpw", "keys a*, scan 0 match k?"),
-    ("nrpw", "dbsize, info, lastsave"),
+    ("nrpw", "dbsize, info, lastsave, slowlog|get, slowlog|len"),
+    ("nrpw", "latency|doctor, latency|help, latency|histogram, latency|history command, latency|latest"),
+    ("", "config|resetstat, latency|reset, slowlog|reset, config|set slowlog-max-len 5"),
     ("pw", "publish a m"),
     ("w", "publish b m"),
     ("rpw", "subscribe a, psubscribe a*, psubscribe __key*, subscribe __redis__:invalidate"),
@@ -133,8 +139,7 @@ const COMMANDS: &[(&str, &str)] = &[
         "nrpw",
         "acl|help, acl|whoami, client|getname, client|help, client|id, client|info, client|no-evict on, client|setinfo lib-name \
          x, client|setname x, command, command|count, command|docs, command|help, command|info, config|help, discard, echo x, \
-         hello, memory|help, multi, object|help, ping, readonly, readwrite, role, select 0, slowlog|get, slowlog|help, \
-         slowlog|len, slowlog|reset, time, unwatch",
+         hello, memory|help, multi, object|help, ping, readonly, readwrite, role, select 0, slowlog|help, time, unwatch",
     ),
 ];
 

@@ -3,7 +3,7 @@
 mod authorization;
 mod certificates;
 mod databases;
-mod guarded;
+pub(crate) mod guarded;
 mod key_isolation;
 mod messages;
 mod saved_files;

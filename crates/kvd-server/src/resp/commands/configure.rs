@@ -34,6 +34,8 @@ pub(crate) async fn configure(
             changed.map_err(|error| format!("ERR CONFIG SET was not confirmed by the cluster: {error}"))?;
         }
     }
+    // A new threshold of the slow log must apply to this client's next GET.
+    session.service.worker.recorder.rearm();
     Ok(())
 }
 

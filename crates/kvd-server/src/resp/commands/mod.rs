@@ -9,10 +9,12 @@
 //! | `pubsub`, `tracking` | Pub/sub and client-side caching |
 //! | `configure`, `wait` | CONFIG SET and WAIT |
 //! | `server` | Commands that never wait for keys, and so can also run inside EXEC |
+//! | `diagnostics` | SLOWLOG, LATENCY and CONFIG RESETSTAT |
 //! | `sizes` | Estimates of response sizes |
 
 pub(crate) mod actions;
 pub(crate) mod configure;
+pub(crate) mod diagnostics;
 pub(crate) mod procedure;
 pub(crate) mod pubsub;
 pub(crate) mod reads;

@@ -8,7 +8,7 @@ use kvd_resp::docs;
 use kvd_resp::error::{self, RespError};
 use kvd_store::{Access, Backend, RequestedSnapshots, ScriptCommand, Store};
 
-use super::{configure, pubsub, tracking};
+use super::{configure, diagnostics, pubsub, tracking};
 use crate::resp::session::{OUTPUT_BYTES_MAX, Session};
 use crate::resp::{info, settings};
 
@@ -77,7 +77,7 @@ async fn try_action(session: &mut Session<'_>, action: &Action<'_>) -> Result<()
             session.output.array(digests.len());
             digests.iter().for_each(|digest| session.output.integer(shared.scripts.has(digest).into()));
         }
-        Action::ClientNoEvict | Action::SlowLogReset | Action::Unwatch => session.output.simple("OK"),
+        Action::ClientNoEvict | Action::Unwatch => session.output.simple("OK"),
         Action::ClientId => session.output.integer(session.client.id as i64),
         Action::ClientGetName => {
             let client = session.client.info();
@@ -143,9 +143,7 @@ async fn try_action(session: &mut Session<'_>, action: &Action<'_>) -> Result<()
             session.output.integer(0);
             session.output.array(0);
         }
-        // The slow log is always empty, because timing would cost two clock reads per command.
-        Action::SlowLogGet => session.output.array(0),
-        Action::SlowLogLen => session.output.integer(0),
+        Action::Diagnostics(command) => diagnostics::answer(session, command).await?,
         Action::Time => info::write_time(&mut session.output, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()),
         Action::LastSave => {
             session.authorize(&Access::Stats)?;

@@ -51,7 +51,7 @@ fn check_queued(
     database: &mut Database,
 ) -> Result<(), RespError> {
     let is_partitioned = store.is_some_and(|store| !store.has_keys());
-    if matches!(principal, Principal::Anyone) && !is_partitioned {
+    if matches!(principal, Principal::Anyone) && !is_partitioned && spec.name != "select" {
         return Ok(());
     }
     // Invalid arguments are reported at EXEC.

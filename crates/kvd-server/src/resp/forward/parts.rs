@@ -58,6 +58,7 @@ pub(crate) fn store_of<'s>(session: &Session<'s>) -> &'s Store {
 
 /// Appends responses from a partition to the output unchanged.
 pub(crate) fn pass(session: &mut Session<'_>, answers: Bytes) {
+    session.output.note_foreign_replies();
     match session.account().filter(|_| answers.len() >= LARGE_BYTES) {
         Some(account) => session.output.share(account.track(answers)),
         None => session.output.extend(&answers),

@@ -222,6 +222,9 @@ impl Runner {
         let mut reply = std::mem::take(&mut self.reply);
         let ran = method(self.interpreter(), script, &run, &mut reply);
         output.extend(&reply);
+        if reply.contains(&b'-') {
+            output.note_foreign_replies();
+        }
         reply.clear();
         self.reply = reply;
         let mut context = self.context.borrow_mut();

@@ -2,6 +2,13 @@
 
 use super::{Operation, Read, RouteInput};
 use crate::rest::body::Format;
+use crate::rest::code::BAD_QUERY;
+use crate::rest::problem::Problem;
+use crate::rest::query::{Query, digits};
+
+/// The default and the highest `limit` of `/v1/popular` and `/v1/slow`.
+const ENTRIES_DEFAULT: usize = 128;
+const ENTRIES_MAX: usize = 10_000;
 
 pub(super) fn stats<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     asked.negotiate_response(Format::Json)?;
@@ -59,6 +66,31 @@ pub(super) fn snapshot<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
 
 pub(super) fn metrics<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
     Ok(Operation::Metrics)
+}
+
+pub(super) fn samples<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+    let since_ms = asked.query.take("since").map_or(Some(0), |text| digits(&text));
+    let expected = "`since` must be a time in Unix milliseconds, such as the `time_ms` of the last sample";
+    since_ms.map(Operation::Samples).ok_or_else(|| Problem::new(BAD_QUERY, expected))
+}
+
+pub(super) fn popular<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+    take_limit(&mut asked.query).map(Operation::Popular)
+}
+
+pub(super) fn slow<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+    take_limit(&mut asked.query).map(Operation::Slow)
+}
+
+pub(super) fn clear_slow<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
+    Ok(Operation::ClearSlow)
+}
+
+fn take_limit(query: &mut Query<'_>) -> Result<usize, Problem> {
+    match query.take("limit").map_or(Some(ENTRIES_DEFAULT), |text| digits(&text)) {
+        Some(limit @ 1..=ENTRIES_MAX) => Ok(limit),
+        _ => Err(Problem::new(BAD_QUERY, format!("`limit` must be a number from 1 to {ENTRIES_MAX}"))),
+    }
 }
 
 pub(super) fn reload<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {

@@ -241,6 +241,42 @@ pub(crate) static ROUTES: &[Route] = &[
             )],
     },
     Route {
+        path: Path::Exact("/v1/samples"),
+        records: &[record(Method::GET, "samples", "show activity per second", admin::samples)
+            .local()
+            .fields(&["Since"])
+            .success_responses(
+                &[answer(200, "Done", ResponseContent::Other(&[("application/json", "Samples")], &[]))],
+                &[],
+            )],
+    },
+    Route {
+        path: Path::Exact("/v1/popular"),
+        records: &[record(Method::GET, "popular", "list hot keys", admin::popular)
+            .local()
+            .fields(&["Entries"])
+            .success_responses(
+                &[answer(200, "Done", ResponseContent::Other(&[("application/json", "Popular")], &[]))],
+                &[],
+            )],
+    },
+    Route {
+        path: Path::Exact("/v1/slow"),
+        records: &[
+            record(Method::GET, "slow", "list slow requests", admin::slow)
+                .local()
+                .fields(&["Entries"])
+                .success_responses(
+                    &[answer(200, "Done", ResponseContent::Other(&[("application/json", "Slow")], &[]))],
+                    &[],
+                ),
+            record(Method::DELETE, "clearSlow", "empty the slow log", admin::clear_slow)
+                .with(Body::EmptyObject)
+                .local()
+                .success_responses(&[answer(204, "Emptied", ResponseContent::Nothing)], &[]),
+        ],
+    },
+    Route {
         path: Path::Exact("/v1/info"),
         records: &[record(Method::GET, "info", "show version and limits", admin::info)
             .local()

@@ -3,7 +3,8 @@
 use http::{Method, Request, Uri};
 use kvd_types::Database;
 
-use super::routes::Route;
+use super::endpoint::Endpoint;
+use super::routes::{ROUTES, Route};
 use crate::rest::database::{self, DbField, Selection};
 use crate::rest::query;
 
@@ -22,7 +23,24 @@ pub fn is_local(method: &Method, uri: &Uri) -> bool {
 /// Returns whether a request accesses keys, as opposed to the state of the server or cluster.
 pub fn is_about_keys(method: &Method, uri: &Uri) -> bool {
     let record = Route::find(uri.path()).and_then(|(route, _)| route.record(method));
-    record.is_some_and(|record| record.db.is_some() || matches!(record.name, "commit" | "abort"))
+    record.is_some_and(accesses_keys)
+}
+
+fn accesses_keys(record: &Endpoint) -> bool {
+    record.db.is_some() || matches!(record.name, "commit" | "abort")
+}
+
+/// Returns the `operationId` of every route, and whether the route accesses keys.
+pub fn operations() -> impl Iterator<Item = (&'static str, bool)> {
+    ROUTES.iter().flat_map(|route| route.records).map(|record| (record.name, accesses_keys(record)))
+}
+
+/// Returns the position of a request's route in [`operations`].
+pub fn operation_index(method: &Method, uri: &Uri) -> Option<usize> {
+    let at = ROUTES.iter().position(|route| route.path.matches(uri.path()))?;
+    let earlier: usize = ROUTES[..at].iter().map(|route| route.records.len()).sum();
+    let method = &ROUTES[at].record(method)?.method;
+    Some(earlier + ROUTES[at].records.iter().position(|record| record.method == *method)?)
 }
 
 impl Selection {

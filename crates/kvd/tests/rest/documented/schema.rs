@@ -68,7 +68,7 @@ fn has_type(value: &Value, name: &str) -> bool {
     match value {
         Value::Null => name == "null",
         Value::Bool(_) => name == "boolean",
-        Value::Number(number) => name == "integer" && !number.is_f64(),
+        Value::Number(number) => name == "number" || name == "integer" && !number.is_f64(),
         Value::String(_) => name == "string",
         Value::Array(_) => name == "array",
         Value::Object(_) => name == "object",

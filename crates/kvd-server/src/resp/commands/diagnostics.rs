@@ -1,0 +1,132 @@
+//! SLOWLOG, LATENCY and CONFIG RESETSTAT.
+
+use futures_util::future::OptionFuture;
+use kvd_resp::commands::Diagnostics;
+use kvd_resp::encode::Output;
+use kvd_resp::error::RespError;
+use kvd_store::{Access, Store};
+use kvd_wire::rest::activity::SlowEntry;
+
+use crate::activity::{OperationTotals, Protocol, Spikes};
+use crate::resp::session::Session;
+use crate::resp::statistics::Statistics;
+
+/// The only latency event. As in Redis, it stands for slow commands.
+const EVENT: &[u8] = b"command";
+
+/// Executes a command, and writes its response unless it fails.
+pub(crate) async fn answer(session: &mut Session<'_>, command: &Diagnostics<'_>) -> Result<(), RespError> {
+    session.authorize(&match command {
+        Diagnostics::SlowLogReset => Access::Control("reset slow log"),
+        Diagnostics::LatencyReset(_) => Access::Control("reset latency"),
+        Diagnostics::ResetStatistics => Access::Control("reset statistics"),
+        _ => Access::Stats,
+    })?;
+    let (shared, server, output) = (&session.service.shared, session.server, &mut session.output);
+    let slow_log = &server.activity.slow_log;
+    match command {
+        Diagnostics::SlowLogGet(count) => {
+            let entries = slow_log.report(&session.login.principal, *count).entries;
+            output.array(entries.len());
+            entries.iter().for_each(|entry| write_entry(output, entry));
+        }
+        Diagnostics::SlowLogLen => output.count(slow_log.len()),
+        Diagnostics::SlowLogReset => {
+            slow_log.clear();
+            output.simple("OK");
+        }
+        Diagnostics::LatencyLatest => {
+            let Spikes { history, longest_ms } = slow_log.spikes();
+            output.array(history.len().min(1));
+            if let Some((time_s, duration_ms)) = history.back() {
+                output.array(4);
+                output.bulk(EVENT);
+                write_integers(output, [*time_s, *duration_ms, longest_ms]);
+            }
+        }
+        Diagnostics::LatencyHistory(event) => {
+            let Spikes { history, .. } = if *event == EVENT { slow_log.spikes() } else { Spikes::default() };
+            output.array(history.len());
+            for (time_s, duration_ms) in history {
+                output.array(2);
+                write_integers(output, [time_s, duration_ms]);
+            }
+        }
+        Diagnostics::LatencyReset(events) => {
+            output.integer(((events.is_empty() || events.contains(&EVENT)) && slow_log.clear_spikes()).into());
+        }
+        Diagnostics::LatencyDoctor => {
+            output.verbatim(&doctor(&slow_log.spikes(), slow_log.settings().threshold.is_some()))
+        }
+        Diagnostics::LatencyHistogram(names) => {
+            let statistics = shared.baseline.since(|| Statistics::read(server, &shared.clients, None));
+            let is_named = |name: &str| names.iter().any(|wanted| wanted.eq_ignore_ascii_case(name.as_bytes()));
+            // The name of a container selects all of its subcommands.
+            let is_wanted =
+                |name: &str| names.is_empty() || is_named(name) || name.split('|').next().is_some_and(is_named);
+            let commands = Vec::from_iter(statistics.commands().filter(|(name, _)| is_wanted(name)));
+            output.map(commands.len());
+            commands.into_iter().for_each(|(name, total)| write_histogram(output, name, total));
+        }
+        Diagnostics::ResetStatistics => {
+            let stats = OptionFuture::from(session.store.map(Store::stats)).await;
+            shared.baseline.set(|| Statistics::read(server, &shared.clients, stats.as_ref()));
+            server.activity.reset_memory_peak();
+            output.simple("OK");
+        }
+    }
+    Ok(())
+}
+
+fn write_integers(output: &mut Output, numbers: impl IntoIterator<Item = u64>) {
+    numbers.into_iter().for_each(|number| output.integer(number as i64));
+}
+
+/// Writes an entry of the slow log. Its arguments are the command's name and its keys. The name of a REST request is `HTTP` and
+/// its operation.
+fn write_entry(output: &mut Output, entry: &SlowEntry) {
+    let mut words: Vec<Vec<u8>> = match entry.protocol == Protocol::Http.name() {
+        true => vec![b"HTTP".into(), entry.operation.as_bytes().into()],
+        false => entry.operation.split('|').map(|word| word.as_bytes().to_ascii_uppercase()).collect(),
+    };
+    words.extend(entry.keys.iter().map(|key| [&key.bytes[..], if key.truncated { b"..." } else { b"" }].concat()));
+    if entry.keys_omitted > 0 {
+        words.push(format!("... ({} more keys)", entry.keys_omitted).into_bytes());
+    }
+    output.array(6);
+    write_integers(output, [entry.id, entry.time_ms / 1_000, entry.duration_us]);
+    output.array(words.len());
+    words.iter().for_each(|word| output.bulk(word));
+    output.bulk(entry.client.as_bytes());
+    // The log does not keep the client's name.
+    output.bulk(b"");
+}
+
+/// Writes a command's cumulative histogram. As in Redis, the buckets are powers of two, and empty buckets are left out.
+fn write_histogram(output: &mut Output, name: &str, OperationTotals { durations, .. }: &OperationTotals) {
+    let mut buckets = Vec::from_iter(durations.by_powers_of_two().filter(|(_, count)| *count > 0));
+    buckets.dedup_by_key(|(_, count)| *count);
+    output.bulk(name.as_bytes());
+    output.map(2);
+    output.bulk(b"calls");
+    write_integers(output, [durations.count()]);
+    output.bulk(b"histogram_usec");
+    output.map(buckets.len());
+    write_integers(output, buckets.into_iter().flat_map(<[u64; 2]>::from));
+}
+
+/// Summarizes the spikes for LATENCY DOCTOR.
+fn doctor(Spikes { history, longest_ms }: &Spikes, is_logging: bool) -> String {
+    match history.back() {
+        Some((_, latest_ms)) => format!(
+            "Seconds with slow requests: {}. The latest spike was {latest_ms} ms, and the longest was {longest_ms} ms.\n\
+             SLOWLOG GET lists the requests. If writes are slow, compare kvd_fsync_duration_seconds and \
+             kvd_raft_commit_duration_seconds in /metrics.\n",
+            history.len()
+        ),
+        None if is_logging => {
+            "No request has reached slowlog-log-slower-than since startup or LATENCY RESET.\n".to_owned()
+        }
+        None => "The slow log is off. Turn it on with CONFIG SET slowlog-log-slower-than 10000.\n".to_owned(),
+    }
+}

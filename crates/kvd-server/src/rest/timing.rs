@@ -1,0 +1,87 @@
+//! Times a REST request that no fast path serves, from its complete head until the head of its response is ready.
+
+use std::cell::Cell;
+use std::net::SocketAddr;
+use std::slice;
+use std::time::Instant;
+
+use http::StatusCode;
+use http::request::Parts;
+use kvd_store::Access;
+use kvd_types::Command;
+
+use super::client::HttpClientState;
+use crate::activity::{Finished, Operation, Recorder, SeeKey};
+
+/// A request that is being timed. Dropping it records the request, unless that has already happened.
+pub(super) struct Timing<'a> {
+    recorder: &'a Recorder,
+    operation: Operation,
+    client: Option<SocketAddr>,
+    /// `None` once the request has been recorded or discarded.
+    begun: Cell<Option<Instant>>,
+}
+
+/// A guard that records a request with the keys of its command when it is dropped.
+pub(super) struct TimedCommand<'a>(&'a Timing<'a>, &'a Command<'a>);
+
+impl<'a> Timing<'a> {
+    pub(super) fn begin(recorder: &'a Recorder, head: &Parts, client: &HttpClientState) -> Timing<'a> {
+        let begun = Cell::new(Some(client.waiting_since.take().unwrap_or_else(Instant::now)));
+        Timing { recorder, operation: Operation::of_route(&head.method, &head.uri), client: client.info.address, begun }
+    }
+
+    /// Excludes the time since `start`, during which the server waited for the client.
+    pub(super) fn exclude_since(&self, start: Instant) {
+        self.begun.set(self.begun.get().map(|begun| begun + start.elapsed()));
+    }
+
+    /// Counts the request without timing it, because the client determines its duration.
+    pub(super) fn count_only(&self) {
+        self.discard();
+        self.recorder.count_untimed(self.operation);
+    }
+
+    /// Leaves the request unrecorded, because another member records it or because it only loads a file of the console.
+    pub(super) fn discard(&self) {
+        self.begun.set(None);
+    }
+
+    pub(super) fn of_command(&'a self, command: &'a Command<'a>) -> TimedCommand<'a> {
+        TimedCommand(self, command)
+    }
+
+    /// Counts an error response to a request for keys. A key that is not found is a miss, not an error.
+    pub(super) fn count_status(&self, status: StatusCode) {
+        if status.as_u16() >= 400 && status != StatusCode::NOT_FOUND && self.operation.is_workload() {
+            self.recorder.count_http_error();
+        }
+    }
+
+    fn finish(&self, command: Option<&Command<'_>>) {
+        let Some(begun) = self.begun.take() else { return };
+        let each_key = |_, see: SeeKey<'_>| {
+            let commands = command.map_or(&[][..], slice::from_ref);
+            Access::Commands(commands).each_key(&mut |database, key, _| see(database, key));
+        };
+        self.recorder.record(&Finished {
+            operation: self.operation,
+            count: 1,
+            duration: begun.elapsed(),
+            client: self.client,
+            keys: if command.is_some() { Some(&each_key) } else { None },
+        });
+    }
+}
+
+impl Drop for Timing<'_> {
+    fn drop(&mut self) {
+        self.finish(None);
+    }
+}
+
+impl Drop for TimedCommand<'_> {
+    fn drop(&mut self) {
+        self.0.finish(Some(self.1));
+    }
+}

@@ -1,0 +1,17 @@
+//! Measures how long fsyncs, Raft commits and snapshots take. The histograms belong to the process, so a node's replicas share
+//! them, and their counts do not fall when a replica moves away.
+
+mod disk;
+mod histogram;
+
+pub(crate) use self::disk::open_timed_disk;
+pub use self::histogram::{Distribution, Histogram, micros};
+
+/// The duration of each fsync of a journal segment.
+pub static FSYNCS: Histogram = Histogram::new();
+
+/// The time from proposing a batch of commits until a quorum has stored it and the leader has applied it.
+pub static RAFT_COMMITS: Histogram = Histogram::new();
+
+/// The duration of each successful snapshot.
+pub static SNAPSHOTS: Histogram = Histogram::new();

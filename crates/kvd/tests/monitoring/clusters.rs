@@ -1,0 +1,87 @@
+//! Tests that each request is recorded exactly once in a cluster and in a partitioned store.
+
+use kvd_testkit::{Nodes, Server};
+
+use super::{ENDLESS, LOG_ALL, get, info, keys, logged, metrics, pipeline, resp, series};
+use crate::rest::support::ask;
+
+fn flags() -> Vec<&'static str> {
+    [&LOG_ALL[..], &["--set", "script.time_max=300ms", "--set", "cluster.election_timeout=5s"]].concat()
+}
+
+/// Returns how many requests for an operation each server has counted.
+fn counts(servers: &[Server], protocol: &str, operation: &str) -> Vec<f64> {
+    let name = series("kvd_requests_total", protocol, operation);
+    servers.iter().map(|server| metrics(server).get(&name).copied().unwrap_or(0.0)).collect()
+}
+
+#[test]
+fn member_that_executes_a_request_records_it() {
+    let nodes = Nodes::unpartitioned_with(2, &flags());
+    let leads = usize::from(metrics(&nodes[1])["kvd_cluster_leads"] == 1.0);
+    let (leader, follower) = (&nodes[leads], &nodes[1 - leads]);
+    let on = |server: usize| if server == 0 { [1.0, 0.0] } else { [0.0, 1.0] };
+    let mut connection = resp(follower);
+    pipeline(&mut connection, &[&["GET", "read"], &["SET", "written", "1"], &["EVAL", ENDLESS, "0"]]);
+    assert_eq!(ask(follower.address(), "PUT /v1/keys/written", b"2").status, 204);
+    assert_eq!(ask(follower.address(), "GET /v1/keys/read", b"").status, 404);
+    for (protocol, operation, server, key) in [
+        ("resp", "get", 1 - leads, "read"),
+        ("http", "get", 1 - leads, "read"),
+        ("resp", "set", leads, "written"),
+        ("http", "put", leads, "written"),
+    ] {
+        assert_eq!(counts(&nodes, protocol, operation), on(server), "{protocol} {operation}");
+        assert_eq!(keys(&logged(&nodes[server], protocol, operation)[0]), [key]);
+        assert_eq!(keys(&get(&nodes[server], "/v1/popular")), [key]);
+    }
+    assert!(logged(leader, "resp", "eval")[0]["duration_us"].as_u64() >= Some(300_000));
+    let found = metrics(leader);
+    assert!(found["kvd_raft_commit_duration_seconds_count"] >= 2.0 && found["kvd_fsync_duration_seconds_count"] >= 2.0);
+
+    ask(leader.address(), "GET /v1/keys/on-leader", b"");
+    assert_eq!(keys(&logged(leader, "http", "get")[0]), ["on-leader"]);
+    assert_eq!(connection.run_line("CONFIG SET slowlog-log-slower-than 777"), "OK");
+    nodes.until_health(1 - leads, |_| get(follower, "/v1/slow")["threshold_us"] == 777);
+}
+
+#[test]
+fn node_of_the_client_records_a_forwarded_request() {
+    let nodes = Nodes::start_with(2, 2, &flags());
+    let mut connection = resp(&nodes[1]);
+    // The keys `a` and `b` are in different partitions, which have different leaders.
+    let replies = pipeline(
+        &mut connection,
+        &[
+            &["SET", "a", "x"],
+            &["SET", "b", "x"],
+            &["INCR", "a"],
+            &["INCR", "b"],
+            &["MGET", "a", "b"],
+            &["EVAL", ENDLESS, "1", "a"],
+            &["DBSIZE"],
+        ],
+    );
+    assert_eq!(replies[6], "(integer) 2");
+    for key in ["a", "b"] {
+        assert_eq!(ask(nodes[1].address(), &format!("GET /v1/keys/{key}"), b"").status, 200);
+    }
+    for (protocol, operation, expected) in [
+        ("resp", "set", &["a", "b"][..]),
+        ("resp", "mget", &["a b"]),
+        ("resp", "eval", &["a"]),
+        ("resp", "dbsize", &[""]),
+        ("http", "get", &["a", "b"]),
+    ] {
+        assert_eq!(counts(&nodes, protocol, operation), [0.0, expected.len() as f64], "{protocol} {operation}");
+        let entries = logged(&nodes[1], protocol, operation);
+        assert_eq!(Vec::from_iter(entries.iter().map(|entry| keys(entry).join(" "))), expected);
+    }
+    assert!(logged(&nodes[1], "resp", "eval")[0]["duration_us"].as_u64() >= Some(300_000));
+    assert_eq!(info(&mut connection, "stats")["total_error_replies"], "3");
+    assert_eq!(keys(&get(&nodes[1], "/v1/popular")).len(), 2);
+    assert_eq!(keys(&get(&nodes[0], "/v1/popular")).len(), 0);
+    assert!(nodes.iter().all(|node| metrics(node)["kvd_fsync_duration_seconds_count"] > 0.0));
+    assert_eq!(connection.run_line("CONFIG SET slowlog-log-slower-than 777"), "OK");
+    assert!(nodes.iter().all(|node| get(node, "/v1/slow")["threshold_us"] == 777));
+}
