@@ -92,7 +92,8 @@ test("the token lives only in its tab, and the console asks again when it is rev
 test("a page of another origin can link to the console, but cannot read, write or frame it", async (t) => {
   const server = await startServer(t);
   await server.set("secret", "untouched");
-  const markup = `<a href="${server.url}/">console</a><iframe name="console" src="${server.url}/ui/"></iframe><iframe name="sink"></iframe>
+  const markup = `<a href="${server.url}/">console</a><iframe name="console" src="${server.url}/ui/"></iframe>
+    <iframe name="sink"></iframe>
     <form method="post" target="sink" action="${server.url}/v1/incr/counter"></form>`;
   const site = createServer((_, response) => response.setHeader("Content-Type", "text/html").end(markup));
   const port = await listen(site);

@@ -53,6 +53,7 @@ function App() {
   });
 
   const problem = unreachableSince ? `The server has not responded since ${clock(unreachableSince)}` : error?.message;
+  const shortcuts = Object.entries(SHORTCUTS).map(([action, keys]) => [action, html`<kbd>${keys}</kbd>`]);
   const isReady = info && (access.whoami || !current.needsKeys);
   return html`
     <header>
@@ -61,7 +62,10 @@ function App() {
         !needsToken &&
         html`
         <nav aria-label="Views">
-          ${views.map(({ view, title }) => html`<a href=${href({ view, db })} aria-current=${view === current.view ? "page" : undefined}>${title}</a>`)}
+          ${views.map(
+            ({ view, title }) =>
+              html`<a href=${href({ view, db })} aria-current=${view === current.view ? "page" : undefined}>${title}</a>`,
+          )}
         </nav>`
       }
       <span class="host right"><span class=${error && !needsToken ? "dot down" : "dot"} />${location.host}</span>
@@ -81,7 +85,7 @@ function App() {
       showsHelp &&
       html`
       <${Dialog} title="Keyboard shortcuts" onClose=${() => setShowsHelp(false)}>
-        <${Facts} facts=${Object.fromEntries(Object.entries(SHORTCUTS).map(([action, keys]) => [action, html`<kbd>${keys}</kbd>`]))} />
+        <${Facts} facts=${Object.fromEntries(shortcuts)} />
       <//>`
     }`;
 }

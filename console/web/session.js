@@ -72,10 +72,15 @@ export function SignIn({ onSignIn }) {
         <h1>Sign in</h1>
         <p>${hadToken ? "Your token has expired or was revoked." : "This server requires a token."}</p>
         <label>Token<input ref=${input} name="token" type="password" autocomplete="off" required /></label>
-        ${!isSecureContext && html`<p class="bad">This connection is not encrypted, so others on the network can read the token.</p>`}
+        ${
+          !isSecureContext &&
+          html`<p class="bad">This connection is not encrypted, so others on the network can read the token.</p>`
+        }
         <${Outcome} action=${action} />
         <button class="primary">Sign in</button>
-        <p class="quiet">The token stays in this tab until you close it. To create one, run <code>kvd token create</code> on the server.</p>
+        <p class="quiet">
+          The token stays in this tab until you close it. To create one, run <code>kvd token create</code> on the server.
+        </p>
       </form>
     </main>`;
 }

@@ -50,7 +50,8 @@ export function Content({ value, text, onEdit, onLoad, children }) {
         readonly=${!onEdit} value=${text} onInput=${onInput} />`;
     }
     const lines = format === "JSON" ? indentJson(shown ?? "") : format === "Text" ? shown : hex;
-    return html`<pre class=${format === "Hex" ? "panel" : "panel wrap"} tabindex="0" role="region" aria-label=${format}>${lines}</pre>`;
+    return html`<pre class=${format === "Hex" ? "panel" : "panel wrap"} tabindex="0" role="region"
+      aria-label=${format}>${lines}</pre>`;
   }
 
   const reason =
@@ -60,13 +61,23 @@ export function Content({ value, text, onEdit, onLoad, children }) {
   return html`
     <div class="bar">
       <div class="segments" role="group" aria-label="Show as">
-        ${formats.map((name) => html`<button aria-pressed=${name === format} onClick=${() => setChosen(name || "")}>${name}</button>`)}
+        ${formats.map(
+          (name) => html`<button aria-pressed=${name === format} onClick=${() => setChosen(name || "")}>${name}</button>`,
+        )}
       </div>
       <span class="right" />${children}
     </div>
     ${body()}
-    ${!isComplete(value) && html`<${Parts} value=${value} loadsAll=${value.size <= EDITABLE_BYTES_MAX || format === "Image"} onLoad=${onLoad} />`}
-    ${onEdit && reason && !image && html`<p class="quiet">This value ${reason}, so it cannot be edited here. You can replace it with a file.</p>`}`;
+    ${
+      !isComplete(value) &&
+      html`<${Parts} value=${value} loadsAll=${value.size <= EDITABLE_BYTES_MAX || format === "Image"} onLoad=${onLoad} />`
+    }
+    ${
+      onEdit &&
+      reason &&
+      !image &&
+      html`<p class="quiet">This value ${reason}, so it cannot be edited here. You can replace it with a file.</p>`
+    }`;
 }
 
 /** @param {{ value: Value, loadsAll: boolean, onLoad: (offset: number, length: number) => void }} props */

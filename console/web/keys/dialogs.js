@@ -17,12 +17,15 @@ import { deleteValue, writeExpiry, writeValue } from "./store.js";
 /** @param {{ placeholder: string }} props */
 const TtlField = ({ placeholder }) => html`
   <label>Expires in
-    <input name="ttl" placeholder=${placeholder} pattern="[0-9]+(ms|s|m|h|d)|none" title="A number with a unit, such as 30s, 15m, 12h or 7d" />
+    <input name="ttl" placeholder=${placeholder} pattern="[0-9]+(ms|s|m|h|d)|none"
+      title="A number with a unit, such as 30s, 15m, 12h or 7d" />
   </label>`;
 
 /** @param {{ value?: string, placeholder?: string }} props */
 const TypeField = ({ value, placeholder }) =>
-  html`<label>Content type<input name="type" defaultValue=${value} placeholder=${placeholder} required=${!placeholder} pattern="[ -~]*" /></label>`;
+  html`<label>
+    Content type<input name="type" defaultValue=${value} placeholder=${placeholder} required=${!placeholder} pattern="[ -~]*" />
+  </label>`;
 
 /** @param {{ db: number, start: Bytes, onCreate: (key: Bytes) => void, onClose: () => void }} props */
 export function NewKeyDialog({ db, start, onCreate, onClose }) {
@@ -38,7 +41,9 @@ export function NewKeyDialog({ db, start, onCreate, onClose }) {
     field.setSelectionRange(field.value.length, field.value.length);
   return html`
     <${Dialog} title="New key" submit="Create" onSubmit=${create} onClose=${onClose}>
-      <label>Key<input name="name" defaultValue=${escapeKey(start)} spellcheck=${false} autocapitalize="off" onFocus=${moveToEnd} /></label>
+      <label>
+        Key<input name="name" defaultValue=${escapeKey(start)} spellcheck=${false} autocapitalize="off" onFocus=${moveToEnd} />
+      </label>
       <label>Value<textarea name="text" rows="5" spellcheck=${false} /></label>
       <label>Or a file<input name="file" type="file" /></label>
       <${TypeField} placeholder="Optional, such as text/csv" />
@@ -99,6 +104,8 @@ export function DeleteDialog({ place, value, editor, hasHistory, onWrite, onClos
   return html`
     <${Dialog} title="Delete this key?" submit="Delete" isDangerous onSubmit=${remove} onClose=${onClose}>
       <p><strong><${KeyName} bytes=${place.key} /></strong></p>
-      <p>${hasHistory ? "You can restore it from its versions." : "This server keeps no history, so the value cannot be restored."}</p>
+      <p>
+        ${hasHistory ? "You can restore it from its versions." : "This server keeps no history, so the value cannot be restored."}
+      </p>
     <//>`;
 }

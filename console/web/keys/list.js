@@ -44,7 +44,8 @@ export function KeyList({ route, access, writes, onWrite, onCreate }) {
     <section class="list" aria-label="Keys">
       <${PrefixField} route=${route} onLeave=${focusRows} />
       <div class="bar">
-        <${DatabaseSelect} databases=${access.databases} db=${db} onChange=${(/** @type {number} */ to) => navigate({ db: to, delimiter })}
+        <${DatabaseSelect} databases=${access.databases} db=${db}
+          onChange=${(/** @type {number} */ to) => navigate({ db: to, delimiter })}
           label=${(/** @type {number} */ number) => (keyCount(number) ? ` (${compact(keyCount(number))})` : "")} />
         <select aria-label="Folder separator" value=${delimiter} onChange=${onDelimiter}>
           <option value="/">Folders by /</option><option value=":">Folders by :</option><option value="">No folders</option>
@@ -55,8 +56,11 @@ export function KeyList({ route, access, writes, onWrite, onCreate }) {
       <${LoadError} error=${error} />
       ${
         entries?.length
-          ? html`<${Rows} key="${db}/${toBase64Url(prefix)}/${delimiter}" route=${route} entries=${entries} wantsFocus=${wantsFocus} onEnd=${loadMore} />`
-          : html`<div class="empty quiet">${entries ? html`<${NoKeys} route=${route} canWrite=${canWriteHere} />` : !error && "Loading…"}</div>`
+          ? html`<${Rows} key="${db}/${toBase64Url(prefix)}/${delimiter}" route=${route} entries=${entries}
+            wantsFocus=${wantsFocus} onEnd=${loadMore} />`
+          : html`<div class="empty quiet">
+            ${entries ? html`<${NoKeys} route=${route} canWrite=${canWriteHere} />` : !error && "Loading…"}
+          </div>`
       }
       <div class="bar foot">
         <span class="quiet" role="status">${entries && `${count(entries.length)}${loadMore ? "+" : ""} shown`}</span>
@@ -82,7 +86,9 @@ function Path({ route: { db, delimiter }, folder }) {
       ${ends.map(
         (end, index) => html`
         <span aria-hidden="true">›</span>
-        <a href=${href({ db, delimiter, prefix: folder.slice(0, end) })}><${KeyName} bytes=${folder.slice(ends[index - 1], end)} /></a>`,
+        <a href=${href({ db, delimiter, prefix: folder.slice(0, end) })}>
+          <${KeyName} bytes=${folder.slice(ends[index - 1], end)} />
+        </a>`,
       )}
     </nav>`;
 }

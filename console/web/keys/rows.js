@@ -64,6 +64,8 @@ export function Rows({ route, entries, wantsFocus, onEnd }) {
   };
   return html`
     <div class="rows" ref=${scroller} onKeyDown=${onKeyDown} onScroll=${() => setScrollTop(scroller.current?.scrollTop ?? 0)}>
-      <ul style=${{ height: `${entries.length * ROW_PX}px` }}>${[...new Set([...visible, active])].sort((a, b) => a - b).map(row)}</ul>
+      <ul style=${{ height: `${entries.length * ROW_PX}px` }}>
+        ${[...new Set([...visible, active])].sort((a, b) => a - b).map(row)}
+      </ul>
     </div>`;
 }

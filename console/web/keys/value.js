@@ -59,7 +59,7 @@ export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
     if (conflict) {
       return html`
         <p class="notice" role="alert">
-          This key was ${conflict.theirs ? "changed by someone else" : "deleted or has expired"} while you were editing. Your version is not saved yet.
+          ${conflict.theirs ? "Someone else has changed this key." : "This key was deleted or has expired."} Nothing was saved.
         </p>
         <${Comparison} left=${conflict.theirs} leftTitle="Their version" right=${conflict.mine} rightTitle="Your version" />
         <div class="bar">
@@ -101,7 +101,9 @@ export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
       <div class="columns">
         <div class="content">
           ${body()}
-          <div class="bar">${canSave && saveButtons}<${Outcome} action=${isDirty ? { ...action, message: undefined } : action} /></div>
+          <div class="bar">
+            ${canSave && saveButtons}<${Outcome} action=${isDirty ? { ...action, message: undefined } : action} />
+          </div>
         </div>
         ${hasHistory && !conflict && html`<${Versions} ...${versions} route=${route} current=${value} />`}
       </div>
@@ -109,7 +111,8 @@ export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
         dialog &&
         value &&
         html`
-        <${DIALOGS[dialog]} place=${place} value=${value} editor=${editor} hasHistory=${hasHistory} onWrite=${onWrite} onClose=${() => setDialog(null)} />`
+        <${DIALOGS[dialog]} place=${place} value=${value} editor=${editor} hasHistory=${hasHistory} onWrite=${onWrite}
+          onClose=${() => setDialog(null)} />`
       }
     </section>`;
 }

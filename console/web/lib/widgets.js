@@ -13,7 +13,9 @@ import { href } from "./route.js";
 export function KeyName({ bytes, asArgument, empty = "(empty key)" }) {
   if (!bytes.length) return html`<span class="key quiet">${empty}</span>`;
   const parts = escapeKey(bytes, asArgument).split(/((?:\\x..|\\.)+)/);
-  return html`<span class="key">${parts.map((part, index) => (index % 2 ? html`<span class="escape">${part}</span>` : part))}</span>`;
+  return html`<span class="key">
+    ${parts.map((part, index) => (index % 2 ? html`<span class="escape">${part}</span>` : part))}
+  </span>`;
 }
 
 /** @param {Place} place */
@@ -30,12 +32,17 @@ export const LoadError = ({ error }) => error && !hasStatus(error, 0) && html`<p
  * @param {{ action: ReturnType<typeof useAction> }} props
  */
 export const Outcome = ({ action: { isBusy, message, error } }) =>
-  html`<p class=${error ? "outcome bad" : "outcome quiet"} role="status">${isBusy ? "Working…" : (error?.message ?? message)}</p>`;
+  html`<p class=${error ? "outcome bad" : "outcome quiet"} role="status">
+    ${isBusy ? "Working…" : (error?.message ?? message)}
+  </p>`;
 
-/** @param {{ title: string, aside?: Children, span?: string, error?: Error, children: Children }} props */
-export const Card = ({ title, aside, span = "", error, children }) => html`
+/**
+ * `note` is a remark at the right of the title, and `aside` follows it.
+ * @param {{ title: string, note?: string, aside?: Children, span?: string, error?: Error, children: Children }} props
+ */
+export const Card = ({ title, note, aside, span = "", error, children }) => html`
   <section class="card ${span}" aria-label=${title}>
-    <div class="bar"><h2>${title}</h2>${aside}</div>
+    <div class="bar"><h2>${title}</h2>${note && html`<span class="quiet right">${note}</span>`}${aside}</div>
     <${LoadError} error=${error} />${children}
   </section>`;
 
@@ -44,7 +51,11 @@ export const Card = ({ title, aside, span = "", error, children }) => html`
  * @param {{ facts: Record<string, Children> }} props
  */
 export const Facts = ({ facts }) => html`
-  <dl>${Object.entries(facts).map(([name, value]) => (value ?? false) !== false && html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`;
+  <dl>
+    ${Object.entries(facts).map(
+      ([name, value]) => (value ?? false) !== false && html`<div><dt>${name}</dt><dd>${value}</dd></div>`,
+    )}
+  </dl>`;
 
 /**
  * A column whose name ends with "#" is aligned as numbers.
@@ -62,7 +73,8 @@ export function Table({ columns, rows, empty }) {
 
 /** @param {{ databases: number[], db: number, onChange: (db: number) => void, label?: (db: number) => string }} props */
 export const DatabaseSelect = ({ databases, db, onChange, label = () => "" }) => html`
-  <select aria-label="Database" value=${db} onChange=${(/** @type {FieldEvent} */ event) => onChange(Number(event.currentTarget.value))}>
+  <select aria-label="Database" value=${db}
+    onChange=${(/** @type {FieldEvent} */ event) => onChange(Number(event.currentTarget.value))}>
     ${databases.map((number) => html`<option value=${number}>db ${number}${label(number)}</option>`)}
   </select>`;
 

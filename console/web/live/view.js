@@ -55,7 +55,8 @@ export function LiveView({ route, info, access }) {
       <h1 class="hidden">Live</h1>
       <div class="bar">
         <${PrefixField} route=${route} />
-        <${DatabaseSelect} databases=${access.databases} db=${db} onChange=${(/** @type {number} */ to) => navigate({ ...route, db: to })} />
+        <${DatabaseSelect} databases=${access.databases} db=${db}
+          onChange=${(/** @type {number} */ to) => navigate({ ...route, db: to })} />
         ${canWatch && html`<button onClick=${togglePause}>${paused ? "Resume" : "Pause"}</button>`}
         <span role="status">${paused ? "Paused" : status}</span>
         ${
@@ -70,10 +71,14 @@ export function LiveView({ route, info, access }) {
       <section class="card" aria-label="Changes">
         ${
           canWatch
-            ? html`<${Table} columns=${columns} rows=${rows} empty="No changes yet. Writes, deletes and expiries appear here as they happen." />`
+            ? html`<${Table} columns=${columns} rows=${rows}
+              empty="No changes yet. Writes, deletes and expiries appear here as they happen." />`
             : html`
             <p>Choose a prefix that your token may read:</p>
-            ${access.readable.map((key) => html`<p><a href=${href({ view: "live", db, prefix: key })}><${KeyName} bytes=${key} empty="All keys" /></a></p>`)}`
+            ${access.readable.map(
+              (key) =>
+                html`<p><a href=${href({ view: "live", db, prefix: key })}><${KeyName} bytes=${key} empty="All keys" /></a></p>`,
+            )}`
         }
       </section>
     </main>`;

@@ -65,7 +65,7 @@ export function Plot({ chart, samples, note }) {
   const [filled] = lines;
 
   return html`
-    <${Card} title=${title} span=${chart.span} aside=${html`<span class="quiet right">${hovered ? clock(hovered.time_ms) : note}</span>`}>
+    <${Card} title=${title} span=${chart.span} note=${hovered ? clock(hovered.time_ms) : note}>
       <p class="figures">
         ${Object.entries(chart.series).map(
           ([name, read], at) => html`
@@ -76,9 +76,13 @@ export function Plot({ chart, samples, note }) {
       </p>
       <div class="plot" role="img" aria-label="${title} from ${clock(start)} to ${clock(end)}">
         <div class="y-axis">${[top, top / 2, 0].map((tick) => html`<span>${axis(tick)}</span>`)}</div>
-        <svg viewBox="0 0 ${EXTENT} ${EXTENT}" preserveAspectRatio="none" onPointerMove=${onPointerMove} onPointerLeave=${() => setPointer(null)}>
+        <svg viewBox="0 0 ${EXTENT} ${EXTENT}" preserveAspectRatio="none" onPointerMove=${onPointerMove}
+          onPointerLeave=${() => setPointer(null)}>
           <path class="grid" d=${[0, EXTENT / 2, EXTENT].map((y) => `M0 ${y}H${EXTENT}`).join("")} />
-          ${filled.length > 0 && html`<polygon points="${filled[0][0]},${EXTENT} ${filled.join(" ")} ${filled.at(-1)?.[0]},${EXTENT}" />`}
+          ${
+            filled.length > 0 &&
+            html`<polygon points="${filled[0][0]},${EXTENT} ${filled.join(" ")} ${filled.at(-1)?.[0]},${EXTENT}" />`
+          }
           ${lines.map((points, at) => html`<polyline class="series-${at}" points=${points.join(" ")} />`)}
           ${hovered && html`<path class="cursor" d="M${xOf(hovered)} 0V${EXTENT}" />`}
         </svg>

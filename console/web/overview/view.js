@@ -85,7 +85,7 @@ function HotKeys() {
   const { data, error } = usePoll("popular?limit=5", TABLES_MS);
   const rows = data?.keys.map((item) => [reportedKey(item.db, item), compact(item.requests_per_second)]);
   return html`
-    <${Card} title="Hot keys" error=${error} aside=${data && html`<span class="quiet right">sampled over ${milliseconds(data.window_ms)}</span>`}>
+    <${Card} title="Hot keys" error=${error} note=${data && `sampled over ${milliseconds(data.window_ms)}`}>
       ${rows && html`<${Table} columns=${["Key", "Requests/s#"]} rows=${rows} empty="No key is requested often." />`}
     <//>`;
 }
@@ -103,7 +103,11 @@ function Disk({ data, error }) {
   return html`
     <${Card} title="Disk" error=${error}>
       ${disk?.error && html`<p class="bad" role="alert">${disk.error}</p>`}
-      ${disk?.policy === "in-memory" ? html`<p>This server keeps its data only in memory. All data is lost when it stops.</p>` : facts && html`<${Facts} facts=${facts} />`}
+      ${
+        disk?.policy === "in-memory"
+          ? html`<p>This server keeps its data only in memory. All data is lost when it stops.</p>`
+          : facts && html`<${Facts} facts=${facts} />`
+      }
     <//>`;
 }
 
@@ -124,14 +128,15 @@ function SlowRequests({ canClear }) {
     entry.client,
   ]);
   const isOff = data?.threshold_us === null;
-  const aside =
-    data &&
-    html`
-    <span class="quiet right">${!isOff && `${microseconds(data.threshold_us)} or longer`}</span>
-    ${canClear && data.entries.length > 0 && html`<button class="small" onClick=${clear}>Clear</button>`}`;
+  const note = data && !isOff && `${microseconds(data.threshold_us)} or longer`;
+  const aside = canClear && Boolean(rows?.length) && html`<button class="small" onClick=${clear}>Clear</button>`;
   return html`
-    <${Card} title="Slow requests" span="full" error=${error} aside=${aside}>
+    <${Card} title="Slow requests" span="full" error=${error} note=${note} aside=${aside}>
       <${Outcome} action=${action} />
-      ${rows && html`<${Table} columns=${["Time", "Duration#", "Operation", "Keys", "Client"]} rows=${rows} empty=${isOff ? "The slow log is off." : "No slow requests."} />`}
+      ${
+        rows &&
+        html`<${Table} columns=${["Time", "Duration#", "Operation", "Keys", "Client"]} rows=${rows}
+          empty=${isOff ? "The slow log is off." : "No slow requests."} />`
+      }
     <//>`;
 }

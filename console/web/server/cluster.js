@@ -27,7 +27,9 @@ export function Members({ isPartitioned }) {
     health &&
     html`
     <span class=${health.healthy ? "tag" : "tag warn"}>${health.healthy ? "Healthy" : "Not healthy"}</span>
-    <span class="quiet">${plural(health.copies, "up-to-date copy", "up-to-date copies")}, ${plural(health.tolerated_failures, "member")} can fail</span>`;
+    <span class="quiet">
+      ${plural(health.copies, "up-to-date copy", "up-to-date copies")}, ${plural(health.tolerated_failures, "member")} can fail
+    </span>`;
   return html`
     <${Card} title="Members" span="full" error=${error ?? healthError} aside=${summary}>
       ${
@@ -35,11 +37,17 @@ export function Members({ isPartitioned }) {
         groupAlarms(health).map(
           ({ code, member, detail, partitions }) => html`
         <p class="notice">
-          <strong>${code}${member !== null && `, member ${member}`}${partitions > 0 && `, ${plural(partitions, "partition")}`}:</strong> ${detail}
+          <strong>
+            ${code}${member !== null && `, member ${member}`}${partitions > 0 && `, ${plural(partitions, "partition")}`}
+          </strong>: ${detail}
         </p>`,
         )
       }
-      ${rows && html`<${Table} columns=${["Member", "Address", isPartitioned ? "Role among the nodes" : "Role", "Lag#", "Last contact#"]} rows=${rows} />`}
+      ${
+        rows &&
+        html`<${Table} columns=${["Member", "Address", isPartitioned ? "Role among the nodes" : "Role", "Lag#", "Last contact#"]}
+          rows=${rows} />`
+      }
     <//>`;
 }
 
@@ -104,26 +112,37 @@ export function Partitions() {
   ]);
   const cell = (/** @type {keyof CELLS} */ state, title = "") =>
     html`<span class="cell ${state}" title=${title}>${CELLS[state][0]}</span>`;
-  const summary =
-    data &&
-    html`<span class="quiet">${plural(partitions.length, "partition")}, ${moves.length ? `${count(moves.length)} moving` : "all in place"}</span>`;
+  const note = data && `${plural(partitions.length, "partition")}, ${moves.length ? `${moves.length} moving` : "all in place"}`;
+  const ledBy = (/** @type {number} */ node) => plural(partitions.filter(({ leader }) => leader === node).length, "partition");
   return html`
-    <${Card} title="Partitions" span="full" error=${error} aside=${summary}>
+    <${Card} title="Partitions" span="full" error=${error} note=${note}>
       ${nodes.map(
         (node) => html`
         <div class="node">
           <p>
             <strong>Node ${node.id}</strong> <code>${node.address}</code>${" "}
-            ${(!node.answers || node.is_leaving) && html`<span class="tag warn">${node.answers ? "leaving" : "unreachable"}</span>`}<br />
+            ${
+              (!node.answers || node.is_leaving) &&
+              html`<span class="tag warn">${node.answers ? "leaving" : "unreachable"}</span>`
+            }<br />
             <span class="quiet">${plural(node.replicas, "replica")}, ${plural(node.keys, "key")}, ${size(node.bytes)}</span>
           </p>
-          <div class="cells" role="img" aria-label="Node ${node.id} leads ${plural(partitions.filter(({ leader }) => leader === node.id).length, "partition")}">
-            ${partitions.map((partition) => cell(stateOn(partition, node.id), `Partition ${partition.number}: ${CELLS[stateOn(partition, node.id)][1]}`))}
+          <div class="cells" role="img" aria-label="Node ${node.id} leads ${ledBy(node.id)}">
+            ${partitions.map((partition) =>
+              cell(stateOn(partition, node.id), `Partition ${partition.number}: ${CELLS[stateOn(partition, node.id)][1]}`),
+            )}
           </div>
         </div>`,
       )}
-      <p class="bar quiet">${Object.entries(CELLS).map(([state, [, name]]) => html`<span class="legend">${cell(/** @type {keyof CELLS} */ (state))} ${name}</span>`)}</p>
-      ${moves.length > 0 && html`<h3>Moves in progress</h3><${Table} columns=${["Partition", "Remaining steps", "Size#"]} rows=${moves} />`}
+      <p class="bar quiet">
+        ${Object.entries(CELLS).map(
+          ([state, [, name]]) => html`<span class="legend">${cell(/** @type {keyof CELLS} */ (state))} ${name}</span>`,
+        )}
+      </p>
+      ${
+        moves.length > 0 &&
+        html`<h3>Moves in progress</h3><${Table} columns=${["Partition", "Remaining steps", "Size#"]} rows=${moves} />`
+      }
       <details>
         <summary>All partitions</summary>
         <${Table} columns=${["Partition", "Slots", "Leader", "Replicas", "Keys#", "Size#"]} rows=${details} />

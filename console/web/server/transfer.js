@@ -59,9 +59,12 @@ export function Export({ access, stats }) {
     <${Card} title="Export">
       <form onSubmit=${withFields(({ db, prefix }) => action.run(async () => download(db, unescapeKey(prefix))))}>
         <label>From<select name="db">
-          ${access.databases.length === DATABASES.length && html`<option value="all">All databases</option>`}${databaseOptions(access.databases)}
+          ${access.databases.length === DATABASES.length && html`<option value="all">All databases</option>`}
+          ${databaseOptions(access.databases)}
         </select></label>
-        <label>Prefix<input name="prefix" defaultValue=${escapeKey(firstPrefix)} placeholder="All keys" spellcheck=${false} /></label>
+        <label>
+          Prefix<input name="prefix" defaultValue=${escapeKey(firstPrefix)} placeholder="All keys" spellcheck=${false} />
+        </label>
         <button>Export</button>
         <${Outcome} action=${action} />
         ${command && html`<pre class="wrap">${command}</pre>`}
@@ -86,8 +89,14 @@ export function Import({ access }) {
       <form onSubmit=${withFields((fields) => action.run(() => upload(fields)))}>
         <label>File from an export<input name="file" type="file" required /></label>
         <div class="pair">
-          <label>Into<select name="db"><option value="">As in the file</option>${databaseOptions(access.databases)}</select></label>
-          <label>Existing keys<select name="mode"><option value="insert">Keep</option><option value="upsert">Overwrite</option></select></label>
+          <label>
+            Into<select name="db"><option value="">As in the file</option>${databaseOptions(access.databases)}</select>
+          </label>
+          <label>
+            Existing keys<select name="mode">
+              <option value="insert">Keep</option><option value="upsert">Overwrite</option>
+            </select>
+          </label>
         </div>
         <button>Import</button>
         <${Outcome} action=${action} />

@@ -114,14 +114,16 @@ function Administration({ hasDisk }) {
     ]);
   return html`
     <${Card} title="Maintenance">
-      <p class="quiet">A snapshot shortens the next start. A reload applies changes to the configuration, tokens and certificates.</p>
+      <p class="quiet">
+        A snapshot shortens the next start. A reload applies changes to the configuration, tokens and certificates.
+      </p>
       <div class="bar">
         ${hasDisk && html`<button onClick=${takeSnapshot}>Take a snapshot</button>`}
         <button onClick=${reloadConfiguration}>Reload configuration</button>
       </div>
       <${Outcome} action=${action} />
     <//>
-    <${Card} title="Settings" span="full" error=${error} aside=${html`<span class="quiet right">without changes made by CONFIG SET</span>`}>
+    <${Card} title="Settings" span="full" error=${error} note="without changes made by CONFIG SET">
       ${rows && html`<${Table} columns=${["Setting", "Value", "Source"]} rows=${rows} />`}
     <//>`;
 }

@@ -9,7 +9,7 @@ use super::problem::Problem;
 /// The path of the console's page.
 pub const PATH: &str = "/ui/";
 
-/// What a request asks of the console.
+/// A request for the console.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConsoleRequest<'a> {
     /// A redirect to [`PATH`], for `/ui` and for a browser that opens `/`.
