@@ -35,6 +35,14 @@ test("every view is accessible in every layout", async (t) => {
     await go(page, keyHash(LABEL_KEY));
     await region(page, "Hex").waitFor();
     await review(page, "hex");
+    await server.set(
+      "orders/2026-12/receipt.png",
+      await page.screenshot({ caret: "initial", clip: { x: 0, y: 0, width: 380, height: 300 } }),
+      { "Content-Type": "image/png" },
+    );
+    await go(page, keyHash("orders/2026-12/receipt.png"));
+    await page.getByRole("img").waitFor();
+    await review(page, "image");
     await go(page, keyHash(key));
     await editor(page).waitFor();
     await sees(region(page, "Versions"), "Compare");

@@ -143,6 +143,10 @@ test("raster images are displayed, but SVG is text", async (t) => {
       await go(page, keyHash(type));
       await eventually(async () => assert.equal(await page.evaluate(() => document.querySelector("img")?.naturalWidth), width));
     }
+    await server.set("large", Buffer.concat([await server.get("png"), Buffer.alloc(300_000)]));
+    await go(page, keyHash("large"));
+    await button(page, "Load all").click();
+    await eventually(async () => assert.equal(await page.evaluate(() => document.querySelector("img")?.naturalWidth), 30));
   });
 });
 

@@ -90,4 +90,10 @@ function App() {
     }`;
 }
 
+// The Content Security Policy allows only blob: images, which rules out /favicon.ico.
+const ICON = `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 16 16"><rect width="16" height="16" rx="3" fill="#0b6b5c"/>
+  <path d="M5 3v10M11 6l-6 4m2.5-1.5L11.5 13" stroke="#fff" stroke-width="2"/></svg>`;
+const icon = URL.createObjectURL(new Blob([ICON], { type: "image/svg+xml" }));
+document.head.append(Object.assign(document.createElement("link"), { rel: "icon", href: icon }));
+
 render(html`<${App} />`, document.body);

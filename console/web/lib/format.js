@@ -26,6 +26,7 @@ const scaled = (units, digits) =>
 
 export const count = orDash(integers.format);
 export const compact = orDash(abbreviated.format);
+export const rate = orDash((value) => (value < 0.1 ? "< 0.1" : value < 10 ? value.toFixed(1) : integers.format(value)));
 export const percent = orDash((value) => `${rounded.format(value)}%`);
 export const size = scaled({ B: 1, KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 }, rounded);
 export const microseconds = scaled({ µs: 1, ms: 1e3, s: 1e6 }, rounded);

@@ -2,7 +2,7 @@
 
 import { request, requestJson } from "../lib/api.js";
 import { keyOf } from "../lib/bytes.js";
-import { clock, compact, count, microseconds, milliseconds, percent, plural, size } from "../lib/format.js";
+import { clock, compact, count, microseconds, milliseconds, percent, plural, rate, size } from "../lib/format.js";
 import { useAction, usePoll, useRequest } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 import { Card, Facts, KeyLink, KeyName, LoadError, Outcome, Table } from "../lib/widgets.js";
@@ -15,7 +15,7 @@ const TABLES_MS = 3000;
 const CHARTS = [
   {
     title: "Requests per second",
-    series: { requests: (row) => row.requests, "keys read": (row) => row.gets, "keys written": (row) => row.sets + row.deletes },
+    series: { requests: (row) => row.requests, reads: (row) => row.gets, writes: (row) => row.sets + row.deletes },
     format: count,
     axis: compact,
     span: "wide",
@@ -83,7 +83,7 @@ const reportedKey = (db, item) => html`
 function HotKeys() {
   /** @type {{ data?: Api.Popular, error?: Error }} */
   const { data, error } = usePoll("popular?limit=5", TABLES_MS);
-  const rows = data?.keys.map((item) => [reportedKey(item.db, item), compact(item.requests_per_second)]);
+  const rows = data?.keys.map((item) => [reportedKey(item.db, item), rate(item.requests_per_second)]);
   return html`
     <${Card} title="Hot keys" error=${error} note=${data && `sampled over ${milliseconds(data.window_ms)}`}>
       ${rows && html`<${Table} columns=${["Key", "Requests/s#"]} rows=${rows} empty="No key is requested often." />`}

@@ -32,6 +32,7 @@ export function Members({ isPartitioned }) {
     </span>`;
   return html`
     <${Card} title="Members" span="full" error=${error ?? healthError} aside=${summary}>
+      ${isPartitioned && html`<p class="quiet">These roles apply to the layout. Each partition has its own leader.</p>`}
       ${
         health &&
         groupAlarms(health).map(
@@ -45,7 +46,7 @@ export function Members({ isPartitioned }) {
       }
       ${
         rows &&
-        html`<${Table} columns=${["Member", "Address", isPartitioned ? "Role among the nodes" : "Role", "Lag#", "Last contact#"]}
+        html`<${Table} columns=${["Member", "Address", "Role", "Lag#", "Last contact#"]}
           rows=${rows} />`
       }
     <//>`;

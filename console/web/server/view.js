@@ -123,7 +123,7 @@ function Administration({ hasDisk }) {
       </div>
       <${Outcome} action=${action} />
     <//>
-    <${Card} title="Settings" span="full" error=${error} note="without changes made by CONFIG SET">
+    <${Card} title="Settings" span="full settings" error=${error} note="excluding CONFIG SET">
       ${rows && html`<${Table} columns=${["Setting", "Value", "Source"]} rows=${rows} />`}
     <//>`;
 }
