@@ -1,12 +1,13 @@
 //! kvcli, the command-line client for kvd.
 //!
 //! `flags` and `words` define the command line, and `syntax` and `input` parse keys and values. `address`, `profile`
-//! and `credentials` select the server and the token. `run` executes a command or the interactive shell, `render`
-//! formats results, and `exit` defines the exit codes.
+//! and `credentials` select the server and the token, and `endpoint` builds clients for them. `run` executes a command or
+//! the interactive shell, `render` formats results, and `exit` defines the exit codes.
 
 mod address;
 mod credentials;
 mod dotenv;
+mod endpoint;
 mod escape;
 mod exit;
 mod flags;

@@ -8,6 +8,8 @@ use std::process::{Command, Stdio};
 
 use kvd_testkit::{Server, TerminalSession, binary};
 
+use crate::user::User;
+
 fn kvcli(server: &Server, home: &Path, words: &[&str]) -> Command {
     let mut command = Command::new(binary("kvcli"));
     command.args(words).env_clear().env("KVD_URL", server.url()).env("HOME", home).env("NO_COLOR", "1");
@@ -208,4 +210,14 @@ fn tab_completes_commands_and_keys_and_history_is_private() {
     // Press Ctrl-P twice to recall the command before `exit`.
     shell.type_in("\u{10}\u{10}\n");
     shell.wait_for("content type");
+}
+
+#[test]
+fn tab_completion_uses_the_saved_token() {
+    let (_server, user) = User::with_token("--write=app/");
+    user.ok("kvcli set app/greeting=hello");
+    let mut shell = user.on_terminal("exec kvcli shell");
+    shell.wait_for("kvd> ");
+    shell.type_in("get app/gr\t\n");
+    assert!(shell.wait_for("hello").contains("get app/greeting"));
 }

@@ -93,6 +93,11 @@ pub(crate) fn document<M: Message>(answer: Incoming) -> Result<M, ResponseError>
     M::decode(format, &answer.body).map_err(|error| ResponseError::NotUnderstood(error.to_string()))
 }
 
+/// Decodes the body of a successful response from a route that offers only JSON.
+pub(crate) fn json<T: serde::de::DeserializeOwned>(answer: Incoming) -> Result<T, ResponseError> {
+    serde_json::from_slice(&successful(answer)?.body).map_err(|error| ResponseError::NotUnderstood(error.to_string()))
+}
+
 /// Checks that the response has a success status, and discards its body.
 pub(crate) fn success(answer: Incoming) -> Result<(), ResponseError> {
     successful(answer).map(drop)

@@ -3,6 +3,8 @@
 //! Each call runs a Tokio runtime on the calling thread until the response arrives or, optionally, the user presses
 //! Ctrl-C. A background thread is started only to resolve a host name.
 
+mod activity;
+
 use std::future::poll_fn;
 use std::io::Read;
 use std::ops::Deref;

@@ -1,5 +1,5 @@
-//! The async client, with its basic key and administration methods. Its other methods are in `files`, `modify`, `txn`,
-//! `tx`, `versions` and `watch`.
+//! The async client, with its basic key and administration methods. Its other methods are in `activity`, `files`,
+//! `modify`, `txn`, `tx`, `versions` and `watch`.
 //!
 //! The `request` and `verbs` modules build requests, `transport` sends them, and `answer` decodes the responses.
 

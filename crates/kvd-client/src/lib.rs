@@ -75,6 +75,7 @@
 //! | List keys | [`pages`](Client::pages) |
 //! | Back up and restore | [`export`](Client::export), [`import`](Client::import) |
 //! | Use old versions | [`history`](Client::history), [`get_at`](Client::get_at), [`rollback`](Client::rollback) |
+//! | Observe a server | [`samples`](Client::samples), [`hot_keys`](Client::hot_keys), [`slow_log`](Client::slow_log) |
 //!
 //! See `examples/tour.rs` for a complete program.
 //!
@@ -99,6 +100,7 @@
 
 #![warn(missing_docs)]
 
+mod activity;
 mod address;
 mod answer;
 pub mod blocking;
@@ -133,6 +135,9 @@ pub use http::StatusCode;
 pub use kvd_types::{
     Command, Condition, ContentType, Delete, Epoch, Etag, HistoryItem, InvalidContentType, Key, KeyTooLong, ListValues,
     Modify, Revision, Rule, Set, Ttl, UnknownDatabase,
+};
+pub use kvd_wire::rest::activity::{
+    PopularAnswer, PopularKey, ReportedKey, Sample, SamplesAnswer, SlowAnswer, SlowEntry,
 };
 pub use kvd_wire::rest::body::{
     BeginAnswer, ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DeletePrefixAnswer, DurabilityStats, Format,

@@ -7,7 +7,7 @@
 //! | `atomic_file` | writes files atomically and durably |
 //! | `manual` | generates manual pages |
 //! | `quoting` | quotes paths for shell commands |
-//! | `signal_cleanup` | removes temporary files when a signal terminates the process |
+//! | `signal_cleanup` | removes temporary files and restores the terminal when a signal terminates the process |
 //!
 //! The journal crate manages the store's data files.
 
@@ -22,5 +22,5 @@ pub use atomic_file::AtomicFile;
 pub use directory::{make_dir, make_shared_dir, sync_dir};
 pub use manual::write_manual;
 pub use quoting::quoted;
-pub use signal_cleanup::{SignalCleanup, skip_cleanup_on_sigint};
+pub use signal_cleanup::{SignalCleanup, restore_terminal_on_signal, skip_cleanup_on_sigint};
 pub use tilde::{TildeError, expand, expand_in};

@@ -1,4 +1,5 @@
-//! Removes incomplete files when SIGINT, SIGTERM or SIGHUP arrives, then runs the signal's default action.
+//! Removes incomplete files and restores the terminal when SIGINT, SIGTERM or SIGHUP arrives, then runs the signal's
+//! default action.
 
 use std::fs;
 use std::io;
@@ -24,14 +25,24 @@ struct Registry {
     /// Whether the signal thread has been started.
     is_watched: bool,
     paths: Vec<(PathBuf, Remove)>,
+    restore_terminal: Option<fn()>,
 }
 
-static REGISTRY: Mutex<Registry> = Mutex::new(Registry { is_watched: false, paths: Vec::new() });
+static REGISTRY: Mutex<Registry> =
+    Mutex::new(Registry { is_watched: false, paths: Vec::new(), restore_terminal: None });
 
 /// Limits signal cleanup to SIGTERM and SIGHUP, for programs that handle Ctrl-C themselves. Must be called before any
 /// path is registered.
 pub fn skip_cleanup_on_sigint() -> io::Result<()> {
     registry().watch(&[SIGTERM, SIGHUP])
+}
+
+/// Makes a fatal signal call `restore` before the process ends. `restore` runs on an ordinary thread, and must do nothing
+/// if the terminal is already in its original state.
+pub fn restore_terminal_on_signal(restore: fn()) -> io::Result<()> {
+    let mut registry = registry();
+    registry.restore_terminal = Some(restore);
+    registry.watch(&[SIGINT, SIGTERM, SIGHUP])
 }
 
 impl SignalCleanup {
@@ -82,6 +93,9 @@ impl Registry {
                 let registry = registry();
                 // The process is terminating, so errors cannot be reported.
                 registry.paths.iter().for_each(|(path, remove)| drop(remove(path)));
+                if let Some(restore) = registry.restore_terminal {
+                    restore();
+                }
                 drop(emulate_default_handler(signal));
             }
         };

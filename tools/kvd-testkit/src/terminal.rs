@@ -54,6 +54,12 @@ impl TerminalSession {
         self.screen.write_all(text.as_bytes()).expect("a terminal takes what is typed");
     }
 
+    /// Changes the size of the terminal.
+    pub fn resize(&self, columns: u16, rows: u16) {
+        let size = Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
+        tcsetwinsize(&self.screen, size).expect("a terminal has a size");
+    }
+
     /// Sends SIGINT, as Ctrl-C does when the terminal is not in raw mode.
     pub fn interrupt(&self) {
         kill_process(Pid::from_child(&self.child), Signal::INT).expect("the program is running");

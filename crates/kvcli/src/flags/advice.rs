@@ -25,6 +25,15 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
         &["start", "stop", "serve", "restart", "reload", "status", "check", "dump", "salvage", "config"],
         "this is a server command: use `kvd` instead of `kvcli`",
     ),
+    ("", &["bigkeys", "memkeys", "largest"], "`kvcli top --largest` lists the largest keys"),
+    ("", &["du", "memory"], "`kvcli top --prefixes` shows memory by prefix"),
+    ("", &["hotkeys", "latency"], "`kvcli top` shows hot keys and latency"),
+    (
+        "top",
+        &["--prefix"],
+        "pass the prefix without a flag: `kvcli top --largest PREFIX` or `kvcli top --prefixes PREFIX`",
+    ),
+    ("slow", &["*"], "`kvcli slow -n 50` lists more requests, and `kvcli slow --reset` clears the log"),
     ("", &["move"], "`kvcli rename KEY NEW_KEY` renames a key"),
     ("get", &["--format"], "-o chooses the output format, as in `kvcli get KEY -o tsv`"),
     ("incr", &["--by"], "put the number after the key: `kvcli incr KEY 5`"),
@@ -54,8 +63,8 @@ const EVERYWHERE: &[(&[&str], &str)] = &[
 ];
 
 /// Read-only commands, which are safe for clap to suggest.
-const READ_ONLY_COMMANDS: [&str; 12] =
-    ["get", "exists", "ttl", "list", "ls", "head", "history", "watch", "stats", "info", "ping", "help"];
+const READ_ONLY_COMMANDS: [&str; 14] =
+    ["get", "exists", "ttl", "list", "ls", "head", "history", "watch", "stats", "top", "slow", "info", "ping", "help"];
 
 /// The parts of a clap error that contain suggestions.
 const GUESSES: [ContextKind; 3] = [ContextKind::SuggestedSubcommand, ContextKind::SuggestedArg, ContextKind::Suggested];

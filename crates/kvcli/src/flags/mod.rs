@@ -1,6 +1,7 @@
 //! Defines the subcommands and their help texts. `arguments` defines the per-command options, and `global` the shared
 //! options.
 
+mod activity;
 mod advice;
 mod arguments;
 mod editing;
@@ -13,6 +14,7 @@ use std::path::PathBuf;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
+pub(crate) use activity::{Slow, Top};
 pub(crate) use arguments::{
     Append, Condition, Delete, Expire, Export, ExportFormat, FileFormat, Get, Import, ImportMode, Incr, Keys, List,
     Login, OneKey, Pairs, Rollback, Set, Stats, Tx, Txn, Watch,
@@ -47,6 +49,7 @@ Examples:
   kvcli set session=abc --ttl 30m        expire the key after 30 minutes
   kvcli txn transfer.txt                 run a transaction: see `kvcli txn --help`
   kvcli stats
+  kvcli top                              show rates, latency and hot keys live
   kvcli set -k notes/today --value-file today.txt
   kvcli get -k notes/today > copy.txt
 
@@ -362,6 +365,10 @@ Examples:
   kvcli stats --watch=10s >> load.tsv"
     )]
     Stats(Stats),
+
+    Top(Top),
+
+    Slow(Slow),
 
     /// Check that the server is ready, and show the response time
     #[command(after_help = "\

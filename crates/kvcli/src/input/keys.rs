@@ -63,17 +63,22 @@ pub(crate) fn prefix(argument: Option<&OsStr>) -> Result<Vec<u8>, Failure> {
     }
 }
 
-/// Builds the request options for `list`.
-pub(crate) fn list(arguments: &List) -> Result<ListOptions, Failure> {
-    let delimiter = arguments.delimiter.as_deref().map(|text| match text.is_empty() {
+/// Parses the value of `--delimiter`.
+pub(crate) fn delimiter(argument: Option<&OsStr>) -> Result<Option<Vec<u8>>, Failure> {
+    let delimiter = argument.map(|text| match text.is_empty() {
         true => Err(Failure::usage("the delimiter must not be empty").hint("use a delimiter such as --delimiter /")),
         false => Ok(syntax::key(text.as_bytes())?),
     });
+    delimiter.transpose()
+}
+
+/// Builds the request options for `list`.
+pub(crate) fn list(arguments: &List) -> Result<ListOptions, Failure> {
     Ok(ListOptions {
         prefix: prefix(arguments.prefix.as_deref())?,
         limit: Some(LIST_ITEMS_MAX),
         sorted: arguments.sort,
-        delimiter: delimiter.transpose()?,
+        delimiter: delimiter(arguments.delimiter.as_deref())?,
         ..ListOptions::default()
     })
 }

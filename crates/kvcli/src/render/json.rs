@@ -61,6 +61,11 @@ pub(crate) fn document(out: &mut impl Write, text: &[u8]) -> io::Result<()> {
     out.write_all(b"\n")
 }
 
+/// Writes a value as one line of JSON.
+pub(crate) fn serialized(out: &mut impl Write, value: &impl serde::Serialize) -> io::Result<()> {
+    document(out, &serde_json::to_vec(value)?)
+}
+
 /// Writes one line per item, or the whole document if it has no list of items.
 pub(crate) fn lines(out: &mut impl Write, text: &[u8]) -> io::Result<()> {
     let Items { items: Some(items) } = serde_json::from_slice(text)? else {

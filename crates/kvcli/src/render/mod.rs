@@ -2,11 +2,16 @@
 //! standard error.
 
 mod changes;
+mod columns;
 mod json;
 mod keys;
 mod rates;
 mod report;
 mod results;
+mod sizes;
+mod slow;
+mod top;
+mod units;
 mod values;
 
 use std::fmt::Display;
@@ -18,7 +23,7 @@ use kvd_client::RevisionLog;
 
 use changes::removal_name;
 pub(crate) use changes::{change_columns, change_lines, change_raw, change_tsv};
-pub(crate) use json::{document, item_without_value, items_without_values, key_with};
+pub(crate) use json::{document, item_without_value, items_without_values, key_with, serialized};
 pub(crate) use keys::{
     existence_table, existence_tsv, in_order, key_columns, key_heading, key_json, key_line, key_null, key_raw, key_tsv,
     scalar_table,
@@ -26,6 +31,10 @@ pub(crate) use keys::{
 pub(crate) use rates::RateSample;
 pub(crate) use report::{Group, dotted, duration_ms, groups, head, info, rows, stats};
 pub(crate) use results::{history_table, history_tsv, results_raw, results_table, results_tsv};
+pub(crate) use sizes::{SizeReport, SizeRow, Usage};
+pub(crate) use slow::{slow_table, slow_tsv};
+pub(crate) use top::{Activity, Frame};
+pub(crate) use units::{bytes, latency};
 use values::preview;
 pub(crate) use values::{hexdump, is_text, pair_table, pair_tsv};
 

@@ -344,7 +344,7 @@ fn bar_template(figures: &str) -> String {
 /// The progress template for transfers of unknown length.
 const SPINNER: &str = "{spinner} {bytes}, {bytes_per_sec}, {elapsed}";
 
-fn styled(progress: ProgressBar, template: &str) -> ProgressBar {
+pub(super) fn styled(progress: ProgressBar, template: &str) -> ProgressBar {
     progress.set_style(ProgressStyle::with_template(template).expect("the progress templates are valid"));
     progress.enable_steady_tick(TICK);
     progress

@@ -14,9 +14,14 @@
 //! | `env` | .env output of get, set and export |
 //! | `server` | stats, info, whoami, ping, snapshot, member |
 //! | `status` | status, with its text from `nodes` and `health` |
+//! | `top` | top |
+//! | `sizes` | top --largest, top --prefixes |
+//! | `slow` | slow |
+//! | `activity` | the choice of a server for top and slow |
 //! | `login` | login |
 //! | `shell` | shell |
 
+mod activity;
 mod copy;
 mod edit;
 mod env;
@@ -28,7 +33,10 @@ mod nodes;
 mod read;
 mod server;
 mod shell;
+mod sizes;
+mod slow;
 mod status;
+mod top;
 mod transact;
 mod versions;
 mod watch;
@@ -37,6 +45,7 @@ mod write;
 use std::io::Write as _;
 use std::ops::Deref;
 use std::path::Path;
+use std::rc::Rc;
 
 use anyhow::Context as _;
 use clap::CommandFactory as _;
@@ -50,12 +59,12 @@ use self::copy::Source;
 use self::edit::Editor;
 use crate::address::{self, ResolvedServer};
 use crate::credentials;
+use crate::endpoint::Endpoint;
 use crate::escape::{EscapeStyle, escape, escape_as, escape_key};
 use crate::exit::{Exit, Failure};
 use crate::flags::{Cli, Command, CopyKey, ExportFormat, Get, Global, RenameKey, Tx};
 use crate::input::{self, Files};
 use crate::render::{self, Output, View};
-use crate::urls;
 
 /// Opens the connection on demand, so that a command can validate its input first.
 pub(crate) type Connect<'c> = &'c dyn Fn() -> Result<Connection, Failure>;
@@ -190,6 +199,18 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             Some(period) => server::watch_stats(&connect()?, output, period)?,
             None => server::stats(&connect()?, output)?,
         },
+        Command::Top(arguments) if arguments.largest => {
+            let prefix = input::prefix(arguments.prefix.as_deref())?;
+            sizes::largest(&connect()?, output, &prefix, arguments.limit)?
+        }
+        Command::Top(arguments) if arguments.prefixes => {
+            let prefix = input::prefix(arguments.prefix.as_deref())?;
+            let delimiter = input::delimiter(arguments.delimiter.as_deref())?;
+            sizes::prefixes(&connect()?, output, &prefix, delimiter.as_deref(), arguments.limit)?
+        }
+        Command::Top(arguments) => top::top(&connect()?.endpoint, output, arguments)?,
+        Command::Slow(arguments) if arguments.reset => slow::reset(&connect()?.endpoint, output)?,
+        Command::Slow(arguments) => slow::list(&connect()?.endpoint, output, arguments.limit)?,
         Command::Login(arguments) => login::login(output, arguments, &cli.global)?,
         Command::Status { wait } => status::status(&connect()?, output, *wait)?,
         Command::Member { change, member } => server::change_member(&connect()?, output, *change, member)?,
@@ -214,6 +235,7 @@ fn manual(directory: &Path) -> Result<Exit, Failure> {
 
 /// A client bound to the selected database. It dereferences to a client inside the transaction, if there is one.
 pub(crate) struct Connection {
+    endpoint: Rc<Endpoint>,
     pub(crate) client: Client,
     pub(crate) tx: Option<blocking::Tx>,
     /// The database, if the user has chosen one.
@@ -232,35 +254,35 @@ pub(crate) fn select(client: &Client, selection: Option<Selection>) -> Client {
 }
 
 impl Connection {
-    pub(crate) fn new(client: &Client, tx: Option<blocking::Tx>, selection: Option<Selection>) -> Connection {
+    pub(crate) fn new(
+        endpoint: Rc<Endpoint>,
+        client: &Client,
+        tx: Option<blocking::Tx>,
+        selection: Option<Selection>,
+    ) -> Connection {
         let current = select(tx.as_deref().unwrap_or(client), selection);
-        Connection { client: select(client, selection), tx, selection, current }
+        Connection { endpoint, client: select(client, selection), tx, selection, current }
     }
 
     pub(crate) fn find(global: &Global) -> Result<Connection, Failure> {
-        let Connection { client, selection, .. } = Connection::without_tx(global)?;
+        let Connection { endpoint, client, selection, .. } = Connection::without_tx(global)?;
         let tx = address::transaction(global.tx.as_deref(), |name| std::env::var_os(name))?;
         let tx = tx.map(|id| client.within(&id)).transpose()?;
-        Ok(Connection::new(&client, tx, selection))
+        Ok(Connection::new(endpoint, &client, tx, selection))
     }
 
     /// Connects without a transaction, ignoring `--tx` and `KVD_TX`.
     fn without_tx(global: &Global) -> Result<Connection, Failure> {
         let variable = |name: &str| std::env::var_os(name);
         let ResolvedServer { url, profile } = address::find(global, variable)?;
-        let mut builder = urls::client(&url);
-        if let Some(secret) = credentials::load_token(profile.as_ref(), variable)? {
-            builder = builder.token(secret);
-        }
-        if let Some(profile) = &profile {
-            builder = profile.apply(builder);
-        }
-        let client = builder.build()?;
+        let endpoint = Endpoint { urls: url, token: credentials::load_token(profile.as_ref(), variable)?, profile };
+        let client = endpoint.builder(&endpoint.urls).build()?;
         let client = Client::new(match global.read {
             Some(reads) => client.reading(reads),
             None => client,
         })?;
-        Ok(Connection::new(&client, None, address::database(global, profile.as_ref(), variable)?))
+        let selection = address::database(global, endpoint.profile.as_ref(), variable)?;
+        Ok(Connection::new(Rc::new(endpoint), &client, None, selection))
     }
 
     /// Records the per-partition revisions of responses in `log`, if there is one.

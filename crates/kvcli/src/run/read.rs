@@ -88,7 +88,7 @@ pub(super) fn get_prefix(
 }
 
 /// Explains an empty result for a prefix.
-fn no_keys(prefix: &str) -> String {
+pub(super) fn no_keys(prefix: &str) -> String {
     let what =
         if prefix.is_empty() { "there are no keys".to_owned() } else { format!("no key begins with `{prefix}`") };
     // Users of other stores expect glob patterns.

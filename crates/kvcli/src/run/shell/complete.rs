@@ -13,11 +13,12 @@ use rustyline::hint::Hinter;
 use rustyline::validate::Validator;
 use rustyline::{Context, Helper};
 
+use crate::endpoint::Endpoint;
 use crate::escape::{EscapeStyle, escape, escape_as};
 use crate::exit::Failure;
 use crate::flags::Cli;
 use crate::run::select;
-use crate::{syntax, urls};
+use crate::syntax;
 
 /// The page size for key completion, and the number of candidates at which fetching stops.
 const KEYS_MAX: usize = 50;
@@ -46,10 +47,9 @@ struct PartialLine<'l> {
 }
 
 impl Completion {
-    pub(super) fn new(url: &str, selection: Option<Selection>) -> Result<Self, Failure> {
-        let client =
-            urls::client(url).connect_timeout(COMPLETION_TIMEOUT).request_timeout(COMPLETION_TIMEOUT).build()?;
-        Ok(Completion { commands: commands(), client: select(&Client::new(client)?, selection) })
+    pub(super) fn new(endpoint: &Endpoint, selection: Option<Selection>) -> Result<Self, Failure> {
+        let client = endpoint.client_with_timeout(&endpoint.urls, COMPLETION_TIMEOUT)?;
+        Ok(Completion { commands: commands(), client: select(&client, selection) })
     }
 
     /// Returns the keys that start with `prefix`. They are escaped as arguments unless `is_exact` is set.

@@ -6,13 +6,14 @@ mod terminal;
 
 use std::ffi::OsString;
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _};
+use std::rc::Rc;
 
 use anyhow::Context as _;
 use kvd_client::Mode;
 use kvd_client::blocking::{Client, Tx};
 use kvd_wire::rest::database::Selection;
 
-use crate::address;
+use crate::endpoint::Endpoint;
 use crate::exit::{Exit, Failure};
 use crate::flags::{self, Cli, Command, Global};
 use crate::input::{Files, LineSplitter, TextReader};
@@ -23,6 +24,7 @@ use crate::run::{Connection, run, select};
 struct Shell<'g> {
     /// The flags that the shell was started with.
     global: &'g Global,
+    endpoint: Rc<Endpoint>,
     client: Client,
     /// The default database for commands without `--db`.
     selection: Option<Selection>,
@@ -40,14 +42,10 @@ enum Line {
 
 /// Runs the shell, interactively on a terminal and otherwise as a script.
 pub(crate) fn shell(global: &Global, output: &mut Output) -> Result<Exit, Failure> {
-    let url = address::find(global, |name| std::env::var_os(name))?.url;
-    let Connection { client, tx, selection, .. } = Connection::find(global)?;
-    let mut shell = Shell { global, client, selection, tx };
-    let outcome = if io::stdin().is_terminal() {
-        terminal::run_interactive(&mut shell, &url, output)
-    } else {
-        shell.script(output)
-    };
+    let Connection { endpoint, client, tx, selection, .. } = Connection::find(global)?;
+    let mut shell = Shell { global, endpoint, client, selection, tx };
+    let outcome =
+        if io::stdin().is_terminal() { terminal::run_interactive(&mut shell, output) } else { shell.script(output) };
     shell.leave(output)?;
     outcome
 }
@@ -152,7 +150,7 @@ impl Shell<'_> {
             Some(id) => Some(self.client.within(id)?),
             None => self.tx.clone(),
         };
-        Ok(Connection::new(&self.client, tx, global.db.or(self.selection)))
+        Ok(Connection::new(Rc::clone(&self.endpoint), &self.client, tx, global.db.or(self.selection)))
     }
 
     /// Rolls back the open transaction if this shell started it.

@@ -23,14 +23,14 @@ use crate::render::Output;
 type Editor = rustyline::Editor<Completion, FileHistory>;
 
 /// Reads and executes commands until Ctrl-D or `exit`.
-pub(super) fn run_interactive(shell: &mut Shell<'_>, url: &str, output: &mut Output) -> Result<Exit, Failure> {
-    let version = shell.client.info()?.version;
+pub(super) fn run_interactive(shell: &mut Shell<'_>, output: &mut Output) -> Result<Exit, Failure> {
+    let (version, url) = (shell.client.info()?.version, &shell.endpoint.urls);
     output.note(format_args!("kvd {version} at {url}; `help` lists the commands, Tab completes, Ctrl-D exits"))?;
 
     // As in other shells, a line that starts with a space is kept out of the history, because it may contain a secret.
     let config = Config::builder().completion_type(CompletionType::List).history_ignore_space(true).build();
     let mut editor = Editor::with_config(config).map_err(unreadable)?;
-    editor.set_helper(Some(Completion::new(url, shell.selection)?));
+    editor.set_helper(Some(Completion::new(&shell.endpoint, shell.selection)?));
     let mut history = history_file();
     if let Some(path) = &history
         && let Err(error) = load(&mut editor, path)

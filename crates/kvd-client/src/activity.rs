@@ -1,0 +1,54 @@
+//! Reports on the recent activity of one server: samples, hot keys and the slow log.
+
+use http::{Method, Uri};
+use kvd_wire::rest::activity::{PopularAnswer, SamplesAnswer, SlowAnswer};
+use serde::de::DeserializeOwned;
+
+use crate::transport::Outgoing;
+use crate::{Client, Error, answer, request};
+
+impl Client {
+    /// Returns the server's request counts, latency and size for each of the last 900 seconds, oldest first. If
+    /// `since_ms` is given, only the samples after that Unix time in milliseconds are returned.
+    ///
+    /// Samples, hot keys and the slow log describe only the server that responds. To observe a cluster, create one
+    /// client for each member, because a client with several addresses can fail over between two calls.
+    ///
+    /// # Errors
+    /// Returns [`Error::Refused`] with the code `no-such-route` if the server is too old to record its activity.
+    pub async fn samples(&self, since_ms: Option<u64>) -> Result<SamplesAnswer, Error> {
+        self.activity(since_ms.map_or("/v1/samples".to_owned(), |since| format!("/v1/samples?since={since}"))).await
+    }
+
+    /// Returns up to `limit` of the server's most requested keys in all databases, hottest first. The rates are estimated
+    /// by sampling. Keys that the client may not read are omitted.
+    ///
+    /// # Errors
+    /// See [`samples`](Client::samples).
+    pub async fn hot_keys(&self, limit: usize) -> Result<PopularAnswer, Error> {
+        self.activity(format!("/v1/popular?limit={limit}")).await
+    }
+
+    /// Returns up to `limit` entries of the server's slow log, newest first. Keys that the client may not read are omitted.
+    ///
+    /// # Errors
+    /// See [`samples`](Client::samples).
+    pub async fn slow_log(&self, limit: usize) -> Result<SlowAnswer, Error> {
+        self.activity(format!("/v1/slow?limit={limit}")).await
+    }
+
+    /// Removes all entries from the server's slow log.
+    ///
+    /// # Errors
+    /// Returns [`Error::Refused`] with status 403 if the client is not an administrator.
+    pub async fn reset_slow_log(&self) -> Result<(), Error> {
+        let request = request::bodiless(Method::DELETE, Uri::from_static("/v1/slow"));
+        // The request does not modify any keys, so it is safe to resend.
+        self.unscoped(Outgoing { request, is_write: false }, answer::success).await
+    }
+
+    async fn activity<T: DeserializeOwned>(&self, url: String) -> Result<T, Error> {
+        let request = request::bodiless(Method::GET, url.try_into().expect("a path and a number form a valid URL"));
+        self.unscoped(Outgoing { request, is_write: false }, answer::json).await
+    }
+}
