@@ -1,9 +1,9 @@
 # Long tests, model checkers, fault tests and tests with third-party clients.
 
-.PHONY: check-python test-clients test-libraries test-cluster-clients models loom shuttle crash asan valgrind trial-builds cluster-faults cluster-faults-all cluster-upgrade tree
+.PHONY: check-python test-clients test-monitoring test-libraries test-cluster-clients models loom shuttle crash asan valgrind trial-builds cluster-faults cluster-faults-all cluster-upgrade tree
 
 # The Python files that have type annotations. Add every new file here.
-TYPED_PYTHON := bench/listing.py bench/peers.py
+TYPED_PYTHON := bench/listing.py bench/peers.py dist/monitoring/test.py
 LINTERS := $(TARGET_DIR)/python-linters
 
 $(LINTERS)/bin/mypy: | has-python3
@@ -18,6 +18,10 @@ check-python: $(LINTERS)/bin/mypy ## Check the typed Python files with ruff and 
 test-clients: ## Test with redis-cli, redis-py, three libraries, redis-benchmark, curl and openssl; installs them
 	$(CARGO) build --locked --bins --tests
 	$(CARGO) --locked xtask test-clients --bin-dir $(TARGET_DIR)/debug
+
+test-monitoring: has-python3 ## Test the metrics, alert rules and dashboard with promtool and Prometheus; downloads them
+	$(CARGO) build --locked --bins --tests
+	python3 -B dist/monitoring/test.py --bin-dir $(TARGET_DIR)/debug --work $(TARGET_DIR)/test-monitoring
 
 test-libraries: has-python3 ## Run the test suites of Redis libraries (or SUITE=NAME) on kvd and redis-server; installs them; about 6 minutes
 	$(CARGO) build --locked --bins --tests

@@ -27,7 +27,7 @@ fn live_view_shows_hot_keys_and_follows_the_terminal_size() {
     let user = User::at(server.url());
     let mut top = user.on_terminal("exec kvcli top");
     let screen = top.wait_for("\u{1b}[50;1H\u{1b}[2Kq quit");
-    assert!(screen.contains(&server.url()) && screen.contains("standalone") && screen.contains("gets/s"), "{screen}");
+    assert!(screen.contains(&server.url()) && screen.contains("gets/s"), "{screen}");
 
     // The load continues until the key is shown, because the server finds hot keys by sampling.
     let (address, (loading, stopped)) = (server.resp_address(), std::sync::mpsc::channel::<()>());

@@ -29,7 +29,7 @@ pub(super) fn slow_lines(
     let cells = |entry: &SlowEntry| {
         let mut keys: Vec<String> = entry.keys.iter().map(reported_key).collect();
         keys.extend((entry.keys_omitted > 0).then(|| format!("({} not shown)", entry.keys_omitted)));
-        let client = escape(format!("{} {}", entry.protocol, entry.client).as_bytes());
+        let client = escape(format!("{} {}", entry.protocol, entry.client).trim_end().as_bytes());
         [
             time(entry),
             latency(entry.duration_us),

@@ -1,7 +1,7 @@
 //! Lays out the screen of `kvcli top`: a summary, a chart for each rate and latency, the hot keys and the slow requests.
 
 use anstyle::{AnsiColor, Style};
-use kvd_client::{ClusterAnswer, PopularAnswer, Sample, SamplesAnswer, SlowAnswer, SlowEntry};
+use kvd_client::{PopularAnswer, Sample, SamplesAnswer, SlowAnswer, SlowEntry};
 
 use super::columns::{Column, align, fit, wrap};
 use super::slow::{reported_key, slow_lines};
@@ -19,7 +19,8 @@ const CLIENT_WIDTH_MIN: usize = 76;
 /// The lines that a list needs for a blank line, its title, its column titles and one row.
 const LIST_HEIGHT_MIN: usize = 4;
 
-const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+/// The full block is not used, because it would touch the chart above.
+const BARS: [char; 7] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇'];
 
 const BOLD: Style = Style::new().bold();
 const DIM: Style = Style::new().dimmed();
@@ -31,8 +32,6 @@ pub(crate) struct Activity {
     pub(crate) version: String,
     pub(crate) uptime_s: u64,
     pub(crate) memory_bytes_max: Option<u64>,
-    pub(crate) has_partitions: bool,
-    pub(crate) cluster: ClusterAnswer,
     pub(crate) history: SamplesAnswer,
     pub(crate) hot_keys: PopularAnswer,
     pub(crate) slow: SlowAnswer,
@@ -146,8 +145,8 @@ impl Frame<'_> {
         if let Some(height) = height {
             // Each list gets half of the remaining lines, and any lines that the other list does not need.
             let free = height.saturating_sub(lines.len());
-            hot_keys.truncate(free.div_ceil(2).max(free.saturating_sub(slow.len())).max(LIST_HEIGHT_MIN));
-            slow.truncate(free.saturating_sub(hot_keys.len()));
+            shorten(&mut hot_keys, free.div_ceil(2).max(free.saturating_sub(slow.len())).max(LIST_HEIGHT_MIN - 1));
+            shorten(&mut slow, free.saturating_sub(hot_keys.len()));
         }
         lines.extend(hot_keys);
         lines.extend(slow);
@@ -156,16 +155,8 @@ impl Frame<'_> {
 
     fn title(&self) -> Vec<String> {
         let url = escape(self.url.as_bytes());
-        let Some(Activity { version, uptime_s, has_partitions, cluster, .. }) = self.activity else { return vec![url] };
-        let role = match cluster.member {
-            None => "standalone".to_owned(),
-            Some(id) if *has_partitions => format!("node {id}"),
-            Some(id) => match cluster.members.iter().find(|member| member.id == id) {
-                Some(member) => format!("member {id}, {}", escape(member.role.as_bytes())),
-                None => format!("member {id}"),
-            },
-        };
-        vec![url, format!("kvd {}", escape(version.as_bytes())), role, format!("up {}", age(*uptime_s))]
+        let Some(Activity { version, uptime_s, .. }) = self.activity else { return vec![url] };
+        vec![url, format!("kvd {}", escape(version.as_bytes())), format!("up {}", age(*uptime_s))]
     }
 }
 
@@ -248,6 +239,14 @@ fn list(title: String, table: Vec<String>) -> Vec<Line> {
     lines
 }
 
+/// Cuts a [`list`] to `height` lines. If no row would be left, the column titles are removed first, and then the whole list.
+fn shorten(list: &mut Vec<Line>, height: usize) {
+    if height < LIST_HEIGHT_MIN && list.len() >= LIST_HEIGHT_MIN {
+        list.remove(2);
+    }
+    list.truncate(if height < LIST_HEIGHT_MIN - 1 { 0 } else { height });
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, from_value, json};
@@ -272,8 +271,6 @@ mod tests {
             version: "9.9.9".into(),
             uptime_s: 90,
             memory_bytes_max: None,
-            has_partitions: false,
-            cluster: ClusterAnswer::default(),
             history: from_value(json!({ "interval_ms": 1_000, "samples": Vec::from_iter((0..8).map(sample)) }))
                 .unwrap(),
             hot_keys: from_value(json!({ "window_ms": 10_000, "keys": keys })).unwrap(),
@@ -287,18 +284,18 @@ mod tests {
         let frame = Frame { url: "http://a:1", activity: Some(&activity), error: None, colour: false };
         let screen = frame.screen(44, 23, "q quit");
         let expected = [
-            "http://a:1   kvd 9.9.9   standalone   up 1m",
+            "http://a:1   kvd 9.9.9   up 1m",
             "keys 12   memory 2.0 KiB   connections 3",
             "",
             "                 now     peak  -13s      now",
-            "requests/s        7k       7k        ▂▃▄▅▆▇█",
-            "gets/s             4        4       ████████",
+            "requests/s        7k       7k        ▁▂▃▄▅▆▇",
+            "gets/s             4        4       ▇▇▇▇▇▇▇▇",
             "sets/s             0        0",
             "deletes/s          0        0",
             "errors/s           0        0",
-            "hit rate       75.0%    75.0%       ████████",
+            "hit rate       75.0%    75.0%       ▇▇▇▇▇▇▇▇",
             "latency p50        -        -",
-            "latency p99   1.5 ms   1.5 ms       ████████",
+            "latency p99   1.5 ms   1.5 ms       ▇▇▇▇▇▇▇▇",
             "",
             "Hot keys (estimated over 10 s)",
             "requests/s  key",
@@ -312,6 +309,15 @@ mod tests {
             "q quit",
         ];
         assert_eq!(screen.iter().map(|line| line.trim_end()).collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn small_screen_keeps_a_row_of_each_list() {
+        let activity = activity();
+        let screen =
+            Frame { url: "http://a:1", activity: Some(&activity), error: None, colour: false }.screen(30, 16, "q quit");
+        assert_eq!(screen[8], "latency p99   1.5 ms   1.5 ms");
+        assert_eq!([&screen[11], &screen[14]], [r"        99  日本\x1b[2J", r" 6s     20 ms  eval        2 …"]);
     }
 
     #[test]
