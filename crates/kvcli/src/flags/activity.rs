@@ -62,7 +62,8 @@ pub(crate) struct Top {
 /// List the most recent slow requests, newest first
 ///
 /// Each server keeps its own slow log in memory. If there are several URLs, the command uses the first server that
-/// responds. The log has no values, and shows only the keys that your token may read.
+/// responds. The log has no values, and shows only the keys that your token may read. Only an admin sees the
+/// addresses of clients.
 ///
 /// In a pipe, each request is one tab-separated line: ID, time, microseconds, protocol, operation, client, database,
 /// the number of omitted keys, and then one field for each key.

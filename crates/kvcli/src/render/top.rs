@@ -26,7 +26,7 @@ const BOLD: Style = Style::new().bold();
 const DIM: Style = Style::new().dimmed();
 const RED: Style = AnsiColor::Red.on_default();
 
-/// What one server has reported about its recent activity.
+/// One server's reports about its recent activity.
 #[derive(Clone, Debug)]
 pub(crate) struct Activity {
     pub(crate) version: String,
@@ -261,7 +261,8 @@ mod tests {
                 "deletes": 0, "p50_us": null, "p99_us": 1_500, "keys": 12, "memory_bytes": 2_048, "connections": 3,
             })
         };
-        let key = |n: u8| json!({ "key": format!("日本\u{1b}[2J{}", "k".repeat(n.into())), "db": 0, "requests_per_second": 99 - n });
+        let name = |n: u8| format!("日本\u{1b}[2J{}", "k".repeat(n.into()));
+        let key = |n: u8| json!({ "key": name(n), "db": 0, "requests_per_second": 99 - n });
         let entry = json!({
             "id": 1, "time_ms": 1_000, "duration_us": 20_000, "protocol": "resp", "operation": "eval", "db": 2,
             "keys": [{ "key": "a\nb" }], "keys_omitted": 0, "client": "127.0.0.1:5000",
@@ -316,7 +317,7 @@ mod tests {
         let activity = activity();
         let screen =
             Frame { url: "http://a:1", activity: Some(&activity), error: None, colour: false }.screen(30, 16, "q quit");
-        assert_eq!(screen[8], "latency p99   1.5 ms   1.5 ms");
+        assert_eq!(screen[7], "latency p99   1.5 ms   1.5 ms");
         assert_eq!([&screen[11], &screen[14]], [r"        99  日本\x1b[2J", r" 6s     20 ms  eval        2 …"]);
     }
 
