@@ -148,6 +148,7 @@ fn memory(lines: &mut Lines, source: &InfoSource<'_>) {
         lines.field("used_memory_rss", rss);
         lines.field("used_memory_rss_human", human(rss));
         lines.field("mem_fragmentation_ratio", format_args!("{:.2}", rss as f64 / used.max(1) as f64));
+        lines.field("mem_fragmentation_bytes", i128::from(rss) - i128::from(used));
     }
     let peak = source.server.activity.memory_peak_bytes(used);
     lines.field("used_memory_peak", peak);

@@ -81,6 +81,10 @@ impl Stopwatch {
     /// Records the completed laps. `waited` is the time for which their responses have waited for commits.
     pub(crate) fn record(&mut self, session: &Session<'_>, requests: &Requests, waited: Duration) {
         let Some(last) = self.last.take() else { return };
+        if !waited.is_zero() {
+            // The wait belongs to the completed laps, not to the requests that follow them.
+            self.start = self.start.map(|start| start + waited);
+        }
         for lap in self.earlier.iter().chain([&last]) {
             let record = |spec: Option<&CommandSpec>, group: Range<usize>| {
                 let keyed = spec.filter(|spec| spec.has_keys()).zip(lap.database);

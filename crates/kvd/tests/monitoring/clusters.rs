@@ -1,9 +1,10 @@
 //! Tests that each request is recorded exactly once in a cluster and in a partitioned store.
 
-use kvd_testkit::{Nodes, Server};
+use kvd_testkit::{Nodes, RawConnection, Server, resp_request};
+use rustix::process::Signal;
 
 use super::{ENDLESS, LOG_ALL, get, info, keys, logged, metrics, pipeline, resp, series};
-use crate::rest::support::ask;
+use crate::rest::support::{ask, request};
 
 fn flags() -> Vec<&'static str> {
     [&LOG_ALL[..], &["--set", "script.time_max=300ms", "--set", "cluster.election_timeout=5s"]].concat()
@@ -43,6 +44,26 @@ fn member_that_executes_a_request_records_it() {
     assert_eq!(keys(&logged(leader, "http", "get")[0]), ["on-leader"]);
     assert_eq!(connection.run_line("CONFIG SET slowlog-log-slower-than 777"), "OK");
     nodes.until_health(1 - leads, |_| get(follower, "/v1/slow")["threshold_us"] == 777);
+}
+
+#[test]
+fn wait_for_a_quorum_counts_towards_reads_and_writes() {
+    let (nodes, timer) = (Nodes::unpartitioned_with(2, &flags()), Server::start());
+    let leads = usize::from(metrics(&nodes[1])["kvd_cluster_leads"] == 1.0);
+    let (leader, follower) = (&nodes[leads], &nodes[1 - leads]);
+    let (mut writer, mut reader, mut timer) = (resp(leader), RawConnection::open(leader.address()), resp(&timer));
+    assert_eq!(writer.run_line("SET early 1"), "OK");
+    follower.signal(Signal::STOP);
+    timer.run_line("WAIT 1 200");
+    writer.send(&resp_request(&["SET", "held", "1"]));
+    reader.send(&request("GET /v1/keys/early", b""));
+    timer.run_line("WAIT 1 1000");
+    follower.signal(Signal::CONT);
+    assert_eq!((writer.read().to_string(), reader.read_response().status), ("OK".to_owned(), 200));
+    for (protocol, operation, key) in [("resp", "set", "held"), ("http", "get", "early")] {
+        let entry = logged(leader, protocol, operation).pop().unwrap();
+        assert!(keys(&entry) == [key] && entry["duration_us"].as_u64() >= Some(100_000), "{entry}");
+    }
 }
 
 #[test]

@@ -116,6 +116,13 @@ fn resetstat_resets_only_what_redis_clients_see() {
     assert!(histogram.starts_with(r#"["get", ["calls", (integer) 2, "histogram_usec", ["#), "{histogram}");
     assert!(histogram.ends_with("(integer) 2]]]"), "{histogram}");
 
+    for name in ["latency", "LATENCY|histogram"] {
+        assert!(
+            connection.run_line(&format!("LATENCY HISTOGRAM {name}")).starts_with(r#"["latency|histogram", "#),
+            "{name}"
+        );
+    }
+
     let before = metrics(&server);
     assert_eq!(connection.run_line("CONFIG RESETSTAT"), "OK");
     connection.run_line("GET a");

@@ -1,7 +1,9 @@
 //! SLOWLOG, LATENCY and CONFIG RESETSTAT.
 
+use std::collections::BTreeSet;
+
 use futures_util::future::OptionFuture;
-use kvd_resp::commands::Diagnostics;
+use kvd_resp::commands::{Diagnostics, lookup};
 use kvd_resp::encode::Output;
 use kvd_resp::error::RespError;
 use kvd_store::{Access, Store};
@@ -60,10 +62,10 @@ pub(crate) async fn answer(session: &mut Session<'_>, command: &Diagnostics<'_>)
         }
         Diagnostics::LatencyHistogram(names) => {
             let statistics = shared.baseline.since(|| Statistics::read(server, &shared.clients, None));
-            let is_named = |name: &str| names.iter().any(|wanted| wanted.eq_ignore_ascii_case(name.as_bytes()));
+            let named: BTreeSet<_> = names.iter().filter_map(|name| command_name(name)).collect();
             // The name of a container selects all of its subcommands.
-            let is_wanted =
-                |name: &str| names.is_empty() || is_named(name) || name.split('|').next().is_some_and(is_named);
+            let is_in_named = |name: &str| name.split_once('|').is_some_and(|(container, _)| named.contains(container));
+            let is_wanted = |name: &str| names.is_empty() || named.contains(name) || is_in_named(name);
             let commands = Vec::from_iter(statistics.commands().filter(|(name, _)| is_wanted(name)));
             output.map(commands.len());
             commands.into_iter().for_each(|(name, total)| write_histogram(output, name, total));
@@ -76,6 +78,12 @@ pub(crate) async fn answer(session: &mut Session<'_>, command: &Diagnostics<'_>)
         }
     }
     Ok(())
+}
+
+/// Returns the name of the command that an argument such as `GET` or `client|LIST` refers to.
+fn command_name(argument: &[u8]) -> Option<&'static str> {
+    let mut words = argument.splitn(2, |byte| *byte == b'|');
+    lookup(words.next()?, words.next()).map(|spec| spec.name)
 }
 
 fn write_integers(output: &mut Output, numbers: impl IntoIterator<Item = u64>) {
