@@ -51,15 +51,20 @@ test("Live shows the changes under a prefix, pauses, and reports a gap", async (
     await button(page, "Resume").click();
     await eventually(async () => assert.deepEqual((await rows()).slice(0, 2), ["delete jobs/2", "set jobs/2"]));
 
-    await server.kill();
-    await server.start();
-    await sees(page, "Some changes were missed.");
-    await sees(page, "Watching");
     await server.fill(1000, (index) => `jobs/${index}`);
     await sees(page, "the last 200 are shown");
     assert.equal((await rows()).length, 200);
     await page.locator("tbody a").first().click();
     assert.match(await editor(page).inputValue(), /^\d+$/);
+
+    await page.goBack();
+    await sees(page, "Watching");
+    await server.set("jobs/last", "x");
+    await sees(page, "jobs/last");
+    await server.kill();
+    await server.start();
+    await sees(page, "Some changes were missed.");
+    await sees(page, "Watching");
   });
 });
 

@@ -4,19 +4,17 @@ import { KeysView } from "./keys/view.js";
 import { getToken } from "./lib/api.js";
 import { clock } from "./lib/format.js";
 import { useListener, useShortcuts } from "./lib/hooks.js";
+import { lazy } from "./lib/lazy.js";
 import { html, render, useEffect, useState } from "./lib/preact.js";
 import { href, navigate, useRoute } from "./lib/route.js";
 import { Dialog, Facts } from "./lib/widgets.js";
-import { LiveView } from "./live/view.js";
-import { OverviewView } from "./overview/view.js";
-import { ServerView } from "./server/view.js";
 import { SignIn, signOut, useSession } from "./session.js";
 
 const VIEWS = [
-  { view: "overview", title: "Overview", View: OverviewView },
+  { view: "overview", title: "Overview", View: lazy(async () => (await import("./overview/view.js")).OverviewView) },
   { view: "keys", title: "Keys", View: KeysView, needsKeys: true },
-  { view: "live", title: "Live", View: LiveView, needsKeys: true },
-  { view: "server", title: "Server", View: ServerView },
+  { view: "live", title: "Live", View: lazy(async () => (await import("./live/view.js")).LiveView), needsKeys: true },
+  { view: "server", title: "Server", View: lazy(async () => (await import("./server/view.js")).ServerView) },
 ];
 
 const SHORTCUTS = {

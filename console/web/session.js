@@ -28,10 +28,9 @@ export function useSession() {
   );
 
   // In a cluster, this route needs a leader. The views that show statistics must work without one.
-  const isConnected = Boolean(info.data);
   const whoami = useRequest(
-    async (signal) => (isConnected ? requestJson("whoami", { signal }) : undefined),
-    [isConnected],
+    async (signal) => (needsToken ? undefined : requestJson("whoami", { signal })),
+    [needsToken],
     PERMISSIONS_MS,
   );
   const access = useMemo(() => new Access(whoami.data), [JSON.stringify(whoami.data)]);

@@ -4,14 +4,17 @@ import { requestJson } from "../lib/api.js";
 import { EMPTY, startsWith, toBase64Url } from "../lib/bytes.js";
 import { compact, count } from "../lib/format.js";
 import { useRequest, useShortcuts } from "../lib/hooks.js";
+import { lazy } from "../lib/lazy.js";
 import { html, useRef, useState } from "../lib/preact.js";
 import { PrefixField } from "../lib/prefix-field.js";
 import { folderOf, href, navigate } from "../lib/route.js";
 import { databaseSize } from "../lib/stats.js";
 import { DatabaseSelect, KeyName, LoadError } from "../lib/widgets.js";
-import { DeleteFolderDialog, NewKeyDialog } from "./dialogs.js";
 import { useFolder } from "./folder.js";
 import { Rows } from "./rows.js";
+
+const NewKeyDialog = lazy(async () => (await import("./dialogs.js")).NewKeyDialog);
+const DeleteFolderDialog = lazy(async () => (await import("./dialogs.js")).DeleteFolderDialog);
 
 /**
  * @param {{ route: Route, access: ViewProps["access"], writes: number, onWrite: () => void, onCreate: (key: Bytes) => void }}

@@ -2,10 +2,12 @@
 
 import { EMPTY, compare, toBase64Url } from "../lib/bytes.js";
 import { useShortcuts } from "../lib/hooks.js";
+import { lazy } from "../lib/lazy.js";
 import { html, useState } from "../lib/preact.js";
 import { folderOf, navigate } from "../lib/route.js";
 import { KeyList } from "./list.js";
-import { ValuePanel } from "./value.js";
+
+const ValuePanel = lazy(async () => (await import("./value.js")).ValuePanel);
 
 /** @param {ViewProps} props */
 export function KeysView({ route, info, access }) {

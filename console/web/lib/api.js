@@ -5,7 +5,7 @@ const TOKEN = "kvd-token";
 /** A longer key or query is sent in a header, because the length of a URL is limited. */
 export const URL_PART_MAX = 8000;
 
-/** Dispatches "unauthenticated" for every 401 response. */
+/** Dispatches "unauthenticated" when the server rejects the current token, or requires one. */
 export const apiEvents = new EventTarget();
 
 export const getToken = () => sessionStorage.getItem(TOKEN);
@@ -49,7 +49,8 @@ export const nullFor = (status) => (/** @type {unknown} */ error) => {
  */
 export async function request(path, { query = {}, ...init } = {}) {
   const headers = new Headers(init.headers);
-  if (getToken()) headers.set("Authorization", `Bearer ${getToken()}`);
+  const token = getToken();
+  if (token) headers.set("Authorization", `Bearer ${token}`);
   let search = Object.entries(query)
     .flatMap(([name, value]) => (value === undefined || value === "" ? [] : `${name}=${encodeURIComponent(value)}`))
     .join("&");
@@ -62,7 +63,7 @@ export async function request(path, { query = {}, ...init } = {}) {
     throw new ApiError(0, `The server did not respond.${init.method ? " The change may or may not have been applied." : ""}`);
   });
   if (response.ok) return response;
-  if (response.status === 401) apiEvents.dispatchEvent(new Event("unauthenticated"));
+  if (response.status === 401 && token === getToken()) apiEvents.dispatchEvent(new Event("unauthenticated"));
   const problem = response.headers.get("Content-Type")?.includes("problem+json") ? await response.json() : {};
   throw new ApiError(response.status, problem.detail ?? `The server responded with status ${response.status}.`);
 }
