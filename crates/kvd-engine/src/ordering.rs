@@ -20,6 +20,9 @@ const KEYS_MIN: u64 = if cfg!(any(kvd_loom, kvd_shuttle)) { 1 } else { 512 };
 /// The time without a listing after which an index is dropped.
 const IDLE_MS: u64 = 3_600_000;
 
+/// The size of the logs that may wait for the next listing to apply them.
+const IDLE_LOG_BYTES: u64 = 2 << 10;
+
 /// The estimated size of a key in the tree, in addition to its length.
 const TREE_BYTES_PER_KEY: u64 = 8;
 
@@ -39,14 +42,18 @@ enum Task {
 }
 
 impl Engine {
-    /// Returns whether [`maintain_ordered_indexes`](Engine::maintain_ordered_indexes) has anything to do.
+    /// Returns whether [`maintain_ordered_indexes`](Engine::maintain_ordered_indexes) has enough to do to be worth a call.
     pub fn has_ordered_index_work(&self, worker: &mut Worker) -> bool {
         let store = self.store(worker);
-        store.indexes().any(|index| next_task(store, worker, index).is_some())
+        let is_worthwhile = |(task, ordered): (Task, Arc<OrderedIndex>)| match task {
+            Task::ApplyLogs => ordered.log_bytes() > IDLE_LOG_BYTES,
+            Task::Build | Task::Free => true,
+        };
+        store.indexes().any(|index| next_task(store, worker, index).is_some_and(is_worthwhile))
     }
 
     /// Builds the ordered indexes that are wanted, updates those that exist, and frees the others. Returns whether any
-    /// index exists afterwards. While one does, call this several times a second.
+    /// index exists afterwards. Call this several times a second while there is work.
     ///
     /// A build takes seconds in a large store, and is abandoned when `continues` returns `false`. Only one thread may
     /// call this at a time.
@@ -106,7 +113,8 @@ fn next_task(store: &Store, worker: &mut Worker, index: &Index) -> Option<(Task,
         OrderedIndexPolicy::Never => false,
     };
     let task = match ordered.is_built() {
-        true if is_wanted && ordered.is_logging() => Task::ApplyLogs,
+        // Check the memory here too, because a follower applies commits without asking for memory.
+        true if is_wanted && ordered.is_logging() && has_memory(store, worker, 0) => Task::ApplyLogs,
         true => Task::Free,
         false if is_wanted && is_worth_building(store, worker, index.database) => Task::Build,
         false => {
@@ -128,8 +136,14 @@ fn is_worth_building(store: &Store, worker: &mut Worker, database: Database) -> 
     let (keys, key_bytes) = size_of_keys(store, database);
     let sort_bytes = key_bytes + keys * SORT_BYTES_PER_KEY;
     let needed = 2 * (key_bytes + keys * TREE_BYTES_PER_KEY) + sort_bytes.min(run_bytes(store, database));
-    let max = store.memory_max.get();
-    keys >= KEYS_MIN && Memory::of(store, &mut worker.reader).used + needed <= max - store.eviction.slack(max)
+    keys >= KEYS_MIN && has_memory(store, worker, needed)
+}
+
+/// Returns whether the ordered indexes may keep their memory and use `more_bytes` in addition.
+fn has_memory(store: &Store, worker: &mut Worker, more_bytes: u64) -> bool {
+    let (max, memory) = (store.memory_max.get(), Memory::of(store, &mut worker.reader));
+    store.ordered_index == OrderedIndexPolicy::Always
+        || memory.used - memory.transient_bytes() + more_bytes <= max - store.eviction.slack(max)
 }
 
 /// Returns the number of keys in a database, and their total length.

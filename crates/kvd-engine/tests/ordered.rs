@@ -191,6 +191,7 @@ fn the_first_listing_makes_later_ones_cost_their_result() {
     assert_eq!(store.unsorted("folder7/0001", 100, |_| {}), (few, 1));
     assert!(store.engine.stats().totals.index_bytes > bytes);
 
+    assert!(!store.engine.has_ordered_index_work(&mut store.worker), "an idle index needs no thread");
     store.engine.tick(3_600_000);
     assert!(!store.maintain(), "an unused index is dropped");
     assert_eq!(store.engine.stats().totals.index_bytes, bytes);
@@ -236,6 +237,32 @@ fn the_index_yields_its_memory_before_a_write_is_rejected_or_a_key_evicted() {
             keys
         };
         assert_eq!(keys_when_full(true), keys_when_full(false), "{memory_policy:?}");
+    }
+}
+
+#[test]
+fn a_follower_drops_the_index_at_the_memory_limit() {
+    let config = Config { journal: true, visibility: Visibility::WhenDurable, ..Config::default() };
+    let (mut leader, mut follower) =
+        (Store::open(config.clone()), Store::open(Config { memory_bytes_max: 1 << 20, ..config }));
+    follower.engine.discard_uncommitted(&mut follower.worker, &[]);
+    let mut replicate = |follower: &mut Store, numbers| {
+        leader.fill(numbers);
+        for batch in leader.engine.seal().1 {
+            follower.engine.apply(&mut follower.worker, batch.revision, &batch.effects()).unwrap();
+        }
+        follower.engine.make_visible(follower.engine.seal().0);
+        while follower.engine.maintain(&mut follower.worker) {}
+    };
+    replicate(&mut follower, 0..1_000);
+    assert!(!follower.is_indexed() && follower.maintain());
+    for round in 1.. {
+        replicate(&mut follower, round * 1_000..(round + 1) * 1_000);
+        let is_over_limit = follower.engine.stats().totals.memory_bytes() > 1 << 20;
+        assert_eq!(follower.maintain(), !is_over_limit);
+        if is_over_limit {
+            break;
+        }
     }
 }
 

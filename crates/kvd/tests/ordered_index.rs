@@ -44,6 +44,13 @@ fn list(server: &Server, query: &str, mut cursor: Option<String>) -> Vec<String>
     }
 }
 
+/// Returns all keys of the listing of `f7/` that began with the page `first`, in key order.
+fn finish_listing(server: &Server, first: &Value) -> Vec<String> {
+    let mut keys = list(server, "prefix=f7/", Some(first["cursor"].as_str().unwrap().to_owned()));
+    keys.extend(first["items"].as_array().unwrap().iter().map(|item| item["key"].as_str().unwrap().to_owned()));
+    sorted(keys)
+}
+
 fn export(server: &Server, arguments: &str) -> Vec<String> {
     let file =
         server.launch().command("kvcli").args(["--url", &server.url(), "export"]).args(arguments.split(' ')).output();
@@ -113,8 +120,7 @@ fn check_with_and_without_index(server: &Server) {
     check_listings(server);
     wait_for_index(server);
     check_listings(server);
-    let rest = list(server, "prefix=f7/", first["cursor"].as_str().map(str::to_owned));
-    assert_eq!(first["items"].as_array().unwrap().len() + rest.len(), expected("f7/").len());
+    assert_eq!(finish_listing(server, &first), expected("f7/"));
 
     assert_eq!(json(&ask(server.address(), "DELETE /v1/keys?prefix=f1", b""))["deleted"], expected("f1").len());
     assert_eq!(ask(server.address(), "PUT /v1/keys/f1/new", b"v").status, 201);
@@ -148,4 +154,24 @@ fn the_setting_turns_the_index_off_or_builds_it_at_startup() {
     server.restart();
     wait_for_index(&server);
     check_listings(&server);
+}
+
+#[test]
+fn an_unsorted_listing_survives_the_loss_of_the_index_and_keeps_its_cursor_short() {
+    let mut server = Server::start();
+    fill(&server);
+    wait_for_index(&server);
+    let first = get(&server, "/v1/keys?prefix=f7/&limit=30");
+
+    let long_keys = ["a", "b"].map(|end| format!("long/{}{end}", "x".repeat(20_000)));
+    long_keys
+        .iter()
+        .for_each(|key| assert_eq!(ask(server.address(), &format!("PUT /v1/keys/{key}"), b"v").status, 201));
+    assert_eq!(list(&server, "prefix=long/&sort=key", None), long_keys);
+    assert!(get(&server, "/v1/keys?prefix=long/&limit=1")["cursor"].as_str().unwrap().len() < 100);
+
+    server.stop();
+    server.launch_mut().args = ["--set", "index.ordered=never"].map(Into::into).into();
+    server.restart();
+    assert_eq!(finish_listing(&server, &first), expected("f7/"));
 }

@@ -121,9 +121,13 @@ impl OrderedIndex {
     /// Returns the size of the tree and the logs. An invalid index does not count, because it is about to be freed.
     #[inline]
     pub(crate) fn bytes(&self) -> u64 {
-        // Relaxed: the counters synchronize no other data.
-        let bytes = || self.tree_bytes.load(Ordering::Relaxed) + self.log_bytes.load(Ordering::Relaxed);
-        if self.is_logging() { bytes() } else { 0 }
+        // Relaxed: the counter synchronizes no other data.
+        if self.is_logging() { self.tree_bytes.load(Ordering::Relaxed) + self.log_bytes() } else { 0 }
+    }
+
+    /// Returns the size of the logs that have not been applied yet.
+    pub(crate) fn log_bytes(&self) -> u64 {
+        self.log_bytes.load(Ordering::Relaxed) // Relaxed: the counter synchronizes no other data
     }
 
     /// Returns the length of the longest key that the index has ever held.
@@ -145,8 +149,7 @@ impl OrderedIndex {
     ///
     /// Unless `may_wait` is set, also returns `None` instead of waiting for another thread or applying long logs.
     pub(crate) fn current(&self, may_wait: bool) -> Option<Tree> {
-        let is_long = self.log_bytes.load(Ordering::Relaxed) > BRIEF_LOG_BYTES; // Relaxed: only an estimate
-        if !self.is_built() || is_long && !may_wait {
+        if !self.is_built() || !may_wait && self.log_bytes() > BRIEF_LOG_BYTES {
             return None;
         }
         let mut tree = if may_wait { lock(&self.tree) } else { self.tree.try_lock().ok()? };

@@ -1,5 +1,5 @@
-//! The thread that builds and updates a store's ordered indexes. It runs only while there is such an index, so a store
-//! that is never listed has no such thread.
+//! The thread that builds and updates a store's ordered indexes. It runs only while it has work, so a store that is
+//! never listed, or whose keys rarely change, has no such thread.
 
 use std::thread::{self, Scope, ScopedJoinHandle};
 use std::time::Duration;
@@ -31,7 +31,10 @@ impl<'scope, 'env> Indexer<'scope, 'env> {
         }
         let run = move || {
             let mut worker = engine.worker();
-            while engine.maintain_ordered_indexes(&mut worker, || !stop.is_set()) && !stop.wait(PERIOD) {}
+            while engine.maintain_ordered_indexes(&mut worker, || !stop.is_set())
+                && !stop.wait(PERIOD)
+                && engine.has_ordered_index_work(&mut worker)
+            {}
         };
         match thread::Builder::new().name("kvd-indexer".into()).spawn_scoped(self.scope, run) {
             Ok(thread) => (self.thread, self.has_warned) = (Some(thread), false),

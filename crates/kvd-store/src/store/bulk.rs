@@ -9,7 +9,6 @@ use kvd_types::{Command, Databases, Epoch, Key, List, Partitions, Revision};
 use kvd_wire::rest::body::ImportAnswer;
 use kvd_wire::rest::export::Export;
 use kvd_wire::rest::partitions::{EventId, ListCursor, Revisions};
-use kvd_wire::rest::path::URL_KEY_BYTES_MAX;
 use kvd_wire::rest::reads::Reads;
 use kvd_wire::rest::watch::{Filter, Watch};
 
@@ -29,6 +28,9 @@ use crate::partitioned::list::{MergedPage, list_partitions};
 
 /// The number of imported items per commit, small enough not to delay other clients.
 const IMPORT_BATCH_ITEMS: usize = 1_000;
+
+/// The longest key that the cursor of an unsorted listing may contain, so that it fits in the URLs that proxies accept.
+const CURSOR_KEY_BYTES_MAX: usize = 1 << 10;
 
 /// A watch that has started.
 pub enum Watching {
@@ -76,12 +78,12 @@ impl Store {
     }
 
     /// Returns whether an unsorted listing should be answered in key order, because it starts with this page and an
-    /// ordered index can find its prefix. The cursor then contains a key, so all keys must fit in a URL.
+    /// ordered index can find its prefix. The cursor then contains a key, so all keys must be short.
     pub fn is_cheaper_sorted(&self, list: &List<'_>) -> bool {
         let (engine, database) = (self.local().engine(), list.prefix.database());
         let is_indexed = |worker: &mut _| {
             engine.has_ordered_index(worker, database, engine.revision())
-                && engine.longest_ordered_key(worker, database) <= URL_KEY_BYTES_MAX
+                && engine.longest_ordered_key(worker, database) <= CURSOR_KEY_BYTES_MAX
         };
         list.cursor.is_none() && !list.prefix.is_empty() && self.has_keys() && self.with_worker(is_indexed)
     }

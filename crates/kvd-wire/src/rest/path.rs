@@ -26,7 +26,7 @@ const PATH_KEY_BYTES_MAX: usize = 1024;
 
 /// The longest key that is sent in a URL. It takes 64,171 bytes in base64url, which leaves the rest of
 /// [`kvd_types::URL_BYTES_MAX`] for the scheme and host that a proxy needs.
-pub const URL_KEY_BYTES_MAX: usize = 47 << 10;
+pub(crate) const URL_KEY_BYTES_MAX: usize = 47 << 10;
 
 /// The characters to percent-encode: all except the unreserved characters of RFC 3986.
 pub(crate) const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
