@@ -232,13 +232,6 @@ impl CommandSpec {
         self.keys.first != 0 || self.flags.has(Flags::MOVABLE_KEYS)
     }
 
-    /// Returns the keys that `request` names, including the KEYS of a script. A script with an invalid number of keys has none.
-    pub fn keys_of<'r>(&self, request: &Request<'r>) -> impl Iterator<Item = &'r [u8]> + use<'r> {
-        let count = self.flags.has(Flags::MOVABLE_KEYS).then(|| super::number::integer(request.get(2))).flatten();
-        let count = count.and_then(|count| usize::try_from(count).ok()).filter(|count| *count <= request.from(3).len());
-        self.keys.of(request).chain(request.from(3).take(count.unwrap_or(0)))
-    }
-
     /// Returns whether the command is PUBLISH or SPUBLISH.
     pub fn publishes(&self) -> bool {
         matches!(self.name, "publish" | "spublish")

@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn error_codes_are_bounded_and_hold_no_text() {
+    fn error_codes_are_bounded_and_omit_the_message() {
         let (worker, mut totals) = (WorkerCounters::default(), Totals::default());
         for message in ["NOPERM no", "NOPERM", "ERR x", "hunter2 is wrong", "", &"A".repeat(33)] {
             worker.count_resp_error(message.as_bytes());

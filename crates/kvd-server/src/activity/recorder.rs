@@ -7,6 +7,7 @@
 use std::cell::Cell;
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -108,7 +109,10 @@ impl Recorder {
         gets.last_duration_us.set(duration_us);
         let each_key: EachKey<'_> = &|index, see| see(database, keys[index]);
         if self.activity.slow_log.is_slow(duration_us) {
-            self.log_slow(&Finished { operation, count: keys.len(), duration, client, keys: Some(each_key) });
+            self.log_slow(
+                &Finished { operation, count: keys.len(), duration, client, keys: Some(each_key) },
+                &mut Vec::new(),
+            );
         }
         self.sample_keys(&gets.sampler, keys.len(), each_key, self.activity.slow_log.is_slow(FAST_GETS_US_MAX));
     }
@@ -116,17 +120,29 @@ impl Recorder {
     /// Records a non-empty group of requests that were timed.
     #[inline]
     pub(crate) fn record(&self, finished: &Finished<'_>) {
+        self.record_once(finished, &mut Vec::new());
+    }
+
+    /// Like [`Recorder::record`], but adds an operation to the slow log only if it is not in `logged` yet. One slow commit
+    /// delays a whole pipeline, whose requests would otherwise displace all other entries.
+    #[inline]
+    pub(crate) fn record_once(&self, finished: &Finished<'_>, logged: &mut Vec<Operation>) {
         let (counters, duration_us) = (self.counters.of(finished.operation), micros(finished.duration));
         counters.requests.add(finished.count);
         counters.time(duration_us, finished.count);
         if self.activity.slow_log.is_slow(duration_us) {
-            self.log_slow(finished);
+            self.log_slow(finished, logged);
         }
         if let Some(each_key) = finished.keys
             && self.sampler.is_due()
         {
             self.sample_keys(&self.sampler, finished.count, each_key, false);
         }
+    }
+
+    /// Returns whether a duration reaches the slow log's threshold.
+    pub(crate) fn is_slow(&self, duration: Duration) -> bool {
+        self.activity.slow_log.is_slow(micros(duration))
     }
 
     /// Counts a request whose duration depends on its client.
@@ -143,13 +159,20 @@ impl Recorder {
     }
 
     #[cold]
-    fn log_slow(&self, finished: &Finished<'_>) {
-        for index in 0..finished.count {
+    fn log_slow(&self, finished: &Finished<'_>, logged: &mut Vec<Operation>) {
+        let add = |requests: Range<usize>| {
             let mut keys = SlowKeys::default();
             if let Some(each_key) = finished.keys {
-                each_key(index, &mut |database, key| keys.add(database, key));
+                requests.for_each(|index| each_key(index, &mut |database, key| keys.add(database, key)));
             }
             self.activity.slow_log.add(finished.operation, micros(finished.duration), keys, finished.client);
+        };
+        if self.is_slow(Duration::ZERO) {
+            // A threshold of zero asks for every request.
+            (0..finished.count).for_each(|index| add(index..index + 1));
+        } else if !logged.contains(&finished.operation) {
+            logged.push(finished.operation);
+            add(0..finished.count);
         }
     }
 

@@ -8,9 +8,10 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use kvd_resp::commands::{self, CommandSpec};
-use kvd_resp::parse::Requests;
+use kvd_resp::parse::{Request, Requests};
 use kvd_types::Database;
 
+use super::access::access_of;
 use super::session::Session;
 use crate::activity::{Finished, Operation, SeeKey};
 
@@ -85,20 +86,28 @@ impl Stopwatch {
             // The wait belongs to the completed laps, not to the requests that follow them.
             self.start = self.start.map(|start| start + waited);
         }
+        let recorder = &session.service.worker.recorder;
+        // The commands that are in the slow log already with this duration, or because of the shared wait.
+        let mut logged = Vec::new();
         for lap in self.earlier.iter().chain([&last]) {
-            let record = |spec: Option<&CommandSpec>, group: Range<usize>| {
+            if !logged.is_empty() && recorder.is_slow(lap.duration) {
+                logged.clear();
+            }
+            let mut record = |spec: Option<&'static CommandSpec>, group: Range<usize>| {
                 let keyed = spec.filter(|spec| spec.has_keys()).zip(lap.database);
                 let each_key = |index, see: SeeKey<'_>| {
-                    let Some((spec, database)) = keyed else { return };
-                    spec.keys_of(&requests.get(group.start + index)).for_each(|key| see(database, key));
+                    keyed
+                        .iter()
+                        .for_each(|(spec, database)| keys_of(spec, requests.get(group.start + index), *database, see));
                 };
-                session.service.worker.recorder.record(&Finished {
+                let finished = Finished {
                     operation: Operation::of_command(spec),
                     count: group.len(),
                     duration: lap.duration + waited,
                     client: session.client.entry.address,
                     keys: if keyed.is_some() { Some(&each_key) } else { None },
-                });
+                };
+                recorder.record_once(&finished, &mut logged);
             };
             match lap.spec {
                 Some(spec) => record(Some(spec), lap.requests.clone()),
@@ -107,4 +116,19 @@ impl Stopwatch {
         }
         self.earlier.clear();
     }
+}
+
+/// Calls `see` with the keys of a request. The request is parsed again, because a position in a malformed request can hold a
+/// value instead of a key, and because COPY names a key in another database.
+fn keys_of(spec: &'static CommandSpec, request: Request<'_>, database: Database, see: SeeKey<'_>) {
+    let Ok(plan) = spec.plan(&request.in_database(database)) else { return };
+    // A command such as GETSET runs as several commands on the same key.
+    let mut first: Option<(Database, Box<[u8]>)> = None;
+    access_of(&plan, database).each_key(&mut |database, key, _| match &first {
+        Some((first_database, first_key)) if (*first_database, key) == (database, &**first_key) => {}
+        _ => {
+            first.get_or_insert_with(|| (database, key.into()));
+            see(database, key);
+        }
+    });
 }

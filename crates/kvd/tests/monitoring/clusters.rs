@@ -104,5 +104,5 @@ fn node_of_the_client_records_a_forwarded_request() {
     assert_eq!(keys(&get(&nodes[0], "/v1/popular")).len(), 0);
     assert!(nodes.iter().all(|node| metrics(node)["kvd_fsync_duration_seconds_count"] > 0.0));
     assert_eq!(connection.run_line("CONFIG SET slowlog-log-slower-than 777"), "OK");
-    assert!(nodes.iter().all(|node| get(node, "/v1/slow")["threshold_us"] == 777));
+    nodes.until_health(0, |_| nodes.iter().all(|node| get(node, "/v1/slow")["threshold_us"] == 777));
 }

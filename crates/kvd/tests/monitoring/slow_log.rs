@@ -60,6 +60,7 @@ fn every_path_logs_its_keys_and_no_other_argument() {
         "SCRIPT LOAD hidden",
         "EVAL hidden 2 hidden",
         "MSET a hidden b hidden",
+        "MSET a b hidden",
         "MULTI",
         "SELECT 3",
         "SET queued hidden",
@@ -119,6 +120,17 @@ fn entries_are_bounded_in_number_and_size() {
     assert_eq!(get(&server, "/v1/slow?limit=1")["entries"].as_array().unwrap().len(), 1);
     assert_eq!(ask(server.address(), "DELETE /v1/slow", b"").status, 204);
     assert_eq!(get(&server, "/v1/slow")["entries"].as_array().unwrap().len(), 1, "only the DELETE itself is left");
+}
+
+#[test]
+fn a_pipeline_that_waits_for_one_commit_does_not_fill_the_log() {
+    let server = Server::start_with(&["--fsync", "always", "--set", "slow_log.threshold=2us"]);
+    let mut connection = resp(&server);
+    pipeline(&mut connection, &[&["SET", "a", "1"][..], &["INCR", "b"]].repeat(16));
+    for operation in ["set", "incr"] {
+        // Each lap of up to 16 requests can be slow by itself, and the pipeline can arrive in parts.
+        assert!((1..=4).contains(&logged(&server, "resp", operation).len()), "{}", get(&server, "/v1/slow"));
+    }
 }
 
 #[test]

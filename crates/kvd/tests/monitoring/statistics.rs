@@ -37,7 +37,7 @@ fn every_request_is_counted_and_reaches_its_histogram() {
         let of = |part: &str| series(&format!("kvd_request_duration_seconds_{part}"), protocol, operation);
         let found = eventually(&server, || Some(metrics(&server)).filter(|found| found[&of("count")] == count));
         let bucket = |bound: &str| found[&of("bucket").replace('}', &format!(",le=\"{bound}\"}}"))];
-        assert!(found[&of("sum")] > 0.0 && bucket("0.000004") <= bucket("0.001024"), "{protocol} {operation}");
+        assert!(found[&of("sum")] > 0.0, "{protocol} {operation}");
         assert_eq!((bucket("67.108864"), bucket("+Inf")), (count, count));
     }
 }

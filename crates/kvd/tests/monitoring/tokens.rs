@@ -1,5 +1,7 @@
 //! Tests that hot keys and slow requests show a client only what its token may read.
 
+use std::collections::BTreeSet;
+
 use kvd_testkit::RespConnection;
 use serde_json::Value;
 
@@ -13,7 +15,7 @@ fn reports_show_only_readable_keys() {
     let (reader, monitor) =
         (server.token(&["create", "reader", "--read=app/", "--db=0"]), server.token(&["create", "monitor"]));
     let mut admin = server.resp(&server.admin);
-    for line in ["MGET private app/a", "SELECT 1", "EXISTS app/elsewhere"] {
+    for line in ["MGET private app/a", "COPY private app/elsewhere DB 1", "SELECT 1", "EXISTS app/elsewhere"] {
         admin.run_line(line);
     }
     RespConnection::open(server.server.resp_address()).run_line("GET unauthenticated");
@@ -25,7 +27,10 @@ fn reports_show_only_readable_keys() {
         (&reader, &["app/a"], &["app/a"]),
         (&monitor, &[], &[]),
     ] {
-        assert_eq!(keys(&get(secret, "/v1/popular")), popular);
+        assert_eq!(
+            BTreeSet::from_iter(keys(&get(secret, "/v1/popular"))),
+            BTreeSet::from_iter(popular.iter().copied())
+        );
         let log = get(secret, "/v1/slow");
         let is_mget = |entry: &&Value| entry["operation"] == "mget";
         let entry = log["entries"].as_array().unwrap().iter().find(is_mget).unwrap();
