@@ -76,8 +76,9 @@ export function useEditor(place, onWrite) {
     if (!value || !editable || text === undefined) return false;
     const seen = conflict ? conflict.theirs : value;
     const bytes = editable.encode(text);
-    const mine = { ...value, bytes, size: bytes.length, expiresAt: seen?.expiresAt };
-    const version = await writeValue(place, seen, { body: bytes, contentType: value.contentType }).catch(nullFor(412));
+    const { contentType } = seen ?? value;
+    const mine = { ...value, bytes, size: bytes.length, contentType, expiresAt: seen?.expiresAt };
+    const version = await writeValue(place, seen, { body: bytes, contentType }).catch(nullFor(412));
     if (!version) {
       setConflict({ theirs: await readValue(place, { length: EDITABLE_BYTES_MAX }), mine });
       return false;

@@ -60,6 +60,7 @@ export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
       return html`
         <p class="notice" role="alert">
           ${conflict.theirs ? "Someone else has changed this key." : "This key was deleted or has expired."} Nothing was saved.
+          ${!conflict.theirs && " If you overwrite it, it will not have its old expiry."}
         </p>
         <${Comparison} left=${conflict.theirs} leftTitle="Their version" right=${conflict.mine} rightTitle="Your version" />
         <div class="bar">
