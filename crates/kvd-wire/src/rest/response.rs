@@ -304,7 +304,9 @@ impl ResponseBuilder {
             }
             (Rule::Expire { .. }, None) => Err(Problem::missing_key(revision)),
             (Rule::Expire { .. }, Some(entry)) if self.returning.is_some() => {
-                shown(self.message(revision, &TtlAnswer::new(store, key, &entry)))
+                let mut response = self.message(revision, &TtlAnswer::new(store, key, &entry));
+                response.headers_mut().extend(store.etag(entry.revision).map(|etag| (ETAG, quoted(etag))));
+                shown(response)
             }
             (Rule::Expire { .. }, Some(entry)) => {
                 Ok(bodiless(StatusCode::NO_CONTENT, store.etag(entry.revision), revision))

@@ -404,7 +404,7 @@ pub(crate) static ROUTES: &[Route] = &[
 
 const EXPIRED: &[ResponseSpec] = &[
     answer(204, "Done", ResponseContent::Version),
-    answer(200, "The new expiry, if requested", ResponseContent::Message("Expiry", &["Preference-Applied"])),
+    answer(200, "The new expiry, if requested", ResponseContent::Message("Expiry", &["ETag", "Preference-Applied"])),
 ];
 
 const FILE: &[(&str, &str)] = &[("application/x-ndjson", "ExportLines"), ("application/cbor-seq", "Any")];
