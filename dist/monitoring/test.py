@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Tests kvd's metrics, the alert rules and the Grafana dashboard with promtool and a real Prometheus.
+"""Tests kvd's metrics, the alert rules and the Grafana dashboard with promtool, a real Prometheus and redis_exporter.
 
 Prometheus scrapes a standalone server, a cluster of three members and a partitioned node under a light load. Then one member is
 killed, so that the metrics and alerts for failures also have data. All servers listen on loopback addresses.
@@ -15,6 +15,7 @@ import math
 import os
 import re
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
@@ -29,6 +30,11 @@ HERE = Path(__file__).resolve().parent
 RULES, RULE_TESTS, DASHBOARD = HERE / "alerts.yml", HERE / "alerts.test.yml", HERE / "dashboard.json"
 TIMEOUT_S = 120
 PORTS = itertools.count(17_490)
+# The metrics in redis_exporter's own dashboard, followed by those for latency, errors and slow requests.
+EXPORTED = """up commands_processed_total uptime_in_seconds connected_clients blocked_clients memory_used_bytes memory_max_bytes
+    commands_total commands_duration_seconds_total keyspace_hits_total keyspace_misses_total net_input_bytes_total net_output_bytes_total
+    db_keys db_keys_expiring expired_keys_total evicted_keys_total
+    latency_percentiles_usec latency_spike_last errors_total slowlog_length memory_used_peak_bytes""".split()
 # The user's own configuration must not affect the servers.
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("KVD_")} | {"KVD_CONFIG": "/dev/null"}
 
@@ -40,19 +46,19 @@ def run(*command: object, stdin: str = "", directory: Path | None = None) -> Non
         sys.exit(f"error: {' '.join(words)} exited with {done.returncode}:\n{done.stdout}{done.stderr}")
 
 
-def install_prometheus(work: Path) -> None:
-    """Unpacks Debian's package into `work` if Prometheus is missing. Installing the package would also start a service."""
+def install_programs(work: Path) -> None:
+    """Unpacks Debian's packages into `work` if a program is missing. Installing a package would also start a service."""
     ENVIRONMENT["PATH"] += f"{os.pathsep}{work / 'usr/bin'}"
-    for program in ["prometheus", "promtool"]:
+    for program in ["prometheus", "promtool", "prometheus-redis-exporter"]:
         if shutil.which(program, path=ENVIRONMENT["PATH"]):
             continue
         if not shutil.which("apt-get"):
-            sys.exit(f"error: {program} is missing: install Prometheus, and add prometheus and promtool to PATH")
+            sys.exit(f"error: {program} is missing: install it, and add it to PATH")
         print(f"unpacking Debian's {program} package into {work}")
         if os.geteuid() == 0:
             run("apt-get", "update")
         work.mkdir(parents=True, exist_ok=True)
-        # Debian 12 has both programs in the package prometheus. Later releases have a package for each program.
+        # Debian 12 has promtool in the package prometheus. Later releases have a package for each program.
         run("apt-get", "download", program, directory=work)
         for package in work.glob("*.deb"):
             run("dpkg-deb", "--extract", package, work)
@@ -247,15 +253,40 @@ def check_with_prometheus(lab: Lab) -> None:
     print(f"all {len(rules)} rules use existing metrics, and a killed member activates {', '.join(sorted(expected))}")
 
 
+def check_redis_exporter(lab: Lab) -> None:
+    resp, exporter = free_address(), free_address()
+    server = lab.spawn("exported", lab.kvd, "serve", "--in-memory", "--listen", "127.0.0.1:0", "--resp", resp)
+    if not (server.stdout and server.stdout.readline()):
+        sys.exit(f"error: kvd did not start:\n{(lab.directory / 'exported.log').read_text()}")
+    host, port = resp.split(":")
+    with socket.create_connection((host, int(port)), TIMEOUT_S) as connection, connection.makefile("rb") as replies:
+        for command in ["CONFIG SET slowlog-log-slower-than 0", "SET a 1 EX 1000", "INCRBY a x"]:
+            connection.sendall(f"{command}\r\n".encode())
+            replies.readline()
+    lab.spawn("exporter", "prometheus-redis-exporter", f"-redis.addr={resp}", f"-web.listen-address={exporter}")
+
+    def missing() -> list[str]:
+        try:
+            text = request(exporter, "GET", "/metrics")
+        except ConnectionRefusedError:
+            return ["the exporter does not listen"]
+        return sorted(set(EXPORTED) - set(re.findall(r"^redis_(\w+)", text, re.MULTILINE)))
+
+    wait_until_none("redis_exporter lacks these metrics", missing)
+    print(f"redis_exporter reports all {len(EXPORTED)} expected metrics")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--bin-dir", type=Path, required=True, help="the directory of kvd and kvcli")
-    parser.add_argument("--work", type=Path, required=True, help="where to unpack Prometheus if it is not installed")
+    parser.add_argument("--work", type=Path, required=True, help="where to unpack the programs that are not installed")
     arguments = parser.parse_args()
-    install_prometheus(arguments.work.resolve())
+    install_programs(arguments.work.resolve())
     check_rule_files()
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as cleanup:
-        check_with_prometheus(Lab(arguments.bin_dir.resolve() / "kvd", Path(directory), cleanup))
+        lab = Lab(arguments.bin_dir.resolve() / "kvd", Path(directory), cleanup)
+        check_redis_exporter(lab)
+        check_with_prometheus(lab)
 
 
 if __name__ == "__main__":
