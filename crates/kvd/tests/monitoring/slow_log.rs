@@ -85,7 +85,7 @@ fn every_path_logs_its_keys_and_no_other_argument() {
     );
     for (protocol, operation, expected) in [
         ("resp", "get", vec!["0: fast"; 100]),
-        ("resp", "mset", vec!["0: a b"]),
+        ("resp", "mset", vec!["0: a b", "0: "]),
         ("resp", "set", vec!["3: queued"]),
         ("resp", "unknown", vec!["0: "; 2]),
         ("http", "put", vec!["0: plain", "2: other"]),
