@@ -26,8 +26,26 @@ const INTERVALS: usize = 30;
 /// The shortest period over which a rate is computed.
 const WINDOW_MIN: Duration = Duration::from_secs(1);
 
-/// Keys, each with its estimated number of requests.
-type Counts = Vec<(LoggedKey, f64)>;
+/// The number of samples from which an estimate is reported. With fewer, a rare key that was sampled by chance would appear
+/// to have all the requests that its samples stand for.
+const SAMPLES_MIN: usize = 3;
+
+/// The number of requests for a key.
+#[derive(Clone, Copy, Default)]
+struct Estimate {
+    requests: f64,
+    /// The number of samples on which the estimate rests.
+    samples: usize,
+}
+
+type Counts = Vec<(LoggedKey, Estimate)>;
+
+impl Estimate {
+    /// Returns whether there are enough samples, or each sample stands only for itself.
+    fn is_reliable(&self) -> bool {
+        self.samples >= SAMPLES_MIN || self.requests <= self.samples as f64
+    }
+}
 
 pub(crate) struct HotKeys {
     reservoirs: Box<[Padded]>,
@@ -53,18 +71,21 @@ struct Window {
 }
 
 impl Reservoir {
-    fn estimates(self) -> impl Iterator<Item = (LoggedKey, f64)> {
+    fn estimates(self) -> impl Iterator<Item = (LoggedKey, Estimate)> {
         let scale = self.offered as f64 / self.kept.len() as f64;
-        self.kept.into_iter().map(move |(key, requests)| (key, requests * scale))
+        self.kept.into_iter().map(move |(key, one)| (key, Estimate { requests: one.requests * scale, ..one }))
     }
 }
 
 /// Adds up the requests of each key, and sorts the hottest key first.
-fn merge(counts: impl Iterator<Item = (LoggedKey, f64)>) -> Counts {
-    let mut sums = HashMap::<_, f64>::new();
-    counts.for_each(|(key, requests)| *sums.entry(key).or_default() += requests);
+fn merge(counts: impl Iterator<Item = (LoggedKey, Estimate)>) -> Counts {
+    let mut sums = HashMap::<_, Estimate>::new();
+    for (key, Estimate { requests, samples }) in counts {
+        let sum = sums.entry(key).or_default();
+        *sum = Estimate { requests: sum.requests + requests, samples: sum.samples + samples };
+    }
     let mut sums = Vec::from_iter(sums);
-    sums.sort_unstable_by(|one, other| other.1.total_cmp(&one.1).then_with(|| one.0.cmp(&other.0)));
+    sums.sort_unstable_by(|one, other| other.1.requests.total_cmp(&one.1.requests).then_with(|| one.0.cmp(&other.0)));
     sums
 }
 
@@ -83,7 +104,7 @@ impl HotKeys {
         below: impl FnOnce(usize) -> usize,
     ) {
         let Reservoir { kept, offered } = &mut *locked(&self.reservoirs[worker].0);
-        let sample = || (LoggedKey::new(database, key), requests as f64);
+        let sample = || (LoggedKey::new(database, key), Estimate { requests: requests as f64, samples: 1 });
         *offered += 1;
         if kept.len() < RESERVOIR_KEYS {
             kept.push(sample());
@@ -111,12 +132,13 @@ impl HotKeys {
         let complete = window.intervals.iter().flat_map(|(_, counts)| counts.iter().cloned());
         let hottest = merge(complete.chain(self.reservoirs.iter().flat_map(|one| locked(&one.0).clone().estimates())));
         drop(window);
-        let readable = hottest.into_iter().filter_map(|(logged, requests)| {
-            let mut key = PopularKey::default();
-            (key.key, key.db) = (logged.report_to(principal)?, logged.database.number());
-            key.requests_per_second = requests / length.as_secs_f64();
-            Some(key)
-        });
+        let readable =
+            hottest.into_iter().filter(|(_, estimate)| estimate.is_reliable()).filter_map(|(logged, estimate)| {
+                let mut key = PopularKey::default();
+                (key.key, key.db) = (logged.report_to(principal)?, logged.database.number());
+                key.requests_per_second = estimate.requests / length.as_secs_f64();
+                Some(key)
+            });
         let mut answer = PopularAnswer::default();
         (answer.window_ms, answer.keys) = (length.as_millis() as u64, readable.take(limit).collect());
         answer
@@ -136,7 +158,7 @@ mod tests {
         }
         hot.end_interval();
         let report = hot.report(&Principal::Anyone, usize::MAX);
-        assert_eq!((&report.keys[0].key.bytes[..], report.keys.len()), (&b"hot"[..], INTERVAL_KEYS));
+        assert_eq!((&report.keys[0].key.bytes[..], report.keys.len()), (&b"hot"[..], 1), "rare keys are not reported");
         let requests = report.keys[0].requests_per_second * report.window_ms as f64 / 1_000.0;
         assert!((20_000.0..30_000.0).contains(&requests), "{requests}");
         (0..INTERVALS).for_each(|_| hot.end_interval());
