@@ -22,6 +22,8 @@ const LIST_HEIGHT_MIN: usize = 4;
 /// The full block is not used, because it would touch the chart above.
 const BARS: [char; 7] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇'];
 
+const UNHEALTHY: &str = "The store is not healthy. Run `kvcli status` for the reasons.";
+
 const BOLD: Style = Style::new().bold();
 const DIM: Style = Style::new().dimmed();
 const RED: Style = AnsiColor::Red.on_default();
@@ -32,6 +34,7 @@ pub(crate) struct Activity {
     pub(crate) version: String,
     pub(crate) uptime_s: u64,
     pub(crate) memory_bytes_max: Option<u64>,
+    pub(crate) is_healthy: bool,
     pub(crate) history: SamplesAnswer,
     pub(crate) hot_keys: PopularAnswer,
     pub(crate) slow: SlowAnswer,
@@ -134,6 +137,9 @@ impl Frame<'_> {
             lines.extend(self.error.is_none().then(|| plain("connecting")));
             return lines;
         };
+        if !activity.is_healthy {
+            lines.extend(wrap(UNHEALTHY.split(' '), " ", width).into_iter().map(|line| styled(RED, line)));
+        }
         lines.extend(wrapped(Style::new(), &activity.summary()));
         lines.push(plain(""));
 
@@ -269,6 +275,7 @@ mod tests {
         });
         let keys: Vec<Value> = (0..40).map(key).collect();
         Activity {
+            is_healthy: true,
             version: "9.9.9".into(),
             uptime_s: 90,
             memory_bytes_max: None,
@@ -336,6 +343,15 @@ mod tests {
                     );
                 }
             }
+        }
+    }
+
+    #[test]
+    fn an_unhealthy_store_is_reported() {
+        for is_healthy in [true, false] {
+            let activity = Activity { is_healthy, ..activity() };
+            let frame = Frame { url: "http://a", activity: Some(&activity), error: None, colour: false };
+            assert_eq!(frame.snapshot().contains(&UNHEALTHY.to_owned()), !is_healthy);
         }
     }
 }

@@ -69,6 +69,7 @@ pub(crate) fn start_demo(partitions: Option<Partitions>) -> anyhow::Result<ExitC
   kvcli set greeting=hello
   kvcli --url http://127.0.0.1:7482 get greeting
   kvcli status
+The web console is at http://127.0.0.1:7481/ui/
 Stop the cluster with `kvd cluster try --stop`",
     )?;
     if first.dir().join(PARTITIONS_DIR).exists() {

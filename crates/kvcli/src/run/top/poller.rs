@@ -32,6 +32,7 @@ pub(super) fn fetch(client: &Client, limit: usize, before: Option<Activity>) -> 
         version: info.version.into_owned(),
         uptime_s: info.uptime_s,
         memory_bytes_max: info.limits.memory_bytes_max,
+        is_healthy: client.health()?.healthy,
         history,
         hot_keys: client.hot_keys(limit)?,
         slow: client.slow_log(limit)?,
