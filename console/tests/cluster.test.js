@@ -5,7 +5,7 @@ import { test } from "node:test";
 
 import { button, download, editor, go, keyHash, listed, region, sees } from "./support/browser.js";
 import { review } from "./support/review.js";
-import { addMember, eventually, startCluster } from "./support/server.js";
+import { eventually, startCluster } from "./support/server.js";
 import { inTab } from "./support/suite.js";
 
 /** Requests fail while members are down. */
@@ -50,16 +50,25 @@ test("a cluster's members, roles and lag are shown, even without a quorum", asyn
     await third.kill();
     await first.set("missed", "x");
     await sees(members, "Not healthy");
-    await sees(members.getByRole("row").filter({ hasText: third.peerAddress }), /^[1-9]\d* entr/);
+    const stopped = members.getByRole("row").filter({ hasText: third.peerAddress });
+    await sees(stopped, "unreachable");
+    assert.equal(await stopped.locator("td:nth-child(4)").textContent(), "unknown");
     await review(page, "cluster");
 
     await first.kill();
     await page.reload();
     await sees(members, "no-leader");
+    await eventually(async () =>
+      assert.deepEqual(await members.locator("td.number").allTextContents(), Array(6).fill("unknown")),
+    );
+    await go(page, "#overview");
+    await sees(page, "The leader records writes and scans");
+    await sees(page.locator(".banner"), "cannot reach a leader");
+    await page.getByRole("img", { name: "Not healthy" }).waitFor();
   });
 });
 
-test("a partitioned store shows its map and the moves in progress", async (t) => {
+test("a partitioned store shows its map, and tells moves from outages", async (t) => {
   const [first, second, third] = await startCluster(t, "--partitions=8");
   await inTab(second, { failures }, async (page) => {
     await useEveryView(page, first);
@@ -68,17 +77,24 @@ test("a partitioned store shows its map and the moves in progress", async (t) =>
     await eventually(async () => assert.equal(await partitions.locator(".cells .leader").count(), 8));
     assert.equal(await partitions.locator(".cells .replica").count(), 16);
 
-    // Stopping the new node keeps its copies from finishing, so the moves stay visible.
-    await first.fill(20_000, (index) => `key/${index}`);
-    const fourth = await addMember(t, first);
-    await eventually(async () =>
-      assert.match(JSON.stringify((await first.json("partitions")).nodes), new RegExp(fourth.peerAddress)),
-    );
-    await fourth.kill();
-    await sees(partitions, /copy to node \d+/);
-    await partitions.locator(".cells .arriving").first().waitFor();
-    await sees(partitions, third.peerAddress);
-    await sees(partitions, "unreachable");
+    // A real move ends too quickly to be seen reliably, so the response is changed to lack a replica.
+    const moving = await second.json("partitions");
+    const [{ wanted }] = moving.partitions;
+    moving.partitions[0].replicas = wanted.slice(0, -1);
+    await page.route("**/v1/partitions", (route) => route.fulfill({ json: moving }));
+    await sees(partitions, `copy to node ${wanted.at(-1)}`);
+    assert.equal(await partitions.locator(".cells .arriving").count(), 1);
     await review(page, "partitions");
+    await page.unrouteAll({ behavior: "wait" });
+
+    await third.kill();
+    await sees(partitions, /^8 partitions, 8 with an unreachable node$/);
+    await sees(partitions.locator(".node").filter({ hasText: third.peerAddress }), "Keys and size unknown");
+    await review(page, "partitions-outage");
+
+    await first.kill();
+    await sees(partitions, /^8 partitions, 8 without a leader, 8 with an unreachable node$/);
+    await eventually(async () => assert.equal(await partitions.locator(".cells .unreachable").count(), 16));
+    assert.equal(await partitions.locator(".cells .arriving").count(), 0);
   });
 });

@@ -45,6 +45,25 @@ test("two tabs that change one key both see the other's change", async (t) => {
   );
 });
 
+test("a conflict can be merged in the editor, and invalid JSON is saved with a warning", async (t) => {
+  const server = await startServer(t);
+  const json = { "Content-Type": "application/json" };
+  await server.set("key", "[]", json);
+  await inTab(server, { hash: keyHash("key"), failures: /412/ }, async (page) => {
+    await editor(page).waitFor();
+    await server.set("key", '["theirs"]', json);
+    await save(page, '["mine"]');
+    await button(page, "Back to the editor").click();
+    assert.equal(await editor(page).inputValue(), '["mine"]');
+    assert.equal(await region(page, "Their version").textContent(), '["theirs"]');
+    assert.equal(await page.getByText("Not valid JSON").count(), 0);
+    await save(page, '["mine" "theirs"]');
+    await sees(page, "Saved.");
+    await sees(page, "Not valid JSON");
+    assert.equal(String(await server.get("key")), '["mine" "theirs"]');
+  });
+});
+
 test("delete, expiry, replace, restore and create do not override an unseen change", async (t) => {
   const server = await startServer(t, "--history", "5");
   await server.set("key", "old");
@@ -84,6 +103,9 @@ test("a draft survives navigation, and is still checked against the version that
     assert.equal(await editor(page).inputValue(), "draft");
     await button(page, "Save").click();
     await sees(page, "deleted or has expired");
+    await button(page, "Discard my changes").waitFor();
+    await button(page, "Back to the editor").click();
+    await button(page, "Save").click();
     await button(page, "Overwrite with mine").click();
     await sees(page, "Saved.");
     assert.equal(String(await server.get("key")), "draft");

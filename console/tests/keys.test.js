@@ -19,6 +19,7 @@ test("unusual keys are created, found, saved and copied for kvcli unchanged", as
   const cases = [
     ["a//b", "a//b"],
     ["..", ".."],
+    ["a b ", "a b\\x20"],
     [Buffer.from([0, 0xff]), "\\x00\\xff"],
     ["<img src=x onerror=alert(1)>", "<img src\\=x onerror\\=alert(1)>"],
     ["\ufeff%2F?#+ é\u202e\\,\r\n", "\\xef\\xbb\\xbf%2F?#+ é\\xe2\\x80\\xae\\\\\\,\\x0d\\n"],
@@ -95,13 +96,14 @@ test("deleting a folder requires its name", async (t) => {
   for (const key of ["logs/a", "logs/b/c", "logs2"]) await server.set(key, "x");
   await inTab(server, { hash: keyHash("logs/a") }, async (page) => {
     await button(page, "Delete folder").click();
-    await page.getByLabel("Type the folder's name").fill("logs");
+    await page.getByLabel("Type logs/ to confirm").fill("logs");
     await page.keyboard.press("Enter");
     await sees(page, "does not match");
     assert.equal((await server.keys()).length, 3);
-    await page.getByLabel("Type the folder's name").fill("logs/");
+    await page.getByLabel("Type logs/ to confirm").fill("logs/");
     await page.keyboard.press("Enter");
     await lists(page, ["logs2"]);
+    await sees(page, "Deleted 2 keys from logs/");
     assert.deepEqual(await server.keys(), ["logs2"]);
   });
 });

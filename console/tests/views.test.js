@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
+import { gzipSync } from "node:zlib";
 
 import { button, chooseFile, download, editor, region, sees } from "./support/browser.js";
 import { Server, encode, eventually, startServer } from "./support/server.js";
@@ -92,13 +93,62 @@ test("the Server view lists the settings in effect, reloads them and takes a sna
   });
 });
 
+test("the Overview reports a full store, and shows no metrics for a server that is down", async (t) => {
+  const server = await startServer(t, "--in-memory", "--max-memory", "32MiB");
+  await assert.rejects(async () => {
+    for (let index = 0; index < 40; index++) await server.set(`large/${index}`, Buffer.alloc(1_000_000));
+  }, /memory-full/);
+  await inTab(server, { hash: "#overview", failures: /net::ERR_/ }, async (page) => {
+    await sees(page, "Memory is nearly full");
+    await sees(region(page, "Memory").locator(".series-1"), "32 MiB");
+    await server.kill();
+    await sees(region(page, "Requests per second"), "no current data");
+    await sees(region(page, "Hot keys"), "No current data");
+  });
+});
+
+test("a file that is not a complete export is rejected before any key is written", async (t) => {
+  const server = await startServer(t);
+  await server.set("key", "exported");
+  const [json, cbor] = [String(await server.kvcli("export")), await server.kvcli("export", "--format", "cbor")];
+  await server.set("key", "live");
+  const exportOf = (/** @type {string[]} */ ...items) => `{"kvd_export":1}\n${items.join("\n")}\n{"end":true,"items":2}\n`;
+  const item = '{"key":"key","value":"imported"}';
+  /** @type {[string | Buffer, string | RegExp][]} */
+  const cases = [
+    [json.slice(0, json.lastIndexOf('{"end"')), "is truncated"],
+    ["", "is empty"],
+    [cbor.subarray(0, -1), "is truncated"],
+    [gzipSync(json), "gzip"],
+    [Buffer.from(`\ufeff${json}`, "utf16le"), "UTF-16"],
+    ["key,value\n", "kvcli import"],
+    [exportOf(item), "declares 2 keys, but the file has 1 key"],
+    [exportOf("{}", item), /line 2.*Nothing was imported/i],
+  ];
+  await inTab(server, { hash: "#server", failures: /400|422/ }, async (page) => {
+    await page.getByLabel("Existing keys").selectOption("Overwrite");
+    for (const [content, message] of cases) {
+      await chooseFile(page, content);
+      await button(page, "Import").click();
+      await sees(region(page, "Import"), message);
+      assert.equal(String(await server.get("key")), "live");
+    }
+    await chooseFile(page, `\ufeff${exportOf(item, "", "{}").replaceAll("\n", "\r\n")}`);
+    await button(page, "Import").click();
+    await sees(page, "may have been imported");
+    assert.doesNotMatch(await region(page, "Import").innerText(), /skip/);
+    assert.equal(String(await server.get("key")), "imported");
+  });
+});
+
 test("an export can be imported, and an export that is too large becomes a command", async (t) => {
   const server = await startServer(t);
   const binary = Buffer.from([0, 0xff]);
   await server.set(binary, binary, {}, 4);
   await server.set("kept", "exported");
-  await inTab(server, { hash: "#server", failures: /422/ }, async (page) => {
+  await inTab(server, { hash: "#server" }, async (page) => {
     const exported = await download(page, "Export");
+    await sees(page, "Exported 2 keys");
     const cbor = await server.kvcli("export", "--format", "cbor");
     await server.request("keys?all=true&db=4", { method: "DELETE" });
     await server.set("kept", "newer");
@@ -110,9 +160,6 @@ test("an export can be imported, and an export that is too large becomes a comma
     await page.getByLabel("Existing keys").selectOption("Overwrite");
     await button(page, "Import").click();
     await sees(page, "0 created, 1 replaced");
-    await chooseFile(page, exported.subarray(0, exported.lastIndexOf('{"end"')));
-    await button(page, "Import").click();
-    await sees(page, "may have been imported");
 
     const large = Buffer.alloc(52 << 20);
     for (let index = 0; index < 5; index++) await server.set(`large/${index}`, large);

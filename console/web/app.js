@@ -1,8 +1,9 @@
-// The entry point: the header, the connection banner, and the view that the URL selects.
+// The entry point: the header, the banner for outages, and the view that the URL selects.
 
 import { KeysView } from "./keys/view.js";
 import { getToken } from "./lib/api.js";
 import { clock } from "./lib/format.js";
+import { describeHealth } from "./lib/health.js";
 import { useListener, useShortcuts } from "./lib/hooks.js";
 import { lazy } from "./lib/lazy.js";
 import { html, render, useEffect, useState } from "./lib/preact.js";
@@ -31,7 +32,7 @@ const SHORTCUTS = {
 };
 
 function App() {
-  const { needsToken, onSignIn, info, access, error, unreachableSince } = useSession();
+  const { needsToken, onSignIn, info, access, health, error, unreachableSince } = useSession();
   const route = useRoute(access.databases[0]);
   const [showsHelp, setShowsHelp] = useState(false);
   const views = VIEWS.filter(({ needsKeys }) => !needsKeys || !access.whoami || access.readable.length);
@@ -51,6 +52,17 @@ function App() {
   });
 
   const problem = unreachableSince ? `The server has not responded since ${clock(unreachableSince)}` : error?.message;
+  const isUnhealthy = health?.healthy === false;
+  const state = unreachableSince
+    ? "Not responding"
+    : isUnhealthy
+      ? "Not healthy"
+      : error
+        ? "Failing"
+        : health
+          ? "Healthy"
+          : "Health unknown";
+  const dot = needsToken || !(health || error) ? "dot unknown" : isUnhealthy || error ? "dot down" : "dot";
   const shortcuts = Object.entries(SHORTCUTS).map(([action, keys]) => [action, html`<kbd>${keys}</kbd>`]);
   const isReady = info && (access.whoami || !current.needsKeys);
   return html`
@@ -66,17 +78,25 @@ function App() {
           )}
         </nav>`
       }
-      <span class="host right"><span class=${error && !needsToken ? "dot down" : "dot"} />${location.host}</span>
+      <span class="right ${dot}" role="img" aria-label=${state} title=${state} />
+      <span class="host">${location.host}${isUnhealthy && html` <span class="tag warn">${state}</span>`}</span>
       ${access.whoami?.name && html`<span class="identity quiet">${access.whoami.name}, ${access.summary}</span>`}
       <button class="help" aria-label="Keyboard shortcuts" onClick=${() => setShowsHelp(true)}>?</button>
       ${!needsToken && getToken() && html`<button onClick=${signOut}>Sign out</button>`}
     </header>
-    ${!needsToken && problem && html`<p class="banner" role="alert">${problem}. Retrying…</p>`}
+    ${
+      isUnhealthy
+        ? html`<p class="banner" role="alert">
+          ${describeHealth(health)}${" "}
+          ${current.view !== "server" && html`<a href=${href({ view: "server", db })}>Show the alarms</a>`}
+        </p>`
+        : !needsToken && problem && html`<p class="banner" role="alert">${problem}. Retrying…</p>`
+    }
     ${
       needsToken
         ? html`<${SignIn} onSignIn=${onSignIn} />`
         : isReady
-          ? html`<${current.View} route=${{ ...route, view: current.view }} info=${info} access=${access} />`
+          ? html`<${current.View} route=${{ ...route, view: current.view }} info=${info} access=${access} health=${health} />`
           : html`<main class="centered quiet">Connecting…</main>`
     }
     ${

@@ -1,4 +1,4 @@
-// Tracks whether the server responds and what the token allows, and asks for a token when the server requires one.
+// Tracks whether the server responds, its health and what the token allows, and asks for a token when the server requires one.
 
 import { Access } from "./lib/access.js";
 import { apiEvents, getToken, hasStatus, nullFor, requestJson, setToken } from "./lib/api.js";
@@ -27,6 +27,13 @@ export function useSession() {
     HEARTBEAT_MS,
   );
 
+  /** @type {{ data?: Api.Health, error?: Error }} */
+  const report = useRequest(
+    async (signal) => (needsToken ? undefined : requestJson("health", { signal })),
+    [needsToken],
+    HEARTBEAT_MS,
+  );
+
   // In a cluster, this route needs a leader. The views that show statistics must work without one.
   const whoami = useRequest(
     async (signal) => (needsToken ? undefined : requestJson("whoami", { signal })),
@@ -35,9 +42,10 @@ export function useSession() {
   );
   const access = useMemo(() => new Access(whoami.data), [JSON.stringify(whoami.data)]);
 
-  const error = info.error ?? (whoami.data ? undefined : whoami.error);
+  const error = info.error ?? report.error ?? (whoami.data ? undefined : whoami.error);
   const unreachableSince = hasStatus(error, 0) ? lastResponse.current : undefined;
-  return { needsToken, onSignIn: () => setNeedsToken(false), info: info.data, access, error, unreachableSince };
+  const health = info.error || report.error ? undefined : report.data;
+  return { needsToken, health, onSignIn: () => setNeedsToken(false), info: info.data, access, error, unreachableSince };
 }
 
 /** Reloading the page also drops all data that was read with the token. */

@@ -59,6 +59,8 @@ interface ViewProps {
   route: Route;
   info: Api.Info;
   access: import("./lib/access.js").Access;
+  /** Absent until the first response, and while the request fails. */
+  health?: Api.Health;
 }
 
 declare namespace Api {

@@ -1,6 +1,6 @@
 // The dialogs that create, replace, expire and delete keys.
 
-import { nullFor, request } from "../lib/api.js";
+import { nullFor, requestJson } from "../lib/api.js";
 import { compare, escapeKey, toBase64Url, unescapeKey, utf8 } from "../lib/bytes.js";
 import { html } from "../lib/preact.js";
 import { folderOf, navigate } from "../lib/route.js";
@@ -14,11 +14,16 @@ import { deleteValue, writeExpiry, writeValue } from "./store.js";
  *   onWrite: () => void, onClose: () => void }} ValueProps
  */
 
+const TTL_HINT = "Enter a whole number with one of the units ms, s, m, h or d, such as 30s or 7d.";
+
+/** Replaces the browser's message, which does not explain the format. */
+const explainTtl = (/** @type {FieldEvent} */ { currentTarget: field }) =>
+  field.setCustomValidity(field.validity.patternMismatch ? TTL_HINT : "");
+
 /** @param {{ placeholder: string }} props */
 const TtlField = ({ placeholder }) => html`
   <label>Expires in
-    <input name="ttl" placeholder=${placeholder} pattern="[0-9]+(ms|s|m|h|d)|none"
-      title="A number with a unit, such as 30s, 15m, 12h or 7d" />
+    <input name="ttl" placeholder=${placeholder} pattern="[0-9]+(ms|s|m|h|d)|none" onInput=${explainTtl} />
   </label>`;
 
 /** @param {{ value?: string, placeholder?: string }} props */
@@ -51,18 +56,25 @@ export function NewKeyDialog({ db, start, onCreate, onClose }) {
     <//>`;
 }
 
-/** @param {{ route: Route, onWrite: () => void, onClose: () => void }} props */
-export function DeleteFolderDialog({ route: { db, prefix, delimiter }, onWrite, onClose }) {
+/** @param {{ route: Route, onWrite: () => void, onDeleted: (keys: number) => void, onClose: () => void }} props */
+export function DeleteFolderDialog({ route: { db, prefix, delimiter }, onWrite, onDeleted, onClose }) {
   async function remove(/** @type {Fields} */ { name }) {
-    if (compare(unescapeKey(name), prefix)) throw new Error("The name does not match, so nothing was deleted.");
+    if (compare(unescapeKey(name), prefix))
+      throw new Error(`The text does not match ${escapeKey(prefix)}, so nothing was deleted.`);
     // A failed request may have deleted some of the keys.
-    await request("keys", { method: "DELETE", query: { db, prefix_b64: toBase64Url(prefix) } }).finally(onWrite);
+    const { deleted } = await requestJson("keys", { method: "DELETE", query: { db, prefix_b64: toBase64Url(prefix) } }).finally(
+      onWrite,
+    );
+    onDeleted(deleted);
     navigate({ db, delimiter, prefix: folderOf(prefix.slice(0, -1), delimiter) });
   }
   return html`
     <${Dialog} title="Delete folder" submit="Delete all keys" isDangerous onSubmit=${remove} onClose=${onClose}>
       <p>This deletes every key in database ${db} that starts with <strong><${KeyName} bytes=${prefix} /></strong></p>
-      <label>Type the folder's name to confirm<input name="name" required spellcheck=${false} autocapitalize="off" /></label>
+      <label>
+        <span>Type <strong><${KeyName} bytes=${prefix} /></strong> to confirm</span>
+        <input name="name" required spellcheck=${false} autocapitalize="off" />
+      </label>
     <//>`;
 }
 
@@ -90,7 +102,7 @@ export function ExpiryDialog({ place, value, editor, onWrite, onClose }) {
   return html`
     <${Dialog} title="Change the expiry" submit="Set expiry" onSubmit=${change} onClose=${onClose}>
       <${TtlField} placeholder="Never" />
-      <p class="quiet">Enter a duration such as 30s, 15m, 12h or 7d. Leave the field empty to remove the expiry.</p>
+      <p class="quiet">${TTL_HINT} Leave the field empty to remove the expiry.</p>
     <//>`;
 }
 

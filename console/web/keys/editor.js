@@ -15,6 +15,9 @@ const drafts = new Map();
 
 addEventListener("beforeunload", (event) => drafts.size && event.preventDefault());
 
+/** @param {Value | null} [value] */
+const editableOf = (value) => (value && isComplete(value) && value.size <= EDITABLE_BYTES_MAX ? toEditable(value.bytes) : null);
+
 /**
  * Explains a failed condition.
  * @template T
@@ -39,10 +42,8 @@ export function useEditor(place, onWrite) {
   const value = latest ? latest.value : first.data;
   const [conflict, setConflict] = useState(/** @type {{ theirs: Value | null, mine: Value } | null} */ (null));
   const [, rerender] = useState({});
-  const editable = useMemo(
-    () => (value && isComplete(value) && value.size <= EDITABLE_BYTES_MAX ? toEditable(value.bytes) : null),
-    [value?.bytes],
-  );
+  const editable = useMemo(() => editableOf(value), [value?.bytes]);
+  const [isMerging, setIsMerging] = useState(false);
 
   /**
    * Shows another version or part of the value, and bases the draft on it.
@@ -54,6 +55,17 @@ export function useEditor(place, onWrite) {
     else drafts.delete(id);
     setLatest({ value: next });
     setConflict(null);
+    setIsMerging(false);
+  }
+
+  /**
+   * Returns from a conflict to the draft, and bases the draft on the other writer's version. If that version is missing or is
+   * not editable, the draft keeps its base, so the next save shows the conflict again.
+   */
+  function merge() {
+    if (!conflict || !editableOf(conflict.theirs)) return setConflict(null);
+    show(conflict.theirs);
+    setIsMerging(true);
   }
 
   /** Discards the draft, and reads the current version. */
@@ -97,6 +109,9 @@ export function useEditor(place, onWrite) {
     text: draft?.text ?? editable?.text,
     isDirty: Boolean(draft),
     conflict,
+    /** The text of the other version, while the user merges it into the draft. */
+    theirText: isMerging && draft ? editable?.text : undefined,
+    merge,
     show,
     reload,
     edit,

@@ -51,6 +51,21 @@ export function isJson(text) {
 const INDENT_MAX = 40;
 
 /**
+ * Returns whether a content type promises JSON that the text is not.
+ * @param {string} contentType
+ * @param {string} text
+ */
+export function isInvalidJson(contentType, text) {
+  if (!/^[^;]*[/+]json\s*(;|$)/i.test(contentType)) return false;
+  try {
+    JSON.parse(text);
+    return false;
+  } catch {
+    return true;
+  }
+}
+
+/**
  * Indents valid JSON, and changes only the white space between its tokens.
  * @param {string} text
  */

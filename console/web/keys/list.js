@@ -1,11 +1,11 @@
 // The left side of the Keys view: search, the current path, its entries and the actions on the folder.
 
 import { requestJson } from "../lib/api.js";
-import { EMPTY, startsWith, toBase64Url } from "../lib/bytes.js";
-import { compact, count } from "../lib/format.js";
+import { EMPTY, escapeKey, startsWith, toBase64Url } from "../lib/bytes.js";
+import { compact, count, plural } from "../lib/format.js";
 import { useRequest, useShortcuts } from "../lib/hooks.js";
 import { lazy } from "../lib/lazy.js";
-import { html, useRef, useState } from "../lib/preact.js";
+import { html, useLayoutEffect, useRef, useState } from "../lib/preact.js";
 import { PrefixField } from "../lib/prefix-field.js";
 import { folderOf, href, navigate } from "../lib/route.js";
 import { databaseSize } from "../lib/stats.js";
@@ -42,6 +42,17 @@ export function KeyList({ route, access, writes, onWrite, onCreate }) {
 
   const keyCount = (/** @type {number} */ number) => stats && databaseSize(stats, number).keys;
   const onDelimiter = (/** @type {FieldEvent} */ event) => navigate({ ...route, delimiter: event.currentTarget.value });
+  // Deleting a folder opens its parent, where the result is shown until the user leaves.
+  const [deletion, setDeletion] = useState({ listing: "", message: "" });
+  const listingOf = (/** @type {Bytes} */ bytes) => `${db}/${toBase64Url(bytes)}`;
+  useLayoutEffect(() => {
+    if (deletion.listing && deletion.listing !== listingOf(prefix)) setDeletion({ listing: "", message: "" });
+  }, [listingOf(prefix)]);
+  const onDeleted = (/** @type {number} */ keys) =>
+    setDeletion({
+      listing: listingOf(folderOf(prefix.slice(0, -1), delimiter)),
+      message: `Deleted ${plural(keys, "key")} from ${escapeKey(prefix)}`,
+    });
   const onClose = () => setDialog("");
   return html`
     <section class="list" aria-label="Keys">
@@ -57,6 +68,7 @@ export function KeyList({ route, access, writes, onWrite, onCreate }) {
       </div>
       <${Path} route=${route} folder=${folder} />
       <${LoadError} error=${error} />
+      ${deletion.message && html`<p class="notice" role="status">${deletion.message}</p>`}
       ${
         entries?.length
           ? html`<${Rows} key="${db}/${toBase64Url(prefix)}/${delimiter}" route=${route} entries=${entries}
@@ -73,7 +85,11 @@ export function KeyList({ route, access, writes, onWrite, onCreate }) {
         ${newKey && html`<button onClick=${() => setDialog("new")}>New key</button>`}
       </div>
       ${dialog === "new" && html`<${NewKeyDialog} db=${db} start=${newKey} onCreate=${onCreate} onClose=${onClose} />`}
-      ${dialog === "delete" && html`<${DeleteFolderDialog} route=${route} onWrite=${onWrite} onClose=${onClose} />`}
+      ${
+        dialog === "delete" &&
+        html`<${DeleteFolderDialog} route=${route} onWrite=${onWrite}
+          onDeleted=${onDeleted} onClose=${onClose} />`
+      }
     </section>`;
 }
 
@@ -98,6 +114,9 @@ function Path({ route: { db, delimiter }, folder }) {
 
 /** @param {{ route: Route, canWrite: boolean }} props */
 function NoKeys({ route: { db, prefix }, canWrite }) {
+  if (escapeKey(prefix).includes("*")) {
+    return html`<p>No keys start with this prefix. The search has no wildcards, so <code>*</code> matches only an asterisk.</p>`;
+  }
   if (prefix.length || !canWrite) return html`<p>No keys${prefix.length ? " start with this prefix" : " to show"}.</p>`;
   return html`
     <p>This database is empty. Create the first key with New key, or run:</p>

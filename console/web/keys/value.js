@@ -4,13 +4,14 @@ import { saveFile } from "../lib/api.js";
 import { escapeKey } from "../lib/bytes.js";
 import { plural, remaining, size } from "../lib/format.js";
 import { useAction, useNow, useRequest, useShortcuts } from "../lib/hooks.js";
-import { html, useRef, useState } from "../lib/preact.js";
+import { html, useMemo, useRef, useState } from "../lib/preact.js";
 import { folderOf, href, navigate } from "../lib/route.js";
 import { Facts, KeyName, LoadError, Outcome } from "../lib/widgets.js";
 import { Comparison } from "./compare.js";
 import { Content } from "./content.js";
 import { DeleteDialog, ExpiryDialog, ReplaceDialog } from "./dialogs.js";
 import { explainConflict, useEditor } from "./editor.js";
+import { isInvalidJson } from "./formats.js";
 import { isComplete, readPart, readVersions, restoreVersion } from "./store.js";
 import { OldVersion, Versions } from "./versions.js";
 
@@ -64,7 +65,8 @@ export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
         </p>
         <${Comparison} left=${conflict.theirs} leftTitle="Their version" right=${conflict.mine} rightTitle="Your version" />
         <div class="bar">
-          <button onClick=${reload}>Use their version</button>
+          <button onClick=${reload}>${conflict.theirs ? "Use their version" : "Discard my changes"}</button>
+          <button onClick=${editor.merge}>Back to the editor</button>
           <button class="primary danger" onClick=${overwrite}>Overwrite with mine</button>
         </div>`;
     }
@@ -89,13 +91,24 @@ export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
         ${!isDirty && html`<button onClick=${reload}>Reload</button>`}
         <button onClick=${download}>Download</button>
         ${canWrite && [open("Replace"), open("Expiry"), open("Delete")]}
-      <//>`;
+      <//>
+      ${
+        editor.theirText !== undefined &&
+        html`
+        <p class="notice">Saving replaces their version, which is shown below. Copy what you want to keep into your text.</p>
+        <pre class="panel wrap" tabindex="0" role="region" aria-label="Their version">${editor.theirText}</pre>`
+      }`;
   }
 
   const canSave = canWrite && editor.text !== undefined && !conflict && !route.revision;
+  const hasJsonWarning = useMemo(
+    () => value && editor.text !== undefined && isInvalidJson(value.contentType, editor.text),
+    [value?.contentType, editor.text],
+  );
   const saveButtons = html`
     <button class="primary" disabled=${!isDirty} onClick=${save}>Save</button><kbd>Ctrl S</kbd>
-    ${isDirty && html`<button onClick=${reload}>Discard changes</button><span class="escape">Not saved</span>`}`;
+    ${isDirty && html`<button onClick=${reload}>Discard changes</button><span class="escape">Not saved</span>`}
+    ${hasJsonWarning && html`<span class="tag warn">Not valid JSON</span>`}`;
   return html`
     <section class="value" aria-label="Value">
       <${Heading} place=${place} route=${route} value=${value} />

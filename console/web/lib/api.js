@@ -18,10 +18,12 @@ export class ApiError extends Error {
   /**
    * @param {number} status
    * @param {string} detail
+   * @param {number} [itemsDone] The number of items that a failed import completed, if it is known.
    */
-  constructor(status, detail) {
+  constructor(status, detail, itemsDone) {
     super(detail.charAt(0).toUpperCase() + detail.slice(1));
     this.status = status;
+    this.itemsDone = itemsDone;
   }
 }
 
@@ -65,7 +67,11 @@ export async function request(path, { query = {}, ...init } = {}) {
   if (response.ok) return response;
   if (response.status === 401 && token === getToken()) apiEvents.dispatchEvent(new Event("unauthenticated"));
   const problem = response.headers.get("Content-Type")?.includes("problem+json") ? await response.json() : {};
-  throw new ApiError(response.status, problem.detail ?? `The server responded with status ${response.status}.`);
+  throw new ApiError(
+    response.status,
+    problem.detail ?? `The server responded with status ${response.status}.`,
+    problem.items_done,
+  );
 }
 
 /**

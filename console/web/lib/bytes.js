@@ -65,7 +65,7 @@ export function decodeUtf8(bytes) {
 const ESCAPES = { "\\": "\\\\", "\n": "\\n", "\t": "\\t", ",": "\\,", "=": "\\=" };
 
 /**
- * Escapes invalid UTF-8 and invisible characters, so that different keys look different.
+ * Escapes invalid UTF-8, invisible characters and a trailing space, so that different keys look different.
  * @param {Bytes} key
  * @param {boolean} asArgument Whether to also escape the separators of kvcli's arguments.
  */
@@ -76,7 +76,7 @@ export function escapeKey(key, asArgument = false) {
     const char = key[at] < 0x80 ? String.fromCharCode(key[at]) : decodeUtf8(key.subarray(at, at + length));
     const bytes = key.subarray(at, (at += char === null ? 1 : length));
     if (char && ESCAPES[char] && (asArgument || !",=".includes(char))) text += ESCAPES[char];
-    else if (char === " " || (char && !/[\p{C}\p{Z}]/u.test(char))) text += char;
+    else if ((char === " " && at < key.length) || (char && !/[\p{C}\p{Z}]/u.test(char))) text += char;
     else text += Array.from(bytes, (byte) => `\\x${toHex(byte)}`).join("");
   }
   return text;

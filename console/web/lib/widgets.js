@@ -43,6 +43,7 @@ export const Outcome = ({ action: { isBusy, message, error } }) =>
 export const Card = ({ title, note, aside, span = "", error, children }) => html`
   <section class="card ${span}" aria-label=${title}>
     <div class="bar"><h2>${title}</h2>${note && html`<span class="quiet right">${note}</span>`}${aside}</div>
+    ${hasStatus(error, 0) && html`<p class="quiet">No current data, because the server does not respond.</p>`}
     <${LoadError} error=${error} />${children}
   </section>`;
 

@@ -51,17 +51,17 @@ function layOut({ series, max, isBytes }, samples) {
   return { start, end, top, xOf, lines };
 }
 
-/** @param {{ chart: Chart, samples: Api.Sample[], note?: string }} props */
-export function Plot({ chart, samples, note }) {
+/** @param {{ chart: Chart, samples: Api.Sample[], note?: string, isStale: boolean }} props */
+export function Plot({ chart, samples, note, isStale }) {
   const { title, format, axis = format } = chart;
-  const { start, end, top, xOf, lines } = useMemo(() => layOut(chart, samples), [samples]);
+  const { start, end, top, xOf, lines } = useMemo(() => layOut(chart, samples), [chart, samples]);
   const [pointer, setPointer] = useState(/** @type {number | null} */ (null));
   const onPointerMove = (/** @type {PointerEvent & { currentTarget: Element }} */ { clientX, currentTarget }) => {
     const { left, width } = currentTarget.getBoundingClientRect();
     setPointer((EXTENT * (clientX - left)) / width);
   };
   const hovered = pointer === null ? undefined : samples.find((sample) => xOf(sample) >= pointer);
-  const sample = hovered ?? samples.at(-1);
+  const sample = hovered ?? (isStale ? undefined : samples.at(-1));
   const [filled] = lines;
 
   return html`

@@ -1,6 +1,6 @@
 // The Overview: this server's last 15 minutes, its hot keys, its slow requests and its disk.
 
-import { request, requestJson } from "../lib/api.js";
+import { hasStatus, request, requestJson } from "../lib/api.js";
 import { keyOf } from "../lib/bytes.js";
 import { clock, compact, count, microseconds, milliseconds, percent, plural, rate, size } from "../lib/format.js";
 import { useAction, usePoll, useRequest } from "../lib/hooks.js";
@@ -11,11 +11,14 @@ import { Plot } from "./plot.js";
 const WINDOW_MS = 15 * 60 * 1000;
 const TABLES_MS = 3000;
 
+/** The share of the memory limit from which the Overview warns. A large write is rejected before the limit is reached. */
+const NEARLY_FULL = 0.9;
+
 /** @type {import("./plot.js").Chart[]} */
 const CHARTS = [
   {
     title: "Requests per second",
-    series: { requests: (row) => row.requests, reads: (row) => row.gets, writes: (row) => row.sets + row.deletes },
+    series: { requests: (row) => row.requests, "keys read": (row) => row.gets, "keys written": (row) => row.sets + row.deletes },
     format: count,
     axis: compact,
     span: "wide",
@@ -48,21 +51,43 @@ export function OverviewView({ info, access }) {
   const { data: samples = [], error } = useRequest(loadSamples, [], 1000);
   /** @type {{ data?: Api.Stats, error?: Error }} */
   const stats = usePoll("stats", TABLES_MS);
-  const limit = stats.data?.memory.limit;
+  const { used = 0, limit } = stats.data?.memory ?? {};
+  const isPartitioned = info.features.includes("partitions");
+  const isFull = limit && used >= NEARLY_FULL * limit && info.limits.memory_policy === "reject" && !stats.error;
+  const errors = samples.slice(-60).reduce((sum, row) => sum + row.errors, 0);
   /** @type {Record<string, string | undefined>} */
   const notes = {
-    "Requests per second": `${plural(
-      samples.slice(-60).reduce((sum, row) => sum + row.errors, 0),
-      "error",
-    )} in the last minute`,
-    Keys: info.features.includes("partitions") ? "on this node" : undefined,
+    "Requests per second": samples.length ? `${plural(errors, "error")} in the last minute` : undefined,
+    Keys: isPartitioned ? "on this node" : undefined,
     Memory: limit ? `limit ${size(limit)}` : undefined,
   };
+  // A limit far above the memory in use would flatten the plot.
+  const charts = CHARTS.map((chart) =>
+    chart.title === "Memory" && limit && used > limit / 4 ? { ...chart, series: { ...chart.series, limit: () => limit } } : chart,
+  );
   return html`
     <main class="cards">
       <h1 class="hidden">Overview</h1>
-      ${error && html`<div class="full"><${LoadError} error=${error} /></div>`}
-      ${CHARTS.map((chart) => html`<${Plot} chart=${chart} samples=${samples} note=${notes[chart.title]} />`)}
+      ${error && !hasStatus(error, 0) && html`<div class="full"><${LoadError} error=${error} /></div>`}
+      ${
+        isFull &&
+        html`<p class="full notice" role="alert">
+          <strong>Memory is nearly full:</strong> ${size(used)} of ${size(limit)}. The server rejects writes that do not fit.
+          Delete keys, or raise <code>--max-memory</code>.
+        </p>`
+      }
+      ${
+        stats.data?.durability.policy === "cluster" &&
+        !isPartitioned &&
+        html`<p class="full quiet">
+          These metrics cover only this member. The leader records writes and scans, and a follower records only the reads
+          that it serves.
+        </p>`
+      }
+      ${charts.map(
+        (chart) => html`<${Plot} chart=${chart} samples=${samples} isStale=${Boolean(error)}
+          note=${error ? "no current data" : notes[chart.title]} />`,
+      )}
       <${HotKeys} />
       <${Disk} ...${stats} />
       <${SlowRequests} canClear=${access.isAdmin} />

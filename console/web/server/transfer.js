@@ -1,13 +1,14 @@
 // Exports keys to a file, and imports them from one.
 
 import { DATABASES } from "../lib/access.js";
-import { request, requestJson, saveFile } from "../lib/api.js";
+import { hasStatus, request, requestJson, saveFile } from "../lib/api.js";
 import { escapeKey, toBase64Url, unescapeKey } from "../lib/bytes.js";
-import { count, size } from "../lib/format.js";
+import { count, plural, size } from "../lib/format.js";
 import { useAction } from "../lib/hooks.js";
 import { html, useState } from "../lib/preact.js";
 import { databaseSize } from "../lib/stats.js";
 import { Card, Outcome, withFields } from "../lib/widgets.js";
+import { checkExport, declaredKeys } from "./export-file.js";
 
 /** A link cannot carry a token, so an export has to fit in the tab's memory. */
 const EXPORT_BYTES_MAX = 256 * 1024 * 1024;
@@ -48,8 +49,11 @@ export function Export({ access, stats }) {
     const mayFit = prefix.length > 0 || stored <= EXPORT_BYTES_MAX;
     const chunks = mayFit && (await readLimited(await request("export", { query: { db, prefix_b64: toBase64Url(prefix) } })));
     if (chunks) {
-      saveFile(chunks, "kvd-export.ndjson");
-      return `Exported ${size(chunks.reduce((sum, chunk) => sum + chunk.length, 0))}.`;
+      const file = new Blob(chunks);
+      const keys = await declaredKeys(file);
+      if (keys === null) throw new Error("The export ended early, so it was not saved. Try again.");
+      saveFile([file], "kvd-export.ndjson");
+      return `Exported ${plural(keys, "key")} (${size(file.size)}).`;
     }
     const argument = prefix.length ? ` -- '${escapeKey(prefix, true).replaceAll("'", "\\x27")}'` : "";
     setCommand(`kvcli --url ${location.origin} export --db ${db} -f kvd-export.ndjson${argument}`);
@@ -72,15 +76,29 @@ export function Export({ access, stats }) {
     <//>`;
 }
 
-/** @param {{ access: ViewProps["access"] }} props */
-export function Import({ access }) {
+/**
+ * Says whether a failed import has written keys, and removes the server's advice on `skip`, which the console does not offer.
+ * @param {import("../lib/api.js").ApiError} error
+ * @param {boolean} isPartitioned
+ */
+function explainFailedImport(error, isPartitioned) {
+  const cause = error.message.replace(/; items processed before the error: \d+; resume with skip=\d+$|\.$/, "");
+  // A batch that spans partitions, or that fails in the store, can be written in part.
+  const wroteNothing = error.itemsDone === 0 && (hasStatus(error, 400, 422) || (hasStatus(error, 403) && !isPartitioned));
+  const outcome = wroteNothing
+    ? "Nothing was imported."
+    : "Keys before the error may have been imported. Fix the cause, and import the whole file again.";
+  return new Error(`${cause}. ${outcome}`);
+}
+
+/** @param {{ access: ViewProps["access"], isPartitioned: boolean }} props */
+export function Import({ access, isPartitioned }) {
   const action = useAction();
   async function upload(/** @type {Record<string, any>} */ { file, db, mode }) {
-    // An export is either NDJSON, which starts with a brace, or CBOR.
-    const isJson = /^\s*\{/.test(await file.slice(0, 64).text());
-    const headers = { "Content-Type": isJson ? "application/x-ndjson" : "application/cbor-seq" };
-    const result = await requestJson("import", { method: "POST", query: { db, mode }, headers, body: file }).catch((error) => {
-      throw new Error(`${error.message} (Keys before the error may have been imported.)`);
+    const { body, contentType } = await checkExport(file, db !== "");
+    const headers = { "Content-Type": contentType };
+    const result = await requestJson("import", { method: "POST", query: { db, mode }, headers, body }).catch((error) => {
+      throw explainFailedImport(error, isPartitioned);
     });
     return `Imported: ${count(result.created)} created, ${count(result.replaced)} replaced, ${count(result.skipped)} skipped.`;
   }

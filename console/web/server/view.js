@@ -5,11 +5,12 @@ import { count, milliseconds, size } from "../lib/format.js";
 import { useAction, usePoll } from "../lib/hooks.js";
 import { html } from "../lib/preact.js";
 import { Card, Facts, KeyName, Outcome, Table } from "../lib/widgets.js";
-import { Members, Partitions } from "./cluster.js";
+import { Members } from "./members.js";
+import { Partitions } from "./partitions.js";
 import { Export, Import } from "./transfer.js";
 
 /** @param {ViewProps} props */
-export function ServerView({ info, access }) {
+export function ServerView({ info, access, health }) {
   /** @type {{ data?: Api.Stats, error?: Error }} */
   const { data: stats, error } = usePoll("stats", 3000);
   const isPartitioned = info.features.includes("partitions");
@@ -26,12 +27,12 @@ export function ServerView({ info, access }) {
     <main class="cards">
       <h1 class="hidden">Server</h1>
       <${Card} title="Server" error=${error}><${Facts} facts=${facts} /><//>
-      <${Card} title="Memory">${stats && html`<${Memory} ...${stats.memory} />`}<//>
+      <${Card} title="Memory" error=${error}>${stats && html`<${Memory} ...${stats.memory} />`}<//>
       <${Card} title="Your access">${access.whoami && html`<${Permissions} access=${access} />`}<//>
-      ${(isCluster || isPartitioned) && html`<${Members} isPartitioned=${isPartitioned} />`}
+      ${(isCluster || isPartitioned) && html`<${Members} health=${health} isPartitioned=${isPartitioned} />`}
       ${isPartitioned && html`<${Partitions} />`}
       ${stats && access.readable.length > 0 && html`<${Export} access=${access} stats=${stats} />`}
-      ${access.writable.length > 0 && html`<${Import} access=${access} />`}
+      ${access.writable.length > 0 && html`<${Import} access=${access} isPartitioned=${isPartitioned} />`}
       ${stats && access.isAdmin && html`<${Administration} hasDisk=${stats.durability.policy !== "in-memory"} />`}
       <${Card} title="Limits" span="full"><div class="limits"><${Facts} facts=${formatLimits(info.limits)} /></div><//>
     </main>`;
