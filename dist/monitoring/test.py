@@ -31,10 +31,13 @@ RULES, RULE_TESTS, DASHBOARD = HERE / "alerts.yml", HERE / "alerts.test.yml", HE
 TIMEOUT_S = 120
 PORTS = itertools.count(17_490)
 # The metrics in redis_exporter's own dashboard, followed by those for latency, errors and slow requests.
-EXPORTED = """up commands_processed_total uptime_in_seconds connected_clients blocked_clients memory_used_bytes memory_max_bytes
-    commands_total commands_duration_seconds_total keyspace_hits_total keyspace_misses_total net_input_bytes_total net_output_bytes_total
-    db_keys db_keys_expiring expired_keys_total evicted_keys_total
-    latency_percentiles_usec latency_spike_last errors_total slowlog_length memory_used_peak_bytes""".split()
+EXPORTED = [
+    "up", "commands_processed_total", "uptime_in_seconds", "connected_clients", "blocked_clients", "memory_used_bytes",
+    "memory_max_bytes", "commands_total", "commands_duration_seconds_total", "keyspace_hits_total", "keyspace_misses_total",
+    "net_input_bytes_total", "net_output_bytes_total", "db_keys", "db_keys_expiring", "expired_keys_total",
+    "evicted_keys_total", "latency_percentiles_usec", "latency_spike_last", "errors_total", "slowlog_length",
+    "memory_used_peak_bytes",
+]
 # The user's own configuration must not affect the servers.
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("KVD_")} | {"KVD_CONFIG": "/dev/null"}
 
