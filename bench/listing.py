@@ -119,7 +119,8 @@ def compare(programs: list[Program], tools: Path, keys: int, rounds: int) -> Non
         print("|---|" + "--:|" * len(listers))
         for title, request, has_peers in REQUESTS:
             times = [[lister.cpu_ms(request) for lister in listers[: None if has_peers else 2]] for _ in range(rounds)]
-            print(f"| {title} |" + "".join(f" {statistics.median(column):.3g} ms |" for column in zip(*times, strict=True)))
+            medians = [float(f"{statistics.median(column):.3g}") for column in zip(*times, strict=True)]
+            print(f"| {title} |" + "".join(f" {median:g} ms |" for median in medians))
 
         def insert_us(server: Server, turn: int) -> float:
             command = ["SET", f"key:__rand_int__/{turn}/__rand_int__", "v"]

@@ -64,6 +64,8 @@ async function measurePages() {
     await page.addInitScript(`window.listed = (${whenListed})("${folder(0)}")`);
     await page.goto(`${server.url}/ui/`);
     loads.push(await page.evaluate("listed"));
+    // A user opens a folder only after the first screen has been painted.
+    await page.evaluate(() => new Promise((resolve) => requestAnimationFrame(() => requestAnimationFrame(resolve))));
     const open = `location.hash = "#keys?prefix=${encode(folder(round))}"; const start = performance.now();`;
     openings.push(
       await page.evaluate(`{ ${open} (${whenListed})("${String(round).padStart(8, "0")}").then((end) => end - start) }`),
@@ -91,7 +93,7 @@ async function measureCpu() {
   const paths = [];
   await withTab(browser, server, { hash: "#overview" }, async (page) => {
     await sees(page, "sampled over");
-    page.on("request", (request) => paths.push(request.url().split("/v1/")[1]));
+    page.on("request", (request) => paths.push(...request.url().split("/v1/").slice(1)));
     const added = (await serverCpu()) - idle;
     report("server CPU for an open console (% of a core)", added, "1", added < 1);
   });
