@@ -22,7 +22,10 @@ export function Rows({ route, entries, wantsFocus, onEnd }) {
   const now = useNow();
 
   const activeRow = () => /** @type {HTMLElement | null | undefined} */ (scroller.current?.querySelector("[tabindex='0']"));
-  useLayoutEffect(() => activeRow()?.scrollIntoView({ block: "nearest" }), []);
+  useLayoutEffect(() => {
+    // Scrolling forces a layout, which the first row does not need.
+    if (active > 0) activeRow()?.scrollIntoView({ block: "nearest" });
+  }, []);
   useLayoutEffect(() => {
     if (wantsFocus.current && !document.activeElement?.matches("textarea")) activeRow()?.focus();
     wantsFocus.current = false;
