@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::{ContentType, Database, Databases, Epoch, Etag, Key, Revision};
+use crate::{ContentType, Database, Databases, Epoch, Etag, Key, Operation, Revision};
 
 /// A request to the store. Keys are borrowed from a buffer with lifetime `'a`.
 #[derive(Clone, Debug, PartialEq)]
@@ -68,6 +68,8 @@ pub enum Command<'a> {
     },
     /// Restores an earlier value of a key.
     Rollback(Rollback<'a>),
+    /// Reads or changes the members of collections.
+    Operation(Operation<'a>),
 }
 
 /// A write of one key. It also replaces the key's content type.
@@ -341,6 +343,7 @@ impl Command<'_> {
             Command::Modify(modify) => Some(&modify.key),
             Command::GetAt { key, .. } | Command::History { key } => Some(key),
             Command::Rollback(rollback) => Some(&rollback.key),
+            Command::Operation(Operation { keys, .. }) if keys.len() == 1 => Some(&keys[0].key),
             _ => None,
         }
     }
@@ -367,6 +370,7 @@ impl Command<'_> {
                 commands.iter_mut().chain(otherwise.iter_mut().flatten()).for_each(|one| one.select(database));
             }
             Command::ListSorted(list) => list.after.iter_mut().chain([&mut list.prefix]).for_each(select),
+            Command::Operation(operation) => operation.keys.iter_mut().for_each(|own| select(&mut own.key)),
             Command::Clear if database == Database::ZERO => {}
             Command::Clear | Command::ClearDatabases(_) => *self = Command::ClearDatabases(database.into()),
         }
@@ -398,6 +402,7 @@ impl Command<'_> {
                 after: list.after.map(Key::into_owned),
                 ..list
             }),
+            Command::Operation(operation) => Command::Operation(operation.into_owned()),
             Command::Clear => Command::Clear,
             Command::ClearDatabases(databases) => Command::ClearDatabases(databases),
             Command::GetAt { key, revision } => Command::GetAt { key: key.into_owned(), revision },

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::{ContentType, Database, Key};
+use crate::{ContentType, Database, Key, Kind, Revision};
 
 /// A change to one key or to a whole database.
 ///
@@ -19,6 +19,20 @@ pub enum Effect<'a> {
         /// The content type stored with the value.
         content_type: Option<ContentType>,
         /// The expiry as a Unix time in milliseconds, or `None` if the value never expires.
+        expires_at_ms: Option<u64>,
+    },
+    /// Creates or edits a collection.
+    Patch {
+        /// The key.
+        key: Key<'a>,
+        /// The type of the collection.
+        kind: Kind,
+        /// The revision of the version that the edits change. If it is `None`, the edits build a new collection, which
+        /// replaces any value.
+        base: Option<Revision>,
+        /// The encoded edits (see [`collections::decode`](crate::collections::decode)). They are empty if only the expiry changes.
+        edits: Bytes,
+        /// The expiry as a Unix time in milliseconds, or `None` if the key never expires.
         expires_at_ms: Option<u64>,
     },
     /// Removes a key.
@@ -44,12 +58,23 @@ pub enum Reason {
     Evicted,
 }
 
-impl Effect<'_> {
+impl<'a> Effect<'a> {
+    /// Returns the key that the effect changes, or `None` for a clear.
+    pub fn key(&self) -> Option<&Key<'a>> {
+        match self {
+            Effect::Put { key, .. } | Effect::Patch { key, .. } | Effect::Delete { key, .. } => Some(key),
+            Effect::Clear(_) => None,
+        }
+    }
+
     /// Copies the key if it is borrowed.
     pub fn into_owned(self) -> Effect<'static> {
         match self {
             Effect::Put { key, value, content_type, expires_at_ms } => {
                 Effect::Put { key: key.into_owned(), value, content_type, expires_at_ms }
+            }
+            Effect::Patch { key, kind, base, edits, expires_at_ms } => {
+                Effect::Patch { key: key.into_owned(), kind, base, edits, expires_at_ms }
             }
             Effect::Delete { key, reason } => Effect::Delete { key: key.into_owned(), reason },
             Effect::Clear(database) => Effect::Clear(database),

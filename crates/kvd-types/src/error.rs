@@ -1,5 +1,7 @@
 //! Command errors and their stable codes. The protocol layers map them to responses and status codes.
 
+use std::borrow::Cow;
+
 use crate::{Etag, Key, LimitExceeded, Revision};
 
 /// The reason a command failed. A failed command has no effect, except possibly with
@@ -170,6 +172,23 @@ pub enum Error {
          nothing was changed. Upgrade and start all members, or remove members that no longer exist"
     )]
     OlderMember,
+    /// The write needs a collection, and some cluster member may not support collections.
+    #[error(
+        "hashes, sets, lists, sorted sets and streams can be written only once every member of the cluster runs a \
+         version that supports them; nothing was changed. Upgrade and start all members, or remove members that no \
+         longer exist"
+    )]
+    CollectionsUnsupported,
+    /// The key has a value of another type than the command needs.
+    #[error("the key holds a value of another type than this operation needs; nothing was changed")]
+    WrongType,
+    /// An operation rejected its arguments. The message is that of Redis, and starts with a code such as `ERR`.
+    #[error("{}", .0.strip_prefix("ERR ").unwrap_or(_0))]
+    Invalid(Cow<'static, str>),
+    /// The command is too long for a thread that serves other clients. The server runs it again on another thread, so no client
+    /// receives this error.
+    #[error("the command must run on a separate thread; nothing was changed")]
+    TooLong,
     /// The store is stopping.
     #[error("the store is closed")]
     Closed,
@@ -219,8 +238,10 @@ impl Error {
             Error::TooManyTransactions { .. } => "too-many-transactions",
             Error::MemoryFull { .. } | Error::NeverFits { .. } => "memory-full",
             Error::DiskFull { .. } => "disk-full",
-            Error::Shortage => "busy",
-            Error::OlderMember => "unsupported",
+            Error::Shortage | Error::TooLong => "busy",
+            Error::OlderMember | Error::CollectionsUnsupported => "unsupported",
+            Error::WrongType => "wrong-type",
+            Error::Invalid(_) => "invalid-operation",
             Error::JournalFailed => "journal-failed",
             Error::OutcomeUnknown => "outcome-unknown",
             Error::Closed | Error::Abandoned => "closed",

@@ -97,6 +97,9 @@ impl Grant {
                 }
                 each(transaction.commands.iter().chain(transaction.otherwise.iter().flatten()), |one| self.allows(one))
             }
+            Command::Operation(operation) => {
+                operation.keys.iter().try_for_each(|own| self.judge(own.is_written, &own.key))
+            }
             Command::List(list) => read(&list.prefix),
             Command::ListSorted(list) => read(&list.prefix),
             Command::Clear => write(&Key::empty()),

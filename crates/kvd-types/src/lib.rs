@@ -17,6 +17,8 @@ mod error;
 mod grant;
 mod key;
 mod limits;
+#[allow(missing_docs, reason = "the names of the accessors say what they do")]
+mod operation;
 mod partition;
 mod reply;
 mod revision;
@@ -32,9 +34,14 @@ pub use effect::{Effect, Reason};
 pub use error::{Error, ItemFailure};
 pub use grant::{Forbidden, Grant, Part};
 pub use key::{KEY_BYTES_CEILING, Key, KeyTooLong};
+pub use kvd_collections::{self as collections, Collection, Kind};
 pub use limits::{
     KEY_HEAD_BYTES_MAX, LIST_ITEMS_DEFAULT, LIST_ITEMS_MAX, Limit, LimitExceeded, Limits, RECORD_OVERHEAD_BYTES,
     URL_BYTES_MAX,
+};
+pub use operation::{
+    Answer, Environment, Item, Lookup, OpenItem, Operands, Operation, OperationFn, OperationKey, Outcome, ValueRef,
+    Wait,
 };
 pub use partition::{Partitions, SLOTS, slot, tag};
 pub use reply::{Entry, HistoryItem, Page, PageItem, Reply, SortedPage, Transferred};

@@ -125,6 +125,15 @@ impl Limits {
             },
             Command::Transfer(transfer) => self.check_key(&transfer.to, None),
             Command::Transaction(transaction) => self.check_transaction(transaction),
+            Command::Operation(operation) => {
+                self.check_items(operation.keys.len())?;
+                if operation.adds_data {
+                    let mut written = operation.keys.iter().filter(|own| own.is_written);
+                    written.try_for_each(|own| self.check_key(&own.key, None))?;
+                    operation.arguments.iter().try_for_each(|argument| self.check_value(argument.len(), None))?;
+                }
+                Ok(())
+            }
             Command::List(list) => at_most(Limit::ListItems, LIST_ITEMS_MAX, list.limit, None),
             Command::ListSorted(list) => at_most(Limit::ListItems, LIST_ITEMS_MAX, list.limit, None),
             Command::Get { .. }

@@ -90,6 +90,7 @@ impl<'a> Command<'a> {
                 checks.iter().for_each(|check| see(&check.key));
                 commands.iter().chain(otherwise.iter().flatten()).for_each(|command| command.each_key(see));
             }
+            Command::Operation(operation) => operation.keys.iter().for_each(|own| see(&own.key)),
             Command::List(_) | Command::ListSorted(_) | Command::Clear | Command::ClearDatabases(_) => {}
         }
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::{ContentType, Cursor, Error, Expiry, ItemFailure, Key, Reason, Revision};
+use crate::{Answer, Collection, ContentType, Cursor, Error, Expiry, ItemFailure, Key, Reason, Revision};
 
 /// The result of a successful [`Command`](crate::Command).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -96,6 +96,15 @@ pub enum Reply {
         /// The retained versions, newest first.
         versions: Vec<HistoryItem>,
     },
+    /// The reply to `Operation`.
+    Answered {
+        /// The revision of the commit or, if nothing changed, the revision that was read.
+        revision: Revision,
+        /// The operation's result.
+        answer: Answer,
+        /// Whether any key changed.
+        changed: bool,
+    },
     /// The reply to `Rollback`.
     RolledBack {
         /// The revision of the commit.
@@ -130,14 +139,28 @@ pub enum Transferred {
 /// One version of a key: its value and metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The value, shared with the store.
+    /// The string, shared with the store. It is empty if the key has a collection.
     pub value: Bytes,
+    /// The collection, or `None` if the key has a string.
+    pub collection: Option<Collection>,
     /// The content type. `None` means [`ContentType::DEFAULT`].
     pub content_type: Option<ContentType>,
     /// When the value expires, or `None` if it never does.
     pub expiry: Option<Expiry>,
     /// The revision that wrote this version.
     pub revision: Revision,
+}
+
+impl Entry {
+    /// Returns the name of the value's type, as the TYPE command reports it.
+    pub fn type_name(&self) -> &'static str {
+        self.collection.as_ref().map_or("string", |collection| collection.kind().name())
+    }
+
+    /// Returns the length of the string, or the total length of the collection's names and values, in bytes.
+    pub fn size(&self) -> usize {
+        self.collection.as_ref().map_or(self.value.len(), |collection| collection.member_bytes())
+    }
 }
 
 /// One page of an unordered listing, read at a single revision.

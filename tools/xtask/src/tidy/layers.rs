@@ -9,7 +9,9 @@ use super::{Tree, Violation};
 
 /// The workspace crates and their allowed dependencies.
 const GRAPH: &[(&str, &[&str])] = &[
-    ("kvd-types", &[]),
+    ("kvd-collections", &["kvd-tree"]),
+    ("kvd-types", &["kvd-collections"]),
+    ("kvd-operations", &["kvd-types"]),
     ("kvd-alloc", &[]),
     ("kvd-failpoints", &[]),
     ("kvd-journal", &["kvd-failpoints", "kvd-types"]),
@@ -18,7 +20,7 @@ const GRAPH: &[(&str, &[&str])] = &[
     ("kvd-cluster", &["kvd-engine", "kvd-failpoints", "kvd-journal", "kvd-types"]),
     ("kvd-atomic", &["kvd-failpoints", "kvd-types"]),
     ("kvd-wire", &["kvd-types"]),
-    ("kvd-resp", &["kvd-wire", "kvd-types"]),
+    ("kvd-resp", &["kvd-operations", "kvd-wire", "kvd-types"]),
     ("kvd-tls", &["kvd-wire"]),
     ("kvd-client", &["kvd-tls", "kvd-wire", "kvd-types"]),
     ("kvd-files", &[]),

@@ -1,0 +1,64 @@
+//! Parses the arguments that many commands have in common.
+
+use std::borrow::Cow;
+use std::ops::Range;
+use std::time::Duration;
+
+use kvd_types::Error;
+
+/// A whole request, starting with the command's name.
+pub type Arguments<'a, 'b> = &'a [Cow<'b, [u8]>];
+
+/// Returns the error with this Redis message, which starts with its code.
+pub const fn invalid(message: &'static str) -> Error {
+    Error::Invalid(Cow::Borrowed(message))
+}
+
+pub const SYNTAX: Error = invalid("ERR syntax error");
+pub const NOT_AN_INTEGER: Error = invalid("ERR value is not an integer or out of range");
+pub const NOT_A_FLOAT: Error = invalid("ERR value is not a valid float");
+pub const NOT_POSITIVE: Error = invalid("ERR value is out of range, must be positive");
+
+/// Returns the error for a request with a number of arguments that the command's arity cannot rule out.
+pub fn wrong_arity(command: &[u8]) -> Error {
+    let name = String::from_utf8_lossy(command).to_lowercase();
+    Error::Invalid(format!("ERR wrong number of arguments for '{name}' command").into())
+}
+
+/// Returns whether an argument is this keyword, ignoring case.
+pub fn is(argument: &[u8], keyword: &str) -> bool {
+    argument.eq_ignore_ascii_case(keyword.as_bytes())
+}
+
+/// Parses an integer that has no plus sign and no leading zeros.
+pub fn integer(argument: &[u8]) -> Result<i64, Error> {
+    let digits = argument.strip_prefix(b"-").unwrap_or(argument);
+    let is_canonical = argument == b"0" || matches!(digits.first(), Some(b'1'..=b'9'));
+    str::from_utf8(argument).ok().filter(|_| is_canonical).and_then(|text| text.parse().ok()).ok_or(NOT_AN_INTEGER)
+}
+
+/// Parses a floating-point number, which may be infinite but not NaN.
+pub fn float(argument: &[u8]) -> Result<f64, Error> {
+    let number: Option<f64> = str::from_utf8(argument).ok().and_then(|text| text.parse().ok());
+    // A number with digits must not overflow to infinity.
+    let is_valid =
+        |number: &f64| number.is_finite() || number.is_infinite() && !argument.iter().any(u8::is_ascii_digit);
+    number.filter(is_valid).ok_or(NOT_A_FLOAT)
+}
+
+/// Parses the timeout of a blocking command, in seconds. Zero means no timeout.
+pub fn timeout(argument: &[u8]) -> Result<Option<Duration>, Error> {
+    let seconds = float(argument).map_err(|_| invalid("ERR timeout is not a float or out of range"))?;
+    match (seconds * 1_000.0).ceil() {
+        ms if ms < 0.0 => Err(invalid("ERR timeout is negative")),
+        ms if ms >= i64::MAX as f64 => Err(invalid("ERR timeout is out of range")),
+        ms => Ok((ms > 0.0).then(|| Duration::from_millis(ms as u64))),
+    }
+}
+
+/// Converts inclusive indexes to ranks among `len` members. A negative index counts from the end.
+pub fn ranks(start: i64, stop: i64, len: usize) -> Range<usize> {
+    let rank = |index: i64| if index < 0 { index.saturating_add(len as i64) } else { index };
+    let (start, end) = (rank(start).max(0), rank(stop).saturating_add(1).min(len as i64));
+    if start < end { start as usize..end as usize } else { 0..0 }
+}

@@ -1,0 +1,5 @@
+//! Commands.
+
+use crate::Definition;
+
+pub(crate) const COMMANDS: &[Definition] = &[];

@@ -1,0 +1,70 @@
+//! Operations on the members of collections.
+//!
+//! An operation is a function, and the engine does not know what it does. The engine looks up the operation's keys, and calls
+//! the function with [`Operands`]. The function reads and edits them, and writes an [`Answer`]. The engine then commits the
+//! edits. If the function fails, nothing changes. The function may run more than once, so it must have no other effects.
+
+mod answer;
+mod operands;
+
+use std::borrow::Cow;
+use std::fmt;
+
+pub use self::answer::{Answer, Item, OpenItem, Wait};
+pub use self::operands::{Environment, Lookup, Operands, Outcome, ValueRef};
+use crate::{Error, Key};
+
+/// The function that implements an operation. It gets the operation's keys and arguments.
+pub type OperationFn = fn(&mut Operands<'_>, &[Cow<'_, [u8]>], &mut Answer) -> Result<(), Error>;
+
+/// A request to read or change the members of collections.
+#[derive(Clone)]
+pub struct Operation<'a> {
+    pub function: OperationFn,
+    /// The keys, which the function addresses by their position in this list. A key may be listed more than once.
+    pub keys: Vec<OperationKey<'a>>,
+    /// The arguments. For a Redis command, they are the whole request, so they start with the command's name.
+    pub arguments: Vec<Cow<'a, [u8]>>,
+    /// Whether the operation may add data. An operation that only removes or moves data also runs when memory or disk is full.
+    pub adds_data: bool,
+}
+
+/// A key of an operation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OperationKey<'a> {
+    pub key: Key<'a>,
+    /// Whether the operation may change the key.
+    pub is_written: bool,
+}
+
+impl Operation<'_> {
+    /// Returns whether the operation may change any key.
+    pub fn writes(&self) -> bool {
+        self.keys.iter().any(|key| key.is_written)
+    }
+
+    /// Copies the keys and arguments if they are borrowed.
+    pub fn into_owned(self) -> Operation<'static> {
+        let key = |own: OperationKey<'_>| OperationKey { key: own.key.into_owned(), is_written: own.is_written };
+        Operation {
+            function: self.function,
+            keys: self.keys.into_iter().map(key).collect(),
+            arguments: self.arguments.into_iter().map(|argument| Cow::Owned(argument.into_owned())).collect(),
+            adds_data: self.adds_data,
+        }
+    }
+}
+
+/// Compares the keys and arguments. The addresses of functions cannot be compared reliably.
+impl PartialEq for Operation<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.keys == other.keys && self.arguments == other.arguments
+    }
+}
+
+impl fmt::Debug for Operation<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let arguments: Vec<_> = self.arguments.iter().map(|argument| argument.escape_ascii().to_string()).collect();
+        f.debug_struct("Operation").field("keys", &self.keys).field("arguments", &arguments).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,249 @@
+//! The keys of a running operation: their values before it, and the changes that it has made so far.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kvd_collections::{Collection, Contents, Draft, Kind, MemoryAccount};
+
+use super::OperationKey;
+use crate::{Entry, Error};
+
+/// A borrowed value of any type.
+#[derive(Clone, Copy)]
+pub enum ValueRef<'v> {
+    String(&'v [u8]),
+    Collection(&'v Collection),
+}
+
+impl Entry {
+    pub fn value_ref(&self) -> ValueRef<'_> {
+        self.collection.as_ref().map_or(ValueRef::String(&self.value), ValueRef::Collection)
+    }
+}
+
+/// Reads a key that the operation does not name, in the database of its first key.
+pub type Lookup<'e> = dyn FnMut(&[u8]) -> Result<Option<Entry>, Error> + 'e;
+
+/// What the engine provides to an operation apart from its keys.
+#[derive(Clone, Copy)]
+pub struct Environment<'e> {
+    /// The current Unix time in milliseconds.
+    pub now_ms: u64,
+    /// The seed for random choices.
+    pub seed: u64,
+    /// The number of members that the operation may visit. It is small on a thread that serves other clients.
+    pub budget: usize,
+    pub account: &'e MemoryAccount,
+}
+
+/// The change that an operation made to one key.
+pub enum Outcome {
+    /// The key's collection was edited. The key keeps its expiry.
+    Edited {
+        collection: Collection,
+        edits: Vec<u8>,
+    },
+    /// The key has a new collection, which the edits build from nothing. The key loses any earlier expiry.
+    Created {
+        collection: Collection,
+        edits: Vec<u8>,
+    },
+    /// The key has a new string, and keeps its expiry.
+    String(Bytes),
+    Deleted,
+}
+
+enum Change {
+    None,
+    Edited(Draft),
+    Created(Draft),
+    String(Bytes),
+}
+
+struct Slot<'v> {
+    /// The position of the first occurrence of this key in the operation. Only that slot is used.
+    first: usize,
+    value: Option<ValueRef<'v>>,
+    change: Change,
+}
+
+/// The keys of a running operation. Each method takes the position of a key in [`Operation::keys`](super::Operation::keys).
+pub struct Operands<'v> {
+    slots: Vec<Slot<'v>>,
+    now_ms: u64,
+    account: &'v MemoryAccount,
+    budget: Cell<usize>,
+    random: Cell<u64>,
+    lookup: Option<&'v mut Lookup<'v>>,
+}
+
+impl<'v> Operands<'v> {
+    /// Prepares the keys of an operation. `value_of` returns the unexpired value of the key at a position.
+    #[inline]
+    pub fn new(
+        keys: &[OperationKey<'_>],
+        mut value_of: impl FnMut(usize) -> Option<ValueRef<'v>>,
+        Environment { now_ms, seed, budget, account }: Environment<'v>,
+    ) -> Operands<'v> {
+        let mut firsts = BTreeMap::new();
+        let slot = |at: usize| {
+            let first = if keys.len() == 1 { 0 } else { *firsts.entry(&keys[at].key).or_insert(at) };
+            Slot { first, value: value_of(at), change: Change::None }
+        };
+        let slots = (0..keys.len()).map(slot).collect();
+        Operands { slots, now_ms, account, budget: Cell::new(budget), random: Cell::new(seed), lookup: None }
+    }
+
+    /// Allows the operation to read keys that it does not name.
+    #[must_use]
+    pub fn with_lookup(self, lookup: &'v mut Lookup<'v>) -> Operands<'v> {
+        Operands { lookup: Some(lookup), ..self }
+    }
+
+    /// Returns the number of keys, including repeated ones.
+    pub fn count(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// Returns whether two positions have the same key.
+    pub fn are_same(&self, one: usize, other: usize) -> bool {
+        self.slots[one].first == self.slots[other].first
+    }
+
+    /// Returns the Unix time in milliseconds. It does not change while the operation runs.
+    pub fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// Returns a random number below `bound`, from a SplitMix64 generator (Steele, Lea and Flood 2014).
+    pub fn random_below(&self, bound: usize) -> usize {
+        self.random.set(self.random.get().wrapping_add(0x9e37_79b9_7f4a_7c15));
+        let mix = |bits: u64, shift: u32, factor: u64| (bits ^ bits >> shift).wrapping_mul(factor);
+        let bits = mix(mix(mix(self.random.get(), 30, 0xbf58_476d_1ce4_e5b9), 27, 0x94d0_49bb_1331_11eb), 31, 1);
+        ((u128::from(bits) * bound as u128) >> 64) as usize
+    }
+
+    /// Accounts for visiting `members` members. An operation calls it before any work that can exceed the size of its request.
+    ///
+    /// # Errors
+    /// [`Error::TooLong`] if the operation must run again on a thread of its own.
+    pub fn charge(&self, members: usize) -> Result<(), Error> {
+        if self.budget.get() != usize::MAX {
+            self.budget.set(self.budget.get().checked_sub(members).ok_or(Error::TooLong)?);
+        }
+        Ok(())
+    }
+
+    fn slot(&self, at: usize) -> &Slot<'v> {
+        &self.slots[self.slots[at].first]
+    }
+
+    /// Returns the key's collection of any kind, or `None` if the key is missing. Fails if the key has a plain string.
+    pub fn any_collection(&self, at: usize) -> Result<Option<&Contents>, Error> {
+        let slot = self.slot(at);
+        let contents: &Contents = match (&slot.change, slot.value) {
+            (Change::Edited(draft) | Change::Created(draft), _) => draft,
+            (Change::None, Some(ValueRef::Collection(collection))) => collection,
+            (Change::None, None) => return Ok(None),
+            (Change::String(_), _) | (Change::None, Some(ValueRef::String(_))) => return Err(Error::WrongType),
+        };
+        Ok(exists(contents, self.now_ms).then_some(contents))
+    }
+
+    /// Returns the key's collection, or `None` if the key is missing. Fails if the key has another type.
+    #[inline]
+    pub fn get(&self, at: usize, kind: Kind) -> Result<Option<&Contents>, Error> {
+        match self.any_collection(at)? {
+            Some(contents) if contents.kind() != kind => Err(Error::WrongType),
+            contents => Ok(contents),
+        }
+    }
+
+    /// Returns the key's collection for editing, or an empty one if the key is missing. Fails if the key has another type.
+    ///
+    /// The key does not change unless the draft records an edit. If a draft other than a stream ends up empty, the key is deleted.
+    pub fn edit(&mut self, at: usize, kind: Kind) -> Result<&mut Draft, Error> {
+        if self.get(at, kind)?.is_none() && matches!(self.slot(at).change, Change::None) {
+            let first = self.slots[at].first;
+            // A hash whose fields have all expired counts as missing, and stays untouched if the draft records nothing.
+            self.slots[first].value = None;
+            return Ok(self.replace(at, kind));
+        }
+        let first = self.slots[at].first;
+        let slot = &mut self.slots[first];
+        if let (Change::None, Some(ValueRef::Collection(base))) = (&slot.change, slot.value) {
+            slot.change = Change::Edited(Draft::after(base));
+        }
+        match &mut slot.change {
+            Change::Edited(draft) | Change::Created(draft) if draft.kind() == kind => Ok(draft),
+            _ => Err(Error::WrongType),
+        }
+    }
+
+    /// Replaces the key's value of any type with an empty collection, and returns it for editing.
+    pub fn replace(&mut self, at: usize, kind: Kind) -> &mut Draft {
+        let first = self.slots[at].first;
+        let change = &mut self.slots[first].change;
+        *change = Change::Created(Draft::new(kind, self.account));
+        let Change::Created(draft) = change else { unreachable!("the draft was just stored") };
+        draft
+    }
+
+    /// Returns a copy of the key's string, or `None` if the key is missing. Fails if the key has another type.
+    pub fn string(&self, at: usize) -> Result<Option<Vec<u8>>, Error> {
+        let slot = self.slot(at);
+        match (&slot.change, slot.value) {
+            (Change::String(bytes), _) => Ok(Some(bytes.to_vec())),
+            (Change::None, Some(ValueRef::String(bytes))) => Ok(Some(bytes.to_vec())),
+            _ => Ok(self
+                .get(at, Kind::PagedString)?
+                .map(|pages| pages.slices(0..pages.len()).collect::<Vec<_>>().concat())),
+        }
+    }
+
+    pub fn set_string(&mut self, at: usize, value: Bytes) {
+        let first = self.slots[at].first;
+        self.slots[first].change = Change::String(value);
+    }
+
+    /// Reads a key that the operation does not name, as it was before the operation.
+    ///
+    /// # Errors
+    /// [`Error::TooLong`] if the operation must run again as an optimistic transaction, which can read any key.
+    pub fn look_up(&mut self, key: &[u8]) -> Result<Option<Entry>, Error> {
+        self.lookup.as_mut().ok_or(Error::TooLong)?(key)
+    }
+
+    /// Returns the changed keys, each with its first position.
+    #[inline]
+    pub fn finish(self) -> impl Iterator<Item = (usize, Outcome)> + use<'v> {
+        let now_ms = self.now_ms;
+        self.slots.into_iter().filter_map(move |slot| {
+            let outcome = match slot.change {
+                Change::None => return None,
+                Change::String(bytes) => Outcome::String(bytes),
+                Change::Edited(draft) if draft.edits().is_empty() => return None,
+                Change::Edited(draft) | Change::Created(draft) if !exists(&draft, now_ms) => {
+                    slot.value.map(|_| Outcome::Deleted)?
+                }
+                Change::Created(draft) if draft.edits().is_empty() => slot.value.map(|_| Outcome::Deleted)?,
+                Change::Edited(draft) => {
+                    let (collection, edits) = draft.finish();
+                    Outcome::Edited { collection, edits }
+                }
+                Change::Created(draft) => {
+                    let (collection, edits) = draft.finish();
+                    Outcome::Created { collection, edits }
+                }
+            };
+            Some((slot.first, outcome))
+        })
+    }
+}
+
+/// Returns whether a collection counts as a value. Only a stream can exist without members.
+#[inline]
+fn exists(contents: &Contents, now_ms: u64) -> bool {
+    contents.kind() == Kind::Stream || contents.len() > contents.fields_expired_by(now_ms)
+}
