@@ -7,6 +7,7 @@ mod collection;
 mod draft;
 mod edit;
 mod kind;
+pub mod stream;
 
 pub use collection::{Collection, Contents, Direction, MemoryAccount, Pairs};
 pub use draft::Draft;
