@@ -197,6 +197,12 @@ pub enum Error {
     Abandoned,
 }
 
+impl From<kvd_collections::Damaged> for Error {
+    fn from(damage: kvd_collections::Damaged) -> Error {
+        Error::Invalid(format!("ERR the key's collection is damaged: {damage}; delete the key or restore it").into())
+    }
+}
+
 /// An item whose condition did not hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ItemFailure {
