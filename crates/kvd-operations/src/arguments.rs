@@ -62,3 +62,23 @@ pub fn ranks(start: i64, stop: i64, len: usize) -> Range<usize> {
     let (start, end) = (rank(start).max(0), rank(stop).saturating_add(1).min(len as i64));
     if start < end { start as usize..end as usize } else { 0..0 }
 }
+
+/// Parses an integer that is at least `min`. Any other argument fails with `error`.
+pub fn at_least(min: usize, argument: &[u8], error: Error) -> Result<usize, Error> {
+    integer(argument).ok().and_then(|number| usize::try_from(number).ok()).filter(|number| *number >= min).ok_or(error)
+}
+
+/// Parses an integer whose sign selects a mode or a direction, so that its negation must be an integer too.
+pub fn signed_count(argument: &[u8]) -> Result<i64, Error> {
+    match integer(argument)? {
+        i64::MIN => {
+            Err(invalid("ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807"))
+        }
+        count => Ok(count),
+    }
+}
+
+/// Parses the `numkeys` argument of commands such as LMPOP and SINTERCARD.
+pub fn key_count(argument: &[u8]) -> Result<usize, Error> {
+    at_least(1, argument, invalid("ERR numkeys should be greater than 0"))
+}

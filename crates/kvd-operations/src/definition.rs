@@ -33,9 +33,11 @@ pub enum KeyPositions {
     /// The keys are the arguments from `first` to `last`. A negative `last` counts from the end. If the command writes, it may
     /// change the first `written` keys.
     Fixed { first: i8, last: i8, written: usize },
-    /// The function returns the position of each key, and whether the command may change the key.
-    Computed(fn(Arguments<'_, '_>) -> Result<Vec<(usize, bool)>, Error>),
+    Computed(FindKeys),
 }
+
+/// Returns the position of each key in a request, and whether the command may change the key.
+type FindKeys = fn(Arguments<'_, '_>) -> Result<Vec<(usize, bool)>, Error>;
 
 impl KeyPositions {
     /// One key, which follows the command's name.

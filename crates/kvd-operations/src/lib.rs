@@ -3,9 +3,13 @@
 
 pub mod arguments;
 mod definition;
+pub mod glob;
 mod hashes;
 mod hyperloglog;
 mod lists;
+mod members;
+mod random;
+mod scan;
 mod sets;
 mod sort;
 mod sorted_sets;

@@ -24,7 +24,6 @@ pub mod docs;
 pub mod encode;
 pub mod error;
 pub mod events;
-pub mod glob;
 mod inline;
 pub mod lcs;
 mod number;
@@ -33,3 +32,5 @@ pub mod plain_get;
 pub mod reply;
 mod requests;
 mod syntax;
+
+pub use kvd_operations::glob;

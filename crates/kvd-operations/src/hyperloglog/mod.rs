@@ -1,5 +1,106 @@
-//! Commands.
+//! The commands on HyperLogLogs, which estimate the number of distinct elements. A HyperLogLog is stored as a string.
 
-use crate::Definition;
+mod estimate;
+mod sketch;
 
-pub(crate) const COMMANDS: &[Definition] = &[];
+use kvd_types::{Answer, Error, Item, Operands};
+
+use self::estimate::register_of;
+use self::sketch::{Sketch, check_header};
+use crate::Effect::{Adds, Reads};
+use crate::arguments::Arguments;
+use crate::members::charge_member;
+use crate::{Definition, KeyPositions};
+
+const ALL_KEYS: KeyPositions = KeyPositions::Fixed { first: 1, last: -1, written: 1 };
+
+pub(crate) const COMMANDS: &[Definition] = &[
+    Definition::new(
+        "pfadd",
+        -2,
+        Adds,
+        pfadd,
+        ["2.8.9", "O(M) for M elements", "key [element [element ...]]", "Add elements to a HyperLogLog."],
+    ),
+    Definition::new(
+        "pfcount",
+        -2,
+        Reads,
+        pfcount,
+        ["2.8.9", "O(K) for K keys", "key [key ...]", "Estimate the number of distinct elements in HyperLogLogs."],
+    )
+    .with_keys(ALL_KEYS),
+    Definition::new(
+        "pfmerge",
+        -2,
+        Adds,
+        pfmerge,
+        [
+            "2.8.9",
+            "O(K) for K keys",
+            "destkey [sourcekey [sourcekey ...]]",
+            "Add the elements of HyperLogLogs to another HyperLogLog.",
+        ],
+    )
+    .with_keys(ALL_KEYS),
+];
+
+/// The factor by which decoding a string's registers is slower than copying it.
+const DECODING_COST: usize = 8;
+
+fn string(operands: &Operands, at: usize) -> Result<Option<Vec<u8>>, Error> {
+    let string = operands.string(at)?;
+    charge_member(operands, string.as_ref().map_or(0, Vec::len) * DECODING_COST)?;
+    Ok(string)
+}
+
+fn load(operands: &Operands, at: usize) -> Result<Option<Sketch>, Error> {
+    string(operands, at)?.map(Sketch::decode).transpose()
+}
+
+/// Merges all keys but the first into `sketch`. Returns whether it has changed.
+fn merge_others(operands: &Operands, sketch: &mut Sketch) -> Result<bool, Error> {
+    (1..operands.count()).try_fold(false, |has_changed, at| {
+        Ok(load(operands, at)?.is_some_and(|other| sketch.merge(&other)) | has_changed)
+    })
+}
+
+fn pfadd(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    let stored = load(operands, 0)?;
+    let (mut has_changed, mut sketch) = (stored.is_none(), stored.unwrap_or(Sketch::EMPTY));
+    for (index, value) in arguments[2..].iter().map(|element| register_of(element)) {
+        has_changed |= sketch.raise(index, value);
+    }
+    if has_changed {
+        operands.set_string(0, sketch.encode().into());
+    }
+    answer.count(has_changed.into());
+    Ok(())
+}
+
+/// Unlike in Redis, the command is a pure read: it uses a cached count, but does not store one.
+fn pfcount(operands: &mut Operands, _: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    let mut sketch = Sketch::EMPTY;
+    if let Some(string) = string(operands, 0)? {
+        if let Some(count) = check_header(&string)?
+            && operands.count() == 1
+        {
+            answer.push(Item::Integer(count));
+            return Ok(());
+        }
+        sketch = Sketch::decode(string)?;
+    }
+    merge_others(operands, &mut sketch)?;
+    answer.push(Item::Integer(sketch.count()));
+    Ok(())
+}
+
+fn pfmerge(operands: &mut Operands, _: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    let stored = load(operands, 0)?;
+    let (is_new, mut sketch) = (stored.is_none(), stored.unwrap_or(Sketch::EMPTY));
+    if merge_others(operands, &mut sketch)? || is_new {
+        operands.set_string(0, sketch.encode().into());
+    }
+    answer.ok();
+    Ok(())
+}

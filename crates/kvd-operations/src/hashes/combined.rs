@@ -1,0 +1,135 @@
+//! HGETDEL, HGETEX and HSETEX of Redis 8, which read or set fields and also change when they expire.
+
+use kvd_types::{Answer, Error, Item, Kind, Operands};
+
+use super::expiry::{
+    BAD_FIELD_COUNT, MILLISECONDS, SECONDS, TimeFormat, UNIX_MILLISECONDS, UNIX_SECONDS, expire_field, expiry_event,
+    field_list,
+};
+use super::read::{field, write_field};
+use super::write::{overwrite, update};
+use crate::arguments::{Arguments, at_least, invalid, is};
+use crate::members::notify_if_changed;
+
+const TIME_OPTIONS: [(&str, TimeFormat); 4] =
+    [("ex", SECONDS), ("px", MILLISECONDS), ("exat", UNIX_SECONDS), ("pxat", UNIX_MILLISECONDS)];
+
+#[derive(Clone, Copy, PartialEq)]
+enum Expiry {
+    At(u64),
+    Keep,
+    Persist,
+}
+
+/// The options of HGETEX or HSETEX, which may come in any order.
+struct Options<'a, 'b> {
+    expiry: Option<Expiry>,
+    /// Whether all fields must exist (FXX), or all must be missing (FNX).
+    must_exist: Option<bool>,
+    /// The names for HGETEX, or the alternating names and values for HSETEX.
+    fields: Arguments<'a, 'b>,
+}
+
+impl<'a, 'b> Options<'a, 'b> {
+    fn parse(arguments: Arguments<'a, 'b>, has_values: bool, now_ms: u64) -> Result<Self, Error> {
+        let (flag, flag_expiry, conflict) = match has_values {
+            true => {
+                ("keepttl", Expiry::Keep, "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified")
+            }
+            false => {
+                ("persist", Expiry::Persist, "ERR Only one of EX, PX, EXAT, PXAT or PERSIST arguments can be specified")
+            }
+        };
+        let mut options = Options { expiry: None, must_exist: None, fields: &[] };
+        let mut rest = &arguments[2..];
+        while let Some(word) = rest.split_off_first() {
+            let format = TIME_OPTIONS.iter().find(|(option, _)| is(word, option));
+            if is(word, "fields") {
+                if !options.fields.is_empty() {
+                    return Err(invalid("ERR FIELDS keyword specified multiple times"));
+                }
+                let too_few = || invalid("ERR wrong number of arguments");
+                let count = rest.split_off_first().filter(|_| !rest.is_empty()).ok_or_else(too_few)?;
+                let count = at_least(1, count, invalid("ERR invalid number of fields"))?;
+                options.fields = rest.split_off(..count * (1 + usize::from(has_values))).ok_or_else(too_few)?;
+            } else if format.is_some() || is(word, flag) {
+                if options.expiry.is_some() {
+                    return Err(invalid(conflict));
+                }
+                options.expiry = Some(match format {
+                    Some((_, format)) => {
+                        let time = rest.split_off_first().ok_or(invalid("ERR missing expire time"))?;
+                        Expiry::At(format.parse(time, now_ms, &arguments[0])?)
+                    }
+                    None => flag_expiry,
+                });
+            } else if has_values && (is(word, "fxx") || is(word, "fnx")) {
+                if options.must_exist.replace(is(word, "fxx")).is_some() {
+                    return Err(invalid("ERR Only one of FXX or FNX arguments can be specified"));
+                }
+            } else {
+                let word = String::from_utf8_lossy(&word[..word.len().min(128)]).replace(['\r', '\n'], " ");
+                return Err(Error::Invalid(format!("ERR unknown argument: {word}").into()));
+            }
+        }
+        if options.fields.is_empty() { Err(invalid("ERR missing FIELDS argument")) } else { Ok(options) }
+    }
+}
+
+pub(super) fn hgetdel(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    operands.get(0, Kind::Hash)?;
+    let names = field_list(&arguments[2..], BAD_FIELD_COUNT)?;
+    read_and_expire(operands, names, Expiry::At(0), answer)
+}
+
+pub(super) fn hgetex(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    operands.get(0, Kind::Hash)?;
+    let options = Options::parse(arguments, false, operands.now_ms())?;
+    read_and_expire(operands, options.fields, options.expiry.unwrap_or(Expiry::Keep), answer)
+}
+
+fn read_and_expire(
+    operands: &mut Operands,
+    names: Arguments,
+    expiry: Expiry,
+    answer: &mut Answer,
+) -> Result<(), Error> {
+    let now_ms = operands.now_ms();
+    answer.push(Item::Array(names.len()));
+    for name in names {
+        if write_field(operands, name, answer)? {
+            match expiry {
+                Expiry::At(time_ms) => expire_field(operands.edit(0, Kind::Hash)?, name, time_ms, now_ms),
+                Expiry::Persist => operands.edit(0, Kind::Hash)?.set_field_expiry(name, None),
+                Expiry::Keep => {}
+            }
+        }
+    }
+    let event = if let Expiry::At(time_ms) = expiry { expiry_event(time_ms, now_ms) } else { "hpersist" };
+    notify_if_changed(operands.edit(0, Kind::Hash)?, event);
+    Ok(())
+}
+
+pub(super) fn hsetex(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    let now_ms = operands.now_ms();
+    let Options { expiry, must_exist, fields } = Options::parse(arguments, true, now_ms)?;
+    let (pairs, _) = fields.as_chunks();
+    let hash = operands.edit(0, Kind::Hash)?;
+    if must_exist.is_some_and(|wanted| pairs.iter().any(|[name, _]| field(hash, name, now_ms).is_some() != wanted)) {
+        answer.count(0);
+        return Ok(());
+    }
+    for [name, value] in pairs {
+        match expiry {
+            Some(_) => update(hash, name, value, now_ms),
+            None => _ = overwrite(hash, name, value, now_ms),
+        }
+    }
+    notify_if_changed(hash, "hset");
+    if let Some(Expiry::At(time_ms)) = expiry {
+        pairs.iter().for_each(|[name, _]| expire_field(hash, name, time_ms, now_ms));
+        notify_if_changed(hash, expiry_event(time_ms, now_ms));
+    }
+    answer.count(1);
+    Ok(())
+}

@@ -1,0 +1,171 @@
+//! The commands that set, read and remove the expiry times of fields.
+
+use kvd_types::collections::Draft;
+use kvd_types::{Answer, Error, Item, Kind, Operands};
+
+use super::read::field;
+use crate::arguments::{Arguments, at_least, integer, invalid, is};
+use crate::members::notify_if_changed;
+
+/// The latest expiry time that Redis accepts for a field.
+const TIME_MS_MAX: u64 = (1 << 46) - 1;
+
+const NO_FIELD: i64 = -2;
+const NO_EXPIRY: i64 = -1;
+const CONDITION_FAILED: i64 = 0;
+const CHANGED: i64 = 1;
+const DELETED: i64 = 2;
+
+pub(super) const BAD_FIELD_COUNT: Error = invalid("ERR Number of fields must be a positive integer");
+
+/// How a request or a reply expresses an expiry time.
+#[derive(Clone, Copy)]
+pub(super) struct TimeFormat {
+    unit_ms: u64,
+    is_relative: bool,
+}
+
+pub(super) const SECONDS: TimeFormat = TimeFormat { unit_ms: 1_000, is_relative: true };
+pub(super) const MILLISECONDS: TimeFormat = TimeFormat { unit_ms: 1, is_relative: true };
+pub(super) const UNIX_SECONDS: TimeFormat = TimeFormat { unit_ms: 1_000, is_relative: false };
+pub(super) const UNIX_MILLISECONDS: TimeFormat = TimeFormat { unit_ms: 1, is_relative: false };
+
+impl TimeFormat {
+    fn origin_ms(self, now_ms: u64) -> u64 {
+        if self.is_relative { now_ms } else { 0 }
+    }
+
+    /// Parses an argument of `command` into a Unix time in milliseconds.
+    pub(super) fn parse(self, argument: &[u8], now_ms: u64, command: &[u8]) -> Result<u64, Error> {
+        let time = u64::try_from(integer(argument)?).map_err(|_| invalid("ERR invalid expire time, must be >= 0"))?;
+        let time_ms = time.saturating_mul(self.unit_ms).saturating_add(self.origin_ms(now_ms));
+        if time_ms > TIME_MS_MAX {
+            let command = String::from_utf8_lossy(command).to_lowercase();
+            return Err(Error::Invalid(format!("ERR invalid expire time in '{command}' command").into()));
+        }
+        Ok(time_ms)
+    }
+}
+
+/// Parses `FIELDS numfields field [field ...]` at the end of a request. `bad_count` is the error for an invalid `numfields`.
+pub(super) fn field_list<'a, 'b>(rest: Arguments<'a, 'b>, bad_count: Error) -> Result<Arguments<'a, 'b>, Error> {
+    match rest {
+        [word, count, names @ ..] if is(word, "fields") => match at_least(1, count, bad_count)? == names.len() {
+            true => Ok(names),
+            false => Err(invalid("ERR The `numfields` parameter must match the number of arguments")),
+        },
+        _ => Err(invalid("ERR Mandatory argument FIELDS is missing or not at the right position")),
+    }
+}
+
+/// Sets the expiry time of an existing field, or removes the field if that time has passed.
+pub(super) fn expire_field(hash: &mut Draft, name: &[u8], time_ms: u64, now_ms: u64) {
+    if time_ms <= now_ms {
+        hash.remove(name);
+    } else if hash.field_expiry(name) != Some(time_ms) {
+        hash.set_field_expiry(name, Some(time_ms));
+    }
+}
+
+/// Returns the keyspace event for [`expire_field`].
+pub(super) fn expiry_event(time_ms: u64, now_ms: u64) -> &'static str {
+    if time_ms <= now_ms { "hdel" } else { "hexpire" }
+}
+
+/// Decides from a field's current expiry time whether it gets a new one.
+type Condition = fn(Option<u64>, u64) -> bool;
+
+const CONDITIONS: [(&str, Condition); 4] = [
+    ("nx", |current, _| current.is_none()),
+    ("xx", |current, _| current.is_some()),
+    ("gt", |current, new| current.is_some_and(|current| new > current)),
+    ("lt", |current, new| current.is_none_or(|current| new < current)),
+];
+
+pub(super) fn hexpire(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    set(operands, arguments, answer, SECONDS)
+}
+
+pub(super) fn hpexpire(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    set(operands, arguments, answer, MILLISECONDS)
+}
+
+pub(super) fn hexpireat(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    set(operands, arguments, answer, UNIX_SECONDS)
+}
+
+pub(super) fn hpexpireat(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    set(operands, arguments, answer, UNIX_MILLISECONDS)
+}
+
+fn set(operands: &mut Operands, arguments: Arguments, answer: &mut Answer, format: TimeFormat) -> Result<(), Error> {
+    let now_ms = operands.now_ms();
+    let hash = operands.edit(0, Kind::Hash)?;
+    let time_ms = format.parse(&arguments[2], now_ms, &arguments[0])?;
+    let condition = CONDITIONS.iter().find(|(word, _)| is(&arguments[3], word)).map(|(_, condition)| condition);
+    let rest = &arguments[3 + usize::from(condition.is_some())..];
+    let names = field_list(rest, invalid("ERR Parameter `numFields` should be greater than 0"))?;
+    answer.push(Item::Array(names.len()));
+    for name in names {
+        answer.push(Item::Integer(if field(hash, name, now_ms).is_none() {
+            NO_FIELD
+        } else if condition.is_some_and(|holds| !holds(hash.field_expiry(name), time_ms)) {
+            CONDITION_FAILED
+        } else {
+            expire_field(hash, name, time_ms, now_ms);
+            if time_ms <= now_ms { DELETED } else { CHANGED }
+        }));
+    }
+    notify_if_changed(hash, expiry_event(time_ms, now_ms));
+    Ok(())
+}
+
+pub(super) fn httl(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    get(operands, arguments, answer, SECONDS)
+}
+
+pub(super) fn hpttl(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    get(operands, arguments, answer, MILLISECONDS)
+}
+
+pub(super) fn hexpiretime(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    get(operands, arguments, answer, UNIX_SECONDS)
+}
+
+pub(super) fn hpexpiretime(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    get(operands, arguments, answer, UNIX_MILLISECONDS)
+}
+
+fn get(operands: &Operands, arguments: Arguments, answer: &mut Answer, format: TimeFormat) -> Result<(), Error> {
+    let (hash, now_ms) = (operands.get(0, Kind::Hash)?, operands.now_ms());
+    let names = field_list(&arguments[2..], BAD_FIELD_COUNT)?;
+    answer.push(Item::Array(names.len()));
+    for name in names {
+        let expiry = hash.filter(|hash| field(hash, name, now_ms).is_some()).map(|hash| hash.field_expiry(name));
+        answer.push(Item::Integer(match expiry {
+            None => NO_FIELD,
+            Some(None) => NO_EXPIRY,
+            Some(Some(time_ms)) => (time_ms - format.origin_ms(now_ms)).div_ceil(format.unit_ms).cast_signed(),
+        }));
+    }
+    Ok(())
+}
+
+pub(super) fn hpersist(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    let now_ms = operands.now_ms();
+    let hash = operands.edit(0, Kind::Hash)?;
+    let names = field_list(&arguments[2..], BAD_FIELD_COUNT)?;
+    answer.push(Item::Array(names.len()));
+    for name in names {
+        answer.push(Item::Integer(if field(hash, name, now_ms).is_none() {
+            NO_FIELD
+        } else if hash.field_expiry(name).is_none() {
+            NO_EXPIRY
+        } else {
+            hash.set_field_expiry(name, None);
+            CHANGED
+        }));
+    }
+    notify_if_changed(hash, "hpersist");
+    Ok(())
+}

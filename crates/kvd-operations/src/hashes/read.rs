@@ -1,0 +1,99 @@
+//! The commands that read a hash.
+
+use kvd_types::collections::Contents;
+use kvd_types::{Answer, Error, Item, Kind, Operands};
+
+use crate::arguments::Arguments;
+use crate::members::{charge_all, charge_bytes, has_expired};
+use crate::random::random_members;
+use crate::scan::scan;
+
+/// Returns the value of a field, unless the field is missing or has expired.
+#[inline]
+pub(crate) fn field<'c>(hash: &'c Contents, name: &[u8], now_ms: u64) -> Option<&'c [u8]> {
+    hash.get(name).filter(|_| !has_expired(hash, name, now_ms))
+}
+
+/// Returns the value of a field of the command's key.
+#[inline]
+pub(super) fn field_of_key<'o>(operands: &'o Operands, name: &[u8]) -> Result<Option<&'o [u8]>, Error> {
+    Ok(operands.get(0, Kind::Hash)?.and_then(|hash| field(hash, name, operands.now_ms())))
+}
+
+/// Writes the value of a field of the command's key, or null. Returns whether the field exists.
+#[inline]
+pub(super) fn write_field(operands: &Operands, name: &[u8], answer: &mut Answer) -> Result<bool, Error> {
+    let value = field_of_key(operands, name)?;
+    charge_bytes(operands, value.map_or(0, <[u8]>::len))?;
+    answer.bytes_or_null(value);
+    Ok(value.is_some())
+}
+
+pub(super) fn hget(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    write_field(operands, &arguments[2], answer).map(drop)
+}
+
+pub(super) fn hmget(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    answer.push(Item::Array(arguments.len() - 2));
+    arguments[2..].iter().try_for_each(|name| write_field(operands, name, answer).map(drop))
+}
+
+pub(super) fn hexists(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    answer.count(field_of_key(operands, &arguments[2])?.is_some().into());
+    Ok(())
+}
+
+pub(super) fn hstrlen(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    answer.count(field_of_key(operands, &arguments[2])?.map_or(0, <[u8]>::len));
+    Ok(())
+}
+
+pub(super) fn hlen(operands: &mut Operands, _: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    answer.count(operands.get(0, Kind::Hash)?.map_or(0, |hash| hash.len() - hash.fields_expired_by(operands.now_ms())));
+    Ok(())
+}
+
+pub(super) fn hgetall(operands: &mut Operands, _: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    write_all(operands, answer, Item::Map, |answer, name, value| {
+        answer.bytes(name);
+        answer.bytes(value);
+    })
+}
+
+pub(super) fn hkeys(operands: &mut Operands, _: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    write_all(operands, answer, Item::Array, |answer, name, _| answer.bytes(name))
+}
+
+pub(super) fn hvals(operands: &mut Operands, _: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    write_all(operands, answer, Item::Array, |answer, _, value| answer.bytes(value))
+}
+
+fn write_all(
+    operands: &Operands,
+    answer: &mut Answer,
+    aggregate: fn(usize) -> Item<'static>,
+    write: fn(&mut Answer, &[u8], &[u8]),
+) -> Result<(), Error> {
+    let Some(hash) = operands.get(0, Kind::Hash)? else {
+        answer.push(aggregate(0));
+        return Ok(());
+    };
+    charge_all(operands, hash)?;
+    let expired = hash.fields_expired_by(operands.now_ms());
+    answer.push(aggregate(hash.len() - expired));
+    let mut fields = hash.members(0..hash.len());
+    while let Some((name, value)) = fields.next_pair() {
+        if expired == 0 || !has_expired(hash, name, operands.now_ms()) {
+            write(answer, name, value);
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn hrandfield(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    random_members(operands, arguments, answer, Kind::Hash, Some(("withvalues", Answer::bytes)))
+}
+
+pub(super) fn hscan(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    scan(operands, arguments, answer, Kind::Hash, Some(Answer::bytes))
+}

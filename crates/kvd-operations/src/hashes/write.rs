@@ -1,0 +1,78 @@
+//! The commands that set, increment and remove the fields of a hash.
+
+use kvd_types::collections::Draft;
+use kvd_types::{Answer, Error, Item, Kind, Operands};
+
+use super::read::field_of_key;
+use crate::arguments::{Arguments, integer, invalid, wrong_arity};
+use crate::members::{has_expired, notify_if_changed};
+
+/// Sets a field and removes its expiry time. Returns whether the field is new.
+#[inline]
+pub(super) fn overwrite(hash: &mut Draft, name: &[u8], value: &[u8], now_ms: u64) -> bool {
+    let is_new = hash.put(name, value);
+    let Some(time_ms) = hash.field_expiry(name) else { return is_new };
+    hash.set_field_expiry(name, None);
+    time_ms <= now_ms
+}
+
+/// Sets a field and keeps its expiry time, unless that time has passed.
+pub(super) fn update(hash: &mut Draft, name: &[u8], value: &[u8], now_ms: u64) {
+    if has_expired(hash, name, now_ms) {
+        hash.set_field_expiry(name, None);
+    }
+    hash.put(name, value);
+}
+
+/// Sets the fields of HSET or HMSET, and returns how many are new.
+#[inline]
+fn set_fields(operands: &mut Operands, arguments: Arguments) -> Result<usize, Error> {
+    let (pairs, []) = arguments[2..].as_chunks() else { return Err(wrong_arity(&arguments[0])) };
+    let now_ms = operands.now_ms();
+    let hash = operands.edit(0, Kind::Hash)?;
+    let added = pairs.iter().filter(|[name, value]| overwrite(hash, name, value, now_ms)).count();
+    notify_if_changed(hash, "hset");
+    Ok(added)
+}
+
+pub(super) fn hset(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    answer.count(set_fields(operands, arguments)?);
+    Ok(())
+}
+
+pub(super) fn hmset(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    set_fields(operands, arguments)?;
+    answer.ok();
+    Ok(())
+}
+
+pub(super) fn hsetnx(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    let exists = field_of_key(operands, &arguments[2])?.is_some();
+    answer.count(if exists { 0 } else { set_fields(operands, arguments)? });
+    Ok(())
+}
+
+pub(super) fn hdel(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    let now_ms = operands.now_ms();
+    let hash = operands.edit(0, Kind::Hash)?;
+    answer.count(arguments[2..].iter().filter(|name| !has_expired(hash, name, now_ms) && hash.remove(name)).count());
+    notify_if_changed(hash, "hdel");
+    Ok(())
+}
+
+pub(super) fn hincrby(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    let increment = integer(&arguments[3])?;
+    let number = field_of_key(operands, &arguments[2])?.map_or(Ok(0), integer);
+    let number = number.map_err(|_| invalid("ERR hash value is not an integer"))?;
+    let sum = number.checked_add(increment).ok_or(invalid("ERR increment or decrement would overflow"))?;
+    answer.push(Item::Integer(sum));
+    store_sum(operands, &arguments[2], itoa::Buffer::new().format(sum), "hincrby")
+}
+
+fn store_sum(operands: &mut Operands, name: &[u8], sum: &str, event: &str) -> Result<(), Error> {
+    let now_ms = operands.now_ms();
+    let hash = operands.edit(0, Kind::Hash)?;
+    update(hash, name, sum.as_bytes(), now_ms);
+    notify_if_changed(hash, event);
+    Ok(())
+}

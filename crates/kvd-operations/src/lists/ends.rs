@@ -1,0 +1,241 @@
+//! The commands that push, pop and move elements at the ends of lists, with and without blocking.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use kvd_types::collections::{Direction, Draft};
+use kvd_types::{Answer, Error, Item, Kind, Operands, Wait};
+
+use super::ranks::{len, write_elements};
+use crate::arguments::{Arguments, NOT_POSITIVE, SYNTAX, at_least, invalid, is, key_count, timeout, wrong_arity};
+use crate::members::charge_bytes;
+
+#[derive(Clone, Copy, PartialEq)]
+enum End {
+    Left,
+    Right,
+}
+
+impl End {
+    fn parse(argument: &[u8]) -> Result<End, Error> {
+        match argument {
+            _ if is(argument, "left") => Ok(End::Left),
+            _ if is(argument, "right") => Ok(End::Right),
+            _ => Err(SYNTAX),
+        }
+    }
+
+    /// Returns the ranks of the `count` elements at this end of a list.
+    fn ranks(self, count: usize, len: usize) -> Range<usize> {
+        if self == End::Left { 0..count } else { len - count..len }
+    }
+
+    /// Returns the direction from this end to the other.
+    fn inward(self) -> Direction {
+        if self == End::Left { Direction::Forward } else { Direction::Backward }
+    }
+
+    #[inline]
+    fn push<'e>(self, list: &mut Draft, elements: impl Iterator<Item = &'e [u8]>) {
+        elements.for_each(|element| list.insert(if self == End::Left { 0 } else { list.len() }, element));
+        list.notify(if self == End::Left { "lpush" } else { "rpush" });
+    }
+
+    #[inline]
+    fn remove(self, list: &mut Draft, count: usize) {
+        list.cut(self.ranks(count, list.len()));
+        list.notify(if self == End::Left { "lpop" } else { "rpop" });
+    }
+}
+
+fn push(operands: &mut Operands, arguments: Arguments, answer: &mut Answer, end: End) -> Result<(), Error> {
+    let list = operands.edit(0, Kind::List)?;
+    end.push(list, arguments[2..].iter().map(|element| &element[..]));
+    answer.count(list.len());
+    Ok(())
+}
+
+fn push_if_exists(operands: &mut Operands, arguments: Arguments, answer: &mut Answer, end: End) -> Result<(), Error> {
+    if len(operands, 0)? == 0 {
+        answer.count(0);
+        return Ok(());
+    }
+    push(operands, arguments, answer, end)
+}
+
+/// Removes `count` elements from the list at position `at`, which has at least that many, and writes them.
+fn take(operands: &mut Operands, at: usize, end: End, count: usize, answer: &mut Answer) -> Result<(), Error> {
+    if count > 0
+        && let Some(list) = operands.get(at, Kind::List)?
+    {
+        write_elements(operands, list, end.ranks(count, list.len()), end.inward(), answer)?;
+        end.remove(operands.edit(at, Kind::List)?, count);
+    }
+    Ok(())
+}
+
+fn pop(operands: &mut Operands, arguments: Arguments, answer: &mut Answer, end: End) -> Result<(), Error> {
+    let count = match &arguments[2..] {
+        [] => None,
+        [count] => Some(at_least(0, count, NOT_POSITIVE)?),
+        _ => return Err(wrong_arity(&arguments[0])),
+    };
+    match (len(operands, 0)?, count) {
+        (0, None) => answer.push(Item::Null),
+        (0, Some(_)) => answer.push(Item::NullArray),
+        (_, None) => take(operands, 0, end, 1, answer)?,
+        (len, Some(count)) => {
+            answer.push(Item::Array(count.min(len)));
+            take(operands, 0, end, count.min(len), answer)?;
+        }
+    }
+    Ok(())
+}
+
+/// Pops from the first key that has a list, and writes the key and the result: one element, or with `count` an array. Returns
+/// whether any key has a list.
+fn pop_first(
+    operands: &mut Operands,
+    keys: Arguments,
+    answer: &mut Answer,
+    end: End,
+    count: Option<usize>,
+) -> Result<bool, Error> {
+    for (at, key) in keys.iter().enumerate() {
+        let taken = len(operands, at)?.min(count.unwrap_or(1));
+        if taken > 0 {
+            answer.push(Item::Array(2));
+            answer.bytes(key);
+            if count.is_some() {
+                answer.push(Item::Array(taken));
+            }
+            take(operands, at, end, taken, answer)?;
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Writes the reply for a timeout, and asks to run the command again when a key changes.
+fn wait(answer: &mut Answer, timeout: Option<Duration>) {
+    answer.push(Item::NullArray);
+    answer.set_wait(Wait { timeout, ..Wait::default() });
+}
+
+fn blocking_pop(operands: &mut Operands, arguments: Arguments, answer: &mut Answer, end: End) -> Result<(), Error> {
+    let last = arguments.len() - 1;
+    let timeout = timeout(&arguments[last])?;
+    if !pop_first(operands, &arguments[1..last], answer, end, None)? {
+        wait(answer, timeout);
+    }
+    Ok(())
+}
+
+/// Returns the keys of LMPOP or BLMPOP, whose `numkeys` is at position `COUNT_AT`.
+pub(super) fn counted_keys<const COUNT_AT: usize>(arguments: Arguments) -> Result<Vec<(usize, bool)>, Error> {
+    match COUNT_AT + 1 + key_count(&arguments[COUNT_AT])? {
+        end if end >= arguments.len() => Err(SYNTAX),
+        end => Ok((COUNT_AT + 1..end).map(|at| (at, true)).collect()),
+    }
+}
+
+/// Parses `LEFT|RIGHT [COUNT count]`.
+fn end_and_count(options: Arguments) -> Result<(End, usize), Error> {
+    let end = End::parse(&options[0])?;
+    match &options[1..] {
+        [] => Ok((end, 1)),
+        [word, count, rest @ ..] if is(word, "count") => {
+            let count = at_least(1, count, invalid("ERR count should be greater than 0"))?;
+            if rest.is_empty() { Ok((end, count)) } else { Err(SYNTAX) }
+        }
+        _ => Err(SYNTAX),
+    }
+}
+
+pub(super) fn lmpop(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    let (keys, options) = arguments[2..].split_at(operands.count());
+    let (end, count) = end_and_count(options)?;
+    if !pop_first(operands, keys, answer, end, Some(count))? {
+        answer.push(Item::NullArray);
+    }
+    Ok(())
+}
+
+pub(super) fn blmpop(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    let (keys, options) = arguments[3..].split_at(operands.count());
+    let (end, count) = end_and_count(options)?;
+    let timeout = timeout(&arguments[1])?;
+    if !pop_first(operands, keys, answer, end, Some(count))? {
+        wait(answer, timeout);
+    }
+    Ok(())
+}
+
+/// Moves an element from the first key to the second, and writes it. If the first key is missing, the command waits if it has a
+/// `timeout_argument`.
+fn move_element(
+    operands: &mut Operands,
+    answer: &mut Answer,
+    (from, to): (End, End),
+    timeout_argument: Option<&[u8]>,
+) -> Result<(), Error> {
+    let timeout = timeout_argument.map(timeout).transpose()?;
+    let source = operands.get(0, Kind::List)?;
+    let Some(element) = source.and_then(|list| list.elements(from.ranks(1, list.len()), from.inward()).next()) else {
+        match timeout {
+            Some(timeout) => wait(answer, timeout),
+            None => answer.push(Item::Null),
+        }
+        return Ok(());
+    };
+    charge_bytes(operands, element.len())?;
+    let element = element.to_vec();
+    // Redis notifies the push before the pop. The order does not affect the result, even if both keys are the same.
+    to.push(operands.edit(1, Kind::List)?, [&element[..]].into_iter());
+    from.remove(operands.edit(0, Kind::List)?, 1);
+    answer.bytes(&element);
+    Ok(())
+}
+
+/// Runs LMOVE or BLMOVE.
+pub(super) fn lmove(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    let ends = (End::parse(&arguments[3])?, End::parse(&arguments[4])?);
+    move_element(operands, answer, ends, arguments.get(5).map(AsRef::as_ref))
+}
+
+/// Runs RPOPLPUSH or BRPOPLPUSH.
+pub(super) fn rpoplpush(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    move_element(operands, answer, (End::Right, End::Left), arguments.get(3).map(AsRef::as_ref))
+}
+
+pub(super) fn lpush(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    push(operands, arguments, answer, End::Left)
+}
+
+pub(super) fn rpush(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    push(operands, arguments, answer, End::Right)
+}
+
+pub(super) fn lpushx(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    push_if_exists(operands, arguments, answer, End::Left)
+}
+
+pub(super) fn rpushx(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    push_if_exists(operands, arguments, answer, End::Right)
+}
+
+pub(super) fn lpop(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    pop(operands, arguments, answer, End::Left)
+}
+
+pub(super) fn rpop(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    pop(operands, arguments, answer, End::Right)
+}
+
+pub(super) fn blpop(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    blocking_pop(operands, arguments, answer, End::Left)
+}
+
+pub(super) fn brpop(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    blocking_pop(operands, arguments, answer, End::Right)
+}

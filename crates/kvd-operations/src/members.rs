@@ -1,0 +1,78 @@
+//! Reads and edits that the commands of several types have in common.
+
+use kvd_types::collections::{Contents, Draft, Kind};
+use kvd_types::{Answer, Error, Operands};
+
+use crate::arguments::integer;
+
+/// Writes the value of a hash's field, or the encoded score of a sorted set's member, to an answer.
+pub(crate) type WriteValue = fn(&mut Answer, &[u8]);
+
+/// The number of bytes that count as one more member in [`Operands::charge`].
+const BYTES_PER_MEMBER: usize = 256;
+
+/// The size up to which Redis keeps a set of integers in ascending order, by default.
+const ORDERED_INTEGERS_MAX: usize = 512;
+
+/// Accounts for copying or comparing this many bytes.
+#[inline]
+pub(crate) fn charge_bytes(operands: &Operands, bytes: usize) -> Result<(), Error> {
+    operands.charge(bytes / BYTES_PER_MEMBER)
+}
+
+/// Accounts for visiting one member of this size.
+#[inline]
+pub(crate) fn charge_member(operands: &Operands, bytes: usize) -> Result<(), Error> {
+    operands.charge(1 + bytes / BYTES_PER_MEMBER)
+}
+
+/// Accounts for visiting every member of a collection.
+pub(crate) fn charge_all(operands: &Operands, contents: &Contents) -> Result<(), Error> {
+    operands.charge(contents.len() + contents.member_bytes() / BYTES_PER_MEMBER)
+}
+
+/// Returns whether a hash's field has expired. It stays in the hash until the engine removes it.
+#[inline]
+pub(crate) fn has_expired(contents: &Contents, name: &[u8], now_ms: u64) -> bool {
+    contents.field_expiry(name).is_some_and(|time_ms| time_ms <= now_ms)
+}
+
+/// Records a keyspace notification if the command has changed the collection.
+#[inline]
+pub(crate) fn notify_if_changed(draft: &mut Draft, event: &str) {
+    if !draft.edits().is_empty() {
+        draft.notify(event);
+    }
+}
+
+/// Returns the members of a small set of integers in ascending order, or `None` for any other collection. Redis does not promise
+/// this order, but programs depend on it.
+pub(crate) fn ordered_integers(contents: &Contents) -> Option<Vec<i64>> {
+    if contents.kind() != Kind::Set || contents.len() > ORDERED_INTEGERS_MAX {
+        return None;
+    }
+    let (mut members, mut numbers) = (contents.members(0..contents.len()), Vec::new());
+    while let Some((name, _)) = members.next_pair() {
+        numbers.push(integer(name).ok()?);
+    }
+    numbers.sort_unstable();
+    Some(numbers)
+}
+
+/// Puts the result of a set operation in the order of [`ordered_integers`], if it is a small set of integers.
+pub(crate) fn order_integers(names: &mut [Vec<u8>]) {
+    if names.len() <= ORDERED_INTEGERS_MAX && names.iter().all(|name| integer(name).is_ok()) {
+        names.sort_by_cached_key(|name| integer(name).ok());
+    }
+}
+
+/// Visits the members of a set in the order of SMEMBERS.
+pub(crate) fn visit_set(set: &Contents, mut visit: impl FnMut(&[u8])) {
+    if let Some(numbers) = ordered_integers(set) {
+        return numbers.iter().for_each(|number| visit(itoa::Buffer::new().format(*number).as_bytes()));
+    }
+    let mut members = set.members(0..set.len());
+    while let Some((name, _)) = members.next_pair() {
+        visit(name);
+    }
+}
