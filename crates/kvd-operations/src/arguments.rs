@@ -40,9 +40,10 @@ pub fn integer(argument: &[u8]) -> Result<i64, Error> {
 /// Parses a floating-point number, which may be infinite but not NaN.
 pub fn float(argument: &[u8]) -> Result<f64, Error> {
     let number: Option<f64> = str::from_utf8(argument).ok().and_then(|text| text.parse().ok());
-    // A number with digits must not overflow to infinity.
-    let is_valid =
-        |number: &f64| number.is_finite() || number.is_infinite() && !argument.iter().any(u8::is_ascii_digit);
+    // A number with nonzero digits must not overflow to infinity or underflow to zero.
+    let is_nonzero =
+        || argument.iter().take_while(|byte| !b"eE".contains(byte)).any(|byte| matches!(byte, b'1'..=b'9'));
+    let is_valid = |number: &f64| !number.is_nan() && !((number.is_infinite() || *number == 0.0) && is_nonzero());
     number.filter(is_valid).ok_or(NOT_A_FLOAT)
 }
 

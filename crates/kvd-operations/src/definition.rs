@@ -32,7 +32,11 @@ pub enum Effect {
 pub enum KeyPositions {
     /// The keys are the arguments from `first` to `last`. A negative `last` counts from the end. If the command writes, it may
     /// change the first `written` keys.
-    Fixed { first: i8, last: i8, written: usize },
+    Fixed {
+        first: i8,
+        last: i8,
+        written: usize,
+    },
     Computed(FindKeys),
 }
 

@@ -37,12 +37,16 @@ pub(crate) fn has_expired(contents: &Contents, name: &[u8], now_ms: u64) -> bool
     contents.field_expiry(name).is_some_and(|time_ms| time_ms <= now_ms)
 }
 
-/// Records a keyspace notification if the command has changed the collection.
+/// Calls `edit`, and records a keyspace notification if it changes the collection. The draft may already have the edits of
+/// earlier commands in a pipeline.
 #[inline]
-pub(crate) fn notify_if_changed(draft: &mut Draft, event: &str) {
-    if !draft.edits().is_empty() {
+pub(crate) fn with_event<T>(draft: &mut Draft, event: &str, edit: impl FnOnce(&mut Draft) -> T) -> T {
+    let recorded = draft.edits().len();
+    let result = edit(draft);
+    if draft.edits().len() > recorded {
         draft.notify(event);
     }
+    result
 }
 
 /// Returns the members of a small set of integers in ascending order, or `None` for any other collection. Redis does not promise

@@ -6,10 +6,10 @@ use super::expiry::{
     BAD_FIELD_COUNT, MILLISECONDS, SECONDS, TimeFormat, UNIX_MILLISECONDS, UNIX_SECONDS, expire_field, expiry_event,
     field_list,
 };
-use super::read::{field, write_field};
+use super::read::{field, field_of_key};
 use super::write::{overwrite, update};
 use crate::arguments::{Arguments, at_least, invalid, is};
-use crate::members::notify_if_changed;
+use crate::members::{charge_bytes, with_event};
 
 const TIME_OPTIONS: [(&str, TimeFormat); 4] =
     [("ex", SECONDS), ("px", MILLISECONDS), ("exat", UNIX_SECONDS), ("pxat", UNIX_MILLISECONDS)];
@@ -95,18 +95,22 @@ fn read_and_expire(
     answer: &mut Answer,
 ) -> Result<(), Error> {
     let now_ms = operands.now_ms();
+    let bytes =
+        names.iter().map(|name| Ok(field_of_key(operands, name)?.map_or(0, <[u8]>::len))).sum::<Result<_, Error>>()?;
+    charge_bytes(operands, bytes)?;
+    let event = if let Expiry::At(time_ms) = expiry { expiry_event(time_ms, now_ms) } else { "hpersist" };
     answer.push(Item::Array(names.len()));
-    for name in names {
-        if write_field(operands, name, answer)? {
-            match expiry {
-                Expiry::At(time_ms) => expire_field(operands.edit(0, Kind::Hash)?, name, time_ms, now_ms),
-                Expiry::Persist => operands.edit(0, Kind::Hash)?.set_field_expiry(name, None),
-                Expiry::Keep => {}
+    with_event(operands.edit(0, Kind::Hash)?, event, |hash| {
+        for name in names {
+            let value = field(hash, name, now_ms);
+            answer.bytes_or_null(value);
+            match (value, expiry) {
+                (None, _) | (_, Expiry::Keep) => {}
+                (_, Expiry::At(time_ms)) => expire_field(hash, name, time_ms, now_ms),
+                (_, Expiry::Persist) => hash.set_field_expiry(name, None),
             }
         }
-    }
-    let event = if let Expiry::At(time_ms) = expiry { expiry_event(time_ms, now_ms) } else { "hpersist" };
-    notify_if_changed(operands.edit(0, Kind::Hash)?, event);
+    });
     Ok(())
 }
 
@@ -119,16 +123,18 @@ pub(super) fn hsetex(operands: &mut Operands, arguments: Arguments, answer: &mut
         answer.count(0);
         return Ok(());
     }
-    for [name, value] in pairs {
-        match expiry {
-            Some(_) => update(hash, name, value, now_ms),
-            None => _ = overwrite(hash, name, value, now_ms),
+    with_event(hash, "hset", |hash| {
+        for [name, value] in pairs {
+            match expiry {
+                Some(_) => update(hash, name, value, now_ms),
+                None => _ = overwrite(hash, name, value, now_ms),
+            }
         }
-    }
-    notify_if_changed(hash, "hset");
+    });
     if let Some(Expiry::At(time_ms)) = expiry {
-        pairs.iter().for_each(|[name, _]| expire_field(hash, name, time_ms, now_ms));
-        notify_if_changed(hash, expiry_event(time_ms, now_ms));
+        with_event(hash, expiry_event(time_ms, now_ms), |hash| {
+            pairs.iter().for_each(|[name, _]| expire_field(hash, name, time_ms, now_ms));
+        });
     }
     answer.count(1);
     Ok(())

@@ -5,7 +5,7 @@ use kvd_types::{Answer, Error, Item, Kind, Operands};
 
 use super::read::field;
 use crate::arguments::{Arguments, at_least, integer, invalid, is};
-use crate::members::notify_if_changed;
+use crate::members::with_event;
 
 /// The latest expiry time that Redis accepts for a field.
 const TIME_MS_MAX: u64 = (1 << 46) - 1;
@@ -106,17 +106,18 @@ fn set(operands: &mut Operands, arguments: Arguments, answer: &mut Answer, forma
     let rest = &arguments[3 + usize::from(condition.is_some())..];
     let names = field_list(rest, invalid("ERR Parameter `numFields` should be greater than 0"))?;
     answer.push(Item::Array(names.len()));
-    for name in names {
-        answer.push(Item::Integer(if field(hash, name, now_ms).is_none() {
-            NO_FIELD
-        } else if condition.is_some_and(|holds| !holds(hash.field_expiry(name), time_ms)) {
-            CONDITION_FAILED
-        } else {
-            expire_field(hash, name, time_ms, now_ms);
-            if time_ms <= now_ms { DELETED } else { CHANGED }
-        }));
-    }
-    notify_if_changed(hash, expiry_event(time_ms, now_ms));
+    with_event(hash, expiry_event(time_ms, now_ms), |hash| {
+        for name in names {
+            answer.push(Item::Integer(if field(hash, name, now_ms).is_none() {
+                NO_FIELD
+            } else if condition.is_some_and(|holds| !holds(hash.field_expiry(name), time_ms)) {
+                CONDITION_FAILED
+            } else {
+                expire_field(hash, name, time_ms, now_ms);
+                if time_ms <= now_ms { DELETED } else { CHANGED }
+            }));
+        }
+    });
     Ok(())
 }
 
@@ -156,16 +157,17 @@ pub(super) fn hpersist(operands: &mut Operands, arguments: Arguments, answer: &m
     let hash = operands.edit(0, Kind::Hash)?;
     let names = field_list(&arguments[2..], BAD_FIELD_COUNT)?;
     answer.push(Item::Array(names.len()));
-    for name in names {
-        answer.push(Item::Integer(if field(hash, name, now_ms).is_none() {
-            NO_FIELD
-        } else if hash.field_expiry(name).is_none() {
-            NO_EXPIRY
-        } else {
-            hash.set_field_expiry(name, None);
-            CHANGED
-        }));
-    }
-    notify_if_changed(hash, "hpersist");
+    with_event(hash, "hpersist", |hash| {
+        for name in names {
+            answer.push(Item::Integer(if field(hash, name, now_ms).is_none() {
+                NO_FIELD
+            } else if hash.field_expiry(name).is_none() {
+                NO_EXPIRY
+            } else {
+                hash.set_field_expiry(name, None);
+                CHANGED
+            }));
+        }
+    });
     Ok(())
 }

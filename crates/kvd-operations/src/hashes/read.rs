@@ -20,22 +20,22 @@ pub(super) fn field_of_key<'o>(operands: &'o Operands, name: &[u8]) -> Result<Op
     Ok(operands.get(0, Kind::Hash)?.and_then(|hash| field(hash, name, operands.now_ms())))
 }
 
-/// Writes the value of a field of the command's key, or null. Returns whether the field exists.
+/// Writes the value of a field of the command's key, or null.
 #[inline]
-pub(super) fn write_field(operands: &Operands, name: &[u8], answer: &mut Answer) -> Result<bool, Error> {
+fn write_field(operands: &Operands, name: &[u8], answer: &mut Answer) -> Result<(), Error> {
     let value = field_of_key(operands, name)?;
     charge_bytes(operands, value.map_or(0, <[u8]>::len))?;
     answer.bytes_or_null(value);
-    Ok(value.is_some())
+    Ok(())
 }
 
 pub(super) fn hget(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    write_field(operands, &arguments[2], answer).map(drop)
+    write_field(operands, &arguments[2], answer)
 }
 
 pub(super) fn hmget(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
     answer.push(Item::Array(arguments.len() - 2));
-    arguments[2..].iter().try_for_each(|name| write_field(operands, name, answer).map(drop))
+    arguments[2..].iter().try_for_each(|name| write_field(operands, name, answer))
 }
 
 pub(super) fn hexists(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {

@@ -5,7 +5,7 @@ use kvd_types::{Answer, Error, Item, Kind, Operands};
 
 use super::read::field_of_key;
 use crate::arguments::{Arguments, integer, invalid, wrong_arity};
-use crate::members::{has_expired, notify_if_changed};
+use crate::members::{has_expired, with_event};
 
 /// Sets a field and removes its expiry time. Returns whether the field is new.
 #[inline]
@@ -30,9 +30,9 @@ fn set_fields(operands: &mut Operands, arguments: Arguments) -> Result<usize, Er
     let (pairs, []) = arguments[2..].as_chunks() else { return Err(wrong_arity(&arguments[0])) };
     let now_ms = operands.now_ms();
     let hash = operands.edit(0, Kind::Hash)?;
-    let added = pairs.iter().filter(|[name, value]| overwrite(hash, name, value, now_ms)).count();
-    notify_if_changed(hash, "hset");
-    Ok(added)
+    Ok(with_event(hash, "hset", |hash| {
+        pairs.iter().filter(|[name, value]| overwrite(hash, name, value, now_ms)).count()
+    }))
 }
 
 pub(super) fn hset(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
@@ -55,8 +55,9 @@ pub(super) fn hsetnx(operands: &mut Operands, arguments: Arguments, answer: &mut
 pub(super) fn hdel(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
     let now_ms = operands.now_ms();
     let hash = operands.edit(0, Kind::Hash)?;
-    answer.count(arguments[2..].iter().filter(|name| !has_expired(hash, name, now_ms) && hash.remove(name)).count());
-    notify_if_changed(hash, "hdel");
+    answer.count(with_event(hash, "hdel", |hash| {
+        arguments[2..].iter().filter(|name| !has_expired(hash, name, now_ms) && hash.remove(name)).count()
+    }));
     Ok(())
 }
 
@@ -72,7 +73,6 @@ pub(super) fn hincrby(operands: &mut Operands, arguments: Arguments, answer: &mu
 fn store_sum(operands: &mut Operands, name: &[u8], sum: &str, event: &str) -> Result<(), Error> {
     let now_ms = operands.now_ms();
     let hash = operands.edit(0, Kind::Hash)?;
-    update(hash, name, sum.as_bytes(), now_ms);
-    notify_if_changed(hash, event);
+    with_event(hash, event, |hash| update(hash, name, sum.as_bytes(), now_ms));
     Ok(())
 }

@@ -33,8 +33,8 @@ fn murmur_hash_64a(bytes: &[u8]) -> u64 {
     fold(multiply(fold(hash)))
 }
 
-/// Estimates the number of distinct elements from the number of registers that have each value. This is the improved raw estimator
-/// of Otmar Ertl's "New cardinality estimation algorithms for HyperLogLog sketches" (2017).
+/// Estimates the number of distinct elements from the number of registers that have each value. This is the improved raw
+/// estimator of Otmar Ertl's "New cardinality estimation algorithms for HyperLogLog sketches" (2017).
 pub(super) fn cardinality(histogram: &[u32; REGISTER_VALUES]) -> i64 {
     let registers = REGISTERS as f64;
     let saturated = registers * tau((registers - f64::from(histogram[RANK_BITS + 1])) / registers);

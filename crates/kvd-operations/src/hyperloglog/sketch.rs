@@ -1,8 +1,8 @@
 //! The registers of a HyperLogLog, and their encoding as a string in Redis's format.
 //!
 //! The string starts with `HYLL`, a byte for the encoding, three unused bytes, and a cached count of 8 little-endian bytes whose
-//! top bit marks it as stale. The dense encoding then has 6 bits for each register, lowest bit first. The sparse encoding has runs
-//! of equal registers:
+//! top bit marks it as stale. The dense encoding then has 6 bits for each register, lowest bit first. The sparse encoding has
+//! runs of equal registers:
 //!
 //! | Bits | Meaning |
 //! |---|---|

@@ -6,7 +6,7 @@ use kvd_types::collections::{Contents, Direction};
 use kvd_types::{Answer, Error, Item, Kind, Operands};
 
 use crate::arguments::{Arguments, integer, invalid, ranks};
-use crate::members::{charge_bytes, notify_if_changed};
+use crate::members::{charge_bytes, with_event};
 
 /// Returns the length of the list at position `at`, which is 0 only if the key is missing.
 #[inline]
@@ -76,10 +76,10 @@ pub(super) fn lset(operands: &mut Operands, arguments: Arguments, answer: &mut A
 
 pub(super) fn ltrim(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
     let kept = ranks(integer(&arguments[2])?, integer(&arguments[3])?, len(operands, 0)?);
-    let list = operands.edit(0, Kind::List)?;
-    list.cut(kept.end..list.len());
-    list.cut(0..kept.start);
-    notify_if_changed(list, "ltrim");
+    with_event(operands.edit(0, Kind::List)?, "ltrim", |list| {
+        list.cut(kept.end..list.len());
+        list.cut(0..kept.start);
+    });
     answer.ok();
     Ok(())
 }

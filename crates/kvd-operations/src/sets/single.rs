@@ -3,21 +3,19 @@
 use kvd_types::{Answer, Error, Item, Kind, Operands};
 
 use crate::arguments::{Arguments, NOT_POSITIVE, SYNTAX, at_least};
-use crate::members::{charge_all, charge_bytes, notify_if_changed, visit_set};
+use crate::members::{charge_all, charge_bytes, visit_set, with_event};
 use crate::random::{random_members, shuffled_ranks};
 use crate::scan::scan;
 
 pub(super) fn sadd(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
     let set = operands.edit(0, Kind::Set)?;
-    answer.count(arguments[2..].iter().filter(|name| set.put(name, b"")).count());
-    notify_if_changed(set, "sadd");
+    answer.count(with_event(set, "sadd", |set| arguments[2..].iter().filter(|name| set.put(name, b"")).count()));
     Ok(())
 }
 
 pub(super) fn srem(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
     let set = operands.edit(0, Kind::Set)?;
-    answer.count(arguments[2..].iter().filter(|name| set.remove(name)).count());
-    notify_if_changed(set, "srem");
+    answer.count(with_event(set, "srem", |set| arguments[2..].iter().filter(|name| set.remove(name)).count()));
     Ok(())
 }
 
@@ -57,12 +55,8 @@ pub(super) fn smove(operands: &mut Operands, arguments: Arguments, answer: &mut 
     let is_member = source.get(name).is_some();
     answer.count(is_member.into());
     if is_member && !operands.are_same(0, 1) {
-        let source = operands.edit(0, Kind::Set)?;
-        source.remove(name);
-        source.notify("srem");
-        let destination = operands.edit(1, Kind::Set)?;
-        destination.put(name, b"");
-        notify_if_changed(destination, "sadd");
+        with_event(operands.edit(0, Kind::Set)?, "srem", |source| source.remove(name));
+        with_event(operands.edit(1, Kind::Set)?, "sadd", |destination| destination.put(name, b""));
     }
     Ok(())
 }
@@ -95,12 +89,8 @@ pub(super) fn spop(operands: &mut Operands, arguments: Arguments, answer: &mut A
         charge_bytes(operands, name.len())?;
         names.push(name.to_vec());
     }
-    let set = operands.edit(0, Kind::Set)?;
-    for name in names {
-        answer.bytes(&name);
-        set.remove(&name);
-    }
-    notify_if_changed(set, "spop");
+    names.iter().for_each(|name| answer.bytes(name));
+    with_event(operands.edit(0, Kind::Set)?, "spop", |set| names.iter().for_each(|name| _ = set.remove(name)));
     Ok(())
 }
 
