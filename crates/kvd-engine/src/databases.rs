@@ -1,5 +1,5 @@
-//! Tracks which databases are in use, and whether databases other than 0 may be written. Maintenance, statistics and
-//! clears skip a database that was never written, so it costs nothing and does not appear on disk.
+//! Tracks which databases are in use, and whether databases other than 0 and collections may be written.
+//! Maintenance, statistics and clears skip a database that was never written, so it costs nothing and does not appear on disk.
 
 // These are standard atomics even in model checker builds. The sequencer lock orders their accesses, so modeling them
 // would only add thread interleavings.
@@ -14,6 +14,8 @@ pub(crate) struct InUse {
     bits: AtomicU16,
     /// Whether some cluster member supports only database 0.
     are_others_refused: AtomicBool,
+    /// Whether some cluster member supports only strings.
+    are_collections_refused: AtomicBool,
 }
 
 impl InUse {
@@ -47,6 +49,16 @@ impl InUse {
 
     pub(crate) fn allow_others(&self, is_allowed: bool) {
         self.are_others_refused.store(!is_allowed, Ordering::Relaxed); // Relaxed: the flag synchronizes no other data
+    }
+
+    pub(crate) fn allow_collections(&self, is_allowed: bool) {
+        self.are_collections_refused.store(!is_allowed, Ordering::Relaxed); // Relaxed: the flag synchronizes no other data
+    }
+
+    /// Checks that a local commit may create a collection.
+    pub(crate) fn check_collections_allowed(&self) -> Result<(), Error> {
+        // Relaxed: the flag synchronizes no other data.
+        if self.are_collections_refused.load(Ordering::Relaxed) { Err(Error::CollectionsUnsupported) } else { Ok(()) }
     }
 
     /// Checks that a local commit may change `database`.

@@ -163,6 +163,11 @@ impl Engine {
         }
     }
 
+    /// Allows or refuses the creation of collections. A cluster refuses them until all of its members support them.
+    pub fn allow_collections(&self, is_allowed: bool) {
+        self.0.in_use.allow_collections(is_allowed);
+    }
+
     /// Returns the ID of this store.
     pub fn epoch(&self) -> Epoch {
         self.0.epoch

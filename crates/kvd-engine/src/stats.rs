@@ -58,7 +58,12 @@ pub struct Totals {
     /// The number of keys with an expiry.
     pub expiring: u64,
     pub key_bytes: u64,
+    /// The total length of all strings, and of the names and values in collections.
     pub value_bytes: u64,
+    /// The part of `value_bytes` that is in collections.
+    pub member_bytes: u64,
+    /// The memory of the newest versions of collections, which hold `member_bytes`.
+    pub node_bytes: u64,
     /// The size of record headers, excluding keys, values and allocator overhead.
     pub record_bytes: u64,
     /// The size of the hash indexes and the ordered indexes.
@@ -84,12 +89,12 @@ impl Totals {
     pub fn memory_bytes(&self) -> u64 {
         let beside = self.history_bytes + self.retired_bytes + self.watch_bytes + self.transactions_bytes;
         let around = self.queue_bytes + self.frequency_bytes + self.buffer_bytes;
-        self.data_bytes() + self.index_bytes + beside + around
+        self.data_bytes() + self.node_bytes + self.index_bytes + beside + around
     }
 
-    /// Returns the size of the newest version of all keys, in bytes.
+    /// Returns the size of the newest records of all keys, in bytes. It excludes the nodes of collections.
     pub(crate) fn data_bytes(&self) -> u64 {
-        self.key_bytes + self.value_bytes + self.record_bytes
+        self.key_bytes + self.value_bytes - self.member_bytes + self.record_bytes
     }
 
     /// Adds the key counts and data sizes of another database.
@@ -98,6 +103,8 @@ impl Totals {
         self.expiring += other.expiring;
         self.key_bytes += other.key_bytes;
         self.value_bytes += other.value_bytes;
+        self.member_bytes += other.member_bytes;
+        self.node_bytes += other.node_bytes;
         self.record_bytes += other.record_bytes;
         self
     }
@@ -140,7 +147,10 @@ pub(crate) struct DatabaseDelta {
     /// The change in the number of keys with an expiry.
     pub(crate) expiring: i64,
     pub(crate) key_bytes: i64,
+    /// The change in the length of strings.
     pub(crate) value_bytes: i64,
+    pub(crate) member_bytes: i64,
+    pub(crate) node_bytes: i64,
     /// The change in the size of record headers.
     pub(crate) record_bytes: i64,
 }
@@ -305,6 +315,7 @@ impl Tally {
 pub(crate) fn keys_written(command: &Command<'_>) -> usize {
     match command {
         Command::Set(_) | Command::Delete(_) | Command::Modify(_) | Command::Transfer(_) | Command::Rollback(_) => 1,
+        Command::Operation(operation) => operation.keys.iter().filter(|key| key.is_written).count(),
         Command::MultiSet { sets } => sets.len(),
         Command::MultiDelete { deletes, .. } => deletes.len(),
         Command::Transaction(transaction) => transaction.commands.iter().map(keys_written).sum(),

@@ -3,10 +3,12 @@
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, atomic};
 
 use kvd_journal::{ENTRY_BYTES, EncodeBuffer};
+use kvd_types::collections::MemoryAccount;
 use kvd_types::{Database, Databases, Epoch, Error, Key, Limits, Now, Reply, Revision};
 use siphasher::sip::SipHasher13;
 
 use crate::awaited::Awaited;
+use crate::command::allowance::Allowance;
 use crate::command::list_cache::ListCache;
 use crate::command::moment::Moment;
 use crate::commit::change_feed::ChangeFeed;
@@ -40,6 +42,8 @@ pub(crate) struct Store {
     pub(crate) in_use: InUse,
     pub(crate) sequencer: Sequencer,
     pub(crate) collector: Arc<Collector>,
+    /// The memory of all versions of collections.
+    pub(crate) account: MemoryAccount,
     pub(crate) settling: GcQueue,
     pub(crate) history: History,
     pub(crate) epoch: Epoch,
@@ -105,6 +109,8 @@ pub struct Worker {
     pub(crate) position: Position,
     /// The buffer bytes used by the current request. See [`Worker::set_request_bytes`].
     pub(crate) request_bytes: u64,
+    /// The number of members that an operation may visit, and its source of randomness.
+    pub(crate) allowance: Allowance,
     /// Whether the worker is applying a replicated commit.
     pub(crate) is_applying: bool,
     /// The time that the source store assigned to the commit being applied.
@@ -204,6 +210,7 @@ impl Engine {
             in_use: InUse::default(),
             sequencer: Sequencer::new(config.visibility, config.history, config.transactions_max, config.journal),
             collector: Collector::new(),
+            account: MemoryAccount::default(),
             settling: GcQueue::default(),
             history: History::new(config.history > 0 && config.history_loaded, config.history_deleted_max),
             epoch: config.epoch,
@@ -238,6 +245,7 @@ impl Engine {
         let points = ReadPoints { points: Vec::with_capacity(INITIAL_PINS + 2), ..ReadPoints::default() };
         let (store, space, position) = (Arc::clone(&self.0), EncodeBuffer::default(), Position::NONE);
         let (request_bytes, is_applying, awaited) = (0, false, None);
+        let number = self.0.workers.fetch_add(1, atomic::Ordering::Relaxed); // Relaxed: any number is correct
         Worker {
             store,
             counters,
@@ -245,7 +253,8 @@ impl Engine {
             reader,
             trash,
             space,
-            lane: LaneWriter::new(self.0.workers.fetch_add(1, atomic::Ordering::Relaxed)), // Relaxed: any lane is correct
+            lane: LaneWriter::new(number),
+            allowance: Allowance::new(self.0.keyed_hasher.hash(&number.to_le_bytes())),
             replies: Vec::new(),
             points,
             position,
@@ -336,7 +345,9 @@ impl Store {
 
     /// Returns the bytes used by older versions and by cleared data that readers still need.
     pub(crate) fn held_bytes(&self, guard: &Guard<'_>) -> u64 {
-        self.indexes().map(|index| index.held_bytes(guard)).sum()
+        // Versions of a collection share nodes, so their sizes cannot be added up.
+        let old_nodes = self.account.allocated_bytes().saturating_sub(self.sequencer.node_bytes());
+        self.indexes().map(|index| index.held_bytes(guard)).sum::<u64>() + old_nodes
     }
 
     /// Returns [`Error::Closed`] if the store was closed.

@@ -52,8 +52,13 @@ impl Model {
         let revision = Revision(self.revision);
         let insert = |set: &Set<'_>| {
             self.written = self.written.with(set.key.database());
-            let entry =
-                Entry { value: set.value.clone(), content_type: set.content_type.clone(), expiry: None, revision };
+            let entry = Entry {
+                value: set.value.clone(),
+                collection: None,
+                content_type: set.content_type.clone(),
+                expiry: None,
+                revision,
+            };
             self.entries.insert(set.key.borrow().into_owned(), entry).is_some()
         };
         sets.iter().map(insert).filter(|replaced| *replaced).count()

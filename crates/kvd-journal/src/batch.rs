@@ -20,6 +20,9 @@ pub(crate) const COMMIT: u8 = 5;
 /// The tag of the cluster's control data, which comes first in a Raft log entry.
 pub(crate) const NOTE: u8 = 6;
 
+/// The tag of a patch, which creates or edits a collection.
+const PATCH: u8 = 7;
+
 /// Values of at least this size are shared instead of copied into a batch, and get their own allocation when read.
 pub const COPIED_BYTES_MIN: usize = 16 << 10;
 
@@ -195,7 +198,7 @@ impl Encoded {
 
 pub(crate) fn database_of(effect: &Effect<'_>) -> Database {
     match effect {
-        Effect::Put { key, .. } | Effect::Delete { key, .. } => key.database(),
+        Effect::Put { key, .. } | Effect::Patch { key, .. } | Effect::Delete { key, .. } => key.database(),
         Effect::Clear(database) => *database,
     }
 }
@@ -214,6 +217,19 @@ pub(crate) fn encode_effect(to: &mut impl BufMut, effect: &Effect<'_>) -> Option
                 return Some(Bytes::clone(value));
             }
             to.put_slice(value);
+        }
+        Effect::Patch { key, kind, base, edits, expires_at_ms } => {
+            let flags = if expires_at_ms.is_some() { HAS_EXPIRY } else { 0 };
+            to.put_slice(&[PATCH, flags, *kind as u8, key.database().number()]);
+            to.put_u32_le(u32_len(key.len()));
+            to.put_u32_le(u32_len(edits.len()));
+            to.put_u64_le(base.map_or(0, |base| base.0));
+            expires_at_ms.iter().for_each(|at| to.put_u64_le(*at));
+            to.put_slice(key.as_bytes());
+            if edits.len() >= COPIED_BYTES_MIN {
+                return Some(Bytes::clone(edits));
+            }
+            to.put_slice(edits);
         }
         Effect::Delete { key, reason } => {
             let reason = match reason {
@@ -394,7 +410,8 @@ impl<'a> RawBatch<'a> {
                 Ok(Some(EffectHead::Clear(_))) => return true,
                 // The first effect is not a clear, so no other effect of this commit is.
                 Ok(Some(_)) if !self.is_entry => return false,
-                Ok(Some(EffectHead::Put { value_len, .. })) if take(&mut self.bytes, value_len).is_ok() => {}
+                Ok(Some(EffectHead::Put { value_len, .. } | EffectHead::Patch { edits_len: value_len, .. }))
+                    if take(&mut self.bytes, value_len).is_ok() => {}
                 Ok(Some(EffectHead::Delete { .. }) | None) => {}
                 // `effects` reports malformed data.
                 _ => return false,

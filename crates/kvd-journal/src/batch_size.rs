@@ -10,6 +10,9 @@ const BATCH_BYTES_MAX: usize = 1 << 31;
 /// The overhead of a put with an expiry, excluding its key, content type and value.
 const PUT_BYTES_MAX: usize = 20;
 
+/// The overhead of a patch with an expiry, excluding its key and edits.
+const PATCH_BYTES_MAX: usize = 28;
+
 /// The overhead of a delete, excluding its key.
 const DELETE_BYTES: usize = 8;
 
@@ -51,6 +54,12 @@ impl BatchSize {
     #[must_use]
     pub fn put(self, key_len: usize, value_len: usize, content_type_len: usize) -> BatchSize {
         BatchSize(self.0.saturating_add(PUT_BYTES_MAX + key_len + content_type_len).saturating_add(value_len))
+    }
+
+    /// Adds a patch with these lengths, assuming that it has an expiry.
+    #[must_use]
+    pub fn patch(self, key_len: usize, edits_len: usize) -> BatchSize {
+        BatchSize(self.0.saturating_add(PATCH_BYTES_MAX + key_len).saturating_add(edits_len))
     }
 
     /// Adds a delete.

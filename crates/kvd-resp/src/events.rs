@@ -39,7 +39,7 @@ impl Events {
             Effect::Delete { key, reason: Reason::Asked } => (key, 'g', "del"),
             Effect::Delete { key, reason: Reason::Expired } => (key, 'x', "expired"),
             Effect::Delete { key, reason: Reason::Evicted } => (key, 'e', "evicted"),
-            Effect::Clear(_) => return,
+            Effect::Patch { .. } | Effect::Clear(_) => return,
         };
         let (name, event) = (key.as_bytes(), event.as_bytes());
         for (letter, kind, end, message) in [('K', b"space@", name, event), ('E', b"event@", event, name)] {

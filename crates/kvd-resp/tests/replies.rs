@@ -11,6 +11,7 @@ const REVISION: Revision = Revision(7);
 fn entry(value: &'static str, expires_at_ms: Option<u64>) -> Entry {
     Entry {
         value: Bytes::from_static(value.as_bytes()),
+        collection: None,
         content_type: None,
         expiry: expires_at_ms.map(Expiry::Wall),
         revision: REVISION,

@@ -198,6 +198,7 @@ pub(crate) fn is_read(command: &Command<'_>) -> bool {
         | Command::MultiGet { .. }
         | Command::List(_)
         | Command::ListSorted(_) => true,
+        Command::Operation(operation) => !operation.writes(),
         Command::Transaction(transaction) => {
             transaction.commands.iter().chain(transaction.otherwise.iter().flatten()).all(is_read)
         }
@@ -216,6 +217,8 @@ pub(crate) fn uses_ttl(command: &Command<'_>, has_default: bool) -> bool {
         Command::MultiSet { sets } => sets.iter().any(|set| counts(&set.ttl)),
         Command::Modify(Modify { rule: Rule::Expire { ttl, .. }, .. }) => counts(ttl),
         Command::Modify(_) => has_default,
+        // Streams and hashes with expiring fields depend on the time.
+        Command::Operation(_) => true,
         Command::Transaction(transaction) => {
             let mut all = transaction.commands.iter().chain(transaction.otherwise.iter().flatten());
             all.any(|command| uses_ttl(command, has_default))

@@ -124,8 +124,13 @@ fn read_condition_is_evaluated_against_the_version_read() {
     ];
     for (lines, status) in table {
         let (command, answer) = run("GET /v1/keys/a", lines);
-        let entry =
-            Entry { value: Bytes::from_static(b"xyz"), content_type: None, expiry: None, revision: Revision(42) };
+        let entry = Entry {
+            value: Bytes::from_static(b"xyz"),
+            collection: None,
+            content_type: None,
+            expiry: None,
+            revision: Revision(42),
+        };
         let reply = Reply::Got { entry: Some(entry), revision: Revision(42) };
         match answer.respond(STORE, &command, reply) {
             Ok(response) => {

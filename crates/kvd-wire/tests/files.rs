@@ -24,7 +24,7 @@ fn written(items: &[(Key<'static>, Entry)], sorted: bool, format: Format) -> Vec
 }
 
 fn entry(value: &[u8]) -> Entry {
-    Entry { value: value.to_vec().into(), content_type: None, expiry: None, revision: Revision(3) }
+    Entry { value: value.to_vec().into(), collection: None, content_type: None, expiry: None, revision: Revision(3) }
 }
 
 /// Feeds `file` to an import reader `step` bytes at a time. Returns the decoded sets and any error.

@@ -98,6 +98,7 @@ fn history_routes_accept_every_key_form() {
 fn old_version_is_returned_like_a_value() {
     let entry = |value: &'static str| Entry {
         value: value.into(),
+        collection: None,
         content_type: None,
         expiry: Some(Expiry::Wall(1_000_001)),
         revision: Revision(41),

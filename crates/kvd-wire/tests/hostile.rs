@@ -73,7 +73,7 @@ proptest! {
             && let Operation::Run(command @ Command::Get { .. }) = request.operation
         {
             let value = Bytes::from_static(b"0123456789");
-            let entry = Entry { value, content_type: None, expiry: None, revision: Revision(3) };
+            let entry = Entry { value, collection: None, content_type: None, expiry: None, revision: Revision(3) };
             let reply = Reply::Got { entry: Some(entry), revision: Revision(3) };
             if let Ok(response) = request.response_builder.respond(STORE, &command, reply) {
                 prop_assert!(response.body().len() <= 10);

@@ -135,7 +135,8 @@ fn page_has_the_requested_level_of_detail() {
         ),
     ];
     for (query, item) in table {
-        let entry = Entry { value: "1".into(), content_type: None, expiry: None, revision: Revision(57) };
+        let entry =
+            Entry { value: "1".into(), collection: None, content_type: None, expiry: None, revision: Revision(57) };
         let items = vec![PageItem { key: key("a"), entry }];
         let (command, answer) = run(&format!("GET /v1/keys?{query}"), &[]);
         let page = Page { revision: Revision(60), items, cursor: None };
@@ -197,8 +198,13 @@ fn sorted_page_has_items_and_common_prefixes() {
         let (command, answer) = run(&format!("GET {target}"), &[]);
         answer.respond(STORE, &command, Reply::SortedPage(page))
     };
-    let entry =
-        Entry { value: "1".into(), content_type: None, expiry: Some(Expiry::Wall(1_000_007)), revision: Revision(57) };
+    let entry = Entry {
+        value: "1".into(),
+        collection: None,
+        content_type: None,
+        expiry: Some(Expiry::Wall(1_000_007)),
+        revision: Revision(57),
+    };
     let item = |name: &str| PageItem { key: key(name), entry: entry.clone() };
     let page = SortedPage {
         revision: Revision(60),

@@ -25,7 +25,13 @@ fn put(line: &str, lines: &[(&str, &str)]) -> (Command<'static>, ResponseBuilder
 }
 
 fn entry(value: &'static str, expires_at_ms: Option<u64>) -> Entry {
-    Entry { value: value.into(), content_type: None, expiry: expires_at_ms.map(Expiry::Wall), revision: Revision(57) }
+    Entry {
+        value: value.into(),
+        collection: None,
+        content_type: None,
+        expiry: expires_at_ms.map(Expiry::Wall),
+        revision: Revision(57),
+    }
 }
 
 #[test]

@@ -237,7 +237,7 @@ proptest! {
         for reply in [found, missing] {
             let mut output = Output::default();
             match &reply {
-                Reply::Got { entry: Some(Entry { value, content_type, expiry, revision }), .. } => {
+                Reply::Got { entry: Some(Entry { value, collection: None, content_type, expiry, revision }), .. } => {
                     let ttl_ms = expiry.map(|expiry| STORE.now.left_ms(expiry));
                     let content_type = content_type.as_ref().map(|given| given.as_str().as_bytes());
                     heads.value(&Value { revision: *revision, len: value.len(), ttl_ms, content_type }, &mut output);

@@ -7,7 +7,13 @@ use kvd_types::{Entry, Reply, Revision};
 use crate::support::{STORE, run, status_and_code};
 
 fn entry(value: &'static [u8]) -> Reply {
-    let entry = Entry { value: Bytes::from_static(value), content_type: None, expiry: None, revision: Revision(42) };
+    let entry = Entry {
+        value: Bytes::from_static(value),
+        collection: None,
+        content_type: None,
+        expiry: None,
+        revision: Revision(42),
+    };
     Reply::Got { entry: Some(entry), revision: Revision(42) }
 }
 
@@ -91,7 +97,8 @@ fn head_ignores_ranges() {
 #[test]
 fn range_shares_the_value_without_copying() {
     let value = Bytes::from(vec![7; 100]);
-    let entry = Entry { value: value.clone(), content_type: None, expiry: None, revision: Revision(1) };
+    let entry =
+        Entry { value: value.clone(), collection: None, content_type: None, expiry: None, revision: Revision(1) };
     let (command, answer) = run("GET /v1/keys/a", &[("range", "bytes=10-19")]);
     let reply = Reply::Got { entry: Some(entry), revision: Revision(1) };
     let body = answer.respond(STORE, &command, reply).unwrap().into_body();

@@ -103,6 +103,7 @@ pub(crate) fn entries() -> impl Strategy<Value = Entry> {
     (bytes(), content_types(), proptest::option::of(any::<u64>()), any::<u64>()).prop_map(
         |(value, content_type, expires_at_ms, revision)| Entry {
             value,
+            collection: None,
             content_type,
             expiry: expires_at_ms.map(Expiry::Wall),
             revision: Revision(revision),

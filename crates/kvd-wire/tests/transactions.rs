@@ -169,6 +169,7 @@ fn operation_limit_is_enforced_while_parsing() {
 fn entry(value: &'static str, expires_at_ms: Option<u64>, revision: u64) -> Entry {
     Entry {
         value: value.into(),
+        collection: None,
         content_type: None,
         expiry: expires_at_ms.map(Expiry::Wall),
         revision: Revision(revision),

@@ -100,7 +100,7 @@ impl Load for CountingLoader {
     fn group(&mut self, group: Group, _: ReplayProgress) -> Result<(), Error> {
         group.effects(|_, effect| {
             match effect {
-                Effect::Put { .. } => self.puts += 1,
+                Effect::Put { .. } | Effect::Patch { .. } => self.puts += 1,
                 Effect::Delete { .. } | Effect::Clear(_) => self.deletes += 1,
             }
             Ok(())
@@ -279,6 +279,9 @@ fn print_effect(out: &mut impl Write, effect: &Effect<'_>) -> io::Result<()> {
         Effect::Put { key, value, content_type: _, expires_at_ms } => {
             write!(out, "put {}, {} bytes", key_shown(key), value.len())?;
             print_end(out, *expires_at_ms, value)
+        }
+        Effect::Patch { key, kind, edits, .. } => {
+            writeln!(out, "patch {} {}, {} bytes", kind.name(), key_shown(key), edits.len())
         }
         Effect::Delete { key, reason } => writeln!(out, "delete {}{}", key_shown(key), why(*reason)),
         Effect::Clear(database) => writeln!(out, "clear{}", database_shown(*database)),

@@ -86,6 +86,7 @@ impl HistoryModel {
             let content = |effect: &Effect<'static>| match effect {
                 Effect::Put { key: put, value, content_type, expires_at_ms } if put == key => Some(Ok(Entry {
                     value: value.clone(),
+                    collection: None,
                     content_type: content_type.clone(),
                     expiry: expires_at_ms.map(Expiry::Wall),
                     revision,

@@ -16,7 +16,7 @@ impl ConditionTarget for Version<'_> {
     }
 
     fn has_value(self, value: &[u8]) -> bool {
-        self.record.value() == value
+        self.record.collection().is_none() && self.record.value() == value
     }
 }
 
@@ -26,7 +26,7 @@ impl ConditionTarget for &Entry {
     }
 
     fn has_value(self, value: &[u8]) -> bool {
-        self.value == value
+        self.collection.is_none() && self.value == value
     }
 }
 

@@ -2,7 +2,7 @@
 
 use kvd_types::{Command, Database, Error, Reply};
 
-use crate::command::{clear, history, read, read_your_writes, rollback, sorted, unsorted, write};
+use crate::command::{clear, history, long, operation, read, read_your_writes, rollback, sorted, unsorted, write};
 use crate::commit::pipeline;
 use crate::commit::position::Position;
 use crate::index::Hashed;
@@ -13,10 +13,19 @@ use crate::txn::batch_transaction;
 impl Engine {
     /// Executes one command. A command that fails has no effect.
     pub fn execute(&self, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
+        match self.execute_brief(worker, command) {
+            Err(Error::TooLong) => long::execute(self, worker, command, |worker| self.execute_brief(worker, command)),
+            result => result,
+        }
+    }
+
+    /// Like [`execute`](Engine::execute), but fails with [`Error::TooLong`] instead of visiting many members of a collection. Use
+    /// it on a thread that serves other clients.
+    pub fn execute_brief(&self, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
         let store = self.store(worker);
         worker.position = Position::NONE;
         let result = run(store, worker, command);
-        if result.is_err() {
+        if result.as_ref().is_err_and(|error| *error != Error::TooLong) {
             worker.counters.rejected(command);
         }
         worker.trash.submit_if_full();
@@ -27,7 +36,9 @@ impl Engine {
     pub fn execute_internal(&self, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
         let store = self.store(worker);
         worker.position = Position::NONE;
+        worker.allowance.is_unlimited = true;
         let result = store.check_open().and_then(|()| run_other(store, worker, command));
+        worker.allowance.is_unlimited = false;
         if result.is_err() {
             worker.counters.rejected(command);
         }
@@ -42,6 +53,8 @@ impl Engine {
     /// `unanswered` is the position of the client's earlier responses that have not been sent yet. While that position
     /// is not visible, gets, peeks and multi-gets read the newest commit, so the client reads its own writes. Listings
     /// do not.
+    ///
+    /// If a command's result is [`Error::TooLong`], the later commands are not executed and get no result.
     pub fn execute_batch(
         &self,
         worker: &mut Worker,
@@ -50,7 +63,7 @@ impl Engine {
         mut answer: impl FnMut(usize, Result<Reply, Error>, Position),
     ) {
         let (store, mut next) = (self.store(worker), 0);
-        for some in commands.chunks(read::BATCH_KEYS) {
+        'all: for some in commands.chunks(read::BATCH_KEYS) {
             let hashed = &mut [Hashed::NONE; read::BATCH_KEYS][..some.len()];
             read::prefetch(store, worker, some, hashed);
             let mut at = 0;
@@ -63,14 +76,18 @@ impl Engine {
                 };
                 let committed = match pipeline::key_of(command) {
                     Some(_) => pipeline::commit(store, worker, &some[at..], &hashed[at..], &mut answer),
-                    None => 0,
+                    None => operation::commit_together(store, worker, &some[at..], &mut answer),
                 };
                 if committed == 0 {
                     let result = match is_own_read {
-                        false => self.execute(worker, command),
-                        true => read_your_writes::read(command, |transaction| self.execute(worker, transaction)),
+                        false => self.execute_brief(worker, command),
+                        true => read_your_writes::read(command, |transaction| self.execute_brief(worker, transaction)),
                     };
+                    let is_too_long = matches!(result, Err(Error::TooLong));
                     answer(result, worker.position);
+                    if is_too_long {
+                        break 'all;
+                    }
                 }
                 at += committed.max(1);
             }
@@ -107,7 +124,8 @@ fn run_other(store: &Store, worker: &mut Worker, command: &Command<'_>) -> Resul
             large_commit::run(worker, command, |worker| write::multi_delete(store, worker, deletes, *require_all))
         }
         Command::Modify(modify) => write::modify(store, worker, modify),
-        Command::Transfer(transfer) => batch_transaction::transfer(store, worker, transfer),
+        Command::Transfer(_) => batch_transaction::single_command(store, worker, command.clone()),
+        Command::Operation(operation) => operation::execute(store, worker, command, operation),
         Command::Transaction(transaction) => {
             large_commit::run(worker, command, |worker| batch_transaction::transaction(store, worker, transaction))
         }

@@ -96,7 +96,7 @@ pub(crate) fn history(store: &Store, worker: &mut Worker, key: &Key<'_>) -> Resu
 
 fn item(version: &HistoryVersion<'_>) -> HistoryItem {
     let (gone, size, time_ms) = match version.content {
-        Content::Value(record) => (None, record.value_len() as u64, record.written_at_ms()),
+        Content::Value(record) => (None, record.value_size() as u64, record.written_at_ms()),
         Content::Deleted(removal) => (Some(removal.reason), 0, removal.time_ms),
     };
     HistoryItem { revision: version.revision, gone, size, time_ms }

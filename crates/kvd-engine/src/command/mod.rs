@@ -1,5 +1,6 @@
 //! Executes commands: reads, writes, conditions and listings.
 
+pub(crate) mod allowance;
 pub(crate) mod clear;
 pub(crate) mod condition;
 pub(crate) mod current;
@@ -9,9 +10,11 @@ pub(crate) mod fraction;
 pub(crate) mod history;
 pub(crate) mod indexed;
 pub(crate) mod list_cache;
+mod long;
 pub(crate) mod modify;
 pub(crate) mod moment;
 pub(crate) mod names;
+pub(crate) mod operation;
 pub(crate) mod read;
 pub(crate) mod read_your_writes;
 pub(crate) mod rollback;

@@ -16,19 +16,21 @@ const FLOAT_BYTES_MAX: usize = 310;
 /// A key's current value and expiry.
 #[derive(Clone, Copy)]
 pub(crate) struct CurrentValue<'v> {
-    pub(crate) value: &'v [u8],
+    /// The string, or `None` for a collection.
+    pub(crate) value: Option<&'v [u8]>,
     pub(crate) expiry: Option<Expiry>,
 }
 
 impl<'v> From<Version<'v>> for CurrentValue<'v> {
     fn from(version: Version<'v>) -> CurrentValue<'v> {
-        CurrentValue { value: version.record.value(), expiry: version.record.expiry() }
+        let record = version.record;
+        CurrentValue { value: record.collection().is_none().then(|| record.value()), expiry: record.expiry() }
     }
 }
 
 impl<'v> From<&'v Entry> for CurrentValue<'v> {
     fn from(entry: &'v Entry) -> CurrentValue<'v> {
-        CurrentValue { value: &entry.value, expiry: entry.expiry }
+        CurrentValue { value: entry.collection.is_none().then_some(&entry.value), expiry: entry.expiry }
     }
 }
 
@@ -51,7 +53,10 @@ pub(crate) fn apply(
     moment: Moment,
     limits: &Limits,
 ) -> Result<Outcome, Error> {
-    let value = held.map(|held| held.value);
+    let value = match held {
+        Some(CurrentValue { value: None, .. }) if !matches!(rule, Rule::Expire { .. }) => return Err(Error::WrongType),
+        held => held.and_then(|held| held.value),
+    };
     match rule {
         Rule::Increment { by } => increment(value, *by).map(|sum| changed(value, itoa::Buffer::new().format(sum))),
         // Assume that the client meant the shortest decimal that parses to this float.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvd_failpoints::failpoint;
-use kvd_types::{Command, Database, Entry, Error, Expiry, Key, Now, Reply, Revision};
+use kvd_types::{Collection, Command, Database, Entry, Error, Expiry, Key, Now, Reply, Revision, ValueRef};
 
 use crate::commit::sequencer::Visible;
 use crate::index::{At, Hashed, Horizon, Index, Lookup, Newest, Version};
@@ -38,6 +38,16 @@ impl<'g> Found<'g> {
         self.0.record.shared_value()
     }
 
+    /// Returns the collection, if the key has one. Its [`value`](Found::value) is then empty.
+    #[inline]
+    pub fn collection(&self) -> Option<&'g Collection> {
+        self.0.record.collection()
+    }
+
+    pub(crate) fn value_ref(&self) -> ValueRef<'g> {
+        self.0.record.value_ref()
+    }
+
     pub fn revision(&self) -> Revision {
         self.0.revision
     }
@@ -63,7 +73,13 @@ pub(crate) fn alive(version: Version<'_>, now: Now) -> bool {
 
 /// Looks up the visible, unexpired version of a key. The caller must load `now` first.
 #[inline(always)]
-fn find<'g>(store: &Store, index: &Index, key: Hashed<'_>, now: Now, guard: &'g Guard<'_>) -> Option<Found<'g>> {
+pub(crate) fn find<'g>(
+    store: &Store,
+    index: &Index,
+    key: Hashed<'_>,
+    now: Now,
+    guard: &'g Guard<'_>,
+) -> Option<Found<'g>> {
     let version = index.get(key, Visible(&store.sequencer), guard)?;
     let now = if failpoint!(NowAfterSlot) { store.sequencer.clocks.readers() } else { now };
     alive(version, now).then_some(Found(version))

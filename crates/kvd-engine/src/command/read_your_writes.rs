@@ -11,9 +11,12 @@ use crate::store::Engine;
 /// Returns whether `command` is a read that must see the client's not yet visible writes up to `unanswered`.
 #[inline]
 pub(crate) fn needed(engine: &Engine, unanswered: Position, command: &Command<'_>) -> bool {
-    matches!(command, Command::Get { .. } | Command::Peek { .. } | Command::MultiGet { .. })
-        && !engine.is_visible(unanswered)
-        && !failpoint!(OwnWritesNotSeen)
+    let is_read = match command {
+        Command::Get { .. } | Command::Peek { .. } | Command::MultiGet { .. } => true,
+        Command::Operation(operation) => !operation.writes(),
+        _ => false,
+    };
+    is_read && !engine.is_visible(unanswered) && !failpoint!(OwnWritesNotSeen)
 }
 
 /// Wraps a read in a transaction, runs it with `execute`, and unwraps the reply.

@@ -2,10 +2,11 @@
 
 use kvd_types::{Entry, Error, Reply, Revision, Rollback};
 
+use crate::command::allowance::Allowance;
 use crate::command::condition;
 use crate::command::current::Current;
 use crate::command::history::{depth_at, entry_at};
-use crate::commit::mutation::{CapacityDemand, Mutation};
+use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::protocol;
 use crate::index::{Content, HistoryVersion};
 use crate::memory::admit;
@@ -16,9 +17,9 @@ pub(crate) fn rollback(store: &Store, worker: &mut Worker, rollback: &Rollback<'
     if !store.keeps_history() {
         return Err(Error::HistoryOff);
     }
-    let demand = demand(store, worker, rollback);
+    let (demand, allowance) = (demand(store, worker, rollback), worker.allowance);
     let committed = admit::one(store, worker, &rollback.key, demand, |current, _, demand| {
-        let mutation = restored(store, current, rollback.to)?;
+        let mutation = restored(store, current, rollback.to, allowance)?;
         condition::check_one(&rollback.condition, current.alive, store.epoch)?;
         protocol::check_capacity(
             demand,
@@ -42,14 +43,23 @@ fn demand(store: &Store, worker: &mut Worker, rollback: &Rollback<'_>) -> Capaci
 
 /// Returns a write of the key's value and content type at revision `to`, without an expiry. The key's home bucket must
 /// be locked.
-fn restored(store: &Store, current: &Current<'_>, to: Revision) -> Result<Mutation<'static>, Error> {
+fn restored(
+    store: &Store,
+    current: &Current<'_>,
+    to: Revision,
+    allowance: Allowance,
+) -> Result<Mutation<'static>, Error> {
     let (newest, depth) = depth_at(store, store.sequencer.last());
     let (past, cleared) = current.past(depth);
     store.check_known(to, newest, &past)?;
     match past.at(to) {
         Some(HistoryVersion { revision, content: Content::Value(record) }) => {
             let entry = record.entry(*revision);
-            Ok(Mutation::to(Some(&Entry { expiry: None, ..entry })))
+            let Some(collection) = entry.collection else {
+                return Ok(Mutation::to(Some(&Entry { expiry: None, ..entry })));
+            };
+            let edits = allowance.encode_whole(&collection, &store.limits)?.into();
+            Ok(Mutation::Patch(Patch { collection, base: None, edits, expiry: None, adds_data: true }))
         }
         Some(HistoryVersion { content: Content::Deleted(_), .. }) => Err(Error::NoVersion { revision: to }),
         None if past.is_truncated || to < store.history_start(depth, cleared) => {

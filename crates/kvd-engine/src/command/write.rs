@@ -1,5 +1,7 @@
 //! Executes write commands outside transactions. Each command makes at most one commit.
 
+use std::borrow::Cow;
+
 use kvd_failpoints::failpoint;
 use kvd_types::{Delete, Entry, Error, Key, Modify, Reason, Reply, Revision, Rule, Set, Ttl};
 
@@ -8,7 +10,7 @@ use crate::command::decide::{Deletes, Sets};
 use crate::command::modify::{self, CurrentValue, Outcome};
 use crate::command::moment::Moment;
 use crate::command::{condition, decide, read};
-use crate::commit::mutation::{CapacityDemand, Mutation};
+use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::protocol;
 use crate::index::Version;
 use crate::memory::admit;
@@ -95,7 +97,17 @@ pub(crate) fn modify(store: &Store, worker: &mut Worker, modify: &Modify<'_>) ->
         if !is_changed {
             return Ok(None);
         }
-        let mutation = Mutation::to(entry.as_ref());
+        let mutation = match &entry {
+            // Only the expiry of a collection can change here.
+            Some(Entry { collection: Some(collection), expiry, .. }) => Mutation::Patch(Patch {
+                collection: collection.clone(),
+                base: current.alive.map(|version| version.revision),
+                edits: Cow::Borrowed(&[]),
+                expiry: *expiry,
+                adds_data: false,
+            }),
+            entry => Mutation::to(entry.as_ref()),
+        };
         protocol::check_capacity(
             demand,
             CapacityDemand::NONE.mutation(&modify.key, &mutation, current.freed_version(store)),
@@ -120,7 +132,7 @@ pub(crate) fn after(outcome: Outcome, alive: Option<Version<'_>>, moment: Moment
         Outcome::Value(value) => {
             let content_type = alive.and_then(|version| version.record.content_type());
             let before = alive.map(|version| version.record.expiry());
-            Some(Entry { value, content_type, expiry: moment.expiry(Ttl::Keep, before), revision })
+            Some(Entry { value, collection: None, content_type, expiry: moment.expiry(Ttl::Keep, before), revision })
         }
         Outcome::Expiry(expiry) => alive.map(|version| Entry { expiry, ..version.record.entry(revision) }),
         Outcome::Delete => None,

@@ -7,12 +7,14 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use kvd_types::{Database, Effect, Error, Expiry, Key, Revision};
+use kvd_types::collections::{Damaged, Draft};
+use kvd_types::{Collection, Database, Effect, Error, Expiry, Key, Kind, Revision, ValueRef};
 
 use crate::command::clear;
 use crate::command::current::Current;
-use crate::commit::mutation::{CapacityDemand, Mutation};
+use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::protocol::{self, Outcome};
+use crate::index::Version;
 use crate::store::{Engine, Store, Worker};
 
 /// The reason why a commit was not applied. No key has changed.
@@ -22,7 +24,7 @@ pub enum NotApplied {
     OutOfOrder {
         next: Revision,
     },
-    /// The commit deletes a key that does not exist here, so the stores already differed.
+    /// The commit deletes a key or edits a version that does not exist here, so the stores already differed.
     Diverged,
     Refused(Error),
 }
@@ -34,7 +36,7 @@ impl fmt::Display for NotApplied {
         match self {
             NotApplied::OutOfOrder { next } => write!(f, "expected commit {next}"),
             NotApplied::Diverged => {
-                f.write_str("the commit deletes a key that does not exist: this store has diverged from its source")
+                f.write_str("the commit changes a value that does not exist: this store has diverged from its source")
             }
             NotApplied::Refused(error) => write!(f, "{error}"),
         }
@@ -88,11 +90,10 @@ fn apply(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(
     let room = demand(effects);
     let mut has_diverged = false;
     let outcome = protocol::commit_many(store, worker, &keys, &room, &mut |current: &[Current<'_>], _, _: &_| {
-        let is_missing = |(effect, current): (&Effect<'_>, &Current<'_>)| {
-            matches!(effect, Effect::Delete { .. }) && current.newest.is_none()
-        };
-        has_diverged = effects.iter().zip(current).any(is_missing);
-        Ok(if has_diverged { Vec::new() } else { effects.iter().map(mutation).enumerate().collect() })
+        let mutation = |(effect, current): (_, &Current<'_>)| mutation(store, effect, current.newest);
+        let mutations: Option<Vec<_>> = effects.iter().zip(current).map(mutation).collect();
+        has_diverged = mutations.is_none();
+        Ok(mutations.into_iter().flatten().enumerate().collect())
     });
     match outcome {
         Ok(_) if has_diverged => Err(NotApplied::Diverged),
@@ -105,6 +106,7 @@ fn apply(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(
 pub(crate) fn demand(effects: &[Effect<'_>]) -> CapacityDemand {
     effects.iter().fold(CapacityDemand::NONE, |room, effect| match effect {
         Effect::Put { key, value, content_type, .. } => room.put(key, value.len(), content_type.as_ref()),
+        Effect::Patch { key, edits, .. } => room.patch(key, edits.len(), edits.len(), true),
         Effect::Delete { key, .. } => room.delete(key),
         Effect::Clear(_) => room,
     })
@@ -116,20 +118,52 @@ pub(crate) fn cleared(effect: &Effect<'_>) -> Database {
 }
 
 pub(crate) fn key<'e>(effect: &'e Effect<'_>) -> &'e Key<'e> {
-    match effect {
-        Effect::Put { key, .. } | Effect::Delete { key, .. } => key,
-        Effect::Clear(_) => unreachable!("a clear is never mixed with key changes"),
-    }
+    effect.key().expect("a clear is never mixed with key changes")
 }
 
-pub(crate) fn mutation<'e>(effect: &'e Effect<'_>) -> Mutation<'e> {
-    match effect {
+/// Returns the mutation for an effect on a key whose stored version is `stored`, or `None` if the effect does not fit it.
+pub(crate) fn mutation<'e>(store: &Store, effect: &'e Effect<'_>, stored: Option<Version<'_>>) -> Option<Mutation<'e>> {
+    Some(match effect {
         Effect::Put { value, content_type, expires_at_ms, .. } => Mutation::Put {
             value: Cow::Borrowed(value),
             content_type: content_type.as_ref().map(Cow::Borrowed),
             expiry: expires_at_ms.map(Expiry::Wall),
         },
-        Effect::Delete { reason, .. } => Mutation::Delete(*reason),
+        Effect::Patch { kind, base, edits, expires_at_ms, .. } => {
+            let before = match base {
+                Some(base) => Some(stored.filter(|version| version.revision == *base)?.record.value_ref()),
+                None => None,
+            };
+            Mutation::Patch(Patch {
+                collection: patched(store, before, *kind, edits).ok()?,
+                base: *base,
+                edits: Cow::Borrowed(edits),
+                expiry: expires_at_ms.map(Expiry::Wall),
+                adds_data: true,
+            })
+        }
+        Effect::Delete { reason, .. } => stored.map(|_| Mutation::Delete(*reason))?,
         Effect::Clear(_) => unreachable!("a clear is never mixed with key changes"),
-    }
+    })
+}
+
+/// Returns the collection that results from replaying `edits` on `before`. The base of a paged string can be a plain string.
+pub(crate) fn patched(
+    store: &Store,
+    before: Option<ValueRef<'_>>,
+    kind: Kind,
+    edits: &[u8],
+) -> Result<Collection, Damaged> {
+    let mut draft = match before {
+        None => Draft::new(kind, &store.account),
+        Some(ValueRef::Collection(collection)) if collection.kind() == kind => Draft::after(collection),
+        Some(ValueRef::String(string)) if kind == Kind::PagedString => {
+            let mut draft = Draft::new(kind, &store.account);
+            draft.write(0, string);
+            draft
+        }
+        Some(_) => return Err(Damaged("a patch changes a value of another type")),
+    };
+    draft.replay(edits)?;
+    Ok(draft.finish().0)
 }

@@ -11,7 +11,7 @@
 //! If a new commit 8 became visible before the reader loaded VISIBLE, the reader would return the discarded version.
 
 use kvd_failpoints::failpoint;
-use kvd_types::{Effect, Key};
+use kvd_types::Key;
 
 use crate::commit::queue::Batch;
 use crate::durability::journal::Journal;
@@ -52,8 +52,8 @@ impl Engine {
             let mut effects = batch.effects();
             failpoint!(DiscardSkipsKey, effects.pop());
             for effect in effects {
-                if let Effect::Put { key, .. } | Effect::Delete { key, .. } = effect {
-                    discard_key(store, worker, &key, &mut delta);
+                if let Some(key) = effect.key() {
+                    discard_key(store, worker, key, &mut delta);
                     worker.trash.submit_if_full();
                 }
             }

@@ -5,19 +5,37 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use kvd_journal::{BatchSize, Purpose};
 use kvd_types::{
-    CONTENT_TYPE_BYTES_MAX, ContentType, Effect, Entry, Expiry, Key, Limits, Modify, Now, RECORD_OVERHEAD_BYTES,
-    Reason, Rule, Set,
+    CONTENT_TYPE_BYTES_MAX, Collection, ContentType, Effect, Entry, Expiry, Key, Limits, Modify, Now, Operation,
+    OperationKey, RECORD_OVERHEAD_BYTES, Reason, Revision, Rule, Set,
 };
 
 use crate::command::modify;
 use crate::command::moment::Moment;
-use crate::index::{Change, OwnedRecord, Record, Removal, SHARED_BYTES, Version};
+use crate::index::{self, Change, OwnedRecord, Record, Removal, SHARED_BYTES, Version};
 use crate::stats::DatabaseDelta;
+
+/// The size of the edits that an operation may record beyond its arguments, such as a stream's header.
+const EDITS_SLACK_BYTES: usize = 128;
+
+/// The memory that an edit may add beyond its member, by splitting nodes.
+const GROWTH_SLACK_BYTES: usize = 1 << 10;
 
 /// The new state of a key.
 pub(crate) enum Mutation<'c> {
     Put { value: Cow<'c, Bytes>, content_type: Option<Cow<'c, ContentType>>, expiry: Option<Expiry> },
+    Patch(Patch<'c>),
     Delete(Reason),
+}
+
+/// A new version of a collection, and the edits that lead to it.
+pub(crate) struct Patch<'c> {
+    pub(crate) collection: Collection,
+    /// The revision of the version that the edits change, or `None` if they build the collection from nothing.
+    pub(crate) base: Option<Revision>,
+    pub(crate) edits: Cow<'c, [u8]>,
+    pub(crate) expiry: Option<Expiry>,
+    /// Whether the patch is refused when memory or disk is full.
+    pub(crate) adds_data: bool,
 }
 
 impl<'c> Mutation<'c> {
@@ -30,7 +48,7 @@ impl<'c> Mutation<'c> {
         }
     }
 
-    /// Builds the mutation that leaves the key holding `entry`, or deletes the key for `None`.
+    /// Builds the mutation that leaves the key holding the string in `entry`, or deletes the key for `None`.
     pub(crate) fn to(entry: Option<&Entry>) -> Mutation<'static> {
         match entry {
             Some(Entry { value, content_type, expiry, .. }) => Mutation::Put {
@@ -45,6 +63,9 @@ impl<'c> Mutation<'c> {
     /// Converts the mutation to an index change. `time_ms` is the commit time, if history records it.
     pub(crate) fn change(&self, key: &[u8], time_ms: Option<u64>) -> Change {
         match self {
+            Mutation::Patch(Patch { collection, expiry, .. }) => {
+                Change::Put(OwnedRecord::of_collection(key, collection.clone(), None, *expiry, time_ms))
+            }
             Mutation::Put { value, content_type, expiry } => {
                 Change::Put(OwnedRecord::new(key, value, content_type.as_deref(), *expiry, time_ms))
             }
@@ -62,14 +83,41 @@ impl<'c> Mutation<'c> {
                 content_type: content_type.map(Cow::into_owned),
                 expires_at_ms: expiry.map(|expiry| now.wall_ms_at(expiry)),
             },
+            Mutation::Patch(Patch { collection, base, edits, expiry, .. }) => Effect::Patch {
+                key,
+                kind: collection.kind(),
+                base,
+                edits: edits.into_owned().into(),
+                expires_at_ms: expiry.map(|expiry| now.wall_ms_at(expiry)),
+            },
             Mutation::Delete(reason) => Effect::Delete { key, reason },
         }
     }
 
     pub(crate) fn expiry(&self) -> Option<Expiry> {
         match self {
-            Mutation::Put { expiry, .. } => *expiry,
+            Mutation::Put { expiry, .. } | Mutation::Patch(Patch { expiry, .. }) => *expiry,
             Mutation::Delete(_) => None,
+        }
+    }
+
+    /// Returns when the expiry sweep must visit the key.
+    #[inline]
+    pub(crate) fn sweep_time(&self, now: Now) -> Option<Expiry> {
+        match self {
+            Mutation::Patch(patch) => index::sweep_time(patch.expiry, &patch.collection, now),
+            _ => self.expiry(),
+        }
+    }
+}
+
+impl Patch<'_> {
+    /// Estimates the memory that the patch adds. `before` is the replaced collection, if it is known and will be freed.
+    fn grown_bytes(&self, before: Option<&Collection>) -> usize {
+        match (self.base, before) {
+            (None, _) => self.collection.node_bytes(),
+            (Some(_), Some(before)) => self.collection.node_bytes().saturating_sub(before.node_bytes()),
+            (Some(_), None) => self.edits.len(),
         }
     }
 }
@@ -131,6 +179,23 @@ impl CapacityDemand {
         }
     }
 
+    /// Adds a patch with `edits_len` bytes of edits, whose collection grows by `grown_bytes`. A patch that adds no data needs no
+    /// memory, and may use the disk space that is reserved for deletes.
+    pub(crate) fn patch(self, key: &Key<'_>, edits_len: usize, grown_bytes: usize, adds_data: bool) -> CapacityDemand {
+        let journal = self.journal.patch(key.len(), edits_len);
+        CapacityDemand { journal, ..if adds_data { self.put_of(key.len(), grown_bytes, 0) } else { self } }
+    }
+
+    /// Adds an estimate for the writes of an operation. It suffices unless the operation writes members that it has read.
+    pub(crate) fn operation(self, operation: &Operation<'_>) -> CapacityDemand {
+        let edits_len =
+            EDITS_SLACK_BYTES + operation.arguments.iter().map(|argument| argument.len() + 16).sum::<usize>();
+        let add = |demand: CapacityDemand, own: &OperationKey<'_>| {
+            demand.patch(&own.key, edits_len, 2 * edits_len + GROWTH_SLACK_BYTES, operation.adds_data)
+        };
+        operation.keys.iter().filter(|own| own.is_written).fold(self, add)
+    }
+
     pub(crate) fn delete(self, key: &Key<'_>) -> CapacityDemand {
         CapacityDemand { journal: self.journal.delete(key.len()), ..self }
     }
@@ -141,6 +206,10 @@ impl CapacityDemand {
             Mutation::Put { value, content_type, .. } => {
                 let stays = gone.is_some_and(|version| version.record.value().as_ptr() == value.as_ptr());
                 self.put(key, value.len(), content_type.as_deref()).without(if stays { value.len() } else { 0 })
+            }
+            Mutation::Patch(patch) => {
+                let before = gone.and_then(|version| version.record.collection());
+                self.patch(key, patch.edits.len(), patch.grown_bytes(before), patch.adds_data)
             }
             Mutation::Delete(_) => self.delete(key),
         }
@@ -165,6 +234,9 @@ impl DatabaseDelta {
     pub(crate) fn replace(&mut self, gone: Option<Record<'_>>, change: &Change) {
         if let Some(record) = gone {
             self.count(record, -1);
+            if let Some(tail) = record.collection_tail() {
+                tail.note_successor(if let Change::Put(draft) = change { draft.record().collection() } else { None });
+            }
         }
         if let Change::Put(draft) = change {
             self.count(draft.record(), 1);
@@ -190,5 +262,9 @@ impl DatabaseDelta {
         self.key_bytes += sign * key;
         self.value_bytes += sign * value;
         self.record_bytes += sign * (bytes as i64 - key - value);
+        if let Some(collection) = record.collection() {
+            self.member_bytes += sign * collection.member_bytes() as i64;
+            self.node_bytes += sign * collection.node_bytes() as i64;
+        }
     }
 }

@@ -166,7 +166,7 @@ fn try_pass(
     for (at, write) in prepared.into_iter().enumerate() {
         counted |= u64::from(write.target.account(index, keys[at], write.expiry, &guard)) << at;
         if let Some(record) = write.target.replaced() {
-            worker.trash.retire(record.into_garbage());
+            record.retire(&mut worker.trash);
         }
     }
     Some((first, counted))
@@ -223,6 +223,7 @@ fn stage(lane: &mut LaneWriter, key: &Key<'_>, mutation: &Mutation<'_>, moment: 
             let expires_at_ms = expiry.map(|expiry| moment.now.wall_ms_at(expiry));
             lane.staging.push_put(key, value, content_type.as_deref(), expires_at_ms);
         }
+        Mutation::Patch(_) => unreachable!("a pass commits no operation"),
         Mutation::Delete(reason) => lane.staging.push(None, &[Effect::Delete { key: key.borrow(), reason: *reason }]),
     }
 }

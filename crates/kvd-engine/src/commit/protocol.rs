@@ -175,12 +175,12 @@ fn try_one<'c>(
     let current = Current::find(index, &home, hashed, now, &guard);
     let Some(mutation) = decide(&current, store.moment(now))? else { return premise.finish_without_changes() };
     let time_ms = store.version_time(now, worker.applied_time_ms);
-    let (change, expiry) = (mutation.change(key.as_bytes(), time_ms), mutation.expiry());
+    let (change, expiry) = (mutation.change(key.as_bytes(), time_ms), mutation.sweep_time(now));
+    premise.has_durations = matches!(mutation.expiry(), Some(Expiry::Elapsed(_)));
     current.record_access(&change, hashed, &mut worker.uses);
     let buffers = (&mut worker.lane, &mut worker.space);
     let batch = premise.is_queued.then(|| space.encode(buffers, time_ms, &[mutation.effect(key, now)], &None));
     premise.earliest_expiry = EarliestExpiry::NEVER.or(current.expiry());
-    premise.has_durations = matches!(expiry, Some(Expiry::Elapsed(_)));
     let target = current.target.unwrap_or_else(|| {
         home.reserve(1, &guard);
         home.vacant(index, hashed, &guard)
@@ -208,7 +208,7 @@ fn try_one<'c>(
             let counted = target.account(index, hashed, expiry, &guard);
             drop(home);
             if let Some(record) = gone {
-                worker.trash.retire(record.into_garbage());
+                record.retire(&mut worker.trash);
             }
             return Ok(Committed { revision, changed: 1, counted });
         }
@@ -273,7 +273,8 @@ fn try_many<'c>(
     let mut effects = Vec::with_capacity(if is_queued { mutations.len() } else { 0 });
     let mut targets: Vec<(Target<'_>, Option<Expiry>, usize)> = Vec::with_capacity(mutations.len());
     for (at, mutation) in mutations {
-        let (change, expiry) = (mutation.change(keys[at].as_bytes(), time_ms), mutation.expiry());
+        let (change, expiry) = (mutation.change(keys[at].as_bytes(), time_ms), mutation.sweep_time(now));
+        premise.has_durations |= matches!(mutation.expiry(), Some(Expiry::Elapsed(_)));
         current[at].record_access(&change, hashed[at], &mut worker.uses);
         if is_queued && !faulty_steps::is_forgotten(&mutation) {
             effects.push(mutation.effect(keys[at], now));
@@ -291,7 +292,6 @@ fn try_many<'c>(
 
     let judged = if worker.expired_meanwhile.is_some() { &[] } else { &current[..] };
     premise.earliest_expiry = judged.iter().map(Current::expiry).fold(EarliestExpiry::NEVER, EarliestExpiry::or);
-    premise.has_durations = targets.iter().any(|(_, expiry, _)| matches!(expiry, Some(Expiry::Elapsed(_))));
     let mut seq = store.sequencer.enter();
     if let Err(stop) = premise.check(&mut seq, &delta) {
         drop(seq);

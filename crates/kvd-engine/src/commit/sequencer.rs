@@ -47,6 +47,8 @@ pub(crate) struct Sequencer {
     last: AtomicU64,
     /// The total size of all records, in bytes. Written under the sequencer lock.
     used: AtomicU64,
+    /// The memory of the newest versions of collections, in bytes. It is written like `used`.
+    node_bytes: AtomicU64,
     /// The cumulative number of bytes queued. Written under the sequencer lock.
     queued: AtomicU64,
     /// The sequencer lock (SEQ).
@@ -123,6 +125,7 @@ impl Sequencer {
             clocks: Clocks::default(),
             oldest_pin: AtomicU64::new(u64::MAX),
             used: AtomicU64::new(0),
+            node_bytes: AtomicU64::new(0),
             queued: AtomicU64::new(0),
             unqueued: AtomicU64::new(0),
             queues: AtomicBool::new(queues),
@@ -158,6 +161,10 @@ impl Sequencer {
     /// Returns the total size of all records as of a recent commit, in bytes.
     pub(crate) fn used_bytes(&self) -> u64 {
         self.used.load(Ordering::Relaxed) // Relaxed: a stale value is harmless
+    }
+
+    pub(crate) fn node_bytes(&self) -> u64 {
+        self.node_bytes.load(Ordering::Relaxed) // Relaxed: a stale value is harmless
     }
 
     /// Returns the current limits on per-key history.

@@ -216,8 +216,7 @@ fn apply(store: &Store, worker: &mut Worker, part: Part, effects: &[(Stamp, Effe
 }
 
 fn key_of<'e>(effect: &'e Effect<'_>) -> &'e Key<'e> {
-    let (Effect::Put { key, .. } | Effect::Delete { key, .. }) = effect else { unreachable!("a clear has no key") };
-    key
+    effect.key().expect("a clear has no key")
 }
 
 /// Returns the index for `key`, and marks its database as in use.
@@ -254,6 +253,18 @@ fn apply_one(
             expires_at_ms.map(Expiry::Wall),
             time_ms,
         )),
+        Effect::Patch { key, kind, base, edits, expires_at_ms } => {
+            let before = base.and(newest).map(|version| version.record.value_ref());
+            let collection =
+                crate::commit::apply::patched(store, before, *kind, edits).expect("the patch fits its base");
+            Change::Put(OwnedRecord::of_collection(
+                key.as_bytes(),
+                collection,
+                None,
+                expires_at_ms.map(Expiry::Wall),
+                time_ms,
+            ))
+        }
         Effect::Delete { reason, .. } => Change::Delete(Removal { reason: *reason, time_ms }),
         Effect::Clear(_) => unreachable!("a clear has no key"),
     };
@@ -272,7 +283,7 @@ fn apply_one(
             store.history.note_deleted(revision, index.database, target.hash());
         }
     } else if let Some(record) = target.replace(change, stamp.revision) {
-        trash.retire(record.into_garbage());
+        record.retire(trash);
     }
     target.account(index, key, expiry, guard)
 }

@@ -67,8 +67,8 @@ impl<'g> Target<'g> {
             header.keys.fetch_sub(1, Ordering::Relaxed); // Relaxed: a resize reads the count under all bucket locks
             self.root.ordered.log(key, false);
         }
-        if let Some(expiry) = back.and_then(|record| record.expiry()) {
-            header.earliest.lower(expiry);
+        if let Some(record) = back {
+            header.earliest.include(record);
         }
         let waits = settled.waits.then(|| Revision(version::head_revision(settled.word, guard)));
         Restored { gone, back, waits }

@@ -2,6 +2,8 @@
 
 use kvd_types::{Expiry, Now};
 
+use super::collection_tail::first_field_expiry;
+use super::record::Record;
 use crate::sync::{AtomicU64, Ordering};
 
 /// The earliest expiry by each clock, in milliseconds. Writers lower it and the sweep recomputes it.
@@ -22,6 +24,12 @@ impl Earliest {
             Expiry::Wall(at_ms) => (&self.wall, at_ms),
         };
         bound.fetch_min(at_ms, Ordering::AcqRel); // AcqRel: pairs with the exchange in `reset`
+    }
+
+    /// Lowers the bound to include the expiry of a record's key and of its fields.
+    pub(super) fn include(&self, record: Record<'_>) {
+        let first_field = record.collection().and_then(first_field_expiry);
+        record.expiry().into_iter().chain(first_field).for_each(|expiry| self.lower(expiry));
     }
 
     /// Returns whether any key may have expired.

@@ -15,6 +15,7 @@
 
 mod bucket;
 mod clear;
+mod collection_tail;
 mod discard;
 mod earliest;
 mod hash;
@@ -34,6 +35,7 @@ mod version;
 mod word;
 
 use bucket::Bucket;
+pub(crate) use collection_tail::sweep_time;
 pub(crate) use hash::Hashed;
 use hash::Hashing;
 pub(crate) use history::{Content, HistoryLimits, HistoryVersion, KeyHistory};
@@ -44,7 +46,7 @@ pub(crate) use resize::KEY_BYTES;
 use resize::Step;
 use root::Place;
 pub(crate) use root::Root;
-pub(crate) use scan::Reordered;
+pub(crate) use scan::{Expired, Reordered};
 pub(crate) use table::Shape;
 pub(crate) use target::{HomeBucket, Target};
 pub(crate) use version::{At, Change, Commit, Horizon, Newest, ReadPoints, Version};

@@ -9,16 +9,17 @@
 //!
 //! With a key and value of up to 255 bytes each, the overhead is 10 bytes, or 16 with an expiry. A value of
 //! [`SHARED_BYTES`] or more is not copied: the record ends with an aligned `Bytes` that shares it with the writer and
-//! readers.
+//! readers. A collection's record has an empty value, and ends with an aligned [`CollectionTail`] instead.
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
 use std::ptr::NonNull;
 
 use bytes::Bytes;
-use kvd_types::{ContentType, Entry, Expiry, Now, Revision};
+use kvd_types::{Collection, ContentType, Entry, Expiry, Now, Revision, ValueRef};
 
-use crate::memory::reclaim::Garbage;
+use super::collection_tail::CollectionTail;
+use crate::memory::reclaim::{Garbage, Trash};
 use crate::sync::{AtomicU64, Ordering};
 
 /// The length in bytes from which a value is reference-counted instead of copied.
@@ -33,6 +34,8 @@ const SHARED: u64 = 1 << 2;
 const LONG_KEY: u64 = 1 << 3;
 /// The position of two flag bits that hold the log2 of the size of the value length field.
 const VALUE_WIDTH_SHIFT: u32 = 4;
+/// A record holds a collection if `SHARED` is the only one of these flags. A shared string needs a wider length field.
+const COLLECTION_MASK: u64 = SHARED | 0b11 << VALUE_WIDTH_SHIFT;
 const TIMED: u64 = 1 << 6;
 /// Set if the expiry uses the monotonic clock instead of the system clock.
 const ELAPSED: u64 = 1 << 7;
@@ -159,11 +162,11 @@ impl<'g> Record<'g> {
 
     fn layout(self) -> Layout {
         let parts = self.parts();
-        let tail = if self.flags() & SHARED == 0 { parts.value_len } else { size_of::<Bytes>() };
+        let tail = if self.flags() & SHARED == 0 { parts.value_len } else { reference_bytes(self.flags()) };
         layout(parts.value + tail)
     }
 
-    /// Returns the record's size in bytes, including a shared value.
+    /// Returns the record's size in bytes, including a shared value but not a collection's nodes.
     #[inline]
     pub(crate) fn bytes(self) -> u64 {
         self.sizes().2
@@ -173,7 +176,7 @@ impl<'g> Record<'g> {
     #[inline]
     pub(crate) fn sizes(self) -> (u64, u64, u64) {
         let parts = self.parts();
-        let reference = if self.flags() & SHARED == 0 { 0 } else { size_of::<Bytes>() };
+        let reference = if self.flags() & SHARED == 0 { 0 } else { reference_bytes(self.flags()) };
         (parts.key_len as u64, parts.value_len as u64, (parts.value + reference + parts.value_len) as u64)
     }
 
@@ -225,12 +228,38 @@ impl<'g> Record<'g> {
     }
 
     fn shared(self, parts: &Parts) -> Option<&'g Bytes> {
-        if self.flags() & SHARED == 0 {
+        if self.flags() & SHARED == 0 || self.is_collection() {
             return None;
         }
         // SAFETY: if the flag is set, `OwnedRecord::new` wrote an aligned `Bytes` at this offset. It lives as long as the
         // record.
         Some(unsafe { self.0.add(parts.value).cast::<Bytes>().as_ref() })
+    }
+
+    #[inline]
+    fn is_collection(self) -> bool {
+        self.flags() & COLLECTION_MASK == SHARED
+    }
+
+    #[inline]
+    pub(crate) fn collection_tail(self) -> Option<&'g CollectionTail> {
+        // SAFETY: `OwnedRecord::of_collection` wrote an aligned tail at this offset. It lives as long as the record.
+        self.is_collection().then(|| unsafe { self.0.add(self.parts().value).cast().as_ref() })
+    }
+
+    #[inline]
+    pub(crate) fn collection(self) -> Option<&'g Collection> {
+        self.collection_tail().map(CollectionTail::collection)
+    }
+
+    #[inline]
+    pub(crate) fn value_ref(self) -> ValueRef<'g> {
+        self.collection().map_or_else(|| ValueRef::String(self.value()), ValueRef::Collection)
+    }
+
+    /// Returns the length of the string, or the total length of the collection's names and values.
+    pub(crate) fn value_size(self) -> usize {
+        self.collection().map_or_else(|| self.value_len(), |collection| collection.member_bytes())
     }
 
     pub(crate) fn value_len(self) -> usize {
@@ -290,15 +319,33 @@ impl<'g> Record<'g> {
             None => Bytes::copy_from_slice(self.value()),
             Some(bytes) => bytes.clone(),
         };
-        Entry { value, content_type: self.content_type(), expiry: self.expiry(), revision }
+        Entry {
+            value,
+            collection: self.collection().cloned(),
+            content_type: self.content_type(),
+            expiry: self.expiry(),
+            revision,
+        }
     }
 
-    /// Converts the record to garbage. The caller must have unlinked it.
-    pub(crate) fn into_garbage(self) -> Garbage {
+    /// Retires the record. The caller must have unlinked it.
+    #[inline]
+    pub(crate) fn retire(self, trash: &mut Trash) {
+        if let Some(tail) = self.collection_tail() {
+            trash.note_nodes(tail.released_bytes());
+        }
         // SAFETY: the caller has unlinked the record, and `free` matches the allocation in `OwnedRecord::new`.
-        unsafe { Garbage::new(self.0.as_ptr().cast(), free, self.bytes()) }
+        trash.retire(unsafe { Garbage::new(self.0.as_ptr().cast(), free, self.bytes()) });
     }
 }
+
+/// The value of a new record.
+enum Tail<'v> {
+    String(&'v Bytes),
+    Collection(Collection),
+}
+
+const _: () = assert!(align_of::<CollectionTail>() == align_of::<Bytes>());
 
 impl OwnedRecord {
     pub(crate) fn new(
@@ -308,12 +355,35 @@ impl OwnedRecord {
         expiry: Option<Expiry>,
         written_at_ms: Option<u64>,
     ) -> OwnedRecord {
-        let is_shared = value.len() >= SHARED_BYTES;
-        let value_width_log2 = match value.len() {
-            0..=0xff => 0,
-            0x100..=0xffff => 1,
-            0x1_0000..=0xffff_ffff => 2,
-            _ => 3,
+        OwnedRecord::with_tail(key, Tail::String(value), content_type, expiry, written_at_ms)
+    }
+
+    pub(crate) fn of_collection(
+        key: &[u8],
+        collection: Collection,
+        content_type: Option<&ContentType>,
+        expiry: Option<Expiry>,
+        written_at_ms: Option<u64>,
+    ) -> OwnedRecord {
+        OwnedRecord::with_tail(key, Tail::Collection(collection), content_type, expiry, written_at_ms)
+    }
+
+    #[inline(always)]
+    fn with_tail(
+        key: &[u8],
+        tail: Tail<'_>,
+        content_type: Option<&ContentType>,
+        expiry: Option<Expiry>,
+        written_at_ms: Option<u64>,
+    ) -> OwnedRecord {
+        let (value, is_shared, value_width_log2): (&[u8], _, _) = match tail {
+            Tail::Collection(_) => (&[], true, 0),
+            Tail::String(value) => match value.len() {
+                0..=0xff => (value, false, 0),
+                0x100..=0xffff => (value, value.len() >= SHARED_BYTES, 1),
+                0x1_0000..=0xffff_ffff => (value, true, 2),
+                _ => (value, true, 3),
+            },
         };
         let key_width = if key.len() <= 0xff { 1 } else { 4 };
         let (expires, expires_at_ms) = match expiry {
@@ -327,7 +397,7 @@ impl OwnedRecord {
             | if is_shared { SHARED } else { 0 }
             | if key_width == 1 { 0 } else { LONG_KEY }
             | value_width_log2 << VALUE_WIDTH_SHIFT;
-        let expiry_at = HEAD + key_width + (1 << value_width_log2);
+        let expiry_at = HEAD + key_width + value_width(flags);
         let written_at = expiry_at + if expires_at_ms.is_some() { TIME_BYTES } else { 0 };
         let content_type_at = written_at + if written_at_ms.is_some() { TIME_BYTES } else { 0 };
         let key_at = content_type_at + content_type.map_or(0, |text| 1 + text.as_bytes().len());
@@ -335,7 +405,7 @@ impl OwnedRecord {
         if is_shared {
             value_at = value_at.next_multiple_of(align_of::<Bytes>());
         }
-        let layout = layout(value_at + if is_shared { size_of::<Bytes>() } else { value.len() });
+        let layout = layout(value_at + if is_shared { reference_bytes(flags) } else { value.len() });
         // SAFETY: the layout's size is not zero.
         let pointer = NonNull::new(unsafe { alloc(layout) }).unwrap_or_else(|| handle_alloc_error(layout));
         let write = |at: usize, bytes: &[u8]| {
@@ -349,7 +419,7 @@ impl OwnedRecord {
             write(HEAD, &[key_len, value_len]);
         } else {
             write(HEAD, &(key.len() as u64).to_le_bytes()[..key_width]);
-            write(HEAD + key_width, &(value.len() as u64).to_le_bytes()[..1 << value_width_log2]);
+            write(HEAD + key_width, &(value.len() as u64).to_le_bytes()[..value_width(flags)]);
         }
         for (place, time) in [(expiry_at, expires_at_ms), (written_at, written_at_ms)] {
             if let Some(at) = time {
@@ -363,11 +433,14 @@ impl OwnedRecord {
             write(content_type_at + 1, text);
         }
         write(key_at, key);
-        if is_shared {
+        match tail {
+            Tail::String(_) if !is_shared => write(value_at, value),
             // SAFETY: `value_at` is aligned for `Bytes`, and the layout has space for one there.
-            unsafe { pointer.add(value_at).cast::<Bytes>().write(value.clone()) };
-        } else {
-            write(value_at, value);
+            Tail::String(value) => unsafe { pointer.add(value_at).cast().write(Bytes::clone(value)) },
+            // SAFETY: a tail has the alignment of `Bytes`, and the layout has space for one.
+            Tail::Collection(collection) => unsafe {
+                pointer.add(value_at).cast().write(CollectionTail::new(collection))
+            },
         }
         OwnedRecord(Record(pointer, PhantomData))
     }
@@ -403,6 +476,12 @@ fn value_width(flags: u64) -> usize {
     1 << (flags >> VALUE_WIDTH_SHIFT & 0b11)
 }
 
+/// Returns the size of the reference at the end of a record whose value is not inline.
+#[inline]
+fn reference_bytes(flags: u64) -> usize {
+    if flags & COLLECTION_MASK == SHARED { size_of::<CollectionTail>() } else { size_of::<Bytes>() }
+}
+
 #[inline]
 fn word_of(bytes: &[u8], at: usize) -> u64 {
     u64::from_ne_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))
@@ -418,8 +497,14 @@ unsafe fn free(pointer: *mut ()) -> Option<u64> {
     let record = Record::<'static>(NonNull::new(pointer.cast()).expect("a record has an address"), PhantomData);
     let (layout, parts) = (record.layout(), record.parts());
     if record.flags() & SHARED != 0 {
-        // SAFETY: `OwnedRecord::new` wrote this `Bytes`, and it is dropped only here.
-        unsafe { record.0.add(parts.value).cast::<Bytes>().drop_in_place() };
+        // SAFETY: `OwnedRecord::with_tail` wrote the reference that the flags describe, and it is dropped only here.
+        unsafe {
+            let reference = record.0.add(parts.value);
+            match record.is_collection() {
+                true => reference.cast::<CollectionTail>().drop_in_place(),
+                false => reference.cast::<Bytes>().drop_in_place(),
+            }
+        }
     }
     // SAFETY: `layout` is recomputed from the record's immutable lengths, so it matches the allocation.
     unsafe {

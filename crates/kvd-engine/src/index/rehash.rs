@@ -167,8 +167,8 @@ impl Index {
         let header = key.segment.header(guard);
         header.keys.fetch_add(1, Ordering::Relaxed); // Relaxed: a resize reads the count under all bucket locks
         let newest = version::resolve(key.word, version::Newest, guard);
-        if let Some(expiry) = newest.and_then(|version| version.record.expiry()) {
-            header.earliest.lower(expiry);
+        if let Some(version) = newest {
+            header.earliest.include(version.record);
         }
         if key.word.is_node() {
             let is_deleted = version::deleted_at(key.word, guard).is_some();

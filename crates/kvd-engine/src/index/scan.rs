@@ -2,6 +2,7 @@
 
 use kvd_types::Now;
 
+use super::collection_tail::first_field_expiry;
 use super::rehash::ALL_MOVED;
 use super::root::{self, Root};
 use super::segment::SegmentWord;
@@ -14,6 +15,14 @@ use crate::sync::Ordering;
 /// The error returned when a rehash has changed the order of a scan.
 #[derive(Debug)]
 pub(crate) struct Reordered;
+
+/// What an expiry sweep has found in one segment.
+#[derive(Default)]
+pub(crate) struct Expired {
+    pub(crate) keys: Vec<Vec<u8>>,
+    /// The keys of hashes that have expired fields.
+    pub(crate) hashes: Vec<Vec<u8>>,
+}
 
 impl Index {
     /// Prefetches the buckets of `keys`, and then their records.
@@ -98,13 +107,7 @@ impl Index {
     ///
     /// A segment is skipped if its expiry bound is in the future. During a rehash, some keys may only be found by a
     /// later sweep.
-    pub(crate) fn expired(
-        &self,
-        from: u64,
-        now: Now,
-        expired: &mut Vec<Vec<u8>>,
-        guard: &Guard<'_>,
-    ) -> (Option<u64>, u64) {
+    pub(crate) fn expired(&self, from: u64, now: Now, expired: &mut Expired, guard: &Guard<'_>) -> (Option<u64>, u64) {
         let table = &self.root_to_scan(version::Newest, guard).table;
         let next_of = |segment: SegmentWord| segment.next_hash(segment.buckets() - 1, guard);
         let segment = table.segment(from, guard);
@@ -125,12 +128,14 @@ impl Index {
             }
             bucket.for_each_word(guard, |word| {
                 let Some(version) = version::resolve(word, version::Newest, guard) else { return };
-                let Some(expiry) = version.record.expiry() else { return };
                 // Include expired keys in the bound, so that the next sweep finds them if their removal fails.
-                earliest.lower(expiry);
-                if now.is_past(expiry) {
+                earliest.include(version.record);
+                if version.record.collection().and_then(first_field_expiry).is_some_and(|expiry| now.is_past(expiry)) {
+                    expired.hashes.push(version.record.key().to_vec());
+                }
+                if let Some(expiry) = version.record.expiry().filter(|expiry| now.is_past(*expiry)) {
                     lag_ms = lag_ms.max(now.wall_ms().saturating_sub(now.wall_ms_at(expiry)));
-                    expired.push(version.record.key().to_vec());
+                    expired.keys.push(version.record.key().to_vec());
                 }
             });
         }

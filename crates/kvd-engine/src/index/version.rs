@@ -288,13 +288,13 @@ fn retire(word: Word, freed_bytes: &mut u64, guard: &Guard<'_>, trash: &mut Tras
     match word.view(guard) {
         DecodedWord::Record(record) => {
             *freed_bytes += record.bytes();
-            trash.retire(record.into_garbage());
+            record.retire(trash);
             Word::EMPTY
         }
         DecodedWord::Node(node) => {
             if let DecodedWord::Record(record) = node.new.view(guard) {
                 *freed_bytes += record.bytes();
-                trash.retire(record.into_garbage());
+                record.retire(trash);
             }
             *freed_bytes += size_of::<Node>() as u64;
             trash.retire(node.into_garbage());
@@ -419,7 +419,7 @@ fn version_is_above(word: Word, visible: u64, guard: &Guard<'_>) -> bool {
 pub(super) fn undo(word: Word, guard: &Guard<'_>, trash: &mut Trash) -> Word {
     let DecodedWord::Node(node) = word.view(guard) else { return word };
     if let DecodedWord::Record(record) = node.new.view(guard) {
-        trash.retire(record.into_garbage());
+        record.retire(trash);
     }
     trash.retire(node.into_garbage());
     node.old()

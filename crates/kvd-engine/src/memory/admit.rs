@@ -91,9 +91,13 @@ fn check_frees(net_freed: i64, full: &Error) -> Result<(), CommitAbort> {
 fn net_freed(store: &Store, key: &Key<'_>, current: &Current<'_>, mutation: &Mutation<'_>) -> i64 {
     let stored = current
         .newest
-        .map_or(0, |version| nominal_bytes(key, version.record.value_len(), version.record.content_type().as_ref()));
+        .map_or(0, |version| nominal_bytes(key, version.record.value_size(), version.record.content_type().as_ref()));
     match mutation {
         Mutation::Delete(_) => stored,
+        Mutation::Patch(patch) => {
+            let change = stored - nominal_bytes(key, patch.collection.member_bytes(), None);
+            if store.keeps_history() && patch.adds_data { change.min(-1) } else { change }
+        }
         Mutation::Put { value, content_type, .. } => {
             let freed = if store.keeps_history() { 0 } else { stored };
             freed - nominal_bytes(key, value.len(), content_type.as_deref())

@@ -1,11 +1,18 @@
-//! Removes expired keys in the background. Readers already treat them as missing. The sweep frees their memory with
-//! ordinary commits, so the journal and watches see the removals.
+//! Removes expired keys and hash fields in the background. Readers already treat them as missing. The sweep frees their memory
+//! with ordinary commits, so the journal and watches see the removals.
 
-use kvd_types::{Database, Key};
+use kvd_types::{Database, Error, Key, Kind, Operands, OperationKey};
 
-use crate::command::write;
-use crate::index::Index;
+use crate::command::{operation, write};
+use crate::commit::mutation::CapacityDemand;
+use crate::index::{Expired, Index};
 use crate::store::{Store, Worker};
+
+/// The maximum number of fields that one commit removes.
+const FIELDS_PER_COMMIT: usize = 1_000;
+
+/// The maximum number of commits for one hash in one pass, so that a large hash does not delay the other keys.
+const COMMITS_PER_HASH: usize = 32;
 
 /// Sweeps the next `segments` index segments. Returns how long ago the most overdue key expired, in milliseconds.
 pub(crate) fn sweep(store: &Store, worker: &mut Worker, segments: usize) -> u64 {
@@ -17,15 +24,16 @@ pub(crate) fn sweep(store: &Store, worker: &mut Worker, segments: usize) -> u64 
     for _ in 0..segments {
         let (database, from) = *store.sweep_from();
         let now = store.sequencer.now();
-        let mut expired = Vec::new();
+        let mut expired = Expired::default();
         let guard = worker.reader.pin();
         let (next, late_ms) = store.index_of(database).expired(from, now, &mut expired, &guard);
         drop(guard);
         let next = next.map(|hash| (database, hash)).or_else(|| Some((store.in_use.after(database)?, 0)));
         *store.sweep_from() = next.unwrap_or_default();
-        if !expired.is_empty() {
+        expired.hashes.into_iter().for_each(|key| remove_fields(store, worker, database, key));
+        if !expired.keys.is_empty() {
             lag_ms = lag_ms.max(late_ms);
-            remove(store, worker, database, expired);
+            remove(store, worker, database, expired.keys);
             // Submit retired memory after each segment. It is not counted until it reaches the collector, and could
             // grow to gigabytes.
             worker.trash.submit_if_full();
@@ -46,4 +54,38 @@ fn remove(store: &Store, worker: &mut Worker, database: Database, expired: Vec<V
     if let Ok(removed) = write::expire(store, worker, &keys) {
         worker.counters.expired(removed);
     }
+}
+
+/// Removes expired fields from a hash. If any remain, or if a commit fails as in `remove`, the next pass finds the hash again.
+fn remove_fields(store: &Store, worker: &mut Worker, database: Database, key: Vec<u8>) {
+    let Ok(key) = Key::new(key) else { return };
+    let own = OperationKey { key: key.in_database(database), is_written: true };
+    for _ in 0..COMMITS_PER_HASH {
+        let committed =
+            operation::write(store, worker, &own, CapacityDemand::NONE.delete(&own.key), remove_some_fields);
+        worker.trash.submit_if_full();
+        if !committed.is_ok_and(|committed| committed.changed > 0) {
+            return;
+        }
+    }
+}
+
+fn remove_some_fields(operands: &mut Operands<'_>) -> Result<(), Error> {
+    let Some(hash) = operands.get(0, Kind::Hash)? else {
+        // If all fields have expired, an empty replacement deletes the key.
+        operands.replace(0, Kind::Hash);
+        return Ok(());
+    };
+    let count = hash.fields_expired_by(operands.now_ms()).min(FIELDS_PER_COMMIT);
+    let (mut fields, mut names) = (hash.fields_by_expiry(0..count), Vec::new());
+    while let Some((name, _)) = fields.next_pair() {
+        names.push(name.to_vec());
+    }
+    drop(fields);
+    if !names.is_empty() {
+        let hash = operands.edit(0, Kind::Hash)?;
+        names.iter().for_each(|name| _ = hash.remove(name));
+        hash.notify("hexpired");
+    }
+    Ok(())
 }

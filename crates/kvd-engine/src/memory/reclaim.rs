@@ -133,8 +133,10 @@ pub(crate) struct Guard<'a> {
 /// The objects that a worker has retired but not yet submitted to the collector.
 pub(crate) struct Trash {
     garbage: Vec<Garbage>,
-    /// The total size of `garbage`, in bytes.
+    /// The total size of `garbage`, in bytes, plus `node_bytes`.
     bytes: u64,
+    /// An estimate of the collection nodes that `garbage` keeps allocated. The store's memory account counts them.
+    node_bytes: u64,
     collector: Arc<Collector>,
 }
 
@@ -152,7 +154,8 @@ impl Collector {
     pub(crate) fn join(self: &Arc<Self>) -> (Reader, Trash) {
         let pin = Arc::new(Padded(AtomicU64::new(0)));
         lock(&self.state).pins.push(Arc::clone(&pin));
-        let trash = Trash { garbage: Vec::with_capacity(BAG_ITEMS), bytes: 0, collector: Arc::clone(self) };
+        let trash =
+            Trash { garbage: Vec::with_capacity(BAG_ITEMS), bytes: 0, node_bytes: 0, collector: Arc::clone(self) };
         (Reader { pin, collector: Arc::clone(self) }, trash)
     }
 
@@ -170,8 +173,8 @@ impl Collector {
     /// Frees retired memory on a writer's thread. Advancing the epoch interrupts every core, so it happens only when
     /// enough memory is retired and none of it can be freed yet.
     #[inline(never)]
-    fn collect_in_passing(&self) {
-        if self.retired_bytes() >= BAG_BYTES {
+    fn collect_in_passing(&self, node_bytes: u64) {
+        if self.retired_bytes() + node_bytes >= BAG_BYTES {
             self.collect_after(|state, epoch| state.bags.is_empty() || state.is_ready(epoch));
         }
     }
@@ -311,13 +314,20 @@ impl Trash {
         self.garbage.push(garbage);
     }
 
+    /// Notes that a retired object keeps collection nodes allocated, so that it is freed sooner.
+    pub(crate) fn note_nodes(&mut self, bytes: u64) {
+        self.bytes += bytes;
+        self.node_bytes += bytes;
+    }
+
     /// Submits the retired objects once enough have accumulated. Call it while unpinned, or this thread blocks the
     /// epoch from advancing.
     #[inline]
     pub(crate) fn submit_if_full(&mut self) {
         if self.garbage.len() >= BAG_ITEMS || self.bytes >= BAG_BYTES {
+            let node_bytes = self.node_bytes;
             self.submit();
-            self.collector.collect_in_passing();
+            self.collector.collect_in_passing(node_bytes);
         }
     }
 
@@ -327,7 +337,7 @@ impl Trash {
             return;
         }
         let garbage = std::mem::replace(&mut self.garbage, Vec::with_capacity(BAG_ITEMS));
-        let bytes = std::mem::take(&mut self.bytes);
+        let bytes = std::mem::take(&mut self.bytes) - std::mem::take(&mut self.node_bytes);
         self.collector.retired.fetch_add(bytes, Ordering::Relaxed); // Relaxed: the counter synchronizes no other data
         let mut state = lock(&self.collector.state);
         // Relaxed: the epoch changes only under the lock held here.

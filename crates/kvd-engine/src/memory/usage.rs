@@ -74,7 +74,7 @@ impl Memory {
         let guard = reader.pin();
         let held = store.held_bytes(&guard);
         let (retired, watched) = (store.collector.retired_bytes(), store.changes.bytes());
-        let keys = store.sequencer.used_bytes() + store.index_bytes(&guard);
+        let keys = store.sequencer.used_bytes() + store.sequencer.node_bytes() + store.index_bytes(&guard);
         let queue = store.sequencer.queue_bytes();
         let fixed = queue + store.buffers.bytes() + watched + store.transactions_bytes();
         // The frequency sketch is not part of `fixed`, because it shrinks with the number of keys.
@@ -101,7 +101,9 @@ pub(crate) fn clean_up(store: &Store, worker: &mut Worker) -> bool {
     let more_to_collect = store.collector.collect();
     let mut freed = 0;
     while freed < FREED_AT_ONCE_BYTES {
-        let Some(bytes) = store.collector.free_heavy() else { return more_to_settle || more_to_collect };
+        let Some(bytes) = store.collector.free_heavy() else {
+            return store.account.free_some() || more_to_settle || more_to_collect;
+        };
         freed += bytes;
     }
     true

@@ -11,6 +11,7 @@ use kvd_types::{
     Check, Command, Entry, Error, ItemFailure, Key, Modify, OnFailure, Reply, Revision, Rule, Transaction, Transfer,
 };
 
+use crate::command::allowance::Allowance;
 use crate::command::current::Current;
 use crate::command::moment::Moment;
 use crate::command::{condition, read};
@@ -19,7 +20,8 @@ use crate::commit::protocol::{self, Mutations};
 use crate::memory::admit;
 use crate::stats::{self, Tally};
 use crate::store::{Store, Worker};
-use crate::txn::overlay::{self, Overlay, PENDING, Write};
+use crate::txn::overlay::{self, Overlay, PENDING};
+use crate::txn::write::Write;
 
 struct Outcome {
     failed_checks: Vec<ItemFailure>,
@@ -33,9 +35,9 @@ pub(crate) fn transaction(store: &Store, worker: &mut Worker, transaction: &Tran
     Ok(Reply::Transaction { revision, failed_checks, replies })
 }
 
-/// Executes a copy or rename as a one-command transaction.
-pub(crate) fn transfer(store: &Store, worker: &mut Worker, transfer: &Transfer<'_>) -> Result<Reply, Error> {
-    let commands = vec![Command::Transfer(transfer.clone())];
+/// Executes a command that changes several keys as a one-command transaction.
+pub(crate) fn single_command(store: &Store, worker: &mut Worker, command: Command<'_>) -> Result<Reply, Error> {
+    let commands = vec![command];
     let transaction = Transaction { checks: Vec::new(), commands, otherwise: None, on_failure: OnFailure::Continue };
     let (_, mut outcome) = run(store, worker, &transaction)?;
     outcome.replies.pop().expect("a transaction returns one reply per command")
@@ -53,11 +55,12 @@ fn run(store: &Store, worker: &mut Worker, transaction: &Transaction<'_>) -> Res
         )
     });
     let demand = demand(store, worker, commands);
-    let mut outcome = None;
+    let (mut outcome, mut allowance) = (None, worker.allowance);
     let committed = admit::many(store, worker, &named.keys, demand, |current, moment, demand| {
         let failed_checks = seen.clone().unwrap_or_else(|| named.failures(checks, current, store));
         let own = vec![None; current.len()];
-        let mut keys = Locked { named: &named, current, moment, own, tally: Tally::default() };
+        let mut keys =
+            Locked { named: &named, current, moment, own, tally: Tally::default(), allowance: &mut allowance };
         let replies = execute_branch(&mut keys, store, transaction, &failed_checks)?;
         let mutations = keys.mutations();
         let needed = mutations.iter().fold(CapacityDemand::NONE, |needed, (at, mutation)| {
@@ -67,6 +70,7 @@ fn run(store: &Store, worker: &mut Worker, transaction: &Transaction<'_>) -> Res
         outcome = Some(Outcome { failed_checks, replies, tally: keys.tally });
         Ok(mutations)
     })?;
+    worker.allowance = allowance;
     let mut outcome = outcome.expect("a successful commit has run the transaction");
     outcome.replies.iter_mut().for_each(|reply| fill_in_revision(reply, committed.revision));
     worker.counters.tally(&outcome.tally);
@@ -81,6 +85,9 @@ pub(crate) fn note_reads(store: &Store, worker: &mut Worker, command: &Command<'
     match command {
         Command::Get { key } => note(key),
         Command::MultiGet { keys, .. } => keys.iter().for_each(note),
+        Command::Operation(operation) => {
+            operation.keys.iter().filter(|own| !own.is_written).for_each(|own| note(&own.key))
+        }
         _ => {}
     }
 }
@@ -108,6 +115,7 @@ pub(crate) fn execute_branch(
                 let (more, more_bytes) = values_of(command, reply);
                 (values, bytes) = (values + more, bytes + more_bytes);
             }
+            Err(Error::TooLong) => return Err(Error::TooLong),
             Err(_) if *on_failure == OnFailure::Continue => keys.tally().rejected += stats::keys_written(command),
             Err(error) => {
                 return Err(Error::OperationFailed { index: first + index, error: Box::new(error.clone()) });
@@ -133,20 +141,7 @@ impl<'c> Named<'c> {
         transaction.checks.iter().for_each(|check| named.add(&check.key));
         for command in transaction.commands.iter().chain(transaction.otherwise.iter().flatten()) {
             overlay::check_allowed(command)?;
-            match command {
-                Command::Get { key } | Command::Peek { key } => named.add(key),
-                Command::MultiGet { keys, .. } => keys.iter().for_each(|key| named.add(key)),
-                Command::Set(set) => named.add(&set.key),
-                Command::MultiSet { sets } => sets.iter().for_each(|set| named.add(&set.key)),
-                Command::Delete(delete) => named.add(&delete.key),
-                Command::MultiDelete { deletes, .. } => deletes.iter().for_each(|delete| named.add(&delete.key)),
-                Command::Modify(modify) => named.add(&modify.key),
-                Command::Transfer(transfer) => {
-                    named.add(&transfer.from);
-                    named.add(&transfer.to);
-                }
-                _ => unreachable!("`check_allowed` rejects all other commands"),
-            }
+            command.each_key(&mut |key| named.add(key));
         }
         Ok(named)
     }
@@ -175,6 +170,7 @@ struct Locked<'a, 'c, 'g> {
     moment: Moment,
     /// The pending write of each key, indexed like `current`.
     own: Vec<Option<Write>>,
+    allowance: &'a mut Allowance,
     tally: Tally,
 }
 
@@ -211,6 +207,10 @@ impl Overlay for Locked<'_, '_, '_> {
         Ok(())
     }
 
+    fn allowance(&mut self) -> &mut Allowance {
+        self.allowance
+    }
+
     fn tally(&mut self) -> &mut Tally {
         &mut self.tally
     }
@@ -233,6 +233,7 @@ pub(crate) fn demand(store: &Store, worker: &mut Worker, commands: &[Command<'_>
             let value_len = || if is_first { read::value_len(store, worker, &modify.key) } else { 0 };
             demand.modify(modify, value_len, &store.limits)
         }
+        Command::Operation(operation) => demand.operation(operation),
         Command::Transfer(Transfer { from, to, .. }) => {
             demand.put_at_most(to, read::value_len(store, worker, from)).delete(from)
         }
@@ -246,6 +247,7 @@ fn values_of(command: &Command<'_>, reply: &Reply) -> (usize, usize) {
     let entries = match reply {
         Reply::Got { entry, .. } | Reply::Modified { entry, .. } if !is_old => std::slice::from_ref(entry),
         Reply::MultiGot { entries, .. } => entries,
+        Reply::Answered { answer, .. } => return (1, answer.size()),
         _ => &[],
     };
     let found = entries.iter().flatten();
@@ -273,7 +275,8 @@ pub fn fill_in_revision(reply: &mut Result<Reply, Error>, committed: Revision) {
             | Reply::MultiSet { revision, .. }
             | Reply::Deleted { revision, .. }
             | Reply::MultiDeleted { revision, .. }
-            | Reply::Transferred { revision, .. },
+            | Reply::Transferred { revision, .. }
+            | Reply::Answered { revision, .. },
         ) => fill(revision),
         Err(Error::PreconditionFailed { failures, .. }) => {
             failures.iter_mut().filter_map(|failure| failure.have.as_mut()).for_each(|have| fill(&mut have.revision));

@@ -12,6 +12,7 @@ use kvd_types::{
     SortedPage,
 };
 
+use crate::command::allowance::Allowance;
 use crate::command::current::Current;
 use crate::command::moment::Moment;
 use crate::command::{condition, read, sorted, unsorted};
@@ -25,8 +26,9 @@ use crate::stats::Tally;
 use crate::store::{Engine, Store, Worker};
 use crate::txn::batch_transaction;
 use crate::txn::key_map::KeyMap;
-use crate::txn::overlay::{self, Overlay, Write};
+use crate::txn::overlay::{self, Overlay};
 use crate::txn::pinned::Pinned;
+use crate::txn::write::Write;
 
 /// A pinned revision that is released on drop.
 struct Point {
@@ -256,7 +258,8 @@ impl Update {
                 .each_key(&mut |key| new_keys.extend(self.keys.get(key).is_none().then(|| key.borrow().into_owned())));
         }
         let tally = self.tally;
-        let mut session = Session { update: self, worker, replaced: Vec::new() };
+        let mut session =
+            Session { update: self, allowance: worker.allowance.unlimited(), worker, replaced: Vec::new() };
         let result = overlay::execute(&mut session, store, command);
         let replaced = session.replaced;
         // When memory is full, accept a write only if the transaction's pending writes free more memory than they use.
@@ -334,6 +337,9 @@ impl Update {
         let net_freed = |TrackedKey { write, stored_bytes, .. }: &TrackedKey| match write {
             None => 0,
             Some(Write::Delete) => *stored_bytes,
+            Some(Write::Collection { pending, .. }) => {
+                *stored_bytes - nominal_bytes(key, pending.collection.member_bytes(), None)
+            }
             Some(Write::Put { value, content_type, .. }) => {
                 (if keeps_history { 0 } else { *stored_bytes }) - nominal_bytes(key, value.len(), content_type.as_ref())
             }
@@ -372,7 +378,8 @@ impl Update {
         let (mut checks, mut writes) = (Vec::new(), Vec::new());
         for (key, TrackedKey { read, write, .. }) in self.keys.iter() {
             checks.extend(read.clone().map(|condition| Check { key: key.clone(), condition }));
-            writes.extend(write.clone().map(|write| write.into_command(key.clone(), self.point.pinned.now)));
+            writes
+                .extend(write.clone().map(|write| write.into_command(key.clone(), self.point.pinned.now)).transpose()?);
         }
         Ok((checks, writes))
     }
@@ -418,10 +425,8 @@ fn commit(
     }
     let (names, remembered): (Vec<&Key<'_>>, Vec<&TrackedKey>) =
         keys.iter().filter(|(_, remembered)| is_locked(remembered)).unzip();
-    let demand = keys.iter().fold(CapacityDemand::NONE, |demand, (key, remembered)| match &remembered.write {
-        Some(Write::Put { value, content_type, .. }) => demand.put(key, value.len(), content_type.as_ref()),
-        Some(Write::Delete) => demand.delete(key),
-        None => demand,
+    let demand = keys.iter().fold(CapacityDemand::NONE, |demand, (key, remembered)| {
+        remembered.write.as_ref().map_or(demand, |write| write.add_demand(demand, key))
     });
     let expired_too = failpoint!(ExpiredNotSeen);
     let mut missed = 0;
@@ -451,6 +456,7 @@ fn commit(
 struct Session<'a> {
     update: &'a mut Update,
     worker: &'a mut Worker,
+    allowance: Allowance,
     /// The pending writes that the command replaced, oldest first, for undoing it on failure.
     replaced: Vec<(Key<'static>, Option<Write>)>,
 }
@@ -471,7 +477,7 @@ impl Overlay for Session<'_> {
         let entry = update.point.read(self.worker, key)?;
         let condition = entry.as_ref().map_or(Condition::Absent, |entry| Condition::Revision(entry.revision));
         if !(entry.is_none() && failpoint!(AbsentNotRead)) {
-            let stored = entry.as_ref().map_or(0, |one| nominal_bytes(key, one.value.len(), one.content_type.as_ref()));
+            let stored = entry.as_ref().map_or(0, |one| nominal_bytes(key, one.size(), one.content_type.as_ref()));
             update.remember(key, |remembered| (remembered.read, remembered.stored_bytes) = (Some(condition), stored));
             update.memory.set(bytes);
         }
@@ -486,6 +492,10 @@ impl Overlay for Session<'_> {
         let before = self.update.write(key, write)?;
         self.replaced.push((key.borrow().into_owned(), before));
         Ok(())
+    }
+
+    fn allowance(&mut self) -> &mut Allowance {
+        &mut self.allowance
     }
 
     fn tally(&mut self) -> &mut Tally {

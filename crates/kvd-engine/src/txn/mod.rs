@@ -7,3 +7,4 @@ pub(crate) mod optimistic;
 pub(crate) mod overlay;
 pub(crate) mod participant;
 pub(crate) mod pinned;
+pub(crate) mod write;

@@ -20,6 +20,7 @@ use kvd_types::{Check, Command, Database, Databases, Entry, Error, Key, Modify, 
 
 pub use self::given::{SuppliedKeys, WriteSet};
 use self::keys::{Keys, TrackedKey};
+use crate::command::allowance::Allowance;
 use crate::command::current::Current;
 use crate::command::moment::Moment;
 use crate::command::{condition, read};
@@ -31,8 +32,9 @@ use crate::memory::admit;
 use crate::stats::{self, Tally};
 use crate::store::{Engine, Store, Worker};
 use crate::txn::batch_transaction;
-use crate::txn::overlay::{self, Overlay, PENDING, Write};
+use crate::txn::overlay::{self, Overlay, PENDING};
 use crate::txn::pinned::Pinned;
+use crate::txn::write::Write;
 
 const TOTAL_MEMORY_EXCEEDED: &str = "running scripts and transactions together exceed memory.max or \
      limits.transactions_bytes_max; nothing was changed: try again";
@@ -70,6 +72,7 @@ impl From<Error> for Abort {
     fn from(error: Error) -> Abort {
         match error {
             Error::Conflict { keys } => Abort::Conflict(keys.into_iter().next()),
+            Error::TooLong => Abort::NotBrief,
             Error::SnapshotTooOld { .. } => Abort::Conflict(None),
             error => Abort::Rejected(error),
         }
@@ -193,6 +196,7 @@ impl OptimisticTxn {
         let result = checked.and_then(|()| overlay::execute(self, store, command));
         match result {
             Ok(_) => batch_transaction::note_reads(store, &mut self.worker, command),
+            Err(Error::TooLong) => return Err(Abort::NotBrief),
             Err(_) => self.tally.rejected += stats::keys_written(command),
         }
         self.abort.clone().map_or(Ok(result), Err)
@@ -248,10 +252,8 @@ impl OptimisticTxn {
             return Ok(self.begun);
         }
         let (store, worker, leadership_epoch) = (self.engine.parts(), &mut self.worker, self.begun.leadership_epoch());
-        let demand = known.iter().fold(CapacityDemand::NONE, |demand, known| match &known.write {
-            Some(Write::Put { value, content_type, .. }) => demand.put(&known.key, value.len(), content_type.as_ref()),
-            Some(Write::Delete) => demand.delete(&known.key),
-            None => demand,
+        let demand = known.iter().fold(CapacityDemand::NONE, |demand, known| {
+            known.write.as_ref().map_or(demand, |write| write.add_demand(demand, &known.key))
         });
         let is_whole_checked = self.whole != Databases::NONE && !failpoint!(WholeNotChecked);
         worker.unchanged = is_whole_checked.then_some((self.whole, self.begun.revision()));
@@ -414,6 +416,15 @@ impl Overlay for OptimisticTxn {
         }
         self.keys.write(at, write);
         self.check_size().map_err(|abort| self.give_up(abort))
+    }
+
+    fn allowance(&mut self) -> &mut Allowance {
+        self.worker.allowance.is_unlimited = self.pinned.is_some();
+        &mut self.worker.allowance
+    }
+
+    fn can_read_any_key(&self) -> bool {
+        true
     }
 
     fn tally(&mut self) -> &mut Tally {

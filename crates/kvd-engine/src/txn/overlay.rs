@@ -7,101 +7,22 @@
 //! | `interactive` | a pinned revision | validates the recorded reads |
 //! | `optimistic` | the newest commits or a pinned revision | validates the recorded reads |
 
-use std::borrow::Cow;
-
-use bytes::Bytes;
 use kvd_types::{
-    Command, ContentType, Delete, Entry, Error, Key, Modify, Now, Reason, Reply, Revision, Rule, Set, Transfer,
-    Transferred, Ttl,
+    Collection, Command, Delete, Entry, Error, Key, Modify, Operands, Operation, Outcome as Changed, Reply, Revision,
+    Rule, Set, Transfer, Transferred, Ttl,
 };
 
+use crate::command::allowance::Allowance;
 use crate::command::decide::{Deletes, Sets};
 use crate::command::modify::{self, CurrentValue, Outcome};
 use crate::command::moment::{Moment, PendingExpiry};
 use crate::command::{condition, decide};
-use crate::commit::mutation::Mutation;
-use crate::index::{SHARED_BYTES, Version};
 use crate::stats::Tally;
 use crate::store::Store;
+use crate::txn::write::{PendingCollection, Write};
 
 /// The placeholder revision of an uncommitted write. It never matches a revision or ETag in a condition.
 pub(crate) const PENDING: Revision = Revision(0);
-
-/// A write that is not committed yet.
-#[derive(Clone)]
-pub(crate) enum Write {
-    Put {
-        value: Bytes,
-        content_type: Option<ContentType>,
-        /// The expiry. `Keep` preserves the stored key's expiry.
-        end: PendingExpiry,
-        /// Whether the value is unchanged from the stored version, so that the write only changes the expiry.
-        is_stored: bool,
-    },
-    Delete,
-}
-
-impl Write {
-    pub(crate) fn set(set: &Set<'_>) -> Write {
-        let (value, content_type) = (set.value.clone(), set.content_type.clone());
-        Write::Put { value, content_type, end: PendingExpiry::Requested(set.ttl), is_stored: false }
-    }
-
-    /// Returns the bytes that the buffered value uses. A large value shared with the store counts as 0.
-    pub(crate) fn value_len(&self) -> usize {
-        match self {
-            Write::Put { value, is_stored: true, .. } if value.len() >= SHARED_BYTES => 0,
-            Write::Put { value, .. } => value.len(),
-            Write::Delete => 0,
-        }
-    }
-
-    /// Returns the mutation to commit, given the key's live version. Returns `None` for a delete of a missing key.
-    pub(crate) fn mutation(&self, alive: Option<Version<'_>>, moment: Moment) -> Option<Mutation<'static>> {
-        match self.clone() {
-            Write::Put { value, content_type, end, .. } => Some(Mutation::Put {
-                value: Cow::Owned(value),
-                content_type: content_type.map(Cow::Owned),
-                expiry: end.expiry(moment, alive.map(|version| version.record.expiry())),
-            }),
-            Write::Delete => alive.is_some().then_some(Mutation::Delete(Reason::Asked)),
-        }
-    }
-
-    /// Converts the write to an equivalent command.
-    pub(crate) fn into_command(self, key: Key<'static>, now: Now) -> Command<'static> {
-        let Write::Put { value, content_type, end, .. } = self else { return Command::Delete(Delete::new(key)) };
-        let ttl = match end {
-            PendingExpiry::Requested(ttl) => ttl,
-            PendingExpiry::Copied(expiry) => expiry.map_or(Ttl::None, |expiry| Ttl::At(now.wall_ms_at(expiry))),
-        };
-        Command::Set(Set { content_type, ttl, ..Set::new(key, value) })
-    }
-
-    /// Resolves a `Keep` TTL against `before`, the previous pending write of the same key.
-    pub(crate) fn after(self, before: Option<&Write>, moment: Moment) -> Write {
-        match (self, before) {
-            (Write::Put { value, content_type, end, is_stored }, Some(before)) if end.is_kept() => {
-                let end = match before {
-                    Write::Put { end, .. } if before.is_alive(moment) => *end,
-                    // The key was deleted or has expired, so there is no expiry to keep.
-                    Write::Put { .. } | Write::Delete => PendingExpiry::Requested(Ttl::Default),
-                };
-                Write::Put { value, content_type, end, is_stored }
-            }
-            (write, _) => write,
-        }
-    }
-
-    /// Returns whether the key has an unexpired value after this write.
-    pub(crate) fn is_alive(&self, moment: Moment) -> bool {
-        match self {
-            // An expiry that is preserved from the existing key cannot have passed, because that key is live.
-            Write::Put { end, .. } => end.is_kept() || moment.is_before(end.expiry(moment, None)),
-            Write::Delete => false,
-        }
-    }
-}
 
 /// A transaction's view of the keys: a base state overlaid with pending writes.
 pub(crate) trait Overlay {
@@ -120,6 +41,13 @@ pub(crate) trait Overlay {
     /// Buffers a write, replacing the key's previous pending write.
     fn buffer_write(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error>;
 
+    fn allowance(&mut self) -> &mut Allowance;
+
+    /// Returns whether the transaction can read keys that its commands do not name.
+    fn can_read_any_key(&self) -> bool {
+        false
+    }
+
     /// Returns the transaction's operation counts.
     fn tally(&mut self) -> &mut Tally;
 
@@ -127,10 +55,14 @@ pub(crate) trait Overlay {
     fn read(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Error> {
         let moment = self.moment();
         let Some(own) = self.pending_write(key).cloned() else { return self.read_base(key) };
-        let Write::Put { value, content_type, end, .. } = own else { return Ok(None) };
+        let (value, collection, content_type, end) = match own {
+            Write::Put { value, content_type, end, .. } => (value, None, content_type, end),
+            Write::Collection { pending, end } => (Default::default(), Some(pending.collection), None, end),
+            Write::Delete => return Ok(None),
+        };
         let before = if end.is_kept() { self.read_base(key)?.map(|entry| entry.expiry) } else { None };
         let expiry = end.expiry(moment, before);
-        let entry = Entry { value, content_type, expiry, revision: PENDING };
+        let entry = Entry { value, collection, content_type, expiry, revision: PENDING };
         Ok(moment.is_before(expiry).then_some(entry))
     }
 
@@ -172,7 +104,8 @@ pub(crate) fn execute(keys: &mut impl Overlay, store: &Store, command: &Command<
         }
         Command::MultiDelete { deletes, require_all } => multi_delete(keys, store, deletes, *require_all),
         Command::Modify(modify) => self::modify(keys, store, modify),
-        Command::Transfer(transfer) => self::transfer(keys, transfer),
+        Command::Transfer(transfer) => self::transfer(keys, store, transfer),
+        Command::Operation(operation) => self::operation(keys, store, operation),
         _ => unreachable!("`check_allowed` rejects all other commands"),
     }
 }
@@ -182,7 +115,7 @@ pub(crate) fn check_allowed(command: &Command<'_>) -> Result<(), Error> {
     let what = match command {
         Command::Get { .. } | Command::Peek { .. } | Command::MultiGet { .. } => return Ok(()),
         Command::Set(_) | Command::MultiSet { .. } | Command::Delete(_) | Command::MultiDelete { .. } => return Ok(()),
-        Command::Modify(_) | Command::Transfer(_) => return Ok(()),
+        Command::Modify(_) | Command::Transfer(_) | Command::Operation(_) => return Ok(()),
         Command::List(_) | Command::ListSorted(_) => {
             "cannot list keys in a read-write transaction, because the commit cannot validate a listing; use a \
              read-only transaction"
@@ -273,12 +206,13 @@ fn modify(keys: &mut impl Overlay, store: &Store, modify: &Modify<'_>) -> Result
             let Rule::Expire { ttl, .. } = modify.rule else { unreachable!("no other rule changes an expiry") };
             // The write keeps the requested TTL, not the computed expiry, because a TTL counts from the commit, which
             // may be much later.
+            let end = PendingExpiry::Requested(ttl);
             let is_stored = !matches!(keys.pending_write(&modify.key), Some(Write::Put { is_stored: false, .. }));
-            Write::Put {
-                value: entry.value,
-                content_type: entry.content_type,
-                end: PendingExpiry::Requested(ttl),
-                is_stored,
+            match entry.collection {
+                Some(collection) => {
+                    Write::Collection { pending: so_far(keys, &modify.key, collection, entry.revision), end }
+                }
+                None => Write::Put { value: entry.value, content_type: entry.content_type, end, is_stored },
             }
         }
         Outcome::Delete => Write::Delete,
@@ -288,7 +222,7 @@ fn modify(keys: &mut impl Overlay, store: &Store, modify: &Modify<'_>) -> Result
     Ok(Reply::Modified { revision: PENDING, entry: keys.read(&modify.key)?, changed: true })
 }
 
-fn transfer(keys: &mut impl Overlay, transfer: &Transfer<'_>) -> Result<Reply, Error> {
+fn transfer(keys: &mut impl Overlay, store: &Store, transfer: &Transfer<'_>) -> Result<Reply, Error> {
     let Transfer { from, to, replace, keep } = transfer;
     let source = keys.read(from)?;
     let target_exists = !replace && keys.read(to)?.is_some();
@@ -297,8 +231,9 @@ fn transfer(keys: &mut impl Overlay, transfer: &Transfer<'_>) -> Result<Reply, E
         Some(_) if target_exists => Transferred::TargetExists,
         // Copying or renaming a key to itself changes nothing.
         Some(_) if from == to => Transferred::Done,
-        Some(Entry { value, content_type, expiry, .. }) => {
-            keys.write(to, Write::Put { value, content_type, end: PendingExpiry::Copied(expiry), is_stored: false })?;
+        Some(entry) => {
+            let write = copy_of(entry, *keys.allowance(), store)?;
+            keys.write(to, write)?;
             keys.tally().sets += 1;
             if !keep {
                 delete(keys, from, true)?;
@@ -308,4 +243,72 @@ fn transfer(keys: &mut impl Overlay, transfer: &Transfer<'_>) -> Result<Reply, E
     };
     let has_written = outcome == Transferred::Done && from != to;
     Ok(Reply::Transferred { revision: keys.revision_after(has_written), outcome })
+}
+
+/// Returns the write that gives another key the value, content type and expiry of `entry`.
+pub(crate) fn copy_of(entry: Entry, allowance: Allowance, store: &Store) -> Result<Write, Error> {
+    let Entry { value, collection, content_type, expiry, .. } = entry;
+    let end = PendingExpiry::Copied(expiry);
+    let Some(collection) = collection else { return Ok(Write::Put { value, content_type, end, is_stored: false }) };
+    // An effect cannot refer to another key, because a snapshot's scan can miss both keys.
+    let edits = allowance.encode_whole(&collection, &store.limits)?;
+    Ok(Write::Collection {
+        pending: PendingCollection::unedited(collection.clone(), None).then(collection, edits, true),
+        end,
+    })
+}
+
+/// Returns the transaction's changes to the collection of `key`. Without any, `collection` is stored with `revision`.
+fn so_far(keys: &impl Overlay, key: &Key<'_>, collection: Collection, revision: Revision) -> PendingCollection {
+    match keys.pending_write(key) {
+        Some(Write::Collection { pending, .. }) => pending.clone(),
+        _ => PendingCollection::unedited(collection, Some(revision)),
+    }
+}
+
+fn operation(keys: &mut impl Overlay, store: &Store, operation: &Operation<'_>) -> Result<Reply, Error> {
+    let entries = look_all(keys, operation.keys.iter().map(|own| &own.key))?;
+    let (now, can_read_any_key) = (keys.moment().now, keys.can_read_any_key());
+    let environment = keys.allowance().environment(&store.account, now);
+    let mut lookup = |name: &[u8]| match Key::new(name) {
+        Ok(key) => keys.read(&key.in_database(operation.keys[0].key.database())),
+        Err(_) => Ok(None),
+    };
+    let mut operands = Operands::new(&operation.keys, |at| Some(entries[at].as_ref()?.value_ref()), environment);
+    if can_read_any_key {
+        operands = operands.with_lookup(&mut lookup);
+    }
+    let answer = operation.run(&mut operands, &store.limits)?;
+    let outcomes: Vec<_> = operands.finish().collect();
+    if outcomes.iter().any(|(_, outcome)| matches!(outcome, Changed::Created { .. })) {
+        store.in_use.check_collections_allowed()?;
+    }
+    let changed = !outcomes.is_empty();
+    for (at, outcome) in outcomes {
+        let (key, before) = (&operation.keys[at].key, entries[at].as_ref());
+        let (pending, collection, edits, ttl) = match outcome {
+            Changed::Deleted => {
+                delete(keys, key, true)?;
+                continue;
+            }
+            Changed::String(value) => {
+                let content_type = before.and_then(|entry| entry.content_type.clone());
+                set(keys, &Set { content_type, ttl: Ttl::Keep, ..Set::new(key.borrow(), value) })?;
+                continue;
+            }
+            Changed::Edited { collection, edits } => {
+                let revision = before.expect("only an existing collection is edited").revision;
+                (so_far(keys, key, collection.clone(), revision), collection, edits, Ttl::Keep)
+            }
+            Changed::Created { collection, edits } => {
+                (PendingCollection::unedited(collection.clone(), None), collection, edits, Ttl::Default)
+            }
+        };
+        let pending = pending.then(collection, edits, operation.adds_data);
+        keys.write(key, Write::Collection { pending, end: PendingExpiry::Requested(ttl) })?;
+        keys.tally().sets += 1;
+    }
+    let reads = operation.keys.iter().zip(&entries).filter(|(own, _)| !own.is_written);
+    reads.for_each(|(_, entry)| keys.tally().get(entry.is_some()));
+    Ok(Reply::Answered { revision: keys.revision_after(changed), answer, changed })
 }

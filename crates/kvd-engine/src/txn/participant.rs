@@ -115,11 +115,9 @@ fn change(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<
             let outcome =
                 protocol::commit_many(store, worker, &keys, &room, &mut |current: &[Current<'_>], _, _: &_| {
                     // The key may have expired or been evicted since it was read.
-                    let is_change = |(at, effect): &(usize, &Effect<'_>)| {
-                        matches!(effect, Effect::Put { .. }) || current[*at].alive.is_some()
-                    };
-                    let changes = effects.iter().enumerate().filter(is_change);
-                    Ok(changes.map(|(at, effect)| (at, apply::mutation(effect))).collect())
+                    let change =
+                        |(at, effect): (usize, _)| Some((at, apply::mutation(store, effect, current[at].alive)?));
+                    Ok(effects.iter().enumerate().filter_map(change).collect())
                 })?;
             let Outcome::Done(committed) = outcome else {
                 unreachable!(

@@ -95,7 +95,7 @@ impl World {
                 match effect {
                     Effect::Put { key, value, content_type, expires_at_ms } => {
                         let expiry = expires_at_ms.map(Expiry::Wall);
-                        let entry = Entry { value, content_type, expiry, revision: batch.revision };
+                        let entry = Entry { value, collection: None, content_type, expiry, revision: batch.revision };
                         self.replayed.insert(key.as_bytes().to_vec(), entry);
                     }
                     Effect::Delete { key, .. } => {

@@ -70,6 +70,7 @@ impl Client {
 fn got(value: Option<&str>, written: u64, revision: u64) -> Result<Reply, Error> {
     let entry = value.map(|value| Entry {
         value: value.to_owned().into(),
+        collection: None,
         content_type: None,
         expiry: None,
         revision: Revision(written),

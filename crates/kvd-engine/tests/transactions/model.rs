@@ -185,7 +185,7 @@ impl Run<'_> {
     }
 
     fn put(&mut self, key: &Key<'_>, value: Bytes, content_type: Option<ContentType>, expiry: Option<Expiry>) {
-        let entry = Entry { value, content_type, expiry, revision: self.own_revision };
+        let entry = Entry { value, collection: None, content_type, expiry, revision: self.own_revision };
         self.own.insert(key.as_bytes().to_vec(), Some(entry));
     }
 

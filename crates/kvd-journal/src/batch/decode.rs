@@ -1,9 +1,9 @@
 //! Decodes a single effect from a batch or a snapshot.
 
 use bytes::{Buf, Bytes};
-use kvd_types::{ContentType, Database, Effect, Key, Reason};
+use kvd_types::{ContentType, Database, Effect, Key, Kind, Reason, Revision};
 
-use super::{CLEAR, DELETE, HAS_EXPIRY, PUT, TYPE, Values, take};
+use super::{CLEAR, DELETE, HAS_EXPIRY, PATCH, PUT, TYPE, Values, take};
 
 /// Decodes the next effect. Fails with a description if it is malformed.
 pub(crate) fn decode_effect<'a>(values: Values<'_>, from: &mut &'a [u8]) -> Result<Effect<'a>, &'static str> {
@@ -12,8 +12,26 @@ pub(crate) fn decode_effect<'a>(values: Values<'_>, from: &mut &'a [u8]) -> Resu
 
 /// An effect that borrows from its batch. A put's value follows in the batch and is not included.
 pub(crate) enum EffectHead<'a> {
-    Put { database: Database, key: &'a [u8], content_type: &'a [u8], expires_at_ms: Option<u64>, value_len: usize },
-    Delete { database: Database, key: &'a [u8], reason: Reason },
+    Put {
+        database: Database,
+        key: &'a [u8],
+        content_type: &'a [u8],
+        expires_at_ms: Option<u64>,
+        value_len: usize,
+    },
+    Patch {
+        database: Database,
+        key: &'a [u8],
+        kind: Kind,
+        base: Option<Revision>,
+        expires_at_ms: Option<u64>,
+        edits_len: usize,
+    },
+    Delete {
+        database: Database,
+        key: &'a [u8],
+        reason: Reason,
+    },
     Clear(Database),
 }
 
@@ -21,7 +39,7 @@ impl<'a> EffectHead<'a> {
     /// Returns the key, or `None` for a clear.
     pub(crate) fn key(&self) -> Option<&'a [u8]> {
         match self {
-            EffectHead::Put { key, .. } | EffectHead::Delete { key, .. } => Some(key),
+            EffectHead::Put { key, .. } | EffectHead::Patch { key, .. } | EffectHead::Delete { key, .. } => Some(key),
             EffectHead::Clear(_) => None,
         }
     }
@@ -43,6 +61,13 @@ impl<'a> EffectHead<'a> {
                 };
                 Ok(Effect::Put { key, value: value(value_len)?, content_type, expires_at_ms })
             }
+            EffectHead::Patch { database, key, kind, base, expires_at_ms, edits_len } => Ok(Effect::Patch {
+                key: decode_key(database, key)?,
+                kind,
+                base,
+                edits: value(edits_len)?,
+                expires_at_ms,
+            }),
             EffectHead::Delete { database, key, reason } => {
                 Ok(Effect::Delete { key: decode_key(database, key)?, reason })
             }
@@ -70,6 +95,19 @@ pub(crate) fn decode_effect_head<'a>(from: &mut &'a [u8]) -> Result<EffectHead<'
             };
             let (key, content_type) = (take(from, key_len)?, take(from, content_type_len)?);
             Ok(EffectHead::Put { database, key, content_type, expires_at_ms, value_len })
+        }
+        PATCH => {
+            let kind = Kind::from_number(content_type_len as u8)
+                .ok_or("a collection has an unknown type, which requires a newer kvd")?;
+            let mut fields = take(from, 16)?;
+            let (key_len, edits_len) = (fields.get_u32_le() as usize, fields.get_u32_le() as usize);
+            let base = Some(Revision(fields.get_u64_le())).filter(|base| base.0 > 0);
+            let expires_at_ms = match flags {
+                0 => None,
+                HAS_EXPIRY => Some(take(from, 8)?.get_u64_le()),
+                _ => return Err("a patch has an unknown flag"),
+            };
+            Ok(EffectHead::Patch { database, key: take(from, key_len)?, kind, base, expires_at_ms, edits_len })
         }
         DELETE if content_type_len == 0 => {
             let reason = match flags {

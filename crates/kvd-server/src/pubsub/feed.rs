@@ -57,7 +57,7 @@ impl Feed {
             let (revision, mut place) = (commit.revision(), EffectCursor::default());
             while let Some(effect) = commit.next_effect(&mut place, |_| true) {
                 match &effect {
-                    Effect::Put { key, .. } | Effect::Delete { key, .. } => {
+                    Effect::Put { key, .. } | Effect::Patch { key, .. } | Effect::Delete { key, .. } => {
                         self.keys.changed(&mut sender, key, revision);
                         broadcasts.iter().for_each(|broadcast| broadcast.changed(&mut sender, key, revision));
                     }

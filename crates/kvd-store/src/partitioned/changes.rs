@@ -59,7 +59,7 @@ enum Event {
 impl KeyChange {
     fn of(effect: Effect<'_>) -> Option<KeyChange> {
         let (key, event) = match effect {
-            Effect::Put { key, .. } => (key, Event::Set),
+            Effect::Put { key, .. } | Effect::Patch { key, .. } => (key, Event::Set),
             Effect::Delete { key, reason: Reason::Asked } => (key, Event::Deleted),
             Effect::Delete { key, reason: Reason::Expired } => (key, Event::Expired),
             Effect::Delete { key, reason: Reason::Evicted } => (key, Event::Evicted),

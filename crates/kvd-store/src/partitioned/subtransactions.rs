@@ -96,7 +96,7 @@ impl Written {
             Ttl::At(at_ms) => (WireTtl::AsSaid, Some(Expiry::Wall(at_ms))),
             Ttl::None => (WireTtl::AsSaid, None),
         };
-        let entry = Entry { value, content_type, expiry, revision: Revision(0) };
+        let entry = Entry { value, collection: None, content_type, expiry, revision: Revision(0) };
         Written(WireKey(key), Some((to_value(entry, Now::default()), lives)))
     }
 

@@ -12,7 +12,7 @@ use std::fmt;
 
 pub use self::answer::{Answer, Item, OpenItem, Wait};
 pub use self::operands::{Environment, Lookup, Operands, Outcome, ValueRef};
-use crate::{Error, Key};
+use crate::{Error, Key, Limits};
 
 /// The function that implements an operation. It gets the operation's keys and arguments.
 pub type OperationFn = fn(&mut Operands<'_>, &[Cow<'_, [u8]>], &mut Answer) -> Result<(), Error>;
@@ -41,6 +41,17 @@ impl Operation<'_> {
     /// Returns whether the operation may change any key.
     pub fn writes(&self) -> bool {
         self.keys.iter().any(|key| key.is_written)
+    }
+
+    /// Calls the function. Fails if its answer has several items and exceeds the limit on the size of a batch.
+    #[inline]
+    pub fn run(&self, operands: &mut Operands<'_>, limits: &Limits) -> Result<Answer, Error> {
+        let mut answer = Answer::with_limit(limits.batch_bytes_max);
+        (self.function)(operands, &self.arguments, &mut answer)?;
+        if answer.is_incomplete() {
+            limits.check_batch_bytes(answer.size())?;
+        }
+        Ok(answer)
     }
 
     /// Copies the keys and arguments if they are borrowed.

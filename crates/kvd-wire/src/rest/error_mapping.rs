@@ -63,8 +63,10 @@ impl ResponseBuilder {
             Error::MemoryFull { .. } => Problem::new(MEMORY_FULL, detail),
             Error::NeverFits { .. } => Problem::never_fits(detail),
             Error::DiskFull { .. } => Problem::new(DISK_FULL, detail),
-            Error::Shortage => Problem::new(BUSY, detail),
-            Error::OlderMember => Problem::new(UNSUPPORTED, detail),
+            Error::Shortage | Error::TooLong => Problem::new(BUSY, detail),
+            Error::OlderMember | Error::CollectionsUnsupported | Error::WrongType | Error::Invalid(_) => {
+                Problem::new(UNSUPPORTED, detail)
+            }
             Error::JournalFailed => Problem::new(JOURNAL_FAILED, detail),
             Error::OutcomeUnknown => Problem::new(OUTCOME_UNKNOWN, detail),
             Error::Closed | Error::Abandoned => Problem::new(CLOSED, detail),

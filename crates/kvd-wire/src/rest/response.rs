@@ -145,6 +145,7 @@ impl ResponseBuilder {
             (Reply::Page(page), Command::List(list)) => {
                 Ok(self.message(page.revision, &ListAnswer::new(store, list.values, page)))
             }
+            (Reply::Answered { .. }, _) => unreachable!("no route runs an operation"),
             (Reply::History { revision, versions }, _) if versions.is_empty() => Err(Problem::no_history(revision)),
             (Reply::History { revision, versions }, Command::History { key }) => {
                 Ok(self.message(revision, &HistoryAnswer { key: key.borrow(), items: versions }))

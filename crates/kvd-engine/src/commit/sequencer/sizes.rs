@@ -14,29 +14,36 @@ use crate::sync::Ordering;
 pub(super) struct Sizes {
     /// An upper bound on the revision of the database's last change.
     pub(super) changed_at: Revision,
-    value_bytes: u64,
+    string_bytes: u64,
     keys: u64,
     expiring: u64,
     key_bytes: u64,
     record_bytes: u64,
+    member_bytes: u64,
+    node_bytes: u64,
 }
 
 impl Sizes {
     fn totals(self) -> Totals {
-        let Sizes { keys, expiring, key_bytes, value_bytes, record_bytes, .. } = self;
-        Totals { keys, expiring, key_bytes, value_bytes, record_bytes, ..Totals::default() }
+        let Sizes { keys, expiring, key_bytes, string_bytes, record_bytes, member_bytes, node_bytes, .. } = self;
+        let value_bytes = string_bytes + member_bytes;
+        Totals { keys, expiring, key_bytes, value_bytes, record_bytes, member_bytes, node_bytes, ..Totals::default() }
     }
 
     fn apply(&mut self, delta: &DatabaseDelta) {
         let add = |total: &mut u64, change: i64| {
             *total = total.checked_add_signed(change).expect("a size never becomes negative");
         };
-        add(&mut self.value_bytes, delta.value_bytes);
+        add(&mut self.string_bytes, delta.value_bytes);
         if delta.keys | delta.expiring | delta.key_bytes | delta.record_bytes != 0 {
             add(&mut self.keys, delta.keys);
             add(&mut self.expiring, delta.expiring);
             add(&mut self.key_bytes, delta.key_bytes);
             add(&mut self.record_bytes, delta.record_bytes);
+        }
+        if delta.member_bytes | delta.node_bytes != 0 {
+            add(&mut self.member_bytes, delta.member_bytes);
+            add(&mut self.node_bytes, delta.node_bytes);
         }
     }
 }
@@ -47,15 +54,25 @@ impl SequencerGuard<'_> {
         for part in delta.parts() {
             self.state.databases[part.database.index()].apply(part);
             used = used.wrapping_add_signed(part.key_bytes + part.value_bytes + part.record_bytes);
+            if part.node_bytes != 0 {
+                self.note_nodes(self.sequence.node_bytes().wrapping_add_signed(part.node_bytes));
+            }
         }
         self.note_used(used);
     }
 
     pub(super) fn set_sizes(&mut self, database: Database, sizes: Totals) {
-        let Totals { keys, expiring, key_bytes, value_bytes, record_bytes, .. } = sizes;
+        let Totals { keys, expiring, key_bytes, value_bytes, record_bytes, member_bytes, node_bytes, .. } = sizes;
+        let string_bytes = value_bytes - member_bytes;
         let own = &mut self.state.databases[database.index()];
-        *own = Sizes { keys, expiring, key_bytes, value_bytes, record_bytes, ..*own };
-        self.note_used(self.totals().0.data_bytes());
+        *own = Sizes { keys, expiring, key_bytes, string_bytes, record_bytes, member_bytes, node_bytes, ..*own };
+        let totals = self.totals().0;
+        self.note_used(totals.data_bytes());
+        self.note_nodes(totals.node_bytes);
+    }
+
+    fn note_nodes(&self, bytes: u64) {
+        self.sequence.node_bytes.store(bytes, Ordering::Relaxed); // Relaxed: readers accept a stale total
     }
 
     fn note_used(&self, bytes: u64) {

@@ -59,6 +59,9 @@ impl OptimisticTxn {
         let conditions = checks.iter().map(|check| &check.condition);
         let failed_checks = condition::failures(conditions, held.iter().map(Option::as_ref), store.epoch);
         let replies = batch_transaction::execute_branch(self, store, transaction, &failed_checks);
+        if matches!(replies, Err(Error::TooLong)) {
+            return Err(Abort::NotBrief);
+        }
         let reply = replies.map(|replies| Reply::Transaction { revision: PENDING, failed_checks, replies });
         self.abort.clone().map_or(Ok(reply), Err)
     }

@@ -8,7 +8,7 @@ use kvd_types::{Entry, Key};
 use siphasher::sip::SipHasher13;
 
 use crate::index::SHARED_BYTES;
-use crate::txn::overlay::Write;
+use crate::txn::write::Write;
 
 /// The number of keys that are found by linear search. Most transactions use one or two keys and need no map.
 const FEW: usize = 8;

@@ -1,17 +1,15 @@
 //! Database-wide operations in an optimistic transaction: list, count, clear and swap. Lists and counts are not
 //! validated at commit. Clears and swaps write every key, and conflict with any other commit to their databases.
 
-use kvd_types::{
-    Cursor, Database, Databases, Entry, Error, Key, LIST_ITEMS_MAX, List, ListValues, Page, PageItem, Reply,
-};
+use kvd_types::{Cursor, Database, Databases, Error, Key, LIST_ITEMS_MAX, List, ListValues, Page, PageItem, Reply};
 
 use super::keys::TrackedKey;
 use super::{Abort, OptimisticTxn};
-use crate::command::moment::PendingExpiry;
 use crate::command::unsorted;
 use crate::commit::mutation::CapacityDemand;
 use crate::memory::usage::Memory;
-use crate::txn::overlay::{Overlay, PENDING, Write};
+use crate::txn::overlay::{self, Overlay, PENDING};
+use crate::txn::write::Write;
 
 const TOO_MANY_TO_CLEAR: &str = "a flush inside a transaction or script can delete at most \
      limits.transaction_ops_max keys, and there are more; nothing was changed: send the flush as a separate command";
@@ -83,9 +81,8 @@ impl OptimisticTxn {
             return Ok(());
         }
         let items = self.take_all(Databases::from(one).with(other), TOO_MANY_TO_SWAP)?;
-        let demand = items
-            .iter()
-            .fold(CapacityDemand::NONE, |demand, item| demand.put_at_most(&item.key, item.entry.value.len()));
+        let demand =
+            items.iter().fold(CapacityDemand::NONE, |demand, item| demand.put_at_most(&item.key, item.entry.size()));
         let store = self.engine.parts();
         let memory = Memory::of(store, &mut self.worker.reader);
         // Reject the swap now, or the commit would free memory by evicting the keys that it is moving.
@@ -96,9 +93,8 @@ impl OptimisticTxn {
             let target = if key.database() == one { other } else { one };
             let key = key.in_database(target);
             let at = self.keys.find(&key).unwrap_or_else(|| self.keys.add(key, None));
-            let Entry { value, content_type, expiry, .. } = entry;
-            self.keys
-                .write(at, Write::Put { value, content_type, end: PendingExpiry::Copied(expiry), is_stored: false });
+            let write = overlay::copy_of(entry, *self.allowance(), self.engine.parts())?;
+            self.keys.write(at, write);
         }
         self.check_size()
     }

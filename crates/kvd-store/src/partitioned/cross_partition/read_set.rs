@@ -80,6 +80,7 @@ impl ReadSet {
             ahead_ms.insert(partition, found.now_ms.map_or(0, |own_ms| own_ms - now_ms));
             read.0.insert(partition, Revision(found.revision));
             let entry = |Version(value, revision)| Entry {
+                collection: None,
                 content_type: content_type(&value),
                 value: value.bytes,
                 expiry: value.expires_at_ms.map(Expiry::Wall),

@@ -109,6 +109,7 @@ impl<'a> WatchEvent<'a> {
                 value: Bytes::clone(value),
             },
             Effect::Delete { key, reason } => WatchEvent::Removed { key: key.borrow(), reason: *reason },
+            Effect::Patch { key, .. } => WatchEvent::Removed { key: key.borrow(), reason: Reason::Asked },
             Effect::Clear(_) => WatchEvent::Cleared,
         }
     }

@@ -63,7 +63,7 @@ pub(in crate::rest) fn encode_begin_record(format: Format, revision: Option<Revi
 
 /// Encodes the record for one key.
 pub(in crate::rest) fn encode_item(format: Format, key: Key<'_>, entry: Entry, now: Now) -> Vec<u8> {
-    let Entry { value, content_type, expiry, revision: _ } = entry;
+    let Entry { value, content_type, expiry, .. } = entry;
     let ttl = expiry.map_or(Ttl::Default, |expiry| Ttl::At(now.wall_ms_at(expiry)));
     let set = Set { key, value, content_type, ttl, condition: Condition::Always };
     let mut wire = SetWire::of(&set, format).expect("an unconditional item is always encodable");

@@ -54,6 +54,7 @@ pub fn encode_request(command: &Command<'_>, format: Format) -> Result<BatchRequ
         | Command::GetAt { .. }
         | Command::History { .. }
         | Command::Rollback(_)
+        | Command::Operation(_)
         | Command::Clear
         | Command::ClearDatabases(_) => return Err(NoBatchForm),
     };

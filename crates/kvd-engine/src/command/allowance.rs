@@ -1,0 +1,52 @@
+//! Limits the work of a command on collections, and seeds its random choices.
+
+use kvd_types::collections::MemoryAccount;
+use kvd_types::{Collection, Environment, Error, Limits, Now};
+
+/// The number of members that a command may visit on a thread that serves other clients. It takes about a millisecond.
+const BRIEF_MEMBERS_MAX: usize = 4_096;
+
+/// The number of bytes whose copying costs as much as visiting a member.
+const BYTES_PER_MEMBER: usize = 256;
+
+/// The size of the pieces in which a whole collection is encoded.
+const PIECE_BYTES: usize = 1 << 20;
+
+#[derive(Clone, Copy)]
+pub(crate) struct Allowance {
+    /// Whether the command may take any amount of time. Otherwise a long command fails with [`Error::TooLong`].
+    pub(crate) is_unlimited: bool,
+    seed: u64,
+}
+
+impl Allowance {
+    pub(crate) fn new(seed: u64) -> Allowance {
+        Allowance { is_unlimited: false, seed }
+    }
+
+    /// Returns an allowance for a command that cannot run again on another thread.
+    pub(crate) fn unlimited(self) -> Allowance {
+        Allowance { is_unlimited: true, ..self }
+    }
+
+    /// Returns the environment of the next operation.
+    pub(crate) fn environment<'s>(&mut self, account: &'s MemoryAccount, now: Now) -> Environment<'s> {
+        // A linear congruential generator with the constants of Knuth's MMIX.
+        self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        let budget = if self.is_unlimited { usize::MAX } else { BRIEF_MEMBERS_MAX };
+        Environment { now_ms: now.wall_ms(), seed: self.seed, budget, account }
+    }
+
+    /// Returns the edits that build `collection` from nothing, for a rename, a copy or a rollback.
+    pub(crate) fn encode_whole(&self, collection: &Collection, limits: &Limits) -> Result<Vec<u8>, Error> {
+        limits.check_batch_bytes(collection.member_bytes())?;
+        if !self.is_unlimited && collection.len().max(collection.member_bytes() / BYTES_PER_MEMBER) > BRIEF_MEMBERS_MAX
+        {
+            return Err(Error::TooLong);
+        }
+        let mut pieces = collection.pieces(PIECE_BYTES);
+        let mut edits = pieces.next().unwrap_or_default();
+        pieces.for_each(|piece| edits.extend_from_slice(&piece));
+        Ok(edits)
+    }
+}

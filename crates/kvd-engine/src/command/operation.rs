@@ -1,0 +1,157 @@
+//! Executes operations on collections outside transactions.
+
+use std::borrow::Cow;
+use std::slice;
+
+use kvd_types::{Answer, Command, Error, Key, Operands, Operation, OperationKey, Outcome, Reason, Reply, Ttl};
+
+use crate::command::current::Current;
+use crate::command::moment::Moment;
+use crate::command::read;
+use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
+use crate::commit::position::Position;
+use crate::commit::protocol::{self, Committed};
+use crate::memory::admit;
+use crate::store::{Store, Worker};
+use crate::txn::batch_transaction;
+
+/// Executes `command`, which is `operation`.
+pub(crate) fn execute(
+    store: &Store,
+    worker: &mut Worker,
+    command: &Command<'_>,
+    operation: &Operation<'_>,
+) -> Result<Reply, Error> {
+    match (&operation.keys[..], operation.writes()) {
+        ([own], false) => read_one(store, worker, &own.key, operation),
+        (_, false) => read_many(store, worker, operation),
+        ([own], true) => {
+            let mut answer = Answer::default();
+            let demand = CapacityDemand::NONE.operation(operation);
+            let committed = write(store, worker, own, demand, |operands| {
+                answer = operation.run(operands, &store.limits)?;
+                Ok(())
+            })?;
+            worker.counters.sets(committed.changed);
+            Ok(Reply::Answered { revision: committed.revision, answer, changed: committed.changed > 0 })
+        }
+        (_, true) => batch_transaction::single_command(store, worker, command.clone()),
+    }
+}
+
+/// Reads one key under the epoch pin, without a lock and without touching a reference count.
+fn read_one(store: &Store, worker: &mut Worker, key: &Key<'_>, operation: &Operation<'_>) -> Result<Reply, Error> {
+    let (index, hashed) = (store.index_of(key.database()), store.hash(key));
+    let guard = worker.reader.pin();
+    let (now, visible) = (store.sequencer.clocks.readers(), || store.sequencer.visible());
+    let found = read::find(store, index, hashed, now, &guard);
+    let revision = found.map_or_else(visible, |found| found.revision());
+    worker.uses.record(hashed.fast());
+    worker.counters.get(found.is_some());
+    let environment = worker.allowance.environment(&store.account, now);
+    let mut operands = Operands::new(&operation.keys, |_| found.map(|found| found.value_ref()), environment);
+    Ok(Reply::Answered { revision, answer: operation.run(&mut operands, &store.limits)?, changed: false })
+}
+
+fn read_many(store: &Store, worker: &mut Worker, operation: &Operation<'_>) -> Result<Reply, Error> {
+    let keys: Vec<Key<'_>> = operation.keys.iter().map(|own| own.key.borrow()).collect();
+    let Reply::MultiGot { revision, entries } = read::multi_get(store, worker, &keys, false)? else {
+        unreachable!("a multi-get returns entries")
+    };
+    let environment = worker.allowance.environment(&store.account, store.sequencer.clocks.readers());
+    let mut operands = Operands::new(&operation.keys, |at| Some(entries[at].as_ref()?.value_ref()), environment);
+    Ok(Reply::Answered { revision, answer: operation.run(&mut operands, &store.limits)?, changed: false })
+}
+
+/// Calls `edit` with one key locked, and commits what it changes. `edit` may be called more than once.
+pub(crate) fn write(
+    store: &Store,
+    worker: &mut Worker,
+    own: &OperationKey<'_>,
+    demand: CapacityDemand,
+    mut edit: impl FnMut(&mut Operands<'_>) -> Result<(), Error>,
+) -> Result<Committed, Error> {
+    let (key, adds_data) = (&own.key, demand.puts > 0);
+    let mut environment = worker.allowance.environment(&store.account, store.sequencer.now());
+    admit::one(store, worker, key, demand, |current, moment, granted| {
+        environment.now_ms = moment.now.wall_ms();
+        let mut operands =
+            Operands::new(slice::from_ref(own), |_| Some(current.alive?.record.value_ref()), environment);
+        edit(&mut operands)?;
+        let Some((_, outcome)) = operands.finish().next() else { return Ok(None) };
+        let mutation = mutation(store, outcome, current, moment, adds_data)?;
+        protocol::check_capacity(granted, CapacityDemand::NONE.mutation(key, &mutation, current.freed_version(store)))?;
+        Ok(Some(mutation))
+    })
+}
+
+fn mutation(
+    store: &Store,
+    outcome: Outcome,
+    current: &Current<'_>,
+    moment: Moment,
+    adds_data: bool,
+) -> Result<Mutation<'static>, Error> {
+    let kept_expiry = || moment.expiry(Ttl::Keep, current.alive.map(|version| version.record.expiry()));
+    let (collection, edits, base, expiry) = match outcome {
+        Outcome::Deleted => return Ok(Mutation::Delete(Reason::Asked)),
+        Outcome::String(value) => {
+            let content_type = current.alive.and_then(|version| version.record.content_type()).map(Cow::Owned);
+            return Ok(Mutation::Put { value: Cow::Owned(value), content_type, expiry: kept_expiry() });
+        }
+        Outcome::Edited { collection, edits } => {
+            (collection, edits, current.alive.map(|version| version.revision), kept_expiry())
+        }
+        Outcome::Created { collection, edits } => {
+            store.in_use.check_collections_allowed()?;
+            (collection, edits, None, moment.expiry(Ttl::Default, None))
+        }
+    };
+    Ok(Mutation::Patch(Patch { collection, base, edits: edits.into(), expiry, adds_data }))
+}
+
+/// Returns the operation of a command that writes exactly one key and is within the limits.
+fn single_write<'c, 'k>(store: &Store, command: &'c Command<'k>) -> Option<&'c Operation<'k>> {
+    let Command::Operation(operation) = command else { return None };
+    (matches!(&operation.keys[..], [own] if own.is_written) && store.limits.check(command).is_ok()).then_some(operation)
+}
+
+/// Commits the first commands of a pipeline together, if they are operations that write the same key. They then copy a path of
+/// the collection once instead of once each. Passes their replies to `answer`, and returns their number.
+///
+/// This function reports no error. It returns 0 instead, and the first command must then run alone.
+pub(crate) fn commit_together(
+    store: &Store,
+    worker: &mut Worker,
+    commands: &[Command<'_>],
+    answer: &mut impl FnMut(Result<Reply, Error>, Position),
+) -> usize {
+    let operations = || commands.iter().map_while(|command| single_write(store, command));
+    // With history, each write must be a version of its own.
+    let Some(first) = operations().next().filter(|_| !store.keeps_history()) else { return 0 };
+    let operations: Vec<_> = operations().take_while(|operation| operation.keys == first.keys).collect();
+    if operations.len() < 2 {
+        return 0;
+    }
+    let demand = operations.iter().fold(CapacityDemand::NONE, |demand, operation| demand.operation(operation));
+    let mut answers = Vec::with_capacity(operations.len());
+    let committed = write(store, worker, &first.keys[0], demand, |operands| {
+        answers.clear();
+        for operation in &operations {
+            answers.push(operation.run(operands, &store.limits)?);
+            // After a removal of the last member, the next write creates a new key, which must not keep the expiry.
+            if !matches!(operands.any_collection(0), Ok(Some(_))) {
+                break;
+            }
+        }
+        Ok(())
+    });
+    let Ok(Committed { revision, changed, .. }) = committed else { return 0 };
+    let (count, position) = (answers.len(), worker.position);
+    worker.counters.sets(count * changed);
+    worker.trash.submit_if_full();
+    answers
+        .into_iter()
+        .for_each(|own| answer(Ok(Reply::Answered { revision, answer: own, changed: changed > 0 }), position));
+    count
+}

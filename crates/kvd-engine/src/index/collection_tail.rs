@@ -1,0 +1,48 @@
+//! The end of a record that holds a collection, and the expiry times that the collection adds to its key.
+
+// This is a standard atomic even in model checker builds, because it synchronizes no other data.
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use kvd_types::{Collection, Expiry, Now};
+
+/// An estimate of the bytes that an edit copies in a large collection, apart from the edited member.
+const PATH_BYTES: usize = 2 << 10;
+
+pub(crate) struct CollectionTail {
+    collection: Collection,
+    /// An estimate of the node bytes that the next version shares with this one.
+    shared_bytes: AtomicUsize,
+}
+
+impl CollectionTail {
+    pub(super) fn new(collection: Collection) -> CollectionTail {
+        CollectionTail { collection, shared_bytes: AtomicUsize::new(0) }
+    }
+
+    pub(super) fn collection(&self) -> &Collection {
+        &self.collection
+    }
+
+    /// Notes the collection that replaces this one, if any. The bucket must be locked.
+    pub(crate) fn note_successor(&self, successor: Option<&Collection>) {
+        let kept = successor.map_or(0, |next| next.node_bytes().min(self.collection.node_bytes()));
+        let copied = PATH_BYTES + self.collection.member_bytes() / self.collection.len().max(1);
+        self.shared_bytes.store(kept.saturating_sub(copied), Ordering::Relaxed); // Relaxed: the value is only an estimate
+    }
+
+    /// Estimates the node bytes that freeing this version releases. It decides only how soon the version is freed.
+    pub(crate) fn released_bytes(&self) -> u64 {
+        (self.collection.node_bytes() - self.shared_bytes.load(Ordering::Relaxed)) as u64 // Relaxed: the value is only an estimate
+    }
+}
+
+/// Returns when the first field of a hash expires.
+pub(crate) fn first_field_expiry(collection: &Collection) -> Option<Expiry> {
+    let first = collection.fields_expired_by(u64::MAX).min(1);
+    (first > 0).then(|| collection.fields_by_expiry(0..first).next_pair().map(|(_, at_ms)| Expiry::Wall(at_ms)))?
+}
+
+/// Returns when the expiry sweep must visit a collection whose key has `expiry`.
+pub(crate) fn sweep_time(expiry: Option<Expiry>, collection: &Collection, now: Now) -> Option<Expiry> {
+    expiry.into_iter().chain(first_field_expiry(collection)).min_by_key(|expiry| now.wall_ms_at(*expiry))
+}

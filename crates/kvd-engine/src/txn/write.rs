@@ -1,0 +1,180 @@
+//! The pending write of one key in a transaction.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kvd_types::{
+    Collection, Command, Condition, ContentType, Delete, Error, ExpiryCondition, Key, Modify, Now, Reason, Revision,
+    Rule, Set, Ttl,
+};
+
+use crate::command::moment::{Moment, PendingExpiry};
+use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
+use crate::index::{SHARED_BYTES, Version};
+
+const CROSS_PARTITION: &str = "CROSSSLOT a transaction with keys in several partitions cannot change the members of a \
+    collection; nothing was changed. Give the keys the same hash tag, as in {user1}:a and {user1}:b";
+
+/// A write that is not committed yet.
+#[derive(Clone)]
+pub(crate) enum Write {
+    Put {
+        value: Bytes,
+        content_type: Option<ContentType>,
+        /// The expiry. `Keep` preserves the stored key's expiry.
+        end: PendingExpiry,
+        /// Whether the value is unchanged from the stored version, so that the write only changes the expiry.
+        is_stored: bool,
+    },
+    Collection {
+        pending: PendingCollection,
+        end: PendingExpiry,
+    },
+    Delete,
+}
+
+impl Write {
+    pub(crate) fn set(set: &Set<'_>) -> Write {
+        let (value, content_type) = (set.value.clone(), set.content_type.clone());
+        Write::Put { value, content_type, end: PendingExpiry::Requested(set.ttl), is_stored: false }
+    }
+
+    /// Returns the bytes that the buffered value uses. A large value shared with the store counts as 0.
+    pub(crate) fn value_len(&self) -> usize {
+        match self {
+            Write::Put { value, is_stored: true, .. } if value.len() >= SHARED_BYTES => 0,
+            Write::Put { value, .. } => value.len(),
+            Write::Collection { pending, .. } => pending.edits_len(),
+            Write::Delete => 0,
+        }
+    }
+
+    /// Adds the capacity that committing this write needs to `demand`.
+    pub(crate) fn add_demand(&self, demand: CapacityDemand, key: &Key<'_>) -> CapacityDemand {
+        match self {
+            Write::Put { value, content_type, .. } => demand.put(key, value.len(), content_type.as_ref()),
+            Write::Collection { pending, .. } => {
+                demand.patch(key, pending.edits_len(), pending.edits_len(), pending.adds_data)
+            }
+            Write::Delete => demand.delete(key),
+        }
+    }
+
+    /// Returns the expiry, or `None` for a delete.
+    pub(crate) fn end(&self) -> Option<PendingExpiry> {
+        match self {
+            Write::Put { end, .. } | Write::Collection { end, .. } => Some(*end),
+            Write::Delete => None,
+        }
+    }
+
+    /// Returns the mutation to commit, given the key's live version. Returns `None` for a delete of a missing key.
+    pub(crate) fn mutation(&self, alive: Option<Version<'_>>, moment: Moment) -> Option<Mutation<'static>> {
+        match self.clone() {
+            Write::Put { value, content_type, end, .. } => Some(Mutation::Put {
+                value: Cow::Owned(value),
+                content_type: content_type.map(Cow::Owned),
+                expiry: end.expiry(moment, alive.map(|version| version.record.expiry())),
+            }),
+            Write::Collection { pending, end } => Some(Mutation::Patch(Patch {
+                edits: pending.joined_edits().into(),
+                collection: pending.collection,
+                base: pending.base,
+                expiry: end.expiry(moment, alive.map(|version| version.record.expiry())),
+                adds_data: pending.adds_data,
+            })),
+            Write::Delete => alive.is_some().then_some(Mutation::Delete(Reason::Asked)),
+        }
+    }
+
+    /// Converts the write to an equivalent command for a cross-partition commit. Fails if the write changes members.
+    pub(crate) fn into_command(self, key: Key<'static>, now: Now) -> Result<Command<'static>, Error> {
+        let ttl = |end| match end {
+            PendingExpiry::Requested(ttl) => ttl,
+            PendingExpiry::Copied(expiry) => expiry.map_or(Ttl::None, |expiry| Ttl::At(now.wall_ms_at(expiry))),
+        };
+        Ok(match self {
+            Write::Put { value, content_type, end, .. } => {
+                Command::Set(Set { content_type, ttl: ttl(end), ..Set::new(key, value) })
+            }
+            Write::Collection { pending, end } if pending.edits.is_none() => {
+                let rule = Rule::Expire { ttl: ttl(end), only: ExpiryCondition::Always };
+                Command::Modify(Modify { key, rule, condition: Condition::Always })
+            }
+            Write::Collection { .. } => return Err(Error::Invalid(CROSS_PARTITION.into())),
+            Write::Delete => Command::Delete(Delete::new(key)),
+        })
+    }
+
+    /// Resolves a `Keep` TTL against `before`, the previous pending write of the same key.
+    pub(crate) fn after(mut self, before: Option<&Write>, moment: Moment) -> Write {
+        if let (Write::Put { end, .. } | Write::Collection { end, .. }, Some(before)) = (&mut self, before)
+            && end.is_kept()
+        {
+            // If the key was deleted or has expired, there is no expiry to keep.
+            *end = before.end().filter(|_| before.is_alive(moment)).unwrap_or(PendingExpiry::Requested(Ttl::Default));
+        }
+        self
+    }
+
+    /// Returns whether the key has an unexpired value after this write.
+    pub(crate) fn is_alive(&self, moment: Moment) -> bool {
+        // An expiry that is preserved from the existing key cannot have passed, because that key is live.
+        self.end().is_some_and(|end| end.is_kept() || moment.is_before(end.expiry(moment, None)))
+    }
+}
+
+/// A new version of a collection, and all edits that the transaction has made to it.
+#[derive(Clone)]
+pub(crate) struct PendingCollection {
+    pub(crate) collection: Collection,
+    /// The revision of the stored version that the edits change, or `None` if they build the collection from nothing.
+    base: Option<Revision>,
+    edits: Option<Arc<Edits>>,
+    adds_data: bool,
+}
+
+/// The edits of one command, with a link to those of the previous command. A savepoint can share the list.
+struct Edits {
+    earlier: Option<Arc<Edits>>,
+    own: Vec<u8>,
+    /// The size of these edits and all earlier ones.
+    total_len: usize,
+}
+
+impl PendingCollection {
+    /// Returns an unchanged collection that is stored with revision `base`, or an empty list of edits for a new collection.
+    pub(crate) fn unedited(collection: Collection, base: Option<Revision>) -> PendingCollection {
+        PendingCollection { collection, base, edits: None, adds_data: false }
+    }
+
+    /// Returns the version that `edits` turn this one into.
+    pub(crate) fn then(self, collection: Collection, edits: Vec<u8>, adds_data: bool) -> PendingCollection {
+        let total_len = self.edits_len() + edits.len();
+        let edits = Some(Arc::new(Edits { earlier: self.edits, own: edits, total_len }));
+        PendingCollection { collection, base: self.base, edits, adds_data: self.adds_data || adds_data }
+    }
+
+    fn edits_len(&self) -> usize {
+        self.edits.as_ref().map_or(0, |edits| edits.total_len)
+    }
+
+    fn joined_edits(&self) -> Vec<u8> {
+        let mut joined = vec![0; self.edits_len()];
+        for edits in std::iter::successors(self.edits.as_ref(), |edits| edits.earlier.as_ref()) {
+            joined[edits.total_len - edits.own.len()..edits.total_len].copy_from_slice(&edits.own);
+        }
+        joined
+    }
+}
+
+impl Drop for Edits {
+    /// Drops the list iteratively, so that a long list cannot overflow the stack.
+    fn drop(&mut self) {
+        let mut earlier = self.earlier.take();
+        while let Some(mut edits) = earlier.and_then(Arc::into_inner) {
+            earlier = edits.earlier.take();
+        }
+    }
+}
