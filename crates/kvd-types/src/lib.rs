@@ -14,6 +14,7 @@ mod command;
 mod database;
 mod effect;
 mod error;
+pub mod fraction;
 mod grant;
 mod key;
 mod limits;

@@ -6,7 +6,6 @@ pub(crate) mod condition;
 pub(crate) mod current;
 pub(crate) mod decide;
 pub(crate) mod execute;
-pub(crate) mod fraction;
 pub(crate) mod history;
 pub(crate) mod indexed;
 pub(crate) mod list_cache;

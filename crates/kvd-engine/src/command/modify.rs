@@ -1,9 +1,9 @@
 //! Computes the new value or expiry of a read-modify-write operation.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use kvd_types::fraction::{self, Sum};
 use kvd_types::{Entry, Error, Expiry, ExpiryCondition, Limits, Rule, Ttl};
 
-use crate::command::fraction::{self, Sum};
 use crate::command::moment::Moment;
 use crate::index::Version;
 

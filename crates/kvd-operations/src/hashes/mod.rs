@@ -100,6 +100,13 @@ pub(crate) const COMMANDS: &[Definition] = &[
         write::hincrby,
         ["2.0.0", "O(log N)", "key field increment", "Add an integer to the value of a field."],
     ),
+    Definition::new(
+        "hincrbyfloat",
+        4,
+        Adds,
+        write::hincrbyfloat,
+        ["2.6.0", "O(log N)", "key field increment", "Add a decimal number to the value of a field."],
+    ),
     Definition::new("hkeys", 2, Reads, read::hkeys, ["2.0.0", "O(N)", "key", "List the fields of a hash."]),
     Definition::new(
         "hlen",

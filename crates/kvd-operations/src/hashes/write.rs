@@ -1,11 +1,12 @@
 //! The commands that set, increment and remove the fields of a hash.
 
 use kvd_types::collections::Draft;
+use kvd_types::fraction::{self, Sum};
 use kvd_types::{Answer, Error, Item, Kind, Operands};
 
 use super::read::field_of_key;
-use crate::arguments::{Arguments, integer, invalid, wrong_arity};
-use crate::members::{has_expired, with_event};
+use crate::arguments::{Arguments, float, integer, invalid, wrong_arity};
+use crate::members::{charge_bytes, has_expired, with_event};
 
 /// Sets a field and removes its expiry time. Returns whether the field is new.
 #[inline]
@@ -68,6 +69,21 @@ pub(super) fn hincrby(operands: &mut Operands, arguments: Arguments, answer: &mu
     let sum = number.checked_add(increment).ok_or(invalid("ERR increment or decrement would overflow"))?;
     answer.push(Item::Integer(sum));
     store_sum(operands, &arguments[2], itoa::Buffer::new().format(sum), "hincrby")
+}
+
+pub(super) fn hincrbyfloat(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+    if float(&arguments[3])?.is_infinite() {
+        return Err(invalid("ERR value is NaN or Infinity"));
+    }
+    let number = field_of_key(operands, &arguments[2])?.unwrap_or(b"0");
+    charge_bytes(operands, number.len())?;
+    float(number).map_err(|_| invalid("ERR hash value is not a float"))?;
+    let sum = fraction::sum(&String::from_utf8_lossy(number), &String::from_utf8_lossy(&arguments[3]))
+        .filter(|sum| !matches!(sum, Sum::Float(sum) if !sum.is_finite()))
+        .ok_or(invalid("ERR increment would produce NaN or Infinity"))?
+        .to_string();
+    answer.bytes(sum.as_bytes());
+    store_sum(operands, &arguments[2], &sum, "hincrbyfloat")
 }
 
 fn store_sum(operands: &mut Operands, name: &[u8], sum: &str, event: &str) -> Result<(), Error> {

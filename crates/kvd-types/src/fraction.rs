@@ -4,7 +4,7 @@
 //! decimals are added exactly in fixed point. Other numbers are added as in Redis: as 80-bit `long double` values, then
 //! rounded to 17 decimals.
 //!
-//! Above [`WHOLE_FROM`], an 80-bit float has no fractional part. Above [`FLOAT_FROM`], an `f64` is used.
+//! Above 2^63, an 80-bit float has no fractional part. Above 2^120, an `f64` is used.
 
 use rustc_apfloat::Float;
 use rustc_apfloat::ieee::X87DoubleExtended;
@@ -22,7 +22,7 @@ const FLOAT_FROM: f64 = (1_u128 << 120) as f64;
 
 /// Adds two decimal numbers. Returns `None` if `number` is not a finite number. The sum may be an infinite
 /// `Sum::Float`.
-pub(crate) fn sum(number: &str, by: &str) -> Option<Sum> {
+pub fn sum(number: &str, by: &str) -> Option<Sum> {
     let about = number.parse::<f64>().ok().filter(|number| number.is_finite())? + by.parse::<f64>().ok()?;
     if about.is_nan() || about.abs() >= FLOAT_FROM {
         return Some(Sum::Float(about));
@@ -34,8 +34,9 @@ pub(crate) fn sum(number: &str, by: &str) -> Option<Sum> {
     exact().or_else(|| rounded(number, by)).map(Sum::Units)
 }
 
+/// The result of [`sum`]. It displays as the text that INCRBYFLOAT stores.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Sum {
+pub enum Sum {
     /// A fixed-point number in units of 10^-17.
     Units(i128),
     /// A number too large to have a fractional part.
