@@ -157,6 +157,7 @@ impl Model {
             }
             Command::Clear => Ok(self.clear(Database::ZERO.into())),
             Command::ClearDatabases(databases) => Ok(self.clear(*databases)),
+            Command::Operation(_) => unreachable!("these tests use only strings"),
         }
     }
 

@@ -333,6 +333,7 @@ fn apply(state: &mut State, effect: &Effect<'_>, revision: u64) {
              deleted"
         ),
         Effect::Clear(_) => state.clear(),
+        Effect::Patch { .. } => unreachable!("these tests use only strings"),
     }
 }
 

@@ -71,7 +71,7 @@ fn contents(engine: &Engine) -> State {
     };
     assert!(page.cursor.is_none(), "there are few keys");
     let version = |entry: Entry| {
-        let Entry { value, collection: None, content_type, expiry, revision } = entry;
+        let Entry { value, collection: _, content_type, expiry, revision } = entry;
         let expires_at_ms = expiry.map(|expiry| Now::default().wall_ms_at(expiry));
         Version { revision, value, content_type, expires_at_ms }
     };

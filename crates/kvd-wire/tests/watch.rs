@@ -147,6 +147,7 @@ fn commit_of(revision: u64, effects: &[Effect<'_>]) -> WatchCommit {
         }
         Effect::Delete { key, reason } => WatchEvent::Removed { key, reason },
         Effect::Clear(_) => WatchEvent::Cleared,
+        Effect::Patch { .. } => unreachable!("these tests use only strings"),
     };
     WatchCommit { revision: Revision(revision), events: effects.iter().map(event).collect() }
 }

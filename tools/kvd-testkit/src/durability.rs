@@ -56,6 +56,7 @@ impl Replica {
                         apply(&mut self.state, revision, effect);
                     }
                 }
+                Effect::Patch { .. } => unreachable!("these tests use only strings"),
             }
         }
     }
@@ -156,6 +157,7 @@ fn apply(state: &mut State, revision: Revision, effect: &Effect<'_>) {
             state.remove(key.as_bytes());
         }
         Effect::Clear(_) => state.clear(),
+        Effect::Patch { .. } => unreachable!("these tests use only strings"),
     }
 }
 

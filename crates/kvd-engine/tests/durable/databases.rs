@@ -55,6 +55,7 @@ fn unmarked_file(disk: &SimDisk) -> Option<String> {
     let database = |effect: &Effect<'_>| match effect {
         Effect::Put { key, .. } | Effect::Delete { key, .. } => key.database(),
         Effect::Clear(database) => *database,
+        Effect::Patch { .. } => unreachable!("these tests use only strings"),
     };
     let names = disk.names().into_iter().filter(|name| name.ends_with(".journal") || name.ends_with(".snapshot"));
     names.filter(|name| disk.bytes(name)[8] <= 3).find(|name| {

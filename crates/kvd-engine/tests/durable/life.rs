@@ -123,7 +123,7 @@ fn get(engine: &Engine, worker: &mut Worker, key: &Key<'_>) -> Option<Version> {
         panic!("the get failed");
     };
     let version = |entry: Entry| {
-        let Entry { value, collection: None, content_type, expiry, revision } = entry;
+        let Entry { value, collection: _, content_type, expiry, revision } = entry;
         let expires_at_ms = expiry.map(|expiry| Now::default().wall_ms_at(expiry));
         Version { revision, value, content_type, expires_at_ms }
     };

@@ -135,6 +135,7 @@ impl Model {
                     state.clear();
                     self.all_changed = revision;
                 }
+                Effect::Patch { .. } => unreachable!("these tests use only strings"),
             }
         }
         self.states.push((revision, state));

@@ -293,6 +293,7 @@ impl Run<'_> {
             | Command::GetAt { .. }
             | Command::History { .. }
             | Command::Rollback(_) => Err(Error::NotInTransaction { what: "" }),
+            Command::Operation(_) => unreachable!("these tests use only strings"),
         }
     }
 

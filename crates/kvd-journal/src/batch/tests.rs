@@ -105,6 +105,7 @@ proptest! {
             }
             Effect::Delete { key, .. } => size.delete(key.len()),
             Effect::Clear(_) => size.clear(),
+            Effect::Patch { .. } => unreachable!("these tests use only strings"),
         });
         let encoded = Encoded::at(time_ms, &effects).unwrap();
         let expiries_bytes = 8 * effects.len();
@@ -123,6 +124,7 @@ proptest! {
         let expected = effects.into_iter().filter(|effect| match effect {
             Effect::Put { key, .. } | Effect::Delete { key, .. } => is_wanted(key.as_bytes()),
             Effect::Clear(_) => true,
+            Effect::Patch { .. } => unreachable!("these tests use only strings"),
         });
         let mut place = EffectCursor::default();
         for effect in expected {
