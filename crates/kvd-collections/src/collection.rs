@@ -1,70 +1,50 @@
-//! One version of a collection, and the ways to read it. This first implementation copies on every write.
+//! One version of a collection, and the ways to read it. Every method that takes a range ignores ranks past the end.
 
-use std::collections::BTreeMap;
-use std::fmt;
 use std::ops::{Deref, Range};
-use std::sync::Arc;
+use std::{fmt, iter};
 
-use crate::{Edit, Kind, Section};
+use kvd_tree::{Cursor, Pair};
 
-/// Counts the memory of one store's collections, and holds the nodes that are waiting to be freed.
-#[derive(Clone, Default)]
-pub struct MemoryAccount(());
-
-impl MemoryAccount {
-    /// Returns the size of all allocated nodes, including those of old versions and those that are waiting to be freed.
-    pub fn allocated_bytes(&self) -> u64 {
-        0
-    }
-
-    /// Frees up to about a millisecond's worth of waiting nodes. Returns whether more are waiting.
-    pub fn free_some(&self) -> bool {
-        false
-    }
-}
+use crate::keys::{self, HASH_BYTES, ORDER_BYTES, number_of, score_of, with_index_key, with_member_key};
+use crate::{Contents, Direction, Kind, Section};
 
 /// An immutable version of a collection. Cloning it takes constant time, and so does dropping it.
-#[derive(Clone)]
-pub struct Collection(pub(crate) Arc<Contents>);
-
-/// The members of a [`Collection`] or a [`Draft`](crate::Draft). A method panics if the kind has no such members.
-#[derive(Clone)]
-pub struct Contents {
-    pub(crate) kind: Kind,
-    pub(crate) members: Vec<(Vec<u8>, Vec<u8>)>,
-    pub(crate) expiries: BTreeMap<Vec<u8>, u64>,
-    pub(crate) entries: BTreeMap<Vec<u8>, Vec<u8>>,
-    pub(crate) metadata: BTreeMap<Vec<u8>, Vec<u8>>,
-    pub(crate) elements: Vec<Vec<u8>>,
-    pub(crate) string: Vec<u8>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Direction {
-    Forward,
-    Backward,
-}
+pub struct Collection(pub(crate) Contents);
 
 /// A cursor over names and their values. It is not an [`Iterator`], because it may assemble each name in a buffer.
-pub struct Pairs<'c, V>(std::vec::IntoIter<(&'c [u8], V)>);
+pub struct Pairs<'c, V> {
+    cursor: Cursor<'c>,
+    /// The number of bytes that precede the name in each key.
+    skip: usize,
+    decode: fn(&Pair<'c>) -> V,
+}
 
-impl<'c, V> Pairs<'c, V> {
-    fn new(all: impl Iterator<Item = (&'c [u8], V)>, ranks: Range<usize>, direction: Direction) -> Self {
-        let mut pairs: Vec<_> = all.skip(ranks.start).take(ranks.len()).collect();
-        if direction == Direction::Backward {
-            pairs.reverse();
-        }
-        Pairs(pairs.into_iter())
+impl<'c> Pairs<'c, &'c [u8]> {
+    #[inline]
+    pub(crate) fn plain(cursor: Cursor<'c>, skip: usize) -> Self {
+        Pairs { cursor, skip, decode: |pair| pair.value }
     }
+}
 
+impl<V> Pairs<'_, V> {
+    #[inline]
     pub fn next_pair(&mut self) -> Option<(&[u8], V)> {
-        self.0.next()
+        let pair = self.cursor.next_parts()?;
+        Some((self.cursor.key_from(&pair, self.skip), (self.decode)(&pair)))
+    }
+}
+
+impl Clone for Collection {
+    #[inline]
+    fn clone(&self) -> Collection {
+        Collection(self.0.share())
     }
 }
 
 impl Deref for Collection {
     type Target = Contents;
 
+    #[inline]
     fn deref(&self) -> &Contents {
         &self.0
     }
@@ -73,7 +53,7 @@ impl Deref for Collection {
 /// Two collections are equal if they have the same members. The comparison reads all of them.
 impl PartialEq for Collection {
     fn eq(&self, other: &Collection) -> bool {
-        self.kind == other.kind && self.checksum() == other.checksum()
+        self.kind() == other.kind() && self.checksum() == other.checksum()
     }
 }
 
@@ -81,75 +61,39 @@ impl Eq for Collection {}
 
 impl fmt::Debug for Collection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} of length {}", self.kind, self.len())
-    }
-}
-
-impl Collection {
-    /// Returns encoded edits that build the collection from nothing, in pieces of about `piece_bytes`. There is at least one
-    /// piece, and the pieces must be replayed in order.
-    pub fn pieces(&self, _piece_bytes: usize) -> impl Iterator<Item = Vec<u8>> + Send + use<> {
-        let mut piece = Vec::new();
-        self.each_edit(|edit| edit.encode(&mut piece));
-        [piece].into_iter()
+        write!(f, "{:?} of length {}", self.kind(), self.len())
     }
 }
 
 /// All kinds.
 impl Contents {
-    pub fn kind(&self) -> Kind {
-        self.kind
-    }
-
     /// Returns the number of members, elements or entries, or the length of a paged string. Expired fields count.
+    #[inline]
     pub fn len(&self) -> usize {
-        self.members.len() + self.elements.len() + self.entries.len() + self.string.len()
+        match self.kind() {
+            _ if self.is_packed() => self.packed_len(),
+            Kind::Hash | Kind::Set | Kind::SortedSet => self.trees().members.len(),
+            Kind::List | Kind::Stream => self.trees().sequence.len(),
+            Kind::PagedString => self.trees().string_len,
+        }
     }
 
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Returns the total length of all names and values. It does not depend on how they are stored.
+    /// Returns the total length of all names and values. It does not depend on how they are stored. A score has 8 bytes, and an
+    /// expiry time counts as another pair.
     pub fn member_bytes(&self) -> usize {
-        let mut bytes = 0;
-        self.each_edit(|edit| match edit {
-            Edit::Put { name, value, .. } => bytes += name.len() + value.len(),
-            Edit::Insert { value: string, .. } | Edit::Write { bytes: string, .. } => bytes += string.len(),
-            _ => {}
-        });
-        bytes
-    }
-
-    /// Returns the size of this version's nodes, including those that it shares with other versions.
-    pub fn node_bytes(&self) -> usize {
-        self.member_bytes()
-    }
-
-    /// Returns whether the members are stored in one block, in insertion order.
-    pub fn is_packed(&self) -> bool {
-        self.len() <= 128
-    }
-
-    /// Returns a checksum of the members. It does not depend on how they are stored, and must never change.
-    pub fn checksum(&self) -> u64 {
-        use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-        let mut sum = 0_u64;
-        let hasher = BuildHasherDefault::<DefaultHasher>::default();
-        self.each_edit(|edit| sum = sum.wrapping_add(hasher.hash_one(format!("{edit:?}"))));
-        sum
-    }
-
-    fn each_edit(&self, mut visit: impl FnMut(Edit<'_>)) {
-        self.members.iter().for_each(|(name, value)| visit(Edit::Put { section: Section::Members, name, value }));
-        for (name, at) in &self.expiries {
-            visit(Edit::Put { section: Section::FieldExpiries, name, value: &at.to_le_bytes() });
-        }
-        self.entries.iter().for_each(|(name, value)| visit(Edit::Put { section: Section::Entries, name, value }));
-        self.metadata.iter().for_each(|(name, value)| visit(Edit::Put { section: Section::Metadata, name, value }));
-        self.elements.iter().enumerate().for_each(|(rank, value)| visit(Edit::Insert { rank, value }));
-        if self.kind == Kind::PagedString {
-            visit(Edit::Write { offset: 0, bytes: &self.string });
+        let trees = self.trees();
+        match self.kind() {
+            _ if self.is_packed() => self.packed_bytes() + trees.expiries.pair_bytes(),
+            Kind::Hash | Kind::Set | Kind::SortedSet => {
+                trees.members.pair_bytes() - HASH_BYTES * trees.members.len() + trees.expiries.pair_bytes()
+            }
+            Kind::List | Kind::Stream => trees.sequence.pair_bytes() + trees.members.pair_bytes(),
+            Kind::PagedString => trees.string_len,
         }
     }
 }
@@ -157,97 +101,141 @@ impl Contents {
 /// Hashes, sets and sorted sets. The value of a set's member is empty. These methods do not skip expired fields.
 impl Contents {
     pub fn get(&self, name: &[u8]) -> Option<&[u8]> {
-        self.members.iter().find(|(own, _)| own == name).map(|(_, value)| &value[..])
+        if self.is_packed() {
+            let block = self.packed();
+            block.find(name).map(|index| block.pair(index).value)
+        } else {
+            with_member_key(name, |key| self.trees().members.get(key))
+        }
     }
 
-    /// Returns the members with these ranks, in insertion order if they are packed and otherwise in hash order.
+    /// Returns the members with these ranks. A packed hash or set is in insertion order, and a packed sorted set in the order of
+    /// its scores. Other collections are in the order of their names' hashes.
+    #[inline]
     pub fn members(&self, ranks: Range<usize>) -> Pairs<'_, &[u8]> {
-        Pairs::new(self.members.iter().map(|(name, value)| (&name[..], &value[..])), ranks, Direction::Forward)
+        if self.is_packed() {
+            Pairs::plain(Cursor::in_block(self.packed(), ranks, Direction::Forward), 0)
+        } else {
+            Pairs::plain(self.trees().members.range(ranks, Direction::Forward), HASH_BYTES)
+        }
     }
 
     /// Returns the ranks of about `count` members from `cursor` on, for [`members`](Contents::members), and the next cursor. A
     /// scan starts and ends with cursor 0, and finds every member that exists throughout. Cursors are below 2^33.
-    pub fn scan(&self, _cursor: u64, _count: usize) -> (Range<usize>, u64) {
-        (0..self.len(), 0)
+    pub fn scan(&self, cursor: u64, count: usize) -> (Range<usize>, u64) {
+        let (len, members) = (self.len(), &self.trees().members);
+        if self.is_packed() {
+            return (0..len, 0);
+        }
+        // A cursor is the least hash that has not been returned, so a page ends after all members that share its last hash.
+        let rank = |cursor: u64| u32::try_from(cursor).map_or(len, |hash| members.rank(&hash.to_be_bytes()));
+        let start = rank(cursor);
+        let last = members.range(start.saturating_add(count.max(1) - 1)..len, Direction::Forward).next_parts();
+        let next = last.map_or(u64::MAX, |last| u64::from(u32::from_be_bytes(keys::leading(&last))) + 1);
+        let end = rank(next);
+        (start..end, if end == len { 0 } else { next })
     }
 }
 
 /// The expiry times of a hash's fields, as Unix times in milliseconds. The methods accept other kinds, which have none.
 impl Contents {
+    #[inline]
     pub fn field_expiry(&self, name: &[u8]) -> Option<u64> {
-        self.expiries.get(name).copied()
+        if self.trees().expiries.is_empty() { None } else { self.trees().expiries.get(name).map(number_of) }
     }
 
     /// Returns the number of fields whose expiry time is `time_ms` or earlier.
+    #[inline]
     pub fn fields_expired_by(&self, time_ms: u64) -> usize {
-        self.expiries.values().filter(|at| **at <= time_ms).count()
+        let trees = self.trees();
+        if trees.expiries.is_empty() {
+            return 0;
+        }
+        time_ms.checked_add(1).map_or(trees.index.len(), |end| trees.index.rank(&end.to_be_bytes()))
     }
 
     /// Returns the fields that have these ranks in the order of expiry times.
     pub fn fields_by_expiry(&self, ranks: Range<usize>) -> Pairs<'_, u64> {
-        let mut all: Vec<_> = self.expiries.iter().map(|(name, at)| (&name[..], *at)).collect();
-        all.sort_by_key(|(name, at)| (*at, *name));
-        Pairs::new(all.into_iter(), ranks, Direction::Forward)
+        let trees = self.trees();
+        let cursor = trees.index.range(ranks.start..ranks.end.min(trees.expiries.len()), Direction::Forward);
+        Pairs { cursor, skip: ORDER_BYTES, decode: |pair| u64::from_be_bytes(keys::leading(pair)) }
     }
 }
 
 /// Sorted sets. Members are ordered by score, and then by name. A score is never NaN or negative zero.
 impl Contents {
+    #[inline]
     pub fn score(&self, name: &[u8]) -> Option<f64> {
         self.get(name).map(score_of)
     }
 
     /// Returns the number of members that sort before this score and name.
     pub fn rank_by_score(&self, score: f64, name: &[u8]) -> usize {
-        self.members.iter().filter(|(own, value)| (score_of(value), &own[..]) < (score, name)).count()
+        if !self.is_packed() {
+            return with_index_key(keys::score_order(score + 0.0), name, |key| self.trees().index.rank(key));
+        }
+        let block = self.packed();
+        let (mut low, mut high) = (0, block.count());
+        while low < high {
+            let middle = low.midpoint(high);
+            let pair = block.pair(middle);
+            if (score_of(pair.value), pair.tail) < (score, name) { low = middle + 1 } else { high = middle }
+        }
+        low
     }
 
+    #[inline]
     pub fn by_score(&self, ranks: Range<usize>, direction: Direction) -> Pairs<'_, f64> {
-        let mut all: Vec<_> = self.members.iter().map(|(name, value)| (&name[..], score_of(value))).collect();
-        all.sort_by(|one, other| one.1.total_cmp(&other.1).then(one.0.cmp(other.0)));
-        Pairs::new(all.into_iter(), ranks, direction)
+        if self.is_packed() {
+            Pairs {
+                cursor: Cursor::in_block(self.packed(), ranks, direction),
+                skip: 0,
+                decode: |pair| score_of(pair.value),
+            }
+        } else {
+            let decode = |pair: &Pair<'_>| keys::score_from_order(u64::from_be_bytes(keys::leading(pair)));
+            Pairs { cursor: self.trees().index.range(ranks, direction), skip: ORDER_BYTES, decode }
+        }
     }
-}
-
-fn score_of(value: &[u8]) -> f64 {
-    f64::from_le_bytes(value.try_into().expect("a score has 8 bytes"))
 }
 
 /// Lists.
 impl Contents {
+    #[inline]
     pub fn elements(&self, ranks: Range<usize>, direction: Direction) -> impl Iterator<Item = &[u8]> {
-        Pairs::new(self.elements.iter().map(|value| (&[][..], &value[..])), ranks, direction).0.map(|(_, value)| value)
+        let mut cursor = match self.is_packed() {
+            true => Cursor::in_block(self.packed(), ranks, direction),
+            false => self.trees().sequence.range(ranks, direction),
+        };
+        iter::from_fn(move || cursor.next_parts().map(|pair| pair.value))
     }
 }
 
 /// Streams. `section` is [`Section::Entries`] or [`Section::Metadata`], each of which is a map in byte order.
 impl Contents {
-    fn sorted(&self, section: Section) -> &BTreeMap<Vec<u8>, Vec<u8>> {
-        if section == Section::Entries { &self.entries } else { &self.metadata }
-    }
-
+    #[inline]
     pub fn get_in(&self, section: Section, name: &[u8]) -> Option<&[u8]> {
-        self.sorted(section).get(name).map(|value| &value[..])
+        if section == Section::Entries { self.trees().sequence.get(name) } else { self.trees().members.get(name) }
     }
 
+    #[inline]
     pub fn len_of(&self, section: Section) -> usize {
-        self.sorted(section).len()
+        if section == Section::Entries { self.trees().sequence.len() } else { self.trees().members.len() }
     }
 
     /// Returns the number of names that are less than `name`.
+    #[inline]
     pub fn rank_in(&self, section: Section, name: &[u8]) -> usize {
-        self.sorted(section).keys().take_while(|own| &own[..] < name).count()
+        if section == Section::Entries { self.trees().sequence.rank(name) } else { self.trees().members.rank(name) }
     }
 
+    #[inline]
     pub fn range_in(&self, section: Section, ranks: Range<usize>, direction: Direction) -> Pairs<'_, &[u8]> {
-        Pairs::new(self.sorted(section).iter().map(|(name, value)| (&name[..], &value[..])), ranks, direction)
-    }
-}
-
-/// Paged strings.
-impl Contents {
-    /// Returns the bytes in `range`, as consecutive slices.
-    pub fn slices(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
-        [&self.string[range]].into_iter()
+        let trees = self.trees();
+        let cursor = match section {
+            Section::Entries => trees.sequence.range(ranks, direction),
+            _ => trees.members.range(ranks, direction),
+        };
+        Pairs::plain(cursor, 0)
     }
 }

@@ -1,11 +1,13 @@
 //! Builds the next version of a collection, and records the edits that lead to it.
 
 use std::ops::{Deref, Range};
-use std::sync::Arc;
 
-use crate::{Collection, Contents, Damaged, Direction, Edit, Kind, MemoryAccount, Section, decode};
+use crate::change::Put;
+use crate::{Collection, Contents, Damaged, Edit, Kind, MemoryAccount, Section, decode};
 
 /// A collection that is being changed. Its read methods show the changes so far. A method that changes nothing records no edit.
+///
+/// The edit methods panic if they do not fit the kind of the collection, or get a rank past its end.
 pub struct Draft {
     contents: Contents,
     edits: Vec<u8>,
@@ -14,6 +16,7 @@ pub struct Draft {
 impl Deref for Draft {
     type Target = Contents;
 
+    #[inline]
     fn deref(&self) -> &Contents {
         &self.contents
     }
@@ -21,36 +24,41 @@ impl Deref for Draft {
 
 impl Draft {
     /// Starts an empty collection.
-    pub fn new(kind: Kind, _account: &MemoryAccount) -> Draft {
-        let (members, expiries, entries, metadata, elements, string) = Default::default();
-        Draft { contents: Contents { kind, members, expiries, entries, metadata, elements, string }, edits: Vec::new() }
+    pub fn new(kind: Kind, account: &MemoryAccount) -> Draft {
+        Draft { contents: Contents::new(kind, account), edits: Vec::new() }
     }
 
     /// Starts the version that follows `base`.
+    #[inline]
     pub fn after(base: &Collection) -> Draft {
-        Draft { contents: Contents::clone(base), edits: Vec::new() }
+        Draft::from(base.clone())
     }
 
     /// Returns the encoded edits so far.
+    #[inline]
     pub fn edits(&self) -> &[u8] {
         &self.edits
     }
 
     /// Returns the new version and its encoded edits.
-    pub fn finish(self) -> (Collection, Vec<u8>) {
-        (Collection(Arc::new(self.contents)), self.edits)
+    pub fn finish(mut self) -> (Collection, Vec<u8>) {
+        self.contents.count();
+        (Collection(self.contents), self.edits)
     }
 
     /// Applies encoded edits without recording them. After an error, the draft must be dropped.
     pub fn replay(&mut self, edits: &[u8]) -> Result<(), Damaged> {
-        decode(edits).try_for_each(|edit| edit.map(|edit| _ = self.apply(edit)))
+        decode(edits).try_for_each(|edit| self.contents.apply(edit?).map(drop))
     }
 
     /// Sets a hash's field and keeps its expiry time, or adds a set's member with an empty value. Returns whether it is new.
     pub fn put(&mut self, name: &[u8], value: &[u8]) -> bool {
-        let is_new = self.get(name).is_none();
-        self.record(Edit::Put { section: Section::Members, name, value });
-        is_new
+        assert!(self.kind() == Kind::Hash || self.kind() == Kind::Set && value.is_empty(), "expected a hash or a set");
+        let effect = self.contents.put(name, value);
+        if effect != Put::Unchanged {
+            Edit::Put { section: Section::Members, name, value }.encode(&mut self.edits);
+        }
+        effect == Put::Added
     }
 
     /// Removes a member of a hash, set or sorted set. Returns whether it existed.
@@ -69,8 +77,15 @@ impl Draft {
 
     /// Sets the score of a sorted set's member, and returns its previous score.
     pub fn set_score(&mut self, name: &[u8], score: f64) -> Option<f64> {
-        let before = self.score(name);
-        self.record(Edit::Put { section: Section::Members, name, value: &(score + 0.0).to_le_bytes() });
+        assert!(
+            self.kind() == Kind::SortedSet && !score.is_nan(),
+            "expected a sorted set and a score that is a number"
+        );
+        let score = score + 0.0;
+        let before = self.contents.set_score(name, score);
+        if before != Some(score) {
+            Edit::Put { section: Section::Members, name, value: &score.to_le_bytes() }.encode(&mut self.edits);
+        }
         before
     }
 
@@ -82,7 +97,9 @@ impl Draft {
     /// Removes elements of a list, members of a sorted set or entries of a stream. It takes logarithmic time, except in a sorted
     /// set.
     pub fn cut(&mut self, ranks: Range<usize>) {
-        self.record(Edit::Cut { rank: ranks.start, count: ranks.len() });
+        if !ranks.is_empty() {
+            self.record(Edit::Cut { rank: ranks.start, count: ranks.len() });
+        }
     }
 
     /// Adds or replaces a pair of a stream.
@@ -95,69 +112,29 @@ impl Draft {
         self.record(Edit::Remove { section, name })
     }
 
-    /// Writes to a paged string, which is first padded with zeros up to `offset`.
+    /// Writes to a paged string, which is first padded with zeros up to `offset`. The string must stay within 4 GiB.
     pub fn write(&mut self, offset: usize, bytes: &[u8]) {
         self.record(Edit::Write { offset, bytes });
     }
 
     /// Records a keyspace notification. This makes the draft count as changed, even without other edits.
     pub fn notify(&mut self, event: &str) {
-        self.record(Edit::Event(event));
+        Edit::Event(event).encode(&mut self.edits);
     }
 
     fn record(&mut self, edit: Edit<'_>) -> bool {
-        let has_changed = self.apply(edit);
+        let has_changed = self.contents.apply(edit).unwrap_or_else(|damaged| panic!("{damaged}"));
         if has_changed {
             edit.encode(&mut self.edits);
         }
         has_changed
     }
+}
 
-    fn apply(&mut self, edit: Edit<'_>) -> bool {
-        let own = &mut self.contents;
-        match edit {
-            Edit::Put { section: Section::Members, name, value } => {
-                match own.members.iter_mut().find(|(own, _)| own == name) {
-                    Some((_, old)) => return std::mem::replace(old, value.to_vec()) != value,
-                    None => own.members.push((name.to_vec(), value.to_vec())),
-                }
-            }
-            Edit::Put { section: Section::FieldExpiries, name, value } => {
-                own.expiries.insert(name.to_vec(), u64::from_le_bytes(value.try_into().expect("a time has 8 bytes")));
-            }
-            Edit::Put { section: Section::Entries, name, value } => {
-                _ = own.entries.insert(name.to_vec(), value.to_vec())
-            }
-            Edit::Put { section: Section::Metadata, name, value } => {
-                _ = own.metadata.insert(name.to_vec(), value.to_vec())
-            }
-            Edit::Remove { section: Section::Members, name } => {
-                own.expiries.remove(name);
-                return own.members.extract_if(.., |(own, _)| own == name).count() > 0;
-            }
-            Edit::Remove { section: Section::FieldExpiries, name } => return own.expiries.remove(name).is_some(),
-            Edit::Remove { section: Section::Entries, name } => return own.entries.remove(name).is_some(),
-            Edit::Remove { section: Section::Metadata, name } => return own.metadata.remove(name).is_some(),
-            Edit::Insert { rank, value } => own.elements.insert(rank, value.to_vec()),
-            Edit::Cut { count: 0, .. } => return false,
-            Edit::Cut { rank, count } if own.kind == Kind::List => drop(own.elements.drain(rank..rank + count)),
-            Edit::Cut { rank, count } if own.kind == Kind::Stream => {
-                let names: Vec<_> = own.entries.keys().skip(rank).take(count).cloned().collect();
-                names.iter().for_each(|name| _ = own.entries.remove(name));
-            }
-            Edit::Cut { rank, count } => {
-                let (mut pairs, mut names) = (own.by_score(rank..rank + count, Direction::Forward), Vec::new());
-                while let Some((name, _)) = pairs.next_pair() {
-                    names.push(name.to_vec());
-                }
-                own.members.retain(|(name, _)| !names.contains(name));
-            }
-            Edit::Write { offset, bytes } => {
-                own.string.resize(own.string.len().max(offset + bytes.len()), 0);
-                own.string[offset..offset + bytes.len()].copy_from_slice(bytes);
-            }
-            Edit::Event(_) => {}
-        }
-        true
+/// Starts the version that follows a collection. Nodes that no other version shares are edited in place.
+impl From<Collection> for Draft {
+    #[inline]
+    fn from(base: Collection) -> Draft {
+        Draft { contents: base.0, edits: Vec::new() }
     }
 }

@@ -48,26 +48,57 @@ impl std::error::Error for Damaged {}
 
 const SECTIONS: [Section; 4] = [Section::Members, Section::FieldExpiries, Section::Entries, Section::Metadata];
 
+/// The room for an edit's code and numbers and for an event after it, so that most commands allocate their edits once.
+const SPARE_BYTES: usize = 24;
+
 impl Edit<'_> {
     /// Appends the edit: a byte with its code and section, and then its fields. Numbers and lengths are LEB128.
+    #[inline]
     pub fn encode(&self, to: &mut Vec<u8>) {
-        let (code, number, strings): (u8, &[usize], &[&[u8]]) = match *self {
-            Edit::Put { section, name, value } => (0x10 | section as u8, &[], &[name, value]),
-            Edit::Remove { section, name } => (0x20 | section as u8, &[], &[name]),
-            Edit::Insert { rank, value } => (0x30, &[rank], &[value]),
-            Edit::Cut { rank, count } => (0x40, &[rank, count], &[]),
-            Edit::Write { offset, bytes } => (0x50, &[offset], &[bytes]),
-            Edit::Event(name) => (0x60, &[], &[name.as_bytes()]),
+        let start = |to: &mut Vec<u8>, code: u8, string_bytes: usize| {
+            to.reserve(string_bytes + SPARE_BYTES);
+            to.push(code);
         };
-        to.push(code);
-        number.iter().for_each(|number| put_number(to, *number));
-        for string in strings {
-            put_number(to, string.len());
-            to.extend_from_slice(string);
+        match *self {
+            Edit::Put { section, name, value } => {
+                start(to, 0x10 | section as u8, name.len() + value.len());
+                put_string(to, name);
+                put_string(to, value);
+            }
+            Edit::Remove { section, name } => {
+                start(to, 0x20 | section as u8, name.len());
+                put_string(to, name);
+            }
+            Edit::Insert { rank, value } => {
+                start(to, 0x30, value.len());
+                put_number(to, rank);
+                put_string(to, value);
+            }
+            Edit::Cut { rank, count } => {
+                start(to, 0x40, 0);
+                put_number(to, rank);
+                put_number(to, count);
+            }
+            Edit::Write { offset, bytes } => {
+                start(to, 0x50, bytes.len());
+                put_number(to, offset);
+                put_string(to, bytes);
+            }
+            Edit::Event(name) => {
+                to.push(0x60);
+                put_string(to, name.as_bytes());
+            }
         }
     }
 }
 
+#[inline]
+fn put_string(to: &mut Vec<u8>, string: &[u8]) {
+    put_number(to, string.len());
+    to.extend_from_slice(string);
+}
+
+#[inline]
 fn put_number(to: &mut Vec<u8>, mut number: usize) {
     while number >= 0x80 {
         to.push(number as u8 | 0x80);

@@ -3,13 +3,23 @@
 //! A [`Collection`] is one immutable version. A [`Draft`] turns it into the next version, and records the edits that it
 //! makes. Replaying those edits on the same version gives the same members, so the journal stores only the edits.
 
+mod account;
+mod change;
 mod collection;
 mod draft;
 mod edit;
+mod hashing;
+mod keys;
 mod kind;
+mod pages;
+mod pieces;
 pub mod stream;
+mod version;
 
-pub use collection::{Collection, Contents, Direction, MemoryAccount, Pairs};
+pub use account::MemoryAccount;
+pub use collection::{Collection, Pairs};
 pub use draft::Draft;
 pub use edit::{Damaged, Edit, Section, decode};
 pub use kind::Kind;
+pub use kvd_tree::Direction;
+pub use version::Contents;

@@ -1,60 +1,85 @@
-//! Reads the pairs of a tree in key order.
+//! Reads a range of pairs in either direction.
 
-use crate::leaf::Leaf;
-use crate::node::{Node, Subtree, child_for};
+use std::ops::Range;
 
-/// A position in a tree. It is not an [`Iterator`], because each key is assembled in a buffer that the cursor reuses.
+use crate::Tree;
+use crate::block::{Block, Pair};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    Forward,
+    Backward,
+}
+
+/// A range of pairs that have not been read yet. It is not an [`Iterator`], because it may assemble each key in a buffer.
 pub struct Cursor<'t> {
-    /// For each level above the leaf, the siblings that follow the current path.
-    later: Vec<&'t [Subtree]>,
-    /// The current leaf, or `None` at the end.
-    leaf: Option<&'t Leaf>,
-    /// The index of the next pair in the leaf.
-    index: usize,
+    /// The trees whose concatenation is read. The cursor finds each leaf by its rank, so it needs no stack.
+    trees: &'t [Tree],
+    block: Block<'t>,
+    /// The rank of the first pair in `block`.
+    start: usize,
+    ranks: Range<usize>,
+    direction: Direction,
     key: Vec<u8>,
 }
 
 impl<'t> Cursor<'t> {
-    pub(crate) fn new(root: Option<&'t Subtree>, key: &[u8]) -> Cursor<'t> {
-        let mut cursor = Cursor { later: Vec::new(), leaf: None, index: 0, key: Vec::new() };
-        if let Some(root) = root {
-            cursor.index = cursor.descend(root, |children| child_for(children, key)).rank(key);
-        }
-        cursor
+    #[inline]
+    pub(crate) fn new(trees: &'t [Tree], ranks: Range<usize>, direction: Direction) -> Cursor<'t> {
+        let ranks = ranks.start..ranks.end.min(trees.iter().map(Tree::len).sum());
+        Cursor { trees, block: Block::default(), start: 0, ranks, direction, key: Vec::new() }
     }
 
-    /// Moves to a leaf below `subtree`. `choose` selects the child at each branch.
-    fn descend(&mut self, mut subtree: &'t Subtree, choose: impl Fn(&[Subtree]) -> usize) -> &'t Leaf {
-        loop {
-            match &subtree.node {
-                Node::Leaf(leaf) => return self.leaf.insert(leaf),
-                Node::Branch(children) => {
-                    let at = choose(children);
-                    self.later.push(&children[at + 1..]);
-                    subtree = &children[at];
-                }
+    /// Creates a cursor over a block that is not part of a tree. Ranks past the end are ignored.
+    #[inline]
+    pub fn in_block(block: Block<'t>, ranks: Range<usize>, direction: Direction) -> Cursor<'t> {
+        let ranks = ranks.start..ranks.end.min(block.count());
+        Cursor { trees: &[], block, start: 0, ranks, direction, key: Vec::new() }
+    }
+
+    /// Returns the next pair without joining the parts of its key.
+    #[inline]
+    pub fn next_parts(&mut self) -> Option<Pair<'t>> {
+        let rank = if self.direction == Direction::Forward { self.ranks.next() } else { self.ranks.next_back() }?;
+        if rank.wrapping_sub(self.start) >= self.block.count() {
+            self.load(rank);
+        }
+        Some(self.block.pair(rank - self.start))
+    }
+
+    /// Moves to the leaf that contains `rank`.
+    fn load(&mut self, rank: usize) {
+        let mut within = rank;
+        for tree in self.trees {
+            if within < tree.len() {
+                let (block, index) = tree.descend_to_rank(within, |_| {});
+                (self.block, self.start) = (block, rank - index);
+                return;
             }
+            within -= tree.len();
         }
     }
 
-    /// Returns the next key and value, and moves past them.
+    /// Returns the next key and value.
+    #[inline]
     pub fn next_pair(&mut self) -> Option<(&[u8], &'t [u8])> {
-        while self.index == self.leaf?.len() {
-            let Some(siblings) = self.later.pop() else {
-                self.leaf = None;
-                return None;
-            };
-            if let Some((next, others)) = siblings.split_first() {
-                self.later.push(others);
-                self.descend(next, |_| 0);
-                self.index = 0;
-            }
+        let pair = self.next_parts()?;
+        Some((self.key_from(&pair, 0), pair.value))
+    }
+
+    /// Returns the key of `pair` without its first `skip` bytes. The key is copied only if the rest is stored in two parts.
+    #[inline]
+    pub fn key_from(&mut self, pair: &Pair<'t>, skip: usize) -> &[u8] {
+        if pair.head.len() <= skip {
+            return &pair.tail[skip - pair.head.len()..];
         }
-        let pair = self.leaf?.pair(self.index);
-        self.index += 1;
+        if pair.tail.is_empty() {
+            return &pair.head[skip..];
+        }
         self.key.clear();
-        self.key.extend_from_slice(pair.head);
+        self.key.reserve(pair.head.len() + pair.tail.len());
+        self.key.extend_from_slice(&pair.head[skip..]);
         self.key.extend_from_slice(pair.tail);
-        Some((&self.key, pair.value))
+        &self.key
     }
 }

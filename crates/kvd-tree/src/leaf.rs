@@ -1,178 +1,205 @@
-//! A leaf: a sorted run of pairs in one immutable allocation.
-//!
-//! ```text
-//!  pair count | prefix length | for each pair: key offset, value offset | prefix | body: key, value, key, value, ...
-//!  u16          u32             u16, u16
-//! ```
-//!
-//! The keys in the body lack the common prefix, and offsets count from the start of the body. A pair that exceeds
-//! [`BODY_BYTES_MAX`] has a leaf of its own. Its whole key is then the prefix, so both of its offsets are 0.
+//! A leaf: a sorted [`Block`] in one allocation of at most 1 KiB. A pair that exceeds this size has a leaf of its own.
 
-use std::cmp::Ordering;
-use std::sync::Arc;
+use std::mem;
+use std::ops::Range;
 
-use crate::Edit;
+use crate::block::{Block, Pair, Shape};
+use crate::buffer::Buffer;
+use crate::memory::Meter;
+use crate::{Edit, End};
 
-/// The maximum size of the keys and values in a leaf with several pairs. It bounds the bytes that an edit copies.
-pub(crate) const BODY_BYTES_MAX: usize = 1_024;
+/// The maximum size of a block with several pairs. It bounds the bytes that an edit copies.
+pub(crate) const BLOCK_BYTES_MAX: usize = 1_024 - Buffer::<Header>::size_for(0);
 
 /// The maximum number of pairs in a leaf.
-pub(crate) const PAIRS_MAX: usize = 64;
-
-const HEADER_BYTES: usize = 6;
-
-const OFFSETS_BYTES: usize = 4;
+pub(crate) const PAIRS_MAX: usize = 128;
 
 #[derive(Clone)]
-pub(crate) struct Leaf(Arc<[u8]>);
-
-/// A borrowed pair. The key is `head` followed by `tail`, so that keys can be read from a leaf without joining them.
-#[derive(Clone, Copy)]
-pub(crate) struct Pair<'a> {
-    pub(crate) head: &'a [u8],
-    pub(crate) tail: &'a [u8],
-    pub(crate) value: &'a [u8],
+struct Header {
+    meter: Meter,
+    shape: Shape,
 }
 
-impl Pair<'_> {
-    fn key_len(&self) -> usize {
-        self.head.len() + self.tail.len()
-    }
+#[derive(Clone)]
+pub(crate) struct Leaf(Buffer<Header>);
 
-    fn key_bytes(&self) -> impl Iterator<Item = u8> {
-        self.head.iter().chain(self.tail).copied()
-    }
-
-    fn common_prefix_len(&self, other: &Pair<'_>) -> usize {
-        self.key_bytes().zip(other.key_bytes()).take_while(|(one, other)| one == other).count()
-    }
+#[inline]
+fn fits(count: usize, size: usize) -> bool {
+    count == 1 || count <= PAIRS_MAX && size <= BLOCK_BYTES_MAX
 }
 
 impl Leaf {
-    /// Encodes sorted pairs, or returns `None` if they do not fit in one leaf. A single pair always fits.
-    pub(crate) fn new(pairs: &[Pair<'_>]) -> Option<Leaf> {
-        if pairs.len() > PAIRS_MAX {
-            return None;
-        }
-        let prefix_len = pairs.first().zip(pairs.last()).map_or(0, |(first, last)| first.common_prefix_len(last));
-        let body_len: usize = pairs.iter().map(|pair| pair.key_len() - prefix_len + pair.value.len()).sum();
-        if body_len > BODY_BYTES_MAX && pairs.len() > 1 {
-            return None;
-        }
-        let mut bytes = Vec::with_capacity(HEADER_BYTES + pairs.len() * OFFSETS_BYTES + prefix_len + body_len);
-        bytes.extend_from_slice(&(pairs.len() as u16).to_le_bytes());
-        bytes.extend_from_slice(&u32::try_from(prefix_len).expect("a key is shorter than 4 GiB").to_le_bytes());
-        let mut key_at = 0;
-        for pair in pairs {
-            let value_at = key_at + pair.key_len() - prefix_len;
-            bytes.extend_from_slice(&(key_at as u32 | (value_at as u32) << 16).to_le_bytes());
-            key_at = value_at + pair.value.len();
-        }
-        bytes.extend(pairs.iter().take(1).flat_map(Pair::key_bytes).take(prefix_len));
-        for pair in pairs {
-            if let Some(head) = pair.head.get(prefix_len..).filter(|head| !head.is_empty()) {
-                bytes.extend_from_slice(head);
-            }
-            bytes.extend_from_slice(&pair.tail[prefix_len.saturating_sub(pair.head.len())..]);
-            bytes.extend_from_slice(pair.value);
-        }
-        Some(Leaf(bytes.into()))
+    /// Encodes at least one sorted pair, or returns `None` if the pairs do not fit in one leaf.
+    fn new(pairs: &[Pair<'_>]) -> Option<Leaf> {
+        let (shape, size) = (pairs.len() <= PAIRS_MAX).then(|| Shape::of(pairs))?;
+        fits(pairs.len(), size).then(|| Leaf::filled(shape, size, |to| shape.encode(pairs, to)))
+    }
+
+    pub(crate) fn single(key: &[u8], value: &[u8]) -> Leaf {
+        Leaf::new(&[Pair { head: &[], tail: key, value }]).expect("a single pair always fits")
+    }
+
+    #[inline]
+    fn filled(shape: Shape, size: usize, fill: impl FnOnce(&mut [u8])) -> Leaf {
+        Leaf(Buffer::filled(Header { meter: Meter::new(Buffer::<Header>::size_for(size)), shape }, size, fill))
+    }
+
+    #[inline]
+    pub(crate) fn block(&self) -> Block<'_> {
+        Block::new(self.0.header().shape, self.0.bytes())
     }
 
     /// Returns the number of pairs.
+    #[inline]
     pub(crate) fn len(&self) -> usize {
-        self.number_at(0)
+        self.0.header().shape.count()
     }
 
-    /// Returns the size of the allocation, without its reference counts.
+    /// Returns the size of the allocation.
+    #[inline]
     pub(crate) fn bytes(&self) -> usize {
-        self.0.len()
+        self.0.header().meter.bytes()
     }
 
-    fn number_at(&self, at: usize) -> usize {
-        usize::from(u16::from_le_bytes([self.0[at], self.0[at + 1]]))
+    /// Returns the total length of the keys and values.
+    #[inline]
+    pub(crate) fn pair_bytes(&self) -> usize {
+        self.0.header().shape.pair_bytes(self.block_bytes())
     }
 
-    /// Returns the common prefix and the body.
-    pub(crate) fn parts(&self) -> (&[u8], &[u8]) {
-        let prefix_len = self.number_at(2) | self.number_at(4) << 16;
-        self.0[HEADER_BYTES + self.len() * OFFSETS_BYTES..].split_at(prefix_len)
+    #[inline]
+    pub(crate) fn block_bytes(&self) -> usize {
+        self.0.bytes().len()
     }
 
-    pub(crate) fn pair(&self, index: usize) -> Pair<'_> {
-        let ((head, body), offsets_at) = (self.parts(), HEADER_BYTES + index * OFFSETS_BYTES);
-        let (key_at, value_at) = (self.number_at(offsets_at), self.number_at(offsets_at + 2));
-        let end = if index + 1 < self.len() { self.number_at(offsets_at + OFFSETS_BYTES) } else { body.len() };
-        Pair { head, tail: &body[key_at..value_at], value: &body[value_at..end] }
+    #[inline]
+    pub(crate) fn is_shared(&self) -> bool {
+        self.0.is_shared()
     }
 
-    /// Returns the index of `key`, or the index at which it would be inserted as the error.
-    fn search(&self, key: &[u8]) -> Result<usize, usize> {
-        let (prefix, _) = self.parts();
-        let Some(tail) = key.strip_prefix(prefix) else { return Err(if key < prefix { 0 } else { self.len() }) };
-        let (mut low, mut high) = (0, self.len());
-        while low < high {
-            let middle = low.midpoint(high);
-            match self.pair(middle).tail.cmp(tail) {
-                Ordering::Less => low = middle + 1,
-                Ordering::Equal => return Ok(middle),
-                Ordering::Greater => high = middle,
-            }
-        }
-        Err(low)
-    }
-
-    /// Returns the number of keys that are less than `key`.
-    pub(crate) fn rank(&self, key: &[u8]) -> usize {
-        self.search(key).unwrap_or_else(|rank| rank)
-    }
-
-    /// Returns whether the leaf is at most a quarter full, so that it should be merged with a neighbour.
+    /// Returns whether the leaf is at most a quarter full.
+    #[inline]
     pub(crate) fn is_small(&self) -> bool {
-        self.len() <= PAIRS_MAX / 4 && self.parts().1.len() <= BODY_BYTES_MAX / 4
+        self.len() <= PAIRS_MAX / 4 && self.block_bytes() <= BLOCK_BYTES_MAX / 4
     }
 
     /// Returns whether the leaf holds one pair that is too large to share a leaf.
     fn is_oversized(&self) -> bool {
-        self.parts().1.len() > BODY_BYTES_MAX
+        self.block_bytes() > BLOCK_BYTES_MAX
     }
 
-    /// Returns the leaves that replace this one after sorted edits. None of them is empty.
-    pub(crate) fn edited(&self, edits: &[Edit<'_>]) -> Vec<Leaf> {
-        let (mut leaves, mut pairs, mut next) = (Vec::new(), Vec::with_capacity(self.len() + edits.len()), 0);
+    fn pairs(&self, range: Range<usize>) -> impl Iterator<Item = Pair<'_>> {
+        let block = self.block();
+        range.map(move |index| block.pair(index))
+    }
+
+    /// Replaces the pairs in `range` with at most one pair, so that at least one pair remains. Returns the leaves that follow
+    /// this one if it had to be split.
+    ///
+    /// If the pair extends the tree at an `end`, a full leaf stays as it is, and the pair starts a new leaf.
+    #[inline]
+    pub(crate) fn splice(&mut self, range: Range<usize>, pair: Option<(&[u8], &[u8])>, end: Option<End>) -> Vec<Leaf> {
+        let block = self.block();
+        match block.splice(range.clone(), pair).filter(|splice| fits(splice.shape.count(), splice.size)) {
+            Some(splice) => {
+                *self = Leaf::filled(splice.shape, splice.size, |to| splice.write(to));
+                Vec::new()
+            }
+            None => {
+                let (key, value) = pair.expect("a removal always fits");
+                let mut leaves = self.rebuilt(range, key, value, end);
+                *self = leaves.remove(0);
+                leaves
+            }
+        }
+    }
+
+    /// Overwrites a value with one of the same length, in place unless the leaf is shared. Returns `false` if the lengths differ.
+    #[inline]
+    pub(crate) fn overwrite(&mut self, index: usize, value: &[u8]) -> bool {
+        let range = self.block().value_range(index);
+        if range.len() != value.len() {
+            return false;
+        }
+        if self.is_shared() {
+            self.0 = Buffer::new(self.0.header().clone(), self.0.bytes());
+        }
+        self.0.change_bytes(|bytes| bytes[range].copy_from_slice(value));
+        true
+    }
+
+    /// Overwrites a part of the value in a leaf with one pair. The value is first padded with zeros up to `offset`.
+    pub(crate) fn write_to_only_value(&mut self, offset: usize, bytes: &[u8]) {
+        let (old, start) = (self.0.bytes(), self.block().value_range(0).start + offset);
+        if self.is_shared() || start + bytes.len() > old.len() {
+            let size = old.len().max(start + bytes.len());
+            *self = Leaf::filled(self.0.header().shape, size, |to| to[..old.len()].copy_from_slice(old));
+        }
+        self.0.change_bytes(|to| to[start..][..bytes.len()].copy_from_slice(bytes));
+    }
+
+    /// Returns the leaves that replace this one when a pair does not fit its encoding.
+    #[inline(never)]
+    fn rebuilt(&self, range: Range<usize>, key: &[u8], value: &[u8], end: Option<End>) -> Vec<Leaf> {
+        let pair = Pair { head: &[], tail: key, value };
+        let is_outside = range.is_empty() && (range.start == 0 || range.start == self.len());
+        let may_stay = is_outside && (end.is_some() || self.is_oversized() || pair.bytes() > BLOCK_BYTES_MAX);
+        let mut leaves = Vec::with_capacity(2);
+        if !may_stay || fits(self.len() + 1, self.block_bytes() + value.len()) {
+            let mut pairs = Vec::with_capacity(self.len() + 1);
+            pairs.extend(self.pairs(0..range.start));
+            pairs.push(pair);
+            pairs.extend(self.pairs(range.end..self.len()));
+            if may_stay { leaves.extend(Leaf::new(&pairs)) } else { pack(&pairs, &mut leaves) }
+        }
+        if leaves.is_empty() {
+            leaves.push(self.clone());
+            leaves.insert(usize::from(range.start > 0), Leaf::single(key, value));
+        }
+        leaves
+    }
+
+    /// Returns the leaves that replace `leaf` after sorted edits. None of them is empty.
+    pub(crate) fn edited(leaf: Option<&Leaf>, edits: &[Edit<'_>]) -> Vec<Leaf> {
+        let block = leaf.map(Leaf::block).unwrap_or_default();
+        let (mut leaves, mut pairs, mut next) = (Vec::new(), Vec::with_capacity(block.count() + edits.len()), 0);
+        let mut keep = |range: Range<usize>, pairs: &mut Vec<_>| match leaf {
+            // An oversized leaf is reused, so that an edit next to a large value does not copy the value.
+            Some(leaf) if !range.is_empty() && leaf.is_oversized() => {
+                pack(&mem::take(pairs), &mut leaves);
+                leaves.push(leaf.clone());
+            }
+            _ => pairs.extend(range.map(|index| block.pair(index))),
+        };
         for &(key, value) in edits {
-            let (before, after) = self.search(key).map_or_else(|at| (at, at), |at| (at, at + 1));
-            self.keep(next..before, &mut pairs, &mut leaves);
+            let (before, after) = block.search(key).map_or_else(|at| (at, at), |at| (at, at + 1));
+            keep(next..before, &mut pairs);
             pairs.extend(value.map(|value| Pair { head: &[], tail: key, value }));
             next = after;
         }
-        self.keep(next..self.len(), &mut pairs, &mut leaves);
+        keep(next..block.count(), &mut pairs);
         pack(&pairs, &mut leaves);
         leaves
     }
 
-    /// Appends a range of this leaf's pairs to `pairs`. An oversized leaf is reused instead, so that an edit next to a
-    /// large value does not copy the value.
-    fn keep<'a>(&'a self, range: std::ops::Range<usize>, pairs: &mut Vec<Pair<'a>>, leaves: &mut Vec<Leaf>) {
-        if !range.is_empty() && self.is_oversized() {
-            pack(&std::mem::take(pairs), leaves);
-            leaves.push(self.clone());
-        } else {
-            pairs.extend(range.map(|index| self.pair(index)));
-        }
+    /// Returns whether two neighbours should be joined, because one is small and both are likely to fit in one leaf.
+    #[inline]
+    pub(crate) fn should_join(&self, other: &Leaf) -> bool {
+        (self.is_small() || other.is_small())
+            && self.len() + other.len() <= PAIRS_MAX
+            && self.block_bytes() + other.block_bytes() <= BLOCK_BYTES_MAX * 7 / 8
     }
 
     /// Joins this leaf and the next one, if the result fits in one leaf.
     pub(crate) fn joined(&self, next: &Leaf) -> Option<Leaf> {
-        let pairs = [self, next].into_iter().flat_map(|leaf| (0..leaf.len()).map(|index| leaf.pair(index)));
-        Leaf::new(&pairs.collect::<Vec<_>>())
+        Leaf::new(&self.pairs(0..self.len()).chain(next.pairs(0..next.len())).collect::<Vec<_>>())
     }
 
     /// Returns the shortest byte string that is greater than all keys of `previous`, and not greater than any key of
-    /// this leaf.
-    pub(crate) fn separator_after(&self, previous: &Leaf) -> Arc<[u8]> {
-        let first = self.pair(0);
-        first.key_bytes().take(first.common_prefix_len(&previous.pair(previous.len() - 1)) + 1).collect()
+    /// this leaf. It is empty in a tree without keys.
+    pub(crate) fn separator_after(&self, previous: &Leaf) -> Vec<u8> {
+        let first = self.block().pair(0);
+        first.key_bytes().take(first.common_prefix_len(&previous.block().pair(previous.len() - 1)) + 1).collect()
     }
 }
 
@@ -181,11 +208,20 @@ fn pack(pairs: &[Pair<'_>], leaves: &mut Vec<Leaf>) {
     if pairs.is_empty() {
         return;
     }
-    match Leaf::new(pairs) {
-        Some(leaf) => leaves.push(leaf),
-        None => {
-            let pieces = pairs.len().div_ceil(PAIRS_MAX).max(2);
-            pairs.chunks(pairs.len().div_ceil(pieces)).for_each(|piece| pack(piece, leaves));
-        }
+    if pairs.len() > PAIRS_MAX {
+        let chunks = pairs.len().div_ceil(PAIRS_MAX);
+        return pairs.chunks(pairs.len().div_ceil(chunks)).for_each(|chunk| pack(chunk, leaves));
     }
+    if let Some(leaf) = Leaf::new(pairs) {
+        return leaves.push(leaf);
+    }
+    // Splitting at the middle byte also separates an oversized pair from its neighbours in two steps.
+    let (half, mut sum) = (pairs.iter().map(Pair::bytes).sum::<usize>() / 2, 0);
+    let is_in_first_half = |pair: &&Pair<'_>| {
+        sum += pair.bytes();
+        sum <= half
+    };
+    let (first, second) = pairs.split_at(pairs.iter().take_while(is_in_first_half).count().clamp(1, pairs.len() - 1));
+    pack(first, leaves);
+    pack(second, leaves);
 }

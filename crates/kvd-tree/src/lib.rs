@@ -6,66 +6,134 @@
 //! let mut tree = Tree::default();
 //! tree.apply(&[(b"a", Some(b"1")), (b"b", Some(b"2"))]);
 //! let before = tree.clone();
-//! tree.apply(&[(b"a", None)]);
+//! tree.remove(b"a");
 //! assert_eq!((before.rank(b"b"), tree.rank(b"b")), (1, 0));
 //! assert_eq!(tree.seek(b"").next_pair(), Some((&b"b"[..], &b"2"[..])));
 //! ```
 //!
 //! **Persistent.** Cloning a tree takes constant time, and later changes do not affect the clone. A change copies only
-//! the nodes on its path, so a reader can keep a clone for as long as it likes without blocking a writer.
+//! the shared nodes on its path, so a reader can keep a clone for as long as it likes without blocking a writer.
 //!
-//! **Counted.** Each branch knows the number of pairs and bytes below each child. The rank of a key, and therefore the
-//! size of any range, is found in logarithmic time.
+//! **Counted.** Each branch knows the number of pairs below each child. The rank of a key, the pair at a rank and the size
+//! of any range are found in logarithmic time. A tree whose keys are all empty is a sequence, which is addressed by rank only.
 //!
-//! **Compact.** A leaf is one allocation of about 1 KiB, and stores the common prefix of its keys once.
+//! **Compact.** A leaf is one allocation of at most 1 KiB, and stores the common prefix of its keys once. A larger pair has
+//! a leaf of its own, which edits of other pairs do not copy.
 
+mod block;
+mod branch;
+mod buffer;
 mod cursor;
+mod deque;
 mod leaf;
+mod memory;
 mod node;
 #[cfg(test)]
 mod tests;
 
-pub use cursor::Cursor;
-use node::{Node, Subtree};
+use std::ops::Range;
+use std::{mem, slice};
+
+pub use block::{Block, Pair, Shape, Splice};
+pub use buffer::Buffer;
+pub use cursor::{Cursor, Direction};
+pub use deque::Deque;
+pub use memory::{Disposal, measure};
+
+use branch::Branch;
+use node::{Node, Sibling};
 
 /// A change to one key: its new value, or `None` to remove it.
 pub type Edit<'a> = (&'a [u8], Option<&'a [u8]>);
 
+/// A limit on the number of branches above a leaf. Each level needs several times as many pairs as the level below.
+const HEIGHT_MAX: usize = 32;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    Front,
+    Back,
+}
+
+/// The place of a pair in a tree, or the place where it would be inserted. It is valid for that tree and its clones until
+/// they change.
+#[derive(Clone, Copy, Default)]
+pub struct Position {
+    /// The index of the child at each level.
+    path: [u8; HEIGHT_MAX],
+    height: usize,
+    index: usize,
+    leaf_len: usize,
+    is_occupied: bool,
+}
+
+impl Position {
+    #[inline]
+    fn push(&mut self, child: usize) {
+        self.path[self.height] = child as u8;
+        self.height += 1;
+    }
+
+    /// Returns whether the position is before all pairs of its leaf.
+    fn is_before_leaf(&self) -> bool {
+        !self.is_occupied && self.index == 0
+    }
+}
+
 /// A sorted map from byte strings to byte strings.
 #[derive(Clone, Default)]
 pub struct Tree {
-    root: Option<Subtree>,
+    root: Node,
 }
 
 impl Tree {
-    /// Returns the number of pairs.
-    pub fn len(&self) -> usize {
-        self.root.as_ref().map_or(0, |root| root.len)
+    pub const fn new() -> Tree {
+        Tree { root: Node::Empty }
     }
 
+    /// Returns the number of pairs.
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.root.totals().len
+    }
+
+    #[inline]
     pub fn is_empty(&self) -> bool {
-        self.root.is_none()
+        matches!(self.root, Node::Empty)
     }
 
     /// Returns the size of all nodes in bytes, including nodes that are shared with clones.
+    #[inline]
     pub fn bytes(&self) -> usize {
-        self.root.as_ref().map_or(0, |root| root.bytes)
+        self.root.totals().bytes
+    }
+
+    /// Returns the total length of all keys and values.
+    #[inline]
+    pub fn pair_bytes(&self) -> usize {
+        self.root.totals().pair_bytes
+    }
+
+    pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
+        let block = self.descend_to_key(key, |_, _| {})?;
+        block.search(key).ok().map(|index| block.pair(index).value)
+    }
+
+    /// Returns the position and the value of `key`, so that an edit that depends on the value needs no second search.
+    pub fn locate(&self, key: &[u8]) -> (Position, Option<&[u8]>) {
+        let mut position = Position::default();
+        let Some(block) = self.descend_to_key(key, |_, child| position.push(child)) else { return (position, None) };
+        let found = block.search(key);
+        (position.index, position.is_occupied) = (found.unwrap_or_else(|index| index), found.is_ok());
+        position.leaf_len = block.count();
+        (position, found.ok().map(|index| block.pair(index).value))
     }
 
     /// Returns the number of keys that are less than `key`.
     pub fn rank(&self, key: &[u8]) -> usize {
-        let Some(mut subtree) = self.root.as_ref() else { return 0 };
         let mut rank = 0;
-        loop {
-            match &subtree.node {
-                Node::Leaf(leaf) => return rank + leaf.rank(key),
-                Node::Branch(children) => {
-                    let at = node::child_for(children, key);
-                    rank += children[..at].iter().map(|child| child.len).sum::<usize>();
-                    subtree = &children[at];
-                }
-            }
-        }
+        let block = self.descend_to_key(key, |branch, child| rank += branch.start(child));
+        rank + block.map_or(0, |block| block.search(key).unwrap_or_else(|index| index))
     }
 
     /// Returns the number of keys that start with `prefix`.
@@ -73,9 +141,133 @@ impl Tree {
         prefix_end(prefix).map_or(self.len(), |end| self.rank(&end)) - self.rank(prefix)
     }
 
-    /// Returns a cursor at the first key that is not less than `key`.
+    /// Returns a forward cursor at the first key that is not less than `key`.
     pub fn seek(&self, key: &[u8]) -> Cursor<'_> {
-        Cursor::new(self.root.as_ref(), key)
+        self.range(self.rank(key)..usize::MAX, Direction::Forward)
+    }
+
+    /// Returns a cursor over a range of ranks. Ranks past the end are ignored.
+    #[inline]
+    pub fn range(&self, ranks: Range<usize>, direction: Direction) -> Cursor<'_> {
+        Cursor::new(slice::from_ref(self), ranks, direction)
+    }
+
+    fn has_branches(&self) -> bool {
+        matches!(self.root, Node::Branch(_))
+    }
+
+    /// Returns the leaf whose range contains `key`, and reports the child that it chooses at each branch.
+    #[inline]
+    fn descend_to_key(&self, key: &[u8], mut visit: impl FnMut(&Branch, usize)) -> Option<Block<'_>> {
+        let (mut node, head) = (&self.root, branch::head_of(key));
+        while let Node::Branch(branch) = node {
+            let child = branch.child_for(key, head);
+            visit(branch, child);
+            node = &branch.children()[child];
+        }
+        node.as_leaf().map(|leaf| leaf.block())
+    }
+
+    /// Returns the leaf that contains `rank` and the index in it, and reports the child that it chooses at each branch.
+    #[inline]
+    fn descend_to_rank(&self, mut rank: usize, mut visit: impl FnMut(usize)) -> (Block<'_>, usize) {
+        let mut node = &self.root;
+        while let Node::Branch(branch) = node {
+            let child = branch.child_at(rank);
+            visit(child);
+            (node, rank) = (&branch.children()[child], rank - branch.start(child));
+        }
+        (node.as_leaf().map(|leaf| leaf.block()).unwrap_or_default(), rank)
+    }
+
+    /// Returns the position before the pair at `rank`.
+    #[inline]
+    fn position_at(&self, rank: usize) -> Position {
+        let mut position = Position::default();
+        let (block, index) = self.descend_to_rank(rank, |child| position.push(child));
+        (position.index, position.leaf_len) = (index, block.count());
+        position
+    }
+}
+
+/// Editing.
+impl Tree {
+    /// Adds or replaces a pair. Returns whether that changed anything.
+    pub fn put(&mut self, key: &[u8], value: &[u8]) -> bool {
+        let (position, old) = self.locate(key);
+        let is_change = old != Some(value);
+        if is_change {
+            self.put_at(&position, key, value);
+        }
+        is_change
+    }
+
+    /// Removes a pair. Returns whether it existed.
+    pub fn remove(&mut self, key: &[u8]) -> bool {
+        let (position, _) = self.locate(key);
+        self.remove_at(&position);
+        position.is_occupied
+    }
+
+    /// Adds or replaces a pair at the position that [`locate`](Tree::locate) has returned for its key.
+    pub fn put_at(&mut self, position: &Position, key: &[u8], value: &[u8]) {
+        let end = match position.index {
+            _ if position.is_occupied => None,
+            0 => Some(End::Front),
+            index => (index == position.leaf_len).then_some(End::Back),
+        };
+        self.splice(position, position.is_occupied.into(), Some((key, value)), end);
+    }
+
+    /// Overwrites a part of a value, which is first padded with zeros up to `offset`. A missing value counts as empty.
+    fn write_at(&mut self, position: &Position, key: &[u8], offset: usize, bytes: &[u8]) {
+        if position.is_occupied && position.leaf_len == 1 {
+            // This path copies the value once instead of twice.
+            let following = self.root.edit(&position.path, None, &mut |node, _| {
+                if let Node::Leaf(leaf) = node {
+                    leaf.write_to_only_value(offset, bytes);
+                }
+                Vec::new()
+            });
+            self.fix_root(following, None);
+        } else {
+            let mut value = self.get(key).unwrap_or_default().to_vec();
+            value.resize(value.len().max(offset + bytes.len()), 0);
+            value[offset..][..bytes.len()].copy_from_slice(bytes);
+            self.put_at(position, key, &value);
+        }
+    }
+
+    /// Removes the pair at a position that [`locate`](Tree::locate) has returned, if there is one.
+    pub fn remove_at(&mut self, position: &Position) {
+        if position.is_occupied {
+            self.splice(position, 1, None, None);
+        }
+    }
+
+    /// Inserts a value into a sequence without keys.
+    ///
+    /// # Panics
+    /// Panics if `rank` is greater than the length.
+    pub fn insert(&mut self, rank: usize, value: &[u8]) {
+        let position = self.position_at(rank);
+        assert!(position.index <= position.leaf_len, "the rank is past the end");
+        self.put_at(&position, &[], value);
+    }
+
+    /// Removes a range of ranks in logarithmic time, and gives the removed subtrees to `disposal`. Ranks past the end are ignored.
+    pub fn cut(&mut self, ranks: Range<usize>, disposal: &mut Disposal) {
+        let ranks = ranks.start..ranks.end.min(self.len());
+        if ranks.is_empty() {
+            return;
+        }
+        let position = self.position_at(ranks.start);
+        if position.index + ranks.len() <= position.leaf_len {
+            self.splice(&position, ranks.len(), None, None);
+        } else {
+            let following = self.root.cut(ranks, disposal);
+            self.fix_root(following, None);
+        }
     }
 
     /// Applies a batch of edits. Each affected leaf is rewritten once, so a large batch is cheaper than single edits.
@@ -84,16 +276,59 @@ impl Tree {
     /// Panics unless the keys are strictly ascending.
     pub fn apply(&mut self, edits: &[Edit<'_>]) {
         assert!(edits.is_sorted_by(|one, next| one.0 < next.0), "the keys of a batch must be strictly ascending");
-        if edits.is_empty() {
-            return;
+        if !edits.is_empty() {
+            let following = self.root.apply(edits);
+            self.fix_root(following, None);
         }
-        let mut level = self.root.take().unwrap_or_else(Subtree::empty).edited(edits);
-        while level.len() > 1 {
-            level = node::into_branches(level);
+    }
+
+    /// Replaces `count` pairs of one leaf with at most one pair.
+    fn splice(&mut self, position: &Position, count: usize, pair: Option<(&[u8], &[u8])>, end: Option<End>) {
+        let range = position.index..position.index + count;
+        let following = self.root.edit(&position.path, end, &mut |leaf, end| leaf.splice(range.clone(), pair, end));
+        self.fix_root(following, end);
+    }
+
+    fn path_to(&self, end: End) -> [u8; HEIGHT_MAX] {
+        self.position_at(if end == End::Front { 0 } else { self.len() }).path
+    }
+
+    /// Removes the leaf at one end, and returns it as a tree.
+    fn pop_leaf(&mut self, end: End) -> Tree {
+        let mut popped = Tree::default();
+        let following = self.root.edit(&self.path_to(end), None, &mut |leaf, _| {
+            popped.root = mem::take(leaf);
+            Vec::new()
+        });
+        self.fix_root(following, None);
+        popped
+    }
+
+    /// Adds a tree of one leaf at one end. Its keys must all be beyond that end.
+    fn push_leaf(&mut self, end: End, mut pushed: Tree) {
+        let following = self.root.edit(&self.path_to(end), Some(end), &mut |first, _| {
+            if end == End::Front || matches!(first, Node::Empty) {
+                mem::swap(first, &mut pushed.root);
+            }
+            match (first, mem::take(&mut pushed.root)) {
+                (Node::Leaf(first), Node::Leaf(second)) => node::siblings_after(first, vec![second]),
+                _ => Vec::new(),
+            }
+        });
+        self.fix_root(following, Some(end));
+    }
+
+    /// Adds levels above a root that has been split, and removes those that have only one child.
+    #[inline]
+    fn fix_root(&mut self, mut following: Vec<Sibling>, end: Option<End>) {
+        while !following.is_empty() {
+            following.insert(0, Sibling { bound: Vec::new(), node: mem::take(&mut self.root) });
+            following = self.root.replace(following, end);
         }
-        self.root = level.pop();
-        while let Some(only) = self.root.as_ref().and_then(Subtree::only_child) {
-            self.root = Some(only.clone());
+        while let Node::Branch(root) = &self.root
+            && let [only] = root.children()
+        {
+            self.root = only.clone();
         }
     }
 }

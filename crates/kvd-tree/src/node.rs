@@ -1,159 +1,236 @@
-//! The tree's structure, and how a batch of edits splits and merges nodes.
+//! The tree's structure, and how edits split and merge nodes.
 //!
-//! An edited subtree is replaced by a list of subtrees of the same height. The list is empty if all pairs were removed,
-//! and has several entries after a split. The parent merges small entries with their neighbours, and divides its new
-//! children among one or more branches in turn. All leaves therefore stay at the same depth.
+//! An edit changes a node in place, after copying it if it is shared. The node becomes empty if all its pairs are removed, and
+//! the edit returns new siblings after a split. In both cases the parent takes its children apart, merges small ones with
+//! their neighbours, and divides them among one or more branches in turn. All leaves therefore stay at the same depth.
 
-use std::sync::Arc;
+use std::mem;
+use std::ops::Range;
 
-use crate::Edit;
+use triomphe::Arc;
+
+use crate::branch::{Branch, CHILDREN_MAX, head_of};
 use crate::leaf::Leaf;
+use crate::memory::Disposal;
+use crate::{Edit, End};
 
-/// The maximum number of children of a branch.
-pub(crate) const CHILDREN_MAX: usize = 16;
-
-/// The size of the reference counts in an `Arc` allocation.
-const ARC_BYTES: usize = 2 * size_of::<usize>();
-
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) enum Node {
+    #[default]
+    Empty,
     Leaf(Leaf),
-    Branch(Arc<[Subtree]>),
+    Branch(Arc<Branch>),
 }
 
-/// A node, with the facts that its parent needs about it.
-#[derive(Clone)]
-pub(crate) struct Subtree {
-    /// A lower bound of this subtree's keys that is greater than the keys of the previous sibling. The bound of a
-    /// branch's first child is meaningless, because the branch's own bound applies.
-    pub(crate) bound: Arc<[u8]>,
-    /// The number of pairs.
-    pub(crate) len: usize,
-    /// The size of all allocations in the subtree.
-    pub(crate) bytes: usize,
+/// A node that has been taken out of its parent, or does not have one yet.
+pub(crate) struct Sibling {
+    /// A lower bound of the node's keys that is greater than the keys of the previous sibling. The bound of the first
+    /// sibling is meaningless, because the parent's bound applies.
+    pub(crate) bound: Vec<u8>,
     pub(crate) node: Node,
 }
 
-/// Returns the index of the child whose range contains `key`.
-pub(crate) fn child_for(children: &[Subtree], key: &[u8]) -> usize {
-    children[1..].partition_point(|child| *child.bound <= *key)
+/// The sizes of a subtree.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Totals {
+    pub(crate) len: usize,
+    pub(crate) bytes: usize,
+    pub(crate) pair_bytes: usize,
 }
 
-impl Subtree {
-    /// Returns a leaf without pairs, to which the first edits of a tree are applied.
-    pub(crate) fn empty() -> Subtree {
-        Subtree::leaf(Arc::default(), Leaf::new(&[]).expect("an empty leaf fits"))
-    }
+/// A change to a leaf or an empty root. It gets the end of the tree that is being extended, and returns new siblings.
+pub(crate) type LeafEdit<'e> = dyn FnMut(&mut Node, Option<End>) -> Vec<Sibling> + 'e;
 
-    fn leaf(bound: Arc<[u8]>, leaf: Leaf) -> Subtree {
-        Subtree { bound, len: leaf.len(), bytes: ARC_BYTES + leaf.bytes(), node: Node::Leaf(leaf) }
-    }
-
-    fn branch(children: Arc<[Subtree]>) -> Subtree {
-        let bytes_of = |child: &Subtree| size_of::<Subtree>() + ARC_BYTES + child.bound.len() + child.bytes;
-        Subtree {
-            bound: Arc::clone(&children[0].bound),
-            len: children.iter().map(|child| child.len).sum(),
-            bytes: ARC_BYTES + children.iter().map(bytes_of).sum::<usize>(),
-            node: Node::Branch(children),
+impl Node {
+    #[inline]
+    pub(crate) fn totals(&self) -> Totals {
+        match self {
+            Node::Empty => Totals::default(),
+            Node::Leaf(leaf) => Totals { len: leaf.len(), bytes: leaf.bytes(), pair_bytes: leaf.pair_bytes() },
+            Node::Branch(branch) => branch.totals(),
         }
     }
 
-    /// Returns the child of a branch that has no other children.
-    pub(crate) fn only_child(&self) -> Option<&Subtree> {
-        match &self.node {
-            Node::Branch(children) if children.len() == 1 => children.first(),
-            _ => None,
+    #[inline]
+    pub(crate) fn as_leaf(&self) -> Option<&Leaf> {
+        if let Node::Leaf(leaf) = self { Some(leaf) } else { None }
+    }
+
+    #[inline]
+    pub(crate) fn is_shared(&self) -> bool {
+        match self {
+            Node::Empty => false,
+            Node::Leaf(leaf) => leaf.is_shared(),
+            Node::Branch(branch) => !branch.is_unique(),
         }
     }
 
-    fn is_small(&self) -> bool {
-        match &self.node {
-            Node::Leaf(leaf) => leaf.is_small(),
-            Node::Branch(children) => children.len() <= CHILDREN_MAX / 4,
-        }
-    }
-
-    /// Returns the subtrees that replace this one after sorted edits.
-    pub(crate) fn edited(&self, edits: &[Edit<'_>]) -> Vec<Subtree> {
-        let mut pieces = match &self.node {
-            Node::Leaf(leaf) => {
-                let leaves = leaf.edited(edits);
-                let bound = |at: usize| match at {
-                    0 => Arc::default(),
-                    _ => leaves[at].separator_after(&leaves[at - 1]),
-                };
-                (0..leaves.len()).map(|at| Subtree::leaf(bound(at), leaves[at].clone())).collect()
+    /// Replaces the pairs of a leaf in `range` with at most one pair. Returns the leaf's new siblings.
+    #[inline]
+    pub(crate) fn splice(
+        &mut self,
+        range: Range<usize>,
+        pair: Option<(&[u8], &[u8])>,
+        end: Option<End>,
+    ) -> Vec<Sibling> {
+        match self {
+            Node::Leaf(leaf) if range.len() < leaf.len() || pair.is_some() => {
+                if range.len() == 1 && pair.is_some_and(|(_, value)| leaf.overwrite(range.start, value)) {
+                    return Vec::new();
+                }
+                let following = leaf.splice(range, pair, end);
+                if following.is_empty() { Vec::new() } else { siblings_after(leaf, following) }
             }
-            Node::Branch(children) => into_branches(edited_children(children, edits)),
+            _ => {
+                *self = pair.map_or(Node::Empty, |(key, value)| Node::Leaf(Leaf::single(key, value)));
+                Vec::new()
+            }
+        }
+    }
+
+    /// Applies `edit` to the leaf at `path`, and returns this node's new siblings. `end` is set if the edit adds a pair at
+    /// that end of the leaf.
+    pub(crate) fn edit(&mut self, path: &[u8], end: Option<End>, edit: &mut LeafEdit<'_>) -> Vec<Sibling> {
+        let Node::Branch(branch) = self else { return edit(self, end) };
+        let (branch, at) = (Branch::make_mut(branch), usize::from(path[0]));
+        let children = branch.children_mut();
+        let end = end.filter(|end| at == if *end == End::Front { 0 } else { children.len() - 1 });
+        let before = children[at].totals();
+        let following = children[at].edit(&path[1..], end, edit);
+        let after = children[at].totals();
+        if following.is_empty() && (after.bytes >= before.bytes || !should_merge(children, at)) {
+            branch.resize(at, before, after);
+            return following;
+        }
+        let mut siblings = branch.take_siblings();
+        siblings.splice(at + 1..at + 1, following);
+        self.replace(siblings, end)
+    }
+
+    /// Removes a non-empty range of ranks, and returns this node's new siblings.
+    pub(crate) fn cut(&mut self, ranks: Range<usize>, disposal: &mut Disposal) -> Vec<Sibling> {
+        if ranks.len() == self.totals().len {
+            disposal.release_node(self);
+            return Vec::new();
+        }
+        let Node::Branch(branch) = self else { return self.splice(ranks, None, None) };
+        let (mut siblings, mut start) = (Vec::with_capacity(CHILDREN_MAX), 0);
+        for mut sibling in Branch::make_mut(branch).take_siblings() {
+            let len = sibling.node.totals().len;
+            let own = ranks.start.saturating_sub(start)..ranks.end.saturating_sub(start).min(len);
+            let following = if own.is_empty() { Vec::new() } else { sibling.node.cut(own, disposal) };
+            siblings.push(sibling);
+            siblings.extend(following);
+            start += len;
+        }
+        self.replace(siblings, None)
+    }
+
+    /// Applies sorted edits, and returns this node's new siblings.
+    pub(crate) fn apply(&mut self, mut edits: &[Edit<'_>]) -> Vec<Sibling> {
+        let Node::Branch(branch) = self else {
+            let mut leaves = Leaf::edited(self.as_leaf(), edits).into_iter();
+            *self = leaves.next().map_or(Node::Empty, Node::Leaf);
+            return self.as_leaf().map(|first| siblings_after(first, leaves.collect())).unwrap_or_default();
         };
-        if let Some(first) = pieces.first_mut() {
-            first.bound = Arc::clone(&self.bound);
-        }
-        pieces
-    }
-
-    /// Returns the subtrees that replace this one and its next sibling when they are merged, or `None` if two leaves
-    /// do not fit in one.
-    fn merged(&self, next: &Subtree) -> Option<Vec<Subtree>> {
-        match (&self.node, &next.node) {
-            (Node::Leaf(left), Node::Leaf(right)) => {
-                Some(vec![Subtree::leaf(Arc::clone(&self.bound), left.joined(right)?)])
+        let (branch, mut splits, mut must_rebuild) = (Branch::make_mut(branch), Vec::new(), false);
+        while let Some((key, _)) = edits.first() {
+            let at = branch.child_for(key, head_of(key));
+            let own;
+            (own, edits) = edits.split_at(edits.partition_point(|(key, _)| branch.child_for(key, head_of(key)) == at));
+            let before = branch.children()[at].totals();
+            let following = branch.children_mut()[at].apply(own);
+            branch.resize(at, before, branch.children()[at].totals());
+            must_rebuild |= !following.is_empty() || should_merge(branch.children(), at);
+            if !following.is_empty() {
+                splits.push((at, following));
             }
-            (Node::Branch(left), Node::Branch(right)) => {
-                let mut children = left.to_vec();
-                children[0].bound = Arc::clone(&self.bound);
-                push_merging(&mut children, Subtree { bound: Arc::clone(&next.bound), ..right[0].clone() });
-                children.extend_from_slice(&right[1..]);
-                Some(into_branches(children))
-            }
-            _ => unreachable!("siblings have the same height"),
+        }
+        if !must_rebuild {
+            return Vec::new();
+        }
+        let mut siblings = branch.take_siblings();
+        for (at, following) in splits.into_iter().rev() {
+            siblings.splice(at + 1..at + 1, following);
+        }
+        self.replace(siblings, None)
+    }
+
+    /// Replaces this node with branches that hold `children`, and returns all of them but the first.
+    #[inline(never)]
+    pub(crate) fn replace(&mut self, children: Vec<Sibling>, end: Option<End>) -> Vec<Sibling> {
+        let mut merged = Vec::with_capacity(children.len());
+        children.into_iter().for_each(|child| push_merging(&mut merged, child, end));
+        let mut branches = into_branches(&mut merged, end);
+        *self = if branches.is_empty() { Node::Empty } else { branches.remove(0).node };
+        branches
+    }
+}
+
+/// Gives bounds to the leaves that follow `first`.
+pub(crate) fn siblings_after(first: &Leaf, following: Vec<Leaf>) -> Vec<Sibling> {
+    let mut siblings: Vec<Sibling> = Vec::with_capacity(following.len());
+    for leaf in following {
+        let previous = siblings.last().and_then(|previous| previous.node.as_leaf()).unwrap_or(first);
+        siblings.push(Sibling { bound: leaf.separator_after(previous), node: Node::Leaf(leaf) });
+    }
+    siblings
+}
+
+#[inline]
+fn is_small(branch: &Branch) -> bool {
+    branch.children().len() <= CHILDREN_MAX / 4
+}
+
+/// Returns whether a child is empty, or is small and can be merged with a neighbour.
+#[inline]
+fn should_merge(children: &[Node], at: usize) -> bool {
+    match &children[at] {
+        Node::Empty => true,
+        Node::Branch(branch) => is_small(branch) && children.len() > 1,
+        Node::Leaf(leaf) => {
+            let joins =
+                |at: usize| children.get(at).and_then(Node::as_leaf).is_some_and(|other| leaf.should_join(other));
+            leaf.is_small() && (joins(at.wrapping_sub(1)) || joins(at + 1))
         }
     }
 }
 
-/// Returns a branch's children after sorted edits.
-fn edited_children(children: &[Subtree], mut edits: &[Edit<'_>]) -> Vec<Subtree> {
-    let mut edited = Vec::with_capacity(children.len() + 1);
-    let mut next = 0;
-    while let Some((key, _)) = edits.first() {
-        let at = child_for(children, key);
-        let is_own = |(key, _): &Edit<'_>| children.get(at + 1).is_none_or(|following| **key < *following.bound);
-        let (own, later) = edits.split_at(edits.partition_point(is_own));
-        push_unchanged(&mut edited, &children[next..at]);
-        children[at].edited(own).into_iter().for_each(|piece| push_merging(&mut edited, piece));
-        (next, edits) = (at + 1, later);
-    }
-    push_unchanged(&mut edited, &children[next..]);
-    edited
-}
-
-/// Appends siblings that were not edited. Only the first can have a new neighbour to merge with.
-fn push_unchanged(siblings: &mut Vec<Subtree>, unchanged: &[Subtree]) {
-    if let Some((first, others)) = unchanged.split_first() {
-        push_merging(siblings, first.clone());
-        siblings.extend_from_slice(others);
-    }
-}
-
-/// Appends a sibling, and merges it with the previous one if either is small.
-fn push_merging(siblings: &mut Vec<Subtree>, next: Subtree) {
-    match siblings.last().filter(|last| last.is_small() || next.is_small()).and_then(|last| last.merged(&next)) {
-        Some(merged) => {
-            siblings.pop();
-            siblings.extend(merged);
+/// Appends a sibling unless it is empty, and merges it with the previous one if either is small. A small branch is left
+/// alone while the tree grows at an `end`, because it is about to fill up.
+fn push_merging(siblings: &mut Vec<Sibling>, mut next: Sibling, end: Option<End>) {
+    match (siblings.last_mut().map(|last| &mut last.node), &mut next.node) {
+        (_, Node::Empty) => {}
+        (Some(Node::Leaf(left)), Node::Leaf(right)) if left.should_join(right) => match left.joined(right) {
+            Some(joined) => *left = joined,
+            None => siblings.push(next),
+        },
+        (Some(Node::Branch(left)), Node::Branch(right)) if end.is_none() && (is_small(left) || is_small(right)) => {
+            let mut children = Branch::make_mut(left).take_siblings();
+            let first_right = children.len();
+            children.extend(Branch::make_mut(right).take_siblings());
+            children[first_right].bound = next.bound;
+            let last = siblings.len() - 1;
+            let following = siblings[last].node.replace(children, None);
+            siblings.extend(following);
         }
-        None => siblings.push(next),
+        _ => siblings.push(next),
     }
 }
 
-/// Divides siblings evenly among as few branches as possible.
-pub(crate) fn into_branches(siblings: Vec<Subtree>) -> Vec<Subtree> {
-    let branches = siblings.len().div_ceil(CHILDREN_MAX);
-    let mut siblings = siblings.into_iter();
-    let branch = |branches_left: usize| {
-        let children = siblings.len() / branches_left;
-        Subtree::branch(siblings.by_ref().take(children).collect())
-    };
-    (1..=branches).rev().map(branch).collect()
+/// Divides siblings among as few branches as possible. The branches have equal sizes, unless the tree grows at an `end`. Then
+/// all are full but the one at that end.
+fn into_branches(mut siblings: &mut [Sibling], end: Option<End>) -> Vec<Sibling> {
+    let mut branches = Vec::new();
+    while !siblings.is_empty() {
+        let count = match end {
+            None => siblings.len() / siblings.len().div_ceil(CHILDREN_MAX),
+            Some(End::Back) => siblings.len().min(CHILDREN_MAX),
+            Some(End::Front) => (siblings.len() - 1) % CHILDREN_MAX + 1,
+        };
+        let own;
+        (own, siblings) = siblings.split_at_mut(count);
+        branches.push(Sibling { bound: mem::take(&mut own[0].bound), node: Node::Branch(Branch::new(own)) });
+    }
+    branches
 }

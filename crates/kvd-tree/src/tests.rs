@@ -1,12 +1,14 @@
 //! Compares the tree with `BTreeMap` under seeded random edits, and checks its structure.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use fastrand::Rng;
 
-use crate::leaf::{BODY_BYTES_MAX, PAIRS_MAX};
-use crate::node::{CHILDREN_MAX, Node, Subtree};
-use crate::{Edit, Tree, prefix_end};
+use crate::branch::CHILDREN_MAX;
+use crate::leaf::{BLOCK_BYTES_MAX, PAIRS_MAX};
+use crate::node::Node;
+use crate::{Cursor, Deque, Direction, Disposal, Edit, Tree, measure, prefix_end};
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 type Batch = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -15,22 +17,25 @@ fn apply(tree: &mut Tree, batch: &Batch) {
     tree.apply(&batch.iter().map(|(key, value)| (&key[..], value.as_deref())).collect::<Vec<Edit<'_>>>());
 }
 
-fn pairs_from(tree: &Tree, key: &[u8], count: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut cursor = tree.seek(key);
-    std::iter::from_fn(|| cursor.next_pair().map(|(key, value)| (key.to_vec(), value.to_vec()))).take(count).collect()
+fn pairs_of(mut cursor: Cursor<'_>) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+    std::iter::from_fn(move || cursor.next_pair().map(|(key, value)| (key.to_vec(), value.to_vec())))
 }
 
 /// Checks the sizes and counts of all nodes, and returns the height.
-fn checked_height(subtree: &Subtree) -> usize {
-    match &subtree.node {
+fn checked_height(node: &Node) -> usize {
+    match node {
+        Node::Empty => 0,
         Node::Leaf(leaf) => {
-            assert!((1..=PAIRS_MAX).contains(&leaf.len()) && subtree.len == leaf.len());
-            assert!(leaf.len() == 1 || leaf.parts().1.len() <= BODY_BYTES_MAX);
+            assert!((1..=PAIRS_MAX).contains(&leaf.len()));
+            assert!(leaf.len() == 1 || leaf.block_bytes() <= BLOCK_BYTES_MAX);
             0
         }
-        Node::Branch(children) => {
+        Node::Branch(branch) => {
+            let children = branch.children();
             assert!((1..=CHILDREN_MAX).contains(&children.len()));
-            assert_eq!(subtree.len, children.iter().map(|child| child.len).sum::<usize>());
+            for (at, child) in children.iter().enumerate() {
+                assert!(child.totals().len > 0 && branch.start(at) + child.totals().len == branch.start(at + 1));
+            }
             let heights: Vec<usize> = children.iter().map(checked_height).collect();
             assert!(heights.iter().all(|height| *height == heights[0]), "leaves at different depths");
             heights[0] + 1
@@ -43,6 +48,12 @@ fn random_key(rng: &mut Rng) -> Vec<u8> {
     let mut key = vec![b'a'; if rng.u16(..200) == 0 { 70_000 } else { 0 }];
     key.extend((0..rng.usize(..9)).map(|_| [0, b'a', b'b', 255][rng.usize(..4)]));
     key
+}
+
+fn random_ranks(rng: &mut Rng, len: usize) -> Range<usize> {
+    let count = [1, rng.usize(..100), rng.usize(..=len)][rng.usize(..3)].min(len);
+    let start = [0, len - count, rng.usize(..=len - count)][rng.usize(..3)];
+    start..start + count
 }
 
 fn random_batch(rng: &mut Rng, model: &Model, value_len_max: usize) -> Batch {
@@ -65,18 +76,35 @@ fn random_edits_match_a_btree_map_and_leave_clones_unchanged() {
         let (mut tree, mut model, mut clones) = (Tree::default(), Model::new(), Vec::new());
         for round in 0..60 {
             let batch = random_batch(&mut rng, &model, value_len_max);
-            apply(&mut tree, &batch);
+            let is_batch = rng.bool();
+            if is_batch {
+                apply(&mut tree, &batch);
+            }
             for (key, value) in batch {
-                match value {
+                let has_changed = !is_batch
+                    && match &value {
+                        Some(value) => tree.put(&key, value),
+                        None => tree.remove(&key),
+                    };
+                let old = match value.clone() {
                     Some(value) => model.insert(key, value),
                     None => model.remove(&key),
                 };
+                assert_eq!(has_changed, !is_batch && old != value, "seed {seed}");
             }
-            tree.root.iter().for_each(|root| _ = checked_height(root));
+            if rng.u8(..6) == 0 {
+                let ranks = random_ranks(&mut rng, model.len());
+                tree.cut(ranks.clone(), &mut Disposal::new(0));
+                let mut rank = 0..;
+                model.retain(|_, _| rank.next().is_some_and(|rank| !ranks.contains(&rank)));
+            }
+            checked_height(&tree.root);
+            assert_eq!(tree.pair_bytes(), model.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>());
             assert_eq!((tree.len(), tree.is_empty()), (model.len(), model.is_empty()), "seed {seed}");
             for key in std::iter::repeat_with(|| random_key(&mut rng)).take(5) {
                 let expected = model.range(key.clone()..).take(70).map(|(key, value)| (key.clone(), value.clone()));
-                assert!(pairs_from(&tree, &key, 70).into_iter().eq(expected), "seed {seed}");
+                assert!(pairs_of(tree.seek(&key)).take(70).eq(expected), "seed {seed}");
+                assert_eq!(tree.get(&key), model.get(&key).map(|value| &value[..]), "seed {seed}");
                 assert_eq!(tree.rank(&key), model.range(..key.clone()).count(), "seed {seed}");
                 assert_eq!(tree.count_prefix(&key), model.keys().filter(|all| all.starts_with(&key)).count());
             }
@@ -85,7 +113,10 @@ fn random_edits_match_a_btree_map_and_leave_clones_unchanged() {
             }
         }
         for (tree, model) in clones {
-            assert!(pairs_from(&tree, b"", usize::MAX).into_iter().eq(model), "seed {seed}");
+            assert!(
+                pairs_of(tree.range(0..usize::MAX, Direction::Backward)).eq(model.into_iter().rev()),
+                "seed {seed}"
+            );
         }
     }
 }
@@ -101,7 +132,7 @@ fn the_tree_is_compact_and_shrinks_with_its_contents() {
     }
     assert_eq!(tree.len(), 500);
     assert!(tree.bytes() < 20 * tree.len(), "{} bytes", tree.bytes());
-    assert!(tree.root.as_ref().map(checked_height) <= Some(2));
+    assert!(checked_height(&tree.root) <= 2);
     apply(&mut tree, &(0..50_000).map(|n| (key(n), None)).collect());
     assert_eq!((tree.len(), tree.bytes(), tree.seek(b"").next_pair()), (0, 0, None));
 }
@@ -112,6 +143,7 @@ fn an_edit_next_to_a_large_value_does_not_copy_it() {
     tree.apply(&[(b"b", Some(&[7; 100_000]))]);
     let before = tree.clone();
     tree.apply(&[(b"a", Some(b"1")), (b"c", Some(b"3"))]);
+    assert!(tree.put(b"ab", b"2") && tree.put(b"ba", b"2") && tree.remove(b"ab") && tree.remove(b"ba"));
     let address = |tree: &Tree| tree.seek(b"b").next_pair().map(|(_, value)| value.as_ptr());
     assert_eq!((tree.len(), address(&tree)), (3, address(&before)));
 }
@@ -121,4 +153,55 @@ fn a_prefix_ends_at_its_successor() {
     assert_eq!(prefix_end(b"a/"), Some(b"a0".to_vec()));
     assert_eq!(prefix_end(b"a\xff\xff"), Some(b"b".to_vec()));
     assert_eq!((prefix_end(b""), prefix_end(b"\xff")), (None, None));
+}
+
+#[test]
+fn a_deque_matches_a_vector_and_its_memory_is_measured_exactly() {
+    for seed in 0..6 {
+        let (mut rng, value_len_max) = (Rng::with_seed(seed), [2, 40, 1_500][seed as usize % 3]);
+        let (mut deque, mut model, mut allocated) = (Deque::default(), Vec::new(), 0);
+        for _ in 0..40 {
+            let (old, old_model) = (deque.clone(), model.clone());
+            let (place, count) = (rng.usize(..3), rng.usize(..600));
+            let edit = || {
+                for _ in 0..count {
+                    let rank = [0, model.len(), rng.usize(..=model.len())][place];
+                    model.insert(rank, vec![rng.u8(..); rng.usize(..=value_len_max)]);
+                    deque.insert(rank, &model[rank]);
+                }
+                let ranks = random_ranks(&mut rng, model.len());
+                deque.cut(ranks.clone(), &mut Disposal::new(8));
+                model.drain(ranks);
+                assert!(pairs_of(old.range(0..usize::MAX, Direction::Forward)).map(|pair| pair.1).eq(old_model));
+                drop(old);
+            };
+            allocated += measure(edit).1;
+            assert_eq!((deque.len(), deque.bytes()), (model.len(), allocated as usize), "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn insertion_at_an_end_fills_leaves_and_branches() {
+    let (mut ascending, mut descending) = (Tree::default(), Tree::default());
+    for number in 0..15_000_u32 {
+        ascending.put(&number.to_be_bytes(), &[0; 10]);
+        descending.insert(0, &[0; 14]);
+    }
+    for tree in [ascending, descending] {
+        assert_eq!(checked_height(&tree.root), 2);
+        assert!(tree.bytes() < 17 * tree.len(), "{} bytes", tree.bytes());
+    }
+}
+
+#[test]
+fn a_disposal_frees_a_limited_number_of_nodes() {
+    let mut tree = Tree::default();
+    let ((), allocated) = measure(|| (0..2_000).for_each(|rank| tree.insert(rank, &[0; 900])));
+    let mut disposal = Disposal::new(64);
+    let ((), freed) = measure(|| disposal.release(&mut tree));
+    assert!((50_000..80_000).contains(&-freed), "{freed} bytes");
+    let remaining = disposal.into_remaining();
+    assert_eq!(remaining.iter().map(Tree::unshared_bytes_estimate).sum::<usize>() as isize, allocated + freed);
+    assert_eq!(measure(|| drop(remaining)).1, -(allocated + freed));
 }

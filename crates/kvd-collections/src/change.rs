@@ -1,0 +1,216 @@
+//! Applies one edit to a version. Drafts and replay share this code, so both give the same members.
+
+use std::ops::Range;
+
+use crate::keys::{ORDER_BYTES, number_of, score_of, score_order, with_index_key, with_member_key};
+use crate::version::Trees;
+use crate::{Contents, Damaged, Direction, Edit, Kind, Section};
+
+const WRONG_KIND: Damaged = Damaged("an edit does not fit the type of its collection");
+const PAST_THE_END: Damaged = Damaged("an edit has a rank past the end of its collection");
+
+/// The effect of putting a member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Put {
+    Added,
+    Replaced,
+    Unchanged,
+}
+
+impl Contents {
+    /// Checks and applies an edit. Returns whether it changed anything.
+    pub(crate) fn apply(&mut self, edit: Edit<'_>) -> Result<bool, Damaged> {
+        use {Kind::*, Section::*};
+        let number = |value: &[u8]| {
+            value
+                .try_into()
+                .map(u64::from_le_bytes)
+                .map_err(|_| Damaged("a score or an expiry time does not have 8 bytes"))
+        };
+        match (self.kind(), edit) {
+            (_, Edit::Event(_)) => Ok(true),
+            (Set, Edit::Put { value: [_, ..], .. }) => Err(Damaged("an edit gives a value to a member of a set")),
+            (Hash | Set, Edit::Put { section: Members, name, value }) => Ok(self.put(name, value) != Put::Unchanged),
+            (SortedSet, Edit::Put { section: Members, name, value }) => {
+                let score = f64::from_bits(number(value)?);
+                if score.is_nan() || score == 0.0 && score.is_sign_negative() {
+                    return Err(Damaged("a score is NaN or negative zero"));
+                }
+                Ok(self.set_score(name, score) != Some(score))
+            }
+            (Hash | Set | SortedSet, Edit::Remove { section: Members, name }) => Ok(self.remove(name)),
+            (Hash, Edit::Put { section: FieldExpiries, name, value }) => {
+                self.get(name).ok_or(Damaged("an edit sets the expiry time of a missing field"))?;
+                Ok(self.set_field_expiry(name, Some(number(value)?)))
+            }
+            (Hash, Edit::Remove { section: FieldExpiries, name }) => Ok(self.set_field_expiry(name, None)),
+            (Stream, Edit::Put { section: Entries, name, value }) => {
+                Ok(self.change_trees(|own| own.sequence.put(name, value)))
+            }
+            (Stream, Edit::Put { section: Metadata, name, value }) => {
+                Ok(self.change_trees(|own| own.members.put(name, value)))
+            }
+            (Stream, Edit::Remove { section: Entries, name }) => Ok(self.change_trees(|own| own.sequence.remove(name))),
+            (Stream, Edit::Remove { section: Metadata, name }) => Ok(self.change_trees(|own| own.members.remove(name))),
+            (List, Edit::Insert { rank, value }) => self.insert(rank, value).map(|()| true),
+            (List | SortedSet | Stream, Edit::Cut { rank, count }) => self.cut(rank, count).map(|()| count > 0),
+            (PagedString, Edit::Write { offset, bytes }) => self.write(offset, bytes).map(|()| true),
+            _ => Err(WRONG_KIND),
+        }
+    }
+
+    /// Sets a field of a hash or a member of a set.
+    pub(crate) fn put(&mut self, name: &[u8], value: &[u8]) -> Put {
+        let effect = |old: Option<&[u8]>| match old {
+            None => Put::Added,
+            Some(old) if old == value => Put::Unchanged,
+            Some(_) => Put::Replaced,
+        };
+        if self.is_packed() {
+            let block = self.packed();
+            let index = block.find(name);
+            let effect = effect(index.map(|index| block.pair(index).value));
+            let range = index.map_or(block.count()..block.count(), |index| index..index + 1);
+            if effect == Put::Unchanged || self.splice_packed(range, Some((name, value))) {
+                return effect;
+            }
+            self.unpack(|trees, name, value| _ = with_member_key(name, |key| trees.members.put(key, value)));
+        }
+        with_member_key(name, |key| {
+            let (position, old) = self.trees().members.locate(key);
+            let effect = effect(old);
+            if effect != Put::Unchanged {
+                self.change_trees(|trees| trees.members.put_at(&position, key, value));
+            }
+            effect
+        })
+    }
+
+    /// Sets the score of a sorted set's member, and returns its previous score.
+    pub(crate) fn set_score(&mut self, name: &[u8], score: f64) -> Option<f64> {
+        if self.is_packed() {
+            let block = self.packed();
+            let index = block.find(name);
+            let old = index.map(|index| score_of(block.pair(index).value));
+            if old == Some(score) || self.move_packed(index, name, score) {
+                return old;
+            }
+            self.unpack(|trees, name, value| {
+                with_member_key(name, |key| trees.members.put(key, value));
+                trees.reorder(name, None, Some(score_order(score_of(value))));
+            });
+        }
+        with_member_key(name, |key| {
+            let (position, old) = self.trees().members.locate(key);
+            let old = old.map(score_of);
+            if old != Some(score) {
+                self.change_trees(|trees| {
+                    trees.members.put_at(&position, key, &score.to_le_bytes());
+                    trees.reorder(name, old.map(score_order), Some(score_order(score)));
+                });
+            }
+            old
+        })
+    }
+
+    /// Puts a member of a packed sorted set at the rank of its score. `index` is its present rank. Returns `false` if a new member
+    /// does not fit.
+    fn move_packed(&mut self, index: Option<usize>, name: &[u8], score: f64) -> bool {
+        let rank = self.rank_by_score(score, name);
+        let range = match index {
+            None => rank..rank,
+            Some(index) if rank == index || rank == index + 1 => index..index + 1,
+            Some(index) => {
+                self.splice_packed(index..index + 1, None);
+                let rank = rank - usize::from(rank > index);
+                rank..rank
+            }
+        };
+        self.splice_packed(range, Some((name, &score.to_le_bytes())))
+    }
+
+    /// Removes a member of a hash, set or sorted set. Returns whether it existed.
+    pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
+        if self.is_packed() {
+            let Some(index) = self.packed().find(name) else { return false };
+            self.splice_packed(index..index + 1, None);
+        } else {
+            let (position, old) = with_member_key(name, |key| self.trees().members.locate(key));
+            let Some(old) = old else { return false };
+            let order = (self.kind() == Kind::SortedSet).then(|| score_order(score_of(old)));
+            self.change_trees(|trees| {
+                trees.members.remove_at(&position);
+                trees.reorder(name, order, None);
+            });
+        }
+        self.set_field_expiry(name, None);
+        true
+    }
+
+    /// Sets or removes a field's expiry time. Returns whether that changed anything.
+    fn set_field_expiry(&mut self, name: &[u8], time_ms: Option<u64>) -> bool {
+        let old = self.trees().expiries.get(name).map(number_of);
+        if old == time_ms {
+            return false;
+        }
+        self.change_trees(|trees| {
+            trees.reorder(name, old, time_ms);
+            match time_ms {
+                Some(time_ms) => trees.expiries.put(name, &time_ms.to_le_bytes()),
+                None => trees.expiries.remove(name),
+            }
+        })
+    }
+
+    fn insert(&mut self, rank: usize, value: &[u8]) -> Result<(), Damaged> {
+        if rank > self.len() {
+            return Err(PAST_THE_END);
+        }
+        if self.is_packed() {
+            if self.splice_packed(rank..rank, Some((&[], value))) {
+                return Ok(());
+            }
+            self.unpack(|trees, _, value| trees.sequence.insert(trees.sequence.len(), value));
+        }
+        self.change_trees(|trees| trees.sequence.insert(rank, value));
+        Ok(())
+    }
+
+    fn cut(&mut self, rank: usize, count: usize) -> Result<(), Damaged> {
+        let ranks = rank..rank.checked_add(count).filter(|end| *end <= self.len()).ok_or(PAST_THE_END)?;
+        if ranks.is_empty() {
+            return Ok(());
+        }
+        if self.is_packed() {
+            self.splice_packed(ranks, None);
+        } else if self.kind() == Kind::SortedSet {
+            self.cut_trees(|trees, disposal| {
+                trees.remove_members_by_score(ranks.clone());
+                trees.index.cut(ranks, disposal);
+            });
+        } else {
+            self.cut_trees(|trees, disposal| trees.sequence.cut(ranks, disposal));
+        }
+        Ok(())
+    }
+}
+
+impl Trees {
+    /// Moves a name in the index from one score or time to another. `None` means that it is not in the index.
+    fn reorder(&mut self, name: &[u8], old: Option<u64>, new: Option<u64>) {
+        if let Some(old) = old {
+            with_index_key(old, name, |key| self.index.remove(key));
+        }
+        if let Some(new) = new {
+            with_index_key(new, name, |key| self.index.put(key, &[]));
+        }
+    }
+
+    /// Removes the members that have these ranks in the index, and leaves the index unchanged.
+    fn remove_members_by_score(&mut self, ranks: Range<usize>) {
+        let mut cursor = self.index.range(ranks, Direction::Forward);
+        while let Some(pair) = cursor.next_parts() {
+            with_member_key(cursor.key_from(&pair, ORDER_BYTES), |key| self.members.remove(key));
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! The allocation that holds one version of a collection, and how its memory is accounted for.
+//!
+//! A draft shares its base's allocation until its first edit, and then edits a private one. The account learns of all the
+//! draft's allocations at once, when the draft is finished or dropped.
+
+use std::mem;
+use std::ops::Range;
+
+use kvd_tree::{Block, Buffer, Deque, Disposal, Shape, Tree, measure};
+
+use crate::account::NODES_PER_DROP;
+use crate::{Kind, MemoryAccount};
+
+/// The limits of the packed form: the number of members, the total length of their names and values, and the length of a name.
+const PACKED_MEMBERS_MAX: usize = 128;
+const PACKED_BYTES_MAX: usize = 2_048;
+const PACKED_NAME_BYTES_MAX: usize = 255;
+
+/// The members of a [`Collection`](crate::Collection) or a [`Draft`](crate::Draft). A method for another kind of collection may
+/// panic.
+pub struct Contents(Buffer<Header>);
+
+/// The fixed part of a version. The packed members follow it in the same allocation.
+struct Header {
+    /// `None` only after a draft has moved the header's contents to a new allocation.
+    account: Option<MemoryAccount>,
+    /// `None` if the members are packed and no field expires.
+    trees: Option<Box<Trees>>,
+    shape: Shape,
+    /// The part of [`Contents::own_bytes`] that the account has counted.
+    counted_bytes: u16,
+    kind: Kind,
+    is_packed: bool,
+}
+
+/// The trees of all kinds. Those that a kind does not use are empty. Numbers in keys are big-endian.
+#[derive(Clone, Default)]
+pub(crate) struct Trees {
+    /// A list's elements, a stream's entries, or a string's pages by number.
+    pub(crate) sequence: Deque,
+    /// The members of a hash, set or sorted set by the hash of their name and then the name, or a stream's metadata.
+    pub(crate) members: Tree,
+    /// Keys without values: a sorted set's scores and names, or a hash's expiry times and names.
+    pub(crate) index: Tree,
+    /// A hash's expiry times by name.
+    pub(crate) expiries: Tree,
+    pub(crate) string_len: usize,
+    /// The change in the size of the nodes that a draft has not reported to the account yet.
+    uncounted_bytes: isize,
+}
+
+pub(crate) static NO_TREES: Trees = Trees {
+    sequence: Deque::new(),
+    members: Tree::new(),
+    index: Tree::new(),
+    expiries: Tree::new(),
+    string_len: 0,
+    uncounted_bytes: 0,
+};
+
+impl Drop for Header {
+    fn drop(&mut self) {
+        let Some(account) = &self.account else { return };
+        let own_bytes = self.counted_bytes as isize;
+        let Some(trees) = &mut self.trees else { return account.add(-own_bytes) };
+        let mut disposal = Disposal::new(NODES_PER_DROP);
+        let ((), change) = measure(|| {
+            trees.sequence.release(&mut disposal);
+            disposal.release(&mut trees.members);
+            disposal.release(&mut trees.index);
+            disposal.release(&mut trees.expiries);
+        });
+        account.add(trees.uncounted_bytes + change - own_bytes);
+        account.defer(disposal.into_remaining());
+    }
+}
+
+/// Reading.
+impl Contents {
+    #[inline]
+    pub fn kind(&self) -> Kind {
+        self.0.header().kind
+    }
+
+    /// Returns whether the members are stored in one block. A collection that has outgrown this form does not return to it.
+    #[inline]
+    pub fn is_packed(&self) -> bool {
+        self.0.header().is_packed
+    }
+
+    /// Returns the size of this version's nodes, including those that it shares with other versions.
+    pub fn node_bytes(&self) -> usize {
+        let bytes = |own: &Trees| own.sequence.bytes() + own.members.bytes() + own.index.bytes() + own.expiries.bytes();
+        self.own_bytes() + self.0.header().trees.as_deref().map_or(0, bytes)
+    }
+
+    /// Returns the size of the allocations that no other version shares.
+    #[inline]
+    fn own_bytes(&self) -> usize {
+        Buffer::<Header>::size_for(self.0.bytes().len())
+            + self.0.header().trees.as_ref().map_or(0, |_| size_of::<Trees>())
+    }
+
+    #[inline]
+    pub(crate) fn trees(&self) -> &Trees {
+        self.0.header().trees.as_deref().unwrap_or(&NO_TREES)
+    }
+
+    /// Returns the packed members. A list's elements are values with empty names.
+    #[inline]
+    pub(crate) fn packed(&self) -> Block<'_> {
+        Block::new(self.0.header().shape, self.0.bytes())
+    }
+
+    #[inline]
+    pub(crate) fn packed_len(&self) -> usize {
+        self.0.header().shape.count()
+    }
+
+    #[inline]
+    pub(crate) fn packed_bytes(&self) -> usize {
+        self.0.header().shape.pair_bytes(self.0.bytes().len())
+    }
+
+    /// Returns another reference to a finished version.
+    #[inline]
+    pub(crate) fn share(&self) -> Contents {
+        Contents(self.0.clone())
+    }
+}
+
+/// Editing.
+impl Contents {
+    pub(crate) fn new(kind: Kind, account: &MemoryAccount) -> Contents {
+        let shape = Shape::empty(if kind == Kind::List { 0 } else { PACKED_NAME_BYTES_MAX });
+        let is_packed = !matches!(kind, Kind::Stream | Kind::PagedString);
+        let header = Header { account: Some(account.clone()), trees: None, shape, counted_bytes: 0, kind, is_packed };
+        Contents(Buffer::new(header, &[]))
+    }
+
+    /// Reports a draft's allocations to the account.
+    #[inline]
+    pub(crate) fn count(&mut self) {
+        // Only a draft that has changed nothing shares its allocation, which has then been counted.
+        if self.0.is_shared() {
+            return;
+        }
+        let own_bytes = self.own_bytes();
+        self.0.change_header(|header| {
+            let nodes = header.trees.as_mut().map_or(0, |trees| mem::take(&mut trees.uncounted_bytes));
+            let counted = mem::replace(&mut header.counted_bytes, own_bytes as u16);
+            header.account.iter().for_each(|account| account.add(nodes + own_bytes as isize - counted as isize));
+        });
+    }
+
+    /// Returns the header for an allocation that will replace this one. It is a copy if other versions share this allocation.
+    #[inline]
+    fn next_header(&mut self) -> Header {
+        if self.0.is_shared() {
+            let old = self.0.header();
+            Header { account: old.account.clone(), trees: old.trees.clone(), counted_bytes: 0, ..*old }
+        } else {
+            self.0.change_header(|old| Header { account: old.account.take(), trees: old.trees.take(), ..*old })
+        }
+    }
+
+    /// Edits the trees.
+    #[inline]
+    pub(crate) fn change_trees<R>(&mut self, change: impl FnOnce(&mut Trees) -> R) -> R {
+        self.make_private();
+        self.0.change_header(|header| {
+            let trees = header.trees.get_or_insert_default();
+            let (result, bytes) = measure(|| change(trees));
+            trees.uncounted_bytes += bytes;
+            result
+        })
+    }
+
+    fn make_private(&mut self) {
+        if self.0.is_shared() {
+            self.0 = Buffer::new(self.next_header(), self.0.bytes());
+        }
+    }
+
+    /// Edits the trees, and queues the subtrees that are too large to free at once.
+    #[inline]
+    pub(crate) fn cut_trees(&mut self, cut: impl FnOnce(&mut Trees, &mut Disposal)) {
+        let mut disposal = Disposal::new(NODES_PER_DROP);
+        self.change_trees(|trees| cut(trees, &mut disposal));
+        let remaining = disposal.into_remaining();
+        if !remaining.is_empty() {
+            self.count();
+            self.0.header().account.as_ref().expect("a version has an account").defer(remaining);
+        }
+    }
+
+    /// Replaces the packed members in `range` with at most one member. Returns `false` and changes nothing if the result would
+    /// exceed the limits of the packed form.
+    pub(crate) fn splice_packed(&mut self, range: Range<usize>, member: Option<(&[u8], &[u8])>) -> bool {
+        let block = self.packed();
+        let Some(splice) = block.splice(range, member) else { return false };
+        let (shape, size) = (splice.shape, splice.size);
+        if shape.count() > PACKED_MEMBERS_MAX || shape.pair_bytes(size) > PACKED_BYTES_MAX {
+            return false;
+        }
+        let header = Header { account: None, trees: None, ..*self.0.header() };
+        let mut next = Buffer::filled(header, size, |to| splice.write(to));
+        next.change_header(|header| (*header, header.shape) = (self.next_header(), shape));
+        self.0 = next;
+        true
+    }
+
+    /// Leaves the packed form. `add` gets each member, and adds it to the trees.
+    #[cold]
+    pub(crate) fn unpack(&mut self, add: fn(&mut Trees, &[u8], &[u8])) {
+        let mut header = self.next_header();
+        (header.is_packed, header.shape) = (false, Shape::default());
+        let old = mem::replace(self, Contents(Buffer::new(header, &[])));
+        let block = old.packed();
+        self.change_trees(|trees| {
+            (0..block.count()).map(|index| block.pair(index)).for_each(|pair| add(trees, pair.tail, pair.value));
+        });
+    }
+}

@@ -1,0 +1,113 @@
+//! Compares every kind with the model under seeded random edits, on both sides of the packed form.
+
+use fastrand::Rng;
+use kvd_collections::{Draft, Kind, MemoryAccount};
+
+use crate::model::{Model, Sizes};
+use crate::{build, copy_of, drained};
+
+const SIZES: [Sizes; 5] = [
+    Sizes { names: 12, value_len_max: 10, has_large: false },
+    Sizes { names: 180, value_len_max: 3, has_large: false },
+    Sizes { names: 60, value_len_max: 80, has_large: false },
+    Sizes { names: 3_000, value_len_max: 30, has_large: true },
+    Sizes { names: 2_000, value_len_max: 700, has_large: false },
+];
+
+fn run(kind: Kind, seed: u64, sizes: Sizes) {
+    println!("{kind:?} with seed {seed}");
+    let (mut rng, account, follower_account) =
+        (Rng::with_seed(seed), MemoryAccount::default(), MemoryAccount::default());
+    let (mut current, mut follower) = (build(kind, &account, |_| {}), build(kind, &follower_account, |_| {}));
+    let (mut model, mut old_versions) = (Model::default(), Vec::new());
+    for round in 0..200 {
+        if round % 40 == 7 {
+            let (mut abandoned, mut model) = (Draft::after(&current), model.clone());
+            (0..50).for_each(|_| model.edit(&mut abandoned, &mut rng, sizes));
+            model.check(&abandoned, &mut rng);
+        }
+        let mut draft = if rng.bool() { Draft::after(&current) } else { Draft::from(current) };
+        (0..[0, 1, 3, sizes.names / 30][rng.usize(..4)]).for_each(|_| model.edit(&mut draft, &mut rng, sizes));
+        let edits;
+        (current, edits) = draft.finish();
+        let mut replayed = Draft::from(follower);
+        replayed.replay(&edits).unwrap();
+        follower = replayed.finish().0;
+        assert_eq!(drained(&follower_account), follower.node_bytes());
+        if round % 40 == 39 {
+            old_versions.push((current.clone(), model.clone()));
+            let copy = copy_of(&current, [0, 300, 1 << 20][rng.usize(..3)], &account);
+            assert_eq!((&copy, copy.member_bytes()), (&current, current.member_bytes()));
+            assert_eq!((&follower, follower.member_bytes()), (&current, current.member_bytes()));
+            assert!(!current.is_packed() || Model::packed_names(&copy) == Model::packed_names(&current));
+        }
+    }
+    old_versions.into_iter().for_each(|(version, model)| model.check(&version, &mut rng));
+    assert_eq!(drained(&account), current.node_bytes());
+    drop(current);
+    assert_eq!(drained(&account), 0);
+}
+
+fn run_all_sizes(kind: Kind) {
+    let rounds = if std::env::var_os("KVD_TEST_FULL").is_some() { 20 } else { 2 };
+    SIZES.into_iter().cycle().zip(0..rounds * SIZES.len() as u64).for_each(|(sizes, seed)| run(kind, seed, sizes));
+}
+
+#[test]
+fn hashes_match_the_model() {
+    run_all_sizes(Kind::Hash);
+}
+
+#[test]
+fn sets_match_the_model() {
+    run_all_sizes(Kind::Set);
+}
+
+#[test]
+fn sorted_sets_match_the_model() {
+    run_all_sizes(Kind::SortedSet);
+}
+
+#[test]
+fn lists_match_the_model() {
+    run_all_sizes(Kind::List);
+}
+
+#[test]
+fn streams_match_the_model() {
+    run_all_sizes(Kind::Stream);
+}
+
+#[test]
+fn paged_strings_match_the_model() {
+    run_all_sizes(Kind::PagedString);
+}
+
+#[test]
+fn a_scan_finds_every_lasting_member_while_others_change_and_the_store_is_replaced() {
+    let (account, name) = (MemoryAccount::default(), |number: u32| number.to_string().into_bytes());
+    let mut set = build(Kind::Set, &account, |draft| (0..2_000).for_each(|number| _ = draft.put(&name(number), b"")));
+    let (mut rng, mut found, mut cursor) = (Rng::with_seed(1), Vec::new(), 0);
+    loop {
+        let ranks;
+        (ranks, cursor) = set.scan(cursor, 100);
+        let mut pairs = set.members(ranks);
+        while let Some((name, _)) = pairs.next_pair() {
+            found.push(name.to_vec());
+        }
+        if cursor == 0 {
+            break;
+        }
+        let mut draft = Draft::from(copy_of(&set, 1_000, &account));
+        for _ in 0..200 {
+            draft.remove(&name(rng.u32(1_000..4_000)));
+            draft.put(&name(rng.u32(1_000..4_000)), b"");
+        }
+        set = draft.finish().0;
+    }
+    found.sort();
+    assert!(
+        found.is_sorted_by(|one, next| one < next) && (0..1_000).all(|own| found.binary_search(&name(own)).is_ok())
+    );
+    assert_eq!(set.scan(u64::MAX, 10), (set.len()..set.len(), 0));
+}

@@ -1,0 +1,65 @@
+//! A reference-counted allocation with a header and a variable number of bytes.
+
+use triomphe::{Arc, ThinArc};
+
+static ZEROS: [u8; 4_096] = [0; _];
+
+/// A shared header and byte string in one allocation. The handle has the size of one pointer.
+pub struct Buffer<H>(ThinArc<H, u8>);
+
+impl<H> Clone for Buffer<H> {
+    #[inline]
+    fn clone(&self) -> Buffer<H> {
+        Buffer(self.0.clone())
+    }
+}
+
+impl<H> Buffer<H> {
+    /// Returns the size of an allocation with `len` bytes, including its reference count, length and header.
+    pub const fn size_for(len: usize) -> usize {
+        (2 * size_of::<usize>() + size_of::<H>() + len).next_multiple_of(size_of::<usize>())
+    }
+
+    #[inline]
+    pub fn new(header: H, bytes: &[u8]) -> Buffer<H> {
+        Buffer(ThinArc::from_header_and_slice(header, bytes))
+    }
+
+    /// Allocates `len` zeros, and lets `fill` overwrite them.
+    #[inline]
+    pub fn filled(header: H, len: usize, fill: impl FnOnce(&mut [u8])) -> Buffer<H> {
+        let mut buffer = match ZEROS.get(..len) {
+            Some(zeros) => Buffer::new(header, zeros),
+            None => Buffer(ThinArc::from_header_and_iter(header, std::iter::repeat_n(0, len))),
+        };
+        buffer.change_bytes(fill);
+        buffer
+    }
+
+    #[inline]
+    pub fn header(&self) -> &H {
+        &self.0.header.header
+    }
+
+    #[inline]
+    pub fn bytes(&self) -> &[u8] {
+        &self.0.slice
+    }
+
+    #[inline]
+    pub fn is_shared(&self) -> bool {
+        ThinArc::strong_count(&self.0) > 1
+    }
+
+    /// Changes the header in place. Panics if the buffer is shared.
+    #[inline]
+    pub fn change_header<R>(&mut self, change: impl FnOnce(&mut H) -> R) -> R {
+        self.0.with_arc_mut(|arc| change(Arc::get_mut(arc).expect("the buffer has one owner").header_mut()))
+    }
+
+    /// Changes the bytes in place. Panics if the buffer is shared.
+    #[inline]
+    pub fn change_bytes(&mut self, change: impl FnOnce(&mut [u8])) {
+        self.0.with_arc_mut(|arc| change(Arc::get_mut(arc).expect("the buffer has one owner").slice_mut()));
+    }
+}

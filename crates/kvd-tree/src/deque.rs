@@ -1,0 +1,148 @@
+//! A tree whose first and last leaves are stored beside it, so that most edits at its ends copy one leaf and no path.
+
+use std::ops::Range;
+
+use crate::{Cursor, Direction, Disposal, End, Position, Tree};
+
+const FRONT: usize = 0;
+const BODY: usize = 1;
+const BACK: usize = 2;
+
+/// A sequence of values or a sorted map, like a [`Tree`], that is optimised for edits at both ends.
+#[derive(Clone, Default)]
+pub struct Deque {
+    /// Three trees, whose concatenation is the content. The outer ones have at most one leaf, and any of them can be empty.
+    parts: [Tree; 3],
+}
+
+impl Deque {
+    pub const fn new() -> Deque {
+        Deque { parts: [const { Tree::new() }; _] }
+    }
+
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.parts.iter().map(Tree::len).sum()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.parts.iter().all(Tree::is_empty)
+    }
+
+    /// Returns the size of all nodes in bytes, including nodes that are shared with clones.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.parts.iter().map(Tree::bytes).sum()
+    }
+
+    /// Returns the total length of all keys and values.
+    #[inline]
+    pub fn pair_bytes(&self) -> usize {
+        self.parts.iter().map(Tree::pair_bytes).sum()
+    }
+
+    pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
+        self.parts.iter().rev().find_map(|part| part.get(key))
+    }
+
+    /// Returns the number of keys that are less than `key`.
+    pub fn rank(&self, key: &[u8]) -> usize {
+        match self.parts[BACK].rank(key) {
+            0 => self.parts[FRONT].rank(key) + self.parts[BODY].rank(key),
+            rank => self.parts[FRONT].len() + self.parts[BODY].len() + rank,
+        }
+    }
+
+    /// Returns a cursor over a range of ranks. Ranks past the end are ignored.
+    #[inline]
+    pub fn range(&self, ranks: Range<usize>, direction: Direction) -> Cursor<'_> {
+        Cursor::new(&self.parts, ranks, direction)
+    }
+
+    /// Adds or replaces a pair. Returns whether that changed anything.
+    pub fn put(&mut self, key: &[u8], value: &[u8]) -> bool {
+        let (part, (position, old)) = self.locate(key);
+        if old == Some(value) {
+            return false;
+        }
+        self.parts[part].put_at(&position, key, value);
+        self.spill(part);
+        true
+    }
+
+    /// Overwrites a part of a value, which is first padded with zeros up to `offset`. A missing value counts as empty.
+    pub fn write(&mut self, key: &[u8], offset: usize, bytes: &[u8]) {
+        let (part, (position, _)) = self.locate(key);
+        self.parts[part].write_at(&position, key, offset, bytes);
+        self.spill(part);
+    }
+
+    /// Returns the part that has `key` or should get it, and the key's position and value in that part.
+    #[inline]
+    fn locate(&self, key: &[u8]) -> (usize, (Position, Option<&[u8]>)) {
+        let in_back = self.parts[BACK].locate(key);
+        if in_back.0.is_before_leaf()
+            && let Some(part) = (FRONT..BACK).find(|part| self.parts[*part].rank(key) < self.parts[*part].len())
+        {
+            return (part, self.parts[part].locate(key));
+        }
+        (BACK, in_back)
+    }
+
+    /// Removes a pair. Returns whether it existed.
+    pub fn remove(&mut self, key: &[u8]) -> bool {
+        self.parts.iter_mut().any(|part| part.remove(key))
+    }
+
+    /// Inserts a value into a sequence without keys.
+    ///
+    /// # Panics
+    /// Panics if `rank` is greater than the length.
+    pub fn insert(&mut self, rank: usize, value: &[u8]) {
+        let body_start = self.parts[FRONT].len();
+        let back_start = body_start + self.parts[BODY].len();
+        let (part, start) = match rank {
+            _ if rank > 0 && rank >= back_start => (BACK, back_start),
+            _ if rank <= body_start => (FRONT, 0),
+            _ => (BODY, body_start),
+        };
+        self.parts[part].insert(rank - start, value);
+        self.spill(part);
+    }
+
+    /// Removes a range of ranks in logarithmic time, and gives the removed subtrees to `disposal`. Ranks past the end are ignored.
+    pub fn cut(&mut self, ranks: Range<usize>, disposal: &mut Disposal) {
+        let len = self.len();
+        let [front, body, back] = &mut self.parts;
+        if ranks.start == 0 && front.is_empty() && !body.is_empty() {
+            *front = body.pop_leaf(End::Front);
+        } else if ranks.end == len && back.is_empty() && !body.is_empty() {
+            *back = body.pop_leaf(End::Back);
+        }
+        let mut start = 0;
+        for part in &mut self.parts {
+            let len = part.len();
+            let own = ranks.start.saturating_sub(start)..ranks.end.saturating_sub(start).min(len);
+            if !own.is_empty() {
+                part.cut(own, disposal);
+            }
+            start += len;
+        }
+    }
+
+    /// Empties the deque, and gives its nodes to `disposal`.
+    #[inline]
+    pub fn release(&mut self, disposal: &mut Disposal) {
+        self.parts.iter_mut().for_each(|part| disposal.release(part));
+    }
+
+    /// Moves the inner leaves of an outer part that has been split to the body.
+    #[inline]
+    fn spill(&mut self, part: usize) {
+        while part != BODY && self.parts[part].has_branches() {
+            let (inner, outer) = if part == FRONT { (End::Back, End::Front) } else { (End::Front, End::Back) };
+            let leaf = self.parts[part].pop_leaf(inner);
+            self.parts[BODY].push_leaf(outer, leaf);
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Measures the memory that nodes allocate and free, and frees large trees in steps.
+//!
+//! Clones of a tree share nodes, and only the thread that drops the last reference knows that a node is freed. Each node
+//! therefore reports its allocation and its release to a thread-local counter, which [`measure`] reads.
+
+use std::cell::Cell;
+use std::mem;
+
+use triomphe::{Arc, UniqueArc};
+
+use crate::Tree;
+use crate::branch::Branch;
+use crate::node::Node;
+
+thread_local! {
+    static ALLOCATED_BYTES: Cell<isize> = const { Cell::new(0) };
+}
+
+/// Runs `work`, and also returns the size of the nodes that it allocated minus the size of those that it freed. The result
+/// excludes whatever a nested call has measured.
+#[inline]
+pub fn measure<R>(work: impl FnOnce() -> R) -> (R, isize) {
+    let outer = ALLOCATED_BYTES.replace(0);
+    let result = work();
+    (result, ALLOCATED_BYTES.replace(outer))
+}
+
+/// A field of a node that counts the node's size for as long as the node exists.
+pub(crate) struct Meter(u32);
+
+impl Meter {
+    /// Counts an allocation. A single allocation counts as at most 4 GiB.
+    #[inline]
+    pub(crate) fn new(bytes: usize) -> Meter {
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        ALLOCATED_BYTES.set(ALLOCATED_BYTES.get().wrapping_add_unsigned(bytes as usize));
+        Meter(bytes)
+    }
+
+    #[inline]
+    pub(crate) fn bytes(&self) -> usize {
+        self.0 as usize
+    }
+}
+
+impl Clone for Meter {
+    #[inline]
+    fn clone(&self) -> Meter {
+        Meter::new(self.bytes())
+    }
+}
+
+impl Drop for Meter {
+    #[inline]
+    fn drop(&mut self) {
+        ALLOCATED_BYTES.set(ALLOCATED_BYTES.get().wrapping_sub_unsigned(self.bytes()));
+    }
+}
+
+/// Frees a limited number of nodes, and collects the subtrees that exceed the limit.
+pub struct Disposal {
+    nodes_left: usize,
+    remaining: Vec<Tree>,
+}
+
+impl Disposal {
+    /// Creates a disposal that frees about `nodes` nodes. It can exceed that number by the leaves of one branch.
+    #[inline]
+    pub fn new(nodes: usize) -> Disposal {
+        Disposal { nodes_left: nodes, remaining: Vec::new() }
+    }
+
+    /// Returns whether the limit has been reached.
+    pub fn is_exhausted(&self) -> bool {
+        self.nodes_left == 0
+    }
+
+    /// Empties `tree`, and frees the nodes that no other tree shares.
+    #[inline]
+    pub fn release(&mut self, tree: &mut Tree) {
+        self.release_node(&mut tree.root);
+    }
+
+    /// Returns the subtrees that have not been freed.
+    #[inline]
+    pub fn into_remaining(self) -> Vec<Tree> {
+        self.remaining
+    }
+
+    #[inline]
+    pub(crate) fn release_node(&mut self, node: &mut Node) {
+        match mem::take(node) {
+            Node::Empty => {}
+            Node::Leaf(leaf) => {
+                if !leaf.is_shared() {
+                    self.nodes_left = self.nodes_left.saturating_sub(1);
+                }
+            }
+            Node::Branch(branch) => {
+                if let Some(branch) = Arc::into_unique(branch) {
+                    self.release_branch(branch);
+                }
+            }
+        }
+    }
+
+    #[inline(never)]
+    fn release_branch(&mut self, mut branch: UniqueArc<Branch>) {
+        if self.is_exhausted() {
+            return self.remaining.push(Tree { root: Node::Branch(branch.shareable()) });
+        }
+        self.nodes_left -= 1;
+        branch.children_mut().iter_mut().for_each(|child| self.release_node(child));
+    }
+}
+
+impl Tree {
+    /// Estimates the bytes that dropping the tree would free. It samples one path to see how many nodes are shared.
+    pub fn unshared_bytes_estimate(&self) -> usize {
+        let (mut bytes, mut node) = (self.bytes(), &self.root);
+        while let Node::Branch(branch) = node {
+            let mut unshared = branch.children().iter().filter(|child| !child.is_shared());
+            let Some(first) = unshared.next() else { return 0 };
+            bytes = bytes * (1 + unshared.count()) / branch.children().len();
+            node = first;
+        }
+        bytes
+    }
+}
