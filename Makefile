@@ -63,10 +63,11 @@ endef
 test: ## Test the product, with a tenth of each randomised test
 	$(call run-tests,,)
 
-# The large models of kvd-atomic need an optimised build, so only `make models` runs them.
+# The large models of kvd-atomic need an optimised build, so only `make models` runs them. Only `make test-commands` runs
+# the tests that need Redis.
 test-full: export KVD_TEST_FULL := 1
 test-full: ## Run all tests at full size, including the slow ones, the documentation's and the tools'
-	$(call run-tests,,--include-ignored --skip in_large_cases)
+	$(call run-tests,,--include-ignored --skip in_large_cases --skip against_redis)
 	$(CARGO) test --locked --doc
 	$(call run-tests,$(TOOLS),)
 	$(CARGO) test --locked $(TOOLS) --doc

@@ -3,6 +3,7 @@
 
 pub mod arguments;
 mod definition;
+pub mod double;
 pub mod glob;
 mod hashes;
 mod hyperloglog;

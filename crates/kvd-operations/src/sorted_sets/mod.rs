@@ -1,5 +1,37 @@
-//! Commands.
+//! The commands on sorted sets.
 
-use crate::Definition;
+mod algebra;
+mod interval;
+mod members;
+mod pops;
+mod ranges;
+mod samples;
+mod table;
 
-pub(crate) const COMMANDS: &[Definition] = &[];
+use kvd_types::{Answer, Item, Kind, Operands};
+
+pub(crate) use self::table::COMMANDS;
+
+/// Starts a reply of `count` members.
+fn start_members(answer: &mut Answer, count: usize, with_scores: bool) {
+    answer.push(if with_scores { Item::Pairs(count) } else { Item::Array(count) });
+}
+
+fn member(answer: &mut Answer, name: &[u8], score: f64, with_score: bool) {
+    answer.bytes(name);
+    if with_score {
+        answer.push(Item::Double(score));
+    }
+}
+
+/// Replaces the first key with these members, or deletes it if there are none. Replies with their number.
+fn store(operands: &mut Operands<'_>, members: Vec<(Vec<u8>, f64)>, event: &str, answer: &mut Answer) {
+    answer.count(members.len());
+    let draft = operands.replace(0, Kind::SortedSet);
+    for (name, score) in members {
+        draft.set_score(&name, score);
+    }
+    if !draft.is_empty() {
+        draft.notify(event);
+    }
+}

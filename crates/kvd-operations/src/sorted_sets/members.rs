@@ -1,0 +1,194 @@
+//! Commands that add, remove or look up members by name.
+
+use kvd_types::{Answer, Error, Item, Kind, Operands};
+
+use crate::arguments::{Arguments, SYNTAX, float, invalid, is, wrong_arity};
+
+#[derive(Default)]
+struct AddOptions {
+    only_new: bool,
+    only_existing: bool,
+    only_greater: bool,
+    only_less: bool,
+    counts_changes: bool,
+    increments: bool,
+}
+
+impl AddOptions {
+    /// Parses the leading options, and returns the scores and members that follow them.
+    fn parse<'a, 'b>(&mut self, mut rest: Arguments<'a, 'b>) -> Result<Arguments<'a, 'b>, Error> {
+        while let [option, after @ ..] = rest {
+            *match option {
+                _ if !option.first().is_some_and(u8::is_ascii_alphabetic) => break,
+                _ if is(option, "nx") => &mut self.only_new,
+                _ if is(option, "xx") => &mut self.only_existing,
+                _ if is(option, "gt") => &mut self.only_greater,
+                _ if is(option, "lt") => &mut self.only_less,
+                _ if is(option, "ch") => &mut self.counts_changes,
+                _ if is(option, "incr") => &mut self.increments,
+                _ => break,
+            } = true;
+            rest = after;
+        }
+        if rest.is_empty() || !rest.len().is_multiple_of(2) {
+            Err(SYNTAX)
+        } else if self.only_new && self.only_existing {
+            Err(invalid("ERR XX and NX options at the same time are not compatible"))
+        } else if u8::from(self.only_new) + u8::from(self.only_greater) + u8::from(self.only_less) > 1 {
+            Err(invalid("ERR GT, LT, and/or NX options at the same time are not compatible"))
+        } else if self.increments && rest.len() > 2 {
+            Err(invalid("ERR INCR option supports a single increment-element pair"))
+        } else {
+            Ok(rest)
+        }
+    }
+
+    fn needs_old_score(&self) -> bool {
+        self.only_new || self.only_existing || self.only_greater || self.only_less || self.increments
+    }
+
+    /// Returns the score to store, or `None` if the options rule out the change.
+    fn new_score(&self, old: Option<f64>, given: f64) -> Result<Option<f64>, Error> {
+        let Some(old) = old else { return Ok((!self.only_existing).then_some(given)) };
+        match if self.increments { old + given } else { given } {
+            _ if self.only_new => Ok(None),
+            new if new.is_nan() => Err(invalid("ERR resulting score is not a number (NaN)")),
+            new if self.only_greater && new <= old || self.only_less && new >= old => Ok(None),
+            new => Ok(Some(new)),
+        }
+    }
+}
+
+pub(super) fn zadd(
+    operands: &mut Operands<'_>,
+    arguments: Arguments<'_, '_>,
+    answer: &mut Answer,
+) -> Result<(), Error> {
+    add(operands, arguments, answer, AddOptions::default())
+}
+
+pub(super) fn zincrby(
+    operands: &mut Operands<'_>,
+    arguments: Arguments<'_, '_>,
+    answer: &mut Answer,
+) -> Result<(), Error> {
+    add(operands, arguments, answer, AddOptions { increments: true, ..AddOptions::default() })
+}
+
+fn add(
+    operands: &mut Operands<'_>,
+    arguments: Arguments<'_, '_>,
+    answer: &mut Answer,
+    mut options: AddOptions,
+) -> Result<(), Error> {
+    let (pairs, _) = options.parse(&arguments[2..])?.as_chunks();
+    // Redis reports an invalid score before a wrong type.
+    let first_error = |error| pairs.iter().find_map(|[score, _]| float(score).err()).unwrap_or(error);
+    let draft = operands.edit(0, Kind::SortedSet).map_err(first_error)?;
+    let (mut added, mut updated, mut last_score) = (0, 0, None);
+    for [score, member] in pairs {
+        let given = float(score)?;
+        last_score =
+            if options.needs_old_score() { options.new_score(draft.score(member), given)? } else { Some(given) };
+        if let Some(score) = last_score {
+            match draft.set_score(member, score) {
+                None => added += 1,
+                Some(old) => updated += usize::from(old != score),
+            }
+        }
+    }
+    if added + updated > 0 {
+        draft.notify(if options.increments { "zincr" } else { "zadd" });
+    }
+    if options.increments {
+        answer.push(last_score.map_or(Item::Null, Item::Double));
+    } else {
+        answer.count(if options.counts_changes { added + updated } else { added });
+    }
+    Ok(())
+}
+
+pub(super) fn zrem(
+    operands: &mut Operands<'_>,
+    arguments: Arguments<'_, '_>,
+    answer: &mut Answer,
+) -> Result<(), Error> {
+    let draft = operands.edit(0, Kind::SortedSet)?;
+    let removed = arguments[2..].iter().filter(|member| draft.remove(member)).count();
+    if removed > 0 {
+        draft.notify("zrem");
+    }
+    answer.count(removed);
+    Ok(())
+}
+
+pub(super) fn zcard(operands: &mut Operands<'_>, _: Arguments<'_, '_>, answer: &mut Answer) -> Result<(), Error> {
+    answer.count(operands.get(0, Kind::SortedSet)?.map_or(0, |set| set.len()));
+    Ok(())
+}
+
+pub(super) fn zscore(
+    operands: &mut Operands<'_>,
+    arguments: Arguments<'_, '_>,
+    answer: &mut Answer,
+) -> Result<(), Error> {
+    let set = operands.get(0, Kind::SortedSet)?;
+    for member in &arguments[2..] {
+        answer.push(set.and_then(|set| set.score(member)).map_or(Item::Null, Item::Double));
+    }
+    Ok(())
+}
+
+pub(super) fn zmscore(
+    operands: &mut Operands<'_>,
+    arguments: Arguments<'_, '_>,
+    answer: &mut Answer,
+) -> Result<(), Error> {
+    answer.push(Item::Array(arguments.len() - 2));
+    zscore(operands, arguments, answer)
+}
+
+pub(super) fn zrank(
+    operands: &mut Operands<'_>,
+    arguments: Arguments<'_, '_>,
+    answer: &mut Answer,
+) -> Result<(), Error> {
+    rank(operands, arguments, answer, false)
+}
+
+pub(super) fn zrevrank(
+    operands: &mut Operands<'_>,
+    arguments: Arguments<'_, '_>,
+    answer: &mut Answer,
+) -> Result<(), Error> {
+    rank(operands, arguments, answer, true)
+}
+
+fn rank(
+    operands: &Operands<'_>,
+    arguments: Arguments<'_, '_>,
+    answer: &mut Answer,
+    is_reversed: bool,
+) -> Result<(), Error> {
+    let with_score = match &arguments[3..] {
+        [] => false,
+        [option] if is(option, "withscore") => true,
+        [_] => return Err(SYNTAX),
+        _ => return Err(wrong_arity(&arguments[0])),
+    };
+    let member = &arguments[2];
+    let Some((set, score)) = operands.get(0, Kind::SortedSet)?.and_then(|set| Some((set, set.score(member)?))) else {
+        answer.push(if with_score { Item::NullArray } else { Item::Null });
+        return Ok(());
+    };
+    let rank = set.rank_by_score(score, member);
+    let rank = if is_reversed { set.len() - 1 - rank } else { rank };
+    if with_score {
+        answer.push(Item::Array(2));
+        answer.count(rank);
+        answer.push(Item::Double(score));
+    } else {
+        answer.count(rank);
+    }
+    Ok(())
+}

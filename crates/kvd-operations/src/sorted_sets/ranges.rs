@@ -1,0 +1,147 @@
+//! Commands that read, count, copy or remove an interval of members.
+
+use std::ops::Range;
+
+use kvd_types::collections::{Contents, Direction};
+use kvd_types::{Answer, Error, Item, Kind, Operands};
+
+use super::interval::{By, Interval};
+use super::{member, start_members, store};
+use crate::arguments::{Arguments, SYNTAX, integer, invalid, is};
+use crate::members::charge_bytes;
+
+/// The arguments of ZRANGE and its variants.
+struct Query<'a> {
+    interval: Interval<'a>,
+    direction: Direction,
+    offset: i64,
+    /// The maximum number of members. A negative number means no limit.
+    limit: i64,
+    with_scores: bool,
+}
+
+impl<'a> Query<'a> {
+    /// Parses the arguments that follow the source key. `variant` is what the name of a command like ZREVRANGE implies.
+    fn parse(arguments: Arguments<'a, '_>, variant: Option<(By, Direction)>, stores: bool) -> Result<Query<'a>, Error> {
+        let (mut by, mut direction) = variant.unzip();
+        let (mut offset, mut limit, mut with_scores) = (0, -1, false);
+        let mut rest = &arguments[2..];
+        while let Some(option) = rest.split_off_first() {
+            match rest {
+                _ if !stores && is(option, "withscores") => with_scores = true,
+                [first, count, after @ ..] if is(option, "limit") => {
+                    (offset, limit, rest) = (integer(first)?, integer(count)?, after)
+                }
+                _ if direction.is_none() && is(option, "rev") => direction = Some(Direction::Backward),
+                _ if by.is_none() && is(option, "bylex") => by = Some(By::Name),
+                _ if by.is_none() && is(option, "byscore") => by = Some(By::Score),
+                _ => return Err(SYNTAX),
+            }
+        }
+        let (by, direction) = (by.unwrap_or(By::Rank), direction.unwrap_or(Direction::Forward));
+        let (first, second) = (&arguments[0], &arguments[1]);
+        let interval = match (by, direction) {
+            (By::Rank, _) if limit != -1 => {
+                return Err(invalid(
+                    "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
+                ));
+            }
+            (By::Name, _) if with_scores => {
+                return Err(invalid("ERR syntax error, WITHSCORES not supported in combination with BYLEX"));
+            }
+            (By::Rank, _) | (_, Direction::Forward) => Interval::parse(by, first, second)?,
+            (_, Direction::Backward) => Interval::parse(by, second, first)?,
+        };
+        Ok(Query { interval, direction, offset, limit, with_scores })
+    }
+
+    fn ranks(&self, set: &Contents) -> Range<usize> {
+        let all = self.interval.ranks(set);
+        let skipped = usize::try_from(self.offset).unwrap_or(usize::MAX).min(all.len());
+        let len = usize::try_from(self.limit).unwrap_or(usize::MAX).min(all.len() - skipped);
+        match (&self.interval, self.direction) {
+            (Interval::Indexes(..), Direction::Forward) => all,
+            (Interval::Indexes(..), Direction::Backward) => set.len() - all.end..set.len() - all.start,
+            (Interval::Between(..), Direction::Forward) => all.start + skipped..all.start + skipped + len,
+            (Interval::Between(..), Direction::Backward) => all.end - skipped - len..all.end - skipped,
+        }
+    }
+}
+
+/// Runs ZRANGE, or the variant that has this kind of interval and this direction.
+pub(super) fn read(
+    operands: &Operands<'_>,
+    arguments: Arguments<'_, '_>,
+    answer: &mut Answer,
+    variant: Option<(By, Direction)>,
+) -> Result<(), Error> {
+    let query = Query::parse(&arguments[2..], variant, false)?;
+    let Some(set) = operands.get(0, Kind::SortedSet)? else {
+        answer.push(Item::Array(0));
+        return Ok(());
+    };
+    let ranks = query.ranks(set);
+    operands.charge(ranks.len())?;
+    start_members(answer, ranks.len(), query.with_scores);
+    let mut pairs = set.by_score(ranks, query.direction);
+    while let Some((name, score)) = pairs.next_pair() {
+        charge_bytes(operands, name.len())?;
+        member(answer, name, score, query.with_scores);
+    }
+    Ok(())
+}
+
+pub(super) fn zrangestore(
+    operands: &mut Operands<'_>,
+    arguments: Arguments<'_, '_>,
+    answer: &mut Answer,
+) -> Result<(), Error> {
+    let query = Query::parse(&arguments[3..], None, true)?;
+    let mut members = Vec::new();
+    if let Some(set) = operands.get(1, Kind::SortedSet)? {
+        let ranks = query.ranks(set);
+        operands.charge(ranks.len())?;
+        let mut pairs = set.by_score(ranks, Direction::Forward);
+        while let Some((name, score)) = pairs.next_pair() {
+            charge_bytes(operands, name.len())?;
+            members.push((name.to_vec(), score));
+        }
+    }
+    store(operands, members, "zrangestore", answer);
+    Ok(())
+}
+
+/// Runs ZCOUNT or ZLEXCOUNT.
+pub(super) fn count(
+    operands: &Operands<'_>,
+    arguments: Arguments<'_, '_>,
+    answer: &mut Answer,
+    by: By,
+) -> Result<(), Error> {
+    let interval = Interval::parse(by, &arguments[2], &arguments[3])?;
+    answer.count(operands.get(0, Kind::SortedSet)?.map_or(0, |set| interval.ranks(set).len()));
+    Ok(())
+}
+
+/// Runs ZREMRANGEBYRANK, ZREMRANGEBYSCORE or ZREMRANGEBYLEX.
+pub(super) fn remove(
+    operands: &mut Operands<'_>,
+    arguments: Arguments<'_, '_>,
+    answer: &mut Answer,
+    by: By,
+) -> Result<(), Error> {
+    let interval = Interval::parse(by, &arguments[2], &arguments[3])?;
+    let ranks = operands.get(0, Kind::SortedSet)?.map_or(0..0, |set| interval.ranks(set));
+    operands.charge(ranks.len())?;
+    answer.count(ranks.len());
+    if !ranks.is_empty() {
+        let draft = operands.edit(0, Kind::SortedSet)?;
+        draft.cut(ranks);
+        draft.notify(match by {
+            By::Rank => "zremrangebyrank",
+            By::Score => "zremrangebyscore",
+            By::Name => "zremrangebylex",
+        });
+    }
+    Ok(())
+}

@@ -1,0 +1,139 @@
+//! The subcommands of XGROUP.
+
+use kvd_types::collections::Contents;
+use kvd_types::collections::stream::{self, Group, Id};
+use kvd_types::{Answer, Error, Kind, Operands};
+
+use super::{check_name, ids, named_group, subcommand_syntax, touch_consumer};
+use crate::arguments::{Arguments, integer, invalid, is};
+
+fn existing<'o>(operands: &'o Operands<'_>) -> Result<&'o Contents, Error> {
+    operands.get(0, Kind::Stream)?.ok_or(invalid(
+        "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM \
+         option to create an empty stream automatically.",
+    ))
+}
+
+/// Returns whether the options include MKSTREAM, and the argument of ENTRIESREAD.
+fn options(arguments: Arguments<'_, '_>, allows_mkstream: bool) -> Result<(bool, Option<u64>), Error> {
+    let (mut has_mkstream, mut entries_read, mut rest) = (false, None, &arguments[5..]);
+    while let Some(option) = rest.split_off_first() {
+        match rest {
+            _ if allows_mkstream && is(option, "mkstream") => has_mkstream = true,
+            [count, after @ ..] if is(option, "entriesread") => match integer(count)? {
+                ..-1 => return Err(invalid("ERR value for ENTRIESREAD must be positive or -1")),
+                count => (entries_read, rest) = (count.try_into().ok(), after),
+            },
+            _ => return Err(subcommand_syntax(arguments)),
+        }
+    }
+    Ok((has_mkstream, entries_read))
+}
+
+pub(super) fn create(
+    operands: &mut Operands<'_>,
+    arguments: Arguments<'_, '_>,
+    answer: &mut Answer,
+) -> Result<(), Error> {
+    let (has_mkstream, entries_read) = options(arguments, true)?;
+    if !has_mkstream {
+        existing(operands)?;
+    }
+    let draft = operands.edit(0, Kind::Stream)?;
+    if arguments.len() > 8 {
+        return Err(subcommand_syntax(arguments));
+    }
+    let (name, id) = (&arguments[3], &arguments[4][..]);
+    let last_delivered_id = if id == b"$" { stream::header(draft)?.last_id } else { ids::explicit(id)? };
+    if stream::group(draft, name)?.is_some() {
+        return Err(invalid("BUSYGROUP Consumer Group name already exists"));
+    }
+    check_name("group", name)?;
+    stream::put_group(draft, name, Group { last_delivered_id, entries_read });
+    draft.notify("xgroup-create");
+    answer.ok();
+    Ok(())
+}
+
+pub(super) fn set_id(
+    operands: &mut Operands<'_>,
+    arguments: Arguments<'_, '_>,
+    answer: &mut Answer,
+) -> Result<(), Error> {
+    let (_, entries_read) = options(arguments, false)?;
+    named_group(existing(operands)?, arguments)?;
+    if arguments.len() > 7 {
+        return Err(subcommand_syntax(arguments));
+    }
+    let (draft, id) = (operands.edit(0, Kind::Stream)?, &arguments[4][..]);
+    let last_delivered_id = if id == b"$" { stream::header(draft)?.last_id } else { ids::explicit_or_extreme(id, 0)? };
+    stream::put_group(draft, &arguments[3], Group { last_delivered_id, entries_read });
+    draft.notify("xgroup-setid");
+    answer.ok();
+    Ok(())
+}
+
+pub(super) fn destroy(
+    operands: &mut Operands<'_>,
+    arguments: Arguments<'_, '_>,
+    answer: &mut Answer,
+) -> Result<(), Error> {
+    let (contents, group) = (existing(operands)?, &arguments[3]);
+    let exists = stream::group(contents, group)?.is_some();
+    if exists {
+        let consumers = stream::consumers(contents, group);
+        operands.charge(consumers.len())?;
+        for (consumer, _) in consumers.collect::<Result<Vec<_>, _>>()? {
+            remove_consumer(operands, group, &consumer)?;
+        }
+        let draft = operands.edit(0, Kind::Stream)?;
+        stream::remove_group(draft, group);
+        draft.notify("xgroup-destroy");
+    }
+    answer.count(exists.into());
+    Ok(())
+}
+
+pub(super) fn create_consumer(
+    operands: &mut Operands<'_>,
+    arguments: Arguments<'_, '_>,
+    answer: &mut Answer,
+) -> Result<(), Error> {
+    let (contents, group, consumer, now_ms) = (existing(operands)?, &arguments[3], &arguments[4], operands.now_ms());
+    named_group(contents, arguments)?;
+    let is_new = stream::consumer(contents, group, consumer)?.is_none();
+    if is_new {
+        touch_consumer(operands.edit(0, Kind::Stream)?, group, consumer, now_ms, false)?;
+    }
+    answer.count(is_new.into());
+    Ok(())
+}
+
+pub(super) fn delete_consumer(
+    operands: &mut Operands<'_>,
+    arguments: Arguments<'_, '_>,
+    answer: &mut Answer,
+) -> Result<(), Error> {
+    let (contents, group, consumer) = (existing(operands)?, &arguments[3], &arguments[4]);
+    named_group(contents, arguments)?;
+    let mut pending_count = 0;
+    if stream::consumer(contents, group, consumer)?.is_some() {
+        pending_count = remove_consumer(operands, group, consumer)?;
+        operands.edit(0, Kind::Stream)?.notify("xgroup-delconsumer");
+    }
+    answer.count(pending_count);
+    Ok(())
+}
+
+/// Removes a consumer and its pending entries, and returns their number.
+fn remove_consumer(operands: &mut Operands<'_>, group: &[u8], consumer: &[u8]) -> Result<usize, Error> {
+    let pending = stream::pending_entries(existing(operands)?, group, Some(consumer), Id::MIN, Id::MAX);
+    operands.charge(pending.len())?;
+    let ids = pending.map(|pending| Ok(pending?.id)).collect::<Result<Vec<_>, Error>>()?;
+    let draft = operands.edit(0, Kind::Stream)?;
+    for id in &ids {
+        stream::remove_pending(draft, group, *id)?;
+    }
+    stream::remove_consumer(draft, group, consumer);
+    Ok(ids.len())
+}

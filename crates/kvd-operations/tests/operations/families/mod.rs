@@ -1,0 +1,66 @@
+//! Describes how to generate the requests of each family of commands, and how to compare their replies.
+
+mod sorted_sets;
+mod streams;
+
+use crate::generator::Random;
+use crate::reply::Reply;
+use crate::{Request, Target};
+
+pub(crate) const FAMILIES: &[Family] = &[sorted_sets::FAMILY, streams::FAMILY];
+
+pub(crate) struct Family {
+    pub(crate) name: &'static str,
+    /// The templates of requests, each with its relative frequency. [`crate::generator`] describes their syntax.
+    pub(crate) templates: &'static [(usize, &'static str)],
+    /// Returns a random argument for a placeholder of this family.
+    pub(crate) argument: fn(&str, &mut Random) -> Option<String>,
+    /// Returns whether Redis defines the result of a request, given its current data. Other requests are skipped.
+    pub(crate) is_defined: fn(&Request, &mut dyn Target) -> bool,
+    /// Removes the permitted differences from two successful replies, which must then be equal.
+    pub(crate) reconcile: fn(&mut Exchange<'_>),
+}
+
+/// A request that kvd and Redis have both executed.
+pub(crate) struct Exchange<'a> {
+    pub(crate) request: &'a Request,
+    pub(crate) kvd: Side<'a>,
+    pub(crate) redis: Side<'a>,
+}
+
+pub(crate) struct Side<'a> {
+    pub(crate) reply: Reply,
+    /// The request's keyspace notifications, as `key event`.
+    pub(crate) events: Vec<String>,
+    /// The target accepts further requests, such as those that make the data equal again after a random choice.
+    pub(crate) target: &'a mut dyn Target,
+}
+
+impl Exchange<'_> {
+    /// Changes both replies in the same way.
+    pub(crate) fn normalize(&mut self, change: impl Fn(&mut Reply)) {
+        change(&mut self.kvd.reply);
+        change(&mut self.redis.reply);
+    }
+
+    /// Continues HSCAN, SSCAN or ZSCAN to the end, and replaces each reply with the sorted members. A member has `width` items.
+    pub(crate) fn complete_scans(&mut self, width: usize) {
+        for side in [&mut self.kvd, &mut self.redis] {
+            let (mut request, mut members) = (self.request.clone(), Vec::new());
+            // Each server has its own cursors, so a scan that starts elsewhere is not comparable.
+            request[2] = b"0".to_vec();
+            loop {
+                let mut reply = side.target.call(&request);
+                let [Reply::Bytes(cursor), page] = reply.items() else { panic!("a scan returns {reply}") };
+                members.extend(page.items().chunks(width).map(<[Reply]>::to_vec));
+                request[2] = cursor.clone();
+                if cursor == b"0" {
+                    break;
+                }
+            }
+            members.sort();
+            members.dedup();
+            side.reply = Reply::Array(members.concat());
+        }
+    }
+}
