@@ -1,6 +1,6 @@
 # Long tests, model checkers, fault tests and tests with third-party clients.
 
-.PHONY: check-python test-clients test-monitoring test-libraries test-cluster-clients models loom shuttle crash asan valgrind trial-builds cluster-faults cluster-faults-all cluster-upgrade tree
+.PHONY: check-python test-clients test-commands test-monitoring test-libraries test-cluster-clients models loom shuttle crash asan valgrind trial-builds cluster-faults cluster-faults-all cluster-upgrade tree
 
 # The Python files that have type annotations. Add every new file here.
 TYPED_PYTHON := bench/listing.py bench/peers.py dist/monitoring/test.py
@@ -18,6 +18,19 @@ check-python: $(LINTERS)/bin/mypy ## Check the typed Python files with ruff and 
 test-clients: ## Test with redis-cli, redis-py, three libraries, redis-benchmark, curl and openssl; installs them
 	$(CARGO) build --locked --bins --tests
 	$(CARGO) --locked xtask test-clients --bin-dir $(TARGET_DIR)/debug
+
+# Later versions of Redis add fields to some replies, so the reference is 7.4. Set REDIS_SERVER to use a build of your own.
+REDIS_74 := $(abspath $(TARGET_DIR)/peers/redis-7.4)
+REDIS_SERVER ?= $(REDIS_74)/bin/redis-server
+
+$(REDIS_74)/bin/redis-server:
+	@command -v micromamba >/dev/null || { echo "micromamba is missing: install it, or set REDIS_SERVER to the path of Redis 7.4"; exit 1; }
+	micromamba create --quiet --yes --prefix $(REDIS_74) --channel conda-forge 'redis-server=7.4.7'
+
+test-commands: $(REDIS_SERVER) ## Compare random commands on collections with Redis 7.4 (more with SEEDS=0..100); installs Redis
+	$(CARGO) build --locked --bins --tests
+	REDIS_SERVER=$(abspath $(REDIS_SERVER)) KVD=$(abspath $(TARGET_DIR)/debug/kvd) \
+		$(CARGO) test --locked --test operations -- --ignored against_redis
 
 test-monitoring: has-python3 ## Test the metrics, alert rules and dashboard with promtool and Prometheus; downloads them
 	$(CARGO) build --locked --bins --tests

@@ -6,6 +6,7 @@
 //! | `[a \| b]` | one of the alternatives, or nothing |
 //! | `{a b}` | one to three repetitions |
 //! | `{{a b}}` | enough repetitions to fill much of a collection |
+//! | `MANY` at the start | enough requests to fill much of a collection |
 //! | `<name>` | a random argument from the family's `argument` function, or else from [`Random::argument`] |
 
 use fastrand::Rng;
@@ -30,7 +31,7 @@ const TYPED_KEYS: [&str; 6] = ["string", "hash", "set", "list", "zset", "stream"
 
 /// The numbers of distinct members in successive rounds. The packed form has up to 128.
 const SIZES: [usize; 4] = [5, 20, 150, 600];
-const REQUESTS_PER_ROUND: usize = 500;
+const TEMPLATES_PER_ROUND: usize = 500;
 
 const ODD_ARGUMENTS: [&str; 18] = [
     "",
@@ -57,7 +58,7 @@ pub(crate) struct Random {
     pub(crate) rng: Rng,
     /// The number of distinct members in this round.
     pub(crate) size: usize,
-    /// The number of requests so far in this round.
+    /// The number of templates used so far in this round.
     pub(crate) step: usize,
     /// Whether some members are long, so that a few of them exceed the packed form.
     has_long_members: bool,
@@ -107,16 +108,23 @@ pub(crate) fn round(family: &Family, seed: u64) -> Vec<Request> {
         .filter(|token| token.starts_with(char::is_uppercase))
         .collect();
     let mut requests = SETUP.map(words).to_vec();
-    for step in 0..REQUESTS_PER_ROUND {
+    for step in 0..TEMPLATES_PER_ROUND {
         random.step = step;
-        let mut request = Request::new();
-        expand(&templates[random.rng.usize(..templates.len())], family, &mut random, &mut request);
-        if let Some(definition) = definition(&request) {
-            while random.one_in(6) {
-                damage(&mut request, definition.name.split('|').count(), &keywords, &mut random);
+        let template = &templates[random.rng.usize(..templates.len())][..];
+        let (template, count) = match template {
+            [first, rest @ ..] if first == "MANY" => (rest, random.rng.usize(1..=size / 3)),
+            _ => (template, 1),
+        };
+        for _ in 0..count {
+            let mut request = Request::new();
+            expand(template, family, &mut random, &mut request);
+            if let Some(definition) = definition(&request) {
+                while count == 1 && random.one_in(6) {
+                    damage(&mut request, definition.name.split('|').count(), &keywords, &mut random);
+                }
             }
+            requests.push(request);
         }
-        requests.push(request);
     }
     requests
 }

@@ -7,7 +7,7 @@ use crate::generator::Random;
 use crate::reply::Reply;
 use crate::{Request, Target};
 
-pub(crate) const FAMILIES: &[Family] = &[sorted_sets::FAMILY, streams::FAMILY];
+pub(crate) const FAMILIES: &[Family] = &[sorted_sets::FAMILY, streams::FAMILY, streams::GROUPS];
 
 pub(crate) struct Family {
     pub(crate) name: &'static str,

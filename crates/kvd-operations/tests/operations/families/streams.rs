@@ -8,12 +8,16 @@ use crate::{Request, Target, has_word, name_of};
 
 pub(super) const FAMILY: Family = Family { name: "streams", templates: TEMPLATES, argument, is_defined, reconcile };
 
+/// Keeps one group busy on one stream, which reaches the states that need many successful commands.
+pub(super) const GROUPS: Family = Family { name: "groups", templates: GROUP_TEMPLATES, ..FAMILY };
+
 /// Times are compared in this unit, which is much longer than a round.
 const TIME_UNIT_MS: i64 = 10_000_000;
 
 const TEMPLATES: &[(usize, &str)] = &[
     (1, "(DEL <key> | XLEN <key> | XLEN <key> | XLEN <key>)"),
-    (40, "XADD <key> <new> {<member> <member>}"),
+    (1, "MANY XADD k0 <new> f <member>"),
+    (30, "XADD <key> <new> {<member> <member>}"),
     (
         4,
         "XADD <key> [NOMKSTREAM] [MAXLEN [=] <length> | MINID [=] <id> | MAXLEN ~ <length> [LIMIT <count>]] (<new>|<id>) f v",
@@ -44,17 +48,34 @@ const TEMPLATES: &[(usize, &str)] = &[
     (2, "XINFO CONSUMERS <key> <group>"),
 ];
 
+const GROUP_TEMPLATES: &[(usize, &str)] = &[
+    (1, "MANY XADD k0 <time> f v"),
+    (20, "XADD k0 <time> f v"),
+    (5, "XGROUP CREATE k0 <group> (0|$|<recent>) MKSTREAM"),
+    (2, "XGROUP SETID k0 g (0|$|<recent>) [ENTRIESREAD <length>]"),
+    (2, "XTRIM k0 (MAXLEN <length> | MINID <recent>)"),
+    (4, "XDEL k0 <recent>"),
+    (15, "XREADGROUP GROUP <group> <consumer> (COUNT 1 | COUNT <count>) STREAMS k0 (>|>|>|<recent>)"),
+    (4, "XACK k0 g {<recent>}"),
+    (5, "XCLAIM k0 g <consumer> <idle-min> {<recent>} [IDLE <idle>] [FORCE] [JUSTID]"),
+    (4, "XAUTOCLAIM k0 g <consumer> <idle-min> (0|<recent>) COUNT <count> [JUSTID]"),
+    (3, "XPENDING k0 g [- + <count> [<consumer>]]"),
+    (1, "XGROUP DELCONSUMER k0 g <consumer>"),
+    (20, "XINFO GROUPS k0"),
+];
+
 fn argument(name: &str, random: &mut Random) -> Option<String> {
     // The time advances slowly in rounds with few members, so that random IDs often exist.
     let time = 1 + random.step / (200 / random.size).max(5);
     Some(match name {
         // In large rounds, most entries go to one stream.
         "key" if random.size > 100 && !random.one_in(8) => "k0".to_owned(),
-        "new" if random.one_in(300) => {
+        "new" if random.one_in(3_000) => {
             random.pick(&["18446744073709551615-18446744073709551614", "900-18446744073709551615"])
         }
         "new" if random.one_in(8) => format!("{time}{}", random.pick(&["", "-3"])),
-        "new" => format!("{time}-*"),
+        "new" | "time" => format!("{time}-*"),
+        "recent" => format!("{}-{}", time.saturating_sub(random.rng.usize(..3)), random.rng.usize(..4)),
         "id" if random.one_in(50) => {
             random.pick(&["0", "0-1", "18446744073709551615", "18446744073709551615-18446744073709551615"])
         }
