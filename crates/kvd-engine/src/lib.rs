@@ -150,6 +150,7 @@
 //! epoch.
 
 mod awaited;
+mod blocked;
 mod command;
 mod commit;
 mod config;
@@ -168,6 +169,7 @@ mod sync;
 mod txn;
 
 pub use awaited::{Awaited, Waiter};
+pub use blocked::BlockedClient;
 pub use command::read::Found;
 pub use commit::apply::NotApplied;
 pub use commit::change_feed::{Change, NotRetained};

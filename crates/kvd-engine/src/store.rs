@@ -8,6 +8,7 @@ use kvd_types::{Database, Databases, Epoch, Error, Key, Limits, Now, Reply, Revi
 use siphasher::sip::SipHasher13;
 
 use crate::awaited::Awaited;
+use crate::blocked::BlockedClients;
 use crate::command::allowance::Allowance;
 use crate::command::list_cache::ListCache;
 use crate::command::moment::Moment;
@@ -44,6 +45,7 @@ pub(crate) struct Store {
     pub(crate) collector: Arc<Collector>,
     /// The memory of all versions of collections.
     pub(crate) account: MemoryAccount,
+    pub(crate) blocked: Arc<BlockedClients>,
     pub(crate) settling: GcQueue,
     pub(crate) history: History,
     pub(crate) epoch: Epoch,
@@ -211,6 +213,7 @@ impl Engine {
             sequencer: Sequencer::new(config.visibility, config.history, config.transactions_max, config.journal),
             collector: Collector::new(),
             account: MemoryAccount::default(),
+            blocked: Arc::default(),
             settling: GcQueue::default(),
             history: History::new(config.history > 0 && config.history_loaded, config.history_deleted_max),
             epoch: config.epoch,

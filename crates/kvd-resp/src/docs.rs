@@ -92,6 +92,12 @@ fn categories(record: &CommandSpec) -> Vec<&'static str> {
         Group::Transactions => "@transaction",
         Group::Bitmap => "@bitmap",
         Group::Scripting => "@scripting",
+        Group::Hash => "@hash",
+        Group::Set => "@set",
+        Group::List => "@list",
+        Group::SortedSet => "@sortedset",
+        Group::Stream => "@stream",
+        Group::HyperLogLog => "@hyperloglog",
     };
     let is_admin = record.group == Group::Server;
     [
@@ -101,6 +107,7 @@ fn categories(record: &CommandSpec) -> Vec<&'static str> {
         (has(Flags::ADMIN), "@dangerous"),
         (has(Flags::FAST), "@fast"),
         (!has(Flags::FAST), "@slow"),
+        (has(Flags::BLOCKING), "@blocking"),
     ]
     .into_iter()
     .filter(|(is_in, _)| *is_in)
@@ -112,7 +119,7 @@ fn categories(record: &CommandSpec) -> Vec<&'static str> {
 fn key_specification(output: &mut Output, record: &CommandSpec) {
     let KeyArguments { first, last, step } = record.keys;
     let is_script = record.flags.has(Flags::MOVABLE_KEYS);
-    if first == 0 && !is_script {
+    if !record.has_keys() {
         return output.array(0);
     }
     output.array(1);
@@ -121,6 +128,15 @@ fn key_specification(output: &mut Output, record: &CommandSpec) {
     let may_write = record.flags.has(Flags::WRITE) || is_script && !record.flags.has(Flags::READ);
     let flags: &[&str] = if may_write { &["RW", "update"] } else { &["RO", "access"] };
     simple_set(output, flags);
+    if record.flags.has(Flags::COMPUTED_KEYS) {
+        // This type tells clients to call COMMAND GETKEYS.
+        for step in ["begin_search", "find_keys"] {
+            output.bulk(step.as_bytes());
+            pair(output, "type", "unknown");
+            output.map(0);
+        }
+        return;
+    }
     output.bulk(b"begin_search");
     pair(output, "type", "index");
     numbers(output, &[("index", if is_script { 2 } else { first - i8::from(record.keys.is_counted()) })]);

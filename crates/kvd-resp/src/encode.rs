@@ -3,9 +3,10 @@
 use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
+use kvd_types::{Answer, Item};
 use kvd_wire::output;
 
-use crate::number;
+use crate::{double, number};
 
 /// Values of at least this many bytes are passed to the socket by reference instead of being copied.
 const SHARED_BYTES: usize = 16 << 10;
@@ -251,6 +252,55 @@ impl Output {
             Protocol::Resp3 => self.number(b'%', len),
         }
     }
+
+    /// Writes a floating-point number. RESP2 uses a bulk string instead.
+    pub fn double(&mut self, number: f64) {
+        double::format(number, |text| match self.protocol {
+            Protocol::Resp2 => self.bulk(text),
+            Protocol::Resp3 => self.line(b',', text),
+        });
+    }
+
+    /// Writes the result of an operation.
+    pub fn answer(&mut self, answer: &Answer) {
+        self.items(&mut answer.items(), 1);
+    }
+
+    /// Writes the next `count` items with their contents.
+    fn items<'a>(&mut self, items: &mut impl Iterator<Item = Item<'a>>, mut count: usize) {
+        while count > 0
+            && let Some(item) = items.next()
+        {
+            count -= 1;
+            match (item, self.protocol) {
+                (Item::Bytes(bytes), _) => self.bulk(bytes),
+                (Item::Integer(number), _) => self.integer(number),
+                (Item::Double(number), _) => self.double(number),
+                (Item::Status(text), _) => self.simple(text),
+                (Item::Null, _) => self.null(),
+                (Item::NullArray, _) => self.null_array(),
+                (Item::Array(len), _) => {
+                    self.array(len);
+                    count += len;
+                }
+                (Item::Set(len), _) => {
+                    self.set(len);
+                    count += len;
+                }
+                (Item::Map(len), _) | (Item::Pairs(len), Protocol::Resp2) | (Item::NestedMap(len), Protocol::Resp3) => {
+                    self.map(len);
+                    count += 2 * len;
+                }
+                (Item::Pairs(len), Protocol::Resp3) | (Item::NestedMap(len), Protocol::Resp2) => {
+                    self.array(len);
+                    for _ in 0..len {
+                        self.array(2);
+                        self.items(items, 2);
+                    }
+                }
+            }
+        }
+    }
 }
 
 #[cfg(test)]
@@ -286,6 +336,21 @@ mod tests {
         let resp3 = format!("{same}_\r\n_\r\n*1\r\n~2\r\n%3\r\n=6\r\ntxt:hi\r\n");
         assert_eq!(write(Protocol::Resp2), resp2.as_bytes());
         assert_eq!(write(Protocol::Resp3), resp3.as_bytes());
+    }
+
+    #[test]
+    fn pairs_and_maps_are_nested_as_the_protocol_requires() {
+        let mut answer = Answer::default();
+        let items = [Item::NestedMap(1), Item::Bytes(b"k"), Item::Array(2), Item::Pairs(1), Item::Null, Item::Double(0.5)];
+        items.into_iter().chain([Item::Map(1), Item::Status("OK"), Item::Set(0)]).for_each(|item| answer.push(item));
+        for (protocol, expected) in [
+            (Protocol::Resp2, "*1 *2 $1 k *2 *2 $-1 $3 0.5 *2 +OK *0 "),
+            (Protocol::Resp3, "%1 $1 k *2 *1 *2 _ ,0.5 %1 +OK ~0 "),
+        ] {
+            let mut output = Output::new(protocol);
+            output.answer(&answer);
+            assert_eq!(String::from_utf8(bytes(output)).unwrap().replace("\r\n", " "), expected);
+        }
     }
 
     #[test]

@@ -25,6 +25,7 @@ pub(crate) const NO_FREQUENCY: &str = "ERR An LFU maxmemory policy is not select
 const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
+pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 pub const LOADING: &str = "LOADING kvd is loading the dataset in memory";
 pub const EXEC_WITHOUT_MULTI: &str = "ERR EXEC without MULTI";
 pub const DISCARD_WITHOUT_MULTI: &str = "ERR DISCARD without MULTI";
@@ -132,6 +133,8 @@ pub fn never_fits(bytes: usize, most: usize) -> RespError {
 /// Converts a store error into an error reply.
 pub fn refusal(error: &Error) -> RespError {
     match error {
+        Error::WrongType => WRONG_TYPE.into(),
+        Error::Invalid(message) => message.clone(),
         Error::NotAnInteger => NOT_AN_INTEGER.into(),
         Error::NotANumber => NOT_A_FLOAT.into(),
         Error::Overflow => OVERFLOW.into(),

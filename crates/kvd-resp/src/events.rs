@@ -3,7 +3,8 @@
 use std::fmt::{self, Write as _};
 use std::str::FromStr;
 
-use kvd_types::{Effect, Key, Reason};
+use kvd_types::collections::{Edit, decode};
+use kvd_types::{Effect, Key, Kind, Reason};
 
 /// The prefix of all keyspace notification channels.
 pub const CHANNEL_PREFIX: &[u8] = b"__key";
@@ -34,24 +35,61 @@ impl Events {
     /// Calls `send` with the key, channel and message of each notification that `effect` triggers. `channel` is a
     /// scratch buffer.
     pub fn of(self, effect: &Effect<'_>, channel: &mut Vec<u8>, mut send: impl FnMut(&Key<'_>, &[u8], &[u8])) {
-        let (key, class, event) = match effect {
-            Effect::Put { key, .. } => (key, '$', "set"),
-            Effect::Delete { key, reason: Reason::Asked } => (key, 'g', "del"),
-            Effect::Delete { key, reason: Reason::Expired } => (key, 'x', "expired"),
-            Effect::Delete { key, reason: Reason::Evicted } => (key, 'e', "evicted"),
-            Effect::Patch { .. } | Effect::Clear(_) => return,
-        };
-        let (name, event) = (key.as_bytes(), event.as_bytes());
-        for (letter, kind, end, message) in [('K', b"space@", name, event), ('E', b"event@", event, name)] {
-            if self.has(letter) && self.has(class) {
-                let mut digits = itoa::Buffer::new();
-                channel.clear();
-                for part in [CHANNEL_PREFIX, kind, digits.format(key.database().number()).as_bytes(), b"__:", end] {
-                    channel.extend_from_slice(part);
+        let mut notify = |key: &Key<'_>, class, event: &str| {
+            let (name, event) = (key.as_bytes(), event.as_bytes());
+            for (letter, kind, end, message) in [('K', b"space@", name, event), ('E', b"event@", event, name)] {
+                if self.has(letter) && self.has(class) {
+                    let mut digits = itoa::Buffer::new();
+                    channel.clear();
+                    for part in [CHANNEL_PREFIX, kind, digits.format(key.database().number()).as_bytes(), b"__:", end] {
+                        channel.extend_from_slice(part);
+                    }
+                    send(key, channel, message);
                 }
-                send(key, channel, message);
             }
+        };
+        match effect {
+            Effect::Put { key, .. } | Effect::Patch { key, kind: Kind::PagedString, .. } => notify(key, '$', "set"),
+            Effect::Patch { key, kind, .. } if self.is_on() => {
+                of_patch(effect, |event| notify(key, class(*kind, event), event));
+            }
+            Effect::Delete { key, reason: Reason::Asked } => notify(key, 'g', "del"),
+            Effect::Delete { key, reason: Reason::Expired } => notify(key, 'x', "expired"),
+            Effect::Delete { key, reason: Reason::Evicted } => notify(key, 'e', "evicted"),
+            Effect::Patch { .. } | Effect::Clear(_) => {}
         }
+    }
+}
+
+/// Calls `see` with the name of each event of a patch. Other effects have none.
+pub fn of_patch(effect: &Effect<'_>, mut see: impl FnMut(&str)) {
+    let Effect::Patch { base, edits, expires_at_ms, .. } = effect else { return };
+    let mut has_events = false;
+    // The edits of a commit have been applied, so they are not damaged.
+    for edit in decode(edits).flatten() {
+        if let Edit::Event(event) = edit {
+            has_events = true;
+            see(event);
+        }
+    }
+    match base {
+        // A rename, copy, rollback or import has written the whole collection.
+        None if !has_events => see("restore"),
+        Some(_) if edits.is_empty() => see(if expires_at_ms.is_some() { "expire" } else { "persist" }),
+        _ => {}
+    }
+}
+
+/// Returns the flag letter that enables an event of a collection.
+fn class(kind: Kind, event: &str) -> char {
+    match kind {
+        _ if matches!(event, "restore" | "expire" | "persist" | "del") => 'g',
+        Kind::Hash => 'h',
+        Kind::Set => 's',
+        Kind::List => 'l',
+        Kind::SortedSet => 'z',
+        Kind::Stream => 't',
+        Kind::PagedString => '$',
     }
 }
 

@@ -1,7 +1,7 @@
 //! Converts store results into Redis replies. Each command selects its conversion with a [`ReplyFormat`].
 
 use bytes::Bytes;
-use kvd_types::{Entry, Error, Expiry, Now, RECORD_OVERHEAD_BYTES, Reply, Transferred};
+use kvd_types::{Entry, Error, Expiry, Kind, Now, RECORD_OVERHEAD_BYTES, Reply, Transferred};
 
 use crate::compare::digest;
 use crate::encode::Output;
@@ -74,6 +74,8 @@ pub enum ReplyFormat {
     RenamedIfAbsent,
     /// 1 if the key was copied or moved, and 0 otherwise.
     Copied,
+    /// The result of an operation on collections.
+    Answer,
 }
 
 impl ReplyFormat {
@@ -117,7 +119,10 @@ fn found(keys: usize, mut next: impl FnMut() -> Result<Reply, Error>) -> Result<
 fn previous(first: Result<Reply, Error>, second: Result<Reply, Error>) -> Result<Option<Entry>, Error> {
     match second {
         // A failed condition is not an error for SET with NX and GET. The reply is the existing value.
-        Ok(_) | Err(Error::PreconditionFailed { .. }) => Ok(entry_of(&first?).cloned()),
+        Ok(_) | Err(Error::PreconditionFailed { .. }) => match entry_of(&first?) {
+            Some(entry) if !is_string(entry) => Err(Error::WrongType),
+            entry => Ok(entry.cloned()),
+        },
         Err(error) => Err(error),
     }
 }
@@ -125,6 +130,15 @@ fn previous(first: Result<Reply, Error>, second: Result<Reply, Error>) -> Result
 fn tell(output: &mut Output, shape: ReplyFormat, now: Now, reply: Reply) {
     let entry = entry_of(&reply);
     match shape {
+        ReplyFormat::Value | ReplyFormat::Digest | ReplyFormat::Length | ReplyFormat::Range { .. }
+            if !entry.is_none_or(is_string) =>
+        {
+            output.error(error::WRONG_TYPE);
+        }
+        ReplyFormat::Answer => match &reply {
+            Reply::Answered { answer, .. } => output.answer(answer),
+            _ => unreachable!("an operation returns an answer"),
+        },
         ReplyFormat::Value | ReplyFormat::Float => value(output, entry),
         ReplyFormat::Values => values(output, &reply),
         ReplyFormat::Ok | ReplyFormat::Set => output.simple("OK"),
@@ -141,11 +155,12 @@ fn tell(output: &mut Output, shape: ReplyFormat, now: Now, reply: Reply) {
             let told = if is_absolute { Now::wall_ms_at } else { Now::left_ms };
             output.integer(expiry(entry, in_seconds, |expiry| told(now, expiry)));
         }
-        ReplyFormat::Type => output.simple(if entry.is_some() { "string" } else { "none" }),
-        ReplyFormat::Encoding => of_key(output, entry, |output, entry| output.bulk(encoding(&entry.value).as_bytes())),
+        ReplyFormat::Type => output.simple(entry.map_or("none", Entry::type_name)),
+        ReplyFormat::Encoding => of_key(output, entry, |output, entry| output.bulk(encoding(entry).as_bytes())),
         ReplyFormat::Memory { key_bytes } => of_key(output, entry, |output, entry| {
             let content_type = entry.content_type.as_ref().map_or(0, |given| given.as_str().len());
-            output.count(key_bytes + entry.value.len() + content_type + RECORD_OVERHEAD_BYTES as usize);
+            let value_bytes = entry.collection.as_ref().map_or(entry.value.len(), |members| members.node_bytes());
+            output.count(key_bytes + value_bytes + content_type + RECORD_OVERHEAD_BYTES as usize);
         }),
         ReplyFormat::IdleTime => of_key(output, entry, |output, _| output.integer(0)),
         ReplyFormat::ReferenceCount => of_key(output, entry, |output, _| output.integer(1)),
@@ -171,6 +186,15 @@ fn entry_of(reply: &Reply) -> Option<&Entry> {
     }
 }
 
+pub fn is_string(entry: &Entry) -> bool {
+    entry.collection.is_none()
+}
+
+/// Returns the string of a key, or `None` if the key is missing. Fails if the key has another type.
+pub fn string(entry: Option<Entry>) -> Result<Option<Bytes>, Error> {
+    entry.map(|entry| if is_string(&entry) { Ok(entry.value) } else { Err(Error::WrongType) }).transpose()
+}
+
 /// Writes the entry's value, or null if there is no entry.
 pub fn value(output: &mut Output, entry: Option<&Entry>) {
     match entry {
@@ -182,7 +206,7 @@ pub fn value(output: &mut Output, entry: Option<&Entry>) {
 fn values(output: &mut Output, reply: &Reply) {
     let Reply::MultiGot { entries, .. } = reply else { unreachable!("an array of values comes from a multi-get") };
     output.array(entries.len());
-    entries.iter().for_each(|entry| value(output, entry.as_ref()));
+    entries.iter().for_each(|entry| value(output, entry.as_ref().filter(|entry| is_string(entry))));
 }
 
 /// Calls `tell` to write the reply if the key exists, and otherwise writes null.
@@ -222,13 +246,17 @@ fn expiry(entry: Option<&Entry>, in_seconds: bool, told_ms: impl FnOnce(Expiry) 
     i64::try_from(told).unwrap_or(i64::MAX)
 }
 
-fn encoding(value: &[u8]) -> &'static str {
-    if number::integer(value).is_some() {
-        "int"
-    } else if value.len() <= EMBEDDED_BYTES_MAX {
-        "embstr"
-    } else {
-        "raw"
+/// Returns the name of the Redis encoding that is closest to how the value is stored.
+fn encoding(entry: &Entry) -> &'static str {
+    match entry.collection.as_ref().map(|members| (members.kind(), members.is_packed())) {
+        None if number::integer(&entry.value).is_some() => "int",
+        None if entry.value.len() <= EMBEDDED_BYTES_MAX => "embstr",
+        None | Some((Kind::PagedString, _)) => "raw",
+        Some((Kind::Stream, _)) => "stream",
+        Some((_, true)) => "listpack",
+        Some((Kind::Hash | Kind::Set, false)) => "hashtable",
+        Some((Kind::List, false)) => "quicklist",
+        Some((Kind::SortedSet, false)) => "skiplist",
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests that the replies to COMMAND are well formed and agree with the command table.
 
 use bytes::Buf;
-use kvd_resp::commands::{Flags, RECORDS, lookup};
+use kvd_resp::commands::{RECORDS, lookup};
 use kvd_resp::docs;
 use kvd_resp::encode::{Output, Protocol};
 
@@ -74,6 +74,6 @@ fn key_positions_match_the_syntax() {
         // A command's syntax mentions keys if and only if its table entry declares keys.
         let words: Vec<_> = record.syntax.split([' ', '.', '[', ']']).collect();
         let has_keys = ["key", "key1", "source"].iter().any(|key| words.contains(key));
-        assert_eq!(has_keys, record.keys.first > 0 || record.flags.has(Flags::MOVABLE_KEYS), "{}", record.name);
+        assert_eq!(has_keys, record.has_keys(), "{}", record.name);
     }
 }

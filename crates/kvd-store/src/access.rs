@@ -13,6 +13,8 @@ pub enum Access<'a> {
     Get(Database, &'a [&'a [u8]]),
     /// Execute these commands, directly or in an open transaction.
     Commands(&'a [Command<'a>]),
+    /// Execute an operation that may also read any other key in the database of its keys.
+    Lookups(&'a Command<'a>),
     /// Evaluate the preconditions of a transaction.
     Checks(&'a [Check<'a>]),
     /// Record the revisions of these keys, as the preconditions of a later transaction.
@@ -82,6 +84,7 @@ impl Access<'_> {
                 keys.iter().for_each(|key| see(database, key, true));
             }
             Access::Commands(commands) => commands.iter().for_each(|command| each_key(command, &mut see_key)),
+            Access::Lookups(command) => each_key(command, &mut see_key),
             Access::Checks(checks) => checks.iter().for_each(|check| see_key(&check.key, compares(&check.condition))),
             Access::Watch(keys) => keys.iter().for_each(|key| see_key(key, false)),
             Access::Keys { read, written } => {
@@ -96,6 +99,7 @@ impl Access<'_> {
     pub fn writes(&self) -> bool {
         match *self {
             Access::Commands(commands) => !commands.iter().all(is_read),
+            Access::Lookups(command) => !is_read(command),
             Access::Keys { written, .. } => written.is_some(),
             Access::Script { writes, .. } => writes,
             Access::Connection
@@ -130,6 +134,7 @@ impl Access<'_> {
     pub fn uses_ttl(&self, has_default: bool) -> bool {
         match self {
             Access::Commands(commands) => commands.iter().any(|command| uses_ttl(command, has_default)),
+            Access::Lookups(command) => uses_ttl(command, has_default),
             Access::Script { .. } | Access::Swap(_) => true,
             other => matches!(other, Access::Keys { written: Some(_), .. }),
         }
@@ -138,8 +143,8 @@ impl Access<'_> {
     /// Adds the keys that must be latched while the request runs in a partition.
     pub(crate) fn add_locks(&self, locks: &mut LockSet) {
         match self {
-            // A script may use keys that it has not declared.
-            Access::Script { .. } => *locks = LockSet::Whole,
+            // These requests may use keys that they have not declared.
+            Access::Script { .. } | Access::Lookups(_) => *locks = LockSet::Whole,
             _ => self.each_key(&mut |_, key, _| locks.add(key)),
         }
     }
@@ -149,7 +154,7 @@ impl Access<'_> {
         match self {
             _ if self.spans_keyspace() => Route::Everywhere,
             Access::Publish { .. } => Route::NodeGroup,
-            Access::Get(..) | Access::Commands(_) | Access::Watch(_) | Access::Keys { .. } | Access::Script { .. } => {
+            Access::Get(..) | Access::Commands(_) | Access::Lookups(_) | Access::Watch(_) | Access::Keys { .. } | Access::Script { .. } => {
                 self.extend_route(Route::AnyPartition, partitions)
             }
             _ => Route::Here,
@@ -217,8 +222,10 @@ pub(crate) fn uses_ttl(command: &Command<'_>, has_default: bool) -> bool {
         Command::MultiSet { sets } => sets.iter().any(|set| counts(&set.ttl)),
         Command::Modify(Modify { rule: Rule::Expire { ttl, .. }, .. }) => counts(ttl),
         Command::Modify(_) => has_default,
-        // Streams and hashes with expiring fields depend on the time.
-        Command::Operation(_) => true,
+        // Writes can record the time, and the stream commands, whose names start with X, report idle times.
+        Command::Operation(operation) => {
+            operation.writes() || operation.arguments.first().is_some_and(|name| matches!(name[..], [b'x' | b'X', ..]))
+        }
         Command::Transaction(transaction) => {
             let mut all = transaction.commands.iter().chain(transaction.otherwise.iter().flatten());
             all.any(|command| uses_ttl(command, has_default))

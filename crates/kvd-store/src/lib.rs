@@ -68,6 +68,7 @@ pub use self::partitioned::endpoints::Viewpoint;
 pub use self::partitioned::map::Map;
 pub use self::partitioned::node::{Node, avoid_huge_pages};
 pub use self::partitioned::rpc::{Group, Rpc, RpcTarget};
+pub use self::partitioned::tickets::Ticket;
 pub use self::replicated::bootstrap::{init_cluster, recover_cluster};
 pub use self::replicated::cluster_secret::links_with_secret;
 pub use self::replicated::departure::End;

@@ -46,6 +46,6 @@ pub use operation::{
 };
 pub use partition::{Partitions, SLOTS, slot, tag};
 pub use reply::{Entry, HistoryItem, Page, PageItem, Reply, SortedPage, Transferred};
-pub use revision::{Epoch, Etag, Revision};
+pub use revision::{ANY_COLLECTION, ANY_STRING, Epoch, Etag, Revision};
 pub use time::{Expiry, Now};
 pub use value::{CONTENT_TYPE_BYTES_MAX, ContentType, InvalidContentType};

@@ -37,6 +37,12 @@ pub struct Etag {
     pub revision: Revision,
 }
 
+/// A wildcard ETag that matches every string in a condition. No commit has its revision.
+pub const ANY_STRING: Etag = Etag { epoch: Epoch(0), revision: Revision(u64::MAX) };
+
+/// A wildcard ETag that matches every hash, set, list, sorted set and stream in a condition.
+pub const ANY_COLLECTION: Etag = Etag { epoch: Epoch(1), revision: Revision(u64::MAX) };
+
 impl fmt::Display for Etag {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.epoch, self.revision)

@@ -27,6 +27,7 @@ pub(crate) fn clear(store: &Store, worker: &mut Worker, databases: Databases) ->
         }
     };
     worker.counters.deletes(usize::try_from(deleted).unwrap_or(usize::MAX), 0);
+    store.blocked.wake_stream_readers();
     store.waiting.notify_flusher(&store.sequencer);
     version_gc::settle_due(store, worker, 0);
     Ok(Reply::Cleared { revision, deleted })

@@ -1,6 +1,6 @@
 //! Evaluates write preconditions against a key's current version.
 
-use kvd_types::{Condition, Entry, Epoch, Error, Etag, ItemFailure, Revision};
+use kvd_types::{ANY_COLLECTION, ANY_STRING, Condition, Entry, Epoch, Error, Etag, ItemFailure, Kind, Revision};
 
 use crate::index::Version;
 
@@ -8,6 +8,7 @@ use crate::index::Version;
 pub(crate) trait ConditionTarget: Copy {
     fn revision(self) -> Revision;
     fn has_value(self, value: &[u8]) -> bool;
+    fn is_string(self) -> bool;
 }
 
 impl ConditionTarget for Version<'_> {
@@ -18,6 +19,10 @@ impl ConditionTarget for Version<'_> {
     fn has_value(self, value: &[u8]) -> bool {
         self.record.collection().is_none() && self.record.value() == value
     }
+
+    fn is_string(self) -> bool {
+        self.record.collection().is_none_or(|collection| collection.kind() == Kind::PagedString)
+    }
 }
 
 impl ConditionTarget for &Entry {
@@ -27,6 +32,10 @@ impl ConditionTarget for &Entry {
 
     fn has_value(self, value: &[u8]) -> bool {
         self.collection.is_none() && self.value == value
+    }
+
+    fn is_string(self) -> bool {
+        self.collection.as_ref().is_none_or(|collection| collection.kind() == Kind::PagedString)
     }
 }
 
@@ -50,9 +59,11 @@ fn is_committed(held: impl ConditionTarget) -> bool {
 
 fn is_one_of(tags: &[Etag], held: impl ConditionTarget, epoch: Epoch) -> bool {
     is_committed(held) && tags.contains(&etag(epoch, held))
+        || tags.contains(if held.is_string() { &ANY_STRING } else { &ANY_COLLECTION })
 }
 
 /// Checks the condition of a single-key command, and returns [`Error::PreconditionFailed`] if it does not hold.
+/// Comparing a collection with a value fails with [`Error::WrongType`].
 pub(crate) fn check_one(
     condition: &Condition,
     current: Option<impl ConditionTarget>,
@@ -60,6 +71,9 @@ pub(crate) fn check_one(
 ) -> Result<(), Error> {
     if holds(condition, current, epoch) {
         return Ok(());
+    }
+    if matches!(condition, Condition::Value(_)) && current.is_some_and(|held| !held.is_string()) {
+        return Err(Error::WrongType);
     }
     let failure = ItemFailure { index: 0, have: current.map(|held| etag(epoch, held)) };
     Err(Error::PreconditionFailed { failures: vec![failure], total: 1 })

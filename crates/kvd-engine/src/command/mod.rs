@@ -1,6 +1,7 @@
 //! Executes commands: reads, writes, conditions and listings.
 
 pub(crate) mod allowance;
+mod blocking;
 pub(crate) mod clear;
 pub(crate) mod condition;
 pub(crate) mod current;

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use kvd_journal::{BatchSize, Purpose};
 use kvd_types::{
-    CONTENT_TYPE_BYTES_MAX, Collection, ContentType, Effect, Entry, Expiry, Key, Limits, Modify, Now, Operation,
+    CONTENT_TYPE_BYTES_MAX, Collection, ContentType, Effect, Entry, Expiry, Key, Kind, Limits, Modify, Now, Operation,
     OperationKey, RECORD_OVERHEAD_BYTES, Reason, Revision, Rule, Set,
 };
 
@@ -98,6 +98,16 @@ impl<'c> Mutation<'c> {
         match self {
             Mutation::Put { expiry, .. } | Mutation::Patch(Patch { expiry, .. }) => *expiry,
             Mutation::Delete(_) => None,
+        }
+    }
+
+    /// Returns the kind of collection whose waiting clients must be woken. The readers of a stream also wait for its deletion.
+    #[inline]
+    pub(crate) fn awaited_kind(&self) -> Option<Kind> {
+        match self {
+            Mutation::Put { .. } => None,
+            Mutation::Patch(patch) => Some(patch.collection.kind()),
+            Mutation::Delete(_) => Some(Kind::Stream),
         }
     }
 

@@ -14,7 +14,7 @@ use std::borrow::Cow;
 
 use kvd_failpoints::failpoint;
 use kvd_journal::Purpose;
-use kvd_types::{Command, Effect, Entry, Error, Expiry, Key, Reason, Reply, Revision, Rule};
+use kvd_types::{Command, Effect, Entry, Error, Expiry, Key, Kind, Reason, Reply, Revision, Rule};
 
 use crate::command::current::Current;
 use crate::command::modify::{self, CurrentValue};
@@ -82,6 +82,9 @@ pub(crate) fn commit(
             deletes += usize::from(matches!(reply, Reply::Deleted { .. }));
             set_revision(&mut reply, revision);
             answer(Ok(reply), Position::new(leadership_epoch, revision));
+        }
+        if deletes > 0 && store.blocked.any(Kind::Stream) {
+            commands[..count].iter().filter_map(key_of).for_each(|key| store.blocked.wake(key, Kind::Stream));
         }
         worker.counters.sets(count - deletes);
         worker.counters.deletes(deletes, 0);

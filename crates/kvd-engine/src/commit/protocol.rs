@@ -12,6 +12,7 @@
 //! | In SEQ: check that a new watch has not turned on queueing | Undo the nodes; retry |
 //! | In SEQ: assign the revision, queue, publish | Cannot fail; this is the commit point |
 //! | Prune each key's old versions, unlock, retire the garbage | Cannot fail |
+//! | Wake the clients that wait for a changed collection | Cannot fail |
 //!
 //! Fast path: if the commit has one key and no reader needs the old version (checked in SEQ), the record goes straight
 //! into the slot, without a version node.
@@ -65,11 +66,16 @@ pub(crate) fn commit_one<'c>(
     room: &CapacityDemand,
     decide: &mut impl FnMut(&Current<'_>, Moment, &CapacityDemand) -> Result<Option<Mutation<'c>>, CommitAbort>,
 ) -> Result<Outcome, Error> {
-    let hashed = store.hash(key);
+    let (hashed, mut awaited) = (store.hash(key), None);
     let outcome = attempt(store, worker, room, |worker, space| {
-        try_one(store, worker, key, hashed, space, |current, moment| decide(current, moment, room))
+        try_one(store, worker, key, hashed, space, |current, moment| {
+            decide(current, moment, room).inspect(|mutation| awaited = mutation.as_ref().and_then(Mutation::awaited_kind))
+        })
     })?;
     if let Outcome::Done(committed) = &outcome {
+        if let Some(kind) = awaited {
+            store.blocked.wake(key, kind);
+        }
         if committed.counted {
             resize(store.index_of(key.database()), worker, &[hashed]);
         }
@@ -94,15 +100,22 @@ pub(crate) fn commit_many<'c>(
         let new_keys = room.puts.min(hashed.len());
         presized.extend(index.presize(new_keys, &worker.reader.pin(), &mut worker.trash).then_some((index, new_keys)));
     });
+    let mut awaited = Vec::new();
     let outcome = attempt(store, worker, room, |worker, space| {
         tries += 1;
         large_commit::check_tries(worker, keys.len(), tries)?;
-        try_many(store, worker, keys, &hashed, space, |current, moment| decide(current, moment, room))
+        try_many(store, worker, keys, &hashed, space, |current, moment| {
+            let mutations = decide(current, moment, room)?;
+            let kinds = mutations.iter().filter_map(|(at, mutation)| Some((*at, mutation.awaited_kind()?)));
+            awaited = kinds.filter(|(_, kind)| store.blocked.any(*kind)).collect();
+            Ok(mutations)
+        })
     });
     for (index, new_keys) in presized {
         index.end_presize(new_keys, &worker.reader.pin(), &mut worker.trash);
     }
     if let Ok(Outcome::Done(committed)) = &outcome {
+        awaited.into_iter().for_each(|(at, kind)| store.blocked.wake(keys[at], kind));
         if committed.counted {
             store.by_database(&hashed, database_of, |index, hashed| resize(index, worker, hashed));
         }

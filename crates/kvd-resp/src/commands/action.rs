@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvd_types::{Command, Database, Key};
+use kvd_types::{Command, Database, Key, Kind};
 
 use crate::bits::{Bits, Operator};
 use crate::compare::Comparison;
@@ -53,6 +53,8 @@ pub enum Action<'r> {
     /// CLIENT NO-EVICT, which has no effect because kvd never evicts connections.
     ClientNoEvict,
     ClientReply(ReplyMode),
+    /// CLIENT UNBLOCK, with the client ID.
+    ClientUnblock(i64, Unblock),
     /// A CLUSTER subcommand or the ASKING command.
     Cluster(Cluster),
     /// COMMAND, or COMMAND INFO with the given command names.
@@ -94,6 +96,10 @@ pub enum Action<'r> {
     BitOp(Operator, Key<'r>, Vec<Key<'r>>),
     /// SET or DELEX with IFNE, IFDEQ or IFDNE.
     Conditional(Box<Conditional<'r>>),
+    /// A command that waits if its keys have no members.
+    Blocking(Box<BlockingCommand<'r>>),
+    /// SORT or SORT_RO with a pattern that names other keys.
+    Sort(Box<Sort<'r>>),
     /// EVAL, EVALSHA and their read-only variants.
     Eval(Eval<'r>),
     /// SCRIPT LOAD, with the script's source.
@@ -219,8 +225,8 @@ pub struct Scan<'r> {
     pub pattern: Option<&'r [u8]>,
     /// The approximate number of keys to examine.
     pub count: usize,
-    /// Set if the TYPE option names a type other than string, so no key matches.
-    pub is_of_other_type: bool,
+    /// The argument of the TYPE option.
+    pub type_name: Option<&'r [u8]>,
 }
 
 /// The kind of a subscription.
@@ -309,6 +315,42 @@ pub struct Conditional<'r> {
     /// The format of the reply: [`ReplyFormat::Set`], [`ReplyFormat::Deleted`], or [`ReplyFormat::Previous`] for SET
     /// with GET.
     pub shape: ReplyFormat,
+}
+
+/// A command such as BLPOP, or XREAD with BLOCK.
+#[derive(Clone, Debug, PartialEq)]
+pub struct BlockingCommand<'r> {
+    /// The operation, which never waits itself. Its answer says whether the client should wait and then run it again.
+    pub command: Command<'r>,
+    /// The type of collection that the command waits for.
+    pub kind: Kind,
+    /// The command waits for this many of its first keys.
+    pub awaited_keys: usize,
+}
+
+impl BlockingCommand<'_> {
+    /// Returns the keys that the command waits for.
+    pub fn keys(&self) -> Vec<Key<'static>> {
+        let mut keys = Vec::new();
+        self.command.each_key(&mut |key| keys.push(key.borrow().into_owned()));
+        keys.truncate(self.awaited_keys);
+        keys
+    }
+}
+
+/// The reply with which CLIENT UNBLOCK ends a wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unblock {
+    Timeout,
+    Error,
+}
+
+/// A SORT that reads keys which it does not name.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Sort<'r> {
+    pub command: Command<'r>,
+    /// Whether every pattern has the hash tag of the sorted key.
+    pub stays_in_slot: bool,
 }
 
 /// A request to run a script.

@@ -59,7 +59,7 @@ pub(super) fn object_freq<'r>(_: &'static CommandSpec, request: &Request<'r>) ->
 pub(super) fn memory_usage<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     match request.len() {
         3 => {}
-        // SAMPLES is validated but ignored, because a string has no elements to sample.
+        // SAMPLES is validated but ignored, because the size of every value is known exactly.
         5 if is(request.get(3), "samples") && integer(request, 4)? >= 0 => {}
         _ => return Err(error::SYNTAX.into()),
     }

@@ -3,11 +3,12 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | `table` | The command table, which drives dispatch, COMMAND and COMMAND DOCS |
+//! | `table`, `group` | The command table, which drives dispatch, COMMAND and COMMAND DOCS |
 //! | `strings`, `keys`, `expiry`, `bits`, `scripts`, `messages`, `cluster`, `diagnostics`, `others` | Argument parsing |
+//! | `operations` | The commands on collections, which `kvd-operations` defines |
 //! | `conditional` | The conditions of SET, DELEX and DELIFEQ |
 //! | `action` | Commands that the server handles itself |
-//! | `missing` | Errors for unsupported data types |
+//! | `missing` | Errors for the Redis features that kvd leaves out |
 
 mod action;
 mod bits;
@@ -15,14 +16,17 @@ mod cluster;
 mod conditional;
 mod diagnostics;
 mod expiry;
+mod group;
 mod keys;
 mod messages;
 mod missing;
+mod operations;
 mod others;
 mod scripts;
 mod strings;
 mod table;
 
+use kvd_operations::{Definition, KeyPositions};
 use kvd_types::{Command, Database, Key};
 
 use super::error::{self, RespError};
@@ -30,13 +34,14 @@ use super::parse::Request;
 use super::reply::ReplyFormat;
 
 pub use action::{
-    Action, ClientAttribute, Cluster, CommandFilter, Conditional, Credentials, Diagnostics, Eval, Hello, Kill,
-    Messages, Naming, ReplyMode, Scan, Tracking, TrackingMode, TrackingOptions, Wait,
+    Action, BlockingCommand, ClientAttribute, Cluster, CommandFilter, Conditional, Credentials, Diagnostics, Eval, Hello, Kill,
+    Messages, Naming, ReplyMode, Scan, Sort, Tracking, TrackingMode, TrackingOptions, Unblock, Wait,
 };
+pub use group::Group;
 pub use table::RECORDS;
 
 /// The metadata and parser of one command. A subcommand's name includes its parent, as in `client|id`.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct CommandSpec {
     /// The command's position in [`RECORDS`].
     pub index: u16,
@@ -56,6 +61,8 @@ pub struct CommandSpec {
     /// The one-line description that COMMAND DOCS and HELP show.
     pub summary: &'static str,
     build: Build,
+    /// The definition of a command on collections.
+    definition: Option<&'static Definition>,
 }
 
 /// A function that parses a command's arguments into a plan.
@@ -95,8 +102,12 @@ impl Flags {
     pub const NOW: Flags = Flags(1 << 11);
     /// The command has subcommands.
     pub const CONTAINER: Flags = Flags(1 << 12);
+    /// The command can wait for members.
+    pub const BLOCKING: Flags = Flags(1 << 13);
+    /// Only the command's own parser can find all its keys.
+    pub const COMPUTED_KEYS: Flags = Flags(1 << 14);
 
-    const NAMES: [&'static str; 11] = [
+    const NAMES: [&'static str; 15] = [
         "write",
         "readonly",
         "denyoom",
@@ -107,6 +118,10 @@ impl Flags {
         "fast",
         "no_auth",
         "no_multi",
+        "movablekeys",
+        "",
+        "",
+        "blocking",
         "movablekeys",
     ];
 
@@ -122,7 +137,8 @@ impl Flags {
     /// Returns the Redis names of the flags that are set. [`Flags::NOW`] and [`Flags::CONTAINER`] are internal and have
     /// no name.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
-        Flags::NAMES.into_iter().enumerate().filter(move |(bit, _)| self.0 >> bit & 1 == 1).map(|(_, name)| name)
+        let set = Flags::NAMES.into_iter().enumerate().filter(move |(bit, _)| self.0 >> bit & 1 == 1);
+        set.map(|(_, name)| name).filter(|name| !name.is_empty())
     }
 }
 
@@ -140,7 +156,7 @@ pub struct KeyArguments {
 
 impl KeyArguments {
     /// Returns the key arguments of `request`.
-    pub fn of<'r>(self, request: &Request<'r>) -> impl Iterator<Item = &'r [u8]> + use<'r> {
+    fn of<'r>(self, request: &Request<'r>) -> impl Iterator<Item = &'r [u8]> + use<'r> {
         let [first, last, step] = [self.first, self.last, self.step].map(|at| usize::from(at.unsigned_abs()));
         let last = if self.is_counted() {
             let count = request.from(first - 1).next().and_then(super::number::integer);
@@ -168,37 +184,6 @@ impl KeyArguments {
     const FROM_SECOND: KeyArguments = KeyArguments { first: 2, last: -1, step: 1 };
     /// A single key that follows a subcommand name.
     const SECOND: KeyArguments = KeyArguments { first: 2, last: 2, step: 1 };
-}
-
-/// The group under which the Redis documentation lists a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Group {
-    String,
-    Generic,
-    PubSub,
-    Connection,
-    Server,
-    Transactions,
-    Bitmap,
-    Scripting,
-    Cluster,
-}
-
-impl Group {
-    /// Returns the group's name as COMMAND DOCS reports it.
-    pub fn name(self) -> &'static str {
-        match self {
-            Group::String => "string",
-            Group::Generic => "generic",
-            Group::PubSub => "pubsub",
-            Group::Connection => "connection",
-            Group::Server => "server",
-            Group::Transactions => "transactions",
-            Group::Bitmap => "bitmap",
-            Group::Scripting => "scripting",
-            Group::Cluster => "cluster",
-        }
-    }
 }
 
 /// A parsed request that is ready to execute.
@@ -229,7 +214,19 @@ impl CommandSpec {
     /// Returns whether requests for this command can name keys.
     #[inline]
     pub fn has_keys(&self) -> bool {
-        self.keys.first != 0 || self.flags.has(Flags::MOVABLE_KEYS)
+        self.keys.first != 0 || self.flags.0 & (Flags::MOVABLE_KEYS.0 | Flags::COMPUTED_KEYS.0) != 0
+    }
+
+    /// Calls `see` with each key argument of `request`, unless the command runs a script.
+    pub fn each_key<'r>(&self, request: &Request<'r>, mut see: impl FnMut(&'r [u8])) {
+        match self.definition.map(|definition| definition.keys) {
+            Some(KeyPositions::Computed(positions)) => {
+                // A request with invalid arguments uses no key.
+                let positions = positions(&operations::arguments(request)).unwrap_or_default();
+                positions.into_iter().for_each(|(at, _)| see(request.get(at)));
+            }
+            _ => self.keys.of(request).for_each(see),
+        }
     }
 
     /// Returns whether the command is PUBLISH or SPUBLISH.
@@ -279,7 +276,8 @@ fn find_other(request: &Request<'_>) -> Result<&'static CommandSpec, RespError> 
     let mut record = lookup(name, None).ok_or_else(|| unknown(request))?;
     if request.len() > 1 && record.flags.has(Flags::CONTAINER) {
         let sub = request.get(1);
-        record = lookup(name, Some(sub)).ok_or_else(|| error::unknown_subcommand(record.name, sub))?;
+        let unknown = || missing::refusal(name).unwrap_or_else(|| error::unknown_subcommand(record.name, sub));
+        record = lookup(name, Some(sub)).ok_or_else(unknown)?;
     }
     let wanted = usize::from(record.arity.unsigned_abs());
     if request.len() < wanted || record.arity > 0 && request.len() > wanted {
@@ -298,11 +296,11 @@ pub fn unknown(request: &Request<'_>) -> RespError {
 const NAME_BYTES_MAX: usize = 24;
 
 /// The number of slots in the command hash table. It is large enough that most names do not collide.
-const PLACES: usize = 512;
+const PLACES: usize = 1_024;
 
 /// A hash table of command names with linear probing. Each slot holds an index into [`RECORDS`] plus 1, or 0 if it is
 /// empty.
-static INDEX: [u8; PLACES] = {
+static INDEX: [u16; PLACES] = {
     let mut index = [0; PLACES];
     let mut at = 0;
     while at < RECORDS.len() {
@@ -312,7 +310,7 @@ static INDEX: [u8; PLACES] = {
         }
         at += 1;
         assert!(at < PLACES / 2);
-        index[place] = at as u8;
+        index[place] = at as u16;
     }
     index
 };

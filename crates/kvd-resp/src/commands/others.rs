@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{
     Action, Built, ClientAttribute, CommandFilter, CommandSpec, Credentials, Flags, Hello, Kill, Plan, ReplyMode, Scan,
-    Wait, action, database, find, integer, is, keys_from, lookup,
+    Unblock, Wait, action, database, find, integer, is, keys_from, lookup,
 };
 use crate::encode::Protocol;
 use crate::error;
@@ -18,7 +18,7 @@ const SCAN_COUNT: usize = 10;
 const CLIENT_TEXT_BYTES_MAX: usize = 256;
 
 /// The maximum number of names in one COMMAND INFO or COMMAND DOCS request. It exceeds the number of commands.
-const NAMES_MAX: usize = 256;
+const NAMES_MAX: usize = 512;
 
 /// Defines the parsers for commands that take no arguments.
 macro_rules! plain {
@@ -243,6 +243,17 @@ pub(super) fn client_reply<'r>(_: &'static CommandSpec, request: &Request<'r>) -
     action(Action::ClientReply(mode))
 }
 
+pub(super) fn client_unblock<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    let reply = match request.len() {
+        3 => Unblock::Timeout,
+        4 if is(request.get(3), "timeout") => Unblock::Timeout,
+        4 if is(request.get(3), "error") => Unblock::Error,
+        4 => return Err("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR".into()),
+        _ => return Err(error::SYNTAX.into()),
+    };
+    action(Action::ClientUnblock(integer(request, 2)?, reply))
+}
+
 pub(super) fn wait<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let replicas = usize::try_from(integer(request, 1)?).unwrap_or(0);
     let timeout_ms = number::integer(request.get(2)).ok_or("ERR timeout is not an integer or out of range")?;
@@ -290,12 +301,14 @@ pub(super) fn command_getkeys<'r>(_: &'static CommandSpec, request: &Request<'r>
         Some(_) => "ERR Invalid number of arguments specified for command",
         None => "ERR Invalid command specified",
     })?;
-    let keys = match (record.flags.has(Flags::MOVABLE_KEYS) || record.keys.is_counted()).then(|| record.plan(&inner)) {
+    let is_fixed = !(record.flags.has(Flags::MOVABLE_KEYS) || record.flags.has(Flags::COMPUTED_KEYS) || record.keys.is_counted());
+    let mut keys = Vec::new();
+    match (!is_fixed).then(|| record.plan(&inner)) {
         None if record.keys.first == 0 => return Err("ERR The command has no key arguments".into()),
-        None | Some(Ok(Plan::Data(..))) => record.keys.of(&inner).collect(),
-        Some(Ok(Plan::Action(Action::Eval(eval)))) => eval.keys().to_vec(),
-        Some(_) => return Err("ERR Invalid arguments specified for command".into()),
-    };
+        Some(Ok(Plan::Action(Action::Eval(eval)))) => keys.extend(eval.keys()),
+        None | Some(Ok(_)) => record.each_key(&inner, |key| keys.push(key)),
+        Some(Err(_)) => return Err("ERR Invalid arguments specified for command".into()),
+    }
     action(Action::CommandKeys(keys))
 }
 
@@ -349,7 +362,7 @@ pub(super) fn keys<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<
 pub(super) fn scan<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let cursor = std::str::from_utf8(request.get(1)).ok().and_then(|text| text.parse().ok());
     let cursor = cursor.ok_or(error::INVALID_CURSOR)?;
-    let mut scan = Scan { cursor, pattern: None, count: SCAN_COUNT, is_of_other_type: false };
+    let mut scan = Scan { cursor, pattern: None, count: SCAN_COUNT, type_name: None };
     for at in (2..request.len()).step_by(2) {
         if at + 1 == request.len() {
             return Err(error::SYNTAX.into());
@@ -361,7 +374,7 @@ pub(super) fn scan<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<
             let count = integer(request, at + 1)?;
             scan.count = usize::try_from(count).ok().filter(|count| *count > 0).ok_or(error::SYNTAX)?;
         } else if is(word, "type") {
-            scan.is_of_other_type = !is(value, "string");
+            scan.type_name = Some(value);
         } else {
             return Err(error::SYNTAX.into());
         }

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 use std::ops::Range;
 
-use kvd_types::{Command, Condition, Delete, ExpiryCondition, Key, Modify, Rule, Set, Ttl};
+use kvd_types::{ANY_COLLECTION, ANY_STRING, Command, Condition, Delete, ExpiryCondition, Key, Modify, Rule, Set, Ttl};
 
 use super::Conditional;
 use super::conditional::Test;
@@ -17,7 +17,18 @@ use crate::parse::Request;
 use crate::reply::ReplyFormat;
 
 /// Returns a plan that atomically reads `key` and then executes `then`. The reply is the key's previous value.
-fn with_previous<'r>(key: &Key<'r>, then: Command<'r>) -> Built<'r> {
+fn with_previous<'r>(key: &Key<'r>, mut then: Command<'r>) -> Built<'r> {
+    // The reply for a collection is an error, so the write must leave the collection alone.
+    if let Command::Set(Set { condition, .. })
+    | Command::Delete(Delete { condition, .. })
+    | Command::Modify(Modify { condition, .. }) = &mut then
+    {
+        match condition {
+            Condition::Always => *condition = Condition::NoneOf(vec![ANY_COLLECTION]),
+            Condition::Exists => *condition = Condition::AnyOf(vec![ANY_STRING]),
+            _ => {}
+        }
+    }
     let get = Command::Get { key: key.clone() };
     Ok(Plan::Data(Commands::Several(vec![get, then]), ReplyFormat::Previous))
 }

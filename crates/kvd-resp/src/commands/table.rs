@@ -1,15 +1,16 @@
 //! The table of supported commands, sorted by name. Each entry has the form `name arity [flags] keys group since
-//! complexity`, followed by the argument syntax, a summary and the parser function.
+//! complexity`, followed by the argument syntax, a summary and the parser function. The commands on collections are
+//! merged in at compile time.
 
 use super::{
-    CommandSpec, Flags, Group, KeyArguments, bits, cluster, conditional, diagnostics, expiry, keys, messages, others,
+    CommandSpec, Flags, Group, KeyArguments, bits, cluster, conditional, diagnostics, expiry, keys, messages, operations, others,
     scripts, strings,
 };
 
 macro_rules! records {
     ($($name:literal $arity:literal [$($flag:ident)*] $keys:ident $group:ident $since:literal $complexity:literal
         $syntax:literal $summary:literal $module:ident::$build:ident;)*) => {
-        &numbered([$(CommandSpec {
+        &[$(CommandSpec {
             index: 0,
             name: $name,
             arity: $arity,
@@ -21,21 +22,41 @@ macro_rules! records {
             syntax: $syntax,
             summary: $summary,
             build: $module::$build,
-        }),*])
+            definition: None,
+        }),*]
     };
 }
 
-/// Gives each command its position in the table.
-const fn numbered<const N: usize>(mut records: [CommandSpec; N]) -> [CommandSpec; N] {
-    let mut at = 0;
-    while at < N {
-        records[at].index = at as u16;
-        at += 1;
+/// All commands, sorted by name.
+pub static RECORDS: &[CommandSpec] = &merged::<{ OWN.len() + operations::COUNT }>();
+
+/// Inserts the commands on collections at their sorted positions, and gives each command its index.
+const fn merged<const N: usize>() -> [CommandSpec; N] {
+    let mut records = [OWN[0]; N];
+    let mut len = 0;
+    while len < N {
+        let record = if len < OWN.len() { OWN[len] } else { operations::spec(len - OWN.len()) };
+        let mut at = len;
+        while at > 0 && precedes(record.name.as_bytes(), records[at - 1].name.as_bytes()) {
+            records[at] = records[at - 1];
+            records[at].index = at as u16;
+            at -= 1;
+        }
+        records[at] = CommandSpec { index: at as u16, ..record };
+        len += 1;
     }
     records
 }
 
-pub static RECORDS: &[CommandSpec] = records! {
+const fn precedes(one: &[u8], other: &[u8]) -> bool {
+    match (one, other) {
+        ([a, one @ ..], [b, other @ ..]) if *a == *b => precedes(one, other),
+        ([a, ..], [b, ..]) => *a < *b,
+        _ => !other.is_empty(),
+    }
+}
+
+const OWN: &[CommandSpec] = records! {
     "acl" -2 [CONTAINER] NONE Server "6.0.0" "Depends on subcommand."
         "" "A container for Access List Control commands." others::container;
     "acl|help" 2 [LOADING STALE] NONE Server "6.0.0" "O(1)"
@@ -93,6 +114,8 @@ pub static RECORDS: &[CommandSpec] = records! {
         "Turns invalidations for a client-side cache on or off." messages::tracking;
     "client|trackinginfo" 2 [NOSCRIPT LOADING STALE] NONE Connection "6.2.0" "O(1)"
         "" "Returns the tracking options of the connection." messages::trackinginfo;
+    "client|unblock" -3 [ADMIN NOSCRIPT LOADING STALE] NONE Connection "5.0.0" "O(log N) where N is the number of connections"
+        "client-id [TIMEOUT|ERROR]" "Ends the wait of a connection in a blocking command." others::client_unblock;
     "cluster" -2 [CONTAINER] NONE Cluster "3.0.0" "Depends on subcommand."
         "" "A container for commands that describe a partitioned store." others::container;
     "cluster|help" 2 [LOADING STALE] NONE Cluster "5.0.0" "O(1)"
@@ -384,4 +407,12 @@ pub static RECORDS: &[CommandSpec] = records! {
         "numreplicas timeout" "Waits until followers have stored the connection's earlier writes." others::wait;
     "watch" -2 [NOSCRIPT LOADING STALE FAST NOW] ALL Transactions "2.2.0" "O(1) for every key"
         "key..." "Monitors changes to keys to determine the execution of a transaction." others::watch;
+    "xgroup" -2 [CONTAINER] NONE Stream "5.0.0" "Depends on subcommand."
+        "" "A container for commands that change consumer groups." others::container;
+    "xgroup|help" 2 [LOADING STALE] NONE Stream "5.0.0" "O(1)"
+        "" "Returns helpful text about the different subcommands." others::help;
+    "xinfo" -2 [CONTAINER] NONE Stream "5.0.0" "Depends on subcommand."
+        "" "A container for commands that inspect streams." others::container;
+    "xinfo|help" 2 [LOADING STALE] NONE Stream "5.0.0" "O(1)"
+        "" "Returns helpful text about the different subcommands." others::help;
 };

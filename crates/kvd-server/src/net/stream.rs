@@ -9,11 +9,14 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 
 use futures_util::FutureExt as _;
+use kvd_store::every;
 use rustls::pki_types::CertificateDer;
 use socket2::SockRef;
 use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::server::TlsStream;
+
+use super::timeouts::DISCONNECT_CHECK_PERIOD;
 
 /// The protocol of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,6 +107,17 @@ impl Stream {
             Stream::Tls(stream) => stream.get_ref().0.ready(Interest::READABLE).now_or_never(),
         };
         ready.is_some_and(|ready| ready.map_or(true, |ready| ready.is_read_closed()))
+    }
+
+    /// Waits until the client has closed its side of the connection, or the connection has failed.
+    pub(crate) async fn read_closed(&mut self) {
+        if matches!(poll_fn(|context| self.poll_peek(context)).await, Ok(1..)) {
+            // Unread data keeps the socket readable, so the end of the stream causes no further wake-up.
+            let mut checks = every(DISCONNECT_CHECK_PERIOD);
+            while !self.is_read_closed() {
+                checks.tick().await;
+            }
+        }
     }
 
     /// Returns whether written data is still buffered in the TLS layer.

@@ -122,7 +122,7 @@ impl Tracker {
 
     pub(crate) fn note_request(&self, spec: &CommandSpec, request: &Request<'_>) {
         if spec.flags.has(Flags::READ) {
-            spec.keys.of(request).for_each(|key| self.note(key));
+            spec.each_key(request, |key| self.note(key));
         }
     }
 }

@@ -26,6 +26,8 @@ pub(crate) fn access_of_action<'p>(action: &'p Action<'_>, database: Database) -
         Action::Bits(key, bits) => Access::Keys { read: slice::from_ref(key), written: bits.written().map(|_| key) },
         Action::Conditional(write) => Access::Keys { read: slice::from_ref(&write.key), written: Some(&write.key) },
         Action::BitOp(_, target, sources) => Access::Keys { read: sources, written: Some(target) },
+        Action::Blocking(blocking) => Access::Commands(slice::from_ref(&blocking.command)),
+        Action::Sort(sort) => Access::Lookups(&sort.command),
         Action::Lcs(keys, _) => Access::Keys { read: keys, written: None },
         Action::Watch(keys) => Access::Watch(keys),
         Action::Eval(eval) => Access::Script { database, keys: eval.keys(), writes: !eval.is_read_only },

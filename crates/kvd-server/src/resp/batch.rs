@@ -7,9 +7,10 @@ use kvd_resp::encode::Protocol;
 use kvd_resp::parse::Request;
 use kvd_store::outbound;
 use kvd_store::{BatchResponse, RespBatch, Rpc as _, RpcTarget, Store, WatchedKey};
+use kvd_types::Wait;
 
 use super::commands::sizes::Sizes;
-use super::commands::transaction;
+use super::commands::{blocking, transaction};
 use super::jobs::commands::plan;
 use super::pipeline::{Pause, Pipeline};
 use super::route::needs_clock;
@@ -42,7 +43,8 @@ pub(crate) async fn run(
     (session.store, session.database, session.receipt) = (Some(store), batch.database, receipt);
     session.output.set_protocol(if batch.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 });
     let buffers = session.acquire_buffers();
-    let count = execute(&mut session, store, batch, plans).await;
+    let mut wait = None;
+    let count = execute(&mut session, store, batch, plans, &mut wait).await;
     let len = session.output.len();
     if outbound::is_refused() || !batch.may_write && !outbound::claim(len) {
         return None;
@@ -70,12 +72,13 @@ pub(crate) async fn run(
         answers,
         watched: session.watched.take().into_iter().map(WatchedKey::of).collect(),
         messages,
+        wait: wait.map(Into::into),
     })
 }
 
 /// Executes the requests, and returns how many ran. Stops when the output is full, when the response budget refuses a
-/// request, or before a script that this server has not cached.
-async fn execute(session: &mut Session<'_>, store: &Store, batch: &RespBatch, plans: &[Plan<'_>]) -> usize {
+/// request, or before a script that this server has not cached. Sets `wait` if a blocking command has found nothing.
+async fn execute(session: &mut Session<'_>, store: &Store, batch: &RespBatch, plans: &[Plan<'_>], wait: &mut Option<Wait>) -> usize {
     let (requests, database) = (&batch.requests, batch.database);
     if store.is_clock_paused()
         && requests.iter().any(|request| plan(&request).is_ok_and(|(_, plan)| needs_clock(store, &plan, database)))
@@ -120,11 +123,15 @@ async fn execute(session: &mut Session<'_>, store: &Store, batch: &RespBatch, pl
         {
             break;
         }
+        if let Some(ticket) = batch.ticket {
+            *wait = Box::pin(blocking::attempt_for_node(session, &request.in_database(database), ticket)).await;
+            return usize::from(!outbound::is_refused());
+        }
         (pipeline.rest, pipeline.planned) = (count..count + 1, plans.get(count).cloned());
         // Only WAIT blocks here. It names no key, so the batch holds no latch.
         let mut blocked = if let Pause::Blocked(blocked) = pipeline.run(session).await { Some(blocked) } else { None };
-        while let Some(Blocked(waiting)) = blocked {
-            blocked = waiting.await(session);
+        while let Some(Blocked { waiting, .. }) = blocked {
+            blocked = waiting.await(session).await;
         }
         if outbound::is_refused() {
             break;

@@ -1,19 +1,25 @@
 //! Executes store commands. Consecutive commands run in chunks, so that the store can prefetch their records.
+//!
+//! A command that visits many members of a collection *stalls* its chunk. It then runs on a blocking thread, and the later commands
+//! stay in the chunk until it has finished.
 
 use std::rc::Rc;
+use std::slice;
 use std::sync::Arc;
 
+use bytes::Buf as _;
 use kvd_engine::Position;
 use kvd_resp::commands::Commands;
-use kvd_resp::error::refusal;
+use kvd_resp::encode::Output;
+use kvd_resp::error::{WRONG_TYPE, refusal};
 use kvd_resp::parse::{LARGE_BYTES, Request};
 use kvd_resp::reply::{self, ReplyFormat};
-use kvd_store::blocking::LONG_WORK_BYTES;
+use kvd_store::blocking::{self, LONG_WORK_BYTES};
 use kvd_store::outbound;
 use kvd_store::{CommandRef, Executed, Receipt, Store};
-use kvd_types::{Command, Error, Key, Modify, Now, OnFailure, Reply, Rule, Transaction};
+use kvd_types::{Answer, Command, Error, Key, Modify, Now, OnFailure, Reply, Rule, Transaction};
 
-use super::session::Session;
+use super::session::{OUTPUT_BYTES_MAX, Session};
 
 /// The maximum number of commands in a chunk.
 pub(crate) const CHUNK: usize = 16;
@@ -25,6 +31,8 @@ pub(crate) struct Chunk<'r> {
     kinds: Vec<ReplyKind>,
     /// The maximum number of commands that this chunk will hold. If it is 1, the command runs at once, without allocating.
     capacity: usize,
+    /// Whether the first command must run on a blocking thread. See [`Chunk::resume`].
+    pub(crate) is_stalled: bool,
 }
 
 /// How to format a command's reply.
@@ -38,7 +46,7 @@ enum ReplyKind {
 
 impl<'r> Chunk<'r> {
     pub(crate) fn new(requests: usize) -> Chunk<'r> {
-        Chunk { gets: Vec::new(), commands: Vec::new(), kinds: Vec::new(), capacity: requests.min(CHUNK) }
+        Chunk { gets: Vec::new(), commands: Vec::new(), kinds: Vec::new(), capacity: requests.min(CHUNK), is_stalled: false }
     }
 
     /// Returns the number of requests that are waiting.
@@ -46,54 +54,88 @@ impl<'r> Chunk<'r> {
         self.gets.len() + self.commands.len()
     }
 
+    /// Returns whether a waiting command can stall the chunk.
+    pub(crate) fn may_stall(&self) -> bool {
+        self.commands.iter().any(|command| matches!(command, Command::Operation(_) | Command::Transfer(_)))
+    }
+
+    /// Adds a GET. Returns `false` if the chunk has stalled.
     #[inline]
-    pub(crate) fn push_get(&mut self, session: &mut Session<'_>, key: Key<'r>) {
-        if !self.commands.is_empty() {
-            self.run(session);
+    pub(crate) fn push_get(&mut self, session: &mut Session<'_>, key: Key<'r>) -> bool {
+        if !self.commands.is_empty() && !self.run(session) {
+            self.commands.push(Command::Get { key });
+            self.kinds.push(ReplyKind::One(ReplyFormat::Value));
+            return false;
         }
         if let Some(store) = session.store.filter(|store| self.capacity == 1 && can_read_visible(session, store)) {
-            return run_gets(session, store, &[key.as_bytes()]);
+            run_gets(session, store, &[key.as_bytes()]);
+            return true;
         }
         // Allocate the full capacity at once to avoid reallocations.
         self.gets.reserve_exact(self.capacity - self.gets.len());
         self.gets.push(key);
-        if self.gets.len() == CHUNK {
-            self.run(session);
-        }
+        self.gets.len() < CHUNK || self.run(session)
     }
 
+    /// Adds a request's commands. Returns `false` if the chunk has stalled.
     #[inline]
-    pub(crate) fn push(&mut self, session: &mut Session<'_>, commands: Commands<'r>, format: ReplyFormat) {
+    pub(crate) fn push(&mut self, session: &mut Session<'_>, commands: Commands<'r>, format: ReplyFormat) -> bool {
         if !self.gets.is_empty() {
             self.run(session);
         }
         let (command, kind) = as_one(commands, format);
         if let Some(store) = session.store.filter(|_| self.capacity == 1) {
-            return run_commands(session, store, &[command], &[kind]);
+            if run_commands(session, store, slice::from_ref(&command), &[kind]) == 1 {
+                return true;
+            }
+            (self.commands, self.kinds, self.is_stalled) = (vec![command], vec![kind], true);
+            return false;
         }
         self.commands.reserve_exact(self.capacity - self.commands.len());
         self.kinds.reserve_exact(self.capacity - self.kinds.len());
         self.commands.push(command);
         self.kinds.push(kind);
-        if self.commands.len() == CHUNK {
-            self.run(session);
-        }
+        self.commands.len() < CHUNK || self.run(session)
     }
 
-    /// Executes the commands in the chunk, and empties it.
-    pub(crate) fn run(&mut self, session: &mut Session<'_>) {
-        let Some(store) = session.store.filter(|_| self.len() > 0) else { return };
+    /// Executes the commands in the chunk, and empties it. Returns `false` if the chunk has stalled instead.
+    pub(crate) fn run(&mut self, session: &mut Session<'_>) -> bool {
+        let Some(store) = session.store.filter(|_| self.len() > 0) else { return true };
         if self.commands.is_empty() && can_read_visible(session, store) {
             let mut keys: [&[u8]; CHUNK] = [&[]; CHUNK];
             keys.iter_mut().zip(&self.gets).for_each(|(place, key)| *place = key.as_bytes());
             run_gets(session, store, &keys[..self.gets.len()]);
-            return self.gets.clear();
+            self.gets.clear();
+            return true;
         }
         self.kinds.extend(self.gets.iter().map(|_| ReplyKind::One(ReplyFormat::Value)));
         self.commands.extend(self.gets.drain(..).map(|key| Command::Get { key }));
-        run_commands(session, store, &self.commands, &self.kinds);
-        self.commands.clear();
-        self.kinds.clear();
+        let answered = run_commands(session, store, &self.commands, &self.kinds);
+        self.is_stalled = answered < self.commands.len();
+        self.commands.drain(..answered);
+        self.kinds.drain(..answered);
+        !self.is_stalled
+    }
+
+    /// Executes the commands of a stalled chunk. Returns `false` if it stopped because the output is full, and must be called
+    /// again.
+    pub(crate) async fn resume(&mut self, session: &mut Session<'_>) -> bool {
+        while self.is_stalled && session.output.len() < OUTPUT_BYTES_MAX {
+            // The size of the response is not known yet. Waiting for a permit and for capacity in the response budget bounds
+            // the number of such responses that can exceed the budget. A forwarded batch holds latches, so it must not wait.
+            let _admitted = match session.account() {
+                Some(account) => {
+                    drop(account.reserve(OUTPUT_BYTES_MAX).await);
+                    Some(session.service.shared.long_commands.acquire().await)
+                }
+                None => None,
+            };
+            session.refresh_auth();
+            run_long(session, self.commands.remove(0), self.kinds.remove(0), &|_| true).await;
+            self.is_stalled = false;
+            self.run(session);
+        }
+        !self.is_stalled
     }
 }
 
@@ -110,7 +152,8 @@ pub(crate) fn run_gets(session: &mut Session<'_>, store: &Store, keys: &[&[u8]])
         session.begin_response(Position::NONE);
         match found {
             Some(found) => match found.value() {
-                short if short.len() < LARGE_BYTES => session.output.bulk(short),
+                short if (1..LARGE_BYTES).contains(&short.len()) => session.output.bulk(short),
+                _ if found.collection().is_some() => session.output.error(WRONG_TYPE),
                 long => match found.shared_value() {
                     Some(shared) => session.output.value(shared),
                     None => session.output.bulk(long),
@@ -127,11 +170,15 @@ pub(crate) fn run_gets(session: &mut Session<'_>, store: &Store, keys: &[&[u8]])
     }
 }
 
-fn run_commands(session: &mut Session<'_>, store: &Store, commands: &[Command<'_>], kinds: &[ReplyKind]) {
+/// Executes commands up to the first that is too long for this thread, and returns how many have been answered.
+fn run_commands(session: &mut Session<'_>, store: &Store, commands: &[Command<'_>], kinds: &[ReplyKind]) -> usize {
     let (mut next_kind, mut first_time) = (kinds.iter(), None);
     let mut tracked = if session.tracking().is_some() { commands } else { &[] }.iter();
     let principal = Rc::clone(&session.login.principal);
     let executed = store.execute_each(&principal, commands, session.receipt.position, |result, position| {
+        if matches!(result, Err(Error::TooLong)) {
+            return;
+        }
         if let (Some(command), Ok(reply)) = (tracked.next(), &result) {
             session.note_writes(command, reply, position);
         }
@@ -141,12 +188,16 @@ fn run_commands(session: &mut Session<'_>, store: &Store, commands: &[Command<'_
         write_reply(session, kind, if latest.elapsed_ms > first.elapsed_ms { latest } else { first }, result, position);
     });
     match executed {
-        Ok(()) => {}
+        Ok(()) => kinds.len() - next_kind.len(),
         // Authorize the commands one by one, because only some of them may be denied.
         Err(_) if commands.len() > 1 => {
-            commands.chunks(1).zip(kinds.chunks(1)).for_each(|(one, kind)| run_commands(session, store, one, kind))
+            let singles = commands.chunks(1).zip(kinds.chunks(1));
+            singles.take_while(|(one, kind)| run_commands(session, store, one, kind) == 1).count()
         }
-        Err(denied) => session.write_error(&session.error(denied)),
+        Err(denied) => {
+            session.write_error(&session.error(denied));
+            1
+        }
     }
 }
 
@@ -163,8 +214,40 @@ pub(crate) fn is_long(request: &Request<'_>, commands: &Commands<'_>) -> bool {
 /// Executes a request that cannot join a chunk, because it is long or its keys are in several partitions.
 pub(crate) async fn run_alone(session: &mut Session<'_>, commands: Commands<'_>, format: ReplyFormat) {
     let (command, kind) = as_one(commands, format);
-    if let Some((result, position, now)) = execute(session, command, true, &|_| !counts_keys(format)).await {
-        write_reply(session, kind, now, result, position);
+    run_long(session, command, kind, &|_| !counts_keys(format)).await;
+}
+
+async fn run_long(session: &mut Session<'_>, command: Command<'_>, kind: ReplyKind, needs_values: &dyn Fn(usize) -> bool) {
+    match execute(session, command, true, needs_values).await {
+        Some((Ok(Reply::Answered { answer, .. }), position, _)) => {
+            session.begin_response(position);
+            write_answer(session, answer).await;
+        }
+        Some((result, position, now)) => write_reply(session, kind, now, result, position),
+        None => {}
+    }
+}
+
+/// Writes the result of an operation. A large result is encoded on a blocking thread, and counts against the response budget
+/// until it has been sent.
+pub(crate) async fn write_answer(session: &mut Session<'_>, answer: Answer) {
+    if answer.size() < LONG_WORK_BYTES {
+        return session.output.answer(&answer);
+    }
+    let (mut output, account) = (Output::new(session.output.protocol()), session.account());
+    let _charged = account.map(|account| account.charge(answer.size()));
+    let encoding = blocking::run(move |_| {
+        output.answer(&answer);
+        drop(answer);
+        let len = output.len();
+        output.copy_to_bytes(len)
+    });
+    match (Box::pin(encoding).await, account) {
+        // The connection sends a response of this size before it runs another command, so it never waits for memory that it
+        // holds itself.
+        (Ok(encoded), Some(account)) if encoded.len() >= OUTPUT_BYTES_MAX => session.output.share(account.track(encoded)),
+        (Ok(encoded), _) => session.output.extend(&encoded),
+        (Err(error), _) => session.output.error(&session.error(error)),
     }
 }
 

@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::{Poll, Waker};
 
-use kvd_resp::commands::{CommandSpec, Kill};
+use kvd_resp::commands::{CommandSpec, Kill, Unblock};
 use kvd_resp::encode::Protocol;
 use kvd_store::locked;
 use kvd_types::Database;
+use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
@@ -92,6 +93,14 @@ pub(crate) struct ClientInfo {
     pub(crate) active: Instant,
     /// The number of commands queued since MULTI.
     pub(crate) queued: Option<usize>,
+    /// Ends the wait of a blocking command. It is closed once the command has finished.
+    pub(crate) unblock: Option<oneshot::Sender<Unblock>>,
+}
+
+impl ClientInfo {
+    fn is_blocked(&self) -> bool {
+        self.unblock.as_ref().is_some_and(|unblock| !unblock.is_closed())
+    }
 }
 
 /// A connection's entry in the registry. Dropping it removes the entry.
@@ -121,8 +130,16 @@ impl Client {
             command: None,
             active: now,
             queued: None,
+            unblock: None,
         };
         Client { address, local, since: now, ending, info: Mutex::new(info), waker, mailbox: OnceLock::new() }
+    }
+
+    /// Marks the connection as waiting in a blocking command, until the returned receiver of CLIENT UNBLOCK is dropped.
+    pub(crate) fn block(&self) -> oneshot::Receiver<Unblock> {
+        let (unblock, unblocked) = oneshot::channel();
+        locked(&self.info).unblock = Some(unblock);
+        unblocked
     }
 
     fn mailbox(&self, id: u64, channels: &Channels) -> Arc<Mailbox> {
@@ -138,7 +155,7 @@ impl Client {
         let Listening { channels, patterns, shard_channels, tracking_flags, redirect } = info.listening;
         let flag = |is_true, flag| if is_true { flag } else { "" };
         let flags =
-            [flag(info.listening.is_subscriber(), "P"), flag(info.queued.is_some(), "x"), tracking_flags].concat();
+            [flag(info.listening.is_subscriber(), "P"), flag(info.queued.is_some(), "x"), flag(info.is_blocked(), "b"), tracking_flags].concat();
         let flags = if flags.is_empty() { "N" } else { &flags };
         let redirect = if info.listening.is_tracking() { redirect } else { -1 };
         format!(
@@ -212,6 +229,17 @@ impl Clients {
     pub(crate) fn ids(&self, is_wanted: impl Fn(Listening) -> bool) -> Vec<i64> {
         let open = locked(&self.open);
         open.iter().filter(|(_, client)| is_wanted(locked(&client.info).listening)).map(|(id, _)| *id as i64).collect()
+    }
+
+    /// Returns the number of connections that wait in a blocking command.
+    pub(crate) fn blocked(&self) -> usize {
+        locked(&self.open).values().filter(|client| locked(&client.info).is_blocked()).count()
+    }
+
+    /// Ends a connection's wait in a blocking command. Returns whether it was waiting.
+    pub(crate) fn unblock(&self, id: i64, reply: Unblock) -> bool {
+        let client = u64::try_from(id).ok().and_then(|id| locked(&self.open).get(&id).cloned());
+        client.and_then(|client| locked(&client.info).unblock.take()).is_some_and(|unblock| unblock.send(reply).is_ok())
     }
 
     /// Returns a connection's mailbox, provided that the connection belongs to `user`.

@@ -8,6 +8,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, BytesMut};
+use futures_util::future::LocalBoxFuture;
 use kvd_resp::commands::ReplyMode;
 use kvd_resp::error::never_fits;
 use kvd_resp::parse::{LARGE_BYTES, Parser, ProtocolError};
@@ -22,7 +23,7 @@ use super::gets::answer_plain_gets;
 use super::pipeline::{Pause, Pipeline};
 use super::proxy::{self, Handover};
 use super::service::{IoBuffers, Service};
-use super::session::blocked::Blocked;
+use super::session::blocked::{Blocked, Resume};
 use super::session::login::Login;
 use super::session::pushes::WRITE_BYTES;
 use super::session::{Origin, Session};
@@ -52,6 +53,7 @@ const UNCOUNTED_BYTES: usize = 4 << 10;
 struct Connection<'s> {
     socket: Stream,
     timer: &'s ConnectionTimer,
+    stopping: &'s watch::Receiver<bool>,
     session: Session<'s>,
     /// The incomplete request's reservation in the inbound budget.
     held: Reserved<'s>,
@@ -100,7 +102,7 @@ async fn serve_requests(
         timer.set_authenticated();
     }
     let session = Session::new(service, Some(Origin { info, account: &timer.account }), login, client);
-    let mut connection = Connection { socket, timer, session, held: server.inbound.reserve() };
+    let mut connection = Connection { socket, timer, stopping: &stopping, session, held: server.inbound.reserve() };
     timer.request_begins();
     let mut parser = Parser::new(&server.config.limits);
     let mut stop_signal = pin!(stop_requested(&stopping));
@@ -287,27 +289,50 @@ impl<'s> Connection<'s> {
         // The client has asked for the delay of WAIT, whereas commands such as KEYS and SAVE wait for real work.
         let is_deliberate = self.session.newest.is_some_and(|spec| spec.name == "wait");
         let mut blocked = Some(blocked);
-        while let Some(Blocked(waiting)) = blocked {
+        while let Some(Blocked { waiting, is_idle }) = blocked {
             let start = Instant::now();
             let sent = if self.session.client.has_messages() { self.deliver().await } else { self.send().await };
             stopwatch.exclude_since(start);
             sent?;
             let start = Instant::now();
-            let resume = tokio::select! {
-                biased;
-                resume = waiting => Ok(resume),
-                // Wait for an error rather than EOF, because a client that closed only its write side still reads responses.
-                failed = self.socket.failed() => failed.and(Err(io::ErrorKind::ConnectionReset.into())),
+            let resume = if is_idle {
+                self.wait_idle(waiting).await
+            } else {
+                tokio::select! {
+                    biased;
+                    resume = waiting => Ok(resume),
+                    // Wait for an error rather than EOF, because a client that closed only its write side still reads responses.
+                    failed = self.socket.failed() => failed.and(Err(io::ErrorKind::ConnectionReset.into())),
+                }
             };
-            if is_deliberate {
+            if is_deliberate || is_idle {
                 stopwatch.exclude_since(start);
             }
             let session = &mut self.session;
             session.is_ending =
                 session.should_close || self.socket.is_read_closed() || session.server.state() == State::Stopping;
-            blocked = resume?(session);
+            if is_idle && session.is_ending {
+                return Err(io::ErrorKind::ConnectionAborted.into());
+            }
+            blocked = resume?(session).await;
         }
         Ok(())
+    }
+
+    /// Awaits a blocking command's turn, and sends push messages meanwhile. Fails if the client closes its side of the connection
+    /// or the server stops.
+    async fn wait_idle(&mut self, mut waiting: LocalBoxFuture<'s, Resume<'s>>) -> io::Result<Resume<'s>> {
+        while !self.session.should_close {
+            tokio::select! {
+                biased;
+                resume = &mut waiting => return Ok(resume),
+                () = self.socket.read_closed() => break,
+                () = stop_requested(self.stopping) => break,
+                () = self.session.client.wait_for_message() => {}
+            }
+            self.deliver().await?;
+        }
+        Err(io::ErrorKind::ConnectionAborted.into())
     }
 
     /// Waits for the commits on which the buffered responses depend. Large output is first charged to the response budget,

@@ -133,7 +133,7 @@ fn run_id(source: &InfoSource<'_>) -> String {
 fn clients(lines: &mut Lines, source: &InfoSource<'_>) {
     lines.field("connected_clients", source.shared.clients.open());
     lines.field("maxclients", source.server.config.limits.connections_max);
-    lines.field("blocked_clients", 0);
+    lines.field("blocked_clients", source.shared.clients.blocked());
     lines.field("tracking_clients", source.shared.clients.ids(Listening::is_tracking).len());
     lines.field("pubsub_clients", source.shared.clients.ids(Listening::is_subscriber).len());
 }

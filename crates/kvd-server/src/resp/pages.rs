@@ -5,7 +5,7 @@ use kvd_resp::commands::Scan;
 use kvd_resp::encode::Output;
 use kvd_resp::glob;
 use kvd_types::{
-    Command, Cursor, Database, Error, Key, LIST_ITEMS_MAX, Limits, List, ListSorted, ListValues, Page, Reply,
+    Command, Cursor, Database, Error, Key, LIST_ITEMS_MAX, Limits, List, ListSorted, ListValues, Page, PageItem, Reply,
 };
 
 use super::cursors::{self, Cursors};
@@ -20,13 +20,15 @@ pub(crate) struct ScanRequest {
     prefix: Key<'static>,
     cursor: u64,
     count: usize,
+    /// The type of the keys to return.
+    type_name: Option<Vec<u8>>,
 }
 
 impl ScanRequest {
     pub(crate) fn new(scan: &Scan<'_>, database: Database) -> ScanRequest {
         let prefix = scan.pattern.and_then(|pattern| Key::new(glob::literal_prefix(pattern)).ok());
         let prefix = prefix.map_or(Key::empty(), Key::into_owned).in_database(database);
-        ScanRequest { prefix, cursor: scan.cursor, count: scan.count }
+        ScanRequest { prefix, cursor: scan.cursor, count: scan.count, type_name: scan.type_name.map(<[u8]>::to_vec) }
     }
 }
 
@@ -104,7 +106,10 @@ impl Pages<'_> {
                 }
                 page => page?,
             };
-            keys.extend(page.items.into_iter().map(|item| item.key));
+            let has_type = |item: &PageItem| {
+                request.type_name.as_ref().is_none_or(|name| name.eq_ignore_ascii_case(item.entry.type_name().as_bytes()))
+            };
+            keys.extend(page.items.into_iter().filter(has_type).map(|item| item.key));
             let Some(next) = page.cursor else { return Ok((0, keys)) };
             let rounded = cursors::round_down(next);
             // Return only if the rounded cursor is past the starting position, so that the scan makes progress. This
@@ -222,7 +227,7 @@ mod tests {
     use super::*;
 
     fn all_keys(cursor: u64, count: usize) -> ScanRequest {
-        ScanRequest { prefix: Key::empty(), cursor, count }
+        ScanRequest { prefix: Key::empty(), cursor, count, type_name: None }
     }
 
     /// Scans from `cursor` to the end, and adds the keys to `shown`.

@@ -46,6 +46,8 @@ pub(crate) enum Pause<'s> {
 /// The asynchronous work that remains for a request after `step`.
 enum Rest<'r> {
     Nothing,
+    /// The chunk has stalled. The request has either joined it, or is the next request again.
+    Stalled,
     Commands(Box<Commands<'r>>, ReplyFormat),
     Action(Action<'r>),
 }
@@ -65,6 +67,14 @@ impl<'r> Pipeline<'r> {
 
     /// Executes the remaining requests, until they are done or the caller must act.
     pub(crate) async fn run<'s>(&mut self, session: &mut Session<'s>) -> Pause<'s> {
+        'stalled: loop {
+        if self.chunk.is_stalled {
+            let is_done = Box::pin(self.chunk.resume(session)).await;
+            self.lap(session);
+            if !is_done {
+                return Pause::Full;
+            }
+        }
         while !self.rest.is_empty() && !session.should_close {
             if session.output.len() >= OUTPUT_BYTES_MAX {
                 return Pause::Full;
@@ -72,6 +82,10 @@ impl<'r> Pipeline<'r> {
             let request = self.requests.get(self.rest.start);
             // The rare futures are boxed so that they do not add to the size of every connection.
             if session.needs_slow_path {
+                // Routing may run the chunk, and cannot be repeated if the chunk stalls.
+                if self.chunk.may_stall() && !self.chunk.run(session) {
+                    continue 'stalled;
+                }
                 let Pipeline { chunk, pending, stopwatch, rest, .. } = self;
                 match Box::pin(route::route(session, chunk, pending, stopwatch, rest.start, request)).await {
                     Next::Execute(plan) => self.planned = plan,
@@ -98,6 +112,7 @@ impl<'r> Pipeline<'r> {
             match self.step(session, request) {
                 Rest::Nothing if self.stopwatch.lap_len(self.rest.start - self.chunk.len()) < CHUNK => continue,
                 Rest::Nothing => {}
+                Rest::Stalled => continue 'stalled,
                 Rest::Commands(commands, format) => Box::pin(chunk::run_alone(session, *commands, format)).await,
                 Rest::Action(action) => match Box::pin(actions::act(session, action, request)).await {
                     Some(blocked) => return Pause::Blocked(blocked),
@@ -106,7 +121,10 @@ impl<'r> Pipeline<'r> {
             }
             self.lap(session);
         }
-        self.chunk.run(session);
+        if self.chunk.run(session) {
+            break;
+        }
+        }
         if !self.pending.is_empty() && !Box::pin(self.pending.drain(session)).await {
             return Pause::Full;
         }
@@ -124,8 +142,8 @@ impl<'r> Pipeline<'r> {
     fn step(&mut self, session: &mut Session<'_>, request: Request<'r>) -> Rest<'r> {
         let spec = match commands::find(&request) {
             Ok(spec) => spec,
+            Err(_) if !self.chunk.run(session) => return self.postpone(),
             Err(error) => {
-                self.chunk.run(session);
                 transaction::reject(session, &request, &error);
                 return Rest::Nothing;
             }
@@ -138,7 +156,9 @@ impl<'r> Pipeline<'r> {
         } else if session.needs_auth(spec) {
             Err(NO_AUTH.into())
         } else if session.queue.is_some() && !spec.flags.has(Flags::NOW) {
-            self.chunk.run(session);
+            if !self.chunk.run(session) {
+                return self.postpone();
+            }
             if spec.name == "select" {
                 // All keys of a lap must be in the same database.
                 self.stopwatch.lap(session, index);
@@ -151,14 +171,20 @@ impl<'r> Pipeline<'r> {
             spec.plan(&request.in_database(session.database))
         };
         match plan {
-            Ok(Plan::Get(key)) => self.chunk.push_get(session, key),
+            Ok(Plan::Get(key)) => {
+                if !self.chunk.push_get(session, key) {
+                    return Rest::Stalled;
+                }
+            }
             Ok(Plan::Data(commands, format))
                 if !chunk::is_long(&request, &commands) && session.store.is_some_and(Store::has_keys) =>
             {
-                self.chunk.push(session, commands, format);
+                if !self.chunk.push(session, commands, format) {
+                    return Rest::Stalled;
+                }
             }
+            _ if !self.chunk.run(session) => return self.postpone(),
             other => {
-                self.chunk.run(session);
                 self.stopwatch.lap(session, index);
                 match other {
                     Ok(Plan::Data(commands, format)) => return Rest::Commands(Box::new(commands), format),
@@ -172,6 +198,12 @@ impl<'r> Pipeline<'r> {
             }
         }
         Rest::Nothing
+    }
+
+    /// Makes the current request the next one again, because the commands before it have not finished.
+    fn postpone(&mut self) -> Rest<'r> {
+        self.rest.start -= 1;
+        Rest::Stalled
     }
 
     /// Delays an MGET of many keys until the response budget has capacity. Small values are copied into the response, so many

@@ -132,6 +132,8 @@ fn can_serve_locally(session: &Session<'_>, spec: &CommandSpec, plan: &Plan<'_>)
         }
         // Tracking runs on the leader, and REDIRECT refers to a connection by its ID on the leader.
         Plan::Action(Action::Tracking(Tracking::On(_))) => !session.is_follower,
+        // Only the leader's commits wake a waiting client.
+        Plan::Action(Action::Blocking(_)) => false,
         Plan::Action(Action::ClientId) => reads_locally,
         _ if spec.group == Group::Connection && !spec.flags.has(Flags::ADMIN) => true,
         _ => (reads_locally || session.has_read_index) && access_of(plan, session.database).is_key_read(),
@@ -144,7 +146,8 @@ fn can_serve_locally(session: &Session<'_>, spec: &CommandSpec, plan: &Plan<'_>)
 /// Returns `Some` if the request must go to the leader, with whether the wait for a leader has timed out.
 async fn needs_leader(session: &mut Session<'_>, spec: &CommandSpec, plan: &Plan<'_>) -> Option<bool> {
     let mut is_late = false;
-    if session.is_follower && access_of(plan, session.database).is_key_read() {
+    let is_blocking = matches!(plan, Plan::Action(Action::Blocking(_)));
+    if session.is_follower && !is_blocking && access_of(plan, session.database).is_key_read() {
         let caught_up = session.store?.wait_read_index().await;
         (session.has_read_index, is_late) = (matches!(caught_up, Ok(true)), caught_up.is_err());
         if session.has_read_index {

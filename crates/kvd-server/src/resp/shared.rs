@@ -23,6 +23,8 @@ pub(crate) struct Shared {
     pub(crate) baseline: Baseline,
     pub(crate) scripts: Scripts,
     pub(crate) long_jobs: LongJobs,
+    /// Permits for commands that visit many members of a collection.
+    pub(crate) long_commands: Semaphore,
     /// Gives priority to jobs that conflict repeatedly.
     pub(crate) contention: ContentionQueue,
     /// The memory budget for LCS comparisons, one permit per byte. A comparison waits if too little is free.
@@ -42,6 +44,7 @@ impl Shared {
             baseline: Baseline::default(),
             scripts: Scripts::default(),
             long_jobs: LongJobs::default(),
+            long_commands: Semaphore::new(RUNS_MAX),
             contention: ContentionQueue::default(),
             comparisons: Arc::new(Semaphore::new(TABLE_BYTES_MAX)),
             feed: Mutex::default(),

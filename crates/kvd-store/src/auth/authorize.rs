@@ -155,6 +155,11 @@ fn allows(grant: &Grant, access: &Access<'_>) -> Result<(), Option<Forbidden>> {
             keys.iter().try_for_each(|key| reads(database, key))
         }
         Access::Commands(commands) => commands.iter().try_for_each(|command| grant.allows(command)).map_err(Some),
+        Access::Lookups(command) => {
+            let mut reads_all = Ok(());
+            command.each_key(&mut |key| reads_all = reads(key.database(), b""));
+            grant.allows(command).map_err(Some).and(reads_all)
+        }
         Access::Checks(checks) => checks.iter().try_for_each(|check| reads(check.key.database(), check.key.as_bytes())),
         Access::Watch(keys) => keys.iter().try_for_each(|key| reads(key.database(), key.as_bytes())),
         Access::Keys { read, written } => {
@@ -199,6 +204,7 @@ impl Subject {
             Access::Commands([Command::ClearDatabases(_)]) => Subject::Database,
             Access::Get(..)
             | Access::Commands(_)
+            | Access::Lookups(_)
             | Access::Checks(_)
             | Access::Watch(_)
             | Access::Keys { .. }

@@ -5,7 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::slice;
 use std::sync::Arc;
 
-use kvd_engine::{Engine, Position, Worker};
+use kvd_engine::{Engine, Position, Scope, Worker};
 use kvd_types::{Command, Error, Key, Reply, Revision};
 
 use super::optimistic::Optimistic;
@@ -28,6 +28,7 @@ pub struct Local {
 }
 
 /// The part of a request's context that a blocking thread needs.
+#[derive(Clone)]
 struct Call {
     transaction: Option<TransactionKey>,
     unacknowledged: Position,
@@ -90,24 +91,44 @@ impl Local {
                 None
             },
         };
-        match command {
-            CommandRef::Brief(command) => self.with_worker(|worker| execute(&self.storage, worker, call, command)),
-            CommandRef::Long(command) => {
-                let (storage, command, request_bytes) =
-                    (Arc::clone(&self.storage), Arc::clone(command), cx.request_bytes);
-                let work = blocking::run(move |awaited| {
-                    let mut worker = storage.engine.worker();
-                    worker.set_request_bytes(request_bytes);
-                    worker.scan_while(awaited);
-                    execute(&storage, &mut worker, call, &command)
-                });
-                Box::pin(work).await?
-            }
+        let executed = match command {
+            CommandRef::Brief(command) => self.with_worker(|worker| execute(&self.storage, worker, &call, command, Scope::Brief)),
+            CommandRef::Long(command) => Box::pin(self.execute_long(call.clone(), Arc::clone(command), cx.request_bytes)).await,
+        };
+        if !matches!(executed, Ok(Executed { result: Err(Error::TooLong), .. })) {
+            return executed;
         }
+        Box::pin(async {
+            // A long read uses the visible data, so the client's earlier writes must become visible first.
+            self.wait_visible(call.unacknowledged).await?;
+            // The first attempt has already reserved the memory for the response.
+            let is_reserved = call.claims.is_some();
+            let call = Call { unacknowledged: Position::NONE, claims: None, ..call };
+            let executed = self.execute_long(call, command.to_shared(), cx.request_bytes).await?;
+            Ok(Executed { is_reserved: is_reserved || executed.is_reserved, ..executed })
+        })
+        .await
+    }
+
+    /// Executes a command on a blocking thread.
+    async fn execute_long(
+        &self,
+        call: Call,
+        command: Arc<Command<'static>>,
+        request_bytes: usize,
+    ) -> Result<Executed, StoreError> {
+        let storage = Arc::clone(&self.storage);
+        let work = blocking::run(move |awaited| {
+            let mut worker = storage.engine.worker();
+            worker.set_request_bytes(request_bytes);
+            worker.scan_while(awaited);
+            execute(&storage, &mut worker, &call, &command, Scope::Long)
+        });
+        work.await?
     }
 
     /// Executes a client's pipelined commands in order, each as a separate operation. Passes each result to `each`, with the
-    /// position that must be visible before the result is sent.
+    /// position that must be visible before the result is sent. After [`Error::TooLong`], the remaining commands are not run.
     #[inline]
     pub fn execute_each(
         &self,
@@ -149,7 +170,7 @@ impl Local {
     }
 }
 
-fn execute(storage: &Storage, worker: &mut Worker, call: Call, command: &Command<'_>) -> Result<Executed, StoreError> {
+fn execute(storage: &Storage, worker: &mut Worker, call: &Call, command: &Command<'_>, scope: Scope) -> Result<Executed, StoreError> {
     let engine = &storage.engine;
     if call.claims.as_ref().is_some_and(|claims| !claims.admit(encoded_bytes(returned_bytes(engine, worker, command))))
     {
@@ -157,7 +178,10 @@ fn execute(storage: &Storage, worker: &mut Worker, call: Call, command: &Command
     }
     storage.tick_for(slice::from_ref(command));
     let result = match call.transaction {
-        None if call.unacknowledged == Position::NONE => engine.execute(worker, command),
+        None if call.unacknowledged == Position::NONE => match scope {
+            Scope::Brief => engine.execute_brief(worker, command),
+            Scope::Long => engine.execute(worker, command),
+        },
         None => {
             let mut only = None;
             engine.execute_batch(worker, slice::from_ref(command), call.unacknowledged, |_, result, _| {

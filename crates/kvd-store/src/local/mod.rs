@@ -7,6 +7,7 @@
 //! | `settings`, `recovery` | Configuring the engine, and loading it from disk |
 //! | `transactions`, `optimistic` | Open transactions, and the transactions of scripts |
 //! | `export`, `import`, `delete_prefix` | Bulk operations |
+//! | `tickets` | The blocked clients of a partition's replica |
 //! | `visibility_wait` | Waiting until a commit is visible |
 //! | `threads`, `helper` | Starting and stopping `background`, `flusher` and `snapshots` |
 //! | `clock`, `group_commit`, `throttle`, `snapshot_requests` | The policies and state of those threads |
@@ -29,6 +30,7 @@ pub(crate) mod snapshots;
 pub(crate) mod storage;
 pub(crate) mod threads;
 pub(crate) mod throttle;
+pub(crate) mod tickets;
 pub(crate) mod transactions;
 pub(crate) mod visibility_wait;
 mod watch_loader;

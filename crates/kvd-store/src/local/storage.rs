@@ -15,6 +15,7 @@ use super::clock::{Clock, SKEW_WARNING_MS, STEP_MS, roughly};
 use super::settings::engine_policy;
 use super::snapshot_requests::SnapshotRequests;
 use super::throttle::PriorityLock;
+use super::tickets::Tickets;
 use super::transactions::Transactions;
 use crate::access::uses_ttl;
 use crate::error::StoreError;
@@ -35,6 +36,7 @@ pub struct Storage {
     pub clock: Clock,
     /// The open interactive transactions.
     pub transactions: Arc<Transactions>,
+    pub(crate) tickets: Tickets,
     pub snapshots: SnapshotRequests,
     /// Held during a snapshot, so that the replicas of a node take snapshots one at a time.
     pub(crate) snapshot_lock: Arc<PriorityLock>,
@@ -66,6 +68,7 @@ impl Storage {
             engine,
             clock,
             transactions: Arc::new(Transactions::new(&config.limits, config.memory.max, buffers.clone())),
+            tickets: Tickets::default(),
             snapshots: SnapshotRequests::default(),
             snapshot_lock: Arc::default(),
             buffers,

@@ -5,6 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvd_atomic::cbor::WireKey;
 use kvd_engine::EffectCursor;
+use kvd_resp::events;
+use kvd_types::collections::{self, Edit};
 use kvd_types::{Effect, Reason, Revision};
 use minicbor::{Decode, Encode};
 use tokio::time::Instant;
@@ -41,6 +43,9 @@ pub struct KeyChange {
     key: WireKey,
     #[n(1)]
     event: Event,
+    /// The kind of a changed collection, and the names of its events. If set, it takes the place of `event`.
+    #[n(2)]
+    collection: Option<(u8, Vec<String>)>,
 }
 
 #[derive(Clone, Copy, Debug, Encode, Decode)]
@@ -58,6 +63,12 @@ enum Event {
 
 impl KeyChange {
     fn of(effect: Effect<'_>) -> Option<KeyChange> {
+        let mut collection = None;
+        if let Effect::Patch { kind, .. } = effect {
+            let mut names = Vec::new();
+            events::of_patch(&effect, |name| names.push(name.to_owned()));
+            collection = Some((kind as u8, names));
+        }
         let (key, event) = match effect {
             Effect::Put { key, .. } | Effect::Patch { key, .. } => (key, Event::Set),
             Effect::Delete { key, reason: Reason::Asked } => (key, Event::Deleted),
@@ -65,12 +76,21 @@ impl KeyChange {
             Effect::Delete { key, reason: Reason::Evicted } => (key, Event::Evicted),
             Effect::Clear(_) => return None,
         };
-        Some(KeyChange { key: WireKey(key.into_owned()), event })
+        Some(KeyChange { key: WireKey(key.into_owned()), event, collection })
     }
 
     /// Converts the change to an effect with only the fields that notifications use.
     pub fn effect(self) -> Effect<'static> {
-        let KeyChange { key: WireKey(key), event } = self;
+        let KeyChange { key: WireKey(key), event, collection } = self;
+        if let Some((kind, names)) = collection
+            && let Some(kind) = collections::Kind::from_number(kind)
+        {
+            // The first edit stands for the omitted edits, without which the patch would be a change of the expiry.
+            let mut edits = Vec::new();
+            Edit::Cut { rank: 0, count: 0 }.encode(&mut edits);
+            names.iter().for_each(|name| Edit::Event(name).encode(&mut edits));
+            return Effect::Patch { key, kind, base: Some(Revision(0)), edits: edits.into(), expires_at_ms: None };
+        }
         match event {
             Event::Set => Effect::Put { key, value: Bytes::new(), content_type: None, expires_at_ms: None },
             Event::Deleted => Effect::Delete { key, reason: Reason::Asked },

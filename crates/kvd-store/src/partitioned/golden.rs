@@ -12,7 +12,7 @@ use minicbor::{Decode, Encode};
 use super::codec::{forwarded, resp_batch};
 use super::map::{Lead, Listed};
 use super::rpc::{Group, Kind, Rpc, RpcOutcome, WirePrincipal, encode_request};
-use super::{changes, commits, cross_partition, import, node_rpcs, page, records, subtransactions, transactions};
+use super::{changes, commits, cross_partition, import, node_rpcs, page, records, subtransactions, tickets, transactions};
 
 /// One message of `golden.txt`.
 struct Case {
@@ -46,6 +46,7 @@ fn types(kind: Kind) -> Types {
         Kind::RespUnit => of::<resp_batch::RespBatch>(),
         Kind::RespScripts => of::<resp_batch::ScriptCommand>(),
         Kind::RespChanges => of::<changes::NextChanges>(),
+        Kind::AwaitTurn => of::<tickets::AwaitTurn>(),
         Kind::Forwarded => of::<forwarded::Forwarded>(),
         Kind::Page => of::<page::Page>(),
         Kind::Bind => of::<transactions::Bind>(),

@@ -12,6 +12,7 @@
 //! | `export`, `records` | Exports: the merge, and the RPCs to each partition |
 //! | `import` | Splitting an import by partition |
 //! | `commits`, `changes` | The long poll for watches, and for keyspace notifications |
+//! | `tickets` | The long poll of a blocked client |
 //! | `node` | The state that all threads share, and its startup and shutdown |
 //! | `directory`, `replica` | Replica directories, and one open replica |
 //! | `reconciler`, `placement` | Moving one partition's replicas, and maintaining the layout |
@@ -45,4 +46,5 @@ pub(crate) mod router;
 pub(crate) mod rpc;
 pub(crate) mod stats;
 pub(crate) mod subtransactions;
+pub(crate) mod tickets;
 pub(crate) mod transactions;

@@ -36,6 +36,8 @@ pub enum Kind {
     RespScripts,
     #[n(22)]
     RespChanges,
+    #[n(23)]
+    AwaitTurn,
     #[n(10)]
     Forwarded,
     #[n(11)]

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use kvd_types::{Command, Key, List, ListSorted, tag};
+use kvd_types::{Command, Key, List, ListSorted, collections, tag};
 use kvd_wire::rest::transaction::TransactionId;
 use minicbor::Decoder;
 use tracing::warn;
@@ -14,6 +14,7 @@ use crate::auth::authorize::Principal;
 use crate::budget::counted::{COUNTED_BYTES_MIN, counted_bytes};
 use crate::context::Context;
 use crate::error::StoreError;
+use crate::local::tickets::Tickets;
 use crate::partitioned::changes::{Changes, NextChanges};
 use crate::partitioned::codec::forwarded::{Forwarded, ForwardedResponse};
 use crate::partitioned::codec::resp_batch::{BatchResponse, RespBatch, ScriptCommand};
@@ -27,6 +28,7 @@ use crate::partitioned::records::{KeepAlive, OpenExport, Records};
 use crate::partitioned::router::{Handler, Partitioned, Target};
 use crate::partitioned::rpc::{Group, Kind, Rpc, RpcOutcome, encode_cbor};
 use crate::partitioned::subtransactions::SubtransactionRequest;
+use crate::partitioned::tickets::{AwaitTurn, Ticket};
 use crate::partitioned::transactions::{self, Bind, EndTransaction};
 use crate::replicated::member::Member;
 
@@ -148,6 +150,16 @@ impl Store {
         self.partitioned().try_call(partition, &NextChanges(after)).await
     }
 
+    /// Creates the ticket with which a client of this node can wait for members of these keys.
+    pub fn ticket(&self, partition: u16, keys: Vec<Key<'static>>, kind: collections::Kind) -> Ticket {
+        Ticket::new(self.partitioned(), partition, keys, kind)
+    }
+
+    /// Returns the tickets of the clients that wait for keys of this replica.
+    pub fn tickets(&self) -> &Tickets {
+        &self.local().storage.tickets
+    }
+
     /// Waits until every reachable node has applied the latest token and setting changes.
     pub async fn let_nodes_catch_up(&self) {
         if let Store::Partitioned(store) = self {
@@ -202,6 +214,6 @@ async fn dispatch(
     }
     dispatch!(
         NextReport IsMember CatchUp Figures NewSnapshot Step SubtransactionRequest NextChanges Page Bind EndTransaction Sets
-        OpenExport Records KeepAlive Newest Commits
+        OpenExport Records KeepAlive Newest Commits AwaitTurn
     )
 }

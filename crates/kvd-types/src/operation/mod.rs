@@ -14,6 +14,9 @@ pub use self::answer::{Answer, Item, OpenItem, Wait};
 pub use self::operands::{Environment, Lookup, Operands, Outcome, ValueRef};
 use crate::{Error, Key, Limits};
 
+/// The size of the largest answer that is built on a thread that serves other clients.
+const BRIEF_ANSWER_BYTES_MAX: usize = 256 << 10;
+
 /// The function that implements an operation. It gets the operation's keys and arguments.
 pub type OperationFn = fn(&mut Operands<'_>, &[Cow<'_, [u8]>], &mut Answer) -> Result<(), Error>;
 
@@ -46,8 +49,12 @@ impl Operation<'_> {
     /// Calls the function. Fails if its answer has several items and exceeds the limit on the size of a batch.
     #[inline]
     pub fn run(&self, operands: &mut Operands<'_>, limits: &Limits) -> Result<Answer, Error> {
-        let mut answer = Answer::with_limit(limits.batch_bytes_max);
+        let bytes_max = if operands.is_brief() { BRIEF_ANSWER_BYTES_MAX } else { usize::MAX };
+        let mut answer = Answer::with_limit(bytes_max.min(limits.batch_bytes_max));
         (self.function)(operands, &self.arguments, &mut answer)?;
+        if answer.size() > bytes_max {
+            return Err(Error::TooLong);
+        }
         if answer.is_incomplete() {
             limits.check_batch_bytes(answer.size())?;
         }

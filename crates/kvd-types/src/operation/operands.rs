@@ -135,6 +135,11 @@ impl<'v> Operands<'v> {
         Ok(())
     }
 
+    /// Returns whether the operation runs on a thread that serves other clients.
+    pub(super) fn is_brief(&self) -> bool {
+        self.budget.get() != usize::MAX
+    }
+
     fn slot(&self, at: usize) -> &Slot<'v> {
         &self.slots[self.slots[at].first]
     }

@@ -9,7 +9,7 @@ use kvd_store::{Access, Backend, StoreError};
 use kvd_types::{Database, Revision};
 use kvd_wire::rest::reads::Reads;
 
-use super::{configure, procedure, pubsub, reads, scan, server, transaction, wait};
+use super::{blocking, configure, procedure, pubsub, reads, scan, server, transaction, wait};
 use crate::resp::access::access_of_action;
 use crate::resp::session::Session;
 use crate::resp::session::blocked::Blocked;
@@ -53,6 +53,7 @@ async fn try_act<'s>(
             session.ok();
         }
         Action::Wait(wait) => return Ok(Some(wait::wait(session.store()?, wait))),
+        Action::Blocking(command) => return Box::pin(blocking::start(session, *command)).await,
         Action::Save => {
             // The snapshot must contain this client's earlier writes.
             session.wait_visible().await;

@@ -7,12 +7,14 @@
 //! | `procedure` | Scripts and other commands that run as jobs |
 //! | `scan`, `reads` | KEYS, SCAN and RANDOMKEY; bit reads and LCS |
 //! | `pubsub`, `tracking` | Pub/sub and client-side caching |
+//! | `blocking` | BLPOP and the other commands that wait for members |
 //! | `configure`, `wait` | CONFIG SET and WAIT |
 //! | `server` | Commands that never wait for keys, and so can also run inside EXEC |
 //! | `diagnostics` | SLOWLOG, LATENCY and CONFIG RESETSTAT |
 //! | `sizes` | Estimates of response sizes |
 
 pub(crate) mod actions;
+pub(crate) mod blocking;
 pub(crate) mod configure;
 pub(crate) mod diagnostics;
 pub(crate) mod procedure;

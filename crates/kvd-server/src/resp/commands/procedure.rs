@@ -17,7 +17,7 @@ use crate::resp::session::Session;
 pub(crate) fn is_procedure(action: &Action<'_>, store: Option<&Store>) -> bool {
     match action {
         Action::Bits(..) | Action::BitOp(..) | Action::Conditional(_) | Action::Eval(_) | Action::SwapDb(..) => true,
-        Action::DbSize | Action::Keys(_) | Action::RandomKey | Action::Scan(_) => true,
+        Action::DbSize | Action::Keys(_) | Action::RandomKey | Action::Scan(_) | Action::Sort(_) => true,
         // A job can compile a large script on a blocking thread, but it only reaches this server's script cache.
         Action::ScriptLoad(_) | Action::ScriptExists(_) | Action::ScriptFlush => store.is_some_and(Store::has_keys),
         _ => false,

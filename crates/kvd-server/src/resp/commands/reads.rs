@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use kvd_resp::bits::Bits;
 use kvd_resp::encode::Output;
-use kvd_resp::error::refusal;
+use kvd_resp::error::{WRONG_TYPE, refusal};
 use kvd_resp::lcs::{self, Lcs};
+use kvd_resp::reply;
 use kvd_store::Counted;
 use kvd_store::blocking::{self, LONG_WORK_BYTES};
 use kvd_types::{Command, Key, Reply};
@@ -24,7 +24,7 @@ async fn read(session: &mut Session<'_>, command: Command<'_>) -> Option<Reply> 
 
 pub(crate) async fn read_bits(session: &mut Session<'_>, key: Key<'_>, bits: Bits) {
     let Some(Reply::Got { entry, .. }) = read(session, Command::Get { key }).await else { return };
-    let value = entry.map(|entry| entry.value);
+    let Ok(value) = reply::string(entry) else { return session.output.error(WRONG_TYPE) };
     if bits.work_bytes(value.as_deref().map_or(0, <[u8]>::len)) < LONG_WORK_BYTES {
         bits.answer(value.as_deref(), &mut session.output);
         return;
@@ -48,7 +48,10 @@ pub(crate) async fn compare(session: &mut Session<'_>, keys: [Key<'_>; 2], optio
     else {
         return;
     };
-    let mut values = entries.into_iter().map(|entry| entry.map_or(Bytes::new(), |entry| entry.value));
+    let Ok(values) = entries.into_iter().map(reply::string).collect::<Result<Vec<_>, _>>() else {
+        return session.output.error("ERR The specified keys must contain string values");
+    };
+    let mut values = values.into_iter().map(Option::unwrap_or_default);
     let (a, b) = (values.next().unwrap_or_default(), values.next().unwrap_or_default());
     let Some(bytes) = lcs::table_bytes(&a, &b).filter(|bytes| !session.server.inbound.never_fits(*bytes as u64)) else {
         return session.output.error("ERR Insufficient memory, transient memory for LCS exceeds 64 MiB");

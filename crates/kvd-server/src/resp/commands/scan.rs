@@ -74,7 +74,6 @@ async fn scan_page<'s>(
     };
     let (next, keys) = scanned.map_err(|error| refusal(&error))?;
     let keys = match scan.pattern {
-        _ if scan.is_of_other_type => Vec::new(),
         Some(pattern) if is_long_match(pattern, &keys) => {
             let pattern = pattern.to_vec();
             // The result of a cancelled match is never used.

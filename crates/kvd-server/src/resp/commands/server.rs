@@ -98,6 +98,10 @@ async fn try_action(session: &mut Session<'_>, action: &Action<'_>) -> Result<()
         }
         Action::ClientInfo => session.output.verbatim(&(session.client.line(now) + "\n")),
         Action::ClientKill(kill) => kill_clients(session, kill)?,
+        Action::ClientUnblock(id, reply) => {
+            session.authorize(&Access::Control("client unblock"))?;
+            session.output.integer(shared.clients.unblock(*id, *reply).into());
+        }
         Action::ClientList(ids) => {
             session.authorize(&Access::Settings)?;
             session.output.verbatim(&shared.clients.list(ids.as_deref(), now));

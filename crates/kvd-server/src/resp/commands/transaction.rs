@@ -197,6 +197,7 @@ pub(crate) async fn run_queued(
             Ok(Plan::Get(key)) => (vec![Command::Get { key }], ReplyFormat::Value),
             Ok(Plan::Data(Commands::One(command), format)) => (vec![command], format),
             Ok(Plan::Data(Commands::Several(several), format)) => (several, format),
+            Ok(Plan::Action(Action::Blocking(blocking))) => (vec![blocking.command], ReplyFormat::Answer),
             Ok(Plan::Action(action)) => {
                 elements.push(Element::Action(action, database));
                 continue;
@@ -268,6 +269,11 @@ pub(crate) async fn run_queued(
     let mut action_bytes = 0;
     for element in elements {
         match element {
+            Element::Data(ReplyFormat::Answer) => match replies.next() {
+                Some(Ok(Reply::Answered { answer, .. })) => chunk::write_answer(session, answer).await,
+                Some(Err(error)) => session.output.error(&refusal(&error)),
+                _ => unreachable!("an operation returns an answer"),
+            },
             Element::Data(format) => {
                 reply::write(&mut session.output, format, now, || {
                     replies.next().expect("a transaction has a reply to each of its commands")

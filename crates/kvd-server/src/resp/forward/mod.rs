@@ -7,9 +7,10 @@
 //! | `keyspace` | Scans and counts over all partitions |
 //! | `transaction` | Forwarding WATCH and EXEC |
 //! | `messages` | Pub/sub, which the leader of the node group serves |
-//! | `wait` | WAIT |
+//! | `blocking`, `wait` | BLPOP and the other commands that wait for members; WAIT |
 //! | `layout` | CLUSTER and MOVED |
 
+mod blocking;
 mod keyspace;
 mod layout;
 mod messages;
@@ -48,7 +49,7 @@ pub(crate) fn destination(
 ) -> Result<Option<Destination>, RespError> {
     session.newest = Some(spec);
     let access = access_of(plan, session.database);
-    if matches!(access, Access::Watch(_)) {
+    if matches!(access, Access::Watch(_)) || matches!(plan, Plan::Action(Action::Blocking(_))) {
         return Ok(None);
     }
     let route = session.store()?.route(&session.context(), &access).map_err(|error| session.error(error))?;
@@ -94,6 +95,10 @@ pub(crate) async fn act<'s>(
             result
         }
         Action::Wait(wait) => return Acted::Done(Some(wait::wait(session, *wait))),
+        Action::Blocking(command) => match Box::pin(blocking::start(session, spec, request, command)).await {
+            Ok(blocked) => return Acted::Done(blocked),
+            Err(error) => Err(error),
+        },
         Action::Cluster(command) => layout::write_layout(session, *command),
         Action::Tracking(Tracking::On(_)) => Err(NO_TRACKING.into()),
         _ => return Acted::NotHere,

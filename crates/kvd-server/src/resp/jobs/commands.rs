@@ -41,6 +41,9 @@ const LOGGED_LINES_MAX: usize = 100;
 /// response.
 const COPIES: usize = 2;
 
+const SORT_LEAVES_SLOT: &str = "ERR in a partitioned store, a BY or GET pattern of SORT needs the hash tag of the sorted key \
+    before its '*', as in SORT {user1}:ids BY {user1}:weight:*; nothing was done";
+
 /// Looks up a request's command and parses its arguments.
 pub(crate) fn plan<'r>(request: &Request<'r>) -> Result<(&'static CommandSpec, Plan<'r>), RespError> {
     let spec = commands::find(request)?;
@@ -253,6 +256,9 @@ impl Context {
             }
             Action::CommandList(filter) => docs::list(output, filter),
             Action::Wait(_) => output.count(self.shared.server.backend.get().map_or(0, Backend::guaranteed_followers)),
+            Action::Blocking(blocking) => self.answer(&blocking.command, ReplyFormat::Answer, output)?,
+            Action::Sort(sort) if self.transaction.is_partial() && !sort.stays_in_slot => output.error(SORT_LEAVES_SLOT),
+            Action::Sort(sort) => self.answer(&sort.command, ReplyFormat::Answer, output)?,
             Action::Conditional(conditional) => self.write_if(*conditional, output)?,
             Action::Bits(key, bits) => self.bits(key, &bits, output)?,
             Action::BitOp(operator, target, sources) => self.combine(operator, target, sources, output)?,
@@ -262,9 +268,10 @@ impl Context {
         Ok(true)
     }
 
-    fn value(&mut self, read: &Command<'_>) -> Result<Option<Bytes>, Abort> {
+    /// Reads a string. The inner result is an error if the key has another type.
+    fn value(&mut self, read: &Command<'_>) -> Result<Result<Option<Bytes>, Error>, Abort> {
         match self.transaction.execute(read)?? {
-            Reply::Got { entry, .. } => Ok(entry.map(|entry| entry.value)),
+            Reply::Got { entry, .. } => Ok(reply::string(entry)),
             _ => unreachable!("Get returns Got"),
         }
     }
@@ -272,7 +279,10 @@ impl Context {
     fn bits(&mut self, key: Key<'_>, bits: &Bits, output: &mut Output) -> Result<(), Abort> {
         let end = bits.written().map_or(0, |written| written.end);
         let read = if end == 0 { Command::Get { key: key.borrow() } } else { Command::Peek { key: key.borrow() } };
-        let value = self.value(&read)?;
+        let Ok(value) = self.value(&read)? else {
+            output.error(error::WRONG_TYPE);
+            return Ok(());
+        };
         let (len, begin) = (value.as_ref().map_or(0, Bytes::len), output.len());
         self.transaction.check_work(bits.work_bytes(len))?;
         let fits = self.shared.server.config.limits.check_value_bytes(end, len);
@@ -303,6 +313,7 @@ impl Context {
         self.transaction.check_work(value.map_or(0, <[u8]>::len))?;
         let written = match (&read, comparison.holds(value)) {
             (Err(error), _) => Err(error.clone()),
+            (Ok(Reply::Got { entry: Some(entry), .. }), _) if !reply::is_string(entry) => Err(Error::WrongType),
             (_, Ok(true)) => self.transaction.execute(&write)?,
             (_, Ok(false)) => Err(Error::PreconditionFailed { failures: Vec::new(), total: 1 }),
             (_, Err(text)) => {
@@ -328,7 +339,11 @@ impl Context {
         let mut result = None;
         for key in sources {
             self.limit.check()?;
-            result = Some(operator.combine(result, &self.value(&Command::Get { key })?.unwrap_or_default()));
+            let Ok(value) = self.value(&Command::Get { key })? else {
+                output.error(error::WRONG_TYPE);
+                return Ok(());
+            };
+            result = Some(operator.combine(result, &value.unwrap_or_default()));
         }
         let result = result.unwrap_or_default();
         let len = result.len();
@@ -356,7 +371,6 @@ impl Context {
             Action::Scan(scan) => {
                 let (next, keys) = pages.scan(&pages::ScanRequest::new(scan, database), Cursors::default())?;
                 let keys = match scan.pattern {
-                    _ if scan.is_of_other_type => Vec::new(),
                     Some(pattern) => pages::filter_by_pattern(pattern, keys, continues).ok_or(Stop::Time)?,
                     None => keys,
                 };

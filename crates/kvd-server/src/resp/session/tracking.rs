@@ -170,6 +170,9 @@ impl Session<'_> {
                 deletes.iter().for_each(|delete| self.wrote(&delete.key, position));
             }
             (Command::Modify(modify), Reply::Modified { changed: true, .. }) => self.wrote(&modify.key, position),
+            (Command::Operation(operation), Reply::Answered { changed: true, .. }) => {
+                operation.keys.iter().filter(|own| own.is_written).for_each(|own| self.wrote(&own.key, position));
+            }
             (Command::Transfer(transfer), Reply::Transferred { outcome: Transferred::Done, .. })
                 if transfer.from != transfer.to =>
             {

@@ -1,12 +1,14 @@
 //! The RPCs that carry Redis commands to another node. A batch includes all the connection state that its requests need, so
 //! any leader can execute it.
 
+use std::time::Duration;
+
 use ::bytes::Bytes;
 use kvd_atomic::LockSet;
 use kvd_atomic::cbor::{WireKey, bytes};
 use kvd_resp::commands::Naming;
 use kvd_resp::parse::{Request, Requests};
-use kvd_types::{Check, Condition, Database, Revision};
+use kvd_types::{Check, Condition, Database, Revision, Wait};
 use kvd_wire::rest::reads::Reads;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
@@ -41,6 +43,9 @@ pub struct RespBatch {
     /// The keys to latch. `None` means the whole partition.
     #[n(8)]
     locks: Option<LockSet>,
+    /// The ID of the client's ticket. If set, the only request is a blocking command.
+    #[n(9)]
+    pub ticket: Option<u64>,
 }
 
 /// The wire form of [`Reads`], without the revision.
@@ -104,6 +109,32 @@ pub struct BatchResponse {
     pub watched: Vec<WatchedKey>,
     #[n(3)]
     pub messages: Vec<Published>,
+    /// Set if a blocking command has found nothing.
+    #[n(4)]
+    pub wait: Option<WireWait>,
+}
+
+/// The wire form of [`Wait`].
+#[derive(Debug, Encode, Decode)]
+pub struct WireWait {
+    #[n(0)]
+    timeout: Option<Duration>,
+    #[n(1)]
+    is_shared: bool,
+    #[n(2)]
+    replaced_arguments: Vec<(usize, Vec<u8>)>,
+}
+
+impl From<Wait> for WireWait {
+    fn from(Wait { timeout, is_shared, replaced_arguments }: Wait) -> WireWait {
+        WireWait { timeout, is_shared, replaced_arguments }
+    }
+}
+
+impl From<WireWait> for Wait {
+    fn from(WireWait { timeout, is_shared, replaced_arguments }: WireWait) -> Wait {
+        Wait { timeout, is_shared, replaced_arguments }
+    }
 }
 
 impl WatchedKey {
@@ -139,6 +170,7 @@ impl RespBatch {
             watched: None,
             scripts: None,
             locks,
+            ticket: None,
         }
     }
 
@@ -164,6 +196,11 @@ impl RespBatch {
         }
         self.may_write |= access.writes();
         self.locks.iter_mut().for_each(|locks| access.add_locks(locks));
+    }
+
+    /// Marks the batch as an attempt of a blocking command, which must run on the leader.
+    pub fn set_ticket(&mut self, id: u64) {
+        (self.ticket, self.freshness) = (Some(id), Freshness::Linearizable);
     }
 
     /// Turns the batch into a transaction with these preconditions.

@@ -6,7 +6,7 @@ use std::slice;
 use std::sync::Arc;
 
 use kvd_engine::{Abort, Engine, Scope, SuppliedKeys, WriteSet};
-use kvd_types::{Command, Condition, Error, Key, Reply};
+use kvd_types::{ANY_COLLECTION, ANY_STRING, Command, Condition, Error, Key, Reply};
 
 use super::read_set::RequestedKeys;
 use super::{CrossResult, Intent};
@@ -29,7 +29,9 @@ pub(crate) struct Runnable {
 /// Translates ETags to the node's epoch, dropping any that name a different partition than their key's.
 fn adopt_tags(node: &Node, command: &mut Command<'_>) {
     let adopt = |key: &Key<'_>, condition: &mut Condition| {
-        if let Condition::AnyOf(tags) | Condition::NoneOf(tags) = condition {
+        if let Condition::AnyOf(tags) | Condition::NoneOf(tags) = condition
+            && !matches!(tags[..], [ANY_STRING | ANY_COLLECTION])
+        {
             tags.retain(|tag| tag.epoch == node.epoch_of(node.partitions.of(key.as_bytes())));
             tags.iter_mut().for_each(|tag| tag.epoch = node.epoch);
         }

@@ -1,0 +1,94 @@
+//! The state of the waiting clients, without locks or tasks. Methods that wake clients return their IDs.
+
+#[cfg(test)]
+mod model;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kvd_types::{Key, Kind};
+
+/// The IDs of the clients that wait for each key and kind of collection. IDs increase, so each set is a FIFO queue.
+type ByKey<'k> = BTreeMap<(u8, Key<'k>), BTreeSet<u64>>;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Queues {
+    by_key: ByKey<'static>,
+    clients: BTreeMap<u64, Client>,
+    last_id: u64,
+}
+
+#[derive(Clone, Debug)]
+struct Client {
+    keys: Vec<Key<'static>>,
+    kind: Kind,
+    /// Whether a key may have changed since the client's latest turn began.
+    is_woken: bool,
+    has_turn: bool,
+}
+
+impl Queues {
+    pub(super) fn join(&mut self, keys: Vec<Key<'static>>, kind: Kind) -> u64 {
+        self.last_id += 1;
+        let mut is_woken = kind == Kind::Stream;
+        for key in &keys {
+            let queue = self.by_key.entry((kind as u8, key.clone())).or_default();
+            is_woken |= queue.is_empty();
+            queue.insert(self.last_id);
+        }
+        self.clients.insert(self.last_id, Client { keys, kind, is_woken, has_turn: false });
+        self.last_id
+    }
+
+    pub(super) fn wake(&mut self, key: &Key<'_>, kind: Kind) -> Vec<u64> {
+        let by_key: &ByKey<'_> = &self.by_key;
+        let queue = by_key.get(&(kind as u8, key.borrow())).into_iter().flatten().copied();
+        let wake = |id: &u64| self.clients.get_mut(id).is_some_and(|client| !std::mem::replace(&mut client.is_woken, true));
+        queue.take(if kind == Kind::Stream { usize::MAX } else { 1 }).filter(wake).collect()
+    }
+
+    pub(super) fn wake_stream_readers(&mut self) -> Vec<u64> {
+        let readers = self.clients.iter_mut().filter(|(_, client)| client.kind == Kind::Stream);
+        let wake = |(id, client): (&u64, &mut Client)| (!std::mem::replace(&mut client.is_woken, true)).then_some(*id);
+        readers.filter_map(wake).collect()
+    }
+
+    pub(super) fn are_contested<'k>(&self, mut keys: impl Iterator<Item = &'k Key<'k>>, kind: Kind) -> bool {
+        let by_key: &ByKey<'k> = &self.by_key;
+        let is_any_awake = keys.try_fold(false, |is_any_awake, key| {
+            let first = self.clients.get(by_key.get(&(kind as u8, key.borrow()))?.first()?)?;
+            Some(is_any_awake || first.is_woken || first.has_turn)
+        });
+        is_any_awake == Some(true)
+    }
+
+    /// Returns whether the client should run its command. A client that has left never waits.
+    pub(super) fn begin_turn(&mut self, id: u64) -> bool {
+        let Some(client) = self.clients.get_mut(&id) else { return true };
+        client.has_turn |= std::mem::take(&mut client.is_woken);
+        client.has_turn
+    }
+
+    pub(super) fn end_turn(&mut self, id: u64) {
+        self.clients.get_mut(&id).into_iter().for_each(|client| client.has_turn = false);
+    }
+
+    /// Removes a client, and returns its kind and the clients that it wakes. Returns `None` if the client has already left.
+    pub(super) fn leave(&mut self, id: u64, is_served: bool) -> Option<(Kind, Vec<u64>)> {
+        let Client { keys, kind, is_woken, has_turn } = self.remove(id)?;
+        // A client with several keys may have been woken for another key than the one from which it has popped.
+        let may_leave_members = is_woken || has_turn && (!is_served || keys.len() > 1);
+        let keys = keys.iter().filter(|_| may_leave_members && kind != Kind::Stream);
+        Some((kind, keys.flat_map(|key| self.wake(key, kind)).collect()))
+    }
+
+    fn remove(&mut self, id: u64) -> Option<Client> {
+        let client = self.clients.remove(&id)?;
+        for key in &client.keys {
+            let name = (client.kind as u8, key.clone());
+            if self.by_key.get_mut(&name).is_some_and(|queue| queue.remove(&id) && queue.is_empty()) {
+                self.by_key.remove(&name);
+            }
+        }
+        Some(client)
+    }
+}

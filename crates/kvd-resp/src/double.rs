@@ -1,0 +1,146 @@
+//! Formats floating-point numbers as Redis 7.4 does.
+//!
+//! Redis uses Grisu2 (Loitsch 2010). Its digits always parse back to the same number, but they are not always the shortest or
+//! the closest such digits, so they can differ from those of the standard library.
+
+/// The largest magnitude up to which all digits of an integer are printed.
+const INTEGER_MAX: f64 = (1_u64 << 62) as f64;
+
+/// The decimal exponent of the first cached power of ten, and the distance between the exponents.
+const POWER_FIRST: i32 = -348;
+const POWER_STEP: i32 = 8;
+
+/// The number `significand * 2^exponent`.
+#[derive(Clone, Copy)]
+struct Binary {
+    significand: u64,
+    exponent: i32,
+}
+
+static POWERS: [Binary; 87] = {
+    let mut powers = [Binary { significand: 0, exponent: 0 }; 87];
+    let mut at = 0;
+    while at < powers.len() {
+        powers[at] = power_of_ten(POWER_FIRST + POWER_STEP * at as i32);
+        at += 1;
+    }
+    powers
+};
+
+/// Returns a power of ten, rounded to 64 bits. The calculation keeps 120 bits, so its own rounding errors do not show.
+const fn power_of_ten(mut power: i32) -> Binary {
+    let (mut wide, mut exponent) = (1_u128 << 119, -119);
+    while power != 0 {
+        (wide, exponent) = if power > 0 { (wide * 10, exponent) } else { ((wide << 4) / 10, exponent - 4) };
+        let excess = 8 - wide.leading_zeros();
+        (wide, exponent, power) = (wide >> excess, exponent + excess as i32, power - power.signum());
+    }
+    Binary { significand: ((wide + (1 << 55)) >> 56) as u64, exponent: exponent + 56 }
+}
+
+/// Returns the digits of a positive, finite number, and the power of ten of the last digit.
+fn grisu2(number: f64) -> (u64, i32) {
+    const HIDDEN_BIT: u64 = 1 << 52;
+    let (significand, exponent) = match (number.to_bits() % HIDDEN_BIT, (number.to_bits() >> 52) as i32) {
+        (fraction, 0) => (fraction, -1074),
+        (fraction, biased) => (fraction + HIDDEN_BIT, biased - 1075),
+    };
+    // Every value between `lower` and `upper` parses to `number`. The gap below a power of two is half as wide.
+    let (exact, gap_below) = (significand << 2, if significand == HIDDEN_BIT { 1 } else { 2 });
+    let shift = (exact + 2).leading_zeros();
+    let exponent = exponent - 2 - shift as i32;
+
+    // Multiply by a power of ten that leaves 32 to 60 bits after the binary point.
+    let fraction_bits = |at: usize| -(exponent + POWERS[at].exponent + 64);
+    let estimate = (f64::from(-(exponent + 87)) * std::f64::consts::LOG10_2) as i32;
+    let mut at = ((estimate - POWER_FIRST) / POWER_STEP) as usize;
+    while fraction_bits(at) > 60 {
+        at += 1;
+    }
+    let scale = |value: u64| (u128::from(value << shift) * u128::from(POWERS[at].significand) + (1 << 63)) >> 64;
+    let (lower, exact, upper) = (scale(exact - gap_below) + 1, scale(exact), scale(exact + 2) - 1);
+
+    // Take digits from `upper` until the remainder is within the interval.
+    let (mut width, mut distance, mut remainder) = (upper - lower, upper - exact, upper);
+    let (mut digits, mut place) = (0, 9);
+    let mut unit = 1_000_000_000_u128 << fraction_bits(at);
+    loop {
+        (digits, remainder) = (digits * 10 + (remainder / unit) as u64, remainder % unit);
+        if remainder < width || remainder == width && place >= 0 {
+            break;
+        }
+        if place > 0 {
+            unit /= 10;
+        } else {
+            (width, distance, remainder) = (width * 10, distance * 10, remainder * 10);
+        }
+        place -= 1;
+    }
+    // Lower the last digit for as long as that brings the digits closer to the number.
+    while remainder < distance && width - remainder >= unit && 2 * (distance - remainder) > unit {
+        (digits, remainder) = (digits - 1, remainder + unit);
+    }
+    (digits, place - POWER_FIRST - POWER_STEP * at as i32)
+}
+
+/// Calls `write` with the text of `number`.
+pub(crate) fn format(number: f64, write: impl FnOnce(&[u8])) {
+    let (sign, magnitude) = (if number.is_sign_negative() { "-" } else { "" }, number.abs());
+    if number.is_nan() {
+        write(b"nan");
+    } else if number.is_infinite() || number == 0.0 {
+        write(number.to_string().as_bytes());
+    } else if magnitude <= INTEGER_MAX && number.fract() == 0.0 {
+        write(itoa::Buffer::new().format(number as i64).as_bytes());
+    } else {
+        let ((digits, place), mut buffer) = (grisu2(magnitude), itoa::Buffer::new());
+        write(arrange(sign, buffer.format(digits), place).as_bytes());
+    }
+}
+
+/// Adds zeros, a decimal point or an exponent to `digits`. `place` is the power of ten of the last digit.
+fn arrange(sign: &str, digits: &str, place: i32) -> String {
+    let whole_len = digits.len() as i32 + place;
+    let zeros = |count: i32| "0".repeat(count.unsigned_abs() as usize);
+    let is_plain = (-6..=7).contains(&place) || place < 0 && (whole_len - 1).abs() < 4;
+    if !is_plain {
+        let (first, rest) = digits.split_at(1);
+        format!("{sign}{first}{}{rest}e{:+}", if rest.is_empty() { "" } else { "." }, whole_len - 1)
+    } else if place >= 0 {
+        [sign, digits, &zeros(place)].concat()
+    } else if whole_len <= 0 {
+        [sign, "0.", &zeros(whole_len), digits].concat()
+    } else {
+        let (whole, fraction) = digits.split_at(whole_len as usize);
+        [sign, whole, ".", fraction].concat()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn text(number: f64) -> String {
+        let mut text = String::new();
+        format(number, |bytes| text.push_str(str::from_utf8(bytes).unwrap()));
+        text
+    }
+
+    /// Each text is the reply of Redis 7.4.7 for the number that the text parses to.
+    #[test]
+    fn numbers_are_printed_as_in_redis() {
+        for expected in ["0", "-0", "inf", "-inf", "3", "-1.5", "0.1", "0.000001", "1e-7", "5e-324", "1e+100"] {
+            assert_eq!(text(expected.parse().unwrap()), expected);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn the_text_parses_to_the_same_number(bits: u64) {
+            let number = f64::from_bits(bits);
+            prop_assert!(number.is_nan() || text(number).parse() == Ok(number));
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Commands that wait for members, such as BLPOP and XREAD with BLOCK.
+//!
+//! The operation itself never waits. If it finds nothing, the client joins the engine's queue for each key, and runs the operation
+//! again whenever it is woken. See [`BlockedClient`] for the protocol.
+
+use std::future::{pending, poll_fn, ready};
+use std::slice;
+use std::sync::Arc;
+
+use kvd_engine::{BlockedClient, Position};
+use kvd_resp::commands::{Action, BlockingCommand, Plan, Unblock};
+use kvd_resp::error::{RespError, refusal};
+use kvd_resp::parse::Request;
+use kvd_store::Access;
+use kvd_types::{Answer, Command, OnFailure, Reply, Transaction, Wait};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use crate::resp::clients::Client;
+use crate::resp::session::Session;
+use crate::resp::session::blocked::Blocked;
+use crate::resp::{chunk, jobs};
+
+/// The timeout of a blocking command, and its link to CLIENT UNBLOCK.
+pub(crate) struct Patience {
+    deadline: Option<Instant>,
+    client: Arc<Client>,
+    /// It is set once the client is in the queues of its keys.
+    unblocked: Option<oneshot::Receiver<Unblock>>,
+}
+
+impl Patience {
+    pub(crate) fn new(session: &mut Session<'_>, wait: &Wait) -> Patience {
+        session.record_activity();
+        let deadline = wait.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        Patience { deadline, client: Arc::clone(&session.client.entry), unblocked: None }
+    }
+
+    /// Shows the client as blocked in INFO and CLIENT LIST, until this value is dropped.
+    pub(crate) fn announce(&mut self) {
+        self.unblocked.get_or_insert_with(|| self.client.block());
+    }
+
+    /// Awaits `turn`. Fails if the command times out or is unblocked first.
+    pub(crate) async fn wait<T>(&mut self, turn: impl Future<Output = T>) -> Result<T, Unblock> {
+        let unblocked = async {
+            match &mut self.unblocked {
+                Some(unblocked) => unblocked.await.unwrap_or(Unblock::Timeout),
+                None => pending().await,
+            }
+        };
+        let waiting = async {
+            tokio::select! {
+                biased;
+                reply = unblocked => Err(reply),
+                turn = turn => Ok(turn),
+            }
+        };
+        match self.deadline {
+            Some(deadline) if deadline <= Instant::now() => Err(Unblock::Timeout),
+            Some(deadline) => timeout_at(deadline, waiting).await.unwrap_or(Err(Unblock::Timeout)),
+            None => waiting.await,
+        }
+    }
+}
+
+/// Writes the reply of a command whose wait has ended without members.
+pub(crate) fn give_up(session: &mut Session<'_>, reply: Unblock) {
+    session.begin_response(Position::NONE);
+    match reply {
+        Unblock::Timeout => session.output.null_array(),
+        Unblock::Error => session.output.error("UNBLOCKED client unblocked via CLIENT UNBLOCK"),
+    }
+}
+
+/// The result of running a blocking command once.
+enum Attempt {
+    /// The command has found nothing, and has written no reply.
+    Empty(Wait),
+    /// The command has its result, and the caller must write it.
+    Served(Answer),
+    /// The command has written an error.
+    Failed,
+}
+
+async fn attempt(session: &mut Session<'_>, command: &Command<'_>) -> Attempt {
+    // A read runs as a transaction, which locks its keys and sees the commits that are not visible yet. Such a commit may have
+    // looked for waiting clients before this client joined the queues.
+    let command = match command {
+        Command::Operation(operation) if operation.writes() => command.clone(),
+        _ => {
+            let (checks, commands) = (Vec::new(), vec![command.clone()]);
+            Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Continue })
+        }
+    };
+    let Some((mut result, position, _)) = chunk::execute(session, command, false, &|_| true).await else {
+        return Attempt::Failed;
+    };
+    if let Ok(Reply::Transaction { mut replies, .. }) = result {
+        result = replies.remove(0);
+    }
+    match result {
+        Ok(Reply::Answered { answer, .. }) => {
+            if let Some(wait) = answer.wait() {
+                // The reply after a timeout depends on what this attempt has seen.
+                session.receipt.position = session.receipt.position.and(position);
+                return Attempt::Empty(wait.clone());
+            }
+            session.begin_response(position);
+            Attempt::Served(answer)
+        }
+        Ok(_) => unreachable!("an operation returns an answer"),
+        Err(error) => {
+            session.begin_response(position);
+            session.output.error(&refusal(&error));
+            Attempt::Failed
+        }
+    }
+}
+
+/// Runs a blocking command on a standalone server or on the leader of a cluster.
+pub(crate) async fn start<'s>(
+    session: &mut Session<'s>,
+    blocking: BlockingCommand<'_>,
+) -> Result<Option<Blocked<'s>>, RespError> {
+    let engine = session.engine(&Access::Commands(slice::from_ref(&blocking.command)))?;
+    let Command::Operation(operation) = &blocking.command else { unreachable!("a blocking command is an operation") };
+    // Members that have just arrived belong to the clients that were already waiting.
+    let queued = engine.wait_behind_others(operation, blocking.awaited_keys, blocking.kind);
+    let wait = match queued {
+        Some(wait) => wait,
+        None => match attempt(session, &blocking.command).await {
+            Attempt::Empty(wait) => wait,
+            Attempt::Served(answer) => {
+                chunk::write_answer(session, answer).await;
+                return Ok(None);
+            }
+            Attempt::Failed => return Ok(None),
+        },
+    };
+    let (keys, kind, patience) = (blocking.keys(), blocking.kind, Patience::new(session, &wait));
+    let mut command = blocking.command.into_owned();
+    if let Command::Operation(operation) = &mut command {
+        wait.replaced_arguments.into_iter().for_each(|(at, argument)| operation.arguments[at] = argument.into());
+    }
+    // The connection first sends the earlier responses, so a client that reads them slowly does not hold up the queues.
+    Ok(Some(queue_up(command, patience, async move { engine.block(keys, kind) })))
+}
+
+/// Waits for the client's turn, and then runs the command again.
+fn queue_up<'s>(command: Command<'static>, mut patience: Patience, queued: impl Future<Output = BlockedClient> + 's) -> Blocked<'s> {
+    let waiting = async move {
+        let queued = queued.await;
+        patience.announce();
+        (patience.wait(poll_fn(|context| queued.poll_turn(context))).await, patience, queued)
+    };
+    Blocked::idle(waiting, async move |session, (turn, patience, queued)| {
+        turn.inspect_err(|reply| give_up(session, *reply)).ok()?;
+        // The client's permissions may have changed while it waited.
+        session.refresh_auth();
+        match attempt(session, &command).await {
+            Attempt::Empty(_) => {
+                queued.found_nothing();
+                return Some(queue_up(command, patience, ready(queued)));
+            }
+            Attempt::Served(answer) => {
+                queued.leave(true);
+                chunk::write_answer(session, answer).await;
+            }
+            Attempt::Failed => {}
+        }
+        None
+    })
+}
+
+/// Runs a blocking command once, on the leader of a partition. `ticket` identifies the client's place in the queues, if it has
+/// one. If the command finds nothing, this writes the reply for a timeout and returns how to wait.
+pub(crate) async fn attempt_for_node(session: &mut Session<'_>, request: &Request<'_>, ticket: u64) -> Option<Wait> {
+    let planned = jobs::plan(request).and_then(|(spec, plan)| match plan {
+        Plan::Action(Action::Blocking(blocking)) => Ok(blocking),
+        _ => Err(format!("ERR expected a blocking command, found '{}'", spec.name).into()),
+    });
+    let blocking = planned.inspect_err(|error| session.write_error(error)).ok()?;
+    let attempted = attempt(session, &blocking.command).await;
+    let tickets = session.store?.tickets();
+    match attempted {
+        Attempt::Empty(wait) => {
+            tickets.found_nothing(ticket);
+            give_up(session, Unblock::Timeout);
+            return Some(wait);
+        }
+        Attempt::Served(answer) => {
+            tickets.leave(ticket, true);
+            chunk::write_answer(session, answer).await;
+        }
+        Attempt::Failed => tickets.leave(ticket, false),
+    }
+    None
+}

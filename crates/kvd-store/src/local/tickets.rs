@@ -1,0 +1,57 @@
+//! The blocked clients that wait on other nodes for keys of this replica. Each has a lease, which its node renews by polling, so a
+//! node that fails does not hold up the queues for long.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use kvd_engine::BlockedClient;
+use tokio::time::Instant;
+
+use crate::util::locked;
+
+/// How long a client keeps its place without a poll.
+const LEASE: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub struct Tickets(Mutex<Places>);
+
+#[derive(Default)]
+struct Places {
+    by_ticket: HashMap<u64, Place>,
+    /// When expired places were last removed.
+    swept: Option<Instant>,
+}
+
+struct Place {
+    queued: Arc<BlockedClient>,
+    /// The leadership in which the client was queued. The commits of other leaders have not woken it.
+    leadership: u64,
+    renewed: Instant,
+}
+
+impl Tickets {
+    /// Renews a ticket's lease, and returns its client. Calls `block` to queue a client that has no place.
+    pub(crate) fn renew(&self, ticket: u64, leadership: u64, block: impl FnOnce() -> BlockedClient) -> Arc<BlockedClient> {
+        let (mut places, now) = (locked(&self.0), Instant::now());
+        // An expired place can only hold up clients that poll, so they remove it.
+        let is_stale = |place: &Place| place.leadership != leadership || now - place.renewed > LEASE;
+        if places.swept.is_none_or(|swept| now - swept > LEASE / 4) || places.by_ticket.get(&ticket).is_some_and(is_stale) {
+            places.swept = Some(now);
+            places.by_ticket.extract_if(|_, place| is_stale(place)).for_each(|(_, place)| place.queued.leave(false));
+        }
+        let place = places.by_ticket.entry(ticket).or_insert_with(|| Place { queued: Arc::new(block()), leadership, renewed: now });
+        place.renewed = now;
+        Arc::clone(&place.queued)
+    }
+
+    /// Ends a client's turn, in which its command has found nothing.
+    pub fn found_nothing(&self, ticket: u64) {
+        locked(&self.0).by_ticket.get(&ticket).into_iter().for_each(|place| place.queued.found_nothing());
+    }
+
+    /// Removes a client from the queues. `is_served` says whether its command has succeeded.
+    pub fn leave(&self, ticket: u64, is_served: bool) {
+        locked(&self.0).by_ticket.remove(&ticket).into_iter().for_each(|place| place.queued.leave(is_served));
+    }
+}
