@@ -3,10 +3,11 @@
 use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
+use kvd_operations::double;
 use kvd_types::{Answer, Item};
 use kvd_wire::output;
 
-use crate::{double, number};
+use crate::number;
 
 /// Values of at least this many bytes are passed to the socket by reference instead of being copied.
 const SHARED_BYTES: usize = 16 << 10;
@@ -341,7 +342,8 @@ mod tests {
     #[test]
     fn pairs_and_maps_are_nested_as_the_protocol_requires() {
         let mut answer = Answer::default();
-        let items = [Item::NestedMap(1), Item::Bytes(b"k"), Item::Array(2), Item::Pairs(1), Item::Null, Item::Double(0.5)];
+        let items =
+            [Item::NestedMap(1), Item::Bytes(b"k"), Item::Array(2), Item::Pairs(1), Item::Null, Item::Double(0.5)];
         items.into_iter().chain([Item::Map(1), Item::Status("OK"), Item::Set(0)]).for_each(|item| answer.push(item));
         for (protocol, expected) in [
             (Protocol::Resp2, "*1 *2 $1 k *2 *2 $-1 $3 0.5 *2 +OK *0 "),

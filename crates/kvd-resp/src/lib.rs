@@ -9,7 +9,6 @@
 //! | `reply`, `error` | Conversion of store results and errors into Redis replies |
 //! | `encode`, `answers` | Encoding and decoding of RESP2 and RESP3 replies |
 //! | `glob`, `number` | Redis-compatible glob matching and number parsing |
-//! | `double` | Redis-compatible formatting of floating-point numbers |
 //! | `compare` | Value digests, and the comparisons of SET and DELEX |
 //! | `events` | Keyspace notifications |
 //! | `bits`, `lcs` | Bitmap operations and longest common subsequence |
@@ -22,7 +21,6 @@ pub mod bits;
 pub mod commands;
 pub mod compare;
 pub mod docs;
-mod double;
 pub mod encode;
 pub mod error;
 pub mod events;

@@ -73,7 +73,7 @@ fn key_positions_match_the_syntax() {
     for record in RECORDS {
         // A command's syntax mentions keys if and only if its table entry declares keys.
         let words: Vec<_> = record.syntax.split([' ', '.', '[', ']']).collect();
-        let has_keys = ["key", "key1", "source"].iter().any(|key| words.contains(key));
+        let has_keys = ["key", "key1", "source", "destkey"].iter().any(|key| words.contains(key));
         assert_eq!(has_keys, record.has_keys(), "{}", record.name);
     }
 }

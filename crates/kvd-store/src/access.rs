@@ -154,9 +154,12 @@ impl Access<'_> {
         match self {
             _ if self.spans_keyspace() => Route::Everywhere,
             Access::Publish { .. } => Route::NodeGroup,
-            Access::Get(..) | Access::Commands(_) | Access::Lookups(_) | Access::Watch(_) | Access::Keys { .. } | Access::Script { .. } => {
-                self.extend_route(Route::AnyPartition, partitions)
-            }
+            Access::Get(..)
+            | Access::Commands(_)
+            | Access::Lookups(_)
+            | Access::Watch(_)
+            | Access::Keys { .. }
+            | Access::Script { .. } => self.extend_route(Route::AnyPartition, partitions),
             _ => Route::Here,
         }
     }

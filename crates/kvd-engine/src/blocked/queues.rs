@@ -42,7 +42,8 @@ impl Queues {
     pub(super) fn wake(&mut self, key: &Key<'_>, kind: Kind) -> Vec<u64> {
         let by_key: &ByKey<'_> = &self.by_key;
         let queue = by_key.get(&(kind as u8, key.borrow())).into_iter().flatten().copied();
-        let wake = |id: &u64| self.clients.get_mut(id).is_some_and(|client| !std::mem::replace(&mut client.is_woken, true));
+        let wake =
+            |id: &u64| self.clients.get_mut(id).is_some_and(|client| !std::mem::replace(&mut client.is_woken, true));
         queue.take(if kind == Kind::Stream { usize::MAX } else { 1 }).filter(wake).collect()
     }
 

@@ -20,7 +20,8 @@ impl Engine {
             return None;
         }
         // On missing keys, the operation only parses its arguments. If they are invalid, the real run reports the error.
-        let environment = Environment { now_ms: self.now().wall_ms(), seed: 0, budget: usize::MAX, account: &store.account };
+        let environment =
+            Environment { now_ms: self.now().wall_ms(), seed: 0, budget: usize::MAX, account: &store.account };
         operation.run(&mut Operands::new(&operation.keys, |_| None, environment), &store.limits).ok()?.wait().cloned()
     }
 }

@@ -69,7 +69,8 @@ pub(crate) fn commit_one<'c>(
     let (hashed, mut awaited) = (store.hash(key), None);
     let outcome = attempt(store, worker, room, |worker, space| {
         try_one(store, worker, key, hashed, space, |current, moment| {
-            decide(current, moment, room).inspect(|mutation| awaited = mutation.as_ref().and_then(Mutation::awaited_kind))
+            decide(current, moment, room)
+                .inspect(|mutation| awaited = mutation.as_ref().and_then(Mutation::awaited_kind))
         })
     })?;
     if let Outcome::Done(committed) = &outcome {

@@ -32,7 +32,7 @@ pub(crate) const COMMANDS: &[Definition] = &[
         [
             "7.0.0",
             "O(M log N) for M members",
-            "timeout numkeys key [key ...] MIN|MAX [COUNT count]",
+            "timeout numkeys key [key ...] <MIN|MAX> [COUNT count]",
             "Removes and returns members of the first sorted set that has any, and waits if none has.",
         ],
     )
@@ -173,7 +173,7 @@ pub(crate) const COMMANDS: &[Definition] = &[
         [
             "7.0.0",
             "O(M log N) for M members",
-            "numkeys key [key ...] MIN|MAX [COUNT count]",
+            "numkeys key [key ...] <MIN|MAX> [COUNT count]",
             "Removes and returns members of the first sorted set that has any.",
         ],
     )

@@ -28,7 +28,7 @@ pub(crate) const COMMANDS: &[Definition] = &[
         [
             "5.0.0",
             "O(log N)",
-            "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]",
+            "key [NOMKSTREAM] [<MAXLEN|MINID> [=|~] threshold [LIMIT count]] <*|id> field value [field value ...]",
             "Appends an entry to a stream.",
         ],
     ),
@@ -69,7 +69,7 @@ pub(crate) const COMMANDS: &[Definition] = &[
         -5,
         Adds,
         groups::create,
-        ["5.0.0", "O(log N)", "key group id|$ [MKSTREAM] [ENTRIESREAD entries-read]", "Creates a consumer group."],
+        ["5.0.0", "O(log N)", "key group <id|$> [MKSTREAM] [ENTRIESREAD entries-read]", "Creates a consumer group."],
     )
     .with_keys(KeyPositions::SECOND),
     Definition::new(
@@ -109,7 +109,7 @@ pub(crate) const COMMANDS: &[Definition] = &[
         [
             "5.0.0",
             "O(log N)",
-            "key group id|$ [ENTRIESREAD entries-read]",
+            "key group <id|$> [ENTRIESREAD entries-read]",
             "Sets the ID after which a group continues to read.",
         ],
     )
@@ -220,6 +220,6 @@ pub(crate) const COMMANDS: &[Definition] = &[
         -4,
         Removes,
         writes::xtrim,
-        ["5.0.0", "O(log N)", "key MAXLEN|MINID [=|~] threshold [LIMIT count]", "Removes a stream's oldest entries."],
+        ["5.0.0", "O(log N)", "key <MAXLEN|MINID> [=|~] threshold [LIMIT count]", "Removes a stream's oldest entries."],
     ),
 ];

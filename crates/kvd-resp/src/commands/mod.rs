@@ -34,8 +34,8 @@ use super::parse::Request;
 use super::reply::ReplyFormat;
 
 pub use action::{
-    Action, BlockingCommand, ClientAttribute, Cluster, CommandFilter, Conditional, Credentials, Diagnostics, Eval, Hello, Kill,
-    Messages, Naming, ReplyMode, Scan, Sort, Tracking, TrackingMode, TrackingOptions, Unblock, Wait,
+    Action, BlockingCommand, ClientAttribute, Cluster, CommandFilter, Conditional, Credentials, Diagnostics, Eval,
+    Hello, Kill, Messages, Naming, ReplyMode, Scan, Sort, Tracking, TrackingMode, TrackingOptions, Unblock, Wait,
 };
 pub use group::Group;
 pub use table::RECORDS;

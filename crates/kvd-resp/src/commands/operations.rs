@@ -32,7 +32,9 @@ pub(super) const fn spec(mut at: usize) -> CommandSpec {
     let keys = match definition.keys {
         KeyPositions::Fixed { first, last, .. } => KeyArguments { first, last, step: 1 },
         // As in Redis, COMMAND INFO reports a key that always comes first.
-        KeyPositions::Computed(_) if matches!(syntax.as_bytes(), [b'k', b'e', b'y', ..] | [b'd', b'e', b's', b't', ..]) => {
+        KeyPositions::Computed(_)
+            if matches!(syntax.as_bytes(), [b'k', b'e', b'y', ..] | [b'd', b'e', b's', b't', ..]) =>
+        {
             KeyArguments::ONE
         }
         KeyPositions::Computed(_) => KeyArguments::NONE,

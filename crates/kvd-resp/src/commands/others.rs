@@ -301,7 +301,8 @@ pub(super) fn command_getkeys<'r>(_: &'static CommandSpec, request: &Request<'r>
         Some(_) => "ERR Invalid number of arguments specified for command",
         None => "ERR Invalid command specified",
     })?;
-    let is_fixed = !(record.flags.has(Flags::MOVABLE_KEYS) || record.flags.has(Flags::COMPUTED_KEYS) || record.keys.is_counted());
+    let is_fixed =
+        !(record.flags.has(Flags::MOVABLE_KEYS) || record.flags.has(Flags::COMPUTED_KEYS) || record.keys.is_counted());
     let mut keys = Vec::new();
     match (!is_fixed).then(|| record.plan(&inner)) {
         None if record.keys.first == 0 => return Err("ERR The command has no key arguments".into()),

@@ -3,8 +3,8 @@
 //! merged in at compile time.
 
 use super::{
-    CommandSpec, Flags, Group, KeyArguments, bits, cluster, conditional, diagnostics, expiry, keys, messages, operations, others,
-    scripts, strings,
+    CommandSpec, Flags, Group, KeyArguments, bits, cluster, conditional, diagnostics, expiry, keys, messages,
+    operations, others, scripts, strings,
 };
 
 macro_rules! records {

@@ -78,7 +78,13 @@ pub(crate) async fn run(
 
 /// Executes the requests, and returns how many ran. Stops when the output is full, when the response budget refuses a
 /// request, or before a script that this server has not cached. Sets `wait` if a blocking command has found nothing.
-async fn execute(session: &mut Session<'_>, store: &Store, batch: &RespBatch, plans: &[Plan<'_>], wait: &mut Option<Wait>) -> usize {
+async fn execute(
+    session: &mut Session<'_>,
+    store: &Store,
+    batch: &RespBatch,
+    plans: &[Plan<'_>],
+    wait: &mut Option<Wait>,
+) -> usize {
     let (requests, database) = (&batch.requests, batch.database);
     if store.is_clock_paused()
         && requests.iter().any(|request| plan(&request).is_ok_and(|(_, plan)| needs_clock(store, &plan, database)))

@@ -46,7 +46,13 @@ enum ReplyKind {
 
 impl<'r> Chunk<'r> {
     pub(crate) fn new(requests: usize) -> Chunk<'r> {
-        Chunk { gets: Vec::new(), commands: Vec::new(), kinds: Vec::new(), capacity: requests.min(CHUNK), is_stalled: false }
+        Chunk {
+            gets: Vec::new(),
+            commands: Vec::new(),
+            kinds: Vec::new(),
+            capacity: requests.min(CHUNK),
+            is_stalled: false,
+        }
     }
 
     /// Returns the number of requests that are waiting.
@@ -217,7 +223,12 @@ pub(crate) async fn run_alone(session: &mut Session<'_>, commands: Commands<'_>,
     run_long(session, command, kind, &|_| !counts_keys(format)).await;
 }
 
-async fn run_long(session: &mut Session<'_>, command: Command<'_>, kind: ReplyKind, needs_values: &dyn Fn(usize) -> bool) {
+async fn run_long(
+    session: &mut Session<'_>,
+    command: Command<'_>,
+    kind: ReplyKind,
+    needs_values: &dyn Fn(usize) -> bool,
+) {
     match execute(session, command, true, needs_values).await {
         Some((Ok(Reply::Answered { answer, .. }), position, _)) => {
             session.begin_response(position);
@@ -245,7 +256,9 @@ pub(crate) async fn write_answer(session: &mut Session<'_>, answer: Answer) {
     match (Box::pin(encoding).await, account) {
         // The connection sends a response of this size before it runs another command, so it never waits for memory that it
         // holds itself.
-        (Ok(encoded), Some(account)) if encoded.len() >= OUTPUT_BYTES_MAX => session.output.share(account.track(encoded)),
+        (Ok(encoded), Some(account)) if encoded.len() >= OUTPUT_BYTES_MAX => {
+            session.output.share(account.track(encoded))
+        }
         (Ok(encoded), _) => session.output.extend(&encoded),
         (Err(error), _) => session.output.error(&session.error(error)),
     }

@@ -154,8 +154,13 @@ impl Client {
         let multi = info.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
         let Listening { channels, patterns, shard_channels, tracking_flags, redirect } = info.listening;
         let flag = |is_true, flag| if is_true { flag } else { "" };
-        let flags =
-            [flag(info.listening.is_subscriber(), "P"), flag(info.queued.is_some(), "x"), flag(info.is_blocked(), "b"), tracking_flags].concat();
+        let flags = [
+            flag(info.listening.is_subscriber(), "P"),
+            flag(info.queued.is_some(), "x"),
+            flag(info.is_blocked(), "b"),
+            tracking_flags,
+        ]
+        .concat();
         let flags = if flags.is_empty() { "N" } else { &flags };
         let redirect = if info.listening.is_tracking() { redirect } else { -1 };
         format!(

@@ -107,7 +107,10 @@ impl Pages<'_> {
                 page => page?,
             };
             let has_type = |item: &PageItem| {
-                request.type_name.as_ref().is_none_or(|name| name.eq_ignore_ascii_case(item.entry.type_name().as_bytes()))
+                request
+                    .type_name
+                    .as_ref()
+                    .is_none_or(|name| name.eq_ignore_ascii_case(item.entry.type_name().as_bytes()))
             };
             keys.extend(page.items.into_iter().filter(has_type).map(|item| item.key));
             let Some(next) = page.cursor else { return Ok((0, keys)) };

@@ -68,62 +68,62 @@ impl<'r> Pipeline<'r> {
     /// Executes the remaining requests, until they are done or the caller must act.
     pub(crate) async fn run<'s>(&mut self, session: &mut Session<'s>) -> Pause<'s> {
         'stalled: loop {
-        if self.chunk.is_stalled {
-            let is_done = Box::pin(self.chunk.resume(session)).await;
-            self.lap(session);
-            if !is_done {
-                return Pause::Full;
-            }
-        }
-        while !self.rest.is_empty() && !session.should_close {
-            if session.output.len() >= OUTPUT_BYTES_MAX {
-                return Pause::Full;
-            }
-            let request = self.requests.get(self.rest.start);
-            // The rare futures are boxed so that they do not add to the size of every connection.
-            if session.needs_slow_path {
-                // Routing may run the chunk, and cannot be repeated if the chunk stalls.
-                if self.chunk.may_stall() && !self.chunk.run(session) {
-                    continue 'stalled;
+            if self.chunk.is_stalled {
+                let is_done = Box::pin(self.chunk.resume(session)).await;
+                self.lap(session);
+                if !is_done {
+                    return Pause::Full;
                 }
-                let Pipeline { chunk, pending, stopwatch, rest, .. } = self;
-                match Box::pin(route::route(session, chunk, pending, stopwatch, rest.start, request)).await {
-                    Next::Execute(plan) => self.planned = plan,
-                    Next::Full => return Pause::Full,
-                    Next::Proxy { is_late } => {
-                        self.lap(session);
-                        return Pause::Proxy { is_late };
+            }
+            while !self.rest.is_empty() && !session.should_close {
+                if session.output.len() >= OUTPUT_BYTES_MAX {
+                    return Pause::Full;
+                }
+                let request = self.requests.get(self.rest.start);
+                // The rare futures are boxed so that they do not add to the size of every connection.
+                if session.needs_slow_path {
+                    // Routing may run the chunk, and cannot be repeated if the chunk stalls.
+                    if self.chunk.may_stall() && !self.chunk.run(session) {
+                        continue 'stalled;
                     }
-                    Next::Handled(blocked) => {
-                        self.rest.start += 1;
-                        match blocked {
-                            Some(blocked) => return Pause::Blocked(blocked),
-                            None if self.pending.is_empty() => self.lap(session),
-                            None => {}
+                    let Pipeline { chunk, pending, stopwatch, rest, .. } = self;
+                    match Box::pin(route::route(session, chunk, pending, stopwatch, rest.start, request)).await {
+                        Next::Execute(plan) => self.planned = plan,
+                        Next::Full => return Pause::Full,
+                        Next::Proxy { is_late } => {
+                            self.lap(session);
+                            return Pause::Proxy { is_late };
                         }
-                        continue;
+                        Next::Handled(blocked) => {
+                            self.rest.start += 1;
+                            match blocked {
+                                Some(blocked) => return Pause::Blocked(blocked),
+                                None if self.pending.is_empty() => self.lap(session),
+                                None => {}
+                            }
+                            continue;
+                        }
                     }
                 }
+                self.rest.start += 1;
+                if request.len() > CHUNK && session.server.outbound.is_full() {
+                    Box::pin(self.wait_for_memory(session, &request)).await;
+                }
+                match self.step(session, request) {
+                    Rest::Nothing if self.stopwatch.lap_len(self.rest.start - self.chunk.len()) < CHUNK => continue,
+                    Rest::Nothing => {}
+                    Rest::Stalled => continue 'stalled,
+                    Rest::Commands(commands, format) => Box::pin(chunk::run_alone(session, *commands, format)).await,
+                    Rest::Action(action) => match Box::pin(actions::act(session, action, request)).await {
+                        Some(blocked) => return Pause::Blocked(blocked),
+                        None => session.refresh_auth(),
+                    },
+                }
+                self.lap(session);
             }
-            self.rest.start += 1;
-            if request.len() > CHUNK && session.server.outbound.is_full() {
-                Box::pin(self.wait_for_memory(session, &request)).await;
+            if self.chunk.run(session) {
+                break;
             }
-            match self.step(session, request) {
-                Rest::Nothing if self.stopwatch.lap_len(self.rest.start - self.chunk.len()) < CHUNK => continue,
-                Rest::Nothing => {}
-                Rest::Stalled => continue 'stalled,
-                Rest::Commands(commands, format) => Box::pin(chunk::run_alone(session, *commands, format)).await,
-                Rest::Action(action) => match Box::pin(actions::act(session, action, request)).await {
-                    Some(blocked) => return Pause::Blocked(blocked),
-                    None => session.refresh_auth(),
-                },
-            }
-            self.lap(session);
-        }
-        if self.chunk.run(session) {
-            break;
-        }
         }
         if !self.pending.is_empty() && !Box::pin(self.pending.drain(session)).await {
             return Pause::Full;

@@ -92,8 +92,12 @@ impl Local {
             },
         };
         let executed = match command {
-            CommandRef::Brief(command) => self.with_worker(|worker| execute(&self.storage, worker, &call, command, Scope::Brief)),
-            CommandRef::Long(command) => Box::pin(self.execute_long(call.clone(), Arc::clone(command), cx.request_bytes)).await,
+            CommandRef::Brief(command) => {
+                self.with_worker(|worker| execute(&self.storage, worker, &call, command, Scope::Brief))
+            }
+            CommandRef::Long(command) => {
+                Box::pin(self.execute_long(call.clone(), Arc::clone(command), cx.request_bytes)).await
+            }
         };
         if !matches!(executed, Ok(Executed { result: Err(Error::TooLong), .. })) {
             return executed;
@@ -170,7 +174,13 @@ impl Local {
     }
 }
 
-fn execute(storage: &Storage, worker: &mut Worker, call: &Call, command: &Command<'_>, scope: Scope) -> Result<Executed, StoreError> {
+fn execute(
+    storage: &Storage,
+    worker: &mut Worker,
+    call: &Call,
+    command: &Command<'_>,
+    scope: Scope,
+) -> Result<Executed, StoreError> {
     let engine = &storage.engine;
     if call.claims.as_ref().is_some_and(|claims| !claims.admit(encoded_bytes(returned_bytes(engine, worker, command))))
     {

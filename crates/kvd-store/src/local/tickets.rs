@@ -32,15 +32,26 @@ struct Place {
 
 impl Tickets {
     /// Renews a ticket's lease, and returns its client. Calls `block` to queue a client that has no place.
-    pub(crate) fn renew(&self, ticket: u64, leadership: u64, block: impl FnOnce() -> BlockedClient) -> Arc<BlockedClient> {
+    pub(crate) fn renew(
+        &self,
+        ticket: u64,
+        leadership: u64,
+        block: impl FnOnce() -> BlockedClient,
+    ) -> Arc<BlockedClient> {
         let (mut places, now) = (locked(&self.0), Instant::now());
         // An expired place can only hold up clients that poll, so they remove it.
         let is_stale = |place: &Place| place.leadership != leadership || now - place.renewed > LEASE;
-        if places.swept.is_none_or(|swept| now - swept > LEASE / 4) || places.by_ticket.get(&ticket).is_some_and(is_stale) {
+        if places.swept.is_none_or(|swept| now - swept > LEASE / 4)
+            || places.by_ticket.get(&ticket).is_some_and(is_stale)
+        {
             places.swept = Some(now);
             places.by_ticket.extract_if(|_, place| is_stale(place)).for_each(|(_, place)| place.queued.leave(false));
         }
-        let place = places.by_ticket.entry(ticket).or_insert_with(|| Place { queued: Arc::new(block()), leadership, renewed: now });
+        let place = places.by_ticket.entry(ticket).or_insert_with(|| Place {
+            queued: Arc::new(block()),
+            leadership,
+            renewed: now,
+        });
         place.renewed = now;
         Arc::clone(&place.queued)
     }

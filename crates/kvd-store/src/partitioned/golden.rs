@@ -12,7 +12,9 @@ use minicbor::{Decode, Encode};
 use super::codec::{forwarded, resp_batch};
 use super::map::{Lead, Listed};
 use super::rpc::{Group, Kind, Rpc, RpcOutcome, WirePrincipal, encode_request};
-use super::{changes, commits, cross_partition, import, node_rpcs, page, records, subtransactions, tickets, transactions};
+use super::{
+    changes, commits, cross_partition, import, node_rpcs, page, records, subtransactions, tickets, transactions,
+};
 
 /// One message of `golden.txt`.
 struct Case {

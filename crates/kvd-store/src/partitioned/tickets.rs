@@ -51,9 +51,22 @@ pub(crate) struct AwaitTurn {
 }
 
 impl Ticket {
-    pub(crate) fn new(store: &Rc<Partitioned>, partition: u16, keys: Vec<Key<'static>>, kind: CollectionKind) -> Ticket {
+    pub(crate) fn new(
+        store: &Rc<Partitioned>,
+        partition: u16,
+        keys: Vec<Key<'static>>,
+        kind: CollectionKind,
+    ) -> Ticket {
         let id = RandomState::new().hash_one(());
-        Ticket { store: Rc::clone(store), partition, id, keys, kind, is_queued: Cell::new(false), returned: Cell::new(None) }
+        Ticket {
+            store: Rc::clone(store),
+            partition,
+            id,
+            keys,
+            kind,
+            is_queued: Cell::new(false),
+            returned: Cell::new(None),
+        }
     }
 
     async fn poll(&self, timeout_ms: u16) -> Result<bool, StoreError> {

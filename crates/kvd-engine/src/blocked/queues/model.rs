@@ -108,11 +108,13 @@ fn find_lost_wake_up(bug: Option<Bug>) -> Option<World> {
     let mut seen = HashSet::new();
     while let Some(world) = worlds.pop() {
         let steps: Vec<_> = (0..world.actors.len()).filter_map(|actor| world.clone().after_step(actor, bug)).collect();
-        let starves = |(lists, step): &(&[usize], Step)| *step != Step::Done && lists.iter().any(|list| world.lengths[*list] > 0);
+        let starves =
+            |(lists, step): &(&[usize], Step)| *step != Step::Done && lists.iter().any(|list| world.lengths[*list] > 0);
         if steps.is_empty() && world.actors.iter().any(starves) {
             return Some(world);
         }
-        worlds.extend(steps.into_iter().chain(world.after_timeout(bug)).filter(|next| seen.insert(format!("{next:?}"))));
+        worlds
+            .extend(steps.into_iter().chain(world.after_timeout(bug)).filter(|next| seen.insert(format!("{next:?}"))));
     }
     None
 }

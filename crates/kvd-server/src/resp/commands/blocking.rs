@@ -148,7 +148,11 @@ pub(crate) async fn start<'s>(
 }
 
 /// Waits for the client's turn, and then runs the command again.
-fn queue_up<'s>(command: Command<'static>, mut patience: Patience, queued: impl Future<Output = BlockedClient> + 's) -> Blocked<'s> {
+fn queue_up<'s>(
+    command: Command<'static>,
+    mut patience: Patience,
+    queued: impl Future<Output = BlockedClient> + 's,
+) -> Blocked<'s> {
     let waiting = async move {
         let queued = queued.await;
         patience.announce();

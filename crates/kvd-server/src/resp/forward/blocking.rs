@@ -53,7 +53,8 @@ async fn attempt(
     request: &Request<'_>,
     command: &Command<'_>,
 ) -> Result<Option<Wait>, RespError> {
-    let mut part = Part::of(session, Group::Partition(ticket.partition), request, &Access::Commands(slice::from_ref(command)));
+    let mut part =
+        Part::of(session, Group::Partition(ticket.partition), request, &Access::Commands(slice::from_ref(command)));
     part.batch.set_ticket(ticket.id);
     let answer = part.answer(session.service, store_of(session)).await?;
     let wait = part.done.wait.map(Wait::from);
@@ -80,7 +81,8 @@ fn queue_up<'s>(command: Command<'static>, mut patience: Patience, ticket: Ticke
         // The client's permissions may have changed while it waited.
         session.refresh_auth();
         let Command::Operation(operation) = &command else { unreachable!("a blocking command is an operation") };
-        let (arguments, mut requests) = (Vec::from_iter(operation.arguments.iter().map(|own| &own[..])), Requests::default());
+        let (arguments, mut requests) =
+            (Vec::from_iter(operation.arguments.iter().map(|own| &own[..])), Requests::default());
         let attempted = attempt(session, &ticket, &requests.only(&arguments), &command).await;
         attempted.inspect_err(|error| session.write_error(error)).ok()??;
         Some(queue_up(command, patience, ticket))

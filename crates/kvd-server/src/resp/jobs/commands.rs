@@ -257,7 +257,9 @@ impl Context {
             Action::CommandList(filter) => docs::list(output, filter),
             Action::Wait(_) => output.count(self.shared.server.backend.get().map_or(0, Backend::guaranteed_followers)),
             Action::Blocking(blocking) => self.answer(&blocking.command, ReplyFormat::Answer, output)?,
-            Action::Sort(sort) if self.transaction.is_partial() && !sort.stays_in_slot => output.error(SORT_LEAVES_SLOT),
+            Action::Sort(sort) if self.transaction.is_partial() && !sort.stays_in_slot => {
+                output.error(SORT_LEAVES_SLOT)
+            }
             Action::Sort(sort) => self.answer(&sort.command, ReplyFormat::Answer, output)?,
             Action::Conditional(conditional) => self.write_if(*conditional, output)?,
             Action::Bits(key, bits) => self.bits(key, &bits, output)?,

@@ -20,7 +20,8 @@ pub(crate) struct Blocked<'s> {
 }
 
 /// Writes the request's reply, or returns the next thing to wait for.
-pub(crate) type Resume<'s> = Box<dyn for<'a> FnOnce(&'a mut Session<'s>) -> LocalBoxFuture<'a, Option<Blocked<'s>>> + 's>;
+pub(crate) type Resume<'s> =
+    Box<dyn for<'a> FnOnce(&'a mut Session<'s>) -> LocalBoxFuture<'a, Option<Blocked<'s>>> + 's>;
 
 impl<'s> Blocked<'s> {
     /// Waits for `future`, and passes its output to `resume`, which may block again.
