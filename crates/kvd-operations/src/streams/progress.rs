@@ -25,14 +25,11 @@ impl Extent {
         self.len > 0 && self.header.max_deleted_id != Id::MIN && id <= self.header.max_deleted_id
     }
 
-    /// Returns the number of entries that were added up to and including `id`, if the header determines it.
+    /// Returns the number of entries that were added up to and including `id`, if the header determines it. The stream
+    /// must have entries.
     fn added_until(&self, id: Id) -> Option<u64> {
         let Header { last_id, entries_added, max_deleted_id } = self.header;
-        if entries_added == 0 || self.len == 0 && id <= last_id {
-            Some(entries_added)
-        } else if id != Id::MIN && id < max_deleted_id {
-            None
-        } else if id == last_id {
+        if id == last_id {
             Some(entries_added)
         } else if id <= self.first_id && max_deleted_id < self.first_id {
             Some(entries_added - self.len + u64::from(id == self.first_id))
