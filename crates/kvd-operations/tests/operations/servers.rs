@@ -121,8 +121,9 @@ impl Server {
     pub(crate) fn kvd(protocol: Protocol, wrapper: Wrapper) -> Server {
         let mut process =
             Process::start("KVD", "serve --data-dir data --listen 127.0.0.1:0 --set resp.listen=127.0.0.1:0");
-        let line = process.wait_for(r#""resp":[""#);
-        let address = line.split('"').next().expect("a split returns at least one part");
+        let line = process.wait_for(" is ready: ");
+        let address =
+            line.split([' ', ',']).find_map(|word| word.strip_prefix("redis://")).expect("kvd prints its address");
         Server::new(Connection::over_tcp(address).expect("kvd accepts connections"), process, protocol, wrapper)
     }
 
