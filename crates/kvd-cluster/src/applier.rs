@@ -28,8 +28,8 @@ use tracing::{Span, error, info};
 
 use crate::checksums::Checksums;
 use crate::control::{
-    ClusterMetadata, ControlEntry, DATABASES_LEVEL, LeadershipStart, LogPosition, Members, RaftBatch, Tokens,
-    apply_mark,
+    COLLECTIONS_LEVEL, ClusterMetadata, ControlEntry, DATABASES_LEVEL, LeadershipStart, LogPosition, Members,
+    RaftBatch, Tokens, apply_mark,
 };
 use crate::divergence::check_opening;
 use crate::halt::Halt;
@@ -71,6 +71,8 @@ pub(crate) struct LogApplier {
     shown: watch::Sender<VisibleState>,
     members: watch::Sender<Arc<Members>>,
     layout: watch::Sender<Option<Arc<Layout>>>,
+    /// The feature level that all members support.
+    pub(crate) levels: watch::Sender<u32>,
     on_tokens: OnTokens,
     /// Counts unfinished leader operations: each [`LeadershipGuard`](crate::LeadershipGuard) holds a clone.
     pub(crate) unfinished: Arc<()>,
@@ -86,6 +88,8 @@ struct State {
     /// The index of the last applied entry. `revision` is the last commit up to that entry.
     index: u64,
     revision: u64,
+    /// The index of the last entry whose commits were ignored, or 0.
+    last_ignored: u64,
     metadata: ClusterMetadata,
     /// The random number that identifies the entry with which this member proposed to start its leadership.
     awaited: Option<u64>,
@@ -101,6 +105,11 @@ struct LeaderState {
     sealed: Vec<Batch>,
 }
 
+fn allow_features(engine: &Engine, level: u32) {
+    engine.allow_databases(level >= DATABASES_LEVEL);
+    engine.allow_collections(level >= COLLECTIONS_LEVEL);
+}
+
 impl LogApplier {
     pub(crate) fn new(
         engine: Engine,
@@ -111,13 +120,23 @@ impl LogApplier {
         on_tokens: OnTokens,
     ) -> LogApplier {
         on_tokens(&metadata.tokens);
-        engine.allow_databases(metadata.level >= DATABASES_LEVEL);
+        allow_features(&engine, metadata.level);
+        let levels = watch::Sender::new(metadata.level);
         let (worker, revision) = (engine.worker(), shared.revision.0);
         let shown = VisibleState { at: LogPosition { term: metadata.term, index: at.0 }, revision };
         let (shown, members) = (watch::Sender::new(shown), watch::Sender::new(Arc::new(metadata.members.clone())));
         let layout = watch::Sender::new(metadata.layout.clone().map(Arc::new));
         let time = Timekeeper::new(engine.clone(), clocks, members.subscribe(), (metadata.now_ms, metadata.until_ms));
-        let state = State { worker, index: at.0, revision, metadata, awaited: None, own: None, is_ending: false };
+        let state = State {
+            worker,
+            index: at.0,
+            revision,
+            last_ignored: 0,
+            metadata,
+            awaited: None,
+            own: None,
+            is_ending: false,
+        };
         let (state, leadership_id) = (Mutex::new(state), watch::Sender::new(None));
         LogApplier {
             engine,
@@ -129,6 +148,7 @@ impl LogApplier {
             shown,
             members,
             layout,
+            levels,
             on_tokens,
             unfinished: Arc::default(),
             span: Span::current(),
@@ -142,6 +162,11 @@ impl LogApplier {
     /// Returns the index of the last applied entry.
     pub(crate) fn applied(&self) -> u64 {
         self.state().index
+    }
+
+    /// Returns the index of the last entry whose commits were ignored because a deposed leader made them, or 0.
+    pub(crate) fn last_ignored(&self) -> u64 {
+        self.state().last_ignored
     }
 
     /// Returns the feature level that all members support.
@@ -197,7 +222,8 @@ impl LogApplier {
                 }
                 ControlEntry::Level(level) => {
                     state.metadata.level = state.metadata.level.max(level);
-                    self.engine.allow_databases(state.metadata.level >= DATABASES_LEVEL);
+                    allow_features(&self.engine, state.metadata.level);
+                    self.levels.send_replace(state.metadata.level);
                     info!(parent: &self.span, level, "all members support a new feature level");
                     Outcome::Done
                 }
@@ -265,6 +291,7 @@ impl LogApplier {
     ) -> io::Result<Outcome> {
         // A deposed leader's batch may arrive after its successor's first entry.
         if round.leadership_id < state.metadata.leadership_id {
+            state.last_ignored = state.index + 1;
             return Ok(Outcome::Void);
         }
         if round.leadership_id != state.metadata.leadership_id || round.first != state.revision + 1 {

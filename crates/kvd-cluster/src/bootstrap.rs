@@ -11,7 +11,7 @@ use kvd_journal::{
 use kvd_types::{Epoch, Partitions, Revision};
 
 use crate::applier::LogApplier;
-use crate::control::{ClusterMetadata, HardState, LogPosition, Members, Peer, RECORDS_LEVEL, WireVote, to_bytes};
+use crate::control::{COLLECTIONS_LEVEL, ClusterMetadata, HardState, LogPosition, Members, Peer, WireVote, to_bytes};
 use crate::entry::from_log;
 use crate::layout::Layout;
 
@@ -53,10 +53,13 @@ fn bootstrap_with(
         ..ClusterMetadata::default()
     };
     let revision = engine.last().0.max(1);
-    // The store may already use databases other than 0, so enable the feature levels now instead of waiting for
-    // agreement.
-    let known =
-        ClusterMetadata { members_at: Some(LogPosition { term: 0, index: revision }), level: RECORDS_LEVEL, ..known };
+    // The store may already have collections and databases other than 0, so enable the feature levels now instead of
+    // waiting for agreement.
+    let known = ClusterMetadata {
+        members_at: Some(LogPosition { term: 0, index: revision }),
+        level: COLLECTIONS_LEVEL,
+        ..known
+    };
     engine.make_first_snapshot(&mut worker, known.to_bytes(), now_ms)?;
     drop(worker);
     engine.close();

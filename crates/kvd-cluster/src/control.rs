@@ -55,10 +55,10 @@ pub(crate) enum ControlEntry {
     Checkpoint,
 }
 
-/// The feature level that this version supports: 1 adds tokens, 2 level negotiation, 3 databases, 4 records and 5
-/// checkpoints. A level's new entry types are written only once all members support it, and older members cannot join
+/// The feature level that this version supports: 1 adds tokens, 2 level negotiation, 3 databases, 4 records, 5 checkpoints
+/// and 6 collections. A level's new entry types are written only once all members support it, and older members cannot join
 /// from then on.
-pub(crate) const LEVEL: u32 = if cfg!(feature = "next") { 6 } else { 5 };
+pub(crate) const LEVEL: u32 = if cfg!(feature = "next") { 7 } else { 6 };
 
 /// The feature level that adds replicated tokens.
 pub(crate) const TOKENS_LEVEL: u32 = 1;
@@ -71,6 +71,9 @@ pub(crate) const RECORDS_LEVEL: u32 = 4;
 
 /// The feature level that adds checksum checkpoints.
 pub(crate) const CHECKPOINTS_LEVEL: u32 = 5;
+
+/// The feature level that adds collections, and with them patches in the log.
+pub(crate) const COLLECTIONS_LEVEL: u32 = 6;
 
 /// The number of terms whose last entry a snapshot lists.
 const TERM_ENDS_MAX: usize = 256;

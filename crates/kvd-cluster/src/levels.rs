@@ -1,5 +1,8 @@
 //! Negotiates the cluster's feature level. A new kind of log entry is written only once every member, including any
 //! that is down, can read it. The leader commits the lowest level that the members report.
+//!
+//! A partition's level never exceeds the level of the node group. Any node can coordinate a request for the partition or
+//! receive its next replica, so all nodes must understand its data.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -43,8 +46,16 @@ impl Levels {
 }
 
 /// While this member is the leader, raises the cluster's feature level whenever all members support a higher one. Runs
-/// until shutdown.
-pub(crate) async fn agree(helm: Arc<LogApplier>, raft: Raft, levels: Arc<Levels>, own: u64) {
+/// until shutdown. `limit` is the level of the node group, if this cluster is a partition.
+pub(crate) async fn agree(
+    helm: Arc<LogApplier>,
+    raft: Raft,
+    levels: Arc<Levels>,
+    own: u64,
+    limit: Option<watch::Receiver<u32>>,
+) {
+    let unlimited = watch::Sender::new(LEVEL);
+    let mut limit = limit.unwrap_or_else(|| unlimited.subscribe());
     let (mut reigns, mut said) = (helm.watch_leadership(), levels.0.subscribe());
     let mut told = Vec::new();
     loop {
@@ -58,7 +69,7 @@ pub(crate) async fn agree(helm: Arc<LogApplier>, raft: Raft, levels: Arc<Levels>
             );
         }
         told = older;
-        let all = levels.of_all(known.members.ids().filter(|id| *id != own));
+        let all = levels.of_all(known.members.ids().filter(|id| *id != own)).min(*limit.borrow_and_update());
         if reigns.borrow_and_update().is_some() && all > known.level {
             for note in notes(all) {
                 if let Err(error) = raft.client_write(Proposal::new(note.entry([]), None)).await {
@@ -70,6 +81,7 @@ pub(crate) async fn agree(helm: Arc<LogApplier>, raft: Raft, levels: Arc<Levels>
         let changed = tokio::select! {
             changed = reigns.changed() => changed.is_ok(),
             changed = said.changed() => changed.is_ok(),
+            changed = limit.changed() => changed.is_ok(),
             // Poll too, because members may have been removed or there may have been no leader.
             _ = tokio::time::timeout(POLL_INTERVAL, pending::<()>()) => true,
         };
@@ -94,14 +106,15 @@ fn notes(level: u32) -> Vec<ControlEntry> {
 mod tests {
     use kvd_engine::{Config, Engine};
     use kvd_journal::{LogEntry, SharedState};
-    use kvd_types::{Command, Database, Error, Key, Revision, Set};
+    use kvd_testkit::collections::random_edits;
+    use kvd_types::{Command, Database, Error, Key, Kind, Revision, Set};
 
     use super::*;
-    use crate::control::{ClusterMetadata, DATABASES_LEVEL};
+    use crate::control::{COLLECTIONS_LEVEL, ClusterMetadata, DATABASES_LEVEL};
     use crate::entry::from_log;
 
     #[test]
-    fn other_databases_accept_writes_once_all_members_support_them() {
+    fn databases_and_collections_accept_writes_once_all_members_support_them() {
         let engine = Engine::open(Config::default());
         let shared = SharedState { revision: Revision(0), note: ClusterMetadata::default().to_bytes() };
         let helm = LogApplier::new(
@@ -113,12 +126,15 @@ mod tests {
             Box::new(|_| {}),
         );
         let set = Command::Set(Set::new(Key::empty().in_database(Database::new(1).unwrap()), "v"));
-        for level in 1..=DATABASES_LEVEL {
-            assert_eq!(engine.execute(&mut engine.worker(), &set), Err(Error::OlderMember));
+        let push = random_edits(Key::empty(), Kind::List, 1, 0);
+        for level in 1..=COLLECTIONS_LEVEL {
+            let refusal = (level <= DATABASES_LEVEL).then_some(Error::OlderMember);
+            assert_eq!(engine.execute(&mut engine.worker(), &set).err(), refusal);
+            assert_eq!(engine.execute(&mut engine.worker(), &push), Err(Error::CollectionsUnsupported));
             let entry =
                 LogEntry { index: Revision(level.into()), term: 1, encoded: ControlEntry::Level(level).entry([]) };
             helm.apply(&from_log(entry).unwrap()).unwrap();
         }
-        engine.execute(&mut engine.worker(), &set).unwrap();
+        engine.execute(&mut engine.worker(), &push).unwrap();
     }
 }

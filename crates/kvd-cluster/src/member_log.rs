@@ -25,6 +25,10 @@ impl ReplicatedLog for MemberLog {
         self.applier.upgrade().map_or(Revision(0), |helm| Revision(helm.applied()))
     }
 
+    fn last_ignored(&self) -> Revision {
+        self.applier.upgrade().map_or(Revision(0), |applier| Revision(applier.last_ignored()))
+    }
+
     fn wait_committed(&self, commit: Revision) -> Option<(Revision, SharedState)> {
         let (index, shared) = self.applier.upgrade()?.decided(commit)?;
         self.log.wait_for(index.0).then_some((index, shared))

@@ -25,6 +25,9 @@ const CATCH_UP: Duration = Duration::from_secs(30);
 /// How long a membership change may take to commit. The leader completes it later if it is interrupted.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The reason for refusing a member that does not support the cluster's feature level.
+pub(crate) const TOO_OLD: &str = "the cluster runs a newer version of kvd: install that version here";
+
 impl Cluster {
     /// Returns an ID for a new member. The ID is the index of a log entry, so no ID is issued twice and later members
     /// have higher IDs.
@@ -114,6 +117,11 @@ impl Cluster {
     pub(crate) async fn promote(&self, id: u64) -> Result<(), ClusterError> {
         let members = self.members();
         let successor = members.iter().find(|member| member.id == id).ok_or(ClusterError::NotLeader)?;
+        // The feature level can rise between a member's request to join and its promotion.
+        if !successor.is_voter && self.peers.is_below(id, self.applier.level()) {
+            self.remove(id).await?;
+            return Err(ClusterError::Members(TOO_OLD.to_owned()));
+        }
         let old = self.predecessors(&members, successor);
         let ids =
             |votes: bool| old.iter().filter(|old| old.is_voter == votes).map(|old| old.id).collect::<BTreeSet<_>>();

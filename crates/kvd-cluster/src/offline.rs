@@ -123,15 +123,16 @@ impl Rebuilt {
     fn add(&mut self, group: &Group) -> Result<(), Error> {
         // The first member may still have the commits from its time as a standalone server.
         if group.term() == 0 {
-            return group.commits(&mut |commit| self.apply(&commit.effects));
+            return group.commits(&mut |commit| self.apply(commit.revision, &commit.effects));
         }
         group.entries(&mut |entry| {
-            self.replay.commits(&entry)?.iter().try_for_each(|commit| self.apply(&commit.effects))
+            self.replay.commits(&entry)?.iter().try_for_each(|commit| self.apply(commit.revision, &commit.effects))
         })
     }
 
-    fn apply(&mut self, effects: &[Effect<'_>]) -> Result<(), Error> {
-        let applied = self.engine.apply(&mut self.worker, Revision(self.engine.last().0 + 1), effects);
+    fn apply(&mut self, revision: Revision, effects: &[Effect<'_>]) -> Result<(), Error> {
+        self.engine.skip_revisions_through(Revision(revision.0 - 1));
+        let applied = self.engine.apply(&mut self.worker, revision, effects);
         applied.map_err(|error| unreadable(io::Error::other(error)))
     }
 }

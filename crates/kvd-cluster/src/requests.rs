@@ -16,6 +16,7 @@ use crate::control::{LEVEL, LogPosition, WireVote, from_bytes, to_bytes};
 use crate::divergence::check_entry;
 use crate::error::ClusterError;
 use crate::halt::Halt;
+use crate::membership::TOO_OLD;
 use crate::offload::{offload, offload_if_large};
 use crate::peer_clocks::wall_ms;
 use crate::peers::ANY_MEMBER;
@@ -101,7 +102,7 @@ impl Cluster {
                 Err(refused) => self.redirect(&refused)?,
             },
             PeerRequest::Enter(Enter { level, .. }) if level < self.applier.level() => {
-                return Err(io::Error::other("the cluster runs a newer version of kvd: install that version here"));
+                return Err(io::Error::other(TOO_OLD));
             }
             PeerRequest::Enter(Enter { id, peer, .. }) => match self.add(id, peer).await {
                 Ok(()) => ResponseBody::Done,

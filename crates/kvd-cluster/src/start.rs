@@ -52,6 +52,30 @@ impl Cluster {
         settings: Settings,
         on_tokens: OnTokens,
     ) -> io::Result<Arc<Cluster>> {
+        Cluster::start_limited(member, disk, carrier, settings, on_tokens, None).await
+    }
+
+    /// Starts a partition's replica on the node whose member of the node group is `self`. Works like
+    /// [`start`](Cluster::start), but the partition uses no feature that any node lacks.
+    pub async fn start_replica(
+        &self,
+        member: Member,
+        disk: Arc<dyn Disk>,
+        carrier: Arc<dyn Transport>,
+        settings: Settings,
+    ) -> io::Result<Arc<Cluster>> {
+        let level_max = Some(self.applier.levels.subscribe());
+        Cluster::start_limited(member, disk, carrier, settings, Box::new(|_| {}), level_max).await
+    }
+
+    async fn start_limited(
+        member: Member,
+        disk: Arc<dyn Disk>,
+        carrier: Arc<dyn Transport>,
+        settings: Settings,
+        on_tokens: OnTokens,
+        level_max: Option<watch::Receiver<u32>>,
+    ) -> io::Result<Arc<Cluster>> {
         let Member { engine, applied, shared, writer, .. } = member;
         let known = ClusterMetadata::from_bytes(&shared.note)?;
         let purged = LogPosition { term: known.term, index: applied.0 };
@@ -82,7 +106,7 @@ impl Cluster {
         let proposer = Proposer::start(&applier, &engine, &raft, settings)?;
         let last_contact = Arc::new(LeaderContact::new(election_timeout));
         let leader = leader::follow(&raft, applier.watch_leadership(), Arc::clone(&last_contact));
-        tokio::spawn(levels::agree(Arc::clone(&applier), raft.clone(), Arc::clone(&peers.levels), log.id()));
+        tokio::spawn(levels::agree(Arc::clone(&applier), raft.clone(), Arc::clone(&peers.levels), log.id(), level_max));
         let cluster = Arc::new(Cluster {
             engine,
             applier,

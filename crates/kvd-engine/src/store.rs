@@ -391,7 +391,9 @@ impl Store {
     /// Estimates the size of a snapshot in bytes, including older versions if history is on.
     pub(crate) fn snapshot_bytes(&self) -> u64 {
         let totals = self.sequencer.enter().totals().0;
-        let newest = totals.key_bytes + totals.value_bytes + totals.keys * ENTRY_BYTES;
+        // A snapshot adds a few bytes to each member, about as many as the member's node does.
+        let framing = totals.node_bytes.saturating_sub(totals.member_bytes).max(totals.member_bytes / 8);
+        let newest = totals.key_bytes + totals.value_bytes + framing + totals.keys * ENTRY_BYTES;
         if !self.keeps_history() {
             return newest;
         }

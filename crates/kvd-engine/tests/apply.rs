@@ -7,6 +7,8 @@ use std::task::{Context, Poll, Waker};
 use std::thread;
 
 use kvd_engine::{Config, Engine, MemoryPolicy, NotApplied, Watch, Worker};
+use kvd_failpoints::{Fault, inject};
+use kvd_testkit::collections::random_edits;
 use kvd_types::*;
 
 const KEYS: u64 = 12;
@@ -199,4 +201,32 @@ fn inapplicable_commit_changes_nothing() {
     assert_eq!((apply(5, &[]), engine.revision()), (Ok(()), Revision(5)));
     engine.close();
     assert_eq!(apply(6, &[put()]), Err(NotApplied::Refused(Error::Closed)));
+}
+
+/// Replicates edits of an expiring collection to a follower whose clock is past the expiry. Returns whether the stores match.
+fn follow_with_clock_ahead(kind: Kind) -> Result<bool, NotApplied> {
+    let (from, to) = (Engine::open(Config { journal: true, ..Config::default() }), Engine::open(Config::default()));
+    let (mut client, mut worker) = (from.worker(), to.worker());
+    let expire = |ttl| {
+        let rule = Rule::Expire { ttl, only: ExpiryCondition::Always };
+        Command::Modify(Modify { key: key(0), rule, condition: Condition::Always })
+    };
+    let edit = |seed| random_edits(key(0), kind, 200, seed);
+    for command in [edit(1), expire(Ttl::At(1_000)), edit(2), expire(Ttl::None)] {
+        from.execute(&mut client, &command).unwrap();
+    }
+    to.tick_to(Now::at(2_000));
+    from.seal().1.iter().try_for_each(|batch| to.apply(&mut worker, batch.revision, &batch.effects()))?;
+    Ok(held(&from, &mut client, Command::Peek { key: key(0) }) == held(&to, &mut worker, Command::Peek { key: key(0) }))
+}
+
+#[test]
+fn a_follower_applies_a_patch_whose_base_has_expired_by_its_own_clock() {
+    Kind::ALL.into_iter().for_each(|kind| assert_eq!(follow_with_clock_ahead(kind), Ok(true), "{kind:?}"));
+}
+
+#[test]
+fn detects_follower_that_judges_a_base_by_its_own_clock() {
+    inject(Some(Fault::BaseJudgedByOwnClock));
+    assert_eq!(follow_with_clock_ahead(Kind::List), Err(NotApplied::Diverged));
 }

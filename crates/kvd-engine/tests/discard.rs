@@ -3,6 +3,8 @@
 //! readers and writers.
 
 use kvd_engine::{Batch, Config, Engine, Visibility, Worker};
+use kvd_failpoints::{Fault, inject};
+use kvd_testkit::collections::random_edits;
 use kvd_types::*;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -14,6 +16,12 @@ const STORES: u64 = 600;
 fn key(number: u64) -> Key<'static> {
     let database = Database::new([0, 1, 15][number as usize % 3]).unwrap();
     Key::new(format!("k{}", number / 3).into_bytes()).unwrap().in_database(database)
+}
+
+fn any_command_or_edit(random: &mut StdRng) -> Command<'static> {
+    let number = random.random_range(0..KEYS);
+    let kind = Kind::ALL[number as usize % Kind::ALL.len()];
+    if random.random_ratio(1, 3) { random_edits(key(number), kind, 3, random.random()) } else { any_command(random) }
 }
 
 fn any_command(random: &mut StdRng) -> Command<'static> {
@@ -48,13 +56,18 @@ fn everything(engine: &Engine, worker: &mut Worker) -> Vec<String> {
         totals.expiring,
         totals.key_bytes,
         totals.value_bytes,
+        totals.member_bytes,
         totals.record_bytes,
         engine.stats().databases,
     );
     // With history enabled, the time at which an unneeded version node is freed varies, so do not compare history
     // bytes.
     let held = if engine.history_versions() > 0 { None } else { Some(totals.history_bytes) };
-    let all = newest.into_iter().chain(older).map(|found| format!("{found:?}"));
+    let members = |found: &Result<Reply, Error>| match found {
+        Ok(Reply::Got { entry: Some(Entry { collection: Some(collection), .. }), .. }) => collection.checksum(),
+        _ => 0,
+    };
+    let all = newest.into_iter().chain(older).map(|found| format!("{found:?} {}", members(&found)));
     all.chain([format!("{} {sizes:?} {held:?}", engine.revision())]).collect()
 }
 
@@ -73,7 +86,7 @@ fn taken_back(seed: u64) {
         everything(&other, &mut another)
     };
     for _ in 0..random.random_range(0..30) {
-        one.execute(&mut worker, &any_command(&mut random)).unwrap();
+        one.execute(&mut worker, &any_command_or_edit(&mut random)).unwrap();
         if random.random_ratio(1, 6) {
             let (sealed, batches) = one.seal();
             lost.extend(batches);
@@ -112,5 +125,12 @@ fn taken_back(seed: u64) {
 
 #[test]
 fn discarded_commits_leave_no_trace() {
+    (0..STORES).for_each(taken_back);
+}
+
+#[test]
+#[should_panic(expected = "seed")]
+fn detects_patches_that_are_not_discarded() {
+    inject(Some(Fault::DiscardSkipsPatches));
     (0..STORES).for_each(taken_back);
 }

@@ -108,6 +108,16 @@ pub enum Fault {
     FailureShowsAll,
     /// A result that exceeds its reservation is committed anyway.
     ReservationNotChecked,
+    /// Recovery applies a patch in a snapshot's tail although the snapshot's version of the key includes it.
+    PatchAppliedTwice,
+    /// Recovery reports damage if a patch in a snapshot's tail finds its key deleted.
+    AbsentBaseIsDamage,
+    /// A snapshot takes each piece of a collection from the key's newest version.
+    PieceFromNewRoot,
+    /// A follower rejects a patch whose base has expired by the follower's own clock.
+    BaseJudgedByOwnClock,
+    /// Discarding commits does not undo patches.
+    DiscardSkipsPatches,
 
     // Bugs in the hot paths of kvd-engine. `is_injected` treats every fault from here on as one of them.
     /// A commit gets its revision outside the sequencer lock and publishes it later.

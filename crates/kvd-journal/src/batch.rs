@@ -4,10 +4,11 @@
 mod decode;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kvd_types::{ContentType, Database, Effect, Key, Reason, Revision};
+use kvd_types::{ContentType, Effect, Key, Reason, Revision};
 
 pub(crate) use self::decode::{EffectHead, decode_effect, decode_effect_head};
 use crate::batch_size::{BATCH_HEAD_BYTES, BatchSize, TIME_BYTES, TooLarge};
+use crate::features::Features;
 use crate::journal_space::Reservation;
 
 const PUT: u8 = 1;
@@ -57,8 +58,8 @@ pub struct Encoded {
     pub(crate) bytes: Bytes,
     /// The large values, shared by reference, each with the offset in `bytes` at which it belongs.
     pub(crate) shared: Vec<(usize, Bytes)>,
-    /// Whether any effect is on a database other than 0.
-    pub(crate) has_databases: bool,
+    /// The features that the effects use.
+    pub(crate) features: Features,
 }
 
 /// A commit that is ready to be appended to the journal.
@@ -111,13 +112,13 @@ impl Encoded {
         effects: impl IntoIterator<Item = &'a Effect<'k>>,
     ) -> (Result<Encoded, TooLarge>, BytesMut) {
         let (mut shared, mut shared_len) = (Vec::new(), 0);
-        let (mut count, mut has_databases) = (0_u32, false);
+        let (mut count, mut features) = (0_u32, Features::NONE);
         if let Some(time_ms) = time_ms {
             encode_time(&mut bytes, time_ms);
             count += 1;
         }
         for effect in effects {
-            has_databases |= database_of(effect) != Database::ZERO;
+            features |= Features::of_effect(effect);
             if let Some(value) = encode_effect(&mut bytes, effect) {
                 shared_len += value.len();
                 shared.push((bytes.len(), value));
@@ -125,7 +126,7 @@ impl Encoded {
             count += 1;
         }
         let len = bytes.len() + shared_len;
-        let encoded = Encoded::of_parts(bytes.split().freeze(), shared, len, count, has_databases);
+        let encoded = Encoded::of_parts(bytes.split().freeze(), shared, len, count, features);
         (BatchSize::of(BATCH_HEAD_BYTES + len).check().map(|()| encoded), bytes)
     }
 
@@ -135,12 +136,12 @@ impl Encoded {
         shared: Vec<(usize, Bytes)>,
         len: usize,
         count: u32,
-        has_databases: bool,
+        features: Features,
     ) -> Encoded {
         let mut head = [0; BATCH_HEAD_BYTES];
         head[8..12].copy_from_slice(&u32_len(len).to_le_bytes());
         head[12..16].copy_from_slice(&count.to_le_bytes());
-        Encoded { head, bytes, shared, has_databases }
+        Encoded { head, bytes, shared, features }
     }
 
     /// Returns the number of items: effects, plus timestamps and entry markers.
@@ -193,13 +194,6 @@ impl Encoded {
         let own = begins.zip(ends).map(|(begin, end)| &self.bytes[begin..end]);
         let effects = own.zip(values).flat_map(|(own, value)| [own, value]).filter(|part| !part.is_empty());
         [&self.head[..]].into_iter().chain(effects)
-    }
-}
-
-pub(crate) fn database_of(effect: &Effect<'_>) -> Database {
-    match effect {
-        Effect::Put { key, .. } | Effect::Patch { key, .. } | Effect::Delete { key, .. } => key.database(),
-        Effect::Clear(database) => *database,
     }
 }
 
@@ -410,9 +404,8 @@ impl<'a> RawBatch<'a> {
                 Ok(Some(EffectHead::Clear(_))) => return true,
                 // The first effect is not a clear, so no other effect of this commit is.
                 Ok(Some(_)) if !self.is_entry => return false,
-                Ok(Some(EffectHead::Put { value_len, .. } | EffectHead::Patch { edits_len: value_len, .. }))
-                    if take(&mut self.bytes, value_len).is_ok() => {}
-                Ok(Some(EffectHead::Delete { .. }) | None) => {}
+                Ok(Some(head)) if take(&mut self.bytes, head.value_len().unwrap_or(0)).is_ok() => {}
+                Ok(None) => {}
                 // `effects` reports malformed data.
                 _ => return false,
             }

@@ -43,16 +43,16 @@ impl Encoded {
         None
     }
 
-    /// Consumes the value that follows `effect`, which is empty unless the effect is a put.
+    /// Consumes the value that follows `effect`, which is empty unless the effect is a put or a patch.
     fn take_value<'a>(&'a self, effect: &EffectHead<'_>, from: &mut &'a [u8], shared: &mut usize) -> Value<'a> {
-        let EffectHead::Put { value_len, .. } = effect else { return Value::Small(&[]) };
+        let Some(value_len) = effect.value_len() else { return Value::Small(&[]) };
         let at = self.bytes.len() - from.len();
         match self.shared.get(*shared) {
             Some((begin, value)) if *begin == at => {
                 *shared += 1;
                 Value::Large(value)
             }
-            _ => Value::Small(take(from, *value_len).expect("this process encoded the batch")),
+            _ => Value::Small(take(from, value_len).expect("this process encoded the batch")),
         }
     }
 }

@@ -3,10 +3,11 @@
 //! `docs/format.md`.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kvd_types::{Database, Effect, Revision};
+use kvd_types::{Effect, Revision};
 
-use crate::batch::{COMMIT, Encoded, NOTE, RawBatch, Stamp, Values, database_of, take};
+use crate::batch::{COMMIT, Encoded, NOTE, RawBatch, Stamp, Values, take};
 use crate::batch_size::{BATCH_HEAD_BYTES, BatchSize, TooLarge};
+use crate::features::Features;
 
 /// A Raft log entry with its index and term.
 #[derive(Clone, Debug)]
@@ -36,9 +37,9 @@ impl Encoded {
         bytes.put_slice(&[NOTE, 0, 0, 0]);
         bytes.put_u32_le(u32::try_from(note.len()).unwrap_or(u32::MAX));
         bytes.put_slice(note);
-        let mut has_databases = false;
+        let mut features = Features::NONE;
         for (revision, commit) in commits {
-            has_databases |= commit.has_databases;
+            features |= commit.features;
             bytes.put_slice(&[COMMIT, 0, 0, 0]);
             bytes.put_u64_le(revision.0);
             let begin = bytes.len();
@@ -49,7 +50,7 @@ impl Encoded {
         }
         let len = bytes.len() + shared_len;
         BatchSize::of(BATCH_HEAD_BYTES + len).check()?;
-        Ok(Encoded::of_parts(bytes.freeze(), shared, len, count, has_databases))
+        Ok(Encoded::of_parts(bytes.freeze(), shared, len, count, features))
     }
 
     /// Validates an entry in the form that [`to_bytes`](Encoded::to_bytes) produces, as read from disk or from another
@@ -63,11 +64,11 @@ impl Encoded {
         if !batch.is_entry {
             return Err("an entry has no control data");
         }
-        let (mut has_begun, mut has_databases) = (false, false);
+        let (mut has_begun, mut features) = (false, Features::NONE);
         for item in batch.items(Values::Shared(bytes)) {
             let (_, effect) = item?;
             has_begun |= effect.is_none();
-            has_databases |= effect.is_some_and(|effect| database_of(&effect) != Database::ZERO);
+            features |= effect.as_ref().map_or(Features::NONE, Features::of_effect);
             if !has_begun {
                 return Err("an effect in an entry belongs to no commit");
             }
@@ -78,7 +79,7 @@ impl Encoded {
             Vec::new(),
             bytes.len() - BATCH_HEAD_BYTES,
             count,
-            has_databases,
+            features,
         ))
     }
 

@@ -5,11 +5,12 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvd_types::{Database, Effect, Revision};
+use kvd_types::{Effect, Revision};
 
-use crate::batch::{Encoded, RawBatch, Stamp, Values, database_of};
+use crate::batch::{Encoded, RawBatch, Stamp, Values};
 use crate::entry::LogEntry;
 use crate::error::Error;
+use crate::features::Features;
 use crate::record::RecordHeader;
 
 /// Commits that were written as one record, with consecutive revisions.
@@ -81,14 +82,14 @@ impl Group {
         })
     }
 
-    /// Returns whether any effect is on a database other than 0.
-    pub(crate) fn has_databases(&self) -> Result<bool, Error> {
-        let mut has_databases = false;
+    /// Returns the features that the effects use.
+    pub(crate) fn features(&self) -> Result<Features, Error> {
+        let mut features = Features::NONE;
         self.effects(|_, effect| {
-            has_databases |= database_of(&effect) != Database::ZERO;
+            features |= Features::of_effect(&effect);
             Ok(())
         })?;
-        Ok(has_databases)
+        Ok(features)
     }
 
     /// Validates the group by decoding all of it.
@@ -149,7 +150,8 @@ impl Group {
         }
     }
 
-    fn damaged(&self, what: impl Into<String>) -> Error {
+    /// Returns the error for damage in this group.
+    pub fn damaged(&self, what: impl Into<String>) -> Error {
         Error::damaged(&self.file, self.offset, what)
     }
 }

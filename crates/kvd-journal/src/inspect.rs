@@ -10,7 +10,7 @@ use crate::group::{Commit, Group};
 use crate::read::Source;
 use crate::record::{ALIGN, Kind, RecordHeader, Salt};
 use crate::segment::{self, HEADER_BYTES, Header};
-use crate::snapshot::{self, Entry, History, HistoryMetadata, Totals};
+use crate::snapshot::{self, Entry, History, HistoryMetadata, Piece, Pieces, Totals};
 
 /// A byte range of a file and its contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,6 +72,8 @@ pub enum PartContents {
     Entries(Vec<Entry<'static>>),
     /// A snapshot chunk of keys with their older versions.
     Histories(Vec<History<'static>>),
+    /// Pieces of a snapshot's keys that have collections.
+    Pieces(Vec<Piece<'static>>),
     /// The revision metadata of a snapshot with history.
     Past(HistoryMetadata),
     /// The last record of a snapshot.
@@ -145,10 +147,7 @@ fn decode(head: &RecordHeader, body: Bytes) -> Result<PartContents, String> {
                 batches.push(commit);
                 Ok(())
             });
-            all.map_err(|error| match error {
-                Error::Damaged { what, .. } => what,
-                other => other.to_string(),
-            })?;
+            all.map_err(describe)?;
             PartContents::Group { synced, now_ms, batches }
         }
         Kind::Mark => PartContents::Mark { synced, now_ms, last, clean },
@@ -159,12 +158,28 @@ fn decode(head: &RecordHeader, body: Bytes) -> Result<PartContents, String> {
             PartContents::Entries(entries.collect::<Result<_, _>>()?)
         }
         Kind::Histories => PartContents::Histories(snapshot::decode_histories(&body, head.count)?),
+        Kind::Pieces => {
+            let (record, mut pieces) = (Pieces { file: "".into(), offset: 0, keys: head.count, body }, Vec::new());
+            let all = record.each(&mut |piece| {
+                pieces.push(piece.into_owned());
+                Ok(())
+            });
+            all.map_err(describe)?;
+            PartContents::Pieces(pieces)
+        }
         Kind::Past => PartContents::Past(HistoryMetadata::parse(&body, head.count)?),
         Kind::Trailer => {
             let Totals { entries, batches } = Totals::parse(&body).ok_or("the trailer has the wrong length")?;
             PartContents::Trailer { end: last, now_ms, entries, batches }
         }
     })
+}
+
+fn describe(error: Error) -> String {
+    match error {
+        Error::Damaged { what, .. } => what,
+        other => other.to_string(),
+    }
 }
 
 const _: () = assert!(HEADER_BYTES.is_multiple_of(ALIGN) && snapshot::HEADER_BYTES.is_multiple_of(ALIGN));

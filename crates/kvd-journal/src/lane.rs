@@ -8,11 +8,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::{Buf, BytesMut};
-use kvd_types::{ContentType, Database, Effect, Key, Revision};
+use kvd_types::{ContentType, Effect, Key, Revision};
 
-use crate::batch::{Batch, COPIED_BYTES_MIN, database_of, encode_effect, encode_put, encode_time};
+use crate::batch::{Batch, COPIED_BYTES_MIN, encode_effect, encode_put, encode_time};
 use crate::batch_size::{BATCH_HEAD_BYTES, BatchSize};
 use crate::error::ReserveError;
+use crate::features::Features;
 use crate::journal_space::{JournalSpace, Purpose, Reservation};
 use crate::record::record_bytes;
 use crate::run::{Commits, Run};
@@ -35,7 +36,7 @@ pub struct Staging {
     bytes: Vec<u8>,
     /// The journal space that the batches need if each ends up in a record of its own.
     needed: u64,
-    has_databases: bool,
+    features: Features,
     /// Journal space that was reserved in advance, for the staged commits and later ones.
     credit: Option<Reservation>,
     /// An empty block, so that a full lane can grow without allocating.
@@ -48,7 +49,7 @@ pub struct Lane {
     newest: Option<Box<Block>>,
     /// The journal space for the commits in this lane.
     reserved: Option<Reservation>,
-    has_databases: bool,
+    features: Features,
 }
 
 #[derive(Debug)]
@@ -72,7 +73,7 @@ impl Staging {
     #[inline]
     pub fn clear(&mut self) {
         self.bytes.clear();
-        (self.needed, self.has_databases) = (0, false);
+        (self.needed, self.features) = (0, Features::NONE);
     }
 
     /// Returns whether a further commit of this size can be staged.
@@ -107,7 +108,7 @@ impl Staging {
     pub fn push(&mut self, time_ms: Option<u64>, effects: &[Effect<'_>]) {
         let start = self.begin(time_ms);
         for effect in effects {
-            self.has_databases |= database_of(effect) != Database::ZERO;
+            self.features |= Features::of_effect(effect);
             assert!(encode_effect(&mut self.bytes, effect).is_none(), "a staged commit has no shared value");
         }
         self.end(start, effects.len() + usize::from(time_ms.is_some()));
@@ -123,7 +124,7 @@ impl Staging {
         expires_at_ms: Option<u64>,
     ) {
         let start = self.begin(None);
-        self.has_databases |= key.database() != Database::ZERO;
+        self.features |= Features::of_database(key.database());
         encode_put(&mut self.bytes, key, value, content_type, expires_at_ms);
         self.end(start, 1);
     }
@@ -173,7 +174,7 @@ impl Lane {
             }
         };
         block.bytes.extend_from_slice(&staging.bytes);
-        self.has_databases |= staging.has_databases;
+        self.features |= staging.features;
         staging.credit.as_mut().expect("`reserve` provides space").transfer(staging.needed, &mut self.reserved);
         staging.clear();
         at as u64
@@ -186,7 +187,7 @@ impl Lane {
 
     /// Removes all commits, and keeps one block for reuse.
     fn clear(&mut self) {
-        self.has_databases = false;
+        self.features = Features::NONE;
         if let Some(block) = &mut self.newest {
             block.bytes.clear();
             block.older = None;
@@ -240,7 +241,7 @@ pub fn merge<'a>(lanes: impl Iterator<Item = &'a mut Lane>, batches: Vec<Batch>)
     for own in lanes.iter_mut().filter_map(|lane| lane.reserved.as_mut()) {
         own.transfer(own.bytes(), &mut reserved);
     }
-    let has_databases = lanes.iter().any(|lane| lane.has_databases);
+    let features: Features = lanes.iter().map(|lane| lane.features).collect();
     let total: usize = lanes.iter().flat_map(|lane| lane.blocks()).map(<[u8]>::len).sum();
     let mut readers: Vec<_> = lanes.iter().map(|lane| LaneReader::new(lane)).collect();
     let (mut batches, mut runs) = (VecDeque::from(batches), Vec::new());
@@ -260,7 +261,7 @@ pub fn merge<'a>(lanes: impl Iterator<Item = &'a mut Lane>, batches: Vec<Batch>)
             bytes.extend_from_slice(taken);
             (left, next, count) = (left - taken.len(), next + u64::from(commits), count + commits);
         }
-        let commits = Commits::packed(Revision(first), count, bytes.split().freeze(), has_databases);
+        let commits = Commits::packed(Revision(first), count, bytes.split().freeze(), features);
         let reservation =
             reserved.as_mut().expect("a lane with commits has space").split(record_bytes(commits.bytes()));
         runs.push(Run { commits, term: 0, reservation });

@@ -65,12 +65,16 @@
 //!
 //! | Effect in a batch of revision r | Rule |
 //! |---|---|
-//! | put, delete | applies unless the key exists with revision r or higher |
+//! | put, delete, patch without a base | applies unless the key exists with revision r or higher |
+//! | patch with base b | is skipped if the key has revision r or higher, and applies if the key has revision b |
 //! | clear | removes exactly the keys whose revision is lower than r |
 //!
 //! A key's snapshot entry may be newer than the first batches of the tail, which must then leave it unchanged. This
 //! includes clears: a fuzzy snapshot can contain keys that were written after a clear in its tail. A clear is a barrier
 //! for parallel replay. Deleted keys need no tombstones, because older batches are replayed before the deletion.
+//!
+//! A patch in the tail can find its key missing, because the key was deleted before the scan reached it. The patch is then
+//! skipped, and the deletion must follow in the tail. A patch that finds its key in any other state proves damage.
 //!
 //! # A replicated log
 //!
@@ -96,6 +100,7 @@ mod cursor;
 mod disk;
 mod entry;
 mod error;
+mod features;
 mod group;
 mod inspect;
 mod journal_space;
@@ -131,13 +136,13 @@ pub use report::{Jump, Report, TornTail};
 pub use run::{Appended, Commits, RecordAddress, Run};
 pub use salvage::{Salvaged, create_store, is_member, read_member, salvage};
 pub use snapshot::{
-    Chunk, Content, ENTRY_BYTES, Entry, History, HistoryMetadata, IncomingSnapshot, Purged, SharedState, Snapshot,
-    SnapshotWriter, Snapshots, Version,
+    Chunk, Content, ENTRY_BYTES, Entry, History, HistoryMetadata, IncomingSnapshot, Piece, Pieces, Purged, SharedState,
+    Snapshot, SnapshotWriter, Snapshots, Version,
 };
 pub use writer::{Options, Policy, Writer};
 
 /// The newest file format version that this crate can read.
-pub const FORMAT: u32 = 6;
+pub const FORMAT: u32 = 9;
 
 /// The format without history, which every version of kvd can read.
 const FORMAT_PLAIN: u32 = 1;
@@ -147,9 +152,6 @@ const FORMAT_HISTORY: u32 = 2;
 
 /// The format of a cluster member, which adds terms, votes, and segments that truncate earlier ones.
 const FORMAT_REPLICATED: u32 = 3;
-
-/// Added to the format of a file that may contain databases other than 0, so that an older kvd rejects it.
-const FORMAT_DATABASES_STEP: u32 = 3;
 
 /// How far revisions jump after an unclean shutdown. It also bounds how far assigned revisions may run ahead of the
 /// disk.

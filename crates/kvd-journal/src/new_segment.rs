@@ -7,6 +7,7 @@ use kvd_types::{Epoch, Revision};
 
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
+use crate::features::Features;
 use crate::record::{self, RecordHeader};
 use crate::segment::{self, DRAFT, HEADER_BYTES, HardState, Header, remove_leftover};
 use crate::snapshot::Snapshots;
@@ -28,8 +29,8 @@ pub(crate) struct SegmentPosition<'a> {
     pub(crate) entropy: u64,
     /// The format version of the segment's records.
     pub(crate) format: u32,
-    /// Whether the segment may contain effects on databases other than 0.
-    pub(crate) has_databases: bool,
+    /// The features that the segment's effects may use.
+    pub(crate) features: Features,
     /// A Raft log's hard state. Every segment starts with a copy, so that purging older segments cannot lose it.
     pub(crate) hard_state: Option<&'a HardState>,
 }
@@ -39,11 +40,10 @@ impl<'a> NewSegment<'a> {
     /// file and returns `DiskFull`.
     pub(crate) fn new(disk: &'a dyn Disk, place: SegmentPosition<'_>, size: u64) -> Result<NewSegment<'a>, Error> {
         remove_leftover(disk, DRAFT)?;
-        let SegmentPosition { epoch, number, previous_end, base, entropy, format, has_databases, hard_state } = place;
+        let SegmentPosition { epoch, number, previous_end, base, entropy, format, features, hard_state } = place;
         let size = size + hard_state.map_or(0, |(head, _)| head.record_bytes());
         let secret = record::secret(entropy, number);
-        let header =
-            Header { epoch, number, size, filled: HEADER_BYTES, previous_end, base, secret, format, has_databases };
+        let header = Header { epoch, number, size, filled: HEADER_BYTES, previous_end, base, secret, format, features };
         let file = disk.create(DRAFT).map_err(Error::growing("create", DRAFT, size))?;
         let mut draft = NewSegment { disk, file, header };
         let allocated = if failpoint!(UnreservedRoom) {

@@ -249,7 +249,7 @@ fn follow(head: &RecordHeader, last: Revision) -> Result<Revision, String> {
         Kind::Group => Revision(last.0 + 1),
         Kind::Mark | Kind::HardState => last,
         Kind::Resume if head.revision >= last => return Ok(head.revision),
-        Kind::Resume | Kind::Entries | Kind::Trailer | Kind::Histories | Kind::Past => {
+        Kind::Resume | Kind::Entries | Kind::Trailer | Kind::Histories | Kind::Pieces | Kind::Past => {
             return Err(format!("unexpected {:?} record", head.kind));
         }
     };

@@ -36,6 +36,8 @@ pub(crate) enum Kind {
     Past = 7,
     /// A member's Raft hard state or, in a snapshot, the cluster's replicated metadata. Since format 3.
     HardState = 8,
+    /// Pieces of a snapshot's keys that have collections. Since format 7.
+    Pieces = 9,
 }
 
 /// A record header.
@@ -97,6 +99,7 @@ impl RecordHeader {
             6 => Kind::Histories,
             7 => Kind::Past,
             8 => Kind::HardState,
+            9 => Kind::Pieces,
             _ => return None,
         };
         let clean = match bytes[5] {

@@ -32,6 +32,12 @@ pub trait Load {
 
     /// Applies the next commits according to the [replay rule](crate#the-rule-of-replay).
     fn group(&mut self, group: Group, replayed: ReplayProgress) -> Result<(), Error>;
+
+    /// Called after the last group of the snapshot's tail. This is the last chance to report that the snapshot is damaged, so
+    /// that recovery falls back to an older snapshot.
+    fn end_tail(&mut self) -> Result<(), Error> {
+        Ok(())
+    }
 }
 
 /// The progress of a replay in journal bytes. The total includes the unused space of the last segment.
@@ -202,6 +208,7 @@ impl Recovery {
             batches += group.commits_count();
             target.group(group, ReplayProgress::default())?;
         }
+        target.end_tail()?;
         Ok(batches)
     }
 

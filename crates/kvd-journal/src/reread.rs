@@ -6,9 +6,10 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes, BytesMut};
 use kvd_types::Revision;
 
-use crate::batch::{COPIED_BYTES_MIN, EffectHead, Encoded, decode_effect_head, take};
+use crate::batch::{COPIED_BYTES_MIN, Encoded, decode_effect_head, take};
 use crate::batch_size::{BATCH_HEAD_BYTES, TIME_BYTES};
 use crate::error::Error;
+use crate::features::Features;
 use crate::group::Group;
 use crate::read::{self, Source};
 use crate::record::Kind;
@@ -62,7 +63,7 @@ fn copy(batch: &[u8], buffer: &mut BytesMut) -> Result<Encoded, &'static str> {
     let (mut shared, mut copied) = (Vec::new(), 0);
     let mut rest = &effects[if Encoded::starts_with_time(effects) { TIME_BYTES } else { 0 }..];
     while rest.len() >= COPIED_BYTES_MIN {
-        let EffectHead::Put { value_len, .. } = decode_effect_head(&mut rest)? else { continue };
+        let Some(value_len) = decode_effect_head(&mut rest)?.value_len() else { continue };
         let (start, value) = (effects.len() - rest.len(), take(&mut rest, value_len)?);
         if value_len >= COPIED_BYTES_MIN {
             buffer.extend_from_slice(&effects[copied..start]);
@@ -71,6 +72,6 @@ fn copy(batch: &[u8], buffer: &mut BytesMut) -> Result<Encoded, &'static str> {
         }
     }
     buffer.extend_from_slice(&effects[copied..]);
-    // `has_databases` only selects the format of the file that a batch is written to, so an upper bound is enough.
-    Ok(Encoded::of_parts(buffer.split().freeze(), shared, effects.len(), count, true))
+    // The features only select the format of the file that a batch is written to, so an upper bound is enough.
+    Ok(Encoded::of_parts(buffer.split().freeze(), shared, effects.len(), count, Features::ALL))
 }

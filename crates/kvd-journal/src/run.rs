@@ -5,6 +5,7 @@ use kvd_types::Revision;
 
 use crate::batch::{Batch, Encoded};
 use crate::batch_size::BATCH_HEAD_BYTES;
+use crate::features::Features;
 use crate::journal_space::Reservation;
 
 /// Encoded commits with consecutive revisions.
@@ -20,7 +21,7 @@ enum Body {
     /// A single commit, which may share large values with the store.
     One(Encoded),
     /// Small commits, exactly as the journal stores them.
-    Packed { bytes: Bytes, has_databases: bool },
+    Packed { bytes: Bytes, features: Features },
 }
 
 /// Commits that are ready to be appended, with the space that was reserved for them.
@@ -62,8 +63,8 @@ impl Run {
 
 impl Commits {
     /// Wraps `count` complete batches that contain no large value.
-    pub(crate) fn packed(first: Revision, count: u32, bytes: Bytes, has_databases: bool) -> Commits {
-        Commits { first, count, body: Body::Packed { bytes, has_databases } }
+    pub(crate) fn packed(first: Revision, count: u32, bytes: Bytes, features: Features) -> Commits {
+        Commits { first, count, body: Body::Packed { bytes, features } }
     }
 
     pub fn first(&self) -> Revision {
@@ -84,24 +85,24 @@ impl Commits {
 
     /// Separates the commits. The results share this value's memory.
     pub fn into_each(self) -> impl Iterator<Item = (Revision, Encoded)> {
-        let (one, mut rest, has_databases) = match self.body {
-            Body::One(encoded) => (Some(encoded), Bytes::new(), false),
-            Body::Packed { bytes, has_databases } => (None, bytes, has_databases),
+        let (one, mut rest, features) = match self.body {
+            Body::One(encoded) => (Some(encoded), Bytes::new(), Features::NONE),
+            Body::Packed { bytes, features } => (None, bytes, features),
         };
         let packed = std::iter::from_fn(move || {
             let mut head = rest.get(size_of::<Revision>()..BATCH_HEAD_BYTES)?;
             let (len, count) = (head.get_u32_le() as usize, head.get_u32_le());
             rest.advance(BATCH_HEAD_BYTES);
-            Some(Encoded::of_parts(rest.split_to(len), Vec::new(), len, count, has_databases))
+            Some(Encoded::of_parts(rest.split_to(len), Vec::new(), len, count, features))
         });
         (self.first.0..).map(Revision).zip(one.into_iter().chain(packed))
     }
 
-    /// Returns whether any commit may change a database other than 0.
-    pub(crate) fn has_databases(&self) -> bool {
+    /// Returns the features that the commits may use.
+    pub(crate) fn features(&self) -> Features {
         match &self.body {
-            Body::One(encoded) => encoded.has_databases,
-            Body::Packed { has_databases, .. } => *has_databases,
+            Body::One(encoded) => encoded.features,
+            Body::Packed { features, .. } => *features,
         }
     }
 

@@ -73,17 +73,9 @@ fn save(from: &dyn Disk, to: &Arc<dyn Disk>, lock: Arc<dyn DiskLock>, entropy: u
         copy(from, &**to, snapshot.name())?;
     }
     let size = HEADER_BYTES + chain.iter().map(|header| header.size).sum::<u64>() + HEAD_BYTES as u64;
-    let has_databases = chain.iter().any(|header| header.has_databases);
-    let place = SegmentPosition {
-        epoch,
-        number: 1,
-        previous_end: 0,
-        base: start,
-        entropy,
-        format,
-        has_databases,
-        hard_state: None,
-    };
+    let features = chain.iter().map(|header| header.features).collect();
+    let place =
+        SegmentPosition { epoch, number: 1, previous_end: 0, base: start, entropy, format, features, hard_state: None };
     let mut target = Target { draft: NewSegment::new(&**to, place, size)?, start, has_begun: false, now_ms: 0 };
     target.now_ms = snapshot.as_ref().map_or(0, Snapshot::now_ms);
     let mut take = |_: &Header, _, head: &RecordHeader, body: Bytes, (before, _)| target.take(head, &body, before);

@@ -7,6 +7,7 @@ use kvd_types::{Epoch, Revision};
 
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
+use crate::features::Features;
 use crate::record::{RecordHeader, Salt};
 
 /// The size of a segment header, which the first record follows.
@@ -37,10 +38,10 @@ pub(crate) struct Header {
     pub(crate) base: Revision,
     /// A random number that salts the file's checksums.
     pub(crate) secret: u32,
-    /// The format version of the records, from 1 to 3, without the increment for databases.
+    /// The format version of the records, from 1 to 3, without the increment for `features`.
     pub(crate) format: u32,
-    /// Whether the segment may contain effects on databases other than 0.
-    pub(crate) has_databases: bool,
+    /// The features that the segment's effects may use.
+    pub(crate) features: Features,
 }
 
 impl Header {
@@ -66,20 +67,18 @@ impl Header {
         to.put_u32_le(self.secret);
         let sum = crc32c::crc32c(&bytes[..60]);
         bytes[60..].copy_from_slice(&sum.to_le_bytes());
-        if self.has_databases {
-            bytes[VERSION_AT] = with_databases(self.format);
-        }
+        bytes[VERSION_AT] = self.features.version(self.format);
         bytes
     }
 
     /// Reads the header of segment `number`. Fails if it is unreadable, damaged or of a newer format.
     pub(crate) fn read(file: &dyn DiskFile, number: u64) -> Result<Header, Error> {
         let name = name(number);
-        let (format, has_databases, bytes): (_, _, [u8; HEADER_BYTES as usize]) = read_header(file, &name, MAGIC)?;
+        let (format, features, bytes): (_, _, [u8; HEADER_BYTES as usize]) = read_header(file, &name, MAGIC)?;
         let mut from = &bytes[12..];
         let header = Header {
             format,
-            has_databases,
+            features,
             epoch: Epoch(from.get_u32_le()),
             number: from.get_u64_le(),
             size: from.get_u64_le(),
@@ -107,23 +106,19 @@ impl Header {
     }
 }
 
-fn with_databases(format: u32) -> u8 {
-    (format + crate::FORMAT_DATABASES_STEP) as u8
-}
-
-/// Marks a file's header as possibly containing databases other than 0. The checksum is left as it is, so only one byte
+/// Sets a file's version to the one that allows `features`. The checksum is left as it is, so only one byte
 /// changes, and neither a power failure nor a concurrent reader can see a partial update.
-pub(crate) fn raise_version(file: &dyn DiskFile, format: u32) -> std::io::Result<()> {
-    file.write_at(VERSION_AT as u64, &mut [IoSlice::new(&[with_databases(format)])])
+pub(crate) fn raise_version(file: &dyn DiskFile, format: u32, features: Features) -> std::io::Result<()> {
+    file.write_at(VERSION_AT as u64, &mut [IoSlice::new(&[features.version(format)])])
 }
 
-/// Reads a file header and verifies its magic number, version and trailing checksum. Returns the format, whether the
-/// file may contain databases other than 0, and the header bytes.
+/// Reads a file header and verifies its magic number, version and trailing checksum. Returns the base format, the
+/// features that the file may use, and the header bytes.
 pub(crate) fn read_header<const N: usize>(
     file: &dyn DiskFile,
     name: &str,
     magic: &[u8; 8],
-) -> Result<(u32, bool, [u8; N]), Error> {
+) -> Result<(u32, Features, [u8; N]), Error> {
     let mut bytes = [0; N];
     if file.size().map_err(Error::reading("measure", name, 0))? < N as u64 {
         return Err(Error::damaged(name, 0, "it is shorter than its header"));
@@ -137,14 +132,13 @@ pub(crate) fn read_header<const N: usize>(
     if found > crate::FORMAT {
         return Err(Error::NewerFormat { file: name.to_owned(), found });
     }
-    let has_databases = found > crate::FORMAT_DATABASES_STEP;
-    let format = if has_databases { found - crate::FORMAT_DATABASES_STEP } else { found };
+    let (format, features) = Features::of_version(found);
     bytes[VERSION_AT] = format as u8; // `raise_version` changes this byte without updating the checksum
     let (said, sum) = ((&bytes[N - 4..]).get_u32_le(), crc32c::crc32c(&bytes[..N - 4]));
     if found == 0 || said != sum {
         return Err(Error::damaged(name, 0, "its header has an invalid checksum"));
     }
-    Ok((format, has_databases, bytes))
+    Ok((format, features, bytes))
 }
 
 /// Returns the file name of segment `number`.

@@ -16,6 +16,7 @@ use kvd_types::{Epoch, Revision};
 
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
+use crate::features::Features;
 use crate::new_segment::{NewSegment, SegmentPosition};
 use crate::read::{SegmentEnd, Source};
 use crate::record::{self, Kind, RecordHeader};
@@ -78,7 +79,7 @@ impl Start {
             base: Revision(0),
             entropy,
             format,
-            has_databases: false,
+            features: Features::NONE,
             hard_state,
         };
         let Some((header, end)) = &self.tail else { return (first, 0..0) };
@@ -97,7 +98,7 @@ impl Start {
         if place.base < found {
             // The copied groups keep their format, so the new segment must allow it.
             place.format = place.format.max(header.format);
-            place.has_databases = header.has_databases;
+            place.features = header.features;
         }
         (place, copied)
     }

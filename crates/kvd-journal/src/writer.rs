@@ -18,6 +18,7 @@ use self::rotate::{headroom, segment_capacity};
 use crate::batch::Batch;
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
+use crate::features::Features;
 use crate::journal_space::{AHEAD_MAX, JournalSpace, Reservation};
 use crate::record::{self, HEAD_BYTES, Kind, RecordHeader};
 use crate::run::{Appended, RecordAddress, Run};
@@ -258,8 +259,9 @@ impl Writer {
     /// Writes `runs` as one record and moves their commits to `appended`.
     fn append_group(&mut self, runs: &mut Vec<Run>, appended: &mut Vec<Appended>) -> Result<(), Error> {
         assert!(runs[0].term == 0 || self.is_replicated(), "only a replicated log has terms");
-        if !self.segment.has_databases && runs.iter().any(|run| run.commits.has_databases()) {
-            self.raise_version()?;
+        let features: Features = runs.iter().map(|run| run.commits.features()).collect();
+        if !self.segment.features.contains(features) {
+            self.raise_version(features)?;
         }
         let mut gathered = std::mem::take(&mut self.gathered);
         let body = gather(runs.iter().flat_map(|run| run.commits.parts()), &mut gathered);
@@ -293,11 +295,11 @@ impl Writer {
         Ok(())
     }
 
-    /// Durably marks the current segment as containing databases other than 0. It is updated in place, because a new
+    /// Durably raises the current segment's version so that it allows `features`. It is updated in place, because a new
     /// segment would need space that no commit has reserved.
-    fn raise_version(&mut self) -> Result<(), Error> {
-        let raised = Header { has_databases: true, ..self.segment };
-        if let Err(error) = segment::raise_version(&*self.file, raised.format) {
+    fn raise_version(&mut self, features: Features) -> Result<(), Error> {
+        let raised = Header { features: self.segment.features.with(features), ..self.segment };
+        if let Err(error) = segment::raise_version(&*self.file, raised.format, raised.features) {
             let error = Error::appending(&raised.name(), HEADER_BYTES)(error);
             return Err(if error.is_transient() { error } else { self.fail(error) });
         }

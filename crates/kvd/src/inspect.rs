@@ -11,10 +11,11 @@ use std::sync::Arc;
 use anyhow::{Context, bail};
 use kvd_files::{SignalCleanup, quoted};
 use kvd_journal::{
-    Checked, Commit, Content, Disk, Error, Group, History, HistoryMetadata, Inspected, Load, PartContents, RealDisk,
-    ReplayProgress, Report, Salvaged, Snapshot, Version, inspect,
+    Checked, Commit, Content, Disk, Error, Group, History, HistoryMetadata, Inspected, Load, PartContents, Piece,
+    RealDisk, ReplayProgress, Report, Salvaged, Snapshot, Version, inspect,
 };
 use kvd_store::{PARTITIONS_DIR, explain_damage};
+use kvd_types::collections::{Damaged, Edit, Section, decode};
 use kvd_types::{Database, Effect, Epoch, Key, Reason};
 
 use crate::daemon::Instance;
@@ -22,6 +23,9 @@ use crate::print_line;
 
 /// The maximum number of bytes shown of a key or value.
 const SHOWN_BYTES: usize = 64;
+
+/// The maximum number of edits shown of a patch.
+const SHOWN_EDITS: usize = 16;
 
 /// Checks that a server could start from `dir`, and prints a summary of its contents.
 pub(crate) fn check(dir: &Path) -> anyhow::Result<ExitCode> {
@@ -83,7 +87,7 @@ fn print_log_end(report: &Report) -> anyhow::Result<()> {
 struct CountingLoader {
     /// The number of keys in the snapshot, excluding deleted keys that only have history.
     keys: u64,
-    /// The number of puts replayed after the snapshot's entries.
+    /// The number of puts and patches replayed after the snapshot's entries.
     puts: u64,
     /// The number of deletes and clears replayed.
     deletes: u64,
@@ -93,6 +97,16 @@ impl Load for CountingLoader {
     fn begin(&mut self, _: Epoch, snapshot: Option<&Snapshot>) -> Result<(), Error> {
         *self = CountingLoader::default();
         let Some(snapshot) = snapshot else { return Ok(()) };
+        let mut is_deleted = false;
+        for pieces in (0..snapshot.piece_runs_count()).flat_map(|index| snapshot.piece_run(index)) {
+            let pieces = pieces?;
+            pieces.each(&mut |piece| {
+                // Only a key's last piece says whether the key exists.
+                let was_deleted = std::mem::replace(&mut is_deleted, matches!(piece.effect, Effect::Delete { .. }));
+                self.keys = self.keys + u64::from(piece.is_first || was_deleted) - u64::from(is_deleted);
+                check_edits(&piece.effect).map_err(|damage| pieces.damaged(damage.0))
+            })?;
+        }
         (0..snapshot.chunks_count())
             .try_for_each(|index| snapshot.chunk(index)?.entries().try_for_each(|entry| entry.map(|_| self.keys += 1)))
     }
@@ -103,9 +117,14 @@ impl Load for CountingLoader {
                 Effect::Put { .. } | Effect::Patch { .. } => self.puts += 1,
                 Effect::Delete { .. } | Effect::Clear(_) => self.deletes += 1,
             }
-            Ok(())
+            check_edits(&effect).map_err(|damage| group.damaged(damage.0))
         })
     }
+}
+
+fn check_edits(effect: &Effect<'_>) -> Result<(), Damaged> {
+    let Effect::Patch { edits, .. } = effect else { return Ok(()) };
+    decode(edits).try_for_each(|edit| edit.map(drop))
 }
 
 /// Prints every record of every file, oldest first.
@@ -231,6 +250,16 @@ fn print(out: &mut impl Write, part: &Inspected) -> io::Result<()> {
             writeln!(out, "{} keys with older versions", histories.len())?;
             histories.iter().try_for_each(|history| print_history(out, history))
         }
+        PartContents::Pieces(pieces) => {
+            writeln!(out, "{} pieces of collections", pieces.len())?;
+            for Piece { stamp, is_truncated, effect, .. } in pieces {
+                let time = stamp.time_ms.map_or(String::new(), |time_ms| format!(", time {time_ms}"));
+                let older = if *is_truncated { " (older versions were dropped)" } else { "" };
+                writeln!(out, "{:24}revision {}{time}{older}", "", stamp.revision)?;
+                print_effect(out, effect)?;
+            }
+            Ok(())
+        }
         PartContents::Past(HistoryMetadata { begins, jumps }) => {
             writeln!(out, "history starts at revision {begins}")?;
             jumps.iter().try_for_each(|jump| match jump.from == jump.to {
@@ -280,11 +309,42 @@ fn print_effect(out: &mut impl Write, effect: &Effect<'_>) -> io::Result<()> {
             write!(out, "put {}, {} bytes", key_shown(key), value.len())?;
             print_end(out, *expires_at_ms, value)
         }
-        Effect::Patch { key, kind, edits, .. } => {
-            writeln!(out, "patch {} {}, {} bytes", kind.name(), key_shown(key), edits.len())
+        Effect::Patch { key, kind, base, edits, expires_at_ms } => {
+            let base = base.map_or("from nothing".to_owned(), |base| format!("after revision {base}"));
+            let expiry = expires_at_ms.map_or(String::new(), |at| format!(", expires at {at}"));
+            writeln!(out, "patch {} {} {base}, {} bytes{expiry}", kind.name(), key_shown(key), edits.len())?;
+            print_edits(out, edits)
         }
         Effect::Delete { key, reason } => writeln!(out, "delete {}{}", key_shown(key), why(*reason)),
         Effect::Clear(database) => writeln!(out, "clear{}", database_shown(*database)),
+    }
+}
+
+fn print_edits(out: &mut impl Write, edits: &[u8]) -> io::Result<()> {
+    let noun = |section| match section {
+        Section::Members => "member",
+        Section::FieldExpiries => "expiry of field",
+        Section::Entries => "entry",
+        Section::Metadata => "metadata",
+    };
+    let mut edits = decode(edits);
+    for edit in edits.by_ref().take(SHOWN_EDITS) {
+        let text = match edit {
+            Ok(Edit::Put { section, name, value }) => {
+                format!("put {} {}: {}", noun(section), shown(name), shown(value))
+            }
+            Ok(Edit::Remove { section, name }) => format!("remove {} {}", noun(section), shown(name)),
+            Ok(Edit::Insert { rank, value }) => format!("insert at rank {rank}: {}", shown(value)),
+            Ok(Edit::Cut { rank, count }) => format!("remove {count} from rank {rank}"),
+            Ok(Edit::Write { offset, bytes }) => format!("write at offset {offset}: {}", shown(bytes)),
+            Ok(Edit::Event(name)) => format!("event {}", shown(name.as_bytes())),
+            Err(damage) => format!("bad: {damage}"),
+        };
+        writeln!(out, "{:28}{text}", "")?;
+    }
+    match edits.count() {
+        0 => Ok(()),
+        more => writeln!(out, "{:28}and {more} more edits", ""),
     }
 }
 

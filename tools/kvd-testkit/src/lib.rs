@@ -10,6 +10,7 @@
 //! assert_eq!(connection.read_response().status, 404);
 //! ```
 
+pub mod collections;
 pub mod crash;
 pub mod disk;
 pub mod durability;

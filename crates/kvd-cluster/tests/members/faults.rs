@@ -9,7 +9,8 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use kvd_cluster::{Cluster, Halt};
 use kvd_failpoints::{Fault, inject_in_process};
-use kvd_types::Revision;
+use kvd_testkit::collections::random_edits;
+use kvd_types::{Command, Key, Kind, Reply, Revision};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::runtime::Builder;
@@ -38,6 +39,8 @@ type Acknowledged = Arc<Mutex<Vec<(Revision, String, String)>>>;
 struct Clients {
     network: Network,
     acknowledged: Acknowledged,
+    /// The acknowledged edits of collections.
+    edited: Mutex<Vec<(Revision, Key<'static>)>>,
     /// The last acknowledged value of a counter key that a single client increments.
     counted: Arc<AtomicU64>,
     is_over: Arc<AtomicBool>,
@@ -89,6 +92,25 @@ async fn write_keys(clients: Arc<Clients>, client: u64) {
         if let Ok(revision) = written {
             clients.acknowledged.lock().unwrap().push((revision, key, value));
         }
+    }
+}
+
+async fn edit_collections(clients: Arc<Clients>) {
+    let mut random = SmallRng::seed_from_u64(2);
+    while !clients.is_over() {
+        if let Some(leader) = leader(&clients.network, &mut random) {
+            let kind = Kind::ALL[random.random_range(0..Kind::ALL.len())];
+            let (key, mut worker) = (Key::new(format!("{kind:?}").into_bytes()).unwrap(), leader.engine().worker());
+            let reply = leader.engine().execute(&mut worker, &random_edits(key.clone(), kind, 2, random.random()));
+            let position = worker.position();
+            drop(worker);
+            if let Ok(Reply::Answered { revision, changed: true, .. }) = reply
+                && leader.engine().reached(position).await.is_ok()
+            {
+                clients.edited.lock().unwrap().push((revision, key));
+            }
+        }
+        pass(5).await;
     }
 }
 
@@ -205,6 +227,7 @@ async fn run_faults(mut group: Group, seed: u64) -> Result<usize, String> {
     let clients = Arc::new(Clients {
         network: group.network.clone(),
         acknowledged: Arc::default(),
+        edited: Mutex::default(),
         counted: Arc::default(),
         is_over: Arc::default(),
         flaw: Arc::default(),
@@ -213,6 +236,7 @@ async fn run_faults(mut group: Group, seed: u64) -> Result<usize, String> {
     let _over = Over(Arc::clone(&clients));
     let mut tasks: Vec<_> =
         (1..=WRITERS).map(|client| tokio::spawn(write_keys(Arc::clone(&clients), client))).collect();
+    tasks.push(tokio::spawn(edit_collections(Arc::clone(&clients))));
     tasks.push(tokio::spawn(count(Arc::clone(&clients))));
     tasks.push(tokio::spawn(read_count(Arc::clone(&clients))));
     let mut random = SmallRng::seed_from_u64(seed);
@@ -228,6 +252,7 @@ async fn run_faults(mut group: Group, seed: u64) -> Result<usize, String> {
     let acknowledged = std::mem::take(&mut *clients.acknowledged.lock().unwrap());
     let flaw = clients.flaw.lock().unwrap().take();
     let found = flaw.map_or(Ok(()), Err).and_then(|()| check(&group, &acknowledged));
+    let found = found.and_then(|()| check_collections(&group, &clients.edited.lock().unwrap()));
     for id in [1, 2, 3] {
         group.stop(id).await;
     }
@@ -241,6 +266,22 @@ fn check(group: &Group, acknowledged: &[(Revision, String, String)]) -> Result<(
             if found.as_ref() != Some(value) {
                 return Err(format!("{key} was {value} at {revision}, and is {found:?} there on member {id}"));
             }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that all members have the same collection at the revision of each acknowledged edit. An edit that removes the last
+/// member deletes the key.
+fn check_collections(group: &Group, edited: &[(Revision, Key<'static>)]) -> Result<(), String> {
+    for (revision, key) in edited {
+        let read = Command::GetAt { key: key.clone(), revision: *revision };
+        let found: Vec<_> =
+            group.running.values().map(|member| member.engine.execute(&mut member.engine.worker(), &read)).collect();
+        let has_edit =
+            matches!(&found[0], Ok(Reply::Got { entry, .. }) if entry.iter().all(|entry| entry.revision == *revision));
+        if !has_edit || found.iter().any(|other| *other != found[0]) {
+            return Err(format!("{key:?} was edited at {revision}, and the members have {found:?} there"));
         }
     }
     Ok(())

@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use kvd_failpoints::failpoint;
 use kvd_types::collections::{Damaged, Draft};
 use kvd_types::{Collection, Database, Effect, Error, Expiry, Key, Kind, Revision, ValueRef};
 
@@ -90,7 +91,10 @@ fn apply(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(
     let room = demand(effects);
     let mut has_diverged = false;
     let outcome = protocol::commit_many(store, worker, &keys, &room, &mut |current: &[Current<'_>], _, _: &_| {
-        let mutation = |(effect, current): (_, &Current<'_>)| mutation(store, effect, current.newest);
+        let mutation = |(effect, current): (_, &Current<'_>)| {
+            let is_by_clock = matches!(effect, &Effect::Patch { .. }) && failpoint!(BaseJudgedByOwnClock);
+            mutation(store, effect, if is_by_clock { current.alive } else { current.newest })
+        };
         let mutations: Option<Vec<_>> = effects.iter().zip(current).map(mutation).collect();
         has_diverged = mutations.is_none();
         Ok(mutations.into_iter().flatten().enumerate().collect())

@@ -11,7 +11,7 @@
 //! If a new commit 8 became visible before the reader loaded VISIBLE, the reader would return the discarded version.
 
 use kvd_failpoints::failpoint;
-use kvd_types::Key;
+use kvd_types::{Effect, Key};
 
 use crate::commit::queue::Batch;
 use crate::durability::journal::Journal;
@@ -51,6 +51,7 @@ impl Engine {
         for batch in sealed.iter().chain(&queued) {
             let mut effects = batch.effects();
             failpoint!(DiscardSkipsKey, effects.pop());
+            failpoint!(DiscardSkipsPatches, effects.retain(|effect| !matches!(effect, Effect::Patch { .. })));
             for effect in effects {
                 if let Some(key) = effect.key() {
                     discard_key(store, worker, key, &mut delta);

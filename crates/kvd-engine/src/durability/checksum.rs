@@ -47,5 +47,9 @@ fn hash_of(database: Database, Version { record, revision, .. }: &Version<'_>, n
         hasher.write(&(bytes.len() as u64).to_le_bytes());
         hasher.write(bytes);
     }
+    if let Some(collection) = record.collection() {
+        hasher.write(&[collection.kind() as u8]);
+        hasher.write(&collection.checksum().to_le_bytes());
+    }
     hasher.finish()
 }

@@ -3,15 +3,20 @@
 //! The store is not shared yet, so keys are inserted directly instead of through commits. Size totals are updated as a
 //! commit would update them. `recover` distributes the work among threads.
 
+mod patch;
+mod pieces;
+
 use std::sync::atomic::AtomicUsize;
 
 use kvd_failpoints::failpoint;
 use kvd_journal::{COPIED_BYTES_MIN, Content, Entry, Error, Group, History, Snapshot, Stamp, Version};
-use kvd_types::{Database, Effect, Expiry, Key, Revision};
+use kvd_types::{Database, Effect, Expiry, Key, Now, Revision};
 
+pub(crate) use self::patch::SkippedPatches;
+use self::patch::Source;
 use crate::command::scan::Scan;
 use crate::commit::cleanup;
-use crate::index::{Change, Hashed, HistoryLimits, Index, OwnedRecord, ReadPoints, Removal, SHARED_BYTES};
+use crate::index::{self, Change, Hashed, HistoryLimits, Index, OwnedRecord, ReadPoints, Removal, SHARED_BYTES};
 use crate::memory::reclaim::{Guard, Trash};
 use crate::memory::usage;
 use crate::stats::Delta;
@@ -47,7 +52,8 @@ impl Part {
     }
 }
 
-/// Loads a snapshot in parallel. Each thread takes the next chunk that has not been loaded.
+/// Loads a snapshot in parallel. Each thread takes the next run of pieces or chunk that has not been loaded. The runs come
+/// first, because one large collection can keep a thread busy for a long time.
 pub(crate) fn snapshot(
     engine: &Engine,
     snapshot: &Snapshot,
@@ -56,14 +62,19 @@ pub(crate) fn snapshot(
 ) -> Result<(), Error> {
     let (next, loaded) = (AtomicUsize::new(0), AtomicU64::new(0));
     let failure: Mutex<Option<Error>> = Mutex::new(None);
+    let (runs, parts) = (snapshot.piece_runs_count(), snapshot.piece_runs_count() + snapshot.chunks_count());
     let work = || {
         let mut worker = engine.worker();
         loop {
             let index = next.fetch_add(1, Ordering::Relaxed); // Relaxed: the counter only assigns chunk numbers
-            if index >= snapshot.chunks_count() || lock(&failure).is_some() {
+            if index >= parts || lock(&failure).is_some() {
                 return;
             }
-            match chunk(engine, &mut worker, snapshot, index) {
+            let count = match index.checked_sub(runs) {
+                None => pieces::run(engine.parts(), &mut worker, snapshot, index),
+                Some(index) => chunk(engine, &mut worker, snapshot, index),
+            };
+            match count {
                 // Relaxed: the counter is only used for progress reports.
                 Ok(count) => progress(loaded.fetch_add(count, Ordering::Relaxed) + count),
                 Err(error) => {
@@ -73,7 +84,7 @@ pub(crate) fn snapshot(
         }
     };
     std::thread::scope(|scope| {
-        for _ in 1..threads.min(snapshot.chunks_count()) {
+        for _ in 1..threads.min(parts) {
             scope.spawn(work);
         }
         work();
@@ -101,7 +112,7 @@ fn chunk(engine: &Engine, worker: &mut Worker, snapshot: &Snapshot, index: usize
     for entry in chunk.entries() {
         let Entry { key, value, content_type, expires_at_ms, revision } = entry?;
         let stamp = Stamp { revision, time_ms: None };
-        window.add(stamp, Effect::Put { key, value, content_type, expires_at_ms });
+        window.add(Loaded { stamp, effect: Effect::Put { key, value, content_type, expires_at_ms }, source: None })?;
         count += 1;
     }
     window.end()?;
@@ -109,19 +120,34 @@ fn chunk(engine: &Engine, worker: &mut Worker, snapshot: &Snapshot, index: usize
 }
 
 /// Applies the effects of `groups` to the keys in `part`, in order. A group with a clear must be applied with
-/// `Part::ALL`.
-pub(crate) fn block(engine: &Engine, worker: &mut Worker, groups: &[Group], part: Part) -> Result<(), Error> {
+/// `Part::ALL`. `tail` is set if the groups are in a snapshot's tail.
+pub(crate) fn block(
+    engine: &Engine,
+    worker: &mut Worker,
+    groups: &[Group],
+    part: Part,
+    tail: Option<&SkippedPatches>,
+) -> Result<(), Error> {
     let mut window = Window::new(engine, worker, part);
     for group in groups {
-        group.effects(|stamp, effect| {
-            match effect {
-                Effect::Clear(database) => window.clear(database, stamp.revision),
-                effect => window.add(stamp, effect),
+        group.effects(|stamp, effect| match effect {
+            Effect::Clear(database) => {
+                window.clear(database, stamp.revision)?;
+                tail.iter().for_each(|tail| tail.note_cleared(database));
+                Ok(())
             }
-            Ok(())
+            effect => window.add(Loaded { stamp, effect, source: Some(Source { group, tail }) }),
         })?;
     }
     window.end()
+}
+
+/// An effect on a key.
+struct Loaded<'b> {
+    stamp: Stamp,
+    effect: Effect<'b>,
+    /// `None` for an entry of a snapshot, which is always a put.
+    source: Option<Source<'b>>,
 }
 
 /// A buffer of effects that are prefetched together and applied in order.
@@ -129,7 +155,7 @@ struct Window<'e, 'b> {
     store: &'e Store,
     worker: &'e mut Worker,
     part: Part,
-    effects: Vec<(Stamp, Effect<'b>)>,
+    effects: Vec<Loaded<'b>>,
     delta: Delta,
 }
 
@@ -139,24 +165,21 @@ impl<'e, 'b> Window<'e, 'b> {
         Window { store, worker, part, effects: Vec::with_capacity(WINDOW), delta: Delta::default() }
     }
 
-    fn add(&mut self, stamp: Stamp, effect: Effect<'b>) {
-        self.effects.push((stamp, effect));
-        if self.effects.len() == WINDOW {
-            self.apply();
-        }
+    fn add(&mut self, effect: Loaded<'b>) -> Result<(), Error> {
+        self.effects.push(effect);
+        if self.effects.len() == WINDOW { self.apply() } else { Ok(()) }
     }
 
-    fn apply(&mut self) {
-        let effects = std::mem::take(&mut self.effects);
-        apply(self.store, self.worker, self.part, &effects, &mut self.delta);
-        self.effects = effects;
+    fn apply(&mut self) -> Result<(), Error> {
+        apply(self.store, self.worker, self.part, &self.effects, &mut self.delta)?;
         self.effects.clear();
+        Ok(())
     }
 
     /// Removes the keys that are older than the clear, with their history. Newer keys, which a fuzzy snapshot can
     /// contain, are kept.
-    fn clear(&mut self, database: Database, revision: Revision) {
-        self.apply();
+    fn clear(&mut self, database: Database, revision: Revision) -> Result<(), Error> {
+        self.apply()?;
         let (store, worker) = (self.store, &mut *self.worker);
         store.history.begin_at(revision);
         let mut walk = Scan::new(store, worker, database);
@@ -170,7 +193,7 @@ impl<'e, 'b> Window<'e, 'b> {
             older.iter().for_each(|key| erase(store, worker, store.index_of(database), key, &mut self.delta));
             match found {
                 Ok(true) => {}
-                Ok(false) => return,
+                Ok(false) => return Ok(()),
                 // Restarting the scan is safe, because erased keys are not found again.
                 Err(_) => walk = Scan::new(store, worker, database),
             }
@@ -178,7 +201,7 @@ impl<'e, 'b> Window<'e, 'b> {
     }
 
     fn end(mut self) -> Result<(), Error> {
-        self.apply();
+        self.apply()?;
         end(self.store, self.worker, &self.delta)
     }
 }
@@ -190,29 +213,36 @@ fn end(store: &Store, worker: &mut Worker, delta: &Delta) -> Result<(), Error> {
     usage::check_loading(store, worker)
 }
 
-fn apply(store: &Store, worker: &mut Worker, part: Part, effects: &[(Stamp, Effect<'_>)], delta: &mut Delta) {
+fn apply(
+    store: &Store,
+    worker: &mut Worker,
+    part: Part,
+    effects: &[Loaded<'_>],
+    delta: &mut Delta,
+) -> Result<(), Error> {
     let mut keys: Vec<Hashed<'_>> = Vec::with_capacity(effects.len());
-    let mut own: Vec<&(Stamp, Effect<'_>)> = Vec::with_capacity(effects.len());
+    let mut own: Vec<&Loaded<'_>> = Vec::with_capacity(effects.len());
     for one in effects {
-        let key = store.hash(key_of(&one.1));
+        let key = store.hash(key_of(&one.effect));
         if part.has(key) {
             keys.push(key);
             own.push(one);
         }
     }
     let guard = worker.reader.pin();
-    store.by_database(&keys, |at| key_of(&own[at].1).database(), |index, keys| index.prefetch(keys, &guard));
-    let mut own = own.into_iter();
+    store.by_database(&keys, |at| key_of(&own[at].effect).database(), |index, keys| index.prefetch(keys, &guard));
     let mut counted = Vec::with_capacity(keys.len());
-    keys.retain(|key| {
-        let (stamp, effect) = own.next().expect("there is one effect per key");
-        let is_counted = apply_one(store, &guard, &mut worker.trash, *key, *stamp, effect, delta);
-        counted.extend(is_counted.then(|| key_of(effect).database()));
-        is_counted
-    });
+    for (at, one) in own.into_iter().enumerate() {
+        if apply_one(store, &guard, &mut worker.trash, keys[at], one, delta)? {
+            keys[counted.len()] = keys[at];
+            counted.push(key_of(&one.effect).database());
+        }
+    }
+    keys.truncate(counted.len());
     drop(guard);
     store.by_database(&keys, |at| counted[at], |index, keys| cleanup::resize(index, worker, keys));
     cleanup::after_commit(store, worker);
+    Ok(())
 }
 
 fn key_of<'e>(effect: &'e Effect<'_>) -> &'e Key<'e> {
@@ -225,27 +255,9 @@ fn index_for<'s>(store: &'s Store, key: &Key<'_>) -> &'s Index {
     store.index_of(key.database())
 }
 
-/// Applies an effect unless the key already has this revision or a newer one. Returns whether the number of keys in the
-/// index changed. With history enabled, retains the same versions as the original commit did.
-fn apply_one(
-    store: &Store,
-    guard: &Guard<'_>,
-    trash: &mut Trash,
-    key: Hashed<'_>,
-    stamp: Stamp,
-    effect: &Effect<'_>,
-    delta: &mut Delta,
-) -> bool {
-    let index = index_for(store, key_of(effect));
-    let home = index.lock(index.newest(guard), key, guard);
-    let (target, newest) = home.find(index, key, guard);
-    let has = target.map_or(Revision(0), |target| target.head_revision(guard));
-    let is_newer = has < stamp.revision || failpoint!(ReplayedByPlace);
-    if !is_newer || newest.is_none() && matches!(effect, Effect::Delete { .. }) {
-        return false;
-    }
-    let time_ms = stamp.time_ms.filter(|_| store.history.is_loaded());
-    let change = match effect {
+/// Converts a put or a delete to an index change.
+fn change_of(effect: &Effect<'_>, time_ms: Option<u64>) -> Change {
+    match effect {
         Effect::Put { key, value, content_type, expires_at_ms } => Change::Put(OwnedRecord::new(
             key.as_bytes(),
             value,
@@ -253,22 +265,52 @@ fn apply_one(
             expires_at_ms.map(Expiry::Wall),
             time_ms,
         )),
-        Effect::Patch { key, kind, base, edits, expires_at_ms } => {
-            let before = base.and(newest).map(|version| version.record.value_ref());
-            let collection =
-                crate::commit::apply::patched(store, before, *kind, edits).expect("the patch fits its base");
-            Change::Put(OwnedRecord::of_collection(
-                key.as_bytes(),
-                collection,
-                None,
-                expires_at_ms.map(Expiry::Wall),
-                time_ms,
-            ))
-        }
         Effect::Delete { reason, .. } => Change::Delete(Removal { reason: *reason, time_ms }),
-        Effect::Clear(_) => unreachable!("a clear has no key"),
+        Effect::Patch { .. } | Effect::Clear(_) => unreachable!("the effect is a put or a delete"),
+    }
+}
+
+/// Returns when the expiry sweep must visit a key after `change`.
+fn sweep_time(change: &Change) -> Option<Expiry> {
+    let Change::Put(owned) = change else { return None };
+    let (expiry, collection) = (owned.record().expiry(), owned.record().collection());
+    // All loaded expiries are system times, so their order does not depend on the current time.
+    collection.map_or(expiry, |collection| index::sweep_time(expiry, collection, Now::default()))
+}
+
+/// Applies an effect unless the key already has this revision or a newer one. Returns whether the number of keys in the
+/// index changed. With history enabled, retains the same versions as the original commit did.
+fn apply_one(
+    store: &Store,
+    guard: &Guard<'_>,
+    trash: &mut Trash,
+    key: Hashed<'_>,
+    Loaded { stamp, effect, source }: &Loaded<'_>,
+    delta: &mut Delta,
+) -> Result<bool, Error> {
+    let is_edit = matches!(effect, Effect::Patch { base: Some(_), .. });
+    if let Some(tail) = source.and_then(|source| source.tail).filter(|_| !is_edit) {
+        tail.note_replaced(key_of(effect));
+    }
+    let index = index_for(store, key_of(effect));
+    let home = index.lock(index.newest(guard), key, guard);
+    let (target, newest) = home.find(index, key, guard);
+    let has = target.map_or(Revision(0), |target| target.head_revision(guard));
+    let is_newer = has < stamp.revision || failpoint!(ReplayedByPlace) || is_edit && failpoint!(PatchAppliedTwice);
+    if !is_newer || newest.is_none() && matches!(effect, Effect::Delete { .. }) {
+        return Ok(false);
+    }
+    let time_ms = stamp.time_ms.filter(|_| store.history.is_loaded());
+    let change = match (effect, source) {
+        (Effect::Patch { .. }, Some(source)) => {
+            match patch::replay(store, *source, (stamp.revision, time_ms), effect, newest)? {
+                Some(record) => Change::Put(record),
+                None => return Ok(false),
+            }
+        }
+        _ => change_of(effect, time_ms),
     };
-    let expiry = if let Effect::Put { expires_at_ms, .. } = effect { expires_at_ms.map(Expiry::Wall) } else { None };
+    let expiry = sweep_time(&change);
     delta.of(index.database).replace(newest.map(|version| version.record), &change);
     let target = target.unwrap_or_else(|| {
         home.reserve(1, guard);
@@ -285,7 +327,7 @@ fn apply_one(
     } else if let Some(record) = target.replace(change, stamp.revision) {
         record.retire(trash);
     }
-    target.account(index, key, expiry, guard)
+    Ok(target.account(index, key, expiry, guard))
 }
 
 /// Loads a key with its older versions, up to the configured history depth.
@@ -294,9 +336,6 @@ fn history(store: &Store, worker: &mut Worker, one: History<'static>, delta: &mu
     let wanted = store.depth().older + 1;
     let is_cut = is_cut || versions.len() > wanted;
     versions.truncate(wanted);
-    if !versions.iter().any(|version| matches!(version.content, Content::Put { .. })) {
-        return; // a history with only deletions is not worth keeping
-    }
     let change = |version: &Version| {
         let change = match &version.content {
             Content::Put { value, content_type, expires_at_ms } => {
@@ -313,14 +352,24 @@ fn history(store: &Store, worker: &mut Worker, one: History<'static>, delta: &mu
         };
         (version.revision, change)
     };
-    let changes: Vec<(Revision, Change)> = versions.iter().rev().map(change).collect();
+    insert(store, worker, &key, versions.iter().rev().map(change).collect(), is_cut, delta);
+}
+
+/// Inserts a new key with its versions, oldest first.
+fn insert(
+    store: &Store,
+    worker: &mut Worker,
+    key: &Key<'_>,
+    changes: Vec<(Revision, Change)>,
+    is_cut: bool,
+    delta: &mut Delta,
+) {
+    if !changes.iter().any(|(_, change)| matches!(change, Change::Put(_))) {
+        return; // a history with only deletions is not worth keeping
+    }
     let newest = &changes.last().expect("the history is not empty").1;
-    let index = index_for(store, &key);
+    let (index, expiry) = (index_for(store, key), sweep_time(newest));
     delta.of(index.database).replace(None, newest);
-    let expiry = match newest {
-        Change::Put(draft) => draft.record().expiry(),
-        Change::Delete(_) => None,
-    };
     let hashed = index.hash(key.as_bytes());
     let guard = worker.reader.pin();
     let home = index.lock(index.newest(&guard), hashed, &guard);

@@ -20,7 +20,7 @@ use kvd_types::{Database, Epoch, Now, Revision};
 use crate::commit::sequencer::Visibility;
 use crate::config::Config;
 use crate::durability::journal::Journal;
-use crate::durability::load::{self, Part};
+use crate::durability::load::{self, Part, SkippedPatches};
 use crate::index;
 use crate::memory::usage;
 use crate::store::Engine;
@@ -99,6 +99,14 @@ impl Engine {
         let revision = snapshot.shared().map_or(snapshot.revision(), |shared| shared.revision);
         engine.parts().sequencer.resume(revision, Now::at(0));
         Ok(engine)
+    }
+
+    /// Makes a store from [`from_snapshot`](Engine::from_snapshot) continue after `revision`, if it has not reached that
+    /// revision. The store that made the commits skipped revisions after each crash, and patches name their base by revision.
+    pub fn skip_revisions_through(&self, revision: Revision) {
+        if revision > self.last() {
+            self.parts().sequencer.resume(revision, Now::at(0));
+        }
     }
 }
 
@@ -187,7 +195,8 @@ impl Load for Loader<'_> {
         let entries_limit = limit.saturating_add(limit.min(2 * snapshot.tail_bytes()));
         if snapshot.past().is_none() {
             // Check the memory limit up front: loading can take minutes and end in an out-of-memory kill. A snapshot
-            // with history cannot be estimated, because the retained size is known only after loading.
+            // with history cannot be estimated, because the retained size is known only after loading. Neither can
+            // the members of collections, which are checked piece by piece.
             let values = snapshot.entries_bytes().saturating_sub(keys * (ENTRY_BYTES - load::RECORD_BYTES));
             usage::check_loaded(values + keys * index::KEY_BYTES, entries_limit)?;
         }
@@ -216,11 +225,11 @@ impl Load for Loader<'_> {
         if before / PROGRESS_BATCHES != self.loading.batches / PROGRESS_BATCHES {
             (self.progress)(self.loading);
         }
-        let replay = self.replay.as_mut().expect("`begin` is called before the first group");
-        if journal.bytes_total > 0 {
-            replay.end_tail()?;
-        }
-        replay.take(group)
+        self.replay.as_mut().expect("`begin` is called before the first group").take(group)
+    }
+
+    fn end_tail(&mut self) -> Result<(), Error> {
+        self.replay.as_mut().expect("`begin` is called before the tail").end_tail()
     }
 }
 
@@ -243,6 +252,8 @@ struct Replay {
     threads: usize,
     /// The configured memory limit, restored after the snapshot's tail is replayed.
     memory_bytes_max: u64,
+    /// Set while the snapshot's tail is replayed.
+    tail: Option<Arc<SkippedPatches>>,
     /// The block that is being filled.
     block: Vec<Group>,
     block_bytes: u64,
@@ -260,22 +271,32 @@ struct Applier {
 impl Replay {
     fn new(engine: Engine, threads: usize) -> Replay {
         let memory_bytes_max = engine.parts().memory_max.get();
-        Replay { engine, threads, memory_bytes_max, block: Vec::new(), block_bytes: 0, appliers: Vec::new() }
+        Replay {
+            engine,
+            threads,
+            memory_bytes_max,
+            tail: None,
+            block: Vec::new(),
+            block_bytes: 0,
+            appliers: Vec::new(),
+        }
     }
 
     /// Doubles the memory limit while the snapshot's journal tail is replayed. The tail can temporarily restore keys
     /// that were deleted during the snapshot scan, alongside the keys that replaced them.
     fn begin_tail(&mut self) {
         self.engine.parts().memory_max.set(self.memory_bytes_max.saturating_mul(2));
+        self.tail = Some(Arc::default());
     }
 
     /// Finishes replaying the snapshot's tail and restores the memory limit, because the store is now in a consistent
     /// state.
     fn end_tail(&mut self) -> Result<(), Error> {
-        if self.engine.parts().memory_max.get() == self.memory_bytes_max {
+        if self.tail.is_none() {
             return Ok(());
         }
         self.settle()?;
+        self.tail.take().map_or(Ok(()), |skipped| skipped.check())?;
         let store = self.engine.parts();
         store.memory_max.set(self.memory_bytes_max);
         usage::check_loading(store, &mut self.engine.worker())
@@ -284,7 +305,7 @@ impl Replay {
     fn take(&mut self, group: Group) -> Result<(), Error> {
         if group.has_clear() {
             self.settle()?;
-            return load::block(&self.engine, &mut self.engine.worker(), &[group], Part::ALL);
+            return load::block(&self.engine, &mut self.engine.worker(), &[group], Part::ALL, self.tail.as_deref());
         }
         self.block_bytes += group.bytes();
         self.block.push(group);
@@ -296,10 +317,11 @@ impl Replay {
         let block = Arc::new(std::mem::take(&mut self.block));
         self.block_bytes = 0;
         if self.threads == 1 {
-            return load::block(&self.engine, &mut self.engine.worker(), &block, Part::ALL);
+            return load::block(&self.engine, &mut self.engine.worker(), &block, Part::ALL, self.tail.as_deref());
         }
         if self.appliers.is_empty() {
-            self.appliers = (0..self.threads).map(|index| Applier::start(&self.engine, index, self.threads)).collect();
+            let start = |index| Applier::start(&self.engine, Part::of(index, self.threads), self.tail.clone());
+            self.appliers = (0..self.threads).map(start).collect();
         }
         // Sending fails only if the replay thread has stopped with an error. Joining the thread then returns that
         // error.
@@ -325,14 +347,12 @@ impl Replay {
 }
 
 impl Applier {
-    fn start(engine: &Engine, index: usize, threads: usize) -> Applier {
+    fn start(engine: &Engine, part: Part, tail: Option<Arc<SkippedPatches>>) -> Applier {
         let (blocks, waiting) = sync_channel::<Arc<Vec<Group>>>(BLOCKS_AHEAD);
         let engine = engine.clone();
         let work = move || {
             let mut worker = engine.worker();
-            waiting
-                .into_iter()
-                .try_for_each(|block| load::block(&engine, &mut worker, &block, Part::of(index, threads)))
+            waiting.into_iter().try_for_each(|block| load::block(&engine, &mut worker, &block, part, tail.as_deref()))
         };
         Applier { blocks, thread: std::thread::spawn(work) }
     }

@@ -18,6 +18,9 @@ pub trait ReplicatedLog: Send + Sync {
     /// Returns the index of the newest log entry that is fully applied to the store.
     fn applied(&self) -> Revision;
 
+    /// Returns the index of the newest log entry whose commits were ignored because a deposed leader made them, or 0.
+    fn last_ignored(&self) -> Revision;
+
     /// Blocks until all commits up to `commit` are accepted by a quorum and on this member's disk. Returns the newest
     /// log index and the cluster state at that index, or `None` if the commits were discarded or the member is
     /// stopping.

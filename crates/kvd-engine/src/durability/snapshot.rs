@@ -8,25 +8,25 @@
 //! 4. Append commits R0+1 to R1 to the snapshot, and give the file its final name.
 //! 5. Purge obsolete files.
 
+mod diff;
+mod keys;
+mod pieces;
+
 use bytes::Bytes;
 use kvd_failpoints::failpoint;
-use kvd_journal::{
-    BatchSize, Content, Encoded, Entry, Error, History, Purged, Purpose, SharedState, SnapshotWriter, Snapshots,
-    Version,
-};
-use kvd_types::{Database, Key, Now, Revision};
+use kvd_journal::{BatchSize, Encoded, Error, Purged, Purpose, SharedState, SnapshotWriter, Snapshots};
+use kvd_types::Revision;
 
-use crate::command::scan::Scan;
+use self::keys::{KeyScan, Progress};
 use crate::commit::protocol;
 use crate::commit::queue::{Batch, Queued};
 use crate::durability::journal::Journal;
 use crate::durability::replicated_log::ReplicatedLog;
-use crate::index::{self, KeyHistory};
 use crate::stats::Delta;
 use crate::store::{Engine, Store, Worker};
 use crate::sync::Ordering;
 
-/// The number of buckets per scan slice in a cluster's first snapshot.
+/// The number of buckets per scan slice when the store does not change during the snapshot.
 const FIRST_SLICE_BUCKETS: usize = 512;
 
 /// A snapshot in progress. Dropping it before it finishes deletes the partial file.
@@ -34,7 +34,9 @@ pub struct SnapshotRun {
     engine: Engine,
     /// The snapshot file, or `None` while the snapshot is being restarted.
     writer: Option<SnapshotWriter>,
-    walk: Scan,
+    keys: KeyScan,
+    /// The revision or log index after which the snapshot's tail starts.
+    tail_after: Revision,
     /// The journal size in bytes when the snapshot started.
     bytes: u64,
     /// The number of system clock changes seen when the snapshot started.
@@ -97,29 +99,12 @@ impl Engine {
     /// The disk is full, or the write failed.
     pub fn copy_keys(&self, worker: &mut Worker, writer: &mut SnapshotWriter) -> Result<(), Error> {
         let store = self.store(worker);
-        let (mut walk, now) = (Scan::new(store, worker, Database::ZERO), store.sequencer.now());
+        let mut keys = KeyScan::new(store, worker);
         loop {
-            let (mut added, database) = (Ok(()), walk.database);
-            let walked = if store.keeps_history() {
-                walk.histories(store, worker, store.depth(), |key, past| {
-                    if added.is_ok() {
-                        let history = history(database, key, past, now);
-                        added = history.iter().try_for_each(|history| writer.add_history(history));
-                    }
-                })
-            } else {
-                walk.bucket(store, worker, |version| {
-                    if added.is_ok() {
-                        added = writer.add(&entry(database, version, now));
-                    }
-                })
-            };
-            added?;
-            match walked {
-                Ok(true) => {}
-                Ok(false) if walk.next_database(store, worker) => {}
-                Ok(false) => return Ok(()),
-                Err(_) => unreachable!("an unchanged store is not rehashed"),
+            match keys.advance(store, worker, writer, FIRST_SLICE_BUCKETS)? {
+                Progress::More => {}
+                Progress::Done => return Ok(()),
+                Progress::Rehashed => unreachable!("an unchanged store is not rehashed"),
             }
         }
     }
@@ -131,8 +116,8 @@ impl Engine {
         if journal.has_snapshot_begun.swap(true, Ordering::AcqRel) {
             return Ok(None);
         }
-        let (engine, walk) = (self.clone(), Scan::new(store, worker, Database::ZERO));
-        let mut run = SnapshotRun { engine, writer: None, walk, bytes: 0, sets: 0, reign: 0, first };
+        let (engine, keys, tail_after) = (self.clone(), KeyScan::new(store, worker), Revision(0));
+        let mut run = SnapshotRun { engine, writer: None, keys, tail_after, bytes: 0, sets: 0, reign: 0, first };
         run.begin(worker)?;
         Ok(Some(run))
     }
@@ -158,40 +143,20 @@ impl SnapshotRun {
             true => journal.snapshots.begin_with_history(begin)?,
             false => journal.snapshots.begin(begin)?,
         });
-        self.walk = Scan::new(store, worker, Database::ZERO);
+        (self.keys, self.tail_after) = (KeyScan::new(store, worker), begin);
         Ok(())
     }
 
-    /// Scans up to `buckets` buckets, and returns whether more remain. After an error, drop the snapshot.
+    /// Scans up to `buckets` buckets or writes one piece of a large collection, and returns whether more remains. After an
+    /// error, drop the snapshot.
     pub fn advance(&mut self, worker: &mut Worker, buckets: usize) -> Result<bool, Error> {
-        let (mut entries, mut histories) = (Vec::new(), Vec::new());
-        for _ in 0..buckets {
-            let store = self.engine.store(worker);
-            let (now, database) = (store.sequencer.now(), self.walk.database);
-            let walked = if store.keeps_history() {
-                self.walk.histories(store, worker, store.depth(), |key, past| {
-                    histories.extend(history(database, key, past, now))
-                })
-            } else {
-                self.walk.bucket(store, worker, |version| entries.push(entry(database, version, now)))
-            };
-            let Ok(has_more) = walked else {
-                // The index was rehashed, so restart to avoid writing a key twice. Each database is rehashed at most
-                // once.
-                self.begin(worker)?;
-                entries.clear();
-                histories.clear();
-                continue;
-            };
-            // Write outside the scan callback, which pins the epoch and so blocks memory reclamation.
-            let writer = self.writer.as_mut().expect("the snapshot has started");
-            entries.drain(..).try_for_each(|entry| writer.add(&entry))?;
-            histories.drain(..).try_for_each(|history| writer.add_history(&history))?;
-            if !has_more && !self.walk.next_database(store, worker) {
-                return Ok(false);
-            }
+        let (store, writer) = (self.engine.store(worker), self.writer.as_mut().expect("the snapshot has started"));
+        let progress = self.keys.advance(store, worker, writer, buckets)?;
+        if progress == Progress::Rehashed {
+            // Each database is rehashed at most once, so the snapshot does not restart forever.
+            self.begin(worker)?;
         }
-        Ok(true)
+        Ok(progress != Progress::Done)
     }
 
     /// Completes the snapshot, and purges the files that the two newest snapshots do not need.
@@ -212,6 +177,8 @@ impl SnapshotRun {
             // After a leader change the snapshot is invalid, because the scan may have seen commits that were then
             // discarded.
             let decided = log.wait_committed(end).filter(|_| store.sequencer.leadership_epoch() == self.reign);
+            // Recovery replays every commit in the tail, so the tail must not contain an entry that the members ignored.
+            let decided = decided.filter(|_| log.last_ignored() <= self.tail_after);
             let (index, shared) = decided.ok_or(Error::LeadershipChanged)?;
             let revision = shared.revision;
             writer.set_shared(shared);
@@ -262,40 +229,6 @@ fn commit_nothing(store: &Store, journal: &Journal) -> u64 {
         return bytes;
     }
     0
-}
-
-fn key_of(database: Database, bytes: &[u8]) -> Key<'static> {
-    Key::new(bytes.to_vec()).expect("stored keys are valid").in_database(database)
-}
-
-fn entry(database: Database, version: index::Version<'_>, now: Now) -> Entry<'static> {
-    let entry = version.record.entry(version.revision);
-    Entry {
-        key: key_of(database, version.record.key()),
-        value: entry.value,
-        content_type: entry.content_type,
-        expires_at_ms: entry.expiry.map(|expiry| now.wall_ms_at(expiry)),
-        revision: version.revision,
-    }
-}
-
-/// Converts a key's history to the snapshot format. Returns `None` if no version is retained.
-fn history(database: Database, key: &[u8], past: &KeyHistory<'_>, now: Now) -> Option<History<'static>> {
-    let version = |kept: &index::HistoryVersion<'_>| {
-        let (time_ms, content) = match kept.content {
-            index::Content::Deleted(removal) => (removal.time_ms, Content::Deleted(removal.reason)),
-            index::Content::Value(record) => {
-                let entry = record.entry(kept.revision);
-                let expires_at_ms = entry.expiry.map(|expiry| now.wall_ms_at(expiry));
-                let (value, content_type) = (entry.value, entry.content_type);
-                (record.written_at_ms(), Content::Put { value, content_type, expires_at_ms })
-            }
-        };
-        Version { revision: kept.revision, time_ms, content }
-    };
-    let mut versions: Vec<Version> = past.versions.iter().map(version).collect();
-    failpoint!(SnapshotWithoutPast, versions.truncate(1));
-    (!versions.is_empty()).then(|| History { key: key_of(database, key), versions, is_cut: past.is_truncated })
 }
 
 /// Returns the store-wide history metadata: the history start and the skipped revisions.

@@ -1,11 +1,12 @@
 //! Tests multiple databases on a disk that loses power, fails and fills up. Every key must be recovered into its own
 //! database, and commits that span databases must be atomic. Only files that contain a database other than 0 use the
-//! newer format version.
+//! newer format version. The same workload also runs with collections of every type.
 
 use std::collections::BTreeSet;
 
 use kvd_engine::{Config, Engine, SnapshotRun, Worker};
 use kvd_journal::{Error as JournalError, PartContents, Policy, inspect};
+use kvd_testkit::collections::random_edits;
 use kvd_testkit::crash::{self, Ended};
 use kvd_testkit::disk::{Geometry, SimDisk};
 use kvd_testkit::durability::{Oracle, State, Version};
@@ -34,6 +35,12 @@ fn effect(number: u8, value: Option<Vec<u8>>) -> Effect<'static> {
     }
 }
 
+/// Returns the oracle's value for an entry. A collection is represented by its type and checksum.
+fn value_of(entry: Entry) -> Vec<u8> {
+    let digest = |collection: Collection| format!("{collection:?} {}", collection.checksum()).into_bytes();
+    entry.collection.map_or_else(|| entry.value.to_vec(), digest)
+}
+
 /// Returns the store's contents in the oracle's format.
 fn state(engine: &Engine, worker: &mut Worker) -> State {
     let (mut state, mut counts) = (State::new(), [0; Database::COUNT]);
@@ -41,7 +48,8 @@ fn state(engine: &Engine, worker: &mut Worker) -> State {
         let Ok(Reply::Got { entry, .. }) = engine.execute(worker, &Command::Get { key: key(number) }) else {
             panic!("the get failed")
         };
-        if let Some(Entry { value, revision, .. }) = entry {
+        if let Some(entry) = entry {
+            let (revision, value) = (entry.revision, value_of(entry).into());
             state.insert(vec![number], Version { revision, value, content_type: None, expires_at_ms: None });
             counts[key(number).database().index()] += 1;
         }
@@ -50,31 +58,37 @@ fn state(engine: &Engine, worker: &mut Worker) -> State {
     state
 }
 
-/// Returns a file that contains a database other than 0 but has a format version that an older kvd would accept.
+/// Returns a file that contains a collection or a database other than 0, but has a format version that an older kvd would accept.
 fn unmarked_file(disk: &SimDisk) -> Option<String> {
-    let database = |effect: &Effect<'_>| match effect {
-        Effect::Put { key, .. } | Effect::Delete { key, .. } => key.database(),
-        Effect::Clear(database) => *database,
-        Effect::Patch { .. } => unreachable!("these tests use only strings"),
+    let of_database = |database: Database| if database == Database::ZERO { 1 } else { 4 };
+    let of_effect = |effect: &Effect<'_>| match effect {
+        Effect::Put { key, .. } | Effect::Delete { key, .. } => of_database(key.database()),
+        Effect::Patch { .. } => 7,
+        Effect::Clear(database) => of_database(*database),
     };
     let names = disk.names().into_iter().filter(|name| name.ends_with(".journal") || name.ends_with(".snapshot"));
-    names.filter(|name| disk.bytes(name)[8] <= 3).find(|name| {
-        let mut found = BTreeSet::from([Database::ZERO]);
+    names.filter(|name| disk.bytes(name)[8] < 7).find(|name| {
+        let mut needed = BTreeSet::new();
         inspect(disk, name, &mut |part| match part.what {
             PartContents::Group { batches, .. } => {
-                found.extend(batches.iter().flat_map(|batch| &batch.effects).map(database))
+                needed.extend(batches.iter().flat_map(|batch| &batch.effects).map(of_effect))
             }
-            PartContents::Entries(entries) => found.extend(entries.iter().map(|entry| entry.key.database())),
-            PartContents::Histories(histories) => found.extend(histories.iter().map(|history| history.key.database())),
+            PartContents::Entries(entries) => {
+                needed.extend(entries.iter().map(|entry| of_database(entry.key.database())))
+            }
+            PartContents::Histories(all) => {
+                needed.extend(all.iter().map(|history| of_database(history.key.database())))
+            }
+            PartContents::Pieces(_) => needed.extend([7]),
             _ => {}
         })
         .unwrap();
-        found.len() > 1
+        needed.last() > Some(&disk.bytes(name)[8])
     })
 }
 
 #[derive(Clone)]
-struct Workload {
+struct Workload<const HAS_COLLECTIONS: bool> {
     random: SmallRng,
     policy: Policy,
     geometry: Geometry,
@@ -82,10 +96,14 @@ struct Workload {
     steps: usize,
 }
 
-impl Workload {
-    /// Returns a random write and the effects that it has if it commits.
+impl<const HAS_COLLECTIONS: bool> Workload<HAS_COLLECTIONS> {
+    /// Returns a random write and the effects that it has if it commits. Those of an operation are not known in advance.
     fn write(&mut self) -> (Command<'static>, Vec<Effect<'static>>) {
         let random = &mut self.random;
+        if HAS_COLLECTIONS && random.random_ratio(2, 3) {
+            let (number, count) = (random.random_range(0..KEYS / 2), [1, 1, 2, 200][random.random_range(0..4)]);
+            return (random_edits(key(number), Kind::ALL[usize::from(number)], count, random.random()), Vec::new());
+        }
         let numbers: BTreeSet<u8> = (0..random.random_range(1..4)).map(|_| random.random_range(0..KEYS)).collect();
         let numbers = numbers.iter().copied();
         match random.random_range(0..6) {
@@ -116,14 +134,14 @@ fn go_on(engine: &Engine, worker: &mut Worker, run: Option<SnapshotRun>) -> Resu
     if run.advance(worker, 1)? { Ok(Some(run)) } else { run.finish(0).map(|_| None) }
 }
 
-impl crash::Workload for Workload {
+impl<const HAS_COLLECTIONS: bool> crash::Workload for Workload<HAS_COLLECTIONS> {
     type Oracle = Oracle;
 
-    fn new(seed: u64) -> Workload {
+    fn new(seed: u64) -> Self {
         let mut random = SmallRng::seed_from_u64(seed);
         let policy = [Policy::Always, Policy::Off][random.random_range(0..2)];
         let (page, sector) = [(64, 16), (4096, 512)][random.random_range(0..2)];
-        let steps = random.random_range(5..30);
+        let steps = random.random_range(5..if HAS_COLLECTIONS { 60 } else { 30 });
         Workload { random, policy, geometry: Geometry { page, sector }, history: seed as usize % 2, steps }
     }
 
@@ -168,6 +186,12 @@ impl crash::Workload for Workload {
                 _ => {
                     let ((command, effects), before) = (self.write(), engine.last());
                     match engine.execute(&mut worker, &command) {
+                        Ok(Reply::Answered { changed: true, .. }) => {
+                            let mut newest =
+                                |number| effect(number, engine.look(&mut worker, &key(number), true).map(value_of));
+                            let number = (0..KEYS).find(|number| Some(&key(*number)) == command.single_key());
+                            oracle.tried(engine.last(), vec![newest(number.expect("the operation has one key"))]);
+                        }
                         Ok(_) if engine.last() > before => oracle.tried(engine.last(), effects),
                         Ok(_) | Err(Error::DiskFull { .. }) => {}
                         Err(_) if disk.is_dead() || disk.has_failed() => return Err(Ended::Dead),
@@ -180,14 +204,21 @@ impl crash::Workload for Workload {
         Ok(())
     }
 
-    fn idle(&self) -> Workload {
+    fn idle(&self) -> Self {
         Workload { steps: 0, ..self.clone() }
     }
 }
 
 #[test]
 fn all_databases_survive_every_crash() {
-    let summary = sweep("images of several databases", "KVD_CRASH_IMAGES", scaled(4_000), crash::workload::<Workload>);
+    let summary =
+        sweep("images of several databases", "KVD_CRASH_IMAGES", scaled(4_000), crash::workload::<Workload<false>>);
+    println!("{}", summary.unwrap_or_else(|what| panic!("{what}")));
+}
+
+#[test]
+fn collections_survive_every_crash() {
+    let summary = sweep("images of collections", "KVD_CRASH_IMAGES", scaled(4_000), crash::workload::<Workload<true>>);
     println!("{}", summary.unwrap_or_else(|what| panic!("{what}")));
 }
 

@@ -44,7 +44,15 @@ impl<'a> EffectHead<'a> {
         }
     }
 
-    /// Completes the effect. For a put, `value` is called with the value's length.
+    /// Returns the length of the value or edits that follow, or `None` if the effect has neither.
+    pub(crate) fn value_len(&self) -> Option<usize> {
+        match *self {
+            EffectHead::Put { value_len: len, .. } | EffectHead::Patch { edits_len: len, .. } => Some(len),
+            EffectHead::Delete { .. } | EffectHead::Clear(_) => None,
+        }
+    }
+
+    /// Completes the effect. For a put or a patch, `value` is called with the length of the value or edits.
     pub(crate) fn with_value(
         self,
         value: impl FnOnce(usize) -> Result<Bytes, &'static str>,

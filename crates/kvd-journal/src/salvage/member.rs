@@ -8,6 +8,7 @@ use kvd_types::{Epoch, Revision};
 use super::{Salvaged, chain, headers, journal, newest_intact, or_empty};
 use crate::disk::Disk;
 use crate::error::Error;
+use crate::features::Features;
 use crate::group::Group;
 use crate::new_segment::{NewSegment, SegmentPosition};
 use crate::record::{HEAD_BYTES, Kind, RecordHeader};
@@ -79,7 +80,7 @@ pub fn create_store(
         fill(&mut writer)?;
         writer.finish(revision, revision, now_ms)?;
         // Create the journal last, so that a server refuses to start from a directory left by an interrupted run.
-        let (format, has_databases) = (crate::FORMAT_PLAIN, false);
+        let (format, features) = (crate::FORMAT_PLAIN, Features::NONE);
         let place = SegmentPosition {
             epoch,
             number: 1,
@@ -87,7 +88,7 @@ pub fn create_store(
             base: revision,
             entropy,
             format,
-            has_databases,
+            features,
             hard_state: None,
         };
         let mut draft = NewSegment::new(&**to, place, HEADER_BYTES + HEAD_BYTES as u64)?;

@@ -9,10 +9,12 @@ use bytes::Bytes;
 use kvd_types::{Epoch, Revision};
 
 use super::{
-    Entry, HEADER_BYTES, Header, History, HistoryMetadata, SharedState, Totals, decode_entries, decode_histories, name,
+    Entry, HEADER_BYTES, Header, History, HistoryMetadata, Pieces, SharedState, Totals, decode_entries,
+    decode_histories, name,
 };
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
+use crate::features::Features;
 use crate::group::Group;
 use crate::record::{HEAD_BYTES, Kind, RecordHeader};
 
@@ -24,6 +26,9 @@ pub struct Snapshot {
     header: Header,
     /// The offset and header of each chunk of entries.
     chunks: Vec<(u64, RecordHeader)>,
+    /// The offset and header of each record of pieces. Each inner list starts with new keys, and then continues the last one.
+    piece_runs: Vec<Vec<(u64, RecordHeader)>>,
+    has_databases: bool,
     /// The offset and header of each group in the tail.
     groups: Vec<(u64, RecordHeader)>,
     /// The revision at which the snapshot ends (R1).
@@ -68,6 +73,8 @@ impl Snapshot {
             false => Kind::Entries,
         });
         let (mut offset, mut past, mut shared) = (HEADER_BYTES, None, None);
+        let has_collections = header.features.contains(Features::COLLECTIONS);
+        let mut piece_runs: Vec<Vec<_>> = Vec::new();
         let trailer = loop {
             let head = read_head(&*file, &name, size, &header, offset)?;
             match head.kind {
@@ -75,6 +82,14 @@ impl Snapshot {
                     if *keys.get_or_insert(kind) == kind && groups.is_empty() && past.is_none() && shared.is_none() =>
                 {
                     chunks.push((offset, head));
+                    found.entries += u64::from(head.count);
+                }
+                Kind::Pieces if has_collections && groups.is_empty() && past.is_none() && shared.is_none() => {
+                    match (head.count, piece_runs.last_mut()) {
+                        (0, None) => return Err(damaged(offset, "a record continues a key that has not started")),
+                        (0, Some(run)) => run.push((offset, head)),
+                        _ => piece_runs.push(vec![(offset, head)]),
+                    }
                     found.entries += u64::from(head.count);
                 }
                 Kind::Past if past.is_none() && shared.is_none() && may_have_history => past = Some((offset, head)),
@@ -95,8 +110,21 @@ impl Snapshot {
         }
         let (file, name) = (Arc::from(file), Arc::from(name));
         let (now_ms, sums) = (trailer.now_ms, found);
-        let mut snapshot =
-            Snapshot { file, name, header, chunks, groups, end: revision, now_ms, sums, past: None, shared: None };
+        let has_databases = if has_collections { trailer.count > 0 } else { header.features != Features::NONE };
+        let mut snapshot = Snapshot {
+            file,
+            name,
+            header,
+            chunks,
+            piece_runs,
+            has_databases,
+            groups,
+            end: revision,
+            now_ms,
+            sums,
+            past: None,
+            shared: None,
+        };
         if let Some((at, head)) = past {
             let parsed = HistoryMetadata::parse(&snapshot.body(&(at, head))?, head.count);
             snapshot.past = Some(parsed.map_err(|flaw| snapshot.damaged(at, flaw))?);
@@ -123,6 +151,9 @@ impl Snapshot {
     pub(crate) fn check(&self) -> Result<(), Error> {
         (0..self.chunks_count())
             .try_for_each(|index| self.chunk(index)?.entries().try_for_each(|entry| entry.map(drop)))?;
+        (0..self.piece_runs_count())
+            .flat_map(|index| self.piece_run(index))
+            .try_for_each(|pieces| pieces?.each(&mut |_| Ok(())))?;
         self.tail().try_for_each(|group| group?.check())
     }
 
@@ -156,7 +187,7 @@ impl Snapshot {
 
     /// Returns whether the snapshot has keys or effects in databases other than 0.
     pub fn has_databases(&self) -> bool {
-        self.header.has_databases
+        self.has_databases
     }
 
     /// Returns the number of keys.
@@ -164,7 +195,8 @@ impl Snapshot {
         self.sums.entries
     }
 
-    /// Returns the encoded size of the entries: their keys, values, content types and [overhead](crate::ENTRY_BYTES).
+    /// Returns the encoded size of the entries: their keys, values, content types and [overhead](crate::ENTRY_BYTES). Keys
+    /// with collections are not included.
     pub fn entries_bytes(&self) -> u64 {
         self.chunks.iter().map(|(_, head)| u64::from(head.body_len)).sum()
     }
@@ -174,8 +206,8 @@ impl Snapshot {
         self.groups.iter().map(|(_, head)| u64::from(head.body_len)).sum()
     }
 
-    /// Returns the number of chunks. Each key is in exactly one chunk, so chunks can be loaded on any thread and in any
-    /// order.
+    /// Returns the number of chunks. Each key is in exactly one chunk or [run of pieces](Snapshot::piece_run), so they can
+    /// be loaded on any thread and in any order.
     pub fn chunks_count(&self) -> usize {
         self.chunks.len()
     }
@@ -200,6 +232,24 @@ impl Snapshot {
         Ok(Chunk { file: Arc::clone(&self.name), offset: record.0, count: record.1.count, has_history, body })
     }
 
+    /// Returns the number of runs of pieces, which hold the keys that have a collection in any version.
+    pub fn piece_runs_count(&self) -> usize {
+        self.piece_runs.len()
+    }
+
+    /// Reads the records of a run of pieces one by one, and verifies their checksums. Panics unless `index` is below
+    /// [`piece_runs_count`](Snapshot::piece_runs_count).
+    pub fn piece_run(&self, index: usize) -> impl Iterator<Item = Result<Pieces, Error>> {
+        self.piece_runs[index].iter().map(|record| {
+            Ok(Pieces {
+                file: Arc::clone(&self.name),
+                offset: record.0,
+                keys: record.1.count,
+                body: self.body(record)?,
+            })
+        })
+    }
+
     /// Iterates over the batches committed during the scan (after R0, up to R1). Apply them after loading all entries.
     pub fn tail(&self) -> impl Iterator<Item = Result<Group, Error>> {
         self.groups.iter().map(|record| {
@@ -221,6 +271,7 @@ impl Snapshot {
         Ok(body)
     }
 
+    /// Returns the error for damage at `offset` of this snapshot.
     fn damaged(&self, offset: u64, what: &str) -> Error {
         Error::damaged(&self.name, offset, what)
     }

@@ -3,6 +3,7 @@
 
 mod history;
 mod load;
+mod pieces;
 mod purge;
 mod shared_state;
 mod transfer;
@@ -14,6 +15,7 @@ use kvd_types::{ContentType, Effect, Epoch, Key, Revision};
 pub(crate) use history::decode_histories;
 pub use history::{Content, History, HistoryMetadata, Version};
 pub use load::{Chunk, Snapshot};
+pub use pieces::{Piece, Pieces};
 pub use purge::Purged;
 pub use shared_state::SharedState;
 pub use transfer::IncomingSnapshot;
@@ -22,6 +24,7 @@ pub use write::{SnapshotWriter, Snapshots};
 use crate::batch::{Values, decode_effect, encode_put, take};
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
+use crate::features::Features;
 use crate::record::Salt;
 use crate::segment;
 
@@ -84,10 +87,10 @@ pub(crate) struct Header {
     begin: Revision,
     /// A random number that salts the file's checksums.
     secret: u32,
-    /// The format version of the records, from 1 to 3, without the increment for databases.
+    /// The format version of the records, from 1 to 3, without the increment for `features`.
     format: u32,
-    /// Whether the snapshot has keys or effects in databases other than 0.
-    has_databases: bool,
+    /// The features that the snapshot's keys and effects may use.
+    features: Features,
 }
 
 impl Header {
@@ -109,11 +112,10 @@ impl Header {
     }
 
     pub(crate) fn read(file: &dyn DiskFile, name: &str) -> Result<Header, Error> {
-        let (format, has_databases, bytes): (_, _, [u8; HEADER_BYTES as usize]) =
-            segment::read_header(file, name, MAGIC)?;
+        let (format, features, bytes): (_, _, [u8; HEADER_BYTES as usize]) = segment::read_header(file, name, MAGIC)?;
         let mut from = &bytes[12..];
         let (epoch, begin) = (Epoch(from.get_u32_le()), Revision(from.get_u64_le()));
-        Ok(Header { epoch, begin, secret: from.get_u32_le(), format, has_databases })
+        Ok(Header { epoch, begin, secret: from.get_u32_le(), format, features })
     }
 
     /// Returns the file's checksum salt and the revision at which the scan started.

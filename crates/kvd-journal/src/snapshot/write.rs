@@ -7,9 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use kvd_failpoints::failpoint;
 use kvd_types::{Database, Epoch, Revision};
 
-use super::{DRAFT, Entry, HEADER_BYTES, Header, History, HistoryMetadata, RENAMING, SharedState, Totals, name};
+use super::{DRAFT, Entry, HEADER_BYTES, Header, History, HistoryMetadata, Piece, RENAMING, SharedState, Totals, name};
 use crate::disk::{Disk, DiskFile, DiskLock};
 use crate::error::Error;
+use crate::features::Features;
 use crate::record::{self, Kind, RecordHeader};
 use crate::{read, segment};
 
@@ -57,6 +58,8 @@ pub struct SnapshotWriter {
     chunk: Vec<u8>,
     /// The number of entries or batches in `chunk`.
     count: u32,
+    /// The body of the next record of pieces, and the number of keys that start in it.
+    pieces: (Vec<u8>, u32),
     /// The revision of the first batch in `chunk`.
     first: Revision,
     /// The Raft term of the batches in `chunk`.
@@ -125,7 +128,7 @@ impl Snapshots {
         let file = self.disk.create(DRAFT).map_err(Error::growing("create", DRAFT, HEADER_BYTES))?;
         // Invert the entropy so that snapshots and segments get different secrets.
         let secret = record::secret(!self.entropy, begin.0);
-        let header = Header { epoch: self.epoch, begin, secret, format, has_databases: false };
+        let header = Header { epoch: self.epoch, begin, secret, format, features: Features::NONE };
         let mut writer = SnapshotWriter {
             snapshots: self.clone(),
             file,
@@ -134,6 +137,7 @@ impl Snapshots {
             synced: 0,
             chunk: Vec::new(),
             count: 0,
+            pieces: (Vec::new(), 0),
             first: begin,
             term: 0,
             sums: Totals::default(),
@@ -235,6 +239,32 @@ impl SnapshotWriter {
         self.added(history.key.database())
     }
 
+    /// Adds a piece of a key that has a collection in any version. Add no other key until all pieces of this key are added.
+    /// After an error, drop the writer.
+    pub fn add_piece(&mut self, piece: &Piece<'_>) -> Result<(), Error> {
+        // A record that continues a key holds no other key, so that each other record can be loaded on its own.
+        if self.pieces.0.len() >= CHUNK_BYTES || piece.is_first && self.pieces.1 == 0 {
+            self.flush_pieces()?;
+        }
+        self.header.features |= Features::of_effect(&piece.effect).with(Features::COLLECTIONS);
+        piece.encode(&mut self.pieces.0);
+        self.pieces.1 += u32::from(piece.is_first);
+        self.sums.entries += u64::from(piece.is_first);
+        Ok(())
+    }
+
+    fn flush_pieces(&mut self) -> Result<(), Error> {
+        let (mut body, count) = std::mem::take(&mut self.pieces);
+        if !body.is_empty() {
+            let body_len =
+                u32::try_from(body.len()).expect("a record exceeds 1 MiB by one piece, which is below 2 GiB");
+            self.record(RecordHeader { body_len, count, ..RecordHeader::bare(Kind::Pieces, 0, self.first, 0) }, &body)?;
+            body.clear();
+        }
+        self.pieces.0 = body;
+        Ok(())
+    }
+
     /// Sets the history metadata of a snapshot with history.
     pub fn set_past(&mut self, past: HistoryMetadata) {
         self.past = past;
@@ -246,7 +276,7 @@ impl SnapshotWriter {
     }
 
     fn added(&mut self, database: Database) -> Result<(), Error> {
-        self.header.has_databases |= database != Database::ZERO;
+        self.header.features |= Features::of_database(database);
         self.count += 1;
         self.sums.entries += 1;
         if self.chunk.len() >= CHUNK_BYTES { self.flush(self.keys()) } else { Ok(()) }
@@ -274,11 +304,12 @@ impl SnapshotWriter {
         }
         self.snapshots.check()?;
         self.flush(self.keys())?;
+        self.flush_pieces()?;
         self.first.0 += 1;
         let disk = Arc::clone(&self.snapshots.disk);
         if !self.is_copy && !failpoint!(NoTail) {
             read::groups_between(&*disk, self.header.begin, end, &mut |group| {
-                self.header.has_databases = self.header.has_databases || group.has_databases()?;
+                self.header.features |= group.features()?;
                 if group.term() != self.term {
                     self.flush(Kind::Group)?;
                     self.term = group.term();
@@ -304,13 +335,15 @@ impl SnapshotWriter {
             self.record(RecordHeader { body_len, ..RecordHeader::bare(Kind::HardState, 0, end, 0) }, &bytes)?;
         }
         let sums = self.sums.to_bytes();
-        let trailer = RecordHeader { body_len: sums.len() as u32, ..RecordHeader::bare(Kind::Trailer, 0, end, now_ms) };
+        // Formats 7 to 9 allow other databases, so their trailer says whether the snapshot uses any.
+        let count = u32::from(self.header.features == Features::ALL);
+        let trailer =
+            RecordHeader { body_len: sums.len() as u32, count, ..RecordHeader::bare(Kind::Trailer, 0, end, now_ms) };
         self.record(trailer, &sums)?;
         let name = name(end);
-        if self.header.has_databases {
-            // Update the format version, because the use of databases other than 0 was not known when the header was
-            // written.
-            let written = segment::raise_version(&*self.file, self.header.format);
+        if self.header.features != Features::NONE {
+            // Update the format version, because the features were not known when the header was written.
+            let written = segment::raise_version(&*self.file, self.header.format, self.header.features);
             written.map_err(Error::growing("write", DRAFT, HEADER_BYTES))?;
         }
         self.file.sync().map_err(Error::growing("sync", &name, self.offset))?;

@@ -222,7 +222,7 @@ impl Writer {
                 base: self.last,
                 entropy: self.options.entropy,
                 format: self.segment.format,
-                has_databases: self.segment.has_databases,
+                features: self.segment.features,
                 hard_state: self.hard_state.as_ref(),
             };
             let draft = NewSegment::new(&*disk, place, size)?;

@@ -169,7 +169,7 @@ fn shown(part: &Inspected) -> String {
     format!("Group {{ synced: {synced}, now_ms: {now_ms}, batches: [{}] }}", batches.join(", "))
 }
 
-fn fixtures(format: u32) -> SimDisk {
+pub(crate) fn fixtures(format: u32) -> SimDisk {
     let disk = SimDisk::new();
     for file in fs::read_dir(directory(format)).unwrap() {
         let file = file.unwrap();
@@ -182,7 +182,7 @@ fn fixtures(format: u32) -> SimDisk {
 }
 
 /// Asserts that the files on `disk` match the fixtures byte for byte, and that they decode to the stored dump.
-fn is_kept(format: u32, disk: &SimDisk) {
+pub(crate) fn is_kept(format: u32, disk: &SimDisk) {
     let directory = directory(format);
     if std::env::var("KVD_FIXTURES").is_ok_and(|value| value == "write") {
         fs::create_dir_all(&directory).unwrap();
@@ -291,7 +291,7 @@ fn commits_in_databases() -> [Vec<Effect<'static>>; 3] {
     ]
 }
 
-fn recovery(disk: &SimDisk, format: u32) -> Recovery {
+pub(crate) fn recovery(disk: &SimDisk, format: u32) -> Recovery {
     let recovery = Recovery::open(Arc::new(disk.clone()), options_of(3)).unwrap();
     match format {
         1 => recovery,
@@ -300,12 +300,16 @@ fn recovery(disk: &SimDisk, format: u32) -> Recovery {
     }
 }
 
-/// Appends the commits of `commits_in_databases` to a directory of format 1, 2 or 3.
 fn append_in_databases(disk: &SimDisk, format: u32) -> Writer {
+    append(disk, format, &commits_in_databases())
+}
+
+/// Appends commits to a directory of format 1, 2 or 3.
+pub(crate) fn append(disk: &SimDisk, format: u32, commits: &[Vec<Effect<'static>>]) -> Writer {
     let mut writer = recovery(disk, format).load(&mut Commits::default()).unwrap().resume(1_700_000_003_000).unwrap();
-    for effects in commits_in_databases() {
+    for effects in commits {
         let revision = Revision(writer.last().0 + 1);
-        let mut encoded = Encoded::at((format == 2).then_some(1_700_000_003_000), &effects).unwrap();
+        let mut encoded = Encoded::at((format == 2).then_some(1_700_000_003_000), effects).unwrap();
         if format == 3 {
             // Round-trip the entry through its wire encoding, as on a follower.
             encoded = Encoded::parse(&Encoded::entry(b"a round", [(revision, &encoded)]).unwrap().to_bytes()).unwrap();
@@ -348,14 +352,14 @@ fn with_databases(format: u32) -> SimDisk {
 }
 
 /// Returns the effects of each commit that recovery replays.
-fn replayed(disk: &SimDisk, format: u32) -> Vec<Vec<Effect<'static>>> {
+pub(crate) fn replayed(disk: &SimDisk, format: u32) -> Vec<Vec<Effect<'static>>> {
     let mut found = Commits::default();
     recovery(disk, format).load(&mut found).unwrap();
     found.commits.into_iter().map(|commit| commit.effects).collect()
 }
 
 /// Returns the format versions of the files whose names end with `end`.
-fn versions(disk: &SimDisk, end: &str) -> Vec<u32> {
+pub(crate) fn versions(disk: &SimDisk, end: &str) -> Vec<u32> {
     disk.names().iter().filter(|name| name.ends_with(end)).map(|name| u32::from(disk.bytes(name)[8])).collect()
 }
 

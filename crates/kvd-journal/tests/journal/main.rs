@@ -1,6 +1,7 @@
 //! Tests the journal's guarantees on a disk that loses power, fails and fills up. Acknowledged writes survive, rejected
 //! writes do not appear, recovery leaves no gaps, no revision is assigned twice, and damage never produces wrong data.
 
+mod collections;
 mod crash;
 mod damage;
 mod failures;

@@ -167,7 +167,7 @@ impl Node {
         ensure!(engine.epoch() == epoch, "{} is not partition {number} of this store: move it away", path.display());
         let settings = member::settings(config, directory::share(member::NEWEST_BYTES, partitions));
         let transport = Arc::new(PeerPool::new(self.links.clone(), Some(number)));
-        let cluster = self.runtime.block_on(Cluster::start(opened, disk, transport, settings, Box::new(|_| {})))?;
+        let cluster = self.runtime.block_on(self.cluster.start_replica(opened, disk, transport, settings))?;
         let storage = Storage {
             partition: Some(Partition { number, of: partitions }),
             snapshot_lock: Arc::clone(&self.storage.snapshot_lock),

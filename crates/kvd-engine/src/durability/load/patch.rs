@@ -1,0 +1,89 @@
+//! The replay rule for patches. Unlike a put, a patch depends on its base, which is the key's previous version.
+
+use std::collections::BTreeMap;
+
+use kvd_failpoints::failpoint;
+use kvd_journal::{Error, Group};
+use kvd_types::{Database, Effect, Expiry, Key, Revision};
+
+use crate::commit::apply;
+use crate::index::{OwnedRecord, Record, Version};
+use crate::store::Store;
+use crate::sync::{AtomicBool, Mutex, Ordering, lock};
+
+/// The patches in a snapshot's tail that found no key. The key was deleted before the scan reached it, so the tail must go on to
+/// delete or replace the key.
+#[derive(Default)]
+pub(crate) struct SkippedPatches {
+    /// For each key, the error to report if nothing in the tail accounts for the patch.
+    unexplained: Mutex<BTreeMap<Key<'static>, Error>>,
+    /// Whether any patch was skipped. Until then, effects need not take the lock.
+    has_any: AtomicBool,
+}
+
+impl SkippedPatches {
+    fn add(&self, key: &Key<'_>, error: impl FnOnce() -> Error) {
+        // Relaxed: the effects on one key are applied by one thread, or by threads that are joined in between.
+        self.has_any.store(true, Ordering::Relaxed);
+        lock(&self.unexplained).entry(key.borrow().into_owned()).or_insert_with(error);
+    }
+
+    /// Records that the tail deletes or replaces a key.
+    pub(super) fn note_replaced(&self, key: &Key<'_>) {
+        // Relaxed: see `add`.
+        if self.has_any.load(Ordering::Relaxed) {
+            lock(&self.unexplained).remove(&key.borrow().into_owned());
+        }
+    }
+
+    pub(super) fn note_cleared(&self, database: Database) {
+        lock(&self.unexplained).retain(|key, _| key.database() != database);
+    }
+
+    /// Fails if the complete tail leaves a skipped patch unexplained.
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        lock(&self.unexplained).pop_first().map_or(Ok(()), |(_, error)| Err(error))
+    }
+}
+
+/// Where the effects that are being replayed come from.
+#[derive(Clone, Copy)]
+pub(super) struct Source<'s> {
+    pub(super) group: &'s Group,
+    /// Set if the group is in a snapshot's tail.
+    pub(super) tail: Option<&'s SkippedPatches>,
+}
+
+/// Returns the record that a patch of `revision` produces, or `None` if the patch is skipped. `newest` is the key's value, even
+/// if it has expired.
+pub(super) fn replay(
+    store: &Store,
+    Source { group, tail }: Source<'_>,
+    (revision, time_ms): (Revision, Option<u64>),
+    patch: &Effect<'_>,
+    newest: Option<Version<'_>>,
+) -> Result<Option<OwnedRecord>, Error> {
+    let Effect::Patch { key, kind, base, edits, expires_at_ms } = patch else { unreachable!("the effect is a patch") };
+    let damaged = |what: &str| {
+        group.damaged(format!(
+            "cannot apply revision {revision} to the key \"{}\": {what}",
+            key.as_bytes().escape_ascii()
+        ))
+    };
+    let before = match (*base, newest) {
+        (None, _) => None,
+        (Some(base), Some(newest)) if newest.revision == base || failpoint!(PatchAppliedTwice) => Some(newest.record),
+        (Some(base), Some(newest)) => {
+            return Err(damaged(&format!("expected the key at revision {base}, found revision {}", newest.revision)));
+        }
+        (Some(base), None) => {
+            let error = || damaged(&format!("expected the key at revision {base}, but it is missing"));
+            tail.filter(|_| !failpoint!(AbsentBaseIsDamage)).ok_or_else(error)?.add(key, error);
+            return Ok(None);
+        }
+    };
+    let collection =
+        apply::patched(store, before.map(Record::value_ref), *kind, edits).map_err(|damage| damaged(damage.0))?;
+    let (content_type, expiry) = (before.and_then(Record::content_type), expires_at_ms.map(Expiry::Wall));
+    Ok(Some(OwnedRecord::of_collection(key.as_bytes(), collection, content_type.as_ref(), expiry, time_ms)))
+}

@@ -1,0 +1,148 @@
+//! Computes the edits that turn one version of a large collection into the next. A snapshot with history stores these edits
+//! instead of every version, and loading it restores the nodes that the versions share.
+
+use std::ops::Range;
+
+use kvd_types::collections::{Contents, Direction, Edit, Kind, Pairs, Section};
+
+/// The size limit of the edits between two versions. A version that differs by more is stored whole.
+const EDITS_BYTES_MAX: usize = 64 << 20;
+
+/// The number of bytes of a paged string that are compared at once.
+const BLOCK_BYTES: usize = 4 << 10;
+
+/// Returns the encoded edits that turn `old` into `new`, or `None` if `new` is better stored whole. Reads both versions.
+pub(super) fn between(old: &Contents, new: &Contents) -> Option<Vec<u8>> {
+    // Edits could not restore the insertion order of a packed collection.
+    if old.kind() != new.kind() || old.is_packed() || new.is_packed() {
+        return None;
+    }
+    let mut edits = Edits(Vec::new());
+    match new.kind() {
+        Kind::Hash | Kind::Set | Kind::SortedSet => {
+            edits.pairs(Section::Members, old, new)?;
+            edits.field_expiries(old, new)?;
+        }
+        Kind::Stream => {
+            edits.pairs(Section::Entries, old, new)?;
+            edits.pairs(Section::Metadata, old, new)?;
+        }
+        Kind::List => edits.elements(old, new)?,
+        Kind::PagedString => edits.blocks(old, new)?,
+    }
+    Some(edits.0)
+}
+
+/// Encoded edits. Each method returns `None` if it gives up.
+struct Edits(Vec<u8>);
+
+impl Edits {
+    fn add(&mut self, edit: Edit<'_>) -> Option<()> {
+        edit.encode(&mut self.0);
+        (self.0.len() <= EDITS_BYTES_MAX).then_some(())
+    }
+
+    /// Merges the pairs of a section, which both versions list in the same order.
+    fn pairs(&mut self, section: Section, old: &Contents, new: &Contents) -> Option<()> {
+        let has = |contents: &Contents, name: &[u8]| match section {
+            Section::Members => contents.get(name).is_some(),
+            _ => contents.get_in(section, name).is_some(),
+        };
+        let (mut olds, mut news) = (all_pairs(old, section), all_pairs(new, section));
+        let (mut before, mut after) = (olds.next_pair(), news.next_pair());
+        loop {
+            match (before, after) {
+                (None, None) => return Some(()),
+                (Some((old_name, old_value)), Some((name, value))) if old_name == name => {
+                    if old_value != value {
+                        self.add(Edit::Put { section, name, value })?;
+                    }
+                    (before, after) = (olds.next_pair(), news.next_pair());
+                }
+                (Some((name, _)), _) if !has(new, name) => {
+                    self.add(Edit::Remove { section, name })?;
+                    before = olds.next_pair();
+                }
+                (_, Some((name, value))) if !has(old, name) => {
+                    self.add(Edit::Put { section, name, value })?;
+                    after = news.next_pair();
+                }
+                _ => return None,
+            }
+        }
+    }
+
+    fn field_expiries(&mut self, old: &Contents, new: &Contents) -> Option<()> {
+        let section = Section::FieldExpiries;
+        let mut fields = old.fields_by_expiry(0..old.fields_expired_by(u64::MAX));
+        while let Some((name, _)) = fields.next_pair() {
+            if new.get(name).is_some() && new.field_expiry(name).is_none() {
+                self.add(Edit::Remove { section, name })?;
+            }
+        }
+        let mut fields = new.fields_by_expiry(0..new.fields_expired_by(u64::MAX));
+        while let Some((name, time_ms)) = fields.next_pair() {
+            if old.field_expiry(name) != Some(time_ms) {
+                self.add(Edit::Put { section, name, value: &time_ms.to_le_bytes() })?;
+            }
+        }
+        Some(())
+    }
+
+    /// Keeps the common start and end of two lists, and one common run between them. This covers a list that is pushed at one
+    /// end and trimmed at the other.
+    fn elements(&mut self, old: &Contents, new: &Contents) -> Option<()> {
+        let common = |olds: Range<usize>, news: Range<usize>, direction| {
+            let both = old.elements(olds, direction).zip(new.elements(news, direction));
+            both.take_while(|(before, after)| before == after).count()
+        };
+        let start = common(0..old.len(), 0..new.len(), Direction::Forward);
+        let end = common(start..old.len(), start..new.len(), Direction::Backward);
+        let (olds, news) = (start..old.len() - end, start..new.len() - end);
+        let middle = news.start + news.len() / 2;
+        // The versions share the leaves that did not change, so an element's address finds it even among equal elements.
+        let found = new.elements(middle..news.end, Direction::Forward).next().and_then(|element| {
+            old.elements(olds.clone(), Direction::Forward).position(|other| std::ptr::eq(other, element))
+        });
+        let Some(anchor) = found.map(|at| olds.start + at) else { return self.splice(olds, new, news) };
+        let before = common(olds.start..anchor, news.start..middle, Direction::Backward);
+        let after = common(anchor..olds.end, middle..news.end, Direction::Forward);
+        // Edit the later range first, so that the ranks of the earlier range stay valid.
+        self.splice(anchor + after..olds.end, new, middle + after..news.end)?;
+        self.splice(olds.start..anchor - before, new, news.start..middle - before)
+    }
+
+    /// Replaces the elements at `olds` with the elements that `new` has at `news`.
+    fn splice(&mut self, olds: Range<usize>, new: &Contents, news: Range<usize>) -> Option<()> {
+        if !olds.is_empty() {
+            self.add(Edit::Cut { rank: olds.start, count: olds.len() })?;
+        }
+        let mut inserted = (olds.start..).zip(new.elements(news, Direction::Forward));
+        inserted.try_for_each(|(rank, value)| self.add(Edit::Insert { rank, value }))
+    }
+
+    fn blocks(&mut self, old: &Contents, new: &Contents) -> Option<()> {
+        // No edit shortens a string.
+        if new.len() < old.len() {
+            return None;
+        }
+        for offset in (0..new.len()).step_by(BLOCK_BYTES) {
+            let block = |string: &Contents| {
+                let range = offset.min(string.len())..(offset + BLOCK_BYTES).min(string.len());
+                string.slices(range).collect::<Vec<_>>().concat()
+            };
+            let bytes = block(new);
+            if bytes != block(old) {
+                self.add(Edit::Write { offset, bytes: &bytes })?;
+            }
+        }
+        Some(())
+    }
+}
+
+fn all_pairs(contents: &Contents, section: Section) -> Pairs<'_, &[u8]> {
+    match section {
+        Section::Members => contents.members(0..contents.len()),
+        _ => contents.range_in(section, 0..contents.len_of(section), Direction::Forward),
+    }
+}

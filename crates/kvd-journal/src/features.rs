@@ -1,0 +1,73 @@
+//! The optional features that a file uses. They raise its format version, so that an older kvd rejects the file instead of
+//! taking it for damaged. See "Versions" in `docs/format.md`.
+
+use std::ops::BitOrAssign;
+
+use kvd_types::{Database, Effect};
+
+/// The difference between a format version and the version that adds the next feature to it.
+const VERSION_STEP: u32 = 3;
+
+/// A set of features.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Features(u8);
+
+impl Features {
+    pub(crate) const NONE: Features = Features(0);
+    /// Databases other than 0, from format 4 on.
+    pub(crate) const DATABASES: Features = Features(1);
+    /// Patches and pieces of collections, from format 7 on.
+    pub(crate) const COLLECTIONS: Features = Features(2);
+    pub(crate) const ALL: Features = Features(3);
+
+    #[inline]
+    pub(crate) fn of_database(database: Database) -> Features {
+        Features(u8::from(database != Database::ZERO))
+    }
+
+    #[inline]
+    pub(crate) fn of_effect(effect: &Effect<'_>) -> Features {
+        match effect {
+            Effect::Put { key, .. } | Effect::Delete { key, .. } => Features::of_database(key.database()),
+            Effect::Patch { key, .. } => Features::of_database(key.database()).with(Features::COLLECTIONS),
+            Effect::Clear(database) => Features::of_database(*database),
+        }
+    }
+
+    /// Splits a file's version into its base format, from 1 to 3, and the features that the file may use.
+    pub(crate) fn of_version(version: u32) -> (u32, Features) {
+        match version.saturating_sub(1) / VERSION_STEP {
+            0 => (version, Features::NONE),
+            1 => (version - VERSION_STEP, Features::DATABASES),
+            _ => (version - 2 * VERSION_STEP, Features::ALL),
+        }
+    }
+
+    /// Returns the lowest version that adds these features to the base format `format`.
+    pub(crate) fn version(self, format: u32) -> u8 {
+        let steps = if self.contains(Features::COLLECTIONS) { 2 } else { u32::from(self != Features::NONE) };
+        (format + steps * VERSION_STEP) as u8
+    }
+
+    #[inline]
+    pub(crate) fn with(self, other: Features) -> Features {
+        Features(self.0 | other.0)
+    }
+
+    pub(crate) fn contains(self, other: Features) -> bool {
+        self.with(other) == self
+    }
+}
+
+impl BitOrAssign for Features {
+    #[inline]
+    fn bitor_assign(&mut self, other: Features) {
+        *self = self.with(other);
+    }
+}
+
+impl FromIterator<Features> for Features {
+    fn from_iter<I: IntoIterator<Item = Features>>(all: I) -> Features {
+        all.into_iter().fold(Features::NONE, Features::with)
+    }
+}
