@@ -54,6 +54,9 @@ pub struct KeyRequest {
     /// The memory to make available for the write, in bytes.
     #[n(2)]
     pub reserve_bytes: u64,
+    /// Set by a coordinator that understands [`Value::kind`]. An older version would take a collection for an empty string.
+    #[n(3)]
+    pub accepts_collections: Option<bool>,
 }
 
 /// A value with its metadata.
@@ -68,6 +71,10 @@ pub struct Value {
     /// The expiry time, on the clock of the key's partition.
     #[n(2)]
     pub expires_at_ms: Option<u64>,
+    /// The number of the collection's type, or `None` for a string. Members never cross partitions, so a collection has no
+    /// `bytes`. Writing it changes only the expiry of the stored collection.
+    #[n(3)]
+    pub kind: Option<u8>,
 }
 
 /// A value and the revision at which it was written.

@@ -47,7 +47,7 @@ mod tests {
     #[test]
     fn record_encoding_is_stable() {
         let (name, key) = (AttemptId { primary: 1, leadership: 2, number: 3 }, WireKey(Key::new(&b"k"[..]).unwrap()));
-        let value = Value { bytes: "v".into(), content_type: Some("t".to_owned()), expires_at_ms: Some(9) };
+        let value = Value { bytes: "v".into(), content_type: Some("t".to_owned()), expires_at_ms: Some(9), kind: None };
         let changes = PerPartition::from([
             (4, Change::Keys(vec![(key.clone(), Some(value)), (key.clone(), None)])),
             (5, Change::Clear(vec![0, 15])),

@@ -112,7 +112,7 @@ async fn ask(world: &World, node: u16, keys: u64, requests: &RefCell<Vec<Request
         want.keys.insert(key(*one), reads.contains(one));
         want.is_whole = kind == 0;
     }
-    let value = Value { bytes: id.to_string().into(), content_type: None, expires_at_ms: None };
+    let value = Value { bytes: id.to_string().into(), content_type: None, expires_at_ms: None, kind: None };
     writes.iter().for_each(|one| changes.entry(partition(*one)).or_default().push((key(*one), Some(value.clone()))));
     let changes: PerPartition<Change> =
         changes.into_iter().map(|(partition, keys)| (partition, Change::Keys(keys))).collect();

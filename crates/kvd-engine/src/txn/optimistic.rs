@@ -418,6 +418,10 @@ impl Overlay for OptimisticTxn {
         self.check_size().map_err(|abort| self.give_up(abort))
     }
 
+    fn check_members(&mut self) -> Result<(), Error> {
+        if self.is_given { Err(self.give_up(given::members_not_given().into())) } else { Ok(()) }
+    }
+
     fn allowance(&mut self) -> &mut Allowance {
         self.worker.allowance.is_unlimited = self.pinned.is_some();
         &mut self.worker.allowance

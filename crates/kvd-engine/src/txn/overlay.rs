@@ -8,8 +8,8 @@
 //! | `optimistic` | the newest commits or a pinned revision | validates the recorded reads |
 
 use kvd_types::{
-    Collection, Command, Delete, Entry, Error, Key, Modify, Operands, Operation, Outcome as Changed, Reply, Revision,
-    Rule, Set, Transfer, Transferred, Ttl,
+    Collection, Command, Delete, Entry, Error, Key, Kind, Modify, Operands, Operation, Outcome as Changed, Reply,
+    Revision, Rule, Set, Transfer, Transferred, Ttl,
 };
 
 use crate::command::allowance::Allowance;
@@ -46,6 +46,11 @@ pub(crate) trait Overlay {
     /// Returns whether the transaction can read keys that its commands do not name.
     fn can_read_any_key(&self) -> bool {
         false
+    }
+
+    /// Fails if the transaction has no access to the members of collections.
+    fn check_members(&mut self) -> Result<(), Error> {
+        Ok(())
     }
 
     /// Returns the transaction's operation counts.
@@ -232,6 +237,9 @@ fn transfer(keys: &mut impl Overlay, store: &Store, transfer: &Transfer<'_>) -> 
         // Copying or renaming a key to itself changes nothing.
         Some(_) if from == to => Transferred::Done,
         Some(entry) => {
+            if entry.collection.as_ref().is_some_and(|collection| collection.kind() != Kind::PagedString) {
+                keys.check_members()?;
+            }
             let write = copy_of(entry, *keys.allowance(), store)?;
             keys.write(to, write)?;
             keys.tally().sets += 1;
@@ -267,6 +275,7 @@ fn so_far(keys: &impl Overlay, key: &Key<'_>, collection: Collection, revision: 
 }
 
 fn operation(keys: &mut impl Overlay, store: &Store, operation: &Operation<'_>) -> Result<Reply, Error> {
+    keys.check_members()?;
     let entries = look_all(keys, operation.keys.iter().map(|own| &own.key))?;
     let (now, can_read_any_key) = (keys.moment().now, keys.can_read_any_key());
     let environment = keys.allowance().environment(&store.account, now);

@@ -1,19 +1,21 @@
 //! The engine API for a participant in a cross-partition write. The caller locks the keys and decides the effects. A
 //! commit can carry a *mark*: opaque bytes that are stored with it in the log.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use kvd_journal::{BatchSize, Purpose};
-use kvd_types::{Databases, Effect, Entry, Error, Key, Reply};
+use kvd_types::{Databases, Effect, Entry, Error, Expiry, Key, Reply};
 
 use crate::command::current::Current;
 use crate::command::{clear, read};
 use crate::commit::apply;
+use crate::commit::mutation::{Mutation, Patch};
 use crate::commit::position::Position;
 use crate::commit::protocol::{self, Outcome};
 use crate::commit::sequencer::Visible;
 use crate::durability::space;
-use crate::index::Newest;
+use crate::index::{Newest, Version};
 use crate::memory::limit;
 use crate::memory::usage::Memory;
 use crate::store::{Engine, Store, Worker};
@@ -70,7 +72,7 @@ impl Engine {
     }
 
     /// Commits `effects` with `mark`, even if they change nothing. The commit ignores the memory limit and may use the
-    /// disk space reserved for deletes.
+    /// disk space reserved for deletes. A patch changes only the expiry of the key's collection.
     ///
     /// Returns the number of keys removed by a clear, and leaves the commit's position in `worker`. On error, nothing
     /// was changed.
@@ -114,9 +116,7 @@ fn change(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<
             room.purpose = Purpose::Delete;
             let outcome =
                 protocol::commit_many(store, worker, &keys, &room, &mut |current: &[Current<'_>], _, _: &_| {
-                    // The key may have expired or been evicted since it was read.
-                    let change =
-                        |(at, effect): (usize, _)| Some((at, apply::mutation(store, effect, current[at].alive)?));
+                    let change = |(at, effect): (usize, _)| Some((at, mutation(store, effect, current[at].alive)?));
                     Ok(effects.iter().enumerate().filter_map(change).collect())
                 })?;
             let Outcome::Done(committed) = outcome else {
@@ -128,4 +128,19 @@ fn change(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<
             Ok((committed.changed > 0).then_some(0))
         }
     }
+}
+
+/// Returns the mutation for an effect, or `None` if it needs a key that has expired or was evicted since it was read.
+fn mutation<'e>(store: &Store, effect: &'e Effect<'_>, alive: Option<Version<'_>>) -> Option<Mutation<'e>> {
+    let Effect::Patch { expires_at_ms, .. } = effect else { return apply::mutation(store, effect, alive) };
+    // The caller's lock does not keep out the expiry of fields, so the base can be newer than the version that was read.
+    let Version { record, revision, .. } = alive?;
+    let (collection, expiry) = (record.collection()?.clone(), expires_at_ms.map(Expiry::Wall));
+    Some(Mutation::Patch(Patch {
+        collection,
+        base: Some(revision),
+        edits: Cow::Borrowed(&[]),
+        expiry,
+        adds_data: false,
+    }))
 }

@@ -7,15 +7,15 @@ use futures_util::future::join_all;
 use kvd_atomic::cbor::WireKey;
 use kvd_atomic::{KeyRequest, PerPartition, ReadResult, Value};
 use kvd_types::{
-    Check, Command, Condition, Delete, Entry, Error, Expiry, Key, Now, OnFailure, Reply, Revision, Set, Transaction,
-    Ttl,
+    Check, Command, Condition, Delete, Entry, Error, Expiry, ExpiryCondition, Key, Modify, Now, OnFailure, Reply,
+    Revision, Rule, Set, Transaction, Ttl,
 };
 use minicbor::{Decode, Encode};
 
 use super::codec::{RpcResult, WireId};
 use super::cross_partition::Intent;
 use super::cross_partition::command::Runnable;
-use super::cross_partition::read_set::{content_type, to_value, to_version};
+use super::cross_partition::read_set::{content_type, to_value, to_versions};
 use super::records::subtransaction_key;
 use super::router::{Handler, Partitioned, Target};
 use super::rpc::{Kind, Repetition, Rpc, WirePrincipal};
@@ -56,9 +56,9 @@ pub(crate) struct SubtransactionResponse {
     written: Vec<Written>,
 }
 
-/// A buffered write: a set, or a delete if there is no value.
+/// A buffered write: a set, or a delete if there is no value. If the flag is set, only the expiry of a collection changes.
 #[derive(Clone, Debug, Encode, Decode)]
-pub(crate) struct Written(#[n(0)] WireKey, #[n(1)] Option<(Value, WireTtl)>);
+pub(crate) struct Written(#[n(0)] WireKey, #[n(1)] Option<(Value, WireTtl)>, #[n(2)] Option<bool>);
 
 /// The wire form of [`Ttl`]. A duration starts at the commit.
 #[derive(Clone, Copy, Debug, Encode, Decode)]
@@ -80,14 +80,18 @@ impl Written {
             Some(duration @ Expiry::Elapsed(_)) => (to_value(entry, now), WireTtl::For(now.left_ms(duration))),
             _ => (to_value(entry, now), WireTtl::AsSaid),
         });
-        Written(WireKey(key), put)
+        let is_expiry = put.as_ref().and_then(|(value, _)| value.kind.map(|_| true));
+        Written(WireKey(key), put, is_expiry)
     }
 
     fn of_command(command: Command<'static>) -> Written {
-        let Set { key, value, content_type, ttl, .. } = match command {
-            Command::Set(set) => set,
-            Command::Delete(delete) => return Written(WireKey(delete.key), None),
-            other => unreachable!("a transaction buffers only sets and deletes: {other:?}"),
+        let (Set { key, value, content_type, ttl, .. }, is_expiry) = match command {
+            Command::Set(set) => (set, None),
+            Command::Modify(Modify { key, rule: Rule::Expire { ttl, .. }, .. }) => {
+                (Set { ttl, ..Set::new(key, "") }, Some(true))
+            }
+            Command::Delete(delete) => return Written(WireKey(delete.key), None, None),
+            other => unreachable!("a transaction buffers only sets, expiries and deletes: {other:?}"),
         };
         let (lives, expiry) = match ttl {
             Ttl::Default => (WireTtl::AsConfigured, None),
@@ -97,11 +101,11 @@ impl Written {
             Ttl::None => (WireTtl::AsSaid, None),
         };
         let entry = Entry { value, collection: None, content_type, expiry, revision: Revision(0) };
-        Written(WireKey(key), Some((to_value(entry, Now::default()), lives)))
+        Written(WireKey(key), Some((to_value(entry, Now::default()), lives)), is_expiry)
     }
 
     fn into_command(self) -> Command<'static> {
-        let Written(WireKey(key), put) = self;
+        let Written(WireKey(key), put, is_expiry) = self;
         let Some((value, lives)) = put else { return Command::Delete(Delete::new(key)) };
         let ttl = match lives {
             WireTtl::AsConfigured => Ttl::Default,
@@ -109,6 +113,10 @@ impl Written {
             WireTtl::For(ms) => Ttl::Ms(ms),
             WireTtl::AsSaid => value.expires_at_ms.map_or(Ttl::None, Ttl::At),
         };
+        if is_expiry == Some(true) {
+            let rule = Rule::Expire { ttl, only: ExpiryCondition::Always };
+            return Command::Modify(Modify { key, rule, condition: Condition::Always });
+        }
         Command::Set(Set { content_type: content_type(&value), ttl, ..Set::new(key, value.bytes) })
     }
 }
@@ -198,20 +206,21 @@ impl SubtransactionRequest {
         let mut lease = storage.transactions.lease(subtransaction_key(self.id), &commands)?;
         let (engine, limits, order) = (storage.engine.clone(), storage.limits.clone(), self.order.clone());
         let running = blocking::run(move |_| {
-            let (mut worker, now, mut bytes) = (engine.worker(), engine.now(), 0);
+            let (mut worker, now) = (engine.worker(), engine.now());
             let mut found = ReadResult { now_ms: Some(now.wall_ms()), ..ReadResult::default() };
-            let mut needs =
-                if let SubtransactionOp::Read(want) = order { want.keys } else { Default::default() }.into_values();
-            for command in commands {
-                if let Reply::Got { mut entry, revision } = lease.execute(&engine, &mut worker, &command)? {
-                    let needs_value = needs.next() == Some(true);
-                    entry.iter_mut().filter(|_| !needs_value).for_each(|entry| entry.value.clear());
-                    bytes += entry.as_ref().map_or(0, |entry| entry.value.len());
-                    limits.check_batch_bytes(bytes)?;
-                    found.revision = revision.0;
-                    found.versions.push(entry.map(|entry| to_version(entry, now)));
-                }
-            }
+            let SubtransactionOp::Read(want) = order else {
+                commands.iter().try_for_each(|command| lease.execute(&engine, &mut worker, command).map(drop))?;
+                return Ok(found);
+            };
+            let read =
+                |key: &Key<'static>| match lease.execute(&engine, &mut worker, &Command::Peek { key: key.clone() })? {
+                    Reply::Got { entry, revision } => {
+                        found.revision = revision.0;
+                        Ok(entry)
+                    }
+                    other => unreachable!("a peek returns an entry: {other:?}"),
+                };
+            found.versions = to_versions(&want, read, &limits, now)?;
             Ok::<_, Error>(found)
         });
         Ok(SubtransactionResponse { found: running.await??, ..SubtransactionResponse::default() })

@@ -13,18 +13,26 @@ use crate::txn::overlay::{Overlay, PENDING};
 pub(super) const NOT_GIVEN: &str = "a script with keys in several partitions may use only its declared keys, in the \
      database where it starts; nothing was changed: pass each key in KEYS";
 
+/// Returns the error for a use of members, which never leave their partition.
+pub(super) fn members_not_given() -> Error {
+    let text = "CROSSSLOT a request that uses the members of a collection must have all its keys in one partition; nothing was \
+        changed. Give the keys the same hash tag, as in {user1}:a and {user1}:b";
+    Error::Invalid(text.into())
+}
+
 /// The keys and the time supplied to a cross-partition transaction.
 pub struct SuppliedKeys {
     /// The time used for expiry.
     pub now: Now,
-    /// The distinct keys that the transaction may use, with their current entries.
+    /// The distinct keys that the transaction may use, with their current entries. A collection has its type, but no members.
     pub keys: Vec<(Key<'static>, Option<Entry>)>,
 }
 
 /// The writes produced by a cross-partition transaction.
 pub struct WriteSet {
     /// The changed keys and their new entries, with `None` for a delete. A relative TTL is an
-    /// [`Expiry::Elapsed`](kvd_types::Expiry::Elapsed).
+    /// [`Expiry::Elapsed`](kvd_types::Expiry::Elapsed). A collection other than a paged string is the key's own, and only its
+    /// expiry has changed.
     pub writes: Vec<(Key<'static>, Option<Entry>)>,
     tally: Tally,
 }

@@ -5,6 +5,7 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kvd_atomic::cbor::WireKey;
 use kvd_atomic::{
     Applied, Change, Credit, KeyRequest, NotCommitted, ReadResult, ReadVersions, RecordUpdates, Rejection, Store,
@@ -14,7 +15,7 @@ use kvd_types::{Database, Effect, Error, Key, Reason, Revision};
 use kvd_wire::rest::reads::Reads;
 use tokio::time::timeout;
 
-use super::read_set::{content_type, to_version};
+use super::read_set::{content_type, kind, to_versions};
 use crate::blocking;
 use crate::context::Receipt;
 use crate::error::StoreError;
@@ -96,17 +97,14 @@ impl Store for ReplicaStore {
             // Read the time before the keys, so that no key found has expired at that time.
             let (revision, now) =
                 if is_held { (engine.last(), engine.now()) } else { (engine.revision(), engine.readers_now()) };
-            let (mut versions, mut bytes) = (Vec::with_capacity(want.keys.len()), 0);
-            for (WireKey(key), needs_value) in &want.keys {
-                let mut entry = engine.look(worker, key, is_held);
+            let read = |key: &Key<'_>| {
+                let entry = engine.look(worker, key, is_held);
                 if let Some(credit) = &mut credit {
-                    credit.value_lens.push(entry.as_ref().map(|entry| entry.value.len() as u64));
+                    credit.value_lens.push(entry.as_ref().map(|entry| entry.size() as u64));
                 }
-                entry.iter_mut().filter(|_| !needs_value).for_each(|entry| entry.value.clear());
-                bytes += entry.as_ref().map_or(0, |entry| entry.value.len());
-                limits.check_batch_bytes(bytes)?;
-                versions.push(entry.map(|entry| to_version(entry, now)));
-            }
+                Ok(entry)
+            };
+            let versions = to_versions(&want, read, &limits, now)?;
             Ok(ReadResult {
                 versions,
                 revision: revision.0,
@@ -145,6 +143,16 @@ impl Store for ReplicaStore {
         match change {
             None => {}
             Some(Change::Keys(keys)) => effects.extend(keys.iter().map(|(WireKey(key), value)| match value {
+                Some(value) if value.kind.is_some() => {
+                    let kind = kind(value).expect("the value has a type");
+                    Effect::Patch {
+                        key: key.clone(),
+                        kind,
+                        base: None,
+                        edits: Bytes::new(),
+                        expires_at_ms: value.expires_at_ms,
+                    }
+                }
                 Some(value) => Effect::Put {
                     key: key.clone(),
                     value: value.bytes.clone(),

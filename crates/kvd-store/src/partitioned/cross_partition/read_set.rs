@@ -3,13 +3,16 @@
 //!
 //! Each partition has its own clock. The transaction uses the earliest time, so no key that was read appears expired. A
 //! new TTL counts from the time of the key's own partition.
+//!
+//! The members of a collection stay in their partition. The transaction gets an empty collection of the same type in its place.
 
 use std::sync::Arc;
 
 use kvd_atomic::cbor::WireKey;
 use kvd_atomic::{Change, KeyRequest, PerPartition, ReadResult, Value, Version};
 use kvd_engine::{SuppliedKeys, WriteSet};
-use kvd_types::{ContentType, Entry, Expiry, Key, Now, Partitions, Revision};
+use kvd_types::collections::{Draft, Kind, MemoryAccount};
+use kvd_types::{ContentType, Entry, Error, Expiry, Key, Limits, Now, Partitions, Revision};
 use kvd_wire::rest::partitions::Revisions;
 
 use super::CrossResult;
@@ -43,25 +46,61 @@ impl RequestedKeys {
             // A script may declare a key that is too long to exist.
             let Ok(key) = Key::new(key) else { return };
             let request = self.parts.entry(self.partitions.of(key.as_bytes())).or_default();
+            request.accepts_collections = Some(true);
             *request.keys.entry(WireKey(key.in_database(database).into_owned())).or_default() |=
                 needs_value && needs_values;
         });
     }
 }
 
-/// Converts an entry for sending to another node, with its expiry as an absolute time based on `now`.
+/// Converts an entry for sending to another node, with its expiry as an absolute time based on `now`. A paged string
+/// becomes a plain string.
 pub(crate) fn to_value(entry: Entry, now: Now) -> Value {
+    let (bytes, kind) = match &entry.collection {
+        None => (entry.value, None),
+        Some(pages) if pages.kind() == Kind::PagedString => {
+            (pages.slices(0..pages.len()).collect::<Vec<_>>().concat().into(), None)
+        }
+        Some(collection) => (entry.value, Some(collection.kind() as u8)),
+    };
     Value {
-        bytes: entry.value,
+        bytes,
+        kind,
         content_type: entry.content_type.map(|text| text.as_str().to_owned()),
         expires_at_ms: entry.expiry.map(|expiry| now.wall_ms_at(expiry)),
     }
 }
 
-/// Converts an entry and its revision for sending to another node.
-pub(crate) fn to_version(entry: Entry, now: Now) -> Version {
-    let revision = entry.revision.0;
-    Version(to_value(entry, now), revision)
+/// Converts the entries of `want`'s keys for sending to another node. Fails if the needed values exceed the size limit.
+pub(crate) fn to_versions(
+    want: &KeyRequest,
+    mut read: impl FnMut(&Key<'static>) -> Result<Option<Entry>, Error>,
+    limits: &Limits,
+    now: Now,
+) -> Result<Vec<Option<Version>>, Error> {
+    let (mut versions, mut bytes) = (Vec::with_capacity(want.keys.len()), 0);
+    for (WireKey(key), needs_value) in &want.keys {
+        let Some(mut entry) = read(key)? else {
+            versions.push(None);
+            continue;
+        };
+        if entry.collection.as_ref().is_some_and(|collection| collection.kind() != Kind::PagedString) {
+            want.accepts_collections.ok_or(Error::CollectionsUnsupported)?;
+        } else if *needs_value {
+            bytes += entry.size();
+            limits.check_batch_bytes(bytes)?;
+        } else {
+            (entry.value, entry.collection) = Default::default();
+        }
+        let revision = entry.revision.0;
+        versions.push(Some(Version(to_value(entry, now), revision)));
+    }
+    Ok(versions)
+}
+
+/// Returns the type of a collection received from another node, or `None` for a string.
+pub(crate) fn kind(value: &Value) -> Option<Kind> {
+    value.kind.map(|number| Kind::from_number(number).expect("a type is used only once all nodes support it"))
 }
 
 /// Returns the content type of a value received from another node.
@@ -80,8 +119,8 @@ impl ReadSet {
             ahead_ms.insert(partition, found.now_ms.map_or(0, |own_ms| own_ms - now_ms));
             read.0.insert(partition, Revision(found.revision));
             let entry = |Version(value, revision)| Entry {
-                collection: None,
                 content_type: content_type(&value),
+                collection: kind(&value).map(|kind| Draft::new(kind, &MemoryAccount::default()).finish().0),
                 value: value.bytes,
                 expiry: value.expires_at_ms.map(Expiry::Wall),
                 revision: Revision(revision),
