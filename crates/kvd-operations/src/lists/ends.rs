@@ -116,7 +116,7 @@ fn pop_first(
     Ok(false)
 }
 
-/// Writes the reply for a timeout, and asks to run the command again when a key changes.
+/// Writes the reply of a pop that finds nothing, and asks to run the command again when a key changes.
 fn wait(answer: &mut Answer, timeout: Option<Duration>) {
     answer.push(Item::NullArray);
     answer.set_wait(Wait { timeout, ..Wait::default() });
@@ -182,9 +182,9 @@ fn move_element(
     let timeout = timeout_argument.map(timeout).transpose()?;
     let source = operands.get(0, Kind::List)?;
     let Some(element) = source.and_then(|list| list.elements(from.ranks(1, list.len()), from.inward()).next()) else {
-        match timeout {
-            Some(timeout) => wait(answer, timeout),
-            None => answer.push(Item::Null),
+        answer.push(Item::Null);
+        if let Some(timeout) = timeout {
+            answer.set_wait(Wait { timeout, ..Wait::default() });
         }
         return Ok(());
     };

@@ -5,8 +5,12 @@
 mod against_redis;
 mod families;
 mod generator;
+mod hashes;
+mod hyperloglogs;
+mod lists;
 mod reply;
 mod servers;
+mod sets;
 mod sorted_sets;
 mod store;
 mod streams;

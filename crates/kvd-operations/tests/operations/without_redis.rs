@@ -21,11 +21,7 @@ fn every_command_succeeds_and_fails_and_its_edits_replay() {
         }
         assert!(store.changes > 0, "the requests for {} change nothing", family.name);
     }
-    let names = TABLES
-        .iter()
-        .flat_map(|(_, table)| *table)
-        .map(|definition| definition.name)
-        .filter(|name| name.starts_with(['x', 'z']));
+    let names = TABLES.iter().flat_map(|(_, table)| *table).map(|definition| definition.name);
     let missing: Vec<_> =
         names.flat_map(|name| [(name, false), (name, true)]).filter(|result| !results.contains(result)).collect();
     assert_eq!(missing, [], "these commands never had this result, where true is an error");

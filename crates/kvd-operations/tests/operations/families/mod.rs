@@ -1,13 +1,29 @@
 //! Describes how to generate the requests of each family of commands, and how to compare their replies.
 
+mod hashes;
+mod hyperloglogs;
+mod lists;
+mod sets;
+mod sort;
 mod sorted_sets;
 mod streams;
+
+use std::collections::BTreeSet;
 
 use crate::generator::Random;
 use crate::reply::Reply;
 use crate::{Request, Target};
 
-pub(crate) const FAMILIES: &[Family] = &[sorted_sets::FAMILY, streams::FAMILY, streams::GROUPS];
+pub(crate) const FAMILIES: &[Family] = &[
+    hashes::FAMILY,
+    hyperloglogs::FAMILY,
+    lists::FAMILY,
+    sets::FAMILY,
+    sort::FAMILY,
+    sorted_sets::FAMILY,
+    streams::FAMILY,
+    streams::GROUPS,
+];
 
 pub(crate) struct Family {
     pub(crate) name: &'static str,
@@ -41,6 +57,39 @@ impl Exchange<'_> {
     pub(crate) fn normalize(&mut self, change: impl Fn(&mut Reply)) {
         change(&mut self.kvd.reply);
         change(&mut self.redis.reply);
+    }
+
+    /// Empties the strings of both replies, which leaves only their shapes to compare.
+    pub(crate) fn clear_strings(&mut self) {
+        self.normalize(|reply| {
+            reply.walk(&mut |reply| {
+                if let Reply::Bytes(text) | Reply::Double(text) = reply {
+                    text.clear();
+                }
+            });
+        });
+    }
+
+    /// Accepts that kvd sends no notification for a write that changes nothing, whereas Redis sends one.
+    pub(crate) fn accept_unchanged(&mut self) {
+        if self.kvd.events.is_empty() {
+            self.redis.events.clear();
+        }
+    }
+
+    /// Checks the random members of HRANDFIELD, SRANDMEMBER or ZRANDMEMBER with `lookup`, a command that reads one member.
+    pub(crate) fn check_sample(&mut self, lookup: &str) {
+        let (request, strings) = (self.request, self.kvd.reply.strings());
+        let members = strings.chunks(if request.len() == 4 { 2 } else { 1 });
+        if request.get(2).is_some_and(|count| !count.starts_with(b"-")) {
+            assert_eq!(members.clone().collect::<BTreeSet<_>>().len(), members.len(), "a member is repeated");
+        }
+        for member in members {
+            let mut found = self.kvd.target.call(&vec![lookup.into(), request[1].clone(), member[0].clone()]);
+            let exists = !matches!(found, Reply::Null | Reply::Integer(0));
+            assert!(exists && found.strings().starts_with(&member[1..]), "a random member is not in the collection");
+        }
+        self.clear_strings();
     }
 
     /// Continues HSCAN, SSCAN or ZSCAN to the end, and replaces each reply with the sorted members. A member has `width` items.

@@ -1,7 +1,5 @@
 //! Random requests for sorted sets.
 
-use std::collections::BTreeSet;
-
 use super::{Exchange, Family};
 use crate::generator::Random;
 use crate::reply::Reply;
@@ -92,7 +90,7 @@ fn reconcile(exchange: &mut Exchange<'_>) {
                 }
             });
         }
-        "ZRANDMEMBER" => check_sample(exchange),
+        "ZRANDMEMBER" => exchange.check_sample("ZSCORE"),
         _ => {}
     }
     // kvd stores negative zero as zero.
@@ -100,27 +98,6 @@ fn reconcile(exchange: &mut Exchange<'_>) {
         reply.walk(&mut |reply| match reply {
             Reply::Bytes(text) | Reply::Double(text) if text == b"-0" => *text = b"0".to_vec(),
             _ => {}
-        });
-    });
-}
-
-/// Checks that the random members exist, and leaves only the shape of the replies to compare.
-fn check_sample(exchange: &mut Exchange<'_>) {
-    let (request, strings) = (exchange.request, exchange.kvd.reply.strings());
-    let members = strings.chunks(if request.len() == 4 { 2 } else { 1 });
-    if request.get(2).is_some_and(|count| !count.starts_with(b"-")) {
-        assert_eq!(members.clone().collect::<BTreeSet<_>>().len(), members.len(), "a member is repeated");
-    }
-    for member in members {
-        let score =
-            exchange.kvd.target.call(&vec![b"ZSCORE".to_vec(), request[1].clone(), member[0].clone()]).strings();
-        assert!(!score.is_empty() && score.starts_with(&member[1..]), "a random member is not in the sorted set");
-    }
-    exchange.normalize(|reply| {
-        reply.walk(&mut |reply| {
-            if let Reply::Bytes(text) | Reply::Double(text) = reply {
-                text.clear();
-            }
         });
     });
 }
