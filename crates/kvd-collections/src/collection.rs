@@ -27,7 +27,6 @@ impl<'c> Pairs<'c, &'c [u8]> {
 }
 
 impl<V> Pairs<'_, V> {
-    #[inline]
     pub fn next_pair(&mut self) -> Option<(&[u8], V)> {
         let pair = self.cursor.next_parts()?;
         Some((self.cursor.key_from(&pair, self.skip), (self.decode)(&pair)))
@@ -131,7 +130,7 @@ impl Contents {
         let rank = |cursor: u64| u32::try_from(cursor).map_or(len, |hash| members.rank(&hash.to_be_bytes()));
         let start = rank(cursor);
         let last = members.range(start.saturating_add(count.max(1) - 1)..len, Direction::Forward).next_parts();
-        let next = last.map_or(u64::MAX, |last| u64::from(u32::from_be_bytes(keys::leading(&last))) + 1);
+        let next = last.map_or(u64::MAX, |last| (last.key_start() >> 32) + 1);
         let end = rank(next);
         (start..end, if end == len { 0 } else { next })
     }
@@ -158,7 +157,7 @@ impl Contents {
     pub fn fields_by_expiry(&self, ranks: Range<usize>) -> Pairs<'_, u64> {
         let trees = self.trees();
         let cursor = trees.index.range(ranks.start..ranks.end.min(trees.expiries.len()), Direction::Forward);
-        Pairs { cursor, skip: ORDER_BYTES, decode: |pair| u64::from_be_bytes(keys::leading(pair)) }
+        Pairs { cursor, skip: ORDER_BYTES, decode: Pair::key_start }
     }
 }
 
@@ -193,7 +192,7 @@ impl Contents {
                 decode: |pair| score_of(pair.value),
             }
         } else {
-            let decode = |pair: &Pair<'_>| keys::score_from_order(u64::from_be_bytes(keys::leading(pair)));
+            let decode = |pair: &Pair<'_>| keys::score_from_order(pair.key_start());
             Pairs { cursor: self.trees().index.range(ranks, direction), skip: ORDER_BYTES, decode }
         }
     }

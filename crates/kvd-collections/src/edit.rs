@@ -53,10 +53,13 @@ const SPARE_BYTES: usize = 24;
 
 impl Edit<'_> {
     /// Appends the edit: a byte with its code and section, and then its fields. Numbers and lengths are LEB128.
-    #[inline]
     pub fn encode(&self, to: &mut Vec<u8>) {
         let start = |to: &mut Vec<u8>, code: u8, string_bytes: usize| {
-            to.reserve(string_bytes + SPARE_BYTES);
+            if to.capacity() == 0 {
+                *to = Vec::with_capacity(string_bytes + SPARE_BYTES);
+            } else {
+                to.reserve(string_bytes + SPARE_BYTES);
+            }
             to.push(code);
         };
         match *self {
@@ -92,13 +95,13 @@ impl Edit<'_> {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn put_string(to: &mut Vec<u8>, string: &[u8]) {
     put_number(to, string.len());
     to.extend_from_slice(string);
 }
 
-#[inline]
+#[inline(always)]
 fn put_number(to: &mut Vec<u8>, mut number: usize) {
     while number >= 0x80 {
         to.push(number as u8 | 0x80);

@@ -35,12 +35,6 @@ fn with_joined<const N: usize, R>(head: [u8; N], name: &[u8], use_key: impl FnOn
     use_key(key)
 }
 
-/// Returns the number at the start of a key, which a tree stores in two parts.
-#[inline]
-pub(crate) fn leading<const N: usize>(pair: &kvd_tree::Pair<'_>) -> [u8; N] {
-    std::array::from_fn(|at| pair.head.get(at).copied().unwrap_or_else(|| pair.tail[at - pair.head.len()]))
-}
-
 /// Maps scores to integers with the same order.
 #[inline]
 pub(crate) fn score_order(score: f64) -> u64 {

@@ -3,7 +3,7 @@
 use std::iter;
 use std::ops::Range;
 
-use crate::{Contents, Damaged, Direction, keys};
+use crate::{Contents, Damaged, Direction};
 
 /// The size of a page. With its leaf's header, a page fills an allocation of 4 KiB.
 pub(crate) const PAGE_BYTES: usize = 4_032;
@@ -37,7 +37,7 @@ impl Contents {
     pub(crate) fn pages(&self, first: usize) -> impl Iterator<Item = (usize, &[u8])> {
         let mut cursor = self.trees().sequence.range(first..usize::MAX, Direction::Forward);
         iter::from_fn(move || cursor.next_parts())
-            .map(|pair| (u32::from_be_bytes(keys::leading(&pair)) as usize * PAGE_BYTES, pair.value))
+            .map(|pair| ((pair.key_start() >> 32) as usize * PAGE_BYTES, pair.value))
     }
 
     pub(crate) fn write(&mut self, mut offset: usize, mut bytes: &[u8]) -> Result<(), Damaged> {

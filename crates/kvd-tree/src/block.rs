@@ -9,6 +9,8 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
+use crate::branch::head_of;
+
 const OFFSET_BYTES: usize = 2;
 
 /// The numbers that are needed to read a [`Block`]. The block's owner stores them.
@@ -109,6 +111,12 @@ impl Pair<'_> {
         self.head.len() + self.tail.len()
     }
 
+    /// Returns the first 8 bytes of the key as a big-endian number, padded with zeros.
+    #[inline]
+    pub fn key_start(&self) -> u64 {
+        head_of(self.head) | head_of(self.tail).unbounded_shr(8 * self.head.len() as u32)
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.key_len() + self.value.len()
     }
@@ -160,7 +168,7 @@ impl<'b> Block<'b> {
         start..start + len
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn pair(&self, index: usize) -> Pair<'b> {
         let key = self.key_range(u16::from_le_bytes(self.offsets[index]).into());
         Pair { head: self.prefix, value: &self.pairs[key.end..self.offset(index + 1)], tail: &self.pairs[key] }
@@ -185,10 +193,19 @@ impl<'b> Block<'b> {
     #[inline]
     pub(crate) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let Some(key) = self.stored_key(key) else { return Err(if key < self.prefix { 0 } else { self.count() }) };
+        // Most keys differ in their first 4 bytes, which are compared without a call to `memcmp`.
+        let start = key.first_chunk().filter(|_| self.shape.width == 1).map(|start| u32::from_be_bytes(*start));
         let (mut low, mut high) = (0, self.count());
         while low < high {
             let middle = (low + high) / 2;
-            match compare(&self.pairs[self.key_range(self.offset(middle))], key) {
+            let offset = usize::from(u16::from_le_bytes(self.offsets[middle]));
+            let order = match (self.pairs.get(offset..offset + 5), start) {
+                (Some(&[4..=u8::MAX, a, b, c, d]), Some(start)) if u32::from_be_bytes([a, b, c, d]) != start => {
+                    u32::from_be_bytes([a, b, c, d]).cmp(&start)
+                }
+                _ => compare(&self.pairs[self.key_range(offset)], key),
+            };
+            match order {
                 Ordering::Less => low = middle + 1,
                 Ordering::Equal => return Ok(middle),
                 Ordering::Greater => high = middle,
@@ -230,13 +247,9 @@ impl<'b> Block<'b> {
     }
 }
 
-/// Compares two keys. Most keys differ in their first 4 bytes, which saves a call to `memcmp`.
 #[inline]
 fn compare(one: &[u8], other: &[u8]) -> Ordering {
-    match (one.first_chunk(), other.first_chunk()) {
-        (Some(one), Some(other)) if one != other => u32::from_be_bytes(*one).cmp(&u32::from_be_bytes(*other)),
-        _ => one.cmp(other),
-    }
+    one.first().cmp(&other.first()).then_with(|| one.cmp(other))
 }
 
 /// A changed copy of a block that has not been written yet.

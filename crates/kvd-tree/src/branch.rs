@@ -6,6 +6,7 @@ use triomphe::Arc;
 
 use crate::block::append;
 use crate::buffer::Buffer;
+use crate::leaf::Leaf;
 use crate::memory::Meter;
 use crate::node::{Node, Sibling, Totals};
 
@@ -26,7 +27,14 @@ pub(crate) struct Branch {
     pair_bytes: usize,
     /// For each child, the number of pairs in it and the children before it. Unused slots repeat the total.
     ends: [usize; CHILDREN_MAX],
-    children: [Node; CHILDREN_MAX],
+    pub(crate) children: Children,
+}
+
+/// All children have the same height, so their type is stored once. Unused slots are `None`.
+#[derive(Clone)]
+pub(crate) enum Children {
+    Leaves([Option<Leaf>; CHILDREN_MAX]),
+    Branches([Option<Arc<Branch>>; CHILDREN_MAX]),
 }
 
 impl Branch {
@@ -35,7 +43,11 @@ impl Branch {
         let meter = Meter::new(size_of::<usize>() + size_of::<Branch>());
         let separators = Separators::new(&siblings[1..]);
         let bytes = meter.bytes() + separators.as_ref().map_or(0, |separators| separators.0.header().bytes());
-        let (count, children) = (siblings.len() as u8, Default::default());
+        let count = siblings.len() as u8;
+        let children = match siblings[0].node {
+            Node::Leaf(_) => Children::Leaves(Default::default()),
+            _ => Children::Branches(Default::default()),
+        };
         let mut branch = Branch { _meter: meter, count, separators, bytes, pair_bytes: 0, ends: [0; _], children };
         let mut len = 0;
         for at in 0..CHILDREN_MAX {
@@ -44,7 +56,7 @@ impl Branch {
                 len += totals.len;
                 branch.bytes += totals.bytes;
                 branch.pair_bytes += totals.pair_bytes;
-                branch.children[at] = mem::take(&mut sibling.node);
+                branch.set(at, mem::take(&mut sibling.node));
             }
             branch.ends[at] = len;
         }
@@ -63,7 +75,10 @@ impl Branch {
     #[inline(never)]
     fn copy(&self) -> Arc<Branch> {
         // Atomic increments wait for their cache misses one after another. Reading the counts first overlaps the misses.
-        hint::black_box(self.children().iter().filter(|child| child.is_shared()).count());
+        hint::black_box(match &self.children {
+            Children::Leaves(leaves) => leaves.iter().flatten().map(Leaf::reference_count).sum::<usize>(),
+            Children::Branches(branches) => branches.iter().flatten().map(Arc::strong_count).sum(),
+        });
         Arc::new(self.clone())
     }
 
@@ -71,23 +86,73 @@ impl Branch {
     pub(crate) fn take_siblings(&mut self) -> Vec<Sibling> {
         let count = usize::from(self.count);
         let mut siblings = Vec::with_capacity(count + 1);
-        for (at, child) in self.children[..count].iter_mut().enumerate() {
+        for at in 0..count {
             let separators = self.separators.as_ref().filter(|_| at > 0);
             let bound = separators.map(|separators| separators.get(count - 1, at - 1).to_vec()).unwrap_or_default();
-            siblings.push(Sibling { bound, node: mem::take(child) });
+            siblings.push(Sibling { bound, node: self.take(at) });
         }
         siblings
     }
 
+    /// Returns the number of children.
     #[inline]
-    pub(crate) fn children(&self) -> &[Node] {
-        &self.children[..self.count.into()]
+    pub(crate) fn count(&self) -> usize {
+        self.count.into()
     }
 
-    /// Returns the children for editing. The caller must then call [`resize`](Branch::resize) or replace the branch.
+    /// Takes a child for editing. The caller must then call [`set`](Branch::set) and [`resize`](Branch::resize), or replace the
+    /// branch.
     #[inline]
-    pub(crate) fn children_mut(&mut self) -> &mut [Node] {
-        &mut self.children[..self.count.into()]
+    pub(crate) fn take(&mut self, at: usize) -> Node {
+        match &mut self.children {
+            Children::Leaves(leaves) => leaves[at].take().map_or(Node::Empty, Node::Leaf),
+            Children::Branches(branches) => branches[at].take().map_or(Node::Empty, Node::Branch),
+        }
+    }
+
+    /// Puts a child into an empty slot.
+    #[inline(always)]
+    pub(crate) fn set(&mut self, at: usize, child: Node) {
+        match (&mut self.children, child) {
+            (_, Node::Empty) => {}
+            (Children::Leaves(leaves), Node::Leaf(leaf)) => leaves[at] = Some(leaf),
+            (Children::Branches(branches), Node::Branch(branch)) => branches[at] = Some(branch),
+            _ => unreachable!("siblings have the same height"),
+        }
+    }
+
+    /// Returns whether a branch is at most a quarter full.
+    #[inline]
+    pub(crate) fn is_small(&self) -> bool {
+        self.count() <= CHILDREN_MAX / 4
+    }
+
+    /// Returns whether a child is empty, or is small and can be merged with a neighbour.
+    #[inline]
+    pub(crate) fn should_merge(&self, at: usize) -> bool {
+        match &self.children {
+            Children::Branches(branches) => {
+                branches[at].as_ref().is_none_or(|child| child.is_small() && self.count > 1)
+            }
+            Children::Leaves(leaves) => leaves[at].as_ref().is_none_or(|leaf| {
+                let joins =
+                    |at: usize| leaves.get(at).and_then(Option::as_ref).is_some_and(|other| leaf.should_join(other));
+                leaf.is_small() && (joins(at.wrapping_sub(1)) || joins(at + 1))
+            }),
+        }
+    }
+
+    /// Returns the leaf that `choose` leads to, by selecting a child of each branch.
+    #[inline(always)]
+    pub(crate) fn descend(&self, mut choose: impl FnMut(&Branch) -> usize) -> Option<&Leaf> {
+        let mut branch = self;
+        loop {
+            let at = choose(branch) % CHILDREN_MAX;
+            match &branch.children {
+                Children::Leaves(leaves) => return leaves[at].as_ref(),
+                Children::Branches(branches) => branch = branches[at].as_ref()?,
+            }
+        }
     }
 
     #[inline]
@@ -123,17 +188,8 @@ impl Branch {
         let Some(separators) = &self.separators else { return 0 };
         let count = usize::from(self.count) - 1;
         let heads = &separators.0.bytes().as_chunks::<WORD>().0[..count];
-        let (mut low, mut high) = (0, count);
-        while low < high {
-            let middle = (low + high) / 2;
-            let own = u64::from_ne_bytes(heads[middle]);
-            if own < head || own == head && separators.get(count, middle) <= key {
-                low = middle + 1;
-            } else {
-                high = middle;
-            }
-        }
-        low
+        let at = heads.partition_point(|own| u64::from_ne_bytes(*own) < head);
+        if heads.get(at) == Some(&head.to_ne_bytes()) { separators.count_up_to(count, at, key) } else { at }
     }
 }
 
@@ -163,6 +219,17 @@ impl Separators {
             }
             siblings.iter().for_each(|sibling| append(&mut to, &sibling.bound));
         })))
+    }
+
+    /// Returns how many of `count` separators are not greater than `key`, given that the first `low` are less.
+    #[inline(never)]
+    fn count_up_to(&self, count: usize, mut low: usize, key: &[u8]) -> usize {
+        let mut high = count;
+        while low < high {
+            let middle = low.midpoint(high);
+            if self.get(count, middle) <= key { low = middle + 1 } else { high = middle }
+        }
+        low
     }
 
     /// Returns one of `count` separators.

@@ -47,8 +47,13 @@ impl<H> Buffer<H> {
     }
 
     #[inline]
+    pub(crate) fn reference_count(&self) -> usize {
+        ThinArc::strong_count(&self.0)
+    }
+
+    #[inline]
     pub fn is_shared(&self) -> bool {
-        ThinArc::strong_count(&self.0) > 1
+        self.reference_count() > 1
     }
 
     /// Changes the header in place. Panics if the buffer is shared.

@@ -38,7 +38,7 @@ impl<'t> Cursor<'t> {
     }
 
     /// Returns the next pair without joining the parts of its key.
-    #[inline]
+    #[inline(always)]
     pub fn next_parts(&mut self) -> Option<Pair<'t>> {
         let rank = if self.direction == Direction::Forward { self.ranks.next() } else { self.ranks.next_back() }?;
         if rank.wrapping_sub(self.start) >= self.block.count() {
@@ -48,6 +48,7 @@ impl<'t> Cursor<'t> {
     }
 
     /// Moves to the leaf that contains `rank`.
+    #[inline(never)]
     fn load(&mut self, rank: usize) {
         let mut within = rank;
         for tree in self.trees {
@@ -68,18 +69,19 @@ impl<'t> Cursor<'t> {
     }
 
     /// Returns the key of `pair` without its first `skip` bytes. The key is copied only if the rest is stored in two parts.
-    #[inline]
+    #[inline(always)]
     pub fn key_from(&mut self, pair: &Pair<'t>, skip: usize) -> &[u8] {
         if pair.head.len() <= skip {
             return &pair.tail[skip - pair.head.len()..];
         }
-        if pair.tail.is_empty() {
-            return &pair.head[skip..];
-        }
+        if pair.tail.is_empty() { &pair.head[skip..] } else { self.join(&pair.head[skip..], pair.tail) }
+    }
+
+    fn join(&mut self, head: &[u8], tail: &[u8]) -> &[u8] {
         self.key.clear();
-        self.key.reserve(pair.head.len() + pair.tail.len());
-        self.key.extend_from_slice(&pair.head[skip..]);
-        self.key.extend_from_slice(pair.tail);
+        self.key.reserve(head.len() + tail.len());
+        self.key.extend_from_slice(head);
+        self.key.extend_from_slice(tail);
         &self.key
     }
 }

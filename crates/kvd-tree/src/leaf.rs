@@ -1,7 +1,7 @@
 //! A leaf: a sorted [`Block`] in one allocation of at most 1 KiB. A pair that exceeds this size has a leaf of its own.
 
-use std::mem;
 use std::ops::Range;
+use std::{hint, mem};
 
 use crate::block::{Block, Pair, Shape};
 use crate::buffer::Buffer;
@@ -70,6 +70,20 @@ impl Leaf {
     #[inline]
     pub(crate) fn block_bytes(&self) -> usize {
         self.0.bytes().len()
+    }
+
+    #[inline]
+    pub(crate) fn reference_count(&self) -> usize {
+        self.0.reference_count()
+    }
+
+    /// Reads one byte of each cache line. A binary search in a cold leaf would wait for one cache miss after another, while
+    /// these misses overlap.
+    #[inline]
+    pub(crate) fn prefetch(&self) {
+        if self.len() > 1 {
+            hint::black_box(self.0.bytes().as_chunks::<64>().0.iter().fold(0, |bits, line| bits | line[63]));
+        }
     }
 
     #[inline]

@@ -41,6 +41,7 @@ pub use deque::Deque;
 pub use memory::{Disposal, measure};
 
 use branch::Branch;
+use leaf::Leaf;
 use node::{Node, Sibling};
 
 /// A change to one key: its new value, or `None` to remove it.
@@ -48,6 +49,9 @@ pub type Edit<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// A limit on the number of branches above a leaf. Each level needs several times as many pairs as the level below.
 const HEIGHT_MAX: usize = 32;
+
+/// The size above which most leaves of a tree are unlikely to be in a core's cache.
+const CACHED_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum End {
@@ -159,25 +163,32 @@ impl Tree {
     /// Returns the leaf whose range contains `key`, and reports the child that it chooses at each branch.
     #[inline]
     fn descend_to_key(&self, key: &[u8], mut visit: impl FnMut(&Branch, usize)) -> Option<Block<'_>> {
-        let (mut node, head) = (&self.root, branch::head_of(key));
-        while let Node::Branch(branch) = node {
+        let Node::Branch(root) = &self.root else { return self.root.as_leaf().map(Leaf::block) };
+        let head = branch::head_of(key);
+        let leaf = root.descend(|branch| {
             let child = branch.child_for(key, head);
             visit(branch, child);
-            node = &branch.children()[child];
+            child
+        })?;
+        if root.totals().bytes > CACHED_BYTES_MAX {
+            leaf.prefetch();
         }
-        node.as_leaf().map(|leaf| leaf.block())
+        Some(leaf.block())
     }
 
     /// Returns the leaf that contains `rank` and the index in it, and reports the child that it chooses at each branch.
     #[inline]
     fn descend_to_rank(&self, mut rank: usize, mut visit: impl FnMut(usize)) -> (Block<'_>, usize) {
-        let mut node = &self.root;
-        while let Node::Branch(branch) = node {
-            let child = branch.child_at(rank);
-            visit(child);
-            (node, rank) = (&branch.children()[child], rank - branch.start(child));
-        }
-        (node.as_leaf().map(|leaf| leaf.block()).unwrap_or_default(), rank)
+        let leaf = match &self.root {
+            Node::Branch(root) => root.descend(|branch| {
+                let child = branch.child_at(rank);
+                visit(child);
+                rank -= branch.start(child);
+                child
+            }),
+            root => root.as_leaf(),
+        };
+        (leaf.map(Leaf::block).unwrap_or_default(), rank)
     }
 
     /// Returns the position before the pair at `rank`.
@@ -285,7 +296,12 @@ impl Tree {
     /// Replaces `count` pairs of one leaf with at most one pair.
     fn splice(&mut self, position: &Position, count: usize, pair: Option<(&[u8], &[u8])>, end: Option<End>) {
         let range = position.index..position.index + count;
-        let following = self.root.edit(&position.path, end, &mut |leaf, end| leaf.splice(range.clone(), pair, end));
+        let following = match self.root {
+            Node::Branch(_) => {
+                self.root.edit(&position.path, end, &mut |leaf, end| leaf.splice(range.clone(), pair, end))
+            }
+            _ => self.root.splice(range, pair, end),
+        };
         self.fix_root(following, end);
     }
 
@@ -319,16 +335,23 @@ impl Tree {
     }
 
     /// Adds levels above a root that has been split, and removes those that have only one child.
-    #[inline]
-    fn fix_root(&mut self, mut following: Vec<Sibling>, end: Option<End>) {
+    #[inline(always)]
+    fn fix_root(&mut self, following: Vec<Sibling>, end: Option<End>) {
+        if !following.is_empty() || matches!(&self.root, Node::Branch(root) if root.count() == 1) {
+            self.change_height(following, end);
+        }
+    }
+
+    #[cold]
+    fn change_height(&mut self, mut following: Vec<Sibling>, end: Option<End>) {
         while !following.is_empty() {
             following.insert(0, Sibling { bound: Vec::new(), node: mem::take(&mut self.root) });
             following = self.root.replace(following, end);
         }
-        while let Node::Branch(root) = &self.root
-            && let [only] = root.children()
+        while let Node::Branch(root) = &mut self.root
+            && root.count() == 1
         {
-            self.root = only.clone();
+            self.root = Branch::make_mut(root).take(0);
         }
     }
 }

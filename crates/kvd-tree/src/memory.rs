@@ -9,7 +9,8 @@ use std::mem;
 use triomphe::{Arc, UniqueArc};
 
 use crate::Tree;
-use crate::branch::Branch;
+use crate::branch::{Branch, Children};
+use crate::leaf::Leaf;
 use crate::node::Node;
 
 thread_local! {
@@ -91,38 +92,55 @@ impl Disposal {
     pub(crate) fn release_node(&mut self, node: &mut Node) {
         match mem::take(node) {
             Node::Empty => {}
-            Node::Leaf(leaf) => {
-                if !leaf.is_shared() {
-                    self.nodes_left = self.nodes_left.saturating_sub(1);
-                }
-            }
-            Node::Branch(branch) => {
-                if let Some(branch) = Arc::into_unique(branch) {
-                    self.release_branch(branch);
-                }
-            }
+            Node::Leaf(leaf) => self.release_leaf(leaf),
+            Node::Branch(branch) => self.release_branch(branch),
+        }
+    }
+
+    #[inline]
+    fn release_leaf(&mut self, leaf: Leaf) {
+        if !leaf.is_shared() {
+            self.nodes_left = self.nodes_left.saturating_sub(1);
+        }
+    }
+
+    #[inline]
+    fn release_branch(&mut self, branch: Arc<Branch>) {
+        if let Some(branch) = Arc::into_unique(branch) {
+            self.free_branch(branch);
         }
     }
 
     #[inline(never)]
-    fn release_branch(&mut self, mut branch: UniqueArc<Branch>) {
+    fn free_branch(&mut self, mut branch: UniqueArc<Branch>) {
         if self.is_exhausted() {
             return self.remaining.push(Tree { root: Node::Branch(branch.shareable()) });
         }
         self.nodes_left -= 1;
-        branch.children_mut().iter_mut().for_each(|child| self.release_node(child));
+        match &mut branch.children {
+            Children::Leaves(leaves) => {
+                leaves.iter_mut().map_while(Option::take).for_each(|leaf| self.release_leaf(leaf))
+            }
+            Children::Branches(branches) => {
+                branches.iter_mut().map_while(Option::take).for_each(|child| self.release_branch(child));
+            }
+        }
     }
 }
 
 impl Tree {
     /// Estimates the bytes that dropping the tree would free. It samples one path to see how many nodes are shared.
     pub fn unshared_bytes_estimate(&self) -> usize {
-        let (mut bytes, mut node) = (self.bytes(), &self.root);
-        while let Node::Branch(branch) = node {
-            let mut unshared = branch.children().iter().filter(|child| !child.is_shared());
-            let Some(first) = unshared.next() else { return 0 };
-            bytes = bytes * (1 + unshared.count()) / branch.children().len();
-            node = first;
+        let mut bytes = self.bytes();
+        if let Node::Branch(root) = &self.root {
+            root.descend(|branch| {
+                let is_unshared = |at: &usize| match &branch.children {
+                    Children::Leaves(leaves) => leaves[*at].as_ref().is_some_and(|leaf| !leaf.is_shared()),
+                    Children::Branches(branches) => branches[*at].as_ref().is_some_and(|child| child.is_unique()),
+                };
+                bytes = bytes * (0..branch.count()).filter(is_unshared).count() / branch.count();
+                (0..branch.count()).find(is_unshared).unwrap_or(0)
+            });
         }
         bytes
     }

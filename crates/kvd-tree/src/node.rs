@@ -56,15 +56,6 @@ impl Node {
         if let Node::Leaf(leaf) = self { Some(leaf) } else { None }
     }
 
-    #[inline]
-    pub(crate) fn is_shared(&self) -> bool {
-        match self {
-            Node::Empty => false,
-            Node::Leaf(leaf) => leaf.is_shared(),
-            Node::Branch(branch) => !branch.is_unique(),
-        }
-    }
-
     /// Replaces the pairs of a leaf in `range` with at most one pair. Returns the leaf's new siblings.
     #[inline]
     pub(crate) fn splice(
@@ -93,16 +84,24 @@ impl Node {
     pub(crate) fn edit(&mut self, path: &[u8], end: Option<End>, edit: &mut LeafEdit<'_>) -> Vec<Sibling> {
         let Node::Branch(branch) = self else { return edit(self, end) };
         let (branch, at) = (Branch::make_mut(branch), usize::from(path[0]));
-        let children = branch.children_mut();
-        let end = end.filter(|end| at == if *end == End::Front { 0 } else { children.len() - 1 });
-        let before = children[at].totals();
-        let following = children[at].edit(&path[1..], end, edit);
-        let after = children[at].totals();
-        if following.is_empty() && (after.bytes >= before.bytes || !should_merge(children, at)) {
+        let end = end.filter(|end| at == if *end == End::Front { 0 } else { branch.count() - 1 });
+        let mut child = branch.take(at);
+        let before = child.totals();
+        let following = child.edit(&path[1..], end, edit);
+        let after = child.totals();
+        branch.set(at, child);
+        if following.is_empty() && (after.bytes >= before.bytes || !branch.should_merge(at)) {
             branch.resize(at, before, after);
             return following;
         }
-        let mut siblings = branch.take_siblings();
+        self.restructure(at, following, end)
+    }
+
+    /// Rebuilds a branch whose child at `at` has got new siblings or should be merged. Returns the branch's new siblings.
+    #[cold]
+    fn restructure(&mut self, at: usize, following: Vec<Sibling>, end: Option<End>) -> Vec<Sibling> {
+        let Node::Branch(branch) = self else { unreachable!("only a branch has children") };
+        let mut siblings = Branch::make_mut(branch).take_siblings();
         siblings.splice(at + 1..at + 1, following);
         self.replace(siblings, end)
     }
@@ -138,10 +137,12 @@ impl Node {
             let at = branch.child_for(key, head_of(key));
             let own;
             (own, edits) = edits.split_at(edits.partition_point(|(key, _)| branch.child_for(key, head_of(key)) == at));
-            let before = branch.children()[at].totals();
-            let following = branch.children_mut()[at].apply(own);
-            branch.resize(at, before, branch.children()[at].totals());
-            must_rebuild |= !following.is_empty() || should_merge(branch.children(), at);
+            let mut child = branch.take(at);
+            let before = child.totals();
+            let following = child.apply(own);
+            branch.resize(at, before, child.totals());
+            branch.set(at, child);
+            must_rebuild |= !following.is_empty() || branch.should_merge(at);
             if !following.is_empty() {
                 splits.push((at, following));
             }
@@ -177,25 +178,6 @@ pub(crate) fn siblings_after(first: &Leaf, following: Vec<Leaf>) -> Vec<Sibling>
     siblings
 }
 
-#[inline]
-fn is_small(branch: &Branch) -> bool {
-    branch.children().len() <= CHILDREN_MAX / 4
-}
-
-/// Returns whether a child is empty, or is small and can be merged with a neighbour.
-#[inline]
-fn should_merge(children: &[Node], at: usize) -> bool {
-    match &children[at] {
-        Node::Empty => true,
-        Node::Branch(branch) => is_small(branch) && children.len() > 1,
-        Node::Leaf(leaf) => {
-            let joins =
-                |at: usize| children.get(at).and_then(Node::as_leaf).is_some_and(|other| leaf.should_join(other));
-            leaf.is_small() && (joins(at.wrapping_sub(1)) || joins(at + 1))
-        }
-    }
-}
-
 /// Appends a sibling unless it is empty, and merges it with the previous one if either is small. A small branch is left
 /// alone while the tree grows at an `end`, because it is about to fill up.
 fn push_merging(siblings: &mut Vec<Sibling>, mut next: Sibling, end: Option<End>) {
@@ -205,7 +187,7 @@ fn push_merging(siblings: &mut Vec<Sibling>, mut next: Sibling, end: Option<End>
             Some(joined) => *left = joined,
             None => siblings.push(next),
         },
-        (Some(Node::Branch(left)), Node::Branch(right)) if end.is_none() && (is_small(left) || is_small(right)) => {
+        (Some(Node::Branch(left)), Node::Branch(right)) if end.is_none() && (left.is_small() || right.is_small()) => {
             let mut children = Branch::make_mut(left).take_siblings();
             let first_right = children.len();
             children.extend(Branch::make_mut(right).take_siblings());

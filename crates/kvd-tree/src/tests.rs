@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use fastrand::Rng;
 
-use crate::branch::CHILDREN_MAX;
+use crate::branch::{Branch, CHILDREN_MAX};
 use crate::leaf::{BLOCK_BYTES_MAX, PAIRS_MAX};
 use crate::node::Node;
 use crate::{Cursor, Deque, Direction, Disposal, Edit, Tree, measure, prefix_end};
@@ -31,7 +31,8 @@ fn checked_height(node: &Node) -> usize {
             0
         }
         Node::Branch(branch) => {
-            let children = branch.children();
+            let mut copy = Branch::clone(branch);
+            let children: Vec<Node> = (0..branch.count()).map(|at| copy.take(at)).collect();
             assert!((1..=CHILDREN_MAX).contains(&children.len()));
             for (at, child) in children.iter().enumerate() {
                 assert!(child.totals().len > 0 && branch.start(at) + child.totals().len == branch.start(at + 1));
