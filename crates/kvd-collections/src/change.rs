@@ -113,8 +113,8 @@ impl Contents {
         })
     }
 
-    /// Puts a member of a packed sorted set at the rank of its score. `index` is its present rank. Returns `false` if a new member
-    /// does not fit.
+    /// Puts a member of a packed sorted set at the rank of its score. `index` is its present rank. Returns `false` if a new
+    /// member does not fit.
     fn move_packed(&mut self, index: Option<usize>, name: &[u8], score: f64) -> bool {
         let rank = self.rank_by_score(score, name);
         let range = match index {

@@ -9,8 +9,6 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use crate::branch::head_of;
-
 const OFFSET_BYTES: usize = 2;
 
 /// The numbers that are needed to read a [`Block`]. The block's owner stores them.
@@ -288,5 +286,14 @@ impl Splice<'_> {
             append(to, value);
         }
         append(to, &block.pairs[self.removed.end..]);
+    }
+}
+
+/// Returns the first 8 bytes of a key, padded with zeros. Keys with different heads compare as their heads do.
+#[inline]
+pub(crate) fn head_of(key: &[u8]) -> u64 {
+    match key.first_chunk() {
+        Some(head) => u64::from_be_bytes(*head),
+        None => key.iter().rev().fold(0, |head, byte| head >> 8 | u64::from(*byte) << 56),
     }
 }

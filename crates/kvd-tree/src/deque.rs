@@ -1,7 +1,9 @@
 //! A tree whose first and last leaves are stored beside it, so that most edits at its ends copy one leaf and no path.
 
+use std::mem;
 use std::ops::Range;
 
+use crate::node::Node;
 use crate::{Cursor, Direction, Disposal, End, Position, Tree};
 
 const FRONT: usize = 0;
@@ -65,16 +67,25 @@ impl Deque {
         if old == Some(value) {
             return false;
         }
-        self.parts[part].put_at(&position, key, value);
-        self.spill(part);
+        self.put_at(part, &position, key, value);
         true
     }
 
     /// Overwrites a part of a value, which is first padded with zeros up to `offset`. A missing value counts as empty.
     pub fn write(&mut self, key: &[u8], offset: usize, bytes: &[u8]) {
-        let (part, (position, _)) = self.locate(key);
-        self.parts[part].write_at(&position, key, offset, bytes);
-        self.spill(part);
+        let (part, (position, old)) = self.locate(key);
+        if position.is_occupied && position.leaf_len == 1 {
+            // This copies a large value once instead of twice.
+            return self.parts[part].edit_leaf(&position.path, None, &mut |node, _| {
+                let Node::Leaf(leaf) = node else { unreachable!("an occupied position is in a leaf") };
+                leaf.write_to_only_value(offset, bytes);
+                Vec::new()
+            });
+        }
+        let mut value = old.unwrap_or_default().to_vec();
+        value.resize(value.len().max(offset + bytes.len()), 0);
+        value[offset..][..bytes.len()].copy_from_slice(bytes);
+        self.put_at(part, &position, key, &value);
     }
 
     /// Returns the part that has `key` or should get it, and the key's position and value in that part.
@@ -106,11 +117,13 @@ impl Deque {
             _ if rank <= body_start => (FRONT, 0),
             _ => (BODY, body_start),
         };
-        self.parts[part].insert(rank - start, value);
-        self.spill(part);
+        let position = self.parts[part].position_at(rank - start);
+        assert!(position.index <= position.leaf_len, "the rank is past the end");
+        self.put_at(part, &position, &[], value);
     }
 
-    /// Removes a range of ranks in logarithmic time, and gives the removed subtrees to `disposal`. Ranks past the end are ignored.
+    /// Removes a range of ranks in logarithmic time, and gives the removed subtrees to `disposal`.
+    /// Ranks past the end are ignored.
     pub fn cut(&mut self, ranks: Range<usize>, disposal: &mut Disposal) {
         let len = self.len();
         let [front, body, back] = &mut self.parts;
@@ -136,13 +149,20 @@ impl Deque {
         self.parts.iter_mut().for_each(|part| disposal.release(part));
     }
 
-    /// Moves the inner leaves of an outer part that has been split to the body.
-    #[inline]
-    fn spill(&mut self, part: usize) {
-        while part != BODY && self.parts[part].has_branches() {
-            let (inner, outer) = if part == FRONT { (End::Back, End::Front) } else { (End::Front, End::Back) };
-            let leaf = self.parts[part].pop_leaf(inner);
-            self.parts[BODY].push_leaf(outer, leaf);
+    /// Puts a pair into one part. If that splits an outer part, its inner leaves move to the body.
+    fn put_at(&mut self, part: usize, position: &Position, key: &[u8], value: &[u8]) {
+        if part == BODY {
+            return self.parts[BODY].put_at(position, key, value);
+        }
+        let following = self.parts[part].root.splice(position.replaced(), Some((key, value)), position.end());
+        if following.is_empty() {
+            return;
+        }
+        let ([_, body, back], leaves) = (&mut self.parts, following.into_iter().map(|sibling| sibling.node));
+        if part == FRONT {
+            leaves.rev().for_each(|leaf| body.push_leaf(End::Front, leaf));
+        } else {
+            leaves.for_each(|leaf| body.push_leaf(End::Back, mem::replace(&mut back.root, leaf)));
         }
     }
 }

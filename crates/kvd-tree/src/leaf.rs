@@ -5,7 +5,7 @@ use std::{hint, mem};
 
 use crate::block::{Block, Pair, Shape};
 use crate::buffer::Buffer;
-use crate::memory::Meter;
+use crate::meter::Meter;
 use crate::{Edit, End};
 
 /// The maximum size of a block with several pairs. It bounds the bytes that an edit copies.

@@ -15,19 +15,21 @@
 //! the shared nodes on its path, so a reader can keep a clone for as long as it likes without blocking a writer.
 //!
 //! **Counted.** Each branch knows the number of pairs below each child. The rank of a key, the pair at a rank and the size
-//! of any range are found in logarithmic time. A tree whose keys are all empty is a sequence, which is addressed by rank only.
+//! of any range are found in logarithmic time. A [`Deque`] can also hold a sequence of values without keys.
 //!
 //! **Compact.** A leaf is one allocation of at most 1 KiB, and stores the common prefix of its keys once. A larger pair has
 //! a leaf of its own, which edits of other pairs do not copy.
 
 mod block;
-mod branch;
 mod buffer;
+mod change;
 mod cursor;
 mod deque;
+mod disposal;
 mod leaf;
-mod memory;
+mod meter;
 mod node;
+mod separators;
 #[cfg(test)]
 mod tests;
 
@@ -38,11 +40,12 @@ pub use block::{Block, Pair, Shape, Splice};
 pub use buffer::Buffer;
 pub use cursor::{Cursor, Direction};
 pub use deque::Deque;
-pub use memory::{Disposal, measure};
+pub use disposal::Disposal;
+pub use meter::measure;
 
-use branch::Branch;
+use change::LeafEdit;
 use leaf::Leaf;
-use node::{Node, Sibling};
+use node::{Branch, Node, Sibling};
 
 /// A change to one key: its new value, or `None` to remove it.
 pub type Edit<'a> = (&'a [u8], Option<&'a [u8]>);
@@ -76,6 +79,22 @@ impl Position {
     fn push(&mut self, child: usize) {
         self.path[self.height] = child as u8;
         self.height += 1;
+    }
+
+    /// Returns the indexes of the pairs that a put replaces.
+    #[inline]
+    fn replaced(&self) -> Range<usize> {
+        self.index..self.index + usize::from(self.is_occupied)
+    }
+
+    /// Returns the end of the leaf that a put extends.
+    #[inline]
+    fn end(&self) -> Option<End> {
+        match self.index {
+            _ if self.is_occupied => None,
+            0 => Some(End::Front),
+            index => (index == self.leaf_len).then_some(End::Back),
+        }
     }
 
     /// Returns whether the position is before all pairs of its leaf.
@@ -156,15 +175,11 @@ impl Tree {
         Cursor::new(slice::from_ref(self), ranks, direction)
     }
 
-    fn has_branches(&self) -> bool {
-        matches!(self.root, Node::Branch(_))
-    }
-
     /// Returns the leaf whose range contains `key`, and reports the child that it chooses at each branch.
     #[inline]
     fn descend_to_key(&self, key: &[u8], mut visit: impl FnMut(&Branch, usize)) -> Option<Block<'_>> {
         let Node::Branch(root) = &self.root else { return self.root.as_leaf().map(Leaf::block) };
-        let head = branch::head_of(key);
+        let head = block::head_of(key);
         let leaf = root.descend(|branch| {
             let child = branch.child_for(key, head);
             visit(branch, child);
@@ -222,31 +237,7 @@ impl Tree {
 
     /// Adds or replaces a pair at the position that [`locate`](Tree::locate) has returned for its key.
     pub fn put_at(&mut self, position: &Position, key: &[u8], value: &[u8]) {
-        let end = match position.index {
-            _ if position.is_occupied => None,
-            0 => Some(End::Front),
-            index => (index == position.leaf_len).then_some(End::Back),
-        };
-        self.splice(position, position.is_occupied.into(), Some((key, value)), end);
-    }
-
-    /// Overwrites a part of a value, which is first padded with zeros up to `offset`. A missing value counts as empty.
-    fn write_at(&mut self, position: &Position, key: &[u8], offset: usize, bytes: &[u8]) {
-        if position.is_occupied && position.leaf_len == 1 {
-            // This path copies the value once instead of twice.
-            let following = self.root.edit(&position.path, None, &mut |node, _| {
-                if let Node::Leaf(leaf) = node {
-                    leaf.write_to_only_value(offset, bytes);
-                }
-                Vec::new()
-            });
-            self.fix_root(following, None);
-        } else {
-            let mut value = self.get(key).unwrap_or_default().to_vec();
-            value.resize(value.len().max(offset + bytes.len()), 0);
-            value[offset..][..bytes.len()].copy_from_slice(bytes);
-            self.put_at(position, key, &value);
-        }
+        self.splice(position, position.is_occupied.into(), Some((key, value)), position.end());
     }
 
     /// Removes the pair at a position that [`locate`](Tree::locate) has returned, if there is one.
@@ -256,17 +247,8 @@ impl Tree {
         }
     }
 
-    /// Inserts a value into a sequence without keys.
-    ///
-    /// # Panics
-    /// Panics if `rank` is greater than the length.
-    pub fn insert(&mut self, rank: usize, value: &[u8]) {
-        let position = self.position_at(rank);
-        assert!(position.index <= position.leaf_len, "the rank is past the end");
-        self.put_at(&position, &[], value);
-    }
-
-    /// Removes a range of ranks in logarithmic time, and gives the removed subtrees to `disposal`. Ranks past the end are ignored.
+    /// Removes a range of ranks in logarithmic time, and gives the removed subtrees to `disposal`.
+    /// Ranks past the end are ignored.
     pub fn cut(&mut self, ranks: Range<usize>, disposal: &mut Disposal) {
         let ranks = ranks.start..ranks.end.min(self.len());
         if ranks.is_empty() {
@@ -306,32 +288,45 @@ impl Tree {
     }
 
     fn path_to(&self, end: End) -> [u8; HEIGHT_MAX] {
-        self.position_at(if end == End::Front { 0 } else { self.len() }).path
+        let mut position = Position::default();
+        if let (Node::Branch(root), End::Back) = (&self.root, end) {
+            root.descend(|branch| {
+                position.push(branch.count() - 1);
+                branch.count() - 1
+            });
+        }
+        position.path
     }
 
     /// Removes the leaf at one end, and returns it as a tree.
     fn pop_leaf(&mut self, end: End) -> Tree {
         let mut popped = Tree::default();
-        let following = self.root.edit(&self.path_to(end), None, &mut |leaf, _| {
+        self.edit_leaf(&self.path_to(end), None, &mut |leaf, _| {
             popped.root = mem::take(leaf);
             Vec::new()
         });
-        self.fix_root(following, None);
         popped
     }
 
-    /// Adds a tree of one leaf at one end. Its keys must all be beyond that end.
-    fn push_leaf(&mut self, end: End, mut pushed: Tree) {
-        let following = self.root.edit(&self.path_to(end), Some(end), &mut |first, _| {
+    /// Adds a leaf at one end. Its keys must all be beyond that end.
+    fn push_leaf(&mut self, end: End, mut pushed: Node) {
+        self.edit_leaf(&self.path_to(end), Some(end), &mut |first, _| {
             if end == End::Front || matches!(first, Node::Empty) {
-                mem::swap(first, &mut pushed.root);
+                mem::swap(first, &mut pushed);
             }
-            match (first, mem::take(&mut pushed.root)) {
-                (Node::Leaf(first), Node::Leaf(second)) => node::siblings_after(first, vec![second]),
+            match (first, mem::take(&mut pushed)) {
+                (Node::Leaf(first), Node::Leaf(second)) => {
+                    vec![Sibling { bound: second.separator_after(first), node: Node::Leaf(second) }]
+                }
                 _ => Vec::new(),
             }
         });
-        self.fix_root(following, Some(end));
+    }
+
+    #[inline]
+    fn edit_leaf(&mut self, path: &[u8], end: Option<End>, edit: &mut LeafEdit<'_>) {
+        let following = self.root.edit(path, end, edit);
+        self.fix_root(following, end);
     }
 
     /// Adds levels above a root that has been split, and removes those that have only one child.

@@ -1,18 +1,16 @@
-//! The tree's structure, and how edits split and merge nodes.
-//!
-//! An edit changes a node in place, after copying it if it is shared. The node becomes empty if all its pairs are removed, and
-//! the edit returns new siblings after a split. In both cases the parent takes its children apart, merges small ones with
-//! their neighbours, and divides them among one or more branches in turn. All leaves therefore stay at the same depth.
+//! The nodes of a tree. A branch has its children, their sizes, and the separators between their keys.
 
-use std::mem;
 use std::ops::Range;
+use std::{hint, mem};
 
 use triomphe::Arc;
 
-use crate::branch::{Branch, CHILDREN_MAX, head_of};
 use crate::leaf::Leaf;
-use crate::memory::Disposal;
-use crate::{Edit, End};
+use crate::meter::Meter;
+use crate::separators::{SEPARATORS_MAX, Separators};
+
+/// The maximum number of children of a branch.
+pub(crate) const CHILDREN_MAX: usize = SEPARATORS_MAX + 1;
 
 #[derive(Clone, Default)]
 pub(crate) enum Node {
@@ -38,9 +36,6 @@ pub(crate) struct Totals {
     pub(crate) pair_bytes: usize,
 }
 
-/// A change to a leaf or an empty root. It gets the end of the tree that is being extended, and returns new siblings.
-pub(crate) type LeafEdit<'e> = dyn FnMut(&mut Node, Option<End>) -> Vec<Sibling> + 'e;
-
 impl Node {
     #[inline]
     pub(crate) fn totals(&self) -> Totals {
@@ -55,164 +50,224 @@ impl Node {
     pub(crate) fn as_leaf(&self) -> Option<&Leaf> {
         if let Node::Leaf(leaf) = self { Some(leaf) } else { None }
     }
+}
 
-    /// Replaces the pairs of a leaf in `range` with at most one pair. Returns the leaf's new siblings.
+#[derive(Clone)]
+pub(crate) struct Branch {
+    _meter: Meter,
+    count: u8,
+    /// The lower bounds of all children but the first. Copies of the branch share them. A tree without keys has none.
+    separators: Option<Separators>,
+    /// The size of all allocations in the subtree.
+    bytes: usize,
+    /// The total length of the keys and values in the subtree.
+    pair_bytes: usize,
+    /// For each child, the number of pairs in it and the children before it. Unused slots repeat the total.
+    ends: [usize; CHILDREN_MAX],
+    pub(crate) children: Children,
+}
+
+/// All children have the same height, so their type is stored once. Unused slots are `None`.
+#[derive(Clone)]
+pub(crate) enum Children {
+    Leaves([Option<Leaf>; CHILDREN_MAX]),
+    Branches([Option<Arc<Branch>>; CHILDREN_MAX]),
+}
+
+impl Branch {
+    /// Creates a branch of 1 to [`CHILDREN_MAX`] siblings, and takes their nodes.
+    pub(crate) fn new(siblings: &mut [Sibling]) -> Arc<Branch> {
+        let meter = Meter::new(size_of::<usize>() + size_of::<Branch>());
+        let separators = Separators::new(siblings[1..].iter().map(|sibling| &sibling.bound[..]));
+        let bytes = meter.bytes() + separators.as_ref().map_or(0, Separators::bytes);
+        let count = siblings.len() as u8;
+        let children = match siblings[0].node {
+            Node::Leaf(_) => Children::Leaves(Default::default()),
+            _ => Children::Branches(Default::default()),
+        };
+        let mut branch = Branch { _meter: meter, count, separators, bytes, pair_bytes: 0, ends: [0; _], children };
+        let mut len = 0;
+        for at in 0..CHILDREN_MAX {
+            if let Some(sibling) = siblings.get_mut(at) {
+                let totals = sibling.node.totals();
+                len += totals.len;
+                branch.bytes += totals.bytes;
+                branch.pair_bytes += totals.pair_bytes;
+                branch.set(at, mem::take(&mut sibling.node));
+            }
+            branch.ends[at] = len;
+        }
+        Arc::new(branch)
+    }
+
+    /// Returns the branch for editing, after copying it if it is shared.
     #[inline]
-    pub(crate) fn splice(
-        &mut self,
-        range: Range<usize>,
-        pair: Option<(&[u8], &[u8])>,
-        end: Option<End>,
-    ) -> Vec<Sibling> {
-        match self {
-            Node::Leaf(leaf) if range.len() < leaf.len() || pair.is_some() => {
-                if range.len() == 1 && pair.is_some_and(|(_, value)| leaf.overwrite(range.start, value)) {
-                    return Vec::new();
-                }
-                let following = leaf.splice(range, pair, end);
-                if following.is_empty() { Vec::new() } else { siblings_after(leaf, following) }
-            }
-            _ => {
-                *self = pair.map_or(Node::Empty, |(key, value)| Node::Leaf(Leaf::single(key, value)));
-                Vec::new()
-            }
+    pub(crate) fn make_mut(branch: &mut Arc<Branch>) -> &mut Branch {
+        if !branch.is_unique() {
+            *branch = branch.copy();
         }
+        Arc::get_mut(branch).expect("the branch was just copied")
     }
 
-    /// Applies `edit` to the leaf at `path`, and returns this node's new siblings. `end` is set if the edit adds a pair at
-    /// that end of the leaf.
-    pub(crate) fn edit(&mut self, path: &[u8], end: Option<End>, edit: &mut LeafEdit<'_>) -> Vec<Sibling> {
-        let Node::Branch(branch) = self else { return edit(self, end) };
-        let (branch, at) = (Branch::make_mut(branch), usize::from(path[0]));
-        let end = end.filter(|end| at == if *end == End::Front { 0 } else { branch.count() - 1 });
-        let mut child = branch.take(at);
-        let before = child.totals();
-        let following = child.edit(&path[1..], end, edit);
-        let after = child.totals();
-        branch.set(at, child);
-        if following.is_empty() && (after.bytes >= before.bytes || !branch.should_merge(at)) {
-            branch.resize(at, before, after);
-            return following;
-        }
-        self.restructure(at, following, end)
-    }
-
-    /// Rebuilds a branch whose child at `at` has got new siblings or should be merged. Returns the branch's new siblings.
-    #[cold]
-    fn restructure(&mut self, at: usize, following: Vec<Sibling>, end: Option<End>) -> Vec<Sibling> {
-        let Node::Branch(branch) = self else { unreachable!("only a branch has children") };
-        let mut siblings = Branch::make_mut(branch).take_siblings();
-        siblings.splice(at + 1..at + 1, following);
-        self.replace(siblings, end)
-    }
-
-    /// Removes a non-empty range of ranks, and returns this node's new siblings.
-    pub(crate) fn cut(&mut self, ranks: Range<usize>, disposal: &mut Disposal) -> Vec<Sibling> {
-        if ranks.len() == self.totals().len {
-            disposal.release_node(self);
-            return Vec::new();
-        }
-        let Node::Branch(branch) = self else { return self.splice(ranks, None, None) };
-        let (mut siblings, mut start) = (Vec::with_capacity(CHILDREN_MAX), 0);
-        for mut sibling in Branch::make_mut(branch).take_siblings() {
-            let len = sibling.node.totals().len;
-            let own = ranks.start.saturating_sub(start)..ranks.end.saturating_sub(start).min(len);
-            let following = if own.is_empty() { Vec::new() } else { sibling.node.cut(own, disposal) };
-            siblings.push(sibling);
-            siblings.extend(following);
-            start += len;
-        }
-        self.replace(siblings, None)
-    }
-
-    /// Applies sorted edits, and returns this node's new siblings.
-    pub(crate) fn apply(&mut self, mut edits: &[Edit<'_>]) -> Vec<Sibling> {
-        let Node::Branch(branch) = self else {
-            let mut leaves = Leaf::edited(self.as_leaf(), edits).into_iter();
-            *self = leaves.next().map_or(Node::Empty, Node::Leaf);
-            return self.as_leaf().map(|first| siblings_after(first, leaves.collect())).unwrap_or_default();
-        };
-        let (branch, mut splits, mut must_rebuild) = (Branch::make_mut(branch), Vec::new(), false);
-        while let Some((key, _)) = edits.first() {
-            let at = branch.child_for(key, head_of(key));
-            let own;
-            (own, edits) = edits.split_at(edits.partition_point(|(key, _)| branch.child_for(key, head_of(key)) == at));
-            let mut child = branch.take(at);
-            let before = child.totals();
-            let following = child.apply(own);
-            branch.resize(at, before, child.totals());
-            branch.set(at, child);
-            must_rebuild |= !following.is_empty() || branch.should_merge(at);
-            if !following.is_empty() {
-                splits.push((at, following));
-            }
-        }
-        if !must_rebuild {
-            return Vec::new();
-        }
-        let mut siblings = branch.take_siblings();
-        for (at, following) in splits.into_iter().rev() {
-            siblings.splice(at + 1..at + 1, following);
-        }
-        self.replace(siblings, None)
-    }
-
-    /// Replaces this node with branches that hold `children`, and returns all of them but the first.
     #[inline(never)]
-    pub(crate) fn replace(&mut self, children: Vec<Sibling>, end: Option<End>) -> Vec<Sibling> {
-        let mut merged = Vec::with_capacity(children.len());
-        children.into_iter().for_each(|child| push_merging(&mut merged, child, end));
-        let mut branches = into_branches(&mut merged, end);
-        *self = if branches.is_empty() { Node::Empty } else { branches.remove(0).node };
-        branches
+    fn copy(&self) -> Arc<Branch> {
+        // Atomic increments wait for their cache misses one after another. Reading the counts first overlaps the misses.
+        hint::black_box(match &self.children {
+            Children::Leaves(leaves) => leaves.iter().flatten().map(Leaf::reference_count).sum::<usize>(),
+            Children::Branches(branches) => branches.iter().flatten().map(Arc::strong_count).sum(),
+        });
+        Arc::new(self.clone())
     }
-}
 
-/// Gives bounds to the leaves that follow `first`.
-pub(crate) fn siblings_after(first: &Leaf, following: Vec<Leaf>) -> Vec<Sibling> {
-    let mut siblings: Vec<Sibling> = Vec::with_capacity(following.len());
-    for leaf in following {
-        let previous = siblings.last().and_then(|previous| previous.node.as_leaf()).unwrap_or(first);
-        siblings.push(Sibling { bound: leaf.separator_after(previous), node: Node::Leaf(leaf) });
+    /// Takes all children with their bounds. The branch must be replaced afterwards.
+    pub(crate) fn take_siblings(&mut self) -> Vec<Sibling> {
+        let mut siblings = Vec::with_capacity(self.count() + 1);
+        siblings.extend(self.bounds(0..self.count()).map(|bound| Sibling { bound: bound.to_vec(), node: Node::Empty }));
+        siblings.iter_mut().enumerate().for_each(|(at, sibling)| sibling.node = self.take(at));
+        siblings
     }
-    siblings
-}
 
-/// Appends a sibling unless it is empty, and merges it with the previous one if either is small. A small branch is left
-/// alone while the tree grows at an `end`, because it is about to fill up.
-fn push_merging(siblings: &mut Vec<Sibling>, mut next: Sibling, end: Option<End>) {
-    match (siblings.last_mut().map(|last| &mut last.node), &mut next.node) {
-        (_, Node::Empty) => {}
-        (Some(Node::Leaf(left)), Node::Leaf(right)) if left.should_join(right) => match left.joined(right) {
-            Some(joined) => *left = joined,
-            None => siblings.push(next),
-        },
-        (Some(Node::Branch(left)), Node::Branch(right)) if end.is_none() && (left.is_small() || right.is_small()) => {
-            let mut children = Branch::make_mut(left).take_siblings();
-            let first_right = children.len();
-            children.extend(Branch::make_mut(right).take_siblings());
-            children[first_right].bound = next.bound;
-            let last = siblings.len() - 1;
-            let following = siblings[last].node.replace(children, None);
-            siblings.extend(following);
+    /// Returns the number of children.
+    #[inline]
+    pub(crate) fn count(&self) -> usize {
+        self.count.into()
+    }
+
+    /// Takes a child for editing. The caller must then call [`set`](Branch::set) and [`resize`](Branch::resize), or replace the
+    /// branch.
+    #[inline]
+    pub(crate) fn take(&mut self, at: usize) -> Node {
+        match &mut self.children {
+            Children::Leaves(leaves) => leaves[at].take().map_or(Node::Empty, Node::Leaf),
+            Children::Branches(branches) => branches[at].take().map_or(Node::Empty, Node::Branch),
         }
-        _ => siblings.push(next),
     }
-}
 
-/// Divides siblings among as few branches as possible. The branches have equal sizes, unless the tree grows at an `end`. Then
-/// all are full but the one at that end.
-fn into_branches(mut siblings: &mut [Sibling], end: Option<End>) -> Vec<Sibling> {
-    let mut branches = Vec::new();
-    while !siblings.is_empty() {
-        let count = match end {
-            None => siblings.len() / siblings.len().div_ceil(CHILDREN_MAX),
-            Some(End::Back) => siblings.len().min(CHILDREN_MAX),
-            Some(End::Front) => (siblings.len() - 1) % CHILDREN_MAX + 1,
-        };
-        let own;
-        (own, siblings) = siblings.split_at_mut(count);
-        branches.push(Sibling { bound: mem::take(&mut own[0].bound), node: Node::Branch(Branch::new(own)) });
+    /// Puts a child into an empty slot.
+    #[inline(always)]
+    pub(crate) fn set(&mut self, at: usize, child: Node) {
+        match (&mut self.children, child) {
+            (_, Node::Empty) => {}
+            (Children::Leaves(leaves), Node::Leaf(leaf)) => leaves[at] = Some(leaf),
+            (Children::Branches(branches), Node::Branch(branch)) => branches[at] = Some(branch),
+            _ => unreachable!("siblings have the same height"),
+        }
     }
-    branches
+
+    /// Inserts a child after the first one. The branch must not be full.
+    pub(crate) fn insert(&mut self, at: usize, Sibling { bound, node }: Sibling) {
+        let count = self.count();
+        if self.separators.is_some() || !bound.is_empty() {
+            let bounds = self.bounds(1..at).chain([&bound[..]]).chain(self.bounds(at..count));
+            self.set_separators(Separators::new(bounds));
+        }
+        match &mut self.children {
+            Children::Leaves(leaves) => leaves[at..=count].rotate_right(1),
+            Children::Branches(branches) => branches[at..=count].rotate_right(1),
+        }
+        self.ends.copy_within(at - 1..CHILDREN_MAX - 1, at);
+        self.resize(at, Totals::default(), node.totals());
+        self.set(at, node);
+        self.count += 1;
+    }
+
+    pub(crate) fn is_child_empty(&self, at: usize) -> bool {
+        self.ends[at] == self.start(at)
+    }
+
+    /// Removes the slot of an empty child, which must not be the only one.
+    pub(crate) fn remove_empty(&mut self, at: usize) {
+        let (count, removed_bound) = (self.count(), at.max(1));
+        if self.separators.is_some() {
+            let bounds = self.bounds(1..removed_bound).chain(self.bounds(removed_bound + 1..count));
+            self.set_separators(Separators::new(bounds));
+        }
+        match &mut self.children {
+            Children::Leaves(leaves) => leaves[at..count].rotate_left(1),
+            Children::Branches(branches) => branches[at..count].rotate_left(1),
+        }
+        self.ends.copy_within(at + 1.., at);
+        self.count -= 1;
+    }
+
+    /// Returns the lower bounds of a range of children. The bound of the first child is empty.
+    fn bounds(&self, children: Range<usize>) -> impl Iterator<Item = &[u8]> {
+        children.map(|at| match &self.separators {
+            Some(separators) if at > 0 => separators.get(self.count() - 1, at - 1),
+            _ => &[],
+        })
+    }
+
+    fn set_separators(&mut self, separators: Option<Separators>) {
+        let bytes = |separators: &Option<Separators>| separators.as_ref().map_or(0, Separators::bytes);
+        self.bytes = self.bytes + bytes(&separators) - bytes(&self.separators);
+        self.separators = separators;
+    }
+
+    /// Returns whether a branch is at most a quarter full.
+    #[inline]
+    pub(crate) fn is_small(&self) -> bool {
+        self.count() <= CHILDREN_MAX / 4
+    }
+
+    /// Returns whether a child is empty, or is small and can be merged with a neighbour.
+    #[inline]
+    pub(crate) fn should_merge(&self, at: usize) -> bool {
+        match &self.children {
+            Children::Branches(branches) => {
+                branches[at].as_ref().is_none_or(|child| child.is_small() && self.count > 1)
+            }
+            Children::Leaves(leaves) => leaves[at].as_ref().is_none_or(|leaf| {
+                let joins =
+                    |at: usize| leaves.get(at).and_then(Option::as_ref).is_some_and(|other| leaf.should_join(other));
+                leaf.is_small() && (joins(at.wrapping_sub(1)) || joins(at + 1))
+            }),
+        }
+    }
+
+    /// Returns the leaf that `choose` leads to, by selecting a child of each branch.
+    #[inline(always)]
+    pub(crate) fn descend(&self, mut choose: impl FnMut(&Branch) -> usize) -> Option<&Leaf> {
+        let mut branch = self;
+        loop {
+            let at = choose(branch) % CHILDREN_MAX;
+            match &branch.children {
+                Children::Leaves(leaves) => return leaves[at].as_ref(),
+                Children::Branches(branches) => branch = branches[at].as_ref()?,
+            }
+        }
+    }
+
+    #[inline]
+    pub(crate) fn totals(&self) -> Totals {
+        Totals { len: self.ends[CHILDREN_MAX - 1], bytes: self.bytes, pair_bytes: self.pair_bytes }
+    }
+
+    /// Records that the totals of a child have changed.
+    #[inline]
+    pub(crate) fn resize(&mut self, at: usize, before: Totals, after: Totals) {
+        self.bytes = self.bytes + after.bytes - before.bytes;
+        self.pair_bytes = self.pair_bytes + after.pair_bytes - before.pair_bytes;
+        if before.len != after.len {
+            self.ends[at..].iter_mut().for_each(|end| *end = *end + after.len - before.len);
+        }
+    }
+
+    /// Returns the number of pairs in the children before `at`.
+    #[inline]
+    pub(crate) fn start(&self, at: usize) -> usize {
+        at.checked_sub(1).map_or(0, |previous| self.ends[previous])
+    }
+
+    /// Returns the index of the child that contains `rank`, or of the last child if the rank is past the end.
+    #[inline]
+    pub(crate) fn child_at(&self, rank: usize) -> usize {
+        self.ends[..CHILDREN_MAX - 1].partition_point(|end| *end <= rank).min(usize::from(self.count) - 1)
+    }
+
+    /// Returns the index of the child whose range contains `key`. `head` is the key's first 8 bytes as a number.
+    #[inline]
+    pub(crate) fn child_for(&self, key: &[u8], head: u64) -> usize {
+        self.separators.as_ref().map_or(0, |separators| separators.search(self.count() - 1, key, head))
+    }
 }

@@ -5,9 +5,8 @@ use std::ops::Range;
 
 use fastrand::Rng;
 
-use crate::branch::{Branch, CHILDREN_MAX};
 use crate::leaf::{BLOCK_BYTES_MAX, PAIRS_MAX};
-use crate::node::Node;
+use crate::node::{Branch, CHILDREN_MAX, Node};
 use crate::{Cursor, Deque, Direction, Disposal, Edit, Tree, measure, prefix_end};
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -183,22 +182,46 @@ fn a_deque_matches_a_vector_and_its_memory_is_measured_exactly() {
 }
 
 #[test]
-fn insertion_at_an_end_fills_leaves_and_branches() {
-    let (mut ascending, mut descending) = (Tree::default(), Tree::default());
-    for number in 0..15_000_u32 {
-        ascending.put(&number.to_be_bytes(), &[0; 10]);
-        descending.insert(0, &[0; 14]);
+fn a_queue_of_large_values_stays_in_order_and_does_not_grow() {
+    for has_keys in [true, false] {
+        let (mut queue, value) = (Deque::default(), |number: usize| number.to_be_bytes().repeat(100));
+        let fill_and_drain = || {
+            for number in 0..10_000_usize {
+                if has_keys {
+                    _ = queue.put(&number.to_be_bytes(), &value(number))
+                } else {
+                    queue.insert(0, &value(number))
+                }
+                let Some(oldest) = number.checked_sub(600) else { continue };
+                let ranks = if has_keys { 0..1 } else { 600..601 };
+                assert!(
+                    pairs_of(queue.range(ranks.clone(), Direction::Forward)).map(|pair| pair.1).eq([value(oldest)])
+                );
+                assert!(!has_keys || queue.rank(&(number - number % 600).to_be_bytes()) == 600 - number % 600);
+                queue.cut(ranks, &mut Disposal::new(0));
+            }
+        };
+        assert_eq!(measure(fill_and_drain).1 as usize, queue.bytes());
+        assert!(queue.bytes() < 600 * 900, "{} bytes", queue.bytes());
     }
-    for tree in [ascending, descending] {
+}
+
+#[test]
+fn insertion_at_an_end_fills_leaves_and_branches() {
+    for is_ascending in [true, false] {
+        let mut tree = Tree::default();
+        for number in 0..15_000_u32 {
+            tree.put(&(if is_ascending { number } else { !number }).to_be_bytes(), &[0; 10]);
+        }
         assert_eq!(checked_height(&tree.root), 2);
-        assert!(tree.bytes() < 17 * tree.len(), "{} bytes", tree.bytes());
+        assert!(tree.bytes() < 16 * tree.len(), "{} bytes", tree.bytes());
     }
 }
 
 #[test]
 fn a_disposal_frees_a_limited_number_of_nodes() {
     let mut tree = Tree::default();
-    let ((), allocated) = measure(|| (0..2_000).for_each(|rank| tree.insert(rank, &[0; 900])));
+    let ((), allocated) = measure(|| (0..2_000_u16).for_each(|key| _ = tree.put(&key.to_be_bytes(), &[0; 900])));
     let mut disposal = Disposal::new(64);
     let ((), freed) = measure(|| disposal.release(&mut tree));
     assert!((50_000..80_000).contains(&-freed), "{freed} bytes");

@@ -45,7 +45,7 @@ fn any_edit() -> impl Strategy<Value = Vec<u8>> {
     let number = || prop_oneof![0..4_usize, 0..400_usize, (4 << 30) - 9..(4 << 30) + 9_usize, any::<usize>()];
     let string = || {
         let float = any::<u64>().prop_map(f64::from_bits).boxed().prop_union(select(&[f64::NAN, -0.0][..]).boxed());
-        prop_oneof![vec(b'0'..b'9', 0..2), vec(any::<u8>(), 0..300), float.prop_map(|own| own.to_le_bytes().into())]
+        prop_oneof![vec(b'0'..=b'9', 0..2), vec(any::<u8>(), 0..300), float.prop_map(|own| own.to_le_bytes().into())]
     };
     let section = select(&[Section::Members, Section::FieldExpiries, Section::Entries, Section::Metadata][..]);
     (0..6, section, number(), number(), string(), string()).prop_map(|(code, section, rank, count, name, value)| {

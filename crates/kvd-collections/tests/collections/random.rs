@@ -15,7 +15,6 @@ const SIZES: [Sizes; 5] = [
 ];
 
 fn run(kind: Kind, seed: u64, sizes: Sizes) {
-    println!("{kind:?} with seed {seed}");
     let (mut rng, account, follower_account) =
         (Rng::with_seed(seed), MemoryAccount::default(), MemoryAccount::default());
     let (mut current, mut follower) = (build(kind, &account, |_| {}), build(kind, &follower_account, |_| {}));
@@ -50,7 +49,9 @@ fn run(kind: Kind, seed: u64, sizes: Sizes) {
 
 fn run_all_sizes(kind: Kind) {
     let rounds = if std::env::var_os("KVD_TEST_FULL").is_some() { 20 } else { 2 };
-    SIZES.into_iter().cycle().zip(0..rounds * SIZES.len() as u64).for_each(|(sizes, seed)| run(kind, seed, sizes));
+    for (sizes, seed) in SIZES.into_iter().cycle().zip(0..rounds * SIZES.len() as u64) {
+        assert!(std::panic::catch_unwind(|| run(kind, seed, sizes)).is_ok(), "seed {seed} failed");
+    }
 }
 
 #[test]

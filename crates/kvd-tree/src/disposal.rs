@@ -1,62 +1,12 @@
-//! Measures the memory that nodes allocate and free, and frees large trees in steps.
-//!
-//! Clones of a tree share nodes, and only the thread that drops the last reference knows that a node is freed. Each node
-//! therefore reports its allocation and its release to a thread-local counter, which [`measure`] reads.
+//! Frees large trees in steps.
 
-use std::cell::Cell;
 use std::mem;
 
 use triomphe::{Arc, UniqueArc};
 
 use crate::Tree;
-use crate::branch::{Branch, Children};
 use crate::leaf::Leaf;
-use crate::node::Node;
-
-thread_local! {
-    static ALLOCATED_BYTES: Cell<isize> = const { Cell::new(0) };
-}
-
-/// Runs `work`, and also returns the size of the nodes that it allocated minus the size of those that it freed. The result
-/// excludes whatever a nested call has measured.
-#[inline]
-pub fn measure<R>(work: impl FnOnce() -> R) -> (R, isize) {
-    let outer = ALLOCATED_BYTES.replace(0);
-    let result = work();
-    (result, ALLOCATED_BYTES.replace(outer))
-}
-
-/// A field of a node that counts the node's size for as long as the node exists.
-pub(crate) struct Meter(u32);
-
-impl Meter {
-    /// Counts an allocation. A single allocation counts as at most 4 GiB.
-    #[inline]
-    pub(crate) fn new(bytes: usize) -> Meter {
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        ALLOCATED_BYTES.set(ALLOCATED_BYTES.get().wrapping_add_unsigned(bytes as usize));
-        Meter(bytes)
-    }
-
-    #[inline]
-    pub(crate) fn bytes(&self) -> usize {
-        self.0 as usize
-    }
-}
-
-impl Clone for Meter {
-    #[inline]
-    fn clone(&self) -> Meter {
-        Meter::new(self.bytes())
-    }
-}
-
-impl Drop for Meter {
-    #[inline]
-    fn drop(&mut self) {
-        ALLOCATED_BYTES.set(ALLOCATED_BYTES.get().wrapping_sub_unsigned(self.bytes()));
-    }
-}
+use crate::node::{Branch, Children, Node};
 
 /// Frees a limited number of nodes, and collects the subtrees that exceed the limit.
 pub struct Disposal {

@@ -1,0 +1,189 @@
+//! How edits split and merge nodes.
+//!
+//! An edit changes a node in place, after copying it if it is shared. The node becomes empty if all its pairs are removed, and
+//! the edit returns new siblings after a split. In both cases the parent takes its children apart, merges small ones with
+//! their neighbours, and divides them among one or more branches in turn. All leaves therefore stay at the same depth.
+
+use std::mem;
+use std::ops::Range;
+
+use crate::block::head_of;
+use crate::disposal::Disposal;
+use crate::leaf::Leaf;
+use crate::node::{Branch, CHILDREN_MAX, Node, Sibling};
+use crate::{Edit, End};
+
+/// A change to a leaf or an empty root. It gets the end of the tree that is being extended, and returns new siblings.
+pub(crate) type LeafEdit<'e> = dyn FnMut(&mut Node, Option<End>) -> Vec<Sibling> + 'e;
+
+impl Node {
+    /// Replaces the pairs of a leaf in `range` with at most one pair. Returns the leaf's new siblings.
+    #[inline]
+    pub(crate) fn splice(
+        &mut self,
+        range: Range<usize>,
+        pair: Option<(&[u8], &[u8])>,
+        end: Option<End>,
+    ) -> Vec<Sibling> {
+        match self {
+            Node::Leaf(leaf) if range.len() < leaf.len() || pair.is_some() => {
+                if range.len() == 1 && pair.is_some_and(|(_, value)| leaf.overwrite(range.start, value)) {
+                    return Vec::new();
+                }
+                let following = leaf.splice(range, pair, end);
+                if following.is_empty() { Vec::new() } else { siblings_after(leaf, following) }
+            }
+            _ => {
+                *self = pair.map_or(Node::Empty, |(key, value)| Node::Leaf(Leaf::single(key, value)));
+                Vec::new()
+            }
+        }
+    }
+
+    /// Applies `edit` to the leaf at `path`, and returns this node's new siblings. `end` is set if the edit adds a pair at
+    /// that end of the leaf.
+    pub(crate) fn edit(&mut self, path: &[u8], end: Option<End>, edit: &mut LeafEdit<'_>) -> Vec<Sibling> {
+        let Node::Branch(branch) = self else { return edit(self, end) };
+        let (branch, at) = (Branch::make_mut(branch), usize::from(path[0]));
+        let end = end.filter(|end| at == if *end == End::Front { 0 } else { branch.count() - 1 });
+        let mut child = branch.take(at);
+        let before = child.totals();
+        let following = child.edit(&path[1..], end, edit);
+        let after = child.totals();
+        branch.set(at, child);
+        branch.resize(at, before, after);
+        if following.is_empty() && (after.bytes >= before.bytes || !branch.should_merge(at)) {
+            return following;
+        }
+        self.restructure(at, following, end)
+    }
+
+    /// Rebuilds a branch whose child at `at` has got new siblings or should be merged. Returns the branch's new siblings.
+    #[inline(never)]
+    fn restructure(&mut self, at: usize, mut following: Vec<Sibling>, end: Option<End>) -> Vec<Sibling> {
+        let Node::Branch(branch) = self else { unreachable!("only a branch has children") };
+        let branch = Branch::make_mut(branch);
+        // A queue of large values adds or removes a leaf at an end in every edit, so these cases do not take the branch apart.
+        if end.is_some() && following.len() == 1 && branch.count() < CHILDREN_MAX {
+            branch.insert(at + 1, following.remove(0));
+            return Vec::new();
+        }
+        if branch.count() > 1 && (at == 0 || at + 1 == branch.count()) && branch.is_child_empty(at) {
+            branch.remove_empty(at);
+            return following;
+        }
+        let mut siblings = branch.take_siblings();
+        siblings.splice(at + 1..at + 1, following);
+        self.replace(siblings, end)
+    }
+
+    /// Removes a non-empty range of ranks, and returns this node's new siblings.
+    pub(crate) fn cut(&mut self, ranks: Range<usize>, disposal: &mut Disposal) -> Vec<Sibling> {
+        if ranks.len() == self.totals().len {
+            disposal.release_node(self);
+            return Vec::new();
+        }
+        let Node::Branch(branch) = self else { return self.splice(ranks, None, None) };
+        let (mut siblings, mut start) = (Vec::with_capacity(CHILDREN_MAX), 0);
+        for mut sibling in Branch::make_mut(branch).take_siblings() {
+            let len = sibling.node.totals().len;
+            let own = ranks.start.saturating_sub(start)..ranks.end.saturating_sub(start).min(len);
+            let following = if own.is_empty() { Vec::new() } else { sibling.node.cut(own, disposal) };
+            siblings.push(sibling);
+            siblings.extend(following);
+            start += len;
+        }
+        self.replace(siblings, None)
+    }
+
+    /// Applies sorted edits, and returns this node's new siblings.
+    pub(crate) fn apply(&mut self, mut edits: &[Edit<'_>]) -> Vec<Sibling> {
+        let Node::Branch(branch) = self else {
+            let mut leaves = Leaf::edited(self.as_leaf(), edits).into_iter();
+            *self = leaves.next().map_or(Node::Empty, Node::Leaf);
+            return self.as_leaf().map(|first| siblings_after(first, leaves.collect())).unwrap_or_default();
+        };
+        let (branch, mut splits, mut must_rebuild) = (Branch::make_mut(branch), Vec::new(), false);
+        while let Some((key, _)) = edits.first() {
+            let at = branch.child_for(key, head_of(key));
+            let own;
+            (own, edits) = edits.split_at(edits.partition_point(|(key, _)| branch.child_for(key, head_of(key)) == at));
+            let mut child = branch.take(at);
+            let before = child.totals();
+            let following = child.apply(own);
+            branch.resize(at, before, child.totals());
+            branch.set(at, child);
+            must_rebuild |= !following.is_empty() || branch.should_merge(at);
+            if !following.is_empty() {
+                splits.push((at, following));
+            }
+        }
+        if !must_rebuild {
+            return Vec::new();
+        }
+        let mut siblings = branch.take_siblings();
+        for (at, following) in splits.into_iter().rev() {
+            siblings.splice(at + 1..at + 1, following);
+        }
+        self.replace(siblings, None)
+    }
+
+    /// Replaces this node with branches that hold `children`, and returns all of them but the first.
+    #[inline(never)]
+    pub(crate) fn replace(&mut self, children: Vec<Sibling>, end: Option<End>) -> Vec<Sibling> {
+        let mut merged = Vec::with_capacity(children.len());
+        children.into_iter().for_each(|child| push_merging(&mut merged, child, end));
+        let mut branches = into_branches(&mut merged, end);
+        *self = if branches.is_empty() { Node::Empty } else { branches.remove(0).node };
+        branches
+    }
+}
+
+/// Gives bounds to the leaves that follow `first`.
+fn siblings_after(first: &Leaf, following: Vec<Leaf>) -> Vec<Sibling> {
+    let mut siblings: Vec<Sibling> = Vec::with_capacity(following.len());
+    for leaf in following {
+        let previous = siblings.last().and_then(|previous| previous.node.as_leaf()).unwrap_or(first);
+        siblings.push(Sibling { bound: leaf.separator_after(previous), node: Node::Leaf(leaf) });
+    }
+    siblings
+}
+
+/// Appends a sibling unless it is empty, and merges it with the previous one if either is small. A small branch is left
+/// alone while the tree grows at an `end`, because it is about to fill up.
+fn push_merging(siblings: &mut Vec<Sibling>, mut next: Sibling, end: Option<End>) {
+    match (siblings.last_mut().map(|last| &mut last.node), &mut next.node) {
+        (_, Node::Empty) => {}
+        (Some(Node::Leaf(left)), Node::Leaf(right)) if left.should_join(right) => match left.joined(right) {
+            Some(joined) => *left = joined,
+            None => siblings.push(next),
+        },
+        (Some(Node::Branch(left)), Node::Branch(right)) if end.is_none() && (left.is_small() || right.is_small()) => {
+            let mut children = Branch::make_mut(left).take_siblings();
+            let first_right = children.len();
+            children.extend(Branch::make_mut(right).take_siblings());
+            children[first_right].bound = next.bound;
+            let last = siblings.len() - 1;
+            let following = siblings[last].node.replace(children, None);
+            siblings.extend(following);
+        }
+        _ => siblings.push(next),
+    }
+}
+
+/// Divides siblings among as few branches as possible. The branches have equal sizes, unless the tree grows at an `end`. Then
+/// all are full but the one at that end.
+fn into_branches(mut siblings: &mut [Sibling], end: Option<End>) -> Vec<Sibling> {
+    let mut branches = Vec::new();
+    while !siblings.is_empty() {
+        let count = match end {
+            None => siblings.len() / siblings.len().div_ceil(CHILDREN_MAX),
+            Some(End::Back) => siblings.len().min(CHILDREN_MAX),
+            Some(End::Front) => (siblings.len() - 1) % CHILDREN_MAX + 1,
+        };
+        let own;
+        (own, siblings) = siblings.split_at_mut(count);
+        branches.push(Sibling { bound: mem::take(&mut own[0].bound), node: Node::Branch(Branch::new(own)) });
+    }
+    branches
+}
