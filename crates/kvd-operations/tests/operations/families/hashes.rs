@@ -57,11 +57,11 @@ fn is_defined(request: &Request, redis: &mut dyn Target) -> bool {
     // A field must not expire during the test.
     let is_soon = |time: &[u8]| (1..7).contains(&time.len()) && time != b"0" && time.iter().all(u8::is_ascii_digit);
     match (&name[..], &request[1..]) {
-        ("HEXPIRE" | "HPEXPIRE", [_, time, ..]) => !is_soon(time),
+        // Redis 8 has other syntax errors for these commands than Redis 7.4.
+        ("HEXPIRE" | "HPEXPIRE" | "HEXPIREAT" | "HPEXPIREAT", [_, time, ..]) => !is_soon(time) && !is_redis_8(redis),
         ("HGETDEL" | "HGETEX" | "HSETEX", _) => {
-            let is_known = !redis.call(&words(&format!("COMMAND INFO {name}"))).strings().is_empty();
             let is_relative = |word: &[u8]| word.eq_ignore_ascii_case(b"ex") || word.eq_ignore_ascii_case(b"px");
-            is_known && !request.windows(2).any(|pair| is_relative(&pair[0]) && is_soon(&pair[1]))
+            is_redis_8(redis) && !request.windows(2).any(|pair| is_relative(&pair[0]) && is_soon(&pair[1]))
         }
         // kvd adds exactly where Redis rounds to 64 bits.
         ("HINCRBYFLOAT", [key, field, increment]) => {
@@ -70,6 +70,10 @@ fn is_defined(request: &Request, redis: &mut dyn Target) -> bool {
         }
         _ => true,
     }
+}
+
+fn is_redis_8(redis: &mut dyn Target) -> bool {
+    !redis.call(&words("COMMAND INFO HGETEX")).strings().is_empty()
 }
 
 fn reconcile(exchange: &mut Exchange<'_>) {
