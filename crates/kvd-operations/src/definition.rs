@@ -18,7 +18,7 @@ pub enum Family {
     Generic,
 }
 
-/// What a command does to the data.
+/// The effect of a command on the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     Reads,
