@@ -16,6 +16,7 @@ use crate::commit::change_feed::ChangeFeed;
 use crate::commit::history_range::History;
 use crate::commit::position::Position;
 use crate::commit::queue::{LaneWriter, Mark};
+use crate::commit::recent_strings::RecentStrings;
 use crate::commit::sequencer::{INITIAL_PINS, Sequencer};
 use crate::commit::waiting::Waiting;
 use crate::config::{Config, OrderedIndexPolicy};
@@ -60,6 +61,7 @@ pub(crate) struct Store {
     /// The waiting responses and the flusher's wake-up state.
     pub(crate) waiting: Waiting,
     pub(crate) changes: ChangeFeed,
+    pub(crate) recent_strings: RecentStrings,
     /// The configured size of the change feed, before the memory limit caps it.
     pub(crate) watch_bytes: u64,
     pub(crate) memory_max: MemoryMax,
@@ -223,6 +225,7 @@ impl Engine {
             durable: OnceLock::new(),
             waiting: Waiting::default(),
             changes: ChangeFeed::new(watch_bytes(config.watch_bytes, config.memory_bytes_max)),
+            recent_strings: RecentStrings::default(),
             watch_bytes: config.watch_bytes,
             memory_max: MemoryMax::new(config.memory_bytes_max),
             eviction: Eviction::new(config.memory_policy),

@@ -5,6 +5,7 @@
 mod apply;
 mod assembly;
 mod clear;
+mod collections;
 mod concurrency;
 mod discard;
 mod durable;

@@ -37,13 +37,15 @@ impl Allowance {
         Environment { now_ms: now.wall_ms(), seed: self.seed, budget, account }
     }
 
+    /// Checks that the command may copy this many bytes.
+    pub(crate) fn check_copy(&self, bytes: usize) -> Result<(), Error> {
+        if self.is_unlimited || bytes <= BRIEF_MEMBERS_MAX * BYTES_PER_MEMBER { Ok(()) } else { Err(Error::TooLong) }
+    }
+
     /// Returns the edits that build `collection` from nothing, for a rename, a copy or a rollback.
     pub(crate) fn encode_whole(&self, collection: &Collection, limits: &Limits) -> Result<Vec<u8>, Error> {
         limits.check_batch_bytes(collection.member_bytes())?;
-        if !self.is_unlimited && collection.len().max(collection.member_bytes() / BYTES_PER_MEMBER) > BRIEF_MEMBERS_MAX
-        {
-            return Err(Error::TooLong);
-        }
+        self.check_copy(collection.member_bytes().max(collection.len().saturating_mul(BYTES_PER_MEMBER)))?;
         let mut pieces = collection.pieces(PIECE_BYTES);
         let mut edits = pieces.next().unwrap_or_default();
         pieces.for_each(|piece| edits.extend_from_slice(&piece));

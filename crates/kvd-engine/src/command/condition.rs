@@ -1,6 +1,6 @@
 //! Evaluates write preconditions against a key's current version.
 
-use kvd_types::{ANY_COLLECTION, ANY_STRING, Condition, Entry, Epoch, Error, Etag, ItemFailure, Kind, Revision};
+use kvd_types::{ANY_COLLECTION, ANY_STRING, Condition, Entry, Epoch, Error, Etag, ItemFailure, Revision, ValueRef};
 
 use crate::index::Version;
 
@@ -17,11 +17,11 @@ impl ConditionTarget for Version<'_> {
     }
 
     fn has_value(self, value: &[u8]) -> bool {
-        self.record.collection().is_none() && self.record.value() == value
+        equals(self.record.value_ref(), value)
     }
 
     fn is_string(self) -> bool {
-        self.record.collection().is_none_or(|collection| collection.kind() == Kind::PagedString)
+        self.record.value_ref().string_len().is_some()
     }
 }
 
@@ -31,12 +31,16 @@ impl ConditionTarget for &Entry {
     }
 
     fn has_value(self, value: &[u8]) -> bool {
-        self.collection.is_none() && self.value == value
+        equals(self.value_ref(), value)
     }
 
     fn is_string(self) -> bool {
-        self.collection.as_ref().is_none_or(|collection| collection.kind() == Kind::PagedString)
+        self.value_ref().string_len().is_some()
     }
+}
+
+fn equals(held: ValueRef<'_>, value: &[u8]) -> bool {
+    held.string_len() == Some(value.len()) && held.string_range(0..value.len()) == value
 }
 
 /// Returns whether `condition` holds for the key's current version.

@@ -16,6 +16,7 @@
 
 use kvd_types::{Entry, Error, HistoryItem, Key, Reply, Revision};
 
+use crate::command::paged;
 use crate::index::{Content, HistoryLimits, HistoryVersion, KeyHistory};
 use crate::store::{Store, Worker};
 
@@ -44,7 +45,7 @@ impl Store {
 pub(crate) fn get_at(store: &Store, worker: &mut Worker, key: &Key<'_>, revision: Revision) -> Result<Reply, Error> {
     let entry = entry_at(store, worker, key, revision, || store.sequencer.visible())?;
     // The expiry of a past version is meaningless now.
-    let entry = entry.map(|entry| Entry { expiry: None, ..entry });
+    let entry = entry.map(|entry| Entry { expiry: None, ..paged::joined(entry) });
     worker.counters.get(entry.is_some());
     let revision = entry.as_ref().map_or(revision, |entry| entry.revision);
     Ok(Reply::Got { entry, revision })

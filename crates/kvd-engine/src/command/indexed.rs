@@ -72,7 +72,7 @@ pub(crate) fn sorted_page(
             key.truncate(name.len());
             match is_folder {
                 true => page.prefixes.push(owned(key)),
-                false => page.items.push(PageItem { key: owned(key), entry: found.entry() }),
+                false => page.items.push(PageItem { key: owned(key), entry: found.listed(list.values) }),
             }
         }
     }

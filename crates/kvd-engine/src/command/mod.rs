@@ -15,6 +15,7 @@ pub(crate) mod modify;
 pub(crate) mod moment;
 pub(crate) mod names;
 pub(crate) mod operation;
+pub(crate) mod paged;
 pub(crate) mod read;
 pub(crate) mod read_your_writes;
 pub(crate) mod rollback;

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kvd_types::fraction::{self, Sum};
-use kvd_types::{Entry, Error, Expiry, ExpiryCondition, Limits, Rule, Ttl};
+use kvd_types::{Entry, Error, Expiry, ExpiryCondition, Limits, Rule, Ttl, ValueRef};
 
 use crate::command::moment::Moment;
 use crate::index::Version;
@@ -16,21 +16,19 @@ const FLOAT_BYTES_MAX: usize = 310;
 /// A key's current value and expiry.
 #[derive(Clone, Copy)]
 pub(crate) struct CurrentValue<'v> {
-    /// The string, or `None` for a collection.
-    pub(crate) value: Option<&'v [u8]>,
+    pub(crate) value: ValueRef<'v>,
     pub(crate) expiry: Option<Expiry>,
 }
 
 impl<'v> From<Version<'v>> for CurrentValue<'v> {
     fn from(version: Version<'v>) -> CurrentValue<'v> {
-        let record = version.record;
-        CurrentValue { value: record.collection().is_none().then(|| record.value()), expiry: record.expiry() }
+        CurrentValue { value: version.record.value_ref(), expiry: version.record.expiry() }
     }
 }
 
 impl<'v> From<&'v Entry> for CurrentValue<'v> {
     fn from(entry: &'v Entry) -> CurrentValue<'v> {
-        CurrentValue { value: entry.collection.is_none().then_some(&entry.value), expiry: entry.expiry }
+        CurrentValue { value: entry.value_ref(), expiry: entry.expiry }
     }
 }
 
@@ -53,9 +51,14 @@ pub(crate) fn apply(
     moment: Moment,
     limits: &Limits,
 ) -> Result<Outcome, Error> {
-    let value = match held {
-        Some(CurrentValue { value: None, .. }) if !matches!(rule, Rule::Expire { .. }) => return Err(Error::WrongType),
-        held => held.and_then(|held| held.value),
+    let joined;
+    let value = match held.map(|held| held.value) {
+        Some(ValueRef::String(plain)) => Some(plain),
+        Some(other) if !matches!(rule, Rule::Expire { .. }) => {
+            joined = other.string().ok_or(Error::WrongType)?;
+            Some(&*joined)
+        }
+        _ => None,
     };
     match rule {
         Rule::Increment { by } => increment(value, *by).map(|sum| changed(value, itoa::Buffer::new().format(sum))),

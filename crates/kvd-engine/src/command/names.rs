@@ -109,7 +109,7 @@ pub(crate) fn listed_name<'k>(list: &ListSorted<'_>, key: &'k [u8]) -> Option<(&
 /// Returns the bytes that a key or folder adds to a page. A large value counts only if it was requested, because it is
 /// shared rather than copied.
 pub(crate) fn item_bytes(list: &ListSorted<'_>, name: &[u8], found: Found<'_>, is_folder: bool) -> usize {
-    let value = found.value().len();
+    let value = found.value_ref().string_len().unwrap_or(0);
     let is_copied = !is_folder && (list.values == ListValues::Full || value < SHARED_BYTES);
     name.len() + if is_copied { value } else { 0 }
 }

@@ -99,15 +99,13 @@ fn mutation(
             let content_type = current.alive.and_then(|version| version.record.content_type()).map(Cow::Owned);
             return Ok(Mutation::Put { value: Cow::Owned(value), content_type, expiry: kept_expiry() });
         }
-        Outcome::Edited { collection, edits } => {
-            (collection, edits, current.alive.map(|version| version.revision), kept_expiry())
-        }
+        Outcome::Edited { collection, edits } => (collection, edits, current.alive, kept_expiry()),
         Outcome::Created { collection, edits } => {
             store.in_use.check_collections_allowed()?;
             (collection, edits, None, moment.expiry(Ttl::Default, None))
         }
     };
-    Ok(Mutation::Patch(Patch { collection, base, edits: edits.into(), expiry, adds_data }))
+    Ok(Mutation::Patch(Patch { adds_data, ..Patch::new(base, collection, edits.into(), expiry) }))
 }
 
 /// Returns the operation of a command that writes exactly one key and is within the limits.

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvd_failpoints::failpoint;
-use kvd_types::{Collection, Command, Database, Entry, Error, Expiry, Key, Now, Reply, Revision, ValueRef};
+use kvd_types::{Collection, Command, Database, Entry, Error, Expiry, Key, ListValues, Now, Reply, Revision, ValueRef};
 
+use crate::command::paged;
 use crate::commit::sequencer::Visible;
 use crate::index::{At, Hashed, Horizon, Index, Lookup, Newest, Version};
 use crate::memory::reclaim::Guard;
@@ -24,7 +25,7 @@ pub(crate) const BATCH_KEYS: usize = 16;
 
 /// A zero-copy view of a stored entry, valid only inside the callback that receives it.
 #[derive(Clone, Copy)]
-pub struct Found<'g>(Version<'g>);
+pub struct Found<'g>(pub(crate) Version<'g>);
 
 impl<'g> Found<'g> {
     #[inline]
@@ -44,7 +45,7 @@ impl<'g> Found<'g> {
         self.0.record.collection()
     }
 
-    pub(crate) fn value_ref(&self) -> ValueRef<'g> {
+    pub fn value_ref(&self) -> ValueRef<'g> {
         self.0.record.value_ref()
     }
 
@@ -59,6 +60,11 @@ impl<'g> Found<'g> {
 
     pub fn expiry(&self) -> Option<Expiry> {
         self.0.record.expiry()
+    }
+
+    /// Returns the entry for a listing. A paged string is joined only if the listing has values.
+    pub(crate) fn listed(&self, values: ListValues) -> Entry {
+        if values == ListValues::Full { paged::joined(self.entry()) } else { self.entry() }
     }
 
     /// Returns an owned entry. A large value is shared instead of copied.
@@ -174,9 +180,10 @@ fn get_or_peek(store: &Store, worker: &mut Worker, key: &Key<'_>, is_get: bool) 
         missing_at = store.sequencer.visible();
         found = find(store, index, key, store.sequencer.clocks.readers(), &guard);
     }
-    let entry = found.map(|found| found.entry());
+    let mut entry = found.map(|found| found.entry());
     drop(guard);
     if is_get {
+        entry = entry.map(paged::joined);
         worker.uses.record(key.fast());
         worker.counters.get(entry.is_some());
     }
@@ -299,9 +306,9 @@ fn collect<'g>(
 
 /// Copies the entries after checking their total size. Without the check, 10,000 maximum-size values would need 640 GB.
 fn copy(store: &Store, found: &[Option<Found<'_>>]) -> Result<Vec<Option<Entry>>, Error> {
-    let bytes: usize = found.iter().flatten().map(|found| found.0.record.value_len()).sum();
+    let bytes: usize = found.iter().flatten().map(|found| found.value_ref().string_len().unwrap_or(0)).sum();
     store.limits.check_answer(found.iter().flatten().count(), bytes)?;
-    Ok(found.iter().map(|found| found.map(|found| found.entry())).collect())
+    Ok(found.iter().map(|found| found.map(|found| paged::joined(found.entry()))).collect())
 }
 
 fn multi_get_reply(

@@ -3,9 +3,9 @@
 use kvd_types::{Entry, Error, Reply, Revision, Rollback};
 
 use crate::command::allowance::Allowance;
-use crate::command::condition;
 use crate::command::current::Current;
 use crate::command::history::{depth_at, entry_at};
+use crate::command::{condition, paged};
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::protocol;
 use crate::index::{Content, HistoryVersion};
@@ -36,7 +36,7 @@ pub(crate) fn rollback(store: &Store, worker: &mut Worker, rollback: &Rollback<'
 fn demand(store: &Store, worker: &mut Worker, rollback: &Rollback<'_>) -> CapacityDemand {
     let seen = entry_at(store, worker, &rollback.key, rollback.to, || store.sequencer.last());
     match seen {
-        Ok(Some(entry)) => CapacityDemand::NONE.put(&rollback.key, entry.value.len(), entry.content_type.as_ref()),
+        Ok(Some(entry)) => CapacityDemand::NONE.put(&rollback.key, entry.size(), entry.content_type.as_ref()),
         Ok(None) | Err(_) => CapacityDemand::NONE,
     }
 }
@@ -54,12 +54,12 @@ fn restored(
     store.check_known(to, newest, &past)?;
     match past.at(to) {
         Some(HistoryVersion { revision, content: Content::Value(record) }) => {
-            let entry = record.entry(*revision);
+            let entry = paged::joined(record.entry(*revision));
             let Some(collection) = entry.collection else {
                 return Ok(Mutation::to(Some(&Entry { expiry: None, ..entry })));
             };
             let edits = allowance.encode_whole(&collection, &store.limits)?.into();
-            Ok(Mutation::Patch(Patch { collection, base: None, edits, expiry: None, adds_data: true }))
+            Ok(Mutation::Patch(Patch::new(None, collection, edits, None)))
         }
         Some(HistoryVersion { content: Content::Deleted(_), .. }) => Err(Error::NoVersion { revision: to }),
         None if past.is_truncated || to < store.history_start(depth, cleared) => {

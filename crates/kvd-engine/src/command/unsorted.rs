@@ -5,7 +5,7 @@ use kvd_failpoints::failpoint;
 use kvd_types::{Cursor, Error, Key, List, Page, PageItem, Reply};
 
 use crate::command::indexed;
-use crate::command::read::{ReadPoint, alive};
+use crate::command::read::{Found, ReadPoint, alive};
 use crate::index::{At, Reordered};
 use crate::store::{Store, Worker};
 use crate::txn::pinned::Pinned;
@@ -93,9 +93,10 @@ fn page(store: &Store, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) ->
             let record = version.record;
             if alive(version, pinned.now) && record.key().starts_with(prefix) {
                 budget.items = budget.items.saturating_sub(1);
-                budget.bytes = budget.bytes.saturating_sub(record.key().len() + record.value_len());
+                budget.bytes =
+                    budget.bytes.saturating_sub(record.key().len() + record.value_ref().string_len().unwrap_or(0));
                 let key = Key::new(record.key().to_vec()).expect("stored keys are valid").in_database(database);
-                page.items.push(PageItem { key, entry: record.entry(version.revision) });
+                page.items.push(PageItem { key, entry: Found(version).listed(list.values) });
             }
         }
         drop(guard);

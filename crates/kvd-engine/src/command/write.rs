@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use bytes::Bytes;
 use kvd_failpoints::failpoint;
 use kvd_types::{Delete, Entry, Error, Key, Modify, Reason, Reply, Revision, Rule, Set, Ttl};
 
@@ -9,6 +10,7 @@ use crate::command::current::Current;
 use crate::command::decide::{Deletes, Sets};
 use crate::command::modify::{self, CurrentValue, Outcome};
 use crate::command::moment::Moment;
+use crate::command::paged::{self, Edited, PartialWrite};
 use crate::command::{condition, decide, read};
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::protocol;
@@ -81,33 +83,24 @@ pub(crate) fn expire(store: &Store, worker: &mut Worker, keys: &[&Key<'_>]) -> R
 /// Applies a rule to the key's newest version under its bucket lock, so the update never conflicts with another write.
 pub(crate) fn modify(store: &Store, worker: &mut Worker, modify: &Modify<'_>) -> Result<Reply, Error> {
     // Estimate the memory and journal space needed without locking the key. The exact amount is checked under the lock.
-    let value_len = || read::value_len(store, worker, &modify.key);
-    let demand = CapacityDemand::NONE.modify(modify, value_len, &store.limits);
+    let demand = paged::demand(store, worker, CapacityDemand::NONE, modify).unwrap_or_else(|| {
+        CapacityDemand::NONE.modify(modify, || read::value_len(store, worker, &modify.key), &store.limits)
+    });
+    let allowance = worker.allowance;
     let seen = failpoint!(RuleBeforeLock).then(|| read::read_unlocked(store, worker, &modify.key));
     let mut entry = None;
     let committed = admit::one(store, worker, &modify.key, demand, |current, moment, demand| {
         condition::check_one(&modify.condition, current.alive, store.epoch)?;
-        let held = match &seen {
-            Some(seen) => seen.as_ref().map(CurrentValue::from),
-            None => current.alive.map(CurrentValue::from),
+        let partial = current.alive.and_then(|version| PartialWrite::of_record(store, &modify.rule, version.record));
+        let mutation;
+        (entry, mutation) = match (partial, &seen) {
+            (Some(partial), _) => write_part(partial.apply(store, allowance)?, current, moment),
+            (None, Some(seen)) => {
+                apply_rule(store, &modify.rule, seen.as_ref().map(CurrentValue::from), current, moment)?
+            }
+            (None, None) => apply_rule(store, &modify.rule, current.alive.map(CurrentValue::from), current, moment)?,
         };
-        let outcome = modify::apply(&modify.rule, held, moment, &store.limits)?;
-        let is_changed = outcome != Outcome::Unchanged;
-        entry = after(outcome, current.alive, moment);
-        if !is_changed {
-            return Ok(None);
-        }
-        let mutation = match &entry {
-            // Only the expiry of a collection can change here.
-            Some(Entry { collection: Some(collection), expiry, .. }) => Mutation::Patch(Patch {
-                collection: collection.clone(),
-                base: current.alive.map(|version| version.revision),
-                edits: Cow::Borrowed(&[]),
-                expiry: *expiry,
-                adds_data: false,
-            }),
-            entry => Mutation::to(entry.as_ref()),
-        };
+        let Some(mutation) = mutation else { return Ok(None) };
         protocol::check_capacity(
             demand,
             CapacityDemand::NONE.mutation(&modify.key, &mutation, current.freed_version(store)),
@@ -122,6 +115,39 @@ pub(crate) fn modify(store: &Store, worker: &mut Worker, modify: &Modify<'_>) ->
         worker.counters.sets(committed.changed);
     }
     Ok(Reply::Modified { revision: committed.revision, entry, changed })
+}
+
+/// A key's entry after a read-modify-write, and the mutation if the key changes.
+type Modified = (Option<Entry>, Option<Mutation<'static>>);
+
+#[inline]
+fn apply_rule(
+    store: &Store,
+    rule: &Rule,
+    held: Option<CurrentValue<'_>>,
+    current: &Current<'_>,
+    moment: Moment,
+) -> Result<Modified, Error> {
+    let outcome = modify::apply(rule, held, moment, &store.limits)?;
+    let is_changed = outcome != Outcome::Unchanged;
+    let entry = after(outcome, current.alive, moment);
+    let mutation = is_changed.then(|| match &entry {
+        // Only the expiry of a collection can change here.
+        Some(Entry { collection: Some(collection), expiry, .. }) => {
+            Mutation::Patch(Patch::new(current.alive, collection.clone(), Cow::Borrowed(&[]), *expiry))
+        }
+        entry => Mutation::to(entry.as_ref()),
+    });
+    Ok((entry, mutation))
+}
+
+fn write_part(edited: Option<Edited>, current: &Current<'_>, moment: Moment) -> Modified {
+    let Some(Edited { after: pages, edits, .. }) = edited else {
+        return (after(Outcome::Unchanged, current.alive, moment), None);
+    };
+    let (collection, expiry) = (Some(pages.clone()), current.expiry());
+    let entry = Entry { value: Bytes::new(), collection, content_type: None, expiry, revision: Revision(0) };
+    (Some(entry), Some(Mutation::Patch(Patch::new(current.alive, pages, edits.into(), expiry))))
 }
 
 /// Returns the key's entry after `outcome`. The caller fills in the commit's revision.

@@ -11,8 +11,8 @@ use kvd_failpoints::failpoint;
 use kvd_types::collections::{Damaged, Draft};
 use kvd_types::{Collection, Database, Effect, Error, Expiry, Key, Kind, Revision, ValueRef};
 
-use crate::command::clear;
 use crate::command::current::Current;
+use crate::command::{clear, paged};
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::protocol::{self, Outcome};
 use crate::index::Version;
@@ -134,17 +134,12 @@ pub(crate) fn mutation<'e>(store: &Store, effect: &'e Effect<'_>, stored: Option
             expiry: expires_at_ms.map(Expiry::Wall),
         },
         Effect::Patch { kind, base, edits, expires_at_ms, .. } => {
-            let before = match base {
-                Some(base) => Some(stored.filter(|version| version.revision == *base)?.record.value_ref()),
+            let base = match base {
+                Some(base) => Some(stored.filter(|version| version.revision == *base)?),
                 None => None,
             };
-            Mutation::Patch(Patch {
-                collection: patched(store, before, *kind, edits).ok()?,
-                base: *base,
-                edits: Cow::Borrowed(edits),
-                expiry: expires_at_ms.map(Expiry::Wall),
-                adds_data: true,
-            })
+            let collection = patched(store, base.map(|version| version.record.value_ref()), *kind, edits).ok()?;
+            Mutation::Patch(Patch::new(base, collection, Cow::Borrowed(edits), expires_at_ms.map(Expiry::Wall)))
         }
         Effect::Delete { reason, .. } => stored.map(|_| Mutation::Delete(*reason))?,
         Effect::Clear(_) => unreachable!("a clear is never mixed with key changes"),
@@ -161,11 +156,7 @@ pub(crate) fn patched(
     let mut draft = match before {
         None => Draft::new(kind, &store.account),
         Some(ValueRef::Collection(collection)) if collection.kind() == kind => Draft::after(collection),
-        Some(ValueRef::String(string)) if kind == Kind::PagedString => {
-            let mut draft = Draft::new(kind, &store.account);
-            draft.write(0, string);
-            draft
-        }
+        Some(ValueRef::String(plain)) if kind == Kind::PagedString => Draft::after(&paged::split(store, plain)),
         Some(_) => return Err(Damaged("a patch changes a value of another type")),
     };
     draft.replay(edits)?;

@@ -13,6 +13,7 @@ pub(crate) mod position;
 mod preconditions;
 pub(crate) mod protocol;
 pub(crate) mod queue;
+pub(crate) mod recent_strings;
 pub(crate) mod sequencer;
 pub(crate) mod visibility;
 pub(crate) mod waiting;

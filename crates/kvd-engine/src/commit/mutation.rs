@@ -13,6 +13,7 @@ use crate::command::modify;
 use crate::command::moment::Moment;
 use crate::index::{self, Change, OwnedRecord, Record, Removal, SHARED_BYTES, Version};
 use crate::stats::DatabaseDelta;
+use crate::store::Store;
 
 /// The size of the edits that an operation may record beyond its arguments, such as a stream's header.
 const EDITS_SLACK_BYTES: usize = 128;
@@ -32,6 +33,8 @@ pub(crate) struct Patch<'c> {
     pub(crate) collection: Collection,
     /// The revision of the version that the edits change, or `None` if they build the collection from nothing.
     pub(crate) base: Option<Revision>,
+    /// The memory of that version, in bytes.
+    pub(crate) base_bytes: usize,
     pub(crate) edits: Cow<'c, [u8]>,
     pub(crate) expiry: Option<Expiry>,
     /// Whether the patch is refused when memory or disk is full.
@@ -111,6 +114,16 @@ impl<'c> Mutation<'c> {
         }
     }
 
+    /// Keeps the new version of a paged string for watches.
+    #[inline]
+    pub(crate) fn keep_for_watches(&self, store: &Store, key: &Key<'_>, now: Now) {
+        if let Mutation::Patch(Patch { collection, base: Some(base), .. }) = self
+            && collection.kind() == Kind::PagedString
+        {
+            store.recent_strings.add(key, *base, collection, now.elapsed_ms, store.changes.watching().watches > 0);
+        }
+    }
+
     /// Returns when the expiry sweep must visit the key.
     #[inline]
     pub(crate) fn sweep_time(&self, now: Now) -> Option<Expiry> {
@@ -121,14 +134,18 @@ impl<'c> Mutation<'c> {
     }
 }
 
-impl Patch<'_> {
-    /// Estimates the memory that the patch adds. `before` is the replaced collection, if it is known and will be freed.
-    fn grown_bytes(&self, before: Option<&Collection>) -> usize {
-        match (self.base, before) {
-            (None, _) => self.collection.node_bytes(),
-            (Some(_), Some(before)) => self.collection.node_bytes().saturating_sub(before.node_bytes()),
-            (Some(_), None) => self.edits.len(),
-        }
+impl<'c> Patch<'c> {
+    /// Creates a patch that adds data. `base` is the version that the edits change, unless they build `collection` from nothing.
+    pub(crate) fn new(
+        base: Option<Version<'_>>,
+        collection: Collection,
+        edits: Cow<'c, [u8]>,
+        expiry: Option<Expiry>,
+    ) -> Self {
+        let base_bytes = base.map_or(0, |Version { record, .. }| {
+            record.collection().map_or(record.value_len(), |collection| collection.node_bytes())
+        });
+        Patch { collection, base: base.map(|version| version.revision), base_bytes, edits, expiry, adds_data: true }
     }
 }
 
@@ -218,8 +235,10 @@ impl CapacityDemand {
                 self.put(key, value.len(), content_type.as_deref()).without(if stays { value.len() } else { 0 })
             }
             Mutation::Patch(patch) => {
-                let before = gone.and_then(|version| version.record.collection());
-                self.patch(key, patch.edits.len(), patch.grown_bytes(before), patch.adds_data)
+                let grown_bytes = patch.collection.node_bytes().saturating_sub(patch.base_bytes);
+                // A version that is retained keeps what the edits replace.
+                let kept_bytes = if gone.is_some() { 0 } else { patch.edits.len() };
+                self.patch(key, patch.edits.len(), grown_bytes.max(kept_bytes), patch.adds_data)
             }
             Mutation::Delete(_) => self.delete(key),
         }

@@ -2,9 +2,10 @@
 
 use std::task::{Context, Poll};
 
-use kvd_types::Revision;
+use kvd_types::{Effect, Kind, Revision, ValueRef};
 
 use crate::commit::change_feed::{Change, FeedCursor, NotRetained};
+use crate::index::At;
 use crate::store::Engine;
 
 /// A cursor over the store's commits. A commit becomes available once [`Engine::flush`] has processed it.
@@ -24,6 +25,23 @@ impl Watch {
     /// Returns how many bytes of commits the watch can fall behind without losing any.
     pub fn kept_bytes_min(&self) -> u64 {
         self.engine.parts().changes.bytes_min()
+    }
+
+    /// Turns a patch of a paged string into a put of the whole string, and returns any other effect unchanged. Returns `None` if
+    /// the watch is so far behind that the string's version at `revision` is no longer available.
+    pub fn with_whole_string<'e>(&self, effect: Effect<'e>, revision: Revision) -> Option<Effect<'e>> {
+        let Effect::Patch { key, kind: Kind::PagedString, base, expires_at_ms, .. } = effect else {
+            return Some(effect);
+        };
+        let store = self.engine.parts();
+        let pages = base.and_then(|base| store.recent_strings.get(&key, base)).or_else(|| {
+            let (mut reader, _trash) = store.collector.join();
+            let guard = reader.pin();
+            let version = store.index_of(key.database()).get(store.hash(&key), At(revision), &guard)?;
+            version.record.collection().filter(|_| version.revision == revision).cloned()
+        })?;
+        let value = ValueRef::Collection(&pages).string()?.into_owned().into();
+        Some(Effect::Put { key, value, content_type: None, expires_at_ms })
     }
 
     /// Advances the watch past `revision`.

@@ -106,6 +106,9 @@ pub(crate) fn ensure_capacity_for_txn(store: &Store, worker: &mut Worker, needed
         if more || store.changes.shrink() || store.remainders.forget() || version_gc::forget_some(store, worker) {
             continue;
         }
+        if store.recent_strings.shrink() {
+            continue;
+        }
         if fits(memory.used - memory.retired) && memory.retired > store.eviction.slack(max) {
             // A reader holds its pin for only one call, so the wait is short.
             yield_now();
@@ -136,6 +139,7 @@ pub(crate) fn ensure_capacity_for_txn(store: &Store, worker: &mut Worker, needed
 
 /// Runs one slice of background rehashing, eviction and cleanup. Returns whether more work remains.
 pub(crate) fn maintain(store: &Store, worker: &mut Worker) -> bool {
+    store.recent_strings.trim(store.sequencer.now().elapsed_ms, store.changes.watching().watches > 0);
     let more_to_move = rehash::move_some(store, worker, MOVED_AT_ONCE);
     let more_to_evict = evict::evict_in_background(store, worker);
     clean_up(store, worker) || more_to_move || more_to_evict

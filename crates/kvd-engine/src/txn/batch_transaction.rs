@@ -14,7 +14,7 @@ use kvd_types::{
 use crate::command::allowance::Allowance;
 use crate::command::current::Current;
 use crate::command::moment::Moment;
-use crate::command::{condition, read};
+use crate::command::{condition, paged, read};
 use crate::commit::mutation::CapacityDemand;
 use crate::commit::protocol::{self, Mutations};
 use crate::memory::admit;
@@ -230,8 +230,9 @@ pub(crate) fn demand(store: &Store, worker: &mut Worker, commands: &[Command<'_>
         Command::Modify(modify) => {
             // Count the existing value only once, however often the key is modified.
             let is_first = modified.insert(&modify.key);
+            let paged = paged::demand(store, worker, demand, modify);
             let value_len = || if is_first { read::value_len(store, worker, &modify.key) } else { 0 };
-            demand.modify(modify, value_len, &store.limits)
+            paged.unwrap_or_else(|| demand.modify(modify, value_len, &store.limits))
         }
         Command::Operation(operation) => demand.operation(operation),
         Command::Transfer(Transfer { from, to, .. }) => {

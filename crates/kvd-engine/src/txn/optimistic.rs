@@ -189,7 +189,13 @@ impl OptimisticTxn {
         match command {
             Command::Clear => return self.clear(Database::ZERO.into()).map(Ok),
             Command::ClearDatabases(databases) => return self.clear(*databases).map(Ok),
-            Command::Modify(Modify { rule: Rule::SetRange { offset, .. }, .. }) => self.check_work(*offset)?,
+            Command::Modify(Modify { key, rule: Rule::SetRange { offset, .. }, .. })
+                if *offset > Scope::BRIEF_BYTES_MAX =>
+            {
+                let at = self.track(key)?;
+                let pages = self.keys.all()[at].base.as_ref().and_then(|entry| entry.collection.as_ref());
+                self.check_work(offset.saturating_sub(pages.map_or(0, |pages| pages.len())))?;
+            }
             _ => {}
         }
         let checked = store.limits.check(command).map_err(Error::from);

@@ -16,6 +16,7 @@ use crate::command::allowance::Allowance;
 use crate::command::decide::{Deletes, Sets};
 use crate::command::modify::{self, CurrentValue, Outcome};
 use crate::command::moment::{Moment, PendingExpiry};
+use crate::command::paged::{self, Edited, PartialWrite};
 use crate::command::{condition, decide};
 use crate::stats::Tally;
 use crate::store::Store;
@@ -88,7 +89,7 @@ pub(crate) fn execute(keys: &mut impl Overlay, store: &Store, command: &Command<
     check_allowed(command)?;
     match command {
         Command::Get { key } => {
-            let entry = keys.read(key)?;
+            let entry = keys.read(key)?.map(|entry| joined(keys, entry)).transpose()?;
             keys.tally().get(entry.is_some());
             Ok(Reply::Got { entry, revision: keys.revision() })
         }
@@ -136,6 +137,14 @@ pub(crate) fn check_allowed(command: &Command<'_>) -> Result<(), Error> {
     Err(Error::NotInTransaction { what })
 }
 
+/// Turns a paged string into a plain one.
+fn joined(keys: &mut impl Overlay, entry: Entry) -> Result<Entry, Error> {
+    if entry.collection.is_some() {
+        keys.allowance().check_copy(entry.value_ref().string_len().unwrap_or(0))?;
+    }
+    Ok(paged::joined(entry))
+}
+
 fn look_all<'c, 'k: 'c>(
     keys: &mut impl Overlay,
     names: impl Iterator<Item = &'c Key<'k>>,
@@ -161,7 +170,9 @@ fn delete(keys: &mut impl Overlay, key: &Key<'_>, is_there: bool) -> Result<(), 
 fn multi_get(keys: &mut impl Overlay, store: &Store, names: &[Key<'_>], require_all: bool) -> Result<Reply, Error> {
     let entries = look_all(keys, names.iter())?;
     let found = entries.iter().flatten();
-    store.limits.check_answer(found.clone().count(), found.map(|entry| entry.value.len()).sum())?;
+    store.limits.check_answer(found.clone().count(), found.filter_map(|entry| entry.value_ref().string_len()).sum())?;
+    let entries = entries.into_iter().map(|entry| entry.map(|entry| joined(keys, entry)).transpose());
+    let entries = entries.collect::<Result<Vec<_>, _>>()?;
     let missing: Vec<usize> = (0..entries.len()).filter(|item| entries[*item].is_none()).collect();
     if require_all && !missing.is_empty() {
         return Err(Error::Missing { missing, total: entries.len() });
@@ -197,6 +208,21 @@ fn multi_delete(
 fn modify(keys: &mut impl Overlay, store: &Store, modify: &Modify<'_>) -> Result<Reply, Error> {
     let before = keys.read(&modify.key)?;
     condition::check_one(&modify.condition, before.as_ref(), store.epoch)?;
+    // A pending plain string is journaled whole in any case.
+    let can_page = |entry: &&Entry| {
+        entry.content_type.is_none() && !matches!(keys.pending_write(&modify.key), Some(Write::Put { .. }))
+    };
+    if let Some(entry) = before.as_ref().filter(can_page)
+        && let Some(partial) = PartialWrite::of(store, &modify.rule, entry.value_ref())
+    {
+        let Some(Edited { before: pages, after, edits }) = partial.apply(store, *keys.allowance())? else {
+            return Ok(Reply::Modified { revision: keys.revision(), entry: before, changed: false });
+        };
+        let pending = so_far(keys, &modify.key, pages, entry.revision).then(after, edits, true);
+        keys.write(&modify.key, Write::Collection { pending, end: PendingExpiry::Requested(Ttl::Keep) })?;
+        keys.tally().sets += 1;
+        return Ok(Reply::Modified { revision: PENDING, entry: keys.read(&modify.key)?, changed: true });
+    }
     let outcome = modify::apply(&modify.rule, before.as_ref().map(CurrentValue::from), keys.moment(), &store.limits)?;
     let write = match outcome {
         Outcome::Unchanged => {
@@ -255,7 +281,10 @@ fn transfer(keys: &mut impl Overlay, store: &Store, transfer: &Transfer<'_>) -> 
 
 /// Returns the write that gives another key the value, content type and expiry of `entry`.
 pub(crate) fn copy_of(entry: Entry, allowance: Allowance, store: &Store) -> Result<Write, Error> {
-    let Entry { value, collection, content_type, expiry, .. } = entry;
+    if entry.collection.is_some() {
+        allowance.check_copy(entry.size())?;
+    }
+    let Entry { value, collection, content_type, expiry, .. } = paged::joined(entry);
     let end = PendingExpiry::Copied(expiry);
     let Some(collection) = collection else { return Ok(Write::Put { value, content_type, end, is_stored: false }) };
     // An effect cannot refer to another key, because a snapshot's scan can miss both keys.
@@ -306,8 +335,10 @@ fn operation(keys: &mut impl Overlay, store: &Store, operation: &Operation<'_>) 
                 continue;
             }
             Changed::Edited { collection, edits } => {
-                let revision = before.expect("only an existing collection is edited").revision;
-                (so_far(keys, key, collection.clone(), revision), collection, edits, Ttl::Keep)
+                let Some(Entry { collection: Some(base), revision, .. }) = before else {
+                    unreachable!("only an existing collection is edited")
+                };
+                (so_far(keys, key, base.clone(), *revision), collection, edits, Ttl::Keep)
             }
             Changed::Created { collection, edits } => {
                 (PendingCollection::unedited(collection.clone(), None), collection, edits, Ttl::Default)

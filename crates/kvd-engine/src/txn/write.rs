@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvd_types::{
-    Collection, Command, Condition, ContentType, Delete, Error, ExpiryCondition, Key, Modify, Now, Reason, Revision,
-    Rule, Set, Ttl,
+    Collection, Command, Condition, ContentType, Delete, Error, ExpiryCondition, Key, Kind, Modify, Now, Reason,
+    Revision, Rule, Set, Ttl, ValueRef,
 };
 
 use crate::command::moment::{Moment, PendingExpiry};
@@ -55,7 +55,8 @@ impl Write {
         match self {
             Write::Put { value, content_type, .. } => demand.put(key, value.len(), content_type.as_ref()),
             Write::Collection { pending, .. } => {
-                demand.patch(key, pending.edits_len(), pending.edits_len(), pending.adds_data)
+                let grown_bytes = pending.collection.node_bytes().saturating_sub(pending.base_bytes);
+                demand.patch(key, pending.edits_len(), grown_bytes.max(pending.edits_len()), pending.adds_data)
             }
             Write::Delete => demand.delete(key),
         }
@@ -81,6 +82,7 @@ impl Write {
                 edits: pending.joined_edits().into(),
                 collection: pending.collection,
                 base: pending.base,
+                base_bytes: pending.base_bytes,
                 expiry: end.expiry(moment, alive.map(|version| version.record.expiry())),
                 adds_data: pending.adds_data,
             })),
@@ -101,6 +103,11 @@ impl Write {
             Write::Collection { pending, end } if pending.edits.is_none() => {
                 let rule = Rule::Expire { ttl: ttl(end), only: ExpiryCondition::Always };
                 Command::Modify(Modify { key, rule, condition: Condition::Always })
+            }
+            Write::Collection { pending, end } if pending.collection.kind() == Kind::PagedString => {
+                let value =
+                    ValueRef::Collection(&pending.collection).string_range(0..pending.collection.len()).into_owned();
+                Command::Set(Set { ttl: ttl(end), ..Set::new(key, value) })
             }
             Write::Collection { .. } => return Err(Error::Invalid(CROSS_PARTITION.into())),
             Write::Delete => Command::Delete(Delete::new(key)),
@@ -131,6 +138,8 @@ pub(crate) struct PendingCollection {
     pub(crate) collection: Collection,
     /// The revision of the stored version that the edits change, or `None` if they build the collection from nothing.
     base: Option<Revision>,
+    /// The memory of that version, in bytes.
+    base_bytes: usize,
     edits: Option<Arc<Edits>>,
     adds_data: bool,
 }
@@ -146,14 +155,15 @@ struct Edits {
 impl PendingCollection {
     /// Returns an unchanged collection that is stored with revision `base`, or an empty list of edits for a new collection.
     pub(crate) fn unedited(collection: Collection, base: Option<Revision>) -> PendingCollection {
-        PendingCollection { collection, base, edits: None, adds_data: false }
+        let base_bytes = base.map_or(0, |_| collection.node_bytes());
+        PendingCollection { collection, base, base_bytes, edits: None, adds_data: false }
     }
 
     /// Returns the version that `edits` turn this one into.
     pub(crate) fn then(self, collection: Collection, edits: Vec<u8>, adds_data: bool) -> PendingCollection {
         let total_len = self.edits_len() + edits.len();
         let edits = Some(Arc::new(Edits { earlier: self.edits, own: edits, total_len }));
-        PendingCollection { collection, base: self.base, edits, adds_data: self.adds_data || adds_data }
+        PendingCollection { collection, edits, adds_data: self.adds_data || adds_data, ..self }
     }
 
     fn edits_len(&self) -> usize {

@@ -1,7 +1,9 @@
 //! The keys of a running operation: their values before it, and the changes that it has made so far.
 
+use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 use kvd_collections::{Collection, Contents, Draft, Kind, MemoryAccount};
@@ -16,7 +18,42 @@ pub enum ValueRef<'v> {
     Collection(&'v Collection),
 }
 
+impl<'v> ValueRef<'v> {
+    /// Returns the length of a plain or paged string, or `None` for another type.
+    pub fn string_len(self) -> Option<usize> {
+        match self {
+            ValueRef::String(plain) => Some(plain.len()),
+            ValueRef::Collection(pages) => (pages.kind() == Kind::PagedString).then(|| pages.len()),
+        }
+    }
+
+    /// Returns a part of a plain or paged string. Panics if the value has another type, or is shorter than the range.
+    pub fn string_range(self, range: Range<usize>) -> Cow<'v, [u8]> {
+        match self {
+            ValueRef::String(plain) => Cow::Borrowed(&plain[range]),
+            ValueRef::Collection(pages) => {
+                let mut joined = Vec::with_capacity(range.len());
+                pages.slices(range).for_each(|slice| joined.extend_from_slice(slice));
+                Cow::Owned(joined)
+            }
+        }
+    }
+
+    /// Returns the whole of a plain or paged string, or `None` for another type.
+    pub fn string(self) -> Option<Cow<'v, [u8]>> {
+        self.string_len().map(|len| self.string_range(0..len))
+    }
+}
+
 impl Entry {
+    /// Turns a paged string into a plain one. Other values stay as they are.
+    #[cold]
+    pub fn join_pages(&mut self) {
+        if let Some(Cow::Owned(joined)) = self.value_ref().string() {
+            (self.value, self.collection) = (joined.into(), None);
+        }
+    }
+
     pub fn value_ref(&self) -> ValueRef<'_> {
         self.collection.as_ref().map_or(ValueRef::String(&self.value), ValueRef::Collection)
     }

@@ -1,0 +1,116 @@
+//! Writes to a part of a large string without copying the rest.
+//!
+//! The first such write splits the string into pages, which later versions share. The journal records only the written bytes. A
+//! set makes the string plain again. A string with a content type always stays plain, because a patch has no content type.
+
+use kvd_types::collections::Draft;
+use kvd_types::{Collection, Entry, Error, Kind, Modify, Rule, ValueRef};
+
+use crate::command::allowance::Allowance;
+use crate::commit::mutation::CapacityDemand;
+use crate::index::{Newest, Record, SHARED_BYTES};
+use crate::store::{Store, Worker};
+
+/// The length from which a partial write splits a string into pages.
+const PAGED_BYTES_MIN: usize = SHARED_BYTES;
+
+/// An upper bound on the size of a write's edit, apart from the written bytes.
+const EDIT_BYTES: usize = 32;
+
+/// A write of `bytes` at `offset` to a string of `len` bytes.
+pub(crate) struct PartialWrite<'w> {
+    string: ValueRef<'w>,
+    len: usize,
+    offset: usize,
+    bytes: &'w [u8],
+}
+
+/// The paged string that a write starts from, the new version, and the edits in between.
+pub(crate) struct Edited {
+    pub(crate) before: Collection,
+    pub(crate) after: Collection,
+    pub(crate) edits: Vec<u8>,
+}
+
+impl<'w> PartialWrite<'w> {
+    /// Returns the write that `rule` makes to a stored string without a content type, if pages are the better way to do it.
+    #[inline]
+    pub(crate) fn of(store: &Store, rule: &'w Rule, string: ValueRef<'w>) -> Option<PartialWrite<'w>> {
+        let len = match string {
+            ValueRef::Collection(pages) if pages.kind() == Kind::PagedString => pages.len(),
+            ValueRef::String(plain)
+                if plain.len() >= PAGED_BYTES_MIN && store.in_use.check_collections_allowed().is_ok() =>
+            {
+                plain.len()
+            }
+            _ => return None,
+        };
+        match rule {
+            Rule::Append { bytes } => Some(PartialWrite { string, len, offset: len, bytes }),
+            Rule::SetRange { offset, bytes } => Some(PartialWrite { string, len, offset: *offset, bytes }),
+            _ => None,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn of_record(store: &Store, rule: &'w Rule, record: Record<'w>) -> Option<PartialWrite<'w>> {
+        PartialWrite::of(store, rule, record.value_ref()).filter(|_| record.content_type_text().is_none())
+    }
+
+    fn end(&self) -> usize {
+        self.offset.saturating_add(self.bytes.len())
+    }
+
+    /// Performs the write. Returns `None` if it changes nothing.
+    pub(crate) fn apply(&self, store: &Store, allowance: Allowance) -> Result<Option<Edited>, Error> {
+        if self.bytes.is_empty() {
+            return Ok(None);
+        }
+        store.limits.check_value_bytes(self.end(), self.len)?;
+        if self.end() <= self.len && *self.string.string_range(self.offset..self.end()) == *self.bytes {
+            return Ok(None);
+        }
+        let split_bytes = if let ValueRef::String(plain) = self.string { plain.len() } else { 0 };
+        allowance.check_copy(split_bytes + self.end() - self.offset.min(self.len))?;
+        let before = match self.string {
+            ValueRef::Collection(pages) => pages.clone(),
+            ValueRef::String(plain) => split(store, plain),
+        };
+        let mut draft = Draft::after(&before);
+        draft.write(self.offset, self.bytes);
+        let (after, edits) = draft.finish();
+        Ok(Some(Edited { before, after, edits }))
+    }
+}
+
+/// Converts a plain string to pages.
+pub(crate) fn split(store: &Store, plain: &[u8]) -> Collection {
+    let mut draft = Draft::new(Kind::PagedString, &store.account);
+    draft.write(0, plain);
+    draft.finish().0
+}
+
+/// Adds the estimated capacity for `modify` to `demand`, if it is a partial write of a large string.
+pub(crate) fn demand(
+    store: &Store,
+    worker: &mut Worker,
+    demand: CapacityDemand,
+    modify: &Modify<'_>,
+) -> Option<CapacityDemand> {
+    if !matches!(modify.rule, Rule::Append { .. } | Rule::SetRange { .. }) {
+        return None;
+    }
+    let guard = worker.reader.pin();
+    let newest = store.index_of(modify.key.database()).get(store.hash(&modify.key), Newest, &guard)?;
+    let len = PartialWrite::of_record(store, &modify.rule, newest.record)?.bytes.len();
+    Some(demand.patch(&modify.key, len + EDIT_BYTES, 2 * len + PAGED_BYTES_MIN, true))
+}
+
+/// Turns a paged string into a plain one, for a reply that must contain the whole value.
+#[inline]
+pub(crate) fn joined(mut entry: Entry) -> Entry {
+    if entry.collection.is_some() {
+        entry.join_pages();
+    }
+    entry
+}

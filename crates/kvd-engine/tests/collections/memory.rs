@@ -1,0 +1,72 @@
+//! Tests the memory accounting of collections, whose versions share nodes.
+
+use kvd_engine::MemoryPolicy;
+
+use super::*;
+
+const LIMIT: u64 = 1 << 20;
+
+#[test]
+fn all_memory_returns_after_a_delete_an_overwrite_or_a_clear() {
+    let mut client = Client::new(Config::default());
+    for removal in [Command::Delete(Delete::new(key("big"))), Command::Set(Set::new(key("big"), "")), Command::Clear] {
+        client.execute(&Command::Delete(Delete::new(key("big")))).unwrap();
+        client.fill("sadd big", 50_000);
+        let full = client.settled();
+        assert!(full.node_bytes > 200_000 && full.history_bytes == 0, "{full:?}");
+        assert_eq!(full.value_bytes, (0..50_000).map(|number: u32| number.to_string().len() as u64).sum());
+        client.execute(&removal).unwrap();
+        let empty = client.settled();
+        assert_eq!(
+            [empty.value_bytes, empty.node_bytes, empty.history_bytes, empty.retired_bytes],
+            [0; 4],
+            "{removal:?}"
+        );
+    }
+}
+
+#[test]
+fn a_view_holds_at_most_the_version_that_it_reads() {
+    let mut client = Client::new(Config::default());
+    client.fill("rpush q", 20_000);
+    let (viewed, view) = (client.settled().node_bytes, client.engine.view().unwrap());
+    client.run("lset q 10000 changed");
+    assert!(client.settled().history_bytes < viewed / 10, "one write copies one path");
+    (0..20_000).for_each(|index| _ = client.run(&format!("lset q {index} x")));
+    let held = client.settled().history_bytes;
+    assert!((viewed..viewed + 1_000).contains(&held), "{held} bytes are held for a version of {viewed}");
+    drop(view);
+    assert_eq!(client.settled().history_bytes, 0);
+}
+
+#[test]
+fn a_full_store_refuses_pushes_but_lets_a_queue_drain() {
+    for history in [0, 2] {
+        let mut client = Client::new(Config { memory_bytes_max: LIMIT, history, ..Config::default() });
+        let push = command(&format!("rpush q {}", "x".repeat(100)));
+        let pushed = std::iter::repeat_with(|| client.execute(&push)).take_while(Result::is_ok).count();
+        assert!(matches!(client.execute(&push), Err(Error::MemoryFull { .. })));
+        assert!(pushed > 8_000 && client.settled().memory_bytes() <= LIMIT, "{pushed}");
+        for _ in 0..pushed {
+            assert_ne!(client.run("lmove q busy left right"), "nil");
+            client
+                .execute(&transaction(vec![command("lrem busy 0 other"), command("rpop busy")], OnFailure::Abort))
+                .unwrap();
+        }
+        assert_eq!((client.get("q"), client.get("busy")), (None, None));
+        client.execute(&push).unwrap();
+    }
+}
+
+#[test]
+fn eviction_removes_whole_collections() {
+    let mut client =
+        Client::new(Config { memory_bytes_max: LIMIT, memory_policy: MemoryPolicy::Evict, ..Config::default() });
+    for number in 0..300 {
+        client.fill(&format!("sadd set{number}"), 1_000);
+        assert!(client.engine.stats().totals.memory_bytes() <= LIMIT + LIMIT / 16);
+    }
+    let sizes: Vec<_> = (0..300).map(|number| client.run(&format!("scard set{number}"))).collect();
+    assert!(sizes.iter().all(|size| size == "0" || size == "1000") && sizes.contains(&"0".to_owned()), "{sizes:?}");
+    assert!(client.settled().memory_bytes() > LIMIT / 2, "more was evicted than necessary");
+}

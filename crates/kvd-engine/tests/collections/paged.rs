@@ -1,0 +1,74 @@
+//! Tests partial writes of large strings.
+
+use std::task::{Context, Poll, Waker};
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::*;
+
+fn append(bytes: &'static str) -> Command<'static> {
+    modify("s", Rule::Append { bytes: bytes.into() })
+}
+
+#[test]
+fn partial_writes_match_a_plain_string_and_journal_only_their_bytes() {
+    let mut random = StdRng::seed_from_u64(1);
+    let (mut leader, mut follower) = (Client::new(journaled()), Client::new(Config::default()));
+    let mut model = vec![b'-'; 100_000];
+    leader.execute(&Command::Set(Set::new(key("s"), model.clone()))).unwrap();
+    for round in 0..300 {
+        for batch in leader.engine.seal().1 {
+            assert!(round == 0 || batch.encoded().size().bytes() < 200);
+            follower.engine.apply(&mut follower.worker, batch.revision, &batch.effects()).unwrap();
+        }
+        assert_eq!([&mut leader, &mut follower].map(|client| client.get("s").unwrap().value), [&model[..]; 2]);
+        let offset = random.random_range(0..model.len() + 5_000);
+        let commands = vec![modify("s", Rule::SetRange { offset, bytes: "range".into() }), append("end")];
+        model.resize(model.len().max(offset + 5), 0);
+        model[offset..offset + 5].copy_from_slice(b"range");
+        model.extend_from_slice(b"end");
+        match round % 2 {
+            0 => commands.iter().for_each(|command| _ = leader.execute(command).unwrap()),
+            _ => _ = leader.execute(&transaction(commands, OnFailure::Abort)).unwrap(),
+        }
+    }
+    assert_eq!(leader.settled().value_bytes, model.len() as u64);
+    assert_eq!(leader.execute(&command("llen s")), Err(Error::WrongType));
+    let if_equal = Set { condition: Condition::Value(model.clone().into()), ..Set::new(key("s"), "short") };
+    leader
+        .execute(&transaction(vec![rename("s", "t"), rename("t", "s"), Command::Set(if_equal)], OnFailure::Abort))
+        .unwrap();
+}
+
+#[test]
+fn strings_stay_plain_with_a_content_type_or_an_older_member() {
+    for (content_type, is_allowed) in [(Some(ContentType::new(b"text/plain").unwrap()), true), (None, false)] {
+        let mut client = Client::new(journaled());
+        client.engine.allow_collections(is_allowed);
+        client
+            .execute(&Command::Set(Set { content_type: content_type.clone(), ..Set::new(key("s"), vec![0; 100_000]) }))
+            .unwrap();
+        client.execute(&append("x")).unwrap();
+        assert!(client.engine.seal().1.iter().all(|batch| matches!(batch.effects()[..], [Effect::Put { .. }])));
+        assert_eq!(client.get("s").unwrap().content_type, content_type);
+    }
+}
+
+#[test]
+fn a_watch_gets_whole_values_until_their_versions_are_dropped() {
+    let mut client = Client::new(Config::default());
+    client.execute(&Command::Set(Set::new(key("s"), vec![0; 100_000]))).unwrap();
+    let mut watch = client.engine.watch(None).unwrap();
+    (0..3).for_each(|_| _ = client.execute(&append("x")).unwrap());
+    client.engine.flush(0).unwrap();
+    let Poll::Ready(Ok(commits)) = watch.poll_commits(&mut Context::from_waker(Waker::noop()), 10) else { panic!() };
+    let lengths = || -> Vec<_> {
+        let whole = commits.iter().map(|commit| watch.with_whole_string(commit.effects().remove(0), commit.revision()));
+        whole.map(|effect| if let Effect::Put { value, .. } = effect? { Some(value.len()) } else { panic!() }).collect()
+    };
+    assert_eq!(lengths(), [Some(100_001), Some(100_002), Some(100_003)]);
+    client.engine.tick(60_000);
+    assert_eq!(client.settled().history_bytes, 0);
+    assert_eq!(lengths(), [None, None, Some(100_003)]);
+}
