@@ -81,6 +81,7 @@ class Server:
         *,
         syncs_always: bool = False,
         settings: Iterable[str] = (),
+        cores: Iterable[int] = CORES[:1],
     ) -> None:
         directory, self.tools = stack.enter_context(tempfile.TemporaryDirectory()), tools
         with socket.create_server(("127.0.0.1", 0)) as free, socket.create_server(("127.0.0.1", 0)) as other:
@@ -93,7 +94,7 @@ class Server:
         else:
             arguments = ["--bind", "127.0.0.1", "--port", str(self.port), "--dir", directory, "--appendonly", "yes"]
             arguments += ["--appendfsync", "always" if syncs_always else "everysec"]
-        command = ["taskset", "--cpu-list", str(CORES[0]), str(program.path), *arguments]
+        command = ["taskset", "--cpu-list", ",".join(map(str, cores)), str(program.path), *arguments]
         log, environment = Path(directory, "output"), {"PATH": os.environ["PATH"], "KVD_CONFIG": "/dev/null"}
         with log.open("w") as file:
             self.process = stack.enter_context(subprocess.Popen(command, stdout=file, stderr=file, env=environment))

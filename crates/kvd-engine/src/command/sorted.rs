@@ -127,7 +127,7 @@ impl PageBuilder<'_> {
             if let Some(shown) = &mut self.shown {
                 shown.push((name.into(), is_folder.then(|| key.into())));
             }
-            let entry = (!is_folder).then(|| found.listed(list.values));
+            let entry = (!is_folder).then(|| found.listed(self.list.values));
             drop(guard);
             match (names.take_first(index.database), entry) {
                 (Some(key), Some(entry)) => self.page.items.push(PageItem { key, entry }),

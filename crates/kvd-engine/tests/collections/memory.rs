@@ -14,7 +14,7 @@ fn all_memory_returns_after_a_delete_an_overwrite_or_a_clear() {
         client.fill("sadd big", 50_000);
         let full = client.settled();
         assert!(full.node_bytes > 200_000 && full.history_bytes == 0, "{full:?}");
-        assert_eq!(full.value_bytes, (0..50_000).map(|number: u32| number.to_string().len() as u64).sum());
+        assert_eq!(full.value_bytes, (0..50_000).map(|number: u32| number.to_string().len() as u64).sum::<u64>());
         client.execute(&removal).unwrap();
         let empty = client.settled();
         assert_eq!(

@@ -1,0 +1,220 @@
+#!/usr/bin/env python3
+"""Compares the CPU time and memory of collections and large strings with the newest Valkey and Redis.
+
+The servers run as in peers.py. For each type and size, the servers are filled once, and the rounds then alternate between them.
+Names and values have 14 bytes. A ratio is the median of kvd's result divided by that of each round's better peer.
+"""
+
+import argparse
+import contextlib
+import os
+import socket
+import statistics
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from peers import CORES, INSTALL, Program, Server, encode, expect, newest, output, wait_until
+
+NAME, VALUE, REQUESTS, PER_COMMAND = "m:__rand_int__", "v:__rand_int__", 160_000, 100
+
+# Collections smaller than this are repeated under other keys, so that their memory can be measured.
+MEMBERS_MIN = 1_000_000
+
+
+@dataclass(frozen=True)
+class DataType:
+    name: str
+    # The command that adds members, and its arguments for one member. `%012d` stands for the member's number.
+    add: str
+    member: list[str]
+    length: str
+    read: list[str]
+    # Commands that leave the size unchanged. `;` separates commands that are sent in turn.
+    write: list[str]
+
+
+TYPES = [
+    DataType("hash", "HSET", ["m:%012d", "v:%012d"], "HLEN", ["HGET", "@", NAME], ["HSET", "@", NAME, VALUE]),
+    DataType("set", "SADD", ["m:%012d"], "SCARD", ["SISMEMBER", "@", NAME], ["SREM", "@", NAME, ";", "SADD", "@", NAME]),
+    DataType("zset", "ZADD", ["%012d", "m:%012d"], "ZCARD", ["ZSCORE", "@", NAME], ["ZADD", "@", "__rand_int__", NAME]),
+    DataType("list", "RPUSH", ["m:%012d"], "LLEN", ["LRANGE", "@", "0", "9"], ["LPUSH", "@", NAME, ";", "RPOP", "@"]),
+    DataType("stream", "XADD", ["*", "f", "v:%012d"], "XLEN", ["XRANGE", "@", "-", "+", "COUNT", "10"], ["XADD", "@", "*", "f", VALUE]),
+]
+
+
+def pipe(server: Server, chunks: Iterable[bytes]) -> None:
+    """Sends encoded commands, and fails if any reply is an error."""
+    command = [str(server.tools / "valkey-cli"), "-p", str(server.port), "--pipe"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL) as client:
+        assert client.stdin is not None
+        client.stdin.writelines(chunks)
+    expect("the exit status of valkey-cli --pipe", client.returncode, 0)
+
+
+def additions(kind: DataType, key: str, size: int) -> Iterator[bytes]:
+    """Returns the encoded commands that add `size` members."""
+    count = 1 if kind.add == "XADD" else PER_COMMAND
+    words = [word.replace("%012d", "#" * 12) for word in kind.member] * count
+    template = encode(kind.add, key, *words).replace(b"#" * 12, b"%012d")
+    places = sum("%" in word for word in kind.member)
+    for first in range(0, size, count):
+        yield template % tuple(number for number in range(first, first + count) for _ in range(places))
+
+
+def fill(server: Server, kind: DataType, size: int, commands: list[bytes], keys: int) -> float:
+    """Fills a server, and returns its resident memory per member."""
+    before = server.resident_bytes()
+    pipe(server, commands)
+    expect("members", server.ask(kind.length, f"key{keys - 1}"), str(size))
+    server.wait_for_background_work()
+    # Give the server time to return its buffers.
+    time.sleep(3)
+    return (server.resident_bytes() - before) / (size * keys)
+
+
+def print_row(title: str, size: int, unit: str, results: list[list[float]]) -> None:
+    ratio = statistics.median(ours / min(theirs) for ours, *theirs in zip(*results, strict=True))
+    cells = "".join(f" {statistics.median(runs):#.3g}".rstrip(".") + f" {unit} |" for runs in results)
+    print(f"| {title} | {size:,} |{cells} {ratio:.2f} |", flush=True)
+
+
+def alternate(servers: list[Server], rounds: int, measure: Callable[[Server], float]) -> list[list[float]]:
+    results: list[list[float]] = [[] for _ in servers]
+    for turn in range(rounds):
+        for offset in range(len(servers)):
+            at = (turn + offset) % len(servers)
+            results[at].append(measure(servers[at]))
+    return results
+
+
+def compare_type(servers: list[Server], kind: DataType, size: int, rounds: int) -> None:
+    keys = max(1, MEMBERS_MIN // size)
+    commands = [command for key in range(keys) for command in additions(kind, f"key{key}", size)]
+    print_row(f"Memory per member of a {kind.name}", size, "B", [[fill(server, kind, size, commands, keys)] for server in servers])
+    cases = [(kind.read, 1), (kind.write, 1)] + ([(kind.write, 2)] if keys > 1 else [])
+    for words, used in cases:
+        load = " ; ".join(" ".join(words).replace("@", f"key{key}") for key in range(used))
+        # With two keys, consecutive commands never have the same key.
+        sequence = load.split(" ; ")
+        load = " ; ".join(sequence[::2] + sequence[1::2]) if used > 1 else load
+
+        def measure(server: Server, load: str = load) -> float:
+            return server.cpu_us(REQUESTS, lambda: server.benchmark(REQUESTS, 16, *load.split(), keys=size))
+
+        title = " and ".join(command.split()[0] for command in " ".join(words).split(" ; "))
+        print_row(title + (", two keys in turn" if used > 1 else ""), size, "us", alternate(servers, rounds, measure))
+
+
+def compare_strings(servers: list[Server], rounds: int) -> None:
+    def append(server: Server, depth: int) -> float:
+        server.ask("DEL", "log")
+        return server.cpu_us(20_000, lambda: server.benchmark(20_000, depth, "APPEND", "log", "x" * 32, connections=1))
+
+    def setbit(server: Server) -> float:
+        server.ask("SETBIT", "bits", 2**26, 1)
+        words = ["SETBIT", "bits", 2**25, 1, ";", "SETBIT", "bits", 2**25, 0]
+        return server.cpu_us(32_000, lambda: server.benchmark(32_000, 16, *words))
+
+    print_row("APPEND of 32 bytes, not pipelined", 20_000, "us", alternate(servers, rounds, lambda server: append(server, 1)))
+    print_row("APPEND of 32 bytes", 20_000, "us", alternate(servers, rounds, lambda server: append(server, 16)))
+    print_row("SETBIT", 2**26, "us", alternate(servers, rounds, setbit))
+
+
+def longest_get_ms(server: Server, work: Callable[[], object]) -> float:
+    """Returns the longest latency of consecutive GETs of a small key while `work` runs."""
+    worker, longest = threading.Thread(target=work), 0.0
+    with socket.create_connection(("127.0.0.1", server.port)) as connection:
+        worker.start()
+        while worker.is_alive():
+            begun = time.perf_counter()
+            connection.sendall(encode("GET", "other"))
+            expect("the reply to GET", connection.recv(16), b"$-1\r\n")
+            longest = max(longest, time.perf_counter() - begun)
+            time.sleep(0.000_2)
+    return longest * 1e3
+
+
+def report_delays(server: Server, size: int) -> None:
+    def remove(*words: object) -> None:
+        expect("the reply", server.ask(*words), "1")
+        time.sleep(3)
+
+    commands = list(additions(TYPES[0], "big", size))
+    print(f"\n| Longest GET of another key, beside a hash of {size:,} fields | Latency |\n|---|--:|")
+    cases: list[tuple[str, bool, Callable[[], object]]] = [
+        ("Nothing else, for 3 seconds", True, lambda: time.sleep(3)),
+        ("Snapshot", False, lambda: server.ask("SAVE")),
+        ("DEL", False, lambda: remove("DEL", "big")),
+        ("Expiry", True, lambda: remove("PEXPIRE", "big", 100)),
+    ]
+    for title, needs_fill, work in cases:
+        if needs_fill:
+            pipe(server, commands)
+            time.sleep(3)
+            wait_until("the snapshot", lambda: "rdb_bgsave_in_progress:1" not in server.ask("INFO", "persistence"))
+        print(f"| {title} | {longest_get_ms(server, work):.1f} ms |", flush=True)
+
+
+def report_scaling(kvd: Program, tools: Path, rounds: int) -> None:
+    """Two clients each overwrite the fields of a hash of their own. They send prepared bytes, so they need little CPU time."""
+    size = 100_000
+    writes = [
+        b"".join(encode("HSET", f"key{key}", f"m:{number * 7_919 % size:012}", f"v:{number:012}") for number in range(4 * size))
+        for key in range(2)
+    ]
+
+    def rate(cores: list[int]) -> float:
+        with contextlib.ExitStack() as stack:
+            server = Server(stack, kvd, tools, cores=cores)
+            clients = [threading.Thread(target=pipe, args=(server, [commands])) for commands in writes]
+            begun = time.monotonic()
+            for client in clients:
+                client.start()
+            for client in clients:
+                client.join()
+            took = time.monotonic() - begun
+            expect("fields", [server.ask("HLEN", f"key{key}") for key in range(2)], [str(size)] * 2)
+            return 1 / took
+
+    os.sched_setaffinity(0, CORES)
+    ratio = statistics.median(rate(CORES[:2]) / rate(CORES[:1]) for _ in range(rounds))
+    print(f"\nHSET on two hashes with two cores, relative to one core: {ratio:.2f}")
+
+
+def main() -> None:
+    parts = [kind.name for kind in TYPES] + ["string", "delays", "scaling"]
+    parser = argparse.ArgumentParser(description=__doc__, epilog=INSTALL, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--bin-dir", type=Path, default="target/release", help="the directory of kvd")
+    parser.add_argument("--peers", type=Path, default="target/peers", help="a directory whose */bin is searched, like PATH")
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--sizes", type=int, nargs="+", default=[100, 100_000, 5_000_000], help="multiples of 100")
+    parser.add_argument("--only", nargs="+", choices=parts, default=parts, help="the parts to run")
+    options = parser.parse_args()
+    directories = [*options.peers.glob("*/bin"), *map(Path, os.get_exec_path())]
+    path, valkey = (options.bin_dir / "kvd").resolve(), newest("Valkey", directories)
+    programs = [Program("kvd", output(path, "--version").split()[-1], path), valkey, newest("Redis", directories)]
+    tools = valkey.path.parent
+    os.sched_setaffinity(0, CORES[1:])
+
+    print("| Work | Size |" + "".join(f" {program.name} {program.version} |" for program in programs) + " kvd / better peer |")
+    print("|---|" + "--:|" * (len(programs) + 2))
+    for kind in (kind for kind in TYPES if kind.name in options.only):
+        for size in options.sizes:
+            with contextlib.ExitStack() as stack:
+                compare_type([Server(stack, program, tools) for program in programs], kind, size, options.rounds)
+    if "string" in options.only:
+        with contextlib.ExitStack() as stack:
+            compare_strings([Server(stack, program, tools) for program in programs], options.rounds)
+    if "delays" in options.only:
+        with contextlib.ExitStack() as stack:
+            report_delays(Server(stack, programs[0], tools, cores=CORES), 2 * max(options.sizes))
+    if "scaling" in options.only:
+        report_scaling(programs[0], tools, options.rounds)
+
+
+if __name__ == "__main__":
+    main()
