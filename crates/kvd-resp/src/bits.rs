@@ -1,7 +1,10 @@
 //! Implements Redis bitmap operations on values. Bit 0 is the most significant bit of the first byte, and bits past the
 //! end of a value read as zero.
 
+use std::borrow::Cow;
 use std::ops::Range;
+
+use kvd_types::ValueRef;
 
 use crate::encode::Output;
 
@@ -88,23 +91,23 @@ impl Bits {
     pub fn work_bytes(&self, value_len: usize) -> usize {
         match self {
             Bits::Count(_) | Bits::Position(..) => value_len,
-            _ => self.written().map_or(0, |written| written.end) + 64 * self.fields().len(),
+            _ => self.written().map_or(0, |written| written.len()) + 64 * self.fields().len(),
         }
     }
 
     /// Evaluates the operation on `value`, which is `None` for a missing key, and writes the reply. Returns the patch
     /// to store if the value changes.
-    pub fn answer(&self, value: Option<&[u8]>, output: &mut Output) -> Option<Patch> {
-        let old = value.unwrap_or_default();
+    pub fn answer(&self, value: Option<ValueRef<'_>>, output: &mut Output) -> Option<Patch> {
+        let old = value.unwrap_or(ValueRef::String(&[]));
         match self {
-            Bits::Count(span) => output.count(span.count(old)),
+            Bits::Count(span) => output.count(span.count(&part(old, 0..usize::MAX))),
             Bits::Position(bit, _) if value.is_none() => output.integer(if *bit { -1 } else { 0 }),
-            Bits::Position(bit, span) => output.integer(span.position(old, *bit)),
+            Bits::Position(bit, span) => output.integer(span.position(&part(old, 0..usize::MAX), *bit)),
             Bits::Fields(fields) => output.array(fields.len()),
             Bits::One(_) => {}
         }
         let written = self.written().unwrap_or_default();
-        let before = old.get(written.start..written.end.min(old.len())).unwrap_or_default();
+        let before = part(old, written.clone());
         let mut patch = Patch { offset: written.start, bytes: before.to_vec() };
         patch.bytes.resize(written.len(), 0);
         for field in self.fields() {
@@ -113,8 +116,14 @@ impl Bits {
                 None => output.null(),
             }
         }
-        (patch.bytes != before).then_some(patch)
+        (patch.bytes != *before).then_some(patch)
     }
+}
+
+/// Returns the bytes of `string` that lie in `range`.
+fn part(string: ValueRef<'_>, range: Range<usize>) -> Cow<'_, [u8]> {
+    let len = string.string_len().expect("the value is a string");
+    string.string_range(range.start.min(len)..range.end.min(len))
 }
 
 impl Field {
@@ -124,8 +133,10 @@ impl Field {
 
     /// Applies the field operation to `patch` and returns the integer for the reply, or `None` on an overflow with
     /// `OVERFLOW FAIL`.
-    fn apply(&self, old: &[u8], patch: &mut Patch) -> Option<i64> {
-        let byte = |at: usize| *patch.bytes.get(at.wrapping_sub(patch.offset)).or(old.get(at)).unwrap_or(&0);
+    fn apply(&self, old: ValueRef<'_>, patch: &mut Patch) -> Option<i64> {
+        let first = (self.offset / 8) as usize;
+        let old = part(old, first..self.bits().end.div_ceil(8) as usize);
+        let byte = |at: usize| *patch.bytes.get(at.wrapping_sub(patch.offset)).or(old.get(at - first)).unwrap_or(&0);
         let raw = self.bits().fold(0, |raw, bit| raw << 1 | i128::from(byte((bit / 8) as usize) >> (7 - bit % 8) & 1));
         let size = 1_i128 << self.width;
         let min = if self.is_signed { -size / 2 } else { 0 };

@@ -1,7 +1,9 @@
 //! Converts store results into Redis replies. Each command selects its conversion with a [`ReplyFormat`].
 
+use std::ops::Range;
+
 use bytes::Bytes;
-use kvd_types::{Entry, Error, Expiry, Kind, Now, RECORD_OVERHEAD_BYTES, Reply, Transferred};
+use kvd_types::{Entry, Error, Expiry, Kind, Now, RECORD_OVERHEAD_BYTES, Reply, Transferred, ValueRef};
 
 use crate::compare::digest;
 use crate::encode::Output;
@@ -143,13 +145,15 @@ fn tell(output: &mut Output, shape: ReplyFormat, now: Now, reply: Reply) {
         ReplyFormat::Values => values(output, &reply),
         ReplyFormat::Ok | ReplyFormat::Set => output.simple("OK"),
         ReplyFormat::SetIfAbsent => output.integer(1),
-        ReplyFormat::Length => output.count(entry.map_or(0, |entry| entry.value.len())),
+        ReplyFormat::Length => output.count(entry.map_or(0, Entry::size)),
         ReplyFormat::Range { start, end } => {
-            output.value(&entry.map_or(Bytes::new(), |entry| range(&entry.value, start, end)))
+            output.value(&entry.map_or(Bytes::new(), |entry| part(entry, range(entry.size(), start, end))))
         }
         ReplyFormat::Integer => output.integer_text(entry.map_or(b"0", |entry| &entry.value)),
         ReplyFormat::Count | ReplyFormat::Deleted => output.count(count(&reply)),
-        ReplyFormat::Digest => of_key(output, entry, |output, entry| output.bulk(digest(&entry.value).as_bytes())),
+        ReplyFormat::Digest => {
+            of_key(output, entry, |output, entry| output.bulk(digest(&part(entry, 0..entry.size())).as_bytes()))
+        }
         ReplyFormat::Changed => output.integer(i64::from(matches!(reply, Reply::Modified { changed: true, .. }))),
         ReplyFormat::Expiry { in_seconds, is_absolute } => {
             let told = if is_absolute { Now::wall_ms_at } else { Now::left_ms };
@@ -187,18 +191,29 @@ fn entry_of(reply: &Reply) -> Option<&Entry> {
 }
 
 pub fn is_string(entry: &Entry) -> bool {
-    entry.collection.is_none()
+    entry.value_ref().string_len().is_some()
+}
+
+/// Returns a part of a string. The part of a paged string is copied.
+fn part(entry: &Entry, range: Range<usize>) -> Bytes {
+    match entry.value_ref() {
+        ValueRef::String(_) => entry.value.slice(range),
+        pages => pages.string_range(range).into_owned().into(),
+    }
 }
 
 /// Returns the string of a key, or `None` if the key is missing. Fails if the key has another type.
 pub fn string(entry: Option<Entry>) -> Result<Option<Bytes>, Error> {
-    entry.map(|entry| if is_string(&entry) { Ok(entry.value) } else { Err(Error::WrongType) }).transpose()
+    entry
+        .map(|entry| if is_string(&entry) { Ok(part(&entry, 0..entry.size())) } else { Err(Error::WrongType) })
+        .transpose()
 }
 
 /// Writes the entry's value, or null if there is no entry.
 pub fn value(output: &mut Output, entry: Option<&Entry>) {
     match entry {
-        Some(entry) => output.value(&entry.value),
+        Some(Entry { value, collection: None, .. }) => output.value(value),
+        Some(paged) => output.value(&part(paged, 0..paged.size())),
         None => output.null(),
     }
 }
@@ -260,15 +275,15 @@ fn encoding(entry: &Entry) -> &'static str {
     }
 }
 
-/// Returns the bytes from `start` to `end` inclusive. Negative indexes count from the end.
-fn range(value: &Bytes, start: i64, end: i64) -> Bytes {
-    let len = value.len() as i64;
+/// Returns the positions from `start` to `end` inclusive, among `len` bytes. Negative indexes count from the end.
+fn range(len: usize, start: i64, end: i64) -> Range<usize> {
+    let len = len as i64;
     if start < 0 && end < 0 && start > end {
-        return Bytes::new();
+        return 0..0;
     }
     let place = |place: i64| if place < 0 { (len + place).max(0) } else { place };
     let (start, end) = (place(start), place(end).min(len - 1));
-    if len == 0 || start > end { Bytes::new() } else { value.slice(start as usize..=end as usize) }
+    if len == 0 || start > end { 0..0 } else { start as usize..end as usize + 1 }
 }
 
 #[cfg(test)]
@@ -290,8 +305,8 @@ mod tests {
             (-100, -100, "T"),
             (i64::MIN, i64::MAX, "This is a string"),
         ] {
-            assert_eq!(range(&value, start, end), expected, "{start} {end}");
+            assert_eq!(value.slice(range(value.len(), start, end)), expected, "{start} {end}");
         }
-        assert_eq!(range(&Bytes::new(), 0, -1), "");
+        assert_eq!(range(0, 0, -1), 0..0);
     }
 }

@@ -141,8 +141,8 @@ pub enum Transferred {
 pub struct Entry {
     /// The string, shared with the store. It is empty if the key has a collection.
     pub value: Bytes,
-    /// The collection, or `None` if the key has a plain string. Commands that return whole values join the pages of a paged
-    /// string. `Peek`, `Modify` and listings without values do not.
+    /// The collection, or `None` if the key has a plain string. It can be a paged string, except in the reply to
+    /// `MultiGet`, `GetAt` or a listing with values.
     pub collection: Option<Collection>,
     /// The content type. `None` means [`ContentType::DEFAULT`].
     pub content_type: Option<ContentType>,

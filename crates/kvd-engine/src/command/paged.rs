@@ -6,7 +6,6 @@
 use kvd_types::collections::Draft;
 use kvd_types::{Collection, Entry, Error, Kind, Modify, Rule, ValueRef};
 
-use crate::command::allowance::Allowance;
 use crate::commit::mutation::CapacityDemand;
 use crate::index::{Newest, Record, SHARED_BYTES};
 use crate::store::{Store, Worker};
@@ -62,7 +61,7 @@ impl<'w> PartialWrite<'w> {
     }
 
     /// Performs the write. Returns `None` if it changes nothing.
-    pub(crate) fn apply(&self, store: &Store, allowance: Allowance) -> Result<Option<Edited>, Error> {
+    pub(crate) fn apply(&self, store: &Store) -> Result<Option<Edited>, Error> {
         if self.bytes.is_empty() {
             return Ok(None);
         }
@@ -70,8 +69,6 @@ impl<'w> PartialWrite<'w> {
         if self.end() <= self.len && *self.string.string_range(self.offset..self.end()) == *self.bytes {
             return Ok(None);
         }
-        let split_bytes = if let ValueRef::String(plain) = self.string { plain.len() } else { 0 };
-        allowance.check_copy(split_bytes + self.end() - self.offset.min(self.len))?;
         let before = match self.string {
             ValueRef::Collection(pages) => pages.clone(),
             ValueRef::String(plain) => split(store, plain),

@@ -180,10 +180,9 @@ fn get_or_peek(store: &Store, worker: &mut Worker, key: &Key<'_>, is_get: bool) 
         missing_at = store.sequencer.visible();
         found = find(store, index, key, store.sequencer.clocks.readers(), &guard);
     }
-    let mut entry = found.map(|found| found.entry());
+    let entry = found.map(|found| found.entry());
     drop(guard);
     if is_get {
-        entry = entry.map(paged::joined);
         worker.uses.record(key.fast());
         worker.counters.get(entry.is_some());
     }

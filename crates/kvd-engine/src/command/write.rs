@@ -86,7 +86,6 @@ pub(crate) fn modify(store: &Store, worker: &mut Worker, modify: &Modify<'_>) ->
     let demand = paged::demand(store, worker, CapacityDemand::NONE, modify).unwrap_or_else(|| {
         CapacityDemand::NONE.modify(modify, || read::value_len(store, worker, &modify.key), &store.limits)
     });
-    let allowance = worker.allowance;
     let seen = failpoint!(RuleBeforeLock).then(|| read::read_unlocked(store, worker, &modify.key));
     let mut entry = None;
     let committed = admit::one(store, worker, &modify.key, demand, |current, moment, demand| {
@@ -94,7 +93,7 @@ pub(crate) fn modify(store: &Store, worker: &mut Worker, modify: &Modify<'_>) ->
         let partial = current.alive.and_then(|version| PartialWrite::of_record(store, &modify.rule, version.record));
         let mutation;
         (entry, mutation) = match (partial, &seen) {
-            (Some(partial), _) => write_part(partial.apply(store, allowance)?, current, moment),
+            (Some(partial), _) => write_part(partial.apply(store)?, current, moment),
             (None, Some(seen)) => {
                 apply_rule(store, &modify.rule, seen.as_ref().map(CurrentValue::from), current, moment)?
             }

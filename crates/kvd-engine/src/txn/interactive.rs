@@ -15,7 +15,7 @@ use kvd_types::{
 use crate::command::allowance::Allowance;
 use crate::command::current::Current;
 use crate::command::moment::Moment;
-use crate::command::{condition, paged, read, sorted, unsorted};
+use crate::command::{condition, read, sorted, unsorted};
 use crate::commit::mutation::{CapacityDemand, nominal_bytes};
 use crate::commit::position::Position;
 use crate::commit::protocol::Committed;
@@ -117,7 +117,7 @@ impl View {
     /// Reads a key. Fails with [`Error::SnapshotTooOld`] if the revision was discarded.
     pub fn get(&self, engine: &Engine, worker: &mut Worker, key: &Key<'_>) -> Result<Option<Entry>, Error> {
         self.0.store(engine, worker);
-        let entry = self.0.read(worker, key)?.map(paged::joined);
+        let entry = self.0.read(worker, key)?;
         worker.uses.record(self.0.store.hash(key).fast());
         worker.counters.get(entry.is_some());
         Ok(entry)

@@ -89,7 +89,7 @@ pub(crate) fn execute(keys: &mut impl Overlay, store: &Store, command: &Command<
     check_allowed(command)?;
     match command {
         Command::Get { key } => {
-            let entry = keys.read(key)?.map(|entry| joined(keys, entry)).transpose()?;
+            let entry = keys.read(key)?;
             keys.tally().get(entry.is_some());
             Ok(Reply::Got { entry, revision: keys.revision() })
         }
@@ -137,14 +137,6 @@ pub(crate) fn check_allowed(command: &Command<'_>) -> Result<(), Error> {
     Err(Error::NotInTransaction { what })
 }
 
-/// Turns a paged string into a plain one.
-fn joined(keys: &mut impl Overlay, entry: Entry) -> Result<Entry, Error> {
-    if entry.collection.is_some() {
-        keys.allowance().check_copy(entry.value_ref().string_len().unwrap_or(0))?;
-    }
-    Ok(paged::joined(entry))
-}
-
 fn look_all<'c, 'k: 'c>(
     keys: &mut impl Overlay,
     names: impl Iterator<Item = &'c Key<'k>>,
@@ -171,8 +163,7 @@ fn multi_get(keys: &mut impl Overlay, store: &Store, names: &[Key<'_>], require_
     let entries = look_all(keys, names.iter())?;
     let found = entries.iter().flatten();
     store.limits.check_answer(found.clone().count(), found.filter_map(|entry| entry.value_ref().string_len()).sum())?;
-    let entries = entries.into_iter().map(|entry| entry.map(|entry| joined(keys, entry)).transpose());
-    let entries = entries.collect::<Result<Vec<_>, _>>()?;
+    let entries: Vec<_> = entries.into_iter().map(|entry| entry.map(paged::joined)).collect();
     let missing: Vec<usize> = (0..entries.len()).filter(|item| entries[*item].is_none()).collect();
     if require_all && !missing.is_empty() {
         return Err(Error::Missing { missing, total: entries.len() });
@@ -215,7 +206,7 @@ fn modify(keys: &mut impl Overlay, store: &Store, modify: &Modify<'_>) -> Result
     if let Some(entry) = before.as_ref().filter(can_page)
         && let Some(partial) = PartialWrite::of(store, &modify.rule, entry.value_ref())
     {
-        let Some(Edited { before: pages, after, edits }) = partial.apply(store, *keys.allowance())? else {
+        let Some(Edited { before: pages, after, edits }) = partial.apply(store)? else {
             return Ok(Reply::Modified { revision: keys.revision(), entry: before, changed: false });
         };
         let pending = so_far(keys, &modify.key, pages, entry.revision).then(after, edits, true);

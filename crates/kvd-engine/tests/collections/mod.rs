@@ -76,7 +76,8 @@ impl Client {
     }
 
     fn get(&mut self, name: &str) -> Option<Entry> {
-        let Reply::Got { entry, .. } = self.execute(&Command::Get { key: key(name) }).unwrap() else { panic!() };
+        let Reply::Got { mut entry, .. } = self.execute(&Command::Get { key: key(name) }).unwrap() else { panic!() };
+        entry.iter_mut().for_each(Entry::join_pages);
         entry
     }
 

@@ -159,7 +159,10 @@ pub(crate) fn run_gets(session: &mut Session<'_>, store: &Store, keys: &[&[u8]])
         match found {
             Some(found) => match found.value() {
                 short if (1..LARGE_BYTES).contains(&short.len()) => session.output.bulk(short),
-                _ if found.collection().is_some() => session.output.error(WRONG_TYPE),
+                _ if found.collection().is_some() => match found.value_ref().string() {
+                    Some(joined) => session.output.value(&joined.into_owned().into()),
+                    None => session.output.error(WRONG_TYPE),
+                },
                 long => match found.shared_value() {
                     Some(shared) => session.output.value(shared),
                     None => session.output.bulk(long),

@@ -10,7 +10,7 @@ use kvd_resp::lcs::{self, Lcs};
 use kvd_resp::reply;
 use kvd_store::Counted;
 use kvd_store::blocking::{self, LONG_WORK_BYTES};
-use kvd_types::{Command, Key, Reply};
+use kvd_types::{Command, Entry, Key, Reply};
 
 use crate::resp::chunk;
 use crate::resp::session::Session;
@@ -24,14 +24,16 @@ async fn read(session: &mut Session<'_>, command: Command<'_>) -> Option<Reply> 
 
 pub(crate) async fn read_bits(session: &mut Session<'_>, key: Key<'_>, bits: Bits) {
     let Some(Reply::Got { entry, .. }) = read(session, Command::Get { key }).await else { return };
-    let Ok(value) = reply::string(entry) else { return session.output.error(WRONG_TYPE) };
-    if bits.work_bytes(value.as_deref().map_or(0, <[u8]>::len)) < LONG_WORK_BYTES {
-        bits.answer(value.as_deref(), &mut session.output);
+    if !entry.as_ref().is_none_or(reply::is_string) {
+        return session.output.error(WRONG_TYPE);
+    }
+    if bits.work_bytes(entry.as_ref().map_or(0, Entry::size)) < LONG_WORK_BYTES {
+        bits.answer(entry.as_ref().map(Entry::value_ref), &mut session.output);
         return;
     }
     let mut answer = Output::new(session.output.protocol());
     let answered = blocking::run(move |_| {
-        bits.answer(value.as_deref(), &mut answer);
+        bits.answer(entry.as_ref().map(Entry::value_ref), &mut answer);
         (answer.len(), answer)
     });
     match answered.await {

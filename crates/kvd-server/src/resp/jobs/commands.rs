@@ -18,7 +18,7 @@ use kvd_resp::parse::{Request, Requests};
 use kvd_resp::reply::{self, ReplyFormat};
 use kvd_script::{Halt, Host};
 use kvd_store::{Access, Backend, FREE_BYTES, Optimistic, Principal, Published, StoreError};
-use kvd_types::{Command, Condition, Database, Delete, Error, Key, Modify, Reply, Rule, Set};
+use kvd_types::{Command, Condition, Database, Delete, Entry, Error, Key, Modify, Reply, Rule, Set, ValueRef};
 use tracing::{debug, info, warn};
 
 use super::types::{ClientContext, Job, Stop};
@@ -273,7 +273,11 @@ impl Context {
     /// Reads a string. The inner result is an error if the key has another type.
     fn value(&mut self, read: &Command<'_>) -> Result<Result<Option<Bytes>, Error>, Abort> {
         match self.transaction.execute(read)?? {
-            Reply::Got { entry, .. } => Ok(reply::string(entry)),
+            Reply::Got { entry, .. } => {
+                self.transaction
+                    .check_work(entry.as_ref().and_then(|entry| entry.value_ref().string_len()).unwrap_or(0))?;
+                Ok(reply::string(entry))
+            }
             _ => unreachable!("Get returns Got"),
         }
     }
@@ -281,14 +285,17 @@ impl Context {
     fn bits(&mut self, key: Key<'_>, bits: &Bits, output: &mut Output) -> Result<(), Abort> {
         let end = bits.written().map_or(0, |written| written.end);
         let read = if end == 0 { Command::Get { key: key.borrow() } } else { Command::Peek { key: key.borrow() } };
-        let Ok(value) = self.value(&read)? else {
+        let Reply::Got { entry, .. } = self.transaction.execute(&read)?? else {
+            unreachable!("a get returns an entry")
+        };
+        if !entry.as_ref().is_none_or(reply::is_string) {
             output.error(error::WRONG_TYPE);
             return Ok(());
-        };
-        let (len, begin) = (value.as_ref().map_or(0, Bytes::len), output.len());
+        }
+        let (len, begin) = (entry.as_ref().map_or(0, Entry::size), output.len());
         self.transaction.check_work(bits.work_bytes(len))?;
         let fits = self.shared.server.config.limits.check_value_bytes(end, len);
-        let failure = match fits.map(|()| bits.answer(value.as_deref(), output)) {
+        let failure = match fits.map(|()| bits.answer(entry.as_ref().map(Entry::value_ref), output)) {
             Ok(None) => None,
             Ok(Some(Patch { offset, bytes })) => {
                 let rule = Rule::SetRange { offset, bytes: bytes.into() };
@@ -311,9 +318,9 @@ impl Context {
         } else {
             Command::Peek { key }
         })?;
-        let value = if let Ok(Reply::Got { entry: Some(entry), .. }) = &read { Some(&entry.value[..]) } else { None };
-        self.transaction.check_work(value.map_or(0, <[u8]>::len))?;
-        let written = match (&read, comparison.holds(value)) {
+        let value = if let Ok(Reply::Got { entry: Some(entry), .. }) = &read { Some(entry.value_ref()) } else { None };
+        self.transaction.check_work(value.and_then(ValueRef::string_len).unwrap_or(0))?;
+        let written = match (&read, comparison.holds(value.and_then(ValueRef::string).as_deref())) {
             (Err(error), _) => Err(error.clone()),
             (Ok(Reply::Got { entry: Some(entry), .. }), _) if !reply::is_string(entry) => Err(Error::WrongType),
             (_, Ok(true)) => self.transaction.execute(&write)?,
