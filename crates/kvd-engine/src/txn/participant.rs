@@ -134,13 +134,6 @@ fn change(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<
 fn mutation<'e>(store: &Store, effect: &'e Effect<'_>, alive: Option<Version<'_>>) -> Option<Mutation<'e>> {
     let Effect::Patch { expires_at_ms, .. } = effect else { return apply::mutation(store, effect, alive) };
     // The caller's lock does not keep out the expiry of fields, so the base can be newer than the version that was read.
-    let Version { record, revision, .. } = alive?;
-    let (collection, expiry) = (record.collection()?.clone(), expires_at_ms.map(Expiry::Wall));
-    Some(Mutation::Patch(Patch {
-        collection,
-        base: Some(revision),
-        edits: Cow::Borrowed(&[]),
-        expiry,
-        adds_data: false,
-    }))
+    let (collection, expiry) = (alive?.record.collection()?.clone(), expires_at_ms.map(Expiry::Wall));
+    Some(Mutation::Patch(Patch { adds_data: false, ..Patch::new(alive, collection, Cow::Borrowed(&[]), expiry) }))
 }
