@@ -17,7 +17,7 @@ pub(super) enum Operator {
     Difference,
 }
 
-/// What a command does with the resulting members.
+/// The destination of the resulting members.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Output {
     Reply,

@@ -7,7 +7,7 @@ use kvd_types::collections::{Contents, Direction};
 
 use crate::arguments::{integer, invalid, ranks};
 
-/// What the ends of an interval are.
+/// The kind of the ends of an interval.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum By {
     Rank,
