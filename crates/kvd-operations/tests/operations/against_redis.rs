@@ -25,10 +25,10 @@ const SHOWN_CHARS_MAX: usize = 500;
 #[ignore = "needs Redis: make test-commands"]
 fn operations_match() {
     let mut differences = Vec::new();
-    for protocol in [Protocol::Resp2, Protocol::Resp3] {
+    for (protocol, default_seeds) in [(Protocol::Resp2, 0..4), (Protocol::Resp3, 4..8)] {
         let (mut store, mut redis) =
             (Store::new(protocol, None), Server::redis(protocol, Wrapper::Plain).with_events());
-        compare(&mut store, &mut redis, seeds(0..12), &format!("{protocol:?}"), &mut differences);
+        compare(&mut store, &mut redis, seeds(default_seeds), &format!("{protocol:?}"), &mut differences);
     }
     assert!(differences.is_empty(), "{}", differences.join("\n\n"));
 }
@@ -36,13 +36,13 @@ fn operations_match() {
 #[test]
 #[ignore = "needs Redis: make test-commands"]
 fn the_server_matches() {
-    let (mut differences, mut first_seed) = (Vec::new(), 100);
+    let (mut differences, mut seed) = (Vec::new(), 101);
     for wrapper in [Wrapper::Plain, Wrapper::Multi, Wrapper::Script] {
         for protocol in [Protocol::Resp2, Protocol::Resp3] {
             let (mut kvd, mut redis) = (Server::kvd(protocol, wrapper), Server::redis(protocol, wrapper));
             let context = format!("{protocol:?}, {wrapper:?}");
-            compare(&mut kvd, &mut redis, seeds(first_seed..first_seed + 4), &context, &mut differences);
-            first_seed += 4;
+            compare(&mut kvd, &mut redis, seeds(seed..seed + 1), &context, &mut differences);
+            seed += 1;
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n\n"));

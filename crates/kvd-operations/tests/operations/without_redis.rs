@@ -1,4 +1,4 @@
-//! Runs random requests without a reference. The store checks each reply's form, and that replaying the edits gives the same data.
+//! Runs random requests without a reference. The store checks the form of each reply, and replays the edits.
 
 use std::collections::BTreeSet;
 
