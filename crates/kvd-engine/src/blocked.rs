@@ -7,8 +7,8 @@
 //! - A commit that changes a collection wakes the first client afterwards, without waiting for the disk. Readers of a stream take
 //!   nothing from each other, so all of them are woken, also when the stream is deleted.
 //! - A client that is the first in any of its queues starts awake, because a commit may have come before it joined.
-//! - A client that leaves while it is awake wakes the next client. A pop that leaves members behind wakes the client that made it,
-//!   so that client passes the turn on.
+//! - A client that leaves while it is awake wakes the next client. A pop that leaves members behind wakes the client that made
+//!   it, so that client passes the turn on.
 
 mod queues;
 

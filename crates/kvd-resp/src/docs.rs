@@ -129,7 +129,7 @@ fn key_specification(output: &mut Output, record: &CommandSpec) {
     let flags: &[&str] = if may_write { &["RW", "update"] } else { &["RO", "access"] };
     simple_set(output, flags);
     if record.flags.has(Flags::COMPUTED_KEYS) {
-        // This type tells clients to call COMMAND GETKEYS.
+        // With this type, clients call COMMAND GETKEYS.
         for step in ["begin_search", "find_keys"] {
             output.bulk(step.as_bytes());
             pair(output, "type", "unknown");

@@ -6,8 +6,8 @@ use crate::blocked::BlockedClient;
 use crate::store::Engine;
 
 impl Engine {
-    /// Queues a client that waits for members of these keys. In each turn, it must run its command as a write or in a transaction,
-    /// so that the keys are locked.
+    /// Queues a client that waits for members of these keys. In each turn, it must run its command as a write or in a
+    /// transaction, so that the keys are locked.
     pub fn block(&self, keys: Vec<Key<'static>>, kind: Kind) -> BlockedClient {
         self.0.blocked.join(keys, kind)
     }

@@ -1,13 +1,15 @@
 //! Executes store commands. Consecutive commands run in chunks, so that the store can prefetch their records.
 //!
-//! A command that visits many members of a collection *stalls* its chunk. It then runs on a blocking thread, and the later commands
-//! stay in the chunk until it has finished.
+//! A command that visits many members of a collection *stalls* its chunk. It then runs on a blocking thread, and the later
+//! commands stay in the chunk until it has finished. A write of a collection also stalls the chunk while a job has that key's
+//! lane.
 
 use std::rc::Rc;
 use std::slice;
 use std::sync::Arc;
 
 use bytes::Buf as _;
+use futures_util::future::OptionFuture;
 use kvd_engine::Position;
 use kvd_resp::commands::Commands;
 use kvd_resp::encode::Output;
@@ -18,6 +20,7 @@ use kvd_store::blocking::{self, LONG_WORK_BYTES};
 use kvd_store::outbound;
 use kvd_store::{CommandRef, Executed, Receipt, Store};
 use kvd_types::{Answer, Command, Error, Key, Modify, Now, OnFailure, Reply, Rule, Transaction};
+use tokio::sync::Mutex;
 
 use super::session::{OUTPUT_BYTES_MAX, Session};
 
@@ -31,7 +34,7 @@ pub(crate) struct Chunk<'r> {
     kinds: Vec<ReplyKind>,
     /// The maximum number of commands that this chunk will hold. If it is 1, the command runs at once, without allocating.
     capacity: usize,
-    /// Whether the first command must run on a blocking thread. See [`Chunk::resume`].
+    /// Whether the first command must wait for a lane or run on a blocking thread. See [`Chunk::resume`].
     pub(crate) is_stalled: bool,
 }
 
@@ -91,7 +94,8 @@ impl<'r> Chunk<'r> {
         }
         let (command, kind) = as_one(commands, format);
         if let Some(store) = session.store.filter(|_| self.capacity == 1) {
-            if run_commands(session, store, slice::from_ref(&command), &[kind]) == 1 {
+            let commands = slice::from_ref(&command);
+            if !needs_lane(session, commands) && run_commands(session, store, commands, &[kind]) == 1 {
                 return true;
             }
             (self.commands, self.kinds, self.is_stalled) = (vec![command], vec![kind], true);
@@ -116,6 +120,12 @@ impl<'r> Chunk<'r> {
         }
         self.kinds.extend(self.gets.iter().map(|_| ReplyKind::One(ReplyFormat::Value)));
         self.commands.extend(self.gets.drain(..).map(|key| Command::Get { key }));
+        self.is_stalled = needs_lane(session, &self.commands);
+        !self.is_stalled && self.run_commands(session, store)
+    }
+
+    #[inline]
+    fn run_commands(&mut self, session: &mut Session<'_>, store: &Store) -> bool {
         let answered = run_commands(session, store, &self.commands, &self.kinds);
         self.is_stalled = answered < self.commands.len();
         self.commands.drain(..answered);
@@ -126,13 +136,22 @@ impl<'r> Chunk<'r> {
     /// Executes the commands of a stalled chunk. Returns `false` if it stopped because the output is full, and must be called
     /// again.
     pub(crate) async fn resume(&mut self, session: &mut Session<'_>) -> bool {
+        let (shared, Some(store)) = (&session.service.shared, session.store) else { return true };
         while self.is_stalled && session.output.len() < OUTPUT_BYTES_MAX {
+            // The whole chunk is one turn in the lane.
+            let lane = self.commands.iter().find_map(|command| shared.contention.taken_lane(command));
+            let turn = OptionFuture::from(lane.map(Mutex::lock)).await;
+            session.refresh_auth();
+            if self.run_commands(session, store) || session.output.len() >= OUTPUT_BYTES_MAX {
+                break;
+            }
+            drop(turn);
             // The size of the response is not known yet. Waiting for a permit and for capacity in the response budget bounds
             // the number of such responses that can exceed the budget. A forwarded batch holds latches, so it must not wait.
             let _admitted = match session.account() {
                 Some(account) => {
                     drop(account.reserve(OUTPUT_BYTES_MAX).await);
-                    Some(session.service.shared.long_commands.acquire().await)
+                    Some(shared.long_commands.acquire().await)
                 }
                 None => None,
             };
@@ -143,6 +162,13 @@ impl<'r> Chunk<'r> {
         }
         !self.is_stalled
     }
+}
+
+/// Returns whether a command writes a collection for which a job has priority.
+#[inline]
+fn needs_lane(session: &Session<'_>, commands: &[Command<'_>]) -> bool {
+    let contention = &session.service.shared.contention;
+    contention.any_taken() && commands.iter().any(|command| contention.taken_lane(command).is_some())
 }
 
 /// Returns whether GETs may read the visible data, because that cannot miss this client's own writes.
@@ -279,6 +305,9 @@ pub(crate) async fn execute(
     is_long: bool,
     needs_values: &dyn Fn(usize) -> bool,
 ) -> Option<(Result<Reply, Error>, Position, Now)> {
+    if let Some(lane) = session.service.shared.contention.taken_lane(&command) {
+        drop(Box::pin(lane.lock()).await);
+    }
     let (brief, long);
     let command = if is_long && session.store.is_some_and(Store::has_keys) {
         long = Arc::new(command.into_owned());

@@ -1,6 +1,6 @@
 //! Gives priority to a job that conflicts repeatedly. The job takes a lane, which is a striped lock for the contended
-//! key, and new jobs on that key wait. Lanes only prevent starvation: correctness does not depend on them, and ordinary
-//! commands ignore them.
+//! key, and new jobs and writes of that collection wait. Lanes only prevent starvation: correctness does not depend on them, and
+//! commands on strings ignore them.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::OnceLock;
@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use kvd_store::Access;
-use kvd_types::{Database, Key};
+use kvd_types::{Command, Database, Key};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{timeout, timeout_at};
 
@@ -56,6 +56,21 @@ impl ContentionQueue {
         }
         for lane in lanes {
             drop(lane.lock().await);
+        }
+    }
+
+    /// Returns a lane that is taken, if the command writes a collection in such a lane.
+    pub(crate) fn taken_lane(&self, command: &Command<'_>) -> Option<&Mutex<()>> {
+        match command {
+            _ if !self.any_taken() => None,
+            Command::Operation(operation) => {
+                let written = operation.keys.iter().filter(|own| own.is_written);
+                written.map(|own| self.of(own.key.database(), own.key.as_bytes())).find(|lane| lane.try_lock().is_err())
+            }
+            Command::Transaction(transaction) => {
+                transaction.commands.iter().find_map(|command| self.taken_lane(command))
+            }
+            _ => None,
         }
     }
 

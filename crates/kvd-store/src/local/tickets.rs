@@ -1,5 +1,5 @@
-//! The blocked clients that wait on other nodes for keys of this replica. Each has a lease, which its node renews by polling, so a
-//! node that fails does not hold up the queues for long.
+//! The blocked clients that wait on other nodes for keys of this replica. Each has a lease, which its node renews by polling, so
+//! a node that fails does not hold up the queues for long.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};

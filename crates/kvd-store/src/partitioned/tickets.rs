@@ -1,7 +1,7 @@
 //! Keeps a blocked client's place in the queues of a partition's leader.
 //!
-//! The client's node has a [`Ticket`], with which it long-polls the leader for the client's turn. The leader keeps the place until
-//! the node returns the ticket or stops polling. A new leader does not know the ticket, and queues the client again.
+//! The client's node has a [`Ticket`], with which it long-polls the leader for the client's turn. The leader keeps the place
+//! until the node returns the ticket or stops polling. A new leader does not know the ticket, and queues the client again.
 
 use std::cell::Cell;
 use std::future::poll_fn;

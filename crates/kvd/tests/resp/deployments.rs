@@ -5,19 +5,19 @@ use std::time::{Duration, Instant};
 
 use kvd_testkit::{Nodes, RespConnection, RespReply, Server, run_script};
 
-fn open(server: &Server) -> RespConnection {
+pub(super) fn open(server: &Server) -> RespConnection {
     RespConnection::open(server.resp_address())
 }
 
 /// Sends inline commands in one write, and checks the replies that arrive.
 #[track_caller]
-fn expect(client: &mut RespConnection, commands: &str, replies: &[&str]) {
+pub(super) fn expect(client: &mut RespConnection, commands: &str, replies: &[&str]) {
     client.send(format!("{}\r\n", commands.replace("; ", "\r\n")).as_bytes());
     assert_eq!(Vec::from_iter(replies.iter().map(|_| client.read().to_string())), replies, "{commands}");
 }
 
 #[track_caller]
-fn eventually(mut is_true: impl FnMut() -> bool) {
+pub(super) fn eventually(mut is_true: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(60);
     while !is_true() {
         assert!(Instant::now() < deadline, "timed out");

@@ -1,5 +1,7 @@
 //! End-to-end tests of the Redis protocol, which call a real server over raw sockets.
 
+mod blocking;
+mod collections;
 mod deployments;
 mod durable;
 mod hostile;

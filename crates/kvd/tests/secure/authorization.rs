@@ -91,6 +91,54 @@ const COMMANDS: &[(&str, &str)] = &[
     ("rpw", "bitcount k, bitfield_ro k, bitpos k 1, getbit k 0"),
     ("pw", "move k 1, delex k, delex k ifeq v, delifeq k v, msetex 1 k b ex 9"),
     ("w", "msetex 2 a 1 b 2, delifeq b v"),
+    // Collections.
+    (
+        "rpw",
+        "hexists k f, hexpiretime k fields 1 f, hget k f, hgetall k, hkeys k, hlen k, hmget k f, hpexpiretime k fields 1 f, \
+         hpttl k fields 1 f, hrandfield k, hscan k 0, hstrlen k f, httl k fields 1 f, hvals k, scard k, sdiff k a, sinter k \
+         a, sintercard 1 k, sismember k m, smembers k, smismember k m, srandmember k, sscan k 0, sunion k a, lindex k 0, llen \
+         k, lpos k m, lrange k 0 1, sort_ro k, sort_ro k by nosort get #, pfcount k",
+    ),
+    (
+        "rpw",
+        "zcard k, zcount k 0 1, zdiff 1 k, zinter 1 k, zintercard 1 k, zlexcount k - +, zmscore k m, zrandmember k, zrange k \
+         0 1, zrangebylex k - +, zrangebyscore k 0 1, zrank k m, zrevrange k 0 1, zrevrangebylex k + -, zrevrangebyscore k 1 \
+         0, zrevrank k m, zscan k 0, zscore k m, zunion 1 k, xinfo|consumers k g, xinfo|groups k, xinfo|stream k, xlen k, \
+         xpending k g, xrange k - +, xread streams k 0, xread block 1 streams k 0, xrevrange k + -",
+    ),
+    (
+        "pw",
+        "hgetdel k fields 1 f, hgetex k fields 1 f, hsetex k fields 1 f v, hdel k f, hexpire k 9 fields 1 f, hexpireat k 9 \
+         fields 1 f, hincrby k f 1, hincrbyfloat k f 1, hmset k f v, hpersist k fields 1 f, hpexpire k 9 fields 1 f, \
+         hpexpireat k 9 fields 1 f, hset k f v, hsetnx k f v, sadd k m, sdiffstore a k, sinterstore a k, smove k a m, spop k, \
+         srem k m, sunionstore a k, pfadd k m, pfmerge a k, sort k store a",
+    ),
+    (
+        "pw",
+        "blmove k a left left 0.001, blmpop 0.001 1 k left, blpop k 0.001, brpop k 0.001, brpoplpush k a 0.001, linsert k \
+         before m m, lmove k a left left, lmpop 1 k left, lpop k, lpush k m, lpushx k m, lrem k 0 m, lset k 0 m, ltrim k 0 1, \
+         rpop k, rpoplpush k a, rpush k m, rpushx k m",
+    ),
+    (
+        "pw",
+        "bzmpop 0.001 1 k min, bzpopmax k 0.001, bzpopmin k 0.001, zadd k 1 m, zdiffstore a 1 k, zincrby k 1 m, zinterstore a \
+         1 k, zmpop 1 k min, zpopmax k, zpopmin k, zrangestore a k 0 1, zrem k m, zremrangebylex k - +, zremrangebyrank k 0 \
+         1, zremrangebyscore k 0 1, zunionstore a 1 k",
+    ),
+    (
+        "pw",
+        "xack k g 1, xadd k * f v, xautoclaim k g c 0 0, xclaim k g c 0 1, xdel k 1, xgroup|create k g 0, \
+         xgroup|createconsumer k g c, xgroup|delconsumer k g c, xgroup|destroy k g, xgroup|setid k g 0, xreadgroup group g c \
+         streams k >, xsetid k 1, xtrim k maxlen 1",
+    ),
+    ("rw", "hget b f, sunion k b, zunion 2 k b, xread block 1 streams k b 0 0, sort_ro k by k*, sort_ro k get k*"),
+    ("rw", r#"multi then sort_ro k by k* then exec, eval "redis.call('sort_ro','k','get','k*')" 0"#),
+    (
+        "w",
+        "blpop k b 0.001, lmove k b left left, lmove b k left left, sort k store b, sunionstore k b, sort k by k* store a",
+    ),
+    ("nrpw", "xgroup|help, xinfo|help"),
+    ("", "client|unblock 0"),
     ("rpw", "digest k"),
     ("rw", "digest b"),
     ("pw", "delex k ifne v, set k v ifne v get"),

@@ -17,7 +17,8 @@ enum Bug {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Step {
     Pushing(usize),
-    /// The actor has committed to this list, and has not woken anyone yet. A served client then leaves with its ID, if it has one.
+    /// The actor has committed to this list, and has not woken anyone yet. A served client then leaves with its ID, if it has
+    /// one.
     Waking(usize, Option<u64>),
     Starting,
     Joining,

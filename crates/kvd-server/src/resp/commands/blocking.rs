@@ -1,7 +1,7 @@
 //! Commands that wait for members, such as BLPOP and XREAD with BLOCK.
 //!
-//! The operation itself never waits. If it finds nothing, the client joins the engine's queue for each key, and runs the operation
-//! again whenever it is woken. See [`BlockedClient`] for the protocol.
+//! The operation itself never waits. If it finds nothing, the client joins the engine's queue for each key, and runs the
+//! operation again whenever it is woken. See [`BlockedClient`] for the protocol.
 
 use std::future::{pending, poll_fn, ready};
 use std::slice;

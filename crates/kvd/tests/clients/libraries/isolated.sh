@@ -8,17 +8,14 @@ server=$1 directory=$2 port=$3
 shift 3
 ip link set lo up
 
-start_redis() {
-    redis-server --port "$1" --dir "$directory" --save '' --logfile "redis-$1.log" &
-    until redis-cli -p "$1" ping >/dev/null 2>&1; do kill -0 $!; done
-}
-
 if [ "$server" = redis-server ]; then
-    start_redis "$port"
+    redis-server --port "$port" --dir "$directory" --save '' --logfile redis.log &
+    until redis-cli -p "$port" ping >/dev/null 2>&1; do kill -0 $!; done
 else
-    KVD_CONFIG=/dev/null "$server" start --data-dir "$directory/data" --listen 127.0.0.1:0 --resp "127.0.0.1:$port"
+    # An unoptimised build needs more than the default time limit for BullMQ's largest scripts.
+    KVD_CONFIG=/dev/null "$server" start --data-dir "$directory/data" --listen 127.0.0.1:0 --resp "127.0.0.1:$port" \
+        --set script.time_max=60s
 fi
-[ -z "${BROKER_PORT:-}" ] || start_redis "$BROKER_PORT"
 
 # Test failures go in the report. The exit status shows whether the tests completed and the server survived.
 "$@" || [ $? = 1 ]

@@ -18,7 +18,7 @@ from suites import KNOWN, SUITES
 PART_SECONDS_MAX = 600
 
 # Client libraries strip the leading "ERR".
-MISSING_TYPE = re.compile(r"kvd does not support (hashes|sets|lists|sorted sets|streams)")
+LEFT_OUT = re.compile(r"kvd does not support (geospatial indexes|functions|modules)")
 
 Result = collections.namedtuple("Result", "state text")
 NOT_RUN = Result("not run", "")
@@ -79,7 +79,7 @@ def judge(part, tests):
     """Classifies each test by its results against redis-server and kvd, and returns one line of the summary."""
     line = collections.defaultdict(dict, tests=len(tests), pass_on_both=0)
     for name, (redis, kvd) in tests.items():
-        missing = MISSING_TYPE.search(kvd.text)
+        missing = LEFT_OUT.search(kvd.text)
         function = name.split("[")[0].split(".")[-1]
         known = next((reason for reason, shown, names in KNOWN if function in names and shown in kvd.text), None)
         first_line = kvd.text.partition("\n")[0]
@@ -89,7 +89,7 @@ def judge(part, tests):
         elif kvd.state == redis.state == "skipped":
             line["skipped_on_both"] = line.get("skipped_on_both", 0) + 1
         elif missing:
-            line["missing_types"][missing[1]] = line["missing_types"].get(missing[1], 0) + 1
+            line["left_out"][missing[1]] = line["left_out"].get(missing[1], 0) + 1
         elif first_line and first_line == redis.text.partition("\n")[0] and not part.is_scenario:
             line["fail_alike_on_both"][name] = first_line[:200]
         elif known:

@@ -1,19 +1,14 @@
 """Defines the library tests to run and their known differences. Each suite installs its dependencies and returns its parts."""
 
+import os
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import install
 
-CHORDS = [
-    *(f"test_nested_group_chord_counting_{kind}" for kind in ("simple", "chain", "group", "chord", "mixed")),
-    "test_nested_group_chord_body_chain",
-    "test_task_replace_with_group_preserves_group_order",
-]
-
-# Tests that may fail without a missing-type error: the reason, text that the failure must contain, and the test names.
+# Tests that may fail without the error for a feature that kvd leaves out: the reason, text that the failure must contain, and
+# the test names.
 KNOWN = [
-    ("Celery's chords need sorted sets; only the worker gets the error, and the caller times out", "Timeout", CHORDS),
     (
         "an invalidation can arrive after the writer's answer",
         "'bar' in [b'barbar'",
@@ -55,8 +50,19 @@ def python_scenarios(work, package, group):
 
 
 def node_scenarios(work, package, file):
-    command = ["node", "--test", "--test-timeout=120000", "--test-reporter=junit", "--test-reporter-destination={report}", file]
+    command = ["node", "--test", "--test-timeout=500000", "--test-reporter=junit", "--test-reporter-destination={report}", file]
     return Part("scenarios", install.node_version(package), "node", install.node(work), command, is_scenario=True)
+
+
+# The tests of redis-py that are named after a command on collections, or after a kind of collection.
+COLLECTION_TESTS = " or ".join(
+    f"test_{prefix}"
+    for prefix in (
+        "h z x bz bl br pf geodist_units sort scan type lindex linsert llen lmove lmpop lpop lpos lpush lrange lrem "
+        "lset ltrim rpop rpush sadd scard sdiff sinter sismember smembers smismember smove spop srandmember srem sscan "
+        "sunion binary_lists client_unblock "
+    ).split()
+)
 
 
 def redis_py(work):
@@ -66,6 +72,7 @@ def redis_py(work):
     for protocol in (2, 3):
         for name in ("lock", "pipeline", "scripting", "pubsub"):
             yield part(name, protocol, f"tests/test_{name}.py")
+        yield part("collections", protocol, "tests/test_commands.py", "tests/test_hash.py", "-k", COLLECTION_TESTS)
     yield part("asyncio", 3, *(f"tests/test_asyncio/test_{name}.py" for name in ("lock", "pipeline", "scripting")))
     yield part("cache", 3, "tests/test_cache.py::TestCache")
     yield python_scenarios(work, "redis", "TestRedisPy")
@@ -114,26 +121,40 @@ def limits(work):
 
 
 def celery(work):
-    # The server under test stores the results. The broker needs lists, so it is always a redis-server.
-    environment = {
-        "BROKER_PORT": "6380",
-        "TEST_BROKER": "redis://127.0.0.1:6380",
-        "TEST_BACKEND": "redis://127.0.0.1:6379/1",
-        "C_FORCE_ROOT": "1",
-    }
+    environment = {"TEST_BROKER": "redis://127.0.0.1:6379/2", "TEST_BACKEND": "redis://127.0.0.1:6379/1", "C_FORCE_ROOT": "1"}
     canvas = [f"t/integration/test_canvas.py::test_{name}" for name in ("link_error", "result_set", "group")]
     # These test the worker's log and its control messages, and fail with redis-server too.
     tasks = ["t/integration/test_tasks.py", "-k", "not test_trace_log_arguments and not test_revoked_by_headers_complex_canvas"]
-    chords = " or ".join(CHORDS)
-    # The canvas tests record callbacks in Redis lists, separately from the task results.
-    notes = {"REDIS_PORT": "6380"}
-    for name, tests, more in (
-        ("tasks", tasks, {}),
-        ("canvas", [*canvas, "-k", f"not ({chords})"], notes),
-        # The plain group shows that the worker runs.
-        ("chords", [*canvas, "-k", f"test_group_lone or {chords}", "--timeout=12", "-otimeout_func_only=true"], notes),
-    ):
-        yield pytest(work, "celery", name, "-pcelery.contrib.pytest", *tests, environment=environment | more)
+    for name, tests in (("tasks", tasks), ("canvas", canvas)):
+        yield pytest(work, "celery", name, "-pcelery.contrib.pytest", *tests, environment=environment)
+
+
+def kombu(work):
+    # Some test classes need a Sentinel.
+    tests = ["t/integration/test_redis.py", "t/integration/test_redis_brpop_qos.py", "-k", "not Sentinel"]
+    yield pytest(work, "kombu", "transport", *tests)
+
+
+def rq(work):
+    # The tests start `rq` as a program.
+    environment = {"PATH": f"{install.python(work).parent}:{os.environ['PATH']}"}
+    workers = ["tests/test_worker.py", "tests/test_worker_pool.py", "tests/test_spawn_worker.py"]
+    yield pytest(work, "rq", "workers", *workers, environment=environment)
+    yield pytest(work, "rq", "queues", "tests", *(f"--ignore={file}" for file in workers), environment=environment)
+
+
+def huey(work):
+    yield pytest(work, "huey", "storage", "huey/tests/test_storage.py", "-k", "Redis")
+
+
+def channels_redis(work):
+    yield pytest(work, "channels_redis", "layers", "tests/test_core.py", "tests/test_pubsub.py")
+
+
+def sidekiq(work):
+    install.debian("ruby-sidekiq", "ruby", "-rsidekiq", "-e", "")
+    version = install.output("ruby", "-rsidekiq", "-e", "print Sidekiq::VERSION")
+    yield Part("scenarios", version, "pytest", install.HERE, pytest_command(work, "sidekiq_scenarios.py"), is_scenario=True)
 
 
 def php_sessions(work):
@@ -146,12 +167,18 @@ def php_sessions(work):
 # The slowest come first. npm's packages have no tests, so those libraries get scenarios.
 SUITES = {
     "celery": celery,
+    "rq": rq,
+    "kombu": kombu,
     "php-sessions": php_sessions,
     "limits": limits,
     "django-redis": django_redis,
     "dogpile.cache": dogpile,
     "aiocache": aiocache,
     "redis-py": redis_py,
+    "huey": huey,
+    "channels_redis": channels_redis,
+    "bullmq": lambda work: [node_scenarios(work, "bullmq", "bullmq.mjs")],
+    "sidekiq": sidekiq,
     "rate-limiter-flexible": lambda work: [node_scenarios(work, "rate-limiter-flexible", "flexible.mjs")],
     "express-rate-limit": lambda work: [node_scenarios(work, "express-rate-limit", "express.mjs")],
     "node-redis": lambda work: [node_scenarios(work, "redis", "node_redis.mjs")],

@@ -1,0 +1,178 @@
+//! Tests the commands that wait for members, on a standalone server, a cluster and a partitioned store.
+
+use std::thread;
+
+use kvd_testkit::{Nodes, RespConnection, RespReply, Server};
+
+use super::deployments::{eventually, expect, open};
+
+/// The clients of one server.
+struct Clients<'s> {
+    server: &'s Server,
+    observer: RespConnection,
+}
+
+impl Clients<'_> {
+    fn of(server: &Server) -> Clients<'_> {
+        let mut observer = open(server);
+        // A new cluster accepts collections once its members have agreed on a feature level.
+        eventually(|| observer.run_line("SADD {q}ready 1").starts_with("(integer)"));
+        Clients { server, observer }
+    }
+
+    fn await_blocked(&mut self, count: usize) {
+        eventually(|| self.observer.run_line("INFO clients").contains(&format!("blocked_clients:{count}\\r")));
+    }
+
+    /// Sends each command on a new connection, and waits until it blocks before sending the next.
+    fn block<const N: usize>(&mut self, commands: [&str; N]) -> [RespConnection; N] {
+        self.await_blocked(0);
+        std::array::from_fn(|index| {
+            let mut client = open(self.server);
+            client.send(format!("{}\r\n", commands[index]).as_bytes());
+            self.await_blocked(index + 1);
+            client
+        })
+    }
+}
+
+fn replies<const N: usize>(clients: [RespConnection; N]) -> [String; N] {
+    clients.map(|mut client| client.read().to_string())
+}
+
+fn check_lists(clients: &mut Clients<'_>, writer: &mut RespConnection) {
+    let waiting = clients.block(["BLPOP {q}a 0", "BLPOP {q}b {q}a 0", "BLMOVE {q}a {q}b LEFT LEFT 0", "BRPOP {q}b 0"]);
+    expect(writer, "RPUSH {q}a 1 2 3", &["(integer) 3"]);
+    assert_eq!(replies(waiting), [r#"["{q}a", "1"]"#, r#"["{q}a", "2"]"#, r#""3""#, r#"["{q}b", "3"]"#]);
+
+    // Nothing is popped for a client that has gone, even if it left a request unread.
+    let [gone, mut gone_with_request, remaining] = clients.block(["BLPOP {q}a 0"; 3]);
+    gone_with_request.send(b"PING\r\n");
+    drop((gone, gone_with_request));
+    clients.await_blocked(1);
+    expect(writer, "RPUSH {q}a 4 5", &["(integer) 2"]);
+    assert_eq!(replies([remaining]), [r#"["{q}a", "4"]"#]);
+    expect(writer, "BLPOP {q}a 0; BLPOP {q}a 0.01; BLPOP {q}a x", &[r#"["{q}a", "5"]"#, "(nil)", NOT_A_TIMEOUT]);
+
+    for write in ["RENAME {q}from {q}a", "COPY {q}from {q}a", "EVAL \"redis.call('rpush',KEYS[1],'x')\" 1 {q}a"] {
+        let waiting = clients.block(["BLPOP {q}a 0"]);
+        ["DEL {q}from", "RPUSH {q}from x", write].into_iter().for_each(|line| drop(writer.run_line(line)));
+        assert_eq!(replies(waiting), [r#"["{q}a", "x"]"#], "{write}");
+    }
+
+    // A value of another type does not end the wait.
+    let [list, sorted_set] = clients.block(["BLPOP {q}a 0", "BZPOPMIN {q}a 0"]);
+    expect(writer, "ZADD {q}a 1.5 m", &["(integer) 1"]);
+    assert_eq!(replies([sorted_set]), [r#"["{q}a", "m", "1.5"]"#]);
+    expect(writer, "RPUSH {q}a y", &["(integer) 1"]);
+    assert_eq!(replies([list]), [r#"["{q}a", "y"]"#]);
+
+    expect(writer, "MULTI; BLPOP {q}a 0; EXEC", &["OK", "QUEUED", "[(nil)]"]);
+    assert_eq!(writer.run_line("EVAL \"return redis.call('blpop',KEYS[1],0)\" 1 {q}a"), "(nil)");
+}
+
+const NOT_A_TIMEOUT: &str = "(error) ERR timeout is not a float or out of range";
+
+fn check_streams(clients: &mut Clients<'_>, writer: &mut RespConnection) {
+    expect(writer, "XADD s 1 f old; XGROUP CREATE s g $", &["\"1-0\"", "OK"]);
+    let (read, read_group) = ("XREAD BLOCK 0 STREAMS s $", "XREADGROUP GROUP g c BLOCK 0 STREAMS s >");
+    let [one, other, in_group] = clients.block([read, read, read_group]);
+    expect(writer, "XADD s 2 f new", &["\"2-0\""]);
+    assert_eq!(replies([one, other, in_group]), [r#"[["s", [["2-0", ["f", "new"]]]]]"#; 3]);
+
+    for removal in ["XGROUP DESTROY s g", "DEL s", "FLUSHALL"] {
+        writer.run_line("XGROUP CREATE s g $ MKSTREAM");
+        let waiting = clients.block([read_group]);
+        writer.run_line(removal);
+        let [reply] = replies(waiting);
+        assert!(reply.starts_with("(error) NOGROUP"), "{removal}: {reply}");
+    }
+}
+
+fn check_unblock(clients: &mut Clients<'_>) {
+    let mut client = open(clients.server);
+    let RespReply::Integer(id) = client.command(&["CLIENT", "ID"]) else { panic!("expected an ID") };
+    for (mode, reply) in [("TIMEOUT", "(nil)"), ("ERROR", "(error) UNBLOCKED client unblocked via CLIENT UNBLOCK")] {
+        let unblock = format!("CLIENT UNBLOCK {id} {mode}");
+        assert_eq!(clients.observer.run_line(&unblock), "(integer) 0");
+        expect(&mut client, "PING; BLPOP never 0; PING", &["PONG"]);
+        clients.await_blocked(1);
+        assert!(clients.observer.run_line(&format!("CLIENT LIST ID {id}")).contains("flags=b "));
+        assert_eq!(clients.observer.run_line(&unblock), "(integer) 1");
+        assert_eq!([client.read().to_string(), client.read().to_string()], [reply, "PONG"]);
+    }
+}
+
+/// Checks that workers which wait without a timeout receive each job exactly once.
+fn check_workers(servers: &[Server]) {
+    const JOBS: usize = 200;
+    const WORKERS: usize = 4;
+    let mut jobs: Vec<_> = thread::scope(|scope| {
+        let work = |worker: usize| {
+            let mut client = open(&servers[worker % servers.len()]);
+            scope.spawn(move || Vec::from_iter((0..JOBS / WORKERS).map(|_| client.run_line("BRPOP jobs 0"))))
+        };
+        let (workers, mut producer) = (Vec::from_iter((0..WORKERS).map(work)), open(&servers[0]));
+        (0..JOBS).step_by(2).for_each(|job| drop(producer.run_line(&format!("LPUSH jobs {job:03} {:03}", job + 1))));
+        workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
+    });
+    jobs.sort();
+    assert_eq!(jobs, Vec::from_iter((0..JOBS).map(|job| format!(r#"["jobs", "{job:03}"]"#))));
+}
+
+fn check_all(servers: &[Server]) {
+    let (clients, writer) = (&mut Clients::of(&servers[servers.len() - 1]), &mut open(&servers[0]));
+    check_lists(clients, writer);
+    check_streams(clients, writer);
+    check_unblock(clients);
+    check_workers(servers);
+}
+
+#[test]
+fn commands_block_on_a_standalone_server() {
+    check_all(&[Server::start_with(&["--fsync", "always"])]);
+}
+
+#[test]
+fn commands_block_in_a_cluster() {
+    check_all(&Nodes::unpartitioned(3));
+}
+
+#[test]
+fn commands_block_with_partitions() {
+    let nodes = Nodes::start(2, 3);
+    check_all(&nodes);
+    let reply = open(&nodes[0]).run_line("BLPOP a b 0");
+    assert!(reply.starts_with("(error) CROSSSLOT"), "{reply}");
+}
+
+#[test]
+fn a_wait_continues_at_the_next_leader_of_its_partition() {
+    let mut nodes = Nodes::start(4, 3);
+    // These keys are in different partitions, so the stopped node leads some of them.
+    let keys = ["a", "b", "c", "d"];
+    let commands = keys.map(|key| format!("BLPOP {key} 0"));
+    let waiting = Clients::of(&nodes[2]).block(commands.each_ref().map(String::as_str));
+    assert!(nodes[0].stop().success());
+    keys.iter().for_each(|key| assert_eq!(open(&nodes[1]).run_line(&format!("RPUSH {key} x")), "(integer) 1"));
+    assert_eq!(replies(waiting), keys.map(|key| format!(r#"["{key}", "x"]"#)));
+}
+
+#[test]
+fn a_new_client_queues_behind_a_client_that_has_been_woken() {
+    let server = Server::start();
+    let waiting = Clients::of(&server).block(["BLPOP a 0"]);
+    expect(&mut open(&server), "RPUSH a 1; BLPOP a 0.01", &["(integer) 1", "(nil)"]);
+    assert_eq!(replies(waiting), [r#"["a", "1"]"#]);
+}
+
+#[test]
+fn a_wait_is_not_a_slow_request_and_does_not_delay_shutdown() {
+    let mut server = Server::start();
+    let mut clients = Clients::of(&server);
+    expect(&mut clients.observer, "CONFIG SET slowlog-log-slower-than 1000000; BLPOP a 1.1", &["OK", "(nil)"]);
+    assert!(!clients.observer.run_line("SLOWLOG GET").contains("blpop"));
+    let [mut waiting] = clients.block(["BLPOP a 0"]);
+    assert!(server.stop().success());
+    assert_eq!(waiting.try_read(), None);
+}
