@@ -1,5 +1,6 @@
 //! Tests a partitioned store with the real binaries: any node serves any key, and no request fails while replicas move.
 
+mod collections;
 mod health;
 mod nodes;
 mod recovery;

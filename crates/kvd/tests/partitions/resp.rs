@@ -13,14 +13,14 @@ const PARTITIONS: u16 = 4;
 
 const INCR: &str = "return redis.call('incr', KEYS[1])";
 
-fn open(server: &Server) -> RespConnection {
+pub(super) fn open(server: &Server) -> RespConnection {
     RespConnection::open(server.resp_address())
 }
 
 /// Runs lines of the form `REQUEST => REPLY_PREFIX` and checks each reply. With 4 partitions, key `b` is in partition
 /// 0, `c` in 1, `d` in 2 and `a` in 3.
 #[track_caller]
-fn expect(client: &mut RespConnection, lines: &str) {
+pub(super) fn expect(client: &mut RespConnection, lines: &str) {
     for line in lines.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (request, begin) = line.split_once(" => ").unwrap();
         let answer = client.run_line(request);
