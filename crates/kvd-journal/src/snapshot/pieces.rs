@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
-use kvd_types::{ContentType, Effect, Revision};
+use kvd_types::{Effect, Revision};
 
 use crate::batch::{Stamp, Values, decode_effect, encode_effect, take};
 use crate::error::Error;
@@ -12,7 +12,6 @@ use crate::error::Error;
 const IS_FIRST: u8 = 1;
 const IS_TRUNCATED: u8 = 2;
 const HAS_TIME: u8 = 4;
-const HAS_CONTENT_TYPE: u8 = 8;
 
 /// One version of a key, or a part of one. A key's versions are stored oldest first. A patch whose base is its own revision
 /// continues the version of the preceding piece.
@@ -24,8 +23,6 @@ pub struct Piece<'a> {
     pub is_first: bool,
     /// Whether older versions of the key existed and were dropped. Only a first piece sets this flag.
     pub is_truncated: bool,
-    /// The content type of a paged string. A patch has no field for it.
-    pub content_type: Option<ContentType>,
     /// A put, a delete or a patch.
     pub effect: Effect<'a>,
 }
@@ -46,16 +43,9 @@ impl<'a> Piece<'a> {
         let Stamp { revision, time_ms } = self.stamp;
         to.put_u64_le(revision.0);
         to.put_u8(
-            flag(self.is_first, IS_FIRST)
-                | flag(self.is_truncated, IS_TRUNCATED)
-                | flag(time_ms.is_some(), HAS_TIME)
-                | flag(self.content_type.is_some(), HAS_CONTENT_TYPE),
+            flag(self.is_first, IS_FIRST) | flag(self.is_truncated, IS_TRUNCATED) | flag(time_ms.is_some(), HAS_TIME),
         );
         time_ms.into_iter().for_each(|time_ms| to.put_u64_le(time_ms));
-        if let Some(text) = self.content_type.as_ref().map(ContentType::as_bytes) {
-            to.put_u8(u8::try_from(text.len()).expect("ContentType has at most 255 bytes"));
-            to.put_slice(text);
-        }
         if let Some(large) = encode_effect(to, &self.effect) {
             to.put_slice(&large);
         }
@@ -64,25 +54,20 @@ impl<'a> Piece<'a> {
     fn decode(whole: &Bytes, from: &mut &'a [u8]) -> Result<Piece<'a>, &'static str> {
         let mut head = take(from, 9)?;
         let (revision, flags) = (Revision(head.get_u64_le()), head.get_u8());
-        if flags & !(IS_FIRST | IS_TRUNCATED | HAS_TIME | HAS_CONTENT_TYPE) != 0 {
+        if flags & !(IS_FIRST | IS_TRUNCATED | HAS_TIME) != 0 {
             return Err("a piece has an unknown flag");
         }
         let time_ms = if flags & HAS_TIME == 0 { None } else { Some(take(from, 8)?.get_u64_le()) };
-        let mut content_type = None;
-        if flags & HAS_CONTENT_TYPE != 0 {
-            let len = usize::from(take(from, 1)?.get_u8());
-            content_type = Some(ContentType::new(take(from, len)?).map_err(|_| "a content type is invalid")?);
-        }
         let (is_first, is_truncated) = (flags & IS_FIRST != 0, flags & IS_TRUNCATED != 0);
         match decode_effect(Values::Shared(whole), from)? {
             Effect::Clear(_) => Err("a piece is a clear"),
-            effect => Ok(Piece { stamp: Stamp { revision, time_ms }, is_first, is_truncated, content_type, effect }),
+            effect => Ok(Piece { stamp: Stamp { revision, time_ms }, is_first, is_truncated, effect }),
         }
     }
 
     pub(crate) fn into_owned(self) -> Piece<'static> {
-        let Piece { stamp, is_first, is_truncated, content_type, effect } = self;
-        Piece { stamp, is_first, is_truncated, content_type, effect: effect.into_owned() }
+        let Piece { stamp, is_first, is_truncated, effect } = self;
+        Piece { stamp, is_first, is_truncated, effect: effect.into_owned() }
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvd_journal::{Encoded, Piece, SharedState, Snapshot, Stamp, Writer, salvage};
 use kvd_testkit::disk::SimDisk;
 use kvd_types::collections::{Edit, Section};
-use kvd_types::{ContentType, Database, Effect, Kind, Revision};
+use kvd_types::{Database, Effect, Kind, Revision};
 
 use crate::formats::{append, fixtures, is_kept, replayed, versions};
 use crate::support::{delete, key, put};
@@ -54,13 +54,12 @@ fn commits() -> Vec<Vec<Effect<'static>>> {
 
 fn piece(revision: u64, is_first: bool, effect: Effect<'static>) -> Piece<'static> {
     let stamp = Stamp { revision: Revision(revision), time_ms: None };
-    Piece { stamp, is_first, is_truncated: false, content_type: None, effect }
+    Piece { stamp, is_first, is_truncated: false, effect }
 }
 
 /// Returns the pieces of the state after the first four commits. Only format 2 has older versions.
 fn pieces(format: u32) -> Vec<Piece<'static>> {
-    let content_type = Some(ContentType::new(b"text/plain").unwrap());
-    let pages = Piece { content_type, ..piece(1, true, commits()[0][1].clone()) };
+    let pages = piece(1, true, commits()[0][1].clone());
     if format != 2 {
         return vec![pages, piece(4, true, patch("list", Kind::List, 0, &[push(0, b"b")]))];
     }

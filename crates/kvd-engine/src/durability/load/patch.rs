@@ -84,6 +84,5 @@ pub(super) fn replay(
     };
     let collection =
         apply::patched(store, before.map(Record::value_ref), *kind, edits).map_err(|damage| damaged(damage.0))?;
-    let (content_type, expiry) = (before.and_then(Record::content_type), expires_at_ms.map(Expiry::Wall));
-    Ok(Some(OwnedRecord::of_collection(key.as_bytes(), collection, content_type.as_ref(), expiry, time_ms)))
+    Ok(Some(OwnedRecord::of_collection(key.as_bytes(), collection, None, expires_at_ms.map(Expiry::Wall), time_ms)))
 }

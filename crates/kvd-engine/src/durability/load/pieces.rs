@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use kvd_journal::{Error, Piece, Snapshot, Stamp};
 use kvd_types::collections::{Collection, Draft};
-use kvd_types::{ContentType, Effect, Expiry, Key, Revision};
+use kvd_types::{Effect, Expiry, Key, Revision};
 
 use super::{change_of, end, insert};
 use crate::index::{Change, OwnedRecord};
@@ -41,8 +41,8 @@ struct LoadingKey {
     /// The complete versions that the store retains, oldest first.
     versions: VecDeque<(Revision, Change)>,
     is_truncated: bool,
-    /// The newest version if it is a collection, which further pieces may continue, with its expiry and content type.
-    open: Option<(Stamp, Draft, Option<Expiry>, Option<ContentType>)>,
+    /// The newest version if it is a collection, which further pieces may continue, and its expiry.
+    open: Option<(Stamp, Draft, Option<Expiry>)>,
 }
 
 impl LoadingKey {
@@ -51,11 +51,7 @@ impl LoadingKey {
         LoadingKey { key, versions: VecDeque::new(), is_truncated: first.is_truncated, open: None }
     }
 
-    fn add(
-        &mut self,
-        store: &Store,
-        Piece { stamp, effect, content_type, .. }: &Piece<'_>,
-    ) -> Result<(), &'static str> {
+    fn add(&mut self, store: &Store, Piece { stamp, effect, .. }: &Piece<'_>) -> Result<(), &'static str> {
         if *super::key_of(effect) != self.key {
             return Err("a piece has a different key than the piece before it");
         }
@@ -78,21 +74,16 @@ impl LoadingKey {
             _ => return Err("a piece does not follow the version that it changes"),
         };
         draft.replay(edits).map_err(|damage| damage.0)?;
-        self.open = Some((*stamp, draft, expires_at_ms.map(Expiry::Wall), content_type.clone()));
+        self.open = Some((*stamp, draft, expires_at_ms.map(Expiry::Wall)));
         Ok(())
     }
 
     /// Completes the open version, if there is one, and returns it.
     fn close(&mut self, store: &Store) -> Option<(Revision, Collection)> {
-        let (stamp, draft, expiry, content_type) = self.open.take()?;
+        let (stamp, draft, expiry) = self.open.take()?;
         let (collection, _) = draft.finish();
-        let record = OwnedRecord::of_collection(
-            self.key.as_bytes(),
-            collection.clone(),
-            content_type.as_ref(),
-            expiry,
-            time_of(store, stamp),
-        );
+        let record =
+            OwnedRecord::of_collection(self.key.as_bytes(), collection.clone(), None, expiry, time_of(store, stamp));
         self.push(store, stamp.revision, Change::Put(record));
         Some((stamp.revision, collection))
     }

@@ -67,9 +67,7 @@ impl KeyPieces {
                 }
             }
         };
-        let content_type =
-            content.as_ref().ok().and_then(|entry| entry.collection.as_ref().and(entry.content_type.clone()));
-        Some(Piece { stamp: *stamp, is_first, is_truncated: is_first && self.is_truncated, content_type, effect })
+        Some(Piece { stamp: *stamp, is_first, is_truncated: is_first && self.is_truncated, effect })
     }
 }
 
