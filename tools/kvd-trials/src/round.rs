@@ -12,7 +12,7 @@ use kvd_testkit::history::{Record, linearizable, merge, serializable};
 
 use crate::clients::watches::{self, Watcher};
 use crate::clients::{
-    RESPONSE_MAX, RoundContext, across, conditions, expiry, locks, registers, scripts, transactions, writes,
+    RESPONSE_MAX, RoundContext, across, conditions, expiry, jobs, locks, registers, scripts, transactions, writes,
 };
 use crate::group::Group;
 use crate::settle::SETTLE;
@@ -36,6 +36,7 @@ const FIRST_SELDOM: u32 = 1_000_000;
 #[derive(Clone, Copy)]
 pub(crate) struct OptionalWorkloads {
     pub(crate) has_scripts: bool,
+    pub(crate) has_jobs: bool,
     /// Whether clients of a partitioned database also export and delete by prefix. Such a request locks every partition
     /// until all partitions have responded.
     pub(crate) holds_all: bool,
@@ -52,6 +53,8 @@ pub(crate) struct Outcome {
     pub(crate) scripted: (usize, usize),
     /// How often a `SET NX PX` lock was granted.
     pub(crate) grants: usize,
+    /// The number of jobs that workers have finished.
+    pub(crate) jobs: usize,
     /// Acknowledged requests across partitions.
     pub(crate) across: across::Tally,
     /// The longest time in which no write was acknowledged.
@@ -64,9 +67,12 @@ pub(crate) struct Outcome {
 
 impl std::fmt::Display for Outcome {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Outcome { acknowledged, unknown, failed, scripted, grants, across, longest_pause, slowest, recovery } =
+        let Outcome { acknowledged, unknown, failed, scripted, grants, jobs, across, longest_pause, slowest, recovery } =
             self;
         write!(f, "{acknowledged} writes, {unknown} unknown, {} scripts, {grants} locks, ", scripted.0 + scripted.1)?;
+        if *jobs > 0 {
+            write!(f, "{jobs} jobs, ")?;
+        }
         if across.sums > 0 {
             write!(f, "{} transfers, {} sums, ", across.transfers, across.sums)?;
         }
@@ -82,7 +88,7 @@ impl std::fmt::Display for Outcome {
 pub(crate) fn during(
     group: &Group,
     ground: &Arc<RoundContext>,
-    OptionalWorkloads { has_scripts, holds_all }: OptionalWorkloads,
+    OptionalWorkloads { has_scripts, has_jobs, holds_all }: OptionalWorkloads,
     fault: impl FnOnce() -> Result<(), String>,
 ) -> (Outcome, Result<(), String>) {
     let (is_kvd, mut outcome) = (group.which == System::Kvd, Outcome::default());
@@ -93,7 +99,7 @@ pub(crate) fn during(
         let asking: Vec<_> = ground
             .active
             .iter()
-            .map(|partition| PartitionClients::begin(scope, ground, *partition, has_scripts))
+            .map(|partition| PartitionClients::begin(scope, ground, *partition, has_scripts, has_jobs))
             .collect();
         let across = ground.partitions.map(|_| scope.spawn(move || across::ask(ground, holds_all)));
 
@@ -128,11 +134,12 @@ pub(crate) fn during(
         for (partition, answers) in ground.active.iter().copied().zip(answers) {
             revisions.extend(answers.revisions().into_iter().map(|revision| (partition, revision)));
             let watched = watched.as_ref().map(|watched| &watched[partition]);
-            let (counts, locks) =
-                answers.check(ground, partition, watched).map_err(|flaw| match ground.partitions {
-                    Some(_) => format!("partition {partition}: {flaw}"),
-                    None => flaw,
-                })?;
+            let located =
+                |flaw| if ground.partitions.is_some() { format!("partition {partition}: {flaw}") } else { flaw };
+            if has_jobs {
+                outcome.jobs += jobs::check(ground, partition, &answers.jobs).map_err(located)?;
+            }
+            let (counts, locks) = answers.check(ground, partition, watched).map_err(located)?;
             outcome.scripted = (outcome.scripted.0 + counts, outcome.scripted.1 + locks);
         }
         if !is_kvd {
@@ -164,6 +171,7 @@ struct PartitionClients<'scope> {
     expiry: Threads<'scope, Result<u64, String>>,
     locks: Threads<'scope, Vec<locks::Grant>>,
     scripts: Threads<'scope, scripts::ScriptResults>,
+    jobs: Threads<'scope, jobs::Jobs>,
 }
 
 /// The responses that the clients of one partition received.
@@ -174,6 +182,7 @@ struct PartitionResults {
     expiry: Vec<Result<u64, String>>,
     locks: Vec<locks::Grant>,
     scripts: Vec<scripts::ScriptResults>,
+    jobs: Vec<jobs::Jobs>,
 }
 
 impl<'scope> PartitionClients<'scope> {
@@ -182,6 +191,7 @@ impl<'scope> PartitionClients<'scope> {
         ground: &'scope RoundContext,
         partition: usize,
         has_scripts: bool,
+        has_jobs: bool,
     ) -> Self {
         let count = if ground.partitions.is_some() { CLIENTS_OF_PARTITION } else { CLIENTS };
         let ids = |kind: u32, asks: bool| {
@@ -205,6 +215,10 @@ impl<'scope> PartitionClients<'scope> {
             expiry: ids(5, is_kvd).map(|id| scope.spawn(move || expiry::ask(ground, partition, id))).collect(),
             locks: ids(7, is_kvd).map(|id| scope.spawn(move || locks::compete(ground, partition, id))).collect(),
             scripts: ids(6, has_scripts).map(|id| scope.spawn(move || scripts::ask(ground, partition, id))).collect(),
+            jobs: ids(8, has_jobs)
+                .map(|id| scope.spawn(move || jobs::produce(ground, partition, id)))
+                .chain(ids(9, has_jobs).map(|id| scope.spawn(move || jobs::work(ground, partition, id))))
+                .collect(),
         }
     }
 
@@ -216,6 +230,7 @@ impl<'scope> PartitionClients<'scope> {
             expiry: join(self.expiry),
             locks: join(self.locks).concat(),
             scripts: join(self.scripts),
+            jobs: join(self.jobs),
         }
     }
 }

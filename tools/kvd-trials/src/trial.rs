@@ -205,8 +205,10 @@ fn round(group: &Group, options: &Options, fault: Fault, random: &mut SmallRng) 
     // Send requests that lock every partition only if they finish quickly. Otherwise they would block all other clients
     // for most of the round.
     let is_quick = options.has_few_partitions() && options.rtt_ms.is_none() && options.store_mb < LARGE_STORE_MB;
-    let (ground, besides) =
-        (Arc::new(ground), OptionalWorkloads { has_scripts: is_kvd, holds_all: is_quick && fault != Fault::NoQuorum });
+    let (ground, besides) = (
+        Arc::new(ground),
+        OptionalWorkloads { has_scripts: is_kvd, has_jobs: is_kvd, holds_all: is_quick && fault != Fault::NoQuorum },
+    );
     let (outcome, checked) = during(group, &ground, besides, || {
         let mut injection = Injection { group, ground: &ground, random, target };
         let injected = injection.run(fault);

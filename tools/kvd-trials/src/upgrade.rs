@@ -1,4 +1,5 @@
 //! A rolling upgrade under load, through two or more versions. After each version the cluster must have full redundancy.
+//! A cluster that has no collections must refuse them until its last member is upgraded, and accept them afterwards.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use kvd_types::Partitions;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
-use crate::clients::{RoundContext, scripts};
+use crate::clients::{RoundContext, jobs, scripts, tags};
 use crate::group::Group;
 use crate::lab::Lab;
 use crate::logs::Logs;
@@ -77,15 +78,19 @@ fn upgrade_all(group: &mut Group, options: &Options) -> Result<(), String> {
 /// Restarts one member at a time with `version`, the leader last.
 fn upgrade(group: &mut Group, version: &Path, step: u64, logs: Option<&str>) -> Result<(), String> {
     let has_scripts = scripts::are_supported(group.name(0))?;
+    let has_jobs = jobs::are_accepted(group.name(0), "")?;
     version.clone_into(&mut group.setup.bin_dir);
     let (group, leader) = (&*group, group.leader().ok_or("the cluster has no leader")?);
     let mut ground = RoundContext::new(System::Kvd, group.setup.partitions, group.addresses(), step);
     ground.expiry_tolerance = OLD_EXPIRY_TOLERANCE;
     let (outcome, checked) =
-        during(group, &Arc::new(ground), OptionalWorkloads { has_scripts, holds_all: true }, || {
+        during(group, &Arc::new(ground), OptionalWorkloads { has_scripts, has_jobs, holds_all: true }, || {
             for at in group.except(&[leader]).into_iter().chain([leader]) {
                 if let Some(text) = logs.filter(|text| group.logs(text)) {
                     return Err(format!("{text:?} was logged before {} was upgraded", group.name(at)));
+                }
+                if !has_jobs {
+                    expect_collections(group, false)?;
                 }
                 group.stop(at);
                 group.start(&[at])?;
@@ -103,5 +108,24 @@ fn upgrade(group: &mut Group, version: &Path, step: u64, logs: Option<&str>) -> 
     if let Some(text) = logs.filter(|text| !group.logs(text)) {
         return Err(format!("no member has logged {text:?}"));
     }
+    if !has_jobs {
+        until(group.recovery_limit(), || expect_collections(group, true))?;
+    }
     group.prove_redundancy(leader, &mut SmallRng::seed_from_u64(step))
+}
+
+/// Checks that every member accepts collections in every partition, or that none does.
+fn expect_collections(group: &Group, are_expected: bool) -> Result<(), String> {
+    for (address, tag) in group
+        .addresses()
+        .into_iter()
+        .flat_map(|one| tags(group.setup.partitions).into_iter().map(move |tag| (one, tag)))
+    {
+        match (jobs::are_accepted(address, &tag)?, are_expected) {
+            (true, false) => return Err(format!("{address} accepts a list while a member runs the older version")),
+            (false, true) => return Err(format!("{address} refuses a list after the upgrade")),
+            _ => {}
+        }
+    }
+    Ok(())
 }
