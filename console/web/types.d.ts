@@ -33,6 +33,8 @@ interface Value {
   contentType: string;
   etag: string;
   revision: number;
+  /** The first page of a collection. `bytes` then holds that page as text, for comparisons. */
+  collection?: Api.MemberPage;
   /** The expiry time on the browser's clock. */
   expiresAt?: number;
 }
@@ -41,6 +43,8 @@ interface Value {
 interface Entry {
   key: Bytes;
   size?: number;
+  /** The type of a collection. */
+  type?: string;
   expiresAt?: number;
 }
 
@@ -53,6 +57,8 @@ interface Change {
   key?: Bytes;
   size?: number;
   preview?: Bytes;
+  /** The type and the first edits of a collection, as escaped text. */
+  summary?: string;
 }
 
 interface ViewProps {
@@ -112,7 +118,7 @@ declare namespace Api {
     };
   }
   interface Page {
-    items: (Key & { size: number; ttl_ms?: number })[];
+    items: (Key & { size: number; ttl_ms?: number; type?: string })[];
     prefixes?: string[];
     prefixes_b64?: string[];
     cursor?: string;
@@ -126,7 +132,38 @@ declare namespace Api {
   interface Commit {
     revision: number;
     partition?: number;
-    events: (Key & { op: string; size?: number; value?: string; value_b64?: string; partition?: number })[];
+    events: (Key & { op: string; size?: number; value?: string; value_b64?: string; partition?: number } & Patch)[];
+  }
+  interface Patch {
+    type?: string;
+    edits?: Edit[];
+  }
+  interface Edit {
+    op: string;
+    member?: Member;
+    name?: string;
+    name_b64?: string;
+    rank?: number;
+    count?: number;
+  }
+  interface Member {
+    id?: string;
+    fields?: Member[];
+    field?: string;
+    field_b64?: string;
+    value?: string;
+    value_b64?: string;
+    score?: number | string;
+    expires_at_ms?: number;
+  }
+  interface MemberPage {
+    type: string;
+    length: number;
+    size: number;
+    etag: string;
+    ttl_ms?: number;
+    members: Member[];
+    cursor?: number;
   }
   type Metric = "requests" | "errors" | "gets" | "hits" | "misses" | "sets" | "deletes" | "keys" | "memory_bytes" | "connections";
   type Sample = Record<"time_ms" | Metric, number> & Record<"p50_us" | "p99_us", number | null>;

@@ -58,7 +58,9 @@ export function Comparison({ left, leftTitle, right, rightTitle }) {
     <div class="comparison">
       ${[leftTitle, rightTitle].map((title, at) => {
         const side = sides[at];
-        const note = side && `${size(side.size)}${isComplete(side) ? "" : `, the first ${size(side.bytes.length)} are compared`}`;
+        const note = side?.collection
+          ? `${side.collection.type}${side.collection.cursor ? ", only the first page is compared" : ""}`
+          : side && `${size(side.size)}${isComplete(side) ? "" : `, the first ${size(side.bytes.length)} are compared`}`;
         return html`
           <section aria-label=${title}>
             <div class="bar"><h2>${title}</h2><span class="quiet">${note ?? "does not exist"}</span></div>

@@ -16,7 +16,8 @@ const drafts = new Map();
 addEventListener("beforeunload", (event) => drafts.size && event.preventDefault());
 
 /** @param {Value | null} [value] */
-const editableOf = (value) => (value && isComplete(value) && value.size <= EDITABLE_BYTES_MAX ? toEditable(value.bytes) : null);
+const editableOf = (value) =>
+  value && !value.collection && isComplete(value) && value.size <= EDITABLE_BYTES_MAX ? toEditable(value.bytes) : null;
 
 /**
  * Explains a failed condition.
@@ -88,7 +89,7 @@ export function useEditor(place, onWrite) {
     if (!value || !editable || text === undefined) return false;
     const seen = conflict ? conflict.theirs : value;
     const bytes = editable.encode(text);
-    const { contentType } = seen ?? value;
+    const { contentType } = seen && !seen.collection ? seen : value;
     const mine = { ...value, bytes, size: bytes.length, contentType, expiresAt: seen?.expiresAt };
     const version = await writeValue(place, seen, { body: bytes, contentType }).catch(nullFor(412));
     if (!version) {

@@ -29,6 +29,7 @@ async function extend({ db, prefix, delimiter }, { entries, cursor }, wanted, si
     const keys = page.items.map((item) => ({
       key: keyOf(item),
       size: item.size,
+      type: item.type,
       expiresAt: item.ttl_ms && Date.now() + item.ttl_ms,
     }));
     entries = entries.concat(sorted([...folders, ...keys]));

@@ -60,7 +60,7 @@ export function Rows({ route, entries, wantsFocus, onEnd }) {
           onFocus=${() => setChosen(index)} onClick=${onClick}>
           <span class="quiet" aria-hidden="true">${isFolder && "▸"}</span>
           <${KeyName} bytes=${entry.key.slice(nameStart)} empty=${nameStart ? "(the folder's own key)" : undefined} />
-          <small>${!isFolder && size(entry.size)}</small>
+          <small>${entry.type && `${entry.type}, `}${!isFolder && size(entry.size)}</small>
           <small class="escape">${entry.expiresAt && remaining(entry.expiresAt, now)}</small>
         </a>
       </li>`;

@@ -1,6 +1,8 @@
 // Reads and writes values. Every write of a key is conditional, so it cannot overwrite a change that the user has not seen.
 
-import { URL_PART_MAX, nullFor, request } from "../lib/api.js";
+import { URL_PART_MAX, hasStatus, nullFor, request } from "../lib/api.js";
+import { utf8 } from "../lib/bytes.js";
+import { cellsOf } from "../lib/members.js";
 import { encodeKey } from "../lib/route.js";
 
 /** A value is read in parts of this size. */
@@ -9,8 +11,13 @@ export const PART_BYTES = 64 * 1024;
 /** A larger value cannot be edited. */
 export const EDITABLE_BYTES_MAX = 256 * 1024;
 
-/** @param {Value} value */
-export const isComplete = (value) => value.bytes.length === value.size;
+const PAGE_MEMBERS = 100;
+
+/**
+ * Returns whether no further bytes can be read.
+ * @param {Value} value
+ */
+export const isComplete = (value) => Boolean(value.collection) || value.bytes.length === value.size;
 
 /**
  * @param {string} route
@@ -57,7 +64,26 @@ async function valueOf(response) {
 }
 
 /**
- * Reads the start of a value. Returns null if the key does not exist.
+ * @param {Place} place
+ * @param {{ cursor?: number, revision?: number, signal?: AbortSignal }} options
+ */
+export const readMembers = (place, { cursor, revision, signal }) =>
+  requestKey("members64", place, { query: { cursor, limit: PAGE_MEMBERS, rev: revision }, signal });
+
+/**
+ * @param {Response} response
+ * @returns {Promise<Value>}
+ */
+async function collectionOf(response) {
+  /** @type {Api.MemberPage} */
+  const collection = await response.json();
+  const bytes = utf8(collection.members.map((member) => cellsOf(member).join("\t")).join("\n"));
+  const expiresAt = collection.ttl_ms && Date.now() + collection.ttl_ms;
+  return { bytes, offset: 0, size: collection.size, contentType: collection.type, collection, expiresAt, ...versionOf(response) };
+}
+
+/**
+ * Reads the start of a string, or the first page of a collection. Returns null if the key does not exist.
  * @param {Place} place
  * @param {{ length?: number, revision?: number, signal?: AbortSignal }} options
  */
@@ -66,7 +92,11 @@ export function readValue(place, { length = PART_BYTES, revision, signal } = {})
   return requestKey("k64", place, { ...options, headers: { Range: `bytes=0-${length - 1}` } })
     .catch(nullFor(416)) // An empty value has no first byte.
     .then((response) => response ?? requestKey("k64", place, options))
-    .then(valueOf, nullFor(404));
+    .then(valueOf, (error) => {
+      if (!hasStatus(error, 409)) throw error;
+      return readMembers(place, { revision, signal }).then(collectionOf);
+    })
+    .catch(nullFor(404));
 }
 
 /**

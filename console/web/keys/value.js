@@ -12,6 +12,7 @@ import { Content } from "./content.js";
 import { DeleteDialog, ExpiryDialog, ReplaceDialog } from "./dialogs.js";
 import { explainConflict, useEditor } from "./editor.js";
 import { isInvalidJson } from "./formats.js";
+import { Members } from "./members.js";
 import { isComplete, readPart, readVersions, restoreVersion } from "./store.js";
 import { OldVersion, Versions } from "./versions.js";
 
@@ -86,6 +87,13 @@ export function ValuePanel({ place, route, canWrite, hasHistory, onWrite }) {
     }
     const open = (/** @type {keyof DIALOGS} */ name) =>
       html`<button class=${name === "Delete" ? "danger" : undefined} onClick=${() => setDialog(name)}>${name}</button>`;
+    if (value.collection) {
+      return html`
+        <${Members} key=${value.etag} place=${place} first=${value.collection}>
+          <button onClick=${reload}>Reload</button>
+          ${canWrite && [open("Expiry"), open("Delete")]}
+        <//>`;
+    }
     return html`
       <${Content} value=${value} text=${editor.text} onEdit=${canWrite && editor.edit} onLoad=${load}>
         ${!isDirty && html`<button onClick=${reload}>Reload</button>`}

@@ -88,13 +88,13 @@ export function LiveView({ route, info, access }) {
  * @param {number} db
  * @param {Change} change
  */
-function row(db, { time, op, key, preview, size: bytes, revision, partition }) {
+function row(db, { time, op, key, preview, summary, size: bytes, revision, partition }) {
   const subject = key ? KeyLink({ db, key }) : op === "gap" ? "Some changes were missed." : "All keys were deleted.";
   return [
     clock(time),
-    html`<span class=${op === "set" ? "tag" : "tag warn"}>${op}</span>`,
+    html`<span class=${op === "set" || op === "patch" ? "tag" : "tag warn"}>${op}</span>`,
     subject,
-    html`<code class="preview quiet">${preview && escapeKey(preview)}</code>`,
+    html`<code class="preview quiet">${summary ?? (preview && escapeKey(preview))}</code>`,
     bytes === undefined ? "" : size(bytes),
     partition === undefined ? revision : `${partition}: ${revision}`,
   ];

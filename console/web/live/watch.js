@@ -3,8 +3,18 @@
 import { ApiError, hasStatus, request } from "../lib/api.js";
 import { fromBase64, keyOf, toBase64Url, utf8 } from "../lib/bytes.js";
 import { RETRY_MS } from "../lib/hooks.js";
+import { describeEdit } from "../lib/members.js";
 
 const PREVIEW_BYTES = 120;
+const PREVIEW_EDITS = 5;
+
+/** @param {Api.Patch} patch */
+function summaryOf({ type, edits = [] }) {
+  const shown = edits.filter(({ op }) => op !== "event");
+  // The patch has no edits of members if it changed only the expiry or the groups of a stream.
+  const text = shown.slice(0, PREVIEW_EDITS).map(describeEdit).join("; ") || edits.map(({ name }) => name).join(", ");
+  return `${type}: ${text || "expiry changed"}${shown.length > PREVIEW_EDITS ? "; …" : ""}`;
+}
 
 /**
  * Yields the fields of each server-sent event.
@@ -42,6 +52,7 @@ const changesOf = ({ revision, partition, events }) =>
     partition: event.partition ?? partition,
     key: event.op === "clear" ? undefined : keyOf(event),
     size: event.size,
+    summary: event.edits && summaryOf(event),
     preview: event.value_b64
       ? fromBase64(event.value_b64.slice(0, PREVIEW_BYTES))
       : utf8(event.value?.slice(0, PREVIEW_BYTES) ?? ""),
@@ -62,7 +73,7 @@ export async function watch({ db, key }, { signal, onChanges, onStatus }) {
   while (!signal.aborted) {
     try {
       const headers = position ? { "Last-Event-ID": position } : undefined;
-      const response = await request("watch", { query: { db, prefix_b64: toBase64Url(key) }, headers, signal });
+      const response = await request("watch", { query: { db, prefix_b64: toBase64Url(key), types: "all" }, headers, signal });
       if (position && store !== response.headers.get("Kvd-Store")) reportGap();
       store = response.headers.get("Kvd-Store") ?? "";
       onStatus("Watching");

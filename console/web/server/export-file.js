@@ -79,7 +79,8 @@ export async function checkExport(file, isIntoOneDatabase) {
   if (declared === null) throw truncated;
   // The header and the trailer are not keys.
   const found = (await countLines(body)) - 2;
-  if (found !== declared) {
+  // A large collection has several lines.
+  if (/"kvd_export"\s*:\s*1/.test(header) ? found !== declared : found < declared) {
     throw rejection(`The file's last line declares ${plural(declared, "key")}, but the file has ${plural(found, "key")}.`);
   }
   return { body, contentType: "application/x-ndjson" };

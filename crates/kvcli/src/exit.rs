@@ -158,6 +158,9 @@ fn hint(error: &Error) -> Option<&'static str> {
             Some("start a new transaction with export KVD_TX=$(kvcli tx begin), or unset KVD_TX to run without one")
         }
         _ if error.is_conflict() => Some("start a new transaction and repeat its commands"),
+        _ if error.code() == Some("wrong-type") => {
+            Some("`kvcli members KEY` prints a collection, and `kvcli get KEY` prints a string")
+        }
         _ if error.code() == Some("not-an-integer") => Some(
             "`kvcli get KEY --json` shows the exact value; a value written by `echo` or an editor usually ends \
                  in a newline",

@@ -33,6 +33,8 @@ pub(crate) enum ArgKind {
     KeyDuration,
     /// The positional arguments of `copy` and `rename`: `KEY NEW_KEY`
     TwoKeys,
+    /// The positional arguments of `add` and `remove`: `KEY VALUE...`
+    KeyMembers,
     /// `-f KEY=VALUE`
     Pair,
     /// `-F KEY=PATH`
@@ -56,6 +58,7 @@ impl ArgKind {
             ArgKind::KeyValue => "KEY VALUE",
             ArgKind::KeyDuration => "KEY DURATION",
             ArgKind::TwoKeys => "KEY NEW_KEY",
+            ArgKind::KeyMembers => "KEY MEMBERS",
             ArgKind::Key => "key",
             ArgKind::KeyB64 => "key-b64",
             ArgKind::Value => "value",
@@ -99,6 +102,11 @@ impl ArgKind {
                 .value_names(["KEY", "NEW_KEY"])
                 .num_args(0..=2)
                 .help(r"The source key and the destination key; both take the escapes \, \\ \n \t \xHH"),
+            ArgKind::KeyMembers => arg
+                .value_name("KEY VALUE")
+                .num_args(0..)
+                .allow_negative_numbers(true)
+                .help(r"The key and the values, of which - reads standard input; escapes: \, \= \\ \n \t \xHH"),
             ArgKind::Key => option("KEY").short('k').help("A literal key, without escapes; '' is the empty key"),
             ArgKind::KeyB64 => option("BASE64").help("A key in base64"),
             ArgKind::Value => option("VALUE").help("A literal value for the preceding key, without escapes"),
@@ -137,6 +145,10 @@ pub(crate) struct ExpireWords(pub(crate) Vec<Word>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TwoKeyWords(pub(crate) Vec<Word>);
 
+/// The arguments of `add` and `remove`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct MemberWords(pub(crate) Vec<Word>);
+
 /// The key and value arguments of `set`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PairWords(pub(crate) Vec<Word>);
@@ -151,6 +163,9 @@ const INCR_FORMS: &[ArgKind] = &[ArgKind::KeyBy, ArgKind::Key, ArgKind::KeyB64];
 
 const APPEND_FORMS: &[ArgKind] =
     &[ArgKind::KeyValue, ArgKind::Key, ArgKind::KeyB64, ArgKind::Value, ArgKind::ValueFile, ArgKind::ValueB64];
+
+const MEMBER_FORMS: &[ArgKind] =
+    &[ArgKind::KeyMembers, ArgKind::Key, ArgKind::KeyB64, ArgKind::Value, ArgKind::ValueFile, ArgKind::ValueB64];
 
 const EXPIRE_FORMS: &[ArgKind] = &[ArgKind::KeyDuration, ArgKind::Key, ArgKind::KeyB64];
 
@@ -207,4 +222,5 @@ arguments!(TwoKeyWords, TWO_KEY_FORMS);
 arguments!(IncrWords, INCR_FORMS);
 arguments!(AppendWords, APPEND_FORMS);
 arguments!(ExpireWords, EXPIRE_FORMS);
+arguments!(MemberWords, MEMBER_FORMS);
 arguments!(PairWords, PAIR_FORMS);

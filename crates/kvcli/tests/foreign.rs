@@ -3,13 +3,13 @@
 use kvd_testkit::Server;
 
 /// Runs kvcli and returns its standard output, standard error and exit code.
-fn kvcli(server: &Server, args: &[&str]) -> (String, String, i32) {
+pub(crate) fn kvcli(server: &Server, args: &[&str]) -> (String, String, i32) {
     let output = server.launch().command("kvcli").args(["--url", &server.url()]).args(args).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (text(output.stdout), text(output.stderr), output.status.code().unwrap())
 }
 
-fn sample(name: &str) -> String {
+pub(crate) fn sample(name: &str) -> String {
     format!("{}/tests/samples/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
@@ -18,7 +18,7 @@ fn redis_snapshot_is_imported_and_skipped_types_are_reported() {
     let server = Server::start();
     let (_, said, code) = kvcli(&server, &["import", &sample("redis-7.0.rdb")]);
     assert_eq!(code, 8, "{said}");
-    let others = "skipped: 1 function library, 2 hash, 2 list, 2 set, 2 sorted set, 1 stream\n";
+    let others = "skipped: 1 function library\n";
     assert!(said.contains(others) && !said.contains("--database N"), "{said}");
     let (_, said, code) = kvcli(&server, &["import", "--database", "9", &sample("redis-7.0.rdb")]);
     assert!(code == 8 && said.contains("nothing was imported from database 9"), "{said}");
@@ -69,13 +69,12 @@ fn etcd_consul_and_wrangler_dumps_are_imported() {
 }
 
 #[test]
-fn the_types_of_redis_8_and_valkey_9_are_skipped_and_counted() {
-    for (name, skipped) in
-        [("redis-8.8-piped.rdb", "2 array, 1 hash, 2 stream"), ("valkey-9.1.rdb", "1 hash, 1 stream")]
-    {
+fn only_the_arrays_of_redis_8_are_skipped() {
+    for (name, exit, skipped) in [("redis-8.8-piped.rdb", 8, "skipped: 2 array\n"), ("valkey-9.1.rdb", 0, "")] {
         let server = Server::start();
         let (_, said, code) = kvcli(&server, &["import", &sample(name)]);
-        assert!(code == 8 && said.contains(&format!("skipped: {skipped}\n")), "{said}");
+        assert!(code == exit && said.contains(skipped), "{said}");
+        assert!(kvcli(&server, &["list", "-o", "tsv"]).0.contains("\tstream\n"));
         assert_eq!(kvcli(&server, &["get", "before,after"]).0, "before\t1\nafter\t2\n");
     }
 }

@@ -4,6 +4,7 @@
 //! Ctrl-C. A background thread is started only to resolve a host name.
 
 mod activity;
+mod collections;
 
 use std::future::poll_fn;
 use std::io::Read;

@@ -23,7 +23,7 @@ use crate::members::Members;
 use crate::request::{self, OneKey};
 use crate::scope::Scope;
 use crate::transport::{Incoming, Outgoing, Upload};
-use crate::{Deleted, Error, ListOptions, RevisionLog, Value, Written};
+use crate::{Deleted, Error, ListOptions, RevisionLog, Value, Written, verbs};
 
 /// An async client for a standalone server or a cluster. Clones are cheap and share their connections.
 ///
@@ -67,6 +67,7 @@ impl Client {
     /// Returns the value of `key`, or `None` if the key does not exist.
     ///
     /// # Errors
+    /// Returns [`Error::Refused`] with the code `wrong-type` if the key holds a collection; see [`members`](Client::members).
     /// Like every request, this can fail with a connection or server error. See [`Error`].
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>, Error> {
         match request::get(Method::GET, named(&key)?)? {
@@ -79,7 +80,8 @@ impl Client {
     pub async fn head(&self, key: impl AsRef<[u8]>) -> Result<Option<ItemMeta>, Error> {
         match request::get(Method::HEAD, named(&key)?)? {
             OneKey::Direct(request) => self.call(request, answer::head).await,
-            OneKey::Batch(request) => Ok(self.call(request, answer::value_of_batch).await?.map(|value| value.meta)),
+            // A multi-get would fail for a collection.
+            OneKey::Batch(_) => self.call(verbs::in_header(Method::HEAD, "k", &named(&key)?, ""), answer::head).await,
         }
     }
 

@@ -67,11 +67,14 @@
 //! | Read, write or delete | [`get`](Client::get), [`set`](Client::set), [`delete`](Client::delete), and their `_many` forms |
 //! | Use a condition, TTL or content type | [`set_with`](Client::set_with), [`delete_with`](Client::delete_with) |
 //! | Modify a value atomically | [`increment`](Client::increment), [`append`](Client::append) |
+//! | Read a hash, set, list, sorted set or stream | [`members`](Client::members) |
+//! | Change members | [`add_members`](Client::add_members), [`remove_members`](Client::remove_members), and `pop_members` |
+//! | Copy or rename a key | [`copy`](Client::copy), [`rename`](Client::rename) |
 //! | Manage expiry | [`expire`](Client::expire), [`persist`](Client::persist), [`ttl`](Client::ttl) |
 //! | Run a one-shot transaction | [`transaction`](Client::transaction) with a [`Txn`] |
 //! | Run an interactive transaction | [`update`](Client::update) (read-write), [`view`](Client::view) (read-only) |
 //! | Select a database | [`database`](Client::database), or [`all_databases`](Client::all_databases) for backups |
-//! | Watch for changes | [`watch`](Client::watch) |
+//! | Watch for changes | [`watch`](Client::watch) for strings, or [`watch_all_types`](Client::watch_all_types) |
 //! | List keys | [`pages`](Client::pages) |
 //! | Back up and restore | [`export`](Client::export), [`import`](Client::import) |
 //! | Use old versions | [`history`](Client::history), [`get_at`](Client::get_at), [`rollback`](Client::rollback) |
@@ -106,6 +109,8 @@ mod answer;
 pub mod blocking;
 mod builder;
 mod client;
+mod collections;
+mod command;
 mod connector;
 mod database;
 mod error;
@@ -129,12 +134,15 @@ pub use answer::{Deleted, Value, Written};
 pub use builder::Builder;
 pub use bytes::Bytes;
 pub use client::{Client, Pages};
+pub use collections::{ChangeOptions, MemberOptions};
+pub use command::Command;
 pub use error::{Cause, Error};
 pub use files::{ExportOptions, Exported};
 pub use http::StatusCode;
+pub use kvd_types::collections::stream::Id as EntryId;
 pub use kvd_types::{
-    Command, Condition, ContentType, Delete, Epoch, Etag, HistoryItem, InvalidContentType, Key, KeyTooLong, ListValues,
-    Modify, Revision, Rule, Set, Ttl, UnknownDatabase,
+    Condition, ContentType, Delete, Epoch, Etag, HistoryItem, InvalidContentType, Key, KeyTooLong, ListValues, Modify,
+    Revision, Rule, Set, Ttl, UnknownDatabase,
 };
 pub use kvd_wire::rest::activity::{
     PopularAnswer, PopularKey, ReportedKey, Sample, SamplesAnswer, SlowAnswer, SlowEntry,
@@ -142,10 +150,11 @@ pub use kvd_wire::rest::activity::{
 pub use kvd_wire::rest::body::{
     BeginAnswer, ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DeletePrefixAnswer, DurabilityStats, Format,
     Found, GetItem, HealthAlarm, HealthAnswer, HistoryAnswer, ImportAnswer, IncrementAnswer, InfoAnswer, InfoLimits,
-    ItemMeta, ListAnswer, ListItem, MemoryStats, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult,
+    ItemMeta, ListAnswer, ListItem, Listing, MemoryStats, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult,
     OperationStats, PartitionNode, PartitionPlace, PartitionsAnswer, SetItem, StatsAnswer, TransactionAnswer,
-    TtlAnswer, WatchCommit, WatchEvent, WatchLagged, WhoamiAnswer,
+    TtlAnswer, TypedCommit, WatchCommit, WatchEvent, WatchLagged, WhoamiAnswer,
 };
+pub use kvd_wire::rest::collections::{End, Member, MemberEdit, MemberPage, MembersChanged, Patch, ValueType};
 pub use kvd_wire::rest::import::{Import, ImportMode};
 pub use kvd_wire::rest::problem::{ItemProblem, LimitHit, Problem};
 pub use kvd_wire::rest::reads::{Reads, UnknownRead};
@@ -154,4 +163,4 @@ pub use request::ListOptions;
 pub use revisions::RevisionLog;
 pub use tx::Tx;
 pub use txn::Txn;
-pub use watch::{Watch, WatchOptions, Watched};
+pub use watch::{TypedWatch, TypedWatched, Watch, WatchOptions, Watched};

@@ -94,7 +94,11 @@ impl Txn {
     }
 
     /// Adds an arbitrary single-key operation: a get, set, delete or modify.
-    pub fn op(mut self, command: Command<'static>) -> Self {
+    pub fn op(self, command: crate::Command<'static>) -> Self {
+        self.push(command.into_internal())
+    }
+
+    fn push(mut self, command: Command<'static>) -> Self {
         self.otherwise.as_mut().unwrap_or(&mut self.commands).push(command);
         self
     }
@@ -111,7 +115,7 @@ impl Txn {
 
     fn with(mut self, key: impl AsRef<[u8]>, command: impl FnOnce(Key<'static>) -> Command<'static>) -> Self {
         match self.key(key) {
-            Some(key) => self.op(command(key)),
+            Some(key) => self.push(command(key)),
             None => self,
         }
     }

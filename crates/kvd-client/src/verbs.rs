@@ -6,13 +6,13 @@
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{HeaderName, HeaderValue, Method, Uri};
 use kvd_types::{Command, Condition, ExpiryCondition, Key, Modify, Revision, Rule, Ttl};
-use kvd_wire::rest::body::{encode_begin, encode_rollback};
+use kvd_wire::rest::body::{NoBatchForm, encode_begin, encode_rollback};
 use kvd_wire::rest::export::Export;
 use kvd_wire::rest::import::Import;
 use kvd_wire::rest::path::{self, KeyForm};
 use kvd_wire::rest::transaction::{self, Mode, TransactionId};
-use kvd_wire::rest::ttl;
 use kvd_wire::rest::watch::{Filter, Watch};
+use kvd_wire::rest::{condition, query, ttl};
 
 use crate::Error;
 use crate::request::{BATCH_FORMAT, OneKey, asking, bodiless, check_prefix, many, post};
@@ -67,6 +67,36 @@ pub(crate) fn rollback(key: &Key<'_>, to: Revision) -> Outgoing {
     outgoing
 }
 
+/// Builds a request to the route `verb` for a key and a query of any length.
+pub(crate) fn with_query(method: Method, verb: &str, key: &Key<'_>, query: &str) -> Outgoing {
+    let mut outgoing =
+        on_key(method.clone(), path::form_below(verb, key), "").unwrap_or_else(|| in_header(method, verb, key, ""));
+    if !query.is_empty() {
+        let (url, header) = query::into_target(format!("{}?{query}", outgoing.request.uri()));
+        *outgoing.request.uri_mut() = url_of(url);
+        outgoing.request.headers_mut().extend(header);
+    }
+    outgoing
+}
+
+/// Builds a request that changes the members of `key`. `body` is CBOR, or empty.
+pub(crate) fn change(
+    verb: &str,
+    key: &Key<'_>,
+    query: &str,
+    body: Vec<u8>,
+    condition: &Condition,
+) -> Result<Outgoing, Error> {
+    let mut outgoing = with_query(Method::POST, verb, key, query);
+    let headers = outgoing.request.headers_mut();
+    if *condition != Condition::Always {
+        headers.extend([condition::to_header(condition).ok_or(NoBatchForm)?]);
+    }
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(BATCH_FORMAT.content_type()));
+    *outgoing.request.body_mut() = body.into();
+    Ok(outgoing)
+}
+
 /// Builds a request that begins a transaction. It does not count as a write.
 pub(crate) fn begin(mode: Mode) -> Outgoing {
     post(Uri::from_static(transaction::PATH), encode_begin(mode, BATCH_FORMAT), false)
@@ -84,9 +114,14 @@ pub(crate) fn abandon(id: TransactionId) -> Outgoing {
 }
 
 /// Builds a watch request that resumes after `last_seen` if that is set, and otherwise starts at `from`.
-pub(crate) fn watch(prefix: &[u8], from: Option<Revision>, last_seen: Option<HeaderValue>) -> Result<Outgoing, Error> {
+pub(crate) fn watch(
+    prefix: &[u8],
+    from: Option<Revision>,
+    last_seen: Option<HeaderValue>,
+    all_types: bool,
+) -> Result<Outgoing, Error> {
     let filter = Filter::Prefix(check_prefix(prefix)?);
-    let watch = Watch { filter, from: from.filter(|_| last_seen.is_none()), base64: false };
+    let watch = Watch { filter, from: from.filter(|_| last_seen.is_none()), base64: false, all_types };
     let mut request = asking(Method::GET, watch.url());
     request.headers_mut().insert(ACCEPT, HeaderValue::from_static("text/event-stream"));
     if let Some(id) = last_seen {
@@ -123,7 +158,7 @@ fn url_of(text: String) -> Uri {
 }
 
 /// Builds a request that carries the key in a header, which works for keys of any length.
-fn in_header(method: Method, verb: &str, key: &Key<'_>, query: &str) -> Outgoing {
+pub(crate) fn in_header(method: Method, verb: &str, key: &Key<'_>, query: &str) -> Outgoing {
     let (url, value) = path::form_in_header(verb, key);
     let mut outgoing = on_key(method, KeyForm::Base64(url), query).expect("the Base64 form always has a URL");
     let value = HeaderValue::try_from(value).expect("base64url is a valid header value");

@@ -4,7 +4,7 @@ use futures_util::StreamExt as _;
 use http::HeaderValue;
 use hyper::body::Incoming;
 use kvd_types::Revision;
-use kvd_wire::rest::body::{Format, Message, WatchCommit, WatchLagged};
+use kvd_wire::rest::body::{Format, InvalidMessage, Message, TypedCommit, WatchCommit, WatchLagged};
 use sse_stream::{Sse, SseStream};
 
 use crate::retry::{Attempts, Policy};
@@ -29,10 +29,32 @@ pub enum Watched {
     Lagged(WatchLagged),
 }
 
+/// An event from a [`TypedWatch`].
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub enum TypedWatched {
+    /// All changes that one commit made to the watched keys.
+    Commit(TypedCommit),
+    /// See [`Watched::Lagged`].
+    Lagged(WatchLagged),
+}
+
+/// A stream of changes to keys of any type; see [`Client::watch_all_types`].
+#[derive(Debug)]
+pub struct TypedWatch(Watch);
+
+impl TypedWatch {
+    /// Waits for the next event. It reconnects and fails like [`Watch::next`].
+    pub async fn next(&mut self) -> Result<TypedWatched, Error> {
+        self.0.next_event().await
+    }
+}
+
 /// A stream of changes; see [`Client::watch`].
 pub struct Watch {
     client: Client,
     prefix: Vec<u8>,
+    all_types: bool,
     /// The epoch of the watched store. `None` before the first connection.
     store: Option<String>,
     /// The first revision to report, once known. `last_seen` takes precedence if it is set.
@@ -48,7 +70,13 @@ pub struct Watch {
 }
 
 impl Client {
-    /// Returns a stream of changes to the keys that match `options`.
+    /// Like [`watch`](Client::watch), but also reports the edits of collections.
+    pub fn watch_all_types(&self, options: WatchOptions) -> TypedWatch {
+        TypedWatch(Watch { all_types: true, ..self.watch(options) })
+    }
+
+    /// Returns a stream of changes to the strings that match `options`. Edits of collections are omitted, and a key that
+    /// becomes a collection is reported as removed.
     ///
     /// ```no_run
     /// use kvd_client::{Watched, WatchOptions};
@@ -65,7 +93,17 @@ impl Client {
     /// ```
     pub fn watch(&self, options: WatchOptions) -> Watch {
         let WatchOptions { prefix, from } = options;
-        Watch { client: self.clone(), prefix, store: None, from, last_seen: None, at: 0, stream: None, attempts: None }
+        Watch {
+            client: self.clone(),
+            prefix,
+            all_types: false,
+            store: None,
+            from,
+            last_seen: None,
+            at: 0,
+            stream: None,
+            attempts: None,
+        }
     }
 }
 
@@ -83,6 +121,13 @@ impl Watch {
     /// - Connection errors: returned immediately for the first connection, and otherwise after retrying for up to a
     ///   minute. The next call tries again.
     pub async fn next(&mut self) -> Result<Watched, Error> {
+        Ok(match self.next_event().await? {
+            TypedWatched::Commit(typed) => Watched::Commit(typed.commit),
+            TypedWatched::Lagged(lagged) => Watched::Lagged(lagged),
+        })
+    }
+
+    async fn next_event(&mut self) -> Result<TypedWatched, Error> {
         loop {
             if self.stream.is_none() {
                 self.stream = Some(self.open().await?);
@@ -103,8 +148,9 @@ impl Watch {
 
     /// Opens the event stream. Retries transient errors if the watch has connected before.
     async fn open(&mut self) -> Result<SseStream<Incoming>, Error> {
+        let mut all_types = self.all_types;
         loop {
-            let request = verbs::watch(&self.prefix, self.from, self.last_seen.clone())?;
+            let request = verbs::watch(&self.prefix, self.from, self.last_seen.clone(), all_types)?;
             match self.client.open(request).await {
                 Ok((at, answer)) => {
                     self.at = at;
@@ -122,7 +168,12 @@ impl Watch {
                     }
                     return Ok(SseStream::new(answer.into_body()));
                 }
-                Err(error) if error.is_retryable() => self.wait_before_another(error).await?,
+                // A server that rejects `types` is too old to have collections.
+                Err(error) if all_types && error.code() == Some("bad-query") => all_types = false,
+                Err(error) if error.is_retryable() => {
+                    all_types = self.all_types;
+                    self.wait_before_another(error).await?;
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -140,16 +191,18 @@ impl Watch {
 
     /// Decodes a server-sent event and updates the resume position. Returns `None` if there is nothing to report to the
     /// caller.
-    fn read(&mut self, event: Sse) -> Result<Option<Watched>, Error> {
+    fn read(&mut self, event: Sse) -> Result<Option<TypedWatched>, Error> {
         self.attempts = Some(Attempts::new(Policy::LOST_STREAM));
         let id = event.id.as_deref().filter(|id| !id.is_empty()).and_then(|id| id.parse().ok());
         let told = match (event.event.as_deref(), event.data) {
             (Some("lagged"), Some(data)) => {
-                let lagged: WatchLagged = self.decode(&data)?;
+                let lagged = self.understood(WatchLagged::decode(Format::Json, data.as_bytes()))?;
                 (self.stream, self.last_seen, self.from) = (None, id, Some(lagged.oldest));
-                return Ok(Some(Watched::Lagged(lagged)));
+                return Ok(Some(TypedWatched::Lagged(lagged)));
             }
-            (Some("commit"), Some(data)) => Some(Watched::Commit(self.decode(&data)?)),
+            (Some("commit"), Some(data)) => {
+                Some(TypedWatched::Commit(self.understood(TypedCommit::from_json(data.as_bytes()))?))
+            }
             // The event was truncated before its data. The server resends it after the client reconnects.
             (Some("lagged" | "commit"), None) => return Ok(None),
             // An event with only an ID advances the resume position. Unknown event types from newer servers are
@@ -160,8 +213,8 @@ impl Watch {
         Ok(told)
     }
 
-    fn decode<M: Message>(&self, data: &str) -> Result<M, Error> {
-        M::decode(Format::Json, data.as_bytes()).map_err(|error| self.client.not_understood(self.at, error.to_string()))
+    fn understood<M>(&self, decoded: Result<M, InvalidMessage>) -> Result<M, Error> {
+        decoded.map_err(|error| self.client.not_understood(self.at, error.to_string()))
     }
 }
 

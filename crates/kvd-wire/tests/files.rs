@@ -3,7 +3,7 @@
 
 use kvd_types::{Condition, Databases, Entry, Expiry, Key, Now, PageItem, Revision, Set, Ttl};
 use kvd_wire::rest::body::Format;
-use kvd_wire::rest::export::{Export, ExportEncoder};
+use kvd_wire::rest::export::{Export, ExportEncoder, KeyRecords};
 use kvd_wire::rest::import::{Import, ImportChunk, ImportMode, ImportReader, format_of, items_at_end};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::request::Operation;
@@ -15,9 +15,10 @@ use crate::support::{EPOCH, expect_problem, key, status_and_code, with_request};
 
 fn written(items: &[(Key<'static>, Entry)], sorted: bool, format: Format) -> Vec<u8> {
     let (export, mut file) = (Export { prefix: Key::empty(), all_databases: false, sorted, format }, Vec::new());
-    let mut text = ExportEncoder::begin(&export, Revision(57), &mut file);
+    let mut text = ExportEncoder::begin(&export, Revision(57), false, &mut file);
     for (key, entry) in items.iter().cloned() {
-        text.item(PageItem { key, entry }, Now::at(1_000_000), &mut file);
+        let mut records = KeyRecords::new(format, PageItem { key, entry }, Now::at(1_000_000));
+        text.add(records.next().unwrap().unwrap(), true, &mut file);
     }
     text.end(&mut file);
     file
@@ -34,9 +35,13 @@ fn read(import: Import, file: &[u8], step: usize) -> (Vec<Set<'static>>, Option<
     loop {
         end = (end + step).min(file.len());
         loop {
-            let ImportChunk { bytes, sets, decode_error } = reader.read(&file[behind..end], end == file.len(), 3);
+            let ImportChunk { bytes, commands: sets, decode_error, .. } =
+                reader.read(&file[behind..end], end == file.len(), 3);
             assert!(sets.len() <= 3);
-            let owned = |set: Set<'_>| Set { key: set.key.clone().into_owned(), ..set_without_key(set) };
+            let owned = |command| match command {
+                kvd_types::Command::Set(set) => set.into_owned(),
+                other => panic!("expected a set: {other:?}"),
+            };
             all.extend(sets.into_iter().map(owned));
             behind += bytes;
             if decode_error.is_some() {
@@ -51,11 +56,6 @@ fn read(import: Import, file: &[u8], step: usize) -> (Vec<Set<'static>>, Option<
             return (all, None);
         }
     }
-}
-
-fn set_without_key(set: Set<'_>) -> Set<'static> {
-    let Set { value, content_type, ttl, condition, .. } = set;
-    Set { key: Key::empty(), value, content_type, ttl, condition }
 }
 
 proptest! {
@@ -140,7 +140,7 @@ fn import_errors_include_the_line_number() {
     let table = [
         (String::new(), 0, "incomplete-file", "the file is empty"),
         (format!("{item}{end}"), 0, "invalid-item", "line 1: not an export file"),
-        (format!("{{\"kvd_export\":2}}\n{item}{end}"), 0, "invalid-item", "line 1: the file has format version 2"),
+        (format!("{{\"kvd_export\":3}}\n{item}{end}"), 0, "invalid-item", "line 1: the file has format version 3"),
         (format!("{begin}{item}"), 1, "incomplete-file", "the file is truncated: its last record"),
         (
             format!("{begin}{item}{item}{end}"),
@@ -178,7 +178,7 @@ fn oversized_key_is_rejected_with_its_line() {
     let item = |len: usize| format!("{{\"key\":\"{}\",\"value\":\"\"}}\n", "k".repeat(len));
     let file = format!("{{\"kvd_export\":1}}\n{}{}", item(65_536), item(65_537));
     let mut reader = ImportReader::new(Import::default());
-    let ImportChunk { sets, decode_error, .. } = reader.read(file.as_bytes(), true, 10);
+    let ImportChunk { commands: sets, decode_error, .. } = reader.read(file.as_bytes(), true, 10);
     let decode_error = decode_error.unwrap();
     assert_eq!((sets.len(), reader.items(), status_and_code(&decode_error)), (1, 1, (413, "limit-exceeded")));
     assert!(decode_error.detail().starts_with("line 3: key_bytes_max is 65536"), "{decode_error:?}");

@@ -35,12 +35,16 @@ fn target(method: &Method, path: &str) -> String {
         (_, "/v1/admin/lead" | "/v1/admin/remove") => target + "?member=1",
         ("DELETE", "/v1/admin/tokens") => target + "?name=a",
         ("PUT", "/v1/ttl/{key}" | "/v1/ttl64/{key}") => target + "?ttl=1s",
+        ("POST", _) if path.starts_with("/v1/copy") || path.starts_with("/v1/rename") => target + "?to=b",
         _ => target,
     }
 }
 
 /// The names of all operations. Only the plain variants of list, get and delete are included.
-const OPERATIONS: [&str; 38] = [
+const OPERATIONS: [&str; 41] = [
+    "pop",
+    "transfer",
+    "change members",
     "get",
     "delete",
     "peek",
@@ -186,7 +190,7 @@ fn server_accepts_every_documented_parameter() {
             for request in requests {
                 let fields = request.iter().filter(|(is_header, ..)| !is_header);
                 let fields = fields.map(|(_, name, value)| format!("{name}={}", value.replace(' ', "%20")));
-                let target = path.replace("{key}", if path.contains("64/") { "YQ" } else { "a" });
+                let target = path.replace("{key}", if path.contains("64/") { "aw" } else { "k" });
                 let target = target.replace("{id}", &"0".repeat(32));
                 let line = format!("{method} {target}?{}", fields.collect::<Vec<_>>().join("&"));
                 let headers = request.iter().filter(|(is_header, name, _)| *is_header && name != "Kvd-Key");

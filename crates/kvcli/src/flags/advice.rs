@@ -34,6 +34,16 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
         "pass the prefix without a flag: `kvcli top --largest PREFIX` or `kvcli top --prefixes PREFIX`",
     ),
     ("slow", &["*"], "`kvcli slow -n 50` lists more requests, and `kvcli slow --reset` clears the log"),
+    (
+        "",
+        &["hgetall", "hget", "smembers", "lrange", "zrange", "xrange"],
+        "`kvcli members KEY` prints the members of a collection",
+    ),
+    (
+        "",
+        &["hset", "sadd", "push", "lpush", "rpush", "zadd", "xadd"],
+        "to add members, use `kvcli add --type list KEY VALUE` with the key's type",
+    ),
     ("", &["move"], "`kvcli rename KEY NEW_KEY` renames a key"),
     ("get", &["--format"], "-o chooses the output format, as in `kvcli get KEY -o tsv`"),
     ("incr", &["--by"], "put the number after the key: `kvcli incr KEY 5`"),

@@ -10,7 +10,7 @@ use kvd_wire::rest::ttl;
 
 use crate::words::{AppendWords, ExpireWords, IncrWords, KeyWords, OneKeyWords, PairWords};
 
-fn revision(text: &str) -> Result<u64, &'static str> {
+pub(super) fn revision(text: &str) -> Result<u64, &'static str> {
     text.parse().map_err(|_| "expected a revision number, such as 41; `kvcli head KEY` shows a key's revision")
 }
 

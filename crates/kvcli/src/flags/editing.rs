@@ -6,7 +6,9 @@ use crate::words::{OneKeyWords, TwoKeyWords};
 
 /// Copy a key, with its content type and expiry
 ///
-/// The copy is atomic, even across partitions. If NEW_KEY exists and --force is not given, nothing changes and the exit
+/// The copy is atomic. With partitions, a collection can be copied only within its partition.
+///
+/// If NEW_KEY exists and --force is not given, nothing changes and the exit
 /// code is 5. If KEY does not exist, the exit code is 1.
 #[derive(Debug, Args)]
 #[command(
@@ -24,7 +26,9 @@ pub(crate) struct CopyKey {
 
 /// Rename a key, keeping its content type and expiry
 ///
-/// The rename is atomic, even across partitions. If NEW_KEY exists and --force is not given, nothing changes and the
+/// The rename is atomic. With partitions, a collection can be renamed only within its partition.
+///
+/// If NEW_KEY exists and --force is not given, nothing changes and the
 /// exit code is 5. If KEY does not exist, the exit code is 1.
 #[derive(Debug, Args)]
 #[command(

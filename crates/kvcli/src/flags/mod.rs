@@ -4,6 +4,7 @@
 mod activity;
 mod advice;
 mod arguments;
+mod collections;
 mod editing;
 mod global;
 #[cfg(test)]
@@ -19,6 +20,7 @@ pub(crate) use arguments::{
     Append, Condition, Delete, Expire, Export, ExportFormat, FileFormat, Get, Import, ImportMode, Incr, Keys, List,
     Login, OneKey, Pairs, Rollback, Set, Stats, Tx, Txn, Watch,
 };
+pub(crate) use collections::{Add, CollectionType, Members, Pop, Remove};
 pub(crate) use editing::{CopyKey, Edit, RenameKey};
 pub(crate) use global::{Format, Global};
 
@@ -146,6 +148,14 @@ Examples:
     Rename(RenameKey),
 
     Edit(Edit),
+
+    Members(Members),
+
+    Add(Add),
+
+    Remove(Remove),
+
+    Pop(Pop),
 
     /// Check whether keys exist
     ///
@@ -309,7 +319,7 @@ Examples:
     /// Print changes to keys as they happen
     ///
     /// Runs until interrupted, and reconnects automatically. In a pipe, each change is one tab-separated line with the
-    /// revision, operation, key and value.
+    /// revision, operation, key and value. For a collection, the operation is `patch`, followed by its type and edits.
     #[command(after_help = "\
 Examples:
   kvcli watch
@@ -340,7 +350,7 @@ Examples:
     /// the file must contain only one database.
     ///
     /// Also reads Redis and Valkey snapshots (RDB), the JSON of Consul and etcd, and wrangler's bulk files. Keys of
-    /// other types, such as lists, are skipped and counted, and the exit code is 8. A file that is known to be partial
+    /// types that kvd lacks are skipped and counted, and the exit code is 8. A file that is known to be partial
     /// is rejected unless you pass --allow-partial.
     #[command(after_help = "\
 Examples:

@@ -11,7 +11,7 @@ use kvd_wire::text::check_line_ends;
 
 use super::dumps::Dump;
 use super::file::{FileOptions, env, line_parser, ndjson};
-use super::item::{Items, NOT_UTF8, Text, bad, format_by_name};
+use super::item::{Items, NOT_UTF8, Record, Records, Text, bad, format_by_name};
 use super::omitted::{Partial, SkippedCounts};
 use super::{Files, detect, rdb, shell_quote};
 use crate::exit::{Exit, Failure};
@@ -62,7 +62,7 @@ pub(crate) fn open_import(
     }
     if form.format.is_none() && rdb::is_rdb(&head) {
         let left_out = SkippedCounts::default();
-        let items = rdb::items(
+        let records = rdb::records(
             file.to_owned(),
             Box::new(Cursor::new(head).chain(text)),
             database,
@@ -73,7 +73,7 @@ pub(crate) fn open_import(
             left_out,
             has_all_databases: database.is_none(),
             is_snapshot: true,
-            ..ExportEncoder::new(items)
+            ..ExportEncoder::of_records(records)
         }));
     }
     if let (None, Some(dump)) = (form.format, Dump::of(&head)) {
@@ -126,8 +126,8 @@ fn of_json(file: String, text: Text) -> Items {
 /// A reader that encodes key-value pairs in kvd's export format. After a parse error, the stream ends without the
 /// trailer record, so the server imports the pairs before the error and reports how many it imported.
 pub(crate) struct ExportEncoder {
-    items: Items,
-    /// The number of pairs read so far, or `None` after the end of the stream.
+    records: Records,
+    /// The number of keys read so far, or `None` after the end of the stream.
     count: Option<u64>,
     line: Cursor<Vec<u8>>,
     parse_error: ParseErrorSlot,
@@ -151,9 +151,14 @@ impl ParseErrorSlot {
 
 impl ExportEncoder {
     fn new(items: Items) -> ExportEncoder {
+        ExportEncoder::of_records(Box::new(items.map(|item| item.map(|item| Record::String(item.set)))))
+    }
+
+    fn of_records(records: Records) -> ExportEncoder {
+        // Version 1 lets older servers import a file that turns out to have only strings.
         let line = Cursor::new(b"{\"kvd_export\":1,\"default_ttl\":true}\n".to_vec());
         ExportEncoder {
-            items,
+            records,
             count: Some(0),
             line,
             parse_error: ParseErrorSlot::default(),
@@ -175,10 +180,14 @@ impl ExportEncoder {
 
     fn next_line(&mut self) -> Option<Vec<u8>> {
         let count = self.count?;
-        match self.items.next() {
-            Some(Ok(item)) => {
+        match self.records.next() {
+            Some(Ok(Record::String(set))) => {
                 self.count = Some(count + 1);
-                Some(line(item.set))
+                Some(line(set))
+            }
+            Some(Ok(Record::Line(line))) => {
+                self.count = Some(count + u64::from(!line.has_more));
+                Some([line.encode(Format::Json), b"\n".to_vec()].concat())
             }
             Some(Err(failure)) => {
                 self.count = None;

@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::io::BufRead;
 
 use kvd_client::Set;
+use kvd_wire::rest::collections::Line;
 
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;
@@ -17,6 +18,16 @@ pub(super) struct Item {
 
 /// A stream of parsed pairs.
 pub(super) type Items = Box<dyn Iterator<Item = Result<Item, Failure>> + Send>;
+
+/// A record of an import.
+#[derive(Debug)]
+pub(super) enum Record {
+    String(Set<'static>),
+    /// A line of a collection.
+    Line(Line),
+}
+
+pub(super) type Records = Box<dyn Iterator<Item = Result<Record, Failure>> + Send>;
 
 /// The contents of a file, as a reader positioned at the start.
 pub(super) type Text = Box<dyn BufRead + Send>;

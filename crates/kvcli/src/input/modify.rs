@@ -42,7 +42,12 @@ pub(crate) fn append(words: &[Word], files: &mut Files) -> Result<(Key<'static>,
                  standard input, pass - as VALUE",
         ));
     };
-    let value = match word.form {
+    Ok((key, value(word, files)?))
+}
+
+/// Returns the bytes that a value argument stands for.
+pub(super) fn value(word: &Word, files: &mut Files) -> Result<Vec<u8>, Failure> {
+    Ok(match word.form {
         ArgKind::Value => word.text.clone(),
         ArgKind::ValueB64 => base64(&word.text)?,
         ArgKind::ValueFile => files.read(&word.text)?,
@@ -54,8 +59,7 @@ pub(crate) fn append(words: &[Word], files: &mut Files) -> Result<(Key<'static>,
         _ => unescape(&word.text, Escapes::Argument).map_err(|reason| {
             Failure::usage(format!("`{}`: {reason}", name(&word.text))).hint("use --value VALUE to keep backslashes")
         })?,
-    };
-    Ok((key, value))
+    })
 }
 
 /// Returns the key and the TTL of `expire`, in milliseconds.
@@ -75,7 +79,7 @@ pub(crate) fn expiry(words: &[Word]) -> Result<(Key<'static>, u64), Failure> {
 
 /// Splits the arguments into the key and the rest. The key comes from `-k`, `--key-b64` or the first positional
 /// argument.
-fn key_and_more(words: &[Word]) -> Result<(Key<'static>, Vec<&Word>), Failure> {
+pub(super) fn key_and_more(words: &[Word]) -> Result<(Key<'static>, Vec<&Word>), Failure> {
     let is_key = |word: &&Word| matches!(word.form, ArgKind::Key | ArgKind::KeyB64);
     let (exact, mut rest): (Vec<&Word>, Vec<&Word>) = words.iter().partition(is_key);
     let named = match exact[..] {

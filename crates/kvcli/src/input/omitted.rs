@@ -48,9 +48,9 @@ impl SkippedCounts {
         self.kinds().is_empty()
     }
 
-    /// Returns whether any string keys were skipped because their Redis database was not imported.
-    pub(crate) fn has_strings(&self) -> bool {
-        self.kinds().keys().any(|kind| kind.starts_with("string in database"))
+    /// Returns whether any keys were skipped because their Redis database was not imported.
+    pub(crate) fn has_other_databases(&self) -> bool {
+        self.kinds().keys().any(|kind| kind.contains(" in database "))
     }
 
     fn kinds(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {

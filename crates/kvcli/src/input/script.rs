@@ -7,8 +7,8 @@ use std::path::Path;
 
 use clap::error::ErrorKind;
 use clap::{Args, Parser};
-use kvd_client::{Condition, Revision, Txn};
-use kvd_types::{Check, Command, Delete, ExpiryCondition, Key, Modify, Rule, Ttl};
+use kvd_client::{Command, Condition, Revision, Txn};
+use kvd_types::{Check, Delete, ExpiryCondition, Key, Modify, Rule, Ttl};
 
 use super::{Files, LineSplitter, append, expiry, increment, key, keys, name, one_key, pairs_of};
 use crate::escape::{EscapeStyle as Escapes, unescape};

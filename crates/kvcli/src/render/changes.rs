@@ -2,11 +2,11 @@
 
 use std::io::{self, Write};
 
-use kvd_client::{Key, WatchCommit, WatchEvent};
+use kvd_client::{Key, TypedCommit, WatchEvent};
 use kvd_types::{Database, Reason};
-use kvd_wire::rest::body::Format;
 use serde_json::{Map, Value};
 
+use super::members::edit_summary;
 use super::{document, preview};
 use crate::escape::escape;
 
@@ -29,7 +29,7 @@ pub(crate) fn removal_name(reason: Reason) -> &'static str {
 }
 
 /// Writes the revision, operation, key and value as TSV, omitting fields that do not apply.
-pub(crate) fn change_tsv(out: &mut impl Write, commit: &WatchCommit) -> io::Result<()> {
+pub(crate) fn change_tsv(out: &mut impl Write, TypedCommit { commit, patches, .. }: &TypedCommit) -> io::Result<()> {
     for event in &commit.events {
         let (op, key) = named(event);
         write!(out, "{}\t{op}", commit.revision)?;
@@ -41,11 +41,19 @@ pub(crate) fn change_tsv(out: &mut impl Write, commit: &WatchCommit) -> io::Resu
         }
         writeln!(out)?;
     }
+    for patch in patches {
+        let (key, edits) = (escape(patch.key.as_bytes()), edit_summary(&patch.edits));
+        writeln!(out, "{}\tpatch\t{key}\t{}\t{edits}", commit.revision, patch.value_type)?;
+    }
     Ok(())
 }
 
 /// Writes the events in columns, truncated to the terminal width.
-pub(crate) fn change_columns(out: &mut impl Write, width: Option<u16>, commit: &WatchCommit) -> io::Result<()> {
+pub(crate) fn change_columns(
+    out: &mut impl Write,
+    width: Option<u16>,
+    TypedCommit { commit, patches, .. }: &TypedCommit,
+) -> io::Result<()> {
     for event in &commit.events {
         let (op, key) = named(event);
         let key = key.map(|key| escape(key.as_bytes())).unwrap_or_default();
@@ -54,6 +62,11 @@ pub(crate) fn change_columns(out: &mut impl Write, width: Option<u16>, commit: &
             line.push_str(" = ");
             line.push_str(&preview(value));
         }
+        writeln!(out, "{}", cut(line.trim_end(), width))?;
+    }
+    for patch in patches {
+        let (key, edits) = (escape(patch.key.as_bytes()), edit_summary(&patch.edits));
+        let line = format!("{:>10}  patch   {key} ({}) {edits}", commit.revision.to_string(), patch.value_type);
         writeln!(out, "{}", cut(line.trim_end(), width))?;
     }
     Ok(())
@@ -68,8 +81,8 @@ fn cut(line: &str, width: Option<u16>) -> String {
 }
 
 /// Writes the changed keys unescaped, one per line.
-pub(crate) fn change_raw(out: &mut impl Write, commit: &WatchCommit) -> io::Result<()> {
-    for key in commit.events.iter().filter_map(|event| named(event).1) {
+pub(crate) fn change_raw(out: &mut impl Write, TypedCommit { commit, patches, .. }: &TypedCommit) -> io::Result<()> {
+    for key in commit.events.iter().filter_map(|event| named(event).1).chain(patches.iter().map(|patch| &patch.key)) {
         out.write_all(key.as_bytes())?;
         out.write_all(b"\n")?;
     }
@@ -77,11 +90,11 @@ pub(crate) fn change_raw(out: &mut impl Write, commit: &WatchCommit) -> io::Resu
 }
 
 /// Writes one JSON line per event, including the revision of its commit.
-pub(crate) fn change_lines(out: &mut impl Write, database: Database, commit: &WatchCommit) -> io::Result<()> {
-    let whole: Map<String, Value> = serde_json::from_slice(&commit.encode_in(database, Format::Json, false))?;
+pub(crate) fn change_lines(out: &mut impl Write, database: Database, typed: &TypedCommit) -> io::Result<()> {
+    let whole: Map<String, Value> = serde_json::from_slice(&typed.to_json(database))?;
     let events = whole.get("events").and_then(Value::as_array).into_iter().flatten();
     for event in events {
-        let mut fields = Map::from_iter([("revision".to_owned(), commit.revision.0.into())]);
+        let mut fields = Map::from_iter([("revision".to_owned(), typed.commit.revision.0.into())]);
         fields.extend(event.as_object().into_iter().flatten().map(|(name, value)| (name.clone(), value.clone())));
         document(out, &serde_json::to_vec(&fields)?)?;
     }
@@ -90,7 +103,8 @@ pub(crate) fn change_lines(out: &mut impl Write, database: Database, commit: &Wa
 
 #[cfg(test)]
 mod tests {
-    use kvd_client::{Epoch, Etag, Revision};
+    use kvd_client::{Epoch, Etag, Revision, WatchCommit};
+    use kvd_wire::rest::body::{Format, Message as _};
 
     use super::*;
     use crate::render::shown;
@@ -103,6 +117,7 @@ mod tests {
             WatchEvent::Set { key: key("a\tb"), etag, content_type: None, expires_at_ms: None, value: "x\ny".into() };
         let removed = WatchEvent::Removed { key: key("c"), reason: Reason::Expired };
         let commit = WatchCommit { revision: Revision(57), events: vec![set, removed, WatchEvent::Cleared] };
+        let commit = TypedCommit::from_json(&commit.encode(Format::Json, false)).unwrap();
         assert_eq!(shown(|out| change_tsv(out, &commit)), "57\tset\ta\\tb\tx\\ny\n57\texpire\tc\n57\tclear\n");
         assert_eq!(
             shown(|out| change_columns(out, None, &commit)),

@@ -3,8 +3,7 @@
 use std::io::{self, Write};
 
 use bytesize::ByteSize;
-use kvd_client::{Key, ListAnswer, ListItem};
-use kvd_wire::rest::body::{Format, Message};
+use kvd_client::{Key, ListItem, Listing, ValueType};
 
 use super::{heading, key_with, table};
 use crate::escape::{escape, escape_key};
@@ -13,22 +12,28 @@ use crate::exit::Failure;
 /// An entry of a listing: a key, or a prefix that groups keys like a folder.
 #[derive(Debug)]
 pub(crate) enum Listed {
-    Key(ListItem),
+    /// A key, with its type if it holds a collection.
+    Key(ListItem, Option<ValueType>),
     Folder(Key<'static>),
 }
 
 impl Listed {
     fn name(&self) -> &[u8] {
         match self {
-            Listed::Key(item) => item.key.as_bytes(),
+            Listed::Key(item, _) => item.key.as_bytes(),
             Listed::Folder(prefix) => prefix.as_bytes(),
         }
+    }
+
+    /// Returns the type of a collection between two strings, or an empty string for anything else.
+    fn type_between(&self, before: &str, after: &str) -> String {
+        if let Listed::Key(_, Some(value_type)) = self { format!("{before}{value_type}{after}") } else { String::new() }
     }
 
     /// Returns the size and revision of a key, or `None` for a folder.
     fn size_and_revision(&self) -> Option<(u64, u64)> {
         match self {
-            Listed::Key(item) => {
+            Listed::Key(item, _) => {
                 Some(item.meta.as_ref().map_or((0, 0), |meta| (meta.size, meta.etag.map_or(0, |etag| etag.revision.0))))
             }
             Listed::Folder(_) => None,
@@ -37,8 +42,10 @@ impl Listed {
 }
 
 /// Returns the entries of a page. If the page has folders, merges them with the keys in byte order.
-pub(crate) fn in_order(page: ListAnswer) -> Vec<Listed> {
-    let keys = page.items.into_iter().map(Listed::Key);
+pub(crate) fn in_order(Listing { page, types, .. }: Listing) -> Vec<Listed> {
+    let listed =
+        |(item, value_type): (_, Option<_>)| Listed::Key(item, value_type.filter(|own| *own != ValueType::String));
+    let keys = page.items.into_iter().zip(types).map(listed);
     match page.prefixes {
         None => keys.collect(),
         Some(prefixes) => {
@@ -54,10 +61,12 @@ pub(crate) fn key_line(out: &mut impl Write, listed: &Listed) -> io::Result<()> 
     writeln!(out, "{}", escape_key(listed.name()))
 }
 
-/// Writes the key, size and revision as TSV. A folder has only its name.
+/// Writes the key, size and revision as TSV, and the type of a collection. A folder has only its name.
 pub(crate) fn key_tsv(out: &mut impl Write, listed: &Listed) -> io::Result<()> {
     match listed.size_and_revision() {
-        Some((size, revision)) => writeln!(out, "{}\t{size}\t{revision}", escape_key(listed.name())),
+        Some((size, revision)) => {
+            writeln!(out, "{}\t{size}\t{revision}{}", escape_key(listed.name()), listed.type_between("\t", ""))
+        }
         None => key_line(out, listed),
     }
 }
@@ -65,7 +74,7 @@ pub(crate) fn key_tsv(out: &mut impl Write, listed: &Listed) -> io::Result<()> {
 /// Encodes a key as a REST list item, and a folder as its prefix with `"folder": true`.
 pub(crate) fn key_json(listed: &Listed) -> io::Result<Vec<u8>> {
     match listed {
-        Listed::Key(item) => Ok(item.encode(Format::Json, false)),
+        Listed::Key(item, value_type) => Ok(item.to_json(*value_type)),
         Listed::Folder(prefix) => key_with(prefix, "folder", true.into()),
     }
 }
@@ -103,7 +112,7 @@ pub(crate) fn key_columns(out: &mut impl Write, listed: &Listed) -> io::Result<(
         Some((size, revision)) => (ByteSize(size).display().iec().to_string(), revision.to_string()),
         None => ("folder".to_owned(), String::new()),
     };
-    writeln!(out, "{size:>10}  {revision:>10}  {}", escape_key(listed.name()))
+    writeln!(out, "{size:>10}  {revision:>10}  {}{}", escape_key(listed.name()), listed.type_between("  (", ")"))
 }
 
 /// Writes a table with one key and one result.
@@ -152,7 +161,7 @@ mod tests {
 
     #[test]
     fn listing_has_one_line_per_key_in_every_format() {
-        let items = [item("a\nb", 0, 1), item("dir/file", 1536, 123_456)].map(Listed::Key);
+        let items = [item("a\nb", 0, 1), item("dir/file", 1536, 123_456)].map(|item| Listed::Key(item, None));
         let each = |write: fn(&mut Vec<u8>, &Listed) -> io::Result<()>| {
             shown(|out| items.iter().try_for_each(|item| write(out, item)))
         };
@@ -160,7 +169,7 @@ mod tests {
         assert_eq!(each(key_raw), "a\nb\ndir/file\n");
         assert_eq!(each(key_tsv), "a\\nb\t0\t1\ndir/file\t1536\t123456\n");
         assert_eq!(each(key_columns), "       0 B           1  a\\nb\n   1.5 KiB      123456  dir/file\n");
-        let marked = Listed::Key(item("\u{feff}a", 0, 1));
+        let marked = Listed::Key(item("\u{feff}a", 0, 1), None);
         assert_eq!(shown(|out| key_line(out, &marked)), "\\xef\\xbb\\xbfa\n");
         assert_eq!(shown(|out| key_raw(out, &marked)), "\\xef\\xbb\\xbfa\n");
         assert_eq!(shown(|out| key_heading(out, false)), "      size    revision  key\n");
@@ -168,12 +177,8 @@ mod tests {
 
     #[test]
     fn folders_are_sorted_among_keys() {
-        let page = ListAnswer {
-            revision: Revision(9),
-            items: vec![item("a", 1, 1), item("c", 3, 3)],
-            prefixes: Some(vec![key("b/"), key("d/")]),
-            cursor: None,
-        };
+        let items = [(item("a", 1, 1), None), (item("c", 3, 3), Some(ValueType::String))];
+        let page = Listing::from_items(Revision(9), items, Some(vec![key("b/"), key("d/")]), None);
         let listed = in_order(page);
         let each = |write: fn(&mut Vec<u8>, &Listed) -> io::Result<()>| {
             shown(|out| listed.iter().try_for_each(|listed| write(out, listed)))
@@ -190,7 +195,7 @@ mod tests {
     #[test]
     fn null_output_rejects_keys_with_nul_bytes() {
         let mut out = Vec::new();
-        key_null(&mut out, &Listed::Key(item("a\nb", 0, 1))).unwrap();
+        key_null(&mut out, &Listed::Key(item("a\nb", 0, 1), None)).unwrap();
         let failure = key_null(&mut out, &Listed::Folder(key("a\0b"))).unwrap_err();
         assert_eq!(out, b"a\nb\0");
         assert!(failure.error.unwrap().to_string().contains(r"`a\x00b`"));

@@ -5,6 +5,7 @@ mod changes;
 mod columns;
 mod json;
 mod keys;
+mod members;
 mod rates;
 mod report;
 mod results;
@@ -28,6 +29,7 @@ pub(crate) use keys::{
     existence_table, existence_tsv, in_order, key_columns, key_heading, key_json, key_line, key_null, key_raw, key_tsv,
     scalar_table,
 };
+pub(crate) use members::member_line;
 pub(crate) use rates::RateSample;
 pub(crate) use report::{Group, dotted, duration_ms, groups, head, info, rows, stats};
 pub(crate) use results::{history_table, history_tsv, results_raw, results_table, results_tsv};

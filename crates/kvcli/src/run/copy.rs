@@ -1,5 +1,5 @@
-//! The `copy` and `rename` commands. Both run in an interactive transaction, which makes them atomic on any kind of store and,
-//! unlike a one-shot transaction, can carry the source's exact expiry time.
+//! The `copy` and `rename` commands. A string is copied in an interactive transaction, which also works with servers that lack
+//! the routes for copy and rename. A collection is copied by the server.
 
 use kvd_client::blocking::Client;
 use kvd_client::{Error, Key, Set, Ttl};
@@ -30,17 +30,23 @@ pub(super) fn copy(
     force: bool,
 ) -> Result<Exit, Failure> {
     let attempt = |tx: &Client| execute(tx, from, to, source, force);
+    let or_on_server = |result: Result<Outcome, Error>| match result {
+        Err(error) if error.code() == Some("wrong-type") => execute_on_server(connection, from, to, source, force),
+        result => result,
+    };
     let outcome = match connection.tx {
-        Some(_) => attempt(connection).map_err(|error| {
+        Some(_) => or_on_server(attempt(connection)).map_err(|error| {
             Failure::from(error).hint("the transaction may contain part of this command: roll it back and start again")
         })?,
-        None => connection.client.update(|tx| attempt(tx)).map_err(|error| match error.is_conflict() {
-            true => Failure::from(error).hint(
-                "nothing was changed, because other clients keep modifying these keys; \
+        None => {
+            or_on_server(connection.client.update(|tx| attempt(tx))).map_err(|error| match error.is_conflict() {
+                true => Failure::from(error).hint(
+                    "nothing was changed, because other clients keep modifying these keys; \
                      try again",
-            ),
-            false => Failure::from(error),
-        })?,
+                ),
+                false => Failure::from(error),
+            })?
+        }
     };
     let (shown_from, shown_to) = (escape(from.as_bytes()), escape(to.as_bytes()));
     match outcome {
@@ -79,4 +85,29 @@ fn execute(tx: &Client, from: &Key<'_>, to: &Key<'_>, source: Source, force: boo
     }
     tx.set_with(Set { content_type: value.meta.content_type, ttl, ..Set::new(to.borrow(), value.bytes) })?;
     Ok(Outcome::Done { replaced })
+}
+
+fn execute_on_server(
+    client: &Client,
+    from: &Key<'_>,
+    to: &Key<'_>,
+    source: Source,
+    force: bool,
+) -> Result<Outcome, Error> {
+    let transfer = |replace| {
+        let written =
+            if source == Source::Keep { client.copy(from, to, replace) } else { client.rename(from, to, replace) };
+        Ok::<_, Error>(written?.map_or(Outcome::SourceMissing, |_| Outcome::Done { replaced: replace }))
+    };
+    // The first attempt never overwrites, which reveals whether the destination exists.
+    match transfer(false) {
+        Err(error) if error.code() == Some("precondition-failed") => {
+            if force {
+                transfer(true)
+            } else {
+                Ok(Outcome::TargetExists)
+            }
+        }
+        result => result,
+    }
 }

@@ -61,22 +61,35 @@ pub(super) fn export(
         exported.extend_from_slice(&piece?);
     }
     let mut reader = ImportReader::new(kvd_client::Import { mode: ImportMode::Upsert, skip: 0, format: Format::Cbor });
-    let read = reader.read(&exported, true, usize::MAX);
-    if let Some(problem) = read.decode_error {
-        return Err(Failure::new(Exit::Server, anyhow::anyhow!("cannot read the export: {}", problem.detail())));
+    let (mut sets, mut rest) = (Vec::new(), &exported[..]);
+    loop {
+        let read = reader.read(rest, true, usize::MAX);
+        if let Some(problem) = read.decode_error {
+            return Err(Failure::new(Exit::Server, anyhow::anyhow!("cannot read the export: {}", problem.detail())));
+        }
+        sets.extend(
+            read.commands
+                .into_iter()
+                .filter_map(|command| if let kvd_types::Command::Set(set) = command { Some(set) } else { None }),
+        );
+        rest = &rest[read.bytes..];
+        if read.part.is_none() {
+            break;
+        }
     }
-    if read.sets.is_empty() && !prefix.is_empty() {
+    super::warn_of_collections(output, reader.items() as usize - sets.len())?;
+    if reader.items() == 0 && !prefix.is_empty() {
         let error = anyhow::anyhow!("no key starts with `{}`, so nothing was written", escape(prefix));
         return Err(Failure::new(Exit::Missing, error).hint("to name the output file, use -f FILE"));
     }
     let stripped = if arguments.strip_prefix { prefix.len() } else { 0 };
-    let text = format(read.sets.iter().map(|set| (&set.key.as_bytes()[stripped..], &set.value[..])))
+    let text = format(sets.iter().map(|set| (&set.key.as_bytes()[stripped..], &set.value[..])))
         .map_err(|failure| adjust_hint(failure, arguments.strip_prefix))?;
     match &arguments.file {
         Some(path) => into_file(path, |file| Ok(file.write_all(text.as_bytes())?))?,
         None => output.out.write_all(text.as_bytes())?,
     }
-    let expiring = read.sets.iter().filter(|set| matches!(set.ttl, Ttl::Ms(_) | Ttl::At(_))).count();
+    let expiring = sets.iter().filter(|set| matches!(set.ttl, Ttl::Ms(_) | Ttl::At(_))).count();
     if expiring > 0 {
         output.note(format_args!("keys written without their expiry, which a .env file cannot store: {expiring}"))?;
     }

@@ -48,7 +48,7 @@ pub(super) fn export(
         );
     }
     let progress = match output.shows_progress() && !is_shown {
-        // A full NDJSON export has one line per key, so its total is known from the statistics.
+        // A full NDJSON export has about one line per key, so its total is known from the statistics.
         true if prefix.is_empty() && format == Format::Json => {
             bar(keys_in(&client.stats()?, connection.selection), "{pos}/{len} keys, {per_sec}")
         }
@@ -233,12 +233,12 @@ pub(super) fn import(
             None if is_empty => "nothing was imported".to_owned(),
             _ => "everything else was imported".to_owned(),
         };
-        let advice = if left_out.has_strings() {
-            ". To import the strings of Redis database N into database M, use --database N --db M"
+        let advice = if left_out.has_other_databases() {
+            ". To import the keys of Redis database N into database M, use --database N --db M"
         } else {
             ""
         };
-        let hint = format!("{outcome}; kvd supports only string values{advice}");
+        let hint = format!("{outcome}{advice}");
         return Err(Failure::new(Exit::BadFile, error).hint(hint));
     }
     Ok(Exit::Ok)

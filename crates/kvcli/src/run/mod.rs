@@ -7,6 +7,7 @@
 //! | `copy` | copy, rename |
 //! | `edit` | edit |
 //! | `modify` | incr, append, ttl, expire, persist |
+//! | `collections` | members, add, remove, pop |
 //! | `versions` | history, rollback |
 //! | `transact` | txn, tx |
 //! | `watch` | watch |
@@ -22,6 +23,7 @@
 //! | `shell` | shell |
 
 mod activity;
+mod collections;
 mod copy;
 mod edit;
 mod env;
@@ -123,6 +125,24 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             let key = input::one_key(&arguments.words.0)?;
             let editor = Editor::from_environment(files)?;
             edit::edit(&connect()?, output, &cli.global, &editor, key)?
+        }
+        Command::Members(arguments) => {
+            let key = input::one_key(&arguments.words.0)?;
+            let name = arguments.name.as_deref().map(input::member_name).transpose()?;
+            collections::members(&connect()?, output, &key, name, arguments)?
+        }
+        Command::Add(arguments) => {
+            let new = input::new_members(arguments, files)?;
+            collections::add(&connect()?, output, new, arguments.front)?
+        }
+        Command::Remove(arguments) => {
+            let usage = "use kvcli remove KEY NAME...; to delete a whole key, use kvcli delete KEY";
+            let (key, names) = input::key_and_values(&arguments.words.0, files, usage)?;
+            collections::remove(&connect()?, output, &key, &names)?
+        }
+        Command::Pop(arguments) => {
+            let key = input::one_key(&arguments.words.0)?;
+            collections::pop(&connect()?, output, &key, arguments)?
         }
         Command::Exists(arguments) => {
             let keys = input::keys(arguments, files)?;
@@ -341,6 +361,14 @@ fn pattern_hint<'k>(missing: impl IntoIterator<Item = &'k [u8]>, action: &str) -
         _ => "a prefix, use --prefix PREFIX".to_owned(),
     };
     Some(format!("* is not a wildcard. To {action} all keys that begin with {advice}"))
+}
+
+/// Reports the keys that an output of strings omits.
+fn warn_of_collections(output: &mut Output, count: usize) -> std::io::Result<()> {
+    match count {
+        0 => Ok(()),
+        _ => output.warn(format_args!("collections omitted: {count}; print a collection with `kvcli members KEY`")),
+    }
 }
 
 /// Reports that there are no keys, which can happen with an empty input file.

@@ -2,7 +2,9 @@
 
 use std::io::Write as _;
 
-use kvd_client::{Found, GetItem, Key, ListAnswer, ListItem, ListOptions, ListValues, MultiGetAnswer, Revision};
+use kvd_client::{
+    Found, GetItem, Key, ListItem, ListOptions, ListValues, Listing, MultiGetAnswer, Revision, ValueType,
+};
 use kvd_wire::rest::body::{Format, Message};
 
 use super::{Connection, nothing_to_do, pattern_hint, print_document, report_missing};
@@ -59,11 +61,16 @@ pub(super) fn get_prefix(
     // These formats are printed page by page, so that memory use does not grow with the store.
     let streams = matches!(output.view, View::Piped | View::Tsv | View::Raw | View::Ndjson);
     let (mut first_revision, mut items, mut is_empty) = (None, Vec::new(), true);
-    for page in client.pages(options) {
-        let page = page?;
+    let mut collections = 0;
+    for listing in client.pages_with_types(options) {
+        let Listing { page, types, .. } = listing?;
         first_revision.get_or_insert(page.revision);
         is_empty &= page.items.is_empty();
-        for ListItem { key, meta, value } in page.items {
+        for (ListItem { key, meta, value }, value_type) in page.items.into_iter().zip(types) {
+            if value_type.is_some_and(|own| own != ValueType::String) {
+                collections += 1;
+                continue;
+            }
             let (Some(meta), Some(value), Some(rest)) = (meta, value, key.as_bytes().strip_prefix(prefix)) else {
                 let error = anyhow::anyhow!(
                     "invalid response from the server: expected keys that start with the prefix, each with its value"
@@ -81,6 +88,7 @@ pub(super) fn get_prefix(
         print_many(output, &MultiGetAnswer { revision: first_revision.unwrap_or_default(), items })
             .map_err(|failure| super::env::adjust_hint(failure, strip))?;
     }
+    super::warn_of_collections(output, collections)?;
     if is_empty {
         output.note(no_keys(&escape(prefix)))?;
     }
@@ -183,7 +191,7 @@ pub(super) fn list(
     let keys_alone = null || matches!(output.view, View::Piped | View::Raw);
     let values = if keys_alone { ListValues::None } else { ListValues::Meta };
     let prefix = escape(&options.prefix);
-    let pages = client.pages(ListOptions { values, ..options });
+    let pages = client.pages_with_types(ListOptions { values, ..options });
     if output.view == View::Json {
         return list_as_one_document(pages, output);
     }
@@ -213,20 +221,21 @@ pub(super) fn list(
 
 /// Merges all pages into one JSON document. It reports the revision of the first page, which is the oldest.
 fn list_as_one_document(
-    mut pages: impl Iterator<Item = Result<ListAnswer, kvd_client::Error>>,
+    mut pages: impl Iterator<Item = Result<Listing, kvd_client::Error>>,
     output: &mut Output,
 ) -> Result<Exit, Failure> {
     let Some(mut answer) = pages.next().transpose()? else {
         return Ok(Exit::Ok);
     };
     for page in pages {
-        let page = page?;
-        answer.items.extend(page.items);
+        let Listing { page, types, .. } = page?;
+        answer.types.extend(types);
+        answer.page.items.extend(page.items);
         if let Some(prefixes) = page.prefixes {
-            answer.prefixes.get_or_insert_default().extend(prefixes);
+            answer.page.prefixes.get_or_insert_default().extend(prefixes);
         }
     }
-    answer.cursor = None;
+    answer.page.cursor = None;
     output.json(&answer.encode(Format::Json, false))?;
     Ok(Exit::Ok)
 }

@@ -2,8 +2,7 @@
 
 use std::io::Write as _;
 
-use kvd_client::{Revision, WatchOptions, Watched};
-use kvd_wire::rest::body::Format;
+use kvd_client::{Revision, TypedWatched, WatchOptions};
 
 use super::Connection;
 use crate::exit::{Exit, Failure};
@@ -18,20 +17,21 @@ pub(super) fn watch(
 ) -> Result<Exit, Failure> {
     let database = client.selected_database().unwrap_or_default();
     let client = client.require_no_tx("a watch")?;
-    for event in client.watch(WatchOptions { prefix, from: from.map(Revision) }) {
+    for event in client.watch_all_types(WatchOptions { prefix, from: from.map(Revision) }) {
         let commit = match event? {
-            Watched::Commit(commit) => commit,
-            Watched::Lagged(lagged) => {
+            TypedWatched::Commit(commit) => commit,
+            TypedWatched::Lagged(lagged) => {
                 output.note(format_args!(
                     "the watch fell behind: changes after revision {} and before {} were missed",
                     lagged.revision, lagged.oldest
                 ))?;
                 continue;
             }
+            other => return Err(Failure::new(Exit::Server, anyhow::anyhow!("unexpected event in a watch: {other:?}"))),
         };
         let out = &mut output.out;
         match output.view {
-            View::Json => render::document(out, &commit.encode_in(database, Format::Json, false))?,
+            View::Json => render::document(out, &commit.to_json(database))?,
             View::Ndjson => render::change_lines(out, database, &commit)?,
             View::Human | View::Table => render::change_columns(out, output.width, &commit)?,
             View::Piped | View::Tsv | View::Env => render::change_tsv(out, &commit)?,

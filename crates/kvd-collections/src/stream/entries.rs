@@ -92,6 +92,11 @@ pub fn entries(
     decoded(stream, Section::Entries, ranks, direction, |mut name, value| Ok((name.id()?, Fields::decode(value.0)?)))
 }
 
+/// Decodes a pair of [`Section::Entries`], such as that of an edit.
+pub fn decode_entry<'v>(name: &[u8], value: &'v [u8]) -> Result<(Id, Fields<'v>), Damaged> {
+    Ok((Reader(name).id()?, Fields::decode(value)?))
+}
+
 pub fn entry(stream: &Contents, id: Id) -> Result<Option<Fields<'_>>, Damaged> {
     stream.get_in(Section::Entries, Numbers::of_id(id).bytes()).map(Fields::decode).transpose()
 }

@@ -110,6 +110,14 @@ pub(crate) fn execute_branch(
     for (index, command) in commands.iter().enumerate() {
         let reply = overlay::execute(keys, store, command);
         match &reply {
+            // The protocol could report the wrong type only after the other commands have been committed.
+            Ok(Reply::Got { entry: Some(entry), .. })
+                if entry.collection.is_some()
+                    && *on_failure == OnFailure::Abort
+                    && matches!(command, Command::Get { .. }) =>
+            {
+                return Err(Error::OperationFailed { index: first + index, error: Box::new(Error::WrongType) });
+            }
             // The whole response is built in memory, so its size must be bounded.
             Ok(reply) => {
                 let (more, more_bytes) = values_of(command, reply);

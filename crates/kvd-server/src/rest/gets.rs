@@ -11,9 +11,10 @@ use bytes::Bytes;
 use http::{HeaderValue, Method};
 use kvd_engine::Found;
 use kvd_store::{Principal, Store};
-use kvd_types::{Database, Key};
+use kvd_types::{Collection, Database, Key};
 use kvd_wire::output::Output;
 use kvd_wire::rest::plain_get::{HeadWriter, Next, Value};
+use kvd_wire::rest::problem::Problem;
 use tokio::time::Instant;
 
 use super::client::HttpClientState;
@@ -264,7 +265,10 @@ impl FastPath {
         let begun = recorder.and_then(|recorder| recorder.begin_gets(Protocol::Http));
         let is_answered = self.heads.see(store, now, |heads| {
             let looked_up = store.get_many(principal, Database::ZERO, bytes, |found| match found {
-                Some(found) => answer_value(store, found, heads, output),
+                Some(found) => match found.collection() {
+                    None => answer_value(store, found, heads, output),
+                    Some(collection) => self.answer_wrong_type(collection, heads, output),
+                },
                 None => heads.missing(missing_at, &self.worker.next_problem_id(), output),
             });
             looked_up.is_ok()
@@ -273,6 +277,11 @@ impl FastPath {
             recorder.end_gets(Protocol::Http, begun, bytes, || (Database::ZERO, client.info.address));
         }
         is_answered
+    }
+
+    #[cold]
+    fn answer_wrong_type(&self, collection: &Collection, heads: &HeadWriter, output: &mut Output) {
+        heads.failed_get(&Problem::not_a_string(collection.kind()), &self.worker.next_problem_id(), output);
     }
 }
 

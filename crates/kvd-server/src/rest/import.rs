@@ -5,10 +5,10 @@ use bytes::Bytes;
 use http::Response;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use kvd_store::{Context, Importing, Principal, Reserved, Store, StoreRevision, blocking};
-use kvd_types::Command;
+use kvd_store::{CommandRef, Context, Importing, Principal, Reserved, Store, StoreRevision, blocking};
+use kvd_types::{Command, Delete, Key};
 use kvd_wire::rest::body::ImportAnswer;
-use kvd_wire::rest::import::{ImportChunk, ImportReader};
+use kvd_wire::rest::import::{ImportChunk, ImportMode, ImportPart, ImportReader};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::response::ResponseBuilder;
 use tokio::time::timeout;
@@ -21,12 +21,17 @@ const PIECE_BYTES: usize = 1 << 20;
 /// Input of at least this size is freed before its items are stored, so that a large value is not held in memory twice.
 const LARGE_BYTES: usize = 2 * PIECE_BYTES;
 
+/// The number of bytes of a key that an error quotes.
+const NAME_BYTES_MAX: usize = 200;
+
 struct Importer<'a> {
     worker: &'a WorkerState,
     store: &'a Store,
     principal: &'a Principal,
     reader: ImportReader,
     progress: Importing,
+    /// The collection whose first line was stored and whose last line was not.
+    incomplete: Option<Key<'static>>,
 }
 
 /// Imports the file in `body`. After a failure, the error says how many items were imported.
@@ -38,8 +43,13 @@ pub(super) async fn import(
     builder: &ResponseBuilder,
     body: &mut Incoming,
 ) -> Result<Response<Bytes>, Problem> {
-    let mut importer = Importer { worker, store, principal, reader, progress: store.begin_import(principal)? };
-    let result = importer.read_all(body).await;
+    let mut importer =
+        Importer { worker, store, principal, reader, progress: store.begin_import(principal)?, incomplete: None };
+    let mut result = importer.read_all(body).await;
+    if let (Err(problem), Some(key)) = (&mut result, importer.incomplete.take()) {
+        let detail = format!("{}; {}", problem.detail(), importer.abandon(key).await);
+        *problem = problem.clone().with_detail(detail);
+    }
     let Importing { counts, revision, receipt, .. } = importer.progress;
     store.barrier(receipt).await?;
     let answer = ImportAnswer {
@@ -109,12 +119,13 @@ impl Importer<'_> {
         loop {
             let (mut reader, input) = (self.reader.clone(), std::mem::take(&mut read.bytes));
             let parsing = blocking::run(move |_| {
-                let ImportChunk { bytes, sets, decode_error } = reader.read(&input[start..], is_end, items_max);
-                let commands: Vec<_> = sets.into_iter().map(|set| Command::Set(set.into_owned())).collect();
-                (bytes, commands, decode_error, reader, input)
+                let ImportChunk { bytes, commands, part, decode_error } =
+                    reader.read(&input[start..], is_end, items_max);
+                let commands: Vec<_> = commands.into_iter().map(Command::into_owned).collect();
+                (bytes, commands, part, decode_error, reader, input)
             });
-            let (parsed, commands, decode_error);
-            (parsed, commands, decode_error, self.reader, read.bytes) = parsing.await?;
+            let (parsed, commands, part, decode_error);
+            (parsed, commands, part, decode_error, self.reader, read.bytes) = parsing.await?;
             start += parsed;
             if parsed == 0 || parsed >= LARGE_BYTES {
                 read.bytes.drain(..std::mem::take(&mut start));
@@ -125,17 +136,57 @@ impl Importer<'_> {
                 read.reserved.resize(read.bytes.len());
             }
             if !commands.is_empty() {
-                // The client's token may have changed since the upload began.
-                let principal = self.worker.auth.refresh(self.principal).ok_or_else(Problem::wrong_token)?;
-                let cx = Context {
-                    request_bytes: read.bytes.len(),
-                    ..Context::new(&principal, &self.worker.server.config.limits)
-                };
-                self.store.import(&cx, commands, &mut self.progress).await?;
+                self.store(commands, read.bytes.len()).await?;
+            }
+            if let Some(part) = part {
+                self.store_part(part, read.bytes.len()).await?;
             }
             self.progress.counts.items = self.reader.items();
             if parsed == 0 || decode_error.is_some() {
                 return decode_error.map_or(Ok(()), Err);
+            }
+        }
+    }
+
+    async fn store(&mut self, commands: Vec<Command<'static>>, request_bytes: usize) -> Result<(), Problem> {
+        // The client's token may have changed since the upload began.
+        let principal = self.worker.auth.refresh(self.principal).ok_or_else(Problem::wrong_token)?;
+        let cx = Context { request_bytes, ..Context::new(&principal, &self.worker.server.config.limits) };
+        Ok(self.store.import(&cx, commands, &mut self.progress).await?)
+    }
+
+    /// Stores a line of a large collection, unless its first line was skipped.
+    async fn store_part(&mut self, part: ImportPart, request_bytes: usize) -> Result<(), Problem> {
+        if !part.is_first && self.incomplete.is_none() {
+            return Ok(());
+        }
+        let stored = |progress: &Importing| progress.counts.created + progress.counts.replaced;
+        let before = stored(&self.progress);
+        self.store(vec![part.command], request_bytes).await?;
+        let is_started = !part.is_first || stored(&self.progress) > before;
+        self.incomplete = (is_started && !part.is_last).then_some(part.key);
+        Ok(())
+    }
+
+    /// Handles a collection that a failed import has stored only in part, and describes the outcome. With `mode=insert`, the
+    /// collection is deleted, because resuming the import would skip it.
+    async fn abandon(&mut self, key: Key<'static>) -> String {
+        let name = key.as_bytes()[..key.len().min(NAME_BYTES_MAX)].escape_ascii().to_string();
+        if self.reader.mode() != ImportMode::Insert {
+            return format!("the collection `{name}` is incomplete until the import is resumed");
+        }
+        let deleting = async {
+            let principal = self.worker.auth.refresh(self.principal).ok_or_else(Problem::wrong_token)?;
+            let (cx, delete) =
+                (Context::new(&principal, &self.worker.server.config.limits), Command::Delete(Delete::new(key)));
+            let executed = self.store.execute(&cx, CommandRef::Brief(&delete)).await?;
+            self.store.barrier(executed.receipt).await?;
+            executed.result.map_err(|error| ResponseBuilder::default().request_error(error))
+        };
+        match deleting.await {
+            Ok(_) => format!("the incomplete collection `{name}` was deleted"),
+            Err(problem) => {
+                format!("delete the incomplete collection `{name}` before you resume, because {}", problem.detail())
             }
         }
     }

@@ -62,7 +62,7 @@ pub(super) async fn serve(
         Context { reads: builder.reads(server.reads), transaction, ..Context::new(principal, &server.config.limits) };
     // Only a request that may be forwarded needs its body after parsing.
     let forwarded_body = if store.has_keys() { Bytes::new() } else { body.clone() };
-    let may_be_large = !store.has_keys() || matches!(operation, Operation::Batch(_));
+    let may_be_large = !store.has_keys() || matches!(operation, Operation::Batch(_)) || builder.returns_members();
     let (brief, long);
     let command = match operation {
         Operation::Run(Command::List(list)) if transaction.is_none() && store.is_cheaper_sorted(&list) => {
@@ -85,11 +85,17 @@ pub(super) async fn serve(
             (long, builder) = Box::pin(parsing).await??;
             CommandRef::Long(&long)
         }
+        Operation::ChangeMembers(change) if change.may_be_long() || body.len() >= LONG_WORK_BYTES => {
+            cx.request_bytes = body.len();
+            long = Arc::new(Box::pin(blocking::run_if_long(body.len(), move || change.command(&body))).await??);
+            CommandRef::Long(&long)
+        }
         operation => {
             brief = match operation {
                 Operation::Run(command) => command,
                 Operation::Put(put) => put.command(body),
                 Operation::Rollback(rollback) => rollback.command(&body)?,
+                Operation::ChangeMembers(change) => change.command(&body)?,
                 Operation::Batch(batch) => parse_batch(&batch, &body, &mut builder, transaction)?,
                 other => return Box::pin(serve_other(store, &cx, other, body, &builder)).await,
             };
@@ -180,7 +186,10 @@ async fn execute(store: &Store, cx: &Context<'_>, command: CommandRef<'_>, build
         epoch: store.epoch(),
         now: if store.uses_ttl(&access) { store.command_time() } else { store.now() },
     };
-    let bytes = executed.result.as_ref().map_or(0, copied_bytes);
+    let bytes = match &executed.result {
+        Ok(reply) if builder.returns_members() => builder.member_bytes(reply),
+        result => result.as_ref().map_or(0, copied_bytes),
+    };
     if bytes < LONG_WORK_BYTES && matches!(command, CommandRef::Brief(_)) {
         return encode(context, &command, executed, builder);
     }

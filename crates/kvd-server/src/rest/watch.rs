@@ -88,6 +88,8 @@ pub(crate) struct WatchOptions {
     pub(crate) filter: Filter<'static>,
     /// Whether values are always encoded as base64.
     pub(crate) base64: bool,
+    /// Whether changes to collections are sent as `patch` events.
+    pub(crate) all_types: bool,
     pub(crate) epoch: Epoch,
 }
 
@@ -176,7 +178,10 @@ impl Events {
             State::Writing(writing) => writing,
             _ => {
                 let etag = Etag { epoch: self.shown.epoch, revision: commit.revision() };
-                Writing { text: CommitEncoder::new(etag, self.shown.base64), place: EffectCursor::default() }
+                Writing {
+                    text: CommitEncoder::new(etag, self.shown.base64).with_all_types(self.shown.all_types),
+                    place: EffectCursor::default(),
+                }
             }
         };
         let (begin, has_begun) = (to.len(), writing.text.has_begun());

@@ -8,7 +8,7 @@ use kvd_engine::{Awaited, Buffers, Engine, SHARED_BYTES, View, Worker};
 use kvd_types::{
     Command, Cursor, Database, Error, KEY_BYTES_CEILING, Key, List, ListSorted, ListValues, Page, PageItem, Reply,
 };
-use kvd_wire::rest::export::{Export, ExportEncoder};
+use kvd_wire::rest::export::{Export, ExportEncoder, KeyRecords};
 
 use crate::budget::counted::Counted;
 
@@ -47,6 +47,10 @@ pub struct Exporter {
     /// The output encoder, or `None` before the first chunk is built.
     text: Option<ExportEncoder>,
     source: Source,
+    /// The key that is being exported, and its remaining records.
+    current: Option<(Key<'static>, KeyRecords)>,
+    /// Whether the store had any collection when the export started.
+    pub(crate) has_collections: bool,
     /// The size of the sort buffer.
     sorted_bytes: usize,
     /// The memory that the export uses in addition to the store.
@@ -93,7 +97,18 @@ impl Exporter {
         let share = engine.memory_limit().map_or(u64::MAX, |(max, _)| max / LIMIT_SHARE);
         let sorted_bytes = SORTED_BYTES_MIN.max(all_bytes / SORTED_SHARE).min(share as usize).max(SORTED_BYTES_FLOOR);
         let held = Counted::new(buffers, 0);
-        Exporter { engine: engine.clone(), view, export, text: None, source, sorted_bytes, held }
+        let has_collections = totals.node_bytes > 0 || totals.member_bytes > 0;
+        Exporter {
+            engine: engine.clone(),
+            view,
+            export,
+            text: None,
+            source,
+            current: None,
+            has_collections,
+            sorted_bytes,
+            held,
+        }
     }
 
     /// Builds the next chunk. This is slow, so call it on a blocking thread.
@@ -102,14 +117,15 @@ impl Exporter {
     pub fn next_chunk(mut self, awaited: &Awaited) -> Result<Chunk, Error> {
         let mut worker = self.engine.worker();
         let mut to = Vec::new();
-        let begin = |to: &mut Vec<u8>| ExportEncoder::begin(&self.export, self.view.revision(), to);
+        let begin =
+            |to: &mut Vec<u8>| ExportEncoder::begin(&self.export, self.view.revision(), self.has_collections, to);
         let mut text = self.text.take().unwrap_or_else(|| begin(&mut to));
         while to.len() < CHUNK_BYTES {
-            let Some(item) = self.next(&mut worker, awaited)? else {
+            let Some((record, starts_key)) = self.next_record(&mut worker, awaited)? else {
                 text.end(&mut to);
                 return Ok(Chunk { text: to, rest: None });
             };
-            text.item(item, self.engine.now(), &mut to);
+            text.add(record, starts_key, &mut to);
         }
         self.text = Some(text);
         self.held.set(self.held_bytes());
@@ -121,13 +137,26 @@ impl Exporter {
     pub(crate) fn records(&mut self, bytes_max: usize, awaited: &Awaited) -> Result<(Vec<Keyed>, bool), Error> {
         let (mut worker, mut records, mut bytes) = (self.engine.worker(), Vec::new(), 0);
         while bytes < bytes_max {
-            let Some(item) = self.next(&mut worker, awaited)? else { return Ok((records, true)) };
-            let (key, record) = (item.key.clone(), ExportEncoder::record(self.export.format, item, self.engine.now()));
+            let Some((record, _)) = self.next_record(&mut worker, awaited)? else { return Ok((records, true)) };
+            let key = self.current.as_ref().expect("a record belongs to the current key").0.clone();
             bytes += bytes_of(&key) + record.len();
             records.push((key, record));
         }
         self.held.set(self.held_bytes());
         Ok((records, false))
+    }
+
+    /// Returns the next record, and whether it is the first record of its key.
+    fn next_record(&mut self, worker: &mut Worker, awaited: &Awaited) -> Result<Option<(Vec<u8>, bool)>, Error> {
+        let mut starts_key = false;
+        loop {
+            if let Some(record) = self.current.as_mut().and_then(|(_, records)| records.next()) {
+                return Ok(Some((record?, starts_key)));
+            }
+            let Some(item) = self.next(worker, awaited)? else { return Ok(None) };
+            self.current = Some((item.key.clone(), KeyRecords::new(self.export.format, item, self.engine.now())));
+            starts_key = true;
+        }
     }
 
     fn next(&mut self, worker: &mut Worker, awaited: &Awaited) -> Result<Option<PageItem>, Error> {

@@ -1,13 +1,14 @@
 //! Commits a batch of imported items.
 
 use kvd_engine::Position;
-use kvd_types::{Command, Error, OnFailure, Reply, Set, Transaction, Ttl};
+use kvd_types::{Command, Error, Item, Modify, OnFailure, Reply, Rule, Set, Transaction, Ttl};
 use kvd_wire::rest::body::ImportAnswer;
 
 use super::storage::Storage;
 
-/// Commits set commands in one transaction. Items that have expired since the export, or whose condition fails, are skipped.
-/// Returns the counts, and the position that must be visible before they are reported. Call this on a blocking thread.
+/// Commits consecutive sets in one transaction, and each line of a collection in a transaction of its own. Items that have
+/// expired since the export, or whose condition fails, are skipped. Returns the counts, and the position that must be visible
+/// before they are reported. Call this on a blocking thread.
 pub(crate) fn import_batch(
     storage: &Storage,
     mut commands: Vec<Command<'_>>,
@@ -16,27 +17,54 @@ pub(crate) fn import_batch(
     // Update the clock first, because a store without TTLs updates it rarely.
     storage.tick();
     let (engine, wall_ms) = (&storage.engine, storage.engine.now().wall_ms());
-    commands.retain(|command| !matches!(command, Command::Set(Set { ttl: Ttl::At(at_ms), .. }) if *at_ms <= wall_ms));
-    if commands.is_empty() {
-        return (Ok(ImportAnswer { revision: engine.revision(), ..ImportAnswer::default() }), Position::NONE);
-    }
+    commands.retain(|command| expiry_of(command).is_none_or(|at_ms| at_ms > wall_ms));
     let mut worker = engine.worker();
     worker.set_request_bytes(request_bytes);
-    // Use a transaction because a multi-set rejects duplicate keys. In an import, the last occurrence of a key wins.
-    let transaction = Transaction { checks: Vec::new(), commands, otherwise: None, on_failure: OnFailure::Continue };
-    (engine.execute_internal(&mut worker, &Command::Transaction(transaction)).and_then(count), worker.position())
-}
-
-fn count(reply: Reply) -> Result<ImportAnswer, Error> {
-    let Reply::Transaction { revision, replies, .. } = reply else { unreachable!("unexpected reply to a transaction") };
-    let mut counts = ImportAnswer { revision, ..ImportAnswer::default() };
-    for reply in replies {
-        match reply {
-            Ok(Reply::Set { created: true, .. }) => counts.created += 1,
-            Ok(_) => counts.replaced += 1,
-            Err(Error::PreconditionFailed { .. }) => {}
-            Err(error) => return Err(error),
+    let (mut counts, mut position) =
+        (ImportAnswer { revision: engine.revision(), ..ImportAnswer::default() }, Position::NONE);
+    let mut commands = commands.into_iter().peekable();
+    while let Some(mut command) = commands.next() {
+        if matches!(command, Command::Set(_)) {
+            let following = std::iter::from_fn(|| commands.next_if(|next| matches!(next, Command::Set(_))));
+            // Use a transaction because a multi-set rejects duplicate keys. In an import, the last occurrence of a key wins.
+            let (commands, on_failure) = ([command].into_iter().chain(following).collect(), OnFailure::Continue);
+            command = Command::Transaction(Transaction { checks: Vec::new(), commands, otherwise: None, on_failure });
+        }
+        let counted = count(engine.execute_internal(&mut worker, &command), &mut counts);
+        position = position.and(worker.position());
+        if let Err(error) = counted {
+            return (Err(error), position);
         }
     }
-    Ok(counts)
+    (Ok(counts), position)
+}
+
+/// Returns an item's absolute expiry time, if it has one.
+fn expiry_of(command: &Command<'_>) -> Option<u64> {
+    match command {
+        Command::Set(Set { ttl: Ttl::At(at_ms), .. })
+        | Command::Modify(Modify { rule: Rule::Expire { ttl: Ttl::At(at_ms), .. }, .. }) => Some(*at_ms),
+        Command::Transaction(line) => line.commands.iter().find_map(expiry_of),
+        _ => None,
+    }
+}
+
+fn count(result: Result<Reply, Error>, counts: &mut ImportAnswer) -> Result<(), Error> {
+    match result {
+        Ok(Reply::Transaction { revision, replies, .. }) => {
+            counts.revision = counts.revision.max(revision);
+            return replies.into_iter().try_for_each(|reply| count(reply, counts));
+        }
+        Ok(Reply::Set { created: true, .. }) => counts.created += 1,
+        Ok(Reply::Set { .. }) => counts.replaced += 1,
+        Ok(Reply::Answered { answer, .. }) => match answer.items().next() {
+            Some(Item::Integer(1)) => counts.created += 1,
+            Some(Item::Integer(2)) => counts.replaced += 1,
+            _ => {}
+        },
+        Ok(_) | Err(Error::PreconditionFailed { .. }) => {}
+        Err(Error::OperationFailed { error, .. }) => return Err(*error),
+        Err(error) => return Err(error),
+    }
+    Ok(())
 }

@@ -58,6 +58,9 @@ pub(crate) struct Commits {
     /// Whether to wait for new events if there are none yet.
     #[n(5)]
     pub(crate) waits: bool,
+    /// Whether changes to collections are sent as `patch` events. `None` means false.
+    #[n(6)]
+    pub(crate) all_types: Option<bool>,
 }
 
 /// The result of a poll.
@@ -182,7 +185,9 @@ impl Commits {
     fn event(&self, commit: &Change, epoch: Epoch) -> Vec<u8> {
         let filter = self.filter();
         let etag = Etag { epoch, revision: commit.revision() };
-        let mut text = CommitEncoder::new(etag, self.base64).in_partition(self.partition);
+        let mut text = CommitEncoder::new(etag, self.base64)
+            .with_all_types(self.all_types == Some(true))
+            .in_partition(self.partition);
         let (mut place, mut event) = (EffectCursor::default(), Vec::new());
         while let Some(effect) = commit.next_effect(&mut place, |key| filter.matches(key)) {
             while filter.has_database_of(&effect) && !text.write(&effect, &mut event) {}
@@ -209,7 +214,7 @@ impl MergedWatch {
     /// Starts an authorized watch. `resumed` returns the position to resume from, given the number of partitions.
     pub async fn begin(
         store: &Rc<Partitioned>,
-        Watch { filter, from, base64 }: Watch<'_>,
+        Watch { filter, from, base64, all_types }: Watch<'_>,
         resumed: impl FnOnce(usize) -> Result<Option<EventId>, StoreError>,
     ) -> Result<MergedWatch, StoreError> {
         let (partitions, is_prefix, key) = match filter.into_owned() {
@@ -224,8 +229,15 @@ impl MergedWatch {
             (None, Some(from)) => Some(EventId(vec![Revision(from.0.saturating_sub(1)); partitions.len()])),
             (seen, _) => seen,
         };
-        let request =
-            Commits { partition: partitions.start, after: 0, key: WireKey(key), is_prefix, base64, waits: false };
+        let request = Commits {
+            partition: partitions.start,
+            after: 0,
+            key: WireKey(key),
+            is_prefix,
+            base64,
+            waits: false,
+            all_types: all_types.then_some(true),
+        };
         let start = |(index, partition)| {
             start_of(store, Commits { partition, ..request.clone() }, seen.as_ref().map(|seen: &EventId| seen.0[index]))
         };

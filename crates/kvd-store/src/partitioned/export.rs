@@ -1,7 +1,7 @@
 //! Exports a consistent snapshot of all partitions, by locking all keys while each partition opens its view. A sorted
 //! export merges the partitions, and an unsorted export reads them one after another.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::Range;
@@ -35,6 +35,7 @@ pub struct MergedExport {
     pub revisions: Revisions,
     /// The databases that have keys.
     pub databases: Databases,
+    has_collections: Cell<bool>,
     store: Rc<Partitioned>,
     /// The exports of the partitions that are still open.
     open: RefCell<BTreeMap<u16, WireId>>,
@@ -57,8 +58,8 @@ impl MergedExport {
             who: Some(who.clone()),
             is_held: partitions.len() > 1 && store.node.supports_prepared_locks() && !cx.reads.is_local(),
         };
-        let (revisions, databases, open) = Default::default();
-        let merged = MergedExport { export, revisions, databases, store: Rc::clone(store), open };
+        let (revisions, databases, has_collections, open) = Default::default();
+        let merged = MergedExport { export, revisions, databases, has_collections, store: Rc::clone(store), open };
         let open = async || merged.open(partitions.clone(), &request).await;
         let opened = match request.is_held {
             true => match Box::pin(store.with_partitions_locked(who, partitions.clone(), None, open)).await {
@@ -110,6 +111,7 @@ impl MergedExport {
             match opened {
                 Ok(opened) => {
                     self.open.borrow_mut().insert(partition, opened.id);
+                    self.has_collections.update(|has| has || opened.has_collections == Some(true));
                     revisions.0.insert(partition, Revision(opened.revision));
                     used = opened.databases.into_iter().filter_map(Database::new).fold(used, Databases::with);
                 }
@@ -122,7 +124,8 @@ impl MergedExport {
     async fn write(&self, send: impl AsyncFn(Vec<u8>), is_cancelled: impl Fn() -> bool) -> Result<(), StoreError> {
         let (export, revision) = (&self.export, self.revisions.highest());
         let mut to = Vec::new();
-        let mut text = ExportEncoder::begin(export, revision, &mut to);
+        let mut text = ExportEncoder::begin(export, revision, self.has_collections.get(), &mut to);
+        let mut last_key = None;
         let partitions: Vec<u16> = self.open.borrow().keys().copied().collect();
         for merged in partitions.chunks(if export.sorted { partitions.len() } else { 1 }) {
             let bytes = RECORDS_BYTES / merged.len();
@@ -131,8 +134,9 @@ impl MergedExport {
             // A min-heap with the next record of each partition.
             let heads = sources.iter_mut().enumerate().filter_map(|(at, source)| Some(Reverse((source.next()?, at))));
             let mut heads: BinaryHeap<Reverse<(Record, usize)>> = heads.collect();
-            while let Some(Reverse(((_, record), at))) = heads.pop() {
-                text.add(record.into(), &mut to);
+            while let Some(Reverse(((key, record), at))) = heads.pop() {
+                text.add(record.into(), last_key.as_ref() != Some(&key), &mut to);
+                last_key = Some(key);
                 if to.len() >= FRAME_BYTES {
                     send(std::mem::take(&mut to)).await;
                 }

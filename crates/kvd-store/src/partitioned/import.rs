@@ -28,7 +28,7 @@ use crate::local::import::import_batch;
 /// partition.
 pub(crate) const PARTITIONED_BATCH_ITEMS: usize = 10_000;
 
-/// One partition's items from an import batch. They are written in a single commit.
+/// One partition's items from an import batch.
 #[derive(Clone, Debug, Encode, Decode)]
 pub(crate) struct Sets(#[n(0)] Vec<Packed>, #[n(1)] Option<WirePrincipal>);
 
@@ -36,7 +36,7 @@ pub(crate) struct Sets(#[n(0)] Vec<Packed>, #[n(1)] Option<WirePrincipal>);
 #[cbor(transparent)]
 struct Packed(#[cbor(n(0), with = "as_bytes")] Bytes);
 
-/// Stores a batch of authorized set commands, and adds the results to `counts` and `revisions`.
+/// Stores a batch of authorized import commands, and adds the results to `counts` and `revisions`.
 pub(crate) async fn import_partitions(
     store: &Rc<Partitioned>,
     principal: &Principal,
@@ -47,10 +47,10 @@ pub(crate) async fn import_partitions(
     let splitting = blocking::run(move |_| {
         let mut shares = BTreeMap::<u16, Sets>::new();
         for command in &commands {
-            let Command::Set(set) = command else { unreachable!("an import only sets keys") };
-            let share =
-                shares.entry(partitions.of(set.key.as_bytes())).or_insert_with(|| Sets(Vec::new(), Some(who.clone())));
-            share.0.push(Packed(pack(set).into()));
+            let mut partition = 0;
+            command.each_key(&mut |key| partition = partitions.of(key.as_bytes()));
+            let share = shares.entry(partition).or_insert_with(|| Sets(Vec::new(), Some(who.clone())));
+            share.0.push(Packed(pack(command).into()));
         }
         shares
     });
@@ -88,7 +88,7 @@ impl Handler for Sets {
         let importing = async {
             at.check(self.1.as_ref())?;
             let committing = blocking::run(move |_| {
-                let commands = items.iter().map(|Packed(set)| unpack(set).map(Command::Set)).collect::<Result<_, _>>();
+                let commands = items.iter().map(|Packed(item)| unpack(item)).collect::<Result<_, _>>();
                 commands.map(|commands| import_batch(&storage, commands, 0))
             });
             let (counts, position) = committing.await??;

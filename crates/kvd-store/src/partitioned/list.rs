@@ -10,7 +10,8 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use kvd_atomic::cbor::WireKey;
 use kvd_types::{Command, Key, List, ListSorted, ListValues};
-use kvd_wire::rest::body::{ListAnswer, ListItem};
+use kvd_wire::rest::body::{ListItem, Listing};
+use kvd_wire::rest::collections::ValueType;
 use kvd_wire::rest::partitions::{ListCursor, Revisions};
 use tokio::time::Instant;
 
@@ -32,12 +33,14 @@ const PAGE_TIME: Duration = Duration::from_secs(1);
 /// needed.
 const SPARE_NAMES: usize = 8;
 
+type TypedItem = (ListItem, Option<ValueType>);
+
 /// A page that is being filled.
 struct PageBuilder<'s> {
     store: &'s Rc<Partitioned>,
     /// The request template for all partitions, with the limit of the whole page.
     request: Page,
-    items: Vec<ListItem>,
+    items: Vec<TypedItem>,
     prefixes: Vec<Key<'static>>,
     bytes: usize,
     revisions: Revisions,
@@ -47,7 +50,7 @@ struct PageBuilder<'s> {
 struct Source {
     partition: u16,
     /// The names in sorted order. A common prefix has no item.
-    names: VecDeque<(Key<'static>, Option<ListItem>)>,
+    names: VecDeque<(Key<'static>, Option<TypedItem>)>,
     rest: Option<u64>,
     /// Whether the partition has no more names after these.
     is_last: bool,
@@ -55,7 +58,7 @@ struct Source {
 
 /// A page of keys from several partitions.
 pub struct MergedPage {
-    pub page: ListAnswer,
+    pub page: Listing,
     pub revisions: Revisions,
     /// The total size of the keys and values.
     pub bytes: usize,
@@ -95,7 +98,7 @@ pub(crate) async fn list_partitions(
     };
     let PageBuilder { request, items, prefixes, bytes, revisions, .. } = page;
     let (prefixes, cursor) = (request.delimiter.map(|_| prefixes), cursor.map(|cursor| cursor.to_string()));
-    let page = ListAnswer { revision: revisions.highest(), items, prefixes, cursor };
+    let page = Listing::from_items(revisions.highest(), items, prefixes, cursor);
     Ok(MergedPage { page, revisions, bytes })
 }
 
@@ -135,7 +138,7 @@ impl PageBuilder<'_> {
             let taken = sources.iter_mut().filter_map(|source| source.names.pop_front_if(|(name, _)| *name == next));
             match taken.fold(None, |_, (_, item)| item) {
                 Some(item) => {
-                    self.bytes += item.value.as_ref().map_or(0, Bytes::len);
+                    self.bytes += item.0.value.as_ref().map_or(0, Bytes::len);
                     self.items.push(item);
                 }
                 None => self.prefixes.push(next.clone()),
@@ -156,10 +159,11 @@ impl PageBuilder<'_> {
         let store = self.store;
         let refill = async |source: &mut Source| {
             let request = Page { rest: source.rest, ..request.clone() };
-            let Part { page: Wire(page), rest, is_last } = store.call(source.partition, &request).await?;
+            let Part { page: Wire(Listing { page, types, .. }), rest, is_last } =
+                store.call(source.partition, &request).await?;
             // Normalize the database, so that local and remote results compare consistently.
             let name = |key: Key<'static>| key.in_database(request.prefix.0.database());
-            let items = page.items.into_iter().map(|item| (name(item.key.clone()), Some(item)));
+            let items = page.items.into_iter().zip(types).map(|item| (name(item.0.key.clone()), Some(item)));
             let prefixes = page.prefixes.into_iter().flatten().map(|prefix| (name(prefix), None));
             let mut names: Vec<_> = items.chain(prefixes).collect();
             names.sort_by(|(one, _), (other, _)| one.cmp(other));

@@ -4,7 +4,7 @@
 use kvd_atomic::cbor::WireKey;
 use kvd_engine::{Awaited, Engine};
 use kvd_types::{Command, ListSorted, ListValues, Reply, SortedPage};
-use kvd_wire::rest::body::ListAnswer;
+use kvd_wire::rest::body::Listing;
 use kvd_wire::rest::reads::Reads;
 use kvd_wire::rest::response::StoreContext;
 use minicbor::{Decode, Encode};
@@ -46,7 +46,7 @@ pub(crate) struct Page {
 #[derive(Debug, Encode, Decode)]
 pub(crate) struct Part {
     #[n(0)]
-    pub page: Wire<ListAnswer>,
+    pub page: Wire<Listing>,
     /// A continuation ID that is valid for resuming after any name in the page.
     #[n(1)]
     pub rest: Option<u64>,
@@ -103,7 +103,7 @@ impl Page {
         };
         let is_cut = cut(&mut page, self.has_values, self.bytes_max);
         let (rest, is_last) = (page.rest.map(|rest| rest + own), page.after.is_none() && !is_cut);
-        Ok(Part { page: Wire(ListAnswer::of_partition(store, values, page)), rest, is_last })
+        Ok(Part { page: Wire(Listing::of_partition(store, values, page)), rest, is_last })
     }
 }
 

@@ -54,6 +54,9 @@ pub(crate) struct OpenedExport {
     /// The numbers of the non-empty databases.
     #[n(2)]
     pub databases: Vec<u8>,
+    /// Whether the partition has collections. `None` if the sender's version predates them.
+    #[n(3)]
+    pub(crate) has_collections: Option<bool>,
 }
 
 /// A request for about this many bytes of the next records. The export is closed after its last record.
@@ -108,8 +111,10 @@ impl OpenExport {
         let (prefix, format) = (self.prefix.0.clone(), if self.is_cbor { Format::Cbor } else { Format::Json });
         let export = Export { prefix, all_databases: self.all_databases, sorted: self.sorted, format };
         let (revision, databases) = (view.revision().0, at.storage().used_databases().iter().map(Database::number));
-        *transactions.lease(name, &[])?.exporter() = Some(Box::new(Exporter::new(engine, view, export, buffers)));
-        Ok(OpenedExport { id: WireId(name.id), revision, databases: databases.collect() })
+        let exporter = Box::new(Exporter::new(engine, view, export, buffers));
+        let has_collections = Some(exporter.has_collections);
+        *transactions.lease(name, &[])?.exporter() = Some(exporter);
+        Ok(OpenedExport { id: WireId(name.id), revision, databases: databases.collect(), has_collections })
     }
 }
 

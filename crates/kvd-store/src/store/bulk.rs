@@ -181,7 +181,7 @@ impl Store {
         })
     }
 
-    /// Stores one batch of an import's set commands.
+    /// Stores one batch of an import's commands.
     pub async fn import(
         &self,
         cx: &Context<'_>,

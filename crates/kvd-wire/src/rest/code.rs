@@ -57,6 +57,8 @@ codes! {
     NOT_AN_INTEGER = "not-an-integer" CONFLICT "Not an integer";
     NOT_A_NUMBER = "not-a-number" CONFLICT "Not a number";
     OVERFLOW = "overflow" CONFLICT "Overflow";
+    WRONG_TYPE = "wrong-type" CONFLICT "Wrong type";
+    INVALID_OPERATION = "invalid-operation" CONFLICT "Invalid operation";
     HISTORY_OFF = "history-off" CONFLICT "History is off";
     TRANSACTION_ENDED = "transaction-ended" GONE "Transaction ended";
     VERSION_DROPPED = "version-dropped" GONE "Version dropped";

@@ -4,10 +4,10 @@ use kvd_types::{Command, Error, Etag, Key, LimitExceeded, Part, Revision};
 
 use super::body::{CHECKS, ELSE, OPS};
 use super::code::{
-    BUSY, CLOSED, CONFLICT, DISK_FULL, DUPLICATE_KEY, EMPTY_BATCH, FUTURE_REVISION, HISTORY_OFF, JOURNAL_FAILED,
-    MEMORY_FULL, NOT_A_NUMBER, NOT_AN_INTEGER, NOT_FOUND, NOT_IN_TRANSACTION, OPERATION_CONDITION, OUTCOME_UNKNOWN,
-    OVERFLOW, PRECONDITION_FAILED, SCAN_IN_TRANSACTION, SNAPSHOT_TOO_OLD, STALE_CURSOR, TOO_MANY_TRANSACTIONS,
-    UNSUPPORTED, VERSION_DROPPED,
+    BUSY, CLOSED, CONFLICT, DISK_FULL, DUPLICATE_KEY, EMPTY_BATCH, FUTURE_REVISION, HISTORY_OFF, INVALID_OPERATION,
+    JOURNAL_FAILED, MEMORY_FULL, NOT_A_NUMBER, NOT_AN_INTEGER, NOT_FOUND, NOT_IN_TRANSACTION, OPERATION_CONDITION,
+    OUTCOME_UNKNOWN, OVERFLOW, PRECONDITION_FAILED, SCAN_IN_TRANSACTION, SNAPSHOT_TOO_OLD, STALE_CURSOR,
+    TOO_MANY_TRANSACTIONS, UNSUPPORTED, VERSION_DROPPED, WRONG_TYPE,
 };
 use super::problem::{ItemProblem, Problem};
 use super::response::ResponseBuilder;
@@ -21,6 +21,11 @@ const ONE_CONDITION_FAILED: &str = "the condition on the key was not met; nothin
 impl ResponseBuilder {
     /// Converts the error of a failed command to an error response.
     pub fn command_error(&self, command: &Command<'_>, error: Error) -> Problem {
+        if let (Some(_), Command::Transaction(conditional)) = (&self.members, command) {
+            // The transaction only carries the request's condition, so the response does not mention it.
+            let error = if let Error::OperationFailed { error, .. } = error { *error } else { error };
+            return self.command_error(&conditional.commands[0], error);
+        }
         let detail = error.to_string();
         match error {
             Error::Missing { missing, .. } => {
@@ -64,9 +69,9 @@ impl ResponseBuilder {
             Error::NeverFits { .. } => Problem::never_fits(detail),
             Error::DiskFull { .. } => Problem::new(DISK_FULL, detail),
             Error::Shortage | Error::TooLong => Problem::new(BUSY, detail),
-            Error::OlderMember | Error::CollectionsUnsupported | Error::WrongType | Error::Invalid(_) => {
-                Problem::new(UNSUPPORTED, detail)
-            }
+            Error::OlderMember | Error::CollectionsUnsupported => Problem::new(UNSUPPORTED, detail),
+            Error::WrongType => Problem::new(WRONG_TYPE, detail).with_errors(self.only(command)),
+            Error::Invalid(_) => Problem::new(INVALID_OPERATION, detail),
             Error::JournalFailed => Problem::new(JOURNAL_FAILED, detail),
             Error::OutcomeUnknown => Problem::new(OUTCOME_UNKNOWN, detail),
             Error::Closed | Error::Abandoned => Problem::new(CLOSED, detail),
@@ -77,6 +82,7 @@ impl ResponseBuilder {
     /// denied.
     pub fn forbid(&self, command: &Command<'_>, part: Part, detail: String) -> Problem {
         let errors = match part {
+            _ if self.members.is_some() => Vec::new(),
             // A write that returns a value runs internally as a two-command transaction. Report no item position in
             // that case, because the client sent a single command.
             Part::Item(index) if self.returning.is_none() => vec![self.item(command, index)],
@@ -112,7 +118,7 @@ impl ResponseBuilder {
 
     /// Converts a limit error. The key is omitted, because it may be too long to quote.
     fn limit_exceeded(&self, command: &Command<'_>, mut exceeded: LimitExceeded) -> Problem {
-        if self.returning.is_some() {
+        if self.returning.is_some() || self.members.is_some() {
             exceeded.item = None;
         }
         let pointer = |index| ItemProblem { pointer: Some(self.pointer(command, index)), ..ItemProblem::default() };
@@ -136,7 +142,7 @@ impl ResponseBuilder {
         }
     }
 
-    fn item(&self, command: &Command<'_>, index: usize) -> ItemProblem {
+    pub(super) fn item(&self, command: &Command<'_>, index: usize) -> ItemProblem {
         let pointer = is_batch(command).then(|| self.pointer(command, index));
         let key = key_at(command, index).map(|key| key.clone().into_owned());
         ItemProblem { pointer, key, ..ItemProblem::default() }

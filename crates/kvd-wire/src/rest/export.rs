@@ -2,10 +2,11 @@
 
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, VARY, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
-use kvd_types::{Database, Databases, Epoch, Key, Now, PageItem, Revision};
+use kvd_types::{Database, Databases, Epoch, Error, Key, Now, PageItem, Revision, Ttl};
 
 use super::body::{Format, encode_begin_record, encode_end_record, encode_item};
 use super::caching::NO_STORE;
+use super::collections::Lines;
 use super::database::Selection;
 use super::negotiate;
 use super::problem::Problem;
@@ -84,6 +85,34 @@ impl<'a> Export<'a> {
     }
 }
 
+/// An iterator over the encoded records of one key. A string has one record, and a collection can have many.
+#[derive(Debug)]
+pub struct KeyRecords {
+    format: Format,
+    string: Option<Vec<u8>>,
+    lines: Option<Box<Lines>>,
+}
+
+impl KeyRecords {
+    /// `now` is used to convert the key's expiry to wall-clock time, and to omit expired fields.
+    pub fn new(format: Format, PageItem { key, mut entry }: PageItem, now: Now) -> KeyRecords {
+        let Some(collection) = entry.collection.take() else {
+            return KeyRecords { format, string: Some(encode_item(format, key, entry, now)), lines: None };
+        };
+        let ttl = entry.expiry.map_or(Ttl::Default, |expiry| Ttl::At(now.wall_ms_at(expiry)));
+        KeyRecords { format, string: None, lines: Some(Box::new(Lines::new(key, collection, ttl, now.wall_ms()))) }
+    }
+}
+
+impl Iterator for KeyRecords {
+    type Item = Result<Vec<u8>, Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let Some(lines) = &mut self.lines else { return self.string.take().map(Ok) };
+        Some(lines.next()?.map(|line| line.encode(self.format)))
+    }
+}
+
 /// An incremental encoder for an export.
 #[derive(Clone, Copy, Debug)]
 pub struct ExportEncoder {
@@ -94,26 +123,24 @@ pub struct ExportEncoder {
 
 impl ExportEncoder {
     /// Writes the header record.
-    pub fn begin(export: &Export<'_>, revision: Revision, to: &mut Vec<u8>) -> ExportEncoder {
+    pub fn begin(export: &Export<'_>, revision: Revision, has_collections: bool, to: &mut Vec<u8>) -> ExportEncoder {
         let text = ExportEncoder { format: export.format, items: 0 };
-        text.push(encode_begin_record(export.format, (!export.sorted).then_some(revision), export.all_databases), to);
+        text.push(
+            encode_begin_record(
+                export.format,
+                (!export.sorted).then_some(revision),
+                export.all_databases,
+                has_collections,
+            ),
+            to,
+        );
         text
     }
 
-    /// Writes the record for a key. `now` is used to convert its expiry to wall-clock time.
-    pub fn item(&mut self, item: PageItem, now: Now, to: &mut Vec<u8>) {
-        self.add(ExportEncoder::record(self.format, item, now), to);
-    }
-
-    /// Encodes the record for a key, to be passed to [`add`](ExportEncoder::add).
-    pub fn record(format: Format, item: PageItem, now: Now) -> Vec<u8> {
-        encode_item(format, item.key, item.entry, now)
-    }
-
-    /// Writes an encoded item record.
-    pub fn add(&mut self, record: Vec<u8>, to: &mut Vec<u8>) {
+    /// Writes an encoded record. The records of one key count as one item, so only the first has `starts_key`.
+    pub fn add(&mut self, record: Vec<u8>, starts_key: bool, to: &mut Vec<u8>) {
         self.push(record, to);
-        self.items += 1;
+        self.items += u64::from(starts_key);
     }
 
     /// Writes the trailer record. An import reports a file without a trailer as incomplete.

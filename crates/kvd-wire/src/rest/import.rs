@@ -6,11 +6,12 @@
 //! ```
 
 use http::HeaderMap;
-use kvd_types::{Condition, Database, Set, Ttl};
+use kvd_types::{Command, Condition, Database, Key, Kind, Set, Ttl};
 use memchr::memchr;
 
 use super::body::{Format, Record, decode_begin_record, decode_record, encode_set, item_end, items_of_end};
 use super::code::{BAD_QUERY, INCOMPLETE_FILE, INVALID_ITEM, MALFORMED_BODY};
+use super::collections::{Line, Member};
 use super::negotiate;
 use super::problem::Problem;
 use super::query::{Query, digits};
@@ -83,15 +84,21 @@ pub fn items_at_end(format: Format, last: &[u8]) -> Option<u64> {
     }
 }
 
-/// Encodes an imported item for forwarding to the node that writes it.
-pub fn pack(set: &Set<'_>) -> Vec<u8> {
-    encode_set(set)
+/// Encodes a command of an import for forwarding to the node that executes it.
+pub fn pack(command: &Command<'_>) -> Vec<u8> {
+    match command {
+        Command::Set(set) => encode_set(set),
+        Command::Transaction(line) => pack(&line.commands[0]),
+        Command::Operation(restore) => restore.arguments[0].to_vec(),
+        _ => unreachable!("an import has only sets and the lines of collections"),
+    }
 }
 
 /// Decodes the output of [`pack`].
-pub fn unpack(packed: &[u8]) -> Result<Set<'_>, Problem> {
+pub fn unpack(packed: &[u8]) -> Result<Command<'_>, Problem> {
     match decode_record(Format::Cbor, packed, 0, Ttl::Default)? {
-        Record::Item(set) => Ok(set),
+        Record::Item(set) => Ok(Command::Set(set)),
+        Record::Line(line) => Ok(line.command()),
         Record::End(_) => Err(Problem::internal()),
     }
 }
@@ -111,6 +118,26 @@ pub struct ImportReader {
     /// The database of the file's first item. It is tracked only when importing into a single target database.
     source: Option<Database>,
     state: State,
+    /// The collection whose next line must follow, if any.
+    open: Option<OpenKey>,
+}
+
+#[derive(Clone, Debug)]
+struct OpenKey {
+    key: Key<'static>,
+    kind: Kind,
+    next_part: u64,
+    /// Whether an earlier line had a member that cannot expire, so that the key must exist.
+    must_exist: bool,
+}
+
+/// One of several lines of a collection. If the first line is skipped, the caller must also skip the others.
+#[derive(Debug)]
+pub struct ImportPart {
+    pub command: Command<'static>,
+    pub key: Key<'static>,
+    pub is_first: bool,
+    pub is_last: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,15 +154,26 @@ enum State {
 pub struct ImportChunk<'b> {
     /// The number of bytes consumed. The caller must pass the remainder again, followed by more input.
     pub bytes: usize,
-    /// The writes to apply. A key may appear more than once.
-    pub sets: Vec<Set<'b>>,
-    /// The error that stopped decoding. `sets` holds the items before the error.
+    /// The writes to apply: a set for each string, and a transaction for each collection. A key may appear more than once.
+    pub commands: Vec<Command<'b>>,
+    /// The line to apply after `commands`, if the chunk ends with a line of a large collection.
+    pub part: Option<ImportPart>,
+    /// The error that stopped decoding. `commands` holds the items before the error.
     pub decode_error: Option<Problem>,
 }
 
 impl ImportReader {
     pub fn new(import: Import) -> ImportReader {
-        ImportReader { import, records: 0, items: 0, ttl: Ttl::None, target: None, source: None, state: State::Begin }
+        ImportReader {
+            import,
+            records: 0,
+            items: 0,
+            ttl: Ttl::None,
+            target: None,
+            source: None,
+            state: State::Begin,
+            open: None,
+        }
     }
 
     /// Makes the import write all items to the database `target`, if it is given.
@@ -144,7 +182,11 @@ impl ImportReader {
         ImportReader { target, ..self }
     }
 
-    /// Returns the number of items read, including skipped items.
+    pub fn mode(&self) -> ImportMode {
+        self.import.mode
+    }
+
+    /// Returns the number of items read, including skipped items. A collection is one item, and counts at its last line.
     pub fn items(&self) -> u64 {
         self.items
     }
@@ -155,11 +197,11 @@ impl ImportReader {
         self.state != State::Miscounted
     }
 
-    /// Decodes complete records from the start of `bytes`, producing at most `sets_max` writes. `is_end` marks the end
+    /// Decodes complete records from the start of `bytes`, producing at most `commands_max` writes. `is_end` marks the end
     /// of the file.
-    pub fn read<'b>(&mut self, bytes: &'b [u8], is_end: bool, sets_max: usize) -> ImportChunk<'b> {
+    pub fn read<'b>(&mut self, bytes: &'b [u8], is_end: bool, commands_max: usize) -> ImportChunk<'b> {
         let mut read = ImportChunk::default();
-        while read.sets.len() < sets_max {
+        while read.commands.len() < commands_max && read.part.is_none() {
             let rest = &bytes[read.bytes..];
             let next = match self.next_record(rest, is_end) {
                 Ok(Some(next)) => next,
@@ -172,8 +214,8 @@ impl ImportReader {
                     break;
                 }
             };
-            match self.take(&rest[..next.record]) {
-                Ok(set) => read.sets.extend(set),
+            match self.take(&rest[..next.record], &mut read) {
+                Ok(()) => {}
                 // Report any error in an unterminated last line as a truncated file.
                 Err(_) if next.is_cut && matches!(self.state, State::Begin | State::Items) => {
                     read.decode_error = self.check_end(rest);
@@ -208,10 +250,10 @@ impl ImportReader {
         }
     }
 
-    fn take<'b>(&mut self, record: &'b [u8]) -> Result<Option<Set<'b>>, Problem> {
+    fn take<'b>(&mut self, record: &'b [u8], read: &mut ImportChunk<'b>) -> Result<(), Problem> {
         // Skip blank lines, which text editors may add.
         if self.import.format == Format::Json && record.trim_ascii().is_empty() {
-            return Ok(None);
+            return Ok(());
         }
         match self.state {
             State::Begin => {
@@ -221,18 +263,24 @@ impl ImportReader {
                 }
                 self.ttl = ttl;
                 self.state = State::Items;
-                Ok(None)
+                Ok(())
             }
             State::Items => match decode_record(self.import.format, record, self.items, self.ttl)? {
+                Record::Line(line) => self.take_line(line, read),
+                _ if self.open.is_some() => Err(self.missing_line()),
                 Record::Item(set) => {
-                    let set = self.under_mode(set)?;
-                    let set = self.in_target(set)?;
+                    let (condition, key) = (self.under_mode(set.condition)?, self.in_target(set.key)?);
                     self.items += 1;
-                    Ok((self.items > self.import.skip).then_some(set))
+                    read.commands.extend((self.items > self.import.skip).then_some(Command::Set(Set {
+                        key,
+                        condition,
+                        ..set
+                    })));
+                    Ok(())
                 }
                 Record::End(items) if items == self.items => {
                     self.state = State::Ended;
-                    Ok(None)
+                    Ok(())
                 }
                 Record::End(items) => {
                     self.state = State::Miscounted;
@@ -248,27 +296,65 @@ impl ImportReader {
         }
     }
 
-    fn in_target<'b>(&mut self, set: Set<'b>) -> Result<Set<'b>, Problem> {
-        let Some(target) = self.target else { return Ok(set) };
-        let named = set.key.database();
+    fn take_line(&mut self, mut line: Line, read: &mut ImportChunk<'_>) -> Result<(), Problem> {
+        line.key = self.in_target(line.key)?;
+        let must_exist = match &self.open {
+            None if line.part == 0 => false,
+            Some(open) if (&open.key, open.kind, open.next_part) == (&line.key, line.kind, line.part) => {
+                open.must_exist
+            }
+            _ => return Err(self.missing_line()),
+        };
+        let (is_first, is_last, is_skipped) = (line.part == 0, !line.has_more, self.items < self.import.skip);
+        line.condition = match must_exist {
+            _ if is_first => self.under_mode(line.condition)?,
+            true => Condition::Exists,
+            false => Condition::Always,
+        };
+        let is_permanent = |member: &Member| !matches!(member, Member::Field { expires_at_ms: Some(_), .. });
+        self.open = line.has_more.then(|| OpenKey {
+            key: line.key.clone(),
+            kind: line.kind,
+            next_part: line.part + 1,
+            must_exist: must_exist || line.members.iter().any(is_permanent),
+        });
+        self.items += u64::from(is_last);
+        match is_first && is_last {
+            _ if is_skipped => {}
+            true => read.commands.push(line.command()),
+            false => read.part = Some(ImportPart { key: line.key.clone(), command: line.command(), is_first, is_last }),
+        }
+        Ok(())
+    }
+
+    fn missing_line(&self) -> Problem {
+        let detail = "a line of a collection is missing: the lines of a key must be consecutive, `part` must count them from 0, \
+             and every line except the last must have `more`";
+        Problem::invalid_item(format!("#/items/{}/part", self.items), detail)
+    }
+
+    fn in_target<'b>(&mut self, key: Key<'b>) -> Result<Key<'b>, Problem> {
+        let Some(target) = self.target else { return Ok(key) };
+        let named = key.database();
         let source = *self.source.get_or_insert(named);
         if named != source {
             return Err(merge_error(&format!("the file contains items from databases {source} and {named}"), target));
         }
-        Ok(Set { key: set.key.in_database(target), ..set })
+        Ok(key.in_database(target))
     }
 
-    fn under_mode<'b>(&self, set: Set<'b>) -> Result<Set<'b>, Problem> {
+    /// Returns the condition of an item whose own condition is `given`.
+    fn under_mode(&self, given: Condition) -> Result<Condition, Problem> {
         let condition = match self.import.mode {
-            ImportMode::Upsert => return Ok(set),
+            ImportMode::Upsert => return Ok(given),
             ImportMode::Insert => Condition::Absent,
             ImportMode::Replace => Condition::Exists,
         };
-        if set.condition != Condition::Always {
+        if given != Condition::Always {
             let pointer = format!("#/items/{}/if", self.items);
             return Err(Problem::invalid_item(pointer, "an item can have an `if` condition only with mode=upsert"));
         }
-        Ok(Set { condition, ..set })
+        Ok(condition)
     }
 
     fn check_end(&self, rest: &[u8]) -> Option<Problem> {

@@ -1,6 +1,7 @@
 //! The REST protocol, as specified in docs/rest.md.
 //!
 //! `request` parses requests, and `response` and `problem` build responses. `body` defines the JSON and CBOR bodies.
+//! `collections` defines and reads members, and `member_writes` changes them.
 //! `watch`, `export` and `import` implement the streaming routes. `authorization` parses credentials, `origin` blocks
 //! cross-site browser requests, and `caching` sets `Cache-Control`. `console` recognizes requests for the web console.
 
@@ -11,6 +12,7 @@ pub mod authorization;
 pub mod body;
 pub mod caching;
 pub mod code;
+pub mod collections;
 pub mod condition;
 mod consistency;
 pub mod console;
@@ -21,6 +23,7 @@ pub mod export;
 mod head;
 pub mod history;
 pub mod import;
+pub mod member_writes;
 pub mod metrics;
 mod negotiate;
 pub mod openapi;

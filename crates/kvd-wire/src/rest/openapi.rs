@@ -208,7 +208,7 @@ fn response(answer: &ResponseSpec, method: &Method, is_head: bool) -> Value {
         ResponseContent::Snapshot => (&[&["Kvd-Revision", "Kvd-Revisions"]], None),
         ResponseContent::Created => (&[VERSION, &["Preference-Applied"]], None),
         ResponseContent::Version => (&[VERSION], None),
-        ResponseContent::Value => (&[VERSION, VALUE, &["Accept-Ranges"]], any()),
+        ResponseContent::Value => (&[VERSION, VALUE, &["Accept-Ranges", "Kvd-Type"]], any()),
         ResponseContent::Part => (&[VERSION, VALUE, &["Accept-Ranges", "Content-Range"]], any()),
         ResponseContent::Deleted => (&[&["Kvd-Revision"], VALUE], any()),
         ResponseContent::Written => (&[VERSION, VALUE, &["Preference-Applied"]], any()),

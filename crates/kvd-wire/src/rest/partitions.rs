@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, Uri};
-use kvd_types::{Command, Epoch, Error, Key, Now, Partitions, Reply, Revision};
+use kvd_types::{Command, Epoch, Error, Key, Now, Partitions, Reply, Revision, Transfer};
 
 use super::body::{
     Format, GetItem, Message, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult, SetItem, TransactionAnswer,
@@ -73,6 +73,7 @@ impl ResponseBuilder {
         })?;
         Ok(match (reply, command) {
             (Reply::MultiGot { entries, .. }, Command::MultiGet { keys, .. }) => {
+                self.check_strings(command, &entries)?;
                 let items = keys.iter().zip(entries).map(|(key, entry)| GetItem::new(store(key), key, entry));
                 self.merged(revisions, &MultiGetAnswer { revision, items: items.collect() })
             }
@@ -87,6 +88,9 @@ impl ResponseBuilder {
             }
             (Reply::MultiDeleted { deleted, missing, .. }, _) => self
                 .merged(revisions, &MultiDeleteAnswer { revision, deleted: deleted as u64, missing: missing as u64 }),
+            (Reply::Transferred { outcome, .. }, Command::Transfer(Transfer { to, .. })) => {
+                self.transferred(store(to), to, place(to).1, outcome)?
+            }
             (Reply::Transaction { failed_checks, replies, .. }, Command::Transaction(asked)) => {
                 let results = asked.branch(failed_checks.is_empty()).iter().zip(replies);
                 let results =

@@ -50,7 +50,7 @@ pub fn form_for(key: &Key<'_>) -> KeyForm {
     form_after(PATH_PREFIX, BASE64_PREFIX, key)
 }
 
-/// Like [`form_for`], but for the route `verb`: `ttl`, `incr`, `history` or `rollback`.
+/// Like [`form_for`], but for the route `verb`, such as `ttl` or `members`.
 pub fn form_below(verb: &str, key: &Key<'_>) -> KeyForm {
     form_after(&format!("/v1/{verb}/"), &format!("/v1/{verb}64/"), key)
 }

@@ -262,7 +262,12 @@ impl HeadWriter {
 
     /// Writes the complete 404 response for a key that does not exist at `revision`.
     pub fn missing(&self, revision: Revision, request_id: &str, output: &mut Output) {
-        let mut response = Problem::missing_key(revision).respond(request_id);
+        self.failed_get(&Problem::missing_key(revision), request_id, output);
+    }
+
+    /// Writes the complete response to a GET that has failed.
+    pub fn failed_get(&self, problem: &Problem, request_id: &str, output: &mut Output) {
+        let mut response = problem.respond(request_id);
         response.headers_mut().insert(CACHE_CONTROL, NO_CACHE);
         self.whole(&response, output);
     }

@@ -74,8 +74,8 @@ pub(super) fn of_request<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> Result<Opt
     query.map(Some).ok_or_else(|| Problem::new(BAD_HEADER, refusal))
 }
 
-/// Appends a key or prefix to a query, in the form that [`Query::take_key`] parses.
-pub(super) fn push_key(url: &mut String, name: &str, key: &[u8]) {
+/// Appends a key or prefix to a query, as `name` or as `name_b64`.
+pub fn push_key(url: &mut String, name: &str, key: &[u8]) {
     let plain = std::str::from_utf8(key).ok().map(|text| utf8_percent_encode(text, RESERVED).to_string());
     match plain.filter(|plain| plain.len() <= PLAIN_BYTES_MAX) {
         Some(plain) => url.extend([name, "=", &plain]),

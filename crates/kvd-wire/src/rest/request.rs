@@ -24,6 +24,7 @@ use super::export::Export;
 use super::head::Head;
 use super::history::Rollback;
 use super::import::Import;
+use super::member_writes::PendingChange;
 use super::negotiate::{body_format, response_format};
 use super::path::{BadKey, key_in_header};
 use super::problem::Problem;
@@ -68,6 +69,8 @@ pub enum Operation<'a> {
     Batch(Batch),
     /// A rollback of one key, whose target revision is in the body.
     Rollback(Rollback<'a>),
+    /// A request to add or remove the members that are in the body.
+    ChangeMembers(PendingChange),
     /// `DELETE /v1/keys?prefix=`
     DeletePrefix(Key<'a>),
     /// `POST /v1/tx`, with the mode in the body.
@@ -137,7 +140,8 @@ impl Operation<'_> {
     /// Returns whether the operation reads or writes keys, as opposed to describing or administering the server.
     pub fn uses_keys(&self) -> bool {
         use Operation::{Batch, Begin, Commit, DeletePrefix, Export, Import, Put, RollBack, Rollback, Run, Watch};
-        let is_command = matches!(self, Run(_) | Put(_) | Batch(_) | Rollback(_) | DeletePrefix(_));
+        let is_command =
+            matches!(self, Run(_) | Put(_) | Batch(_) | Rollback(_) | DeletePrefix(_) | Self::ChangeMembers(_));
         is_command || matches!(self, Begin(_) | Commit(_) | RollBack(_) | Watch(_) | Export(_) | Import(..))
     }
 
@@ -145,9 +149,11 @@ impl Operation<'_> {
     pub fn body_limit(&self) -> Option<Limit> {
         match self {
             Operation::Put(_) => Some(Limit::ValueBytes),
-            Operation::Batch(_) | Operation::Rollback(_) | Operation::Begin(_) | Operation::CreateTokens => {
-                Some(Limit::BatchBytes)
-            }
+            Operation::Batch(_)
+            | Operation::ChangeMembers(_)
+            | Operation::Rollback(_)
+            | Operation::Begin(_)
+            | Operation::CreateTokens => Some(Limit::BatchBytes),
             _ => None,
         }
     }

@@ -2,32 +2,34 @@
 //!
 //! The HTTP server sets Content-Length from the body. Only responses to HEAD set it here.
 
-use std::ops::Range;
+mod members;
+mod value;
+
 use std::sync::LazyLock;
 
 use bytes::Bytes;
 use http::header::{
-    ACCEPT_RANGES, ALLOW, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, LOCATION, VARY,
+    ACCEPT_RANGES, ALLOW, CONTENT_LENGTH, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG, LOCATION, VARY,
     X_CONTENT_TYPE_OPTIONS,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode};
 use kvd_types::{Command, ContentType, Entry, Etag, ItemFailure, Modify, Reply, Revision, Rule, Transaction};
 
+use self::value::written_value;
 use super::body::{
     BeginAnswer, CommitAnswer, DeletePrefixAnswer, Format, HistoryAnswer, ImportAnswer, IncrementAnswer, InfoAnswer,
-    ListAnswer, Message, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult, ReloadAnswer, SetItem,
-    StatsAnswer, TransactionAnswer, TtlAnswer,
+    Listing, Message, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult, ReloadAnswer, SetItem, StatsAnswer,
+    TransactionAnswer, TtlAnswer,
 };
-use super::code::PRECONDITION_FAILED;
+use super::collections::MemberRequest;
 use super::condition::TagList;
 use super::consistency::Reads;
 use super::etag::quoted;
-use super::problem::{ItemProblem, Problem};
-use super::range::{ByteRange, Part};
+use super::problem::Problem;
+use super::range::ByteRange;
 use super::store::KVD_REVISION;
 pub use super::store::StoreContext;
 use super::transaction;
-use super::ttl::{self, KVD_TTL};
 
 /// The methods listed in the response to `OPTIONS *`.
 pub(super) const SUPPORTED_METHODS: [Method; 5] =
@@ -75,6 +77,8 @@ pub struct ResponseBuilder {
     /// Whether the request accepts a read consistency level. `reads` is the level that it specifies.
     pub(super) is_read: bool,
     pub(super) reads: Option<Reads>,
+    /// Present if the request reads or changes members of a collection.
+    pub(super) members: Option<Box<MemberRequest>>,
 }
 
 impl Default for ResponseBuilder {
@@ -88,6 +92,7 @@ impl Default for ResponseBuilder {
             returning: None,
             is_read: true,
             reads: None,
+            members: None,
         }
     }
 }
@@ -112,6 +117,7 @@ impl ResponseBuilder {
         reply: Reply,
     ) -> Result<Response<Bytes>, Problem> {
         match (reply, command) {
+            (reply, _) if self.members.is_some() => self.respond_with_members(store, command, reply),
             // The remaining TTL of an old version is meaningless, so omit it.
             (Reply::Got { entry: Some(entry), .. }, Command::GetAt { .. }) => {
                 self.value(store, Entry { expiry: None, ..entry })
@@ -133,6 +139,7 @@ impl ResponseBuilder {
                 self.modified(store, modify, revision, entry)
             }
             (Reply::MultiGot { revision, entries }, Command::MultiGet { keys, .. }) => {
+                self.check_strings(command, &entries)?;
                 Ok(self.message(revision, &MultiGetAnswer::new(store, revision, keys, entries)))
             }
             (Reply::MultiSet { revision, created, replaced }, Command::MultiSet { sets }) => {
@@ -143,22 +150,22 @@ impl ResponseBuilder {
                 Ok(self.message(revision, &answer))
             }
             (Reply::Page(page), Command::List(list)) => {
-                Ok(self.message(page.revision, &ListAnswer::new(store, list.values, page)))
+                Ok(self.message(page.revision, &Listing::new(store, list.values, page)))
             }
-            (Reply::Answered { .. }, _) => unreachable!("no route runs an operation"),
             (Reply::History { revision, versions }, _) if versions.is_empty() => Err(Problem::no_history(revision)),
             (Reply::History { revision, versions }, Command::History { key }) => {
                 Ok(self.message(revision, &HistoryAnswer { key: key.borrow(), items: versions }))
             }
             (Reply::RolledBack { revision }, Command::Rollback(rollback)) => {
                 let etag = store.etag(revision);
-                let mut response = self.message(revision, &SetItem { key: rollback.key.borrow(), etag });
-                response.headers_mut().extend(etag.map(|etag| (ETAG, quoted(etag))));
-                Ok(response)
+                Ok(self.tagged(revision, etag, &SetItem { key: rollback.key.borrow(), etag }))
+            }
+            (Reply::Transferred { revision, outcome }, Command::Transfer(transfer)) => {
+                self.transferred(store, &transfer.to, revision, outcome)
             }
             (Reply::SortedPage(page), Command::ListSorted(list)) => {
                 let revision = page.revision;
-                let answer = ListAnswer::sorted(store, list.values, list.delimiter.is_some(), page);
+                let answer = Listing::sorted(store, list.values, list.delimiter.is_some(), page);
                 Ok(self.message(revision, &answer))
             }
             (Reply::Transaction { revision, failed_checks, replies }, Command::Transaction(transaction)) => {
@@ -179,6 +186,7 @@ impl ResponseBuilder {
                 | Reply::Page(_)
                 | Reply::SortedPage(_)
                 | Reply::History { .. }
+                | Reply::Answered { .. }
                 | Reply::RolledBack { .. },
                 _,
             ) => Err(Problem::internal()),
@@ -349,12 +357,12 @@ impl ResponseBuilder {
                 };
                 let Some(entry) = entry else { return Ok(bodiless(otherwise, etag, revision)) };
                 // The body is the old value, but the ETag and revision describe the write.
-                Ok(written_value(store, StatusCode::OK, etag, revision, entry))
+                written_value(store, StatusCode::OK, etag, revision, entry)
             }
             (Returning::New, Some(Reply::Set { revision, created }), Some(Reply::Got { entry: Some(entry), .. })) => {
                 let status = if created { StatusCode::CREATED } else { StatusCode::OK };
                 let etag = store.etag(revision);
-                Ok(self.with_preference(written_value(store, status, etag, revision, entry)))
+                Ok(self.with_preference(written_value(store, status, etag, revision, entry)?))
             }
             _ => Err(Problem::internal()),
         }
@@ -366,37 +374,6 @@ impl ResponseBuilder {
             response.headers_mut().insert(PREFERENCE_APPLIED, HeaderValue::from_static("return=representation"));
         }
         response
-    }
-
-    fn value(&self, store: StoreContext, entry: Entry) -> Result<Response<Bytes>, Problem> {
-        let etag = store.etag(entry.revision);
-        let ttl_ms = store.ttl_ms(&entry);
-        let len = entry.value.len();
-        let part = match &self.read {
-            None => Part::Whole,
-            Some(read) if read.if_match.as_ref().is_some_and(|list| !list.matches(etag)) => {
-                let have = Etag { epoch: store.epoch, revision: entry.revision };
-                let error = ItemProblem { have: Some(Some(have)), ..ItemProblem::default() };
-                return Err(Problem::new(PRECONDITION_FAILED, "If-Match does not match the key's current version")
-                    .with_errors(vec![error]));
-            }
-            Some(read) if read.if_none_match.as_ref().is_some_and(|list| list.matches(etag)) => {
-                return Ok(bodiless(StatusCode::NOT_MODIFIED, etag, entry.revision));
-            }
-            Some(read) => read.part(etag, len),
-        };
-        let (status, body) = match &part {
-            Part::Whole => (StatusCode::OK, entry.value),
-            Part::Slice(range) => (StatusCode::PARTIAL_CONTENT, entry.value.slice(range.clone())),
-            Part::Unsatisfiable => return Err(Problem::range_not_satisfiable(len)),
-        };
-        let mut response = Response::new(body);
-        *response.status_mut() = status;
-        *response.headers_mut() = value_headers(etag, entry.revision, ttl_ms, entry.content_type);
-        if let Part::Slice(range) = part {
-            response.headers_mut().insert(CONTENT_RANGE, content_range(range, len));
-        }
-        Ok(self.finish(response))
     }
 
     pub(super) fn message(&self, revision: Revision, message: &impl Message) -> Response<Bytes> {
@@ -419,53 +396,6 @@ impl ResponseBuilder {
     }
 }
 
-impl Read {
-    fn part(&self, etag: Option<Etag>, len: usize) -> Part {
-        match self.range {
-            Some(range) if self.if_range.is_none_or(|tag| tag.is_some() && tag == etag) => range.of(len),
-            _ => Part::Whole,
-        }
-    }
-}
-
-/// Builds a response that contains a value, with the ETag and revision of the write and without range support.
-fn written_value(
-    store: StoreContext,
-    status: StatusCode,
-    etag: Option<Etag>,
-    revision: Revision,
-    entry: Entry,
-) -> Response<Bytes> {
-    let mut headers = value_headers(etag, revision, store.ttl_ms(&entry), entry.content_type);
-    headers.remove(ACCEPT_RANGES);
-    let mut response = Response::new(entry.value);
-    *response.status_mut() = status;
-    *response.headers_mut() = headers;
-    response
-}
-
-fn value_headers(
-    etag: Option<Etag>,
-    revision: Revision,
-    ttl_ms: Option<u64>,
-    content_type: Option<ContentType>,
-) -> HeaderMap {
-    let mut headers = VALUE_HEADERS.clone();
-    if let Some(given) = content_type {
-        let given = HeaderValue::from_maybe_shared(given.as_bytes().clone()).expect("stored content types are valid");
-        headers.insert(CONTENT_TYPE, given);
-    }
-    match etag {
-        Some(etag) => headers.insert(ETAG, quoted(etag)),
-        None => headers.remove(ETAG),
-    };
-    headers.insert(KVD_REVISION, HeaderValue::from(revision.0));
-    if let Some(ttl_ms) = ttl_ms {
-        headers.insert(KVD_TTL, ttl::remaining_header(ttl_ms));
-    }
-    headers
-}
-
 fn no_content() -> Response<Bytes> {
     let mut response = Response::new(Bytes::new());
     *response.status_mut() = StatusCode::NO_CONTENT;
@@ -480,9 +410,4 @@ fn bodiless(status: StatusCode, etag: Option<Etag>, revision: Revision) -> Respo
     }
     response.headers_mut().insert(KVD_REVISION, HeaderValue::from(revision.0));
     response
-}
-
-fn content_range(part: Range<usize>, len: usize) -> HeaderValue {
-    let text = format!("bytes {}-{}/{len}", part.start, part.end - 1);
-    HeaderValue::try_from(text).expect("numbers are ASCII")
 }

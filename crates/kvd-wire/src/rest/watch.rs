@@ -10,11 +10,12 @@ use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
-use kvd_types::{Database, Effect, Epoch, Etag, Key, Revision};
+use kvd_types::{Database, Effect, Epoch, Etag, Key, Kind, Revision, collections};
 
 use super::body::{EventWire, Format, Message, WatchEvent, WatchLagged, encode};
 use super::caching::NO_STORE;
 use super::code::{BAD_HEADER, BAD_QUERY};
+use super::collections::{MemberEdit, Patch, ValueType};
 use super::negotiate;
 use super::problem::Problem;
 use super::query::{Query, digits, push_key};
@@ -40,6 +41,8 @@ pub struct Watch<'a> {
     pub from: Option<Revision>,
     /// Whether values are always sent as `value_b64`.
     pub base64: bool,
+    /// Whether changes to collections are sent as `patch` events.
+    pub all_types: bool,
 }
 
 /// The set of keys that a watch covers.
@@ -93,6 +96,9 @@ impl<'a> Watch<'a> {
         if self.base64 {
             url.push_str("&enc=base64");
         }
+        if self.all_types {
+            url.push_str("&types=all");
+        }
         url
     }
 
@@ -106,7 +112,12 @@ impl<'a> Watch<'a> {
             (Some(_), Some(_)) => return Err(Problem::new(BAD_QUERY, "`key` and `prefix` cannot be used together")),
         };
         let base64 = query.take_base64()?;
-        Ok(Watch { filter, from: query.take_revision("from")?, base64 })
+        let all_types = match query.take("types").as_deref() {
+            None => false,
+            Some(b"all") => true,
+            Some(_) => return Err(Problem::new(BAD_QUERY, "`types` must be `all`")),
+        };
+        Ok(Watch { filter, from: query.take_revision("from")?, base64, all_types })
     }
 
     /// Applies `Last-Event-ID`, which overrides `from` because a reconnecting client repeats its original URL.
@@ -192,6 +203,17 @@ pub struct CommitEncoder {
     has_begun: bool,
     /// The progress of the value that is being encoded.
     value: Option<Value>,
+    all_types: bool,
+    /// The progress of the patch that is being encoded.
+    edits: Option<Edits>,
+}
+
+/// A partly encoded patch.
+#[derive(Clone, Copy, Debug, Default)]
+struct Edits {
+    /// The length of the stored edits that were encoded so far.
+    read: usize,
+    needs_comma: bool,
 }
 
 /// A partly encoded value.
@@ -216,7 +238,13 @@ enum ValueEncoding {
 impl CommitEncoder {
     /// Creates an encoder. If `base64` is set, all values are encoded in base64.
     pub fn new(etag: Etag, base64: bool) -> CommitEncoder {
-        CommitEncoder { etag, base64, partition: None, has_begun: false, value: None }
+        CommitEncoder { etag, base64, partition: None, has_begun: false, value: None, all_types: false, edits: None }
+    }
+
+    /// Chooses whether changes to collections are written as `patch` events.
+    #[must_use]
+    pub fn with_all_types(self, all_types: bool) -> CommitEncoder {
+        CommitEncoder { all_types, ..self }
     }
 
     /// Adds the partition number to the event. The `id` is omitted, because it also depends on the other partitions.
@@ -232,6 +260,22 @@ impl CommitEncoder {
     /// Encodes the next chunk of an effect. Returns `true` when the effect is complete; otherwise, call it again with
     /// the same effect.
     pub fn write(&mut self, effect: &Effect<'_>, to: &mut Vec<u8>) -> bool {
+        match effect {
+            Effect::Patch { key, kind, base, edits, expires_at_ms } if self.all_types => {
+                let mut progress = self.edits.take().unwrap_or_else(|| {
+                    self.separate(to);
+                    let (key, value_type, etag) = (key.clone().into_owned(), ValueType::of(*kind), self.etag);
+                    let patch =
+                        Patch { key, value_type, etag, base: *base, expires_at_ms: *expires_at_ms, edits: Vec::new() };
+                    to.extend(patch.begin_json(database_of(effect)));
+                    Edits::default()
+                });
+                self.edits = (!progress.write(*kind, edits, self.base64, to)).then_some(progress);
+                return self.edits.is_none();
+            }
+            Effect::Patch { base: Some(_), .. } => return true,
+            _ => {}
+        }
         let begun = self.value.take();
         if begun.is_none() {
             self.begin(effect, to);
@@ -251,8 +295,8 @@ impl CommitEncoder {
         }
     }
 
-    /// Writes everything in an effect except its value.
-    fn begin(&mut self, effect: &Effect<'_>, to: &mut Vec<u8>) {
+    /// Writes the start of the event before its first change, or a comma before a later change.
+    fn separate(&mut self, to: &mut Vec<u8>) {
         let revision = self.etag.revision;
         if self.has_begun {
             to.push(b',');
@@ -264,6 +308,11 @@ impl CommitEncoder {
             }
             write(to, format_args!("\"revision\":{revision},\"events\":["));
         }
+    }
+
+    /// Writes everything in an effect except its value.
+    fn begin(&mut self, effect: &Effect<'_>, to: &mut Vec<u8>) {
+        self.separate(to);
         let event = WatchEvent::new(effect, self.etag);
         to.extend_from_slice(&encode(
             Format::Json,
@@ -273,6 +322,28 @@ impl CommitEncoder {
             // Remove the closing brace, which is written after the value.
             to.pop();
         }
+    }
+}
+
+impl Edits {
+    /// Writes the next edits, each of them whole. Returns whether the patch is complete.
+    fn write(&mut self, kind: Kind, edits: &[u8], base64: bool, to: &mut Vec<u8>) -> bool {
+        let (end, mut stored) = (self.read + PIECE_BYTES, Vec::new());
+        // The engine has already applied these edits, so they decode without errors.
+        for edit in collections::decode(&edits[self.read..]).flatten() {
+            if self.read >= end {
+                return false;
+            }
+            stored.clear();
+            edit.encode(&mut stored);
+            self.read += stored.len();
+            if let Some(edit) = MemberEdit::of(kind, edit) {
+                to.extend(std::mem::replace(&mut self.needs_comma, true).then_some(b','));
+                to.extend(edit.to_json(base64));
+            }
+        }
+        to.extend_from_slice(b"]}");
+        true
     }
 }
 

@@ -5,6 +5,7 @@ mod atomic;
 mod bodies;
 mod browsers;
 mod caches;
+mod collections;
 mod conditions;
 mod console;
 mod containers;

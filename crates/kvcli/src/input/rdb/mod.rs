@@ -1,17 +1,20 @@
-//! Reads Redis and Valkey snapshots (RDB files) in one pass. String values are imported. Other types, which kvd does
-//! not support, are parsed only far enough to skip them, and are counted.
+//! Reads Redis and Valkey snapshots (RDB files) in one pass. Strings and collections are imported. Types that kvd does not
+//! support are parsed only far enough to skip them, and are counted.
 
+mod collection;
 mod input;
+mod packed;
+mod stream;
 
 use std::{io, iter};
 
-use kvd_client::Set;
+use kvd_client::{Key, Set};
 use kvd_types::{Database, Ttl};
 
+use self::collection::{Collection, Encoding};
 use self::input::{Input, damaged};
 use super::detect::TAKE_REDIS_SNAPSHOT;
-use super::item::{Item, Items, Text, bad};
-use super::key;
+use super::item::{Record, Records, Text, bad};
 use super::omitted::{Partial, SkippedCounts};
 use crate::escape::escape;
 use crate::exit::Failure;
@@ -24,15 +27,15 @@ pub(super) fn is_rdb(head: &[u8]) -> bool {
         && head.get(9).is_none_or(|byte| !byte.is_ascii())
 }
 
-/// Returns the string keys of a Redis snapshot, and counts skipped entries in `left_out`. If `database` is given,
+/// Returns the keys of a Redis snapshot, and counts skipped entries in `left_out`. If `database` is given,
 /// returns only the keys of that database, and does not tag them with its number.
-pub(super) fn items(
+pub(super) fn records(
     file: String,
     text: Text,
     database: Option<u64>,
     left_out: SkippedCounts,
     partial: Partial,
-) -> Items {
+) -> Records {
     let mut snapshot = Snapshot {
         file,
         input: Input::new(text),
@@ -43,6 +46,7 @@ pub(super) fn items(
         current: 0,
         wanted: database,
         left_out,
+        collection: None,
     };
     let mut has_ended = false;
     Box::new(iter::from_fn(move || {
@@ -50,7 +54,7 @@ pub(super) fn items(
             return None;
         }
         let next = snapshot.next().transpose().map(|read| match read {
-            Ok(found) => found.into_item().map_err(|failure| failure.at(&snapshot.file)),
+            Ok(record) => Ok(record),
             Err(Stop::Damaged(error)) => {
                 Err(bad(&format!("{}, byte {}", snapshot.file, snapshot.input.position), error))
             }
@@ -81,21 +85,6 @@ mod opcode {
     pub(super) const END: u8 = 255;
 }
 
-struct Found {
-    database: Database,
-    key: Vec<u8>,
-    value: Vec<u8>,
-    expires_at_ms: Option<u64>,
-}
-
-impl Found {
-    fn into_item(self) -> Result<Item, Failure> {
-        let ttl = self.expires_at_ms.map_or(Ttl::None, Ttl::At);
-        let key = key(self.key)?.in_database(self.database);
-        Ok(Item { set: Set { ttl, ..Set::new(key, self.value) }, place: None })
-    }
-}
-
 /// Why reading stopped before the end of the snapshot.
 enum Stop {
     Damaged(io::Error),
@@ -122,11 +111,13 @@ struct Snapshot {
     /// The database to import, or `None` for all databases.
     wanted: Option<u64>,
     left_out: SkippedCounts,
+    /// The collection whose lines are being read.
+    collection: Option<Collection>,
 }
 
 impl Snapshot {
-    /// Returns the next string key, or `None` at the end of the snapshot.
-    fn next(&mut self) -> Result<Option<Found>, Stop> {
+    /// Returns the next record, or `None` at the end of the snapshot.
+    fn next(&mut self) -> Result<Option<Record>, Stop> {
         if self.input.position == 0 {
             let header = self.input.array::<9>()?;
             self.is_valkey = header.starts_with(b"V");
@@ -135,6 +126,12 @@ impl Snapshot {
         }
         let mut expires_at_ms = None;
         loop {
+            if let Some(collection) = &mut self.collection {
+                match collection.next_line(&mut self.input)? {
+                    Some(line) => return Ok(Some(Record::Line(line))),
+                    None => self.collection = None,
+                }
+            }
             match self.input.byte()? {
                 opcode::END => {
                     // Version 5 added the checksum.
@@ -170,25 +167,44 @@ impl Snapshot {
                     return Err(Stop::Rejected(bad(&self.file, reason).hint(hint)));
                 }
                 kind => {
-                    let key = self.input.text()?;
-                    let expires_at_ms = expires_at_ms.take();
-                    if kind != 0 {
-                        let name = self.skip_value(kind)?.ok_or_else(|| self.unknown_type(kind, &key))?;
-                        self.left_out.add(name.to_owned());
-                        continue;
+                    if let Some(set) = self.read_key(kind, expires_at_ms.take().map_or(Ttl::None, Ttl::At))? {
+                        return Ok(Some(Record::String(set)));
                     }
-                    let value = self.input.text()?;
-                    let database = match self.wanted {
-                        Some(wanted) => (self.current == wanted).then_some(Database::ZERO),
-                        None => u8::try_from(self.current).ok().and_then(Database::new),
-                    };
-                    if let Some(database) = database {
-                        return Ok(Some(Found { database, key, value, expires_at_ms }));
-                    }
-                    self.left_out.add(format!("string in database {}", self.current));
                 }
             }
         }
+    }
+
+    /// Reads a key of this RDB type. Returns a string, starts reading a collection, or skips the key.
+    fn read_key(&mut self, kind: u8, ttl: Ttl) -> Result<Option<Set<'static>>, Stop> {
+        let (name, encoding) = (self.input.text()?, Encoding::of(kind, self.is_valkey));
+        if kind != 0 && encoding.is_none() {
+            let skipped = self.skip_value(kind)?.ok_or_else(|| self.unknown_type(kind, &name))?;
+            self.left_out.add(skipped.to_owned());
+            return Ok(None);
+        }
+        let database = match self.wanted {
+            Some(wanted) => (self.current == wanted).then_some(Database::ZERO),
+            None => u8::try_from(self.current).ok().and_then(Database::new),
+        };
+        let key = database.map(|database| super::key(name).map(|key| key.in_database(database))).transpose();
+        let key = key.map_err(|failure| Stop::Rejected(failure.at(&self.file)))?;
+        if key.is_none() {
+            let name = encoding.map_or("string", |encoding| encoding.kind.name());
+            self.left_out.add(format!("{name} in database {}", self.current));
+        }
+        match (key, encoding) {
+            (Some(key), None) => return Ok(Some(Set { ttl, ..Set::new(key, self.input.text()?) })),
+            (Some(key), Some(encoding)) => {
+                self.collection = Some(Collection::begin(&mut self.input, encoding, key, ttl)?)
+            }
+            (None, None) => self.skip(&[Part::Text])?,
+            (None, Some(encoding)) => {
+                let mut skipped = Collection::begin(&mut self.input, encoding, Key::empty(), ttl)?;
+                while skipped.next_line(&mut self.input)?.is_some() {}
+            }
+        }
+        Ok(None)
     }
 
     /// Reads an auxiliary metadata field, and reports the snapshot as partial if the field shows that it comes from an
@@ -229,67 +245,13 @@ impl Snapshot {
         ))
     }
 
-    /// Skips a value that is not a string. Returns the name of its type, or `None` if the type is unknown.
+    /// Skips a value that kvd cannot store. Returns the name of its type, or `None` if the type is unknown.
     fn skip_value(&mut self, kind: u8) -> io::Result<Option<&'static str>> {
-        use Part::{Bytes, Number, OfModule, Score, Text};
-        let (name, first, each): (_, &[Part], Option<&[Part]>) = match kind {
-            1 | 14 => ("list", &[], Some(&[Text])),
-            2 => ("set", &[], Some(&[Text])),
-            3 => ("sorted set", &[], Some(&[Text, Score])),
-            4 => ("hash", &[], Some(&[Text, Text])),
-            5 => ("sorted set", &[], Some(&[Text, Bytes(8)])),
-            7 => ("module value", &[Number, OfModule], None),
-            10 => ("list", &[Text], None),
-            11 | 20 => ("set", &[Text], None),
-            12 | 17 => ("sorted set", &[Text], None),
-            9 | 13 | 16 => ("hash", &[Text], None),
-            18 => ("list", &[], Some(&[Number, Text])),
-            15 | 19 | 21 => return self.skip_stream(kind).map(|()| Some("stream")),
-            26 | 27 if !self.is_valkey => return self.skip_stream(kind).map(|()| Some("stream")),
-            28 if !self.is_valkey => return self.skip_array().map(|()| Some("array")),
-            22 if self.is_valkey => ("hash", &[], Some(&[Text, Text, Bytes(8)])),
-            24 if !self.is_valkey => ("hash", &[Bytes(8)], Some(&[Number, Text, Text])),
-            25 if !self.is_valkey => ("hash", &[Bytes(8), Text], None),
-            _ => return Ok(None),
-        };
-        self.skip(first)?;
-        each.map_or(Ok(()), |parts| self.skip_each(parts))?;
-        Ok(Some(name))
-    }
-
-    fn skip_stream(&mut self, kind: u8) -> io::Result<()> {
-        use Part::{Bytes, Number, Text};
-        let is_second = kind >= 19;
-        self.skip_each(&[Text, Text])?;
-        // The stream's length and last ID. Newer formats add the first ID, the last deleted ID and the total number of
-        // entries added.
-        self.skip(&[Number; 3])?;
-        self.skip(if is_second { &[Number; 5] } else { &[] })?;
-        for _group in 0..self.input.number()? {
-            self.skip(&[Text, Number, Number])?;
-            self.skip(if is_second { &[Number] } else { &[] })?;
-            // Skip the consumer group's pending entries. Each has an ID, a delivery time and a delivery count.
-            self.skip_each(&[Bytes(16), Bytes(8), Number])?;
-            for _consumer in 0..self.input.number()? {
-                self.skip(&[Text, Bytes(if kind >= 21 { 16 } else { 8 })])?;
-                self.skip_each(&[Bytes(16)])?;
-            }
-            if kind >= 27 {
-                // Skip the IDs of the stream entries that consumers released with the XNACK command.
-                self.skip_each(&[Bytes(16)])?;
-            }
+        match kind {
+            7 => self.skip(&[Part::Number, Part::OfModule]).map(|()| Some("module value")),
+            28 if !self.is_valkey => self.skip_array().map(|()| Some("array")),
+            _ => Ok(None),
         }
-        if kind >= 26 {
-            // Skip the stream's idempotent-producer state: two settings, each producer with its message IDs, and two
-            // counters.
-            self.skip(&[Number; 2])?;
-            for _producer in 0..self.input.number()? {
-                self.skip(&[Text])?;
-                self.skip_each(&[Text, Number, Number])?;
-            }
-            self.skip(&[Number; 2])?;
-        }
-        Ok(())
     }
 
     fn skip_array(&mut self) -> io::Result<()> {
@@ -319,11 +281,6 @@ impl Snapshot {
                 Part::Number => drop(self.input.number()?),
                 Part::Text => drop(self.input.text()?),
                 Part::Bytes(length) => drop(self.input.bytes(*length)?),
-                Part::Score => match self.input.byte()? {
-                    // NaN, +inf and -inf have no further bytes.
-                    253.. => {}
-                    length => drop(self.input.bytes(length.into())?),
-                },
                 Part::OfModule => loop {
                     match self.input.number()? {
                         0 => break,
@@ -346,37 +303,51 @@ enum Part {
     Number,
     Text,
     Bytes(u64),
-    /// A number in text form, preceded by a one-byte length.
-    Score,
     /// Module data: a sequence of tagged fields.
     OfModule,
 }
 
 #[cfg(test)]
 mod tests {
+    use kvd_client::Format;
     use proptest::collection::vec;
     use proptest::prelude::*;
-    use proptest::sample::Index;
+    use proptest::sample::{Index, select};
 
     use super::*;
 
     const SAMPLE: &[u8] = include_bytes!("../../../tests/samples/redis-7.0.rdb");
     const PIPED: &[u8] = include_bytes!("../../../tests/samples/redis-8.8-piped.rdb");
 
+    /// Snapshots with every encoding that today's servers write. They are not compressed, so that damage reaches the decoders.
+    const COLLECTIONS: [&[u8]; 4] = [
+        include_bytes!("../../../tests/samples/collections-redis-7.0.rdb"),
+        include_bytes!("../../../tests/samples/collections-redis-7.4.rdb"),
+        include_bytes!("../../../tests/samples/collections-redis-8.8.rdb"),
+        include_bytes!("../../../tests/samples/collections-valkey-9.1.rdb"),
+    ];
+
     type Pairs = Vec<(Vec<u8>, Vec<u8>, Ttl)>;
 
     /// Returns the string keys and a summary of the skipped entries, or the error message.
     fn read(bytes: &[u8], database: Option<u64>) -> Result<(Pairs, String), String> {
         let left_out = SkippedCounts::default();
-        let items = items(
+        let records = records(
             "f".into(),
             Box::new(io::Cursor::new(bytes.to_vec())),
             database,
             left_out.clone(),
             Partial::default(),
         );
-        let pair = |Item { set, .. }: Item| (set.key.as_bytes().to_vec(), set.value.to_vec(), set.ttl);
-        let pairs: Result<Pairs, Failure> = items.map(|item| item.map(pair)).collect();
+        let pair = |record| match record {
+            Record::String(set) => Some((set.key.as_bytes().to_vec(), set.value.to_vec(), set.ttl)),
+            // Encode the line, so that the random tests also cover the encoder.
+            Record::Line(line) => {
+                assert!(line.encode(Format::Json).ends_with(b"]}"));
+                None
+            }
+        };
+        let pairs: Result<Pairs, Failure> = records.filter_map(|record| record.map(pair).transpose()).collect();
         pairs.map(|pairs| (pairs, left_out.to_string())).map_err(|failure| failure.error.unwrap().to_string())
     }
 
@@ -400,11 +371,11 @@ mod tests {
             pair(b"small", b"12"),
         ];
         assert_eq!(pairs, expected);
-        let others = "1 function library, 2 hash, 2 list, 2 set, 2 sorted set, 1 stream";
-        assert_eq!(left_out, format!("{others}, 1 string in database 3"));
+        assert_eq!(left_out, "1 function library, 1 string in database 3");
         let (pairs, left_out) = read(SAMPLE, Some(3)).unwrap();
         assert_eq!(pairs, [pair(b"elsewhere", b"1")]);
-        assert_eq!(left_out, format!("{others}, 11 string in database 0"));
+        let counts = "2 hash, 2 list, 2 set, 1 stream, 11 string, 2 zset,".replace(',', " in database 0,");
+        assert_eq!(format!("{left_out},"), format!("1 function library, {counts}"));
     }
 
     #[test]
@@ -446,9 +417,13 @@ mod tests {
         }
 
         #[test]
-        fn corrupt_files_never_panic(changes in vec((any::<Index>(), any::<u8>()), 1..6), tail in vec(any::<u8>(), 0..40)) {
+        fn corrupt_files_never_panic(
+            sample in select([&COLLECTIONS[..], &[SAMPLE]].concat()),
+            changes in vec((any::<Index>(), any::<u8>()), 1..6),
+            tail in vec(any::<u8>(), 0..40),
+        ) {
             // Disable the checksum, so that only the parser can detect the corruption.
-            let mut bytes = SAMPLE[..SAMPLE.len() - 8].to_vec();
+            let mut bytes = sample[..sample.len() - 8].to_vec();
             let length = bytes.len();
             changes.iter().for_each(|(at, byte)| bytes[at.index(length)] = *byte);
             bytes.extend([0; 8]);

@@ -5,6 +5,7 @@ use kvd_types::{ContentType, Entry, Etag, Key, ListValues, Page, PageItem, Revis
 use serde::{Deserialize, Serialize};
 
 use super::field::RevisionDef;
+use crate::rest::collections::ValueType;
 use crate::rest::path::URL_KEY_BYTES_MAX;
 use crate::rest::query::{cursor_text, sorted_cursor_text};
 use crate::rest::store::StoreContext;
@@ -14,7 +15,7 @@ use crate::rest::store::StoreContext;
 pub struct ItemMeta {
     /// The entity tag, or `None` for an uncommitted write of the current transaction.
     pub etag: Option<Etag>,
-    /// The value's length in bytes.
+    /// The length of a string, or the total length of a collection's names and values, in bytes.
     pub size: u64,
     /// The remaining TTL in milliseconds, or `None` if the key does not expire.
     pub ttl_ms: Option<u64>,
@@ -91,7 +92,7 @@ pub struct ListItem {
     pub key: Key<'static>,
     /// The key's metadata, or `None` with `values=none`.
     pub meta: Option<ItemMeta>,
-    /// The value, present only with `values=full`.
+    /// The value, present only with `values=full` and only for a string.
     pub value: Option<Bytes>,
 }
 
@@ -106,6 +107,16 @@ pub struct ListAnswer {
     pub prefixes: Option<Vec<Key<'static>>>,
     /// The cursor for the next page, or `None` when the scan is complete.
     pub cursor: Option<String>,
+}
+
+/// One page of the response to `GET /v1/keys`, with the type of each key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Listing {
+    /// The keys and the cursor.
+    pub page: ListAnswer,
+    /// The type of each item of the page, or `None` for an item without metadata.
+    pub types: Vec<Option<ValueType>>,
 }
 
 impl ItemMeta {
@@ -157,27 +168,48 @@ impl<'a> MultiSetAnswer<'a> {
 }
 
 impl ListItem {
-    fn all(store: StoreContext, values: ListValues, items: Vec<PageItem>) -> Vec<ListItem> {
-        let item = |PageItem { key, entry }| ListItem {
-            key,
-            meta: (values != ListValues::None).then(|| ItemMeta::new(store, &entry)),
-            value: (values == ListValues::Full).then_some(entry.value),
+    fn new(
+        store: StoreContext,
+        values: ListValues,
+        PageItem { key, entry }: PageItem,
+    ) -> (ListItem, Option<ValueType>) {
+        if values == ListValues::None {
+            return (ListItem { key, meta: None, value: None }, None);
+        }
+        let meta = ItemMeta::new(store, &entry);
+        let Some(collection) = &entry.collection else {
+            let value = (values == ListValues::Full).then_some(entry.value);
+            return (ListItem { key, meta: Some(meta), value }, Some(ValueType::String));
         };
-        items.into_iter().map(item).collect()
+        // The content type shows the type to clients that do not know the field `type`.
+        let value_type = ValueType::of(collection.kind());
+        let meta = ItemMeta { size: entry.size() as u64, content_type: Some(value_type.content_type()), ..meta };
+        (ListItem { key, meta: Some(meta), value: None }, Some(value_type))
     }
 }
 
-impl ListAnswer {
-    pub(crate) fn new(store: StoreContext, values: ListValues, page: Page) -> ListAnswer {
-        let cursor = page.cursor.as_ref().map(cursor_text);
-        ListAnswer { revision: page.revision, items: ListItem::all(store, values, page.items), prefixes: None, cursor }
+impl Listing {
+    /// Creates a page from its items and their types.
+    pub fn from_items(
+        revision: Revision,
+        items: impl IntoIterator<Item = (ListItem, Option<ValueType>)>,
+        prefixes: Option<Vec<Key<'static>>>,
+        cursor: Option<String>,
+    ) -> Listing {
+        let (items, types) = items.into_iter().unzip();
+        Listing { page: ListAnswer { revision, items, prefixes, cursor }, types }
+    }
+
+    pub(crate) fn new(store: StoreContext, values: ListValues, page: Page) -> Listing {
+        let items = page.items.into_iter().map(|item| ListItem::new(store, values, item));
+        Listing::from_items(page.revision, items, None, page.cursor.as_ref().map(cursor_text))
     }
 
     /// Builds one partition's part of a list page. It has no cursor, because the node that merges the parts creates the
     /// cursor.
-    pub fn of_partition(store: StoreContext, values: ListValues, page: SortedPage) -> ListAnswer {
-        let items = ListItem::all(store, values, page.items);
-        ListAnswer { revision: page.revision, items, prefixes: Some(page.prefixes), cursor: None }
+    pub fn of_partition(store: StoreContext, values: ListValues, page: SortedPage) -> Listing {
+        let items = page.items.into_iter().map(|item| ListItem::new(store, values, item));
+        Listing::from_items(page.revision, items, Some(page.prefixes), None)
     }
 
     /// Builds a sorted page. If possible, the page ends with a key short enough for a URL; otherwise the client must
@@ -187,7 +219,7 @@ impl ListAnswer {
         values: ListValues,
         has_delimiter: bool,
         mut page: SortedPage,
-    ) -> ListAnswer {
+    ) -> Listing {
         let is_short = |key: &Key<'_>| key.len() <= URL_KEY_BYTES_MAX;
         let has_short = page.items.iter().map(|item| &item.key).chain(&page.prefixes).any(is_short);
         while has_short && page.after.as_ref().is_some_and(|after| !is_short(after)) {
@@ -196,12 +228,9 @@ impl ListAnswer {
             // valid.
             page.rest = None;
         }
-        ListAnswer {
-            revision: page.revision,
-            items: ListItem::all(store, values, page.items),
-            prefixes: has_delimiter.then_some(page.prefixes),
-            cursor: page.after.as_ref().map(|after| sorted_cursor_text(after, page.rest)),
-        }
+        let cursor = page.after.as_ref().map(|after| sorted_cursor_text(after, page.rest));
+        let items = page.items.into_iter().map(|item| ListItem::new(store, values, item));
+        Listing::from_items(page.revision, items, has_delimiter.then_some(page.prefixes), cursor)
     }
 }
 

@@ -2,6 +2,7 @@
 //! items. The fields are documented in `answer`.
 
 mod binary;
+mod list;
 mod text;
 
 use std::borrow::Cow;
@@ -10,9 +11,7 @@ use bytes::Bytes;
 use kvd_types::{Etag, Key, Revision};
 use serde::{Deserialize, Serialize};
 
-use super::answer::{
-    Found, GetItem, ItemMeta, ListAnswer, ListItem, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, SetItem,
-};
+use super::answer::{Found, GetItem, ItemMeta, ListItem, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, SetItem};
 use super::codec::{InvalidMessage, decode_response, encode};
 use super::commit::WatchLagged;
 use super::field::{Base64, EtagText, MediaType, Plain, PlainOrNumber, pair, present, unpair};
@@ -24,6 +23,7 @@ use super::transaction_answer::{
     BeginAnswer, CommitAnswer, DeletePrefixAnswer, IncrementAnswer, OpResult, TransactionAnswer, TtlAnswer,
 };
 use super::{Format, Message};
+use crate::rest::collections::ValueType;
 
 /// The largest integer that JavaScript, jq and other parsers that use 64-bit floats can read exactly.
 const EXACT_MAX: u64 = (1 << 53) - 1;
@@ -57,6 +57,9 @@ struct ItemWire<'a> {
     ttl_ms: Option<Option<u64>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     content_type: Option<MediaType>,
+    /// The type of a listed collection. A string has no such field.
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    value_type: Option<ValueType>,
 }
 
 #[derive(Serialize)]
@@ -263,16 +266,6 @@ impl Message for SetItem<'_> {
     }
 }
 
-impl Message for ListItem {
-    fn encode(&self, format: Format, base64: bool) -> Vec<u8> {
-        encode(format, &ItemWire::of_list(self, format, base64))
-    }
-
-    fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        decode_response::<ItemWire<'_>>(format, body)?.into_list()
-    }
-}
-
 impl Message for MultiGetAnswer<'_> {
     fn encode(&self, format: Format, base64: bool) -> Vec<u8> {
         let bytes = |item: &GetItem<'_>| item.key.len() + item.found.as_ref().map_or(0, |found| found.value.len());
@@ -311,24 +304,6 @@ impl Message for MultiSetAnswer<'_> {
             replaced: count(wire.replaced)?,
             items: wire.items.into_iter().map(ItemWire::into_set).collect::<Result<_, _>>()?,
         })
-    }
-}
-
-impl Message for ListAnswer {
-    fn encode(&self, format: Format, base64: bool) -> Vec<u8> {
-        let cursor = self.cursor.as_deref().map(Cow::Borrowed);
-        let (prefixes, prefixes_b64) =
-            self.prefixes.as_ref().map(|prefixes| pairs(prefixes, format)).unwrap_or_default();
-        let frame = AnswerWire { revision: self.revision.0, prefixes, prefixes_b64, cursor, ..AnswerWire::default() };
-        let bytes = |item: &ListItem| item.key.len() + item.value.as_ref().map_or(0, Bytes::len);
-        frame.encode(format, &self.items, bytes, |item, format| ItemWire::of_list(item, format, base64))
-    }
-
-    fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
-        let wire: AnswerWire<'_> = decode_response(format, body)?;
-        let items = wire.items.into_iter().map(ItemWire::into_list).collect::<Result<_, _>>()?;
-        let prefixes = unpairs(wire.prefixes, wire.prefixes_b64)?;
-        Ok(ListAnswer { revision: Revision(wire.revision), items, prefixes, cursor: wire.cursor.map(Cow::into_owned) })
     }
 }
 
@@ -408,32 +383,6 @@ impl Message for TtlAnswer<'_> {
         let bytes = unpair((key, key_b64)).ok_or_else(|| lacks("`key` or `key_b64`"))?;
         Ok(TtlAnswer { key: key_of(bytes, "#/key")?, ttl_ms, expires_at_ms })
     }
-}
-
-/// Splits keys into those that `format` can represent directly and those that need base64.
-fn pairs<'a>(keys: &'a [Key<'_>], format: Format) -> (Option<Vec<Plain<'a>>>, Option<Vec<Base64<'a>>>) {
-    let (mut plain, mut base64) = (Vec::new(), Vec::new());
-    for key in keys {
-        let (as_it_is, encoded) = pair(key.as_bytes(), format, false);
-        plain.extend(as_it_is);
-        base64.extend(encoded);
-    }
-    (Some(plain), (!base64.is_empty()).then_some(base64))
-}
-
-/// Merges the plain and base64 keys in sorted order. Returns `None` if both arrays are absent.
-fn unpairs(
-    plain: Option<Vec<Plain<'_>>>,
-    base64: Option<Vec<Base64<'_>>>,
-) -> Result<Option<Vec<Key<'static>>>, InvalidMessage> {
-    if plain.is_none() && base64.is_none() {
-        return Ok(None);
-    }
-    let plain = plain.into_iter().flatten().map(Plain::into_bytes);
-    let all = plain.chain(base64.into_iter().flatten().map(Base64::into_bytes));
-    let mut keys = all.map(|bytes| key_of(bytes, "#/prefixes")).collect::<Result<Vec<_>, _>>()?;
-    keys.sort();
-    Ok(Some(keys))
 }
 
 /// Implements `Message` through serde for responses that contain no keys or values.

@@ -63,7 +63,7 @@ pub struct WatchLagged {
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::rest) struct EventWire<'a> {
     #[serde(borrow)]
-    op: Cow<'a, str>,
+    pub(super) op: Cow<'a, str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     db: Option<u8>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
@@ -109,6 +109,7 @@ impl<'a> WatchEvent<'a> {
                 value: Bytes::clone(value),
             },
             Effect::Delete { key, reason } => WatchEvent::Removed { key: key.borrow(), reason: *reason },
+            // To a watch of strings, a new collection is the removal of any string that it replaces.
             Effect::Patch { key, .. } => WatchEvent::Removed { key: key.borrow(), reason: Reason::Asked },
             Effect::Clear(_) => WatchEvent::Cleared,
         }
@@ -153,7 +154,7 @@ impl<'a> EventWire<'a> {
         EventWire { value, value_b64, ..wire }
     }
 
-    fn into_event(self) -> Result<WatchEvent<'static>, InvalidMessage> {
+    pub(super) fn into_event(self) -> Result<WatchEvent<'static>, InvalidMessage> {
         if self.op == CLEAR {
             return Ok(WatchEvent::Cleared);
         }

@@ -309,6 +309,8 @@ pub(super) fn present_object<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 }
 
 /// A struct that must be encoded as a map. Derived `Deserialize` implementations would also accept an array.
+#[derive(Serialize)]
+#[serde(transparent)]
 pub(super) struct Object<T>(pub(super) T);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {

@@ -3,15 +3,19 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use kvd_types::{Condition, Delete, Key, KeyTooLong, Limit, LimitExceeded, Revision, Set, Ttl};
+use kvd_types::{
+    Condition, Database, Delete, Key, KeyTooLong, Limit, LimitExceeded, Revision, Set, Ttl, UnknownDatabase,
+};
 use serde::{Deserialize, Serialize};
 
 use super::Format;
 use super::bounded::Bounds;
+use super::codec::InvalidMessage;
 use super::field::{
     Base64, EtagText, MediaType, NoBatchForm, Plain, True, TtlText, pair, present, present_object, present_value,
     unpair,
 };
+use crate::rest::code::MALFORMED_BODY;
 use crate::rest::problem::{ItemProblem, Problem};
 
 /// The operation that a batch performs.
@@ -52,6 +56,17 @@ impl ItemPosition {
         unpair((plain, base64))
             .map(owned)
             .ok_or_else(|| Problem::invalid_item(self.pointer(""), "expected exactly one of `value` and `value_b64`"))
+    }
+
+    pub(super) fn ttl(self, ttl: Option<TtlText>, expires_at_ms: Option<u64>) -> Result<Ttl, Problem> {
+        match (ttl, expires_at_ms) {
+            (None, None) => Ok(Ttl::Default),
+            (Some(TtlText(ttl)), None) => Ok(ttl),
+            (None, Some(at_ms)) => Ok(Ttl::At(at_ms)),
+            (Some(_), Some(_)) => {
+                Err(Problem::invalid_item(self.pointer(""), "`ttl` and `expires_at_ms` cannot be used together"))
+            }
+        }
     }
 
     pub(super) fn condition(self, wire: Option<ConditionWire<'_>>) -> Result<Condition, Problem> {
@@ -172,15 +187,7 @@ impl<'a> SetWire<'a> {
         let key = place.key(self.key, self.key_b64)?;
         let value = place.value(self.value, self.value_b64)?;
         let content_type = self.content_type.and_then(MediaType::stored);
-        let ttl = match (self.ttl, self.expires_at_ms) {
-            (None, None) => Ttl::Default,
-            (Some(TtlText(ttl)), None) => ttl,
-            (None, Some(at_ms)) => Ttl::At(at_ms),
-            (Some(_), Some(_)) => {
-                let detail = "`ttl` and `expires_at_ms` cannot be used together";
-                return Err(Problem::invalid_item(place.pointer(""), detail));
-            }
-        };
+        let ttl = place.ttl(self.ttl, self.expires_at_ms)?;
         Ok(Set { key, value, content_type, ttl, condition: place.condition(self.condition)? })
     }
 }
@@ -250,4 +257,38 @@ pub(super) fn convert<W, T>(
 ) -> Result<Vec<T>, Problem> {
     let place = |index| ItemPosition { array, index, key_bytes_max: bounds.key_bytes_max };
     items.into_iter().enumerate().map(|(index, item)| one(item, place(index))).collect()
+}
+
+/// Returns whether base64 is shorter than the escaped text.
+pub(super) fn is_long_as_text(format: Format, value: &[u8]) -> bool {
+    format == Format::Json && text_bytes(value) > base64_bytes(value)
+}
+
+/// Returns the length of a value as an escaped JSON string. Escaping can make a value six times longer, which could
+/// exceed the import limit.
+fn text_bytes(value: &[u8]) -> usize {
+    let escaped = |byte: &u8| match byte {
+        b'"' | b'\\' | b'\n' | b'\r' | b'\t' | 8 | 12 => 2,
+        0..0x20 => 6,
+        _ => 1,
+    };
+    value.iter().map(escaped).sum()
+}
+
+fn base64_bytes(value: &[u8]) -> usize {
+    value.len().div_ceil(3) * 4
+}
+
+pub(super) fn database_of(number: Option<u64>, place: ItemPosition) -> Result<Database, Problem> {
+    let database = u8::try_from(number.unwrap_or(0)).ok().and_then(Database::new);
+    database.ok_or_else(|| Problem::invalid_item(place.pointer("/db"), UnknownDatabase.to_string()))
+}
+
+pub(super) fn item_error(why: InvalidMessage, place: ItemPosition) -> Problem {
+    match why {
+        InvalidMessage::Invalid { pointer, detail } => {
+            Problem::invalid_item(place.pointer(pointer.trim_start_matches('#')), detail)
+        }
+        malformed @ InvalidMessage::Malformed { .. } => Problem::new(MALFORMED_BODY, malformed.to_string()),
+    }
 }

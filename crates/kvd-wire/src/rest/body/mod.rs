@@ -8,8 +8,9 @@
 //! | `answer`, `answer_wire` | Batch and list responses |
 //! | `transaction_answer` | Transaction, TTL and increment responses |
 //! | `history` | `/v1/history` and `/v1/rollback` |
-//! | `record` | Records of `/v1/export` and `/v1/import` |
-//! | `commit` | Events of `/v1/watch` |
+//! | `member` | Members of collections, and the bodies of their routes |
+//! | `record`, `line` | Records of `/v1/export` and `/v1/import` |
+//! | `commit`, `patch` | Events of `/v1/watch` |
 //! | `report` | `/v1/stats`, `/v1/info` and `/v1/whoami` |
 //! | `health` | `/v1/health` |
 //! | `problem_wire` | Error responses |
@@ -27,7 +28,10 @@ mod field;
 mod health;
 mod history;
 mod item;
+mod line;
+mod member;
 mod partitions;
+mod patch;
 mod plain;
 mod problem_wire;
 mod record;
@@ -37,14 +41,16 @@ mod transaction;
 mod transaction_answer;
 
 pub use answer::{
-    Found, GetItem, ItemMeta, ListAnswer, ListItem, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, SetItem,
+    Found, GetItem, ItemMeta, ListAnswer, ListItem, Listing, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, SetItem,
 };
 pub use codec::InvalidMessage;
 pub use commit::{WatchCommit, WatchEvent, WatchLagged};
 pub use field::NoBatchForm;
 pub use health::{HealthAlarm, HealthAnswer};
 pub use history::{HistoryAnswer, encode_rollback};
+pub use member::{encode_add, encode_remove};
 pub use partitions::{PartitionNode, PartitionPlace, PartitionsAnswer, decode_revisions};
+pub use patch::TypedCommit;
 pub use record::ImportAnswer;
 pub use report::{
     ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DurabilityStats, InfoAnswer, InfoLimits, MemoryStats,
@@ -62,6 +68,8 @@ pub(super) use codec::encode;
 pub(super) use commit::EventWire;
 pub(super) use history::decode_rollback;
 pub(super) use item::Verb;
+pub(super) use line::unpack_line;
+pub(super) use member::{decode_add, decode_remove, pack_member, unpack_member};
 pub(super) use record::{
     Record, decode_begin_record, decode_record, encode_begin_record, encode_end_record, encode_item, encode_set,
     items_of_end,

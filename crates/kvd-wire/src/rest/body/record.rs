@@ -1,20 +1,25 @@
 //! The records of an export: a header, one record per key, and a trailer. Key records have the format of mset items and
 //! are encoded one at a time, so a file is never held in memory. `import` splits a file into records.
 
-use kvd_types::{Condition, Database, Entry, KEY_BYTES_CEILING, Key, Now, Revision, Set, Ttl, UnknownDatabase};
+use kvd_types::{Condition, Entry, KEY_BYTES_CEILING, Key, Now, Revision, Set, Ttl};
 use serde::{Deserialize, Serialize};
 
 use super::Format;
 use super::codec::{InvalidMessage, decode, encode};
 use super::field::{Object, RevisionDef, True, present};
-use super::item::{ItemPosition, SetWire};
-use crate::rest::code::{INVALID_ITEM, MALFORMED_BODY};
+use super::item::{ItemPosition, SetWire, database_of, is_long_as_text, item_error};
+use super::line::{LINE_FIELDS, decode_line};
+use crate::rest::code::INVALID_ITEM;
+use crate::rest::collections::Line;
 use crate::rest::database::shown;
 use crate::rest::problem::Problem;
 use crate::text;
 
-/// The export format version. No other version is accepted.
-const VERSION: u64 = 1;
+/// The format version of an export that has only strings.
+const STRINGS_VERSION: u64 = 1;
+
+/// The format version of an export that may have collections, which older servers reject before they import anything.
+const VERSION: u64 = 2;
 
 /// The response to an import.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,20 +61,25 @@ struct EndWire {
 }
 
 /// Encodes the header record.
-pub(in crate::rest) fn encode_begin_record(format: Format, revision: Option<Revision>, all_databases: bool) -> Vec<u8> {
+pub(in crate::rest) fn encode_begin_record(
+    format: Format,
+    revision: Option<Revision>,
+    all_databases: bool,
+    has_collections: bool,
+) -> Vec<u8> {
     let revision = revision.map(|revision| revision.0);
-    encode(format, &BeginWire { kvd_export: VERSION, revision, default_ttl: false, all_databases })
+    let kvd_export = if has_collections { VERSION } else { STRINGS_VERSION };
+    encode(format, &BeginWire { kvd_export, revision, default_ttl: false, all_databases })
 }
 
-/// Encodes the record for one key.
+/// Encodes the record for a key that holds a string.
 pub(in crate::rest) fn encode_item(format: Format, key: Key<'_>, entry: Entry, now: Now) -> Vec<u8> {
     let Entry { value, content_type, expiry, .. } = entry;
     let ttl = expiry.map_or(Ttl::Default, |expiry| Ttl::At(now.wall_ms_at(expiry)));
     let set = Set { key, value, content_type, ttl, condition: Condition::Always };
     let mut wire = SetWire::of(&set, format).expect("an unconditional item is always encodable");
     wire.db = shown(set.key.database()).map(u64::from);
-    let is_long_as_text = format == Format::Json && text_bytes(&set.value) > base64_bytes(&set.value);
-    encode(format, &if is_long_as_text { wire.with_base64(&set.value) } else { wire })
+    encode(format, &if is_long_as_text(format, &set.value) { wire.with_base64(&set.value) } else { wire })
 }
 
 /// Re-encodes an imported item as CBOR for [`decode_record`].
@@ -84,24 +94,10 @@ pub(in crate::rest) fn encode_end_record(format: Format, items: u64) -> Vec<u8> 
     encode(format, &EndWire { end: True, items })
 }
 
-/// Returns the length of a value as an escaped JSON string. Escaping can make a value six times longer, which could
-/// exceed the import limit.
-fn text_bytes(value: &[u8]) -> usize {
-    let escaped = |byte: &u8| match byte {
-        b'"' | b'\\' | b'\n' | b'\r' | b'\t' | 8 | 12 => 2,
-        0..0x20 => 6,
-        _ => 1,
-    };
-    value.iter().map(escaped).sum()
-}
-
-fn base64_bytes(value: &[u8]) -> usize {
-    value.len().div_ceil(3) * 4
-}
-
 /// A record after the header.
 pub(in crate::rest) enum Record<'b> {
     Item(Set<'b>),
+    Line(Line),
     /// The trailer, with the number of items in the file.
     End(u64),
 }
@@ -109,12 +105,12 @@ pub(in crate::rest) enum Record<'b> {
 /// Decodes the header record. Returns the TTL for items without an expiry, and whether the file covers all databases.
 pub(in crate::rest) fn decode_begin_record(format: Format, record: &[u8]) -> Result<(Ttl, bool), Problem> {
     match decode::<Object<BeginWire>>(format, record) {
-        Ok(Object(BeginWire { kvd_export: VERSION, default_ttl, all_databases, .. })) => {
+        Ok(Object(BeginWire { kvd_export: STRINGS_VERSION..=VERSION, default_ttl, all_databases, .. })) => {
             Ok((if default_ttl { Ttl::Default } else { Ttl::None }, all_databases))
         }
         Ok(Object(BeginWire { kvd_export, .. })) => {
             let detail = format!(
-                "the file has format version {kvd_export}, but this server supports only version \
+                "the file has format version {kvd_export}, but this server supports only versions up to \
                  {VERSION}"
             );
             Err(Problem::new(INVALID_ITEM, detail))
@@ -141,12 +137,14 @@ pub(in crate::rest) fn decode_record(
     let place = ItemPosition { array: "items", index: index as usize, key_bytes_max: KEY_BYTES_CEILING };
     match decode::<Object<SetWire<'_>>>(format, record) {
         Ok(Object(mut item)) => {
-            let database = u8::try_from(item.db.take().unwrap_or(0)).ok().and_then(Database::new);
-            let database =
-                database.ok_or_else(|| Problem::invalid_item(place.pointer("/db"), UnknownDatabase.to_string()))?;
+            let database = database_of(item.db.take(), place)?;
             let set = item.into_set(place)?;
             let ttl = if set.ttl == Ttl::Default { ttl } else { set.ttl };
             Ok(Record::Item(Set { key: set.key.in_database(database), ttl, ..set }))
+        }
+        Err(InvalidMessage::Invalid { pointer, .. }) if LINE_FIELDS.contains(&&*pointer) => {
+            let line = decode_line(format, record, place)?;
+            Ok(Record::Line(Line { ttl: if line.ttl == Ttl::Default { ttl } else { line.ttl }, ..line }))
         }
         Err(why) => match decode::<Object<EndWire>>(format, record) {
             Ok(Object(EndWire { items, .. })) => Ok(Record::End(items)),
@@ -158,13 +156,4 @@ pub(in crate::rest) fn decode_record(
 /// Returns the file's item count if `record` is the trailer.
 pub(in crate::rest) fn items_of_end(format: Format, record: &[u8]) -> Option<u64> {
     decode::<Object<EndWire>>(format, record).ok().map(|Object(end)| end.items)
-}
-
-fn item_error(why: InvalidMessage, place: ItemPosition) -> Problem {
-    match why {
-        InvalidMessage::Invalid { pointer, detail } => {
-            Problem::invalid_item(place.pointer(pointer.trim_start_matches('#')), detail)
-        }
-        malformed @ InvalidMessage::Malformed { .. } => Problem::new(MALFORMED_BODY, malformed.to_string()),
-    }
 }

@@ -133,7 +133,11 @@ impl<'a> OpResult<'a> {
     /// Builds the result of one transaction operation. Returns `None` if the reply does not match the command.
     pub(in crate::rest) fn new(store: StoreContext, command: &'a Command<'_>, reply: Reply) -> Option<OpResult<'a>> {
         match (command, reply) {
-            (Command::Get { key }, Reply::Got { entry, .. }) => Some(OpResult::Got(GetItem::new(store, key, entry))),
+            (Command::Get { key }, Reply::Got { entry, .. })
+                if entry.as_ref().is_none_or(|entry| entry.collection.is_none()) =>
+            {
+                Some(OpResult::Got(GetItem::new(store, key, entry)))
+            }
             (Command::Set(set), Reply::Set { revision, .. }) => {
                 Some(OpResult::Set(SetItem { key: set.key.borrow(), etag: store.etag(revision) }))
             }

@@ -1,6 +1,8 @@
 //! The route table, with one entry per method and path. It drives request parsing, 405 responses, openapi.json and the
 //! table in docs/rest.md. To add a route, add an entry here and a parser in `request`.
 
+mod collections;
+
 use http::Method;
 
 use super::admin;
@@ -182,6 +184,12 @@ pub(crate) static ROUTES: &[Route] = &[
                 &[404, 409, 410, 412, 422, 507],
             )],
     },
+    collections::MEMBERS,
+    collections::ADD,
+    collections::REMOVE,
+    collections::POP,
+    collections::COPY,
+    collections::RENAME,
     Route {
         path: Path::Exact("/v1/tx"),
         records: &[record(Method::POST, "begin", "begin a transaction", request::begin)
@@ -203,7 +211,7 @@ pub(crate) static ROUTES: &[Route] = &[
         path: Path::Exact("/v1/watch"),
         records: &[record(Method::GET, "watch", "stream new and recent commits", request::watch)
             .db(DbField::Keys)
-            .fields(&["Watched", "From", "LastEventId", "Enc"])
+            .fields(&["Watched", "From", "LastEventId", "Enc", "Types"])
             .success_responses(
                 &[answer(200, "Events", ResponseContent::Other(&[("text/event-stream", "WatchEvent")], STREAM))],
                 &[410],

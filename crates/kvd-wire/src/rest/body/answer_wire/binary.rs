@@ -45,6 +45,7 @@ fn write_item(item: &ItemWire<'_>, to: &mut Vec<u8>) {
         size,
         ttl_ms,
         content_type,
+        value_type,
     } = item;
     let begin = to.len();
     to.push(MAP);
@@ -62,7 +63,8 @@ fn write_item(item: &ItemWire<'_>, to: &mut Vec<u8>) {
         + field(to, b"\x64etag", etag, write_tag)
         + field(to, b"\x64size", size, |size, to| write_head(NUMBER, *size, to))
         + field(to, b"\x66ttl_ms", ttl_ms, write_other)
-        + field(to, b"\x6ccontent_type", content_type, |given, to| write_string(TEXT, given.as_str().as_bytes(), to));
+        + field(to, b"\x6ccontent_type", content_type, |given, to| write_string(TEXT, given.as_str().as_bytes(), to))
+        + field(to, b"\x64type", value_type, write_other);
     // A map length of up to 23 fits in the initial byte.
     to[begin] = MAP | fields;
 }

@@ -36,6 +36,7 @@ fn write_item(item: &ItemWire<'_>, to: &mut Vec<u8>) {
         size,
         ttl_ms,
         content_type,
+        value_type,
     } = item;
     let begin = to.len();
     field(to, b",\"key\":", key, write_plain);
@@ -60,6 +61,7 @@ fn write_item(item: &ItemWire<'_>, to: &mut Vec<u8>) {
         true => to.extend_from_slice(b"\"application/octet-stream\""),
         false => write_text(given.as_str(), to),
     });
+    field(to, b",\"type\":", value_type, write_other);
     // Replace the comma before the key, which is always present, with the opening brace.
     to[begin] = b'{';
     to.push(b'}');

@@ -1,0 +1,118 @@
+//! The arguments and help texts of `members`, `add`, `remove` and `pop`.
+
+use std::ffi::OsString;
+
+use clap::{Args, ValueEnum, value_parser};
+
+use super::arguments::revision;
+use crate::words::{MemberWords, OneKeyWords};
+
+/// Print the members of a hash, set, list, sorted set or stream
+///
+/// Each member is one line of tab-separated, escaped columns: the field and value of a hash, the value and score of a
+/// sorted set, or the ID, fields and values of a stream's entry. A large collection is read in pages. If it changes
+/// meanwhile, kvcli prints a warning, because the output may then lack or repeat members.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  kvcli members user:1
+  kvcli members user:1 --name email -o raw     the value of one field
+  kvcli members jobs --limit 10 -o ndjson")]
+pub(crate) struct Members {
+    #[command(flatten)]
+    pub(crate) words: OneKeyWords,
+
+    /// Print only the member with this field, value or entry ID; escapes: \\ \n \t \xHH
+    #[arg(long, allow_hyphen_values = true)]
+    pub(crate) name: Option<OsString>,
+
+    /// Print at most this many members
+    #[arg(short = 'n', long, value_name = "COUNT", value_parser = value_parser!(u64).range(1..))]
+    pub(crate) limit: Option<u64>,
+
+    /// Read the version that the key had at this revision
+    #[arg(long, value_name = "REVISION", value_parser = revision)]
+    pub(crate) rev: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum CollectionType {
+    /// FIELD VALUE [FIELD VALUE]...
+    Hash,
+    /// VALUE...
+    Set,
+    /// VALUE...
+    List,
+    /// VALUE SCORE [VALUE SCORE]...
+    Zset,
+    /// FIELD VALUE [FIELD VALUE]..., which form one entry
+    Stream,
+}
+
+/// Add members to a collection atomically
+///
+/// A missing key is created. An existing field gets the new value, and an existing member of a sorted set gets the new
+/// score. The command prints the number of new members, or the ID of a stream's new entry.
+#[derive(Debug, Args)]
+#[command(
+    override_usage = "kvcli add [OPTIONS] --type TYPE KEY VALUE...",
+    after_help = "\
+Examples:
+  kvcli add -t hash user:1 name Ada email ada@example.com
+  kvcli add -t set tags red green
+  kvcli add -t list jobs 'resize 7'
+  kvcli add -t zset scores ada 12.5
+  kvcli add -t stream events kind login user 1"
+)]
+pub(crate) struct Add {
+    #[command(flatten)]
+    pub(crate) words: MemberWords,
+
+    /// The type of the collection, which determines the meaning of the values
+    #[arg(short = 't', long = "type", value_name = "TYPE")]
+    pub(crate) collection_type: CollectionType,
+
+    /// Add each value to the front of a list instead of the back
+    #[arg(long)]
+    pub(crate) front: bool,
+}
+
+/// Remove members from a collection atomically
+///
+/// Name a hash's members by field, a stream's entries by ID, and other members by value. A list loses every element
+/// with that value. The command prints the number of removed members. Removing the last member deletes the key, unless
+/// the key holds a stream.
+#[derive(Debug, Args)]
+#[command(
+    override_usage = "kvcli remove [OPTIONS] KEY NAME...",
+    after_help = "\
+Examples:
+  kvcli remove user:1 email
+  kvcli remove tags red green"
+)]
+pub(crate) struct Remove {
+    #[command(flatten)]
+    pub(crate) words: MemberWords,
+}
+
+/// Remove and print members of a list, sorted set or set
+///
+/// The command takes the first element of a list, the member of a sorted set with the lowest score, or a random member
+/// of a set. The output is like that of `kvcli members`. If the key does not exist, the exit code is 1.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  kvcli pop jobs -o raw
+  kvcli pop scores --back --count 3")]
+pub(crate) struct Pop {
+    #[command(flatten)]
+    pub(crate) words: OneKeyWords,
+
+    /// Take up to this many members
+    #[arg(short = 'n', long, default_value_t = 1, value_parser = value_parser!(u16).range(1..=10_000))]
+    pub(crate) count: u16,
+
+    /// Take the last elements of a list, or the highest scores of a sorted set
+    #[arg(long)]
+    pub(crate) back: bool,
+}

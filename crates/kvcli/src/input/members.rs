@@ -1,0 +1,62 @@
+//! Parses the arguments of `add`, `remove` and `members`.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+
+use kvd_client::{Bytes, Key, Member, ValueType};
+
+use super::modify::{key_and_more, value};
+use super::{Files, name};
+use crate::escape::{EscapeStyle, unescape};
+use crate::exit::Failure;
+use crate::flags::{Add, CollectionType};
+use crate::words::Word;
+
+/// Returns the key and the values that follow it. `usage` is the hint if there are no values.
+pub(crate) fn key_and_values(
+    words: &[Word],
+    files: &mut Files,
+    usage: &str,
+) -> Result<(Key<'static>, Vec<Bytes>), Failure> {
+    let (key, rest) = key_and_more(words)?;
+    if rest.is_empty() {
+        return Err(Failure::usage("expected at least one member after the key").hint(usage));
+    }
+    Ok((key, rest.into_iter().map(|word| value(word, files).map(Bytes::from)).collect::<Result<_, _>>()?))
+}
+
+/// Returns the key, the type and the members of `add`.
+pub(crate) fn new_members(add: &Add, files: &mut Files) -> Result<(Key<'static>, ValueType, Vec<Member>), Failure> {
+    if add.front && add.collection_type != CollectionType::List {
+        return Err(Failure::usage("--front works only with --type list"));
+    }
+    let (key, values) = key_and_values(&add.words.0, files, "use kvcli add --type TYPE KEY VALUE...")?;
+    let pairs = |form: &str| match values.as_chunks() {
+        (pairs, []) => Ok(pairs.iter().cloned().map(|[first, second]| (first, second))),
+        _ => Err(Failure::usage(format!("expected pairs of {form} after the key, found an odd number of arguments"))),
+    };
+    let field = |(field, value)| Member::Field { field, value, expires_at_ms: None };
+    let (value_type, members) = match add.collection_type {
+        CollectionType::Set => (ValueType::Set, values.iter().cloned().map(Member::Value).collect()),
+        CollectionType::List => (ValueType::List, values.iter().cloned().map(Member::Value).collect()),
+        CollectionType::Hash => (ValueType::Hash, pairs("FIELD VALUE")?.map(field).collect()),
+        CollectionType::Zset => (ValueType::SortedSet, pairs("VALUE SCORE")?.map(scored).collect::<Result<_, _>>()?),
+        CollectionType::Stream => {
+            (ValueType::Stream, vec![Member::Entry { id: None, fields: pairs("FIELD VALUE")?.collect() }])
+        }
+    };
+    Ok((key, value_type, members))
+}
+
+fn scored((value, text): (Bytes, Bytes)) -> Result<Member, Failure> {
+    let score = str::from_utf8(&text).ok().and_then(|text| text.parse::<f64>().ok()).filter(|score| !score.is_nan());
+    score.map(|score| Member::Scored { value, score }).ok_or_else(|| {
+        Failure::usage(format!("expected a score, found `{}`", name(&text)))
+            .hint("put each value before its score: kvcli add --type zset KEY VALUE SCORE")
+    })
+}
+
+/// Returns the name that `members --name` selects.
+pub(crate) fn member_name(text: &OsStr) -> Result<Vec<u8>, Failure> {
+    unescape(text.as_bytes(), EscapeStyle::Argument).map_err(|reason| Failure::usage(format!("--name: {reason}")))
+}

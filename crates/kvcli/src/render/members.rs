@@ -1,0 +1,49 @@
+//! Formats the members of collections, and their edits in a watch.
+
+use std::io::{self, Write};
+
+use kvd_client::{Member, MemberEdit};
+
+use super::{View, document};
+use crate::escape::escape;
+
+/// Returns the escaped columns of a member.
+fn columns(member: &Member) -> Vec<String> {
+    match member {
+        Member::Value(value) => vec![escape(value)],
+        Member::Field { field, value, .. } => vec![escape(field), escape(value)],
+        Member::Scored { value, score } => vec![escape(value), score.to_string()],
+        Member::Entry { id, fields } => {
+            let fields = fields.iter().flat_map(|(field, value)| [escape(field), escape(value)]);
+            id.iter().map(ToString::to_string).chain(fields).collect()
+        }
+        other => vec![escape(&other.to_json())],
+    }
+}
+
+/// Writes a member on a line of its own. The raw format has only the unmodified value, or the columns of a stream's entry.
+pub(crate) fn member_line(out: &mut impl Write, view: View, member: &Member) -> io::Result<()> {
+    match (view, member) {
+        (View::Json | View::Ndjson, _) => document(out, &member.to_json()),
+        (View::Raw, Member::Value(value) | Member::Field { value, .. } | Member::Scored { value, .. }) => {
+            document(out, value)
+        }
+        _ => writeln!(out, "{}", columns(member).join("\t")),
+    }
+}
+
+/// Describes the edits of a patch in one escaped line, such as `put name Ada; remove email`.
+pub(super) fn edit_summary(edits: &[MemberEdit]) -> String {
+    let describe = |edit: &MemberEdit| {
+        Some(match edit {
+            MemberEdit::Put(member) => format!("put {}", columns(member).join(" ")),
+            MemberEdit::Remove(name) => format!("remove {}", escape(name)),
+            MemberEdit::Expire { field, expires_at_ms: Some(at_ms) } => format!("expire {} at {at_ms}", escape(field)),
+            MemberEdit::Expire { field, .. } => format!("persist {}", escape(field)),
+            MemberEdit::Insert { rank, value } => format!("insert {} at {rank}", escape(value)),
+            MemberEdit::Cut { rank, count } => format!("cut {count} at {rank}"),
+            _ => return None,
+        })
+    };
+    edits.iter().filter_map(describe).collect::<Vec<_>>().join("; ")
+}

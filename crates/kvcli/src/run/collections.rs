@@ -1,0 +1,114 @@
+//! The `members`, `add`, `remove` and `pop` commands.
+
+use kvd_client::{
+    Bytes, ChangeOptions, End, Key, Member, MemberOptions, MemberPage, MembersChanged, Revision, ValueType,
+};
+use kvd_types::LIST_ITEMS_MAX;
+use kvd_wire::rest::body::{Format, Message};
+
+use super::{Connection, ScalarResult, modify};
+use crate::escape::escape;
+use crate::exit::{Exit, Failure};
+use crate::flags::{Members, Pop};
+use crate::render::{self, Output, View};
+
+pub(super) fn members(
+    client: &Connection,
+    output: &mut Output,
+    key: &Key<'_>,
+    name: Option<Vec<u8>>,
+    arguments: &Members,
+) -> Result<Exit, Failure> {
+    if arguments.rev.is_some() {
+        client.require_no_tx("reading an old version")?;
+    }
+    let mut options = MemberOptions::default();
+    (options.name, options.revision) = (name, arguments.rev.map(Revision));
+    let mut wanted = arguments.limit.map_or(usize::MAX, |limit| limit as usize);
+    // The first page. For JSON output, it collects the members of all pages.
+    let (mut first, mut has_changed) = (None::<MemberPage>, false);
+    while wanted > 0 {
+        options.limit = Some(wanted.min(LIST_ITEMS_MAX));
+        let Some(mut page) = client.members(key, &options)? else {
+            has_changed = true;
+            break;
+        };
+        if let (Some(name), []) = (&options.name, &page.members[..]) {
+            return Err(Failure::new(
+                Exit::Missing,
+                anyhow::anyhow!("the {} has no member `{}`", page.value_type, escape(name)),
+            ));
+        }
+        let (mut members, cursor, etag) = (std::mem::take(&mut page.members), page.cursor.take(), page.etag);
+        members.truncate(wanted);
+        wanted -= members.len();
+        let first = first.get_or_insert(page);
+        has_changed |= first.etag != etag;
+        match output.view {
+            View::Json => first.members.append(&mut members),
+            _ => print(output, &members)?,
+        }
+        let Some(cursor) = cursor else { break };
+        options.cursor = cursor;
+    }
+    let Some(first) = first else { return modify::missing(output, key) };
+    if output.view == View::Json {
+        output.json(&first.encode(Format::Json, false))?;
+    } else if output.view.is_human_readable() && options.name.is_none() {
+        output.note(format_args!("{} of length {}", first.value_type, first.length))?;
+    }
+    if has_changed {
+        output.warn("the key changed while it was being read, so the output may lack or repeat members")?;
+    }
+    Ok(Exit::Ok)
+}
+
+fn print(output: &mut Output, members: &[Member]) -> std::io::Result<()> {
+    members.iter().try_for_each(|member| render::member_line(&mut output.out, output.view, member))
+}
+
+fn at_end(end: Option<End>) -> ChangeOptions {
+    let mut options = ChangeOptions::default();
+    options.end = end;
+    options
+}
+
+pub(super) fn add(
+    client: &Connection,
+    output: &mut Output,
+    (key, value_type, members): (Key<'_>, ValueType, Vec<Member>),
+    is_front: bool,
+) -> Result<Exit, Failure> {
+    let changed = client.add_members(&key, value_type, &members, &at_end(is_front.then_some(End::Front)))?;
+    print_count(output, &key, "added", &changed)
+}
+
+pub(super) fn remove(
+    client: &Connection,
+    output: &mut Output,
+    key: &Key<'_>,
+    names: &[Bytes],
+) -> Result<Exit, Failure> {
+    print_count(output, key, "removed", &client.remove_members(key, names, &ChangeOptions::default())?)
+}
+
+fn print_count(
+    output: &mut Output,
+    key: &Key<'_>,
+    title: &'static str,
+    changed: &MembersChanged,
+) -> Result<Exit, Failure> {
+    let plain = changed.ids.first().map_or(changed.count.to_string(), ToString::to_string);
+    ScalarResult { key, title, human: plain.clone(), plain, document: changed.encode(Format::Json, false) }
+        .print(output)
+}
+
+pub(super) fn pop(client: &Connection, output: &mut Output, key: &Key<'_>, arguments: &Pop) -> Result<Exit, Failure> {
+    let popped = client.pop_members(key, arguments.count.into(), &at_end(arguments.back.then_some(End::Back)))?;
+    match output.view {
+        _ if popped.members.is_empty() => return modify::missing(output, key),
+        View::Json => output.json(&popped.encode(Format::Json, false))?,
+        _ => print(output, &popped.members)?,
+    }
+    Ok(Exit::Ok)
+}

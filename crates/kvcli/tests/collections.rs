@@ -1,0 +1,102 @@
+//! Tests the commands for collections, and their import from the snapshots of Redis and Valkey.
+
+use kvd_testkit::Server;
+
+use crate::foreign::{kvcli, sample};
+
+/// Runs a command that must succeed, and returns its output.
+fn run(server: &Server, line: &str) -> String {
+    let (printed, said, code) = kvcli(server, &line.split(' ').collect::<Vec<_>>());
+    assert_eq!(code, 0, "{line}: {said}");
+    printed
+}
+
+#[test]
+fn members_are_added_printed_and_removed() {
+    let server = Server::start();
+    for (line, expected) in [
+        (r"add -t hash user name Ada note a\x1bb", "2\n"),
+        ("members user", "name\tAda\nnote\ta\\x1bb\n"),
+        ("members user --name name -o raw", "Ada\n"),
+        ("members user -n 1 -o ndjson", "{\"field\":\"name\",\"value\":\"Ada\"}\n"),
+        ("remove user note none", "1\n"),
+        ("add -t list jobs b c", "2\n"),
+        ("add -t list --front jobs --value a", "1\n"),
+        ("pop jobs -n 2", "a\nb\n"),
+        ("add -t zset scores ada 1.5 bob -2", "2\n"),
+        ("pop scores --back", "ada\t1.5\n"),
+        ("copy user jobs --force", ""),
+        ("rename jobs copy", ""),
+        ("members copy", "name\tAda\n"),
+        ("set text=1", ""),
+        ("get --prefix=", "text\t1\n"),
+        ("export --format env", "text=1\n"),
+    ] {
+        assert_eq!(run(&server, line), expected, "{line}");
+    }
+    assert!(run(&server, "list user -o tsv").ends_with("\thash\n"));
+    let id = run(&server, "add -t stream log kind login");
+    assert_eq!(run(&server, "members log"), format!("{}\tkind\tlogin\n", id.trim()));
+    for (words, code, message) in [
+        (&["get", "user"][..], 5, "kvcli members KEY"),
+        (&["copy", "user", "copy"], 5, "--force"),
+        (&["pop", "jobs"], 1, "missing"),
+        (&["members", "user", "--name", "none"], 1, "no member `none`"),
+        (&["add", "-t", "hash", "user", "name"], 2, "FIELD VALUE"),
+        (&["add", "-t", "zset", "scores", "1", "ada"], 2, "expected a score"),
+        (&["remove", "user"], 2, "kvcli delete KEY"),
+    ] {
+        let (_, said, actual) = kvcli(&server, words);
+        assert!(actual == code && said.contains(message), "{words:?}: {actual} {said}");
+    }
+}
+
+#[test]
+fn every_encoding_of_redis_and_valkey_is_imported() {
+    let list = "0 127 128 -4096 4096 -32768 32768 -8388608 8388608 -2147483648 2147483648 -9223372036854775808  ";
+    let collections = [
+        ("hash", "a\t1 b\ttwo".to_owned()),
+        ("hash:large", "\\xff\t\\x00\\xfe a\t1 b\t2 c\t3 d\t4".to_owned()),
+        ("set:16", "-5 7".to_owned()),
+        ("set:32", "-70000 70000".to_owned()),
+        ("set:64", "1 5000000000".to_owned()),
+        ("set", "a b".to_owned()),
+        ("set:large", "a b c d e".to_owned()),
+        ("list", format!("{list}{} {}", "m".repeat(70), "n".repeat(126))),
+        ("list:plain", format!("a {} b", "p".repeat(130))),
+        ("zset", "low\t-inf a\t1.5 b\t2 high\tinf".to_owned()),
+        ("zset:large", format!("c\t-2 d\t{} a\t0.30000000000000004 b\t{} e\tinf", 5e-324, 1e300)),
+        ("stream", "1-5\ta\t1\tb\t2 2-0\ta\t3\tb\t4 3-1\tc\t5 5-1\td\t8".to_owned()),
+        ("stream:empty", String::new()),
+    ];
+    let server = Server::start();
+    for source in ["redis-7.0", "redis-7.4", "redis-8.8", "valkey-9.1"] {
+        run(&server, "delete --all --yes");
+        run(&server, &format!("import {}", sample(&format!("collections-{source}.rdb"))));
+        for (key, expected) in &collections {
+            let printed = run(&server, &format!("members {key}"));
+            let mut lines: Vec<&str> = printed.lines().collect();
+            if key.starts_with("hash") || key.starts_with("set") {
+                lines.sort_unstable();
+            }
+            assert_eq!(lines.join(" "), *expected, "{key} of {source}");
+        }
+        let export = run(&server, "export");
+        let records = [
+            r#"{"key":"hash","type":"hash","expires_at_ms":4102444800000,"#,
+            r#"{"record":"header","id":"5-1","max_deleted_id":"4-1","entries_added":5}"#,
+            r#"{"record":"group","group":"idle","id":"5-1"}"#,
+            r#""group":"workers","consumer":"w1","id":"2-0","delivered_at_ms":1000,"delivery_count":3}"#,
+            r#""group":"workers","consumer":"w2","id":"3-1","delivered_at_ms":2000,"delivery_count":1}"#,
+            r#"{"field":"b","value":"2"}"#,
+        ];
+        let expiring = [
+            r#""expiring","type":"hash","members":["#,
+            r#"{"field":"a","value":"1","expires_at_ms":4102444800000}"#,
+            r#"{"field":"c","value":"3","expires_at_ms":4102444800007}"#,
+        ];
+        for record in records.iter().chain(expiring.iter().filter(|_| source != "redis-7.0")) {
+            assert!(export.contains(record), "{source}: {record} is not in {export}");
+        }
+    }
+}

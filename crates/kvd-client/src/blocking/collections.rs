@@ -1,0 +1,81 @@
+//! The blocking methods for collections and for keys of any type.
+
+use super::Client;
+use crate::{
+    ChangeOptions, Error, ListOptions, Listing, Member, MemberOptions, MemberPage, MembersChanged, SetItem,
+    TypedWatched, ValueType, WatchOptions,
+};
+
+impl Client {
+    /// See [`crate::Client::members`].
+    pub fn members(&self, key: impl AsRef<[u8]>, options: &MemberOptions) -> Result<Option<MemberPage>, Error> {
+        self.read(self.client.members(key, options))
+    }
+
+    /// See [`crate::Client::add_members`].
+    pub fn add_members(
+        &self,
+        key: impl AsRef<[u8]>,
+        value_type: ValueType,
+        members: &[Member],
+        options: &ChangeOptions,
+    ) -> Result<MembersChanged, Error> {
+        self.write(self.client.add_members(key, value_type, members, options))
+    }
+
+    /// See [`crate::Client::remove_members`].
+    pub fn remove_members<N: AsRef<[u8]>>(
+        &self,
+        key: impl AsRef<[u8]>,
+        names: &[N],
+        options: &ChangeOptions,
+    ) -> Result<MembersChanged, Error> {
+        self.write(self.client.remove_members(key, names, options))
+    }
+
+    /// See [`crate::Client::pop_members`].
+    pub fn pop_members(
+        &self,
+        key: impl AsRef<[u8]>,
+        count: usize,
+        options: &ChangeOptions,
+    ) -> Result<MembersChanged, Error> {
+        self.write(self.client.pop_members(key, count, options))
+    }
+
+    /// See [`crate::Client::copy`].
+    pub fn copy(
+        &self,
+        from: impl AsRef<[u8]>,
+        to: impl AsRef<[u8]>,
+        replace: bool,
+    ) -> Result<Option<SetItem<'static>>, Error> {
+        self.write(self.client.copy(from, to, replace))
+    }
+
+    /// See [`crate::Client::rename`].
+    pub fn rename(
+        &self,
+        from: impl AsRef<[u8]>,
+        to: impl AsRef<[u8]>,
+        replace: bool,
+    ) -> Result<Option<SetItem<'static>>, Error> {
+        self.write(self.client.rename(from, to, replace))
+    }
+
+    /// Like [`pages`](Client::pages), but also returns the type of each key. See [`crate::Client::page_with_types`].
+    pub fn pages_with_types(&self, options: ListOptions) -> impl Iterator<Item = Result<Listing, Error>> {
+        let mut next = Some(None::<String>);
+        std::iter::from_fn(move || {
+            let listing = self.read(self.client.page_with_types(&options, next.take()?.as_deref()));
+            next = listing.as_ref().ok().and_then(|listing| listing.page.cursor.clone()).map(Some);
+            Some(listing)
+        })
+    }
+
+    /// See [`crate::Client::watch_all_types`]. The iterator never ends.
+    pub fn watch_all_types(&self, options: WatchOptions) -> impl Iterator<Item = Result<TypedWatched, Error>> {
+        let mut watch = self.client.watch_all_types(options);
+        std::iter::from_fn(move || Some(self.read(watch.next())))
+    }
+}

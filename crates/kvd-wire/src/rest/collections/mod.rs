@@ -1,0 +1,22 @@
+//! Hashes, sets, lists, sorted sets and streams in the REST protocol. Their serialization is in `body`.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `member` | The types that the server and the client share |
+//! | `page` | Reading members in pages |
+//! | `line` | The lines that hold a collection in an export |
+
+mod line;
+#[warn(missing_docs)]
+mod member;
+pub(super) mod page;
+
+pub use line::{Line, LineBuilder, LinePart, Lines, StreamState};
+pub use member::{End, Member, MemberEdit, MemberPage, MembersChanged, Patch, ValueType};
+
+/// The kind of request for members, which determines the response.
+#[derive(Clone, Debug)]
+pub(super) enum MemberRequest {
+    Page(page::PageQuery),
+    Change,
+}

@@ -1,0 +1,71 @@
+//! The operation that imports one line of a collection.
+
+use std::borrow::Cow;
+
+use kvd_types::collections::stream::{self, NAME_BYTES_MAX, Pending};
+use kvd_types::collections::{Damaged, Draft};
+use kvd_types::{Answer, Command, Condition, Error, ExpiryCondition, Modify, Operands, Rule, Ttl};
+
+use super::{invalid, operation, put, transaction};
+use crate::rest::body::{self, Format};
+use crate::rest::collections::{Line, MembersChanged, StreamState};
+
+impl Line {
+    /// Builds the transaction that imports the line. Its first command is an operation whose only argument is the line in CBOR.
+    /// The operation answers 1 if it created the key, 2 if it replaced the key, and 0 otherwise.
+    pub(in crate::rest) fn command(self) -> Command<'static> {
+        let mut commands = vec![operation(restore, &self.key, vec![self.encode(Format::Cbor)], true)];
+        if self.ttl != Ttl::Default {
+            let rule = Rule::Expire { ttl: self.ttl, only: ExpiryCondition::Always };
+            commands.push(Command::Modify(Modify { key: self.key.clone(), rule, condition: Condition::Always }));
+        }
+        // A failed check skips the key. The operation checks the condition of a later line itself, because that is an error.
+        transaction(self.key, if self.part == 0 { self.condition } else { Condition::Always }, commands)
+    }
+}
+
+fn restore(operands: &mut Operands<'_>, arguments: &[Cow<'_, [u8]>], answer: &mut Answer) -> Result<(), Error> {
+    let line = body::unpack_line(&arguments[0]).map_err(|problem| invalid(problem.detail()))?;
+    let (existed, now_ms) = (!matches!(operands.any_collection(0), Ok(None)), operands.now_ms());
+    let draft = match line.part {
+        0 => operands.replace(0, line.kind),
+        _ if line.condition == Condition::Exists && !existed => {
+            return Err(invalid("a collection was deleted or evicted while it was being imported"));
+        }
+        _ => operands.edit(0, line.kind)?,
+    };
+    for member in line.members {
+        put(draft, member, false, now_ms, &mut MembersChanged::default())?;
+    }
+    line.state.into_iter().try_for_each(|record| put_state(draft, record).map_err(invalid))?;
+    draft.notify("restore");
+    let is_stored = line.has_more || operands.any_collection(0)?.is_some();
+    answer.count(match (line.part, existed) {
+        (0, true) => 2,
+        (0, false) => usize::from(is_stored),
+        _ => 0,
+    });
+    Ok(())
+}
+
+fn put_state(draft: &mut Draft, record: StreamState) -> Result<(), Damaged> {
+    match record {
+        StreamState::Header(header) => stream::set_header(draft, header),
+        StreamState::Group { group: name, .. } | StreamState::Consumer { consumer: name, .. }
+            if name.len() > NAME_BYTES_MAX =>
+        {
+            return Err(Damaged("the name of a stream's group or consumer is longer than 1,024 bytes"));
+        }
+        StreamState::Group { group, state } => stream::put_group(draft, &group, state),
+        StreamState::Consumer { group, consumer, state } => {
+            stream::group(draft, &group)?.ok_or(Damaged("a stream's consumer must follow the record of its group"))?;
+            stream::put_consumer(draft, &group, &consumer, state);
+        }
+        StreamState::Pending { group, consumer, id, delivered_at_ms, delivery_count } => {
+            let unknown = Damaged("a stream's pending entry must follow the record of its consumer");
+            stream::consumer(draft, &group, &consumer)?.ok_or(unknown)?;
+            stream::put_pending(draft, &group, Pending { id, consumer: &consumer, delivered_at_ms, delivery_count })?;
+        }
+    }
+    Ok(())
+}
