@@ -20,7 +20,8 @@ use crate::rest::support::{ask, json};
 
 /// The errors that this test skips because only a race can trigger them: `tx-busy`, and an export that loses its
 /// snapshot before sending any data. Their schemas are shared with operations that the test does cover.
-const RACES: [(u16, &[&str]); 2] = [
+const RACES: [(u16, &[&str]); 3] = [
+    (409, &["copy", "rename"]),
     (409, &["put", "delete", "mget", "mset", "mdelete", "list", "getTtl", "putTtl", "deleteTtl", "abort"]),
     (410, &["export"]),
 ];
@@ -44,6 +45,15 @@ const WRITES: [(&str, &str); 7] = [
     ("DELETE /v1/keys/a", ""),
     ("POST /v1/mset", SETS),
     ("POST /v1/mdelete", KEYS),
+];
+
+/// Write requests that each succeed, in this order, if `l` is missing or holds a list. `{l}2` is in the partition of `l`.
+const COLLECTION_WRITES: [(&str, &str); 5] = [
+    ("POST /v1/add/l", r#"{"type":"list","members":[{"value":"1"},{"value":"2"},{"value_b64":"/w=="}]}"#),
+    ("POST /v1/remove/l", r#"{"names":["1"]}"#),
+    ("POST /v1/pop/l", ""),
+    ("POST /v1/copy/l?to=%7Bl%7D2&replace=true", ""),
+    ("POST /v1/rename/l?to=%7Bl%7D2&replace=true", ""),
 ];
 
 #[test]
@@ -104,11 +114,13 @@ fn fill(api: &mut Checker) -> String {
 /// Sends the requests that get the same statuses with and without partitions.
 fn any_store(api: &mut Checker) {
     api.expect(200, "DELETE /v1/keys?all=true", "");
-    let mut watches = ["/v1/watch", "/v1/watch?key=a&enc=base64", "/v1/watch?db=1"].map(|target| api.watch(target));
+    let mut watches =
+        ["/v1/watch?types=all", "/v1/watch?key=a&enc=base64", "/v1/watch?db=1"].map(|target| api.watch(target));
     single_keys(api);
     many_keys(api);
     transactions(api);
     history(api);
+    collections(api);
     reports(api);
     for db in [0, 1] {
         api.expect(200, &format!("DELETE /v1/keys?all=true&db={db}"), "");
@@ -238,6 +250,39 @@ fn history(api: &mut Checker) {
     api.expect(410, "POST /v1/rollback/a", &rollback);
 }
 
+fn collections(api: &mut Checker) {
+    fill(api);
+    let read_only = begin(api, "read-only");
+    api.expect(200, COLLECTION_WRITES[0].0, COLLECTION_WRITES[0].1);
+    for (status, head) in [
+        (200, "GET /v1/members/l?limit=1"),
+        (304, "GET /v1/members/l\nIf-None-Match: *"),
+        (412, "GET /v1/members/l\nIf-Match: \"00000000-1\""),
+        (404, "GET /v1/members/none"),
+        (409, "GET /v1/members/a"),
+        (410, &format!("GET /v1/members/l\nKvd-Tx: {UNKNOWN_TX}")),
+        (200, "HEAD /v1/keys/l"),
+        (200, "GET /v1/keys"),
+        (200, "GET /v1/export"),
+    ] {
+        api.expect(status, head, "");
+    }
+    for (head, body) in &COLLECTION_WRITES[..3] {
+        api.expect(409, &head.replace("/l", "/a"), body);
+        api.expect(412, &format!("{head}\nIf-None-Match: *"), body);
+    }
+    for verb in ["copy", "rename"] {
+        api.expect(404, &format!("POST /v1/{verb}/none?to=%7Bnone%7D"), "");
+        api.expect(412, &format!("POST /v1/{verb}/a?to=b"), "");
+    }
+    for (head, body) in COLLECTION_WRITES {
+        api.expect(410, &format!("{head}\nKvd-Tx: {UNKNOWN_TX}"), body);
+        api.expect(422, &format!("{head}\nKvd-Tx: {read_only}"), body);
+        api.expect(200, head, body);
+    }
+    api.expect(204, &format!("DELETE /v1/tx/{read_only}"), "");
+}
+
 fn reports(api: &mut Checker) {
     for path in ["stats", "info", "cluster", "health", "partitions", "whoami", "admin/tokens"] {
         api.expect(200, &format!("GET /v1/{path}"), "");
@@ -291,6 +336,7 @@ fn full_disk(api: &mut Checker) {
     let server = Server::launched(faults.of_full_writes_from(64 << 10, &["--fsync", "always", "--history", "3"]));
     api.address = server.address();
     let (rollback, open) = (fill(api), begin(api, "read-write"));
+    api.expect(200, COLLECTION_WRITES[0].0, COLLECTION_WRITES[0].1);
     api.expect(201, &format!("PUT /v1/keys/c\nKvd-Tx: {open}"), "1");
     assert!((0..1_000).any(|_| ask(server.address(), "PUT /v1/keys/filler", &[0; 4_000]).status == 503));
     api.expect(507, &format!("POST /v1/tx/{open}/commit"), "");
@@ -301,7 +347,7 @@ fn full_disk(api: &mut Checker) {
         (IMPORT, FILE),
     ];
     in_both_encodings(api, |api| {
-        for (head, body) in WRITES.into_iter().chain(others) {
+        for (head, body) in WRITES.into_iter().chain(others).chain(COLLECTION_WRITES) {
             api.expect(507, head, body);
         }
         api.expect(503, "GET /readyz", "");
@@ -352,7 +398,7 @@ fn partitions(api: &mut Checker, dir: &Path) {
         fill(api);
         let read_only = begin(api, "read-only");
         api.expect(200, &format!("GET /v1/keys/b\nKvd-Tx: {read_only}"), "");
-        for (head, body) in READS {
+        for (head, body) in READS.into_iter().chain([("GET /v1/members/a", "")]) {
             api.expect(422, &format!("{head}\nKvd-Tx: {read_only}"), body);
         }
     });
