@@ -5,7 +5,8 @@ use bytes::Bytes;
 use kvd_resp::commands::{self, Action, Plan};
 use kvd_resp::reply::ReplyFormat;
 use kvd_types::{
-    Command, Condition, Database, Databases, Delete, ExpiryCondition, Key, Modify, Rule, Set, Transfer, Ttl,
+    ANY_COLLECTION, ANY_STRING, Command, Condition, Database, Databases, Delete, ExpiryCondition, Key, Modify, Rule,
+    Set, Transfer, Ttl,
 };
 
 use crate::support::{data, expect_error, requests};
@@ -84,13 +85,19 @@ fn values_are_read_and_written() {
 #[test]
 fn commands_that_return_the_previous_value_read_then_write() {
     let previous = |then| Ok((vec![get("k"), then], ReplyFormat::Previous));
-    assert_eq!(data("GETSET k v"), previous(Command::Set(set("k", "v"))));
-    assert_eq!(data("GETDEL k"), previous(Command::Delete(Delete::new(key("k")))));
+    // The writes must leave a collection alone.
+    let condition = || Condition::NoneOf(vec![ANY_COLLECTION]);
+    assert_eq!(data("GETSET k v"), previous(Command::Set(Set { condition: condition(), ..set("k", "v") })));
+    assert_eq!(data("GETDEL k"), previous(Command::Delete(Delete { key: key("k"), condition: condition() })));
+    let xx = Set { condition: Condition::AnyOf(vec![ANY_STRING]), ..set("k", "v") };
+    assert_eq!(data("SET k v GET XX"), previous(Command::Set(xx)));
     let nx = Set { condition: Condition::Absent, ttl: Ttl::Ms(5), ..set("k", "v") };
     assert_eq!(data("SET k v GET PX 5 NX"), previous(Command::Set(nx)));
     assert_eq!(data("GETEX k"), Ok((vec![get("k")], ReplyFormat::Value)));
-    assert_eq!(data("GETEX k PERSIST"), previous(expire(Ttl::None, ExpiryCondition::Always)));
-    assert_eq!(data("GETEX k EX 2"), previous(expire(Ttl::Ms(2_000), ExpiryCondition::Always)));
+    for (line, ttl) in [("GETEX k PERSIST", Ttl::None), ("GETEX k EX 2", Ttl::Ms(2_000))] {
+        let rule = Rule::Expire { ttl, only: ExpiryCondition::Always };
+        assert_eq!(data(line), previous(Command::Modify(Modify { key: key("k"), rule, condition: condition() })));
+    }
 }
 
 #[test]

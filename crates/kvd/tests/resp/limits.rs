@@ -127,7 +127,7 @@ fn total_size_of_in_flight_requests_is_limited() {
 fn client_names_and_library_info_are_limited() {
     let server = server(&[]);
     let mut connection = RespConnection::open(server.resp_address());
-    let (fits, over) = ("n".repeat(512), "n".repeat(513));
+    let (fits, over) = ("n".repeat(256), "n".repeat(257));
     for (begin, what) in [
         ("HELLO 2 SETNAME", "Client names"),
         ("CLIENT SETNAME", "Client names"),
@@ -146,8 +146,8 @@ fn command_introspection_replies_are_limited() {
     let server = server(&[]);
     let mut connection = RespConnection::open(server.resp_address());
     for command in ["DOCS", "INFO"] {
-        assert!(matches!(connection.run_line(&format!("COMMAND {command}{}", " set".repeat(256))).get(..1), Some("[")));
-        let refused = connection.run_line(&format!("COMMAND {command}{}", " set".repeat(257)));
+        assert!(matches!(connection.run_line(&format!("COMMAND {command}{}", " set".repeat(512))).get(..1), Some("[")));
+        let refused = connection.run_line(&format!("COMMAND {command}{}", " set".repeat(513)));
         let name = format!("command|{}", command.to_ascii_lowercase());
         assert_eq!(refused, format!("(error) ERR '{name}' takes at most 512 names, got 513"));
     }
