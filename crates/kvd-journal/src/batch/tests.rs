@@ -1,5 +1,6 @@
 //! Tests that batches round-trip, also when searched by key, and that malformed input is an error.
 
+use kvd_types::Database;
 use proptest::collection::vec;
 use proptest::prelude::*;
 

@@ -20,7 +20,7 @@ const BLOCK_SECONDS: &str = "0.2";
 /// Parts of the errors for a list command: from a version without lists, and from a cluster that has such a member.
 const REFUSALS: [&str; 2] = ["kvd has no lists", "only once every member"];
 
-/// What one producer or worker was told.
+/// The responses that one producer or worker has received.
 #[derive(Default)]
 pub(crate) struct Jobs {
     /// The jobs whose push was acknowledged.
