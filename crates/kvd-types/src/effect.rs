@@ -7,7 +7,7 @@ use crate::{ContentType, Database, Key, Kind, Revision};
 /// A change to one key or to a whole database.
 ///
 /// Effects are deterministic: an increment is recorded as its result, and a TTL as an absolute time. They are also
-/// idempotent: applying an effect again at its commit's revision changes nothing.
+/// safe to repeat: an effect is skipped if its key already has the commit's revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect<'a> {
     /// Sets the value of a key.
@@ -30,7 +30,7 @@ pub enum Effect<'a> {
         /// The revision of the version that the edits change. If it is `None`, the edits build a new collection, which
         /// replaces any value.
         base: Option<Revision>,
-        /// The encoded edits (see [`collections::decode`](crate::collections::decode)). They are empty if only the expiry changes.
+        /// The [encoded edits](crate::collections::decode). They are empty if only the expiry changes.
         edits: Bytes,
         /// The expiry as a Unix time in milliseconds, or `None` if the key never expires.
         expires_at_ms: Option<u64>,

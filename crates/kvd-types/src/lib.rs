@@ -10,9 +10,13 @@
 
 #![warn(missing_docs)]
 
+#[allow(missing_docs, reason = "the names of the methods say what they do")]
+mod answer;
 mod command;
+mod command_limits;
 mod database;
 mod effect;
+mod entry;
 mod error;
 pub mod fraction;
 mod grant;
@@ -26,12 +30,14 @@ mod revision;
 mod time;
 mod value;
 
+pub use answer::{Answer, Item, OpenItem, Wait};
 pub use command::{
     Check, Command, Condition, Cursor, Delete, ExpiryCondition, List, ListSorted, ListValues, Modify, OnFailure,
     Rollback, Rule, Set, Transaction, Transfer, Ttl,
 };
 pub use database::{Database, Databases, UnknownDatabase};
 pub use effect::{Effect, Reason};
+pub use entry::{Entry, ValueRef};
 pub use error::{Error, ItemFailure};
 pub use grant::{Forbidden, Grant, Part};
 pub use key::{KEY_BYTES_CEILING, Key, KeyTooLong};
@@ -40,12 +46,9 @@ pub use limits::{
     KEY_HEAD_BYTES_MAX, LIST_ITEMS_DEFAULT, LIST_ITEMS_MAX, Limit, LimitExceeded, Limits, RECORD_OVERHEAD_BYTES,
     URL_BYTES_MAX,
 };
-pub use operation::{
-    Answer, Environment, Item, Lookup, OpenItem, Operands, Operation, OperationFn, OperationKey, Outcome, ValueRef,
-    Wait,
-};
+pub use operation::{Environment, Lookup, Operands, Operation, OperationFn, OperationKey, Outcome};
 pub use partition::{Partitions, SLOTS, slot, tag};
-pub use reply::{Entry, HistoryItem, Page, PageItem, Reply, SortedPage, Transferred};
+pub use reply::{HistoryItem, Page, PageItem, Reply, SortedPage, Transferred};
 pub use revision::{ANY_COLLECTION, ANY_STRING, Epoch, Etag, Revision};
 pub use time::{Expiry, Now};
 pub use value::{CONTENT_TYPE_BYTES_MAX, ContentType, InvalidContentType};

@@ -1,8 +1,6 @@
 //! The results of successful commands. Failures are reported as [`Error`]s.
 
-use bytes::Bytes;
-
-use crate::{Answer, Collection, ContentType, Cursor, Error, Expiry, ItemFailure, Key, Reason, Revision};
+use crate::{Answer, Cursor, Entry, Error, ItemFailure, Key, Reason, Revision};
 
 /// The result of a successful [`Command`](crate::Command).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,34 +132,6 @@ pub enum Transferred {
     NoSource,
     /// The destination exists, and `replace` was not set.
     TargetExists,
-}
-
-/// One version of a key: its value and metadata.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
-    /// The string, shared with the store. It is empty if the key has a collection.
-    pub value: Bytes,
-    /// The collection, or `None` if the key has a plain string. It can be a paged string, except in the reply to
-    /// `MultiGet`, `GetAt` or a listing with values.
-    pub collection: Option<Collection>,
-    /// The content type. `None` means [`ContentType::DEFAULT`].
-    pub content_type: Option<ContentType>,
-    /// When the value expires, or `None` if it never does.
-    pub expiry: Option<Expiry>,
-    /// The revision that wrote this version.
-    pub revision: Revision,
-}
-
-impl Entry {
-    /// Returns the name of the value's type, as the TYPE command reports it.
-    pub fn type_name(&self) -> &'static str {
-        self.collection.as_ref().map_or("string", |collection| collection.kind().name())
-    }
-
-    /// Returns the length of the string, or the total length of the collection's names and values, in bytes.
-    pub fn size(&self) -> usize {
-        self.collection.as_ref().map_or(self.value.len(), |collection| collection.member_bytes())
-    }
 }
 
 /// One page of an unordered listing, read at a single revision.

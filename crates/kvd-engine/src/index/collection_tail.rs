@@ -32,7 +32,8 @@ impl CollectionTail {
 
     /// Estimates the node bytes that freeing this version releases. It decides only how soon the version is freed.
     pub(crate) fn released_bytes(&self) -> u64 {
-        (self.collection.node_bytes() - self.shared_bytes.load(Ordering::Relaxed)) as u64 // Relaxed: the value is only an estimate
+        let shared_bytes = self.shared_bytes.load(Ordering::Relaxed); // Relaxed: the value is only an estimate
+        (self.collection.node_bytes() - shared_bytes) as u64
     }
 }
 

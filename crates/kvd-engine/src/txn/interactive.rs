@@ -2,24 +2,23 @@
 //! concurrency: it commits only if no key that it read has changed. Any reply that reveals whether a key exists counts
 //! as a read.
 
+mod view;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use kvd_failpoints::failpoint;
 use kvd_journal::Purpose;
-use kvd_types::{
-    Check, Command, Condition, Delete, Entry, Error, Key, Limits, List, ListSorted, Page, Reply, Revision, Set,
-    SortedPage,
-};
+use kvd_types::{Check, Command, Condition, Delete, Entry, Error, Key, Limits, Reply, Revision, Set};
 
+pub use self::view::View;
 use crate::command::allowance::Allowance;
 use crate::command::current::Current;
 use crate::command::moment::Moment;
-use crate::command::{condition, read, sorted, unsorted};
+use crate::command::{condition, read};
 use crate::commit::mutation::{CapacityDemand, nominal_bytes};
 use crate::commit::position::Position;
 use crate::commit::protocol::Committed;
-use crate::durability::checksum;
 use crate::index::{At, Newest};
 use crate::memory::{admit, limit};
 use crate::stats::Tally;
@@ -74,76 +73,6 @@ impl Point {
 impl Drop for Point {
     fn drop(&mut self) {
         self.store.sequencer.unpin(&self.pinned);
-    }
-}
-
-/// A read-only transaction on one revision. Concurrent commits never abort it, but memory pressure can.
-pub struct View(Point);
-
-impl View {
-    pub(crate) fn begin(store: &Arc<Store>) -> Result<View, Error> {
-        Point::begin(store, false).map(View)
-    }
-
-    pub fn revision(&self) -> Revision {
-        self.0.pinned.revision
-    }
-
-    /// Executes a read command. Fails with [`Error::SnapshotTooOld`] if the revision was discarded, and with
-    /// [`Error::NotInTransaction`] for a write.
-    pub fn execute(&self, engine: &Engine, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
-        let store = self.0.store(engine, worker);
-        worker.position = Position::NONE;
-        store.limits.check(command)?;
-        match command {
-            Command::Get { key } => Ok(Reply::Got { entry: self.get(engine, worker, key)?, revision: self.revision() }),
-            Command::Peek { key } => Ok(Reply::Got { entry: self.0.read(worker, key)?, revision: self.revision() }),
-            Command::MultiGet { keys, require_all } => {
-                let keys = read::hash_all(store, worker, keys);
-                read::multi_get_at(store, worker, &keys, *require_all, &self.0.pinned)
-            }
-            Command::List(list) => self.list(engine, worker, list).map(Reply::Page),
-            Command::ListSorted(list) => self.list_sorted(engine, worker, list).map(Reply::SortedPage),
-            _ => {
-                worker.counters.rejected(command);
-                Err(Error::NotInTransaction {
-                    what: "cannot write in a read-only transaction; start a read-write \
-                     transaction",
-                })
-            }
-        }
-    }
-
-    /// Reads a key. Fails with [`Error::SnapshotTooOld`] if the revision was discarded.
-    pub fn get(&self, engine: &Engine, worker: &mut Worker, key: &Key<'_>) -> Result<Option<Entry>, Error> {
-        self.0.store(engine, worker);
-        let entry = self.0.read(worker, key)?;
-        worker.uses.record(self.0.store.hash(key).fast());
-        worker.counters.get(entry.is_some());
-        Ok(entry)
-    }
-
-    /// Lists one page of keys. All pages of a transaction show the same revision.
-    pub fn list(&self, engine: &Engine, worker: &mut Worker, list: &List<'_>) -> Result<Page, Error> {
-        unsorted::list_at(self.0.store(engine, worker), worker, list, &self.0.pinned)
-    }
-
-    /// Lists one page of keys in byte order.
-    pub fn list_sorted(
-        &self,
-        engine: &Engine,
-        worker: &mut Worker,
-        list: &ListSorted<'_>,
-    ) -> Result<SortedPage, Error> {
-        sorted::list_at(self.0.store(engine, worker), worker, list, &self.0.pinned)
-    }
-
-    /// Returns a checksum of all keys at this revision, with their values, content types, expiries and revisions.
-    ///
-    /// Returns `None` if `proceeds`, which is called between slices of the scan, returns `false`, or if the revision
-    /// was discarded or the index was rehashed during the scan.
-    pub fn checksum(&self, engine: &Engine, worker: &mut Worker, proceeds: impl Fn() -> bool) -> Option<u64> {
-        checksum::of(self.0.store(engine, worker), worker, &self.0.pinned, proceeds)
     }
 }
 

@@ -4,15 +4,13 @@
 //! the function with [`Operands`]. The function reads and edits them, and writes an [`Answer`]. The engine then commits the
 //! edits. If the function fails, nothing changes. The function may run more than once, so it must have no other effects.
 
-mod answer;
 mod operands;
 
 use std::borrow::Cow;
 use std::fmt;
 
-pub use self::answer::{Answer, Item, OpenItem, Wait};
 pub use self::operands::{Environment, Lookup, Operands, Outcome, ValueRef};
-use crate::{Error, Key, Limits};
+use crate::{Answer, Error, Key, Limits};
 
 /// The size of the largest answer that is built on a thread that serves other clients.
 const BRIEF_ANSWER_BYTES_MAX: usize = 256 << 10;

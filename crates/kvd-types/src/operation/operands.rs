@@ -1,63 +1,13 @@
 //! The keys of a running operation: their values before it, and the changes that it has made so far.
 
-use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 use bytes::Bytes;
 use kvd_collections::{Collection, Contents, Draft, Kind, MemoryAccount};
 
 use super::OperationKey;
-use crate::{Entry, Error};
-
-/// A borrowed value of any type.
-#[derive(Clone, Copy)]
-pub enum ValueRef<'v> {
-    String(&'v [u8]),
-    Collection(&'v Collection),
-}
-
-impl<'v> ValueRef<'v> {
-    /// Returns the length of a plain or paged string, or `None` for another type.
-    pub fn string_len(self) -> Option<usize> {
-        match self {
-            ValueRef::String(plain) => Some(plain.len()),
-            ValueRef::Collection(pages) => (pages.kind() == Kind::PagedString).then(|| pages.len()),
-        }
-    }
-
-    /// Returns a part of a plain or paged string. Panics if the value has another type, or is shorter than the range.
-    pub fn string_range(self, range: Range<usize>) -> Cow<'v, [u8]> {
-        match self {
-            ValueRef::String(plain) => Cow::Borrowed(&plain[range]),
-            ValueRef::Collection(pages) => {
-                let mut joined = Vec::with_capacity(range.len());
-                pages.slices(range).for_each(|slice| joined.extend_from_slice(slice));
-                Cow::Owned(joined)
-            }
-        }
-    }
-
-    /// Returns the whole of a plain or paged string, or `None` for another type.
-    pub fn string(self) -> Option<Cow<'v, [u8]>> {
-        self.string_len().map(|len| self.string_range(0..len))
-    }
-}
-
-impl Entry {
-    /// Turns a paged string into a plain one. Other values stay as they are.
-    #[cold]
-    pub fn join_pages(&mut self) {
-        if let Some(Cow::Owned(joined)) = self.value_ref().string() {
-            (self.value, self.collection) = (joined.into(), None);
-        }
-    }
-
-    pub fn value_ref(&self) -> ValueRef<'_> {
-        self.collection.as_ref().map_or(ValueRef::String(&self.value), ValueRef::Collection)
-    }
-}
+use crate::{Entry, Error, ValueRef};
 
 /// Reads a key that the operation does not name, in the database of its first key.
 pub type Lookup<'e> = dyn FnMut(&[u8]) -> Result<Option<Entry>, Error> + 'e;
@@ -204,7 +154,8 @@ impl<'v> Operands<'v> {
 
     /// Returns the key's collection for editing, or an empty one if the key is missing. Fails if the key has another type.
     ///
-    /// The key does not change unless the draft records an edit. If a draft other than a stream ends up empty, the key is deleted.
+    /// The key does not change unless the draft records an edit. A draft that ends up empty deletes the key, except for a
+    /// stream.
     pub fn edit(&mut self, at: usize, kind: Kind) -> Result<&mut Draft, Error> {
         if self.get(at, kind)?.is_none() && matches!(self.slot(at).change, Change::None) {
             let first = self.slots[at].first;
@@ -237,10 +188,8 @@ impl<'v> Operands<'v> {
         let slot = self.slot(at);
         match (&slot.change, slot.value) {
             (Change::String(bytes), _) => Ok(Some(bytes.to_vec())),
-            (Change::None, Some(ValueRef::String(bytes))) => Ok(Some(bytes.to_vec())),
-            _ => Ok(self
-                .get(at, Kind::PagedString)?
-                .map(|pages| pages.slices(0..pages.len()).collect::<Vec<_>>().concat())),
+            (Change::None, Some(value)) if value.string_len().is_some() => Ok(value.string().map(Into::into)),
+            _ => self.get(at, Kind::PagedString).map(|_| None),
         }
     }
 

@@ -10,6 +10,7 @@ const UNSAFE_FILES: &[(&str, &str)] = &[
     ("crates/kvd-engine/src/index/bucket.rs", "threads that wait for a bucket's lock park on its address"),
     ("crates/kvd-engine/src/index/mod.rs", "the index frees its root when it is dropped"),
     ("crates/kvd-engine/src/index/record.rs", "a record is a single variable-sized allocation"),
+    ("crates/kvd-engine/src/index/record/owned.rs", "writes the fields of a new record"),
     ("crates/kvd-engine/src/index/root.rs", "roots are accessed through raw pointers and use epoch-based reclamation"),
     ("crates/kvd-engine/src/index/search.rs", "compares all slots of a bucket at once"),
     ("crates/kvd-engine/src/index/segment.rs", "a segment is a single allocation behind a one-word pointer"),

@@ -80,7 +80,7 @@ const GRAPH: &[(&str, &[&str])] = &[
 ];
 
 /// The crates that are always allowed as dev-dependencies.
-const FOR_TESTS: &[&str] = &["kvd-testkit", "kvd-client", "kvd-resp"];
+const FOR_TESTS: &[&str] = &["kvd-operations", "kvd-testkit", "kvd-client", "kvd-resp"];
 
 /// A set of names that certain modules must not use outside tests.
 struct Boundary {
