@@ -191,7 +191,7 @@ fn entry_of(reply: &Reply) -> Option<&Entry> {
 }
 
 pub fn is_string(entry: &Entry) -> bool {
-    entry.value_ref().string_len().is_some()
+    entry.string_len().is_some()
 }
 
 /// Returns a part of a string. The part of a paged string is copied.

@@ -35,11 +35,19 @@ impl Entry {
     }
 
     /// Turns a paged string into a plain one. Other values stay as they are.
-    #[cold]
+    #[inline]
     pub fn join_pages(&mut self) {
-        if let Some(Cow::Owned(joined)) = self.value_ref().string() {
+        if let Some(pages) = &self.collection
+            && let Some(Cow::Owned(joined)) = ValueRef::Collection(pages).string()
+        {
             (self.value, self.collection) = (joined.into(), None);
         }
+    }
+
+    /// Returns the length of a plain or paged string, or `None` for another type.
+    #[inline]
+    pub fn string_len(&self) -> Option<usize> {
+        self.value_ref().string_len()
     }
 
     /// Borrows the string or the collection.

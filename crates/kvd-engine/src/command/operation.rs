@@ -127,24 +127,37 @@ pub(crate) fn commit_together(
     let operations = || commands.iter().map_while(|command| single_write(store, command));
     // With history, each write must be a version of its own.
     let Some(first) = operations().next().filter(|_| !store.keeps_history()) else { return 0 };
-    let operations: Vec<_> = operations().take_while(|operation| operation.keys == first.keys).collect();
-    if operations.len() < 2 {
-        return 0;
-    }
-    let demand = operations.iter().fold(CapacityDemand::NONE, |demand, operation| demand.operation(operation));
+    let mut operations: Vec<_> = operations().take_while(|operation| operation.keys == first.keys).collect();
     let mut answers = Vec::with_capacity(operations.len());
-    let committed = write(store, worker, &first.keys[0], demand, |operands| {
-        answers.clear();
-        for operation in &operations {
-            answers.push(operation.run(operands, &store.limits)?);
-            // After a removal of the last member, the next write creates a new key, which must not keep the expiry.
-            if !matches!(operands.any_collection(0), Ok(Some(_))) {
-                break;
-            }
+    let Committed { revision, changed, .. } = loop {
+        if operations.len() < 2 {
+            return 0;
         }
-        Ok(())
-    });
-    let Ok(Committed { revision, changed, .. }) = committed else { return 0 };
+        let demand = operations.iter().fold(CapacityDemand::NONE, |demand, operation| demand.operation(operation));
+        let committed = write(store, worker, &first.keys[0], demand, |operands| {
+            answers.clear();
+            for operation in &operations {
+                let answer = operation.run(operands, &store.limits)?;
+                // An operation that leaves no collection needs a commit of its own. A delete would lose the notifications of
+                // the earlier operations, and a later operation would keep the expiry of the deleted key.
+                let is_last = !matches!(operands.any_collection(0), Ok(Some(_)));
+                if is_last && !answers.is_empty() {
+                    return Err(Error::Abandoned);
+                }
+                answers.push(answer);
+                if is_last {
+                    break;
+                }
+            }
+            Ok(())
+        });
+        match committed {
+            Ok(committed) => break committed,
+            // Try again without the operation that stopped the others.
+            Err(_) if answers.len() < operations.len() => operations.truncate(answers.len()),
+            Err(_) => return 0,
+        }
+    };
     let (count, position) = (answers.len(), worker.position);
     worker.counters.sets(count * changed);
     worker.trash.submit_if_full();

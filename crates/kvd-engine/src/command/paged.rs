@@ -106,8 +106,6 @@ pub(crate) fn demand(
 /// Turns a paged string into a plain one, for a reply that must contain the whole value.
 #[inline]
 pub(crate) fn joined(mut entry: Entry) -> Entry {
-    if entry.collection.is_some() {
-        entry.join_pages();
-    }
+    entry.join_pages();
     entry
 }

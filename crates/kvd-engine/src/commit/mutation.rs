@@ -244,6 +244,12 @@ impl CapacityDemand {
         }
     }
 
+    /// Returns a demand that is a quarter larger.
+    pub(crate) fn with_headroom(self) -> CapacityDemand {
+        let journal = self.journal.patch(0, self.journal.bytes() / 4);
+        CapacityDemand { memory_bytes: self.memory_bytes.saturating_add(self.memory_bytes / 4), journal, ..self }
+    }
+
     /// Returns whether a reservation for `self` is sufficient for `other`.
     pub(crate) fn covers(&self, other: &CapacityDemand) -> bool {
         other.memory_bytes <= self.memory_bytes

@@ -2,7 +2,7 @@
 
 use std::task::{Context, Poll};
 
-use kvd_types::{Effect, Kind, Revision, ValueRef};
+use kvd_types::{Effect, Revision, ValueRef};
 
 use crate::commit::change_feed::{Change, FeedCursor, NotRetained};
 use crate::index::At;
@@ -27,21 +27,19 @@ impl Watch {
         self.engine.parts().changes.bytes_min()
     }
 
-    /// Turns a patch of a paged string into a put of the whole string, and returns any other effect unchanged. Returns `None` if
-    /// the watch is so far behind that the string's version at `revision` is no longer available.
-    pub fn with_whole_string<'e>(&self, effect: Effect<'e>, revision: Revision) -> Option<Effect<'e>> {
-        let Effect::Patch { key, kind: Kind::PagedString, base, expires_at_ms, .. } = effect else {
-            return Some(effect);
-        };
+    /// Returns a put of the whole string that `patch` produced at `revision`. Returns `None` if `patch` is not a write to a paged
+    /// string, or if the watch is so far behind that this version is no longer available.
+    pub fn whole_string(&self, patch: &Effect<'_>, revision: Revision) -> Option<Effect<'static>> {
+        let Effect::Patch { key, base, expires_at_ms, .. } = patch else { return None };
         let store = self.engine.parts();
-        let pages = base.and_then(|base| store.recent_strings.get(&key, base)).or_else(|| {
+        let pages = base.and_then(|base| store.recent_strings.get(key, base)).or_else(|| {
             let (mut reader, _trash) = store.collector.join();
             let guard = reader.pin();
-            let version = store.index_of(key.database()).get(store.hash(&key), At(revision), &guard)?;
+            let version = store.index_of(key.database()).get(store.hash(key), At(revision), &guard)?;
             version.record.collection().filter(|_| version.revision == revision).cloned()
         })?;
         let value = ValueRef::Collection(&pages).string()?.into_owned().into();
-        Some(Effect::Put { key, value, content_type: None, expires_at_ms })
+        Some(Effect::Put { key: key.clone().into_owned(), value, content_type: None, expires_at_ms: *expires_at_ms })
     }
 
     /// Advances the watch past `revision`.

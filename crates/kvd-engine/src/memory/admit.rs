@@ -1,7 +1,8 @@
 //! Admission control: a commit secures memory before it takes any lock. If it finds under the locks that it needs more,
 //! it releases them and retries, because it must not wait while holding locks.
 //!
-//! When memory is full, a commit is still evaluated, and is admitted if it frees more than it uses.
+//! When memory is full, a commit is still evaluated, and is admitted if it frees more than it uses. A commit that
+//! consumes a queue needs no memory. It can still grow a stream by its pending entries, so it has an [`Overdraft`].
 
 use kvd_types::{Error, Key};
 
@@ -11,10 +12,14 @@ use crate::commit::mutation::{CapacityDemand, Mutation, nominal_bytes};
 use crate::commit::protocol::{self, CommitAbort, Committed, Mutations, Outcome};
 use crate::durability::flusher;
 use crate::memory::limit;
+use crate::memory::usage::Memory;
 use crate::store::{Store, Worker};
 
 /// Above the memory limit, writers wait for the journal when its queue exceeds this fraction of the limit.
 const QUEUE_SHARE: u64 = 16;
+
+/// Consuming a queue may exceed the memory limit by the limit divided by this number.
+const OVERDRAFT_SHARE: u64 = 16;
 
 /// Admits and runs a single-key commit with [`protocol::commit_one`].
 pub(crate) fn one<'c>(
@@ -24,11 +29,14 @@ pub(crate) fn one<'c>(
     room: CapacityDemand,
     mut decide: impl FnMut(&Current<'_>, Moment, &CapacityDemand) -> Result<Option<Mutation<'c>>, CommitAbort>,
 ) -> Result<Committed, Error> {
-    admit(store, worker, room, |worker, room, full| {
+    admit(store, worker, room, |worker, room, full, overdraft| {
         protocol::commit_one(store, worker, key, room, &mut |current, moment, room| {
             let mutation = decide(current, moment, room)?;
             if let (Some(full), Some(mutation)) = (full, &mutation) {
                 check_frees(net_freed(store, key, current, mutation), full)?;
+            }
+            if let (Some(overdraft), Some(mutation)) = (overdraft, &mutation) {
+                overdraft.check(growth(current, mutation))?;
             }
             Ok(mutation)
         })
@@ -43,12 +51,15 @@ pub(crate) fn many<'c>(
     room: CapacityDemand,
     mut decide: impl FnMut(&[Current<'_>], Moment, &CapacityDemand) -> Result<Mutations<'c>, CommitAbort>,
 ) -> Result<Committed, Error> {
-    admit(store, worker, room, |worker, room, full| {
+    admit(store, worker, room, |worker, room, full, overdraft| {
         protocol::commit_many(store, worker, keys, room, &mut |current, moment, room| {
             let mutations = decide(current, moment, room)?;
             if let Some(full) = full.filter(|_| !mutations.is_empty()) {
                 let freed = mutations.iter().map(|(at, mutation)| net_freed(store, keys[*at], &current[*at], mutation));
                 check_frees(freed.sum(), full)?;
+            }
+            if let Some(overdraft) = overdraft {
+                overdraft.check(mutations.iter().map(|(at, mutation)| growth(&current[*at], mutation)).sum())?;
             }
             Ok(mutations)
         })
@@ -61,8 +72,9 @@ fn admit(
     store: &Store,
     worker: &mut Worker,
     mut room: CapacityDemand,
-    mut commit: impl FnMut(&mut Worker, &CapacityDemand, Option<&Error>) -> Result<Outcome, Error>,
+    mut commit: impl FnMut(&mut Worker, &CapacityDemand, Option<&Error>, Option<Overdraft>) -> Result<Outcome, Error>,
 ) -> Result<Committed, Error> {
+    let mut has_retried = false;
     loop {
         let full = match limit::ensure_capacity(store, worker, room.memory_bytes) {
             Err(full @ Error::MemoryFull { max, .. }) => {
@@ -73,11 +85,43 @@ fn admit(
             }
             made => made.map(|()| None)?,
         };
-        match commit(worker, &room, full.as_ref())? {
+        let overdraft = if room.memory_bytes == 0 { Overdraft::of(store, worker) } else { None };
+        match commit(worker, &room, full.as_ref(), overdraft)? {
             Outcome::Done(committed) => return Ok(committed),
+            // A result that depends on growing data would always exceed the size of the previous attempt's result.
+            Outcome::NeedsCapacity(needed) if std::mem::replace(&mut has_retried, true) => {
+                room = needed.with_headroom()
+            }
             Outcome::NeedsCapacity(needed) => room = needed,
         }
     }
+}
+
+/// Bounds the growth of commits that reserve no memory. The bound is below the excess that recovery tolerates.
+#[derive(Clone, Copy)]
+struct Overdraft {
+    used: u64,
+    max: u64,
+}
+
+impl Overdraft {
+    fn of(store: &Store, worker: &mut Worker) -> Option<Overdraft> {
+        let max = Some(store.memory_max.get()).filter(|max| *max != u64::MAX)?;
+        let memory = Memory::of(store, &mut worker.reader);
+        Some(Overdraft { used: memory.used - memory.retired - memory.queue, max })
+    }
+
+    fn check(self, growth: i64) -> Result<(), CommitAbort> {
+        let (Overdraft { used, max }, needed) = (self, growth.max(0).cast_unsigned());
+        let fits = needed == 0 || used + needed <= max.saturating_add(max / OVERDRAFT_SHARE);
+        if fits { Ok(()) } else { Err(Error::MemoryFull { needed, used, max }.into()) }
+    }
+}
+
+/// Returns the change in the length of a key's members.
+fn growth(current: &Current<'_>, mutation: &Mutation<'_>) -> i64 {
+    let after = if let Mutation::Patch(patch) = mutation { patch.collection.member_bytes() } else { 0 };
+    after as i64 - current.newest.map_or(0, |version| version.record.value_size()) as i64
 }
 
 fn check_frees(net_freed: i64, full: &Error) -> Result<(), CommitAbort> {

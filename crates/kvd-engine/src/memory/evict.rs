@@ -102,12 +102,13 @@ impl Chooser {
 
     fn candidate<'g>(&self, index: &Index, version: Version<'g>) -> Candidate<'g> {
         let hash = index.hash(version.record.key()).fast();
+        let node_bytes = version.record.collection().map_or(0, |collection| collection.node_bytes());
         Candidate {
             database: index.database,
             version,
             hash,
             uses: self.frequency.estimate(hash),
-            bytes: version.record.bytes() + SLOT_BYTES,
+            bytes: version.record.bytes() + node_bytes as u64 + SLOT_BYTES,
         }
     }
 }

@@ -112,7 +112,7 @@ pub(crate) fn execute_branch(
         match &reply {
             // The protocol could report the wrong type only after the other commands have been committed.
             Ok(Reply::Got { entry: Some(entry), .. })
-                if entry.collection.is_some()
+                if entry.string_len().is_none()
                     && *on_failure == OnFailure::Abort
                     && matches!(command, Command::Get { .. }) =>
             {
@@ -254,6 +254,10 @@ pub(crate) fn demand(store: &Store, worker: &mut Worker, commands: &[Command<'_>
 fn values_of(command: &Command<'_>, reply: &Reply) -> (usize, usize) {
     let is_old = matches!(command, Command::Modify(Modify { rule: Rule::Expire { .. }, .. }));
     let entries = match reply {
+        // The protocol joins the pages of a string, so each get needs memory for all of them.
+        Reply::Got { entry: Some(entry), .. } if matches!(command, Command::Get { .. }) => {
+            return (1, entry.string_len().unwrap_or(0));
+        }
         Reply::Got { entry, .. } | Reply::Modified { entry, .. } if !is_old => std::slice::from_ref(entry),
         Reply::MultiGot { entries, .. } => entries,
         Reply::Answered { answer, .. } => return (1, answer.size()),

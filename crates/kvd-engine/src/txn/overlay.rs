@@ -162,7 +162,7 @@ fn delete(keys: &mut impl Overlay, key: &Key<'_>, is_there: bool) -> Result<(), 
 fn multi_get(keys: &mut impl Overlay, store: &Store, names: &[Key<'_>], require_all: bool) -> Result<Reply, Error> {
     let entries = look_all(keys, names.iter())?;
     let found = entries.iter().flatten();
-    store.limits.check_answer(found.clone().count(), found.filter_map(|entry| entry.value_ref().string_len()).sum())?;
+    store.limits.check_answer(found.clone().count(), found.filter_map(Entry::string_len).sum())?;
     let entries: Vec<_> = entries.into_iter().map(|entry| entry.map(paged::joined)).collect();
     let missing: Vec<usize> = (0..entries.len()).filter(|item| entries[*item].is_none()).collect();
     if require_all && !missing.is_empty() {

@@ -70,3 +70,28 @@ fn eviction_removes_whole_collections() {
     assert!(sizes.iter().all(|size| size == "0" || size == "1000") && sizes.contains(&"0".to_owned()), "{sizes:?}");
     assert!(client.settled().memory_bytes() > LIMIT / 2, "more was evicted than necessary");
 }
+
+#[test]
+fn eviction_prefers_a_large_collection_to_small_strings() {
+    let mut client =
+        Client::new(Config { memory_bytes_max: LIMIT, memory_policy: MemoryPolicy::Evict, ..Config::default() });
+    (0..200).for_each(|number| {
+        _ = client.execute(&Command::Set(Set::new(key(&format!("s{number}")), vec![0; 200]))).unwrap()
+    });
+    (0..60).for_each(|number| _ = client.run(&format!("rpush list{number} {}", "x".repeat(30_000))));
+    let kept = (0..200).filter(|number| client.get(&format!("s{number}")).is_some()).count();
+    assert!(kept > 100, "{kept} strings were kept");
+}
+
+#[test]
+fn pending_entries_cannot_grow_a_full_store_without_bound() {
+    let mut client = Client::new(Config { memory_bytes_max: LIMIT, ..Config::default() });
+    client.run("xgroup|create create s group 0 mkstream");
+    while client.execute(&command("xadd s * f v")).is_ok() {}
+    let read = command("xreadgroup group group worker count 10 streams s >");
+    let reads = (0..100_000).take_while(|_| client.execute(&read).is_ok()).count();
+    assert!(reads > 10 && matches!(client.execute(&read), Err(Error::MemoryFull { .. })), "{reads}");
+    assert!(client.settled().memory_bytes() < LIMIT + LIMIT / 8);
+    client.run("xtrim s maxlen 0");
+    client.run("xadd s * f v");
+}

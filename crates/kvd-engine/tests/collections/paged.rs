@@ -42,6 +42,17 @@ fn partial_writes_match_a_plain_string_and_journal_only_their_bytes() {
 }
 
 #[test]
+fn gets_in_a_transaction_count_against_the_size_of_its_answer() {
+    let mut client =
+        Client::new(Config { limits: Limits { batch_bytes_max: 250_000, ..Limits::DEFAULT }, ..Config::default() });
+    client.execute(&Command::Set(Set::new(key("s"), vec![0; 100_000]))).unwrap();
+    client.execute(&append("x")).unwrap();
+    let gets = |count| transaction(vec![Command::Get { key: key("s") }; count], OnFailure::Abort);
+    client.execute(&gets(2)).unwrap();
+    assert!(matches!(client.execute(&gets(3)), Err(Error::LimitExceeded(_))));
+}
+
+#[test]
 fn strings_stay_plain_with_a_content_type_or_an_older_member() {
     for (content_type, is_allowed) in [(Some(ContentType::new(b"text/plain").unwrap()), true), (None, false)] {
         let mut client = Client::new(journaled());
@@ -64,7 +75,7 @@ fn a_watch_gets_whole_values_until_their_versions_are_dropped() {
     client.engine.flush(0).unwrap();
     let Poll::Ready(Ok(commits)) = watch.poll_commits(&mut Context::from_waker(Waker::noop()), 10) else { panic!() };
     let lengths = || -> Vec<_> {
-        let whole = commits.iter().map(|commit| watch.with_whole_string(commit.effects().remove(0), commit.revision()));
+        let whole = commits.iter().map(|commit| watch.whole_string(&commit.effects()[0], commit.revision()));
         whole.map(|effect| if let Effect::Put { value, .. } = effect? { Some(value.len()) } else { panic!() }).collect()
     };
     assert_eq!(lengths(), [Some(100_001), Some(100_002), Some(100_003)]);

@@ -84,6 +84,17 @@ fn pipelined_writes_of_one_key_share_a_commit_unless_history_is_on() {
 }
 
 #[test]
+fn a_pipelined_removal_of_the_last_member_commits_alone() {
+    let mut client = Client::new(journaled());
+    client.pipeline(&["rpush q a", "rpush q b", "lpop q", "lpop q", "rpush q c"].map(command));
+    let effects: Vec<_> = client.engine.seal().1.iter().flat_map(|batch| batch.effects()).collect();
+    assert!(
+        matches!(effects[..], [Effect::Patch { .. }, Effect::Delete { .. }, Effect::Patch { base: None, .. }]),
+        "{effects:?}"
+    );
+}
+
+#[test]
 fn a_write_journals_its_member_and_not_its_collection() {
     let mut client = Client::new(journaled());
     client.fill("sadd big", 50_000);

@@ -33,7 +33,7 @@ pub(crate) const COMMANDS: &[Definition] = &[
     ]),
 ];
 
-/// The size at which a stored result fails. GET patterns can make the result far larger than the stored data.
+/// The limit on a stored result and on the weights. Patterns can make both far larger than the stored data.
 const STORED_BYTES_MAX: usize = 512 << 20;
 
 fn keys(arguments: Arguments) -> Result<Vec<(usize, bool)>, Error> {
@@ -131,9 +131,15 @@ enum Weight {
 }
 
 fn order(operands: &mut Operands, elements: Vec<Bytes>, options: &Options) -> Result<Vec<Bytes>, Error> {
-    let mut weighted = Vec::with_capacity(elements.len());
+    let (mut weighted, mut text_bytes) = (Vec::with_capacity(elements.len()), 0);
     for element in elements {
         let value = resolve(operands, options.by.unwrap_or(b"#"), &element)?;
+        text_bytes += value.as_ref().filter(|_| options.is_alphabetic).map_or(0, Bytes::len);
+        if text_bytes > STORED_BYTES_MAX {
+            return Err(invalid(
+                "ERR the weights of SORT are larger than 512 MiB; sort fewer elements, or use shorter weights",
+            ));
+        }
         let weight = match value {
             _ if options.is_alphabetic => Weight::Text(value),
             Some(text) if !text.is_empty() => {

@@ -8,9 +8,9 @@ use std::rc::Rc;
 use std::slice;
 use std::sync::Arc;
 
-use bytes::Buf as _;
+use bytes::{Buf as _, Bytes};
 use futures_util::future::OptionFuture;
-use kvd_engine::Position;
+use kvd_engine::{Found, Position};
 use kvd_resp::commands::Commands;
 use kvd_resp::encode::Output;
 use kvd_resp::error::{WRONG_TYPE, refusal};
@@ -180,15 +180,13 @@ pub(crate) fn can_read_visible(session: &Session<'_>, store: &Store) -> bool {
 /// Looks up keys and writes their responses. Small values are copied only once, from the store to the output.
 pub(crate) fn run_gets(session: &mut Session<'_>, store: &Store, keys: &[&[u8]]) {
     let principal = Rc::clone(&session.login.principal);
+    let mut joined = Vec::new();
     let looked_up = store.get_many(&principal, session.database, keys, |found| {
         session.begin_response(Position::NONE);
         match found {
             Some(found) => match found.value() {
                 short if (1..LARGE_BYTES).contains(&short.len()) => session.output.bulk(short),
-                _ if found.collection().is_some() => match found.value_ref().string() {
-                    Some(joined) => session.output.value(&joined.into_owned().into()),
-                    None => session.output.error(WRONG_TYPE),
-                },
+                _ if found.collection().is_some() => write_collection(&mut session.output, found, &mut joined),
                 long => match found.shared_value() {
                     Some(shared) => session.output.value(shared),
                     None => session.output.bulk(long),
@@ -203,6 +201,20 @@ pub(crate) fn run_gets(session: &mut Session<'_>, store: &Store, keys: &[&[u8]])
         Err(_) if keys.len() > 1 => keys.chunks(1).for_each(|key| run_gets(session, store, key)),
         Err(denied) => session.write_error(&session.error(denied)),
     }
+}
+
+/// Answers a GET with a paged string, or with the error for any other collection. `joined` has the chunk's earlier strings, so
+/// that repeated GETs share one copy. A version is identified by its address, which the chunk's epoch pin keeps in use.
+#[cold]
+fn write_collection(output: &mut Output, found: Found<'_>, joined: &mut Vec<(usize, Bytes)>) {
+    let address = found.collection().map_or(0, |pages| std::ptr::from_ref(pages).addr());
+    if let Some((_, string)) = joined.iter().find(|(known, _)| *known == address) {
+        return output.value(string);
+    }
+    let Some(string) = found.value_ref().string() else { return output.error(WRONG_TYPE) };
+    let string = Bytes::from(string.into_owned());
+    output.value(&string);
+    joined.push((address, string));
 }
 
 /// Executes commands up to the first that is too long for this thread, and returns how many have been answered.
@@ -308,8 +320,9 @@ pub(crate) async fn execute(
     if let Some(lane) = session.service.shared.contention.taken_lane(&command) {
         drop(Box::pin(lane.lock()).await);
     }
-    let (brief, long);
+    let (brief, long, _lanes);
     let command = if is_long && session.store.is_some_and(Store::has_keys) {
+        _lanes = Box::pin(session.service.shared.contention.take_all(&command)).await;
         long = Arc::new(command.into_owned());
         CommandRef::Long(&long)
     } else {

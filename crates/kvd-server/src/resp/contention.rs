@@ -74,6 +74,28 @@ impl ContentionQueue {
         }
     }
 
+    /// Acquires the lanes of all keys of a long command that writes a collection. Other writers of these keys then wait here
+    /// instead of at a bucket lock, where they would block their worker thread.
+    pub(crate) async fn take_all(&self, command: &Command<'_>) -> Vec<ContentionGuard<'_>> {
+        let mut lanes = Vec::new();
+        if matches!(command, Command::Operation(operation) if operation.writes())
+            || matches!(command, Command::Transfer(_))
+        {
+            command.each_key(&mut |key| lanes.push(self.of(key.database(), key.as_bytes())));
+        }
+        // A common order prevents a deadlock between two long commands.
+        lanes.sort_unstable_by_key(|lane| std::ptr::from_ref(*lane));
+        lanes.dedup_by_key(|lane| std::ptr::from_ref(*lane));
+        let mut guards = Vec::with_capacity(lanes.len());
+        for lane in lanes {
+            self.takers.fetch_add(1, Ordering::Relaxed); // Relaxed: a stale count affects only fairness
+            let mut guard = ContentionGuard { takers: &self.takers, held: None, lease: Duration::MAX };
+            guard.held = Some(lane.lock().await);
+            guards.push(guard);
+        }
+        guards
+    }
+
     /// Acquires a key's lane (its striped lock) for a job whose previous run lasted `took`. Returns `None` if the
     /// deadline passes first.
     pub(crate) async fn take(&self, key: &Key<'_>, took: Duration, end: Instant) -> Option<ContentionGuard<'_>> {

@@ -267,7 +267,7 @@ impl FastPath {
             let looked_up = store.get_many(principal, Database::ZERO, bytes, |found| match found {
                 Some(found) => match found.collection() {
                     None => answer_value(store, found, heads, output),
-                    Some(collection) => self.answer_wrong_type(collection, heads, output),
+                    Some(collection) => self.answer_collection(store, found, collection, heads, output),
                 },
                 None => heads.missing(missing_at, &self.worker.next_problem_id(), output),
             });
@@ -279,20 +279,37 @@ impl FastPath {
         is_answered
     }
 
+    /// Answers with a paged string, or with the error for any other collection.
     #[cold]
-    fn answer_wrong_type(&self, collection: &Collection, heads: &HeadWriter, output: &mut Output) {
-        heads.failed_get(&Problem::not_a_string(collection.kind()), &self.worker.next_problem_id(), output);
+    fn answer_collection(
+        &self,
+        store: &Store,
+        found: Found<'_>,
+        collection: &Collection,
+        heads: &HeadWriter,
+        output: &mut Output,
+    ) {
+        let Some(string) = found.value_ref().string() else {
+            return heads.failed_get(&Problem::not_a_string(collection.kind()), &self.worker.next_problem_id(), output);
+        };
+        write_head(store, found, string.len(), heads, output);
+        output.share(string.into_owned().into());
     }
 }
 
-fn answer_value(store: &Store, found: Found<'_>, heads: &HeadWriter, output: &mut Output) {
+#[inline]
+fn write_head(store: &Store, found: Found<'_>, len: usize, heads: &HeadWriter, output: &mut Output) {
     let value = Value {
         revision: found.revision(),
-        len: found.value().len(),
+        len,
         ttl_ms: found.expiry().map(|expiry| store.command_time().left_ms(expiry)),
         content_type: found.content_type(),
     };
     heads.value(&value, output);
+}
+
+fn answer_value(store: &Store, found: Found<'_>, heads: &HeadWriter, output: &mut Output) {
+    write_head(store, found, found.value().len(), heads, output);
     match found.shared_value() {
         Some(shared) => output.share(shared.clone()),
         None => output.extend(found.value()),

@@ -244,8 +244,9 @@ fn problem(error: StoreError, command: &Command<'_>, builder: &ResponseBuilder) 
 
 /// Returns the number of bytes to encode into a response. A single value counts as zero because it is sent without copying.
 fn copied_bytes(reply: &Reply) -> usize {
-    let value_bytes =
-        |reply: &Reply| if let Reply::Got { entry: Some(entry), .. } = reply { entry.value.len() } else { 0 };
+    let value_bytes = |reply: &Reply| {
+        if let Reply::Got { entry: Some(entry), .. } = reply { entry.string_len().unwrap_or(0) } else { 0 }
+    };
     match reply {
         Reply::MultiGot { entries, .. } => entries.iter().flatten().map(|entry| entry.value.len()).sum(),
         Reply::Page(page) => page.items.iter().map(|item| item.key.len() + item.entry.value.len()).sum(),

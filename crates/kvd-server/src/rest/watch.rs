@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame};
-use kvd_engine::{Buffers, Change, EffectCursor, NotRetained};
+use kvd_engine::{Buffers, Change, EffectCursor};
 use kvd_store::{Guard, STOPPING, counted_bytes};
-use kvd_types::{Epoch, Etag};
+use kvd_types::{Effect, Epoch, Etag, Kind, Revision};
 use kvd_wire::rest::body::WatchLagged;
 use kvd_wire::rest::watch::{CommitEncoder, Filter, write_lagged, write_position};
 use tokio::time::Instant;
@@ -124,6 +124,8 @@ struct Writing {
     text: CommitEncoder,
     /// The position just before the change that is being written.
     place: EffectCursor,
+    /// That change with the whole value, if it is a write to a paged string.
+    whole: Option<Effect<'static>>,
 }
 
 /// The error returned when a watch falls too far behind in the middle of an event, which then cannot be completed.
@@ -155,13 +157,13 @@ impl Events {
             let commits = match polled {
                 Poll::Pending => return Ok(Pause::Nothing),
                 Poll::Ready(Ok(commits)) => commits,
-                Poll::Ready(Err(gone)) => return self.end_overtaken(gone, to).map(|()| Pause::Yield),
+                Poll::Ready(Err(gone)) => return self.end_overtaken(gone.oldest, to).map(|()| Pause::Yield),
             };
             if commits.is_empty() {
                 return Ok(self.end(STOPPING, to));
             }
             for commit in commits {
-                if !self.show(&commit, to) || to.len() >= FRAME_BYTES {
+                if !self.show(&commit, to)? || to.len() >= FRAME_BYTES {
                     return Ok(Pause::Yield);
                 }
                 effects += commit.effects_count();
@@ -173,7 +175,7 @@ impl Events {
     }
 
     /// Writes or continues one commit. Returns whether it is complete.
-    fn show(&mut self, commit: &Change, to: &mut Vec<u8>) -> bool {
+    fn show(&mut self, commit: &Change, to: &mut Vec<u8>) -> Result<bool, Lagged> {
         let mut writing = match std::mem::replace(&mut self.state, State::Waiting) {
             State::Writing(writing) => writing,
             _ => {
@@ -181,6 +183,7 @@ impl Events {
                 Writing {
                     text: CommitEncoder::new(etag, self.shown.base64).with_all_types(self.shown.all_types),
                     place: EffectCursor::default(),
+                    whole: None,
                 }
             }
         };
@@ -191,11 +194,19 @@ impl Events {
                 writing.place = place;
                 continue;
             }
+            if writing.whole.is_none() && matches!(effect, Effect::Patch { kind: Kind::PagedString, .. }) {
+                writing.whole = self.watch.whole_string(&effect, commit.revision());
+                if writing.whole.is_none() {
+                    to.truncate(begin);
+                    self.state = if has_begun { State::Writing(writing) } else { State::Waiting };
+                    return self.end_overtaken(Revision(commit.revision().0 + 1), to).map(|()| false);
+                }
+            }
             let mut is_written = false;
             // Check for a full frame before each change, so that the event is always closed after its last change.
             while !is_written && to.len() < FRAME_BYTES {
                 let before = to.len();
-                is_written = writing.text.write(&effect, to);
+                is_written = writing.text.write(writing.whole.as_ref().unwrap_or(&effect), to);
                 if to.len() == before {
                     // The call only scanned a long value without writing. Yield to other tasks.
                     break;
@@ -209,9 +220,9 @@ impl Events {
                 } else {
                     self.state = State::Writing(writing);
                 }
-                return false;
+                return Ok(false);
             }
-            writing.place = place;
+            (writing.place, writing.whole) = (place, None);
         }
         self.watch.advance_past(commit.revision());
         if writing.text.has_begun() {
@@ -225,7 +236,7 @@ impl Events {
                 self.write_place("nothing for this watch", to);
             }
         }
-        true
+        Ok(true)
     }
 
     /// Ends the watch with a comment that gives the reason, and with the position to resume from.
@@ -235,11 +246,11 @@ impl Events {
         Pause::Yield
     }
 
-    fn end_overtaken(&mut self, gone: NotRetained, to: &mut Vec<u8>) -> Result<(), Lagged> {
+    fn end_overtaken(&mut self, oldest: Revision, to: &mut Vec<u8>) -> Result<(), Lagged> {
         match std::mem::replace(&mut self.state, State::Over) {
             State::Writing(writing) if writing.text.has_begun() => Err(Lagged),
             _ => {
-                write_lagged(WatchLagged { revision: self.watch.place(), oldest: gone.oldest }, to);
+                write_lagged(WatchLagged { revision: self.watch.place(), oldest }, to);
                 Ok(())
             }
         }

@@ -209,7 +209,7 @@ fn execute(
 /// Returns the size of a key's value. The lookup does not count as an access to the key.
 pub(crate) fn stored_bytes(engine: &Engine, worker: &mut Worker, key: &Key<'_>) -> usize {
     match engine.execute(worker, &Command::Peek { key: key.borrow() }) {
-        Ok(Reply::Got { entry: Some(entry), .. }) => entry.value.len(),
+        Ok(Reply::Got { entry: Some(entry), .. }) => entry.string_len().unwrap_or(0),
         _ => 0,
     }
 }

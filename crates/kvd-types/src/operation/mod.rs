@@ -9,7 +9,7 @@ mod operands;
 use std::borrow::Cow;
 use std::fmt;
 
-pub use self::operands::{Environment, Lookup, Operands, Outcome, ValueRef};
+pub use self::operands::{Environment, Lookup, Operands, Outcome};
 use crate::{Answer, Error, Key, Limits};
 
 /// The size of the largest answer that is built on a thread that serves other clients.

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use kvd_testkit::{Nodes, RespConnection, RespReply, Server, run_script};
 
-pub(super) fn open(server: &Server) -> RespConnection {
+pub(crate) fn open(server: &Server) -> RespConnection {
     RespConnection::open(server.resp_address())
 }
 
 /// Sends inline commands in one write, and checks the replies that arrive.
 #[track_caller]
-pub(super) fn expect(client: &mut RespConnection, commands: &str, replies: &[&str]) {
+pub(crate) fn expect(client: &mut RespConnection, commands: &str, replies: &[&str]) {
     client.send(format!("{}\r\n", commands.replace("; ", "\r\n")).as_bytes());
     assert_eq!(Vec::from_iter(replies.iter().map(|_| client.read().to_string())), replies, "{commands}");
 }

@@ -2,7 +2,7 @@
 
 mod blocking;
 mod collections;
-mod deployments;
+pub(crate) mod deployments;
 mod durable;
 mod hostile;
 mod large;

@@ -20,6 +20,7 @@ mod histories;
 mod history;
 mod hostile;
 mod keys;
+mod large_strings;
 mod lowered_limits;
 mod memory;
 pub(crate) mod metrics;

@@ -274,8 +274,7 @@ impl Context {
     fn value(&mut self, read: &Command<'_>) -> Result<Result<Option<Bytes>, Error>, Abort> {
         match self.transaction.execute(read)?? {
             Reply::Got { entry, .. } => {
-                self.transaction
-                    .check_work(entry.as_ref().and_then(|entry| entry.value_ref().string_len()).unwrap_or(0))?;
+                self.transaction.check_work(entry.as_ref().and_then(Entry::string_len).unwrap_or(0))?;
                 Ok(reply::string(entry))
             }
             _ => unreachable!("Get returns Got"),

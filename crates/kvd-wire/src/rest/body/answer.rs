@@ -1,7 +1,7 @@
 //! Response types for batch and list requests. Their serialization is in `answer_wire`.
 
 use bytes::Bytes;
-use kvd_types::{ContentType, Entry, Etag, Key, ListValues, Page, PageItem, Revision, Set, SortedPage};
+use kvd_types::{ContentType, Entry, Etag, Key, Kind, ListValues, Page, PageItem, Revision, Set, SortedPage};
 use serde::{Deserialize, Serialize};
 
 use super::field::RevisionDef;
@@ -123,7 +123,7 @@ impl ItemMeta {
     fn new(store: StoreContext, entry: &Entry) -> ItemMeta {
         ItemMeta {
             etag: store.etag(entry.revision),
-            size: entry.value.len() as u64,
+            size: entry.size() as u64,
             ttl_ms: store.ttl_ms(entry),
             content_type: entry.content_type.clone(),
         }
@@ -177,13 +177,14 @@ impl ListItem {
             return (ListItem { key, meta: None, value: None }, None);
         }
         let meta = ItemMeta::new(store, &entry);
-        let Some(collection) = &entry.collection else {
+        let Some(collection) = entry.collection.as_ref().filter(|collection| collection.kind() != Kind::PagedString)
+        else {
             let value = (values == ListValues::Full).then_some(entry.value);
             return (ListItem { key, meta: Some(meta), value }, Some(ValueType::String));
         };
         // The content type shows the type to clients that do not know the field `type`.
         let value_type = ValueType::of(collection.kind());
-        let meta = ItemMeta { size: entry.size() as u64, content_type: Some(value_type.content_type()), ..meta };
+        let meta = ItemMeta { content_type: Some(value_type.content_type()), ..meta };
         (ListItem { key, meta: Some(meta), value: None }, Some(value_type))
     }
 }

@@ -133,10 +133,10 @@ impl<'a> OpResult<'a> {
     /// Builds the result of one transaction operation. Returns `None` if the reply does not match the command.
     pub(in crate::rest) fn new(store: StoreContext, command: &'a Command<'_>, reply: Reply) -> Option<OpResult<'a>> {
         match (command, reply) {
-            (Command::Get { key }, Reply::Got { entry, .. })
-                if entry.as_ref().is_none_or(|entry| entry.collection.is_none()) =>
-            {
-                Some(OpResult::Got(GetItem::new(store, key, entry)))
+            (Command::Get { key }, Reply::Got { mut entry, .. }) => {
+                entry.iter_mut().for_each(Entry::join_pages);
+                let is_string = entry.as_ref().is_none_or(|entry| entry.collection.is_none());
+                is_string.then(|| OpResult::Got(GetItem::new(store, key, entry)))
             }
             (Command::Set(set), Reply::Set { revision, .. }) => {
                 Some(OpResult::Set(SetItem { key: set.key.borrow(), etag: store.etag(revision) }))
@@ -149,7 +149,7 @@ impl<'a> OpResult<'a> {
                     IncrementAnswer::new(store, key, &entry).map(OpResult::Incremented)
                 }
                 (Rule::Append { .. }, Some(entry)) => {
-                    Some(OpResult::Appended { key: key.borrow(), size: entry.value.len() as u64 })
+                    Some(OpResult::Appended { key: key.borrow(), size: entry.size() as u64 })
                 }
                 (Rule::Expire { .. }, entry) => {
                     let ttl_ms = entry.as_ref().and_then(|entry| store.ttl_ms(entry));

@@ -34,7 +34,8 @@ impl ResponseBuilder {
     }
 
     /// Builds the response to a GET or HEAD of a key. Only HEAD accepts a collection.
-    pub(super) fn value(&self, store: StoreContext, entry: Entry) -> Result<Response<Bytes>, Problem> {
+    pub(super) fn value(&self, store: StoreContext, mut entry: Entry) -> Result<Response<Bytes>, Problem> {
+        entry.join_pages();
         if let Some(collection) = entry.collection.as_ref().filter(|_| !self.head) {
             return Err(Problem::not_a_string(collection.kind()));
         }
@@ -77,8 +78,9 @@ pub(super) fn written_value(
     status: StatusCode,
     etag: Option<Etag>,
     revision: Revision,
-    entry: Entry,
+    mut entry: Entry,
 ) -> Result<Response<Bytes>, Problem> {
+    entry.join_pages();
     if let Some(collection) = &entry.collection {
         return Err(Problem::not_a_string(collection.kind()));
     }
