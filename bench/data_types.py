@@ -11,6 +11,7 @@ import os
 import socket
 import statistics
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -24,6 +25,23 @@ NAME, VALUE, REQUESTS, PER_COMMAND = "m:__rand_int__", "v:__rand_int__", 160_000
 # Collections smaller than this are repeated under other keys, so that their memory can be measured.
 MEMBERS_MIN = 1_000_000
 
+JOBS = 1_000
+
+# Each program enqueues JOBS jobs at the port in its first argument, runs them, and prints how many have finished.
+RQ_JOBS = f"""import sys, redis, rq
+queue = rq.Queue(connection=redis.Redis(port=int(sys.argv[1])))
+for number in range({JOBS}): queue.enqueue("math.sqrt", number)
+rq.SimpleWorker([queue], connection=queue.connection).work(burst=True, logging_level="ERROR")
+print(queue.finished_job_registry.count)"""
+BULLMQ_JOBS = f"""import {{ Queue, Worker }} from 'bullmq';
+const connection = {{ host: '127.0.0.1', port: Number(process.argv[1]) }}, queue = new Queue('jobs', {{ connection }});
+for (let number = 0; number < {JOBS}; number++) await queue.add('job', {{ number }});
+const worker = new Worker('jobs', async (job) => job.data.number, {{ connection, concurrency: 10 }});
+let finished = 0;
+await new Promise((resolve) => worker.on('completed', () => ++finished === {JOBS} && resolve()));
+console.log(await queue.getCompletedCount());
+await Promise.all([worker.close(), queue.close()]);"""
+
 
 @dataclass(frozen=True)
 class DataType:
@@ -32,17 +50,17 @@ class DataType:
     add: str
     member: list[str]
     length: str
-    read: list[str]
-    # Commands that leave the size unchanged. `;` separates commands that are sent in turn.
-    write: list[str]
+    # The commands to measure. `@` stands for the key, and `;` separates commands that are sent in turn.
+    read: str
+    write: str
 
 
 TYPES = [
-    DataType("hash", "HSET", ["m:%012d", "v:%012d"], "HLEN", ["HGET", "@", NAME], ["HSET", "@", NAME, VALUE]),
-    DataType("set", "SADD", ["m:%012d"], "SCARD", ["SISMEMBER", "@", NAME], ["SREM", "@", NAME, ";", "SADD", "@", NAME]),
-    DataType("zset", "ZADD", ["%012d", "m:%012d"], "ZCARD", ["ZSCORE", "@", NAME], ["ZADD", "@", "__rand_int__", NAME]),
-    DataType("list", "RPUSH", ["m:%012d"], "LLEN", ["LRANGE", "@", "0", "9"], ["LPUSH", "@", NAME, ";", "RPOP", "@"]),
-    DataType("stream", "XADD", ["*", "f", "v:%012d"], "XLEN", ["XRANGE", "@", "-", "+", "COUNT", "10"], ["XADD", "@", "*", "f", VALUE]),
+    DataType("hash", "HSET", ["m:%012d", "v:%012d"], "HLEN", f"HGET @ {NAME}", f"HSET @ {NAME} {VALUE}"),
+    DataType("set", "SADD", ["m:%012d"], "SCARD", f"SISMEMBER @ {NAME}", f"SREM @ {NAME} ; SADD @ {NAME}"),
+    DataType("zset", "ZADD", ["%012d", "m:%012d"], "ZCARD", f"ZSCORE @ {NAME}", f"ZADD @ __rand_int__ {NAME}"),
+    DataType("list", "RPUSH", ["m:%012d"], "LLEN", "LRANGE @ 0 9", f"LPUSH @ {NAME} ; RPOP @"),
+    DataType("stream", "XADD", ["*", "f", "v:%012d"], "XLEN", "XRANGE @ - + COUNT 10", f"XADD @ * f {VALUE}"),
 ]
 
 
@@ -94,18 +112,17 @@ def alternate(servers: list[Server], rounds: int, measure: Callable[[Server], fl
 def compare_type(servers: list[Server], kind: DataType, size: int, rounds: int) -> None:
     keys = max(1, MEMBERS_MIN // size)
     commands = [command for key in range(keys) for command in additions(kind, f"key{key}", size)]
-    print_row(f"Memory per member of a {kind.name}", size, "B", [[fill(server, kind, size, commands, keys)] for server in servers])
+    memory = [[fill(server, kind, size, commands, keys)] for server in servers]
+    print_row(f"Memory per member of a {kind.name}", size, "B", memory)
     cases = [(kind.read, 1), (kind.write, 1)] + ([(kind.write, 2)] if keys > 1 else [])
-    for words, used in cases:
-        load = " ; ".join(" ".join(words).replace("@", f"key{key}") for key in range(used))
+    for sequence, used in cases:
         # With two keys, consecutive commands never have the same key.
-        sequence = load.split(" ; ")
-        load = " ; ".join(sequence[::2] + sequence[1::2]) if used > 1 else load
+        load = " ; ".join(command.replace("@", f"key{key}") for command in sequence.split(" ; ") for key in range(used))
 
         def measure(server: Server, load: str = load) -> float:
             return server.cpu_us(REQUESTS, lambda: server.benchmark(REQUESTS, 16, *load.split(), keys=size))
 
-        title = " and ".join(command.split()[0] for command in " ".join(words).split(" ; "))
+        title = " and ".join(command.split()[0] for command in sequence.split(" ; "))
         print_row(title + (", two keys in turn" if used > 1 else ""), size, "us", alternate(servers, rounds, measure))
 
 
@@ -122,6 +139,26 @@ def compare_strings(servers: list[Server], rounds: int) -> None:
     print_row("APPEND of 32 bytes, not pipelined", 20_000, "us", alternate(servers, rounds, lambda server: append(server, 1)))
     print_row("APPEND of 32 bytes", 20_000, "us", alternate(servers, rounds, lambda server: append(server, 16)))
     print_row("SETBIT", 2**26, "us", alternate(servers, rounds, setbit))
+
+
+def compare_jobs(servers: list[Server], libraries: Path, rounds: int) -> None:
+    if not (libraries / "python").is_dir():
+        sys.exit(f"error: {libraries} has no libraries. Install them with: make test-libraries")
+    programs = {
+        "RQ": [str(libraries.absolute() / "python/bin/python"), "-c", RQ_JOBS],
+        "BullMQ": ["node", "--input-type=module", "--eval", BULLMQ_JOBS],
+    }
+    for name, program in programs.items():
+
+        def measure(server: Server, program: list[str] = program) -> float:
+            def load() -> None:
+                printed = subprocess.check_output([*program, str(server.port)], cwd=libraries / "node", text=True)
+                expect("finished jobs", printed.strip(), str(JOBS))
+
+            server.ask("FLUSHALL")
+            return server.cpu_us(JOBS, load)
+
+        print_row(f"A job through {name}", JOBS, "us", alternate(servers, rounds, measure))
 
 
 def longest_get_ms(server: Server, work: Callable[[], object]) -> float:
@@ -186,10 +223,11 @@ def report_scaling(kvd: Program, tools: Path, rounds: int) -> None:
 
 
 def main() -> None:
-    parts = [kind.name for kind in TYPES] + ["string", "delays", "scaling"]
+    parts = [kind.name for kind in TYPES] + ["string", "jobs", "delays", "scaling"]
     parser = argparse.ArgumentParser(description=__doc__, epilog=INSTALL, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--bin-dir", type=Path, default="target/release", help="the directory of kvd")
     parser.add_argument("--peers", type=Path, default="target/peers", help="a directory whose */bin is searched, like PATH")
+    parser.add_argument("--libraries", type=Path, default="target/test-libraries", help="as installed by make test-libraries")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--sizes", type=int, nargs="+", default=[100, 100_000, 5_000_000], help="multiples of 100")
     parser.add_argument("--only", nargs="+", choices=parts, default=parts, help="the parts to run")
@@ -209,6 +247,9 @@ def main() -> None:
     if "string" in options.only:
         with contextlib.ExitStack() as stack:
             compare_strings([Server(stack, program, tools) for program in programs], options.rounds)
+    if "jobs" in options.only:
+        with contextlib.ExitStack() as stack:
+            compare_jobs([Server(stack, program, tools) for program in programs], options.libraries, options.rounds)
     if "delays" in options.only:
         with contextlib.ExitStack() as stack:
             report_delays(Server(stack, programs[0], tools, cores=CORES), 2 * max(options.sizes))
