@@ -60,6 +60,8 @@ pub struct Totals {
     pub key_bytes: u64,
     /// The total length of all strings, and of the names and values in collections.
     pub value_bytes: u64,
+    /// The number of keys that have a collection other than a paged string.
+    pub collections: u64,
     /// The part of `value_bytes` that is in collections.
     pub member_bytes: u64,
     /// The memory of the newest versions of collections, which hold `member_bytes`.
@@ -103,6 +105,7 @@ impl Totals {
         self.expiring += other.expiring;
         self.key_bytes += other.key_bytes;
         self.value_bytes += other.value_bytes;
+        self.collections += other.collections;
         self.member_bytes += other.member_bytes;
         self.node_bytes += other.node_bytes;
         self.record_bytes += other.record_bytes;
@@ -149,6 +152,7 @@ pub(crate) struct DatabaseDelta {
     pub(crate) key_bytes: i64,
     /// The change in the length of strings.
     pub(crate) value_bytes: i64,
+    pub(crate) collections: i64,
     pub(crate) member_bytes: i64,
     pub(crate) node_bytes: i64,
     /// The change in the size of record headers.

@@ -35,6 +35,13 @@ pub(crate) fn new_members(add: &Add, files: &mut Files) -> Result<(Key<'static>,
         (pairs, []) => Ok(pairs.iter().cloned().map(|[first, second]| (first, second))),
         _ => Err(Failure::usage(format!("expected pairs of {form} after the key, found an odd number of arguments"))),
     };
+    let has_fields = matches!(add.collection_type, CollectionType::Hash | CollectionType::Stream);
+    let is_assignment = |word: &Bytes| {
+        word.iter().position(|byte| *byte == b'=').is_some_and(|at| at > 0 && word.last() != Some(&b'='))
+    };
+    if has_fields && !values.is_empty() && values.iter().all(is_assignment) {
+        return Err(Failure::usage("separate each field from its value with a space instead of `=`, as in `name Ada`"));
+    }
     let field = |(field, value)| Member::Field { field, value, expires_at_ms: None };
     let (value_type, members) = match add.collection_type {
         CollectionType::Set => (ValueType::Set, values.iter().cloned().map(Member::Value).collect()),

@@ -218,7 +218,7 @@ impl CapacityDemand {
         let edits_len =
             EDITS_SLACK_BYTES + operation.arguments.iter().map(|argument| argument.len() + 16).sum::<usize>();
         let add = |demand: CapacityDemand, own: &OperationKey<'_>| {
-            demand.patch(&own.key, edits_len, 2 * edits_len + GROWTH_SLACK_BYTES, operation.adds_data)
+            demand.patch(&own.key, edits_len, edits_len + GROWTH_SLACK_BYTES, operation.adds_data)
         };
         operation.keys.iter().filter(|own| own.is_written).fold(self, add)
     }
@@ -298,6 +298,7 @@ impl DatabaseDelta {
         self.value_bytes += sign * value;
         self.record_bytes += sign * (bytes as i64 - key - value);
         if let Some(collection) = record.collection() {
+            self.collections += sign * i64::from(collection.kind() != Kind::PagedString);
             self.member_bytes += sign * collection.member_bytes() as i64;
             self.node_bytes += sign * collection.node_bytes() as i64;
         }

@@ -12,7 +12,7 @@ use kvd_types::{Collection, Key, Revision};
 /// How many versions are kept, and for how many milliseconds, while there are watches.
 const WATCHED: (usize, u64) = (8_192, 30_000);
 
-/// The same limits without watches. A watch that starts now can get commits that have already been made.
+/// The limits while there is no watch. A watch that starts now can get commits that have already been made.
 const UNWATCHED: (usize, u64) = (128, 1_000);
 
 /// Identifies a write by the revision that it changed and by its key.

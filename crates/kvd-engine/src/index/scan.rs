@@ -16,7 +16,7 @@ use crate::sync::Ordering;
 #[derive(Debug)]
 pub(crate) struct Reordered;
 
-/// What an expiry sweep has found in one segment.
+/// The keys that an expiry sweep has found in one segment.
 #[derive(Default)]
 pub(crate) struct Expired {
     pub(crate) keys: Vec<Vec<u8>>,

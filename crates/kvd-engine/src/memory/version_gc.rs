@@ -45,6 +45,8 @@ fn prune_roots(store: &Store, worker: &mut Worker) {
     for index in store.indexes().filter(|index| index.is_pruning_due(|| store.sequencer.oldest_read_point(), &guard)) {
         let copy = |points: &mut ReadPoints| store.sequencer.enter().read_points(points);
         index.prune_roots(&mut worker.points, copy, &guard, &mut worker.trash);
+        // A few small records can hold large collections, so a cleared index must not wait for more garbage.
+        worker.trash.submit();
     }
 }
 

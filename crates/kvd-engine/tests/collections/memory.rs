@@ -15,7 +15,9 @@ fn all_memory_returns_after_a_delete_an_overwrite_or_a_clear() {
         let full = client.settled();
         assert!(full.node_bytes > 200_000 && full.history_bytes == 0, "{full:?}");
         assert_eq!(full.value_bytes, (0..50_000).map(|number: u32| number.to_string().len() as u64).sum::<u64>());
-        client.execute(&removal).unwrap();
+        // This worker stays idle afterwards, so it must not keep the collection in its own list of garbage.
+        let mut remover = client.engine.worker();
+        client.engine.execute(&mut remover, &removal).unwrap();
         let empty = client.settled();
         assert_eq!(
             [empty.value_bytes, empty.node_bytes, empty.history_bytes, empty.retired_bytes],

@@ -27,7 +27,7 @@ fn random_command(random: &mut StdRng) -> Command<'static> {
     }
 }
 
-/// Returns what a result tells a Redis client about collections. Revisions differ between the ways of running a command.
+/// Returns the part of a result that a Redis client sees. Revisions differ between the ways of running a command.
 fn visible(result: &Result<Reply, Error>) -> Result<Option<String>, Error> {
     result.as_ref().map(|reply| matches!(reply, Reply::Answered { .. }).then(|| text(reply))).map_err(Error::clone)
 }

@@ -97,7 +97,7 @@ impl Exporter {
         let share = engine.memory_limit().map_or(u64::MAX, |(max, _)| max / LIMIT_SHARE);
         let sorted_bytes = SORTED_BYTES_MIN.max(all_bytes / SORTED_SHARE).min(share as usize).max(SORTED_BYTES_FLOOR);
         let held = Counted::new(buffers, 0);
-        let has_collections = totals.node_bytes > 0 || totals.member_bytes > 0;
+        let has_collections = totals.collections > 0;
         Exporter {
             engine: engine.clone(),
             view,

@@ -12,7 +12,7 @@ use crate::{Entry, Error, ValueRef};
 /// Reads a key that the operation does not name, in the database of its first key.
 pub type Lookup<'e> = dyn FnMut(&[u8]) -> Result<Option<Entry>, Error> + 'e;
 
-/// What the engine provides to an operation apart from its keys.
+/// The inputs of an operation other than its keys and arguments.
 #[derive(Clone, Copy)]
 pub struct Environment<'e> {
     /// The current Unix time in milliseconds.

@@ -96,6 +96,7 @@ pub struct KeyRecords {
 impl KeyRecords {
     /// `now` is used to convert the key's expiry to wall-clock time, and to omit expired fields.
     pub fn new(format: Format, PageItem { key, mut entry }: PageItem, now: Now) -> KeyRecords {
+        entry.join_pages();
         let Some(collection) = entry.collection.take() else {
             return KeyRecords { format, string: Some(encode_item(format, key, entry, now)), lines: None };
         };

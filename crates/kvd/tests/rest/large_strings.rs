@@ -39,9 +39,11 @@ fn check(server: &Server) {
         json(&ask(server.address(), "POST /v1/txn", transaction.to_string().as_bytes())).to_string().contains(&text)
     );
     let listed = json(&ask(server.address(), "GET /v1/keys?prefix=s", b""))["items"][0].take();
-    assert_eq!((&listed["size"], &listed["content_type"]), (&json!(300_003), &json!(null)));
-    let export = String::from_utf8(ask(server.address(), "GET /v1/export", b"").body).unwrap();
-    assert!(export.contains("\"kvd_export\":1") && export.contains(&text[..1_000]));
+    assert_eq!((&listed["size"], &listed["content_type"]), (&json!(300_003), &json!("application/octet-stream")));
+    for request in ["GET /v1/export", "GET /v1/export?sort=key"] {
+        let export = String::from_utf8(ask(server.address(), request, b"").body).unwrap();
+        assert!(export.contains("\"kvd_export\":1") && export.contains(&text), "{request}");
+    }
 
     client.set("{w}s", text.clone()).unwrap();
     client.append("{w}s", "!").unwrap();

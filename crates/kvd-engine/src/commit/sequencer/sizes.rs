@@ -19,15 +19,28 @@ pub(super) struct Sizes {
     expiring: u64,
     key_bytes: u64,
     record_bytes: u64,
+    collections: u64,
     member_bytes: u64,
     node_bytes: u64,
 }
 
 impl Sizes {
     fn totals(self) -> Totals {
-        let Sizes { keys, expiring, key_bytes, string_bytes, record_bytes, member_bytes, node_bytes, .. } = self;
+        let Sizes {
+            keys, expiring, key_bytes, string_bytes, record_bytes, collections, member_bytes, node_bytes, ..
+        } = self;
         let value_bytes = string_bytes + member_bytes;
-        Totals { keys, expiring, key_bytes, value_bytes, record_bytes, member_bytes, node_bytes, ..Totals::default() }
+        Totals {
+            keys,
+            expiring,
+            key_bytes,
+            value_bytes,
+            record_bytes,
+            collections,
+            member_bytes,
+            node_bytes,
+            ..Totals::default()
+        }
     }
 
     fn apply(&mut self, delta: &DatabaseDelta) {
@@ -41,7 +54,8 @@ impl Sizes {
             add(&mut self.key_bytes, delta.key_bytes);
             add(&mut self.record_bytes, delta.record_bytes);
         }
-        if delta.member_bytes | delta.node_bytes != 0 {
+        if delta.collections | delta.member_bytes | delta.node_bytes != 0 {
+            add(&mut self.collections, delta.collections);
             add(&mut self.member_bytes, delta.member_bytes);
             add(&mut self.node_bytes, delta.node_bytes);
         }
@@ -62,10 +76,22 @@ impl SequencerGuard<'_> {
     }
 
     pub(super) fn set_sizes(&mut self, database: Database, sizes: Totals) {
-        let Totals { keys, expiring, key_bytes, value_bytes, record_bytes, member_bytes, node_bytes, .. } = sizes;
+        let Totals {
+            keys, expiring, key_bytes, value_bytes, record_bytes, collections, member_bytes, node_bytes, ..
+        } = sizes;
         let string_bytes = value_bytes - member_bytes;
         let own = &mut self.state.databases[database.index()];
-        *own = Sizes { keys, expiring, key_bytes, string_bytes, record_bytes, member_bytes, node_bytes, ..*own };
+        *own = Sizes {
+            keys,
+            expiring,
+            key_bytes,
+            string_bytes,
+            record_bytes,
+            collections,
+            member_bytes,
+            node_bytes,
+            ..*own
+        };
         let totals = self.totals().0;
         self.note_used(totals.data_bytes());
         self.note_nodes(totals.node_bytes);

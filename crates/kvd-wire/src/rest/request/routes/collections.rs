@@ -35,6 +35,12 @@ fn members<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
 }
 
 fn add<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+    if asked.head.ttl.is_some() {
+        return Err(Problem::new(
+            BAD_HEADER,
+            "this route does not accept Kvd-TTL; set the key's expiry with PUT /v1/ttl/{key}",
+        ));
+    }
     let end = take_end(&mut asked.query)?;
     change(asked, ChangeVerb::Add(end))
 }
