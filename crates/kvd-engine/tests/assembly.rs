@@ -13,6 +13,10 @@ use std::process::Command;
 const NOT_FOLLOWED: &[(&str, &str)] = &[
     ("fence_without_membarrier", "runs only on systems without membarrier"),
     ("run_other", "handles commands other than get"),
+    ("7command4long7execute", "handles commands that visit many members of a collection"),
+    ("16share_collection", "takes a reference to a collection, which a string never needs"),
+    ("kvd_types..entry..Entry$GT$", "drops an entry, and possibly its collection, during unwinding"),
+    ("kvd_types..reply..Reply", "drops a reply, and possibly its collection, during unwinding"),
     ("5Trash6submit", "submits a full batch of memory retired by this worker's writes"),
     ("9Collector18collect_in_passing", "frees memory retired by writes"),
     ("panic", "aborts the request"),

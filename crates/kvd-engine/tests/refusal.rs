@@ -153,7 +153,10 @@ impl Model {
             let found = engine.get_with(worker, key(number).as_bytes(), |found| {
                 let ends_at =
                     |found: &kvd_engine::Found<'_>| found.expiry().map(|expiry| Now::default().wall_ms_at(expiry));
-                found.map(|found| Stored { value: found.value().to_vec(), expires_at_ms: ends_at(&found) })
+                found.map(|found| Stored {
+                    value: found.value_ref().string().unwrap().into_owned(),
+                    expires_at_ms: ends_at(&found),
+                })
             });
             assert_eq!(found.as_ref(), self.alive(number), "key {number}");
         }

@@ -152,6 +152,8 @@ fn write_at_random(engine: &Engine, seed: u64, steps: u32) {
 
 /// Runs `watch` on its own thread, concurrently with three random writers and a flusher.
 fn beside_writers<T: Send>(engine: &Engine, steps: u32, watch: impl FnOnce(Watch) -> T + Send) -> T {
+    // The watchers rebuild the store from puts and deletes, so appends must not split strings into pages.
+    engine.allow_collections(false);
     let stop = AtomicBool::new(false);
     let begun = engine.watch(None).unwrap();
     thread::scope(|scope| {

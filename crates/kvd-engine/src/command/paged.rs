@@ -100,7 +100,7 @@ pub(crate) fn demand(
     let guard = worker.reader.pin();
     let newest = store.index_of(modify.key.database()).get(store.hash(&modify.key), Newest, &guard)?;
     let len = PartialWrite::of_record(store, &modify.rule, newest.record)?.bytes.len();
-    Some(demand.patch(&modify.key, len + EDIT_BYTES, 2 * len + PAGED_BYTES_MIN, true))
+    Some(demand.patch(&modify.key, len + EDIT_BYTES, len + PAGED_BYTES_MIN / 2, true))
 }
 
 /// Turns a paged string into a plain one, for a reply that must contain the whole value.

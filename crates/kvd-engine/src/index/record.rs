@@ -318,7 +318,7 @@ impl<'g> Record<'g> {
         };
         Entry {
             value,
-            collection: self.collection().cloned(),
+            collection: self.collection().map(share_collection),
             content_type: self.content_type(),
             expiry: self.expiry(),
             revision,
@@ -334,6 +334,12 @@ impl<'g> Record<'g> {
         // SAFETY: the caller has unlinked the record, and `free` matches the allocation in `OwnedRecord::new`.
         trash.retire(unsafe { Garbage::new(self.0.as_ptr().cast(), free, self.bytes()) });
     }
+}
+
+/// Takes a reference to a collection. It is not inlined, so that reading a string has no locked instruction.
+#[inline(never)]
+fn share_collection(collection: &Collection) -> Collection {
+    collection.clone()
 }
 
 /// Returns the size of the key length field.
