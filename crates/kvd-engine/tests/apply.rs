@@ -29,7 +29,10 @@ fn pair() -> [Key<'static>; 2] {
 /// Executes a read command and returns the entry that it finds. Entries from the two engines have comparable revisions.
 fn held(engine: &Engine, worker: &mut Worker, command: Command<'_>) -> Option<Entry> {
     match engine.execute(worker, &command).unwrap() {
-        Reply::Got { entry, .. } => entry,
+        Reply::Got { mut entry, .. } => {
+            entry.iter_mut().for_each(Entry::join_pages);
+            entry
+        }
         other => panic!("{other:?}"),
     }
 }

@@ -45,8 +45,10 @@ fn any_command(random: &mut StdRng) -> Command<'static> {
 
 /// Returns everything that readers can observe: each key at each revision, and the size totals.
 fn everything(engine: &Engine, worker: &mut Worker) -> Vec<String> {
-    // Versions of paged strings are kept for watches for a second.
-    engine.tick(engine.now().elapsed_ms + 2_000);
+    if engine.history_versions() == 0 {
+        // Versions of paged strings are kept for watches for a second, and count as history bytes.
+        engine.tick(engine.now().elapsed_ms + 2_000);
+    }
     while engine.maintain(worker) {}
     let newest: Vec<_> = (0..KEYS).map(|at| engine.execute(worker, &Command::Peek { key: key(at) })).collect();
     let revisions = 1..=if engine.history_versions() > 0 { engine.revision().0 } else { 0 };

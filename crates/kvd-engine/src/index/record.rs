@@ -316,13 +316,8 @@ impl<'g> Record<'g> {
             None => Bytes::copy_from_slice(self.value()),
             Some(bytes) => bytes.clone(),
         };
-        Entry {
-            value,
-            collection: self.collection().map(share_collection),
-            content_type: self.content_type(),
-            expiry: self.expiry(),
-            revision,
-        }
+        let (content_type, expiry) = (self.content_type(), self.expiry());
+        Entry { value, content_type, expiry, revision, collection: self.collection().map(share_collection) }
     }
 
     /// Retires the record. The caller must have unlinked it.

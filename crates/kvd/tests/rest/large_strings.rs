@@ -1,6 +1,6 @@
 //! Tests that a large string behaves like any other after a partial write has split it into pages.
 
-use kvd_client::{WatchEvent, WatchOptions, Watched};
+use kvd_client::{ExportOptions, Format, WatchEvent, WatchOptions, Watched};
 use kvd_testkit::{Nodes, Server};
 use serde_json::json;
 
@@ -40,9 +40,10 @@ fn check(server: &Server) {
     );
     let listed = json(&ask(server.address(), "GET /v1/keys?prefix=s", b""))["items"][0].take();
     assert_eq!((&listed["size"], &listed["content_type"]), (&json!(300_003), &json!("application/octet-stream")));
-    for request in ["GET /v1/export", "GET /v1/export?sort=key"] {
-        let export = String::from_utf8(ask(server.address(), request, b"").body).unwrap();
-        assert!(export.contains("\"kvd_export\":1") && export.contains(&text), "{request}");
+    for sorted in [false, true] {
+        let pieces = client.export(ExportOptions { prefix: Vec::new(), sorted, format: Format::Json }).unwrap();
+        let export = String::from_utf8(pieces.map(Result::unwrap).collect::<Vec<_>>().concat()).unwrap();
+        assert!(export.contains("\"kvd_export\":1") && export.contains(&text), "sorted: {sorted}");
     }
 
     client.set("{w}s", text.clone()).unwrap();
