@@ -26,6 +26,8 @@ struct State {
     versions: BTreeMap<WriteId, Collection>,
     /// The writes and their times on the monotonic clock, oldest first.
     order: VecDeque<(WriteId, u64)>,
+    /// The time until which the store counts as watched. A partition's watch exists only during each of its polls.
+    watched_until_ms: u64,
 }
 
 impl RecentStrings {
@@ -64,7 +66,10 @@ impl RecentStrings {
 
 impl State {
     fn trim(&mut self, now_ms: u64, is_watched: bool) {
-        let (count_max, age_max_ms) = if is_watched { WATCHED } else { UNWATCHED };
+        if is_watched {
+            self.watched_until_ms = now_ms + WATCHED.1;
+        }
+        let (count_max, age_max_ms) = if now_ms < self.watched_until_ms { WATCHED } else { UNWATCHED };
         self.drop_while(|count, time_ms| count > count_max || time_ms + age_max_ms < now_ms);
     }
 

@@ -2,7 +2,7 @@
 
 use std::task::{Context, Poll};
 
-use kvd_types::{Effect, Revision, ValueRef};
+use kvd_types::{Collection, Effect, Revision, ValueRef};
 
 use crate::commit::change_feed::{Change, FeedCursor, NotRetained};
 use crate::index::At;
@@ -27,19 +27,9 @@ impl Watch {
         self.engine.parts().changes.bytes_min()
     }
 
-    /// Returns a put of the whole string that `patch` produced at `revision`. Returns `None` if `patch` is not a write to a paged
-    /// string, or if the watch is so far behind that this version is no longer available.
+    /// See [`Engine::whole_string`].
     pub fn whole_string(&self, patch: &Effect<'_>, revision: Revision) -> Option<Effect<'static>> {
-        let Effect::Patch { key, base, expires_at_ms, .. } = patch else { return None };
-        let store = self.engine.parts();
-        let pages = base.and_then(|base| store.recent_strings.get(key, base)).or_else(|| {
-            let (mut reader, _trash) = store.collector.join();
-            let guard = reader.pin();
-            let version = store.index_of(key.database()).get(store.hash(key), At(revision), &guard)?;
-            version.record.collection().filter(|_| version.revision == revision).cloned()
-        })?;
-        let value = ValueRef::Collection(&pages).string()?.into_owned().into();
-        Some(Effect::Put { key: key.clone().into_owned(), value, content_type: None, expires_at_ms: *expires_at_ms })
+        self.engine.whole_string(patch, revision)
     }
 
     /// Advances the watch past `revision`.
@@ -74,7 +64,27 @@ impl Engine {
     pub fn watch(&self, from: Option<Revision>) -> Result<Watch, NotRetained> {
         let store = self.parts();
         let place = store.changes.join(&store.sequencer, from)?;
+        store.recent_strings.trim(store.sequencer.now().elapsed_ms, true);
         Ok(Watch { engine: self.clone(), place })
+    }
+
+    /// Returns the paged string that `patch` produced at `revision`, or `None` if that version is no longer available.
+    pub fn patched_string(&self, patch: &Effect<'_>, revision: Revision) -> Option<Collection> {
+        let Effect::Patch { key, base, .. } = patch else { return None };
+        let store = self.parts();
+        base.and_then(|base| store.recent_strings.get(key, base)).or_else(|| {
+            let (mut reader, _trash) = store.collector.join();
+            let guard = reader.pin();
+            let version = store.index_of(key.database()).get(store.hash(key), At(revision), &guard)?;
+            version.record.collection().filter(|_| version.revision == revision).cloned()
+        })
+    }
+
+    /// Converts a write to a paged string into a put of the whole [result](Engine::patched_string), as a watch delivers it.
+    pub fn whole_string(&self, patch: &Effect<'_>, revision: Revision) -> Option<Effect<'static>> {
+        let Effect::Patch { key, expires_at_ms, .. } = patch else { return None };
+        let value = ValueRef::Collection(&self.patched_string(patch, revision)?).string()?.into_owned().into();
+        Some(Effect::Put { key: key.clone().into_owned(), value, content_type: None, expires_at_ms: *expires_at_ms })
     }
 
     /// Ends all watches once they have read the remaining commits.

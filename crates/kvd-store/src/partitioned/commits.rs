@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use kvd_atomic::cbor::WireKey;
 use kvd_cluster::Leader;
-use kvd_engine::{Change, EffectCursor, NotRetained};
-use kvd_types::{Epoch, Etag, Revision};
+use kvd_engine::{Change, EffectCursor, Engine, NotRetained};
+use kvd_types::{Effect, Etag, Revision};
 use kvd_wire::rest::partitions::{EventId, Revisions};
 use kvd_wire::rest::watch::{CommitEncoder, Filter, Watch};
 use minicbor::bytes::ByteVec;
@@ -119,17 +119,23 @@ impl Handler for Commits {
             let is_all = commits.len() < COMMITS_AT_ONCE;
             let mut is_done = commits.is_empty();
             for commit in commits {
-                let (revision, epoch) = (commit.revision(), replica.engine().epoch());
-                let event = if commit.bytes() < LONG_WORK_BYTES as u64 {
-                    self.event(&commit, epoch)
+                let (revision, engine) = (commit.revision(), replica.engine());
+                let size = commit.bytes() as usize + self.paged_bytes(engine, &commit);
+                let event = if size < LONG_WORK_BYTES {
+                    self.event(engine, &commit)
                 } else {
-                    let (request, filter) = (self.clone(), self.filter());
+                    let (request, filter, engine) = (self.clone(), self.filter(), engine.clone());
                     let is_shown =
                         commit.next_effect(&mut EffectCursor::default(), |key| filter.matches(key)).is_some();
-                    if is_shown && !outbound::claim(outbound::encoded_bytes(commit.bytes() as usize)) {
+                    if is_shown && !outbound::claim(outbound::encoded_bytes(size)) {
                         return None;
                     }
-                    blocking::run(move |_| request.event(&commit, epoch)).await.ok()?
+                    blocking::run(move |_| request.event(&engine, &commit)).await.ok()?
+                };
+                let Some(event) = event else {
+                    // If this poll has passed other commits, the next poll reports the missing string.
+                    let is_first = after.0 == self.after;
+                    return Some(if is_first { Polled::Gone(revision.0 + 1) } else { Polled::Events(events, after.0) });
                 };
                 (after, bytes) = (revision, bytes + event.len());
                 events.extend((!event.is_empty()).then(|| (revision.0, event.into())));
@@ -181,20 +187,39 @@ impl Commits {
         if self.is_prefix { Filter::Prefix(self.key.0.borrow()) } else { Filter::Key(self.key.0.borrow()) }
     }
 
-    /// Formats a commit as a watch event. Returns an empty buffer if no change matches the filter.
-    fn event(&self, commit: &Change, epoch: Epoch) -> Vec<u8> {
+    /// Returns the total length of the paged strings in a commit's event.
+    fn paged_bytes(&self, engine: &Engine, commit: &Change) -> usize {
+        let (filter, mut place) = (self.filter(), EffectCursor::default());
+        let effects = std::iter::from_fn(|| commit.next_effect(&mut place, |key| filter.matches(key)));
+        effects
+            .filter(is_paged)
+            .filter_map(|patch| engine.patched_string(&patch, commit.revision()))
+            .map(|pages| pages.len())
+            .sum()
+    }
+
+    /// Formats a commit as a watch event, which is empty if no change matches the filter. Returns `None` if the event needs a
+    /// version of a paged string that is no longer available.
+    fn event(&self, engine: &Engine, commit: &Change) -> Option<Vec<u8>> {
         let filter = self.filter();
-        let etag = Etag { epoch, revision: commit.revision() };
+        let etag = Etag { epoch: engine.epoch(), revision: commit.revision() };
         let mut text = CommitEncoder::new(etag, self.base64)
             .with_all_types(self.all_types == Some(true))
             .in_partition(self.partition);
         let (mut place, mut event) = (EffectCursor::default(), Vec::new());
-        while let Some(effect) = commit.next_effect(&mut place, |key| filter.matches(key)) {
+        while let Some(mut effect) = commit.next_effect(&mut place, |key| filter.matches(key)) {
+            if is_paged(&effect) && filter.has_database_of(&effect) {
+                effect = engine.whole_string(&effect, commit.revision())?;
+            }
             while filter.has_database_of(&effect) && !text.write(&effect, &mut event) {}
         }
         text.end(&mut event);
-        event
+        Some(event)
     }
+}
+
+fn is_paged(effect: &Effect<'_>) -> bool {
+    matches!(effect, Effect::Patch { kind: kvd_types::Kind::PagedString, .. })
 }
 
 /// The revision of a partition's initial commit, which changes no key and is not retained for watches.
