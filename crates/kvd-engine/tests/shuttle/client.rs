@@ -341,6 +341,7 @@ impl Journal {
                         state.remove(&number(key)).expect("only an existing key can be deleted");
                     }
                     Effect::Clear(_) => state.clear(),
+                    Effect::Patch { .. } => unreachable!("these tests use only strings"),
                 }
             }
             states.push(state);

@@ -70,6 +70,7 @@ fn writers_at_the_limit() {
                      deleted"
                 ),
                 Effect::Clear(_) => panic!("unexpected clear"),
+                Effect::Patch { .. } => unreachable!("these tests use only strings"),
             }
         }
     }

@@ -27,6 +27,7 @@ fn take_in(engine: &Engine, watch: &mut Watch, commits: Vec<kvd_engine::Change>)
             }
         }
         Effect::Clear(_) => 0,
+        Effect::Patch { .. } => unreachable!("these tests use only strings"),
     };
     let mut seen = Vec::new();
     for commit in commits {
