@@ -47,6 +47,8 @@ pub(crate) struct Trees {
     pub(crate) string_len: usize,
     /// The change in the size of the nodes that a draft has not reported to the account yet.
     uncounted_bytes: isize,
+    /// The size of the nodes that the latest draft allocated.
+    added_bytes: usize,
 }
 
 pub(crate) static NO_TREES: Trees = Trees {
@@ -56,6 +58,7 @@ pub(crate) static NO_TREES: Trees = Trees {
     expiries: Tree::new(),
     string_len: 0,
     uncounted_bytes: 0,
+    added_bytes: 0,
 };
 
 impl Drop for Header {
@@ -92,6 +95,11 @@ impl Contents {
     pub fn node_bytes(&self) -> usize {
         let bytes = |own: &Trees| own.sequence.bytes() + own.members.bytes() + own.index.bytes() + own.expiries.bytes();
         self.own_bytes() + self.0.header().trees.as_deref().map_or(0, bytes)
+    }
+
+    /// Estimates the part of [`node_bytes`](Contents::node_bytes) that this version shares with the version before it.
+    pub fn inherited_bytes(&self) -> usize {
+        self.node_bytes().saturating_sub(self.own_bytes() + self.trees().added_bytes)
     }
 
     /// Returns the size of the allocations that no other version shares.
@@ -148,6 +156,7 @@ impl Contents {
         let own_bytes = self.own_bytes();
         self.0.change_header(|header| {
             let nodes = header.trees.as_mut().map_or(0, |trees| mem::take(&mut trees.uncounted_bytes));
+            header.trees.iter_mut().for_each(|trees| trees.added_bytes = nodes.max(0).cast_unsigned());
             let counted = mem::replace(&mut header.counted_bytes, own_bytes as u16);
             header.account.iter().for_each(|account| account.add(nodes + own_bytes as isize - counted as isize));
         });

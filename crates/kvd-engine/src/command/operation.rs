@@ -72,6 +72,10 @@ pub(crate) fn write(
     mut edit: impl FnMut(&mut Operands<'_>) -> Result<(), Error>,
 ) -> Result<Committed, Error> {
     let (key, adds_data) = (&own.key, demand.puts > 0);
+    // Writes of many members replace nodes faster than maintenance frees them, so each write frees its share.
+    if store.account.waiting_bytes() > 0 {
+        store.account.free_some();
+    }
     let mut environment = worker.allowance.environment(&store.account, store.sequencer.now());
     admit::one(store, worker, key, demand, |current, moment, granted| {
         environment.now_ms = moment.now.wall_ms();

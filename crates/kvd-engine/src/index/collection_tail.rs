@@ -5,9 +5,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kvd_types::{Collection, Expiry, Now};
 
-/// An estimate of the bytes that an edit copies in a large collection, apart from the edited member.
-const PATH_BYTES: usize = 2 << 10;
-
 pub(crate) struct CollectionTail {
     collection: Collection,
     /// An estimate of the node bytes that the next version shares with this one.
@@ -25,9 +22,8 @@ impl CollectionTail {
 
     /// Notes the collection that replaces this one, if any. The bucket must be locked.
     pub(crate) fn note_successor(&self, successor: Option<&Collection>) {
-        let kept = successor.map_or(0, |next| next.node_bytes().min(self.collection.node_bytes()));
-        let copied = PATH_BYTES + self.collection.member_bytes() / self.collection.len().max(1);
-        self.shared_bytes.store(kept.saturating_sub(copied), Ordering::Relaxed); // Relaxed: the value is only an estimate
+        let kept = successor.map_or(0, |next| next.inherited_bytes().min(self.collection.node_bytes()));
+        self.shared_bytes.store(kept, Ordering::Relaxed); // Relaxed: the value is only an estimate
     }
 
     /// Estimates the node bytes that freeing this version releases. It decides only how soon the version is freed.

@@ -97,3 +97,16 @@ fn pending_entries_cannot_grow_a_full_store_without_bound() {
     client.run("xtrim s maxlen 0");
     client.run("xadd s * f v");
 }
+
+#[test]
+fn writes_of_many_members_do_not_pile_up_old_versions() {
+    let mut client = Client::new(Config::default());
+    client.fill("sadd big", 50_000);
+    for round in 0..50 {
+        // These members lie in most leaves, so each version shares little with the next.
+        let members: Vec<_> = (0..1_000).map(|number| format!("{round}-{number}")).collect();
+        client.run(&format!("sadd big {}", members.join(" ")));
+        let totals = client.engine.stats().totals;
+        assert!(totals.history_bytes < 4 * totals.node_bytes, "after {round} writes: {totals:?}");
+    }
+}
