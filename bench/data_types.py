@@ -96,7 +96,8 @@ def fill(server: Server, kind: DataType, size: int, commands: list[bytes], keys:
 
 def print_row(title: str, size: int, unit: str, results: list[list[float]]) -> None:
     ratio = statistics.median(ours / min(theirs) for ours, *theirs in zip(*results, strict=True))
-    cells = "".join(f" {statistics.median(runs):#.3g}".rstrip(".") + f" {unit} |" for runs in results)
+    medians = map(statistics.median, results)
+    cells = "".join((f" {median:,.0f}" if median >= 100 else f" {median:#.3g}") + f" {unit} |" for median in medians)
     print(f"| {title} | {size:,} |{cells} {ratio:.2f} |", flush=True)
 
 

@@ -33,7 +33,7 @@ bench-quick: has-python3 $(if $(BIN_DIR),,build) ## Measure only pipelined GET a
 bench-listing: has-python3 $(if $(BIN_DIR),,build) ## Measure listings among 1 and 10 million keys; takes 5 minutes, 8 GiB and a quiet machine
 	python3 -B bench/listing.py $(bin-dir-option) $(peers-option)
 
-bench-collections: has-python3 $(if $(BIN_DIR),,build) ## Compare collections and large strings with Valkey and Redis; takes 12 minutes and a quiet machine
+bench-collections: has-python3 $(if $(BIN_DIR),,build) ## Compare collections and large strings with Valkey and Redis; takes 15 minutes and a quiet machine
 	python3 -B bench/data_types.py $(bin-dir-option) $(peers-option)
 
 budgets: build ## Check the sizes of kvd and kvcli, the number of crates and the start time of kvcli; needs a quiet machine
