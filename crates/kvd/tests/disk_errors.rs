@@ -181,7 +181,8 @@ fn writes_are_rejected_while_file_descriptors_are_exhausted() {
     assert_eq!(client.get("before").unwrap().unwrap().bytes, "1");
     prlimit(pid, Resource::Nofile, before).unwrap();
     client.set("after", value).unwrap();
-    assert_eq!(client.stats().unwrap().durability.error, None);
+    // A snapshot may have become due during the shortage. Its error stays until the next snapshot.
+    assert_eq!(client.stats().unwrap().durability.error.filter(|error| !error.starts_with("no snapshot")), None);
     assert!(server.stop().success());
     server.restart();
     let after = self::client(&server);

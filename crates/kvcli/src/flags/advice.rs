@@ -42,7 +42,7 @@ const ADVICE: &[(&str, &[&str], &str)] = &[
     (
         "",
         &["hset", "sadd", "push", "lpush", "rpush", "zadd", "xadd"],
-        "to add members, use `kvcli add --type TYPE KEY VALUE`, where TYPE is hash, set, list, zset or stream",
+        "to add members, use `kvcli add --type set KEY VALUE`, or the type hash, list, zset or stream",
     ),
     ("", &["move"], "`kvcli rename KEY NEW_KEY` renames a key"),
     ("get", &["--format"], "-o chooses the output format, as in `kvcli get KEY -o tsv`"),
