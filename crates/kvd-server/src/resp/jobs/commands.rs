@@ -112,7 +112,7 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(shared: &Arc<Shared>, stop: Option<Arc<AtomicBool>>) -> Context {
+    pub(crate) fn new(shared: &Arc<Shared>) -> Context {
         let (principal, protocol) = (Principal::Unauthenticated, Protocol::Resp2);
         Context {
             shared: Arc::clone(shared),
@@ -125,14 +125,13 @@ impl Context {
                 is_tracking: false,
                 claims: None,
             },
-            limit: Limit { deadline: Instant::now(), stop },
+            limit: Limit { deadline: Instant::now(), stop: None },
             messages: Vec::new(),
             messages_bytes: 0,
             is_read_only: false,
             has_keys: false,
             halted: None,
             time: None,
-
             logged: 0,
             random: RandomState::new().hash_one(()),
             call: Default::default(),
@@ -152,6 +151,11 @@ impl Context {
         self.messages.clear();
         (self.messages_bytes, self.logged) = (0, 0);
         (self.time, self.client.tracker, self.client.claims) = (None, None, None);
+    }
+
+    /// Frees the buffers that runs reuse.
+    pub(crate) fn release_buffers(&mut self) {
+        (self.call, self.messages) = Default::default();
     }
 
     /// Reserves memory in the response budget for the copies of a large result. Fails if the budget is exhausted.

@@ -68,7 +68,7 @@ impl Jobs {
         let begun = Instant::now();
         let job = Job { requests: &[request], checks: &[], deadline: begun + BRIEF, given: None };
         let mut runner = self.runner.borrow_mut();
-        let runner = runner.get_or_insert_with(|| Runner::new(shared, None));
+        let runner = runner.get_or_insert_with(|| Runner::new(shared));
         // A large response must wait for the response budget.
         let is_small = |output_bytes| output_bytes < FREE_BYTES;
         let ran = store.with_optimistic(|transaction| runner.run(transaction, &job, client, is_small));
@@ -110,7 +110,7 @@ impl Jobs {
                 Scope::Brief => {
                     let job = Job { requests, checks, deadline: begun + BRIEF, given: given.clone() };
                     let mut runner = self.runner.borrow_mut();
-                    let runner = runner.get_or_insert_with(|| Runner::new(shared, None));
+                    let runner = runner.get_or_insert_with(|| Runner::new(shared));
                     store.with_optimistic(|transaction| runner.run(transaction, &job, client(), |_| true))
                 }
                 Scope::Long => {
@@ -168,7 +168,7 @@ impl Jobs {
     /// script is invalid.
     pub(crate) fn cache_script(&self, shared: &Arc<Shared>, text: &[u8], is_loaded: bool) -> Result<Digest, RespError> {
         let mut runner = self.runner.borrow_mut();
-        match runner.get_or_insert_with(|| Runner::new(shared, None)).load(text, is_loaded) {
+        match runner.get_or_insert_with(|| Runner::new(shared)).load(text, is_loaded) {
             Ok(script) => Ok(script.digest()),
             Err(Failure::Error(text)) => Err(text.into()),
             // The script is too large to compile on a worker thread, so it is compiled when it runs.

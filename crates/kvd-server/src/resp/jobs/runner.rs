@@ -1,7 +1,7 @@
 //! Runs a job, which is a group of requests, once in an optimistic transaction. A failing script rolls back only its
 //! own writes. This code does not use the session, so it can run on any thread.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -26,6 +26,17 @@ pub(crate) const KEPT_BYTES_MAX: usize = 256 << 10;
 /// The Lua memory limit on a worker thread, in bytes. It is small enough that no single instruction can take long.
 const BRIEF_MEMORY_BYTES: usize = 1 << 20;
 
+/// The size of the largest script that runs on a worker thread. A larger one would use up its time or memory there by compiling.
+const BRIEF_SCRIPT_BYTES_MAX: usize = 16 << 10;
+
+/// The most Lua memory that a blocking thread keeps for its next job.
+const KEPT_MEMORY_BYTES_MAX: usize = 4 << 20;
+
+thread_local! {
+    /// The runner of this blocking thread's previous job. It saves creating a Lua state and compiling the script again.
+    static KEPT: Cell<Option<Runner>> = const { Cell::new(None) };
+}
+
 const TOO_MANY_VALUES: &str = "ERR the script passed too many values to or from a library function, and has changed nothing; \
     use at most 7900 values in one call";
 
@@ -44,16 +55,39 @@ pub(crate) struct Runner {
 }
 
 impl Runner {
-    /// Creates a runner. `stop` is the cancellation flag on a blocking thread, and `None` on a worker thread.
-    pub(crate) fn new(shared: &Arc<Shared>, stop: Option<Arc<AtomicBool>>) -> Runner {
+    /// Creates a runner for a worker thread.
+    pub(crate) fn new(shared: &Arc<Shared>) -> Runner {
         Runner {
             shared: Arc::clone(shared),
-            context: Rc::new(RefCell::new(Context::new(shared, stop))),
+            context: Rc::new(RefCell::new(Context::new(shared))),
             interpreter: None,
             scripts: Cache::default(),
             output: Output::default(),
             reply: Vec::new(),
         }
+    }
+
+    /// Calls `run` with a runner for the current blocking thread. `stop` is the job's cancellation flag.
+    pub(crate) fn on_blocking_thread<R>(
+        shared: &Arc<Shared>,
+        stop: Arc<AtomicBool>,
+        run: impl FnOnce(&mut Runner) -> R,
+    ) -> R {
+        let kept = KEPT.take().filter(|runner| Arc::ptr_eq(&runner.shared, shared));
+        let mut runner = kept.unwrap_or_else(|| Runner::new(shared));
+        runner.context.borrow_mut().limit.stop = Some(stop);
+        let result = run(&mut runner);
+        if runner.interpreter.as_ref().is_some_and(|lua| lua.memory_bytes() <= KEPT_MEMORY_BYTES_MAX) {
+            // Only the interpreter is kept, because the buffers and cached scripts can be large.
+            runner.context.borrow_mut().release_buffers();
+            KEPT.set(Some(Runner {
+                scripts: Cache::default(),
+                output: Output::default(),
+                reply: Vec::new(),
+                ..runner
+            }));
+        }
+        result
     }
 
     /// Keeps an empty output buffer for the next job, unless it is too large.
@@ -182,6 +216,9 @@ impl Runner {
         } else {
             self.load(eval.script, false)?
         };
+        if script.text().len() > BRIEF_SCRIPT_BYTES_MAX && self.context.borrow().limit.scope() == Scope::Brief {
+            return Err(Failure::Time);
+        }
         match self.run_script(&script, eval, output, Interpreter::run) {
             Err(Failure::Stack) if matches!(self.context.borrow().limit.scope(), Scope::Long) => {
                 self.run_script(&script, eval, output, Interpreter::run_wide)

@@ -61,9 +61,9 @@ pub(crate) async fn run(
             // Keep the permit until the job ends, even if the client disconnects.
             let _permit = permit;
             let job = Job { requests: &requests.iter().collect::<Vec<_>>(), checks: &checks, deadline, given };
-            Runner::new(&shared, Some(Arc::clone(&on_thread.0)))
-                .run(transaction(), &job, client, |_| on_thread.claim())
-                .1
+            Runner::on_blocking_thread(&shared, Arc::clone(&on_thread.0), |runner| {
+                runner.run(transaction(), &job, client, |_| on_thread.claim()).1
+            })
         });
         ran.await.unwrap_or_else(|failed| Err(Stop::Refused(failed.to_resp(""))))
     });
