@@ -111,6 +111,9 @@ impl From<Error> for Failure {
         }
         let hint = hint(&error).map(str::to_owned);
         let failure = match error.problem() {
+            Some(problem) if problem.code() == "wrong-type" => {
+                Failure::from_problem(problem, without_rest_advice(problem.detail()))
+            }
             Some(problem) => Failure::from_problem(problem, problem.detail()),
             None => Failure::new(Exit::of(&error), error),
         };
@@ -133,6 +136,11 @@ impl From<io::Error> for Failure {
         }
         Failure::new(Exit::BadFile, anyhow::Error::new(error).context("cannot write the output"))
     }
+}
+
+/// Removes the server's advice about routes and parameters from a wrong-type error, because the hint names kvcli's commands.
+fn without_rest_advice(detail: &str) -> &str {
+    ["; read ", "; select "].iter().find_map(|advice| detail.split_once(advice)).map_or(detail, |(cause, _)| cause)
 }
 
 fn hint(error: &Error) -> Option<&'static str> {
@@ -158,9 +166,9 @@ fn hint(error: &Error) -> Option<&'static str> {
             Some("start a new transaction with export KVD_TX=$(kvcli tx begin), or unset KVD_TX to run without one")
         }
         _ if error.is_conflict() => Some("start a new transaction and repeat its commands"),
-        _ if error.code() == Some("wrong-type") => {
-            Some("`kvcli members KEY` prints a collection, and `kvcli get KEY` prints a string")
-        }
+        _ if error.code() == Some("wrong-type") => Some(
+            "`kvcli head KEY` shows the type, `kvcli members KEY` prints a collection, and `kvcli get KEY` prints a string",
+        ),
         _ if error.code() == Some("not-an-integer") => Some(
             "`kvcli get KEY --json` shows the exact value; a value written by `echo` or an editor usually ends \
                  in a newline",

@@ -19,6 +19,8 @@ fn members_are_added_printed_and_removed() {
         ("members user", "name\tAda\nnote\ta\\x1bb\n"),
         ("members user --name name -o raw", "Ada\n"),
         ("members user -n 1 -o ndjson", "{\"field\":\"name\",\"value\":\"Ada\"}\n"),
+        ("add -t hash literal --value a=b --value c=d", "1\n"),
+        ("add -t zset -- infinite low -inf", "1\n"),
         ("remove user note none", "1\n"),
         ("add -t list jobs b c", "2\n"),
         ("add -t list --front jobs --value a", "1\n"),
@@ -44,10 +46,11 @@ fn members_are_added_printed_and_removed() {
         (&["members", "user", "--name", "none"], 1, "no member `none`"),
         (&["add", "-t", "hash", "user", "name"], 2, "FIELD VALUE"),
         (&["add", "-t", "zset", "scores", "1", "ada"], 2, "expected a score"),
+        (&["add", "-t", "zset", "scores", "ada", "-inf"], 2, "put `--` before the key"),
         (&["remove", "user"], 2, "kvcli delete KEY"),
     ] {
         let (_, said, actual) = kvcli(&server, words);
-        assert!(actual == code && said.contains(message), "{words:?}: {actual} {said}");
+        assert!(actual == code && said.contains(message) && !said.contains("/v1/"), "{words:?}: {actual} {said}");
     }
 }
 
@@ -65,7 +68,7 @@ fn every_encoding_of_redis_and_valkey_is_imported() {
         ("list", format!("{list}{} {}", "m".repeat(70), "n".repeat(126))),
         ("list:plain", format!("a {} b", "p".repeat(130))),
         ("zset", "low\t-inf a\t1.5 b\t2 high\tinf".to_owned()),
-        ("zset:large", format!("c\t-2 d\t{} a\t0.30000000000000004 b\t{} e\tinf", 5e-324, 1e300)),
+        ("zset:large", "c\t-2 d\t5e-324 a\t0.30000000000000004 b\t1e300 e\tinf".to_owned()),
         ("stream", "1-5\ta\t1\tb\t2 2-0\ta\t3\tb\t4 3-1\tc\t5 5-1\td\t8".to_owned()),
         ("stream:empty", String::new()),
     ];

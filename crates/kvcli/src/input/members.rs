@@ -10,7 +10,7 @@ use super::{Files, name};
 use crate::escape::{EscapeStyle, unescape};
 use crate::exit::Failure;
 use crate::flags::{Add, CollectionType};
-use crate::words::Word;
+use crate::words::{ArgKind, Word};
 
 /// Returns the key and the values that follow it. `usage` is the hint if there are no values.
 pub(crate) fn key_and_values(
@@ -36,11 +36,13 @@ pub(crate) fn new_members(add: &Add, files: &mut Files) -> Result<(Key<'static>,
         _ => Err(Failure::usage(format!("expected pairs of {form} after the key, found an odd number of arguments"))),
     };
     let has_fields = matches!(add.collection_type, CollectionType::Hash | CollectionType::Stream);
-    let is_assignment = |word: &Bytes| {
-        word.iter().position(|byte| *byte == b'=').is_some_and(|at| at > 0 && word.last() != Some(&b'='))
+    let is_assignment = |Word { form, text }: &Word| {
+        *form == ArgKind::KeyMembers
+            && text.iter().position(|byte| *byte == b'=').is_some_and(|at| at > 0 && text.last() != Some(&b'='))
     };
-    if has_fields && !values.is_empty() && values.iter().all(is_assignment) {
-        return Err(Failure::usage("separate each field from its value with a space instead of `=`, as in `name Ada`"));
+    if has_fields && key_and_more(&add.words.0)?.1.into_iter().all(is_assignment) {
+        return Err(Failure::usage("separate each field from its value with a space instead of `=`, as in `name Ada`")
+            .hint("to store a field and a value that both contain `=`, pass one of them with --value"));
     }
     let field = |(field, value)| Member::Field { field, value, expires_at_ms: None };
     let (value_type, members) = match add.collection_type {

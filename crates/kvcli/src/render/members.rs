@@ -12,6 +12,9 @@ fn columns(member: &Member) -> Vec<String> {
     match member {
         Member::Value(value) => vec![escape(value)],
         Member::Field { field, value, .. } => vec![escape(field), escape(value)],
+        Member::Scored { value, score } if *score != 0.0 && !(1e-6..1e21).contains(&score.abs()) => {
+            vec![escape(value), format!("{score:e}")]
+        }
         Member::Scored { value, score } => vec![escape(value), score.to_string()],
         Member::Entry { id, fields } => {
             let fields = fields.iter().flat_map(|(field, value)| [escape(field), escape(value)]);

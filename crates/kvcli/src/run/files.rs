@@ -315,7 +315,13 @@ fn source(path: &Path, files: &mut Files) -> Result<Source, Failure> {
 fn refused(error: Error, name: &str, parse_error: Option<Failure>, is_snapshot: bool) -> Failure {
     let has_mistake = parse_error.is_some();
     let (done, is_unknown) = (error.problem().and_then(kvd_client::Problem::items_done), error.outcome_is_unknown());
-    let failure = parse_error.unwrap_or_else(|| Failure::from(error));
+    let failure = match (parse_error, error.problem().and_then(|problem| incomplete_collection(problem.detail()))) {
+        (Some(failure), Some(state)) => {
+            Failure { error: failure.error.map(|error| anyhow::anyhow!("{error:#}; {state}")), ..failure }
+        }
+        (Some(failure), None) => failure,
+        (None, _) => Failure::from(error),
+    };
     let failure = if failure.exit == Exit::Usage { failure.at(name) } else { failure };
     match done {
         Some(0) => failure,
@@ -333,6 +339,13 @@ fn refused(error: Error, name: &str, parse_error: Option<Failure>, is_snapshot: 
     }
 }
 
+/// Returns the part of an import error in which the server describes a collection that it has stored only in part.
+fn incomplete_collection(detail: &str) -> Option<&str> {
+    let openings = ["; the collection `", "; the incomplete collection `", "; delete the incomplete collection `"];
+    let start = openings.iter().filter_map(|opening| detail.find(opening)).min()? + "; ".len();
+    Some(&detail[start..detail.rfind("; items processed before").filter(|end| *end > start).unwrap_or(detail.len())])
+}
+
 fn bar(length: u64, figures: &str) -> ProgressBar {
     styled(ProgressBar::new(length), &bar_template(figures))
 }
@@ -348,4 +361,18 @@ pub(super) fn styled(progress: ProgressBar, template: &str) -> ProgressBar {
     progress.set_style(ProgressStyle::with_template(template).expect("the progress templates are valid"));
     progress.enable_steady_tick(TICK);
     progress
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_what_the_server_says_about_an_incomplete_collection() {
+        let state = "the collection `jobs` is incomplete until the import is resumed";
+        for progress in ["", "; items processed before the error: 2; resume with skip=2"] {
+            assert_eq!(incomplete_collection(&format!("the body is incomplete; {state}{progress}")), Some(state));
+        }
+        assert_eq!(incomplete_collection("the body is incomplete"), None);
+    }
 }

@@ -47,7 +47,9 @@ pub(super) async fn import(
         Importer { worker, store, principal, reader, progress: store.begin_import(principal)?, incomplete: None };
     let mut result = importer.read_all(body).await;
     if let (Err(problem), Some(key)) = (&mut result, importer.incomplete.take()) {
-        let detail = format!("{}; {}", problem.detail(), importer.abandon(key).await);
+        // The store's error describes only the line that failed.
+        let cause = problem.detail().replace("; nothing was changed", "");
+        let detail = format!("{cause}; {}", importer.abandon(key).await);
         *problem = problem.clone().with_detail(detail);
     }
     let Importing { counts, revision, receipt, .. } = importer.progress;
@@ -139,7 +141,10 @@ impl Importer<'_> {
                 self.store(commands, read.bytes.len()).await?;
             }
             if let Some(part) = part {
-                self.store_part(part, read.bytes.len()).await?;
+                self.progress.counts.items = self.reader.items() - u64::from(part.is_last);
+                self.store_part(part, read.bytes.len())
+                    .await
+                    .map_err(|problem| self.reader.at_stored_record(problem))?;
             }
             self.progress.counts.items = self.reader.items();
             if parsed == 0 || decode_error.is_some() {

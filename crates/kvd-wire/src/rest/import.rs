@@ -306,6 +306,12 @@ impl ImportReader {
             _ => return Err(self.missing_line()),
         };
         let (is_first, is_last, is_skipped) = (line.part == 0, !line.has_more, self.items < self.import.skip);
+        // Resuming an import would skip the rest of a collection whose first line has made its condition false.
+        if line.has_more && is_first && line.condition != Condition::Always {
+            let detail =
+                "a collection with several lines cannot have `if`: remove it, or use `mode=insert` or `mode=replace`";
+            return Err(Problem::invalid_item(format!("#/items/{}/if", self.items), detail));
+        }
         line.condition = match must_exist {
             _ if is_first => self.under_mode(line.condition)?,
             true => Condition::Exists,
@@ -319,7 +325,8 @@ impl ImportReader {
             must_exist: must_exist || line.members.iter().any(is_permanent),
         });
         self.items += u64::from(is_last);
-        match is_first && is_last {
+        // A stream's line can fail when it is stored. It is stored alone, so that the error can name the line.
+        match is_first && is_last && line.kind != Kind::Stream {
             _ if is_skipped => {}
             true => read.commands.push(line.command()),
             false => read.part = Some(ImportPart { key: line.key.clone(), command: line.command(), is_first, is_last }),
@@ -368,9 +375,20 @@ impl ImportReader {
 
     /// Prefixes an error with the number of the line or record being read.
     fn at_record(&self, problem: Problem) -> Problem {
-        let unit = if self.import.format == Format::Json { "line" } else { "record" };
-        let detail = format!("{unit} {}: {}", self.records + 1, problem.detail());
+        let detail = format!("{} {}: {}", self.unit(), self.records + 1, problem.detail());
         problem.with_detail(detail)
+    }
+
+    /// Returns the error for the last record that was read, if the store has rejected its contents with `problem`.
+    pub fn at_stored_record(&self, problem: Problem) -> Problem {
+        if problem.code() != "invalid-operation" {
+            return problem;
+        }
+        Problem::new(INVALID_ITEM, format!("{} {}: {}", self.unit(), self.records, problem.detail()))
+    }
+
+    fn unit(&self) -> &'static str {
+        if self.import.format == Format::Json { "line" } else { "record" }
     }
 }
 

@@ -266,6 +266,25 @@ fn import_modes_apply_to_whole_keys(server: &Server) {
         assert!(problem.detail().contains(outcome), "{problem:?}");
         assert_eq!((problem.items_done(), lengths()), (Some(1), expected));
     }
+
+    let entry = |id| json!({"id": id, "fields": [{"field": "f", "value": "v"}]});
+    let late = json!({"field": "f", "value": "v", "expires_at_ms": u64::MAX});
+    for (line, cause) in [
+        (json!({"key": "c", "type": "stream", "members": [entry("5-0"), entry("4-0")]}), "must be greater"),
+        (
+            json!({"key": "c", "type": "list", "if": {"absent": true}, "more": true, "members": [{"value": "a"}]}),
+            "`if`",
+        ),
+        (json!({"key": "c", "type": "hash", "members": [late]}), "must be at most"),
+    ] {
+        let file = format!("{}\n{}\n{line}\n", json!({"kvd_export": 2}), json!({"key": "b", "value": "1"}));
+        let error = client
+            .import(Import { mode: ImportMode::Upsert, skip: 0, format: Format::Json }, Cursor::new(file))
+            .unwrap_err();
+        let problem = error.problem().unwrap();
+        assert!(problem.detail().starts_with("line 3: ") && problem.detail().contains(cause), "{problem:?}");
+        assert_eq!((problem.code(), problem.items_done()), ("invalid-item", Some(1)));
+    }
 }
 
 #[test]

@@ -210,6 +210,9 @@ pub(super) fn bounded<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializ
     deserializer.deserialize_seq(Elements(PhantomData))
 }
 
+/// The latest expiry time of a field, which is the latest that any version of Redis can store.
+const FIELD_EXPIRY_MS_MAX: u64 = (1 << 48) - 1;
+
 /// Converts a type and its members. `below` is the JSON pointer to the map that contains them.
 pub(super) fn typed_members(
     value_type: Option<ValueType>,
@@ -225,10 +228,14 @@ pub(super) fn typed_members(
         _ => "only `value`",
     };
     let convert = |(index, Object(wire)): (usize, Object<MemberWire<'_>>)| {
-        wire.into_member().filter(|member| member.fits(kind)).ok_or_else(|| {
-            let detail = format!("a member of a {} must have {expected}", kind.name());
-            Problem::invalid_item(format!("{below}/members/{index}"), detail)
-        })
+        let detail = match wire.into_member().filter(|member| member.fits(kind)) {
+            Some(Member::Field { expires_at_ms: Some(at_ms), .. }) if at_ms > FIELD_EXPIRY_MS_MAX => {
+                format!("a field's `expires_at_ms` must be at most {FIELD_EXPIRY_MS_MAX}")
+            }
+            Some(member) => return Ok(member),
+            None => format!("a member of a {} must have {expected}", kind.name()),
+        };
+        Err(Problem::invalid_item(format!("{below}/members/{index}"), detail))
     };
     Ok((kind, members.into_iter().enumerate().map(convert).collect::<Result<_, _>>()?))
 }
