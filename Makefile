@@ -19,7 +19,7 @@ FISH := share/fish/vendor_completions.d
 SHARED := bin lib/systemd/system lib/sysusers.d share/man/man1 $(BASH) $(ZSH) $(FISH)
 
 .DEFAULT_GOAL := build
-.PHONY: build run stop test test-full check fix install clean help help-all
+.PHONY: build run stop test test-full test-slow check fix install clean help help-all
 
 build: ## Build release binaries of kvd and kvcli
 	$(CARGO) build --release --locked -p kvd -p kvcli
@@ -65,9 +65,11 @@ test: ## Test the product, with a tenth of each randomised test
 
 # The large models of kvd-atomic need an optimised build, so only `make models` runs them. Only `make test-commands` runs
 # the tests that need Redis.
-test-full: export KVD_TEST_FULL := 1
-test-full: ## Run all tests at full size, including the slow ones, the documentation's and the tools'
-	$(call run-tests,,--include-ignored --skip in_large_cases --skip against_redis)
+test-full test-slow: export KVD_TEST_FULL := 1
+test-full: test test-slow ## Run all tests at full size
+
+test-slow: ## Run the tests that `make test` leaves out: the slow ones, the documentation's and the tools'
+	$(call run-tests,,--ignored --skip in_large_cases --skip against_redis)
 	$(CARGO) test --locked --doc
 	$(call run-tests,$(TOOLS),)
 	$(CARGO) test --locked $(TOOLS) --doc
