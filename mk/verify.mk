@@ -36,9 +36,9 @@ test-monitoring: has-python3 ## Test the metrics, alert rules and dashboard with
 	$(CARGO) build --locked --bins --tests
 	python3 -B dist/monitoring/test.py --bin-dir $(TARGET_DIR)/debug --work $(TARGET_DIR)/test-monitoring
 
-test-libraries: has-python3 ## Run the test suites of Redis libraries (or SUITE=NAME) on kvd and redis-server; installs them; about 6 minutes
-	$(CARGO) build --locked --bins --tests
-	python3 -B crates/kvd/tests/clients/libraries/run.py --bin-dir $(TARGET_DIR)/debug --work $(TARGET_DIR)/test-libraries $(SUITE)
+# A debug build is too slow for BullMQ's largest scripts, which must finish within the default time limit.
+test-libraries: has-python3 $(if $(BIN_DIR),,build) ## Run the test suites of Redis libraries (or SUITE=NAME) on kvd and redis-server; installs them; about 6 minutes
+	python3 -B crates/kvd/tests/clients/libraries/run.py --bin-dir $(or $(BIN_DIR),$(BIN)) --work $(TARGET_DIR)/test-libraries $(SUITE)
 
 test-cluster-clients: has-python3 ## Run clients of Redis Cluster against three nodes with partitions; installs them
 	$(CARGO) build --locked --bins --tests

@@ -12,9 +12,7 @@ if [ "$server" = redis-server ]; then
     redis-server --port "$port" --dir "$directory" --save '' --logfile redis.log &
     until redis-cli -p "$port" ping >/dev/null 2>&1; do kill -0 $!; done
 else
-    # An unoptimised build needs more than the default time limit for BullMQ's largest scripts.
-    KVD_CONFIG=/dev/null "$server" start --data-dir "$directory/data" --listen 127.0.0.1:0 --resp "127.0.0.1:$port" \
-        --set script.time_max=60s
+    KVD_CONFIG=/dev/null "$server" start --data-dir "$directory/data" --listen 127.0.0.1:0 --resp "127.0.0.1:$port"
 fi
 
 # Test failures go in the report. The exit status shows whether the tests completed and the server survived.

@@ -131,7 +131,7 @@ def compare(suite, part, kvd, work):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("suites", nargs="*", help=f"default: all of {', '.join(SUITES)}")
-    parser.add_argument("--bin-dir", type=Path, default="target/debug", help="directory that contains kvd")
+    parser.add_argument("--bin-dir", type=Path, default="target/release", help="directory that contains kvd")
     parser.add_argument("--work", type=Path, default="target/test-libraries", help="directory for libraries and logs")
     parser.add_argument("--summary", type=Path, default="docs/bench/libraries.json", help="written by a run of all suites")
     parser.add_argument("--jobs", type=int, default=4, help="number of parts to run in parallel; they mostly wait")
