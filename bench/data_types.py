@@ -22,8 +22,8 @@ from peers import CORES, INSTALL, Program, Server, encode, expect, newest, outpu
 
 NAME, VALUE, REQUESTS, PER_COMMAND = "m:__rand_int__", "v:__rand_int__", 160_000, 100
 
-# Collections smaller than this are repeated under other keys, so that their memory can be measured.
-MEMBERS_MIN = 1_000_000
+# Collections smaller than this are repeated under other keys, so that the servers' fixed buffers do not distort their memory.
+MEMBERS_MIN = 5_000_000
 
 JOBS = 1_000
 
@@ -111,7 +111,8 @@ def alternate(servers: list[Server], rounds: int, measure: Callable[[Server], fl
 
 
 def compare_type(servers: list[Server], kind: DataType, size: int, rounds: int) -> None:
-    keys = max(1, MEMBERS_MIN // size)
+    # A stream takes a command for each entry, so small streams are repeated less often.
+    keys = max(1, MEMBERS_MIN // size // (5 if kind.add == "XADD" else 1))
     commands = [command for key in range(keys) for command in additions(kind, f"key{key}", size)]
     memory = [[fill(server, kind, size, commands, keys)] for server in servers]
     print_row(f"Memory per member of a {kind.name}", size, "B", memory)
@@ -198,7 +199,7 @@ def report_delays(server: Server, size: int) -> None:
 
 
 def report_scaling(kvd: Program, tools: Path, rounds: int) -> None:
-    """Two clients each overwrite the fields of a hash of their own. They send prepared bytes, so they need little CPU time."""
+    """Two clients each overwrite the fields of a hash of their own. They send prepared bytes, and share the server's cores."""
     size = 100_000
     writes = [
         b"".join(encode("HSET", f"key{key}", f"m:{number * 7_919 % size:012}", f"v:{number:012}") for number in range(4 * size))
@@ -206,6 +207,7 @@ def report_scaling(kvd: Program, tools: Path, rounds: int) -> None:
     ]
 
     def rate(cores: list[int]) -> float:
+        os.sched_setaffinity(0, cores)
         with contextlib.ExitStack() as stack:
             server = Server(stack, kvd, tools, cores=cores)
             clients = [threading.Thread(target=pipe, args=(server, [commands])) for commands in writes]
@@ -218,7 +220,6 @@ def report_scaling(kvd: Program, tools: Path, rounds: int) -> None:
             expect("fields", [server.ask("HLEN", f"key{key}") for key in range(2)], [str(size)] * 2)
             return 1 / took
 
-    os.sched_setaffinity(0, CORES)
     ratio = statistics.median(rate(CORES[:2]) / rate(CORES[:1]) for _ in range(rounds))
     print(f"\nHSET on two hashes with two cores, relative to one core: {ratio:.2f}")
 

@@ -3,7 +3,7 @@
 use std::ops::{Deref, Range};
 use std::{fmt, iter};
 
-use kvd_tree::{Cursor, Pair};
+use kvd_tree::{Cursor, Pair, Prefetch};
 
 use crate::keys::{self, HASH_BYTES, ORDER_BYTES, number_of, score_of, with_index_key, with_member_key};
 use crate::{Contents, Direction, Kind, Section};
@@ -106,6 +106,13 @@ impl Contents {
         } else {
             with_member_key(name, |key| self.trees().members.get(key))
         }
+    }
+
+    /// Starts to load a member into the CPU cache. Returns `None` if the collection is so small that this would not help.
+    #[inline]
+    pub fn prefetch(&self, name: &[u8], is_for_edit: bool) -> Option<Prefetch<'_>> {
+        let members = Some(&self.trees().members).filter(|members| members.is_worth_prefetching())?;
+        Some(with_member_key(name, |key| members.prefetch(key, is_for_edit)))
     }
 
     /// Returns the members with these ranks. A packed hash or set is in insertion order, and a packed sorted set in the order of

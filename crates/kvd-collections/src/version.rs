@@ -13,7 +13,7 @@ use crate::{Kind, MemoryAccount};
 
 /// The limits of the packed form: the number of members, the total length of their names and values, and the length of a name.
 const PACKED_MEMBERS_MAX: usize = 128;
-const PACKED_BYTES_MAX: usize = 2_048;
+const PACKED_BYTES_MAX: usize = 4_000;
 const PACKED_NAME_BYTES_MAX: usize = 255;
 
 /// The members of a [`Collection`](crate::Collection) or a [`Draft`](crate::Draft). A method for another kind of collection may

@@ -49,6 +49,9 @@ pub struct Config {
     pub transactions_max: usize,
     /// The maximum number of buckets per index segment, from 1 to 63. Tests use small values to trigger splits early.
     pub segment_buckets_max: usize,
+    /// Whether a database with only a few keys gets a full-sized segment, so that the keys rarely share a bucket's lock.
+    /// Tests turn this off to trigger resizes early.
+    pub spreads_few_keys: bool,
 }
 
 /// When a database has an ordered index.
@@ -83,6 +86,7 @@ impl Default for Config {
             buffers: Buffers::default(),
             transactions_max: 1_024,
             segment_buckets_max: 63,
+            spreads_few_keys: false,
         }
     }
 }

@@ -24,6 +24,7 @@ use crate::databases::InUse;
 use crate::durability::journal::Journal;
 use crate::index::{Hashed, HistoryLimits, Index, ReadPoints, Shape};
 use crate::memory::access_log::AccessLog;
+use crate::memory::admit::DrainReserve;
 use crate::memory::buffers::Buffers;
 use crate::memory::policy::Eviction;
 use crate::memory::reclaim::{Collector, Guard, Reader, Trash};
@@ -65,6 +66,9 @@ pub(crate) struct Store {
     /// The configured size of the change feed, before the memory limit caps it.
     pub(crate) watch_bytes: u64,
     pub(crate) memory_max: MemoryMax,
+    pub(crate) drain_reserve: DrainReserve,
+    /// See [`Config::spreads_few_keys`].
+    pub(crate) spreads_few_keys: bool,
     pub(crate) eviction: Eviction,
     pub(crate) ordered_index: OrderedIndexPolicy,
     /// Key names that sorted lists have found and cached for later pages.
@@ -203,7 +207,7 @@ impl Engine {
     }
 
     fn with(config: Config, to_load: Option<u64>) -> Engine {
-        let shape = Shape { buckets_max: config.segment_buckets_max };
+        let shape = Shape { buckets_max: config.segment_buckets_max, spreads_few_keys: config.spreads_few_keys };
         let indexes = std::array::from_fn(|number| {
             let database = Database::new(number as u8).expect("there is an index for each database");
             let to_load = to_load.map(|keys| if database == Database::ZERO { keys } else { 0 });
@@ -226,6 +230,8 @@ impl Engine {
             waiting: Waiting::default(),
             changes: ChangeFeed::new(watch_bytes(config.watch_bytes, config.memory_bytes_max)),
             recent_strings: RecentStrings::default(),
+            drain_reserve: DrainReserve::default(),
+            spreads_few_keys: config.spreads_few_keys,
             watch_bytes: config.watch_bytes,
             memory_max: MemoryMax::new(config.memory_bytes_max),
             eviction: Eviction::new(config.memory_policy),

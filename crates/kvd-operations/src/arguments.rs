@@ -34,7 +34,10 @@ pub fn is(argument: &[u8], keyword: &str) -> bool {
 pub fn integer(argument: &[u8]) -> Result<i64, Error> {
     let digits = argument.strip_prefix(b"-").unwrap_or(argument);
     let is_canonical = argument == b"0" || matches!(digits.first(), Some(b'1'..=b'9'));
-    str::from_utf8(argument).ok().filter(|_| is_canonical).and_then(|text| text.parse().ok()).ok_or(NOT_AN_INTEGER)
+    match str::from_utf8(argument).ok().filter(|_| is_canonical).and_then(|text| text.parse().ok()) {
+        Some(number) => Ok(number),
+        None => Err(NOT_AN_INTEGER),
+    }
 }
 
 /// Parses a floating-point number, which may be infinite but not NaN.

@@ -1,7 +1,9 @@
 //! Reads and edits that the commands of several types have in common.
 
+use std::time::Duration;
+
 use kvd_types::collections::{Contents, Draft, Kind};
-use kvd_types::{Answer, Error, Operands};
+use kvd_types::{Answer, Error, Item, Operands, Wait};
 
 use crate::arguments::integer;
 
@@ -29,6 +31,18 @@ pub(crate) fn charge_member(operands: &Operands, bytes: usize) -> Result<(), Err
 /// Accounts for visiting every member of a collection.
 pub(crate) fn charge_all(operands: &Operands, contents: &Contents) -> Result<(), Error> {
     operands.charge(contents.len() + contents.member_bytes() / BYTES_PER_MEMBER)
+}
+
+/// Accounts for visiting `count` members of a collection's average size.
+pub(crate) fn charge_share(operands: &Operands, contents: Option<&Contents>, count: usize) -> Result<(), Error> {
+    let average_bytes = contents.map_or(0, |contents| contents.member_bytes() / contents.len().max(1));
+    operands.charge(count.saturating_mul(1 + average_bytes / BYTES_PER_MEMBER))
+}
+
+/// Writes the reply of a pop that finds nothing, and asks to run the command again when a key changes.
+pub(crate) fn wait(answer: &mut Answer, timeout: Option<Duration>) {
+    answer.push(Item::NullArray);
+    answer.set_wait(Wait { timeout, ..Wait::default() });
 }
 
 /// Returns whether a hash's field has expired. It stays in the hash until the engine removes it.

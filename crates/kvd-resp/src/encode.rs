@@ -102,13 +102,25 @@ impl Output {
         self.extend(b"\r\n");
     }
 
+    /// Writes a line with a number. Most numbers are short lengths, whose lines need no call to `memcpy`.
+    #[inline]
     fn number(&mut self, kind: u8, number: usize) {
-        self.line(kind, itoa::Buffer::new().format(number).as_bytes());
+        let digit = |number: usize| b'0' + number as u8;
+        match number {
+            0..10 => self.extend(&[kind, digit(number), b'\r', b'\n']),
+            10..100 => self.extend(&[kind, digit(number / 10), digit(number % 10), b'\r', b'\n']),
+            _ => self.line(kind, itoa::Buffer::new().format(number).as_bytes()),
+        }
     }
 
     /// Writes a simple string, such as `OK`.
     pub fn simple(&mut self, text: &str) {
         self.line(b'+', text.as_bytes());
+    }
+
+    #[inline]
+    pub fn ok(&mut self) {
+        self.extend(b"+OK\r\n");
     }
 
     /// Writes an error whose first word is the error code. Line breaks would end the reply early, so they are replaced
@@ -167,7 +179,10 @@ impl Output {
     }
 
     pub fn integer(&mut self, number: i64) {
-        self.line(b':', itoa::Buffer::new().format(number).as_bytes());
+        match usize::try_from(number) {
+            Ok(count) => self.count(count),
+            Err(_) => self.line(b':', itoa::Buffer::new().format(number).as_bytes()),
+        }
     }
 
     /// Writes an integer reply from already formatted digits.

@@ -143,7 +143,7 @@ fn tell(output: &mut Output, shape: ReplyFormat, now: Now, reply: Reply) {
         },
         ReplyFormat::Value | ReplyFormat::Float => value(output, entry),
         ReplyFormat::Values => values(output, &reply),
-        ReplyFormat::Ok | ReplyFormat::Set => output.simple("OK"),
+        ReplyFormat::Ok | ReplyFormat::Set => output.ok(),
         ReplyFormat::SetIfAbsent => output.integer(1),
         ReplyFormat::Length => output.count(entry.map_or(0, Entry::size)),
         ReplyFormat::Range { start, end } => {

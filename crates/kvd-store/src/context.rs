@@ -3,6 +3,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
+use futures_util::future::LocalBoxFuture;
 use kvd_engine::Position;
 use kvd_types::{Command, Epoch, Error, Key, Limits, Now, Partitions, Reply, Revision};
 use kvd_wire::rest::partitions::Revisions;
@@ -30,6 +31,13 @@ pub struct Context<'a> {
     /// Whether the response depends on the values that a command reads, and not only on which keys exist. The argument is the
     /// command's index in a transaction, or 0.
     pub needs_values: &'a dyn Fn(usize) -> bool,
+    /// Runs if the command turns out to be too long for the worker thread.
+    pub before_long_run: Option<&'a dyn BeforeLongRun>,
+}
+
+/// Lets a protocol prepare for a command that moves to a blocking thread.
+pub trait BeforeLongRun {
+    fn prepare<'f>(&'f self, command: &'f Command<'_>) -> LocalBoxFuture<'f, ()>;
 }
 
 impl<'a> Context<'a> {
@@ -45,6 +53,7 @@ impl<'a> Context<'a> {
             request_bytes: 0,
             needs_revisions: true,
             needs_values: &|_| true,
+            before_long_run: None,
         }
     }
 }

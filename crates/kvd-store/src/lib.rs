@@ -51,7 +51,7 @@ pub use self::budget::counted::{COUNTED_BYTES_MIN, Counted, counted_bytes};
 pub use self::budget::inbound::{Allowance, Budget, Reserved};
 pub use self::budget::outbound;
 pub use self::budget::outbound::{Account, Claims, FREE_BYTES, LazyAccount, Outbound};
-pub use self::context::{CommandRef, Context, Executed, Receipt, StoreRevision, replica_epoch};
+pub use self::context::{BeforeLongRun, CommandRef, Context, Executed, Receipt, StoreRevision, replica_epoch};
 pub use self::damage::explain_damage;
 pub use self::data_dir::{PARTITIONS_DIR, SECRET_FILE, has_data, secret_file};
 pub use self::error::StoreError;

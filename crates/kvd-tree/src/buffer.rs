@@ -46,6 +46,12 @@ impl<H> Buffer<H> {
         &self.0.slice
     }
 
+    /// Returns the address of the allocation, without reading it.
+    #[inline]
+    pub(crate) fn address(&self) -> *const u8 {
+        self.0.heap_ptr().cast()
+    }
+
     #[inline]
     pub(crate) fn reference_count(&self) -> usize {
         ThinArc::strong_count(&self.0)

@@ -73,6 +73,11 @@ impl Leaf {
     }
 
     #[inline]
+    pub(crate) fn address(&self) -> *const u8 {
+        self.0.address()
+    }
+
+    #[inline]
     pub(crate) fn reference_count(&self) -> usize {
         self.0.reference_count()
     }

@@ -29,6 +29,7 @@ mod disposal;
 mod leaf;
 mod meter;
 mod node;
+mod prefetch;
 mod separators;
 #[cfg(test)]
 mod tests;
@@ -42,6 +43,7 @@ pub use cursor::{Cursor, Direction};
 pub use deque::Deque;
 pub use disposal::Disposal;
 pub use meter::measure;
+pub use prefetch::Prefetch;
 
 use change::LeafEdit;
 use leaf::Leaf;
@@ -54,7 +56,7 @@ pub type Edit<'a> = (&'a [u8], Option<&'a [u8]>);
 const HEIGHT_MAX: usize = 32;
 
 /// The size above which most leaves of a tree are unlikely to be in a core's cache.
-const CACHED_BYTES_MAX: usize = 2 << 20;
+const CACHED_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum End {

@@ -1,7 +1,7 @@
 //! The nodes of a tree. A branch has its children, their sizes, and the separators between their keys.
 
 use std::ops::Range;
-use std::{hint, mem};
+use std::{hint, mem, ptr};
 
 use triomphe::Arc;
 
@@ -269,5 +269,16 @@ impl Branch {
     #[inline]
     pub(crate) fn child_for(&self, key: &[u8], head: u64) -> usize {
         self.separators.as_ref().map_or(0, |separators| separators.search(self.count() - 1, key, head))
+    }
+
+    /// Like [`child_for`](Branch::child_for), but the result can be too high if a separator starts with `head`.
+    #[inline]
+    pub(crate) fn child_near(&self, head: u64) -> usize {
+        self.separators.as_ref().map_or(0, |separators| separators.search_heads(self.count() - 1, head))
+    }
+
+    #[inline]
+    pub(crate) fn separators_address(&self) -> *const u8 {
+        self.separators.as_ref().map_or(ptr::null(), Separators::address)
     }
 }

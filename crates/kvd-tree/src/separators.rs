@@ -34,6 +34,17 @@ impl Separators {
         self.0.header().bytes()
     }
 
+    #[inline]
+    pub(crate) fn address(&self) -> *const u8 {
+        self.0.address()
+    }
+
+    /// Returns how many of `count` separators have a head that is not greater than `head`.
+    #[inline]
+    pub(crate) fn search_heads(&self, count: usize, head: u64) -> usize {
+        self.0.bytes().as_chunks::<WORD>().0[..count].partition_point(|own| u64::from_ne_bytes(*own) <= head)
+    }
+
     /// Returns how many of `count` separators are not greater than `key`. `head` is the result of [`head_of`] for the key.
     #[inline]
     pub(crate) fn search(&self, count: usize, key: &[u8], head: u64) -> usize {

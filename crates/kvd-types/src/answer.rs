@@ -41,8 +41,6 @@ pub struct Answer {
 pub struct Wait {
     /// How long to wait, or `None` to wait indefinitely.
     pub timeout: Option<Duration>,
-    /// Whether the command leaves the members in place, so that a change must wake all waiting clients instead of the first.
-    pub is_shared: bool,
     /// The positions and new values of the arguments to replace, such as XREAD's `$`.
     pub replaced_arguments: Vec<(usize, Vec<u8>)>,
 }
@@ -52,6 +50,9 @@ pub struct Wait {
 pub struct OpenItem(usize);
 
 const HEAD_BYTES: usize = 9;
+
+/// The capacity that an aggregate reserves for its items. It saves most short answers from growing several times.
+const AGGREGATE_BYTES: usize = 480;
 
 impl Answer {
     /// Creates an answer that stops storing items once it has `bytes_max` bytes.
@@ -84,13 +85,21 @@ impl Answer {
             Item::Pairs(len) => (9, len as u64, &[]),
             Item::NestedMap(len) => (10, len as u64, &[]),
         };
+        self.append(tag, number, string);
+    }
+
+    fn append(&mut self, tag: u8, number: u64, string: &[u8]) {
         if self.bytes_max.is_some_and(|max| self.encoded.len() > max) {
             self.dropped_bytes += HEAD_BYTES + string.len();
             return;
         }
-        self.encoded.reserve(HEAD_BYTES + string.len());
-        self.encoded.push(tag);
-        self.encoded.extend_from_slice(&number.to_le_bytes());
+        if self.encoded.capacity() == 0 {
+            let is_aggregate = tag >= 6 && number > 1;
+            self.encoded = Vec::with_capacity(if is_aggregate { AGGREGATE_BYTES } else { HEAD_BYTES + string.len() });
+        }
+        let mut head = [tag; HEAD_BYTES];
+        head[1..].copy_from_slice(&number.to_le_bytes());
+        self.encoded.extend_from_slice(&head);
         self.encoded.extend_from_slice(string);
     }
 
@@ -102,6 +111,7 @@ impl Answer {
         self.push(Item::Integer(count as i64));
     }
 
+    #[inline]
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.push(Item::Bytes(bytes));
     }

@@ -12,11 +12,14 @@ impl Limits {
     pub fn check(&self, command: &Command<'_>) -> Result<(), LimitExceeded> {
         match command {
             Command::Get { .. } => Ok(()),
+            Command::Set(set) if set.key.len() <= self.key_bytes_max && set.value.len() <= self.value_bytes_max => {
+                Ok(())
+            }
             _ => self.check_other(command),
         }
     }
 
-    /// Kept out of line so that `check` costs almost nothing for a get.
+    /// Kept out of line so that `check` costs almost nothing for a get or a set.
     #[inline(never)]
     fn check_other(&self, command: &Command<'_>) -> Result<(), LimitExceeded> {
         match command {

@@ -107,8 +107,8 @@ fn the_packed_form_ends_at_its_limits() {
         let put = |draft: &mut Draft| (0..count).for_each(|at| _ = draft.put(&vec![at; name_len], &vec![0; value_len]));
         build(Kind::Hash, &MemoryAccount::default(), put).is_packed()
     };
-    assert!(is_packed(128, 1, 15) && is_packed(1, 1, 2_047) && is_packed(1, 255, 0));
-    assert!(!is_packed(129, 1, 0) && !is_packed(1, 1, 2_048) && !is_packed(1, 256, 0));
+    assert!(is_packed(128, 1, 30) && is_packed(1, 1, 3_999) && is_packed(1, 255, 0));
+    assert!(!is_packed(129, 1, 0) && !is_packed(1, 1, 4_000) && !is_packed(1, 256, 0));
 }
 
 #[test]

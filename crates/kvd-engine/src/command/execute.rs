@@ -65,7 +65,10 @@ impl Engine {
         let (store, mut next) = (self.store(worker), 0);
         'all: for some in commands.chunks(read::BATCH_KEYS) {
             let hashed = &mut [Hashed::NONE; read::BATCH_KEYS][..some.len()];
-            read::prefetch(store, worker, some, hashed);
+            match some {
+                [only] => only.single_key().into_iter().for_each(|key| hashed[0] = store.hash(key)),
+                _ => read::prefetch(store, worker, some, hashed),
+            }
             let mut at = 0;
             while let Some(command) = some.get(at) {
                 let is_own_read = read_your_writes::needed(self, unanswered, command);

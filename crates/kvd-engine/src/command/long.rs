@@ -2,6 +2,8 @@
 //!
 //! Such a command must not hold bucket locks, because writers of other keys in those buckets would wait. It runs as an optimistic
 //! transaction instead. Only if its keys keep changing does it lock them, so that it cannot starve.
+//!
+//! A SORT that reads keys which it does not name cannot lock them. The server therefore runs it like a script, with a time limit.
 
 use kvd_types::{Command, Error, Reply};
 
@@ -21,24 +23,18 @@ pub(super) fn execute(
     locked: impl Fn(&mut Worker) -> Result<Reply, Error>,
 ) -> Result<Reply, Error> {
     // A transaction cannot contain a rollback.
-    let mut conflicts = if matches!(command, Command::Rollback(_)) { CONFLICTS_MAX } else { 0 };
-    loop {
-        if conflicts == CONFLICTS_MAX {
-            worker.allowance.is_unlimited = true;
-            let result = locked(worker);
-            worker.allowance.is_unlimited = false;
-            // An operation that reads keys that it does not name can run only as a transaction.
-            if !matches!(result, Err(Error::TooLong)) {
-                return result;
-            }
-        }
+    let attempts = if matches!(command, Command::Rollback(_)) { 0 } else { CONFLICTS_MAX };
+    for _ in 0..attempts {
         match optimistically(engine, worker, command) {
             Ok(result) => return result,
             Err(Abort::Rejected(error)) => return Err(error),
-            Err(Abort::Conflict(_) | Abort::NotBrief) => conflicts += 1,
+            Err(Abort::Conflict(_) | Abort::NotBrief) => worker.check_awaited()?,
         }
-        worker.check_awaited()?;
     }
+    worker.allowance.is_unlimited = true;
+    let result = locked(worker);
+    worker.allowance.is_unlimited = false;
+    result
 }
 
 fn optimistically(engine: &Engine, worker: &mut Worker, command: &Command<'_>) -> Result<Result<Reply, Error>, Abort> {

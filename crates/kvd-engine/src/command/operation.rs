@@ -8,6 +8,7 @@ use kvd_types::{Answer, Command, Error, Key, Operands, Operation, OperationKey, 
 use crate::command::current::Current;
 use crate::command::moment::Moment;
 use crate::command::read;
+use crate::commit::cleanup;
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::position::Position;
 use crate::commit::protocol::{self, Committed};
@@ -43,9 +44,9 @@ pub(crate) fn execute(
 fn read_one(store: &Store, worker: &mut Worker, key: &Key<'_>, operation: &Operation<'_>) -> Result<Reply, Error> {
     let (index, hashed) = (store.index_of(key.database()), store.hash(key));
     let guard = worker.reader.pin();
-    let (now, visible) = (store.sequencer.clocks.readers(), || store.sequencer.visible());
-    let found = read::find(store, index, hashed, now, &guard);
-    let revision = found.map_or_else(visible, |found| found.revision());
+    let now = store.sequencer.clocks.readers();
+    let (found, missing_at) = read::find_or_miss(store, index, hashed, &guard);
+    let revision = found.map_or(missing_at, |found| found.revision());
     worker.uses.record(hashed.fast());
     worker.counters.get(found.is_some());
     let environment = worker.allowance.environment(&store.account, now);
@@ -72,10 +73,7 @@ pub(crate) fn write(
     mut edit: impl FnMut(&mut Operands<'_>) -> Result<(), Error>,
 ) -> Result<Committed, Error> {
     let (key, adds_data) = (&own.key, demand.puts > 0);
-    // Writes of many members replace nodes faster than maintenance frees them, so each write frees its share.
-    if store.account.waiting_bytes() > 0 {
-        store.account.free_some();
-    }
+    cleanup::free_replaced_nodes(store);
     let mut environment = worker.allowance.environment(&store.account, store.sequencer.now());
     admit::one(store, worker, key, demand, |current, moment, granted| {
         environment.now_ms = moment.now.wall_ms();

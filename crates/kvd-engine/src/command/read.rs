@@ -10,6 +10,7 @@ use crate::command::paged;
 use crate::commit::sequencer::Visible;
 use crate::index::{At, Hashed, Horizon, Index, Lookup, Newest, Version};
 use crate::memory::reclaim::Guard;
+use crate::prefetch;
 use crate::store::{Store, Worker};
 use crate::txn::pinned::Pinned;
 
@@ -91,6 +92,23 @@ pub(crate) fn find<'g>(
     alive(version, now).then_some(Found(version))
 }
 
+/// Like [`find`], but if the key is missing, also returns a revision at which it was absent.
+#[inline(always)]
+pub(crate) fn find_or_miss<'g>(
+    store: &Store,
+    index: &Index,
+    key: Hashed<'_>,
+    guard: &'g Guard<'_>,
+) -> (Option<Found<'g>>, Revision) {
+    let found = find(store, index, key, store.sequencer.clocks.readers(), guard);
+    if found.is_some() {
+        return (found, Revision(0));
+    }
+    // Load the revision and then look again, because a later commit may have created the key.
+    let missing_at = store.sequencer.visible();
+    (find(store, index, key, store.sequencer.clocks.readers(), guard), missing_at)
+}
+
 #[inline]
 pub(crate) fn get_with<R>(
     store: &Store,
@@ -145,16 +163,37 @@ pub(crate) fn get_many(
 
 /// Prefetches the records of up to [`BATCH_KEYS`] commands that have a single key, and stores each key's hash in `hashed`.
 pub(crate) fn prefetch<'k>(store: &Store, worker: &mut Worker, commands: &'k [Command<'_>], hashed: &mut [Hashed<'k>]) {
-    let mut databases = [Database::ZERO; BATCH_KEYS];
+    let (mut databases, mut operations) = ([Database::ZERO; BATCH_KEYS], 0);
     for ((command, hashed), database) in commands.iter().zip(&mut *hashed).zip(&mut databases) {
         if let Some(key) = command.single_key() {
             (*hashed, *database) = (store.hash(key), key.database());
+            operations += usize::from(matches!(command, Command::Operation(_)));
         }
     }
-    if commands.len() > 1 {
-        let guard = worker.reader.pin();
-        store.by_database(hashed, |at| databases[at], |index, hashed| index.prefetch(hashed, &guard));
+    let guard = worker.reader.pin();
+    store.by_database(hashed, |at| databases[at], |index, hashed| index.prefetch(hashed, &guard));
+    if operations > 1 {
+        prefetch_members(store, commands, hashed, &guard);
     }
+}
+
+/// Prefetches the members of large collections that these commands name.
+#[inline(never)]
+fn prefetch_members(store: &Store, commands: &[Command<'_>], hashed: &[Hashed<'_>], guard: &Guard<'_>) {
+    let (mut paths, mut count) = ([None; BATCH_KEYS], 0);
+    let mut previous = (None, None);
+    for (command, hashed) in commands.iter().zip(hashed) {
+        let Command::Operation(operation) = command else { continue };
+        let [own] = &operation.keys[..] else { continue };
+        if previous.0 != Some(hashed.fast()) {
+            let version = store.index_of(own.key.database()).get(*hashed, Newest, guard);
+            previous = (Some(hashed.fast()), version.and_then(|version| version.record.collection()));
+        }
+        let name = |collection: &'_ Collection| operation.likely_member(collection.kind());
+        paths[count] = previous.1.and_then(|collection| collection.prefetch(name(collection)?, own.is_written));
+        count += usize::from(paths[count].is_some());
+    }
+    while paths[..count].iter_mut().flatten().fold(false, |has_more, path| path.step(prefetch::prefetch) | has_more) {}
 }
 
 pub(crate) fn get(store: &Store, worker: &mut Worker, key: &Key<'_>) -> Reply {
@@ -172,14 +211,7 @@ fn get_or_peek(store: &Store, worker: &mut Worker, key: &Key<'_>, is_get: bool) 
     let index = store.index_of(key.database());
     let key = index.hash(key.as_bytes());
     let guard = worker.reader.pin();
-    let mut found = find(store, index, key, store.sequencer.clocks.readers(), &guard);
-    let mut missing_at = Revision(0);
-    if found.is_none() {
-        // A miss must report a revision at which the key was absent. Load the revision and then look again, because a
-        // later commit may have created the key.
-        missing_at = store.sequencer.visible();
-        found = find(store, index, key, store.sequencer.clocks.readers(), &guard);
-    }
+    let (found, missing_at) = find_or_miss(store, index, key, &guard);
     let entry = found.map(|found| found.entry());
     drop(guard);
     if is_get {

@@ -41,6 +41,14 @@ pub(crate) fn resize(index: &Index, worker: &mut Worker, counted: &[Hashed<'_>])
     index.resize_due(counted, &worker.reader.pin(), &mut worker.trash);
 }
 
+/// Frees some of the nodes that writes of collections have replaced. Writes of many members replace nodes faster than
+/// maintenance frees them, so each write frees its share. No lock may be held.
+pub(crate) fn free_replaced_nodes(store: &Store) {
+    if store.account.waiting_bytes() > 0 {
+        store.account.free_some();
+    }
+}
+
 /// Wakes the flusher and does incremental maintenance after a commit. No lock may be held.
 pub(crate) fn after_commit(store: &Store, worker: &mut Worker) {
     after_commits(store, worker, 1);

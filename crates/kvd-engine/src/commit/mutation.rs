@@ -215,9 +215,10 @@ impl CapacityDemand {
 
     /// Adds an estimate for the writes of an operation. It suffices unless the operation writes members that it has read.
     pub(crate) fn operation(self, operation: &Operation<'_>) -> CapacityDemand {
-        let edits_len =
-            EDITS_SLACK_BYTES + operation.arguments.iter().map(|argument| argument.len() + 16).sum::<usize>();
+        // Each argument is written to at most one of the keys.
+        let mut argument_bytes: usize = operation.arguments.iter().map(|argument| argument.len() + 16).sum();
         let add = |demand: CapacityDemand, own: &OperationKey<'_>| {
+            let edits_len = EDITS_SLACK_BYTES + std::mem::take(&mut argument_bytes);
             demand.patch(&own.key, edits_len, edits_len + GROWTH_SLACK_BYTES, operation.adds_data)
         };
         operation.keys.iter().filter(|own| own.is_written).fold(self, add)
@@ -288,7 +289,7 @@ impl DatabaseDelta {
     }
 
     /// Adds (`sign` = 1) or subtracts (`sign` = -1) the sizes of a record.
-    #[inline]
+    #[inline(always)]
     fn count(&mut self, record: Record<'_>, sign: i64) {
         let (key, value, bytes) = record.sizes();
         let (key, value) = (key as i64, value as i64);
@@ -298,9 +299,15 @@ impl DatabaseDelta {
         self.value_bytes += sign * value;
         self.record_bytes += sign * (bytes as i64 - key - value);
         if let Some(collection) = record.collection() {
-            self.collections += sign * i64::from(collection.kind() != Kind::PagedString);
-            self.member_bytes += sign * collection.member_bytes() as i64;
-            self.node_bytes += sign * collection.node_bytes() as i64;
+            self.count_collection(collection, sign);
         }
+    }
+
+    /// This function is not inlined, so that it adds no instructions to the write of a string.
+    #[inline(never)]
+    fn count_collection(&mut self, collection: &Collection, sign: i64) {
+        self.collections += sign * i64::from(collection.kind() != Kind::PagedString);
+        self.member_bytes += sign * collection.member_bytes() as i64;
+        self.node_bytes += sign * collection.node_bytes() as i64;
     }
 }

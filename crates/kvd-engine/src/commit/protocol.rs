@@ -27,7 +27,7 @@ use kvd_types::{Database, Error, Expiry, Key};
 
 use crate::command::current::{Current, EarliestExpiry};
 use crate::command::moment::Moment;
-use crate::commit::cleanup::{after_commit, prune_target, resize};
+use crate::commit::cleanup::{after_commit, free_replaced_nodes, prune_target, resize};
 use crate::commit::faulty_steps;
 use crate::commit::mutation::{CapacityDemand, Mutation};
 use crate::commit::position::Position;
@@ -93,6 +93,7 @@ pub(crate) fn commit_many<'c>(
     room: &CapacityDemand,
     decide: &mut impl FnMut(&[Current<'_>], Moment, &CapacityDemand) -> Result<Mutations<'c>, CommitAbort>,
 ) -> Result<Outcome, Error> {
+    free_replaced_nodes(store);
     let hashed: Vec<Hashed<'_>> = keys.iter().map(|key| store.hash(key)).collect();
     let database_of = |at: usize| keys[at].database();
     store.by_database(&hashed, database_of, |index, hashed| index.prefetch(hashed, &worker.reader.pin()));

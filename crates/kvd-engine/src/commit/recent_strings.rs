@@ -1,7 +1,8 @@
 //! Keeps recent versions of paged strings for watches.
 //!
 //! The journal has only the bytes that a commit wrote to a paged string, but a watch delivers the whole value. Each write
-//! therefore leaves its result here for a short time. Versions share their pages, so a version costs a few kilobytes.
+//! therefore leaves its result here for a short time. Versions share their pages, so a version costs only the pages that its write
+//! touched.
 
 use std::collections::{BTreeMap, VecDeque};
 // This is a standard mutex even in model checker builds, because it synchronizes no other data.
@@ -9,11 +10,17 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kvd_types::{Collection, Key, Revision};
 
-/// How many versions are kept, and for how many milliseconds, while there are watches.
-const WATCHED: (usize, u64) = (8_192, 30_000);
+/// The limits on the versions that are kept. The newest version is kept whatever its size.
+struct Limits {
+    count: usize,
+    bytes: usize,
+    age_ms: u64,
+}
+
+const WATCHED: Limits = Limits { count: 8_192, bytes: 128 << 20, age_ms: 30_000 };
 
 /// The limits while there is no watch. A watch that starts now can get commits that have already been made.
-const UNWATCHED: (usize, u64) = (128, 1_000);
+const UNWATCHED: Limits = Limits { count: 128, bytes: 8 << 20, age_ms: 1_000 };
 
 /// Identifies a write by the revision that it changed and by its key.
 type WriteId = (Revision, Key<'static>);
@@ -24,10 +31,20 @@ pub(crate) struct RecentStrings(Mutex<State>);
 #[derive(Default)]
 struct State {
     versions: BTreeMap<WriteId, Collection>,
-    /// The writes and their times on the monotonic clock, oldest first.
-    order: VecDeque<(WriteId, u64)>,
+    /// The writes, oldest first.
+    order: VecDeque<Write>,
+    /// The total size of the writes.
+    bytes: usize,
     /// The time until which the store counts as watched. A partition's watch exists only during each of its polls.
     watched_until_ms: u64,
+}
+
+struct Write {
+    id: WriteId,
+    /// The time on the monotonic clock.
+    time_ms: u64,
+    /// The size of the nodes that the write allocated.
+    bytes: usize,
 }
 
 impl RecentStrings {
@@ -40,7 +57,9 @@ impl RecentStrings {
     pub(crate) fn add(&self, key: &Key<'_>, base: Revision, result: &Collection, now_ms: u64, is_watched: bool) {
         let (id, mut state) = ((base, key.borrow().into_owned()), self.lock());
         if state.versions.insert(id.clone(), result.clone()).is_none() {
-            state.order.push_back((id, now_ms));
+            let bytes = result.node_bytes() - result.inherited_bytes();
+            state.bytes += bytes;
+            state.order.push_back(Write { id, time_ms: now_ms, bytes });
         }
         state.trim(now_ms, is_watched);
     }
@@ -59,7 +78,7 @@ impl RecentStrings {
     pub(crate) fn shrink(&self) -> bool {
         let mut state = self.lock();
         let count = state.order.len();
-        state.drop_while(|len, _| len > count / 2);
+        state.drop_while(|state, _| state.order.len() > count / 2);
         count > 0
     }
 }
@@ -67,16 +86,21 @@ impl RecentStrings {
 impl State {
     fn trim(&mut self, now_ms: u64, is_watched: bool) {
         if is_watched {
-            self.watched_until_ms = now_ms + WATCHED.1;
+            self.watched_until_ms = now_ms + WATCHED.age_ms;
         }
-        let (count_max, age_max_ms) = if now_ms < self.watched_until_ms { WATCHED } else { UNWATCHED };
-        self.drop_while(|count, time_ms| count > count_max || time_ms + age_max_ms < now_ms);
+        let limits = if now_ms < self.watched_until_ms { WATCHED } else { UNWATCHED };
+        self.drop_while(|State { order, bytes, .. }, oldest| {
+            order.len() > limits.count
+                || order.len() > 1 && *bytes > limits.bytes
+                || oldest.time_ms + limits.age_ms < now_ms
+        });
     }
 
-    /// Drops the oldest version while `is_excess` holds for the number of versions and that version's time.
-    fn drop_while(&mut self, is_excess: impl Fn(usize, u64) -> bool) {
-        while let Some((id, _)) = self.order.front().filter(|(_, time_ms)| is_excess(self.order.len(), *time_ms)) {
-            self.versions.remove(id);
+    /// Drops the oldest version while `is_excess` holds for it.
+    fn drop_while(&mut self, is_excess: impl Fn(&State, &Write) -> bool) {
+        while let Some(oldest) = self.order.front().filter(|oldest| is_excess(self, oldest)) {
+            self.versions.remove(&oldest.id);
+            self.bytes -= oldest.bytes;
             self.order.pop_front();
         }
     }

@@ -321,7 +321,7 @@ impl<'g> Record<'g> {
     }
 
     /// Retires the record. The caller must have unlinked it.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn retire(self, trash: &mut Trash) {
         if let Some(tail) = self.collection_tail() {
             trash.note_nodes(tail.released_bytes());

@@ -198,6 +198,7 @@ mod tests {
     use kvd_types::{Command, Database, Key, Set};
 
     use super::*;
+    use crate::index::Shape;
     use crate::index::bucket::SLOTS;
     use crate::index::hash::Hashing;
     use crate::index::resize::bounds;
@@ -240,7 +241,7 @@ mod tests {
         }
         let mut chosen = (0..3_000u64).map(|number| [first_half, number.to_le_bytes()].concat());
         // Flooding is only checked when a segment grows, so colliding keys can fill one segment first.
-        let room = bounds(BUCKETS_MAX, 0).end as usize;
+        let room = bounds(BUCKETS_MAX, 0, Shape { buckets_max: BUCKETS_MAX, spreads_few_keys: false }).end as usize;
         let noticed = chosen.by_ref().map(|key| set(&key)).find(|(longest, rekeyed)| {
             assert!(*longest <= room / SLOTS + 2, "a chain of {longest} lines was not detected");
             *rekeyed == 1

@@ -54,7 +54,10 @@ const FLOODED_KEYS: usize = 48;
 const CROWDED_KEYS: usize = 21;
 
 /// Returns the range of key counts in which a segment needs no resizing.
-pub(super) fn bounds(buckets: usize, depth: u32) -> Range<u64> {
+pub(super) fn bounds(buckets: usize, depth: u32, shape: Shape) -> Range<u64> {
+    if shape.spreads_few_keys && depth == 0 {
+        return 0..if buckets < shape.buckets_max { 1 } else { buckets as u64 * KEYS_PER_BUCKET_MAX };
+    }
     let is_least = buckets == 1 && depth == 0;
     let fewest = if is_least { 0 } else { buckets as u64 * KEYS_PER_BUCKET_MIN };
     fewest..buckets as u64 * KEYS_PER_BUCKET_MAX
@@ -182,7 +185,7 @@ impl Table {
         let mut at = 0;
         while at < entries.len() {
             let segment = SegmentWord(entries[at].load(Ordering::Acquire)); // Acquire: pairs with the atomic store in `publish`
-            let fewest = bounds(segment.buckets(), segment.depth()).start;
+            let fewest = bounds(segment.buckets(), segment.depth(), self.shape).start;
             segment.header(guard).shrink_below.store(fewest, Ordering::Relaxed); // Relaxed: a stale value is harmless
             at += 1 << (bits - segment.depth());
         }
@@ -243,7 +246,7 @@ impl Table {
     /// Restores the normal shrink threshold of the segment that contains `hash`.
     pub(super) fn allow_shrinking(&self, hash: u64, guard: &Guard<'_>) {
         let (segment, _) = self.last_place(hash, guard);
-        let fewest = bounds(segment.buckets(), segment.depth()).start;
+        let fewest = bounds(segment.buckets(), segment.depth(), self.shape).start;
         segment.header(guard).shrink_below.store(fewest, Ordering::Relaxed); // Relaxed: a stale value is harmless
     }
 
@@ -257,8 +260,11 @@ impl Table {
 
     /// Builds a segment that holds `placed`, with capacity for `spare` more keys.
     fn fill(&self, prefix: u64, depth: u32, placed: &[Placed], spare: u64, guard: &Guard<'_>) -> SegmentWord {
-        let buckets = self.buckets_for(placed.len() as u64 + spare).min(self.shape.buckets_max);
-        let segment = SegmentWord::new(prefix, depth, buckets, bounds(buckets, depth));
+        let buckets = match self.shape.spreads_few_keys && depth == 0 {
+            true => self.shape.buckets_max,
+            false => self.buckets_for(placed.len() as u64 + spare).min(self.shape.buckets_max),
+        };
+        let segment = SegmentWord::new(prefix, depth, buckets, bounds(buckets, depth, self.shape));
         let mut bytes = segment.bytes();
         for (hash, word) in placed {
             bytes += segment.bucket_at(segment.index_of(*hash), guard).fill(*word, guard);

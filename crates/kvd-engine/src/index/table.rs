@@ -31,6 +31,8 @@ pub(crate) struct Table {
 pub(crate) struct Shape {
     /// The maximum number of buckets per segment, from 1 to 63.
     pub(crate) buckets_max: usize,
+    /// Whether a table's only segment grows to `buckets_max` buckets at its second key, and then keeps that size.
+    pub(crate) spreads_few_keys: bool,
 }
 
 /// Segment counts, protected by the directory lock.
@@ -54,7 +56,7 @@ impl Table {
         assert!((1..=BUCKETS_MAX).contains(&shape.buckets_max), "a segment has 1 to {BUCKETS_MAX} buckets");
         let (bits, buckets) = sized_for(keys, shape);
         let segments = 1_u64 << bits;
-        let most = bounds(buckets, bits).end;
+        let most = bounds(buckets, bits, shape).end;
         // Shift twice, because a shift by 64 overflows.
         let segment = |index: u64| SegmentWord::new(index << (63 - bits) << 1, bits, buckets, 0..most);
         let entries: Vec<AtomicU64> = (0..segments).map(|index| AtomicU64::new(segment(index).0)).collect();

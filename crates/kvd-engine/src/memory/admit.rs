@@ -2,7 +2,9 @@
 //! it releases them and retries, because it must not wait while holding locks.
 //!
 //! When memory is full, a commit is still evaluated, and is admitted if it frees more than it uses. A commit that
-//! consumes a queue needs no memory. It can still grow a stream by its pending entries, so it has an [`Overdraft`].
+//! consumes a queue needs no memory. It can still create a key or add pending entries to a stream, so it has an [`Overdraft`].
+
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use kvd_types::{Error, Key};
 
@@ -11,6 +13,7 @@ use crate::command::moment::Moment;
 use crate::commit::mutation::{CapacityDemand, Mutation, nominal_bytes};
 use crate::commit::protocol::{self, CommitAbort, Committed, Mutations, Outcome};
 use crate::durability::flusher;
+use crate::index::Version;
 use crate::memory::limit;
 use crate::memory::usage::Memory;
 use crate::store::{Store, Worker};
@@ -20,6 +23,12 @@ const QUEUE_SHARE: u64 = 16;
 
 /// Consuming a queue may exceed the memory limit by the limit divided by this number.
 const OVERDRAFT_SHARE: u64 = 16;
+
+/// The [`DrainReserve`] is the memory limit divided by this number.
+const RESERVE_SHARE: u64 = 64;
+
+/// An upper bound on the memory of a small collection, apart from its key and its members.
+const EMPTY_COLLECTION_BYTES: usize = 128;
 
 /// Admits and runs a single-key commit with [`protocol::commit_one`].
 pub(crate) fn one<'c>(
@@ -36,7 +45,7 @@ pub(crate) fn one<'c>(
                 check_frees(net_freed(store, key, current, mutation), full)?;
             }
             if let (Some(overdraft), Some(mutation)) = (overdraft, &mutation) {
-                overdraft.check(growth(current, mutation))?;
+                overdraft.check(store, growth(key, current, mutation))?;
             }
             Ok(mutation)
         })
@@ -59,7 +68,10 @@ pub(crate) fn many<'c>(
                 check_frees(freed.sum(), full)?;
             }
             if let Some(overdraft) = overdraft {
-                overdraft.check(mutations.iter().map(|(at, mutation)| growth(&current[*at], mutation)).sum())?;
+                overdraft.check(
+                    store,
+                    mutations.iter().map(|(at, mutation)| growth(keys[*at], &current[*at], mutation)).sum(),
+                )?;
             }
             Ok(mutations)
         })
@@ -104,6 +116,13 @@ struct Overdraft {
     max: u64,
 }
 
+/// The bytes that commits have added beyond the [`Overdraft`] and not removed again. They let workers take and finish jobs
+/// however full the store is, for example after its limit was lowered.
+///
+/// This is a standard atomic even in model checker builds, because it synchronizes no other data.
+#[derive(Default)]
+pub(crate) struct DrainReserve(AtomicU64);
+
 impl Overdraft {
     fn of(store: &Store, worker: &mut Worker) -> Option<Overdraft> {
         let max = Some(store.memory_max.get()).filter(|max| *max != u64::MAX)?;
@@ -111,17 +130,28 @@ impl Overdraft {
         Some(Overdraft { used: memory.used - memory.retired - memory.queue, max })
     }
 
-    fn check(self, growth: i64) -> Result<(), CommitAbort> {
+    fn check(self, store: &Store, growth: i64) -> Result<(), CommitAbort> {
         let (Overdraft { used, max }, needed) = (self, growth.max(0).cast_unsigned());
-        let fits = needed == 0 || used + needed <= max.saturating_add(max / OVERDRAFT_SHARE);
-        if fits { Ok(()) } else { Err(Error::MemoryFull { needed, used, max }.into()) }
+        let fits = used + needed <= max.saturating_add(max / OVERDRAFT_SHARE);
+        let update = |taken: u64| match fits {
+            true => (taken > 0).then_some(0),
+            false => {
+                Some(taken.saturating_add_signed(growth)).filter(|after| needed == 0 || *after <= max / RESERVE_SHARE)
+            }
+        };
+        // Relaxed: the value is only a size.
+        let is_reserved = store.drain_reserve.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, update).is_ok();
+        if fits || is_reserved { Ok(()) } else { Err(Error::MemoryFull { needed, used, max }.into()) }
     }
 }
 
-/// Returns the change in the length of a key's members.
-fn growth(current: &Current<'_>, mutation: &Mutation<'_>) -> i64 {
-    let after = if let Mutation::Patch(patch) = mutation { patch.collection.member_bytes() } else { 0 };
-    after as i64 - current.newest.map_or(0, |version| version.record.value_size()) as i64
+/// Returns the change in the size of a key and its members. A move to a new key grows the store by that key.
+fn growth(key: &Key<'_>, current: &Current<'_>, mutation: &Mutation<'_>) -> i64 {
+    let bytes = |value_bytes, is_collection: bool| {
+        nominal_bytes(key, value_bytes + if is_collection { EMPTY_COLLECTION_BYTES } else { 0 }, None)
+    };
+    let after = if let Mutation::Patch(patch) = mutation { bytes(patch.collection.member_bytes(), true) } else { 0 };
+    after - current.newest.map_or(0, |Version { record, .. }| bytes(record.value_size(), record.collection().is_some()))
 }
 
 fn check_frees(net_freed: i64, full: &Error) -> Result<(), CommitAbort> {

@@ -34,6 +34,9 @@ const MOVED_AT_ONCE: usize = 1_024;
 /// The maximum memory of an empty database in bytes: a one-bucket index and one line of the frequency sketch.
 const EMPTY_DATABASE_BYTES: u64 = 1 << 10;
 
+/// The further memory of a database whose index keeps a full-sized segment.
+const SPREAD_DATABASE_BYTES: u64 = 4 << 10;
+
 impl Engine {
     /// Returns the most memory that one write may use, in bytes, or `u64::MAX` if there is no limit. Each key needs its
     /// own length, its value's length and [`RECORD_OVERHEAD_BYTES`](kvd_types::RECORD_OVERHEAD_BYTES).
@@ -43,9 +46,10 @@ impl Engine {
 }
 
 fn write_bytes_max(store: &Store) -> u64 {
+    let database_bytes = EMPTY_DATABASE_BYTES + if store.spreads_few_keys { SPREAD_DATABASE_BYTES } else { 0 };
     match store.memory_max.get() {
         u64::MAX => u64::MAX,
-        max => max.saturating_sub(EMPTY_DATABASE_BYTES * store.in_use.iter().count() as u64),
+        max => max.saturating_sub(database_bytes * store.in_use.iter().count() as u64),
     }
 }
 

@@ -238,12 +238,6 @@ impl Collector {
 
     /// Advances the epoch if every pinned reader has pinned the current epoch. Returns whether it advanced.
     fn advance(&self, state: &State) -> bool {
-        if self.asymmetric {
-            barrier::everywhere();
-        } else {
-            // SeqCst: pairs with the fence in `fence_without_membarrier`.
-            fence(Ordering::SeqCst);
-        }
         let epoch = self.epoch.load(Ordering::Relaxed); // the epoch changes only under the lock held here
         let behind = |pin: &Arc<Padded<AtomicU64>>| {
             // Acquire: pairs with the atomic store in `Guard::drop`, so that a reader's accesses happen before the
@@ -251,6 +245,16 @@ impl Collector {
             let pinned = pin.load(Ordering::Acquire);
             pinned != 0 && pinned != epoch
         };
+        if self.asymmetric {
+            // The barrier interrupts every core, so skip it if a reader is already known to be behind.
+            if state.pins.iter().any(behind) {
+                return false;
+            }
+            barrier::everywhere();
+        } else {
+            // SeqCst: pairs with the fence in `fence_without_membarrier`.
+            fence(Ordering::SeqCst);
+        }
         if state.pins.iter().any(behind) {
             return false;
         }

@@ -7,6 +7,7 @@
 //! | `interactive` | a pinned revision | validates the recorded reads |
 //! | `optimistic` | the newest commits or a pinned revision | validates the recorded reads |
 
+use kvd_types::collections::Edit;
 use kvd_types::{
     Collection, Command, Delete, Entry, Error, Key, Kind, Modify, Operands, Operation, Outcome as Changed, Reply,
     Revision, Rule, Set, Transfer, Transferred, Ttl,
@@ -279,7 +280,8 @@ pub(crate) fn copy_of(entry: Entry, allowance: Allowance, store: &Store) -> Resu
     let end = PendingExpiry::Copied(expiry);
     let Some(collection) = collection else { return Ok(Write::Put { value, content_type, end, is_stored: false }) };
     // An effect cannot refer to another key, because a snapshot's scan can miss both keys.
-    let edits = allowance.encode_whole(&collection, &store.limits)?;
+    let mut edits = allowance.encode_whole(&collection, &store.limits)?;
+    Edit::Event("restore").encode(&mut edits);
     Ok(Write::Collection {
         pending: PendingCollection::unedited(collection.clone(), None).then(collection, edits, true),
         end,

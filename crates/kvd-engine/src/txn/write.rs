@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvd_types::collections::Edit;
 use kvd_types::{
     Collection, Command, Condition, ContentType, Delete, Error, ExpiryCondition, Key, Kind, Modify, Now, Reason,
     Revision, Rule, Set, Ttl, ValueRef,
@@ -15,6 +16,9 @@ use crate::index::{SHARED_BYTES, Version};
 
 const CROSS_PARTITION: &str = "CROSSSLOT a transaction with keys in several partitions cannot change the members of a \
     collection; nothing was changed. Give the keys the same hash tag, as in {user1}:a and {user1}:b";
+
+/// The size of the edit that names the notification `expire` or `persist`.
+const EXPIRY_EVENT_BYTES_MAX: usize = 9;
 
 /// A write that is not committed yet.
 #[derive(Clone)]
@@ -56,7 +60,8 @@ impl Write {
             Write::Put { value, content_type, .. } => demand.put(key, value.len(), content_type.as_ref()),
             Write::Collection { pending, .. } => {
                 let grown_bytes = pending.collection.node_bytes().saturating_sub(pending.base_bytes);
-                demand.patch(key, pending.edits_len(), grown_bytes.max(pending.edits_len()), pending.adds_data)
+                let edits_len = pending.edits_len() + EXPIRY_EVENT_BYTES_MAX;
+                demand.patch(key, edits_len, grown_bytes.max(pending.edits_len()), pending.adds_data)
             }
             Write::Delete => demand.delete(key),
         }
@@ -79,7 +84,7 @@ impl Write {
                 expiry: end.expiry(moment, alive.map(|version| version.record.expiry())),
             }),
             Write::Collection { pending, end } => Some(Mutation::Patch(Patch {
-                edits: pending.joined_edits().into(),
+                edits: pending.joined_edits(end).into(),
                 collection: pending.collection,
                 base: pending.base,
                 base_bytes: pending.base_bytes,
@@ -170,10 +175,21 @@ impl PendingCollection {
         self.edits.as_ref().map_or(0, |edits| edits.total_len)
     }
 
-    fn joined_edits(&self) -> Vec<u8> {
+    /// Returns all edits, for a commit that gives the key the expiry `end`.
+    fn joined_edits(&self, end: PendingExpiry) -> Vec<u8> {
         let mut joined = vec![0; self.edits_len()];
         for edits in std::iter::successors(self.edits.as_ref(), |edits| edits.earlier.as_ref()) {
             joined[edits.total_len - edits.own.len()..edits.total_len].copy_from_slice(&edits.own);
+        }
+        // A patch without edits stands for a change of the expiry. With edits, the notification must be explicit.
+        if !joined.is_empty() && self.collection.kind() != Kind::PagedString {
+            match end {
+                PendingExpiry::Requested(Ttl::Ms(_) | Ttl::At(_)) => Edit::Event("expire").encode(&mut joined),
+                PendingExpiry::Requested(Ttl::None) if self.base.is_some() => {
+                    Edit::Event("persist").encode(&mut joined)
+                }
+                _ => {}
+            }
         }
         joined
     }

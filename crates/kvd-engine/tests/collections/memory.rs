@@ -99,6 +99,27 @@ fn pending_entries_cannot_grow_a_full_store_without_bound() {
 }
 
 #[test]
+fn moves_to_new_keys_cannot_grow_a_full_store_without_bound() {
+    let mut client = Client::new(Config { memory_bytes_max: LIMIT, ..Config::default() });
+    while client.execute(&command("rpush jobs job")).is_ok() {}
+    let mut moves = (0..100_000).map(|number| client.execute(&command(&format!("lmove jobs busy{number} left left"))));
+    assert!(matches!(moves.find(Result::is_err), Some(Err(Error::MemoryFull { .. }))));
+    assert!(client.settled().memory_bytes() < LIMIT + LIMIT / 8);
+    // A worker that finishes each job can still take the next.
+    for _ in 0..1_000 {
+        assert_eq!([client.run("rpop busy0"), client.run("lmove jobs busy0 left left")], ["job", "job"]);
+    }
+}
+
+#[test]
+fn a_pop_from_many_keys_reserves_space_for_its_arguments_once() {
+    let keys: Vec<_> = (0..9_000).map(|number| format!("a-queue-with-a-long-name:{number}")).collect();
+    let mut client = Client::new(journaled());
+    client.run(&format!("rpush {} job", keys[8_000]));
+    assert_eq!(client.run(&format!("blpop {} 0", keys.join(" "))), format!("{} job", keys[8_000]));
+}
+
+#[test]
 fn writes_of_many_members_do_not_pile_up_old_versions() {
     let mut client = Client::new(Config::default());
     client.fill("sadd big", 50_000);

@@ -83,3 +83,14 @@ fn a_watch_gets_whole_values_until_their_versions_are_dropped() {
     assert_eq!(client.settled().history_bytes, 0);
     assert_eq!(lengths(), [None, None, Some(100_003)]);
 }
+
+#[test]
+fn versions_that_are_kept_for_watches_are_bounded_in_bytes() {
+    let mut client = Client::new(Config::default());
+    client.execute(&Command::Set(Set::new(key("s"), vec![0; 1 << 20]))).unwrap();
+    for byte in 1..100 {
+        client.execute(&modify("s", Rule::SetRange { offset: 0, bytes: vec![byte; 1 << 20].into() })).unwrap();
+    }
+    let memory_bytes = client.settled().memory_bytes();
+    assert!(memory_bytes < 12 << 20, "{memory_bytes}");
+}

@@ -180,3 +180,27 @@ fn a_follower_rejects_a_patch_of_another_version() {
         Err(NotApplied::Diverged)
     );
 }
+
+#[test]
+fn pipelines_on_a_large_collection_prefetch_without_changing_the_results() {
+    let mut client = Client::new(Config::default());
+    client.fill("sadd large", 150_000);
+    client.run("sadd small 1");
+    let lines =
+        ["sismember large 7", "srem large 7", "sismember small 1", "sismember large 7", "scard large", "sadd large x"];
+    let replies = client.pipeline(&lines.map(command));
+    assert_eq!(Vec::from_iter(replies.iter().flatten().map(text)), ["1", "1", "1", "0", "149999", "1"]);
+}
+
+#[test]
+fn a_few_keys_get_a_full_segment_that_still_grows_and_shrinks() {
+    let mut client = Client::new(Config { spreads_few_keys: true, ..Config::default() });
+    let empty = client.settled().index_bytes;
+    (0..2).for_each(|number| _ = client.run(&format!("sadd s{number} m")));
+    let spread = client.settled().index_bytes;
+    assert_eq!(spread - empty, 62 * 64);
+    (2..2_000).for_each(|number| assert_eq!(client.run(&format!("sadd s{number} m")), "1"));
+    assert!(client.settled().index_bytes > 4 * spread);
+    (2..2_000).for_each(|number| assert_eq!(client.run(&format!("spop s{number}")), "m"));
+    assert_eq!(client.settled().index_bytes, spread);
+}

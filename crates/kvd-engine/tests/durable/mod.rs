@@ -14,6 +14,7 @@ mod full_disk;
 mod injected_bugs;
 mod life;
 mod load;
+mod member;
 mod model;
 mod past;
 mod read_your_writes;

@@ -1,14 +1,13 @@
 //! The commands that push, pop and move elements at the ends of lists, with and without blocking.
 
 use std::ops::Range;
-use std::time::Duration;
 
 use kvd_types::collections::{Direction, Draft};
 use kvd_types::{Answer, Error, Item, Kind, Operands, Wait};
 
 use super::ranks::{len, write_elements};
 use crate::arguments::{Arguments, NOT_POSITIVE, SYNTAX, at_least, invalid, is, key_count, timeout, wrong_arity};
-use crate::members::charge_bytes;
+use crate::members::{charge_bytes, wait};
 
 #[derive(Clone, Copy, PartialEq)]
 enum End {
@@ -116,12 +115,6 @@ fn pop_first(
     Ok(false)
 }
 
-/// Writes the reply of a pop that finds nothing, and asks to run the command again when a key changes.
-fn wait(answer: &mut Answer, timeout: Option<Duration>) {
-    answer.push(Item::NullArray);
-    answer.set_wait(Wait { timeout, ..Wait::default() });
-}
-
 fn blocking_pop(operands: &mut Operands, arguments: Arguments, answer: &mut Answer, end: End) -> Result<(), Error> {
     let last = arguments.len() - 1;
     let timeout = timeout(&arguments[last])?;
@@ -190,7 +183,7 @@ fn move_element(
     };
     charge_bytes(operands, element.len())?;
     let element = element.to_vec();
-    // Redis notifies the push before the pop. The order does not affect the result, even if both keys are the same.
+    // If both keys are the same, Redis notifies the push before the pop. The order does not affect the result.
     to.push(operands.edit(1, Kind::List)?, [&element[..]].into_iter());
     from.remove(operands.edit(0, Kind::List)?, 1);
     answer.bytes(&element);

@@ -1,13 +1,13 @@
 //! Commands that remove and return the members with the lowest or highest scores.
 
 use std::ops::Range;
-use std::time::Duration;
 
 use kvd_types::collections::Direction;
-use kvd_types::{Answer, Error, Item, Kind, Operands, Wait};
+use kvd_types::{Answer, Error, Item, Kind, Operands};
 
 use super::member;
-use crate::arguments::{Arguments, NOT_POSITIVE, SYNTAX, integer, invalid, is, timeout};
+use crate::arguments::{Arguments, NOT_POSITIVE, SYNTAX, at_least, invalid, is, timeout};
+use crate::members::{charge_share, wait};
 
 /// Returns the position and the length of the first key that exists.
 fn first_with_members(operands: &Operands<'_>) -> Result<Option<(usize, usize)>, Error> {
@@ -30,7 +30,7 @@ fn take(
     if count == 0 {
         return Ok(());
     }
-    operands.charge(count)?;
+    charge_share(operands, operands.get(at, Kind::SortedSet)?, count)?;
     let draft = operands.edit(at, Kind::SortedSet)?;
     let (ranks, event) = match direction {
         Direction::Forward => (0..count, "zpopmin"),
@@ -47,15 +47,6 @@ fn take(
     Ok(())
 }
 
-fn wait(answer: &mut Answer, timeout: Option<Duration>) {
-    answer.push(Item::NullArray);
-    answer.set_wait(Wait { timeout, ..Wait::default() });
-}
-
-fn at_least(min: usize, argument: &[u8]) -> Option<usize> {
-    usize::try_from(integer(argument).ok()?).ok().filter(|number| *number >= min)
-}
-
 /// Runs ZPOPMIN or ZPOPMAX.
 pub(super) fn pop(
     operands: &mut Operands<'_>,
@@ -65,7 +56,7 @@ pub(super) fn pop(
 ) -> Result<(), Error> {
     let wanted = match &arguments[2..] {
         [] => None,
-        [count] => Some(at_least(0, count).ok_or(NOT_POSITIVE)?),
+        [count] => Some(at_least(0, count, NOT_POSITIVE)?),
         _ => return Err(SYNTAX),
     };
     let count = first_with_members(operands)?.map_or(0, |(_, len)| len.min(wanted.unwrap_or(1)));
@@ -92,7 +83,7 @@ pub(super) fn blocking_pop(
 
 /// Returns the positions of the keys of ZMPOP or BZMPOP, whose number is at `count_at`.
 pub(super) fn key_positions(arguments: Arguments<'_, '_>, count_at: usize) -> Result<Range<usize>, Error> {
-    let count = at_least(1, &arguments[count_at]).ok_or(invalid("ERR numkeys should be greater than 0"))?;
+    let count = at_least(1, &arguments[count_at], invalid("ERR numkeys should be greater than 0"))?;
     let end = (count_at + 1).saturating_add(count);
     if end < arguments.len() { Ok(count_at + 1..end) } else { Err(SYNTAX) }
 }
@@ -113,7 +104,7 @@ pub(super) fn multi_pop(
     let wanted = match &arguments[keys.end + 1..] {
         [] => 1,
         [option, count, rest @ ..] if is(option, "count") => {
-            let count = at_least(1, count).ok_or(invalid("ERR count should be greater than 0"))?;
+            let count = at_least(1, count, invalid("ERR count should be greater than 0"))?;
             if rest.is_empty() { count } else { return Err(SYNTAX) }
         }
         _ => return Err(SYNTAX),

@@ -8,7 +8,7 @@ use kvd_types::{Answer, Error, Item, Kind, Operands};
 use super::interval::{By, Interval};
 use super::{member, start_members, store};
 use crate::arguments::{Arguments, SYNTAX, integer, invalid, is};
-use crate::members::charge_bytes;
+use crate::members::{charge_bytes, charge_share};
 
 /// The arguments of ZRANGE and its variants.
 struct Query<'a> {
@@ -132,7 +132,7 @@ pub(super) fn remove(
 ) -> Result<(), Error> {
     let interval = Interval::parse(by, &arguments[2], &arguments[3])?;
     let ranks = operands.get(0, Kind::SortedSet)?.map_or(0..0, |set| interval.ranks(set));
-    operands.charge(ranks.len())?;
+    charge_share(operands, operands.get(0, Kind::SortedSet)?, ranks.len())?;
     answer.count(ranks.len());
     if !ranks.is_empty() {
         let draft = operands.edit(0, Kind::SortedSet)?;

@@ -100,7 +100,7 @@ impl Streams {
         answer.push(Item::NullArray);
         if let Some(ms) = block_ms {
             let timeout = (ms > 0).then(|| Duration::from_millis(ms));
-            answer.set_wait(Wait { timeout, is_shared: true, replaced_arguments });
+            answer.set_wait(Wait { timeout, replaced_arguments });
         }
     }
 }

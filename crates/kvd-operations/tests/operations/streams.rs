@@ -46,7 +46,7 @@ fn a_blocked_reader_remembers_the_last_id() {
     let mut store = store();
     store.expect(&[("XADD s 7-1 f v", "7-1"), ("XREAD BLOCK 0 STREAMS s missing s $ + 8", "nil")]);
     let replaced_arguments = vec![(7, b"7-1".to_vec()), (8, b"0-0".to_vec())];
-    assert_eq!(store.wait, Some(Wait { timeout: None, is_shared: true, replaced_arguments }));
+    assert_eq!(store.wait, Some(Wait { timeout: None, replaced_arguments }));
 }
 
 #[test]

@@ -359,6 +359,8 @@ fn as_one(commands: Commands<'_>, format: ReplyFormat) -> (Command<'_>, ReplyKin
 fn write_reply(session: &mut Session<'_>, kind: ReplyKind, now: Now, result: Result<Reply, Error>, position: Position) {
     session.begin_response(position);
     match kind {
+        // The most common reply skips the general code.
+        ReplyKind::One(ReplyFormat::Set) if matches!(result, Ok(Reply::Set { .. })) => session.output.ok(),
         ReplyKind::One(format) => {
             let mut result = Some(result);
             reply::write(&mut session.output, format, now, || result.take().expect("there is one reply"));

@@ -2,12 +2,14 @@
 //! key, and new jobs and writes of that collection wait. Lanes only prevent starvation: correctness does not depend on them, and
 //! commands on strings ignore them.
 
+use std::cell::Cell;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use kvd_store::Access;
+use futures_util::future::LocalBoxFuture;
+use kvd_store::{Access, BeforeLongRun};
 use kvd_types::{Command, Database, Key};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{timeout, timeout_at};
@@ -78,9 +80,7 @@ impl ContentionQueue {
     /// instead of at a bucket lock, where they would block their worker thread.
     pub(crate) async fn take_all(&self, command: &Command<'_>) -> Vec<ContentionGuard<'_>> {
         let mut lanes = Vec::new();
-        if matches!(command, Command::Operation(operation) if operation.writes())
-            || matches!(command, Command::Transfer(_))
-        {
+        if may_write_collection(command) {
             command.each_key(&mut |key| lanes.push(self.of(key.database(), key.as_bytes())));
         }
         // A common order prevents a deadlock between two long commands.
@@ -103,6 +103,33 @@ impl ContentionQueue {
         let mut lane = ContentionGuard { takers: &self.takers, held: None, lease: 2 * took + LEASE_SLACK };
         lane.held = Some(timeout_at(end.into(), self.of(key.database(), key.as_bytes()).lock()).await.ok()?);
         Some(lane)
+    }
+}
+
+fn may_write_collection(command: &Command<'_>) -> bool {
+    match command {
+        Command::Operation(operation) => operation.writes(),
+        Command::Transfer(_) => true,
+        Command::Transaction(transaction) => transaction.commands.iter().any(may_write_collection),
+        _ => false,
+    }
+}
+
+/// The lanes of a command that takes them only if it turns out to be long, such as a MULTI block.
+pub(crate) struct HeldLanes<'s> {
+    queue: &'s ContentionQueue,
+    guards: Cell<Vec<ContentionGuard<'s>>>,
+}
+
+impl<'s> HeldLanes<'s> {
+    pub(crate) fn new(queue: &'s ContentionQueue) -> HeldLanes<'s> {
+        HeldLanes { queue, guards: Cell::default() }
+    }
+}
+
+impl BeforeLongRun for HeldLanes<'_> {
+    fn prepare<'f>(&'f self, command: &'f Command<'_>) -> LocalBoxFuture<'f, ()> {
+        Box::pin(async { self.guards.set(self.queue.take_all(command).await) })
     }
 }
 

@@ -297,7 +297,7 @@ impl FastPath {
     }
 }
 
-#[inline]
+#[inline(always)]
 fn write_head(store: &Store, found: Found<'_>, len: usize, heads: &HeadWriter, output: &mut Output) {
     let value = Value {
         revision: found.revision(),

@@ -105,6 +105,9 @@ impl Local {
         Box::pin(async {
             // A long read uses the visible data, so the client's earlier writes must become visible first.
             self.wait_visible(call.unacknowledged).await?;
+            if let (Some(hook), CommandRef::Brief(command)) = (cx.before_long_run, command) {
+                hook.prepare(command).await;
+            }
             // The first attempt has already reserved the memory for the response.
             let is_reserved = call.claims.is_some();
             let call = Call { unacknowledged: Position::NONE, claims: None, ..call };

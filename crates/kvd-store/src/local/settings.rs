@@ -33,6 +33,7 @@ pub(crate) fn engine_config(config: &Config, buffers: &Buffers) -> anyhow::Resul
         watch_bytes: config.watch_bytes,
         transactions_max: config.limits.transactions_max,
         default_ttl_ms: config.default_ttl_ms,
+        spreads_few_keys: true,
         ..kvd_engine::Config::default()
     })
 }

@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 pub use self::operands::{Environment, Lookup, Operands, Outcome};
-use crate::{Answer, Error, Key, Limits};
+use crate::{Answer, Error, Key, Kind, Limits};
 
 /// The size of the largest answer that is built on a thread that serves other clients.
 const BRIEF_ANSWER_BYTES_MAX: usize = 256 << 10;
@@ -42,6 +42,17 @@ impl Operation<'_> {
     /// Returns whether the operation may change any key.
     pub fn writes(&self) -> bool {
         self.keys.iter().any(|key| key.is_written)
+    }
+
+    /// Guesses which argument names a member of a collection of this kind. A wrong guess only wastes a prefetch.
+    #[inline]
+    pub fn likely_member(&self, kind: Kind) -> Option<&[u8]> {
+        let rest = self.arguments.get(2..)?;
+        match kind {
+            Kind::Hash => rest.first().map(AsRef::as_ref),
+            Kind::Set | Kind::SortedSet => rest.last().map(AsRef::as_ref),
+            Kind::List | Kind::Stream | Kind::PagedString => None,
+        }
     }
 
     /// Calls the function. Fails if its answer has several items and exceeds the limit on the size of a batch.

@@ -115,9 +115,12 @@ impl<'v> Operands<'v> {
     ///
     /// # Errors
     /// [`Error::TooLong`] if the operation must run again on a thread of its own.
+    #[inline]
     pub fn charge(&self, members: usize) -> Result<(), Error> {
-        if self.budget.get() != usize::MAX {
-            self.budget.set(self.budget.get().checked_sub(members).ok_or(Error::TooLong)?);
+        match self.budget.get() {
+            usize::MAX => {}
+            budget if budget < members => return Err(Error::TooLong),
+            budget => self.budget.set(budget - members),
         }
         Ok(())
     }

@@ -242,6 +242,7 @@ impl HeadWriter {
     }
 
     /// Writes the head of a 200 response. The caller appends the value.
+    #[inline(always)]
     pub fn value(&self, value: &Value<'_>, output: &mut Output) {
         let (mut revision, mut len) = (itoa::Buffer::new(), itoa::Buffer::new());
         let revision = revision.format(value.revision.0).as_bytes();

@@ -159,6 +159,25 @@ fn a_wait_continues_at_the_next_leader_of_its_partition() {
 }
 
 #[test]
+fn a_failover_ends_the_waits_in_a_cluster_and_loses_no_member() {
+    // The first member stays the leader while the others join.
+    let mut nodes = Nodes::unpartitioned(3);
+    let [mut waiting] = Clients::of(&nodes[1]).block(["BLPOP jobs 0"]);
+    expect(&mut open(&nodes[2]), "RPUSH other acknowledged", &["(integer) 1"]);
+    nodes[0].kill();
+    assert_eq!(waiting.try_read(), None);
+
+    eventually(|| {
+        let mut client = open(&nodes[1]);
+        client.send(b"SET ready 1\r\n");
+        client.try_read() == Some(RespReply::Simple("OK".to_owned()))
+    });
+    let waiting = Clients::of(&nodes[1]).block(["BLPOP jobs 0"]);
+    expect(&mut open(&nodes[1]), "LMOVE other jobs LEFT LEFT", &["\"acknowledged\""]);
+    assert_eq!(replies(waiting), [r#"["jobs", "acknowledged"]"#]);
+}
+
+#[test]
 fn a_new_client_queues_behind_a_client_that_has_been_woken() {
     let server = Server::start();
     let waiting = Clients::of(&server).block(["BLPOP a 0"]);

@@ -50,9 +50,14 @@ fn check_notifications(server: &Server) {
     expect(client, "CONFIG SET notify-keyspace-events Kghlzt", &["OK"]);
     subscriber.run_line("SUBSCRIBE __keyspace@0__:n");
     let commands = "SADD n m; DEL n; HSET n f v; EXPIRE n 99; PERSIST n; DEL n; RPUSH n 1 2; LPOP n; DEL n; ZADD n 1 m; \
-        ZADD {n}2 1 m; RENAME {n}2 n; DEL n; XADD n 1 f v";
+        ZADD {n}2 1 m; RENAME {n}2 n; DEL n; \
+        MULTI; HSET n f v; EXPIRE n 99; EXEC; MULTI; PERSIST n; HSET n f w; EXEC; \
+        RPUSH {n}2 1; MULTI; RENAME {n}2 n; RPUSH n 2; EXEC; DEL n; XADD n 1 f v";
     commands.split("; ").for_each(|line| drop(client.run_line(line)));
-    for event in "del hset expire persist del rpush lpop del zadd restore del xadd".split(' ') {
+    for event in
+        "del hset expire persist del rpush lpop del zadd restore del hset expire hset persist restore rpush del xadd"
+            .split(' ')
+    {
         assert_eq!(subscriber.read().to_string(), format!(r#"["message", "__keyspace@0__:n", "{event}"]"#));
     }
 }

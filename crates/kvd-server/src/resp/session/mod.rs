@@ -37,6 +37,7 @@ use self::queue::{Queue, Watched};
 use self::reply_mode::Replies;
 use self::responses::Waiting;
 use super::clients::Registered;
+use super::contention::HeldLanes;
 use super::service::{IoBuffers, Service};
 use crate::net::connection_info::ConnectionInfo;
 use crate::state::ServerState;
@@ -167,10 +168,9 @@ impl<'s> Session<'s> {
         command: CommandRef<'_>,
         needs_values: &dyn Fn(usize) -> bool,
     ) -> Result<Executed, RespError> {
-        self.store()?
-            .execute(&Context { needs_values, ..self.context() }, command)
-            .await
-            .map_err(|error| self.error(error))
+        let lanes = HeldLanes::new(&self.service.shared.contention);
+        let cx = Context { needs_values, before_long_run: Some(&lanes), ..self.context() };
+        self.store()?.execute(&cx, command).await.map_err(|error| self.error(error))
     }
 
     /// Authorizes a command that the server executes without the store.

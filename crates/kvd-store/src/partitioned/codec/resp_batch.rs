@@ -119,21 +119,19 @@ pub struct BatchResponse {
 pub struct WireWait {
     #[n(0)]
     timeout: Option<Duration>,
-    #[n(1)]
-    is_shared: bool,
     #[n(2)]
     replaced_arguments: Vec<(usize, Vec<u8>)>,
 }
 
 impl From<Wait> for WireWait {
-    fn from(Wait { timeout, is_shared, replaced_arguments }: Wait) -> WireWait {
-        WireWait { timeout, is_shared, replaced_arguments }
+    fn from(Wait { timeout, replaced_arguments }: Wait) -> WireWait {
+        WireWait { timeout, replaced_arguments }
     }
 }
 
 impl From<WireWait> for Wait {
-    fn from(WireWait { timeout, is_shared, replaced_arguments }: WireWait) -> Wait {
-        Wait { timeout, is_shared, replaced_arguments }
+    fn from(WireWait { timeout, replaced_arguments }: WireWait) -> Wait {
+        Wait { timeout, replaced_arguments }
     }
 }
 

@@ -1,0 +1,85 @@
+//! Loads the path to a key into the CPU cache, one node at a time.
+//!
+//! A lookup in a large tree waits for one cache miss after another. A caller with several keys can advance all their paths in
+//! turn, so that the misses overlap.
+
+use std::ptr;
+
+use crate::block::head_of;
+use crate::leaf::Leaf;
+use crate::node::{Branch, Children, Node};
+use crate::separators::SEPARATORS_MAX;
+use crate::{CACHED_BYTES_MAX, Tree};
+
+const LINE_BYTES: usize = 64;
+
+/// The part of a path that has not been prefetched yet. It is only a hint, so it compares just the first 8 bytes of the key.
+#[derive(Clone, Copy)]
+pub struct Prefetch<'t> {
+    head: u64,
+    is_for_edit: bool,
+    next: Next<'t>,
+}
+
+/// The memory that the previous step has requested, and that the next step reads.
+#[derive(Clone, Copy)]
+enum Next<'t> {
+    Branch(&'t Branch),
+    Separators(&'t Branch),
+    Leaf(&'t Leaf),
+    Nothing,
+}
+
+impl Tree {
+    /// Returns whether the tree is too large to stay in a core's cache.
+    #[inline]
+    pub fn is_worth_prefetching(&self) -> bool {
+        matches!(&self.root, Node::Branch(root) if root.totals().bytes > CACHED_BYTES_MAX)
+    }
+
+    /// Starts to prefetch the path to `key`. An edit also needs the reference counts of the nodes beside the path.
+    #[inline]
+    pub fn prefetch(&self, key: &[u8], is_for_edit: bool) -> Prefetch<'_> {
+        let next = if let Node::Branch(root) = &self.root { Next::Separators(root) } else { Next::Nothing };
+        Prefetch { head: head_of(key), is_for_edit, next }
+    }
+}
+
+impl Prefetch<'_> {
+    /// Passes the addresses of the next cache lines to `request`. Returns whether another step follows.
+    #[inline]
+    pub fn step(&mut self, request: impl Fn(*const u8)) -> bool {
+        let request_all = |start: *const u8, len: usize| {
+            (0..len).step_by(LINE_BYTES).for_each(|offset| request(start.wrapping_add(offset)));
+        };
+        self.next = match self.next {
+            Next::Branch(branch) => {
+                request_all(branch.separators_address(), (SEPARATORS_MAX + 3) * size_of::<u64>());
+                Next::Separators(branch)
+            }
+            Next::Separators(branch) => {
+                let at = branch.child_near(self.head);
+                match &branch.children {
+                    Children::Branches(branches) => branches[at].as_deref().map_or(Next::Nothing, |child| {
+                        request_all(ptr::from_ref(child).cast(), size_of::<Branch>());
+                        Next::Branch(child)
+                    }),
+                    Children::Leaves(leaves) => {
+                        let needed = if self.is_for_edit { &leaves[..] } else { &leaves[at..=at] };
+                        needed.iter().flatten().for_each(|leaf| request(leaf.address()));
+                        leaves[at].as_ref().map_or(Next::Nothing, Next::Leaf)
+                    }
+                }
+            }
+            Next::Leaf(leaf) => {
+                // A leaf with one pair can be of any size.
+                if leaf.len() > 1 {
+                    request_all(leaf.address().wrapping_add(LINE_BYTES), leaf.block_bytes());
+                }
+                Next::Nothing
+            }
+            Next::Nothing => Next::Nothing,
+        };
+        !matches!(self.next, Next::Nothing)
+    }
+}
