@@ -19,13 +19,13 @@ const ALWAYS_ALIGNED: usize = 8;
 pub struct Mimalloc;
 
 /// Gives up the current thread's empty pages, and returns unused memory to the operating system. Memory that was freed within
-/// the last second is only returned if the server `is_idle`.
+/// the last second is only returned with `includes_recent`.
 ///
 /// mimalloc only does this while it allocates. Call it about once a second on threads that allocate much, so that an idle server
 /// does not keep the buffers of its last load.
-pub fn release_unused(is_idle: bool) {
+pub fn release_unused(includes_recent: bool) {
     // SAFETY: the function has no preconditions.
-    unsafe { mi_collect(is_idle) }
+    unsafe { mi_collect(includes_recent) }
 }
 
 // SAFETY: mimalloc meets the `GlobalAlloc` contract. Blocks are disjoint, aligned and at least as large as requested, a

@@ -111,6 +111,11 @@ impl Engine {
         limit::maintain(self.store(worker), worker)
     }
 
+    /// Estimates the bytes of removed collections that [`maintain`](Engine::maintain) has not freed yet.
+    pub fn unfreed_collection_bytes(&self) -> u64 {
+        self.0.account.waiting_bytes()
+    }
+
     /// Starts rehashing all keys with a collision-resistant hash. The store does this automatically when it detects
     /// hash flooding.
     ///

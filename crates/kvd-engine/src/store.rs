@@ -24,7 +24,6 @@ use crate::databases::InUse;
 use crate::durability::journal::Journal;
 use crate::index::{Hashed, HistoryLimits, Index, ReadPoints, Shape};
 use crate::memory::access_log::AccessLog;
-use crate::memory::admit::DrainReserve;
 use crate::memory::buffers::Buffers;
 use crate::memory::policy::Eviction;
 use crate::memory::reclaim::{Collector, Guard, Reader, Trash};
@@ -66,7 +65,9 @@ pub(crate) struct Store {
     /// The configured size of the change feed, before the memory limit caps it.
     pub(crate) watch_bytes: u64,
     pub(crate) memory_max: MemoryMax,
-    pub(crate) drain_reserve: DrainReserve,
+    /// The bytes that commits have added beyond their overdraft and not removed again. They let workers take and finish jobs
+    /// however full the store is. This is a standard atomic even in model checker builds, because it synchronizes no other data.
+    pub(crate) drain_reserve: atomic::AtomicU64,
     /// See [`Config::spreads_few_keys`].
     pub(crate) spreads_few_keys: bool,
     pub(crate) eviction: Eviction,
@@ -230,7 +231,7 @@ impl Engine {
             waiting: Waiting::default(),
             changes: ChangeFeed::new(watch_bytes(config.watch_bytes, config.memory_bytes_max)),
             recent_strings: RecentStrings::default(),
-            drain_reserve: DrainReserve::default(),
+            drain_reserve: atomic::AtomicU64::new(0),
             spreads_few_keys: config.spreads_few_keys,
             watch_bytes: config.watch_bytes,
             memory_max: MemoryMax::new(config.memory_bytes_max),

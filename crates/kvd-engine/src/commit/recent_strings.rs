@@ -1,8 +1,8 @@
 //! Keeps recent versions of paged strings for watches.
 //!
 //! The journal has only the bytes that a commit wrote to a paged string, but a watch delivers the whole value. Each write
-//! therefore leaves its result here for a short time. Versions share their pages, so a version costs only the pages that its write
-//! touched.
+//! therefore leaves its result here for a short time. Versions share their pages, so a version costs only the pages that its
+//! write touched.
 
 use std::collections::{BTreeMap, VecDeque};
 // This is a standard mutex even in model checker builds, because it synchronizes no other data.

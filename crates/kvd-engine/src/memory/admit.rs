@@ -4,7 +4,7 @@
 //! When memory is full, a commit is still evaluated, and is admitted if it frees more than it uses. A commit that
 //! consumes a queue needs no memory. It can still create a key or add pending entries to a stream, so it has an [`Overdraft`].
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use kvd_types::{Error, Key};
 
@@ -24,7 +24,7 @@ const QUEUE_SHARE: u64 = 16;
 /// Consuming a queue may exceed the memory limit by the limit divided by this number.
 const OVERDRAFT_SHARE: u64 = 16;
 
-/// The [`DrainReserve`] is the memory limit divided by this number.
+/// The limit of [`Store::drain_reserve`] is the memory limit divided by this number.
 const RESERVE_SHARE: u64 = 64;
 
 /// An upper bound on the memory of a small collection, apart from its key and its members.
@@ -116,13 +116,6 @@ struct Overdraft {
     max: u64,
 }
 
-/// The bytes that commits have added beyond the [`Overdraft`] and not removed again. They let workers take and finish jobs
-/// however full the store is, for example after its limit was lowered.
-///
-/// This is a standard atomic even in model checker builds, because it synchronizes no other data.
-#[derive(Default)]
-pub(crate) struct DrainReserve(AtomicU64);
-
 impl Overdraft {
     fn of(store: &Store, worker: &mut Worker) -> Option<Overdraft> {
         let max = Some(store.memory_max.get()).filter(|max| *max != u64::MAX)?;
@@ -140,7 +133,7 @@ impl Overdraft {
             }
         };
         // Relaxed: the value is only a size.
-        let is_reserved = store.drain_reserve.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, update).is_ok();
+        let is_reserved = store.drain_reserve.fetch_update(Ordering::Relaxed, Ordering::Relaxed, update).is_ok();
         if fits || is_reserved { Ok(()) } else { Err(Error::MemoryFull { needed, used, max }.into()) }
     }
 }

@@ -26,7 +26,7 @@ impl ReplicatedLog for Log {
     }
 
     fn last_ignored(&self) -> Revision {
-        Revision(self.last_ignored.load(Ordering::SeqCst))
+        Revision(self.last_ignored.load(Ordering::Relaxed)) // Relaxed: the test has one thread
     }
 
     fn wait_committed(&self, _: Revision) -> Option<(Revision, SharedState)> {
@@ -37,7 +37,7 @@ impl ReplicatedLog for Log {
 #[test]
 fn a_snapshot_fails_if_its_tail_would_contain_the_batch_of_a_deposed_leader() {
     let (disk, options) = (SimDisk::new(), options(Policy::Off));
-    let (standalone, _) = open_with(Config::default(), &disk, options.clone(), 0, 1).unwrap();
+    let (standalone, _) = open_with(Config::default(), &disk, options, 0, 1).unwrap();
     standalone.make_first_snapshot(&mut standalone.worker(), Bytes::from("note"), 0).unwrap();
     drop(standalone);
     let Member { engine, applied, shared, writer: _writer, .. } =
@@ -48,7 +48,7 @@ fn a_snapshot_fails_if_its_tail_would_contain_the_batch_of_a_deposed_leader() {
     let worker = &mut engine.worker();
     let mut snapshot_with_ignored_entry = |index: u64| {
         let mut run = engine.begin_snapshot(worker).unwrap().unwrap();
-        log.last_ignored.store(index, Ordering::SeqCst);
+        log.last_ignored.store(index, Ordering::Relaxed); // Relaxed: the test has one thread
         while run.advance(worker, 1).unwrap() {}
         run.finish(0).map(|result| result.revision)
     };

@@ -31,6 +31,9 @@ const SWEEPS: usize = 128;
 /// An unused sorted listing is kept for at least this long, and at most twice as long.
 const LIST_IDLE: Duration = Duration::from_secs(10);
 
+/// The size of a removed collection from which this thread returns the freed memory to the operating system.
+const LARGE_COLLECTION_BYTES: u64 = 32 << 20;
+
 pub(super) fn run(storage: &Storage, stop: &Stop) -> anyhow::Result<()> {
     std::thread::scope(|scope| maintain(storage, Indexer::new(scope), stop));
     Ok(())
@@ -41,7 +44,7 @@ fn maintain<'env>(storage: &'env Storage, mut indexer: Indexer<'_, 'env>, stop: 
     clock.register_ticker();
     let mut clock_set = ClockJumpLog::default();
     let mut worker = engine.worker();
-    let (mut rekeyed, mut forgot) = (0, Instant::now());
+    let (mut rekeyed, mut forgot, mut frees_large) = (0, Instant::now(), false);
     loop {
         let mut lag_ms = 0;
         for _ in 0..SWEEPS {
@@ -71,8 +74,14 @@ fn maintain<'env>(storage: &'env Storage, mut indexer: Indexer<'_, 'env>, stop: 
             );
         }
         indexer.poll(engine, &mut worker, stop);
+        let unfreed = engine.unfreed_collection_bytes();
+        frees_large = unfreed >= LARGE_COLLECTION_BYTES || frees_large && unfreed > 0;
         // Run maintenance in short slices, because the store's clock does not advance during a slice.
         let wait = if engine.maintain(&mut worker) { Duration::ZERO } else { PERIOD };
+        if frees_large {
+            // Otherwise, a request thread would return all of this memory at once, which delays its requests.
+            kvd_alloc::release_unused(true);
+        }
         if !pause(engine, clock, stop, wait) {
             return;
         }
