@@ -264,7 +264,8 @@ fn journal_growth_triggers_a_snapshot() {
 
 #[test]
 fn damage_stops_the_start_and_is_named() {
-    let mut server = Server::start();
+    // Each commit must have its own record, so that some commits precede the damage.
+    let mut server = Server::start_with(&["--set", "storage.fsync=always"]);
     let before = client(&server);
     for number in 0..50 {
         before.set(format!("key{number}"), "value").unwrap();
@@ -297,7 +298,9 @@ fn damage_stops_the_start_and_is_named() {
     let saved = tempfile::tempdir().unwrap();
     let salvage =
         || Command::new(binary("kvd")).arg("salvage").args([server.data_dir().as_path(), saved.path()]).output();
-    let said = String::from_utf8(salvage().unwrap().stdout).unwrap();
+    let salvaged = salvage().unwrap();
+    assert!(salvaged.status.success(), "{salvaged:?}");
+    let said = String::from_utf8(salvaged.stdout).unwrap();
     let revision = said.split("everything up to revision ").nth(1).and_then(|rest| rest.split(';').next()).unwrap();
     let revision: u64 = revision.parse().unwrap();
     assert!(said.starts_with("damaged    00000000000000000001.journal: at byte ") && revision < 50, "{said}");
