@@ -164,6 +164,11 @@ impl LogApplier {
         self.state().index
     }
 
+    /// Returns the replicated entry with this name: a token, a setting or a zone.
+    pub(crate) fn token(&self, name: &str) -> Option<String> {
+        self.state().metadata.tokens.get(name)?.clone()
+    }
+
     /// Returns the index of the last entry whose commits were ignored because a deposed leader made them, or 0.
     pub(crate) fn last_ignored(&self) -> u64 {
         self.state().last_ignored

@@ -71,6 +71,8 @@ pub struct Cluster {
     /// The log index that followers should have reached. A follower below this index is reported as lagging.
     pub(crate) expected_index: AtomicU64,
     pub(crate) shared_settings: Mutex<BTreeMap<String, String>>,
+    /// The addresses that may join. If the list is empty, any address may.
+    pub(crate) listed: Mutex<Vec<String>>,
     /// The members whose checksum differed when it was last compared.
     pub(crate) diverged: Mutex<BTreeSet<u64>>,
     /// The member's background threads, or `None` after shutdown.
@@ -147,6 +149,11 @@ impl Cluster {
             _ = reigns.wait_for(Option::is_some) => {}
             _ = followed.wait_for(|is_counted_on| *is_counted_on) => {}
         }
+    }
+
+    /// Returns whether a leader has replicated to this member since it started.
+    pub fn was_active(&self) -> bool {
+        *self.has_followed_leader.borrow()
     }
 
     /// Waits until this member has been removed from the cluster.

@@ -1,6 +1,7 @@
 //! Computes the desired placement of each partition's replicas and leader. The placement is replicated in the nodes'
 //! own Raft log, and `moves` decides the steps that reach it.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kvd_types::Partitions;
@@ -26,26 +27,36 @@ impl Layout {
         Layout { places: vec![vec![node]; partitions.count().into()], leaving: BTreeSet::new() }
     }
 
-    /// Returns a placement over `nodes` in which replica counts differ by at most one, moving few replicas.
-    pub fn balanced(&self, nodes: &BTreeSet<u64>) -> Vec<Vec<u64>> {
+    /// Returns a placement over `nodes`, moving few replicas. Each partition first gets as many zones as possible. The replica
+    /// counts then differ by at most one, as far as the zones allow. A node without a zone counts as a zone of its own.
+    pub fn balanced(&self, nodes: &BTreeSet<u64>, zones: &BTreeMap<u64, String>) -> Vec<Vec<u64>> {
         let mut places = self.places.clone();
         if nodes.is_empty() {
             return places;
         }
-        places.iter_mut().for_each(|place| place.retain(|node| nodes.contains(node)));
+        let zone_count =
+            |place: &[u64]| place.iter().map(|node| zones.get(node).ok_or(node)).collect::<BTreeSet<_>>().len();
+        let with = |place: &[u64], node: u64| [place, &[node]].concat();
+        let zones_wanted = zone_count(&Vec::from_iter(nodes.iter().copied())).min(REPLICAS);
+        for place in &mut places {
+            place.retain(|node| nodes.contains(node));
+            // Make room for the missing zones, at the cost of replicas that share a zone.
+            while place.len() - zone_count(place) > REPLICAS - zones_wanted {
+                let repeated = (1..place.len()).rfind(|at| zone_count(&place[..=*at]) == zone_count(&place[..*at]));
+                place.remove(repeated.expect("two replicas share a zone"));
+            }
+        }
         let mut held = count(nodes, places.iter().flatten());
         for place in &mut places {
             while place.len() < REPLICAS.min(nodes.len()) {
                 let free = held.iter_mut().filter(|(node, _)| !place.contains(node));
-                let (node, count) = free.min_by_key(|(_, count)| **count).expect(
-                    "some node does not hold this \
-                     partition yet",
-                );
+                let best = free.min_by_key(|(node, count)| (Reverse(zone_count(&with(place, **node))), **count));
+                let (node, count) = best.expect("some node does not hold this partition yet");
                 place.push(*node);
                 *count += 1;
             }
         }
-        while self.move_replica(&mut places, nodes) {}
+        while self.move_replica(&mut places, nodes, |place| zone_count(place) >= zones_wanted) {}
         while move_lead(&mut places, nodes) {}
         places
     }
@@ -59,23 +70,34 @@ impl Layout {
         (places != self.places).then_some(places)
     }
 
-    /// Moves a replica from the node with the most replicas to the node with the fewest. Returns false if their counts
-    /// differ by at most one.
-    fn move_replica(&self, places: &mut [Vec<u64>], nodes: &BTreeSet<u64>) -> bool {
+    /// Moves a replica to a node that has at least two replicas fewer, preferably from the fullest node to the emptiest. Returns
+    /// false if there is no such move whose result `is_allowed`.
+    fn move_replica(
+        &self,
+        places: &mut [Vec<u64>],
+        nodes: &BTreeSet<u64>,
+        is_allowed: impl Fn(&[u64]) -> bool,
+    ) -> bool {
         let held = count(nodes, places.iter().flatten());
-        let by_count = |node: &u64| held[node];
-        let ends = nodes.iter().copied().max_by_key(by_count).zip(nodes.iter().copied().min_by_key(by_count));
-        let Some((from, to)) = ends.filter(|(from, to)| held[from] > held[to] + 1) else { return false };
-        let candidates =
-            places.iter_mut().zip(&self.places).filter(|(place, _)| place.contains(&from) && !place.contains(&to));
-        // Prefer a replica that has not been copied yet, which is free to move, and then the partition with the fewest
-        // changes.
-        let cost = |(place, before): &(&mut Vec<u64>, &Vec<u64>)| {
-            (before.contains(&from), place.iter().filter(|node| !before.contains(node)).count())
-        };
-        let (place, _) = candidates.min_by_key(cost).expect("the fuller node has a partition that the other lacks");
-        place.iter_mut().filter(|node| **node == from).for_each(|node| *node = to);
-        true
+        let mut by_count = Vec::from_iter(nodes.iter().copied());
+        by_count.sort_by_key(|node| held[node]);
+        let pairs = by_count.iter().rev().flat_map(|from| by_count.iter().map(move |to| (*from, *to)));
+        for (from, to) in pairs.filter(|(from, to)| held[from] > held[to] + 1) {
+            let moved = |place: &[u64]| Vec::from_iter(place.iter().map(|node| if *node == from { to } else { *node }));
+            let can_move = |place: &[u64]| place.contains(&from) && !place.contains(&to) && is_allowed(&moved(place));
+            // Prefer a replica that has not been copied yet, which is free to move, and then the partition with the fewest
+            // changes.
+            let cost = |(place, before): &(&mut Vec<u64>, &Vec<u64>)| {
+                (before.contains(&from), place.iter().filter(|node| !before.contains(node)).count())
+            };
+            if let Some((place, _)) =
+                places.iter_mut().zip(&self.places).filter(|(place, _)| can_move(place)).min_by_key(cost)
+            {
+                *place = moved(place);
+                return true;
+            }
+        }
+        false
     }
 }
 
@@ -130,7 +152,7 @@ mod tests {
 
     /// Rebalances the layout and returns the number of replicas that must be copied.
     fn change(layout: &mut Layout, nodes: &BTreeSet<u64>) -> usize {
-        let places = layout.balanced(nodes);
+        let places = layout.balanced(nodes, &BTreeMap::new());
         for place in &places {
             assert_eq!(
                 place.iter().filter(|node| nodes.contains(node)).collect::<BTreeSet<_>>().len(),
@@ -142,8 +164,33 @@ mod tests {
         let pairs = places.iter().zip(&layout.places);
         let copied = pairs.map(|(now, before)| now.iter().filter(|node| !before.contains(node)).count()).sum();
         layout.places = places;
-        assert_eq!(layout.balanced(nodes), layout.places, "rebalancing again changes nothing");
+        assert_eq!(layout.balanced(nodes, &BTreeMap::new()), layout.places, "rebalancing again changes nothing");
         copied
+    }
+
+    #[test]
+    fn each_partition_gets_as_many_zones_as_possible() {
+        for names in ["aabbcc", "aabbc", "aaaabc", "aabb", "aaab", "aaaa", "abcdab"] {
+            let zones: BTreeMap<u64, String> = (1..).zip(names.chars().map(String::from)).collect();
+            let (nodes, mut layout) = (zones.keys().copied().collect(), Layout::first(Partitions::new(64).unwrap(), 1));
+            // The nodes report their zones after they have joined.
+            change(&mut layout, &nodes);
+            layout.places = layout.balanced(&nodes, &zones);
+            let wanted = BTreeSet::from_iter(names.chars()).len().min(3);
+            for place in &layout.places {
+                assert_eq!(BTreeSet::from_iter(place).len(), 3, "{names}: {place:?}");
+                assert_eq!(
+                    BTreeSet::from_iter(place.iter().map(|node| &zones[node])).len(),
+                    wanted,
+                    "{names}: {place:?}"
+                );
+            }
+            let held = count(&nodes, layout.places.iter().flatten());
+            for (one, other) in nodes.iter().flat_map(|one| nodes.iter().map(move |other| (one, other))) {
+                assert!(zones[one] != zones[other] || held[one] <= held[other] + 1, "{names}: {held:?}");
+            }
+            assert_eq!(layout.balanced(&nodes, &zones), layout.places, "rebalancing again changes nothing");
+        }
     }
 
     #[test]

@@ -74,6 +74,9 @@ pub enum Purpose {
     /// RPCs between the nodes of a partitioned cluster.
     #[n(4)]
     Calls,
+    /// One [`NodeRequest`](crate::NodeRequest). Older members close the connection.
+    #[n(5)]
+    Node,
 }
 
 /// The identity of a proxied client, as seen by the member that it is connected to.
@@ -111,6 +114,9 @@ struct Greeting {
     /// The proof for the alternate form of the secret. Older members ignore it.
     #[n(4)]
     alternate_proof: Option<ByteVec>,
+    /// The proofs for further secrets, during a rotation. Older members ignore them.
+    #[n(5)]
+    further_proofs: Option<Vec<ByteVec>>,
 }
 
 #[derive(Encode, Decode)]
@@ -127,8 +133,8 @@ struct Welcome {
 pub struct Links {
     /// The store's epoch, or `None` for a member that is still joining.
     epoch: Option<Epoch>,
-    /// The secret, followed by its alternate form if it has one.
-    secrets: Vec<hmac::Key>,
+    /// The secrets, which all clones share. Two members accept each other if they have any secret in common.
+    secrets: Arc<Mutex<Vec<hmac::Key>>>,
     connector: TlsConnector,
     acceptor: TlsAcceptor,
     /// Limits concurrent handshakes per peer address.
@@ -166,7 +172,7 @@ impl Links {
             .map_err(io::Error::other)?;
         Ok(Links {
             epoch: None,
-            secrets: vec![hmac::Key::new(hmac::HMAC_SHA256, secret)],
+            secrets: Arc::new(Mutex::new(vec![hmac::Key::new(hmac::HMAC_SHA256, secret)])),
             connector: TlsConnector::from(Arc::new(client)),
             acceptor: TlsAcceptor::from(Arc::new(server.map_err(io::Error::other)?)),
             handshakes: Arc::default(),
@@ -174,12 +180,11 @@ impl Links {
         })
     }
 
-    /// Sets a second form of the secret. Two members accept each other if they have either form in common.
-    #[must_use]
-    pub fn with_alternate(mut self, secret: &[u8]) -> Links {
-        self.secrets.truncate(1);
-        self.secrets.push(hmac::Key::new(hmac::HMAC_SHA256, secret));
-        self
+    /// Replaces the secrets for new connections. There must be at least one. Older members use only the first two.
+    pub fn set_secrets(&self, secrets: &[impl AsRef<[u8]>]) {
+        assert!(!secrets.is_empty(), "a member needs a secret");
+        let keys = secrets.iter().map(|secret| hmac::Key::new(hmac::HMAC_SHA256, secret.as_ref())).collect();
+        *self.secrets.lock().unwrap_or_else(PoisonError::into_inner) = keys;
     }
 
     /// Restricts connections to members of the store with this `epoch`.
@@ -221,8 +226,10 @@ impl Links {
         let mut stream = connecting.await.map_err(no_member)?;
         let proofs = self.proofs(stream.get_ref().1)?;
         let epoch = self.epoch.map(|epoch| epoch.0);
-        let (proof, alternate_proof) = (proofs[0].asks.clone(), proofs.get(1).map(|proofs| proofs.asks.clone().into()));
-        let greeting = Greeting { version: VERSION, epoch, purpose: purpose.clone(), proof, alternate_proof };
+        let mut offers = proofs[1..].iter().map(|proofs| ByteVec::from(proofs.asks.clone()));
+        let (proof, alternate_proof, further_proofs) = (proofs[0].asks.clone(), offers.next(), Some(offers.collect()));
+        let greeting =
+            Greeting { version: VERSION, epoch, purpose: purpose.clone(), proof, alternate_proof, further_proofs };
         send(&mut stream, &to_bytes(&greeting)).await?;
         // An older member closes the connection if the secret is wrong.
         let welcome = receive(&mut stream, GREETING_BYTES_MAX).await;
@@ -257,7 +264,11 @@ impl Links {
         let greeting: Greeting = from_bytes(&receive(&mut stream, GREETING_BYTES_MAX).await?)?;
         let is_offered = |asks: &[u8]| {
             is_equal(asks, &greeting.proof)
-                || greeting.alternate_proof.as_ref().is_some_and(|proof| is_equal(asks, proof))
+                || greeting
+                    .alternate_proof
+                    .iter()
+                    .chain(greeting.further_proofs.iter().flatten())
+                    .any(|proof| is_equal(asks, proof))
         };
         let Some(Proofs { answers, .. }) = proofs.into_iter().find(|proofs| is_offered(&proofs.asks)) else {
             self.warn_of_secret("from", &address);
@@ -289,7 +300,7 @@ impl Links {
         let exported = connection.export_keying_material([0; 32], LABEL, None).map_err(io::Error::other)?;
         let proof = |secret: &hmac::Key, role: &[u8]| hmac::sign(secret, &[role, &exported].concat()).as_ref().to_vec();
         let proofs = |secret| Proofs { asks: proof(secret, b"asks"), answers: proof(secret, b"answers") };
-        Ok(self.secrets.iter().map(proofs).collect())
+        Ok(self.secrets.lock().unwrap_or_else(PoisonError::into_inner).iter().map(proofs).collect())
     }
 }
 
@@ -374,6 +385,10 @@ mod tests {
             let (connected, accepted) = meet(one, other).await;
             assert_eq!(connected.unwrap_err().to_string(), WRONG_SECRET);
             assert_eq!(accepted.unwrap_err().to_string(), WRONG_SECRET);
+        }
+        wrong.set_secrets(&["other", "other form", "secret"]);
+        for (one, other) in [(&right, &wrong), (&wrong, &right)] {
+            meet(one, other).await.0.unwrap();
         }
         let (connected, _) = meet(&right, &links("secret").of(Epoch(2))).await;
         assert_eq!(connected.unwrap_err().to_string(), "this is a member of another cluster");

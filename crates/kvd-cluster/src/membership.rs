@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::PoisonError;
 use std::time::Duration;
 
 use openraft::{ChangeMembers, RaftMetrics};
@@ -29,6 +30,20 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const TOO_OLD: &str = "the cluster runs a newer version of kvd: install that version here";
 
 impl Cluster {
+    /// Sets the addresses that this member admits while it is the leader. An empty list admits any address.
+    pub fn set_listed(&self, nodes: Vec<String>) {
+        *self.listed.lock().unwrap_or_else(PoisonError::into_inner) = nodes;
+    }
+
+    pub fn listed(&self) -> Vec<String> {
+        self.listed.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub fn is_listed(&self, address: &str) -> bool {
+        let listed = self.listed();
+        listed.is_empty() || listed.iter().any(|node| node == address)
+    }
+
     /// Returns an ID for a new member. The ID is the index of a log entry, so no ID is issued twice and later members
     /// have higher IDs.
     pub(crate) async fn allocate_member_id(&self) -> Result<u64, ClusterError> {
@@ -71,6 +86,11 @@ impl Cluster {
     /// Adds a member that has a snapshot as a learner, and promotes it when it has caught up.
     pub(crate) async fn add(&self, id: u64, peer: Peer) -> Result<(), ClusterError> {
         let address = peer.address.clone();
+        if self.is_leader() && !self.is_listed(&address) {
+            return Err(ClusterError::Members(format!(
+                "{address} is not in the leader's cluster.nodes: add it on all nodes"
+            )));
+        }
         if let Some(newer) = self.members().iter().find(|member| member.address == address && member.id > id) {
             return Err(ClusterError::Members(format!(
                 "member {} has replaced member {id} at {address}: join with an empty data directory",

@@ -127,6 +127,7 @@ impl Cluster {
             changing: tokio::sync::Mutex::default(),
             expected_index: AtomicU64::new(0),
             shared_settings: Mutex::default(),
+            listed: Mutex::default(),
             diverged: Mutex::default(),
             threads: Mutex::default(),
         });

@@ -1,15 +1,15 @@
 //! Validates ranges and combinations of settings before a server starts. Each error names the source of the offending
 //! value.
 
-use std::net::IpAddr;
 use std::time::Duration;
 
 use http::uri::Authority;
-use kvd_types::KEY_BYTES_CEILING;
+use kvd_types::{KEY_BYTES_CEILING, Partitions};
 use kvd_wire::rest::origin::HostAllowlist;
 
-use super::settings::{Fsync, MemoryPolicy, Settings};
-use super::{Address, ConfigError, Layers};
+use super::nodes::member_address_error;
+use super::settings::{Cluster, Fsync, MemoryPolicy, Settings, port};
+use super::{Address, ConfigError, Layers, nodes};
 
 /// The maximum number of worker threads. A higher value is almost certainly a typo.
 const WORKERS_MAX: usize = 1024;
@@ -58,6 +58,7 @@ pub(super) fn check(settings: &Settings, layers: &Layers, is_unfinished: bool) -
         .and_then(|()| check_sizes_fit(settings, layers))
         .and_then(|()| check_hosts(settings))
         .and_then(|()| check_cluster(settings))
+        .and_then(|()| check_nodes(&settings.cluster))
         .and_then(|()| check_advertise(settings))
         .and_then(|()| if is_unfinished { Ok(()) } else { check_listen(settings) })
         .map_err(|Problem { key, text }| ConfigError::new(format!("{key} ({}): {text}", layers.origin(key))))
@@ -167,17 +168,6 @@ fn check_hosts(settings: &Settings) -> Result<(), Problem> {
     }
 }
 
-/// Returns an error message if other members could not connect to `address`.
-pub fn member_address_error(address: &str) -> Option<String> {
-    let authority = address.parse::<Authority>().ok();
-    let is_one = authority.is_some_and(|authority| {
-        let everywhere = authority.host().trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_unspecified());
-        !authority.host().is_empty() && !everywhere && authority.port_u16().is_some_and(|port| port > 0)
-    });
-    let advice = "use a HOST:PORT that other members can reach, such as 10.0.0.1:7490";
-    (!is_one).then(|| format!("invalid member address {address:?}; {advice}"))
-}
-
 /// Validates the member addresses and the election timeout, and rejects in-memory mode for cluster members.
 fn check_cluster(Settings { storage, cluster, .. }: &Settings) -> Result<(), Problem> {
     let own = cluster.address.iter().map(|address| ("cluster.address", address));
@@ -191,9 +181,40 @@ fn check_cluster(Settings { storage, cluster, .. }: &Settings) -> Result<(), Pro
         let text = format!("expected 200ms to 5s, found {}", humantime::format_duration(cluster.election_timeout));
         return Err(Problem { key: "cluster.election_timeout", text });
     }
-    if storage.in_memory && (cluster.address.is_some() || !cluster.join.is_empty()) {
+    if storage.in_memory && (cluster.address.is_some() || !cluster.join.is_empty() || !cluster.nodes.is_empty()) {
         let text = "a cluster member must persist its Raft votes and data on disk; remove --in-memory";
         return Err(Problem { key: "storage.in_memory", text: text.to_owned() });
+    }
+    Ok(())
+}
+
+/// Validates the settings with which nodes form a cluster.
+fn check_nodes(cluster: &Cluster) -> Result<(), Problem> {
+    let fail = |key, text: &str| Err(Problem { key, text: text.to_owned() });
+    let nodes = nodes::expand(&cluster.nodes).map_err(|text| Problem { key: "cluster.nodes", text })?;
+    if !nodes.is_empty() && !cluster.join.is_empty() {
+        return fail(
+            "cluster.join",
+            "a node with --nodes (cluster.nodes) finds the cluster by itself: remove --join (cluster.join)",
+        );
+    }
+    let has_one_port = nodes.iter().all(|node| port(node) == port(&nodes[0]));
+    if !has_one_port && cluster.listen.is_none() && cluster.address.is_none() {
+        return fail("cluster.nodes", "the nodes have different ports, so set this node's port with cluster.listen");
+    }
+    let has_port = |listen: &String| {
+        listen.parse::<Authority>().is_ok_and(|listen| listen.port_u16().is_some_and(|port| port > 0))
+    };
+    if !cluster.listen.iter().all(has_port) {
+        return fail("cluster.listen", "expected HOST:PORT, such as 0.0.0.0:7490");
+    }
+    if cluster.partitions != 0 && Partitions::new(cluster.partitions).is_none() {
+        return fail("cluster.partitions", &format!("expected a number from 2 to {}, or 0 for none", Partitions::MAX));
+    }
+    if cluster.zone.len() > 63
+        || !cluster.zone.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+    {
+        return fail("cluster.zone", "expected up to 63 letters, digits, dots, dashes and underscores");
     }
     Ok(())
 }
@@ -243,7 +264,7 @@ fn missing_security(address: &Address, Settings { security, tls, .. }: &Settings
     if !is_public || security.insecure_no_auth {
         return None;
     }
-    let is_asked = security.tokens.is_some() || is_tls && tls.client_ca.is_some();
+    let is_asked = security.has_tokens() || is_tls && tls.client_ca.is_some();
     match (is_asked, is_tls || security.insecure_no_tls) {
         (true, true) => None,
         (false, _) => Some(
@@ -265,7 +286,7 @@ pub(super) fn warnings(settings: &Settings) -> Vec<String> {
     let public = addresses.filter(|address| address.tcp().is_some_and(|ip| !ip.ip().to_canonical().is_loopback()));
     let warning = |address: &Address| {
         let is_tls = matches!(address, Address::Tls(_));
-        if security.tokens.is_none() && !(is_tls && tls.client_ca.is_some()) {
+        if !(security.has_tokens() || is_tls && tls.client_ca.is_some()) {
             return Some(format!(
                 "security.insecure_no_auth: anyone who can reach {address} can read and change all data"
             ));

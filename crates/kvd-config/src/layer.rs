@@ -18,12 +18,17 @@ use super::settings::{Cluster, Memory, Security, Settings, Storage, Tls};
 static KNOWN: LazyLock<Table> = LazyLock::new(|| {
     let storage = Storage { dir: Some("/var/lib/kvd".into()), ..Storage::default() };
     let memory = Memory { max: Some(1 << 30), ..Memory::default() };
-    let security = Security { tokens: Some("/etc/kvd/tokens.toml".into()), ..Security::default() };
+    let security = Security {
+        tokens: Some("/etc/kvd/tokens.toml".into()),
+        admin_token_file: Some("/etc/kvd/admin.token".into()),
+        ..Security::default()
+    };
     let file = |name: &str| Some(format!("/etc/kvd/tls/{name}").into());
     let tls = Tls { cert: file("server.pem"), key: file("server.key"), client_ca: file("ca.pem") };
     let cluster = Cluster {
         address: Some("10.0.0.1:7490".to_owned()),
-        join: Vec::new(),
+        listen: Some("0.0.0.0:7490".to_owned()),
+        extra_secret_file: Some("/etc/kvd/cluster.secret.extra".into()),
         secret_file: Some("/etc/kvd/cluster.secret".into()),
         ..Cluster::default()
     };
@@ -304,10 +309,9 @@ mod tests {
         assert_eq!(settings_of(EXAMPLE), Settings::default());
         // Machine-dependent settings are commented out in the example, but must be valid too.
         let all = EXAMPLE.replace("\n#workers", "\nworkers").replace("\n#dir", "\ndir").replace("\n#max", "\nmax");
-        let all =
-            ["tokens", "cert", "key", "client_ca", "address", "secret_file", "batch_items_max", "transaction_ops_max"]
-                .iter()
-                .fold(all, |all, key| all.replace(&format!("\n#{key} ="), &format!("\n{key} =")));
+        let keys = "tokens admin_token_file cert key client_ca address listen secret_file extra_secret_file batch_items_max \
+                    transaction_ops_max";
+        let all = keys.split(' ').fold(all, |all, key| all.replace(&format!("\n#{key} ="), &format!("\n{key} =")));
         settings_of(&all);
         let document: Table = toml::from_str(&all).unwrap();
         for name in known_keys() {
@@ -333,7 +337,7 @@ mod tests {
             ("limits.header_time_out", Some("limits.header_timeout")),
             ("serve.listen", Some("server.listen")),
             ("serve.colour", Some("server")),
-            ("listen", Some("resp.listen\" or \"server.listen")),
+            ("listen", Some("cluster.listen\" or \"resp.listen\" or \"server.listen")),
             ("Server.listen", Some("server.listen")),
             ("log.colour", None),
             ("rsp.listen", Some("resp.listen")),

@@ -18,6 +18,7 @@ mod available_memory;
 mod check;
 mod layer;
 mod locate;
+mod nodes;
 mod paths;
 mod settings;
 mod shared;
@@ -40,9 +41,10 @@ use toml::{Table, Value};
 pub use address::Address;
 pub use advertised::Advertised;
 pub use available_memory::AvailableMemory;
-pub use check::{MEMORY_BYTES_MIN, SLOW_LOG_ENTRIES_MAX, member_address_error};
+pub use check::{MEMORY_BYTES_MIN, SLOW_LOG_ENTRIES_MAX};
 pub use layer::{Layers, known_keys};
 pub use locate::in_memory_dir;
+pub use nodes::member_address_error;
 pub use paths::{DataDir, data_dir};
 pub use settings::{
     Cluster, Fsync, History, LISTEN_DEFAULT, Log, LogFormat, LogLevel, Memory, MemoryPolicy, OrderedIndex,
@@ -103,6 +105,10 @@ pub struct Config {
     pub ordered_index: OrderedIndex,
     /// The path of the token file. Without one, every client has full access.
     pub tokens: Option<PathBuf>,
+    /// The path of the file with the secret of the token `admin`. If it is set, the token file need not exist.
+    pub admin_token_file: Option<PathBuf>,
+    /// The absolute path of the configuration file, if one was read.
+    pub file: Option<PathBuf>,
     /// The TLS files. The certificate and key are set if any listen address uses TLS.
     pub tls: Tls,
     pub cluster: Cluster,
@@ -132,6 +138,7 @@ impl Config {
         (next.listen, next.resp) = (self.listen.clone(), self.resp.clone());
         let guards = [
             ("security.tokens", &self.tokens, &mut next.tokens),
+            ("security.admin_token_file", &self.admin_token_file, &mut next.admin_token_file),
             ("tls.cert", &self.tls.cert, &mut next.tls.cert),
             ("tls.key", &self.tls.key, &mut next.tls.key),
             ("tls.client_ca", &self.tls.client_ca, &mut next.tls.client_ca),
@@ -253,13 +260,19 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
         ("tls.cert", &mut settings.tls.cert),
         ("tls.key", &mut settings.tls.key),
         ("tls.client_ca", &mut settings.tls.client_ca),
+        ("security.admin_token_file", &mut settings.security.admin_token_file),
         ("cluster.secret_file", &mut settings.cluster.secret_file),
+        ("cluster.extra_secret_file", &mut settings.cluster.extra_secret_file),
     ];
     for (key, path) in files {
         if let Some(path) = path {
             *path = paths::absolute(dir, path).map_err(|error| refuse(key, error))?;
         }
     }
+    if settings.security.admin_token_file.is_some() {
+        settings.security.tokens.get_or_insert_with(|| data_dir.path.join("tokens.toml"));
+    }
+    settings.cluster.nodes = nodes::expand(&settings.cluster.nodes).expect("the nodes were checked");
     let table = Table::try_from(&settings).expect("settings are valid TOML");
     let inbound_bytes_max = settings.limits.inbound_bytes_max.min(settings.memory.inbound_bytes_max());
     let limits = Limits { inbound_bytes_max, ..settings.limits };
@@ -300,6 +313,8 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
         ordered_index: settings.index.ordered,
         watch_bytes: settings.watch.retain_bytes as u64,
         tokens: settings.security.tokens,
+        admin_token_file: settings.security.admin_token_file,
+        file: file.as_ref().and_then(|(path, _)| std::path::absolute(dir.join(path)).ok()),
         tls: settings.tls,
         cluster: settings.cluster,
         shared_settings: shared::of(&table, &resp_limits),

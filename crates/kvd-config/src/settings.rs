@@ -275,10 +275,18 @@ struct LimitsTable {
 pub(crate) struct Security {
     /// The path of the token file. Without one, every client has full access.
     pub tokens: Option<PathBuf>,
+    /// The path of a file with the secret of the token `admin`.
+    pub admin_token_file: Option<PathBuf>,
     /// Whether non-loopback addresses may be served without authentication, which makes every client an admin.
     pub insecure_no_auth: bool,
     /// Whether non-loopback addresses may be served without TLS.
     pub insecure_no_tls: bool,
+}
+
+impl Security {
+    pub(crate) fn has_tokens(&self) -> bool {
+        self.tokens.is_some() || self.admin_token_file.is_some()
+    }
 }
 
 /// The `[tls]` table: the PEM files for addresses that begin with `tls:`.
@@ -299,10 +307,22 @@ pub struct Tls {
 pub struct Cluster {
     /// The `host:port` at which other members reach this member. The last configured value is persisted.
     pub address: Option<String>,
+    /// The `host:port` on which this member listens for other members, if it differs from `address`.
+    pub listen: Option<String>,
+    /// The addresses of all nodes, which then form the cluster by themselves. [`load`](crate::load) expands the ranges.
+    pub nodes: Vec<String>,
+    /// Whether the listed nodes create a new cluster if all of them are empty.
+    pub bootstrap: bool,
+    /// The number of partitions of a new cluster, or 0 for none.
+    pub partitions: u16,
+    /// The name of this node's failure domain, or an empty string.
+    pub zone: String,
     /// The addresses of existing members, which a new member contacts to join.
     pub join: Vec<String>,
     /// The path of the file that contains the cluster's shared secret.
     pub secret_file: Option<PathBuf>,
+    /// The path of a second secret, which is accepted during a rotation. The file may be missing.
+    pub extra_secret_file: Option<PathBuf>,
     /// The consistency level of reads that do not specify one.
     pub reads: ReadsDefault,
     /// Whether a node redirects Redis clients to the leader of a key's partition, as Redis Cluster does.
@@ -314,8 +334,33 @@ pub struct Cluster {
 
 impl Default for Cluster {
     fn default() -> Cluster {
-        let (address, join, secret_file, reads, redirect) = Default::default();
-        Cluster { address, join, secret_file, reads, redirect, election_timeout: Duration::from_secs(1) }
+        Cluster {
+            address: None,
+            listen: None,
+            nodes: Vec::new(),
+            bootstrap: true,
+            partitions: 0,
+            zone: String::new(),
+            join: Vec::new(),
+            secret_file: None,
+            extra_secret_file: None,
+            reads: ReadsDefault::default(),
+            redirect: false,
+            election_timeout: Duration::from_secs(1),
+        }
+    }
+}
+
+/// Returns the port of a valid member address.
+pub(super) fn port(address: &str) -> &str {
+    address.rsplit_once(':').map_or("", |(_, port)| port)
+}
+
+impl Cluster {
+    /// Returns the address on which to listen for other members, or `None` if that is the member's own address.
+    pub fn peer_listen(&self) -> Option<String> {
+        let everywhere = |first: &String| format!("0.0.0.0:{}", port(self.address.as_ref().unwrap_or(first)));
+        self.listen.clone().or_else(|| self.nodes.first().map(everywhere))
     }
 }
 

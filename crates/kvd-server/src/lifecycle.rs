@@ -12,8 +12,8 @@ use futures_util::future::select_all;
 use kvd_cluster::OnTokens;
 use kvd_config::{Address, Config};
 use kvd_store::{
-    Auth, Backend, End, OpenHooks, PARTITIONS_DIR, avoid_huge_pages, blocking, has_data, may_succeed_later,
-    resume_rejoin,
+    Auth, Backend, End, FileChanges, OpenHooks, PARTITIONS_DIR, avoid_huge_pages, blocking, has_data,
+    may_succeed_later, resume_rejoin,
 };
 use tokio::runtime::Runtime;
 use tracing::{info, warn};
@@ -62,9 +62,10 @@ pub fn run(
     show: Show,
     ready: impl FnOnce(&Started),
 ) -> anyhow::Result<End> {
-    let Some(rejoining) = resume_rejoin(config)? else { return serve(config, private, supervisor, show, ready) };
-    match serve(&rejoining, private, supervisor, show, ready) {
-        Err(error) if may_succeed_later(&error) => {
+    let rejoining = resume_rejoin(config)?;
+    let keeps_trying = rejoining.is_some() || !config.cluster.nodes.is_empty();
+    match serve(rejoining.as_ref().unwrap_or(config), private, supervisor, show, ready) {
+        Err(error) if keeps_trying && may_succeed_later(&error) => {
             warn!("{error:#}. Retrying");
             Ok(End::Restart)
         }
@@ -81,8 +82,8 @@ fn serve(
 ) -> anyhow::Result<End> {
     // Huge pages must be disabled before the first thread starts. A joining server only learns later whether it is a
     // node, so assume that it is.
-    let may_be_node =
-        config.data_dir.join(PARTITIONS_DIR).exists() || !config.cluster.join.is_empty() && !has_data(&config.data_dir);
+    let may_join = !config.cluster.join.is_empty() || !config.cluster.nodes.is_empty();
+    let may_be_node = config.data_dir.join(PARTITIONS_DIR).exists() || may_join && !has_data(&config.data_dir);
     if may_be_node {
         avoid_huge_pages(true);
     }
@@ -102,6 +103,7 @@ fn serve(
         let private = Listeners::bind_private(private).await;
         let (listen, resp) = (listeners.addresses(Protocol::Rest)?, listeners.addresses(Protocol::Resp)?);
         let (reload_requests, reloads) = tokio::sync::mpsc::unbounded_channel();
+        let files = FileChanges::new(config);
         let server = Arc::new(ServerState::new(config, &listen, &resp, reload_requests)?);
         let workers = Workers::start(config.workers, &server)?;
         let assign = |connection| workers.assign(connection);
@@ -134,6 +136,7 @@ fn serve(
         }
         assert!(server.backend.set(backend).is_ok(), "the store is opened once");
         let backend = server.backend.wait().await;
+        let config = &backend.config;
         // Apply the memory settings to the store, because the cluster may have overridden them while the store was
         // loading.
         server.change_memory(|_| {});
@@ -151,8 +154,10 @@ fn serve(
             Err(error) => return backend.close(Err(error)).map(|()| End::Stopped),
         };
         let mut meeting = peers.accept(assign, connections_max(config)).boxed_local();
+        let mut maintaining = backend.maintain().boxed_local();
         let entered = tokio::select! {
-            entered = backend.enter_cluster(config, &server.resp, show) => entered,
+            entered = backend.enter_cluster(&server.resp, show) => entered,
+            never = &mut maintaining => match never {},
             reason = stop_requested(&mut signals, &server) => Err(anyhow!("stopped before joining the cluster ({reason})")),
             error = &mut meeting => Err(error),
             (error, ..) = &mut accepting => Err(error),
@@ -175,7 +180,8 @@ fn serve(
             (error, ..) = &mut accepting => Err(error),
             error = &mut meeting => Err(error),
             departure = backend.departure() => departure.prepare(config, backend.member()),
-            never = reloading::serve(supervisor, hangup, reloads, &server, &stop_timeout) => match never {},
+            never = reloading::serve(supervisor, hangup, reloads, &server, &stop_timeout, files) => match never {},
+            never = maintaining => match never {},
             never = status::take_samples(&server, backend) => match never {},
         };
         drop(accepting);

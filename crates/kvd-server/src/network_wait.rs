@@ -32,7 +32,8 @@ pub(crate) async fn bind_peers(
 ) -> anyhow::Result<Listeners> {
     let Some(member) = server.member() else { return Ok(Listeners::default()) };
     let attempt = async || {
-        let bound = Listeners::bind_peers(&member.address(config)?).await;
+        let address = member.address(config)?;
+        let bound = Listeners::bind_peers(&config.cluster.peer_listen().unwrap_or(address)).await;
         if bound.is_err() {
             // A member that cannot listen can still win an election through its outgoing connections. Give up
             // leadership, because followers cannot forward requests to this member.
@@ -46,8 +47,8 @@ pub(crate) async fn bind_peers(
 /// Waits until the network is ready for joining: the configured cluster address can be bound or, if none is configured,
 /// there is a route to a member.
 pub(crate) async fn before_joining(config: &Config, show: &dyn Fn(&str)) -> anyhow::Result<()> {
-    let attempt = async || match &config.cluster.address {
-        Some(address) => Listeners::bind_peers(address).await.map(drop),
+    let attempt = async || match config.cluster.peer_listen().or_else(|| config.cluster.address.clone()) {
+        Some(address) => Listeners::bind_peers(&address).await.map(drop),
         None => match own_address(&config.cluster.join) {
             Err(error) if is_network_missing(&error) => Err(error).context("no route to a member in cluster.join"),
             // Ignore other errors here. The join retries host names that do not resolve, and reports the error for each

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvd_cluster::{Incoming, Purpose, no_replica, receive, rpc, send};
+use kvd_cluster::{Incoming, NodeRequest, Purpose, no_replica, receive, rpc, send};
 use kvd_store::{BatchResponse, Forwarded, ForwardedResponse, Protocols, RespBatch, ScriptCommand, Store};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
@@ -70,9 +70,15 @@ pub(crate) async fn serve(
             _ = stopping.wait_for(|is_stopping| *is_stopping) => Ok(()),
         };
     }
+    if purpose == Purpose::Node {
+        timer.set_authenticated();
+        timer.request_begins();
+        let backend = server.backend.wait().await;
+        return Ok(NodeRequest::serve(incoming, |request| Box::pin(backend.respond_to_node(request))).await?);
+    }
     let stream = Stream::Tls(Box::new(incoming));
     match purpose {
-        Purpose::Members | Purpose::Replicas(_) => unreachable!("served above"),
+        Purpose::Members | Purpose::Replicas(_) | Purpose::Node => unreachable!("served above"),
         Purpose::Calls => {
             let Some(store) = services.rest.worker.store().filter(|store| store.partitions().is_some()) else {
                 return Ok(());

@@ -1,10 +1,11 @@
-//! Handles configuration reloads, triggered by SIGHUP or by a request, one at a time.
+//! Handles configuration reloads, triggered by SIGHUP, by a request or by a changed file, one at a time.
 
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::Duration;
 
 use kvd_config::Config;
+use kvd_store::{Changed, FileChanges};
 use tokio::signal::unix::Signal;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tracing::{error, info, warn};
@@ -24,21 +25,34 @@ pub trait Supervisor {
     fn stopping(&self);
 }
 
-/// Reloads the configuration on every SIGHUP or reload request.
+/// Reloads the configuration on every SIGHUP or reload request. If only credentials have changed, it reads them again
+/// without the configuration file, which someone may be editing.
 pub(crate) async fn serve(
     supervisor: &impl Supervisor,
     mut hangup: Signal,
     mut requesters: UnboundedReceiver<ReloadResponder>,
     server: &ServerState,
     stop_timeout: &Cell<Duration>,
+    mut files: FileChanges,
 ) -> Infallible {
+    let mut current = server.config.clone();
     loop {
         let requester = tokio::select! {
             _ = hangup.recv() => None,
             Some(requester) = requesters.recv() => Some(requester),
+            changed = files.next() => match changed {
+                Changed::ConfigurationFile => None,
+                Changed::Credentials => {
+                    match server.adopt(&current) {
+                        Ok(()) => info!("reloaded the certificates and secrets, because a file has changed"),
+                        Err(error) => error!("cannot use a changed certificate or secret, so the previous one stays: {error:#}"),
+                    }
+                    continue;
+                }
+            },
         };
         let outcome = supervisor.reload(|config| {
-            server.adopt(config)?;
+            (files, current) = (FileChanges::new(config), server.adopt(config).map(|()| config.clone())?);
             stop_timeout.set(config.stop_timeout);
             Ok(())
         });

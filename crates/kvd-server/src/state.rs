@@ -158,6 +158,7 @@ impl ServerState {
         self.tls.store(tls.map(Arc::new));
         locked(&self.listed_settings).clone_from(&config.listed_settings);
         self.change_memory(|settings| settings.reload(config, self.member().is_some()));
+        self.backend.get().into_iter().for_each(|backend| backend.adopt(config));
         if let Some(member) = self.member() {
             // Update only `memory.max`, because the other cluster-wide settings need a restart to change.
             let reloaded = config.shared_settings.clone().into_iter().filter(|(name, _)| name == "memory.max");

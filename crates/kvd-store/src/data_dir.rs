@@ -13,6 +13,9 @@ pub const PARTITIONS_DIR: &str = "partitions";
 /// The name of the cluster secret file.
 pub const SECRET_FILE: &str = "cluster.secret";
 
+/// The marker of a node whose new cluster does not serve clients yet.
+pub(crate) const FORMING_FILE: &str = "cluster.forming";
+
 /// The directory to which a rejoining member moves its old data. Only the data from the most recent rejoin is kept.
 pub(crate) const SET_ASIDE: &str = "set-aside";
 

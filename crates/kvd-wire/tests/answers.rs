@@ -245,7 +245,7 @@ fn report(line: &str, lines: &[(&str, &str)]) -> Response<Bytes> {
         match operation {
             Operation::Stats => response_builder.stats(&stats()),
             Operation::Info => response_builder.info(&info()),
-            Operation::Healthz | Operation::Readyz => response_builder.probe(None),
+            Operation::Healthz | Operation::Readyz | Operation::Synced => response_builder.probe(None),
             other => panic!("{other:?}"),
         }
     })

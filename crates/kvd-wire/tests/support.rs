@@ -96,7 +96,7 @@ pub(crate) fn operation_name(operation: &Operation<'_>) -> &'static str {
         Operation::Whoami => "whoami",
         Operation::Settings => "settings",
         Operation::Healthz => "healthz",
-        Operation::Readyz => "readyz",
+        Operation::Readyz | Operation::Synced => "readyz",
         Operation::Snapshot { .. } => "snapshot",
         Operation::Export(_) => "export",
         Operation::Import(..) => "import",

@@ -105,7 +105,8 @@ Examples:
     },
     /// Reload the configuration of a running server
     ///
-    /// Changes to http.allowed_hosts, limits.inbound_bytes_max, log.level, memory.max, security.tokens,
+    /// Changes to cluster.extra_secret_file, cluster.nodes, cluster.secret_file, http.allowed_hosts,
+    /// limits.inbound_bytes_max, log.level, memory.max, security.admin_token_file, security.tokens,
     /// server.stop_timeout and `[tls]`, and to the files that they name, take effect immediately. Other changed
     /// settings are listed as needing a restart. If the configuration is invalid, nothing changes and the exit status
     /// is 2. SIGHUP also triggers a reload. A reload reopens the log file, which supports log rotation.
@@ -321,6 +322,11 @@ pub(crate) struct ServeArgs {
     /// Join a cluster through these members (comma-separated); requires an empty data directory
     #[arg(long, value_name = "HOST:PORT")]
     join: Option<String>,
+    /// Form a cluster of these nodes (comma-separated), such as 'kvd-{0..2}.kvd:7490'; every node gets the same list
+    #[arg(long, value_name = "HOST:PORT")]
+    nodes: Option<String>,
+    #[command(flatten)]
+    partitions: cluster::PartitionsArg,
     /// Minimum severity of logged events [default: info]
     #[arg(long, value_name = "LEVEL")]
     log_level: Option<LogLevel>,
@@ -398,6 +404,12 @@ impl ServeArgs {
         if let Some(members) = &self.join {
             let members: Vec<&str> = members.split(',').map(str::trim).collect();
             line.flags.push(("cluster.join", "--join", members.into()));
+        }
+        if let Some(nodes) = &self.nodes {
+            line.flags.push(("cluster.nodes", "--nodes", Vec::from_iter(nodes.split(',').map(str::trim)).into()));
+        }
+        if let Some(partitions) = self.partitions.partitions {
+            line.flags.push(("cluster.partitions", "--partitions", i64::from(partitions.count()).into()));
         }
         if let Some(level) = self.log_level {
             line.flags.push(("log.level", "--log-level", text(level)));

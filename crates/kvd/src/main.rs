@@ -77,9 +77,12 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Cert { command } => cert::cert(&command),
         Command::Cluster { command } => match command {
-            ClusterCommand::Init { address, partitions, args } => {
-                cluster::init(&kvd_config::load(&args.command_line())?.config, &address, partitions.partitions)
+            ClusterCommand::Init { address, args } => {
+                cluster::init(&kvd_config::load(&args.command_line())?.config, &address)
             }
+            ClusterCommand::Secret { files } => cluster::create_secrets(&files),
+            ClusterCommand::Drain { delay, args } => cluster::drain(&load_without_listening(&args)?, delay),
+            ClusterCommand::Shrink(args) => cluster::shrink(&load_without_listening(&args)?),
             ClusterCommand::Recover { dir, address, args } => {
                 cluster::recover(&kvd_config::load(&args.command_line())?.config, &expand(&dir)?, &address)
             }
@@ -106,6 +109,11 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
     }
+}
+
+/// Loads a server's configuration for a command that serves no clients.
+fn load_without_listening(args: &flags::ServeArgs) -> Result<Config, ConfigError> {
+    Ok(kvd_config::load(&CommandLine { skips_listen_checks: true, ..args.command_line() })?.config)
 }
 
 /// Resolves a data directory argument, and prints a warning if the result is surprising.

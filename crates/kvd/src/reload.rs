@@ -15,11 +15,15 @@ use crate::logging::Logging;
 use crate::notify;
 
 /// The settings that can change without a restart. They are also listed in `kvd reload --help` and kvd.example.toml.
-const RELOADABLE: [&str; 9] = [
+const RELOADABLE: [&str; 13] = [
+    "cluster.extra_secret_file",
+    "cluster.nodes",
+    "cluster.secret_file",
     "http.allowed_hosts",
     "limits.inbound_bytes_max",
     "log.level",
     "memory.max",
+    "security.admin_token_file",
     "security.tokens",
     "server.stop_timeout",
     "tls.cert",
@@ -56,6 +60,11 @@ impl Reload {
         let read = Arc::clone(&self.read);
         // Loading can block on DNS lookups.
         let loaded = tokio::task::spawn_blocking(move || read()).await.context("reading the configuration")??;
+        self.apply(loaded, apply)
+    }
+
+    /// Makes `loaded` the current configuration if `apply` accepts it. Returns the changed settings that need a restart.
+    fn apply(&self, loaded: Loaded, apply: impl FnOnce(&Config) -> anyhow::Result<()>) -> anyhow::Result<Vec<String>> {
         let mut config = loaded.config;
         let kept = self.current().retain_security_settings(&mut config);
         // The server reports the old value of a setting until the restart that applies the new value.
@@ -79,6 +88,32 @@ impl Reload {
         changed.retain(|name| !RELOADABLE.contains(&name.as_str()));
         changed.extend(kept.into_iter().map(str::to_owned));
         Ok(changed)
+    }
+
+    /// Returns the configuration for a restart within this process: `started`, with the current value of each setting in
+    /// [`RELOADABLE`]. A listed node reads its configuration again, because it does not reload while it waits for its cluster.
+    pub(crate) fn for_restart(&self, started: &Config) -> Config {
+        if !started.cluster.nodes.is_empty()
+            && let Err(error) =
+                (self.read)().map_err(Into::into).and_then(|loaded| self.apply(loaded, kvd_server::check_files))
+        {
+            error!("cannot reload the configuration, so the previous one stays in effect: {error:#}");
+        }
+        let (current, mut config) = (self.current().clone(), started.clone());
+        config.cluster.extra_secret_file = current.cluster.extra_secret_file;
+        config.cluster.nodes = current.cluster.nodes;
+        config.cluster.secret_file = current.cluster.secret_file;
+        config.allowed_hosts = current.allowed_hosts;
+        config.limits.inbound_bytes_max = current.limits.inbound_bytes_max;
+        config.uncapped_inbound_bytes_max = current.uncapped_inbound_bytes_max;
+        config.memory.max = current.memory.max;
+        config.shared_settings.extend(current.shared_settings.into_iter().filter(|(name, _)| name == "memory.max"));
+        config.admin_token_file = current.admin_token_file;
+        config.tokens = current.tokens;
+        config.stop_timeout = current.stop_timeout;
+        config.tls = current.tls;
+        config.listed_settings = current.listed_settings;
+        config
     }
 
     /// Locks the current configuration. Poisoning is ignored because the value is only ever replaced in one assignment.

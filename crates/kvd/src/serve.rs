@@ -89,7 +89,7 @@ fn run(
     }
     let format = config.log.format;
     let mut is_first = true;
-    let mut serve = || {
+    let mut serve = |config: &Config| {
         kvd_server::run(config, &home.socket_file(), reload, show(launch.is_some()), |started| {
             let mut ready = Ready::new(started, &home, log, config.console);
             ready.mended.extend(config.data_dir_warning.clone());
@@ -104,13 +104,12 @@ fn run(
             notify::ready();
         })
     };
-    let ended = loop {
-        match serve() {
-            Ok(End::Restart) => info!("restarting to catch up with the cluster"),
-            ended => break ended.map(drop),
-        }
-    };
-    ended.map_err(|error| match address_in_use(&error).and_then(address_conflict_hint) {
+    let mut ended = serve(config);
+    while let Ok(End::Restart) = ended {
+        info!("restarting to catch up with the cluster");
+        ended = serve(&reload.for_restart(config));
+    }
+    ended.map(drop).map_err(|error| match address_in_use(&error).and_then(address_conflict_hint) {
         Some(other) => anyhow!("{error:#}. {other}"),
         None if is_privileged_port_error(config, &error) => anyhow!(
             "{error:#}. Ports below 1024 require root: choose a higher port, or give kvd the CAP_NET_BIND_SERVICE \

@@ -52,14 +52,18 @@ impl Cluster {
         let machines = [1, 2, 3].map(|number| network.machine(number));
         let [first, others @ ..] = &machines;
         first.run("kvd start && kvcli set before=1 && kvd stop");
-        let [for_first, for_others, for_client] = blocks(GUIDE, "Three machines", "sh")[..] else {
+        let [for_first, for_others] = blocks(GUIDE, "Turn a server into a cluster", "sh")[..] else {
             panic!("the section has an unexpected number of code blocks");
         };
         let said = first.run(for_first);
-        let secret = secret(&said);
         for machine in others {
             machine.run(for_others);
         }
+        Cluster::connect(network, machines, secret(&said))
+    }
+
+    fn connect(network: &Network, machines: [Machine; 3], secret: &str) -> Cluster {
+        let (first, for_client) = (&machines[0], blocks(GUIDE, "Three machines", "sh")[3]);
         let clients = machines.each_ref().map(|machine| client(machine, secret));
         let client = network.machine(4);
         std::fs::copy(first.path(AUTHORITY), client.path("ca.pem")).unwrap();
@@ -153,6 +157,29 @@ fn retry_on<T>(code: &str, ask: impl Fn() -> Result<T, kvd_client::Error>) -> T 
             Err(error) => assert_eq!(error.code(), Some(code), "{error}"),
         }
     }
+}
+
+#[test]
+fn three_machines_form_a_cluster_from_one_command() {
+    let Some(network) = Network::enter("cluster::three_machines_form_a_cluster_from_one_command") else { return };
+    let machines = [1, 2, 3].map(|number| network.machine(number));
+    let [settings, copy, start, _] = blocks(GUIDE, "Three machines", "sh")[..] else {
+        panic!("the section has an unexpected number of code blocks");
+    };
+    machines[0].run(settings);
+    for machine in &machines[1..] {
+        machine.run(copy);
+    }
+    std::thread::scope(|scope| {
+        for machine in &machines {
+            scope.spawn(|| machine.run(start));
+        }
+    });
+    let secret = machines[0].run("cat /etc/kvd/admin.token");
+    assert_eq!(machines[1].run("ls /etc/kvd/tls"), "ca.pem\nserver.key\nserver.pem\n");
+    let cluster = Cluster::connect(&network, machines, secret.trim());
+    cluster.clients[1].set("k", "v").unwrap();
+    assert_eq!(cluster.clients[2].get("k").unwrap().unwrap().bytes, "v");
 }
 
 #[test]

@@ -66,7 +66,8 @@ fn file_errors_name_the_line_and_column() {
         ("\n[sever]\nlisten = []\n", "kvd.toml:2:2: unknown table or key \"sever\"; did you mean \"server\"?"),
         (
             "listen = []\n",
-            "kvd.toml:1:1: unknown table or key \"listen\"; did you mean \"resp.listen\" or \"server.listen\"?",
+            "kvd.toml:1:1: unknown table or key \"listen\"; did you mean \"cluster.listen\" or \"resp.listen\" or \
+             \"server.listen\"?",
         ),
         ("log.lvel = \"info\"\n", "kvd.toml:1:5: unknown key \"log.lvel\"; did you mean \"log.level\"?"),
         (

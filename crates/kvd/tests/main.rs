@@ -6,6 +6,7 @@ mod cluster;
 mod config;
 mod disk_errors;
 mod durability;
+mod forming;
 mod injected_bugs;
 mod late_network;
 mod member_data;

@@ -91,9 +91,12 @@ impl Status {
     fn pending(&self) -> Option<String> {
         let mut reasons: Vec<String> = self.partitions.as_ref().and_then(nodes::progress).into_iter().collect();
         // Skip missing-replica alarms if the rebalancing progress is already shown. Also skip the old-version alarm, so
-        // that a leader that is not upgraded yet does not block `--wait` during a rolling upgrade.
-        let is_covered =
-            |code: &str| code == HealthAlarm::OLD_VERSION || code == "replica-missing" && !reasons.is_empty();
+        // that a leader that is not upgraded yet does not block `--wait` during a rolling upgrade. Waiting does not change
+        // the zones either.
+        let is_covered = |code: &str| {
+            [HealthAlarm::OLD_VERSION, HealthAlarm::ZONE_QUORUM].contains(&code)
+                || code == "replica-missing" && !reasons.is_empty()
+        };
         let alarms: Vec<_> = self.alarms().iter().filter(|alarm| !is_covered(&alarm.code)).cloned().collect();
         reasons.extend(health::alarm_lines(&alarms));
         if reasons.is_empty() && self.health.as_ref().is_none_or(|health| !health.healthy) {

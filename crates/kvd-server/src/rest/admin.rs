@@ -5,7 +5,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use http::Response;
 use hyper::body::Incoming;
-use kvd_store::{Access, AuthenticatedUser, Backend, Principal, create_tokens, list_tokens, locked, revoke_token};
+use kvd_store::{Access, AuthenticatedUser, Principal, create_tokens, list_tokens, locked, revoke_token};
 use kvd_types::{Grant, Limit};
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::request::Operation;
@@ -30,7 +30,8 @@ pub(super) async fn serve(
         Operation::OpenApi => return Ok(builder.openapi()),
         Operation::Options => return Ok(builder.options()),
         Operation::Healthz => return Ok(builder.probe(None)),
-        Operation::Readyz => return readiness(server, &principal, builder),
+        Operation::Readyz => return readiness(server, &principal, builder, false).await,
+        Operation::Synced => return readiness(server, &principal, builder, true).await,
         Operation::Lead(_) => Access::Control("lead"),
         Operation::Remove(_) => Access::Control("remove"),
         Operation::CreateTokens => Access::Control("create token"),
@@ -101,13 +102,18 @@ pub(super) async fn serve(
 }
 
 /// Serves the readiness probe. It needs no token, but only an authenticated client sees the details.
-fn readiness(
+async fn readiness(
     server: &ServerState,
     principal: &Principal,
     builder: &ResponseBuilder,
+    must_be_synced: bool,
 ) -> Result<Response<Bytes>, Problem> {
     let readiness = match server.state() {
-        State::Ready => server.backend().and_then(Backend::readiness).map_err(Problem::from),
+        State::Ready => {
+            let backend = server.backend()?;
+            let synced = if must_be_synced { backend.check_synced().await } else { Ok(()) };
+            synced.and_then(|()| backend.readiness()).map_err(Problem::from)
+        }
         State::Loading => Err(server.loading().into()),
         State::Stopping => Err(Problem::stopping()),
     };

@@ -135,7 +135,9 @@ impl FastPath {
         output: &mut Output,
     ) -> io::Result<bool> {
         let (mut answered, mut sent) = (0, 0);
-        let Some(store) = self.worker.store().filter(|store| store.has_keys()) else { return Ok(false) };
+        let Some(store) = self.worker.store().filter(|store| store.has_keys() && store.is_ready()) else {
+            return Ok(false);
+        };
         let (receipt, mut is_newest) = (store.receipt(self.worker.server.reads), false);
         let is_confirmed = async || store.barrier(receipt).await.is_ok();
         let mut held = HeldGets::begin(store);

@@ -42,7 +42,7 @@ pub struct Authenticator {
     pub version: u64,
     /// The host names by which clients may address the server.
     pub hosts: Arc<HostAllowlist>,
-    /// The path of tokens.toml.
+    /// The path of tokens.toml, if that file is meant to have all tokens.
     pub file: Option<PathBuf>,
     /// The tokens from the local file.
     own: Option<Arc<Tokens>>,
@@ -132,9 +132,13 @@ impl AuthCache {
 impl Authenticator {
     fn load(own_hosts: &[String], config: &Config) -> anyhow::Result<Authenticator> {
         let hosts = HostAllowlist::new(own_hosts.iter().chain(&config.allowed_hosts)).context("http.allowed_hosts")?;
-        let tokens = config.tokens.as_deref().map(Tokens::read).transpose().context("security.tokens")?;
+        let (tokens, file) = match (&config.tokens, &config.admin_token_file) {
+            (Some(path), Some(admin_file)) => (Some(Tokens::with_admin(path, admin_file)?), None),
+            (Some(path), None) => (Some(Tokens::read(path).context("security.tokens")?), Some(path.clone())),
+            (None, _) => (None, None),
+        };
         let own = tokens.clone().map(Arc::new);
-        Ok(Authenticator { version: 0, hosts: Arc::new(hosts), file: config.tokens.clone(), own, tokens })
+        Ok(Authenticator { version: 0, hosts: Arc::new(hosts), file, own, tokens })
     }
 
     /// Returns whether clients must authenticate.

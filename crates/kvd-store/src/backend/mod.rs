@@ -1,11 +1,15 @@
 //! The state of a store that all threads share, in any mode: how it is opened, started and stopped, and its status.
 
+mod nodes;
 pub(crate) mod open;
 pub(crate) mod status;
 
 use kvd_cluster::Cluster;
 use std::future::pending;
+use std::ops::Range;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use anyhow::{Context as _, anyhow, bail};
 use kvd_config::{Address, Config, Memory};
@@ -17,6 +21,7 @@ use crate::partitioned::node::Node;
 use crate::replicated::departure::{Departure, REMOVED};
 use crate::replicated::member::Member;
 use crate::replicated::rejoin::finish_rejoin;
+use crate::replicated::stop_permits::StopPermits;
 use crate::util::locked;
 
 /// An opened store. Each worker thread creates its own [`Store`](crate::Store) from it.
@@ -29,7 +34,14 @@ pub struct Backend {
     pub(crate) node: Option<Arc<Node>>,
     /// Warnings from loading, such as damage that recovery repaired.
     pub warnings: Vec<String>,
+    /// The configuration at startup. For a listed node, it also has the node's address and those to join through.
+    pub config: Config,
     threads: Mutex<Option<Threads>>,
+    stop_permits: Mutex<StopPermits>,
+    /// Whether [`Backend::check_synced`] has succeeded.
+    is_synced: AtomicBool,
+    /// The period in which this node fails its readiness probe, because it is about to be removed.
+    withdrawal: Mutex<Option<Range<Instant>>>,
 }
 
 impl Backend {
@@ -69,15 +81,13 @@ impl Backend {
     /// `listeners` are the addresses of the Redis protocol, and `show` receives the loading progress.
     pub async fn enter_cluster(
         &self,
-        config: &Config,
         listeners: &[Address],
         show: Arc<dyn Fn(&str) + Send + Sync>,
     ) -> anyhow::Result<Option<Departure>> {
-        match self.node.clone() {
-            Some(node) => blocking::detached(move || node.open(&*show).map(|()| node))?.await??.start(listeners),
-            None => drop(show),
+        if let Some((node, show)) = self.node.clone().map(|node| (node, Arc::clone(&show))) {
+            blocking::detached(move || node.open(&*show).map(|()| node))?.await??.start(listeners);
         }
-        let Some(member) = &self.member else { return Ok(None) };
+        let (config, Some(member)) = (&self.config, &self.member) else { return Ok(None) };
         let entering = async {
             if !config.cluster.join.is_empty() {
                 let entered = member.join_as_voter(&member.address(config)?, &config.cluster.join).await;
@@ -88,12 +98,13 @@ impl Backend {
             if let Some(node) = &self.node {
                 node.become_ready().await;
             }
+            self.wait_until_formed(member, &*show).await?;
             Ok(None)
         };
         tokio::select! {
             biased;
             departure = Departure::of(member) => match departure {
-                Departure::Removed => bail!(REMOVED),
+                Departure::Removed if config.cluster.nodes.is_empty() => bail!(REMOVED),
                 departure => Ok(Some(departure)),
             },
             entered = entering => entered,

@@ -1,17 +1,17 @@
 //! Opens the store: in memory, from its data directory, or by copying it from a cluster. The data decides the mode.
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context as _, ensure};
-use kvd_cluster::OnTokens;
+use kvd_cluster::{NodeState, OnTokens};
 use kvd_config::{Config, Fsync};
 use kvd_engine::{Buffers, Engine};
 use kvd_journal::{Disk, Error};
-use kvd_types::Revision;
+use kvd_types::{Partitions, Revision};
 use tokio::runtime::Runtime;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::Backend;
 use crate::damage::explain_damage;
@@ -20,10 +20,14 @@ use crate::local::clock::Clock;
 use crate::local::recovery::{Progress, log_recovery, recover_engine};
 use crate::local::settings::{engine_config, options};
 use crate::local::storage::Storage;
+use crate::partitioned::directory::init_first_node;
 use crate::partitioned::node::Node;
-use crate::replicated::bootstrap::{MemberOpener, refuse_wiped_member};
+use crate::replicated::bootstrap::{MemberOpener, init_cluster, refuse_wiped_member};
+use crate::replicated::formation::{as_node, finish_forming, form, is_forming, locate};
 use crate::replicated::member::Member;
+use crate::replicated::rejoin::{is_rejoining, stays_removed};
 use crate::timing::open_timed_disk;
+use crate::util::wall_ms;
 
 /// The segment size for the node group, which has no keys.
 const NODES_SEGMENT_BYTES: u64 = 1 << 20;
@@ -43,12 +47,41 @@ pub struct OpenHooks<'a> {
 impl Backend {
     /// Opens the store, which takes time proportional to its size.
     pub fn open(config: &Config, hooks: OpenHooks<'_>) -> anyhow::Result<Backend> {
+        if config.cluster.nodes.is_empty() {
+            return Backend::open_directory(config, hooks);
+        }
+        if stays_removed(config)? {
+            let state = "this node was removed from its cluster. Stop it, or restart it to join again";
+            warn!("{state}");
+            (hooks.show)(state);
+            loop {
+                std::thread::park();
+            }
+        }
+        match is_member_directory(config)? {
+            true => Backend::open_directory(config, hooks),
+            // This node knows that its cluster exists, so it must not help to create another one.
+            false if is_rejoining(config) => {
+                Backend::open_directory(&as_node(config, &locate(config, NodeState::Formed, hooks.show)?), hooks)
+            }
+            false => {
+                let create = |address: &str| match Partitions::new(config.cluster.partitions) {
+                    Some(partitions) => init_first_node(config, address, partitions),
+                    None => init_cluster(config, address),
+                };
+                Backend::open_directory(&form(config, hooks.show, create)?, hooks)
+            }
+        }
+    }
+
+    fn open_directory(config: &Config, hooks: OpenHooks<'_>) -> anyhow::Result<Backend> {
         let OpenHooks { buffers, show, on_tokens, wait_for_network } = hooks;
         // Start the clock before the data is loaded, which can take a while.
         let (clock, begun, progress) = (Clock::start(), Instant::now(), Progress::new(show));
         let (engine, dir) = (engine_config(config, buffers)?, config.data_dir.display());
         let Some(durability) = config.durability else {
             return Ok(Backend::standalone(
+                config,
                 Storage::new(config, Engine::open(engine), clock, buffers.clone()),
                 Vec::new(),
             ));
@@ -70,6 +103,7 @@ impl Backend {
             };
             let member = opener.open(clock.start_ms, joins, &|loading| progress.report(loading))?;
             let storage = Storage::new(config, member.cluster().engine().clone(), clock.shared(), buffers.clone());
+            let config = config_of(&member, config, show).inspect_err(|_| member.shutdown())?;
             Backend::of_member(config, Arc::new(storage), member)
         };
         if !has_file(&*disk, ".journal")? {
@@ -99,35 +133,79 @@ impl Backend {
             "{dir} does not belong to a cluster member: run `kvd cluster init` to create a cluster from it, or use --join \
              with an empty directory. To run a standalone server, omit --cluster (cluster.address)"
         );
+        ensure!(
+            config.cluster.partitions == 0 || recovered.is_err(),
+            "--partitions (cluster.partitions) needs a cluster: list its nodes with --nodes, or run `kvd cluster init` first"
+        );
         let what = match &recovered {
             Err(Error::MemoryFull { .. }) => format!("--max-memory (memory.max) is too small for the data in {dir}"),
             _ => format!("the data in {dir}"),
         };
         let (engine, report) = recovered.map_err(|error| explain_damage(error, &config.data_dir)).context(what)?;
+        if is_forming(config) {
+            // From now on, the directory has a standalone server's data, which a later formation must not remove.
+            finish_forming(config)?;
+        }
         let storage = Storage { written_ms: report.now_ms, ..Storage::new(config, engine, clock, buffers.clone()) };
         let warnings = log_recovery(&report, &storage, begun.elapsed());
-        Ok(Backend::standalone(storage, warnings))
+        Ok(Backend::standalone(config, storage, warnings))
     }
 
-    fn standalone(storage: Storage, warnings: Vec<String>) -> Backend {
-        Backend { storage: Arc::new(storage), member: None, node: None, warnings, threads: Mutex::default() }
+    fn standalone(config: &Config, storage: Storage, warnings: Vec<String>) -> Backend {
+        Backend::new(config.clone(), Arc::new(storage), warnings)
     }
 
-    fn of_member(config: &Config, storage: Arc<Storage>, member: Member) -> anyhow::Result<Backend> {
-        let node = Node::new(config, &storage, &member).inspect_err(|_| member.shutdown())?;
+    fn new(config: Config, storage: Arc<Storage>, warnings: Vec<String>) -> Backend {
+        let (member, node, threads, stop_permits, is_synced, withdrawal) = Default::default();
+        Backend { storage, member, node, warnings, config, threads, stop_permits, is_synced, withdrawal }
+    }
+
+    fn of_member(config: Config, storage: Arc<Storage>, member: Member) -> anyhow::Result<Backend> {
+        let node = Node::new(&config, &storage, &member).inspect_err(|_| member.shutdown())?;
         let ((keys, bytes), revision) = (storage.loaded, storage.engine.revision().0);
         info!(keys, bytes, revision, "loaded the latest snapshot; applying the log next");
         let is_ignored = config.durability.is_some_and(|durability| durability.fsync != Fsync::default());
         let warning =
             is_ignored.then(|| "storage.fsync is ignored, because it only applies to a standalone server".to_owned());
-        Ok(Backend {
-            storage,
-            member: Some(Arc::new(member)),
-            node,
-            warnings: Vec::from_iter(warning),
-            threads: Mutex::default(),
-        })
+        let backend =
+            Backend { member: Some(Arc::new(member)), node, ..Backend::new(config, storage, Vec::from_iter(warning)) };
+        backend.adopt(&backend.config);
+        Ok(backend)
     }
+}
+
+/// Completes the configuration of a listed node with its address. The address that the cluster has recorded takes precedence.
+fn config_of(member: &Member, config: &Config, show: &dyn Fn(&str)) -> anyhow::Result<Config> {
+    if config.cluster.nodes.is_empty() {
+        return Ok(config.clone());
+    }
+    let state = if member.is_forming() { NodeState::Forming } else { NodeState::Formed };
+    let known = member.cluster().peer().map(|peer| peer.address).or_else(|| config.cluster.address.clone());
+    Ok(as_node(config, &known.map_or_else(|| locate(config, state, show), Ok)?))
+}
+
+/// Returns whether a listed node has a member's data. Otherwise, removes the files of an interrupted start. Fails if the
+/// directory has the data of a standalone server.
+fn is_member_directory(config: &Config) -> anyhow::Result<bool> {
+    let (disk, dir) = (open_timed_disk(&config.data_dir)?, config.data_dir.display());
+    let has_snapshot = has_file(&*disk, ".snapshot")?;
+    if !has_file(&*disk, ".journal")? {
+        return Ok(has_snapshot);
+    }
+    let engine = engine_config(config, &Buffers::default())?;
+    let options = options(&engine, config.durability.context("a cluster member requires on-disk storage")?)?;
+    match Engine::recover(engine, Arc::clone(&disk), options, wall_ms(), 1, &|_| {}) {
+        Err(Error::Replicated { .. }) if has_snapshot => return Ok(true),
+        // The node was stopped while it joined, so it has never voted.
+        Err(Error::Replicated { .. }) => {}
+        Err(error) => return Err(explain_damage(error, &config.data_dir).context(format!("the data in {dir}"))),
+        Ok((store, _)) => ensure!(
+            store.revision() == Revision(0) || is_forming(config),
+            "{dir} has the data of a standalone server. To make it the cluster's data, run `kvd cluster init` with this node's \
+             address, and start it again. To join without that data, use an empty --data-dir"
+        ),
+    }
+    remove_unused(&*disk).map(|()| false).with_context(|| format!("cannot empty {dir}"))
 }
 
 /// Removes a store that was never written to. A system service creates such a store as soon as it is installed.

@@ -15,7 +15,7 @@ use crate::local::snapshot_requests::{SnapshotRequests, SnapshotStatus};
 use crate::local::storage::Storage;
 use crate::partitioned::replica::Replica;
 use crate::replicated::changes;
-use crate::replicated::health::{combine_health, group_health};
+use crate::replicated::health::{combine_health, group_health, zone_alarm};
 use crate::replicated::member::Member;
 
 /// Facts about a store that do not depend on its mode.
@@ -78,6 +78,10 @@ impl Backend {
         let Some(member) = &self.member else { return HealthAnswer::new(1, 0, Vec::new()) };
         let mut groups = vec![group_health(member).await];
         groups.extend(self.node.iter().flat_map(|node| node.partition_health()));
+        let (zones, members) = (member.cluster().zones(), member.cluster().members());
+        let voters = members.iter().filter(|member| member.is_voter).map(|member| member.id).collect();
+        let places = self.node.iter().flat_map(|node| node.layout().places.clone());
+        groups[0].alarms.extend(zone_alarm(&zones, [voters].into_iter().chain(places)));
         combine_health(groups)
     }
 

@@ -4,7 +4,6 @@ use kvd_cluster::HealthUnknown;
 use kvd_wire::rest::body::HealthAlarm;
 
 use super::node::Node;
-use super::placement;
 use crate::replicated::health::GroupHealth;
 
 const REPLICA_MISSING: &str = "The node does not have a voting replica yet. Nodes copy their replicas one at a time. If this \
@@ -18,7 +17,7 @@ impl Node {
         let node_at = |address: &str| addresses.iter().find(|(_, other)| *other == address).map(|(id, _)| *id);
         // Use the balanced layout, because the stored layout is updated shortly after a node joins. Until then, the
         // store must not be reported as fully replicated.
-        let places = self.layout().balanced(&placement::staying(self));
+        let places = self.planned_places();
         let of_partition = |(partition, wanted): (u16, Vec<u64>)| {
             let lead = map.leader_report(partition).map(|(_, lead)| lead);
             let reported = lead

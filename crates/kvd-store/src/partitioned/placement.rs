@@ -129,7 +129,7 @@ async fn plan(node: &Node) -> Result<(), ClusterError> {
         return Ok(());
     }
     let (layout, staying) = (node.layout(), staying(node));
-    let places = layout.balanced(&staying);
+    let places = layout.balanced(&staying, &node.cluster.zones());
     if places != layout.places {
         info!(nodes = staying.len(), "rebalancing replicas");
         return node.cluster.set_placement(places).await;
@@ -154,6 +154,11 @@ async fn plan(node: &Node) -> Result<(), ClusterError> {
 }
 
 impl Node {
+    /// Returns the placement that the layout will have once the leader has rebalanced it.
+    pub(crate) fn planned_places(&self) -> Vec<Vec<u64>> {
+        self.layout().balanced(&staying(self), &self.cluster.zones())
+    }
+
     /// Starts the tasks that report status and move replicas. `listeners` are the addresses of the Redis protocol.
     pub fn start(self: &Arc<Self>, listeners: &[Address]) {
         self.change_report(|report| report.set_endpoints(&self.address, listeners, &self.config.advertise));

@@ -11,6 +11,7 @@ use kvd_journal::{Disk, Error, Options, RealDisk};
 use tokio::runtime::Runtime;
 use tracing::info;
 
+use super::cluster_secret;
 use super::member::{self, Member};
 use crate::damage::explain_damage;
 use crate::data_dir::{has_file, secret_file};
@@ -81,7 +82,7 @@ impl MemberOpener<'_> {
     /// leftovers of an interrupted start.
     pub(crate) fn open(self, now_ms: u64, joins: bool, report: &(dyn Fn(Loading) + Sync)) -> anyhow::Result<Member> {
         let MemberOpener { config, engine, disk, options, on_tokens, wait_for_network } = self;
-        let (links, runtime) = (member::links(config)?, member::runtime()?);
+        let (links, runtime) = (cluster_secret::links(config)?, member::runtime()?);
         let join = || {
             wait_for_network(&runtime)?;
             let (transport, members) = (Arc::new(PeerPool::new(links.clone(), None)), &config.cluster.join);

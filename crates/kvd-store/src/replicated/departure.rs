@@ -10,7 +10,7 @@ use kvd_files::quoted;
 use tracing::warn;
 
 use super::member::Member;
-use super::rejoin::request_rejoin;
+use super::rejoin::{request_rejoin, stay_removed};
 
 pub(crate) const REMOVED: &str =
     "this server was removed from its cluster: to add it again, start it with an empty data directory and --join";
@@ -47,6 +47,15 @@ impl Departure {
     /// Decides whether the server exits or restarts, and prepares the restart. Fails if an operator must intervene.
     pub fn prepare(self, config: &Config, member: Option<&Arc<Member>>) -> anyhow::Result<End> {
         match self {
+            Departure::Removed if !config.cluster.nodes.is_empty() => {
+                let member = member.ok_or_else(|| anyhow!("only a cluster member can be removed"))?;
+                // A node that was removed while it was down, or at another address, has never been active.
+                if member.cluster().was_active() {
+                    stay_removed(config)?;
+                }
+                warn!("this node was removed from its cluster");
+                request_rejoin(config, member).map(|()| End::Restart)
+            }
             Departure::Removed => {
                 warn!("{REMOVED}");
                 Ok(End::Stopped)

@@ -1,5 +1,6 @@
 //! Builds the response to `GET /v1/health` from the health that the leader of each Raft group reports.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kvd_cluster::{Alarm, Health, HealthUnknown};
@@ -67,6 +68,19 @@ fn to_wire(Alarm { member, address, code, detail }: &Alarm) -> HealthAlarm {
     alarm
 }
 
+/// Returns an alarm if losing one zone would leave any of these groups of voters without a quorum.
+pub(crate) fn zone_alarm(zones: &BTreeMap<u64, String>, groups: impl Iterator<Item = Vec<u64>>) -> Option<HealthAlarm> {
+    let is_needed = |zone: &String, voters: &[u64]| {
+        voters.iter().filter(|voter| zones.get(voter) != Some(zone)).count() <= voters.len() / 2
+    };
+    let zone = groups.into_iter().find_map(|voters| zones.values().find(|zone| is_needed(zone, &voters)))?;
+    let detail = format!(
+        "The cluster loses a quorum if zone {zone} fails. Spread the nodes over at least three zones, with fewer than half of \
+         them in each."
+    );
+    Some(HealthAlarm::new(HealthAlarm::ZONE_QUORUM, &detail))
+}
+
 /// Combines the health of all Raft groups. The store is only as redundant as its least redundant group.
 pub(crate) fn combine_health(groups: Vec<GroupHealth>) -> HealthAnswer {
     let copies = groups.iter().map(|group| group.copies).min().unwrap_or(0);
@@ -99,6 +113,16 @@ mod tests {
             let health = combine_health(groups);
             assert_eq!((health.healthy, health.copies, health.tolerated_failures), expected);
         }
+    }
+
+    #[test]
+    fn a_zone_that_a_quorum_needs_raises_an_alarm() {
+        let alarm = |names: &str| {
+            let zones = (1..).zip(names.chars().map(String::from)).filter(|(_, zone)| zone != "-").collect();
+            zone_alarm(&zones, [(1..=names.len() as u64).collect()].into_iter()).is_some()
+        };
+        assert_eq!(["abc", "aabbc", "---", "a--"].map(alarm), [false; 4]);
+        assert_eq!(["aab", "aabc", "aaa", "ab"].map(alarm), [true; 4]);
     }
 
     #[test]

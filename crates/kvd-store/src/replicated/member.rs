@@ -2,10 +2,11 @@
 //! runtime.
 
 use std::future::pending;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use std::{fs, io};
 
 use anyhow::{Context, bail};
 use kvd_cluster::{
@@ -16,10 +17,10 @@ use kvd_journal::Disk;
 use kvd_wire::rest::body::{ClusterAnswer, ClusterMember};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
-use tracing::debug;
+use tracing::{debug, info};
 
-use super::cluster_secret::links_with_secret;
-use crate::data_dir::secret_file;
+use super::cluster_secret::Secrets;
+use crate::data_dir::FORMING_FILE;
 use crate::error::StoreError;
 use crate::local::snapshots::OnSnapshot;
 use crate::timing::{RAFT_COMMITS, micros};
@@ -56,6 +57,10 @@ pub struct Member {
     /// The cluster's runtime. `None` after shutdown, and for a replica, which uses its node's runtime.
     runtime: Mutex<Option<Runtime>>,
     handle: Handle,
+    /// Whether the cluster is new and still refuses clients.
+    is_forming: AtomicBool,
+    /// The fingerprints of the cluster secrets in use.
+    fingerprints: Mutex<String>,
 }
 
 /// Creates the runtime for communication between members.
@@ -69,15 +74,6 @@ pub(crate) fn settings(config: &Config, newest_bytes: u64) -> Settings {
     let election_timeout = config.cluster.election_timeout;
     let on_commit = |took| RAFT_COMMITS.record(micros(took), 1);
     Settings { election_timeout, kept_entries: KEPT_ENTRIES, newest_bytes: newest_bytes as usize, on_commit }
-}
-
-/// Reads the cluster secret and returns the connector for other members.
-pub(crate) fn links(config: &Config) -> anyhow::Result<Links> {
-    let path = secret_file(config);
-    let secret = fs::read(&path).with_context(|| {
-        format!("cannot read the cluster secret {}: copy the file from another member", path.display())
-    })?;
-    links_with_secret(&path, &secret)
 }
 
 impl Member {
@@ -95,14 +91,37 @@ impl Member {
         let cluster =
             runtime.block_on(Cluster::start(member, disk, transport, settings(config, NEWEST_BYTES), on_tokens))?;
         cluster.set_shared_settings(config.shared_settings.clone());
-        let member = Member::new(cluster, links, runtime.handle().clone());
-        Ok(Member { runtime: Mutex::new(Some(runtime)), ..member })
+        let (member, is_forming) =
+            (Member::new(cluster, links, runtime.handle().clone()), config.data_dir.join(FORMING_FILE).exists());
+        Ok(Member { runtime: Mutex::new(Some(runtime)), is_forming: is_forming.into(), ..member })
     }
 
     /// Wraps a cluster member that is already running on the given runtime.
     pub fn new(cluster: Arc<Cluster>, links: Links, handle: Handle) -> Member {
         let (leader, is_stopping) = (cluster.watch_leader(), watch::Sender::new(false));
-        Member { cluster, links, leader, is_stopping, runtime: Mutex::new(None), handle }
+        let (runtime, is_forming, fingerprints) = Default::default();
+        Member { cluster, links, leader, is_stopping, runtime, handle, is_forming, fingerprints }
+    }
+
+    #[inline]
+    pub(crate) fn is_forming(&self) -> bool {
+        self.is_forming.load(Ordering::Relaxed) // Relaxed: the flag guards no other data
+    }
+
+    pub(crate) fn set_formed(&self) {
+        self.is_forming.store(false, Ordering::Relaxed); // Relaxed: the flag guards no other data
+    }
+
+    /// Reads the cluster secrets for new connections. The leader raises an alarm while the members' secrets differ.
+    pub(crate) fn load_secrets(&self, config: &Config) -> anyhow::Result<()> {
+        let Secrets { keys, fingerprints } = Secrets::read(config)?;
+        self.links.set_secrets(&keys);
+        let before = std::mem::replace(&mut *locked(&self.fingerprints), fingerprints.clone());
+        if !before.is_empty() && before != fingerprints {
+            info!(fingerprints, "the cluster secrets have changed");
+        }
+        self.cluster.set_shared_settings([("the fingerprint of the cluster secrets".to_owned(), fingerprints)]);
+        Ok(())
     }
 
     pub fn cluster(&self) -> &Arc<Cluster> {

@@ -5,14 +5,17 @@
 //! | `handle` | One worker thread's handle, with the barriers for reads and writes |
 //! | `member` | The state that all threads share, and connections to the leader |
 //! | `bootstrap`, `cluster_secret` | Creating, joining and opening a member's store |
+//! | `formation` | Finding the other nodes of `cluster.nodes` |
 //! | `departure`, `rejoin` | Leaving the cluster, and joining it again under a new ID |
-//! | `changes`, `health` | Administration and health reports |
+//! | `changes`, `stop_permits`, `health` | Administration and health reports |
 
 pub(crate) mod bootstrap;
 pub(crate) mod changes;
 pub(crate) mod cluster_secret;
 pub(crate) mod departure;
+pub(crate) mod formation;
 pub(crate) mod handle;
 pub(crate) mod health;
 pub(crate) mod member;
 pub(crate) mod rejoin;
+pub(crate) mod stop_permits;

@@ -13,12 +13,16 @@ use kvd_config::Config;
 use kvd_files::AtomicFile;
 use tracing::warn;
 
+use super::formation::PROCESS_ID;
 use super::member::Member;
 use crate::data_dir::SET_ASIDE;
 use crate::util::unless_missing;
 
 /// The marker file. Its first line is this member's address, and the remaining lines are the other members' addresses.
 const MARKER: &str = "cluster.rejoin";
+
+/// The marker file of a removed node. It has the ID of the process that was removed.
+const REMOVED_MARKER: &str = "cluster.removed";
 
 /// The staging directory, which exists until all old files have been moved into it.
 const STAGING: &str = "set-aside.new";
@@ -40,6 +44,22 @@ pub(crate) fn request_rejoin(config: &Config, member: &Member) -> anyhow::Result
     write().with_context(|| format!("cannot write {}", config.data_dir.join(MARKER).display()))
 }
 
+/// Keeps a listed node from rejoining until its process is restarted. Without this, a node that an operator removes before
+/// taking it off the list would return at once.
+pub(crate) fn stay_removed(config: &Config) -> anyhow::Result<()> {
+    let path = config.data_dir.join(REMOVED_MARKER);
+    fs::write(&path, PROCESS_ID.to_string()).with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// Returns whether this process has called [`stay_removed`].
+pub(crate) fn stays_removed(config: &Config) -> anyhow::Result<bool> {
+    let path = config.data_dir.join(REMOVED_MARKER);
+    if fs::read_to_string(&path).is_ok_and(|process| process == PROCESS_ID.to_string()) {
+        return Ok(true);
+    }
+    unless_missing(fs::remove_file(&path)).map(|()| false).with_context(|| format!("cannot remove {}", path.display()))
+}
+
 /// If a rejoin is pending, sets the old data aside and returns the configuration with which to join.
 pub fn resume_rejoin(config: &Config) -> anyhow::Result<Option<Config>> {
     let path = config.data_dir.join(MARKER);
@@ -53,6 +73,10 @@ pub fn resume_rejoin(config: &Config) -> anyhow::Result<Option<Config>> {
     };
     set_aside(&config.data_dir)
         .with_context(|| format!("cannot move the old data in {}", config.data_dir.display()))?;
+    if !config.cluster.nodes.is_empty() {
+        // A listed node finds its address and its cluster by itself.
+        return Ok(None);
+    }
     let (mut addresses, mut config) = (marker.lines().map(str::to_owned), config.clone());
     config.cluster.address = addresses.next();
     config.cluster.join = addresses.collect();
@@ -78,13 +102,19 @@ fn set_aside(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
+/// Returns whether this node has left a cluster, and has not joined it again yet.
+pub(crate) fn is_rejoining(config: &Config) -> bool {
+    config.data_dir.join(MARKER).exists()
+}
+
 /// Removes the rejoin marker file, if there is one, once the member has joined.
 pub(crate) fn finish_rejoin(config: &Config) -> anyhow::Result<()> {
     let path = config.data_dir.join(MARKER);
     unless_missing(fs::remove_file(&path)).with_context(|| format!("cannot remove {}", path.display()))
 }
 
-/// Returns whether startup failed only because the cluster had no reachable leader, so that a retry may succeed.
+/// Returns whether startup failed only because the cluster had no reachable leader or the settings changed, so that a retry may
+/// succeed.
 pub fn may_succeed_later(error: &anyhow::Error) -> bool {
     error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::NotConnected)
 }

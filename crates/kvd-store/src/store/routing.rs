@@ -55,10 +55,10 @@ impl Store {
         if let Store::Partitioned(store) = self { Some(&store.node) } else { None }
     }
 
-    /// Returns whether the store has loaded all its data.
+    /// Returns whether the store has loaded all its data, and its cluster has formed.
     #[inline]
     pub fn is_ready(&self) -> bool {
-        self.node().is_none_or(Node::is_serving)
+        self.group().is_none_or(|group| !group.member.is_forming()) && self.node().is_none_or(Node::is_serving)
     }
 
     /// Returns whether this server is a follower in an unpartitioned cluster. A follower serves a read of named keys after

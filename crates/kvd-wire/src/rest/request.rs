@@ -130,6 +130,8 @@ pub enum Operation<'a> {
     Healthz,
     /// `GET /readyz`, the readiness probe.
     Readyz,
+    /// `GET /readyz?synced`, the readiness probe for rolling updates.
+    Synced,
     /// `GET /openapi.json`
     OpenApi,
     /// `OPTIONS *` or `OPTIONS /`

@@ -4,17 +4,17 @@ use std::fs;
 use std::io::{ErrorKind, Write as _};
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use futures_util::future::join_all;
-use kvd_cluster::Purpose;
+use kvd_cluster::{NodeState, Probe, Purpose};
 use kvd_config::{Config, ConfigError, member_address_error};
-use kvd_files::AtomicFile;
+use kvd_files::{AtomicFile, expand};
 use kvd_store::tokens::secret::new_secret;
-use kvd_store::{init_cluster, init_first_node, links_with_secret, secret_file};
+use kvd_store::{cluster_links, init_cluster, init_first_node, secret_file};
 use kvd_types::Partitions;
 use rustix::fs::{Gid, Uid, chown};
 use rustix::process::geteuid;
@@ -31,7 +31,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Initializes the first member, and generates the cluster secret if there is none. Other members will connect to
 /// `address`.
-pub(crate) fn init(config: &Config, address: &str, partitions: Option<Partitions>) -> anyhow::Result<ExitCode> {
+pub(crate) fn init(config: &Config, address: &str) -> anyhow::Result<ExitCode> {
+    let partitions = Partitions::new(config.cluster.partitions);
     if config.durability.is_none() {
         let why = "a cluster member must persist its Raft votes and data on disk: remove --in-memory";
         return Err(ConfigError::new(why).into());
@@ -50,10 +51,11 @@ pub(crate) fn init(config: &Config, address: &str, partitions: Option<Partitions
          command as that user with sudo -u",
         config.data_dir.display()
     );
-    TcpListener::bind(address).with_context(|| format!("cannot listen on {address} on this machine"))?;
+    let listen = config.cluster.peer_listen().unwrap_or_else(|| address.to_owned());
+    TcpListener::bind(&listen).with_context(|| format!("cannot listen on {listen} on this machine"))?;
     // The lock prevents a server from starting in this directory during initialization.
     let _lock = PidFile::acquire(&home)?;
-    refuse_second_cluster(&config.cluster.join, secret)?;
+    refuse_second_cluster(config, secret)?;
     if make_secret(secret)? && is_root {
         // The server may run as a user other than root, and must be able to read the secret.
         match service_group().filter(|_| !secret.starts_with(&config.data_dir)) {
@@ -76,22 +78,27 @@ pub(crate) fn init(config: &Config, address: &str, partitions: Option<Partitions
     Ok(ExitCode::SUCCESS)
 }
 
-/// Fails if any address in `members` accepts a connection, to avoid creating a second cluster by accident. This applies
+/// Fails if any address in `cluster.join` accepts a connection, to avoid creating a second cluster by accident. This applies
 /// even if the handshake fails, because the peer may be a paused member, or this machine may have lost the cluster
 /// secret along with its data.
-fn refuse_second_cluster(members: &[String], secret: &Path) -> anyhow::Result<()> {
+///
+/// An address in `cluster.nodes` is accepted if its node answers that it is empty.
+fn refuse_second_cluster(config: &Config, secret: &Path) -> anyhow::Result<()> {
+    let (setting, members) = match &config.cluster.nodes[..] {
+        [] => ("cluster.join", &config.cluster.join),
+        _ => ("cluster.nodes", &config.cluster.nodes),
+    };
     if members.is_empty() {
         return Ok(());
     }
-    let links = match fs::read(secret) {
-        Ok(contents) => Some(links_with_secret(secret, &contents)?),
-        Err(error) if error.kind() == ErrorKind::NotFound => None,
-        Err(error) => {
-            return Err(error).with_context(|| format!("cannot read the cluster secret {}", secret.display()));
-        }
-    };
+    let links = secret.exists().then(|| cluster_links(config)).transpose()?;
     let probe = async |address: &String| {
         timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await.ok()?.ok()?;
+        if let Some(links) = links.as_ref().filter(|_| !config.cluster.nodes.is_empty())
+            && matches!(kvd_store::probe(links, address).await, Ok(Probe { state: NodeState::Empty(_), .. }))
+        {
+            return None;
+        }
         let accepts_secret = match &links {
             Some(links) => matches!(timeout(PROBE_TIMEOUT, links.connect(address, &Purpose::Members)).await, Ok(Ok(_))),
             None => false,
@@ -111,11 +118,24 @@ fn refuse_second_cluster(members: &[String], secret: &Path) -> anyhow::Result<()
         false => format!("copy its secret from a running member to {}, and run `kvd start`", secret.display()),
     };
     bail!(
-        "cluster.join names a cluster that is already running at {}, and `kvd cluster init` would create a second one. \
-         Nothing was changed. To join the running cluster, {remedy}. To create a separate cluster, remove cluster.join from the \
+        "{setting} names a cluster that is already running at {}, and `kvd cluster init` would create a second one. \
+         Nothing was changed. To join the running cluster, {remedy}. To create a separate cluster, remove {setting} from the \
          settings",
         addresses.join(", ")
     )
+}
+
+/// Runs `kvd cluster secret`.
+pub(crate) fn create_secrets(files: &[PathBuf]) -> anyhow::Result<ExitCode> {
+    for file in files {
+        let file = expand(file)?;
+        let is_created = make_secret(&file)?;
+        if let Some(group) = service_group().filter(|_| is_created && geteuid().is_root()) {
+            grant_read(group, &file)?;
+        }
+        print_line(&format!("{} {}", file.display(), if is_created { "was created" } else { "exists already" }))?;
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Generates the cluster secret unless the file exists. Returns whether it was created.

@@ -1,9 +1,11 @@
-//! `kvd cluster`: initializes or recovers a cluster, or runs a local three-member demo cluster.
+//! `kvd cluster`: initializes, shrinks or recovers a cluster, drains a node, or runs a local three-member demo cluster.
 
 mod demo;
 mod init;
 mod recover;
+mod requests;
 
 pub(crate) use demo::{start_demo, stop_demo};
-pub(crate) use init::init;
+pub(crate) use init::{create_secrets, init};
 pub(crate) use recover::recover;
+pub(crate) use requests::{drain, shrink};

@@ -25,10 +25,42 @@ On each other machine, copy cluster.secret into the data directory, then run:
         #[arg(value_name = "HOST:PORT")]
         address: String,
         #[command(flatten)]
-        partitions: PartitionsArg,
+        args: Box<ServeArgs>,
+    },
+    /// Write a random secret to each file that does not exist yet
+    ///
+    /// The files suit cluster.secret_file, cluster.extra_secret_file and security.admin_token_file. Only their owner can
+    /// read them.
+    #[command(after_help = "\
+Example:
+  kvd cluster secret /etc/kvd/cluster.secret /etc/kvd/admin.token")]
+    Secret {
+        /// The files to create
+        #[arg(value_name = "FILE", required = true)]
+        files: Vec<PathBuf>,
+    },
+    /// Wait until the cluster can do without this node
+    ///
+    /// The leader permits one node at a time to stop, and only if every Raft group keeps a quorum. If all nodes are waiting,
+    /// all may stop. Stop the node within 10 seconds. The command needs the node's settings, and does not stop it.
+    #[command(after_help = "\
+Example:
+  kvd cluster drain && kvd restart")]
+    Drain {
+        /// Wait this long first, so that a load balancer can stop sending connections to this node
+        #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+        delay: u64,
         #[command(flatten)]
         args: Box<ServeArgs>,
     },
+    /// Remove the members that are not in --nodes, one at a time
+    ///
+    /// Waits until their replicas have moved. The command needs the cluster secret, and can run on any machine. Afterwards,
+    /// shorten cluster.nodes on the remaining nodes, and stop the removed ones.
+    #[command(after_help = "\
+Example:
+  kvd cluster shrink --nodes 'kvd-{0..2}.kvd:7490'")]
+    Shrink(Box<ServeArgs>),
     /// Create a new cluster from one member's data after a quorum is permanently lost
     ///
     /// Reads the surviving member's directory and writes the new cluster's first member to an empty data directory. All
@@ -67,7 +99,7 @@ Examples:
     },
 }
 
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(crate) struct PartitionsArg {
     /// Split a new store into N partitions (64 if N is omitted), so that adding machines adds capacity. N cannot be
     /// changed later

@@ -9,10 +9,10 @@ use std::time::SystemTime;
 use anyhow::{Context, bail};
 use kvd_config::Loaded;
 use kvd_files::{expand, quoted};
-use kvd_store::tokens::Token;
 use kvd_store::tokens::copy::stale_file_warning;
 use kvd_store::tokens::file::{check_name, contents, date, write_tokens};
 use kvd_store::tokens::secret::{self, Hash, hash_secret, new_secret};
+use kvd_store::tokens::{ADMIN, Token};
 use kvd_types::Grant;
 
 use super::storage::{Access, Listing, TokenStorage, Usage, update_file};
@@ -28,8 +28,17 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
     };
     let place = TokenStorage::find(loaded, which, access)?;
     let listing = place.tokens()?;
+    let admin_file = loaded.config.admin_token_file.as_deref();
+    // A cluster lists the token from that file like any other token, and can revoke it.
+    let unlisted_admin = admin_file.filter(|_| matches!(place, TokenStorage::File { .. }));
+    if let Some(file) = unlisted_admin
+        && let TokenCommand::Create { new: NewToken { name, .. }, .. } | TokenCommand::Revoke { name, .. } = command
+        && name == ADMIN
+    {
+        bail!("the secret of the token {ADMIN} is in {}: change that file to replace it", file.display());
+    }
     match command {
-        TokenCommand::List(_) => return list(&place, listing),
+        TokenCommand::List(_) => return list(&place, listing, admin_file),
         TokenCommand::Export { file, .. } => return export(&listing.confirmed()?, file.as_deref()),
         TokenCommand::Create { new, .. } => {
             let tokens = listing.tokens;
@@ -66,7 +75,8 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
             if tokens.iter().all(|token| token.name != *name) {
                 bail!("no token named {name}; see `kvd token list`");
             }
-            if tokens.len() == 1 && !matches!(place, TokenStorage::File { usage: Usage::Unconfigured { .. }, .. }) {
+            let is_last = tokens.len() == 1 && unlisted_admin.is_none();
+            if is_last && !matches!(place, TokenStorage::File { usage: Usage::Unconfigured { .. }, .. }) {
                 bail!(
                     "{name} is the only token, and revoking it would lock out all clients: create another first, or \
                      remove security.tokens from the configuration"
@@ -84,7 +94,7 @@ pub(crate) fn token(loaded: &Loaded, which: &ServerSelector, command: &TokenComm
         TokenStorage::Cluster { path, .. } => {
             // The cluster has already applied the token change, so the command succeeds even if updating the local
             // token file fails.
-            note(&update_file(&place, path));
+            note(&update_file(&place, path, admin_file.is_some()));
             Ok(ExitCode::SUCCESS)
         }
     }
@@ -175,10 +185,13 @@ fn read_secret(path: &Path) -> anyhow::Result<String> {
     Ok(text.to_owned())
 }
 
-fn list(place: &TokenStorage, listing: Listing) -> anyhow::Result<ExitCode> {
+fn list(place: &TokenStorage, listing: Listing, admin_file: Option<&Path>) -> anyhow::Result<ExitCode> {
     let Listing { tokens, is_confirmed } = listing;
     for token in &tokens {
         print_line(&describe(token))?;
+    }
+    if let Some(file) = admin_file {
+        note(&format!("the secret of the token {ADMIN} is in {}", file.display()));
     }
     if !is_confirmed {
         note("this member cannot reach a quorum, so the list may be out of date");
@@ -189,11 +202,12 @@ fn list(place: &TokenStorage, listing: Listing) -> anyhow::Result<ExitCode> {
             path.display()
         ));
     } else if let TokenStorage::Cluster { path, .. } = place
+        && admin_file.is_none()
         && let Some(warning) = stale_file_warning(path, &tokens)
     {
         note(&warning);
     }
-    if tokens.is_empty() {
+    if tokens.is_empty() && admin_file.is_none() {
         note("there are no tokens; create one with `kvd token create NAME --admin`");
     }
     Ok(ExitCode::SUCCESS)

@@ -8,9 +8,9 @@ use http::Method;
 use kvd_config::{Config, Loaded};
 use kvd_files::make_shared_dir;
 use kvd_store::secret_file;
-use kvd_store::tokens::Token;
 use kvd_store::tokens::copy::{UNCONFIRMED, stale_file_advice};
 use kvd_store::tokens::file::{parse_tokens, read_tokens, to_text, write_tokens};
+use kvd_store::tokens::{ADMIN, Token};
 use rustix::process::geteuid;
 
 use crate::daemon::{Instance, RunningServer, ServerSelector};
@@ -192,12 +192,14 @@ fn lock(path: &Path) -> anyhow::Result<File> {
 }
 
 /// Rewrites the member's token file with the cluster's tokens. Returns a message for the user that reports success or
-/// failure.
-pub(super) fn update_file(cluster: &TokenStorage, path: &Path) -> String {
+/// failure. With `has_admin_file`, the token from that file is omitted, so that a replaced secret cannot become valid again.
+pub(super) fn update_file(cluster: &TokenStorage, path: &Path, has_admin_file: bool) -> String {
     let update = || {
         // Take the lock first, so that a concurrent command cannot overwrite a newer listing with an older one.
         let _lock = lock(path)?;
-        write_tokens(path, &cluster.tokens()?.confirmed()?)
+        let mut tokens = cluster.tokens()?.confirmed()?;
+        tokens.retain(|token| !(has_admin_file && token.name == ADMIN));
+        write_tokens(path, &tokens)
     };
     let shown = path.display();
     match update() {

@@ -129,9 +129,14 @@ fn a_cluster_secret_matches_in_every_encoding_and_as_older_members_read_it() {
 
         let connects = |links: Links| runtime.block_on(links.connect(&address, &Purpose::Members)).is_ok();
         let (links, text) = (|secret: &[u8]| Links::new(secret).unwrap(), secret.trim().as_bytes());
+        let with_two = |first: &[u8], second: &[u8]| {
+            let links = links(first);
+            links.set_secrets(&[first, second]);
+            links
+        };
         assert!(connects(links(saved.trim_ascii())), "an older member with the same file");
         assert!(connects(links(text)), "a member with the clean file");
-        assert!(connects(links(b"another encoding").with_alternate(text)));
-        assert!(!connects(links(b"wrong").with_alternate(b"wrong too")));
+        assert!(connects(with_two(b"another encoding", text)));
+        assert!(!connects(with_two(b"wrong", b"wrong too")));
     }
 }

@@ -17,9 +17,17 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use anyhow::Context as _;
 use kvd_types::Grant;
+use kvd_wire::text::decode_utf8;
 
 use self::secret::hash_secret;
+
+/// The name of the token whose secret is in `security.admin_token_file`.
+pub const ADMIN: &str = "admin";
+
+/// The minimum length of its secret. The hash is fast, so the secret must be impossible to guess.
+const ADMIN_SECRET_BYTES_MIN: usize = 32;
 
 /// A named client credential with its permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +56,24 @@ impl Tokens {
             path.display()
         );
         Ok(Tokens(tokens.into_iter().map(|token| (token.hash, Arc::new(token))).collect()))
+    }
+
+    /// Reads a token file that may be missing or empty, and adds the token `admin`, whose secret is in `admin_file`.
+    pub(crate) fn with_admin(path: &Path, admin_file: &Path) -> anyhow::Result<Tokens> {
+        let read = || {
+            let text = decode_utf8(&std::fs::read(admin_file)?)?;
+            let secret = text.trim();
+            anyhow::ensure!(
+                secret.len() >= ADMIN_SECRET_BYTES_MIN && secret.bytes().all(|byte| byte.is_ascii_graphic()),
+                "expected a random secret of at least {ADMIN_SECRET_BYTES_MIN} ASCII characters without spaces; \
+                 `kvd cluster secret FILE` creates one"
+            );
+            Ok(Token::new(ADMIN.to_owned(), hash_secret(secret.as_bytes()), Grant::all(), None))
+        };
+        let admin = read().with_context(|| format!("security.admin_token_file: {}", admin_file.display()))?;
+        let others = if path.exists() { file::read_tokens(path).context("security.tokens")? } else { Vec::new() };
+        let tokens = others.into_iter().filter(|token| token.name != ADMIN).chain([admin]);
+        Ok(Tokens(tokens.map(|token| (token.hash, Arc::new(token))).collect()))
     }
 
     /// Iterates over the tokens in arbitrary order.

@@ -49,6 +49,9 @@ impl HealthAlarm {
     /// `tolerated_failures` are then lower bounds.
     pub const OLD_VERSION: &str = "old-version";
 
+    /// The alarm code for a zone whose loss would take away a quorum.
+    pub const ZONE_QUORUM: &str = "zone-quorum";
+
     /// Creates an alarm that is not associated with a partition or member.
     pub fn new(code: impl Into<String>, detail: impl Into<String>) -> HealthAlarm {
         HealthAlarm { code: code.into(), partition: None, member: None, address: None, detail: detail.into() }

@@ -105,8 +105,12 @@ pub(super) fn healthz<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
     Ok(Operation::Healthz)
 }
 
-pub(super) fn readyz<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
-    Ok(Operation::Readyz)
+pub(super) fn readyz<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
+    match asked.query.take("synced").as_deref() {
+        None => Ok(Operation::Readyz),
+        Some(b"" | b"true") => Ok(Operation::Synced),
+        Some(_) => Err(Problem::new(BAD_QUERY, "`synced` must have no value, or be `true`")),
+    }
 }
 
 pub(super) fn openapi<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {

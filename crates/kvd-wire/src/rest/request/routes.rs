@@ -392,9 +392,11 @@ pub(crate) static ROUTES: &[Route] = &[
         path: Path::Exact("/readyz"),
         records: &[
             record(Method::GET, "readyz", "check readiness", admin::readyz)
+                .fields(&["Synced"])
                 .open()
                 .success_responses(&[answer(200, "Yes", STATUS)], &[]),
             record(Method::OPTIONS, "readyzOptions", "check readiness with OPTIONS", admin::readyz)
+                .fields(&["Synced"])
                 .open()
                 .success_responses(&[answer(200, "Yes", STATUS)], &[]),
         ],

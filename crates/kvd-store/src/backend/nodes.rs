@@ -1,0 +1,233 @@
+//! A running node's part in managing the cluster: probes, permits to stop, removals, zones and readiness for rolling updates.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use kvd_cluster::{Cluster, Leader, MemberInfo, NodeRequest, NodeResponse, NodeState, Probe, zone_change};
+use kvd_config::Config;
+use tokio::time::timeout;
+use tracing::{debug, info, warn};
+
+use super::Backend;
+use crate::error::StoreError;
+use crate::replicated::changes;
+use crate::replicated::formation::{PROCESS_ID, finish_forming};
+use crate::replicated::member::Member;
+use crate::replicated::stop_permits::{describe, endangering_alarm};
+use crate::util::{every, locked};
+
+/// The interval of [`Backend::maintain`], and of the checks of a new cluster.
+const PERIOD: Duration = Duration::from_millis(500);
+
+/// How long an unlisted member must be unreachable before the leader removes it.
+const UNLISTED_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a readiness probe waits for a member to catch up.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(800);
+
+/// How long a node fails its readiness probe before it is removed.
+const WITHDRAWAL_DELAY: Duration = Duration::from_secs(10);
+
+/// How long after the last request a withdrawal ends, in case the removal was abandoned.
+const WITHDRAWAL_LEASE: Duration = Duration::from_secs(30);
+
+const WITHDRAWING: &str = "waiting for load balancers to stop using the surplus nodes";
+
+impl Backend {
+    /// Responds to another node or to `kvd cluster`.
+    pub async fn respond_to_node(&self, request: NodeRequest) -> NodeResponse {
+        let Some(member) = &self.member else { return NodeResponse::NoLeader };
+        let request = match request {
+            NodeRequest::Probe => {
+                let state = if member.is_forming() { NodeState::Forming } else { NodeState::Formed };
+                return NodeResponse::Probe(Probe { process: *PROCESS_ID, state });
+            }
+            NodeRequest::Drain => match member.cluster().peer().filter(|_| !member.is_forming()) {
+                Some(own) => NodeRequest::MayStop(own.address),
+                None => return NodeResponse::Done,
+            },
+            NodeRequest::Withdraw => return self.withdraw(),
+            other => other,
+        };
+        match (member.leader(), &request) {
+            (Leader::Local, NodeRequest::MayStop(address)) => self.permit_stop(member, address).await,
+            (Leader::Local, NodeRequest::Shrink(nodes)) => self.shrink(member, nodes).await,
+            (Leader::Remote(leader), _) => {
+                request.send(member.links(), &leader.address).await.unwrap_or_else(|error| {
+                    NodeResponse::Wait(format!(
+                        "the leader {} does not respond, or runs an older version: {error}",
+                        leader.address
+                    ))
+                })
+            }
+            _ => NodeResponse::NoLeader,
+        }
+    }
+
+    async fn permit_stop(&self, member: &Member, address: &str) -> NodeResponse {
+        let (health, now) = (self.health().await, Instant::now());
+        let mut permits = locked(&self.stop_permits);
+        permits.observe(member.leadership(), now);
+        permits
+            .request(address, &voters(member.cluster()), &health, now)
+            .map_or_else(NodeResponse::Wait, |()| NodeResponse::Done)
+    }
+
+    /// Takes one step towards a cluster that has only `nodes`.
+    async fn shrink(&self, member: &Member, nodes: &[String]) -> NodeResponse {
+        let (members, voters) = (member.cluster().members(), voters(member.cluster()));
+        let is_surplus = |address: &str| nodes.iter().all(|node| node != address);
+        // The leader goes last, so that the leadership changes at most once.
+        let surplus = members
+            .iter()
+            .filter(|one| is_surplus(&one.address))
+            .min_by_key(|one| (!self.is_leaving(one), one.is_leader));
+        let Some(next) = surplus else { return NodeResponse::Done };
+        if let Some(unknown) = nodes.iter().find(|node| !voters.contains(node)) {
+            return NodeResponse::Refused(format!(
+                "{unknown} is not a voter of the cluster, whose voters are {}",
+                voters.join(", ")
+            ));
+        }
+        let surplus = members.iter().filter(|one| is_surplus(&one.address));
+        let withdrawals =
+            surplus.map(|one| timeout(PERIOD * 4, NodeRequest::Withdraw.send(member.links(), &one.address)));
+        // A node that does not respond has no clients to lose.
+        if join_all(withdrawals).await.iter().any(|response| matches!(response, Ok(Ok(NodeResponse::Wait(_))))) {
+            return NodeResponse::Wait(WITHDRAWING.to_owned());
+        }
+        if self.is_leaving(next) {
+            return NodeResponse::Wait(format!("moving the replicas of {}", next.address));
+        }
+        if let Some(alarm) = endangering_alarm(&self.health().await, is_surplus) {
+            return NodeResponse::Wait(format!("waiting for {} to clear", describe(alarm)));
+        }
+        let removed = match members.iter().find(|one| one.address == nodes[0]).filter(|_| next.is_leader) {
+            Some(successor) => changes::transfer_to(Some(member), successor.id).await,
+            None => self.remove_member(next.id).await,
+        };
+        NodeResponse::Wait(match removed {
+            Ok(()) => format!("removing {}", next.address),
+            Err(error) => format!("cannot remove {} yet: {error}", next.address),
+        })
+    }
+
+    /// Starts or renews this node's withdrawal, and reports whether load balancers have had the time to notice it.
+    fn withdraw(&self) -> NodeResponse {
+        let since = self.withdrawn_since().unwrap_or_else(Instant::now);
+        *locked(&self.withdrawal) = Some(since..Instant::now() + WITHDRAWAL_LEASE);
+        if since.elapsed() < WITHDRAWAL_DELAY { NodeResponse::Wait(WITHDRAWING.to_owned()) } else { NodeResponse::Done }
+    }
+
+    fn withdrawn_since(&self) -> Option<Instant> {
+        locked(&self.withdrawal).as_ref().filter(|period| Instant::now() < period.end).map(|period| period.start)
+    }
+
+    fn is_leaving(&self, member: &MemberInfo) -> bool {
+        self.node.as_ref().is_some_and(|node| node.layout().leaving.contains(&member.id))
+    }
+
+    /// Applies the cluster settings that can change at runtime: the list of nodes and the secrets.
+    pub fn adopt(&self, config: &Config) {
+        if let Some(member) = &self.member {
+            member.cluster().set_listed(config.cluster.nodes.clone());
+            if let Err(error) = member.load_secrets(config) {
+                warn!("{error:#}. The previous cluster secrets stay in effect");
+            }
+        }
+    }
+
+    /// Publishes this node's zone. On the leader, also removes members that are neither listed nor reachable, such as the old ID
+    /// of a node that has returned at another address.
+    pub async fn maintain(&self) -> Infallible {
+        let Some(member) = &self.member else { return pending().await };
+        let (cluster, mut ticks, mut absent_since) = (member.cluster(), every(PERIOD), BTreeMap::new());
+        let zone = Some(&*self.config.cluster.zone).filter(|zone| !zone.is_empty());
+        loop {
+            ticks.tick().await;
+            locked(&self.stop_permits).observe(member.leadership(), Instant::now());
+            if let Some(own) = cluster.peer().filter(|_| cluster.zones().get(&cluster.id()).map(String::as_str) != zone)
+                && let Err(error) = member.change_tokens(zone_change(&own.address, zone)).await
+            {
+                debug!("cannot publish this node's zone yet: {error}");
+            }
+            let is_absent = |one: &MemberInfo| {
+                let is_silent = one.last_contact.is_none_or(|silence| silence > 2 * cluster.election_timeout());
+                cluster.is_leader()
+                    && !one.is_leader
+                    && is_silent
+                    && !cluster.is_listed(&one.address)
+                    && !self.is_leaving(one)
+            };
+            let absent = cluster.members().into_iter().filter(is_absent);
+            absent_since =
+                absent.map(|one| (one.id, absent_since.get(&one.id).copied().unwrap_or_else(Instant::now))).collect();
+            if let Some((id, _)) = absent_since.iter().find(|(_, since)| since.elapsed() >= UNLISTED_TIMEOUT) {
+                match self.remove_member(*id).await {
+                    Ok(()) => info!(member = id, "removing a member that is unreachable and not in cluster.nodes"),
+                    Err(error) => debug!(member = id, "cannot remove an unlisted member yet: {error}"),
+                }
+            }
+        }
+    }
+
+    /// Waits until every listed node of a new cluster is a voter and every partition has its replicas. Clients are refused until
+    /// then.
+    pub(super) async fn wait_until_formed(&self, member: &Member, show: &dyn Fn(&str)) -> anyhow::Result<()> {
+        let mut checks = every(PERIOD / 5);
+        while member.is_forming() {
+            checks.tick().await;
+            let voters = voters(member.cluster());
+            let mut partitions = self.node.iter().flat_map(|node| node.partition_health());
+            match member.cluster().listed().iter().find(|node| !voters.contains(node)) {
+                Some(missing) => show(&format!("waiting for the cluster: {missing} has not joined yet")),
+                None if partitions.any(|group| !group.alarms.is_empty()) => {
+                    show("waiting for the cluster: placing the replicas")
+                }
+                None => {
+                    finish_forming(&self.config)?;
+                    member.set_formed();
+                    info!("all listed nodes have joined, so the cluster now serves clients");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that this node and all replicas assigned to it are voters, and have applied what was committed when it started.
+    /// After the first success, the check fails only while the node is about to be removed.
+    pub async fn check_synced(&self) -> Result<(), StoreError> {
+        if self.withdrawn_since().is_some() {
+            return Err(StoreError::Loading("this node is about to be removed from its cluster".to_owned()));
+        }
+        // Relaxed: the flag guards no other data.
+        let Some(member) = self.member.as_ref().filter(|_| !self.is_synced.load(Ordering::Relaxed)) else {
+            return Ok(());
+        };
+        let mut groups = vec![Some(Arc::clone(member.cluster()))];
+        if let Some(node) = &self.node {
+            let places = (0..).zip(node.planned_places()).filter(|(_, place)| place.contains(&member.cluster().id()));
+            groups.extend(places.map(|(partition, _)| self.raft_group(Some(partition))));
+        }
+        let is_current = async |group: Option<Arc<Cluster>>| match group.filter(|group| group.is_voter()) {
+            Some(group) => {
+                group.is_leader() || matches!(timeout(CATCH_UP_TIMEOUT, group.reads().catch_up()).await, Ok(Ok(())))
+            }
+            None => false,
+        };
+        if join_all(groups.into_iter().map(is_current)).await.contains(&false) {
+            return Err(StoreError::Loading("this node is catching up with the cluster".to_owned()));
+        }
+        self.is_synced.store(true, Ordering::Relaxed); // Relaxed: the flag guards no other data
+        Ok(())
+    }
+}
+
+fn voters(cluster: &Cluster) -> Vec<String> {
+    cluster.members().into_iter().filter(|member| member.is_voter).map(|member| member.address).collect()
+}
