@@ -8,12 +8,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir -p "$work/etc/kvd" "$work/var/lib/kvd"
 tar -xzf "$1" -C "$work" --strip-components=1 --wildcards '*/bin/*' '*/LICENSE*' '*/licences*'
-# Listen on all addresses, because a container's loopback interface is not reachable from outside.
-cat >"$work/etc/kvd/kvd.toml" <<'TOML'
-server.listen = "0.0.0.0:7480"
-resp.listen = "0.0.0.0:6679"
-memory.max = "75%"
-TOML
+cp dist/image.toml "$work/etc/kvd/kvd.toml"
 # Only Docker's image format supports health checks.
 podman build --format docker --file dist/Dockerfile --timestamp "$(stat -c %Y "$work/bin/kvd")" --tag "kvd:$version" "$work"
 podman save "kvd:$version" >"$work/saved"

@@ -1,0 +1,7 @@
+apiVersion: v2
+name: kvd
+description: An in-memory key-value store that serves REST and the Redis protocol
+type: application
+version: 0.1.2
+appVersion: 0.1.2
+kubeVersion: ">=1.27.0-0"

@@ -1,0 +1,103 @@
+{{- define "kvd.name" -}}
+{{- ternary .Release.Name (printf "%s-kvd" .Release.Name) (contains "kvd" .Release.Name) | trunc 45 | trimSuffix "-" -}}
+{{- end -}}
+
+{{- define "kvd.selector" -}}
+app.kubernetes.io/name: kvd
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end -}}
+
+{{- define "kvd.labels" -}}
+{{ include "kvd.selector" . }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end -}}
+
+{{- define "kvd.secretName" -}}
+{{- .Values.auth.existingSecret | default (include "kvd.name" .) -}}
+{{- end -}}
+
+{{/* The domain of the headless service, in which each pod has a name. */}}
+{{- define "kvd.nodeDomain" -}}
+{{ include "kvd.name" . }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end -}}
+
+{{- define "kvd.nodes" -}}
+{{- printf "%s-{0..%d}.%s:7490" (include "kvd.name" .) (sub (int .Values.replicas) 1) (include "kvd.nodeDomain" .) -}}
+{{- end -}}
+
+{{/* All settings except the list of nodes, which changes without a restart. */}}
+{{- define "kvd.settings" -}}
+{{- $name := include "kvd.name" . -}}
+{{- $service := printf "%s.%s" $name .Release.Namespace -}}
+{{- $listen := ternary "tls:0.0.0.0" "0.0.0.0" (ne .Values.tls.secretName "") -}}
+{{- $hosts := list $name $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service .Values.clusterDomain)
+  (printf "*.%s" (include "kvd.nodeDomain" .))
+-}}
+{{- $settings := dict
+  "server.listen" (printf "%s:7480" $listen)
+  "resp.listen" (printf "%s:6679" $listen)
+  "storage.dir" "/var/lib/kvd/data"
+  "memory.max" "75%"
+-}}
+{{- if .Values.auth.enabled -}}
+  {{- $_ := set $settings "security.admin_token_file" "/etc/kvd-secrets/admin.token" -}}
+{{- else -}}
+  {{- $_ := set $settings "security.insecure_no_auth" true -}}
+{{- end -}}
+{{- if .Values.tls.secretName -}}
+  {{- $_ := merge $settings (dict "tls.cert" "/etc/kvd-tls/tls.crt" "tls.key" "/etc/kvd-tls/tls.key") -}}
+  {{- /* kvcli in the pod uses the second address, because the certificate need not be valid for localhost. */ -}}
+  {{- $_ := set $settings "server.listen" (list "tls:0.0.0.0:7480" "127.0.0.1:7479") -}}
+{{- else -}}
+  {{- $_ := set $settings "security.insecure_no_tls" true -}}
+{{- end -}}
+{{- if ne .Values.mode "standalone" -}}
+  {{- $_ := set $settings "cluster.secret_file" "/etc/kvd-secrets/cluster.secret" -}}
+  {{- $_ := set $settings "cluster.extra_secret_file" "/etc/kvd-secrets/cluster.secret.extra" -}}
+{{- end -}}
+{{- if eq .Values.mode "partitioned" -}}
+  {{- $_ := set $settings "cluster.partitions" (int .Values.partitions) -}}
+{{- end -}}
+{{- /* `--set settings.log.level=debug` gives a nested table, and a values file may have the key "log.level". */ -}}
+{{- range $key, $value := .Values.settings -}}
+  {{- if kindIs "map" $value -}}
+    {{- range $inner, $own := $value }}{{ $_ := set $settings (printf "%s.%s" $key $inner) $own }}{{ end -}}
+  {{- else -}}
+    {{- $_ := set $settings $key $value -}}
+  {{- end -}}
+{{- end -}}
+{{- $added := get $settings "http.allowed_hosts" | default list -}}
+{{- $_ := set $settings "http.allowed_hosts" (concat $hosts (kindIs "string" $added | ternary (splitList "," (toString $added)) $added)) -}}
+{{- range $key, $value := $settings }}
+{{ $key }} = {{ toJson $value }}
+{{- end }}
+{{- end -}}
+
+{{/* The fields that the pods of the StatefulSet and of the hook share. */}}
+{{- define "kvd.pod" -}}
+automountServiceAccountToken: false
+# Service links would define variables such as KVD_PORT.
+enableServiceLinks: false
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
+nodeSelector: {{ toJson .Values.nodeSelector }}
+tolerations: {{ toJson .Values.tolerations }}
+{{- end -}}
+
+{{- define "kvd.container" -}}
+image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion | toString) | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+{{- end -}}

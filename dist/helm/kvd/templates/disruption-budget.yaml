@@ -1,0 +1,11 @@
+{{- if ne .Values.mode "standalone" }}
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ include "kvd.name" . }}
+  labels: {{- include "kvd.labels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "kvd.selector" . | nindent 6 }}
+{{- end }}

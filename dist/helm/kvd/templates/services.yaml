@@ -1,0 +1,23 @@
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "kvd.name" . }}
+  labels: {{- include "kvd.labels" . | nindent 4 }}
+spec:
+  selector: {{- include "kvd.selector" . | nindent 4 }}
+  ports:
+    - {name: http, port: 7480, targetPort: http}
+    - {name: redis, port: 6679, targetPort: redis}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "kvd.name" . }}-nodes
+  labels: {{- include "kvd.labels" . | nindent 4 }}
+spec:
+  clusterIP: None
+  # The nodes must find each other before any of them can become ready.
+  publishNotReadyAddresses: true
+  selector: {{- include "kvd.selector" . | nindent 4 }}
+  ports:
+    - {name: peer, port: 7490, targetPort: peer}

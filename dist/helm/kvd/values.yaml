@@ -1,0 +1,62 @@
+# docs/kubernetes.md explains these values.
+
+image:
+  # `make image` builds the image. Push it to your registry, and name it here.
+  repository: localhost/kvd
+  # The default is the chart's version.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# standalone, cluster or partitioned. The mode cannot be changed after the installation.
+mode: cluster
+# The number of nodes. A standalone server always has one.
+replicas: 3
+# The number of partitions in the mode `partitioned`. It cannot be changed after the installation.
+partitions: 64
+# Whether each node reports the label topology.kubernetes.io/zone of its pod as its zone, and the pods must spread over zones.
+zones: false
+
+auth:
+  # If false, everyone who can reach the pods can read and change all data.
+  enabled: true
+  # A Secret with the keys admin.token and cluster.secret. By default, the chart generates one.
+  existingSecret: ""
+
+tls:
+  # A Secret of the type kubernetes.io/tls. If it is set, both client ports use TLS.
+  secretName: ""
+
+# kvd keeps its data within 75% of the memory limit.
+resources:
+  requests:
+    cpu: 500m
+    memory: 1Gi
+  limits:
+    cpu: "2"
+    memory: 1Gi
+
+storage:
+  size: 8Gi
+  className: ""
+
+# Further settings of kvd.toml, such as `history.versions: 10`. Changing them restarts the pods one at a time.
+settings: {}
+
+# How long a pod may wait for the leader's permission to stop.
+terminationGracePeriodSeconds: 300
+
+# These resources need the Prometheus Operator.
+monitoring:
+  podMonitor: false
+  # The Secret with the token that Prometheus sends. The default is the admin token.
+  tokenSecret: {}
+  # Alert rules, as in `--set-file monitoring.rules=dist/monitoring/alerts.yml`.
+  rules: ""
+  # The labels by which Prometheus selects the resources.
+  labels: {}
+
+clusterDomain: cluster.local
+podAnnotations: {}
+nodeSelector: {}
+tolerations: []

@@ -1,0 +1,77 @@
+#!/usr/bin/env python3
+"""Runs the services of compose.yaml with their exact commands and environment, as Compose resolves them."""
+
+import argparse
+import json
+import os
+import shutil
+from pathlib import Path
+from typing import Any
+
+from load import Load, request
+from sandbox import DIST, ENTRYPOINT, Container, Host, isolate, run, wait_until
+
+
+def start(host: Host, name: str, service: dict[str, Any]) -> Container:
+    mounts = [(host.volume(volume["source"]), volume["target"], volume.get("read_only", False)) for volume in service["volumes"]]
+    container = Container(host, name, service.get("environment", {}), mounts)
+    host.set_address(name, container.address)
+    container.start([*(service.get("entrypoint") or ENTRYPOINT), *(service.get("command") or [])])
+    return container
+
+
+def test(host: Host, compose: Path) -> None:
+    services = json.loads(run(compose, "--file", DIST / "compose.yaml", "config", "--format", "json"))["services"]
+    first = start(host, "secrets", services.pop("secrets"))
+    wait_until("the secrets", lambda: first.exit_code() == 0)
+    nodes = {name: start(host, name, service) for name, service in services.items()}
+
+    def ready() -> list[str]:
+        return [node.address for node in list(nodes.values()) if request(node.address, "GET", "/readyz", timeout=1)[0] == 200]
+
+    def wait_until_healthy() -> None:
+        wait_until("the nodes", lambda: len(ready()) == 3)
+        for node in nodes.values():
+            node.execute("/bin/kvcli", "status", "--wait")
+            node.execute("/bin/kvd", "status")
+
+    wait_until_healthy()
+    for name, node in nodes.items():
+        assert services[name]["ports"][0]["target"] == 7480
+        assert request(node.address, "GET", "/ui/")[0] == 200
+        assert request(node.address, "GET", "/v1/keys/k")[0] == 401
+    load = Load(ready, (host.volume("secrets") / "admin.token").read_text().strip())
+    load.check("docker compose up")
+
+    nodes["kvd-0"].stop(0)
+    nodes["kvd-0"].remove()
+    shutil.rmtree(host.volume("data-0"))
+    nodes["kvd-0"] = start(host, "kvd-0", services["kvd-0"])
+    wait_until_healthy()
+    load.check("a node with a new volume", may_fail=True)
+
+    for node in nodes.values():
+        node.stop(60)
+        node.remove()
+    nodes.update({name: start(host, name, service) for name, service in services.items()})
+    wait_until_healthy()
+    load.check("docker compose down, and up again", may_fail=True)
+    load.stop()
+    for node in nodes.values():
+        node.stop(60)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--bin-dir", type=Path, required=True, help="the directory of kvd and kvcli")
+    parser.add_argument("--tools", type=Path, required=True, help="the directory of docker-compose")
+    parser.add_argument("--work", type=Path, required=True, help="a directory that the test empties and uses")
+    parser.add_argument("--partitions", default="0", help="the value of KVD_PARTITIONS")
+    options = parser.parse_args()
+    isolate()
+    os.environ["KVD_PARTITIONS"] = options.partitions
+    test(Host(options.work, options.bin_dir), options.tools / "docker-compose")
+
+
+if __name__ == "__main__":
+    main()
