@@ -102,7 +102,7 @@ def test_cluster(release: Release) -> None:
         release.wait_until_healthy()
         load.check(f"{mode}: {step}", may_fail=may_fail)
 
-    release.apply("partitions=4", "zones=true")
+    release.apply("zones=true", *(["partitions=4"] if mode == "partitioned" else []))
     load = Load(lambda: [pod.container.address for pod in release.pods()], release.secret("admin.token"))
     check("the first start")
     assert "healthy" in release.pods()[0].container.execute("/bin/kvcli", "status", "--json")

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use kvd_journal::{Disk, Options};
 use kvd_types::{Epoch, Revision};
+use tracing::warn;
 
 use crate::bootstrap;
 use crate::control::Peer;
@@ -29,6 +30,9 @@ const HOPS_MAX: usize = 5;
 
 /// The leader's reason for not promoting a learner yet. The learner keeps asking for as long as it gets this response.
 pub(crate) const CATCHING_UP: &str = "the new member is still catching up";
+
+/// The leader's reason for refusing an address.
+pub(crate) const NOT_LISTED: &str = "is not in the leader's cluster.nodes: add it on all nodes";
 
 /// Initializes an empty directory for a new member. `members` are the addresses of existing members. `after_part` is
 /// called after each part of the snapshot.
@@ -66,7 +70,7 @@ pub(crate) async fn ask_leader(
     members: &[String],
     question: &PeerRequest,
 ) -> io::Result<(Peer, ResponseBody)> {
-    let mut until = Instant::now() + RETRY_TIMEOUT;
+    let (mut until, mut has_warned) = (Instant::now() + RETRY_TIMEOUT, false);
     loop {
         let mut failures = Vec::new();
         for address in members {
@@ -77,6 +81,10 @@ pub(crate) async fn ask_leader(
         }
         if failures.iter().any(|failure| failure.contains(CATCHING_UP)) {
             until = Instant::now() + RETRY_TIMEOUT;
+        }
+        if let Some(failure) = failures.iter().find(|failure| !has_warned && failure.contains(NOT_LISTED)) {
+            warn!("cannot join the cluster yet: {failure}");
+            has_warned = true;
         }
         if members.is_empty() {
             return Err(not_joined("no other member is known".to_owned()));

@@ -16,7 +16,7 @@ use tracing::info;
 use crate::cluster::{Cluster, MemberInfo, matched_index};
 use crate::control::{ControlEntry, LEVEL, Peer};
 use crate::error::{ClusterError, refused};
-use crate::joining::{CATCHING_UP, ask_leader};
+use crate::joining::{CATCHING_UP, NOT_LISTED, ask_leader};
 use crate::types::{Proposal, Types};
 use crate::wire::{Enter, PeerRequest, ResponseBody};
 
@@ -87,9 +87,7 @@ impl Cluster {
     pub(crate) async fn add(&self, id: u64, peer: Peer) -> Result<(), ClusterError> {
         let address = peer.address.clone();
         if self.is_leader() && !self.is_listed(&address) {
-            return Err(ClusterError::Members(format!(
-                "{address} is not in the leader's cluster.nodes: add it on all nodes"
-            )));
+            return Err(ClusterError::Members(format!("{address} {NOT_LISTED}")));
         }
         if let Some(newer) = self.members().iter().find(|member| member.address == address && member.id > id) {
             return Err(ClusterError::Members(format!(

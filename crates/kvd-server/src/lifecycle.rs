@@ -103,7 +103,7 @@ fn serve(
         let private = Listeners::bind_private(private).await;
         let (listen, resp) = (listeners.addresses(Protocol::Rest)?, listeners.addresses(Protocol::Resp)?);
         let (reload_requests, reloads) = tokio::sync::mpsc::unbounded_channel();
-        let files = FileChanges::new(config);
+        let (files, credentials) = (FileChanges::new(config), FileChanges::new(config));
         let server = Arc::new(ServerState::new(config, &listen, &resp, reload_requests)?);
         let workers = Workers::start(config.workers, &server)?;
         let assign = |connection| workers.assign(connection);
@@ -158,6 +158,7 @@ fn serve(
         let entered = tokio::select! {
             entered = backend.enter_cluster(&server.resp, show) => entered,
             never = &mut maintaining => match never {},
+            never = reloading::while_starting(&server, credentials) => match never {},
             reason = stop_requested(&mut signals, &server) => Err(anyhow!("stopped before joining the cluster ({reason})")),
             error = &mut meeting => Err(error),
             (error, ..) = &mut accepting => Err(error),

@@ -43,10 +43,7 @@ pub(crate) async fn serve(
             changed = files.next() => match changed {
                 Changed::ConfigurationFile => None,
                 Changed::Credentials => {
-                    match server.adopt(&current) {
-                        Ok(()) => info!("reloaded the certificates and secrets, because a file has changed"),
-                        Err(error) => error!("cannot use a changed certificate or secret, so the previous one stays: {error:#}"),
-                    }
+                    reload_credentials(server, &current);
                     continue;
                 }
             },
@@ -68,5 +65,20 @@ pub(crate) async fn serve(
             // The client may have disconnected, but the result is also logged.
             drop(requester.send(outcome));
         }
+    }
+}
+
+/// Reloads only the credentials. A starting node may need a new secret before it can reach its cluster.
+pub(crate) async fn while_starting(server: &ServerState, mut files: FileChanges) -> Infallible {
+    loop {
+        files.next().await;
+        reload_credentials(server, &server.config);
+    }
+}
+
+fn reload_credentials(server: &ServerState, config: &Config) {
+    match server.adopt(config) {
+        Ok(()) => info!("reloaded the certificates and secrets, because a file has changed"),
+        Err(error) => error!("cannot use a changed certificate or secret, so the previous one stays: {error:#}"),
     }
 }

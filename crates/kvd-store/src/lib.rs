@@ -76,7 +76,7 @@ pub use self::replicated::cluster_secret::links as cluster_links;
 pub use self::replicated::departure::End;
 pub use self::replicated::formation::probe;
 pub use self::replicated::member::{LEADER_TIMEOUT, Member, own_address};
-pub use self::replicated::rejoin::{may_succeed_later, resume_rejoin};
+pub use self::replicated::rejoin::{is_rejoining, may_succeed_later, resume_rejoin};
 pub use self::store::Store;
 pub use self::store::bulk::{Exporting, Importing, Watching};
 pub use self::store::routing::Protocols;

@@ -34,6 +34,9 @@ pub(crate) fn check(loaded: &Loaded) -> anyhow::Result<ExitCode> {
         )?;
     }
     kvd_server::check_files(&loaded.config).map_err(|error| ConfigError::new(format!("{error:#}")))?;
+    if !loaded.config.cluster.nodes.is_empty() {
+        kvd_store::cluster_links(&loaded.config).map_err(|error| ConfigError::new(format!("{error:#}")))?;
+    }
     for warning in kvd_server::certificate_warnings(&loaded.config) {
         crate::note(&format!("warning: {warning}"));
     }

@@ -184,6 +184,7 @@ fn a_cluster_grows_shrinks_and_rotates_its_secret_without_restarts() {
     assert!(nodes.kvd(4, &format!("cluster shrink --nodes {remaining}")).status().unwrap().success());
     nodes.until_logged(0, "restart it to join again");
     nodes.until_members(&[1, 2, 3]);
+    assert!(nodes.kvd(0, "stop").status().unwrap().success(), "{}", nodes.log(0));
     nodes.kill(&[0]);
     nodes.start(&[0]);
     nodes.until_members(&[0, 1, 2, 3]);

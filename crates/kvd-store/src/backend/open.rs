@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use kvd_cluster::{NodeState, OnTokens};
 use kvd_config::{Config, Fsync};
 use kvd_engine::{Buffers, Engine};
@@ -61,7 +61,7 @@ impl Backend {
         match is_member_directory(config)? {
             true => Backend::open_directory(config, hooks),
             // This node knows that its cluster exists, so it must not help to create another one.
-            false if is_rejoining(config) => {
+            false if is_rejoining(&config.data_dir) => {
                 Backend::open_directory(&as_node(config, &locate(config, NodeState::Formed, hooks.show)?), hooks)
             }
             false => {
@@ -199,8 +199,12 @@ fn is_member_directory(config: &Config) -> anyhow::Result<bool> {
         // The node was stopped while it joined, so it has never voted.
         Err(Error::Replicated { .. }) => {}
         Err(error) => return Err(explain_damage(error, &config.data_dir).context(format!("the data in {dir}"))),
-        Ok((store, _)) => ensure!(
-            store.revision() == Revision(0) || is_forming(config),
+        Ok((store, _)) if store.revision() == Revision(0) || is_forming(config) => {}
+        Ok(_) if config.cluster.partitions > 0 => bail!(
+            "{dir} has the data of a standalone server, but a partitioned store must start empty. Use another --data-dir, and \
+             copy the data with `kvcli export --db all` and `kvcli import`"
+        ),
+        Ok(_) => bail!(
             "{dir} has the data of a standalone server. To make it the cluster's data, run `kvd cluster init` with this node's \
              address, and start it again. To join without that data, use an empty --data-dir"
         ),

@@ -225,7 +225,7 @@ fn describe(obstacle: &Obstacle, nodes: &[String], errors: &[String], settings: 
         Obstacle::NotListed => NOT_LISTED.to_owned(),
         Obstacle::OtherSettings(at, other) => {
             format!(
-                "{} has {other}, but this node has {settings}. Give all nodes the same settings, and restart them",
+                "{} has {other}, but this node has {settings}. Give all nodes the same settings",
                 nodes[*at]
             )
         }

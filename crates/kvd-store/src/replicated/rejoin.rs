@@ -102,9 +102,9 @@ fn set_aside(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Returns whether this node has left a cluster, and has not joined it again yet.
-pub(crate) fn is_rejoining(config: &Config) -> bool {
-    config.data_dir.join(MARKER).exists()
+/// Returns whether the node with this data directory has left a cluster, and has not joined it again yet.
+pub fn is_rejoining(data_dir: &Path) -> bool {
+    data_dir.join(MARKER).exists()
 }
 
 /// Removes the rejoin marker file, if there is one, once the member has joined.

@@ -88,6 +88,10 @@ impl Instance {
     pub(super) fn lost_file(&self) -> Option<String> {
         // A server that is still starting may not have created its files yet.
         Ready::read(self).ok()?.filter(|ready| ready.policy != IN_MEMORY)?;
+        // A node that has left its cluster has set its files aside.
+        if kvd_store::is_rejoining(self.dir()) {
+            return None;
+        }
         match kvd_journal::check_files(&RealDisk::open(self.dir()).ok()?) {
             Err(Error::Missing { file, .. } | Error::Damaged { file, .. }) => Some(file),
             // Leave other errors for the server to report.

@@ -66,7 +66,7 @@ impl Tokens {
             anyhow::ensure!(
                 secret.len() >= ADMIN_SECRET_BYTES_MIN && secret.bytes().all(|byte| byte.is_ascii_graphic()),
                 "expected a random secret of at least {ADMIN_SECRET_BYTES_MIN} ASCII characters without spaces; \
-                 `kvd cluster secret FILE` creates one"
+                 delete the file, and create a secret with `kvd cluster secret FILE`"
             );
             Ok(Token::new(ADMIN.to_owned(), hash_secret(secret.as_bytes()), Grant::all(), None))
         };
