@@ -11,8 +11,13 @@ import install
 KNOWN = [
     (
         "an invalidation can arrive after the writer's answer",
-        "'bar' in [b'barbar'",
-        ["test_get_from_given_cache"],
+        " in [b'barbar'",
+        ["test_get_from_given_cache", "test_hash_get_from_given_cache"],
+    ),
+    (
+        "a Lua table of a million entries exceeds the default of script.memory_max",
+        "raise script.memory_max",
+        ["test_moving_window_huge_cost"],
     ),
 ]
 
