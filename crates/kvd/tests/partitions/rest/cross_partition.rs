@@ -75,6 +75,8 @@ fn during_transfers(nodes: &mut Nodes, at: usize, may_fail: bool, happen: impl F
                     let transfer = || client.transaction(&Txn::new().increment(from, -7).increment(to, 7));
                     match if number < 2 { transfer().map(|_| 0) } else { sum(&client) } {
                         Ok(sum) => assert_eq!(sum, 0),
+                        // A read that had to lock its keys reports the failure of a leader with this code.
+                        Err(error) if number >= 2 && error.code() == Some("no-leader") => assert!(may_fail, "{error}"),
                         Err(error) => assert!(may_fail && error.outcome_is_unknown(), "{error}"),
                     }
                     count += 1;
