@@ -85,8 +85,9 @@ fn aims_runs_every_benchmark() {
         assert!(!metrics.is_empty() && results["servers"]["kvd"].is_string(), "{part}");
         for metric in metrics {
             let values = metric["values"].as_array().unwrap();
-            // A small increase in memory may be measured as zero.
-            assert!(values.len() == 1 && (values[0].as_f64().unwrap() > 0.0 || part == "connections"), "{metric}");
+            // A small increase in memory, or the CPU time of a short run on a busy machine, may be measured as zero.
+            let may_be_zero = part == "connections" || metric["name"].as_str().unwrap().contains("CPU");
+            assert!(values.len() == 1 && (values[0].as_f64().unwrap() > 0.0 || may_be_zero), "{metric}");
         }
     }
     let text = fs::read_to_string(&report).unwrap();
