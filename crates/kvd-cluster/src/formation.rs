@@ -40,7 +40,7 @@ pub enum NodeState {
     Formed,
 }
 
-/// What an empty node does after a round. The numbers are positions in the list of nodes.
+/// The next action of an empty node after a round of probes. The numbers are positions in the list of nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FormationStep {
     Create,
@@ -69,7 +69,7 @@ pub enum Obstacle {
     Creation,
 }
 
-/// What an empty node remembers between rounds.
+/// The state that an empty node keeps between rounds of probes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Survey {
     own: Probe,

@@ -30,7 +30,7 @@ pub enum NodeRequest {
     /// Asks the leader for the next step of removing the members that are not in this list.
     #[n(3)]
     Shrink(#[n(0)] Vec<String>),
-    /// Tells a node that it will be removed, so that it fails its readiness probe while it still serves clients.
+    /// Asks a node to fail its readiness probe before its removal. The node continues to serve clients.
     #[n(4)]
     Withdraw,
 }

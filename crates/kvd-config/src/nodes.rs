@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use http::uri::Authority;
 
-/// The most nodes that a list may name. A longer list is almost certainly a typo.
+/// The maximum length of the list of nodes. A longer list is almost certainly a typo.
 const NODES_MAX: usize = 1_000;
 
 /// Returns the address of every node, in order. Each pattern may have one range.
