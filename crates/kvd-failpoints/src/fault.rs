@@ -41,6 +41,16 @@ pub enum Fault {
     /// A failed fsync is retried.
     SyncRetried,
 
+    // Bugs in the shared journal.
+    /// Copies count as durable before the shared journal is fsynced.
+    SharedNotSynced,
+    /// A file of the shared journal is reused before its new header is fsynced.
+    SharedHeaderNotSynced,
+    /// Restored copies are not fsynced.
+    ReplayNotSynced,
+    /// A copy is restored to any segment with the same number.
+    ReplayIntoAnySegment,
+
     // Bugs in kvd-cluster.
     /// A vote is acknowledged before it is fsynced.
     VoteNotSynced,
@@ -74,6 +84,8 @@ pub enum Fault {
     HomeNotHeld,
     /// Read validation ignores prepared locks.
     CheckPassesHolds,
+    /// A read without a latch ignores prepared locks.
+    UnlatchedPassesHolds,
     /// A retried write gets a new timestamp.
     NewAge,
     /// A request overtakes older queued requests.

@@ -18,7 +18,10 @@ impl Features {
     pub(crate) const DATABASES: Features = Features(1);
     /// Patches and pieces of collections, from format 7 on.
     pub(crate) const COLLECTIONS: Features = Features(2);
+    /// Everything that effects can use.
     pub(crate) const ALL: Features = Features(3);
+    /// The segment's last records may be only in the node's shared journal, from format 12 on. It includes `ALL`.
+    pub(crate) const SHARED: Features = Features(7);
 
     #[inline]
     pub(crate) fn of_database(database: Database) -> Features {
@@ -39,13 +42,19 @@ impl Features {
         match version.saturating_sub(1) / VERSION_STEP {
             0 => (version, Features::NONE),
             1 => (version - VERSION_STEP, Features::DATABASES),
-            _ => (version - 2 * VERSION_STEP, Features::ALL),
+            2 => (version - 2 * VERSION_STEP, Features::ALL),
+            _ => (version - 3 * VERSION_STEP, Features::SHARED),
         }
     }
 
     /// Returns the lowest version that adds these features to the base format `format`.
     pub(crate) fn version(self, format: u32) -> u8 {
-        let steps = if self.contains(Features::COLLECTIONS) { 2 } else { u32::from(self != Features::NONE) };
+        let steps = match self {
+            Features::NONE => 0,
+            Features::DATABASES => 1,
+            Features::SHARED => 3,
+            _ => 2,
+        };
         (format + steps * VERSION_STEP) as u8
     }
 

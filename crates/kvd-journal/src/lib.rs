@@ -92,7 +92,8 @@
 //! | save the commit index | [`Writer::stage_hard_state`], written with the next entry |
 //! | install a snapshot | [`Snapshots::receive`]; the next startup continues after it |
 //!
-//! `docs/decisions/0018-replicated-log.md` records the design.
+//! `docs/decisions/0018-replicated-log.md` records the design. The logs of a node's replicas share their fsyncs through a
+//! [`SharedJournal`].
 
 mod batch;
 mod batch_size;
@@ -115,6 +116,7 @@ mod reread;
 mod run;
 mod salvage;
 mod segment;
+mod shared;
 mod snapshot;
 mod start;
 mod writer;
@@ -135,14 +137,15 @@ pub use recover::{Checked, Load, Recovery, ReplayProgress, Replayed, check, chec
 pub use report::{Jump, Report, TornTail};
 pub use run::{Appended, Commits, RecordAddress, Run};
 pub use salvage::{Salvaged, create_store, is_member, read_member, salvage};
+pub use shared::{Redo, SharedFile, SharedJournal};
 pub use snapshot::{
     Chunk, Content, ENTRY_BYTES, Entry, History, HistoryMetadata, IncomingSnapshot, Piece, Pieces, Purged, SharedState,
     Snapshot, SnapshotWriter, Snapshots, Version,
 };
-pub use writer::{Options, Policy, Writer};
+pub use writer::{Options, Policy, SHARED_BYTES_MAX, Writer};
 
 /// The newest file format version that this crate can read.
-pub const FORMAT: u32 = 9;
+pub const FORMAT: u32 = 12;
 
 /// The format without history, which every version of kvd can read.
 const FORMAT_PLAIN: u32 = 1;

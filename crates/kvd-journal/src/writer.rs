@@ -5,6 +5,7 @@ mod fast_sync;
 mod gather;
 mod replicated;
 mod rotate;
+mod sharing;
 
 use std::io::IoSlice;
 use std::ops::RangeInclusive;
@@ -15,6 +16,8 @@ use kvd_types::{Epoch, Revision};
 
 use self::gather::gather;
 use self::rotate::{headroom, segment_capacity};
+pub use self::sharing::SHARED_BYTES_MAX;
+use self::sharing::Unshared;
 use crate::batch::Batch;
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
@@ -104,6 +107,8 @@ pub struct Writer {
     start: Option<Start>,
     /// The batches whose write failed for lack of space.
     unwritten: Option<Unwritten>,
+    /// The bytes for the shared journal, or `None` if this writer does not use it.
+    unshared: Option<Unshared>,
 }
 
 /// Commits whose write to preallocated space failed because the disk was full. They must be written before any others.
@@ -151,6 +156,7 @@ impl Writer {
             is_state_pending: false,
             start: None,
             unwritten: None,
+            unshared: None,
         }
     }
 
@@ -345,6 +351,7 @@ impl Writer {
                 return Err(if failpoint!(SyncRetried) { error } else { self.fail(error) });
             }
             self.synced = self.end;
+            self.unshared.iter_mut().for_each(|unshared| unshared.restart_at(self.end));
             self.durable = self.last;
             self.room.synced(self.durable);
         }
@@ -426,6 +433,9 @@ impl Writer {
         if let Err(error) = self.file.write_at(self.end, &mut slices) {
             let error = Error::appending(&self.segment.name(), head.record_bytes())(error);
             return Err(if error.is_transient() { error } else { self.fail(error) });
+        }
+        if let Some(unshared) = &mut self.unshared {
+            unshared.extend(self.end, [&bytes[..]].into_iter().chain(parts()), head.record_bytes() as usize);
         }
         self.end += head.record_bytes();
         Ok(head.record_bytes())

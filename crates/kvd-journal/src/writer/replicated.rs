@@ -74,6 +74,23 @@ impl Writer {
         (self.hard_state, self.is_state_pending) = (Some((head, state)), true);
     }
 
+    /// Writes the hard state after all entries appended so far, without syncing it. Returns `false` if the segment has no space
+    /// for it, in which case the caller must use [`save_hard_state`](Writer::save_hard_state). Every error is fatal.
+    pub fn append_hard_state(&mut self, state: Bytes) -> Result<bool, Error> {
+        self.check()?;
+        if self.has_unwritten() {
+            return Ok(false);
+        }
+        let before = (self.hard_state.clone(), self.is_state_pending);
+        self.stage_hard_state(state);
+        self.write_pending_state()?;
+        let is_written = !self.is_state_pending;
+        if !is_written {
+            (self.hard_state, self.is_state_pending) = before;
+        }
+        Ok(is_written)
+    }
+
     /// Writes a pending hard state, if there is unreserved space for it.
     pub(super) fn write_pending_state(&mut self) -> Result<(), Error> {
         let Some((head, state)) = self.hard_state.clone().filter(|_| self.is_state_pending) else { return Ok(()) };

@@ -112,10 +112,7 @@ impl Writer {
         self.check_written()?;
         let (free, wanted) = (self.room.free_bytes(), self.room.wanted());
         let asked = if wanted > 0 { wanted + self.room.headroom() } else { 0 };
-        let low = |usual: u64| (usual / 4).max(2 * self.room.headroom());
-        let is_enough = |usual: u64| free >= low(usual).max(asked);
-        // The first test usually succeeds, which avoids a system call for the free disk space.
-        if is_enough(self.options.segment_bytes) || is_enough(segment_capacity(&self.options, &*self.disk)) {
+        if self.has_enough(free, asked) {
             if self.room.is_full() {
                 // A rejected reservation is evaluated again when it is retried.
                 self.room.refuse_none();
@@ -123,7 +120,7 @@ impl Writer {
             return Ok(false);
         }
         let usual = segment_capacity(&self.options, &*self.disk);
-        let low = low(usual);
+        let low = self.low_bytes(usual);
         let all = low.max(asked);
         // Data written to the new segment will enlarge the snapshots too.
         let kept_free = self.snapshots.needed_bytes(data_bytes() + usual);
@@ -159,6 +156,22 @@ impl Writer {
                 }
             }
         }
+    }
+
+    /// Returns whether [`ensure_space`](Writer::ensure_space) has work to do, unless a reservation was rejected.
+    pub fn is_low_on_space(&self) -> bool {
+        self.room.is_full() || !self.has_enough(self.room.free_bytes(), 0)
+    }
+
+    /// Returns the free space below which a segment of `usual` bytes gets a successor.
+    fn low_bytes(&self, usual: u64) -> u64 {
+        (usual / 4).max(2 * self.room.headroom())
+    }
+
+    fn has_enough(&self, free: u64, asked: u64) -> bool {
+        let is_enough = |usual: u64| free >= self.low_bytes(usual).max(asked);
+        // The first test usually succeeds, which avoids a system call for the free disk space.
+        is_enough(self.options.segment_bytes) || is_enough(segment_capacity(&self.options, &*self.disk))
     }
 
     /// On a full disk, starts a small segment and returns whether it did. It does so if there is no segment yet, if
@@ -242,6 +255,7 @@ impl Writer {
         self.synced = self.end;
         (self.initialized, self.written_back) = (self.end, self.end);
         self.marked = self.end;
+        self.unshared.iter_mut().for_each(|unshared| unshared.restart_at(self.end));
         // The new segment starts with the latest hard state.
         self.is_state_pending = false;
         Ok(())

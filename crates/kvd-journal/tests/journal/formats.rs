@@ -146,10 +146,10 @@ fn past() -> HistoryMetadata {
     HistoryMetadata { begins: Revision(1), jumps: vec![Jump { from: Revision(0), to: Revision(1) }] }
 }
 
-/// Formats every part of every file as text.
+/// Formats every part of every segment and snapshot as text.
 fn dump(disk: &SimDisk) -> String {
     let mut text = String::new();
-    for name in disk.names() {
+    for name in disk.names().into_iter().filter(|name| !name.starts_with("shared-journal")) {
         text += &format!("{name}\n");
         inspect(disk, &name, &mut |part| text += &format!("  {:5} {:5} {}\n", part.offset, part.bytes, shown(&part)))
             .unwrap();
@@ -308,18 +308,22 @@ fn append_in_databases(disk: &SimDisk, format: u32) -> Writer {
 pub(crate) fn append(disk: &SimDisk, format: u32, commits: &[Vec<Effect<'static>>]) -> Writer {
     let mut writer = recovery(disk, format).load(&mut Commits::default()).unwrap().resume(1_700_000_003_000).unwrap();
     for effects in commits {
-        let revision = Revision(writer.last().0 + 1);
-        let mut encoded = Encoded::at((format == 2).then_some(1_700_000_003_000), effects).unwrap();
-        if format == 3 {
-            // Round-trip the entry through its wire encoding, as on a follower.
-            encoded = Encoded::parse(&Encoded::entry(b"a round", [(revision, &encoded)]).unwrap().to_bytes()).unwrap();
-        }
-        let reservation = writer.room().reserve(encoded.size(), Purpose::Write, writer.last()).unwrap();
-        let term = if format == 3 { 2 } else { 0 };
-        writer.append(vec![Batch { revision, term, encoded, reservation }], 1_700_000_003_000).unwrap();
+        append_unsynced(&mut writer, format, effects);
     }
     writer.sync().unwrap();
     writer
+}
+
+pub(crate) fn append_unsynced(writer: &mut Writer, format: u32, effects: &[Effect<'static>]) {
+    let revision = Revision(writer.last().0 + 1);
+    let mut encoded = Encoded::at((format == 2).then_some(1_700_000_003_000), effects).unwrap();
+    if format == 3 {
+        // Round-trip the entry through its wire encoding, as on a follower.
+        encoded = Encoded::parse(&Encoded::entry(b"a round", [(revision, &encoded)]).unwrap().to_bytes()).unwrap();
+    }
+    let reservation = writer.room().reserve(encoded.size(), Purpose::Write, writer.last()).unwrap();
+    let term = if format == 3 { 2 } else { 0 };
+    writer.append(vec![Batch { revision, term, encoded, reservation }], 1_700_000_003_000).unwrap();
 }
 
 /// Writes a directory that uses everything that multiple databases add to format 1, 2 or 3. The snapshot holds the

@@ -6,6 +6,7 @@ use kvd_testkit::crash::explore;
 use crate::crash;
 use crate::replicated::Member;
 use crate::run::Workload;
+use crate::shared::Node;
 
 /// The number of crash images after which a bug counts as undetected.
 const IMAGES: u64 = 100_000;
@@ -86,4 +87,19 @@ fn detects_purge_that_relies_on_an_unsynced_snapshot() {
 #[test]
 fn detects_snapshot_without_its_tail() {
     found_by_crashes(Fault::NoTail, &["snapshots are damaged"]);
+}
+
+#[test]
+fn detects_bugs_in_the_shared_journal() {
+    let lost = ["were durable", "the vote is", "recovery failed"];
+    for (bug, expected) in [
+        (Fault::SharedNotSynced, &lost[..]),
+        (Fault::ReplayNotSynced, &lost),
+        (Fault::ReplayIntoAnySegment, &lost),
+        (Fault::SharedHeaderNotSynced, &["recovery failed: the node's shared-journal"]),
+    ] {
+        inject(Some(bug));
+        let found = explore::<Node>(1, IMAGES).expect_err(&format!("{bug:?} must be detected"));
+        assert!(expected.iter().any(|text| found.contains(text)), "unexpected symptom of {bug:?}: {found}");
+    }
 }

@@ -16,5 +16,6 @@ mod rot;
 mod roundtrip;
 mod run;
 mod salvage;
+mod shared;
 mod snapshots;
 mod support;

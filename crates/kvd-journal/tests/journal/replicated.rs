@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kvd_journal::{
-    Batch, Commit, Encoded, Error, Options, PartContents, Policy, Purpose, Recovery, Replayed, ReserveError,
+    Batch, Commit, Disk, Encoded, Error, Options, PartContents, Policy, Purpose, Recovery, Replayed, ReserveError,
     SharedState, Writer, between, check, inspect, read_member,
 };
 use kvd_testkit::crash::{self, Ended, workload};
@@ -40,6 +40,19 @@ pub(crate) struct Model {
 }
 
 impl Model {
+    /// Records that all entries are durable, and the last vote too if `includes_vote` is set.
+    pub(crate) fn acknowledge(&mut self, includes_vote: bool) {
+        self.durable = self.log.len();
+        if includes_vote {
+            self.vote = self.votes.len() - 1;
+        }
+    }
+
+    /// Records a vote that is about to be written.
+    pub(crate) fn add_vote(&mut self, vote: Bytes) {
+        self.votes.push(vote);
+    }
+
     /// Checks the entries returned by recovery against the model.
     fn recovered(&mut self, last: usize, found: &[Commit]) -> Result<(), String> {
         match self.arriving.take() {
@@ -86,7 +99,7 @@ impl Model {
 }
 
 /// Replays the log without resuming it for writing.
-fn load(disk: &SimDisk, options: Options) -> Result<(Replayed, Vec<Commit>), Error> {
+fn load<D: Disk + Clone + 'static>(disk: &D, options: Options) -> Result<(Replayed, Vec<Commit>), Error> {
     let mut found = Commits::default();
     let replayed = Recovery::open(Arc::new(disk.clone()), options)?.replicate().load(&mut found)?;
     Ok((replayed, found.commits))
@@ -115,23 +128,7 @@ impl crash::Workload for Member {
     }
 
     fn run(&mut self, disk: &SimDisk, model: &mut Model) -> Result<(), Ended> {
-        let (replayed, found) =
-            load(disk, self.options).map_err(|error| ended(disk, format!("recovery failed: {error}")))?;
-        model.recovered(replayed.report().last.0 as usize, &found).map_err(Ended::Broken)?;
-        let mut writer = replayed.resume(0).map_err(|error| match error {
-            Error::DiskFull { .. } => Ended::Full,
-            error => ended(disk, format!("resume fails: {error}")),
-        })?;
-        if !writer.has_begun() {
-            return Err(Ended::Full);
-        }
-        model.resumed(writer.last().0 as usize, writer.hard_state()).map_err(Ended::Broken)?;
-        // Elections need the term of the last entry, so it must stay readable regardless of purges.
-        let before_last = model.log.len().saturating_sub(1).max(model.committed.min(model.log.len()));
-        let newest = read(disk, before_last, &writer).map_err(|error| ended(disk, error.to_string()))?;
-        if newest != model.log[before_last..] {
-            return Err(Ended::Broken(format!("the last entry is {newest:?}, not {:?}", model.log.last())));
-        }
+        let mut writer = self.open(disk, disk, model)?;
         for _ in 0..self.steps {
             match self.step(&mut writer, model) {
                 Ok(()) | Err(Error::DiskFull { .. }) => {}
@@ -157,7 +154,34 @@ impl crash::Workload for Member {
 }
 
 impl Member {
-    fn step(&mut self, writer: &mut Writer, model: &mut Model) -> Result<(), Error> {
+    /// Recovers the log in `directory`, which is on `disk`, and checks it against the model.
+    pub(crate) fn open<D: Disk + Clone + 'static>(
+        &self,
+        disk: &SimDisk,
+        directory: &D,
+        model: &mut Model,
+    ) -> Result<Writer, Ended> {
+        let (replayed, found) =
+            load(directory, self.options).map_err(|error| ended(disk, format!("recovery failed: {error}")))?;
+        model.recovered(replayed.report().last.0 as usize, &found).map_err(Ended::Broken)?;
+        let writer = replayed.resume(0).map_err(|error| match error {
+            Error::DiskFull { .. } => Ended::Full,
+            error => ended(disk, format!("resume fails: {error}")),
+        })?;
+        if !writer.has_begun() {
+            return Err(Ended::Full);
+        }
+        model.resumed(writer.last().0 as usize, writer.hard_state()).map_err(Ended::Broken)?;
+        // Elections need the term of the last entry, so it must stay readable regardless of purges.
+        let before_last = model.log.len().saturating_sub(1).max(model.committed.min(model.log.len()));
+        let newest = read(directory, before_last, &writer).map_err(|error| ended(disk, error.to_string()))?;
+        if newest != model.log[before_last..] {
+            return Err(Ended::Broken(format!("the last entry is {newest:?}, not {:?}", model.log.last())));
+        }
+        Ok(writer)
+    }
+
+    pub(crate) fn step(&mut self, writer: &mut Writer, model: &mut Model) -> Result<(), Error> {
         self.term += u32::from(self.random.random_range(0..5) == 0);
         match self.random.random_range(0..100) {
             0..50 => self.append(writer, model)?,
@@ -183,7 +207,7 @@ impl Member {
         Ok(())
     }
 
-    fn append(&mut self, writer: &mut Writer, model: &mut Model) -> Result<(), Error> {
+    pub(crate) fn append(&mut self, writer: &mut Writer, model: &mut Model) -> Result<(), Error> {
         let mut batches = Vec::new();
         for _ in 0..self.random.random_range(1..4) {
             let key = format!("key{}", self.random.random_range(0..4));
@@ -286,7 +310,7 @@ fn shared() -> SharedState {
 }
 
 /// Reads the entries after index `after` while the log is open for writing.
-fn read(disk: &SimDisk, after: usize, writer: &Writer) -> Result<Vec<Entry>, Error> {
+fn read(disk: &dyn Disk, after: usize, writer: &Writer) -> Result<Vec<Entry>, Error> {
     let mut read = Vec::new();
     between(disk, Revision(after as u64), writer.last(), &mut |commit| {
         read.push((commit.term, commit.effects));
@@ -295,7 +319,7 @@ fn read(disk: &SimDisk, after: usize, writer: &Writer) -> Result<Vec<Entry>, Err
     Ok(read)
 }
 
-fn ended(disk: &SimDisk, what: String) -> Ended {
+pub(crate) fn ended(disk: &SimDisk, what: String) -> Ended {
     if disk.is_dead() || disk.has_failed() { Ended::Dead } else { Ended::Broken(what) }
 }
 
