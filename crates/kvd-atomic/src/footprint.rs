@@ -13,13 +13,17 @@ pub enum LockSet {
     Whole,
 }
 
+pub(crate) fn hash(key: &[u8]) -> u32 {
+    crc32c::crc32c(key)
+}
+
 impl LockSet {
     pub const NONE: LockSet = LockSet::Keys(Vec::new());
 
     /// Adds a key. The hash ignores the database, because a pipeline may switch databases.
     pub fn add(&mut self, key: &[u8]) {
         if let LockSet::Keys(hashes) = self {
-            hashes.push(crc32c::crc32c(key));
+            hashes.push(hash(key));
         }
     }
 

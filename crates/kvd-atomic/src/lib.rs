@@ -18,7 +18,7 @@
 //! | Participant's leader | The new leader restores the prepared lock from the log |
 //!
 //! Reads are optimistic: they read without locking, then validate that nothing changed. After two failed tries, a read
-//! locks its keys.
+//! locks its keys. A read in a single partition usually needs no latch either: see [`ParticipantState::unlocked`].
 
 #![expect(async_fn_in_trait, reason = "futures in this crate never move between threads")]
 
@@ -28,6 +28,7 @@ pub mod cbor;
 mod coordinator;
 mod footprint;
 mod leader;
+mod lock_summary;
 mod locks;
 mod message;
 mod participant_state;
@@ -39,6 +40,7 @@ pub use age::LamportClock;
 pub use coordinator::{Failure, Plan, read, write};
 pub use footprint::LockSet;
 pub use leader::{Leader, MAINTENANCE_PERIOD, NotCommitted, Store};
+pub use lock_summary::Unlocked;
 pub use message::{
     Applied, CallError, Change, Credit, KeyRequest, Message, Network, PerPartition, ReadResult, ReadVersions,
     Rejection, Response, Value, Version,

@@ -10,12 +10,14 @@
 //!   deadlocks.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use kvd_failpoints::failpoint;
 use tokio::sync::oneshot::{Receiver, Sender, channel};
 
 use crate::age::{LamportClock, Timestamp};
 use crate::footprint::LockSet;
+use crate::lock_summary::LockSummary;
 use crate::message::AttemptId;
 
 /// The lock table. It grants a request by sending on the request's channel, and rejects it by dropping the sender.
@@ -27,6 +29,8 @@ pub(crate) struct LockTable {
     numbers: u64,
     /// Granted and queued prepared locks, oldest first.
     holds: Vec<PreparedLock>,
+    /// Counts the keys of `holds`.
+    pub(crate) summary: Arc<LockSummary>,
 }
 
 struct WaitingRequest {
@@ -114,6 +118,7 @@ impl LockTable {
     }
 
     fn insert(&mut self, hold: PreparedLock) {
+        self.summary.add(&hold.footprint);
         let at = self.holds.partition_point(|other| other.age <= hold.age);
         self.holds.insert(at, PreparedLock { footprint: hold.footprint.sorted(), ..hold });
     }
@@ -130,14 +135,18 @@ impl LockTable {
 
     /// Releases a prepared lock, or cancels the request for it.
     pub(crate) fn remove(&mut self, name: AttemptId) {
-        self.holds.retain(|hold| hold.name != name);
+        self.remove_if(|hold| hold.name == name);
         self.grant_waiters();
     }
 
     /// Rejects all waiting requests.
     pub(crate) fn refuse_all(&mut self) {
         self.waiting.clear();
-        self.holds.retain(|hold| !matches!(hold.stage, Stage::Queued { .. }));
+        self.remove_if(|hold| matches!(hold.stage, Stage::Queued { .. }));
+    }
+
+    fn remove_if(&mut self, is_meant: impl Fn(&PreparedLock) -> bool) {
+        self.holds.extract_if(.., |hold| is_meant(hold)).for_each(|hold| self.summary.remove(&hold.footprint));
     }
 
     /// Grants every request that is no longer blocked. Failed sends are ignored, because a cancelled waiter removes its
@@ -151,7 +160,7 @@ impl LockTable {
                 let _ = turn.send(());
             }
             let Some(refused) = (0..self.holds.len()).find(|at| !self.advance(*at)) else { return };
-            self.holds.remove(refused);
+            self.summary.remove(&self.holds.remove(refused).footprint);
         }
     }
 

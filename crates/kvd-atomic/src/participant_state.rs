@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use crate::age::{LamportClock, Timestamp};
 use crate::footprint::LockSet;
+use crate::lock_summary::{LockSummary, Unlocked};
 use crate::locks::LockTable;
 use crate::message::{AttemptId, Change, PerPartition};
 use crate::record::{Record, RecordUpdates};
@@ -28,6 +29,7 @@ pub struct ParticipantState {
     pub(crate) partition: u16,
     leadership: u64,
     pub(crate) ages: Arc<LamportClock>,
+    summary: Arc<LockSummary>,
     state: Mutex<State>,
 }
 
@@ -99,7 +101,14 @@ impl ParticipantState {
                 }
             }
         }
-        Ok(Arc::new(ParticipantState { partition, leadership, ages: Arc::clone(ages), state: Mutex::new(state) }))
+        let summary = Arc::clone(&state.locks.summary);
+        Ok(Arc::new(ParticipantState {
+            partition,
+            leadership,
+            ages: Arc::clone(ages),
+            summary,
+            state: Mutex::new(state),
+        }))
     }
 
     /// Returns the leadership ID.
@@ -127,6 +136,13 @@ impl ParticipantState {
             turn.await.ok()?;
         }
         Some(pass)
+    }
+
+    /// Returns a stamp unless one of the keys may have a prepared lock. A read needs no latch if this returns the same stamp
+    /// before and after it. This takes no lock and writes no shared memory.
+    #[inline]
+    pub fn unlocked<'k>(&self, keys: impl IntoIterator<Item = &'k [u8]>) -> Option<Unlocked> {
+        self.summary.check(keys)
     }
 
     /// Locks the state. Poisoning is ignored, because the state is consistent between any two steps.

@@ -180,6 +180,16 @@ async fn plain(
 ) -> Result<ReadResult, Failure> {
     world.delay().await;
     let (Leader { ledger, store, .. }, refused) = (world.leader(partition), Failure::NoLeader(partition));
+    let unlocked = || ledger.unlocked(want.keys.keys().map(|key| key.0.as_bytes()));
+    if let (None, Some(before)) = (change, unlocked()) {
+        // The thread may be preempted between any two steps.
+        world.delay().await;
+        let found = store.read(want, false).await.unwrap();
+        world.delay().await;
+        if unlocked() == Some(before) {
+            return store.confirm().await.then_some(found).ok_or(refused);
+        }
+    }
     let _pass = ledger.latch(want.footprint()).await.ok_or(refused.clone())?;
     let found = store.read(want, false).await.unwrap();
     match change {

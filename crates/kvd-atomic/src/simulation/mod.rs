@@ -69,6 +69,7 @@ fn every_injected_bug_is_detected() {
         (Fault::ComparedNotHeld, Workload::WithFaults, &[wrong]),
         (Fault::HomeNotHeld, Workload::WithFaults, &[wrong]),
         (Fault::CheckPassesHolds, Workload::WithFaults, &[wrong]),
+        (Fault::UnlatchedPassesHolds, Workload::WithFaults, &[wrong]),
         (Fault::NewAge, Workload::Queues, &[waits]),
         (Fault::QueueOvertaken, Workload::Spread, &[waits]),
         (Fault::WaiterBlocksAll, Workload::Crowded, &[waits]),

@@ -17,6 +17,7 @@ pub(super) enum Bug {
     ComparedNotHeld,
     HomeNotHeld,
     CheckPassesHolds,
+    UnlatchedPassesHolds,
     /// A `Decide` may arrive twice.
     DecideRepeated,
     /// A leader responds to a `Decide` that has no changes without confirming its leadership.

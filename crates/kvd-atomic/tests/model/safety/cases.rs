@@ -2,7 +2,9 @@
 
 use super::case::Fault::{Death, Deposed, Leader, Lease, Loss, Refusal, Twice};
 use super::case::{Bug, Case, Fault};
-use super::operation::Operation::{self, Add, Clear, Export, Get, ReadByHolds, ReadTwice, Rotate, Sum, Transfer};
+use super::operation::Operation::{
+    self, Add, Clear, Export, Get, ReadByHolds, ReadTwice, Rotate, Sum, Transfer, UnlatchedGet,
+};
 use crate::violation::Flaw;
 
 const FORTH: Operation = Transfer(0, 1);
@@ -39,6 +41,7 @@ pub(crate) fn small() -> Vec<Case> {
         any_faults(1, "two transfers, money for one, any fault", &[FORTH, FORTH]),
         any_faults(1, "write skew: each reads what the other sets, any fault", &[Sum(0, 1), Sum(1, 0)]),
         any_faults(1, "three partitions, an add, any fault", &[Rotate, Add(2)]),
+        any_faults(1, "a transfer, two gets without latches, any fault", &[FORTH, UnlatchedGet(0), UnlatchedGet(1)]),
         any_faults(2, "read twice, two adds, any two faults", &[ReadTwice(0, 1), Add(0), Add(1)]),
         one_attempt(case(
             "locking read, a transfer; leader change, two deposed-leader messages",
@@ -58,6 +61,12 @@ pub(crate) fn large() -> Vec<Case> {
         )),
         any_faults(3, "a transfer, an add, any three faults", &[FORTH, Add(1)]),
         case("a transfer, an add; a leader, deposed, lost, twice", &[FORTH, Add(1)], &[Leader, Deposed, Loss, Twice]),
+        any_faults(
+            2,
+            "a transfer, two gets without latches, any two faults",
+            &[FORTH, UnlatchedGet(0), UnlatchedGet(1)],
+        ),
+        any_faults(2, "clear, two gets without latches, any two faults", &[Clear, UnlatchedGet(0), UnlatchedGet(1)]),
         any_faults(2, "a transfer, two gets, any two faults", &[FORTH, Get(0), Get(1)]),
         Case {
             meets_two_holds: true,
@@ -89,6 +98,13 @@ pub(crate) fn injected_bugs() -> Vec<(Case, Flaw)> {
         with_bug(Bug::ComparedNotHeld, "ComparedNotHeld", &[Sum(0, 1), Sum(1, 0)], &[], Flaw::NotSerialisable),
         with_bug(Bug::HomeNotHeld, "HomeNotHeld", &[FORTH, Add(0)], &[], Flaw::NotSerialisable),
         with_bug(Bug::CheckPassesHolds, "CheckPassesHolds", &[FORTH, ReadTwice(0, 1)], &[], Flaw::NotSerialisable),
+        with_bug(
+            Bug::UnlatchedPassesHolds,
+            "UnlatchedPassesHolds",
+            &[FORTH, UnlatchedGet(1)],
+            &[],
+            Flaw::NotSerialisable,
+        ),
         with_bug(Bug::DecideRepeated, "DecideRepeated", &[FORTH], &[Twice], Flaw::NotAtomic),
         with_bug(
             Bug::DecideUnconfirmed,

@@ -1,6 +1,6 @@
 //! The coordinator's steps: accepting a client request, calling leaders and handling their responses.
 
-use super::case::Case;
+use super::case::{Bug, Case};
 use super::message::{Caller, Message, Response};
 use super::operation::Operation;
 use super::state::{CLIENTS_MAX, Coordinator, Phase, State};
@@ -23,6 +23,10 @@ impl State {
                     self.meant[client][partition] += 1;
                     self.write(client as u8, partition, value);
                 }
+            }
+            Operation::UnlatchedGet(partition) => {
+                let is_free = self.partitions[partition].ledger.is_free() || case.bug == Bug::UnlatchedPassesHolds;
+                self.coordinators[client].phase = if is_free { Phase::Unlocked } else { Phase::Latching };
             }
             Operation::ReadTwice(..) => {
                 self.call_all(client, Phase::Looking, operation.partitions(), |_| Message::Read(caller))

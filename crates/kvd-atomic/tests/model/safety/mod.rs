@@ -26,6 +26,7 @@ mod sorted;
 mod state;
 mod steps;
 mod trace;
+mod unlatched;
 mod verdict;
 
 pub(crate) use search::explore;

@@ -31,6 +31,8 @@ pub(super) enum Operation {
     Add(usize),
     /// A single-partition read.
     Get(usize),
+    /// A single-partition read without a latch. It falls back to a latch if it meets a prepared lock.
+    UnlatchedGet(usize),
 }
 
 impl Operation {
@@ -42,7 +44,7 @@ impl Operation {
             | Operation::ReadTwice(first, second) => ([first, second, 0], 2),
             Operation::Rotate => ([0, 1, 2], 3),
             Operation::Clear | Operation::Export => ([0, 1, 0], 2),
-            Operation::Add(first) | Operation::Get(first) => ([first, 0, 0], 1),
+            Operation::Add(first) | Operation::Get(first) | Operation::UnlatchedGet(first) => ([first, 0, 0], 1),
         };
         all.into_iter().take(count)
     }

@@ -30,6 +30,12 @@ pub(super) enum Phase {
     Unasked,
     Looking,
     Checking,
+    /// A read without a latch has found no lock, and looks up its key next.
+    Unlocked,
+    /// A read without a latch has its value, and checks the locks and the leadership next.
+    Unconfirmed,
+    /// A read without a latch has failed, and waits for a latch.
+    Latching,
     Beginning,
     Holding,
     Deciding,
@@ -51,6 +57,8 @@ pub(super) struct Coordinator {
     pub(super) read: Values,
     /// The versions returned by the first phase of an optimistic read.
     pub(super) versions: Values,
+    /// Whether the partition has had a prepared lock or a new leader since a read without a latch checked it.
+    pub(super) is_disturbed: bool,
 }
 
 #[derive(Clone, Default, Hash)]

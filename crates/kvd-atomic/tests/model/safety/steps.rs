@@ -42,6 +42,7 @@ impl Steps<'_> {
 
     /// Adds a step whose response is delivered, and a variant in which the response is lost.
     fn add(&mut self, step: Step, is_owed: bool, mut state: State) {
+        state.disturb_reads(self.case, self.from);
         if let Some((partition, message, answer)) = state.answers.pop() {
             if state.may(Fault::Loss) {
                 let mut state = state.clone();
@@ -63,6 +64,11 @@ impl Steps<'_> {
                 Operation::Add(partition) | Operation::Get(partition) => !now.partitions[partition].ledger.is_free(),
                 _ => false,
             };
+            if let Operation::UnlatchedGet(partition) = *operation
+                && now.can_read(client, partition)
+            {
+                self.owed(Step::ClientReads(client), |state| state.read(client, partition));
+            }
             match now.coordinators[client].phase {
                 Phase::Unasked if !must_wait => self.owed(Step::ClientAsks(client), |state| state.start(case, client)),
                 Phase::Beginning | Phase::Holding | Phase::Deciding => {

@@ -10,6 +10,7 @@ use super::participant_state::Record;
 #[derive(Clone, Copy)]
 pub(super) enum Step {
     ClientAsks(usize),
+    ClientReads(usize),
     CoordinatorDies(usize),
     CoordinatorStopsWaiting(usize, Message),
     LeaderTakes(usize, Message),
@@ -30,6 +31,7 @@ impl Display for Step {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
         match self {
             Step::ClientAsks(client) => write!(out, "client {client} sends its request"),
+            Step::ClientReads(client) => write!(out, "the read of client {client} takes its next step"),
             Step::CoordinatorDies(client) => write!(out, "coordinator {client} crashes"),
             Step::CoordinatorStopsWaiting(at, message) => {
                 write!(out, "the coordinator gives up on {message:?} to {at}")
