@@ -13,7 +13,10 @@
 //! | starts a leadership period | uncommitted writes are discarded | |
 //! | batch of the current leadership period | its writes, already executed, become visible | its writes are applied |
 
+mod proposals;
+
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -37,9 +40,6 @@ use crate::layout::Layout;
 use crate::peer_clocks::Clocks;
 use crate::timekeeper::Timekeeper;
 use crate::types::{Entry, Outcome, Proposal};
-
-/// The size in bytes above which a batch is split into several log entries.
-const ENTRY_BYTES: usize = 1 << 20;
 
 /// A period during which this member is the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +68,8 @@ pub(crate) struct LogApplier {
     moved: Condvar,
     /// This member's current leadership period, or `None` on a follower.
     leadership: watch::Sender<Option<Leadership>>,
+    /// Counts the changes of `leadership` and `members`.
+    generation: AtomicU64,
     shown: watch::Sender<VisibleState>,
     members: watch::Sender<Arc<Members>>,
     layout: watch::Sender<Option<Arc<Layout>>>,
@@ -96,6 +98,8 @@ struct State {
     /// Set while this member is the leader.
     own: Option<LeaderState>,
     is_ending: bool,
+    /// The number of threads that wait on `moved`. If it is 0, the system call to notify them is skipped.
+    waiting: usize,
 }
 
 /// State that exists only on the leader.
@@ -136,6 +140,7 @@ impl LogApplier {
             awaited: None,
             own: None,
             is_ending: false,
+            waiting: 0,
         };
         let (state, leadership_id) = (Mutex::new(state), watch::Sender::new(None));
         LogApplier {
@@ -145,6 +150,7 @@ impl LogApplier {
             state,
             moved: Condvar::new(),
             leadership: leadership_id,
+            generation: AtomicU64::new(0),
             shown,
             members,
             layout,
@@ -199,6 +205,7 @@ impl LogApplier {
             EntryPayload::Membership(membership) => {
                 (state.metadata.members, state.metadata.members_at) = (Members::from(membership), Some(at));
                 self.members.send_replace(Arc::new(state.metadata.members.clone()));
+                self.next_generation();
                 self.change_layout(&mut state.metadata, |_| {});
                 Outcome::Done
             }
@@ -248,8 +255,10 @@ impl LogApplier {
         let last_index = std::mem::replace(&mut state.index, at.index);
         state.metadata.enter_term(at.term, last_index);
         let shown = VisibleState { at, revision: state.revision };
+        if state.waiting > 0 {
+            self.moved.notify_all();
+        }
         drop(state);
-        self.moved.notify_all();
         self.shown.send_replace(shown);
         Ok(outcome)
     }
@@ -277,12 +286,8 @@ impl LogApplier {
             self.time.lead();
             state.own = Some(LeaderState { leadership_id, sealed: Vec::new() });
             self.engine.become_leader();
-            self.leadership.send_replace(Some(Leadership {
-                number: leadership_id,
-                term: at.term,
-                began: Instant::now(),
-            }));
-            info!(parent: &self.span, reign = leadership_id, revision = state.revision, "this member is now the leader");
+            self.set_leadership(Some(Leadership { number: leadership_id, term: at.term, began: Instant::now() }));
+            info!(parent: &self.span, leadership = leadership_id, revision = state.revision, "this member is now the leader");
         }
         Ok(Outcome::Done)
     }
@@ -332,7 +337,7 @@ impl LogApplier {
     /// Ends this member's leadership, if any, and rolls the store back to the committed state.
     fn end_leadership(&self, state: &mut State) -> io::Result<()> {
         let Some(own) = state.own.take() else { return Ok(()) };
-        self.leadership.send_replace(None);
+        self.set_leadership(None);
         self.time.follow();
         failpoint!(UncommittedKept, return Ok(()));
         self.engine.discard_uncommitted(&mut state.worker, &own.sealed);
@@ -343,7 +348,8 @@ impl LogApplier {
             applied.map_err(|error| diverged(batch.revision, &error))?;
         }
         self.engine.publish_committed(self.engine.seal().1);
-        info!(parent: &self.span, reign = own.leadership_id, revision = state.revision, "this member is no longer the leader");
+        let (leadership, revision) = (own.leadership_id, state.revision);
+        info!(parent: &self.span, leadership, revision, "this member is no longer the leader");
         Ok(())
     }
 
@@ -360,6 +366,21 @@ impl LogApplier {
         *self.leadership.borrow()
     }
 
+    fn set_leadership(&self, leadership: Option<Leadership>) {
+        self.leadership.send_replace(leadership);
+        self.next_generation();
+    }
+
+    fn next_generation(&self) {
+        self.generation.fetch_add(1, Ordering::SeqCst); // SeqCst: pairs with the load in `generation`
+    }
+
+    /// Returns a number that changes after the leadership or the membership has changed, and before the store does.
+    #[inline]
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::SeqCst) // SeqCst: pairs with the increment in `next_generation`
+    }
+
     /// Subscribes to changes of this member's leadership.
     pub(crate) fn watch_leadership(&self) -> watch::Receiver<Option<Leadership>> {
         self.leadership.subscribe()
@@ -373,9 +394,14 @@ impl LogApplier {
 
     /// Waits up to `within` for the entry at `index`, if given, to be applied. Returns the last applied entry.
     pub(crate) async fn wait_applied(&self, index: Option<u64>, within: Duration) -> LogPosition {
-        let mut shown = self.shown.subscribe();
-        let is_there = shown.wait_for(|shown| index.is_none_or(|index| shown.at.index >= index));
-        let _ = tokio::time::timeout(within, is_there).await;
+        if let Some(index) = index.filter(|index| self.last_applied().index < *index) {
+            let _ =
+                tokio::time::timeout(within, self.shown.subscribe().wait_for(|shown| shown.at.index >= index)).await;
+        }
+        self.last_applied()
+    }
+
+    pub(crate) fn last_applied(&self) -> LogPosition {
         self.shown.borrow().at
     }
 
@@ -410,7 +436,7 @@ impl LogApplier {
         self.checksums.end();
         self.step_down();
         // Wake the tasks that wait for a leadership change.
-        self.leadership.send_replace(None);
+        self.set_leadership(None);
     }
 
     /// Waits until `commit` is committed, and returns the applied index and the shared state for a snapshot. Unlike
@@ -422,60 +448,12 @@ impl LogApplier {
             if state.is_ending || state.own.is_none() && self.engine.last() < commit {
                 return None;
             }
+            state.waiting += 1;
             state = self.moved.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state.waiting -= 1;
         }
         let shared = SharedState { revision: Revision(state.revision), note: state.metadata.to_bytes() };
         Some((Revision(state.index), shared))
-    }
-
-    /// Collects the commits made since the previous batch, which must be committed by now, into proposals. Returns
-    /// `None` on a follower or if there is nothing to replicate.
-    pub(crate) fn next_batch(&self) -> Option<Vec<Proposal>> {
-        let mut state = self.state();
-        let State { own, revision, .. } = &mut *state;
-        let own = own.as_mut()?;
-        assert!(own.sealed.is_empty(), "only one batch may be in flight");
-        self.engine.set_history_time(self.time.agreed_ms().unwrap_or(0));
-        let (_, mut batches) = self.engine.seal();
-        if batches.is_empty() && !self.time.needs_entry() {
-            return None;
-        }
-        let (now_ms, until_ms) = (self.engine.now().wall_ms(), self.time.propose()?);
-        let mut round =
-            RaftBatch { leadership_id: own.leadership_id, first: *revision + 1, last: *revision, now_ms, until_ms };
-        let mut proposals = Vec::new();
-        let mut rest = &mut batches[..];
-        loop {
-            let mut bytes = 0;
-            let fits = |batch: &&Batch| {
-                let is_first = bytes == 0;
-                bytes += batch.encoded().size().bytes() + batch.mark().map_or(0, <[u8]>::len);
-                is_first || bytes <= ENTRY_BYTES
-            };
-            let count = rest.iter().take_while(fits).count();
-            let (some, others) = rest.split_at_mut(count);
-            round.last = round.first + count as u64 - 1;
-            let mut room = None;
-            for taken in some.iter_mut().filter_map(Batch::take_reservation) {
-                match &mut room {
-                    None => room = Some(taken),
-                    Some(room) => room.join(taken),
-                }
-            }
-            let marks: Vec<ByteVec> = some.iter().filter_map(|batch| Some(batch.mark()?.to_vec().into())).collect();
-            let note =
-                if marks.is_empty() { ControlEntry::Round(round) } else { ControlEntry::MarkedBatch(round, marks) };
-            let encoded = note.entry(some.iter().map(|batch| (batch.revision, batch.encoded())));
-            proposals.push(Proposal::new(encoded, room));
-            round.first = round.last + 1;
-            rest = others;
-            if rest.is_empty() {
-                break;
-            }
-        }
-        own.sealed = batches;
-        failpoint!(VisibleBeforeQuorum, self.engine.publish_committed(std::mem::take(&mut own.sealed)));
-        Some(proposals)
     }
 }
 

@@ -52,6 +52,7 @@ impl Cluster {
     }
 
     pub(crate) async fn commit_control_entry(&self, note: ControlEntry) -> Result<(), ClusterError> {
+        self.heartbeats.prepare_write().await;
         let written = timeout(COMMIT_TIMEOUT, self.raft.client_write(Proposal::new(note.entry([]), None))).await;
         let written = written.map_err(|_| ClusterError::Stopped("the change did not commit in time".to_owned()))?;
         written.map(drop).map_err(|error| refused(&error))
@@ -113,6 +114,7 @@ impl Cluster {
     }
 
     async fn transfer_to_any(&self, candidates: &[u64]) -> Result<(), ClusterError> {
+        self.heartbeats.prepare_write().await;
         let too_slow = |_| ClusterError::Members("the next leader is unreachable or far behind".to_owned());
         let ready = async {
             let next = self.first_current(candidates).await?;

@@ -8,6 +8,9 @@ use tracing::debug;
 
 use crate::wire::Checksum;
 
+/// Lets the replicas of a node scan one at a time, because their checkpoints are due together.
+static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 #[derive(Clone, Default)]
 pub(crate) struct Checksums(Arc<Mutex<State>>);
 
@@ -16,6 +19,8 @@ struct State {
     /// The newest checkpoint whose checksum scan has not started. A member that replays its log skips older
     /// checkpoints.
     pending: Option<(u64, View)>,
+    /// The store to scan, until the scan starts.
+    engine: Option<Engine>,
     is_scanning: bool,
     is_ending: bool,
     newest: Option<Checksum>,
@@ -40,25 +45,30 @@ impl Checksums {
         let mut state = self.state();
         state.pending = Some((index, view));
         if !std::mem::replace(&mut state.is_scanning, true) {
-            let (checksums, engine) = (self.clone(), engine.clone());
-            runtime.spawn_blocking(move || checksums.scan(&engine));
+            state.engine = Some(engine.clone());
+            let checksums = self.clone();
+            runtime.spawn(async move {
+                let _turn = TURN.lock().await;
+                tokio::task::spawn_blocking(move || checksums.scan()).await
+            });
         }
     }
 
     /// Cancels the checksum scan, because a running scan keeps the data directory locked.
     pub(crate) fn end(&self) {
         let mut state = self.state();
-        (state.is_ending, state.pending) = (true, None);
+        (state.is_ending, state.pending, state.engine) = (true, None, None);
     }
 
-    fn scan(&self, engine: &Engine) {
+    fn scan(&self) {
+        let Some(engine) = self.state().engine.take() else { return };
         let proceeds = || {
             std::thread::yield_now();
             let state = self.state();
             !state.is_ending && state.pending.is_none()
         };
         while let Some((index, view)) = self.next() {
-            match view.checksum(engine, &mut engine.worker(), proceeds) {
+            match view.checksum(&engine, &mut engine.worker(), proceeds) {
                 Some(value) => self.state().newest = Some(Checksum { index, value }),
                 None => debug!(index, "abandoned the checksum of a checkpoint"),
             }

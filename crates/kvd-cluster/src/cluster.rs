@@ -17,11 +17,11 @@ use tracing::warn;
 use crate::applier::LogApplier;
 use crate::control::Peer;
 use crate::halt::Halt;
+use crate::heartbeats::Heartbeats;
 use crate::leader::{Leader, LeaderContact};
-use crate::log::{Log, Thread};
+use crate::log::Log;
 use crate::machine::Raft;
 use crate::peers::Peers;
-use crate::proposer::Proposer;
 use crate::reads::{self, Reads};
 use crate::transfer::{Download, Uploads};
 use crate::types::Types;
@@ -51,6 +51,7 @@ pub struct Cluster {
     pub(crate) applier: Arc<LogApplier>,
     pub(crate) log: Log,
     pub(crate) raft: Raft,
+    pub(crate) heartbeats: Arc<Heartbeats>,
     pub(crate) read_context: Arc<reads::ReadContext>,
     pub(crate) reads: Reads,
     pub(crate) peers: Peers,
@@ -75,13 +76,12 @@ pub struct Cluster {
     pub(crate) listed: Mutex<Vec<String>>,
     /// The members whose checksum differed when it was last compared.
     pub(crate) diverged: Mutex<BTreeSet<u64>>,
-    /// The member's background threads, or `None` after shutdown.
-    pub(crate) threads: Mutex<Option<Threads>>,
+    /// The member's background tasks, or `None` after shutdown.
+    pub(crate) tasks: Mutex<Option<Tasks>>,
 }
 
-pub(crate) struct Threads {
-    pub(crate) log: Thread,
-    pub(crate) proposer: Proposer,
+pub(crate) struct Tasks {
+    pub(crate) proposer: JoinHandle<()>,
     pub(crate) supervisor: JoinHandle<()>,
     pub(crate) is_replaced: watch::Receiver<bool>,
 }
@@ -96,6 +96,7 @@ impl Cluster {
         &self.engine
     }
 
+    #[inline]
     pub fn id(&self) -> u64 {
         self.log.id()
     }
@@ -119,6 +120,11 @@ impl Cluster {
         self.applier.current_leadership().map(|reign| reign.number)
     }
 
+    /// Returns whether this partition is idle and healthy, so that it needs no Raft heartbeats.
+    pub fn is_quiescent(&self) -> bool {
+        self.heartbeats.is_resting()
+    }
+
     pub fn term(&self) -> u64 {
         self.raft.metrics().borrow_watched().current_term
     }
@@ -130,7 +136,7 @@ impl Cluster {
 
     /// Waits until a snapshot from the leader has been installed, after which the store must be reopened.
     pub async fn is_replaced(&self) {
-        let is_replaced = self.threads().as_ref().map(|threads| threads.is_replaced.clone());
+        let is_replaced = self.tasks().as_ref().map(|tasks| tasks.is_replaced.clone());
         let is_so = match is_replaced {
             Some(mut is_replaced) => is_replaced.wait_for(|is_replaced| *is_replaced).await.is_ok(),
             None => false,
@@ -251,7 +257,7 @@ impl Cluster {
                 .replication
                 .as_ref()
                 .map(|_| last.saturating_sub(matched_index(&metrics, *id).unwrap_or(0))),
-            last_contact: last_contact_of(&metrics, *id),
+            last_contact: self.last_contact(&metrics, *id),
             clock_ahead_ms: self.peers.clocks.ahead_ms(*id),
             has_problem: self.peers.followers.has_problem(*id, self.silence()) || self.has_other_data(*id),
         };
@@ -265,32 +271,36 @@ impl Cluster {
 
     /// Shuts the member down gracefully and closes the store.
     pub async fn shutdown(&self) {
-        let Some(Threads { log, proposer, supervisor, is_replaced }) = self.threads().take() else { return };
+        let Some(Tasks { proposer, supervisor, is_replaced }) = self.tasks().take() else { return };
         supervisor.abort();
         drop(is_replaced);
         self.log.stop_waiting_for_space();
         self.engine.close();
         self.applier.shutdown();
-        if tokio::task::spawn_blocking(move || proposer.end()).await.is_err() {
-            warn!("the thread that proposes entries did not stop cleanly");
+        proposer.abort();
+        if proposer.await.is_err_and(|error| error.is_panic()) {
+            warn!("the task that proposes entries panicked");
         }
         self.leave_raft().await;
-        self.log.close();
-        // The log thread writes its pending entries before it exits.
-        let _ = tokio::task::spawn_blocking(move || log.join()).await;
+        let log = self.log.clone();
+        if tokio::task::spawn_blocking(move || log.close()).await.is_err() {
+            warn!("the log was not closed cleanly");
+        }
     }
 
-    pub(crate) fn threads(&self) -> MutexGuard<'_, Option<Threads>> {
-        self.threads.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn tasks(&self) -> MutexGuard<'_, Option<Tasks>> {
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the time since member `id` last responded. Only available on the leader.
+    fn last_contact(&self, metrics: &RaftMetrics<Types>, id: u64) -> Option<Duration> {
+        let by_raft = metrics.heartbeat.as_ref()?.get(&id)?.as_ref()?.elapsed();
+        let accepted = self.peers.followers.with(id, |follower| follower.accepted_node_heartbeat);
+        Some(accepted.map_or(by_raft, |sent| by_raft.min(sent.elapsed())))
     }
 }
 
 /// Returns the highest log index known to be stored on member `id`. Only available on the leader.
 pub(crate) fn matched_index(metrics: &RaftMetrics<Types>, id: u64) -> Option<u64> {
     metrics.replication.as_ref()?.get(&id)?.as_ref().map(|sent| sent.index())
-}
-
-/// Returns the time since member `id` last responded. Only available on the leader.
-fn last_contact_of(metrics: &RaftMetrics<Types>, id: u64) -> Option<Duration> {
-    metrics.heartbeat.as_ref()?.get(&id)?.as_ref().map(|last_contact| last_contact.elapsed())
 }

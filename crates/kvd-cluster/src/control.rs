@@ -55,10 +55,10 @@ pub(crate) enum ControlEntry {
     Checkpoint,
 }
 
-/// The feature level that this version supports: 1 adds tokens, 2 level negotiation, 3 databases, 4 records, 5 checkpoints
-/// and 6 collections. A level's new entry types are written only once all members support it, and older members cannot join
-/// from then on.
-pub(crate) const LEVEL: u32 = if cfg!(feature = "next") { 7 } else { 6 };
+/// The feature level that this version supports: 1 adds tokens, 2 level negotiation, 3 databases, 4 records, 5 checkpoints,
+/// 6 collections and 7 sharing between partitions. A level's new entry types are written only once all members
+/// support it, and older members cannot join from then on.
+pub(crate) const LEVEL: u32 = if cfg!(feature = "next") { 8 } else { 7 };
 
 /// The feature level that adds replicated tokens.
 pub(crate) const TOKENS_LEVEL: u32 = 1;
@@ -74,6 +74,9 @@ pub(crate) const CHECKPOINTS_LEVEL: u32 = 5;
 
 /// The feature level that adds collections, and with them patches in the log.
 pub(crate) const COLLECTIONS_LEVEL: u32 = 6;
+
+/// The feature level at which the partitions of a node share their connections, heartbeats and fsyncs.
+pub(crate) const SHARING_LEVEL: u32 = 7;
 
 /// The number of terms whose last entry a snapshot lists.
 const TERM_ENDS_MAX: usize = 256;

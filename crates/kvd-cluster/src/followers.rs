@@ -4,6 +4,7 @@
 //! From then on none of its responses count, and it must rejoin under a new ID. `tests/replacement.rs` models this rule.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,11 @@ use crate::control::LogPosition;
 use crate::wire::Status;
 
 #[derive(Default)]
-pub(crate) struct Followers(Mutex<BTreeMap<u64, Follower>>);
+pub(crate) struct Followers {
+    by_id: Mutex<BTreeMap<u64, Follower>>,
+    /// How often a follower was found to have lost entries.
+    losses: AtomicU64,
+}
 
 #[derive(Clone, Default)]
 pub(crate) struct Follower {
@@ -20,6 +25,9 @@ pub(crate) struct Follower {
     /// The time at which the leader sent the newest request that the follower acknowledged in the term of
     /// `acknowledged`.
     renewed: Option<Instant>,
+    /// The time at which the leader sent the newest node heartbeat that the follower accepted.
+    pub(crate) accepted_node_heartbeat: Option<Instant>,
+    /// Set by `Followers::note_lost_log`.
     pub(crate) has_lost_log: bool,
     /// The ID of another member that now responds at the follower's address.
     pub(crate) displaced_by: Option<u64>,
@@ -39,6 +47,12 @@ impl Follower {
         }
     }
 
+    /// Records an accepted node heartbeat, which also confirms the follower's last status.
+    pub(crate) fn note_node_heartbeat(&mut self, sent: Instant) {
+        self.accepted_node_heartbeat = Some(sent);
+        self.status.iter_mut().for_each(|(received, _)| *received = sent.max(*received));
+    }
+
     /// Whether the follower's promise not to vote against the leader of `term` still holds.
     pub(crate) fn holds_lease(&self, term: u64, lease: Duration) -> bool {
         self.has_acknowledged(term, 0) && !self.has_lost_log && self.renewed.is_some_and(|sent| sent.elapsed() < lease)
@@ -51,12 +65,22 @@ impl Follower {
 
 impl Followers {
     pub(crate) fn with<T>(&self, id: u64, visit: impl FnOnce(&mut Follower) -> T) -> T {
-        visit(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_default())
+        visit(self.by_id.lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_default())
+    }
+
+    pub(crate) fn note_lost_log(&self, id: u64) {
+        self.with(id, |follower| follower.has_lost_log = true);
+        self.losses.fetch_add(1, Ordering::SeqCst); // SeqCst: pairs with the load in `losses`
+    }
+
+    #[inline]
+    pub(crate) fn losses(&self) -> u64 {
+        self.losses.load(Ordering::SeqCst) // SeqCst: pairs with the increment in `note_lost_log`
     }
 
     /// Clears all lost-log flags, because another member is now the leader and may have caught those followers up.
     pub(crate) fn defer_to_leader(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).values_mut().for_each(|one| one.has_lost_log = false);
+        self.by_id.lock().unwrap_or_else(PoisonError::into_inner).values_mut().for_each(|one| one.has_lost_log = false);
     }
 
     /// Whether a follower has lost entries, or has reported a problem within the last `recent`.

@@ -5,12 +5,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvd_journal::{Disk, Options};
+use kvd_journal::{Disk, Options, Snapshot};
 use kvd_types::{Epoch, Revision};
 use tracing::warn;
 
 use crate::bootstrap;
-use crate::control::Peer;
+use crate::control::{ClusterMetadata, Peer};
 use crate::peers::{ANY_MEMBER, Kind, Peers, Transport};
 use crate::transfer::{download, first_part};
 use crate::wire::{PeerRequest, ResponseBody};
@@ -35,7 +35,7 @@ pub(crate) const CATCHING_UP: &str = "the new member is still catching up";
 pub(crate) const NOT_LISTED: &str = "is not in the leader's cluster.nodes: add it on all nodes";
 
 /// Initializes an empty directory for a new member. `members` are the addresses of existing members. `after_part` is
-/// called after each part of the snapshot.
+/// called after each part of the snapshot. Returns whether the member is a node of a partitioned store.
 ///
 /// Fails with [`NotConnected`](io::ErrorKind::NotConnected) if the cluster did not respond, in which case a retry may
 /// succeed. Any other kind is an error of the local disk.
@@ -46,7 +46,7 @@ pub async fn join(
     options: Options,
     now_ms: u64,
     after_part: impl Fn(),
-) -> io::Result<()> {
+) -> io::Result<bool> {
     let peers = Peers::new(carrier);
     let (leader, answered) = ask_leader(&peers, members, &PeerRequest::AllocateId).await?;
     let ResponseBody::Named(named) = answered else { return Err(answered.into_error()) };
@@ -59,8 +59,12 @@ pub async fn join(
     };
     let (arriving, at) =
         downloaded.await.map_err(|error: io::Error| not_joined(format!("{}: {error}", leader.address)))?;
+    let snapshots = log.snapshots();
     log.close(now_ms).map_err(io::Error::other)?;
-    arriving.finish(Revision(at.index)).map_err(io::Error::other)
+    arriving.finish(Revision(at.index)).map_err(io::Error::other)?;
+    let snapshot = snapshots.newest().map_err(io::Error::other)?;
+    let Some(shared) = snapshot.as_ref().and_then(Snapshot::shared) else { return Ok(false) };
+    Ok(ClusterMetadata::from_bytes(&shared.note)?.layout.is_some())
 }
 
 /// Sends a request to the leader, found through any of `members`, and returns the leader's address and its response.

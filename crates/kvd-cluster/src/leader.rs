@@ -1,6 +1,5 @@
 //! Tracks the current leader, combining openraft's metrics with the local leadership state.
 
-use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -11,6 +10,7 @@ use tokio::sync::{Notify, watch};
 use crate::applier::Leadership;
 use crate::control::Peer;
 use crate::machine::Raft;
+use crate::ticks::next_tick;
 
 /// The current leader, as seen by this member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,10 +48,14 @@ impl LeaderContact {
         }
     }
 
-    fn is_stale(&self) -> bool {
+    /// Returns the time since the leader was last heard from.
+    pub(crate) fn silence(&self) -> Duration {
         // Relaxed: the timestamp guards no other data
-        let after = Duration::from_millis(self.after_ms.load(Ordering::Relaxed));
-        self.begun.elapsed() > after + 2 * self.election_timeout
+        self.begun.elapsed().saturating_sub(Duration::from_millis(self.after_ms.load(Ordering::Relaxed)))
+    }
+
+    fn is_stale(&self) -> bool {
+        self.silence() > 2 * self.election_timeout
     }
 }
 
@@ -86,7 +90,7 @@ pub(crate) fn follow(
                 () = tell.closed() => false,
                 () = heard.is_back.notified() => true,
                 // Check periodically whether the leader has gone silent.
-                _ = tokio::time::timeout(heard.election_timeout, pending::<()>()) => true,
+                () = next_tick(heard.election_timeout) => true,
             };
             if !goes_on {
                 tell.send_replace(Leader::Unknown);

@@ -5,7 +5,6 @@
 //! receive its next replica, so all nodes must understand its data.
 
 use std::collections::BTreeMap;
-use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +13,9 @@ use tracing::warn;
 
 use crate::applier::LogApplier;
 use crate::control::{ControlEntry, LEVEL};
+use crate::heartbeats::Heartbeats;
 use crate::machine::Raft;
+use crate::ticks::next_tick;
 use crate::types::Proposal;
 
 /// How often the leader rechecks the feature levels without being notified.
@@ -50,6 +51,7 @@ impl Levels {
 pub(crate) async fn agree(
     helm: Arc<LogApplier>,
     raft: Raft,
+    heartbeats: Arc<Heartbeats>,
     levels: Arc<Levels>,
     own: u64,
     limit: Option<watch::Receiver<u32>>,
@@ -72,6 +74,7 @@ pub(crate) async fn agree(
         let all = levels.of_all(known.members.ids().filter(|id| *id != own)).min(*limit.borrow_and_update());
         if reigns.borrow_and_update().is_some() && all > known.level {
             for note in notes(all) {
+                heartbeats.prepare_write().await;
                 if let Err(error) = raft.client_write(Proposal::new(note.entry([]), None)).await {
                     // The next leader will retry.
                     warn!("cannot commit the new feature level: {error}");
@@ -83,7 +86,7 @@ pub(crate) async fn agree(
             changed = said.changed() => changed.is_ok(),
             changed = limit.changed() => changed.is_ok(),
             // Poll too, because members may have been removed or there may have been no leader.
-            _ = tokio::time::timeout(POLL_INTERVAL, pending::<()>()) => true,
+            () = next_tick(POLL_INTERVAL) => true,
         };
         if !changed || helm.is_ending() {
             return;

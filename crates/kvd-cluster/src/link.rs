@@ -44,7 +44,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long sent data may remain unacknowledged by the remote host before a pooled connection is closed.
 const UNACKNOWLEDGED_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The most Raft connections that are being opened to one member at a time. A node with 64 partitions needs about 200.
+/// The most Raft connections that are being opened to one member at a time. During an upgrade, 64 partitions need about 200.
 const HANDSHAKES_MAX: usize = 32;
 
 /// The minimum interval between warnings about a wrong secret. Incoming and outgoing connections are limited
@@ -77,6 +77,9 @@ pub enum Purpose {
     /// One [`NodeRequest`](crate::NodeRequest). Older members close the connection.
     #[n(5)]
     Node,
+    /// Requests between the replicas of all partitions. See [`Host`](crate::Host).
+    #[n(6)]
+    Groups,
 }
 
 /// The identity of a proxied client, as seen by the member that it is connected to.

@@ -1,36 +1,38 @@
-//! Implements openraft's log storage: the entries, the vote and the commit index. Recent entries are cached in memory
+//! A member's Raft log: the entries, the vote and the commit index. Recent entries are cached in memory
 //! for replication and for applying. `writer` performs the disk writes.
 
+mod inbox;
+mod storage;
+mod threads;
 mod writer;
 
 use std::collections::VecDeque;
-use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, RangeBounds, RangeInclusive};
-use std::sync::mpsc::{Sender, channel};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::channel;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::Stream;
-use futures_util::stream::{self, TryStreamExt as _};
 use kvd_journal::{Disk, Error, JournalSpace, LogEntry, Purpose, Reservation, ReserveError, Snapshots, Writer};
 use kvd_types::Revision;
-use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
-use openraft::{EntryPayload, OptionalSend, RaftLogReader};
-use tokio::sync::oneshot;
-use tracing::{info, warn};
+use tokio::sync::{Notify, oneshot};
 
-use self::writer::{Appended, Command};
-pub(crate) use self::writer::{Store, Thread};
-use crate::control::{HardState, LogPosition, WireVote, from_bytes, to_bytes};
+use self::inbox::{Command, Inbox};
+pub(crate) use self::threads::SharedThread;
+pub(crate) use self::writer::Store;
+use self::writer::{Appended, LogWriter};
+use crate::control::{HardState, LogPosition, from_bytes, to_bytes};
 use crate::disk_reader::{DiskReader, LoadedLog};
-use crate::entry::{from_log, to_log};
+use crate::entry::from_log;
 use crate::halt::Halt;
 use crate::offload::offload;
-use crate::types::{Entry, LogId, Types, Vote};
+use crate::types::Entry;
 
 /// The maximum bytes of entries per read. A larger entry is returned on its own.
 const READ_BYTES: usize = 4 << 20;
+
+/// The value of `reported_term` on a member that has halted.
+const HALTED: u64 = u64::MAX;
 
 /// A member's Raft log. Clones share the same log.
 #[derive(Clone)]
@@ -43,11 +45,15 @@ struct Parts {
     newest_bytes_max: usize,
     snapshots: Snapshots,
     room: Arc<JournalSpace>,
-    /// The command queue of the writer thread.
-    commands: Sender<Command>,
+    inbox: Arc<Inbox>,
+    id: u64,
+    /// The term of the vote in `state`, or `HALTED`. Reads load it without locking `state`.
+    reported_term: AtomicU64,
     state: Mutex<State>,
     /// Notified when `durable` advances or the log fails. Used with the `state` mutex.
     advanced: Condvar,
+    /// Notified when entries are added.
+    extended: Notify,
 }
 
 struct State {
@@ -67,23 +73,27 @@ struct State {
     /// Whether the log writer thread is waiting for disk space.
     is_blocked: bool,
     is_closing: bool,
+    /// The number of threads that wait on `advanced`. If it is 0, the system call to notify them is skipped.
+    waiting: usize,
 }
 
 impl Log {
-    /// Reads the log and starts its writer thread. `purged` is the last entry that the snapshot covers.
+    /// Reads the log and starts its writer. `purged` is the last entry that the snapshot covers. A replica passes its partition
+    /// and its node's thread as `shared`.
     pub(crate) fn start(
         writer: Writer,
         disk: Arc<dyn Disk>,
         purged: Option<LogPosition>,
         newest_bytes_max: usize,
         store: Box<dyn Store>,
-    ) -> Result<(Log, Thread), Error> {
+        shared: Option<(u16, &SharedThread)>,
+    ) -> Result<Log, Error> {
         let begun = LoadedLog::read(&*disk, purged, writer.last(), newest_bytes_max)?;
-        let remembered = match writer.hard_state() {
+        let remembered: HardState = match writer.hard_state() {
             Some(state) => from_bytes(state).map_err(unreadable)?,
             None => HardState::default(),
         };
-        let (commands, waiting) = channel();
+        let (id, reported_term) = (remembered.id, AtomicU64::new(reported_term(&remembered)));
         let state = State {
             last: begun.ends.last().copied().or(purged),
             newest: begun.newest,
@@ -95,22 +105,31 @@ impl Log {
             failure: None,
             is_blocked: false,
             is_closing: false,
+            waiting: 0,
         };
         let log = Log(Arc::new(Parts {
             older: DiskReader::new(Arc::clone(&disk), newest_bytes_max),
             newest_bytes_max,
             snapshots: writer.snapshots(),
             room: writer.room(),
-            commands,
+            inbox: Arc::default(),
+            id,
+            reported_term,
             state: Mutex::new(state),
             advanced: Condvar::new(),
+            extended: Notify::new(),
         }));
-        let thread = Thread::start(writer, waiting, log.clone(), store)?;
-        Ok((log, thread))
+        let writer = LogWriter::new(writer, log.clone(), store);
+        let starting = |cause| Error::Io { action: "start", file: "the log's thread".to_owned(), cause };
+        match shared {
+            Some((partition, thread)) => thread.add(partition, writer),
+            None => threads::run_alone(writer).map_err(starting)?,
+        }
+        Ok(log)
     }
 
     pub(crate) fn id(&self) -> u64 {
-        self.state().remembered.id
+        self.0.id
     }
 
     /// Returns the latest term in which this member has voted. The term is updated before any other member can learn of
@@ -119,11 +138,33 @@ impl Log {
         self.state().remembered.vote.map_or(0, |vote| vote.term)
     }
 
+    /// Like [`term`](Log::term), but takes no lock, and returns `None` on a member that has halted.
+    #[inline]
+    pub(crate) fn reported_term(&self) -> Option<u64> {
+        // SeqCst: pairs with the store in `save`.
+        Some(self.0.reported_term.load(Ordering::SeqCst)).filter(|term| *term != HALTED)
+    }
+
     /// Returns the leader of `term`, if that is the current term and this member's last entry belongs to it.
     pub(crate) fn leader_of(&self, term: u64) -> Option<u64> {
         let state = self.state();
         state.last.filter(|last| last.term == term)?;
         state.remembered.vote.filter(|vote| vote.term == term).map(|vote| vote.member)
+    }
+
+    pub(crate) fn last(&self) -> Option<LogPosition> {
+        self.state().last
+    }
+
+    /// Waits until the log has an entry after `index`.
+    pub(crate) async fn wait_beyond(&self, index: u64) {
+        loop {
+            let extended = self.0.extended.notified();
+            if self.last().is_some_and(|last| last.index > index) {
+                return;
+            }
+            extended.await;
+        }
     }
 
     /// Returns the last entry that this member knows to be committed.
@@ -137,11 +178,8 @@ impl Log {
 
     /// Halts this member immediately, unless it is already halted, and queues a write of the reason to disk.
     pub(crate) fn set_halt(&self, halt: Halt) {
-        let mut state = self.state();
-        state.remembered.halt.get_or_insert(halt);
-        // The log's thread reports its own errors.
-        let (done, _) = oneshot::channel();
-        self.send(Command::SaveHardState { state: to_bytes(&state.remembered).into(), done });
+        // The log's writer reports its own errors.
+        drop(self.save(|remembered| _ = remembered.halt.get_or_insert(halt)));
     }
 
     pub(crate) fn failure(&self) -> Option<String> {
@@ -209,7 +247,9 @@ impl Log {
     pub(crate) fn wait_for(&self, index: u64) -> bool {
         let mut state = self.state();
         while state.durable < index && state.failure.is_none() {
+            state.waiting += 1;
             state = self.0.advanced.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state.waiting -= 1;
         }
         state.durable >= index
     }
@@ -228,19 +268,19 @@ impl Log {
         {
             state.drop_oldest();
         }
-        drop(state);
-        self.0.advanced.notify_all();
+        if state.waiting > 0 {
+            self.0.advanced.notify_all();
+        }
     }
 
-    /// Stops the writer thread after it has processed the queued commands.
+    /// Closes the log after its queued commands. This blocks.
     pub(crate) fn close(&self) {
         self.send(Command::Close);
+        self.0.inbox.wait_closed();
     }
 
-    /// Queues a command for the writer thread. Send errors are ignored, because a stopped thread has already reported
-    /// its failure.
     fn send(&self, command: Command) {
-        let _ = self.0.commands.send(command);
+        self.0.inbox.send(command);
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -276,17 +316,21 @@ impl Log {
         found.into_iter().map(from_log).collect()
     }
 
-    /// Updates the hard state and waits until it is fsynced.
-    async fn update_hard_state(&self, change: impl FnOnce(&mut HardState)) -> io::Result<()> {
+    /// Updates the hard state, and returns a receiver that completes when it is durable.
+    fn save(&self, change: impl FnOnce(&mut HardState)) -> oneshot::Receiver<io::Result<()>> {
         let (done, saved) = oneshot::channel();
-        {
-            // Send while holding the lock, so that the writer thread gets the updates in order.
-            let mut state = self.state();
-            change(&mut state.remembered);
-            self.send(Command::SaveHardState { state: to_bytes(&state.remembered).into(), done });
-        }
-        saved.await.map_err(|_| ended())?
+        // Send while holding the lock, so that the writer gets the updates in order.
+        let mut state = self.state();
+        change(&mut state.remembered);
+        // SeqCst: pairs with the load in `reported_term`.
+        self.0.reported_term.store(reported_term(&state.remembered), Ordering::SeqCst);
+        self.send(Command::SaveHardState { state: to_bytes(&state.remembered).into(), done });
+        saved
     }
+}
+
+fn reported_term(state: &HardState) -> u64 {
+    if state.halt.is_some() { HALTED } else { state.vote.map_or(0, |vote| vote.term) }
 }
 
 impl State {
@@ -298,169 +342,11 @@ impl State {
 }
 
 fn ended() -> io::Error {
-    io::Error::other("the log writer thread has stopped")
+    io::Error::other("the log is closed")
 }
 
 fn unreadable(error: io::Error) -> Error {
     Error::Damaged { file: "the log".to_owned(), offset: 0, what: error.to_string() }
-}
-
-fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
-    let start = match range.start_bound() {
-        Bound::Included(start) => *start,
-        Bound::Excluded(before) => before + 1,
-        Bound::Unbounded => 0,
-    };
-    let end = match range.end_bound() {
-        Bound::Included(last) => last + 1,
-        Bound::Excluded(end) => *end,
-        Bound::Unbounded => u64::MAX,
-    };
-    (start, end)
-}
-
-impl RaftLogReader<Types> for Log {
-    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
-        &mut self,
-        range: RB,
-    ) -> io::Result<Vec<Entry>> {
-        self.entries_stream(range).await.try_collect().await
-    }
-
-    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
-    where
-        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
-    {
-        let (log, (start, end)) = (self.clone(), bounds(&range));
-        let next = move |start| {
-            let log = log.clone();
-            async move {
-                let entries = if start < end { log.read(start, end, READ_BYTES)? } else { Vec::new() };
-                let last = entries.last().map(|entry| entry.log_id.index());
-                Ok::<_, io::Error>(last.map(|last| (stream::iter(entries.into_iter().map(Ok)), last + 1)))
-            }
-        };
-        Box::pin(stream::try_unfold(start, next).try_flatten())
-    }
-
-    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.state().remembered.vote.map(Vote::from))
-    }
-
-    /// Returns the last entry of each term. openraft calls this only at startup.
-    async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> io::Result<Vec<LogId>> {
-        let (first, last) = (range.start().index(), range.end());
-        let state = self.state();
-        let ends = state.ends.iter().filter(|end| first <= end.index && end.index < last.index());
-        Ok(ends.map(|end| LogId::from(*end)).chain([*last]).collect())
-    }
-
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        if start < end { self.read(start, end, READ_BYTES) } else { Ok(Vec::new()) }
-    }
-}
-
-impl RaftLogStorage<Types> for Log {
-    type LogReader = Log;
-
-    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
-        let state = self.state();
-        let (last_purged_log_id, last_log_id) = (state.purged.map(LogId::from), state.last.map(LogId::from));
-        Ok(LogState { last_purged_log_id, last_log_id })
-    }
-
-    async fn get_log_reader(&mut self) -> Log {
-        self.clone()
-    }
-
-    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        self.update_hard_state(|remembered| remembered.vote = Some(WireVote::from(vote))).await
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        let mut state = self.state();
-        state.remembered.committed = committed.as_ref().map(LogPosition::from);
-        self.send(Command::StageHardState(to_bytes(&state.remembered).into()));
-        Ok(())
-    }
-
-    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        let state = self.state();
-        let is_there = |committed: &LogPosition| state.last.is_some_and(|last| committed.index <= last.index);
-        Ok(state.remembered.committed.filter(is_there).map(LogId::from))
-    }
-
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
-    where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
-    {
-        let room = |entry: &Entry| match &entry.payload {
-            EntryPayload::Normal(proposal) => proposal.take_reservation(),
-            _ => None,
-        };
-        let entries: Vec<_> = entries.into_iter().map(|entry| (to_log(&entry), room(&entry))).collect();
-        let mut state = self.state();
-        for (entry, _) in &entries {
-            state.newest_bytes += entry.encoded.memory_bytes();
-            state.last = Some(LogPosition { term: entry.term.into(), index: entry.index.0 });
-            state.newest.push_back(entry.clone());
-        }
-        self.send(Command::Append { entries, done: callback });
-        Ok(())
-    }
-
-    async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
-        let (done, truncated) = oneshot::channel();
-        {
-            let mut state = self.state();
-            let (after, end) = (last_log_id.as_ref().map(LogPosition::from), state.last.map_or(0, |last| last.index));
-            let last = after.map_or(0, |after| after.index);
-            if last >= end {
-                return Ok(());
-            }
-            state.last = after;
-            while let Some(newest) = state.newest.pop_back_if(|newest| newest.index.0 > last) {
-                state.newest_bytes -= newest.encoded.memory_bytes();
-            }
-            state.durable = state.durable.min(last);
-            self.send(Command::Truncate { after: Revision(last), done });
-        }
-        let truncated = truncated.await.map_err(|_| ended())?;
-        // The read-ahead buffer may have been filled with the truncated entries in the meantime.
-        self.0.older.forget();
-        truncated
-    }
-
-    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
-        let purged = LogPosition::from(&log_id);
-        {
-            let mut state = self.state();
-            state.purged = Some(purged);
-            if state.last.is_none_or(|last| last.index < purged.index) {
-                state.last = state.purged;
-            }
-            while state.newest.front().is_some_and(|oldest| oldest.index.0 <= purged.index.min(state.durable)) {
-                state.drop_oldest();
-            }
-        }
-        let snapshots = self.0.snapshots.clone();
-        // Purging reads files and is slow. Nothing waits for it, so run it in the background.
-        tokio::task::spawn_blocking(move || match snapshots.purge_through(Revision(purged.index)) {
-            Ok(purged) => {
-                purged.damaged.iter().for_each(|(file, what)| warn!("{file}: {what}; two newer snapshots replace it"));
-                if !purged.removed.is_empty() {
-                    info!(
-                        files = purged.removed.len(),
-                        "purged log files whose entries are contained in two \
-                         snapshots"
-                    );
-                }
-            }
-            Err(error) => warn!("cannot purge the log: {error}"),
-        });
-        Ok(())
-    }
 }
 
 #[cfg(test)]

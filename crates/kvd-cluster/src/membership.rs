@@ -47,6 +47,7 @@ impl Cluster {
     /// Returns an ID for a new member. The ID is the index of a log entry, so no ID is issued twice and later members
     /// have higher IDs.
     pub(crate) async fn allocate_member_id(&self) -> Result<u64, ClusterError> {
+        self.heartbeats.prepare_write().await;
         let named = self.raft.client_write(Proposal::new(ControlEntry::AllocateId.entry([]), None)).await;
         named.map(|named| named.log_id.index()).map_err(|error| refused(&error))
     }
@@ -176,6 +177,7 @@ impl Cluster {
         }
         let changed = timeout(CHANGE_TIMEOUT, async {
             let _turn = self.changing.lock().await;
+            self.heartbeats.prepare_write().await;
             self.raft.change_membership(change, false).await
         });
         let changed =

@@ -22,6 +22,9 @@ use tokio::task::JoinHandle;
 
 use crate::applier::LogApplier;
 use crate::control::{LogPosition, Peer, WireVote};
+use crate::followers::Follower;
+use crate::load::Load;
+use crate::log::Log;
 use crate::machine::SnapshotSource;
 use crate::offload::offload_if_large;
 use crate::peers::{Kind, Peers};
@@ -35,10 +38,16 @@ const LINK_BYTES_PER_MS: usize = 1 << 10;
 /// entire snapshot, and a retry would start a second download.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// How long a busy node may wait before it tells followers of a commit.
+const COMMIT_DELAY_MAX: Duration = Duration::from_millis(50);
+
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) peers: Peers,
     pub(crate) applier: Arc<LogApplier>,
+    pub(crate) log: Log,
+    /// The load of the node, if this member is a replica of a partition.
+    pub(crate) load: Option<Arc<Load>>,
     pub(crate) election_timeout: Duration,
     /// The earliest time at which this member may start an election. Before that, the leader may still hold a lease
     /// that this member granted before restarting.
@@ -101,7 +110,22 @@ impl Link {
         }
     }
 
-    async fn append(self, rpc: AppendEntriesRequest<Types>) -> io::Result<AppendEntriesResponse<Types>> {
+    /// Delays a request that only announces a commit, while the node is busy. Returns whether the request is no longer needed,
+    /// because the next entry carries the commit index too.
+    async fn is_superseded(&self, rpc: &AppendEntriesRequest<Types>) -> bool {
+        let Network { peers, log, load, .. } = &self.network;
+        let is_busy = load.as_ref().is_some_and(|load| load.is_high());
+        let Some(previous) = rpc.prev_log_id.filter(|_| is_busy && rpc.entries.is_empty()) else { return false };
+        // openraft takes the result for a sign of life, so the follower must have just acknowledged all entries.
+        let term = WireVote::from(&rpc.vote).term;
+        let is_current = |follower: &mut Follower| {
+            follower.has_acknowledged(term, previous.index()) && follower.holds_lease(term, COMMIT_DELAY_MAX)
+        };
+        peers.followers.with(self.to, is_current)
+            && tokio::time::timeout(COMMIT_DELAY_MAX, log.wait_beyond(previous.index())).await.is_ok()
+    }
+
+    async fn append(&self, rpc: AppendEntriesRequest<Types>) -> io::Result<AppendEntriesResponse<Types>> {
         let Network { peers, applier, election_timeout, .. } = &self.network;
         if let Some(id) = self.outdated_id() {
             return Err(self.talk(PeerRequest::Rejoin(id)).await?.into_error());
@@ -130,7 +154,7 @@ impl Link {
                 peers.followers.with(self.to, |follower| follower.acknowledge(term, last, sent));
             }
             AppendEntriesResponse::Conflict if was_acknowledged => {
-                peers.followers.with(self.to, |follower| follower.has_lost_log = true);
+                peers.followers.note_lost_log(self.to);
                 return Err(io::Error::other("the follower has lost entries that it had acknowledged"));
             }
             _ => {}
@@ -146,7 +170,8 @@ impl Client {
             None => None,
         };
         // Always send a new heartbeat, even if openraft is given the response to the previous heartbeat.
-        let task = self.heartbeat.insert(tokio::spawn(self.link.clone().append(rpc)));
+        let link = self.link.clone();
+        let task = self.heartbeat.insert(tokio::spawn(async move { link.append(rpc).await }));
         if let Some(response) = previous {
             return Ok(response);
         }
@@ -186,7 +211,8 @@ impl RaftNetworkV2<Types> for Client {
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let result = match self.link.kind {
             Kind::Heartbeat => self.heartbeat(rpc).await,
-            _ => self.link.clone().append(rpc).await,
+            _ if self.link.is_superseded(&rpc).await => Ok(AppendEntriesResponse::Success),
+            _ => self.link.append(rpc).await,
         };
         result.map_err(|error| unreachable(&error).into())
     }

@@ -20,10 +20,10 @@ use crate::link::{Links, Outgoing, Purpose};
 use crate::peers::{Kind, ResponseFuture, Transport};
 
 /// How long a response may be overdue before the connection is closed, even if the remote host is reachable.
-const LATE_MAX: Duration = Duration::from_secs(30);
+pub(crate) const LATE_MAX: Duration = Duration::from_secs(30);
 
 /// The first and the longest pause between attempts to connect.
-const BACKOFF: [Duration; 2] = [Duration::from_millis(25), Duration::from_millis(400)];
+pub(crate) const BACKOFF: [Duration; 2] = [Duration::from_millis(25), Duration::from_millis(400)];
 
 /// A pool of connections that sends requests to other members over the network.
 pub struct PeerPool {

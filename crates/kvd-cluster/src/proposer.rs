@@ -1,163 +1,161 @@
-//! The thread that proposes the leader's commits to Raft, one batch at a time. `applier` builds the batches and tracks
-//! leadership.
+//! The task that proposes the leader's commits to Raft, one batch at a time. `applier` builds the batches and tracks leadership.
 
+use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
 use kvd_engine::Engine;
-use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use tokio::runtime::Handle;
-use tracing::{debug, error, warn};
+use openraft::metrics::RaftServerMetrics;
+use openraft::type_config::alias::WatchReceiverOf;
+use tokio::task::JoinHandle;
+use tokio::time::Sleep;
+use tracing::{debug, warn};
 
 use crate::applier::LogApplier;
+use crate::heartbeats::Heartbeats;
+use crate::load::Load;
 use crate::machine::Raft;
+use crate::offload::offload;
 use crate::raft_config::Settings;
-use crate::types::{Outcome, Proposal};
+use crate::ticks::{next_tick, next_tick_at};
+use crate::types::{Outcome, Proposal, Types};
 
-/// How often the leader advances the store's clock and checks that it still has a quorum.
+/// How often the leader advances the store's clock while keys can expire.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The polling interval while the store's clock is stopped. A commit, or a command that needs the clock, wakes the
-/// thread earlier.
-const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often the leader otherwise checks that it still has a quorum.
+const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The polling interval on a follower. An election wakes the thread earlier.
-const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The polling interval on a follower and in a quiescent group. Every event that matters there wakes the task earlier.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Collecting this many commits into a batch takes long enough to delay the runtime's other tasks.
+const MANY_COMMITS: u64 = 4_096;
 
 /// How long a batch may take to commit, and a command may wait for a time grant. Followers can respond to heartbeats
 /// without accepting entries, so only this limit guarantees that every write gets a response.
 pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The handle of the proposer thread.
-pub(crate) struct Proposer {
-    is_ending: Arc<AtomicBool>,
-    engine: Engine,
-    thread: JoinHandle<()>,
-}
-
-struct Leader {
+struct Proposer {
     applier: Arc<LogApplier>,
     engine: Engine,
     raft: Raft,
-    runtime: Handle,
-    /// The leader steps down if a quorum has not responded for this long.
-    quorum_timeout: Duration,
+    heartbeats: Arc<Heartbeats>,
+    load: Arc<Load>,
     on_commit: fn(Duration),
-    is_ending: Arc<AtomicBool>,
+    /// When the leader last checked its quorum.
+    checked: Instant,
+    /// One timer serves all batches, because setting an earlier timer can cost a system call.
+    timer: Pin<Box<Sleep>>,
+    /// Reports elections. `None` once Raft has stopped.
+    roles: Option<WatchReceiverOf<Types, RaftServerMetrics<Types>>>,
+}
+
+/// Spawns the task, which runs until it is aborted.
+pub(crate) fn spawn(
+    applier: &Arc<LogApplier>,
+    engine: &Engine,
+    raft: &Raft,
+    heartbeats: &Arc<Heartbeats>,
+    load: Arc<Load>,
+    settings: Settings,
+) -> JoinHandle<()> {
+    let proposer = Proposer {
+        applier: Arc::clone(applier),
+        engine: engine.clone(),
+        raft: raft.clone(),
+        heartbeats: Arc::clone(heartbeats),
+        load,
+        on_commit: settings.on_commit,
+        checked: Instant::now(),
+        timer: Box::pin(next_tick(POLL_INTERVAL)),
+        roles: Some(raft.server_metrics()),
+    };
+    tokio::spawn(proposer.run())
 }
 
 impl Proposer {
-    /// Spawns the proposer thread.
-    pub(crate) fn start(
-        applier: &Arc<LogApplier>,
-        engine: &Engine,
-        raft: &Raft,
-        settings: Settings,
-    ) -> std::io::Result<Proposer> {
-        let is_ending = Arc::new(AtomicBool::new(false));
-        tokio::spawn(wake_at_elections(raft.clone(), engine.clone()));
-        let (applier, engine, raft) = (Arc::clone(applier), engine.clone(), raft.clone());
-        let leader = Leader {
-            applier,
-            engine: engine.clone(),
-            raft,
-            runtime: Handle::current(),
-            quorum_timeout: settings.election_timeout,
-            on_commit: settings.on_commit,
-            is_ending: Arc::clone(&is_ending),
-        };
-        let thread = std::thread::Builder::new().name("kvd-rounds".into()).spawn(move || leader.run())?;
-        Ok(Proposer { is_ending, engine, thread })
-    }
-
-    /// Stops the thread and waits for it to exit.
-    pub(crate) fn end(self) {
-        self.is_ending.store(true, Ordering::Release); // Release: pairs with the atomic load in `is_ending`
-        self.engine.wake_flusher();
-        if self.thread.join().is_err() {
-            error!("the proposer thread panicked");
-        }
-    }
-}
-
-/// Wakes the proposer thread whenever the Raft state changes. Runs until Raft stops.
-async fn wake_at_elections(raft: Raft, engine: Engine) {
-    let mut metrics = raft.server_metrics();
-    drop(raft);
-    while metrics.changed().await.is_ok() {
-        engine.wake_flusher();
-    }
-}
-
-impl Leader {
-    fn run(&self) {
-        while !self.is_ending() {
+    async fn run(mut self) {
+        let engine = self.engine.clone();
+        loop {
             if self.applier.current_leadership().is_some() {
-                let time = &self.applier.time;
-                let is_idle = time.is_held() && !self.engine.has_expiries();
-                self.engine.sleep_until_commits(if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL });
-                time.tick();
-                let is_decided = match self.applier.next_batch() {
-                    Some(proposals) => self.runtime.block_on(self.replicate(proposals)),
-                    None => self.has_quorum(),
-                };
-                if !is_decided || time.waited() > COMMIT_TIMEOUT {
-                    self.applier.step_down();
+                let is_woken = self.wait(engine.commits_queued(1), self.leader_poll_interval()).await.is_some();
+                self.applier.time.tick();
+                // Most ticks only advance the clock.
+                let is_tick = !is_woken && self.timer.is_elapsed() && self.checked.elapsed() < QUORUM_POLL_INTERVAL / 2;
+                if is_tick && !self.applier.time.needs_entry() {
+                    continue;
                 }
-            } else if self.may_open() {
-                self.runtime.block_on(self.open());
-            } else {
-                // Do not wake on commits: on a follower they come from the leader, and this thread would spin until
-                // they are applied.
-                self.engine.sleep_until_many_commits(
-                    u32::MAX as usize,
-                    if self.is_elected() { POLL_INTERVAL } else { FOLLOWER_POLL_INTERVAL },
-                );
+                self.checked = Instant::now();
+                let is_large = engine.last().0.saturating_sub(engine.revision().0) >= MANY_COMMITS;
+                let batch = if is_large { offload(|| self.applier.next_batch()) } else { self.applier.next_batch() };
+                let is_decided = match batch {
+                    Some(proposals) => self.replicate(proposals).await,
+                    None => self.heartbeats.has_quorum(),
+                };
+                if !is_decided || self.applier.time.waited() > COMMIT_TIMEOUT {
+                    offload(|| self.applier.step_down());
+                }
+                continue;
+            }
+            if self.may_open() {
+                self.open().await;
+            }
+            if self.applier.current_leadership().is_none() {
+                // Do not wake on commits: on a follower they come from the leader.
+                let is_elected = self.raft.server_metrics().borrow_watched().state.is_leader();
+                let interval = if is_elected { POLL_INTERVAL } else { IDLE_POLL_INTERVAL };
+                self.wait(engine.commits_queued(u32::MAX), interval).await;
             }
         }
     }
 
-    fn is_ending(&self) -> bool {
-        self.is_ending.load(Ordering::Acquire) // Acquire: pairs with the atomic store in `end`
+    fn leader_poll_interval(&self) -> Duration {
+        match self.engine.has_expiries() {
+            true => POLL_INTERVAL,
+            false if self.heartbeats.is_quiescent() => IDLE_POLL_INTERVAL,
+            false => QUORUM_POLL_INTERVAL,
+        }
+    }
+
+    /// Waits for `event`. Returns `None` after at most `interval`, or when this member's role in Raft changes.
+    async fn wait<T>(&mut self, event: impl Future<Output = T>, interval: Duration) -> Option<T> {
+        let deadline = next_tick_at(interval);
+        if self.timer.is_elapsed() || deadline < self.timer.deadline() {
+            self.timer.as_mut().reset(deadline);
+        }
+        let role_changed = async { Some(self.roles.as_mut()?.changed().await.is_ok()) };
+        tokio::select! {
+            biased;
+            value = event => return Some(value),
+            () = &mut self.timer => {}
+            Some(is_running) = role_changed => drop(self.roles.take_if(|_| !is_running)),
+        }
+        None
     }
 
     fn may_open(&self) -> bool {
         let is_unused = Arc::strong_count(&self.applier.unfinished) == 1;
-        self.has_quorum() && is_unused && !self.applier.is_ending() && self.applier.time.may_lead()
-    }
-
-    fn is_elected(&self) -> bool {
-        self.raft.server_metrics().borrow_watched().state.is_leader()
-    }
-
-    /// Returns whether this member is the leader and a quorum has recently responded.
-    fn has_quorum(&self) -> bool {
-        let Ok(leader) = self.raft.as_leader() else { return false };
-        let has_heard = leader.last_quorum_acked().is_some_and(|at| at.elapsed() < self.quorum_timeout);
-        // A sole voter is its own quorum.
-        has_heard || self.applier.voters_count() == 1
+        self.heartbeats.has_quorum() && is_unused && !self.applier.is_ending() && self.applier.time.may_lead()
     }
 
     /// Proposes the entry that starts a leadership period. The leadership period begins when that entry is applied.
-    async fn open(&self) {
-        let mut awaited = [0; 8];
-        if getrandom::fill(&mut awaited).is_err() {
-            return; // no randomness is available; the next iteration retries
-        }
-        let awaited = u64::from_le_bytes(awaited);
+    async fn open(&mut self) {
+        // If no randomness is available, the next iteration retries.
+        let Ok(awaited) = getrandom::u64() else { return };
         let note = self.applier.prepare_leadership(awaited);
         if !self.replicate(vec![Proposal::new(note.entry([]), None)]).await {
-            self.applier.step_down();
+            offload(|| self.applier.step_down());
         }
     }
 
     /// Proposes the entries and returns whether all of them committed and took effect.
-    async fn replicate(&self, proposals: Vec<Proposal>) -> bool {
-        let begun = Instant::now();
+    async fn replicate(&mut self, proposals: Vec<Proposal>) -> bool {
+        let (begun, load) = (Instant::now(), Arc::clone(&self.load));
+        let _in_flight = load.begin();
+        self.heartbeats.prepare_write().await;
         let mut written = match self.raft.client_write_many(proposals).await {
             Ok(written) => written,
             Err(error) => {
@@ -166,33 +164,27 @@ impl Leader {
             }
         };
         loop {
-            tokio::select! {
-                next = written.next() => match next {
-                    None => {
-                        (self.on_commit)(begun.elapsed());
-                        return true;
-                    }
-                    Some(Ok(Ok(written))) if written.response == Outcome::Done => {}
-                    Some(Ok(Ok(_))) => return false,
-                    Some(Ok(Err(error))) => {
-                        debug!("a batch was rejected: {error}");
-                        return false;
-                    }
-                    Some(Err(error)) => {
-                        debug!("the outcome of a batch is unknown: {error}");
-                        return false;
-                    }
-                },
-                () = tokio::time::sleep(POLL_INTERVAL) => {
-                    self.applier.time.tick();
-                    if begun.elapsed() > COMMIT_TIMEOUT {
-                        warn!(parent: &self.applier.span, "no quorum has stored an entry within {COMMIT_TIMEOUT:?}");
-                        return false;
-                    }
-                    if self.is_ending() || !self.has_quorum() {
-                        return false;
-                    }
+            match self.wait(written.next(), self.leader_poll_interval()).await {
+                Some(None) => {
+                    (self.on_commit)(begun.elapsed());
+                    return true;
                 }
+                Some(Some(Ok(Ok(written)))) if written.response == Outcome::Done => {}
+                Some(Some(Ok(Ok(_)))) => return false,
+                Some(Some(Ok(Err(error)))) => {
+                    debug!("a batch was rejected: {error}");
+                    return false;
+                }
+                Some(Some(Err(error))) => {
+                    debug!("the outcome of a batch is unknown: {error}");
+                    return false;
+                }
+                None if begun.elapsed() > COMMIT_TIMEOUT => {
+                    warn!(parent: &self.applier.span, "no quorum has stored an entry within {COMMIT_TIMEOUT:?}");
+                    return false;
+                }
+                None if !self.heartbeats.has_quorum() => return false,
+                None => self.applier.time.tick(),
             }
         }
     }

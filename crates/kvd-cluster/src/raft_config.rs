@@ -26,7 +26,7 @@ impl Settings {
 
 /// Builds openraft's configuration. Every field is listed, so that a new openraft option cannot take effect unreviewed.
 #[expect(deprecated, reason = "`send_snapshot_timeout` is unused, but it is a field")]
-pub(crate) fn raft_config(settings: Settings) -> Config {
+pub(crate) fn raft_config(settings: Settings, is_replica: bool) -> Config {
     let timeout_ms = settings.election_timeout.as_millis() as u64;
     // Before starting an election, a follower waits for the leader's lease (`election_timeout_max`) to expire, and then
     // for a random time between these two bounds.
@@ -39,8 +39,9 @@ pub(crate) fn raft_config(settings: Settings) -> Config {
         // Heartbeats must continue under load, because their responses carry the followers' status.
         heartbeat_min_interval: Some(0),
         // A leader without a quorum pauses its heartbeats periodically. Otherwise the followers that it still reaches
-        // would never vote for another candidate.
-        quorum_loss_probe_interval: Some(2 * election_timeout_max),
+        // would never vote for another candidate. A replica's node does this itself, because openraft would take a quiescent
+        // group for one without a quorum.
+        quorum_loss_probe_interval: (!is_replica).then_some(2 * election_timeout_max),
         enable_tick: true,
         enable_heartbeat: true,
         enable_elect: true,

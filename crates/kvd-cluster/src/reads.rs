@@ -31,6 +31,7 @@ use crate::applier::{LogApplier, VisibleState};
 use crate::coalescer::{Outcome, RequestCoalescer};
 use crate::control::Peer;
 use crate::error::ClusterError;
+use crate::heartbeats::Heartbeats;
 use crate::log::Log;
 use crate::machine::Raft;
 use crate::peers::{Kind, Peers};
@@ -50,6 +51,7 @@ pub(crate) struct ReadContext {
     pub(crate) applier: Arc<LogApplier>,
     pub(crate) log: Log,
     pub(crate) raft: Raft,
+    pub(crate) heartbeats: Arc<Heartbeats>,
     pub(crate) peers: Peers,
     /// The timeout for requests to other members.
     pub(crate) timeout: Duration,
@@ -103,7 +105,9 @@ impl Reads {
     /// Confirms leadership without a round trip if a quorum has recently promised not to elect another leader (a leader
     /// lease). This relies on the members' clocks. Falls back to asking a quorum.
     pub async fn has_lease(&self) -> Result<(), ClusterError> {
-        let ReadContext { applier, log, raft, peers, lease, .. } = &*self.asker.member;
+        let ReadContext { applier, log, raft, heartbeats, peers, lease, .. } = &*self.asker.member;
+        // Only Raft heartbeats renew the lease.
+        heartbeats.wake();
         let (reign, members) = (applier.current_leadership().ok_or(ClusterError::NotLeader)?, applier.members());
         // Check both: openraft tracks leadership transfers, which end a lease, but it treats late heartbeat responses
         // as recent.

@@ -80,6 +80,12 @@ impl Cluster {
             {
                 return Err(io::Error::other("the member has just started, and does not vote yet"));
             }
+            PeerRequest::Vote(candidate) | PeerRequest::PreVote(candidate)
+                if !candidate.is_asked_for() && self.heartbeats.has_quiescent_leader() =>
+            {
+                self.heartbeats.wake();
+                return Err(io::Error::other("the group has a leader"));
+            }
             PeerRequest::Vote(candidate) => {
                 self.raft.vote(candidate.into_request()).await.map_err(io::Error::other)?.into()
             }
@@ -130,7 +136,7 @@ impl Cluster {
         if matches!(response, AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) {
             self.leader_contact.note();
             self.peers.followers.defer_to_leader();
-            self.has_followed_leader.send_replace(true);
+            self.has_followed_leader.send_if_modified(|has_followed| !std::mem::replace(has_followed, true));
             self.download().failure.take_if(|_| has_entries);
         }
         Ok(response.into())

@@ -1,11 +1,12 @@
 //! Multiplexed RPC between the nodes of a partitioned store. One connection per node carries many concurrent calls, and
 //! responses may arrive in any order. Calls that are ready at the same time are sent in one write.
 //!
-//! Raft messages have no call ID, so they use [`PeerPool`](crate::PeerPool), which sends one request at a time.
+//! Client requests and the Raft messages of partitions use separate connections of this kind.
 
 use std::collections::HashMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader, BufWriter};
@@ -19,6 +20,16 @@ use crate::link::{Duplex, Links, Purpose};
 
 /// How long a node may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// When a connection sends its buffered frames.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Flush {
+    /// As soon as no more frames are queued.
+    AtOnce,
+    /// After the other ready tasks have had a turn to add their frames. A system call costs far more than a frame, and every
+    /// partition sends from a task of its own.
+    AfterOtherTasks,
+}
 
 /// A connection pool, owned by one thread or task.
 pub struct RpcPool {
@@ -42,11 +53,11 @@ impl RpcPool {
             slots.get(address).cloned().unwrap_or_else(|| Arc::clone(slots.entry(address.to_owned()).or_default()))
         };
         let mut slot = slot.lock().await;
-        if let Some(connection) = slot.as_ref().filter(|connection| locked(&connection.0).is_some()) {
+        if let Some(connection) = slot.as_ref().filter(|connection| connection.is_open()) {
             return Ok(Arc::clone(connection));
         }
         let stream = timeout(CONNECT_TIMEOUT, self.links.connect_with_keepalive(address, &Purpose::Calls)).await??;
-        Ok(Arc::clone(slot.insert(Arc::new(RpcConnection::start(stream)))))
+        Ok(Arc::clone(slot.insert(Arc::new(RpcConnection::start(stream, Flush::AtOnce)))))
     }
 
     /// Drops the pooled connection, so that the next call to this node reconnects.
@@ -67,13 +78,13 @@ struct Open {
 }
 
 impl RpcConnection {
-    fn start(stream: impl Duplex + 'static) -> RpcConnection {
+    pub(crate) fn start(stream: impl Duplex + 'static, flush: Flush) -> RpcConnection {
         let ((requests, queue), (_stop, stopped)) = (unbounded_channel(), oneshot::channel());
         let state = Arc::new(Mutex::new(Some(Open { requests, last_id: 0, pending: HashMap::new(), _stop })));
         let (connection, (reader, writer)) = (RpcConnection(Arc::clone(&state)), tokio::io::split(stream));
         tokio::spawn(async move {
             let reading = read_frames(reader, |id, response| connection.complete(id, response));
-            let exchange = async { tokio::try_join!(reading, write_frames(writer, queue)) };
+            let exchange = async { tokio::try_join!(reading, write_frames(writer, queue, flush)) };
             tokio::select! {
                 biased;
                 _ = stopped => {}
@@ -99,6 +110,10 @@ impl RpcConnection {
         let _ = locked(&self.0).as_mut().and_then(|open| open.pending.remove(&id)).map(|caller| caller.send(response));
     }
 
+    pub(crate) fn is_open(&self) -> bool {
+        locked(&self.0).is_some()
+    }
+
     /// Closes the connection and fails all pending calls.
     pub fn close(&self) {
         *locked(&self.0) = None;
@@ -111,26 +126,54 @@ impl Drop for RpcConnection {
     }
 }
 
-/// Serves another node's calls, each in its own task on the current `LocalSet`. After `stop`, it accepts no more calls
+/// Serves another node's calls, concurrently on the current `LocalSet`. After `stop`, it accepts no more calls
 /// and returns once the last response is sent.
 pub async fn serve<Response: Future<Output: AsRef<[u8]> + 'static> + 'static>(
     stream: impl Duplex,
     handler: impl Fn(Vec<u8>) -> Response,
     stop: impl Future,
 ) -> io::Result<()> {
-    let ((reader, writer), (responses, queue)) = (tokio::io::split(stream), unbounded_channel());
-    let on_request = move |id, request| {
-        let (response, responses) = (handler(request), responses.clone());
-        // Like every write, the work continues if the caller disconnects.
-        tokio::task::spawn_local(async move { drop(responses.send((id, response.await))) });
+    let on_request = |request, responder: Responder<Response::Output>| {
+        let mut response = Box::pin(handler(request));
+        // Many calls finish without waiting, and need no task.
+        match response.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(response) => responder.respond(response),
+            // Like every write, the work continues if the caller disconnects.
+            Poll::Pending => drop(tokio::task::spawn_local(async move { responder.respond(response.await) })),
+        }
     };
+    serve_with(stream, on_request, stop, Flush::AtOnce).await
+}
+
+/// Sends the response to one call.
+pub(crate) struct Responder<B> {
+    id: u64,
+    responses: UnboundedSender<(u64, B)>,
+}
+
+impl<B> Responder<B> {
+    pub(crate) fn respond(self, response: B) {
+        // The connection may have been closed.
+        let _ = self.responses.send((self.id, response));
+    }
+}
+
+/// Like [`serve`], but `on_request` decides where a call runs.
+pub(crate) async fn serve_with<B: AsRef<[u8]>>(
+    stream: impl Duplex,
+    on_request: impl Fn(Vec<u8>, Responder<B>),
+    stop: impl Future,
+    flush: Flush,
+) -> io::Result<()> {
+    let ((reader, writer), (responses, queue)) = (tokio::io::split(stream), unbounded_channel());
+    let on_request = move |id, request| on_request(request, Responder { id, responses: responses.clone() });
     let reading = async {
         tokio::select! {
             failed = read_frames(reader, on_request) => failed,
             _ = stop => Ok(()),
         }
     };
-    tokio::try_join!(reading, write_frames(writer, queue)).map(drop)
+    tokio::try_join!(reading, write_frames(writer, queue, flush)).map(drop)
 }
 
 async fn read_frames(from: impl AsyncRead + Unpin, on_frame: impl Fn(u64, Vec<u8>)) -> io::Result<()> {
@@ -144,10 +187,14 @@ async fn read_frames(from: impl AsyncRead + Unpin, on_frame: impl Fn(u64, Vec<u8
 async fn write_frames<B: AsRef<[u8]>>(
     to: impl AsyncWrite + Unpin,
     mut queue: UnboundedReceiver<(u64, B)>,
+    flush: Flush,
 ) -> io::Result<()> {
     let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
     while let Some((id, body)) = queue.recv().await {
         frame::write(&mut to, Some(id), body.as_ref()).await?;
+        if queue.is_empty() && flush == Flush::AfterOtherTasks {
+            tokio::task::yield_now().await;
+        }
         if queue.is_empty() {
             to.flush().await?;
         }
@@ -172,7 +219,7 @@ mod tests {
     #[tokio::test]
     async fn frame_format_is_stable() {
         let (near, mut far) = tokio::io::duplex(64);
-        let connection = RpcConnection::start(near);
+        let connection = RpcConnection::start(near, Flush::AtOnce);
         let response = connection.call(b"ab".into()).unwrap();
         let mut request = [0; 14];
         let reading = tokio::time::timeout(Duration::from_secs(30), far.read_exact(&mut request));
@@ -186,7 +233,7 @@ mod tests {
     #[tokio::test]
     async fn closing_fails_pending_calls_and_interrupts_a_blocked_write() {
         let (near, mut far) = tokio::io::duplex(64);
-        let connection = RpcConnection::start(near);
+        let connection = RpcConnection::start(near, Flush::AtOnce);
         let pending = connection.call(vec![7; 100_000]).unwrap();
         far.read_u8().await.unwrap();
         connection.close();
@@ -198,7 +245,7 @@ mod tests {
     #[tokio::test]
     async fn slow_call_blocks_no_other_call_and_finishes_before_stop() {
         let ((near, far), (stop, stopped)) = (tokio::io::duplex(64), oneshot::channel());
-        let (connection, go) = (RpcConnection::start(near), Rc::new(Notify::new()));
+        let (connection, go) = (RpcConnection::start(near, Flush::AtOnce), Rc::new(Notify::new()));
         let handler = |request: Vec<u8>| {
             let go = Rc::clone(&go);
             async move {

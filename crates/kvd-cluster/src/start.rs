@@ -12,19 +12,29 @@ use tokio::sync::watch;
 use tracing::Instrument as _;
 
 use crate::applier::{LogApplier, OnTokens};
-use crate::cluster::{Cluster, Threads};
+use crate::cluster::{Cluster, Tasks};
 use crate::control::{ClusterMetadata, LogPosition};
+use crate::heartbeats::Heartbeats;
 use crate::leader::{self, LeaderContact};
-use crate::log::{Log, Store};
+use crate::load::Load;
+use crate::log::{Log, SharedThread, Store};
 use crate::machine::{LatestSnapshot, Machine, Raft};
 use crate::member_log::MemberLog;
 use crate::network::Network;
 use crate::peers::{Peers, Transport};
-use crate::proposer::Proposer;
 use crate::raft_config::{Settings, raft_config};
 use crate::reads::{self, Reads};
 use crate::transfer::Uploads;
-use crate::{levels, supervisor};
+use crate::{levels, proposer, supervisor};
+
+/// What a partition's replica takes from its node.
+pub(crate) struct Hosted<'a> {
+    pub(crate) partition: u16,
+    pub(crate) logs: &'a SharedThread,
+    pub(crate) load: Arc<Load>,
+    /// The feature level of the node group.
+    pub(crate) level_max: watch::Receiver<u32>,
+}
 
 struct EngineStore(Engine);
 
@@ -52,36 +62,23 @@ impl Cluster {
         settings: Settings,
         on_tokens: OnTokens,
     ) -> io::Result<Arc<Cluster>> {
-        Cluster::start_limited(member, disk, carrier, settings, on_tokens, None).await
+        Cluster::start_with(member, disk, carrier, settings, on_tokens, None).await
     }
 
-    /// Starts a partition's replica on the node whose member of the node group is `self`. Works like
-    /// [`start`](Cluster::start), but the partition uses no feature that any node lacks.
-    pub async fn start_replica(
-        &self,
-        member: Member,
-        disk: Arc<dyn Disk>,
-        carrier: Arc<dyn Transport>,
-        settings: Settings,
-    ) -> io::Result<Arc<Cluster>> {
-        let level_max = Some(self.applier.levels.subscribe());
-        Cluster::start_limited(member, disk, carrier, settings, Box::new(|_| {}), level_max).await
-    }
-
-    async fn start_limited(
+    pub(crate) async fn start_with(
         member: Member,
         disk: Arc<dyn Disk>,
         carrier: Arc<dyn Transport>,
         settings: Settings,
         on_tokens: OnTokens,
-        level_max: Option<watch::Receiver<u32>>,
+        hosted: Option<Hosted<'_>>,
     ) -> io::Result<Arc<Cluster>> {
         let Member { engine, applied, shared, writer, .. } = member;
         let known = ClusterMetadata::from_bytes(&shared.note)?;
         let purged = LogPosition { term: known.term, index: applied.0 };
-        let started =
-            Log::start(writer, disk, Some(purged), settings.newest_bytes, Box::new(EngineStore(engine.clone())));
-        let (log, log_thread) = started.map_err(io::Error::other)?;
+        let (store, logs) = (Box::new(EngineStore(engine.clone())), hosted.as_ref().map(|on| (on.partition, on.logs)));
+        let log =
+            Log::start(writer, disk, Some(purged), settings.newest_bytes, store, logs).map_err(io::Error::other)?;
         let (peers, election_timeout) = (Peers::new(carrier), settings.election_timeout);
         let applier =
             Arc::new(LogApplier::new(engine.clone(), Arc::clone(&peers.clocks), applied, &shared, known, on_tokens));
@@ -89,29 +86,48 @@ impl Cluster {
         let (replaced, is_replaced) = watch::channel(false);
         let newest = LatestSnapshot::new(log.clone());
         let machine = Machine { applier: Arc::clone(&applier), log: log.clone(), is_replaced: replaced, newest };
-        let config = Arc::new(raft_config(settings).validate().map_err(io::Error::other)?);
+        let config = Arc::new(raft_config(settings, hosted.is_some()).validate().map_err(io::Error::other)?);
         let campaigns_from = Instant::now() + settings.lease();
-        let network = Network { peers: peers.clone(), applier: Arc::clone(&applier), election_timeout, campaigns_from };
+        let load = hosted.as_ref().map(|hosted| Arc::clone(&hosted.load));
+        let network = Network {
+            peers: peers.clone(),
+            applier: Arc::clone(&applier),
+            log: log.clone(),
+            load: load.clone(),
+            election_timeout,
+            campaigns_from,
+        };
         let raft = Raft::new(log.id(), config, network, log.clone(), machine).await.map_err(io::Error::other)?;
+        let heartbeats = Arc::new(Heartbeats::new(log.id(), &raft, &engine, &applier, &peers.followers, settings));
         let read_context = Arc::new(reads::ReadContext {
             engine: engine.clone(),
             applier: Arc::clone(&applier),
             log: log.clone(),
             raft: raft.clone(),
+            heartbeats: Arc::clone(&heartbeats),
             peers: peers.clone(),
             timeout: election_timeout,
             lease: settings.lease(),
         });
         let reads = Reads::start(&read_context, 0);
-        let proposer = Proposer::start(&applier, &engine, &raft, settings)?;
+        let proposer = proposer::spawn(&applier, &engine, &raft, &heartbeats, load.unwrap_or_default(), settings);
         let last_contact = Arc::new(LeaderContact::new(election_timeout));
         let leader = leader::follow(&raft, applier.watch_leadership(), Arc::clone(&last_contact));
-        tokio::spawn(levels::agree(Arc::clone(&applier), raft.clone(), Arc::clone(&peers.levels), log.id(), level_max));
+        let (levels, level_max) = (Arc::clone(&peers.levels), hosted.map(|hosted| hosted.level_max));
+        tokio::spawn(levels::agree(
+            Arc::clone(&applier),
+            raft.clone(),
+            Arc::clone(&heartbeats),
+            levels,
+            log.id(),
+            level_max,
+        ));
         let cluster = Arc::new(Cluster {
             engine,
             applier,
             log,
             raft,
+            heartbeats,
             read_context,
             reads,
             peers,
@@ -129,11 +145,11 @@ impl Cluster {
             shared_settings: Mutex::default(),
             listed: Mutex::default(),
             diverged: Mutex::default(),
-            threads: Mutex::default(),
+            tasks: Mutex::default(),
         });
         let supervisor = supervisor::run(Arc::downgrade(&cluster), election_timeout / 2);
         let supervisor = tokio::spawn(supervisor.instrument(cluster.applier.span.clone()));
-        *cluster.threads() = Some(Threads { log: log_thread, proposer, supervisor, is_replaced });
+        *cluster.tasks() = Some(Tasks { proposer, supervisor, is_replaced });
         Ok(cluster)
     }
 }

@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use openraft::async_runtime::watch::WatchReceiver as _;
-use tokio::time::{MissedTickBehavior, interval};
 use tracing::{debug, info, warn};
 
 use crate::cluster::Cluster;
@@ -15,6 +14,7 @@ use crate::control::{CHECKPOINTS_LEVEL, ControlEntry, Peer};
 use crate::error::ClusterError;
 use crate::health::TRANSIENT;
 use crate::peers::Kind;
+use crate::ticks::next_tick;
 use crate::wire::{Alarm, PeerRequest};
 
 /// A learner is removed when it has been unreachable for this long. It asks to be added again if it returns.
@@ -28,6 +28,9 @@ const SCAN_BYTES_PER_SECOND: u64 = 2 << 20;
 
 /// How often a follower reads the other voters' clocks, so that it agrees on the leader's time if it takes over.
 const CLOCK_PERIOD: Duration = Duration::from_secs(5);
+
+/// A quiescent group is healthy, so it is checked only once in this many periods.
+const QUIESCENT_PERIODS: u32 = 4;
 
 #[derive(Default)]
 struct Supervisor {
@@ -44,14 +47,16 @@ struct Supervisor {
 
 /// Runs maintenance every `period` until the member shuts down.
 pub(crate) async fn run(cluster: Weak<Cluster>, period: Duration) {
-    let (mut supervisor, mut turns) = (Supervisor::default(), interval(period));
-    turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut supervisor, mut pause) = (Supervisor::default(), Duration::ZERO);
     loop {
-        turns.tick().await;
+        next_tick(std::mem::replace(&mut pause, period)).await;
         let Some(cluster) = cluster.upgrade() else { return };
         if cluster.halt().is_some() || cluster.log.failure().is_some() {
             // Leaving Raft stops this member's heartbeats, so that the other members elect a leader that can write.
             return cluster.leave_raft().await;
+        }
+        if cluster.is_quiescent() && supervisor.logged.is_empty() {
+            pause = QUIESCENT_PERIODS * period;
         }
         cluster.purge_if_due().await;
         let is_unfit = cluster.log.is_full() || cluster.has_other_data(cluster.id());

@@ -116,8 +116,8 @@ pub(crate) struct Checksum {
 }
 
 /// The latest term in which a member has voted.
-#[derive(Clone, Copy, Encode, Decode)]
-pub(crate) struct TermReport {
+#[derive(Clone, Copy, Debug, Encode, Decode)]
+pub struct TermReport {
     #[n(0)]
     pub(crate) member: u64,
     #[n(1)]

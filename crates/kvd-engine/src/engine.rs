@@ -61,6 +61,25 @@ impl Engine {
         read::get_many(self.store(worker), worker, database, keys, take);
     }
 
+    /// Like `get_many_in`, for a caller that can serve only some values. Returns whether `take` has accepted all results.
+    /// Otherwise no operation is counted, because the caller repeats the gets in another way.
+    #[inline]
+    pub fn try_get_many(
+        &self,
+        worker: &mut Worker,
+        database: Database,
+        keys: &[&[u8]],
+        mut take: impl FnMut(usize, Option<Found<'_>>) -> bool,
+    ) -> bool {
+        let mut is_accepted = true;
+        let take = |at, found: Option<Found<'_>>| is_accepted = is_accepted && take(at, found);
+        let hits = read::find_many(self.store(worker), worker, database, keys, take);
+        if is_accepted {
+            worker.counters.gets(hits, keys.len() - hits);
+        }
+        is_accepted
+    }
+
     /// Starts a read-only transaction on one revision. It never conflicts with other commits. Fails with
     /// [`Error::TooManyTransactions`] at the limit.
     pub fn view(&self) -> Result<View, Error> {

@@ -55,7 +55,7 @@ pub(crate) async fn serve(
     let (Accepted::Tcp(socket), Some(member)) = (socket, server.member()) else { return Ok(()) };
     SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE).with_interval(SILENCE))?;
     let (purpose, incoming) = member.links().accept(TcpStream::from_std(socket)?).await?;
-    if let Purpose::Members | Purpose::Replicas(_) = purpose {
+    if let Purpose::Members | Purpose::Replicas(_) | Purpose::Groups = purpose {
         timer.set_authenticated();
         // Exempt the connection from the idle timeout.
         timer.request_begins();
@@ -78,7 +78,7 @@ pub(crate) async fn serve(
     }
     let stream = Stream::Tls(Box::new(incoming));
     match purpose {
-        Purpose::Members | Purpose::Replicas(_) | Purpose::Node => unreachable!("served above"),
+        Purpose::Members | Purpose::Replicas(_) | Purpose::Groups | Purpose::Node => unreachable!("served above"),
         Purpose::Calls => {
             let Some(store) = services.rest.worker.store().filter(|store| store.partitions().is_some()) else {
                 return Ok(());
@@ -108,6 +108,9 @@ async fn serve_raft(server: Arc<ServerState>, purpose: Purpose, mut stream: Inco
     // file descriptor.
     let socket = stream.get_mut().0;
     *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+    if purpose == Purpose::Groups {
+        return server.backend.wait().await.host().ok_or(ErrorKind::Unsupported)?.serve(stream).await;
+    }
     loop {
         let request = receive(&mut stream, u32::MAX).await?;
         // Keep the connection open even if the replica is closed. Otherwise the other node would keep reconnecting and

@@ -7,7 +7,7 @@ use anyhow::anyhow;
 use kvd_files::quoted;
 use kvd_journal::{Error, RealDisk};
 
-use crate::data_dir::{PARTITIONS_DIR, SECRET_FILE};
+use crate::data_dir::{PARTITIONS_DIR, SECRET_FILE, replica_of};
 
 /// Converts `error`, adding recovery advice if it reports damage in the directory of a member or replica.
 pub fn explain_damage(error: Error, dir: &Path) -> anyhow::Error {
@@ -18,7 +18,7 @@ pub fn explain_damage(error: Error, dir: &Path) -> anyhow::Error {
         _ => return error.into(),
     };
     let path = quoted(dir);
-    if is_replica(dir) {
+    if replica_of(dir).is_some() {
         return anyhow!(
             "{finding}. Nothing was changed.
 If other nodes have this partition, move {path} out of the data directory and start the node. It copies the partition again.
@@ -44,10 +44,4 @@ If the other members have a quorum, move {path} away{secret} and run `kvd start 
          another member.
 If this is the last copy, {last_copy} as a standalone store"
     )
-}
-
-fn is_replica(dir: &Path) -> bool {
-    let is_numbered = |dir: &Path| dir.file_name().and_then(|name| name.to_str()?.parse::<u16>().ok()).is_some();
-    let is_inside = |dir: &Path| dir.parent().is_some_and(|parent| parent.ends_with(PARTITIONS_DIR));
-    std::path::absolute(dir).is_ok_and(|dir| is_numbered(&dir) && is_inside(&dir))
 }

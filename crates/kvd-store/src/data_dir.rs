@@ -35,3 +35,10 @@ pub(crate) fn has_file(disk: &dyn Disk, suffix: &str) -> anyhow::Result<bool> {
     let names = disk.list().with_context(|| format!("cannot read {}", disk.location()))?;
     Ok(names.iter().any(|name| name.ends_with(suffix)))
 }
+
+/// Returns the node's data directory and the partition, if `dir` is the directory of a replica.
+pub(crate) fn replica_of(dir: &Path) -> Option<(PathBuf, u16)> {
+    let is_inside = |dir: &PathBuf| dir.parent().is_some_and(|parent| parent.ends_with(PARTITIONS_DIR));
+    let dir = std::path::absolute(dir).ok().filter(is_inside).or_else(|| dir.canonicalize().ok().filter(is_inside))?;
+    Some((dir.parent()?.parent()?.to_owned(), dir.file_name()?.to_str()?.parse().ok()?))
+}

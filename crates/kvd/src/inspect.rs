@@ -14,7 +14,7 @@ use kvd_journal::{
     Checked, Commit, Content, Disk, Error, Group, History, HistoryMetadata, Inspected, Load, PartContents, Piece,
     RealDisk, ReplayProgress, Report, Salvaged, Snapshot, Version, inspect,
 };
-use kvd_store::{PARTITIONS_DIR, explain_damage};
+use kvd_store::{OfflineDir, PARTITIONS_DIR, explain_damage};
 use kvd_types::collections::{Damaged, Edit, Section, decode};
 use kvd_types::{Database, Effect, Epoch, Key, Reason};
 
@@ -32,14 +32,14 @@ pub(crate) fn check(dir: &Path) -> anyhow::Result<ExitCode> {
     if dir.join(PARTITIONS_DIR).is_dir() {
         return member::check(dir);
     }
-    let disk = open(dir)?;
+    let disk = open(dir)?.disk;
     // A server would create a new store in an empty directory, but for a check it means that the path is wrong.
-    data_files(&disk, dir)?;
-    if kvd_journal::is_member(&disk)? {
+    data_files(&*disk, dir)?;
+    if kvd_journal::is_member(&*disk)? {
         return member::check(dir);
     }
     let mut found = CountingLoader::default();
-    let checked = kvd_journal::check(Arc::new(disk), &mut found).map_err(|error| explain_damage(error, dir))?;
+    let checked = kvd_journal::check(disk, &mut found).map_err(|error| explain_damage(error, dir))?;
     let Checked { epoch, report, .. } = &checked;
     let CountingLoader { keys, puts, deletes } = found;
     print_line(&format!("epoch      {epoch}"))?;
@@ -129,14 +129,14 @@ fn check_edits(effect: &Effect<'_>) -> Result<(), Damaged> {
 
 /// Prints every record of every file, oldest first.
 pub(crate) fn dump(dir: &Path) -> anyhow::Result<ExitCode> {
-    let disk = open(dir)?;
+    let disk = open(dir)?.disk;
     // Lock the directory, because a live journal can end in the middle of a record, and its files can be purged.
-    let _lock = kvd_journal::lock_shared(&disk)?;
-    let names = data_files(&disk, dir)?;
+    let _lock = kvd_journal::lock_shared(&*disk)?;
+    let names = data_files(&*disk, dir)?;
     let mut out = io::BufWriter::new(io::stdout().lock());
     for name in names {
         let mut written = writeln!(out, "{name}");
-        let inspected = inspect(&disk, &name, &mut |part| {
+        let inspected = inspect(&*disk, &name, &mut |part| {
             if written.is_ok() {
                 written = print(&mut out, &part);
             }
@@ -156,10 +156,10 @@ pub(crate) fn dump(dir: &Path) -> anyhow::Result<ExitCode> {
 
 /// Copies the intact data of the damaged directory `dir` to the new directory `to`.
 pub(crate) fn salvage(dir: &Path, to: &Path) -> anyhow::Result<ExitCode> {
-    let disk = open(dir)?;
-    data_files(&disk, dir)?;
+    let OfflineDir { disk, gap } = open(dir)?;
+    data_files(&*disk, dir)?;
     // Lock first, so that nothing is created if a server is using the directory.
-    let _lock = kvd_journal::lock_shared(&disk)?;
+    let _lock = kvd_journal::lock_shared(&*disk)?;
     let new = RealDisk::open(Instance::create(to, "choose another directory")?.dir())?;
     if !new.list().with_context(|| format!("cannot read {}", to.display()))?.is_empty() {
         bail!("{} is not empty: specify a new directory", to.display());
@@ -168,9 +168,9 @@ pub(crate) fn salvage(dir: &Path, to: &Path) -> anyhow::Result<ExitCode> {
     // Remove partial files if a signal arrives. After an error, the journal removes them itself.
     let unfinished = SignalCleanup::files_in(to).context("cannot install signal handlers")?;
     let new: Arc<dyn Disk> = Arc::new(new);
-    let salvaged = match kvd_journal::is_member(&disk)? {
-        true => member::salvage(&disk, &new, entropy).map(|saved| (saved.files, Some((saved.keys, saved.tokens)))),
-        false => kvd_journal::salvage(&disk, new, entropy).map(|saved| (saved, None)).map_err(anyhow::Error::from),
+    let salvaged = match kvd_journal::is_member(&*disk)? {
+        true => member::salvage(&*disk, &new, entropy).map(|saved| (saved.files, Some((saved.keys, saved.tokens)))),
+        false => kvd_journal::salvage(&*disk, new, entropy).map(|saved| (saved, None)).map_err(anyhow::Error::from),
     };
     // Keep the salvaged files from here on, even if printing the report is interrupted.
     drop(unfinished);
@@ -178,7 +178,12 @@ pub(crate) fn salvage(dir: &Path, to: &Path) -> anyhow::Result<ExitCode> {
     for (file, what) in &damaged {
         print_line(&format!("damaged    {file}: {what}"))?;
     }
-    let later = if is_cut { "; any later commits are lost" } else { ": nothing is missing" };
+    if let Some(Error::Damaged { file, what, .. } | Error::Missing { file, what }) = &gap
+        && damaged.iter().all(|(known, _)| known != file)
+    {
+        print_line(&format!("damaged    {file}: {what}"))?;
+    }
+    let later = if is_cut || gap.is_some() { "; any later commits are lost" } else { ": nothing is missing" };
     print_line(&format!("saved      everything up to revision {last}{later}"))?;
     if let Some((keys, tokens)) = of_member {
         member::print_differences(keys, &tokens)?;
@@ -188,7 +193,7 @@ pub(crate) fn salvage(dir: &Path, to: &Path) -> anyhow::Result<ExitCode> {
 }
 
 /// Returns the names of the snapshots and journal segments, oldest first. Fails if there are none.
-fn data_files(disk: &RealDisk, dir: &Path) -> anyhow::Result<Vec<String>> {
+fn data_files(disk: &dyn Disk, dir: &Path) -> anyhow::Result<Vec<String>> {
     let mut names = disk.list().with_context(|| format!("cannot read {}", dir.display()))?;
     names.retain(|name| name.ends_with(".snapshot") || name.ends_with(".journal"));
     names.sort_unstable();
@@ -198,7 +203,7 @@ fn data_files(disk: &RealDisk, dir: &Path) -> anyhow::Result<Vec<String>> {
     Ok(names)
 }
 
-fn open(dir: &Path) -> anyhow::Result<RealDisk> {
+fn open(dir: &Path) -> anyhow::Result<OfflineDir> {
     if !dir.is_dir() {
         bail!("{} is not a directory", dir.display());
     }
@@ -210,7 +215,7 @@ fn open(dir: &Path) -> anyhow::Result<RealDisk> {
             partitions.display()
         );
     }
-    Ok(RealDisk::open(dir)?)
+    Ok(OfflineDir::open(dir)?)
 }
 
 fn print(out: &mut impl Write, part: &Inspected) -> io::Result<()> {

@@ -40,8 +40,7 @@ fn open(disk: &SimDisk) -> Log {
     let options = Options { epoch: Epoch(1), entropy: 1, segment_bytes: 1 << 16, policy: Policy::Off };
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let writer = join(&disk, options, 1, 1).unwrap();
-    // The writer thread exits when the last sender of commands is dropped.
-    Log::start(writer, disk, None, 16 << 20, Box::new(Alone)).unwrap().0
+    Log::start(writer, disk, None, 16 << 20, Box::new(Alone), None).unwrap()
 }
 
 /// Adapts the log to openraft's test suite. The suite counts indexes from 0 and may start a log anywhere, whereas a

@@ -1,39 +1,27 @@
-//! The thread that writes a member's log. Appends, votes and truncations reach the disk in the order in which openraft
-//! issued them, and one fsync covers all queued appends (group commit).
+//! Writes a member's log. Appends, votes and truncations reach the disk in the order in which openraft issued them, and one
+//! fsync covers all queued appends (group commit).
+//!
+//! This module does not decide which thread runs the writer. See `threads`.
 
 use std::io;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::thread::JoinHandle;
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use kvd_failpoints::failpoint;
-use kvd_journal::{Batch, Error, LogEntry, Purpose, Reservation, ReserveError, Writer};
+use kvd_journal::{
+    Batch, Error, LogEntry, Purpose, Reservation, ReserveError, SHARED_BYTES_MAX, SharedJournal, Writer,
+};
 use kvd_types::Revision;
 use openraft::storage::IOFlushed;
 use tokio::sync::oneshot;
 use tracing::{Span, error, info, warn};
 
 use super::Log;
+use super::inbox::{Command, Inbox};
 use crate::types::Types;
 
 /// The interval between write attempts while the disk is full.
-const RETRY: Duration = Duration::from_millis(100);
-
-pub(crate) enum Command {
-    /// Appends entries, each with its disk space reservation if it already has one.
-    Append { entries: Vec<(LogEntry, Option<Reservation>)>, done: IOFlushed<Types> },
-    /// Saves the hard state and fsyncs it.
-    SaveHardState { state: Bytes, done: oneshot::Sender<io::Result<()>> },
-    /// Updates the hard state without an fsync, for changes that are safe to lose.
-    StageHardState(Bytes),
-    /// Removes all entries after `after`.
-    Truncate { after: Revision, done: oneshot::Sender<io::Result<()>> },
-    /// Allocates disk space, and then calls the callback.
-    EnsureSpace(Box<dyn FnOnce() + Send>),
-    /// Flushes the log and stops the thread.
-    Close,
-}
+pub(super) const RETRY: Duration = Duration::from_millis(100);
 
 pub(crate) enum Appended {
     /// All entries up to this index are fsynced.
@@ -54,69 +42,97 @@ pub(crate) trait Store: Send {
     fn now_ms(&self) -> u64;
 }
 
-/// The join handle of the writer thread.
-pub(crate) struct Thread(JoinHandle<()>);
-
-impl Thread {
-    pub(crate) fn start(
-        writer: Writer,
-        commands: Receiver<Command>,
-        log: Log,
-        store: Box<dyn Store>,
-    ) -> Result<Thread, Error> {
-        let end = LogWriter { writer, log, store, flushed: Vec::new(), bytes: 0 };
-        let span = Span::current();
-        let thread =
-            std::thread::Builder::new().name("kvd-log".into()).spawn(move || span.in_scope(|| end.run(&commands)));
-        let starting = |cause| Error::Io { action: "start", file: "the log's thread".to_owned(), cause };
-        thread.map(Thread).map_err(starting)
-    }
-
-    pub(crate) fn join(self) {
-        if self.0.join().is_err() {
-            error!("the log writer thread panicked");
-        }
-    }
-}
-
-struct LogWriter {
+pub(super) struct LogWriter {
     writer: Writer,
     log: Log,
     store: Box<dyn Store>,
-    /// The openraft callbacks to complete after the next fsync.
+    /// The openraft callbacks to complete when the appended data is durable.
     flushed: Vec<IOFlushed<Types>>,
-    /// The bytes appended since the last fsync.
+    /// The same for hard states that were appended without an fsync.
+    saved: Vec<oneshot::Sender<io::Result<()>>>,
+    /// The appended bytes that are not durable yet.
     bytes: u64,
+    pub(super) span: Span,
 }
 
 impl LogWriter {
-    fn run(mut self, commands: &Receiver<Command>) {
-        loop {
-            // Poll while the disk is full, because no command announces freed space.
-            let first = if self.writer.has_unwritten() || self.is_full() {
-                match commands.recv_timeout(RETRY) {
-                    Ok(command) => Some(command),
-                    Err(RecvTimeoutError::Timeout) => None,
-                    Err(RecvTimeoutError::Disconnected) => return,
-                }
-            } else {
-                match commands.recv() {
-                    Ok(command) => Some(command),
-                    Err(_) => return,
-                }
-            };
-            let mut next = first;
-            while let Some(command) = next {
-                if let Command::Close = command {
-                    self.flush();
-                    return self.close();
-                }
-                self.take(command);
-                next = commands.try_recv().ok();
+    pub(super) fn new(writer: Writer, log: Log, store: Box<dyn Store>) -> LogWriter {
+        LogWriter { writer, log, store, flushed: Vec::new(), saved: Vec::new(), bytes: 0, span: Span::current() }
+    }
+
+    pub(super) fn inbox(&self) -> &Arc<Inbox> {
+        &self.log.0.inbox
+    }
+
+    /// Executes all queued commands and fsyncs the log's own segment. Returns `false` if the log must be closed.
+    pub(super) fn run_commands(&mut self) -> bool {
+        while let Some(command) = self.inbox().next() {
+            if let Command::Close = command {
+                self.flush();
+                return false;
             }
-            self.flush();
-            self.make_room();
+            self.take(command);
         }
+        self.flush();
+        self.make_room();
+        true
+    }
+
+    /// Returns whether `run_commands` must be repeated without a command, because nothing announces freed disk space.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.writer.has_unwritten() || self.is_full()
+    }
+
+    pub(super) fn start_sharing(&mut self) {
+        match self.writer.start_sharing() {
+            Err(error) if !error.is_transient() => self.fail(&error),
+            // After a transient error, the log keeps syncing its own segment until the next attempt.
+            _ => {}
+        }
+    }
+
+    /// Executes the queued commands without waiting for the disk, and adds their data to the shared journal. Returns `false` if
+    /// that is not possible, and `run_commands` must do the rest.
+    pub(super) fn add_to(&mut self, journal: &mut SharedJournal, partition: u16) -> bool {
+        if !self.writer.is_sharing() || self.is_stalled() {
+            return false;
+        }
+        while let Some(mut command) = self.inbox().next() {
+            let is_quick = match &mut command {
+                Command::Append { entries, .. } => self.reserve_if_small(entries),
+                Command::StageHardState(_) => true,
+                // After an error, saving the state in the usual way reports that error.
+                Command::SaveHardState { state, .. } => self.writer.append_hard_state(state.clone()).unwrap_or(false),
+                _ => false,
+            };
+            match command {
+                command if !is_quick => {
+                    self.inbox().put_back(command);
+                    return false;
+                }
+                Command::SaveHardState { done, .. } => self.saved.push(done),
+                command => self.take(command),
+            }
+        }
+        journal.add(partition, &self.writer)
+    }
+
+    /// Reports that the shared journal has made the data of `add_to` durable. Returns whether `run_commands` must now allocate
+    /// disk space.
+    pub(super) fn note_shared(&mut self) -> bool {
+        self.writer.note_shared();
+        self.complete();
+        self.writer.is_low_on_space()
+    }
+
+    /// Returns whether the entries are small enough for the shared journal, and all have disk space.
+    fn reserve_if_small(&self, entries: &mut [(LogEntry, Option<Reservation>)]) -> bool {
+        let bytes: usize = entries.iter().map(|(entry, _)| entry.encoded.size().bytes()).sum();
+        self.bytes as usize + bytes <= SHARED_BYTES_MAX
+            && entries.iter_mut().filter(|(_, room)| room.is_none()).all(|(entry, room)| {
+                *room = self.writer.room().reserve(entry.encoded.size(), Purpose::Delete, self.writer.last()).ok();
+                room.is_some()
+            })
     }
 
     fn take(&mut self, command: Command) {
@@ -154,7 +170,12 @@ impl LogWriter {
                 self.make_room();
                 done();
             }
-            Command::Close => unreachable!("`run` handles Close"),
+            Command::Sync(done) => {
+                let synced = self.writer.sync().inspect_err(|error| self.fail(error));
+                // The receiver always waits for the result.
+                let _ = done.send(synced.is_ok());
+            }
+            Command::Close => unreachable!("`run_commands` handles Close"),
         }
     }
 
@@ -197,18 +218,23 @@ impl LogWriter {
         {
             self.fail(&error);
         }
-        if self.flushed.is_empty() || self.writer.has_unwritten() {
+        if self.flushed.is_empty() && self.saved.is_empty() || self.writer.has_unwritten() {
             return;
         }
         match self.writer.sync() {
-            Ok(()) => {
-                let durable = self.writer.durable();
-                self.store.note_appended(std::mem::take(&mut self.bytes), durable);
-                self.log.note_appended(Appended::Through(durable));
-                self.flushed.drain(..).for_each(|done| done.io_completed(Ok(())));
-            }
+            Ok(()) => self.complete(),
             Err(error) => self.fail(&error),
         }
+    }
+
+    /// Reports that everything appended so far is durable.
+    fn complete(&mut self) {
+        let durable = self.writer.durable();
+        self.store.note_appended(std::mem::take(&mut self.bytes), durable);
+        self.log.note_appended(Appended::Through(durable));
+        self.flushed.drain(..).for_each(|done| done.io_completed(Ok(())));
+        // A receiver is gone only if openraft has stopped.
+        self.saved.drain(..).for_each(|done| drop(done.send(Ok(()))));
     }
 
     fn make_room(&mut self) {
@@ -227,6 +253,7 @@ impl LogWriter {
         }
         self.log.note_appended(Appended::Failed(error.to_string()));
         self.flushed.drain(..).for_each(|done| done.io_completed(Err(io::Error::other(error.to_string()))));
+        self.saved.drain(..).for_each(|done| drop(done.send(Err(io::Error::other(error.to_string())))));
     }
 
     fn answer(&mut self, done: Result<(), Error>, to: oneshot::Sender<io::Result<()>>) {
@@ -239,14 +266,18 @@ impl LogWriter {
         let _ = to.send(done.map_err(io::Error::other));
     }
 
-    fn close(self) {
-        let last = self.writer.last();
-        match self.writer.close(self.store.now_ms()) {
+    pub(super) fn close(self) {
+        let LogWriter { mut writer, log, store, .. } = self;
+        let (last, is_synced, inbox) = (writer.last(), writer.sync().is_ok(), Arc::clone(&log.0.inbox));
+        match writer.close(store.now_ms()) {
             Ok(()) => info!("the log is on disk up to entry {last}"),
             Err(error) => warn!("the log was not closed cleanly: {error}"),
         }
         // Wake any threads that still wait for an fsync.
-        self.log.note_appended(Appended::Failed("the log is closed".to_owned()));
+        log.note_appended(Appended::Failed("the log is closed".to_owned()));
+        // These handles keep the directory locked, and the caller may reopen it at once.
+        drop((log, store));
+        inbox.set_closed(is_synced);
     }
 }
 

@@ -134,8 +134,21 @@ pub(crate) fn get_many(
     worker: &mut Worker,
     database: Database,
     keys: &[&[u8]],
-    mut take: impl FnMut(usize, Option<Found<'_>>),
+    take: impl FnMut(usize, Option<Found<'_>>),
 ) {
+    let hits = find_many(store, worker, database, keys, take);
+    worker.counters.gets(hits, keys.len() - hits);
+}
+
+/// Like [`get_many`], but returns the number of hits instead of counting them.
+#[inline(always)]
+pub(crate) fn find_many(
+    store: &Store,
+    worker: &mut Worker,
+    database: Database,
+    keys: &[&[u8]],
+    mut take: impl FnMut(usize, Option<Found<'_>>),
+) -> usize {
     let index = store.index_of(database);
     let guard = worker.reader.pin();
     let stale = failpoint!(VisibleRemembered).then(|| At(store.sequencer.visible()));
@@ -158,7 +171,7 @@ pub(crate) fn get_many(
             take(chunk * BATCH_KEYS + at, found);
         }
     }
-    worker.counters.gets(hits, keys.len() - hits);
+    hits
 }
 
 /// Prefetches the records of up to [`BATCH_KEYS`] commands that have a single key, and stores each key's hash in `hashed`.

@@ -27,9 +27,17 @@ pub(crate) struct Waiting {
     /// The revision whose commit wakes the flusher. The flusher writes this value before checking the queue, and
     /// commits read it after queueing.
     wakes_at: AtomicU64,
-    /// Whether the flusher has a pending wake-up. Used with `flusher_condvar`.
-    flusher_notified: Mutex<bool>,
+    /// Used with `flusher_condvar`.
+    flusher: Mutex<Flusher>,
     flusher_condvar: Condvar,
+}
+
+#[derive(Default)]
+struct Flusher {
+    /// Whether the flusher has a pending wake-up.
+    is_notified: bool,
+    /// Set if a task takes the place of the flusher thread.
+    task: Option<Waker>,
 }
 
 #[derive(Default)]
@@ -71,7 +79,7 @@ impl Default for Waiting {
             responses: Mutex::default(),
             reached: Condvar::default(),
             wakes_at: AtomicU64::new(AWAKE),
-            flusher_notified: Mutex::default(),
+            flusher: Mutex::default(),
             flusher_condvar: Condvar::default(),
         }
     }
@@ -137,8 +145,28 @@ impl Waiting {
 
     /// Wakes the flusher, or makes its next sleep return immediately.
     pub(crate) fn wake_flusher(&self) {
-        *lock(&self.flusher_notified) = true;
-        self.flusher_condvar.notify_one();
+        let mut flusher = lock(&self.flusher);
+        flusher.is_notified = true;
+        let task = flusher.task.take();
+        drop(flusher);
+        match task {
+            Some(task) => task.wake(),
+            None => self.flusher_condvar.notify_one(),
+        }
+    }
+
+    /// Like `wait_for_commits`, for a task.
+    pub(crate) fn poll_commits(&self, sequence: &Sequencer, count: u64, context: &Context<'_>) -> Poll<()> {
+        let sealed = sequence.sealed();
+        self.wakes_at.store(sealed.0 + count, Ordering::Release); // Release: pairs with the load in `notify_flusher`
+        let is_queued = sequence.queued_after(sealed) >= count;
+        let mut flusher = lock(&self.flusher);
+        if !std::mem::take(&mut flusher.is_notified) && !is_queued {
+            flusher.task = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+        self.wakes_at.store(AWAKE, Ordering::Release); // Release: pairs with the load in `notify_flusher`
+        Poll::Ready(())
     }
 
     /// Blocks the flusher until `count` commits are queued, it is woken explicitly, or `timeout` passes. Returns false
@@ -147,8 +175,8 @@ impl Waiting {
         let sealed = sequence.sealed();
         self.wakes_at.store(sealed.0 + count, Ordering::Release); // Release: pairs with the load in `notify_flusher`
         let mut is_woken = sequence.queued_after(sealed) >= count;
-        let mut bell = lock(&self.flusher_notified);
-        while !is_woken && !*bell {
+        let mut bell = lock(&self.flusher);
+        while !is_woken && !bell.is_notified {
             let (guard, waited) =
                 self.flusher_condvar.wait_timeout(bell, timeout).unwrap_or_else(std::sync::PoisonError::into_inner);
             bell = guard;
@@ -156,7 +184,7 @@ impl Waiting {
                 break;
             }
         }
-        is_woken |= std::mem::take(&mut *bell);
+        is_woken |= std::mem::take(&mut bell.is_notified);
         self.wakes_at.store(AWAKE, Ordering::Release); // Release: pairs with the load in `notify_flusher`
         is_woken
     }

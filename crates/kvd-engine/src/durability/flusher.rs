@@ -295,7 +295,14 @@ impl Engine {
         self.parts().waiting.wait_for_commits(&self.parts().sequencer, count as u64, timeout)
     }
 
-    /// Wakes the thread that waits for commits, or makes its next wait return immediately.
+    /// Waits until `count` commits are queued or [`wake_flusher`](Engine::wake_flusher) is called. For a task that consumes the
+    /// commit queue.
+    pub async fn commits_queued(&self, count: u32) {
+        let store = self.parts();
+        std::future::poll_fn(|context| store.waiting.poll_commits(&store.sequencer, count.into(), context)).await;
+    }
+
+    /// Wakes the thread or task that waits for commits, or makes its next wait return immediately.
     pub fn wake_flusher(&self) {
         self.parts().waiting.wake_flusher();
     }

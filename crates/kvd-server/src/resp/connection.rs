@@ -19,7 +19,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::sync::watch;
 
 use super::clients::Client;
-use super::gets::answer_plain_gets;
+use super::gets::{answer_partitioned_gets, answer_plain_gets, store_for_partitioned_gets};
 use super::pipeline::{Pause, Pipeline};
 use super::proxy::{self, Handover};
 use super::service::{IoBuffers, Service};
@@ -146,7 +146,13 @@ async fn serve_requests(
             }
             service.traffic.received_bytes.add(bytes);
             timer.request_begins();
-            let answered = if is_amid_request { 0 } else { answer_plain_gets(&mut connection.session, &buffers.input) };
+            let session = &mut connection.session;
+            let answered = match if is_amid_request { None } else { Some(answer_plain_gets(session, &buffers.input)) } {
+                Some(0) if let Some(store) = store_for_partitioned_gets(session, &buffers.input) => {
+                    Box::pin(answer_partitioned_gets(session, store, &buffers.input)).await
+                }
+                answered => answered.unwrap_or(0),
+            };
             if answered > 0 && answered == buffers.input.len() {
                 buffers.input.clear();
                 connection.send().await?;

@@ -1,8 +1,10 @@
 //! The GET fast path. Keys are looked up in chunks, and values are copied directly from the store to the output. Simple
 //! GETs also bypass the parser and the command table, unless the connection's state requires special handling.
 
+use std::rc::Rc;
+
 use kvd_resp::{commands, plain_get};
-use kvd_store::Store;
+use kvd_store::{GETS_MAX, Store};
 
 use super::chunk::{CHUNK, can_read_visible, run_gets};
 use super::session::{OUTPUT_BYTES_MAX, Session};
@@ -50,4 +52,50 @@ fn store_for_plain_gets<'s>(session: &mut Session<'s>) -> Option<&'s Store> {
         && session.queue.is_none()
         && !session.login.is_unauthenticated();
     session.store.filter(|store| is_usual && can_read_visible(session, store))
+}
+
+/// Returns the store if it is partitioned, and `input` starts with a simple GET that can use its fast path.
+#[inline]
+pub(crate) fn store_for_partitioned_gets<'s>(session: &Session<'s>, input: &[u8]) -> Option<&'s Store> {
+    // `answer_plain_gets` has refreshed the session.
+    let store = session.store.filter(|store| !store.has_keys())?;
+    let is_usual = !session.has_unusual_state() && !session.should_close && session.queue.is_none();
+    (is_usual && plain_get::read(input).is_some()).then_some(store)
+}
+
+/// Like [`answer_plain_gets`], in a partitioned store. Stops at the first GETs that must be routed like other requests.
+pub(crate) async fn answer_partitioned_gets(session: &mut Session<'_>, store: &Store, input: &[u8]) -> usize {
+    let (mut answered, mut keys) = (0, Vec::new());
+    while session.output.len() < OUTPUT_BYTES_MAX && answered < ANSWERED_BYTES_MAX {
+        let mut end = answered;
+        keys.clear();
+        while keys.len() < GETS_MAX
+            && let Some((key, len)) = plain_get::read(&input[end..])
+        {
+            keys.push(key);
+            end += len;
+        }
+        if keys.is_empty() {
+            break;
+        }
+        // The client's permissions may have changed while the previous GETs waited.
+        session.refresh_auth();
+        let (recorder, principal) = (&session.service.worker.recorder, Rc::clone(&session.login.principal));
+        let begun = recorder.begin_gets(Protocol::Resp);
+        let Some(all) = store.get_in_partitions(&principal, session.database, &keys, session.receipt.reads).await
+        else {
+            break;
+        };
+        for value in all {
+            match value {
+                Some(value) => session.output.value(&value),
+                None => session.output.null(),
+            }
+        }
+        recorder.end_gets(Protocol::Resp, begun, &keys, || (session.database, session.client.entry.address));
+        session.service.traffic.requests.add(keys.len());
+        (session.newest, answered) = (Some(commands::GET), end);
+    }
+    session.record_activity();
+    answered
 }

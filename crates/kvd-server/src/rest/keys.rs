@@ -148,6 +148,11 @@ async fn route(
         _ => return execute(store, cx, command, builder).await,
     };
     let forwarding = async {
+        if let (Command::Get { key }, None, false) = (&*command, cx.transaction, builder.returns_members())
+            && let Some((reply, epoch, now)) = store.get_in_partition(cx.principal, key, cx.reads).await
+        {
+            return builder.respond(StoreContext { epoch, now }, &command, reply);
+        }
         let (partition, subtransaction) = match cx.transaction {
             Some(id) => store
                 .subtransaction(cx.principal, id, &access)

@@ -4,7 +4,6 @@ mod nodes;
 pub(crate) mod open;
 pub(crate) mod status;
 
-use kvd_cluster::Cluster;
 use std::future::pending;
 use std::ops::Range;
 use std::sync::atomic::AtomicBool;
@@ -12,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use anyhow::{Context as _, anyhow, bail};
+use kvd_cluster::{Cluster, Host};
 use kvd_config::{Address, Config, Memory};
 
 use crate::blocking;
@@ -57,6 +57,11 @@ impl Backend {
             Some(partition) => Arc::clone(self.node.as_ref()?.replica(partition)?.member.cluster()),
             None => Arc::clone(self.member()?.cluster()),
         })
+    }
+
+    /// Returns the host of this node's replicas, or `None` without partitions.
+    pub fn host(&self) -> Option<Arc<Host>> {
+        Some(Arc::clone(&self.node.as_ref()?.host))
     }
 
     pub fn is_partitioned(&self) -> bool {

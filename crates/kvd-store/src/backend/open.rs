@@ -22,15 +22,12 @@ use crate::local::settings::{engine_config, options};
 use crate::local::storage::Storage;
 use crate::partitioned::directory::init_first_node;
 use crate::partitioned::node::Node;
-use crate::replicated::bootstrap::{MemberOpener, init_cluster, refuse_wiped_member};
+use crate::replicated::bootstrap::{MemberOpener, NODES_SEGMENT_BYTES, init_cluster, refuse_wiped_member};
 use crate::replicated::formation::{as_node, finish_forming, form, is_forming, locate};
 use crate::replicated::member::Member;
 use crate::replicated::rejoin::{is_rejoining, stays_removed};
 use crate::timing::open_timed_disk;
 use crate::util::wall_ms;
-
-/// The segment size for the node group, which has no keys.
-const NODES_SEGMENT_BYTES: u64 = 1 << 20;
 
 /// The inputs that the server provides to open its store.
 pub struct OpenHooks<'a> {

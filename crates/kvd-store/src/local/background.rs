@@ -1,9 +1,10 @@
 //! The background thread. It advances the store's clock, removes expired keys, ends idle transactions, and frees memory
 //! that worker threads have deferred.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvd_engine::Engine;
+use kvd_engine::{Engine, Worker};
 use tracing::{info, warn};
 
 use super::clock::{Clock, STEP_MS, roughly};
@@ -12,7 +13,7 @@ use super::indexer::Indexer;
 use super::storage::Storage;
 
 /// The interval between maintenance passes.
-const PERIOD: Duration = Duration::from_millis(100);
+pub(super) const PERIOD: Duration = Duration::from_millis(100);
 
 /// The interval between clock updates while TTLs are in use.
 const TICK: Duration = Duration::from_millis(STEP_MS);
@@ -34,22 +35,80 @@ const LIST_IDLE: Duration = Duration::from_secs(10);
 /// The size of a removed collection from which this thread returns the freed memory to the operating system.
 const LARGE_COLLECTION_BYTES: u64 = 32 << 20;
 
-pub(super) fn run(storage: &Storage, stop: &Stop) -> anyhow::Result<()> {
-    std::thread::scope(|scope| maintain(storage, Indexer::new(scope), stop));
-    Ok(())
+pub(super) fn run(storage: &Arc<Storage>, stop: &Stop) -> anyhow::Result<()> {
+    storage.clock.register_ticker();
+    let mut maintenance = Maintenance::new(storage);
+    loop {
+        // Run maintenance in short slices, because the store's clock does not advance during a slice.
+        let wait = if maintenance.pass() { Duration::ZERO } else { PERIOD };
+        if !pause(&storage.engine, &storage.clock, stop, wait) {
+            return Ok(());
+        }
+    }
 }
 
-fn maintain<'env>(storage: &'env Storage, mut indexer: Indexer<'_, 'env>, stop: &'env Stop) {
-    let (engine, clock) = (&storage.engine, &storage.clock);
-    clock.register_ticker();
-    let mut clock_set = ClockJumpLog::default();
-    let mut worker = engine.worker();
-    let (mut rekeyed, mut forgot, mut frees_large) = (0, Instant::now(), false);
-    loop {
-        let mut lag_ms = 0;
+/// The maintenance of one store.
+pub(super) struct Maintenance {
+    storage: Arc<Storage>,
+    worker: Worker,
+    indexer: Indexer,
+    clock_jumps: ClockJumpLog,
+    /// The number of indexes that have switched to a keyed hash.
+    rekeyed: u64,
+    forgot_lists: Instant,
+    /// Whether a large collection is being freed.
+    frees_large: bool,
+}
+
+impl Maintenance {
+    pub(super) fn new(storage: &Arc<Storage>) -> Maintenance {
+        Maintenance {
+            storage: Arc::clone(storage),
+            worker: storage.engine.worker(),
+            indexer: Indexer::default(),
+            clock_jumps: ClockJumpLog::default(),
+            rekeyed: 0,
+            forgot_lists: Instant::now(),
+            frees_large: false,
+        }
+    }
+
+    /// Runs one pass, and returns whether more work remains.
+    pub(super) fn pass(&mut self) -> bool {
+        self.remove_expired_keys();
+        let (storage, engine, now) = (&*self.storage, &self.storage.engine, Instant::now());
+        self.clock_jumps.log_jump(storage);
+        storage.transactions.sweep(now);
+        if now.duration_since(self.forgot_lists) >= LIST_IDLE {
+            engine.forget_idle_lists();
+            self.forgot_lists = now;
+        }
+        let before = std::mem::replace(&mut self.rekeyed, engine.stats().rekeyed);
+        if self.rekeyed > before {
+            warn!(
+                "many keys have the same hash, which may indicate a hash flooding attack: the index now uses SipHash"
+            );
+        }
+        self.indexer.poll(&self.storage, &mut self.worker);
+        let unfreed = engine.unfreed_collection_bytes();
+        self.frees_large = unfreed >= LARGE_COLLECTION_BYTES || self.frees_large && unfreed > 0;
+        let has_more = engine.maintain(&mut self.worker);
+        if self.frees_large {
+            // Otherwise, a request thread would return all of this memory at once, which delays its requests.
+            kvd_alloc::release_unused(true);
+        }
+        has_more
+    }
+
+    pub(super) fn has_index_work(&mut self) -> bool {
+        self.storage.engine.has_ordered_index_work(&mut self.worker)
+    }
+
+    fn remove_expired_keys(&mut self) {
+        let (storage, engine, mut lag_ms) = (&*self.storage, &self.storage.engine, 0);
         for _ in 0..SWEEPS {
-            clock.tick(engine);
-            lag_ms = engine.sweep(&mut worker, SWEEP_SEGMENTS).max(lag_ms);
+            storage.clock.tick(engine);
+            lag_ms = engine.sweep(&mut self.worker, SWEEP_SEGMENTS).max(lag_ms);
             // Publish the lag immediately, because a pass takes seconds when many keys expire together.
             if lag_ms > 0 {
                 storage.set_expiry_lag_ms(lag_ms);
@@ -59,32 +118,6 @@ fn maintain<'env>(storage: &'env Storage, mut indexer: Indexer<'_, 'env>, stop: 
             }
         }
         storage.set_expiry_lag_ms(lag_ms);
-        clock_set.log_jump(storage);
-        let now = Instant::now();
-        storage.transactions.sweep(now);
-        if now.duration_since(forgot) >= LIST_IDLE {
-            engine.forget_idle_lists();
-            forgot = now;
-        }
-        let before = std::mem::replace(&mut rekeyed, engine.stats().rekeyed);
-        if rekeyed > before {
-            warn!(
-                "many keys have the same hash, which may indicate a hash flooding attack: the index now \
-                         uses SipHash"
-            );
-        }
-        indexer.poll(engine, &mut worker, stop);
-        let unfreed = engine.unfreed_collection_bytes();
-        frees_large = unfreed >= LARGE_COLLECTION_BYTES || frees_large && unfreed > 0;
-        // Run maintenance in short slices, because the store's clock does not advance during a slice.
-        let wait = if engine.maintain(&mut worker) { Duration::ZERO } else { PERIOD };
-        if frees_large {
-            // Otherwise, a request thread would return all of this memory at once, which delays its requests.
-            kvd_alloc::release_unused(true);
-        }
-        if !pause(engine, clock, stop, wait) {
-            return;
-        }
     }
 }
 
@@ -100,7 +133,8 @@ fn pause(engine: &Engine, clock: &Clock, stop: &Stop, wait: Duration) -> bool {
         if left.is_zero() {
             return true;
         }
-        let uses_ttl = clock.is_needed() || engine.has_expiries();
+        // In a cluster, the leader's proposer advances the clock.
+        let uses_ttl = !clock.is_shared && (clock.is_needed() || engine.has_expiries());
         std::thread::park_timeout(if uses_ttl { left.min(TICK) } else { left });
     }
 }

@@ -26,13 +26,17 @@ impl Helper {
     pub(super) fn start(
         name: &'static str,
         storage: &Arc<Storage>,
-        run: impl FnOnce(&Storage, &Stop) -> anyhow::Result<()> + Send + 'static,
+        run: impl FnOnce(&Arc<Storage>, &Stop) -> anyhow::Result<()> + Send + 'static,
     ) -> anyhow::Result<Helper> {
         let (storage, stop, span) = (Arc::clone(storage), Arc::new(Stop::default()), Span::current());
         let signal = Arc::clone(&stop);
         let thread =
             thread::Builder::new().name(format!("kvd-{name}")).spawn(move || span.in_scope(|| run(&storage, &signal)));
         Ok(Helper { name, stop, thread: thread.context("cannot start a thread")? })
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.thread.is_finished()
     }
 
     /// Stops the thread and returns its result. `wake` must end any wait of the thread other than parking.

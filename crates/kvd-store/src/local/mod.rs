@@ -25,6 +25,7 @@ mod indexer;
 pub(crate) mod optimistic;
 pub(crate) mod recovery;
 pub(crate) mod settings;
+pub(crate) mod shared_maintenance;
 pub(crate) mod snapshot_requests;
 pub(crate) mod snapshots;
 pub(crate) mod storage;

@@ -73,6 +73,12 @@ impl SnapshotRequests {
         self.next_ticket(true)
     }
 
+    /// Returns whether a request is waiting for a snapshot to start.
+    pub(crate) fn is_requested(&self) -> bool {
+        let tickets = locked(&self.tickets);
+        tickets.asked > tickets.begun
+    }
+
     pub(crate) fn is_paced(&self, ticket: u64) -> bool {
         locked(&self.tickets).paced == ticket
     }

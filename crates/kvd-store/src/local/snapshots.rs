@@ -31,53 +31,85 @@ pub(crate) type OnSnapshot = Box<dyn Fn() + Send>;
 
 /// Takes snapshots until the thread is stopped, which discards any snapshot in progress. Fails if data files are missing and a
 /// final snapshot could not replace them.
-pub(super) fn run(
-    storage: &Storage,
-    durability: Durability,
-    on_snapshot: Option<OnSnapshot>,
-    stop: &Stop,
-) -> anyhow::Result<()> {
-    let (engine, clock) = (&storage.engine, &storage.clock);
-    let mut schedule =
-        Schedule::new(durability.snapshot_journal_bytes, durability.snapshot_interval, clock.elapsed_ms());
-    let (mut seen_bytes, mut last_failure) = (0, None);
-    let continues = |pace: Option<&Throttle>| {
-        pace.map_or_else(std::thread::yield_now, Throttle::pause);
-        !stop.is_set()
-    };
+pub(super) fn run(storage: &Storage, mut snapshotter: Snapshotter, stop: &Stop) -> anyhow::Result<()> {
     loop {
-        let journal_bytes = engine.durability().map_or(0, |durability| durability.journal_bytes);
-        let has_grown = std::mem::replace(&mut seen_bytes, journal_bytes) != journal_bytes;
-        let asked = storage.snapshots.wait(if has_grown { PERIOD_IN_USE } else { PERIOD });
-        let is_last = stop.is_set();
-        let mut has_lost = false;
-        if is_last {
-            // Data from a lost file now exists only in memory, so take a final snapshot before exiting.
-            match engine.lost_file() {
-                Some((file, what)) => {
-                    has_lost = true;
-                    warn!("{file}: {what}; taking a snapshot before exiting to preserve the data");
-                }
-                None if engine.has_outdated_times() => {
-                    info!("{OUTDATED}; taking a snapshot before exiting to correct them")
-                }
-                None => return Ok(()),
+        let asked = storage.snapshots.wait(snapshotter.check_interval(storage));
+        if stop.is_set() {
+            return snapshotter.finish(storage, asked);
+        }
+        if snapshotter.is_due(storage) || asked.is_some() {
+            snapshotter.take(storage, asked, Some(stop));
+        }
+    }
+}
+
+/// Takes the snapshots of one store.
+pub(super) struct Snapshotter {
+    schedule: Schedule,
+    on_snapshot: Option<OnSnapshot>,
+    /// The size of the journal at the last check.
+    seen_bytes: u64,
+    last_failure: Option<String>,
+}
+
+impl Snapshotter {
+    pub(super) fn new(storage: &Storage, durability: Durability, on_snapshot: Option<OnSnapshot>) -> Snapshotter {
+        let schedule =
+            Schedule::new(durability.snapshot_journal_bytes, durability.snapshot_interval, storage.clock.elapsed_ms());
+        Snapshotter { schedule, on_snapshot, seen_bytes: 0, last_failure: None }
+    }
+
+    fn check_interval(&mut self, storage: &Storage) -> Duration {
+        let bytes = journal_bytes(&storage.engine);
+        if std::mem::replace(&mut self.seen_bytes, bytes) == bytes { PERIOD } else { PERIOD_IN_USE }
+    }
+
+    /// Returns whether a snapshot is due without a request. If so, the caller must take it.
+    pub(super) fn is_due(&mut self, storage: &Storage) -> bool {
+        storage.snapshots.take_outgrown(&storage.engine)
+            || self.schedule.is_due(&storage.engine, storage.clock.elapsed_ms())
+    }
+
+    /// Takes a final snapshot if the next start needs one.
+    pub(super) fn finish(&mut self, storage: &Storage, asked: Option<u64>) -> anyhow::Result<()> {
+        // Data from a lost file now exists only in memory.
+        let lost = storage.engine.lost_file();
+        match &lost {
+            Some((file, what)) => warn!("{file}: {what}; taking a snapshot before exiting to preserve the data"),
+            None if storage.engine.has_outdated_times() => {
+                info!("{OUTDATED}; taking a snapshot before exiting to correct them")
             }
+            None => return Ok(()),
         }
-        let is_outgrown = storage.snapshots.take_outgrown(engine);
-        if !is_last && asked.is_none() && !is_outgrown && !schedule.is_due(engine, clock.elapsed_ms()) {
-            continue;
+        self.take(storage, asked, None);
+        match self.last_failure.as_ref().filter(|_| lost.is_some()) {
+            Some(failure) => Err(anyhow!(
+                "files needed for the next start are missing, and the snapshot to replace them failed, so data can be lost: \
+                 {failure}"
+            )),
+            None => Ok(()),
         }
+    }
+
+    /// Takes a snapshot, for the request `asked` if there is one. Without `stop`, it runs at full speed and to its end.
+    pub(super) fn take(&mut self, storage: &Storage, asked: Option<u64>, stop: Option<&Stop>) {
+        let (engine, due_bytes) = (&storage.engine, journal_bytes(&storage.engine));
         // Throttle the snapshots of replicas, because those on one node become due at about the same time.
         let is_paced = storage.partition.is_some() && asked.is_none_or(|ticket| storage.snapshots.is_paced(ticket));
-        let turn = storage.snapshot_lock.take(!is_paced || is_last || !may_throttle(engine, journal_bytes));
-        let pace = is_paced.then(Throttle::begin);
-        let pace =
-            || pace.as_ref().filter(|_| may_throttle(engine, journal_bytes) && !storage.snapshot_lock.is_urgent());
-        let begun = Instant::now();
+        let turn = storage.snapshot_lock.take(!is_paced || stop.is_none() || !may_throttle(engine, due_bytes));
+        let (pace, begun) = (is_paced.then(Throttle::begin), Instant::now());
+        let may_continue = || {
+            stop.is_none_or(|stop| {
+                let pace =
+                    pace.as_ref().filter(|_| may_throttle(engine, due_bytes) && !storage.snapshot_lock.is_urgent());
+                pace.map_or_else(std::thread::yield_now, Throttle::pause);
+                !stop.is_set()
+            })
+        };
         let make = || {
-            let (may_continue, now_ms) = (|| is_last || continues(pace()), || clock.elapsed_ms());
-            let made = schedule.take_snapshot(engine, &mut engine.worker(), &may_continue, &now_ms);
+            let made = self
+                .schedule
+                .take_snapshot(engine, &mut engine.worker(), &may_continue, &|| storage.clock.elapsed_ms());
             if let Ok(Some(_)) = made {
                 SNAPSHOTS.record(micros(begun.elapsed()), 1);
             }
@@ -87,14 +119,13 @@ pub(super) fn run(
         drop(turn);
         kvd_alloc::release_unused(false);
         let failure = made.as_ref().err().map(Error::to_string);
-        let is_known = failure == last_failure;
-        last_failure = failure;
+        let is_known = failure == self.last_failure;
+        self.last_failure = failure;
         match made {
             Ok(Some(made)) => {
-                let took_ms = begun.elapsed().as_millis() as u64;
-                let removed = made.purged.removed.len();
+                let (took_ms, removed) = (begun.elapsed().as_millis() as u64, made.purged.removed.len());
                 info!(revision = made.revision.0, took_ms, removed, "took a snapshot");
-                on_snapshot.iter().for_each(|on_snapshot| on_snapshot());
+                self.on_snapshot.iter().for_each(|on_snapshot| on_snapshot());
                 for (file, what) in made.purged.damaged {
                     warn!("{file}: {what}; no data is lost, and two newer snapshots will replace the file");
                 }
@@ -105,19 +136,14 @@ pub(super) fn run(
             Err(Error::LeadershipChanged) => info!("cannot take a snapshot: the leader has changed"),
             Err(error) => warn!("cannot take a snapshot: {error}"),
         }
-        if last_failure.is_some() && engine.has_outdated_times() {
+        if self.last_failure.is_some() && engine.has_outdated_times() {
             warn!("{OUTDATED}: until a snapshot succeeds, keys can expire too early or too late after a restart");
         }
-        if is_last {
-            return match last_failure {
-                Some(failure) if has_lost => Err(anyhow!(
-                    "files needed for the next start are missing, and the snapshot to replace them \
-                         failed, so data can be lost: {failure}"
-                )),
-                _ => Ok(()),
-            };
-        }
     }
+}
+
+fn journal_bytes(engine: &Engine) -> u64 {
+    engine.durability().map_or(0, |durability| durability.journal_bytes)
 }
 
 /// Returns whether a snapshot may remain throttled. `journal_bytes` is the journal's size when the snapshot became due.

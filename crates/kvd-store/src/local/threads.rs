@@ -7,7 +7,7 @@ use kvd_config::Durability;
 use tracing::{error, info};
 
 use super::helper::Helper;
-use super::snapshots::{self, OnSnapshot};
+use super::snapshots::{self, OnSnapshot, Snapshotter};
 use super::storage::Storage;
 use super::{background, flusher, watch_loader};
 
@@ -37,15 +37,16 @@ impl Threads {
             Some(durability) => {
                 Some(Helper::start("flusher", storage, move |storage, stop| flusher::run(storage, durability, stop))?)
             }
-            None => Some(Helper::start("flusher", storage, flusher::run_in_memory)?),
+            None => Some(Helper::start("flusher", storage, |storage, stop| flusher::run_in_memory(storage, stop))?),
         };
         let snapshots = durability.map(|durability| {
-            Helper::start("snapshots", storage, move |storage, stop| {
-                snapshots::run(storage, durability, on_snapshot, stop)
-            })
+            let snapshotter = Snapshotter::new(storage, durability, on_snapshot);
+            Helper::start("snapshots", storage, move |storage, stop| snapshots::run(storage, snapshotter, stop))
         });
         let has_journal = durability.is_some() && flusher.is_some();
-        let watch_loader = has_journal.then(|| Helper::start("watches", storage, watch_loader::run)).transpose()?;
+        let watch_loader = has_journal
+            .then(|| Helper::start("watches", storage, |storage, stop| watch_loader::run(storage, stop)))
+            .transpose()?;
         Ok(Threads {
             storage: Arc::clone(storage),
             background,

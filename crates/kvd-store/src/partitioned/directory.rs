@@ -11,12 +11,13 @@ use anyhow::{Context, bail, ensure};
 use kvd_cluster::Peer;
 use kvd_config::Config;
 use kvd_engine::{Buffers, Engine};
-use kvd_journal::{Disk, Error, Options, RealDisk};
+use kvd_journal::{Disk, Error, Options, RealDisk, Redo};
 use kvd_types::{Epoch, Partitions, Revision};
 use rustix::fs::{AtFlags, CWD, Gid, Uid, chownat};
 use rustix::process::geteuid;
 
 use crate::context::replica_epoch;
+use crate::damage::explain_damage;
 use crate::data_dir::{PARTITIONS_DIR, SET_ASIDE};
 use crate::local::settings::{engine_config, options};
 use crate::timing::open_timed_disk;
@@ -42,7 +43,21 @@ pub(crate) fn settings(
     let engine =
         kvd_engine::Config { epoch, watch_bytes: share(engine.watch_bytes, partitions), history_deleted_max, ..engine };
     let options = options(&engine, config.durability.context("a cluster member requires on-disk storage")?)?;
-    Ok((engine, Options { segment_bytes: share(options.segment_bytes, partitions), ..options }))
+    // The remaining quarter of the disk space is for the shared journal.
+    Ok((engine, Options { segment_bytes: share(options.segment_bytes, partitions) / 4 * 3, ..options }))
+}
+
+/// Returns the size of each of the shared journal's two files. Emptying a file costs one fsync for each replica, so the size
+/// grows with their number.
+pub(crate) fn shared_file_bytes(partitions: Partitions) -> u64 {
+    (u64::from(partitions.count()) * (96 << 10)).max(1 << 20)
+}
+
+/// Restores the last writes of a replica from the shared journal, before the replica is opened.
+pub(crate) fn restore(redo: &Redo, partition: u16, path: &Path) -> anyhow::Result<()> {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(path)?);
+    let restored = redo.check(&disk).and_then(|()| redo.replay(partition, &*disk));
+    restored.map_err(|error| explain_damage(error, path)).with_context(|| format!("the replica in {}", path.display()))
 }
 
 pub(crate) fn path(config: &Config, partition: u16) -> PathBuf {

@@ -9,11 +9,12 @@ use std::fmt::Debug;
 
 use minicbor::{Decode, Encode};
 
-use super::codec::{forwarded, resp_batch};
+use super::codec::{forwarded, gets, resp_batch};
 use super::map::{Lead, Listed};
 use super::rpc::{Group, Kind, Rpc, RpcOutcome, WirePrincipal, encode_request};
 use super::{
-    changes, commits, cross_partition, import, node_rpcs, page, records, subtransactions, tickets, transactions,
+    changes, commits, confirmation, cross_partition, import, node_rpcs, page, records, subtransactions, tickets,
+    transactions,
 };
 
 /// One message of `golden.txt`.
@@ -59,6 +60,8 @@ fn types(kind: Kind) -> Types {
         Kind::HoldExport => of::<records::KeepAlive>(),
         Kind::Newest => of::<commits::Newest>(),
         Kind::Commits => of::<commits::Commits>(),
+        Kind::ReportTerms => of::<confirmation::ReportTerms>(),
+        Kind::ForwardedGets => of::<gets::ForwardedGets>(),
     }
 }
 

@@ -5,6 +5,8 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `router` | One worker thread's handle, which routes RPCs and latches their keys |
+//! | `gets`, `confirmation`, `batcher` | The fast path for GETs, confirming reads, and batching both for each node |
+//! | `admission` | The limit on client requests in flight |
 //! | `rpc`, `codec`, `capped` | The RPC types, their encoding, and the size limit of responses |
 //! | `commands`, `cross_partition` | Cross-partition commands, and their two-phase commit |
 //! | `transactions`, `bindings`, `subtransactions` | Open transactions: the coordinator, its table, and each partition's share |
@@ -19,16 +21,20 @@
 //! | `map`, `endpoints` | Status reports, the routing map, and the addresses announced to Redis clients |
 //! | `node_rpcs`, `stats`, `health` | Internal RPCs, statistics and alarms |
 
+mod admission;
+mod batcher;
 pub(crate) mod bindings;
 pub(crate) mod capped;
 pub(crate) mod changes;
 pub(crate) mod codec;
 pub(crate) mod commands;
 pub(crate) mod commits;
+pub(crate) mod confirmation;
 pub(crate) mod cross_partition;
 pub(crate) mod directory;
 pub(crate) mod endpoints;
 pub(crate) mod export;
+pub(crate) mod gets;
 #[cfg(test)]
 mod golden;
 pub(crate) mod health;

@@ -12,16 +12,16 @@ use arc_swap::ArcSwap;
 use futures_util::future::join_all;
 use kvd_atomic::LamportClock;
 use kvd_cluster::rpc::RpcPool;
-use kvd_cluster::{Cluster, Layout, Links, MemberInfo, PeerPool};
+use kvd_cluster::{Cluster, Host, Layout, Links, MemberInfo};
 use kvd_config::{Config, Durability};
 use kvd_engine::{Buffers, Engine};
+use kvd_journal::Redo;
 use kvd_types::{Epoch, Key, Partitions, Revision};
 use kvd_wire::rest::reads::Reads;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tracing::warn;
 
 use super::bindings::Bindings;
 use super::directory;
@@ -31,6 +31,7 @@ use crate::context::replica_epoch;
 use crate::damage::explain_damage;
 use crate::error::StoreError;
 use crate::local::clock::Clock;
+use crate::local::shared_maintenance::SharedMaintenance;
 use crate::local::storage::{Partition, Storage};
 use crate::local::throttle::Throttle;
 use crate::replicated::member::{self, Member};
@@ -60,11 +61,17 @@ pub struct Node {
     pub(crate) bindings: Bindings,
     /// Set once the replicas are loaded and the node serves clients.
     is_serving: AtomicBool,
+    batches_reads: AtomicBool,
     pub links: Links,
     /// The Lamport clock that orders competing cross-partition transactions.
     pub(crate) ages: Arc<LamportClock>,
+    /// Notified when a partition handles a message of a cross-partition transaction.
+    pub(crate) has_stepped: Notify,
     /// The runtime shared by all Raft groups on this node.
     pub runtime: Handle,
+    /// The connections, the timer and the log thread that the replicas share.
+    pub host: Arc<Host>,
+    maintenance: SharedMaintenance,
     /// The RPC connections used by tasks on `runtime`.
     pub(crate) calls: RpcPool,
     /// This node's current status report.
@@ -83,15 +90,6 @@ pub struct Node {
     is_stopping: watch::Sender<bool>,
 }
 
-/// Turns transparent huge pages off or on. With them, each of the replicas' many threads would take a huge page for a
-/// few small allocations.
-pub fn avoid_huge_pages(avoids: bool) {
-    if let Err(error) = rustix::thread::disable_transparent_huge_pages(avoids) {
-        warn!(%error, "cannot change the transparent huge page setting: with huge pages, each replica uses about 3 \
-             MB more memory");
-    }
-}
-
 impl Node {
     /// Creates the node without opening any replica. Returns `None` if the cluster is not partitioned.
     pub fn new(config: &Config, storage: &Arc<Storage>, member: &Member) -> anyhow::Result<Option<Arc<Node>>> {
@@ -104,11 +102,16 @@ impl Node {
             address: member.address(config)?,
             config: config.clone(),
             epoch: cluster.engine().epoch(),
+            host: Host::start(&cluster, member.links().clone(), member.runtime().clone())
+                .context("cannot start a thread")?,
+            maintenance: SharedMaintenance::start(storage)?,
             ages: Arc::new(LamportClock::new(cluster.id())),
             cluster,
             storage: Arc::clone(storage),
             bindings: Bindings::default(),
+            has_stepped: Notify::new(),
             is_serving: AtomicBool::new(false),
+            batches_reads: AtomicBool::new(false),
             links: member.links().clone(),
             runtime: member.runtime().clone(),
             calls: RpcPool::new(member.links().clone()),
@@ -125,6 +128,8 @@ impl Node {
 
     /// Opens the replicas on disk and reports progress to `show`. This blocks, so do not call it on a runtime thread.
     pub fn open(&self, show: &dyn Fn(&str)) -> anyhow::Result<()> {
+        let disk = open_timed_disk(&self.config.data_dir)?;
+        let redo = Redo::read(&*disk).with_context(|| format!("the data in {}", self.config.data_dir.display()))?;
         for partition in 0..self.partitions.count() {
             let path = directory::path(&self.config, partition);
             if !directory::is_replica_complete(&path).with_context(|| format!("cannot read {}", path.display()))? {
@@ -132,11 +137,14 @@ impl Node {
                 continue;
             }
             show(&format!("loading: partition {partition} of {}", self.partitions.count()));
-            self.open_replica(partition, None).with_context(|| {
-                let advice = "If other nodes have a replica, move its directory away and it will be copied again";
-                format!("cannot start partition {partition}. {advice}")
-            })?;
+            directory::restore(&redo, partition, &path)
+                .and_then(|()| self.open_replica(partition, None))
+                .with_context(|| {
+                    let advice = "If other nodes have a replica, move its directory away and it will be copied again";
+                    format!("cannot start partition {partition}. {advice}")
+                })?;
         }
+        self.host.share_journal(disk, directory::shared_file_bytes(self.partitions));
         Ok(())
     }
 
@@ -155,6 +163,7 @@ impl Node {
         let (config, partitions, _span) = (&self.config, self.partitions, span(number).entered());
         let (path, epoch, buffers) = (directory::path(config, number), self.epoch_of(number), Buffers::default());
         let (mut engine, options) = directory::settings(config, partitions, epoch, &buffers)?;
+        let durability = config.durability.context("a cluster member requires on-disk storage")?;
         // Start with the node's entire memory limit. A background task later lowers it to this replica's share.
         engine.memory_bytes_max = self.memory_bytes_max();
         let (disk, clock) = (open_timed_disk(&path)?, Clock::start());
@@ -166,25 +175,17 @@ impl Node {
         let engine = opened.engine.clone();
         ensure!(engine.epoch() == epoch, "{} is not partition {number} of this store: move it away", path.display());
         let settings = member::settings(config, directory::share(member::NEWEST_BYTES, partitions));
-        let transport = Arc::new(PeerPool::new(self.links.clone(), Some(number)));
-        let cluster = self.runtime.block_on(self.cluster.start_replica(opened, disk, transport, settings))?;
+        let cluster = self.runtime.block_on(self.host.start_replica(number, opened, disk, settings))?;
         let storage = Storage {
             partition: Some(Partition { number, of: partitions }),
             snapshot_lock: Arc::clone(&self.storage.snapshot_lock),
             ..Storage::new(config, engine, clock.shared(), buffers)
         };
         storage.transactions.set_memory_bytes_max(config.memory.max.map(|max| max / usize::from(partitions.count())));
-        let durability = config.durability.map(|durability| Durability {
-            snapshot_journal_bytes: directory::share(durability.snapshot_journal_bytes, partitions),
-            ..durability
-        });
-        Replica::start(
-            number,
-            storage,
-            Member::new(cluster, self.links.clone(), self.runtime.clone()),
-            durability,
-            &self.ages,
-        )
+        let snapshot_journal_bytes = directory::share(durability.snapshot_journal_bytes, partitions);
+        let member = Member::new(cluster, self.links.clone(), self.runtime.clone());
+        let durability = Durability { snapshot_journal_bytes, ..durability };
+        Ok(Replica::start(number, storage, member, durability, &self.ages, &self.maintenance))
     }
 
     pub(crate) fn close_replica(&self, partition: u16) -> anyhow::Result<()> {
@@ -221,14 +222,16 @@ impl Node {
         let mut tasks = std::mem::take(&mut *locked(&self.tasks));
         self.runtime.block_on(tasks.shutdown());
         *self.has_ended.write().unwrap_or_else(PoisonError::into_inner) = true;
-        std::thread::scope(|scope| {
+        let closed = std::thread::scope(|scope| {
             let closing: Vec<_> =
                 (0..self.partitions.count()).map(|one| scope.spawn(move || self.close_replica(one))).collect();
             closing
                 .into_iter()
                 .map(|closed| closed.join().expect("closing a replica does not panic"))
                 .fold(Ok(()), Result::and)
-        })
+        });
+        self.host.stop();
+        closed.and(self.maintenance.stop())
     }
 
     /// Returns this node's replica of a partition, if it has one.
@@ -243,6 +246,14 @@ impl Node {
     /// Returns whether all nodes run a version that supports prepared locks for cross-partition requests.
     pub(crate) fn supports_prepared_locks(&self) -> bool {
         self.cluster.supports_marks()
+    }
+
+    /// Returns whether all nodes run a version that batches reads. This takes no lock once it has returned `true`.
+    #[inline]
+    pub(crate) fn batches_reads(&self) -> bool {
+        // Relaxed: the flag guards no other data.
+        self.batches_reads.load(Ordering::Relaxed)
+            || self.host.is_sharing() && !self.batches_reads.swap(true, Ordering::Relaxed) // Relaxed: as above
     }
 
     /// Returns the partitions that can contain keys with this prefix.

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures_util::FutureExt as _;
-use kvd_cluster::{Halt, LeaderStep, OwnStep, Peer, PeerPool, ReplicaStatus, leader_step, own_step};
+use kvd_cluster::{Halt, LeaderStep, OwnStep, Peer, PeerPool, ReplicaStatus, leader_step, next_tick, own_step};
 use kvd_engine::Buffers;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tracing::{Instrument as _, info, warn};
 
 use super::directory;
@@ -28,6 +28,9 @@ const TRANSFER_TIMEOUTS: [Duration; 2] = [Duration::from_millis(100), Duration::
 
 /// The backoff after a leadership transfer, as a multiple of its timeout.
 const BACKOFF_FACTOR: u32 = 10;
+
+/// The most report periods between two checks of a quiescent partition.
+const QUIESCENT_PERIODS: u32 = 6;
 
 struct ReplicaReconciler {
     node: Arc<Node>,
@@ -51,15 +54,32 @@ pub(crate) async fn run(node: Arc<Node>, partition: u16) {
     let stepping = async {
         let mut logged = None;
         loop {
+            let layout = node.layout();
             let failure = reconciler.step().await.err().map(|error| format!("{error:#}"));
             if let Some(failure) = failure.as_ref().filter(|_| failure != logged) {
                 warn!(partition, "{failure}");
             }
             logged = failure;
-            let _ = timeout(REPORT_PERIOD, pending::<()>()).await;
+            pause(&node, partition, || !Arc::ptr_eq(&layout, &node.layout())).await;
         }
     };
     tokio::join!(stepping, report(&node, partition)).0
+}
+
+/// Waits for one report period. While the partition stays quiescent, nothing changes, so this waits for several periods unless
+/// `is_due` returns `true`.
+async fn pause(node: &Node, partition: u16, is_due: impl Fn() -> bool) {
+    let resting_at = || {
+        let replica = node.replica(partition).filter(|replica| replica.member.cluster().is_quiescent());
+        replica.map(|replica| replica.engine().revision())
+    };
+    let before = resting_at();
+    for _ in 0..QUIESCENT_PERIODS {
+        next_tick(REPORT_PERIOD).await;
+        if before.is_none() || resting_at() != before || is_due() {
+            return;
+        }
+    }
 }
 
 /// Publishes the replica's state periodically and on leader changes. It runs concurrently with the reconciliation
@@ -79,7 +99,10 @@ async fn report(node: &Node, partition: u16) {
             }
             pending().await
         };
-        let _ = timeout(REPORT_PERIOD, changed).await;
+        tokio::select! {
+            () = changed => {}
+            () = pause(node, partition, || false) => {}
+        }
     }
 }
 
@@ -215,7 +238,7 @@ impl ReplicaReconciler {
             let joining = kvd_cluster::join(transport, &members, &disk, options, wall_ms(), || pace.pause());
             node.runtime.block_on(async {
                 tokio::select! {
-                    joined = joining => joined.context("cannot copy the replica"),
+                    joined = joining => joined.map(drop).context("cannot copy the replica"),
                     () = node.stops() => bail!("the node is stopping"),
                 }
             })

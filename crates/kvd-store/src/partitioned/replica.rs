@@ -1,6 +1,7 @@
-//! An open replica: its store, Raft member and threads. This module starts and closes it, and transfers its leadership
+//! An open replica: its store and its Raft member. This module starts and closes it, and transfers its leadership
 //! without failing requests.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -8,14 +9,14 @@ use kvd_atomic::{LamportClock, LatchGuard, LockSet, ParticipantState};
 use kvd_cluster::{Leader, LeadershipGuard};
 use kvd_config::Durability;
 use kvd_engine::Engine;
-use tokio::sync::{RwLock, RwLockReadGuard, watch};
+use tokio::sync::{Notify, RwLock, RwLockReadGuard};
 use tokio::time::timeout;
 use tracing::{Span, error, info_span};
 
 use super::map::{Holding, Lead, Listed};
 use super::rpc::RpcTarget;
+use crate::local::shared_maintenance::{Registered, SharedMaintenance};
 use crate::local::storage::Storage;
-use crate::local::threads::Threads;
 use crate::replicated::member::Member;
 use crate::util::locked;
 
@@ -37,9 +38,9 @@ pub struct Replica {
     /// The cross-partition transaction state of this replica's most recent leadership.
     participant_state: Mutex<Option<Arc<ParticipantState>>>,
     ages: Arc<LamportClock>,
-    /// The replica's helper threads, or `None` once the replica is closed.
-    threads: Mutex<Option<Threads>>,
-    is_closed: watch::Sender<bool>,
+    maintenance: Registered,
+    is_closed: AtomicBool,
+    closing: Notify,
 }
 
 /// Returns a tracing span that adds the partition number to log lines.
@@ -48,27 +49,28 @@ pub(crate) fn span(number: u16) -> Span {
 }
 
 impl Replica {
-    /// Starts the threads of a replica that has been loaded.
-    pub fn start(
+    /// Starts the maintenance of a replica that has been loaded.
+    pub(crate) fn start(
         number: u16,
         storage: Storage,
         member: Member,
-        durability: Option<Durability>,
+        durability: Durability,
         ages: &Arc<LamportClock>,
-    ) -> anyhow::Result<Replica> {
+        maintenance: &SharedMaintenance,
+    ) -> Replica {
         let storage = Arc::new(storage);
-        let threads = Mutex::new(Some(Threads::start(&storage, durability, Some(member.on_snapshot()))?));
-        Ok(Replica {
+        Replica {
             number,
+            maintenance: maintenance.add(&storage, durability, member.on_snapshot()),
             storage,
             member: Arc::new(member),
             admission: RwLock::new(()),
             opening: RwLock::new(()),
             participant_state: Mutex::default(),
             ages: Arc::clone(ages),
-            threads,
-            is_closed: watch::Sender::new(false),
-        })
+            is_closed: AtomicBool::new(false),
+            closing: Notify::new(),
+        }
     }
 
     pub fn engine(&self) -> &Engine {
@@ -143,25 +145,24 @@ impl Replica {
     }
 
     pub fn is_closed(&self) -> bool {
-        *self.is_closed.borrow()
+        self.is_closed.load(Ordering::Acquire) // Acquire: pairs with the store in `close`
     }
 
     /// Waits until the replica is closed. Its files can be reopened once no task holds a reference to it.
     pub async fn closed(&self) {
-        // This cannot fail, because `self` owns the sender.
-        let _ = self.is_closed.subscribe().wait_for(|is_closed| *is_closed).await;
+        let closing = self.closing.notified();
+        if !self.is_closed() {
+            closing.await;
+        }
     }
 
     /// Closes the replica gracefully. This blocks, so do not call it on a runtime thread.
     pub fn close(&self) -> anyhow::Result<()> {
         let _span = span(self.number).entered();
-        self.is_closed.send_replace(true);
+        self.is_closed.store(true, Ordering::Release); // Release: pairs with the load in `is_closed`
+        self.closing.notify_waiters();
         locked(&self.participant_state).iter().for_each(|state| state.end());
         self.storage.begin_shutdown();
-        let stop_member = || {
-            self.member.shutdown();
-            Ok(())
-        };
-        locked(&self.threads).take().map_or(Ok(()), |threads| threads.stop(Ok(()), stop_member))
+        self.maintenance.close(|| self.member.shutdown())
     }
 }

@@ -1,8 +1,7 @@
 //! A worker thread's handle to a partitioned store. It routes an RPC to the replica that can execute it, on this node or
 //! another, and follows leader changes. An RPC is retried only if it had no effect or is idempotent.
 
-use std::cell::RefCell;
-use std::collections::HashMap;
+use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +13,12 @@ use kvd_cluster::rpc::RpcPool;
 use minicbor::Decoder;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::admission::Admission;
+use super::batcher::Batchers;
 use super::capped;
+use super::codec::gets::ForwardedGets;
 use super::codec::{RpcResult, WireError};
+use super::confirmation::{Confirmations, RoleCache};
 use super::node::Node;
 use super::replica::Replica;
 use super::rpc::{Group, Repetition, Rpc, RpcOutcome, RpcTarget, WirePrincipal, encode_cbor, encode_request};
@@ -48,16 +51,20 @@ pub struct Partitioned {
     /// This thread's handle to the node group.
     pub nodes: Rc<Replicated>,
     pub auth: Rc<AuthCache>,
+    pub(crate) admission: Admission,
     worker: usize,
     /// This thread's handles to the replicas. A task keeps each handle alive until its replica is closed.
-    replicas: RefCell<HashMap<u16, Weak<Served>>>,
-    pool: RpcPool,
+    replicas: RefCell<Vec<Weak<Served>>>,
+    pool: Rc<RpcPool>,
+    confirmations: Rc<Confirmations>,
+    pub(super) forwarded_gets: Batchers<ForwardedGets>,
 }
 
 /// A replica, and one worker thread's handle to it.
 pub struct Served {
     pub replica: Arc<Replica>,
     pub handle: Rc<Replicated>,
+    pub(super) role: Rc<RoleCache>,
 }
 
 /// The member of a Raft group on which an RPC runs.
@@ -108,8 +115,20 @@ pub(crate) fn no_response(group: Group, failed: Failed) -> StoreError {
 
 impl Partitioned {
     pub fn new(worker: usize, node: &Arc<Node>, nodes: Replicated, auth: &Rc<AuthCache>) -> Partitioned {
-        let (pool, nodes) = (RpcPool::new(node.links.clone()), Rc::new(nodes));
-        Partitioned { node: Arc::clone(node), nodes, auth: Rc::clone(auth), worker, replicas: RefCell::default(), pool }
+        let pool = Rc::new(RpcPool::new(node.links.clone()));
+        let confirmations =
+            Confirmations { node: Arc::clone(node), batchers: Batchers::new(node, &pool), count: Cell::new(0) };
+        Partitioned {
+            node: Arc::clone(node),
+            nodes: Rc::new(nodes),
+            auth: Rc::clone(auth),
+            admission: Admission::default(),
+            worker,
+            replicas: RefCell::new((0..node.partitions.count()).map(|_| Weak::new()).collect()),
+            confirmations: Rc::new(confirmations),
+            forwarded_gets: Batchers::new(node, &pool),
+            pool,
+        }
     }
 
     /// Executes an RPC in a partition. Fails if the RPC returns an error or gets no response.
@@ -213,14 +232,16 @@ impl Partitioned {
 
     /// Returns this thread's handle to the node's replica of a partition, if the node has one.
     pub fn served(&self, partition: u16) -> Option<Rc<Served>> {
-        let kept = self.replicas.borrow().get(&partition).and_then(Weak::upgrade);
+        let kept = self.replicas.borrow().get(usize::from(partition))?.upgrade();
         if let Some(served) = kept.filter(|served| !served.replica.is_closed()) {
             return Some(served);
         }
         let replica = self.node.replica(partition)?;
-        let handle = Rc::new(Replicated::new(self.worker, &replica.storage, &replica.member));
-        let served = Rc::new(Served { replica, handle });
-        self.replicas.borrow_mut().insert(partition, Rc::downgrade(&served));
+        let role = Rc::new(RoleCache::new(&replica, &self.confirmations));
+        let handle =
+            Replicated::new(self.worker, &replica.storage, &replica.member).confirmed_by(Rc::clone(&role) as _);
+        let served = Rc::new(Served { replica, handle: Rc::new(handle), role });
+        self.replicas.borrow_mut()[usize::from(partition)] = Rc::downgrade(&served);
         let kept = Rc::clone(&served);
         tokio::task::spawn_local(async move { kept.replica.closed().await });
         Some(served)

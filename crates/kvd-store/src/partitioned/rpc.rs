@@ -58,6 +58,10 @@ pub enum Kind {
     Newest,
     #[n(19)]
     Commits,
+    #[n(24)]
+    ReportTerms,
+    #[n(25)]
+    ForwardedGets,
 }
 
 /// The role that a member must have to execute an RPC.
@@ -96,6 +100,20 @@ pub trait Rpc: Encode<()> + for<'b> Decode<'b, ()> + 'static {
     fn repetition(&self) -> Repetition {
         Repetition::Harmless
     }
+}
+
+/// An RPC that carries a list of independent requests, and returns one response for each.
+pub(super) trait Batch: Rpc<Response = Vec<Option<Self::Reply>>> {
+    type Item;
+    type Reply: for<'b> Decode<'b, ()>;
+
+    /// Whether requests fail as soon as the node is slower than usual, because another node can answer them.
+    const FAILS_IF_LATE: bool;
+
+    /// The largest number of requests in one batch.
+    const ITEMS_MAX: usize;
+
+    fn of(items: Vec<Self::Item>) -> Self;
 }
 
 /// Whether an RPC may be sent again.

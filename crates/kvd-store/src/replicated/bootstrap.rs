@@ -16,6 +16,7 @@ use super::member::{self, Member};
 use crate::damage::explain_damage;
 use crate::data_dir::{has_file, secret_file};
 use crate::local::settings::{engine_config, options};
+use crate::offline::open_restored;
 use crate::util::wall_ms;
 
 /// Fails if the cluster secret file exists but no join address is configured. This is called when the data directory is
@@ -57,14 +58,17 @@ pub fn init_cluster(config: &Config, address: &str) -> anyhow::Result<()> {
 /// Creates a new cluster from a member's data in `from`. The first member uses the configured data directory and the
 /// cluster address `address`. Fails if `from` has no usable member data, or if the target already has a store.
 pub fn recover_cluster(config: &Config, from: &Path, address: &str) -> anyhow::Result<Recovered> {
-    let (old, new): (Arc<dyn Disk>, Arc<dyn Disk>) =
-        (Arc::new(RealDisk::open(from)?), Arc::new(RealDisk::open(&config.data_dir)?));
+    let old = open_restored(from).map_err(|error| explain_damage(error, from))?;
+    let new: Arc<dyn Disk> = Arc::new(RealDisk::open(&config.data_dir)?);
     let engine = engine_config(config, &Buffers::default())?;
     let durability = config.durability.context("a cluster member requires on-disk storage")?;
     let (options, peer) = (options(&engine, durability)?, Peer { address: address.to_owned() });
     let recovered = kvd_cluster::recover(&old, &new, engine, options, peer, wall_ms());
     recovered.map_err(|error| explain_damage(error, from)).with_context(|| format!("the data in {}", from.display()))
 }
+
+/// The segment size for the node group of a partitioned store, which has no keys.
+pub(crate) const NODES_SEGMENT_BYTES: u64 = 1 << 20;
 
 /// The parameters for opening a member's store.
 pub(crate) struct MemberOpener<'c> {
@@ -93,9 +97,9 @@ impl MemberOpener<'_> {
                  quorum is running, and that this server has a copy of the cluster secret",
             )
         };
-        if joins || !config.cluster.join.is_empty() && !has_file(&*disk, ".snapshot")? {
-            join()?;
-        }
+        let must_join = joins || !config.cluster.join.is_empty() && !has_file(&*disk, ".snapshot")?;
+        let options =
+            if must_join && join()? { Options { segment_bytes: NODES_SEGMENT_BYTES, ..options } } else { options };
         let opened = Engine::recover_member(engine, Arc::clone(&disk), options, now_ms, config.workers, report);
         let opened = opened.map_err(|error| explain_damage(error, &config.data_dir));
         let opened = opened.with_context(|| format!("the data in {}", config.data_dir.display()))?;

@@ -1,9 +1,11 @@
 //! A worker thread's handle to a replicated store. It adds the consistency barriers to a local store: a read waits until
 //! this member has the requested revision, and a response waits until a quorum has stored its commit or confirmed the leader.
 
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use kvd_cluster::ClusterError;
 use kvd_engine::Position;
 use kvd_types::Revision;
@@ -27,6 +29,13 @@ pub struct Replicated {
     pub member: Arc<Member>,
     /// This thread's queue for read confirmations.
     reads: kvd_cluster::Reads,
+    shared_confirmation: Option<Rc<dyn SharedConfirmation>>,
+}
+
+/// A cheaper way to confirm reads, which a replica shares with the other replicas on its node.
+pub(crate) trait SharedConfirmation {
+    /// Returns `true` if a quorum has confirmed the current leadership since this call. `false` proves nothing.
+    fn confirm(&self) -> LocalBoxFuture<'_, bool>;
 }
 
 impl Replicated {
@@ -35,7 +44,12 @@ impl Replicated {
             local: Local::new(storage),
             member: Arc::clone(member),
             reads: member.cluster().reads_for_thread(worker + 1),
+            shared_confirmation: None,
         }
+    }
+
+    pub(crate) fn confirmed_by(self, shared: Rc<dyn SharedConfirmation>) -> Replicated {
+        Replicated { shared_confirmation: Some(shared), ..self }
     }
 
     /// Executes one command as a local store does. Its commit stays invisible until a quorum has stored it.
@@ -67,6 +81,17 @@ impl Replicated {
         if !self.local.engine().is_visible(receipt.position) {
             return self.local.wait_visible(receipt.position).await;
         }
+        if let Some(shared) = self.shared_confirmation.as_ref().filter(|_| receipt.reads == Reads::Linearizable)
+            && shared.confirm().await
+            && receipt.leadership.is_some_and(|id| Some(id) == self.member.leadership())
+        {
+            return Ok(());
+        }
+        self.confirm_in_group(receipt).await
+    }
+
+    /// Confirms the leadership under which a request has read the store, with messages of this Raft group alone.
+    pub(crate) async fn confirm_in_group(&self, receipt: Receipt) -> Result<(), StoreError> {
         let confirmed = match receipt.reads {
             Reads::Linearizable => self.reads.confirm().await,
             // Boxed because the future would otherwise add 2 KB to every connection, even on a standalone server.

@@ -20,6 +20,7 @@ mod transactions;
 use std::rc::Rc;
 use std::slice;
 
+use bytes::Bytes;
 use kvd_engine::{Engine, Found, Position, Worker};
 use kvd_types::{Command, Database, Epoch, Error, Key, Now, Reply, Revision};
 use kvd_wire::rest::body::StatsAnswer;
@@ -32,6 +33,7 @@ use crate::backend::Backend;
 use crate::context::{CommandRef, Context, Executed, Receipt};
 use crate::error::StoreError;
 use crate::local::handle::{Local, stored_bytes};
+use crate::partitioned::gets::Gets;
 use crate::partitioned::router::Partitioned;
 use crate::replicated::handle::Replicated;
 
@@ -130,6 +132,31 @@ impl Store {
         let local = self.local();
         local.with_worker(|worker| local.engine().get_many_in(worker, database, keys, |_, found| each(found)));
         Ok(())
+    }
+
+    /// Executes up to [`GETS_MAX`](crate::GETS_MAX) plain GETs in a partitioned store, and waits until their results may be sent.
+    /// Returns `None` if the GETs must be routed like other requests.
+    pub async fn get_in_partitions(
+        &self,
+        principal: &Principal,
+        database: Database,
+        keys: &[&[u8]],
+        reads: Reads,
+    ) -> Option<Vec<Option<Bytes>>> {
+        principal.check_permission(&Access::Get(database, keys)).ok()?;
+        Gets(self.partitioned()).get_many(principal, database, keys, reads).await
+    }
+
+    /// Like [`Store::get_in_partitions`], for one key that this node can serve. Returns the whole reply, with the epoch and the
+    /// time of the key's partition.
+    pub async fn get_in_partition(
+        &self,
+        principal: &Principal,
+        key: &Key<'_>,
+        reads: Reads,
+    ) -> Option<(Reply, Epoch, Now)> {
+        principal.check_permission(&Access::Get(key.database(), &[key.as_bytes()])).ok()?;
+        Gets(self.partitioned()).get(key, reads).await
     }
 
     /// Returns the receipt for a request that is about to use the store. The caller adds the position afterwards.

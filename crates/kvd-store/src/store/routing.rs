@@ -1,5 +1,6 @@
 //! Decides where a request runs, forwards it there, and serves the requests that other nodes forward.
 
+use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -17,8 +18,10 @@ use crate::error::StoreError;
 use crate::local::tickets::Tickets;
 use crate::partitioned::changes::{Changes, NextChanges};
 use crate::partitioned::codec::forwarded::{Forwarded, ForwardedResponse};
+use crate::partitioned::codec::gets::ForwardedGets;
 use crate::partitioned::codec::resp_batch::{BatchResponse, RespBatch, ScriptCommand};
 use crate::partitioned::commits::{Commits, Newest};
+use crate::partitioned::confirmation::ReportTerms;
 use crate::partitioned::cross_partition::steps::Step;
 use crate::partitioned::import::Sets;
 use crate::partitioned::node::Node;
@@ -129,7 +132,9 @@ impl Store {
         request: &W,
         local: impl AsyncFn(&Store) -> Option<W::Response>,
     ) -> Result<W::Response, StoreError> {
-        self.partitioned().deliver(group, request, async |at| local(&store_of(at)).await, |response| response).await
+        let store = self.partitioned();
+        let delivery = pin!(store.deliver(group, request, async |at| local(&store_of(at)).await, |response| response));
+        store.admission.run(1, delivery).await
     }
 
     /// Returns whether this store did nothing because it lost its leadership or is closing.
@@ -214,6 +219,6 @@ async fn dispatch(
     }
     dispatch!(
         NextReport IsMember CatchUp Figures NewSnapshot Step SubtransactionRequest NextChanges Page Bind EndTransaction Sets
-        OpenExport Records KeepAlive Newest Commits AwaitTurn
+        OpenExport Records KeepAlive Newest Commits AwaitTurn ReportTerms ForwardedGets
     )
 }

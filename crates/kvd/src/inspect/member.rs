@@ -8,8 +8,8 @@ use std::time::SystemTime;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use kvd_cluster::{CheckedMember, Halt, SalvagedMember, Tokens};
-use kvd_journal::{Disk, RealDisk};
-use kvd_store::{PARTITIONS_DIR, explain_damage, is_replica_complete, replica_epoch};
+use kvd_journal::Disk;
+use kvd_store::{OfflineDir, PARTITIONS_DIR, explain_damage, is_replica_complete, replica_epoch};
 use kvd_types::Epoch;
 
 use super::{CountingLoader, print_damaged_snapshots, print_log_end};
@@ -17,8 +17,9 @@ use crate::{print_line, report};
 
 fn check_one(dir: &Path) -> anyhow::Result<(CheckedMember, CountingLoader)> {
     let mut found = CountingLoader::default();
+    let OfflineDir { disk, gap } = OfflineDir::open(dir)?;
     let checked =
-        kvd_cluster::check(Arc::new(RealDisk::open(dir)?), &mut found).map_err(|error| explain_damage(error, dir))?;
+        gap.map_or_else(|| kvd_cluster::check(disk, &mut found), Err).map_err(|error| explain_damage(error, dir))?;
     if let Some(halt @ Halt::Diverged(_)) = &checked.halt {
         bail!(
             "{}: {halt}. See \"A member has diverged\" in docs/cluster.md for how to export the member's data and \

@@ -6,4 +6,5 @@ mod nodes;
 mod recovery;
 mod resp;
 mod rest;
+mod sharing;
 mod starting;

@@ -10,24 +10,24 @@ use kvd_client::blocking::Client;
 use kvd_testkit::{Nodes, RespConnection, RespReply, Server};
 use serde_json::{Value, json};
 
-fn client(server: &Server) -> Client {
+pub(super) fn client(server: &Server) -> Client {
     Client::new(kvd_client::Client::builder(&server.url()).build().unwrap()).unwrap()
 }
 
-fn become_redundant(nodes: &Nodes) {
+pub(super) fn become_redundant(nodes: &Nodes) {
     let redundant = json!({"healthy": true, "copies": 3, "tolerated_failures": 1, "alarms": []});
     (0..3).for_each(|node| drop(nodes.until_health(node, |health| *health == redundant)));
 }
 
 /// Writes the keys `prefix0` to `prefix19` through a node, and retries any write that a leader election interrupts.
-fn write_keys(nodes: &Nodes, node: usize, prefix: &str) {
+pub(super) fn write_keys(nodes: &Nodes, node: usize, prefix: &str) {
     let client = client(&nodes[node]);
     for number in 0..20 {
         nodes.until_health(node, |_| client.set(format!("{prefix}{number}"), "value").is_ok());
     }
 }
 
-fn check_keys(nodes: &Nodes, node: usize, prefix: &str) {
+pub(super) fn check_keys(nodes: &Nodes, node: usize, prefix: &str) {
     let client = client(&nodes[node]);
     for number in 0..20 {
         nodes.until_health(node, |_| {

@@ -29,7 +29,6 @@ const UNSAFE_FILES: &[(&str, &str)] = &[
 const SLEEP_FILES: &[(&str, &str)] = &[
     ("crates/kvd-client/src/retry.rs", "backs off between retries"),
     ("crates/kvd-cluster/src/joining.rs", "polls for members that have not started yet"),
-    ("crates/kvd-cluster/src/proposer.rs", "times out when a quorum does not respond"),
     (
         "crates/kvd-cluster/src/transfer.rs",
         "a broken connection: nothing signals when the other member is reachable again",

@@ -255,9 +255,13 @@ impl<'s> Session<'s> {
         self.needs_slow_path = self.is_follower
             || self.is_relaxed
             || self.store.is_some_and(|store| !store.has_keys() || self.confirms && store.is_clock_paused())
-            || self.listener.is_some()
-            || self.replies.is_restricted()
-            || self.service.shared.monitors.any();
+            || self.has_unusual_state();
+    }
+
+    /// Returns whether the client subscribes, tracks keys, has muted its replies, or is monitored.
+    #[inline]
+    pub(crate) fn has_unusual_state(&self) -> bool {
+        self.listener.is_some() || self.replies.is_restricted() || self.service.shared.monitors.any()
     }
 
     /// Changes the read consistency level, after confirming earlier responses under the old level.

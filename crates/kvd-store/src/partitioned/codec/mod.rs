@@ -2,6 +2,7 @@
 //! `error::render`, this is the only module of the store that names HTTP or the Redis protocol.
 
 pub(crate) mod forwarded;
+pub(crate) mod gets;
 pub(crate) mod resp_batch;
 
 use std::fmt::Display;

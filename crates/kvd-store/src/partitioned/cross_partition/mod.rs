@@ -14,6 +14,7 @@ pub(crate) mod read_set;
 pub(crate) mod steps;
 
 use std::ops::Range;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -75,10 +76,11 @@ impl Partitioned {
             let changes = write_set.as_ref().map(|write_set| read_set.changes(write_set)).unwrap_or_default();
             ((read_set.ran(outcome), write_set), changes)
         };
-        let ages = &self.node.ages;
+        let (ages, partitions) = (&self.node.ages, plan.parts.len());
         let ((mut ran, write_set), applied) = match intent {
             Intent::LocalRead | Intent::Read => {
-                let found = kvd_atomic::read(&network, ages, plan).await.map_err(|failure| self.error_of(failure))?;
+                let found = self.admission.run(partitions, pin!(kvd_atomic::read(&network, ages, plan))).await;
+                let found = found.map_err(|failure| self.error_of(failure))?;
                 if !outbound::claim(outbound::encoded_bytes(found.values().map(ReadResult::bytes).sum())) {
                     return Err(StoreError::NoResponseMemory);
                 }
@@ -95,10 +97,9 @@ impl Partitioned {
                         (needed, _) => (Err(needed.unwrap_or(bytes)), PerPartition::new()),
                     }
                 };
-                match kvd_atomic::write(&network, ages, plan, admitted)
-                    .await
-                    .map_err(|failure| self.error_of(failure))?
-                {
+                let written =
+                    self.admission.run(partitions, pin!(kvd_atomic::write(&network, ages, plan, admitted))).await;
+                match written.map_err(|failure| self.error_of(failure))? {
                     (Ok(done), applied) => (done, applied),
                     (Err(needed), _) => {
                         outbound::refuse(needed);

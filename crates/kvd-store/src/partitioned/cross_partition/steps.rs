@@ -2,8 +2,10 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kvd_atomic::{CallError, Leader, MAINTENANCE_PERIOD, Message, Network, Response, Store as _};
+use kvd_cluster::next_tick;
 use kvd_types::Error;
 use minicbor::{Decode, Encode};
 
@@ -12,7 +14,9 @@ use crate::error::StoreError;
 use crate::partitioned::replica::Replica;
 use crate::partitioned::router::{Handler, Partitioned, Target};
 use crate::partitioned::rpc::{Kind, Repetition, Rpc, RpcTarget, WirePrincipal};
-use crate::util::every;
+
+/// The interval between recovery passes while no partition has a cross-partition transaction.
+const IDLE_PERIOD: Duration = Duration::from_secs(2);
 
 /// An RPC that carries one protocol message.
 #[derive(Debug, Encode, Decode)]
@@ -81,7 +85,10 @@ impl Handler for Step {
                 let found = ReplicaStore::new(Rc::clone(served), None).read(want, false).await;
                 Some(found.map_or_else(Response::Refused, Response::Found))
             }
-            message => at.store.leader(served.replica.number)?.handle(message.clone()).await,
+            message => {
+                at.store.node.has_stepped.notify_one();
+                at.store.leader(served.replica.number)?.handle(message.clone()).await
+            }
         }
     }
 }
@@ -100,13 +107,20 @@ impl Partitioned {
 
     /// Periodically recovers interrupted transactions on the partitions that this node leads. One worker runs this task.
     pub(crate) async fn run_recovery(self: &Rc<Self>) {
-        let mut ticks = every(MAINTENANCE_PERIOD);
         loop {
-            ticks.tick().await;
             // Skip idle replicas, to avoid creating handles for them.
             let is_busy = |replica: &Arc<Replica>| replica.participant_state().is_some_and(|state| !state.is_idle());
-            let busy = self.node.replicas().into_iter().filter(is_busy);
-            busy.filter_map(|replica| self.leader(replica.number)).for_each(|leader| leader.maintain());
+            let busy: Vec<_> = self.node.replicas().into_iter().filter(is_busy).collect();
+            busy.iter().filter_map(|replica| self.leader(replica.number)).for_each(|leader| leader.maintain());
+            if busy.is_empty() {
+                // Only a protocol message or a new leader creates work, but a handler can outlive its message.
+                tokio::select! {
+                    () = self.node.has_stepped.notified() => {}
+                    () = self.node.map_changes() => {}
+                    () = next_tick(IDLE_PERIOD) => {}
+                }
+            }
+            next_tick(MAINTENANCE_PERIOD).await;
         }
     }
 }

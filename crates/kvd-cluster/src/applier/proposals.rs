@@ -1,0 +1,64 @@
+//! Turns the leader's new commits into Raft entries.
+
+use kvd_engine::Batch;
+use kvd_failpoints::failpoint;
+use minicbor::bytes::ByteVec;
+
+use super::{LogApplier, State};
+use crate::control::{ControlEntry, RaftBatch};
+use crate::types::Proposal;
+
+/// The size in bytes above which a batch is split into several log entries.
+const ENTRY_BYTES: usize = 1 << 20;
+
+impl LogApplier {
+    /// Collects the commits made since the previous batch, which must be committed by now, into proposals. Returns
+    /// `None` on a follower or if there is nothing to replicate.
+    pub(crate) fn next_batch(&self) -> Option<Vec<Proposal>> {
+        let mut state = self.state();
+        let State { own, revision, .. } = &mut *state;
+        let own = own.as_mut()?;
+        assert!(own.sealed.is_empty(), "only one batch may be in flight");
+        self.engine.set_history_time(self.time.agreed_ms().unwrap_or(0));
+        let (_, mut batches) = self.engine.seal();
+        if batches.is_empty() && !self.time.needs_entry() {
+            return None;
+        }
+        let (now_ms, until_ms) = (self.engine.now().wall_ms(), self.time.propose()?);
+        let mut round =
+            RaftBatch { leadership_id: own.leadership_id, first: *revision + 1, last: *revision, now_ms, until_ms };
+        let mut proposals = Vec::new();
+        let mut rest = &mut batches[..];
+        loop {
+            let mut bytes = 0;
+            let fits = |batch: &&Batch| {
+                let is_first = bytes == 0;
+                bytes += batch.encoded().size().bytes() + batch.mark().map_or(0, <[u8]>::len);
+                is_first || bytes <= ENTRY_BYTES
+            };
+            let count = rest.iter().take_while(fits).count();
+            let (some, others) = rest.split_at_mut(count);
+            round.last = round.first + count as u64 - 1;
+            let mut room = None;
+            for taken in some.iter_mut().filter_map(Batch::take_reservation) {
+                match &mut room {
+                    None => room = Some(taken),
+                    Some(room) => room.join(taken),
+                }
+            }
+            let marks: Vec<ByteVec> = some.iter().filter_map(|batch| Some(batch.mark()?.to_vec().into())).collect();
+            let note =
+                if marks.is_empty() { ControlEntry::Round(round) } else { ControlEntry::MarkedBatch(round, marks) };
+            let encoded = note.entry(some.iter().map(|batch| (batch.revision, batch.encoded())));
+            proposals.push(Proposal::new(encoded, room));
+            round.first = round.last + 1;
+            rest = others;
+            if rest.is_empty() {
+                break;
+            }
+        }
+        own.sealed = batches;
+        failpoint!(VisibleBeforeQuorum, self.engine.publish_committed(std::mem::take(&mut own.sealed)));
+        Some(proposals)
+    }
+}

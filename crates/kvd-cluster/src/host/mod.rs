@@ -1,0 +1,154 @@
+//! The parts that all Raft groups of a partitioned node share, so that a node pays for each of them once and not per partition.
+//!
+//! | Module | Shares |
+//! |---|---|
+//! | `transport` | The connections to another node |
+//! | `timer` | One timer for all heartbeats and election timeouts |
+//! | `quiescence` | One heartbeat for all idle partitions |
+//!
+//! The replicas also share the thread and the fsyncs of their logs (see `log::threads`). Everything that changes messages or
+//! files starts only when all nodes support [`SHARING_LEVEL`].
+
+mod quiescence;
+mod timer;
+mod transport;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvd_engine::Member;
+use kvd_journal::{Disk, SharedJournal};
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
+use tracing::warn;
+
+use self::transport::{NodePool, Recipient, ReplicaTransport};
+use crate::cluster::Cluster;
+use crate::control::SHARING_LEVEL;
+use crate::link::{Duplex, Links};
+use crate::load::Load;
+use crate::log::SharedThread;
+use crate::raft_config::Settings;
+use crate::requests::no_replica;
+use crate::rpc;
+use crate::start::Hosted;
+use crate::ticks::next_tick;
+
+/// The interval between attempts to create the shared journal, for example on a full disk.
+const JOURNAL_RETRY: Duration = Duration::from_secs(10);
+
+/// Runs the replicas of one node.
+pub struct Host {
+    /// This node's member of the node group.
+    nodes: Arc<Cluster>,
+    pool: Arc<NodePool>,
+    runtime: Handle,
+    logs: SharedThread,
+    load: Arc<Load>,
+    replicas: Mutex<BTreeMap<u16, Weak<Cluster>>>,
+    tasks: Mutex<JoinSet<()>>,
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Host {
+    /// Starts the shared thread and the timer. `runtime` must be the runtime of `nodes`.
+    pub fn start(nodes: &Arc<Cluster>, links: Links, runtime: Handle) -> io::Result<Arc<Host>> {
+        let host = Arc::new(Host {
+            nodes: Arc::clone(nodes),
+            pool: Arc::new(NodePool::new(links, runtime.clone())),
+            runtime,
+            logs: SharedThread::start()?,
+            load: Arc::default(),
+            replicas: Mutex::default(),
+            tasks: Mutex::default(),
+        });
+        locked(&host.tasks).spawn_on(timer::run(Arc::downgrade(&host)), &host.runtime);
+        Ok(host)
+    }
+
+    /// Starts a partition's replica, as [`Cluster::start`] does. The partition uses no feature that any node lacks.
+    pub async fn start_replica(
+        &self,
+        partition: u16,
+        member: Member,
+        disk: Arc<dyn Disk>,
+        settings: Settings,
+    ) -> io::Result<Arc<Cluster>> {
+        let level_max = self.nodes.applier.levels.subscribe();
+        let transport = Arc::new(ReplicaTransport::new(&self.pool, partition, level_max.clone()));
+        let hosted = Hosted { partition, logs: &self.logs, load: Arc::clone(&self.load), level_max };
+        let cluster = Cluster::start_with(member, disk, transport, settings, Box::new(|_| {}), Some(hosted)).await?;
+        locked(&self.replicas).insert(partition, Arc::downgrade(&cluster));
+        Ok(cluster)
+    }
+
+    /// Creates the shared journal in `disk` as soon as all nodes support it. Any earlier shared journal must have been replayed.
+    pub fn share_journal(self: &Arc<Self>, disk: Arc<dyn Disk>, file_bytes: u64) {
+        let (host, mut levels) = (Arc::downgrade(self), self.nodes.applier.levels.subscribe());
+        let task = async move {
+            if levels.wait_for(|level| *level >= SHARING_LEVEL).await.is_err() {
+                return;
+            }
+            let mut logged = None;
+            loop {
+                // This blocks the task, so that `stop` waits for it and no file is written afterwards.
+                match tokio::task::block_in_place(|| create_journal(&*disk, file_bytes)) {
+                    Ok(journal) => {
+                        if let Some(host) = host.upgrade() {
+                            host.logs.use_journal(journal);
+                        }
+                        return;
+                    }
+                    Err(error) if logged.as_ref() == Some(&error) => {}
+                    Err(error) => {
+                        warn!("cannot create the shared journal, so writes are slower: {}", logged.insert(error))
+                    }
+                }
+                next_tick(JOURNAL_RETRY).await;
+            }
+        };
+        locked(&self.tasks).spawn_on(task, &self.runtime);
+    }
+
+    /// Returns whether all nodes understand the requests that batch the work of several partitions.
+    pub fn is_sharing(&self) -> bool {
+        *self.nodes.applier.levels.borrow() >= SHARING_LEVEL
+    }
+
+    fn replica(&self, partition: u16) -> Option<Arc<Cluster>> {
+        locked(&self.replicas).get(&partition)?.upgrade()
+    }
+
+    /// Serves another node's requests for all partitions, until the connection fails.
+    pub async fn serve(self: Arc<Self>, stream: impl Duplex) -> io::Result<()> {
+        let on_request = |request, responder: rpc::Responder<Bytes>| match Recipient::split(request) {
+            Some((Recipient::Node, request)) => {
+                responder.respond(quiescence::respond(&request, |one| self.replica(one)))
+            }
+            Some((Recipient::Replica(partition), request)) if let Some(replica) = self.replica(partition) => {
+                tokio::spawn(async move { responder.respond(replica.handle_request(request).await) });
+            }
+            _ => responder.respond(no_replica()),
+        };
+        rpc::serve_with(stream, on_request, std::future::pending::<()>(), rpc::Flush::AfterOtherTasks).await
+    }
+
+    /// Stops the tasks and the shared thread, after all replicas have shut down. This blocks, so do not call it on a runtime
+    /// thread.
+    pub fn stop(&self) {
+        let mut tasks = std::mem::take(&mut *locked(&self.tasks));
+        self.runtime.block_on(tasks.shutdown());
+        self.logs.stop();
+    }
+}
+
+fn create_journal(disk: &dyn Disk, file_bytes: u64) -> Result<SharedJournal, String> {
+    let entropy = getrandom::u64().map_err(|error| format!("the system provides no random numbers: {error}"))?;
+    SharedJournal::create(disk, file_bytes, entropy).map_err(|error| error.to_string())
+}

@@ -1,0 +1,198 @@
+//! Carries the Raft messages of all partitions over three connections to each other node. Messages that are ready at the same
+//! time share a packet.
+//!
+//! The rules of [`PeerPool`] still apply. Each group has one request of each kind in flight, and a timeout closes neither the
+//! connection nor the attempt to open it.
+
+use std::collections::HashMap;
+use std::io::{self, ErrorKind};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex as AsyncMutex, oneshot, watch};
+use tokio::time::timeout;
+
+use super::locked;
+use crate::control::{Peer, SHARING_LEVEL};
+use crate::link::{Links, Purpose};
+use crate::peer_pool::{BACKOFF, LATE_MAX, PeerPool};
+use crate::peers::{Kind, ResponseFuture, Transport};
+use crate::rpc::{Flush, RpcConnection};
+
+/// Requests of this size use the connection for snapshots, so that they do not delay the entries of other partitions.
+const LARGE_BYTES: usize = 256 << 10;
+
+/// The number that addresses a request to the node instead of a partition.
+const NODE: u16 = u16::MAX;
+
+/// The receiver of a request. It is encoded in the request's last two bytes, so that adding it moves no data.
+pub(super) enum Recipient {
+    Replica(u16),
+    Node,
+}
+
+impl Recipient {
+    pub(super) fn split(mut request: Vec<u8>) -> Option<(Recipient, Bytes)> {
+        let number = u16::from_le_bytes(*request.last_chunk()?);
+        request.truncate(request.len() - size_of::<u16>());
+        Some((if number == NODE { Recipient::Node } else { Recipient::Replica(number) }, request.into()))
+    }
+}
+
+/// The connections to one node.
+#[derive(Default)]
+struct Connections {
+    /// Heartbeats, votes and other small requests.
+    control: Connection,
+    entries: Connection,
+    /// Snapshots and large entries.
+    bulk: Connection,
+}
+
+/// A connection, which stays locked while it is being opened.
+type Connection = Arc<AsyncMutex<ConnectionState>>;
+
+#[derive(Default)]
+struct ConnectionState {
+    open: Option<Arc<RpcConnection>>,
+    /// The last connection error. Until the given instant, requests fail immediately with this error.
+    failure: Option<(Instant, ErrorKind, String)>,
+    failures: u32,
+}
+
+/// A node's connections to the other nodes.
+pub(super) struct NodePool {
+    links: Links,
+    runtime: Handle,
+    nodes: Mutex<HashMap<String, Connections>>,
+}
+
+impl NodePool {
+    pub(super) fn new(links: Links, runtime: Handle) -> NodePool {
+        NodePool { links, runtime, nodes: Mutex::default() }
+    }
+
+    /// Sends a request to the node itself.
+    pub(super) async fn call_node(&self, address: &str, mut request: Vec<u8>, within: Duration) -> io::Result<Vec<u8>> {
+        request.extend(NODE.to_le_bytes());
+        let exchange = async {
+            let connection = self.connect(address, |connections| &connections.control).await?;
+            connection.call(request).ok_or(ErrorKind::BrokenPipe)?.await.map_err(|_| ErrorKind::BrokenPipe.into())
+        };
+        timeout(within, exchange).await?
+    }
+
+    async fn connect(&self, address: &str, which: fn(&Connections) -> &Connection) -> io::Result<Arc<RpcConnection>> {
+        let connection = {
+            let mut nodes = locked(&self.nodes);
+            match nodes.get(address) {
+                Some(connections) => Arc::clone(which(connections)),
+                None => Arc::clone(which(nodes.entry(address.to_owned()).or_default())),
+            }
+        };
+        let mut state = connection.lock_owned().await;
+        if let Some(open) = state.open.as_ref().filter(|open| open.is_open()) {
+            return Ok(Arc::clone(open));
+        }
+        if let Some((_, kind, text)) = state.failure.as_ref().filter(|(until, ..)| Instant::now() < *until) {
+            return Err(io::Error::new(*kind, text.clone()));
+        }
+        let (links, address) = (self.links.clone(), address.to_owned());
+        let connecting = self.runtime.spawn(async move {
+            match links.connect_with_keepalive(&address, &Purpose::Groups).await {
+                Ok(stream) => {
+                    state.failures = 0;
+                    Ok(Arc::clone(state.open.insert(Arc::new(RpcConnection::start(stream, Flush::AfterOtherTasks)))))
+                }
+                Err(error) => {
+                    let backoff = BACKOFF[1].min(BACKOFF[0] * (1 << state.failures.min(8)));
+                    state.failure = Some((Instant::now() + backoff, error.kind(), error.to_string()));
+                    state.failures += 1;
+                    Err(error)
+                }
+            }
+        });
+        connecting.await?
+    }
+}
+
+/// The request of one kind that a group has in flight to one member. It outlives a caller that times out.
+struct InFlight {
+    connection: Arc<RpcConnection>,
+    response: oneshot::Receiver<Vec<u8>>,
+    /// When to give up on the connection, even if the remote host is reachable.
+    overdue: Instant,
+}
+
+type Turn = Arc<AsyncMutex<Option<InFlight>>>;
+
+/// The transport of one replica.
+pub(super) struct ReplicaTransport {
+    pool: Arc<NodePool>,
+    partition: u16,
+    /// The feature level of the node group.
+    level: watch::Receiver<u32>,
+    /// The replica's own connections, which it uses until all nodes can share theirs.
+    own: Mutex<Option<PeerPool>>,
+    turns: Mutex<Vec<(Arc<str>, Kind, Turn)>>,
+}
+
+impl ReplicaTransport {
+    pub(super) fn new(pool: &Arc<NodePool>, partition: u16, level: watch::Receiver<u32>) -> ReplicaTransport {
+        let own = Mutex::new(Some(PeerPool::new(pool.links.clone(), Some(partition))));
+        ReplicaTransport { pool: Arc::clone(pool), partition, level, own, turns: Mutex::default() }
+    }
+
+    fn turn(&self, address: &str, kind: Kind) -> (Arc<str>, Turn) {
+        let mut turns = locked(&self.turns);
+        let found = turns.iter().position(|(to, of, _)| *of == kind && **to == *address).unwrap_or_else(|| {
+            turns.push((address.into(), kind, Turn::default()));
+            turns.len() - 1
+        });
+        (Arc::clone(&turns[found].0), Arc::clone(&turns[found].2))
+    }
+}
+
+impl Transport for ReplicaTransport {
+    fn request(&self, to: u64, peer: &Peer, kind: Kind, request: Bytes, within: Duration) -> ResponseFuture {
+        let mut own = locked(&self.own);
+        own.take_if(|_| *self.level.borrow() >= SHARING_LEVEL);
+        if let Some(own) = &*own {
+            return own.request(to, peer, kind, request, within);
+        }
+        drop(own);
+        let ((address, turn), pool, mut request) =
+            (self.turn(&peer.address, kind), Arc::clone(&self.pool), Vec::from(request));
+        request.extend(self.partition.to_le_bytes());
+        let which: fn(&Connections) -> &Connection = match kind {
+            Kind::Log if request.len() < LARGE_BYTES => |connections| &connections.entries,
+            Kind::Log | Kind::Snapshot => |connections| &connections.bulk,
+            _ => |connections| &connections.control,
+        };
+        let exchange = async move {
+            let mut in_flight = turn.lock().await;
+            if let Some(late) = &mut *in_flight
+                && tokio::time::timeout_at(late.overdue.into(), &mut late.response).await.is_err()
+            {
+                late.connection.close();
+            }
+            *in_flight = None;
+            let connection = pool.connect(&address, which).await?;
+            let response = connection.call(request).ok_or(ErrorKind::BrokenPipe)?;
+            let overdue = Instant::now() + within + LATE_MAX;
+            let response = (&mut in_flight.insert(InFlight { connection, response, overdue }).response).await;
+            *in_flight = None;
+            Ok(response.map_err(|_| ErrorKind::BrokenPipe)?.into())
+        };
+        Box::pin(async move { timeout(within, exchange).await? })
+    }
+
+    fn reconnect(&self, peer: &Peer) {
+        match &*locked(&self.own) {
+            Some(own) => own.reconnect(peer),
+            None => drop(locked(&self.pool.nodes).remove(&peer.address)),
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Implements openraft's storage traits for the log.
+
+use std::fmt::Debug;
+use std::io;
+use std::ops::{Bound, RangeBounds, RangeInclusive};
+
+use futures_util::Stream;
+use futures_util::stream::{self, TryStreamExt as _};
+use kvd_types::Revision;
+use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
+use openraft::{EntryPayload, OptionalSend, RaftLogReader};
+use tokio::sync::oneshot;
+use tracing::{info, warn};
+
+use super::inbox::Command;
+use super::{Log, READ_BYTES, ended};
+use crate::control::{LogPosition, WireVote, to_bytes};
+use crate::entry::to_log;
+use crate::types::{Entry, LogId, Types, Vote};
+
+fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
+    let start = match range.start_bound() {
+        Bound::Included(start) => *start,
+        Bound::Excluded(before) => before + 1,
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(last) => last + 1,
+        Bound::Excluded(end) => *end,
+        Bound::Unbounded => u64::MAX,
+    };
+    (start, end)
+}
+
+impl RaftLogReader<Types> for Log {
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> io::Result<Vec<Entry>> {
+        self.entries_stream(range).await.try_collect().await
+    }
+
+    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let (log, (start, end)) = (self.clone(), bounds(&range));
+        let next = move |start| {
+            let log = log.clone();
+            async move {
+                let entries = if start < end { log.read(start, end, READ_BYTES)? } else { Vec::new() };
+                let last = entries.last().map(|entry| entry.log_id.index());
+                Ok::<_, io::Error>(last.map(|last| (stream::iter(entries.into_iter().map(Ok)), last + 1)))
+            }
+        };
+        Box::pin(stream::try_unfold(start, next).try_flatten())
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(self.state().remembered.vote.map(Vote::from))
+    }
+
+    /// Returns the last entry of each term. openraft calls this only at startup.
+    async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> io::Result<Vec<LogId>> {
+        let (first, last) = (range.start().index(), range.end());
+        let state = self.state();
+        let ends = state.ends.iter().filter(|end| first <= end.index && end.index < last.index());
+        Ok(ends.map(|end| LogId::from(*end)).chain([*last]).collect())
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        if start < end { self.read(start, end, READ_BYTES) } else { Ok(Vec::new()) }
+    }
+}
+
+impl RaftLogStorage<Types> for Log {
+    type LogReader = Log;
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+        let state = self.state();
+        let (last_purged_log_id, last_log_id) = (state.purged.map(LogId::from), state.last.map(LogId::from));
+        Ok(LogState { last_purged_log_id, last_log_id })
+    }
+
+    async fn get_log_reader(&mut self) -> Log {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        self.save(|remembered| remembered.vote = Some(WireVote::from(vote))).await.map_err(|_| ended())?
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        let mut state = self.state();
+        state.remembered.committed = committed.as_ref().map(LogPosition::from);
+        self.send(Command::StageHardState(to_bytes(&state.remembered).into()));
+        Ok(())
+    }
+
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
+        let state = self.state();
+        let is_there = |committed: &LogPosition| state.last.is_some_and(|last| committed.index <= last.index);
+        Ok(state.remembered.committed.filter(is_there).map(LogId::from))
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let room = |entry: &Entry| match &entry.payload {
+            EntryPayload::Normal(proposal) => proposal.take_reservation(),
+            _ => None,
+        };
+        let entries: Vec<_> = entries.into_iter().map(|entry| (to_log(&entry), room(&entry))).collect();
+        let mut state = self.state();
+        for (entry, _) in &entries {
+            state.newest_bytes += entry.encoded.memory_bytes();
+            state.last = Some(LogPosition { term: entry.term.into(), index: entry.index.0 });
+            state.newest.push_back(entry.clone());
+        }
+        self.send(Command::Append { entries, done: callback });
+        drop(state);
+        self.0.extended.notify_waiters();
+        Ok(())
+    }
+
+    async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
+        let (done, truncated) = oneshot::channel();
+        {
+            let mut state = self.state();
+            let (after, end) = (last_log_id.as_ref().map(LogPosition::from), state.last.map_or(0, |last| last.index));
+            let last = after.map_or(0, |after| after.index);
+            if last >= end {
+                return Ok(());
+            }
+            state.last = after;
+            while let Some(newest) = state.newest.pop_back_if(|newest| newest.index.0 > last) {
+                state.newest_bytes -= newest.encoded.memory_bytes();
+            }
+            state.durable = state.durable.min(last);
+            self.send(Command::Truncate { after: Revision(last), done });
+        }
+        let truncated = truncated.await.map_err(|_| ended())?;
+        // The read-ahead buffer may have been filled with the truncated entries in the meantime.
+        self.0.older.forget();
+        truncated
+    }
+
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
+        let purged = LogPosition::from(&log_id);
+        {
+            let mut state = self.state();
+            state.purged = Some(purged);
+            if state.last.is_none_or(|last| last.index < purged.index) {
+                state.last = state.purged;
+            }
+            while state.newest.front().is_some_and(|oldest| oldest.index.0 <= purged.index.min(state.durable)) {
+                state.drop_oldest();
+            }
+        }
+        let snapshots = self.0.snapshots.clone();
+        // Purging reads files and is slow. Nothing waits for it, so run it in the background.
+        tokio::task::spawn_blocking(move || match snapshots.purge_through(Revision(purged.index)) {
+            Ok(purged) => {
+                purged.damaged.iter().for_each(|(file, what)| warn!("{file}: {what}; two newer snapshots replace it"));
+                if !purged.removed.is_empty() {
+                    info!(
+                        files = purged.removed.len(),
+                        "purged log files whose entries are contained in two \
+                         snapshots"
+                    );
+                }
+            }
+            Err(error) => warn!("cannot purge the log: {error}"),
+        });
+        Ok(())
+    }
+}

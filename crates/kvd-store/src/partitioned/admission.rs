@@ -1,0 +1,63 @@
+//! Admission control. A worker thread lets only so many client requests into the partitions at a time, and the others wait in
+//! order. Without a limit, overload would fill the queues of all nodes with client requests. Status reports would then arrive
+//! too late, and requests in flight to a node that seems lost would end with an unknown outcome.
+//!
+//! A waiting request has had no effect yet, and its connection reads no further requests. The steps of a request that has been
+//! admitted, and all other messages between nodes, bypass the limit.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+/// The most requests in flight from one worker thread. A request counts once for each of its partitions.
+const IN_FLIGHT_MAX: u32 = 512;
+
+/// A request stops counting after this long, so that a partition without a leader or a slow script does not block the others.
+const COUNTED_MAX: Duration = Duration::from_secs(1);
+
+pub(crate) struct Admission(Semaphore);
+
+impl Default for Admission {
+    fn default() -> Admission {
+        Admission(Semaphore::new(IN_FLIGHT_MAX as usize))
+    }
+}
+
+impl Admission {
+    /// Runs `request`, which uses this many partitions, when it is its turn. The caller pins the future, so that it is stored
+    /// only once.
+    pub(crate) async fn run<T>(&self, partitions: usize, mut request: Pin<&mut impl Future<Output = T>>) -> T {
+        let permits = self.0.acquire_many(partitions.min(IN_FLIGHT_MAX as usize) as u32).await;
+        match timeout(COUNTED_MAX, &mut request).await {
+            Ok(result) => result,
+            Err(_) => {
+                drop(permits);
+                request.await
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+    use std::pin::pin;
+
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn stuck_requests_delay_others_for_a_limited_time() {
+        let (admission, begun) = (Admission::default(), Instant::now());
+        let (stuck, quick) = (pin!(pending()), pin!(async { begun.elapsed() }));
+        let waited = tokio::select! {
+            biased;
+            () = admission.run(usize::MAX, stuck) => unreachable!("the request never ends"),
+            waited = admission.run(1, quick) => waited,
+        };
+        assert_eq!(waited, COUNTED_MAX);
+    }
+}

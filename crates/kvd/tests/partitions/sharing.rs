@@ -1,0 +1,119 @@
+//! Tests what the replicas of a node share: the journal, the threads and the heartbeats.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use kvd_testkit::{Nodes, Server};
+
+use super::recovery::{become_redundant, check_keys, client, write_keys};
+
+fn files(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).unwrap().map(Result::unwrap);
+    entries.filter(|entry| is_wanted(entry.file_name().to_str().unwrap())).map(|entry| entry.path()).collect()
+}
+
+fn shared_journal(server: &Server) -> Vec<PathBuf> {
+    files(&server.data_dir(), |name| matches!(name, "shared-journal.0" | "shared-journal.1"))
+}
+
+fn find(file: &Path, text: &str) -> Option<usize> {
+    fs::read(file).unwrap().windows(text.len()).position(|window| window == text.as_bytes())
+}
+
+/// Writes values to `key` until one is in the shared journal of every node, and returns that value.
+fn write_shared(nodes: &Nodes) -> String {
+    let client = client(&nodes[0]);
+    let is_shared = |value: &String| {
+        let has_value = |node: &Server| shared_journal(node).iter().any(|file| find(file, value).is_some());
+        client.set("key", value.clone()).is_ok() && nodes.iter().all(has_value)
+    };
+    (0..1_000)
+        .map(|number| format!("acknowledged {number:04}"))
+        .find(is_shared)
+        .expect("the shared journal is not used")
+}
+
+/// Erases a value from a replica's segment, as a power failure can. Returns the replica's directory.
+fn tear(server: &Server, value: &str) -> PathBuf {
+    for replica in files(&server.data_dir().join("partitions"), |name| name.parse::<u16>().is_ok()) {
+        for segment in files(&replica, |name| name.ends_with(".journal")) {
+            if let Some(offset) = find(&segment, value) {
+                let mut bytes = fs::read(&segment).unwrap();
+                bytes[offset..offset + value.len()].fill(0);
+                fs::write(segment, bytes).unwrap();
+                return replica;
+            }
+        }
+    }
+    panic!("no segment has the value");
+}
+
+#[test]
+fn write_that_is_only_in_the_shared_journal_survives_a_power_failure_of_all_nodes() {
+    let mut nodes = Nodes::start(3, 3);
+    let value = write_shared(&nodes);
+    nodes.iter_mut().for_each(Server::kill);
+    let replicas: Vec<_> = nodes.iter().map(|node| tear(node, &value)).collect();
+
+    let dump = nodes[0].launch().command("kvd").arg("dump").arg("--data-dir").arg(&replicas[0]).output().unwrap();
+    assert!(dump.status.success() && String::from_utf8_lossy(&dump.stdout).contains(&value), "{dump:?}");
+
+    nodes.iter_mut().for_each(Server::restart);
+    become_redundant(&nodes);
+    assert_eq!(client(&nodes[1]).get("key").unwrap().unwrap().bytes, value);
+}
+
+#[test]
+#[ignore = "slow: make test-full"]
+fn crashed_node_without_its_shared_journal_refuses_to_start_and_its_advice_works() {
+    let mut nodes = Nodes::start(3, 3);
+    write_keys(&nodes, 0, "before");
+    write_shared(&nodes);
+    nodes[2].kill();
+    shared_journal(&nodes[2]).into_iter().for_each(|file| fs::remove_file(file).unwrap());
+
+    let mut refusals = 0;
+    for replica in files(&nodes[2].data_dir().join("partitions"), |name| name.parse::<u16>().is_ok()) {
+        let check = nodes[2].launch().command("kvd").arg("check").arg("--data-dir").arg(&replica).output().unwrap();
+        if !check.status.success() {
+            let error = String::from_utf8(nodes[2].failing_start().stderr).unwrap();
+            assert!(error.contains("shared-journal") && error.contains("out of the data directory"), "{error}");
+            fs::remove_dir_all(replica).unwrap();
+            refusals += 1;
+        }
+    }
+    assert!(refusals > 0);
+    nodes[2].restart();
+    become_redundant(&nodes);
+    nodes[0].kill();
+    check_keys(&nodes, 2, "before");
+}
+
+#[test]
+#[ignore = "slow: make test-full"]
+fn idle_node_has_no_thread_per_partition_and_its_failure_is_noticed() {
+    let mut nodes = Nodes::start_with(32, 3, &["--workers=2"]);
+    write_keys(&nodes, 0, "before");
+    let threads = |node: &Server| fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap().count();
+    nodes.until_health(0, |_| nodes.iter().all(|node| threads(node) <= 16));
+
+    // No request wakes the idle partitions, so only the missing heartbeats of the node can start their elections.
+    let id = client(&nodes[0])
+        .cluster()
+        .unwrap()
+        .members
+        .iter()
+        .find(|one| one.address == nodes.peer_address(2))
+        .unwrap()
+        .id;
+    nodes[2].kill();
+    nodes.until(0, |places| {
+        places["partitions"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|one| one["leader"].as_u64().is_some_and(|leader| leader != id))
+    });
+    check_keys(&nodes, 1, "before");
+    write_keys(&nodes, 1, "after");
+}
