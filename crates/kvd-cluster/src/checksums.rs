@@ -2,14 +2,19 @@
 //! the results.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use kvd_engine::{Engine, View};
 use tracing::debug;
 
+use crate::throttle::Throttle;
 use crate::wire::Checksum;
 
-/// Lets the replicas of a node scan one at a time, because their checkpoints are due together.
+/// Lets the replicas of a node scan one at a time, because their checkpoints can be due together.
 static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+/// A scan is throttled only for this long after its checkpoint, because it keeps the replaced values in memory until it ends.
+const THROTTLED_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Default)]
 pub(crate) struct Checksums(Arc<Mutex<State>>);
@@ -46,10 +51,10 @@ impl Checksums {
         state.pending = Some((index, view));
         if !std::mem::replace(&mut state.is_scanning, true) {
             state.engine = Some(engine.clone());
-            let checksums = self.clone();
+            let (checksums, begun) = (self.clone(), Instant::now());
             runtime.spawn(async move {
                 let _turn = TURN.lock().await;
-                tokio::task::spawn_blocking(move || checksums.scan()).await
+                tokio::task::spawn_blocking(move || checksums.scan(begun)).await
             });
         }
     }
@@ -60,10 +65,15 @@ impl Checksums {
         (state.is_ending, state.pending, state.engine) = (true, None, None);
     }
 
-    fn scan(&self) {
+    fn scan(&self, begun: Instant) {
         let Some(engine) = self.state().engine.take() else { return };
+        let throttle = Throttle::begin();
         let proceeds = || {
-            std::thread::yield_now();
+            if begun.elapsed() < THROTTLED_MAX {
+                throttle.pause()
+            } else {
+                std::thread::yield_now()
+            }
             let state = self.state();
             !state.is_ending && state.pending.is_none()
         };

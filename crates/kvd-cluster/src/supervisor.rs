@@ -2,6 +2,7 @@
 //! tick.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -20,10 +21,10 @@ use crate::wire::{Alarm, PeerRequest};
 /// A learner is removed when it has been unreachable for this long. It asks to be added again if it returns.
 const LEARNER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The delay before a leadership period's first checkpoint, and the minimum interval between later ones, in election timeouts.
+/// The delay before a leadership period's first checkpoint, and the usual interval between later ones, in election timeouts.
 const CHECKPOINT_TIMEOUTS: [u32; 2] = [5, 60];
 
-/// The average rate of checksum scans on a member, in bytes per second. Checkpoints are spaced to stay below this rate.
+/// The average rate of checksum scans on a member, in bytes per second. Checkpoints are spaced to keep this rate.
 const SCAN_BYTES_PER_SECOND: u64 = 2 << 20;
 
 /// How often a follower reads the other voters' clocks, so that it agrees on the leader's time if it takes over.
@@ -68,8 +69,8 @@ pub(crate) async fn run(cluster: Weak<Cluster>, period: Duration) {
             continue;
         }
         match cluster.leadership_id() {
-            Some(reign) => {
-                if let Err(error) = supervisor.lead(&cluster, reign).await {
+            Some(leadership_id) => {
+                if let Err(error) = supervisor.lead(&cluster, leadership_id).await {
                     debug!("maintenance of the Raft group failed, retrying: {error}");
                 }
             }
@@ -94,13 +95,13 @@ impl Supervisor {
         }
     }
 
-    async fn lead(&mut self, cluster: &Cluster, reign: u64) -> Result<(), ClusterError> {
+    async fn lead(&mut self, cluster: &Cluster, leadership_id: u64) -> Result<(), ClusterError> {
         self.advance_mark(cluster);
         self.log_alarms(cluster);
         if cluster.changing.try_lock().is_ok() {
             self.repair_membership(cluster).await?;
         }
-        self.checkpoint_if_due(cluster, reign).await
+        self.checkpoint_if_due(cluster, leadership_id).await
     }
 
     fn advance_mark(&mut self, cluster: &Cluster) {
@@ -148,13 +149,15 @@ impl Supervisor {
         }
     }
 
-    async fn checkpoint_if_due(&mut self, cluster: &Cluster, reign: u64) -> Result<(), ClusterError> {
+    async fn checkpoint_if_due(&mut self, cluster: &Cluster, leadership_id: u64) -> Result<(), ClusterError> {
         let [first, later] = CHECKPOINT_TIMEOUTS.map(|count| count * cluster.election_timeout);
-        match self.checkpoint.filter(|(scheduled_in, _)| *scheduled_in == reign) {
-            None => self.checkpoint = Some((reign, Instant::now() + first)),
+        match self.checkpoint.filter(|(scheduled_in, _)| *scheduled_in == leadership_id) {
+            None => self.checkpoint = Some((leadership_id, Instant::now() + first)),
             Some((_, due)) if Instant::now() >= due && cluster.applier.level() >= CHECKPOINTS_LEVEL => {
                 let scan = Duration::from_secs(cluster.engine().snapshot_bytes() / SCAN_BYTES_PER_SECOND);
-                self.checkpoint = Some((reign, Instant::now() + later.max(scan)));
+                // The random part spreads out the checkpoints of a node's partitions.
+                let spread = (RandomState::new().hash_one(leadership_id) % 256) as u32;
+                self.checkpoint = Some((leadership_id, Instant::now() + later.max(scan) * (768 + 2 * spread) / 1024));
                 // Skip the checkpoint on a full disk, whose remaining space is reserved for deletes.
                 if !cluster.log.is_full() {
                     cluster.commit_control_entry(ControlEntry::Checkpoint).await?;

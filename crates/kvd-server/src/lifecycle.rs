@@ -11,7 +11,10 @@ use futures_util::FutureExt as _;
 use futures_util::future::select_all;
 use kvd_cluster::OnTokens;
 use kvd_config::{Address, Config};
-use kvd_store::{Auth, Backend, End, FileChanges, OpenHooks, blocking, may_succeed_later, resume_rejoin};
+use kvd_store::{
+    Auth, Backend, End, FileChanges, OpenHooks, PARTITIONS_DIR, avoid_huge_pages, blocking, has_data,
+    may_succeed_later, resume_rejoin,
+};
 use tokio::runtime::Runtime;
 use tracing::{info, warn};
 
@@ -77,6 +80,13 @@ fn serve(
     show: Show,
     ready: impl FnOnce(&Started),
 ) -> anyhow::Result<End> {
+    // Huge pages must be disabled before the first thread starts. A joining server only learns later whether it is a
+    // node, so assume that it is.
+    let may_join = !config.cluster.join.is_empty() || !config.cluster.nodes.is_empty();
+    let may_be_node = config.data_dir.join(PARTITIONS_DIR).exists() || may_join && !has_data(&config.data_dir);
+    if may_be_node {
+        avoid_huge_pages(true);
+    }
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the async runtime")?;
     runtime.block_on(async {
@@ -121,6 +131,9 @@ fn serve(
             }
             (error, ..) = &mut accepting => return Err(error),
         };
+        if may_be_node != backend.is_partitioned() {
+            avoid_huge_pages(backend.is_partitioned());
+        }
         assert!(server.backend.set(backend).is_ok(), "the store is opened once");
         let backend = server.backend.wait().await;
         let config = &backend.config;

@@ -71,7 +71,7 @@ pub use self::partitioned::directory::{init_first_node, is_replica_complete};
 pub use self::partitioned::endpoints::Viewpoint;
 pub use self::partitioned::gets::KEYS_MAX as GETS_MAX;
 pub use self::partitioned::map::Map;
-pub use self::partitioned::node::Node;
+pub use self::partitioned::node::{Node, avoid_huge_pages};
 pub use self::partitioned::rpc::{Group, Rpc, RpcTarget};
 pub use self::partitioned::tickets::Ticket;
 pub use self::replicated::bootstrap::{init_cluster, recover_cluster};

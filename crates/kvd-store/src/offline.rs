@@ -19,7 +19,9 @@ impl OfflineDir {
     /// Opens any data directory without changing it.
     pub fn open(dir: &Path) -> Result<OfflineDir, Error> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(dir)?);
-        let Some((node, partition)) = replica_of(dir) else { return Ok(OfflineDir { disk, gap: None }) };
+        let Some((node, partition)) = replica_of(dir) else {
+            return Ok(OfflineDir { gap: gap_without_node(&disk), disk });
+        };
         let redo = Redo::read(&RealDisk::open(node)?)?;
         Ok(OfflineDir { gap: redo.check(&disk).err(), disk: redo.overlay(partition, disk)? })
     }
@@ -33,6 +35,13 @@ pub(crate) fn open_restored(dir: &Path) -> Result<Arc<dyn Disk>, Error> {
         redo.check(&disk)?;
         let _lock = kvd_journal::lock_shared(&*disk)?;
         redo.replay(partition, &*disk)?;
+    } else if let Some(gap) = gap_without_node(&disk) {
+        return Err(gap);
     }
     Ok(disk)
+}
+
+/// Detects a replica that was moved out of its node's directory after a crash. The caller finds any other damage itself.
+fn gap_without_node(disk: &Arc<dyn Disk>) -> Option<Error> {
+    Redo::missing().check(disk).err().filter(|error| matches!(error, Error::Missing { .. }))
 }

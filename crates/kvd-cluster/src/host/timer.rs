@@ -8,8 +8,9 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, unconstrained};
 
 use super::quiescence::{self, Outgoing};
 use super::{Host, locked};
@@ -46,12 +47,12 @@ pub(super) async fn run(host: Weak<Host>) {
         let replicas: Vec<_> =
             locked(&host.replicas).iter().filter_map(|(one, it)| Some((*one, it.upgrade()?))).collect();
         let (mut outgoing, may_quiesce) = (Outgoing::default(), host.is_sharing());
-        timer.drive(None, &host.nodes).await;
+        timer.drive(None, &host.nodes);
         for (partition, replica) in replicas {
             if may_quiesce && quiescence::add_if_idle(partition, &replica, &mut outgoing) {
                 timer.leased.remove(&Some(partition));
             } else {
-                timer.drive(Some(partition), &replica).await;
+                timer.drive(Some(partition), &replica);
             }
         }
         while let Some(Ok(address)) = sending.try_join_next() {
@@ -68,14 +69,15 @@ pub(super) async fn run(host: Weak<Host>) {
 }
 
 impl Timer {
-    async fn drive(&mut self, partition: Option<u16>, member: &Cluster) {
+    fn drive(&mut self, partition: Option<u16>, member: &Cluster) {
         let is_leader = member.raft.server_metrics().borrow_watched().state.is_leader();
         member.raft.runtime_config().tick(!is_leader && self.is_leader_silent(partition, member));
         if !is_leader {
             self.leased.remove(&partition);
         } else if self.may_send_heartbeats(partition, member) {
-            // This fails only if Raft has stopped, which the supervisor handles.
-            let _ = member.raft.trigger().heartbeat().await;
+            // Skip a group whose queue is full, for example because its disk hangs, so that it cannot stop the other groups. An
+            // error means that Raft has stopped, which the supervisor handles.
+            let _ = unconstrained(member.raft.trigger().heartbeat()).now_or_never();
         }
     }
 

@@ -18,7 +18,7 @@ use crate::control::{LogPosition, WireVote, to_bytes};
 use crate::entry::to_log;
 use crate::types::{Entry, LogId, Types, Vote};
 
-fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
+pub(super) fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,
         Bound::Excluded(before) => before + 1,

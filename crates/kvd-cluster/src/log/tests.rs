@@ -71,7 +71,7 @@ impl RaftLogReader<Types> for Shifted {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        let (start, end) = super::bounds(&range);
+        let (start, end) = super::storage::bounds(&range);
         let found = self.log.try_get_log_entries(start.max(self.fillers) + 1..end.saturating_add(1)).await?;
         Ok(found.into_iter().map(back).collect())
     }

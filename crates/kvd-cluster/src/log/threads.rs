@@ -2,8 +2,8 @@
 //!
 //! A member of an unpartitioned cluster has a thread of its own. The replicas of a node share one thread, which appends the
 //! entries of all of them and then makes them durable with one fsync of the [`SharedJournal`]. Whenever a replica must wait for
-//! its own files, for example to start a segment or to write a large entry, it moves to a temporary thread. So it never delays
-//! the other replicas.
+//! its own files, for example to start a segment or to write a large entry, it moves to a temporary thread. So its fsyncs do
+//! not delay the other replicas.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};

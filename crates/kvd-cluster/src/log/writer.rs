@@ -171,7 +171,9 @@ impl LogWriter {
                 done();
             }
             Command::Sync(done) => {
-                let synced = self.writer.sync().inspect_err(|error| self.fail(error));
+                // The shared journal is about to drop its copies. The mark proves that the records are durable, so that
+                // recovery does not mistake later damage to them for a torn write.
+                let synced = self.writer.mark(self.writer.now_ms()).inspect_err(|error| self.fail(error));
                 // The receiver always waits for the result.
                 let _ = done.send(synced.is_ok());
             }

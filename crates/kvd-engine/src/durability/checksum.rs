@@ -11,8 +11,8 @@ use crate::rehash;
 use crate::store::{Store, Worker};
 use crate::txn::pinned::Pinned;
 
-/// The number of buckets scanned between checks for cancellation.
-const SLICE_BUCKETS: usize = 256;
+/// The number of buckets scanned between calls of `proceeds`, which can pause or cancel the scan.
+const SLICE_BUCKETS: usize = 64;
 
 /// Returns the sum of the hashes of all entries, which does not depend on the scan order. Expired keys count until a
 /// commit removes them, so the result does not depend on the time either.

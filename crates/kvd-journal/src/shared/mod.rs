@@ -11,7 +11,7 @@
 //! - Truncating a Raft log starts a new segment. The removed entries stay in the old segment, where they are ignored.
 //!
 //! There are two files, which are used in turn. A full file is cleared once the segments that it has copies of are synced. If
-//! neither file has space, replicas sync their own segments, so nothing ever waits for the shared journal.
+//! neither file has space, replicas sync their own segments, so no append waits for space.
 
 mod format;
 mod overlay;
@@ -92,9 +92,9 @@ impl SharedJournal {
         synced
     }
 
-    /// Continues in the spare file if the active one is nearly full, and returns the full file. The caller must sync every
-    /// writer that was added since the last switch, and then pass the file to [`SharedFile::clear`] and
-    /// [`reuse`](Self::reuse).
+    /// Continues in the spare file if the active one is nearly full, and returns the full file. The caller must call
+    /// [`Writer::mark`] on every writer that was added since the last switch, and then pass the file to [`SharedFile::clear`]
+    /// and [`reuse`](Self::reuse).
     pub fn switch_if_full(&mut self) -> Option<SharedFile> {
         assert!(self.body.is_empty(), "the files are switched between two syncs");
         let is_full = self.active.size - self.active.end < self.active.size / 8;

@@ -47,6 +47,11 @@ impl Redo {
         Ok(redo)
     }
 
+    /// Returns the state of a shared journal that is not available.
+    pub fn missing() -> Redo {
+        Redo { copies: BTreeMap::new(), gap: Some(Gap::Missing { file: NAMES[0] }) }
+    }
+
     fn read_file(&mut self, node: &dyn Disk, name: &'static str) -> Result<(), Error> {
         let file = match node.open(name) {
             Err(error) if error.kind() == ErrorKind::NotFound => {

@@ -221,7 +221,7 @@ impl Running<'_> {
 
     fn checkpoint(&mut self) -> Result<(), Error> {
         let (Some(file), Some(journal)) = (self.full.take(), &mut self.journal) else { return Ok(()) };
-        self.replicas.iter_mut().try_for_each(|(_, writer)| writer.sync())?;
+        self.replicas.iter_mut().try_for_each(|(_, writer)| writer.mark(0).map(drop))?;
         journal.reuse(file.clear()?);
         Ok(())
     }

@@ -213,7 +213,8 @@ impl<'s> Connection<'s> {
                 self.held.resize(0);
             }
             self.session.service.traffic.requests.add(buffers.requests.len());
-            let mut pipeline = Pipeline::new(&buffers.requests, Some(Instant::now()));
+            let begun = self.session.gets_begun.take().unwrap_or_else(Instant::now);
+            let mut pipeline = Pipeline::new(&buffers.requests, Some(begun));
             let handover = loop {
                 let pause = pipeline.run(&mut self.session).await;
                 let mut waited = Duration::ZERO;

@@ -2,16 +2,21 @@
 //! GETs also bypass the parser and the command table, unless the connection's state requires special handling.
 
 use std::rc::Rc;
+use std::time::Instant;
 
 use kvd_resp::{commands, plain_get};
 use kvd_store::{GETS_MAX, Store};
 
 use super::chunk::{CHUNK, can_read_visible, run_gets};
 use super::session::{OUTPUT_BYTES_MAX, Session};
-use crate::activity::Protocol;
+use crate::activity::{Finished, Operation, Protocol, SeeKey};
 
 /// The request bytes handled on the fast path before switching to the normal path, which yields to other connections.
 const ANSWERED_BYTES_MAX: usize = 16 << 10;
+
+/// After the fast path of a partitioned store has given up, a connection skips it this many times. A client that reads large
+/// values from other nodes would otherwise read each of them twice.
+const SKIPS: u8 = 32;
 
 /// Serves the simple GETs at the start of `input` until the output is full. Returns the number of bytes consumed.
 #[inline]
@@ -56,11 +61,13 @@ fn store_for_plain_gets<'s>(session: &mut Session<'s>) -> Option<&'s Store> {
 
 /// Returns the store if it is partitioned, and `input` starts with a simple GET that can use its fast path.
 #[inline]
-pub(crate) fn store_for_partitioned_gets<'s>(session: &Session<'s>, input: &[u8]) -> Option<&'s Store> {
+pub(crate) fn store_for_partitioned_gets<'s>(session: &mut Session<'s>, input: &[u8]) -> Option<&'s Store> {
     // `answer_plain_gets` has refreshed the session.
     let store = session.store.filter(|store| !store.has_keys())?;
     let is_usual = !session.has_unusual_state() && !session.should_close && session.queue.is_none();
-    (is_usual && plain_get::read(input).is_some()).then_some(store)
+    let is_skipped = session.gets_to_skip > 0;
+    session.gets_to_skip = session.gets_to_skip.saturating_sub(1);
+    (is_usual && !is_skipped && plain_get::read(input).is_some()).then_some(store)
 }
 
 /// Like [`answer_plain_gets`], in a partitioned store. Stops at the first GETs that must be routed like other requests.
@@ -80,10 +87,10 @@ pub(crate) async fn answer_partitioned_gets(session: &mut Session<'_>, store: &S
         }
         // The client's permissions may have changed while the previous GETs waited.
         session.refresh_auth();
-        let (recorder, principal) = (&session.service.worker.recorder, Rc::clone(&session.login.principal));
-        let begun = recorder.begin_gets(Protocol::Resp);
+        let (begun, principal) = (Instant::now(), Rc::clone(&session.login.principal));
         let Some(all) = store.get_in_partitions(&principal, session.database, &keys, session.receipt.reads).await
         else {
+            (session.gets_begun, session.gets_to_skip) = (Some(begun), SKIPS);
             break;
         };
         for value in all {
@@ -92,7 +99,14 @@ pub(crate) async fn answer_partitioned_gets(session: &mut Session<'_>, store: &S
                 None => session.output.null(),
             }
         }
-        recorder.end_gets(Protocol::Resp, begun, &keys, || (session.database, session.client.entry.address));
+        // These GETs can wait for another node, so all of them are timed.
+        session.service.worker.recorder.record(&Finished {
+            operation: Operation::of_command(Some(commands::GET)),
+            count: keys.len(),
+            duration: begun.elapsed(),
+            client: session.client.entry.address,
+            keys: Some(&|index, see: SeeKey<'_>| see(session.database, keys[index])),
+        });
         session.service.traffic.requests.add(keys.len());
         (session.newest, answered) = (Some(commands::GET), end);
     }

@@ -10,7 +10,7 @@
 //! | `tickets` | The blocked clients of a partition's replica |
 //! | `visibility_wait` | Waiting until a commit is visible |
 //! | `threads`, `helper` | Starting and stopping `background`, `flusher` and `snapshots` |
-//! | `clock`, `group_commit`, `throttle`, `snapshot_requests` | The policies and state of those threads |
+//! | `clock`, `group_commit`, `priority_lock`, `snapshot_requests` | The policies and state of those threads |
 
 pub(crate) mod background;
 pub(crate) mod clock;
@@ -23,6 +23,7 @@ mod helper;
 pub(crate) mod import;
 mod indexer;
 pub(crate) mod optimistic;
+mod priority_lock;
 pub(crate) mod recovery;
 pub(crate) mod settings;
 pub(crate) mod shared_maintenance;
@@ -30,7 +31,6 @@ pub(crate) mod snapshot_requests;
 pub(crate) mod snapshots;
 pub(crate) mod storage;
 pub(crate) mod threads;
-pub(crate) mod throttle;
 pub(crate) mod tickets;
 pub(crate) mod transactions;
 pub(crate) mod visibility_wait;

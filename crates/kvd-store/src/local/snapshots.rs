@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
+use kvd_cluster::Throttle;
 use kvd_config::Durability;
 use kvd_engine::{Engine, Schedule};
 use kvd_journal::Error;
@@ -11,7 +12,6 @@ use tracing::{info, warn};
 
 use super::helper::Stop;
 use super::storage::Storage;
-use super::throttle::Throttle;
 use crate::timing::{SNAPSHOTS, micros};
 
 /// The interval between checks for a due snapshot.

@@ -12,9 +12,9 @@ use kvd_wire::rest::body::{
 };
 
 use super::clock::{Clock, SKEW_WARNING_MS, STEP_MS, roughly};
+use super::priority_lock::PriorityLock;
 use super::settings::engine_policy;
 use super::snapshot_requests::SnapshotRequests;
-use super::throttle::PriorityLock;
 use super::tickets::Tickets;
 use super::transactions::Transactions;
 use crate::access::uses_ttl;

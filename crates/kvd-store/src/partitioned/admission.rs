@@ -11,11 +11,24 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use super::map::Map;
+
 /// The most requests in flight from one worker thread. A request counts once for each of its partitions.
 const IN_FLIGHT_MAX: u32 = 512;
 
-/// A request stops counting after this long, so that a partition without a leader or a slow script does not block the others.
+/// A request stops counting after this long, so that a locked key or a slow script does not block the others.
 const COUNTED_MAX: Duration = Duration::from_secs(1);
+
+/// How much a request counts towards the limit.
+pub(crate) struct Weight(u32);
+
+impl Weight {
+    /// A request does not count if one of its partitions has no leader. It only waits, and must not delay the other partitions.
+    pub(crate) fn of(map: &Map, partitions: impl IntoIterator<Item = u16>) -> Weight {
+        let count = partitions.into_iter().try_fold(0, |count, partition| map.leader(partition).map(|_| count + 1));
+        Weight(count.unwrap_or(0).min(IN_FLIGHT_MAX))
+    }
+}
 
 pub(crate) struct Admission(Semaphore);
 
@@ -26,10 +39,12 @@ impl Default for Admission {
 }
 
 impl Admission {
-    /// Runs `request`, which uses this many partitions, when it is its turn. The caller pins the future, so that it is stored
-    /// only once.
-    pub(crate) async fn run<T>(&self, partitions: usize, mut request: Pin<&mut impl Future<Output = T>>) -> T {
-        let permits = self.0.acquire_many(partitions.min(IN_FLIGHT_MAX as usize) as u32).await;
+    /// Runs `request` when it is its turn. The caller pins the future, so that it is stored only once.
+    pub(crate) async fn run<T>(&self, weight: Weight, mut request: Pin<&mut impl Future<Output = T>>) -> T {
+        if weight.0 == 0 {
+            return request.await;
+        }
+        let permits = self.0.acquire_many(weight.0).await;
         match timeout(COUNTED_MAX, &mut request).await {
             Ok(result) => result,
             Err(_) => {
@@ -55,9 +70,21 @@ mod tests {
         let (stuck, quick) = (pin!(pending()), pin!(async { begun.elapsed() }));
         let waited = tokio::select! {
             biased;
-            () = admission.run(usize::MAX, stuck) => unreachable!("the request never ends"),
-            waited = admission.run(1, quick) => waited,
+            () = admission.run(Weight(IN_FLIGHT_MAX), stuck) => unreachable!("the request never ends"),
+            waited = admission.run(Weight(1), quick) => waited,
         };
         assert_eq!(waited, COUNTED_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn request_without_a_leader_does_not_count() {
+        let (admission, begun) = (Admission::default(), Instant::now());
+        let (stuck, quick) = (pin!(pending()), pin!(async { begun.elapsed() }));
+        let waited = tokio::select! {
+            biased;
+            () = admission.run(Weight::of(&Map::default(), 0..256), stuck) => unreachable!("the request never ends"),
+            waited = admission.run(Weight(IN_FLIGHT_MAX), quick) => waited,
+        };
+        assert_eq!(waited, Duration::ZERO);
     }
 }

@@ -156,7 +156,7 @@ impl Gets<'_> {
                 || map.report(&self.0.node.address).is_some_and(|own| own.replicas.contains_key(&partition));
             map.leader(partition) == Some(&self.0.node.address) || reads.is_local() && has_replica()
         };
-        // Decide first, because a GET that is repeated on the ordinary path counts twice in the statistics.
+        // Give up early if possible. GETs that were read before a later failure count twice in the statistics.
         let may_forward = !self.0.node.config.cluster.redirect && self.0.node.batches_reads();
         if !may_forward && !groups().all(|group| is_here(group[0].0)) {
             return None;

@@ -12,7 +12,7 @@ use arc_swap::ArcSwap;
 use futures_util::future::join_all;
 use kvd_atomic::LamportClock;
 use kvd_cluster::rpc::RpcPool;
-use kvd_cluster::{Cluster, Host, Layout, Links, MemberInfo};
+use kvd_cluster::{Cluster, Host, Layout, Links, MemberInfo, Throttle};
 use kvd_config::{Config, Durability};
 use kvd_engine::{Buffers, Engine};
 use kvd_journal::Redo;
@@ -22,6 +22,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tracing::warn;
 
 use super::bindings::Bindings;
 use super::directory;
@@ -33,7 +34,6 @@ use crate::error::StoreError;
 use crate::local::clock::Clock;
 use crate::local::shared_maintenance::SharedMaintenance;
 use crate::local::storage::{Partition, Storage};
-use crate::local::throttle::Throttle;
 use crate::replicated::member::{self, Member};
 use crate::timing::open_timed_disk;
 use crate::util::locked;
@@ -88,6 +88,14 @@ pub struct Node {
     /// waits for it to finish.
     has_ended: RwLock<bool>,
     is_stopping: watch::Sender<bool>,
+}
+
+/// Turns transparent huge pages off or on. With them, an empty node with 64 partitions would use twice as much memory.
+pub fn avoid_huge_pages(avoids: bool) {
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(avoids) {
+        warn!(%error, "cannot change the transparent huge page setting: with huge pages, a node uses about 100 \
+             MB more memory");
+    }
 }
 
 impl Node {

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures_util::FutureExt as _;
-use kvd_cluster::{Halt, LeaderStep, OwnStep, Peer, PeerPool, ReplicaStatus, leader_step, next_tick, own_step};
+use kvd_cluster::{
+    Halt, LeaderStep, OwnStep, Peer, PeerPool, ReplicaStatus, Throttle, leader_step, next_tick, own_step,
+};
 use kvd_engine::Buffers;
 use tokio::time::Instant;
 use tracing::{Instrument as _, info, warn};
@@ -19,7 +21,6 @@ use super::node_rpcs::{IsMember, NewSnapshot};
 use super::replica::{self, Replica};
 use super::router::send_rpc;
 use super::rpc::{Group, RpcOutcome};
-use crate::local::throttle::Throttle;
 use crate::util::wall_ms;
 
 /// The initial and maximum time for which a leadership transfer may block new requests. The time doubles after each

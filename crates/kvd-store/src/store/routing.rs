@@ -16,6 +16,7 @@ use crate::budget::counted::{COUNTED_BYTES_MIN, counted_bytes};
 use crate::context::Context;
 use crate::error::StoreError;
 use crate::local::tickets::Tickets;
+use crate::partitioned::admission::Weight;
 use crate::partitioned::changes::{Changes, NextChanges};
 use crate::partitioned::codec::forwarded::{Forwarded, ForwardedResponse};
 use crate::partitioned::codec::gets::ForwardedGets;
@@ -134,7 +135,9 @@ impl Store {
     ) -> Result<W::Response, StoreError> {
         let store = self.partitioned();
         let delivery = pin!(store.deliver(group, request, async |at| local(&store_of(at)).await, |response| response));
-        store.admission.run(1, delivery).await
+        let partition = if let Group::Partition(partition) = group { Some(partition) } else { None };
+        let weight = Weight::of(&store.node.map.load(), partition);
+        store.admission.run(weight, delivery).await
     }
 
     /// Returns whether this store did nothing because it lost its leadership or is closing.

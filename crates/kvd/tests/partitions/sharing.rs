@@ -58,9 +58,34 @@ fn write_that_is_only_in_the_shared_journal_survives_a_power_failure_of_all_node
     let dump = nodes[0].launch().command("kvd").arg("dump").arg("--data-dir").arg(&replicas[0]).output().unwrap();
     assert!(dump.status.success() && String::from_utf8_lossy(&dump.stdout).contains(&value), "{dump:?}");
 
+    let (moved, salvaged) =
+        (nodes[0].data_dir().with_extension("moved"), nodes[0].data_dir().with_extension("salvaged"));
+    fs::rename(&replicas[0], &moved).unwrap();
+    let salvage = nodes[0].launch().command("kvd").arg("salvage").arg(&moved).arg(&salvaged).output().unwrap();
+    let report = String::from_utf8_lossy(&salvage.stdout);
+    assert!(report.contains("shared-journal") && report.contains("later commits are lost"), "{salvage:?}");
+    fs::rename(&moved, &replicas[0]).unwrap();
+
     nodes.iter_mut().for_each(Server::restart);
     become_redundant(&nodes);
     assert_eq!(client(&nodes[1]).get("key").unwrap().unwrap().bytes, value);
+}
+
+#[test]
+fn damage_to_a_write_that_the_shared_journal_has_dropped_is_not_mistaken_for_a_torn_write() {
+    let mut nodes = Nodes::start(3, 3);
+    let value = write_shared(&nodes);
+    // The key "b" is in another partition than "key".
+    let (client, filler) = (client(&nodes[0]), vec![b'x'; 64 << 10]);
+    nodes.until_health(0, |_| {
+        // A write that fails is repeated by the next poll.
+        (0..8).for_each(|_| drop(client.set("b", filler.clone())));
+        shared_journal(&nodes[0]).iter().all(|file| find(file, &value).is_none())
+    });
+    nodes[0].kill();
+    tear(&nodes[0], &value);
+    let error = String::from_utf8(nodes[0].failing_start().stderr).unwrap();
+    assert!(error.contains("is damaged"), "{error}");
 }
 
 #[test]

@@ -39,7 +39,7 @@ const SLEEP_FILES: &[(&str, &str)] = &[
     ("tools/kvd-testkit/src/nodes.rs", "polls until replicas have moved"),
     ("tools/kvd-trials/src/time.rs", "times faults and paces clients"),
     ("crates/kvd-store/src/replicated/member.rs", "times out responses from a former leader"),
-    ("crates/kvd-store/src/local/throttle.rs", "throttles background work"),
+    ("crates/kvd-cluster/src/throttle.rs", "throttles background work"),
     ("crates/kvd-server/src/net/listener.rs", "backs off when file descriptors run out"),
     ("crates/kvd-server/src/net/unix_socket.rs", "polls a directory lock, because file locks have no timeout"),
     ("crates/kvd-server/src/worker.rs", "times out in-flight requests at shutdown"),

@@ -61,6 +61,10 @@ pub(crate) struct Session<'s> {
     pub(crate) database: Database,
     /// The most recent command.
     pub(crate) newest: Option<&'static CommandSpec>,
+    /// When the fast path of a partitioned store started the GETs that it then left to the ordinary path.
+    pub(crate) gets_begun: Option<std::time::Instant>,
+    /// How often that fast path will be skipped.
+    pub(crate) gets_to_skip: u8,
     /// The commands queued by MULTI. `None` outside a transaction.
     pub(crate) queue: Option<Queue<'s>>,
     /// The WATCH conditions that must hold for EXEC.
@@ -130,6 +134,8 @@ impl<'s> Session<'s> {
             output: Output::default(),
             database: Database::ZERO,
             newest: None,
+            gets_begun: None,
+            gets_to_skip: 0,
             queue: None,
             watched: Watched::new(&server.inbound),
             receipt: Receipt { position: Position::NONE, leadership: None, reads: server.reads },

@@ -25,6 +25,7 @@ use kvd_wire::rest::partitions::Revisions;
 
 use self::read_set::{ReadSet, RequestedKeys};
 use self::steps::LeaderNetwork;
+use super::admission::Weight;
 use super::router::{Failed, Partitioned, no_response};
 use super::rpc::{Group, WirePrincipal};
 use crate::budget::outbound;
@@ -76,10 +77,10 @@ impl Partitioned {
             let changes = write_set.as_ref().map(|write_set| read_set.changes(write_set)).unwrap_or_default();
             ((read_set.ran(outcome), write_set), changes)
         };
-        let (ages, partitions) = (&self.node.ages, plan.parts.len());
+        let (ages, weight) = (&self.node.ages, Weight::of(&self.node.map.load(), plan.parts.keys().copied()));
         let ((mut ran, write_set), applied) = match intent {
             Intent::LocalRead | Intent::Read => {
-                let found = self.admission.run(partitions, pin!(kvd_atomic::read(&network, ages, plan))).await;
+                let found = self.admission.run(weight, pin!(kvd_atomic::read(&network, ages, plan))).await;
                 let found = found.map_err(|failure| self.error_of(failure))?;
                 if !outbound::claim(outbound::encoded_bytes(found.values().map(ReadResult::bytes).sum())) {
                     return Err(StoreError::NoResponseMemory);
@@ -97,8 +98,7 @@ impl Partitioned {
                         (needed, _) => (Err(needed.unwrap_or(bytes)), PerPartition::new()),
                     }
                 };
-                let written =
-                    self.admission.run(partitions, pin!(kvd_atomic::write(&network, ages, plan, admitted))).await;
+                let written = self.admission.run(weight, pin!(kvd_atomic::write(&network, ages, plan, admitted))).await;
                 match written.map_err(|failure| self.error_of(failure))? {
                     (Ok(done), applied) => (done, applied),
                     (Err(needed), _) => {
