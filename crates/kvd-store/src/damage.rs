@@ -18,11 +18,20 @@ pub fn explain_damage(error: Error, dir: &Path) -> anyhow::Error {
         _ => return error.into(),
     };
     let path = quoted(dir);
-    if replica_of(dir).is_some() {
+    if let Some((node, _)) = replica_of(dir) {
+        let node = quoted(&node);
         return anyhow!(
             "{finding}. Nothing was changed.
 If other nodes have this partition, move {path} out of the data directory and start the node. It copies the partition again.
+`kvd check {node}` lists all damaged replicas.
 If this is the last copy, `kvd salvage {path} NEW-DIR` saves its keys as a standalone store"
+        );
+    }
+    if matches!(&error, Error::Missing { file, .. } if file.contains("shared-journal")) {
+        return anyhow!(
+            "{finding}. Nothing was changed.
+Move {path} back to {PARTITIONS_DIR}/NUMBER in its node's data directory, and repeat the command before you start the node.
+Otherwise, `kvd salvage {path} NEW-DIR` saves the earlier writes as a standalone store"
         );
     }
     let is_node = dir.join(PARTITIONS_DIR).is_dir();

@@ -139,6 +139,8 @@ fn add_sizes(sum: &mut StatsAnswer, one: &StatsAnswer) {
     sum.key_bytes += one.key_bytes;
     sum.value_bytes += one.value_bytes;
     sum.revision = sum.revision.max(one.revision);
+    sum.durability.revision_durable = sum.durability.revision_durable.max(one.durability.revision_durable);
+    sum.durability.snapshot_revision = sum.durability.snapshot_revision.max(one.durability.snapshot_revision);
     for (number, one) in &one.databases {
         let sum = sum.databases.entry(*number).or_default();
         sum.keys += one.keys;
