@@ -1,5 +1,7 @@
 //! The encoding of the shared journal's file header and of its copies.
 
+use std::io::{self, IoSlice};
+
 use bytes::{Buf as _, BufMut as _};
 use kvd_types::Epoch;
 
@@ -17,7 +19,18 @@ pub(super) const HEADER_BYTES: u64 = 32;
 
 const MAGIC: &[u8; 8] = b"kvdshrd\0";
 
-pub(super) fn header(secret: u32, size: u64) -> Vec<u8> {
+/// Replaces the last byte of [`MAGIC`] while the header is rewritten. A file with this byte is empty.
+const CLEARING: u8 = 0xff;
+
+/// Writes a new header, which discards the file's records. If a write fails halfway, the file is unchanged or empty.
+pub(super) fn write_header(file: &dyn DiskFile, secret: u32, size: u64) -> io::Result<()> {
+    let header = header(secret, size);
+    let (magic, fields) = header.split_at(MAGIC.len());
+    let writes = [(magic.len() - 1, &[CLEARING][..]), (magic.len(), fields), (0, magic)];
+    writes.into_iter().try_for_each(|(offset, bytes)| file.write_at(offset as u64, &mut [IoSlice::new(bytes)]))
+}
+
+fn header(secret: u32, size: u64) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     bytes.put_u32_le(crate::FORMAT_REPLICATED);
     bytes.put_u32_le(secret);
@@ -29,11 +42,19 @@ pub(super) fn header(secret: u32, size: u64) -> Vec<u8> {
     bytes
 }
 
-/// Returns the salt of a file's records, and the size with which the file was created.
-pub(super) fn read_header(file: &dyn DiskFile, name: &str) -> Result<(Salt, u64), Error> {
+/// Returns the salt of a file's records, and the size with which the file was created. Returns `None` if [`write_header`] was
+/// interrupted.
+pub(super) fn read_header(file: &dyn DiskFile, name: &str) -> Result<Option<(Salt, u64)>, Error> {
+    if file.size().map_err(Error::reading("measure", name, 0))? >= HEADER_BYTES {
+        let mut magic = [0; MAGIC.len()];
+        file.read_at(0, &mut magic).map_err(Error::reading("read", name, 0))?;
+        if magic.strip_suffix(&[CLEARING]) == MAGIC.strip_suffix(&[0]) {
+            return Ok(None);
+        }
+    }
     let (_, _, bytes): (_, _, [u8; HEADER_BYTES as usize]) = segment::read_header(file, name, MAGIC)?;
     let mut from = &bytes[12..];
-    Ok((salt(from.get_u32_le()), from.get_u64_le()))
+    Ok(Some((salt(from.get_u32_le()), from.get_u64_le())))
 }
 
 pub(super) fn salt(secret: u32) -> Salt {

@@ -17,7 +17,7 @@ mod format;
 mod overlay;
 mod redo;
 
-use std::io::{ErrorKind, IoSlice};
+use std::io::IoSlice;
 
 use kvd_failpoints::failpoint;
 use kvd_types::Revision;
@@ -56,8 +56,10 @@ pub struct SharedFile {
 }
 
 impl SharedJournal {
-    /// Creates two empty files of `file_bytes` each, or clears the existing ones. Their copies must have been replayed.
-    /// `entropy` must be different at each call.
+    /// Creates two empty files of `file_bytes` each. `entropy` must be different at each call.
+    ///
+    /// Existing files are replaced, so their copies must have been replayed. They are not reused, because the sync of their
+    /// directory entries may have failed, and a later sync cannot repair that.
     pub fn create(disk: &dyn Disk, file_bytes: u64, entropy: u64) -> Result<SharedJournal, Error> {
         let active = SharedFile::create(disk, NAMES[0], file_bytes, entropy)?;
         let spare = SharedFile::create(disk, NAMES[1], file_bytes, !entropy)?;
@@ -116,19 +118,13 @@ impl SharedJournal {
 
 impl SharedFile {
     fn create(disk: &dyn Disk, name: &'static str, size: u64, entropy: u64) -> Result<SharedFile, Error> {
-        let new = |file| SharedFile { name, file, size, end: HEADER_BYTES, entropy, generation: 0 };
-        match disk.open_to_write(name) {
-            Ok(file) if file.size().map_err(Error::io("measure", name))? == size => return new(file).clear(),
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(Error::trying("open", name)(error)),
-            _ => {}
-        }
         remove_leftover(disk, DRAFT)?;
         let create = || {
             let file = disk.create(DRAFT).map_err(Error::growing("create", DRAFT, size))?;
             // Writing zeros makes later syncs faster, because they need not update the file's metadata.
             let prepared = file.allocate(size).and_then(|()| file.initialize(0..size));
             prepared.map_err(Error::growing("allocate space for", name, size))?;
-            let file = new(file).clear()?;
+            let file = SharedFile { name, file, size, end: HEADER_BYTES, entropy, generation: 0 }.clear()?;
             disk.rename(DRAFT, name).map_err(Error::growing("name", name, size))?;
             Ok(file)
         };
@@ -139,8 +135,7 @@ impl SharedFile {
     /// Durably discards the file's copies.
     pub fn clear(mut self) -> Result<SharedFile, Error> {
         (self.generation, self.end) = (self.generation + 1, HEADER_BYTES);
-        let header = format::header(self.secret(), self.size);
-        self.file.write_at(0, &mut [IoSlice::new(&header)]).map_err(Error::io("write", self.name))?;
+        format::write_header(&*self.file, self.secret(), self.size).map_err(Error::io("write", self.name))?;
         if !failpoint!(SharedHeaderNotSynced) {
             self.file.sync().map_err(Error::io("sync", self.name))?;
         }

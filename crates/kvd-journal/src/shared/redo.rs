@@ -60,7 +60,7 @@ impl Redo {
             }
             file => file.map_err(Error::trying("open", name))?,
         };
-        let (salt, size) = format::read_header(&*file, name)?;
+        let Some((salt, size)) = format::read_header(&*file, name)? else { return Ok(()) };
         let found = file.size().map_err(Error::reading("measure", name, 0))?;
         let mut bytes = vec![0; found.min(size) as usize];
         file.read_at(0, &mut bytes).map_err(Error::reading("read", name, 0))?;

@@ -8,7 +8,7 @@ use kvd_journal::{
     Disk, DiskFile, DiskLock, Error, Policy, Recovery, Redo, SharedFile, SharedJournal, Writer, check_member,
 };
 use kvd_testkit::crash::{self, Ended, workload};
-use kvd_testkit::disk::{Geometry, SimDisk};
+use kvd_testkit::disk::{Call, Geometry, SimDisk};
 use kvd_testkit::scaled;
 use kvd_testkit::sweep::sweep;
 use rand::rngs::SmallRng;
@@ -298,6 +298,41 @@ fn older_replica_keeps_its_entries_when_it_starts_to_share() {
     formats::append(&disk, 3, &[]).start_sharing().unwrap();
     assert_eq!(formats::versions(&disk, ".journal").last(), Some(&12));
     assert_eq!(formats::replayed(&disk, 3), expected);
+}
+
+/// Returns a disk after a crash and a restart, which has replayed the shared journal.
+fn restarted() -> SimDisk {
+    let disk = crashed();
+    Redo::read(&disk).unwrap().replay(5, &disk).unwrap();
+    disk
+}
+
+fn assert_recovers(disk: &SimDisk) {
+    let (redo, replica): (_, Arc<dyn Disk>) = (Redo::read(disk).unwrap(), Arc::new(disk.clone()));
+    redo.check(&replica).unwrap();
+    assert_eq!(last_index(redo.overlay(5, replica).unwrap()), 3);
+}
+
+#[test]
+fn failed_write_of_a_header_does_not_prevent_recovery() {
+    for write in 0..3 {
+        let disk = restarted();
+        let file = SharedJournal::create(&disk, 1 << 10, 8).unwrap().into_active();
+        disk.fail(Call::Write, write, io::ErrorKind::Other);
+        assert!(file.clear().is_err());
+        assert_recovers(&disk);
+    }
+}
+
+#[test]
+fn retry_after_a_failed_directory_sync_makes_the_files_durable() {
+    let disk = restarted();
+    ["shared-journal.0", "shared-journal.1"].iter().for_each(|name| disk.remove(name).unwrap());
+    disk.sync_dir().unwrap();
+    disk.fail(Call::SyncDir, 0, io::ErrorKind::Other);
+    assert!(SharedJournal::create(&disk, 1 << 10, 8).is_err());
+    SharedJournal::create(&disk, 1 << 10, 9).unwrap();
+    assert_recovers(&disk.after_power_cut(0));
 }
 
 #[test]
