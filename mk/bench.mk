@@ -45,5 +45,9 @@ bench-eviction: ## Compare hit ratios with exact LRU, the optimum, Valkey and Re
 bench-cluster: has-ip has-nft has-wirefilter has-etcd has-etcdctl build ## Compare a cluster with one of etcd; takes 15 minutes and a quiet machine
 	$(CARGO) run --release --locked -p kvd-trials -- figures --bin-dir $(BIN)
 
-bench-partitions: has-ip has-nft has-wirefilter has-etcd build ## Measure a store with partitions on 1 to 12 nodes, or ONLY=throughput, capacity, move, empty or across; takes 11 minutes, 8 GiB and a quiet machine
-	$(CARGO) run --release --locked -p kvd-trials -- partitions --bin-dir $(BIN) --out docs/bench/partitions.json $(addprefix --only=,$(ONLY))
+# The parts of bench-partitions that kvd-trials runs on simulated machines.
+scaling-parts = $(filter-out costs,$(or $(ONLY),throughput capacity move empty across))
+
+bench-partitions: has-ip has-nft has-wirefilter has-etcd build ## Compare partitions with one group and Valkey, and measure 1 to 12 nodes; or ONLY=costs, throughput, capacity, move, empty or across; takes 20 minutes, 8 GiB and a quiet machine
+	$(if $(filter costs,$(or $(ONLY),costs)),python3 -B bench/partitions.py $(bin-dir-option) $(peers-option) --output docs/bench/partition-costs.json)
+	$(if $(scaling-parts),$(CARGO) run --release --locked -p kvd-trials -- partitions --bin-dir $(BIN) --out docs/bench/partitions.json $(addprefix --only=,$(scaling-parts)))

@@ -38,7 +38,7 @@ const LINK_BYTES_PER_MS: usize = 1 << 10;
 /// entire snapshot, and a retry would start a second download.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// How long a busy node may wait before it tells followers of a commit.
+/// How long a busy node may wait before it announces a commit to followers.
 const COMMIT_DELAY_MAX: Duration = Duration::from_millis(50);
 
 #[derive(Clone)]

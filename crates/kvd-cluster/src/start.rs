@@ -27,7 +27,7 @@ use crate::reads::{self, Reads};
 use crate::transfer::Uploads;
 use crate::{levels, proposer, supervisor};
 
-/// What a partition's replica takes from its node.
+/// The resources of a node that a partition's replica uses.
 pub(crate) struct Hosted<'a> {
     pub(crate) partition: u16,
     pub(crate) logs: &'a SharedThread,

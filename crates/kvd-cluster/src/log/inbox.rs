@@ -51,7 +51,7 @@ struct State {
 }
 
 impl State {
-    /// A staged hard state is written with the next entry, so it is no reason to wake the writer.
+    /// A staged hard state is written with the next entry, so it does not wake the writer.
     fn has_work(&self) -> bool {
         self.commands.iter().any(|command| !matches!(command, Command::StageHardState(_)))
     }

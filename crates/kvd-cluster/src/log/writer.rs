@@ -48,7 +48,7 @@ pub(super) struct LogWriter {
     store: Box<dyn Store>,
     /// The openraft callbacks to complete when the appended data is durable.
     flushed: Vec<IOFlushed<Types>>,
-    /// The same for hard states that were appended without an fsync.
+    /// The callers that wait for hard states that were appended without an fsync.
     saved: Vec<oneshot::Sender<io::Result<()>>>,
     /// The appended bytes that are not durable yet.
     bytes: u64,

@@ -70,7 +70,7 @@ pub(super) struct Role {
     pub(super) leadership: Option<Rc<Leadership>>,
 }
 
-/// What a read needs from one leadership period.
+/// The state of one leadership period that reads use.
 pub(super) struct Leadership {
     pub(super) quorum: ReadQuorum,
     pub(super) locks: Arc<ParticipantState>,
