@@ -41,7 +41,7 @@ test("every view is accessible in every layout", async (t) => {
       { "Content-Type": "image/png" },
     );
     await go(page, keyHash("orders/2026-12/receipt.png"));
-    await page.getByRole("img").waitFor();
+    await page.getByRole("img", { name: "The stored image" }).waitFor();
     await review(page, "image");
     await go(page, keyHash(key));
     await editor(page).waitFor();
