@@ -1,9 +1,9 @@
 # Long tests, model checkers, fault tests and tests with third-party clients.
 
-.PHONY: check-python test-clients test-commands test-monitoring test-libraries test-cluster-clients models loom shuttle crash asan valgrind trial-builds cluster-faults cluster-faults-all cluster-upgrade tree
+.PHONY: check-python test-clients test-commands test-backups test-monitoring test-libraries test-cluster-clients models loom shuttle crash asan valgrind trial-builds cluster-faults cluster-faults-all cluster-upgrade tree
 
 # The Python files that have type annotations. Add every new file here.
-TYPED_PYTHON := bench/data_types.py bench/listing.py bench/partitions.py bench/peers.py dist/monitoring/test.py $(wildcard dist/tests/*.py) \
+TYPED_PYTHON := bench/backups.py bench/data_types.py bench/listing.py bench/partitions.py bench/peers.py dist/monitoring/test.py $(wildcard dist/tests/*.py) \
 	crates/kvd/tests/clients/libraries/sidekiq_scenarios.py
 LINTERS := $(TARGET_DIR)/python-linters
 
@@ -32,6 +32,17 @@ test-commands: $(REDIS_SERVER) ## Compare random commands on collections with Re
 	$(CARGO) build --locked --bins --tests
 	REDIS_SERVER=$(abspath $(REDIS_SERVER)) KVD=$(abspath $(TARGET_DIR)/debug/kvd) \
 		$(CARGO) test --locked --test operations -- --ignored against_redis
+
+SEAWEEDFS := $(abspath $(TARGET_DIR)/peers/seaweedfs)
+WEED ?= $(SEAWEEDFS)/bin/weed
+
+$(SEAWEEDFS)/bin/weed:
+	@command -v micromamba >/dev/null || { echo "micromamba is missing: install it, or set WEED to the path of SeaweedFS"; exit 1; }
+	micromamba create --quiet --yes --prefix $(SEAWEEDFS) --channel conda-forge 'seaweedfs=4.18'
+
+test-backups: $(WEED) ## Test backups with an S3 server, failing requests and killed leaders; installs SeaweedFS
+	$(CARGO) build --locked --bins --tests
+	WEED=$(abspath $(WEED)) $(CARGO) test --locked --test cli -- --ignored backups::s3
 
 test-monitoring: has-python3 ## Test the metrics, alert rules and dashboard with promtool and Prometheus; downloads them
 	$(CARGO) build --locked --bins --tests

@@ -1,5 +1,6 @@
 //! Integration tests that run the real `kvcli` binary against a server.
 
+mod backups;
 mod collections;
 mod everyday;
 mod files;

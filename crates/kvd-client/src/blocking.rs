@@ -5,6 +5,7 @@
 
 mod activity;
 mod collections;
+mod tokens;
 
 use std::future::poll_fn;
 use std::io::Read;
@@ -55,6 +56,7 @@ pub struct Exported {
     /// The underlying async export, or `None` once it has finished or failed.
     exported: Option<crate::Exported>,
     revision: Revision,
+    store: Option<String>,
     other_databases: Vec<u8>,
     client: Client,
 }
@@ -304,7 +306,8 @@ impl Client {
     pub fn export(&self, options: ExportOptions) -> Result<Exported, Error> {
         let exported = self.read(self.client.export(options))?;
         let (revision, other_databases) = (exported.revision(), exported.other_databases().to_vec());
-        Ok(Exported { revision, other_databases, exported: Some(exported), client: self.clone() })
+        let store = exported.store().map(str::to_owned);
+        Ok(Exported { revision, store, other_databases, exported: Some(exported), client: self.clone() })
     }
 
     /// See [`crate::Client::import`]. `file` is read on the calling thread, as fast as the server accepts the data.
@@ -431,6 +434,11 @@ impl Exported {
     /// See [`crate::Exported::revision`].
     pub fn revision(&self) -> Revision {
         self.revision
+    }
+
+    /// See [`crate::Exported::store`].
+    pub fn store(&self) -> Option<&str> {
+        self.store.as_deref()
     }
 
     /// See [`crate::Exported::other_databases`].

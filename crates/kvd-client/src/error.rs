@@ -44,8 +44,7 @@ pub enum Error {
         /// The length of the prefix in bytes.
         prefix_bytes: usize,
     },
-    /// The key is too long for a URL. This error is no longer returned, and is kept so that existing programs still
-    /// compile.
+    /// A token's name is too long for a URL. This error is not returned for keys, because a long key is sent in the body.
     #[error("a key of {key_bytes} bytes is too long for a URL")]
     KeyFitsNoUrl {
         /// The length of the key in bytes.

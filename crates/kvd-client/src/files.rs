@@ -34,6 +34,7 @@ pub struct Exported {
     /// The index of the server that sends the export.
     at: usize,
     revision: Revision,
+    store: Option<String>,
     other_databases: Vec<u8>,
     body: Incoming,
 }
@@ -66,7 +67,8 @@ impl Client {
         };
         let other_databases =
             other_databases.map_err(|why| self.not_understood(at, format!("Kvd-Other-Databases: {why}")))?;
-        Ok(Exported { client: self.clone(), at, revision, other_databases, body: answer.into_body() })
+        let store = answer::store(answer.headers()).ok();
+        Ok(Exported { client: self.clone(), at, revision, store, other_databases, body: answer.into_body() })
     }
 
     /// Imports an export file in multiple commits. The client's request timeout does not apply, because a large file
@@ -94,6 +96,11 @@ impl Exported {
     /// Returns the revision at which the export reads all keys.
     pub fn revision(&self) -> Revision {
         self.revision
+    }
+
+    /// Returns the epoch of the exported store, or `None` if a proxy has removed the header `Kvd-Store`.
+    pub fn store(&self) -> Option<&str> {
+        self.store.as_deref()
     }
 
     /// Returns the non-empty databases that this export omits. Use [`Client::all_databases`] to export every database.

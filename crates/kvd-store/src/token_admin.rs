@@ -4,13 +4,14 @@
 use std::time::Duration;
 
 use kvd_cluster::Tokens as Agreed;
+use kvd_wire::rest::authorization::UNCONFIRMED;
 use kvd_wire::text::decode_utf8;
 use tokio::time::timeout;
 use tracing::warn;
 
 use super::blocking;
 use crate::auth::authenticate::Auth;
-use crate::auth::tokens::copy::{UNCONFIRMED, stale_file_warning};
+use crate::auth::tokens::copy::stale_file_warning;
 use crate::auth::tokens::file::{parse_tokens, to_text};
 use crate::auth::tokens::replicated::{created, revoked};
 use crate::auth::tokens::{Token, Tokens};

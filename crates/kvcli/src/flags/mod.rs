@@ -4,6 +4,7 @@
 mod activity;
 mod advice;
 mod arguments;
+mod backup;
 mod collections;
 mod editing;
 mod global;
@@ -20,6 +21,7 @@ pub(crate) use arguments::{
     Append, Condition, Delete, Expire, Export, ExportFormat, FileFormat, Get, Import, ImportMode, Incr, Keys, List,
     Login, OneKey, Pairs, Rollback, Set, Stats, Tx, Txn, Watch,
 };
+pub(crate) use backup::{Backup, BackupCommand, PruneBackups, RestoreBackup};
 pub(crate) use collections::{Add, CollectionType, Members, Pop, Remove};
 pub(crate) use editing::{CopyKey, Edit, RenameKey};
 pub(crate) use global::{Format, Global};
@@ -330,7 +332,7 @@ Examples:
     /// Export a consistent snapshot of a database
     ///
     /// Exports all keys, or the keys that start with PREFIX, with their values, content types and expiry times. Keys
-    /// are sorted, so you can compare two exports with `diff`. To back up every database, use --db all.
+    /// are sorted, so you can compare two exports with `diff`. To export every database, use --db all.
     #[command(after_help = "\
 Examples:
   kvcli export --db all -f backup.ndjson
@@ -362,6 +364,8 @@ Examples:
   kvcli import backup.ndjson --mode insert     keep existing keys unchanged
   kvcli delete --all && kvcli import backup.ndjson    replace one database")]
     Import(Import),
+
+    Backup(Backup),
 
     /// Show server statistics
     #[command(

@@ -1,6 +1,7 @@
 //! Selects the output format and writes results. Results go to standard output; notes, warnings and errors go to
 //! standard error.
 
+mod backups;
 mod changes;
 mod columns;
 mod json;
@@ -22,6 +23,7 @@ use anstyle::{AnsiColor, Style};
 use comfy_table::{ContentLineStyle, LineStyle, Table, TableStyle};
 use kvd_client::RevisionLog;
 
+pub(crate) use backups::{BackupRow, backup_table};
 use changes::removal_name;
 pub(crate) use changes::{change_columns, change_lines, change_raw, change_tsv};
 pub(crate) use json::{document, item_without_value, items_without_values, key_with, serialized};

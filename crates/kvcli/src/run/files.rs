@@ -346,7 +346,7 @@ fn incomplete_collection(detail: &str) -> Option<&str> {
     Some(&detail[start..detail.rfind("; items processed before").filter(|end| *end > start).unwrap_or(detail.len())])
 }
 
-fn bar(length: u64, figures: &str) -> ProgressBar {
+pub(super) fn bar(length: u64, figures: &str) -> ProgressBar {
     styled(ProgressBar::new(length), &bar_template(figures))
 }
 

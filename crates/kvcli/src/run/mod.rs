@@ -12,6 +12,7 @@
 //! | `transact` | txn, tx |
 //! | `watch` | watch |
 //! | `files` | export, import |
+//! | `backup` | backup |
 //! | `env` | .env output of get, set and export |
 //! | `server` | stats, info, whoami, ping, snapshot, member |
 //! | `status` | status, with its text from `nodes` and `health` |
@@ -23,6 +24,7 @@
 //! | `shell` | shell |
 
 mod activity;
+mod backup;
 mod collections;
 mod copy;
 mod edit;
@@ -215,6 +217,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
             }
         }
         Command::Import(arguments) => files::import(connect, output, files, arguments)?,
+        Command::Backup(arguments) => backup::run(connect, output, &cli.global, &arguments.command)?,
         Command::Stats(arguments) => match arguments.watch {
             Some(period) => server::watch_stats(&connect()?, output, period)?,
             None => server::stats(&connect()?, output)?,

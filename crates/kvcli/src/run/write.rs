@@ -135,7 +135,7 @@ pub(super) fn delete_all(
 }
 
 /// Asks the user to confirm a deletion. Fails if standard input is not a terminal.
-fn confirmed(output: &mut Output, what: &str) -> Result<bool, Failure> {
+pub(super) fn confirmed(output: &mut Output, what: &str) -> Result<bool, Failure> {
     let stdin = io::stdin();
     if !stdin.is_terminal() {
         return Err(Failure::usage(format!("this would delete {what}")).hint("add --yes to confirm"));

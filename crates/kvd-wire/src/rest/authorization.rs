@@ -14,6 +14,9 @@ use super::body::WhoamiAnswer;
 use super::problem::Problem;
 use super::response::ResponseBuilder;
 
+/// The first line of a token listing from a member that could not reach a quorum.
+pub const UNCONFIRMED: &str = "# This member cannot reach a quorum, so these tokens may be out of date.\n";
+
 /// Unverified credentials sent by a client.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClientCredentials {

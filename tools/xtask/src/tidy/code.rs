@@ -27,6 +27,9 @@ const UNSAFE_FILES: &[(&str, &str)] = &[
 
 /// The files that may sleep, each with the reason why it cannot wait for an event instead.
 const SLEEP_FILES: &[(&str, &str)] = &[
+    ("crates/kvcli/src/run/backup/create.rs", "backs off while a cluster elects a leader"),
+    ("crates/kvcli/tests/backups/seaweed.rs", "polls a server that does not announce its readiness"),
+    ("crates/kvd-backup/src/s3/transport.rs", "backs off between retries"),
     ("crates/kvd-client/src/retry.rs", "backs off between retries"),
     ("crates/kvd-cluster/src/joining.rs", "polls for members that have not started yet"),
     (

@@ -24,6 +24,7 @@ const GRAPH: &[(&str, &[&str])] = &[
     ("kvd-tls", &["kvd-wire"]),
     ("kvd-client", &["kvd-tls", "kvd-wire", "kvd-types"]),
     ("kvd-files", &[]),
+    ("kvd-backup", &["kvd-files", "kvd-wire"]),
     ("kvd-script", &[]),
     ("kvd-config", &["kvd-files", "kvd-resp", "kvd-wire", "kvd-types"]),
     (
@@ -72,7 +73,7 @@ const GRAPH: &[(&str, &[&str])] = &[
             "kvd-types",
         ],
     ),
-    ("kvcli", &["kvd-client", "kvd-files", "kvd-wire", "kvd-types"]),
+    ("kvcli", &["kvd-backup", "kvd-client", "kvd-files", "kvd-wire", "kvd-types"]),
     ("kvd-bench", &["kvd-alloc", "kvd-engine", "kvd-journal", "kvd-types"]),
     ("kvd-testkit", &["kvd-journal", "kvd-types"]),
     ("kvd-trials", &["kvd-client", "kvd-testkit", "kvd-types"]),

@@ -10,9 +10,6 @@ use kvd_files::quoted;
 use super::Token;
 use super::file::read_tokens;
 
-/// The first line of a token listing from a member that could not reach a quorum.
-pub const UNCONFIRMED: &str = "# This member cannot reach a quorum, so these tokens may be out of date.\n";
-
 /// Returns a warning if the file does not contain exactly the cluster's tokens.
 pub fn stale_file_warning<'t>(path: &Path, cluster: impl IntoIterator<Item = &'t Token>) -> Option<String> {
     let found = match read_tokens(path) {

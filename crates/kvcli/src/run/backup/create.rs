@@ -1,0 +1,114 @@
+//! Creates a backup, and starts again if the server interrupts the export.
+
+use std::time::Duration;
+
+use anyhow::anyhow;
+use indicatif::ProgressBar;
+use kvd_backup::{Manifest, Origin, Repository, Writer};
+use kvd_client::blocking::{Client, Exported};
+use kvd_client::{Error, ExportOptions, Format, Reads, StatusCode};
+
+use super::{report, tokens};
+use crate::exit::{Exit, Failure};
+use crate::render::Output;
+use crate::run::files::styled;
+
+/// The pauses between attempts, in seconds. Together they outlast an election and a restart of a small server.
+const PAUSES_S: [u64; 5] = [1, 2, 4, 8, 16];
+
+struct Backup<'a> {
+    repository: &'a Repository,
+    client: &'a Client,
+    reads: Option<Reads>,
+    with_tokens: bool,
+}
+
+pub(super) fn create(
+    repository: &Repository,
+    client: &Client,
+    output: &mut Output,
+    reads: Option<Reads>,
+    with_tokens: bool,
+) -> Result<(), Failure> {
+    // A wrong address or token is reported at once, without retries.
+    client.whoami()?;
+    let (backup, mut pauses) = (Backup { repository, client, reads, with_tokens }, PAUSES_S.into_iter());
+    loop {
+        let failure = match backup.attempt(output) {
+            Ok(manifest) => return report(output, "created", &manifest),
+            Err(Stopped::Permanently(failure)) => return Err(failure),
+            Err(Stopped::Temporarily(failure)) => failure,
+        };
+        let (Some(pause), Some(error)) = (pauses.next(), &failure.error) else { return Err(failure) };
+        output.note(format_args!("{error:#}; starting again in {pause} s"))?;
+        std::thread::sleep(Duration::from_secs(pause));
+    }
+}
+
+/// The reason why an attempt failed.
+enum Stopped {
+    Temporarily(Failure),
+    Permanently(Failure),
+}
+
+impl From<Error> for Stopped {
+    fn from(error: Error) -> Stopped {
+        // The server aborts an export with 410 if its memory runs low.
+        match error.is_retryable() || error.status() == Some(StatusCode::GONE) {
+            true => Stopped::Temporarily(error.into()),
+            false => Stopped::Permanently(error.into()),
+        }
+    }
+}
+
+impl From<kvd_backup::Error> for Stopped {
+    /// The storage has already retried its own requests.
+    fn from(error: kvd_backup::Error) -> Stopped {
+        Stopped::Permanently(error.into())
+    }
+}
+
+impl Backup<'_> {
+    fn attempt(&self, output: &mut Output) -> Result<Manifest, Stopped> {
+        let tokens = if self.with_tokens { self.tokens()? } else { None };
+        let client = self.reads.map_or_else(|| self.client.clone(), |reads| self.client.reading(reads));
+        let export =
+            client.all_databases().export(ExportOptions { format: Format::Cbor, ..ExportOptions::default() })?;
+        let Some(store) = export.store().map(str::to_owned) else {
+            let error = anyhow!("the export lacks the header Kvd-Store; connect to the server without a proxy");
+            return Err(Stopped::Permanently(Failure::new(Exit::Server, error)));
+        };
+        let writer = self.repository.writer(Origin { store, revision: export.revision().0, tokens });
+        let progress = match output.shows_progress() {
+            true => styled(ProgressBar::no_length(), "{spinner} backed up {bytes}, {bytes_per_sec}, {elapsed}"),
+            false => ProgressBar::hidden(),
+        };
+        let (id, written) = (writer.id().clone(), copy(export, writer, &progress));
+        progress.finish_and_clear();
+        // If the location rejects writes, it probably rejects this too, and the first error is the one to report.
+        if written.is_err() && self.repository.remove(&id).is_err() {
+            let note = output
+                .note(format_args!("if backup {id} has left any files, `kvcli backup prune` deletes them in two days"));
+            note.map_err(|error| Stopped::Permanently(error.into()))?;
+        }
+        written
+    }
+
+    /// Returns the store's tokens, or `None` if it has none.
+    fn tokens(&self) -> Result<Option<String>, Stopped> {
+        let list = tokens::current(self.client).map_err(|failure| match failure.exit {
+            Exit::NotReachable => Stopped::Temporarily(failure),
+            _ => Stopped::Permanently(failure),
+        })?;
+        Ok(Some(list.toml).filter(|_| !list.by_name.is_empty()))
+    }
+}
+
+fn copy(export: Exported, mut writer: Writer, progress: &ProgressBar) -> Result<Manifest, Stopped> {
+    for chunk in export {
+        let chunk = chunk?;
+        writer.write(&chunk)?;
+        progress.inc(chunk.len() as u64);
+    }
+    Ok(writer.finish()?)
+}

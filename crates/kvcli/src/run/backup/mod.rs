@@ -1,0 +1,89 @@
+//! The `backup` command. `create`, `restore` and `tokens` work with a server, and `catalog` only with the backups' location.
+
+mod catalog;
+mod create;
+mod restore;
+mod tokens;
+
+use std::io::Write as _;
+use std::path::Path;
+
+use kvd_backup::{Error, Manifest, Repository};
+use kvd_client::blocking::Client;
+use kvd_files::expand;
+use kvd_wire::rest::database::Selection;
+
+use super::Connect;
+use crate::exit::{Exit, Failure};
+use crate::flags::{BackupCommand, Global};
+use crate::render::{self, BackupRow, Output};
+
+pub(super) fn run(
+    connect: Connect<'_>,
+    output: &mut Output,
+    global: &Global,
+    command: &BackupCommand,
+) -> Result<Exit, Failure> {
+    if matches!(global.db, Some(Selection::One(_))) {
+        return Err(Failure::usage("a backup always covers all databases")
+            .hint("omit --db, or use `kvcli export` and `kvcli import` for a single database"));
+    }
+    match command {
+        BackupCommand::Create { location, no_tokens } => {
+            create::create(&open(location)?, &client(connect)?, output, global.read, !no_tokens)
+        }
+        BackupCommand::List { location } => catalog::list(&open(location)?, output),
+        BackupCommand::Verify { location, id } => catalog::verify(&open(location)?, output, id.as_ref()),
+        BackupCommand::Restore(arguments) => {
+            restore::restore(&open(&arguments.location)?, &client(connect)?, output, arguments)
+        }
+        BackupCommand::Prune(arguments) => catalog::prune(&open(&arguments.location)?, output, arguments),
+    }?;
+    Ok(Exit::Ok)
+}
+
+fn open(location: &Path) -> Result<Repository, Failure> {
+    Ok(Repository::open(&expand(location)?, &|name| std::env::var_os(name))?)
+}
+
+/// Returns a client with linearizable reads and no selected database.
+fn client(connect: Connect<'_>) -> Result<Client, Failure> {
+    let connection = connect()?;
+    connection.require_no_tx("a backup or restore")?;
+    Ok(Client::new(connection.endpoint.builder(&connection.endpoint.urls).build()?)?)
+}
+
+/// Reports that a command has succeeded. A pipe gets only the backup's ID.
+fn report(output: &mut Output, verb: &str, manifest: &Manifest) -> Result<(), Failure> {
+    match output.view {
+        view if view.is_json() => render::serialized(&mut output.out, &BackupRow::complete(manifest))?,
+        view if view.is_human_readable() => {
+            let (keys, size) = (super::count_of_keys(manifest.keys as usize), render::bytes(manifest.bytes()));
+            let tokens = if manifest.origin.tokens.is_some() { "with" } else { "without" };
+            writeln!(output.out, "{verb} backup {}: {keys}, {size}, {tokens} tokens", manifest.id)?;
+        }
+        _ => writeln!(output.out, "{}", manifest.id)?,
+    }
+    Ok(())
+}
+
+/// Adds `advice` before any hint that the failure already has.
+fn advised(failure: impl Into<Failure>, advice: &str) -> Failure {
+    let failure = failure.into();
+    let hint = failure.hint.as_ref().map_or(advice.to_owned(), |hint| format!("{advice}; {hint}"));
+    failure.hint(hint)
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        let exit = match error {
+            Error::Settings(_) => Exit::Usage,
+            Error::Unavailable(_) => Exit::NotReachable,
+            Error::Denied(_) => Exit::NotAuthorised,
+            Error::Storage(_) | Error::Damaged { .. } | Error::NewerFormat { .. } | Error::Unfinished(_) => {
+                Exit::BadFile
+            }
+        };
+        Failure::new(exit, error)
+    }
+}

@@ -1,0 +1,143 @@
+//! Reads a store's tokens, and restores those of a backup.
+
+use std::io::{ErrorKind, Write as _};
+use std::path::Path;
+use std::{fs, io};
+
+use anyhow::anyhow;
+use kvd_client::StatusCode;
+use kvd_client::blocking::Client;
+use kvd_files::{AtomicFile, expand};
+use toml::{Table, Value};
+
+use crate::exit::{Exit, Failure};
+
+/// The name of the token that a server may read from a mounted secret. Revoking it would disable that secret permanently.
+const ADMIN: &str = "admin";
+
+/// The contents of a token file.
+pub(super) struct Tokens {
+    pub(super) toml: String,
+    pub(super) by_name: Table,
+}
+
+impl Tokens {
+    pub(super) fn parse(toml: String) -> Option<Tokens> {
+        match toml.parse::<Table>().ok()?.remove("token") {
+            None => Some(Tokens { toml, by_name: Table::new() }),
+            Some(Value::Table(by_name)) => Some(Tokens { toml, by_name }),
+            Some(_) => None,
+        }
+    }
+
+    /// Writes a token file. It never replaces a different file, which may be the one that the server uses.
+    pub(super) fn save(&self, path: &Path) -> Result<(), Failure> {
+        let path = expand(path)?;
+        let write = || {
+            let mut draft = AtomicFile::new(&path)?;
+            draft.write_all(self.toml.as_bytes())?;
+            match draft.keep_existing() {
+                Err(error) if error.kind() == ErrorKind::AlreadyExists && fs::read(&path)? == self.toml.as_bytes() => {
+                    Ok(())
+                }
+                written => written,
+            }
+        };
+        write().map_err(|error: io::Error| {
+            Failure::new(Exit::BadFile, anyhow!("cannot create {}: {error}", path.display()))
+        })
+    }
+}
+
+/// Returns the tokens that the store accepts now.
+pub(super) fn current(client: &Client) -> Result<Tokens, Failure> {
+    let list = client.tokens().map_err(|error| match error.status() {
+        Some(StatusCode::FORBIDDEN) => Failure::from(error).hint("use an admin token, or add --no-tokens"),
+        _ => Failure::from(error),
+    })?;
+    if !list.is_confirmed {
+        let error = anyhow!("the server cannot reach a quorum, so its tokens may be out of date");
+        return Err(Failure::new(Exit::NotReachable, error));
+    }
+    Tokens::parse(list.toml)
+        .ok_or_else(|| Failure::new(Exit::Server, anyhow!("the server's list of tokens is invalid")))
+}
+
+/// The changes that give a cluster the tokens of a backup. A token that differs is both revoked and created.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Changes {
+    pub(super) revoke: Vec<String>,
+    pub(super) create: Table,
+}
+
+impl Changes {
+    /// Plans the restore of `wanted`, and fails if the store cannot accept it. `caller` is the name of the client's token.
+    pub(super) fn plan(client: &Client, wanted: &Tokens, caller: Option<&str>) -> Result<Changes, Failure> {
+        let current = current(client)?;
+        if current.by_name == wanted.by_name {
+            return Ok(Changes::default());
+        }
+        let changes = Changes::between(&current.by_name, &wanted.by_name, caller);
+        let obstacle = match client.cluster()?.member {
+            _ if current.by_name.is_empty() => "this store does not require tokens",
+            None => "this standalone server has other tokens in its token file",
+            // This can happen only on the admin socket, where the caller has no token.
+            Some(_) if changes.revoke.len() == current.by_name.len() => {
+                let failure = Failure::usage("the restore would revoke all tokens of the cluster");
+                return Err(failure.hint("connect with an admin token, which is then kept, or add --no-tokens"));
+            }
+            Some(_) => return Ok(changes),
+        };
+        Err(Failure::usage(format!("the backup has tokens, but {obstacle}"))
+            .hint("add --tokens-file FILE to save them for the setting security.tokens, or --no-tokens to omit them"))
+    }
+
+    fn between(current: &Table, wanted: &Table, caller: Option<&str>) -> Changes {
+        let is_kept = |name: &str| name == ADMIN || Some(name) == caller;
+        // Two tokens cannot have the same secret, so a kept token also excludes a renamed copy of itself.
+        let collides = |name: &str, token: &Value| {
+            current.iter().any(|(own, kept)| is_kept(own) && (own == name || kept.get("sha256") == token.get("sha256")))
+        };
+        let revoke = current.iter().filter(|(name, token)| !is_kept(name) && wanted.get(*name) != Some(token));
+        let create = wanted.iter().filter(|(name, token)| !collides(name, token) && current.get(*name) != Some(token));
+        Changes {
+            revoke: revoke.map(|(name, _)| name.clone()).collect(),
+            create: create.map(|(name, token)| (name.clone(), token.clone())).collect(),
+        }
+    }
+
+    /// Revokes first, because a new token may have the name or the secret of an old one.
+    pub(super) fn apply(self, client: &Client) -> Result<(), Failure> {
+        self.revoke.iter().try_for_each(|name| client.revoke_token(name))?;
+        if !self.create.is_empty() {
+            client.create_tokens(&Table::from_iter([("token".to_owned(), Value::Table(self.create))]).to_string())?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each word is a token's name and hash, as in `ops=1`.
+    fn tokens(words: &str) -> Table {
+        let pairs = words.split_whitespace().filter_map(|word| word.split_once('='));
+        Tokens::parse(pairs.map(|(name, hash)| format!("[token.{name}]\nsha256 = '{hash}'\n")).collect())
+            .unwrap()
+            .by_name
+    }
+
+    #[test]
+    fn restore_replaces_all_tokens_except_the_callers_and_admin() {
+        for (current, wanted, revoke, create) in [
+            ("me=1 same=2 changed=3 new=4", "same=2 changed=5 old=6", "changed new", "changed=5 old=6"),
+            ("me=1 admin=2", "me=3 admin=4", "", ""),
+            ("me=1", "admin=2 renamed=1", "", "admin=2"),
+        ] {
+            let revoke = revoke.split_whitespace().map(str::to_owned).collect();
+            let changes = Changes::between(&tokens(current), &tokens(wanted), Some("me"));
+            assert_eq!(changes, Changes { revoke, create: tokens(create) });
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Tests that a backup has the tokens, and that a restore brings them back.
+
+use std::fs;
+
+use kvd_testkit::{Launch, Nodes, Server};
+
+use super::Operator;
+
+/// A token file, and an operator for each of its tokens. The first token is an administrator, and the others may only read.
+struct Team<const N: usize> {
+    setting: String,
+    members: [Operator; N],
+}
+
+fn team<const N: usize>(names: [&str; N]) -> Team<N> {
+    let mut members = names.map(|_| Operator::new());
+    let (config, file) = (members[0].path("kvd.toml"), members[0].path("tokens.toml"));
+    fs::write(&config, format!("[security]\ntokens = {file:?}\n[storage]\ndir = {:?}", members[0].path("data")))
+        .unwrap();
+    for (member, name) in members.iter_mut().zip(names) {
+        let permission = if name == names[0] { "--admin" } else { "--read" };
+        let mut create = Launch::default().command("kvd");
+        let output = create.env("KVD_CONFIG", &config).args(["token", "create", name, permission]).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        member.set("KVD_TOKEN", str::from_utf8(&output.stdout).unwrap().trim());
+    }
+    Team { setting: format!("--set=security.tokens={}", file.display()), members }
+}
+
+#[test]
+fn cluster_gets_the_tokens_of_the_backup_and_keeps_the_callers() {
+    let Team { setting, members: [old_ops, old_app] } = team(["ops", "app"]);
+    let source = Server::start_with(&[&setting]);
+    old_ops.ok(&source.url(), "set a=1");
+    old_app.fails(&source.url(), "backup create saved", 6, "--no-tokens");
+    old_app.ok(&source.url(), "backup create saved --no-tokens");
+    old_app.fails(&source.url(), "backup restore saved --replace --yes", 6, "may write all keys");
+    old_ops.ok(&source.url(), "backup create saved");
+
+    let Team { setting, members: [rescue, new_app, extra] } = team(["rescue", "app", "extra"]);
+    let restore = format!("backup restore {}", old_ops.path("saved").display());
+    for nodes in [Nodes::unpartitioned_with(1, &[&setting]), Nodes::start_with(2, 1, &[&setting])] {
+        let url = nodes[0].url();
+        rescue.fails(&url, &restore, 2, "the current tokens app, extra");
+        rescue.fails(&url, &format!("{restore} --yes"), 0, "even if they were revoked: app, ops");
+        [&rescue, &old_ops, &old_app].iter().for_each(|valid| assert_eq!(valid.ok(&url, "get a"), "1"));
+        [&new_app, &extra].iter().for_each(|revoked| drop(revoked.fails(&url, "get a", 6, "token")));
+    }
+}
+
+#[test]
+fn standalone_server_gets_the_tokens_through_a_file() {
+    let Team { setting, members: [ops] } = team(["ops"]);
+    let (source, mut target) = (Server::start_with(&[&setting]), Server::start());
+    ops.ok(&source.url(), "set a=1");
+    ops.ok(&source.url(), "backup create saved");
+    ops.ok(&source.url(), "backup restore saved --replace --yes");
+
+    let (anonymous, url) = (Operator::new(), target.url());
+    let restore = format!("backup restore {}", ops.path("saved").display());
+    anonymous.fails(&url, &restore, 2, "--tokens-file");
+    fs::write(anonymous.path("taken"), "other tokens").unwrap();
+    anonymous.fails(&url, &format!("{restore} --tokens-file taken"), 8, "cannot create taken");
+    anonymous.ok(&url, &format!("{restore} --tokens-file tokens.toml"));
+    target.stop();
+    target.launch_mut().args.push(format!("--set=security.tokens={}", anonymous.path("tokens.toml").display()));
+    target.restart();
+    assert_eq!(ops.ok(&target.url(), "get a"), "1");
+    anonymous.fails(&target.url(), "get a", 6, "token");
+}

@@ -1,0 +1,127 @@
+//! Lists, reads and verifies the backups in one location.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::path::Path;
+use std::sync::Arc;
+
+use kvd_wire::rest::body::Format;
+use kvd_wire::rest::import::{Import, ImportReader};
+
+use crate::directory::Directory;
+use crate::manifest::{MANIFEST, PART_BYTES, part_name, sha256};
+use crate::s3::S3;
+use crate::storage::Storage;
+use crate::{Error, Id, Manifest, Origin, Writer};
+
+/// The number of keys that verification decodes at a time.
+const DECODED_KEYS_MAX: usize = 1_000;
+
+/// A directory or an S3 prefix that contains backups. Clones share their connections.
+#[derive(Clone)]
+pub struct Repository {
+    storage: Arc<dyn Storage>,
+}
+
+/// A backup in a listing.
+#[derive(Debug)]
+pub struct Entry {
+    pub id: Id,
+    pub state: State,
+}
+
+#[derive(Debug)]
+pub enum State {
+    /// The manifest is valid. The parts have not been checked.
+    Complete(Manifest),
+    /// There is no manifest, because the backup is still running or was interrupted.
+    Incomplete,
+    /// The manifest is damaged or has a newer format.
+    Unreadable(Error),
+}
+
+impl Repository {
+    /// Opens a directory or `s3://BUCKET/PREFIX`, without accessing it. `variable` looks up an environment variable.
+    pub fn open(location: &Path, variable: &dyn Fn(&str) -> Option<OsString>) -> Result<Repository, Error> {
+        let text = location.to_string_lossy();
+        let storage: Arc<dyn Storage> = match text.split_once("://") {
+            Some(("s3", path)) => Arc::new(S3::open(path, variable)?),
+            // `s3:/bucket` is more likely a typing error than a directory.
+            None if !text.is_empty() && !text.starts_with("s3:") => Arc::new(Directory(location.to_owned())),
+            _ => return Err(Error::Settings("the location must be a directory or s3://BUCKET/PREFIX".to_owned())),
+        };
+        Ok(Repository { storage })
+    }
+
+    /// Starts a new backup.
+    pub fn writer(&self, origin: Origin) -> Writer {
+        Writer::new(Arc::clone(&self.storage), origin)
+    }
+
+    /// Returns all backups, oldest first.
+    pub fn list(&self) -> Result<Vec<Entry>, Error> {
+        let ids: BTreeSet<Id> = self.storage.ids()?.into_iter().collect();
+        ids.into_iter().map(|id| Ok(Entry { state: self.state(&id)?, id })).collect()
+    }
+
+    /// Reads a backup's manifest. A backup that does not exist counts as incomplete.
+    pub fn state(&self, id: &Id) -> Result<State, Error> {
+        Ok(match self.storage.read(id, MANIFEST)? {
+            None => State::Incomplete,
+            Some(file) => Manifest::decode(id, &file).map_or_else(State::Unreadable, State::Complete),
+        })
+    }
+
+    /// Returns the export in a backup, one part at a time. Each part is checked before it is returned.
+    pub fn parts(&self, manifest: &Manifest) -> impl Iterator<Item = Result<Vec<u8>, Error>> {
+        manifest.parts.iter().enumerate().map(|(number, part)| {
+            let name = part_name(number);
+            let damaged = |what: &str| Error::damaged(&manifest.id, format!("{name} {what}"));
+            let file = self.storage.read(&manifest.id, &name)?.ok_or_else(|| damaged("is missing"))?;
+            if file.len() as u64 != part.bytes {
+                return Err(damaged(&format!("has {} bytes instead of {}", file.len(), part.bytes)));
+            }
+            if sha256(&file) != part.sha256 {
+                return Err(damaged("does not match its checksum"));
+            }
+            zstd::bulk::decompress(&file, PART_BYTES)
+                .map_err(|error| damaged(&format!("cannot be decompressed: {error}")))
+        })
+    }
+
+    /// Reads a whole backup, and decodes every key as an import would. Calls `progress` with the file size of each part.
+    pub fn verify(&self, manifest: &Manifest, mut progress: impl FnMut(u64)) -> Result<(), Error> {
+        let mut reader = ImportReader::new(Import { format: Format::Cbor, ..Import::default() });
+        let mut pending = Vec::new();
+        let mut decode = |part: &[u8], is_end: bool| {
+            pending.extend_from_slice(part);
+            let mut done = 0;
+            loop {
+                let chunk = reader.read(&pending[done..], is_end, DECODED_KEYS_MAX);
+                if let Some(problem) = chunk.decode_error {
+                    return Err(Error::damaged(&manifest.id, problem.detail()));
+                }
+                match chunk.bytes {
+                    0 => break,
+                    bytes => done += bytes,
+                }
+            }
+            pending.drain(..done);
+            Ok(())
+        };
+        for (contents, part) in self.parts(manifest).zip(&manifest.parts) {
+            decode(&contents?, false)?;
+            progress(part.bytes);
+        }
+        decode(&[], true)?;
+        match reader.items() {
+            keys if keys == manifest.keys => Ok(()),
+            keys => Err(Error::damaged(&manifest.id, format!("it has {keys} keys instead of {}", manifest.keys))),
+        }
+    }
+
+    /// Deletes a backup. If this is interrupted, the backup is incomplete.
+    pub fn remove(&self, id: &Id) -> Result<(), Error> {
+        self.storage.remove(id)
+    }
+}
