@@ -109,6 +109,7 @@ declare namespace Api {
       buffers: number;
       rss: number | null;
     };
+    backup?: { interval_s: number; last_success_s: number | null; failures: number };
     durability: {
       policy: string;
       revision_durable: number | null;

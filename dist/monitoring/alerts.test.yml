@@ -118,6 +118,21 @@ tests:
         eval_time: 1m
         exp_samples: [{ labels: '{instance="a"}', value: 1 }]
 
+  - name: an old or missing backup fires, but a recent backup that only one member knows does not
+    interval: 1m
+    input_series:
+      - { series: 'kvd_backup_last_success_timestamp_seconds{job="kvd-old"}', values: 600x60 }
+      - { series: 'kvd_backup_last_success_timestamp_seconds{job="kvd-never"}', values: 0x60 }
+      - { series: 'kvd_backup_last_success_timestamp_seconds{job="kvd-ok", instance="a"}', values: 0+60x60 }
+      - { series: 'kvd_backup_last_success_timestamp_seconds{job="kvd-ok", instance="b"}', values: 0x60 }
+      - { series: 'kvd_backup_interval_seconds{job="kvd-old"}', values: 600x60 }
+      - { series: 'kvd_backup_interval_seconds{job="kvd-never"}', values: 600x60 }
+      - { series: 'kvd_backup_interval_seconds{job="kvd-ok", instance="a"}', values: 600x60 }
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="KvdBackupOverdue", alertstate="firing"})
+        eval_time: 50m
+        exp_samples: [{ labels: '{job="kvd-old"}', value: 1 }, { labels: '{job="kvd-never"}', value: 1 }]
+
   - name: a lasting lack of a leader fires, but an election does not
     interval: 1m
     input_series:

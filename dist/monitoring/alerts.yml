@@ -94,6 +94,16 @@ groups:
           summary: The TLS certificate of {{ $labels.instance }} expires in less than 14 days
           description: Clients cannot connect after the expiry. Renew the certificate, and run `kvd reload`.
 
+      # The timestamp is 0 until the first backup is complete, so the rule also fires if there has never been one.
+      - alert: KvdBackupOverdue
+        expr: time() - max by (job) (kvd_backup_last_success_timestamp_seconds) > 2 * max by (job) (kvd_backup_interval_seconds)
+        for: 15m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }} has no backup from the last two backup intervals"
+          description: The leader's log says why the backups fail. `kvcli backup list` shows the existing backups.
+
   # Every member reports the health of the whole cluster. The rules aggregate by job so that one problem raises one alert.
   - name: kvd-cluster
     rules:

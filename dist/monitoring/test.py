@@ -117,6 +117,7 @@ class Lab:
     def serve(self, name: str, *flags: object) -> Server:
         tls = self.directory / "tls"
         settings = [f"tls.cert={tls / 'server.pem'}", f"tls.key={tls / 'server.key'}", "memory.max=256MiB"]
+        settings.append(f"backup.to={self.directory / 'backups'}")
         process = self.spawn(
             name,
             *[self.kvd, "serve", "--data-dir", self.directory / name, "--log-format", "json", "--workers", 1],

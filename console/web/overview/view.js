@@ -115,6 +115,13 @@ function HotKeys() {
     <//>`;
 }
 
+/** @param {NonNullable<Api.Stats["backup"]>} backup */
+const backupFacts = ({ interval_s, last_success_s, failures }) => ({
+  "Last backup": last_success_s === null ? "none" : new Date(last_success_s * 1000).toLocaleString("en-GB"),
+  "Backup interval": milliseconds(interval_s * 1000),
+  "Backup failures": failures > 0 && count(failures),
+});
+
 /** @param {{ data?: Api.Stats, error?: Error }} props */
 function Disk({ data, error }) {
   const disk = data?.durability;
@@ -133,6 +140,7 @@ function Disk({ data, error }) {
           ? html`<p>This server keeps its data only in memory. All data is lost when it stops.</p>`
           : facts && html`<${Facts} facts=${facts} />`
       }
+      ${data?.backup && html`<${Facts} facts=${backupFacts(data.backup)} />`}
     <//>`;
 }
 

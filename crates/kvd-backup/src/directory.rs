@@ -26,6 +26,10 @@ fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 impl Storage for Directory {
+    fn prepare(&self) -> Result<(), Error> {
+        make_dir(&self.0, 0o700).map_err(|error| failed("create", &self.0, &error))
+    }
+
     fn ids(&self) -> Result<Vec<Id>, Error> {
         let names: io::Result<Vec<_>> =
             fs::read_dir(&self.0).and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());

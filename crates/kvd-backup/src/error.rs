@@ -20,6 +20,9 @@ pub enum Error {
     Damaged { id: Id, what: String },
     #[error("backup {id} has format version {version}, which needs a newer kvcli")]
     NewerFormat { id: Id, version: u32 },
+    /// The store could not provide the data for a scheduled backup.
+    #[error("cannot export the store: {0}")]
+    Export(String),
     /// The data that was passed to a [`Writer`](crate::Writer) cannot become a backup.
     #[error("{0}")]
     Unfinished(&'static str),

@@ -8,6 +8,7 @@
 //! | `repository` | lists, reads and verifies the backups in one location |
 //! | `writer` | writes a new backup |
 //! | `retention` | chooses the backups that pruning deletes |
+//! | `schedule` | creates and prunes a server's backups at regular intervals |
 //! | `manifest`, `id` | the manifest's format, and the names of backups |
 //! | `storage`, `directory`, `s3` | the interface to a location, and its two implementations |
 
@@ -18,6 +19,7 @@ mod manifest;
 mod repository;
 mod retention;
 mod s3;
+mod schedule;
 mod storage;
 mod writer;
 
@@ -26,4 +28,5 @@ pub use id::Id;
 pub use manifest::{Manifest, Origin, Part};
 pub use repository::{Entry, Repository, State};
 pub use retention::{Prune, Retention};
+pub use schedule::{Chunks, Schedule, Source, SourceState};
 pub use writer::Writer;

@@ -53,6 +53,11 @@ impl Repository {
         Ok(Repository { storage })
     }
 
+    /// Creates the location if it is a missing directory, so that it can be listed.
+    pub(crate) fn prepare(&self) -> Result<(), Error> {
+        self.storage.prepare()
+    }
+
     /// Starts a new backup.
     pub fn writer(&self, origin: Origin) -> Writer {
         Writer::new(Arc::clone(&self.storage), origin)

@@ -6,6 +6,11 @@ use crate::{Error, Id};
 
 /// Stores files under the names `ID/FILE`. It ignores all names that do not start with the ID of a backup.
 pub(crate) trait Storage: Send + Sync {
+    /// Creates the location if it is missing and can be created.
+    fn prepare(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Returns the IDs of all backups, including incomplete ones, in any order and possibly repeated.
     fn ids(&self) -> Result<Vec<Id>, Error>;
 

@@ -1,6 +1,7 @@
 //! Validates ranges and combinations of settings before a server starts. Each error names the source of the offending
 //! value.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use http::uri::Authority;
@@ -42,6 +43,9 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// The maximum default TTL: 100 years, the same limit as for TTLs from clients.
 const TTL_MAX: Duration = Duration::from_secs(36_500 * 24 * 60 * 60);
 
+/// The range of the interval between scheduled backups.
+const BACKUP_INTERVALS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(365 * 24 * 60 * 60);
+
 /// A validation error for one setting.
 struct Problem {
     key: &'static str,
@@ -55,6 +59,7 @@ pub(super) fn check(settings: &Settings, layers: &Layers, is_unfinished: bool) -
         .and_then(|()| check_memory(settings))
         .and_then(|()| check_timeouts(settings))
         .and_then(|()| check_expiry(settings))
+        .and_then(|()| check_backup(settings))
         .and_then(|()| check_sizes_fit(settings, layers))
         .and_then(|()| check_hosts(settings))
         .and_then(|()| check_cluster(settings))
@@ -77,6 +82,7 @@ fn check_counts(settings: &Settings) -> Result<(), Problem> {
         ("limits.connections_max", limits.connections_max, 1, usize::MAX),
         ("script.memory_max", settings.script.memory_max, SCRIPT_BYTES_MIN, usize::MAX),
         ("slow_log.entries_max", settings.slow_log.entries_max, 0, SLOW_LOG_ENTRIES_MAX),
+        ("backup.keep", settings.backup.keep, 1, usize::MAX),
         ("history.versions", settings.history.versions, 0, HISTORY_VERSIONS_MAX),
         ("watch.retain_bytes", settings.watch.retain_bytes, WATCH_BYTES_MIN, usize::MAX),
         ("storage.snapshot_journal_bytes", settings.storage.snapshot_journal_bytes, SNAPSHOT_BYTES_MIN, usize::MAX),
@@ -124,6 +130,20 @@ fn check_timeouts(settings: &Settings) -> Result<(), Problem> {
         Some((key, _)) => Err(Problem { key, text: "expected a duration above 0 and at most 24h".to_owned() }),
         None => Ok(()),
     }
+}
+
+fn check_backup(settings: &Settings) -> Result<(), Problem> {
+    if !BACKUP_INTERVALS.contains(&settings.backup.every) {
+        return Err(Problem { key: "backup.every", text: "expected a duration from 1s to 365d".to_owned() });
+    }
+    let Some(to) = settings.backup.to.as_ref().map(|to| to.to_string_lossy()) else { return Ok(()) };
+    let is_valid = match to.strip_prefix("s3://") {
+        // Credentials in the location would appear in the list of settings.
+        Some(path) => path.split('/').next().is_some_and(|bucket| !bucket.is_empty() && !bucket.contains([':', '@'])),
+        None => !to.is_empty() && !to.starts_with("s3:") && !to.contains("://"),
+    };
+    let text = "expected a directory or s3://BUCKET/PREFIX, without a port or credentials";
+    if is_valid { Ok(()) } else { Err(Problem { key: "backup.to", text: text.to_owned() }) }
 }
 
 fn check_expiry(settings: &Settings) -> Result<(), Problem> {

@@ -12,7 +12,7 @@ use toml::de::{DeTable, DeValue};
 use toml::{Table, Value};
 
 use super::ConfigError;
-use super::settings::{Cluster, Memory, Security, Settings, Storage, Tls};
+use super::settings::{Backup, Cluster, Memory, Security, Settings, Storage, Tls};
 
 /// Every known key with a sample value of its type, usually the default, as a table of tables.
 static KNOWN: LazyLock<Table> = LazyLock::new(|| {
@@ -32,7 +32,8 @@ static KNOWN: LazyLock<Table> = LazyLock::new(|| {
         secret_file: Some("/etc/kvd/cluster.secret".into()),
         ..Cluster::default()
     };
-    Table::try_from(Settings { storage, memory, security, tls, cluster, ..Settings::default() })
+    let backup = Backup { to: Some("/var/backups/kvd".into()), ..Backup::default() };
+    Table::try_from(Settings { storage, backup, memory, security, tls, cluster, ..Settings::default() })
         .expect("the defaults are valid TOML")
 });
 
@@ -310,7 +311,7 @@ mod tests {
         // Machine-dependent settings are commented out in the example, but must be valid too.
         let all = EXAMPLE.replace("\n#workers", "\nworkers").replace("\n#dir", "\ndir").replace("\n#max", "\nmax");
         let keys = "tokens admin_token_file cert key client_ca address listen secret_file extra_secret_file batch_items_max \
-                    transaction_ops_max";
+                    transaction_ops_max to";
         let all = keys.split(' ').fold(all, |all, key| all.replace(&format!("\n#{key} ="), &format!("\n{key} =")));
         settings_of(&all);
         let document: Table = toml::from_str(&all).unwrap();

@@ -47,7 +47,7 @@ pub use locate::in_memory_dir;
 pub use nodes::member_address_error;
 pub use paths::{DataDir, data_dir};
 pub use settings::{
-    Cluster, Fsync, History, LISTEN_DEFAULT, Log, LogFormat, LogLevel, Memory, MemoryPolicy, OrderedIndex,
+    Backup, Cluster, Fsync, History, LISTEN_DEFAULT, Log, LogFormat, LogLevel, Memory, MemoryPolicy, OrderedIndex,
     RESP_DEFAULT, ReadsDefault, Script, SlowLog, Tls,
 };
 
@@ -96,6 +96,8 @@ pub struct Config {
     pub warnings: Vec<String>,
     /// The persistence settings, or `None` for an in-memory store.
     pub durability: Option<Durability>,
+    /// The schedule of backups. A directory in it is absolute.
+    pub backup: Backup,
     pub script: Script,
     pub slow_log: SlowLog,
     pub history: History,
@@ -269,6 +271,9 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
             *path = paths::absolute(dir, path).map_err(|error| refuse(key, error))?;
         }
     }
+    if let Some(to) = settings.backup.to.as_mut().filter(|to| !to.to_string_lossy().starts_with("s3://")) {
+        *to = paths::absolute(dir, to).map_err(|error| refuse("backup.to", error))?;
+    }
     if settings.security.admin_token_file.is_some() {
         settings.security.tokens.get_or_insert_with(|| data_dir.path.join("tokens.toml"));
     }
@@ -306,6 +311,7 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
             snapshot_journal_bytes: settings.storage.snapshot_journal_bytes as u64,
             snapshot_interval: settings.storage.snapshot_interval,
         }),
+        backup: settings.backup,
         script: settings.script,
         slow_log: settings.slow_log,
         history: settings.history,

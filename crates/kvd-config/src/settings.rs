@@ -27,6 +27,7 @@ pub(crate) struct Settings {
     pub slow_log: SlowLog,
     pub http: Http,
     pub storage: Storage,
+    pub backup: Backup,
     pub history: History,
     pub memory: Memory,
     pub index: Index,
@@ -133,6 +134,26 @@ pub(crate) struct Storage {
     pub snapshot_interval: Duration,
     /// Whether persistence is disabled.
     pub in_memory: bool,
+}
+
+/// The `[backup]` table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "a table")]
+pub struct Backup {
+    /// A directory or `s3://BUCKET/PREFIX`. `None` turns scheduled backups off.
+    pub to: Option<PathBuf>,
+    /// The time between the starts of two backups.
+    #[serde(with = "units::duration")]
+    pub every: Duration,
+    /// The number of this store's backups to keep.
+    #[serde(deserialize_with = "units::count")]
+    pub keep: usize,
+}
+
+impl Default for Backup {
+    fn default() -> Self {
+        Backup { to: None, every: Duration::from_secs(24 * 60 * 60), keep: 7 }
+    }
 }
 
 /// The `[history]` table.

@@ -9,6 +9,7 @@
 //! | `status` | The process's share of statistics, and the task that samples them |
 //! | `state`, `memory_settings`, `slow_log_settings` | The state that all threads share, and each worker's view of it |
 //! | `activity` | Request counts, latencies, hot keys and the slow log |
+//! | `backup` | The store's side of scheduled backups |
 //! | `pubsub` | Subscriptions, key tracking and push messages |
 //! | `net` | Listeners, TLS and timeouts |
 
@@ -16,6 +17,7 @@
 #![recursion_limit = "256"]
 
 mod activity;
+mod backup;
 mod lifecycle;
 mod memory_settings;
 mod net;
@@ -31,6 +33,7 @@ mod state;
 mod status;
 mod worker;
 
+pub use self::backup::check_backup_location;
 pub use self::lifecycle::{OTHER_FILES, Show, Started, certificate_warnings, check_files, run};
 pub use self::net::listener::{BACKLOG, CannotListen};
 pub use self::net::socket_path::SocketPath;

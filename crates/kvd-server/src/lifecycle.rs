@@ -25,8 +25,8 @@ use crate::network_wait;
 use crate::reloading::{self, Supervisor};
 use crate::shutdown::{self, Signals};
 use crate::state::{ServerState, State};
-use crate::status;
 use crate::worker::Workers;
+use crate::{backup, status};
 
 /// The file descriptors reserved for everything except connections: listeners, the log and runtimes.
 pub const OTHER_FILES: u64 = 64;
@@ -62,6 +62,7 @@ pub fn run(
     show: Show,
     ready: impl FnOnce(&Started),
 ) -> anyhow::Result<End> {
+    backup::check_backup_location(config)?;
     let rejoining = resume_rejoin(config)?;
     let keeps_trying = rejoining.is_some() || !config.cluster.nodes.is_empty();
     match serve(rejoining.as_ref().unwrap_or(config), private, supervisor, show, ready) {
@@ -169,6 +170,7 @@ fn serve(
             return stop(next, workers, backend, config.stop_timeout, &server, &mut signals).await;
         }
         server.set_state(State::Ready);
+        server.became_ready.notify_one();
         let (keys, warnings) = (backend.local_stats().keys, backend.warnings.clone());
         ready(&Started { listen, resp, policy: server.policy(), keys, warnings });
 

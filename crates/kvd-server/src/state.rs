@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use arc_swap::ArcSwapOption;
+use kvd_backup::Schedule;
 use kvd_cluster::Tokens as Agreed;
 use kvd_config::{Address, Config, ReadsDefault};
 use kvd_engine::Buffers;
@@ -21,7 +22,7 @@ use crate::activity::{Activity, Recorder};
 use crate::memory_settings::MemorySettings;
 use crate::net::tls::Tls;
 use crate::pubsub::channels::Channels;
-use crate::slow_log_settings;
+use crate::{backup, slow_log_settings};
 
 /// The channel for a reload's result: the settings that need a restart, or the error that prevented the reload.
 pub(crate) type ReloadResponder = oneshot::Sender<Result<Vec<String>, String>>;
@@ -60,6 +61,10 @@ pub(crate) struct ServerState {
     pub(crate) reload_requests: UnboundedSender<ReloadResponder>,
     /// Notified when a client requests a shutdown.
     pub(crate) stop_requests: Notify,
+    /// The schedule of backups, if `backup.to` is set.
+    pub(crate) backups: Option<Arc<Schedule>>,
+    /// Notified once, when the server starts to serve requests.
+    pub(crate) became_ready: Notify,
 }
 
 /// The state that both protocols share on one worker thread.
@@ -122,6 +127,8 @@ impl ServerState {
             state: AtomicU8::new(State::Loading as u8),
             reload_requests,
             stop_requests: Notify::new(),
+            backups: backup::schedule(config),
+            became_ready: Notify::new(),
         })
     }
 

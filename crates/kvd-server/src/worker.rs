@@ -23,7 +23,7 @@ use crate::net::stream::Protocol;
 use crate::net::timeouts::Timeouts;
 use crate::peer::{self, Services};
 use crate::state::WorkerState;
-use crate::{resp, rest};
+use crate::{backup, resp, rest};
 
 pub(crate) struct Workers {
     server: Arc<ServerState>,
@@ -159,7 +159,11 @@ async fn serve(
 async fn maintain(worker: Rc<WorkerState>) {
     worker.server.backend.wait().await;
     if let Some(store) = worker.store() {
-        tokio::join!(store.maintain(), check_token_file(store, &worker.server.auth));
+        tokio::join!(
+            store.maintain(),
+            check_token_file(store, &worker.server.auth),
+            backup::serve(&worker.server, store)
+        );
     }
 }
 

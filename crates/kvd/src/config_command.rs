@@ -33,7 +33,9 @@ pub(crate) fn check(loaded: &Loaded) -> anyhow::Result<ExitCode> {
             &available.warning(Some(max)).unwrap_or_else(|| format!("memory.max is {max} bytes, and {available}")),
         )?;
     }
-    kvd_server::check_files(&loaded.config).map_err(|error| ConfigError::new(format!("{error:#}")))?;
+    kvd_server::check_files(&loaded.config)
+        .and_then(|()| kvd_server::check_backup_location(&loaded.config))
+        .map_err(|error| ConfigError::new(format!("{error:#}")))?;
     if !loaded.config.cluster.nodes.is_empty() {
         kvd_store::cluster_links(&loaded.config).map_err(|error| ConfigError::new(format!("{error:#}")))?;
     }

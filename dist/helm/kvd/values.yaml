@@ -40,6 +40,16 @@ storage:
   size: 8Gi
   className: ""
 
+backup:
+  # s3://BUCKET/PREFIX. If it is set, the leader backs up the store on a schedule.
+  to: ""
+  every: 24h
+  keep: 7
+  # A Secret with the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and optionally AWS_REGION and AWS_ENDPOINT_URL.
+  existingSecret: ""
+  # A ConfigMap whose key ca.crt has the certificate authorities to trust. HTTPS needs it, because the image contains none.
+  caConfigMap: ""
+
 # Further settings of kvd.toml, such as `history.versions: 10`. Changing them restarts the pods one at a time.
 settings: {}
 

@@ -2,6 +2,7 @@
 
 mod directory;
 mod s3;
+mod schedule;
 mod seaweed;
 mod tokens;
 

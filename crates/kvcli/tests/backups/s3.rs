@@ -2,9 +2,10 @@
 
 use std::sync::mpsc::channel;
 
-use kvd_testkit::{Nodes, Server};
+use kvd_testkit::{Launch, Nodes, Server};
 
 use super::add_every_type;
+use super::schedule::{assert_restores, wait_for_new_backup, wait_until};
 use super::seaweed::{ACCESS_KEY, Fault, SECRET_KEY, Seaweed};
 
 #[test]
@@ -112,4 +113,19 @@ fn backup_starts_again_when_a_leader_is_killed() {
         );
         assert_eq!(operator.ok(&urls, &format!("backup list {location}")).lines().count(), 1);
     }
+}
+
+#[test]
+#[ignore = "needs SeaweedFS: make test-backups"]
+fn scheduled_backup_is_pruned_and_restored() {
+    let s3 = Seaweed::start();
+    let operator = s3.operator();
+    let launch = Launch::with(&["--set=backup.to=s3://backups/kvd", "--set=backup.every=1s", "--set=backup.keep=1"]);
+    let mut server = Server::launched(Launch { env: operator.launch.env.clone(), ..launch });
+    add_every_type(&server);
+    wait_for_new_backup(&server);
+    wait_until(|| server.log().contains("deleted backup"));
+    let contents = operator.contents(&server.url());
+    server.stop();
+    assert_restores(&operator, "s3://backups/kvd", &contents);
 }

@@ -68,3 +68,15 @@ fn standalone_server_gets_the_tokens_through_a_file() {
     assert_eq!(ops.ok(&target.url(), "get a"), "1");
     anonymous.fails(&target.url(), "get a", 6, "token");
 }
+
+#[test]
+fn scheduled_backup_has_the_tokens() {
+    let Team { setting, members: [ops, app] } = team(["ops", "app"]);
+    let source = Server::start_with(&[&setting, &format!("--set=backup.to={}", ops.path("saved").display())]);
+    super::schedule::wait_until(|| source.log().contains("created and verified"));
+    let empty = Server::start();
+    ops.ok(&empty.url(), "backup restore saved --tokens-file restored.toml");
+    let target = Server::start_with(&[&format!("--set=security.tokens={}", ops.path("restored.toml").display())]);
+    app.fails(&target.url(), "set a=1", 6, "");
+    ops.ok(&target.url(), "set a=1");
+}

@@ -47,8 +47,12 @@ pub(super) async fn serve(
     principal.authorize(&access)?;
     let (backend, store) = (server.backend()?, service.worker.store().ok_or_else(|| server.loading())?);
     let revision = store.revision();
+    let backup = || server.backups.as_ref().map(|schedule| schedule.stats());
     Ok(match operation {
-        Operation::Stats => builder.stats(&status::with_process(server, store.stats().await)),
+        Operation::Stats => {
+            let stats = status::with_process(server, store.stats().await);
+            backup().map_or_else(|| builder.stats(&stats), |backup| builder.stats_with_backup(&stats, backup))
+        }
         Operation::Info => builder.info(&status::info(server, backend)),
         Operation::Partitions => builder.cluster(revision, &backend.placement().unwrap_or_default()),
         Operation::Cluster => builder.cluster(revision, &backend.members().unwrap_or_default()),
@@ -59,6 +63,7 @@ pub(super) async fn serve(
             builder.metrics(
                 env!("CARGO_PKG_VERSION"),
                 &stats,
+                backup(),
                 &status::timings(server, backend),
                 members.as_ref().map(|members| (members, &health, placement.as_ref())),
             )

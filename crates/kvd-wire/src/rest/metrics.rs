@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Response;
 
-use super::body::{ClusterAnswer, DatabaseStats, HealthAnswer, PartitionsAnswer, StatsAnswer};
+use super::body::{BackupStats, ClusterAnswer, DatabaseStats, HealthAnswer, PartitionsAnswer, StatsAnswer};
 use super::response::ResponseBuilder;
 
 /// The media type of the Prometheus text exposition format, version 0.0.4.
@@ -58,15 +58,22 @@ impl ResponseBuilder {
         &self,
         version: &str,
         stats: &StatsAnswer,
+        backup: Option<BackupStats>,
         timings: &Timings,
         cluster: OfCluster<'_>,
     ) -> Response<Bytes> {
-        self.text(CONTENT_TYPE, text(version, stats, timings, cluster).into())
+        self.text(CONTENT_TYPE, text(version, stats, backup, timings, cluster).into())
     }
 }
 
 /// Renders all metrics. Metrics that do not apply to the server are omitted rather than reported as 0.
-fn text(version: &str, stats: &StatsAnswer, timings: &Timings, cluster: OfCluster<'_>) -> String {
+fn text(
+    version: &str,
+    stats: &StatsAnswer,
+    backup: Option<BackupStats>,
+    timings: &Timings,
+    cluster: OfCluster<'_>,
+) -> String {
     let mut text = Text(String::with_capacity(8 << 10));
     let seconds = |ms| Duration::from_millis(ms).as_secs_f64();
 
@@ -110,6 +117,12 @@ fn text(version: &str, stats: &StatsAnswer, timings: &Timings, cluster: OfCluste
     text.one("kvd_auth_failures_total", COUNTER, "Requests with a missing or invalid token.", failures);
     let expires = stats.certificate_expires_s;
     text.some("kvd_certificate_expires_seconds", GAUGE, "Expiry of the TLS certificate, in Unix time.", expires);
+    if let Some(BackupStats { interval_s, last_success_s, failures }) = backup {
+        let help = "Start of the store's newest complete backup, in Unix time, or 0 if there is none.";
+        text.one("kvd_backup_last_success_timestamp_seconds", GAUGE, help, last_success_s.unwrap_or(0));
+        text.one("kvd_backup_interval_seconds", GAUGE, "Time between scheduled backups.", interval_s);
+        text.one("kvd_backup_failures_total", COUNTER, "Failed attempts to create or prune backups.", failures);
+    }
     text.one("kvd_transactions", GAUGE, "Open transactions.", stats.transactions);
     text.one("kvd_watches", GAUGE, "Open watches.", stats.watch.watches);
     text.one(

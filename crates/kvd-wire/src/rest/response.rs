@@ -239,6 +239,17 @@ impl ResponseBuilder {
         self.message(Revision(stats.revision), stats)
     }
 
+    /// Like [`stats`](Self::stats), for a server with scheduled backups.
+    pub fn stats_with_backup(&self, stats: &StatsAnswer, backup: super::body::BackupStats) -> Response<Bytes> {
+        #[derive(serde::Serialize)]
+        struct Extended<'a> {
+            #[serde(flatten)]
+            stats: &'a StatsAnswer,
+            backup: super::body::BackupStats,
+        }
+        self.message(Revision(stats.revision), &Extended { stats, backup })
+    }
+
     pub fn tokens(&self, toml: String) -> Response<Bytes> {
         self.text("application/toml", toml.into())
     }

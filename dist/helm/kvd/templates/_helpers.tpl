@@ -59,6 +59,9 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- if eq .Values.mode "partitioned" -}}
   {{- $_ := set $settings "cluster.partitions" (int .Values.partitions) -}}
 {{- end -}}
+{{- if .Values.backup.to -}}
+  {{- $_ := merge $settings (dict "backup.to" .Values.backup.to "backup.every" .Values.backup.every "backup.keep" (int .Values.backup.keep)) -}}
+{{- end -}}
 {{- /* `--set settings.log.level=debug` gives a nested table, and a values file may have the key "log.level". */ -}}
 {{- range $key, $value := .Values.settings -}}
   {{- if kindIs "map" $value -}}

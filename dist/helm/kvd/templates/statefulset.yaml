@@ -8,6 +8,9 @@
 {{- if and (ne .Values.mode "partitioned") (ne (int .Values.partitions) 64) }}
 {{- fail "partitions applies only with mode=partitioned" }}
 {{- end }}
+{{- if and .Values.backup.to (not .Values.backup.existingSecret) }}
+{{- fail "backup.to needs backup.existingSecret, a Secret with the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY" }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -58,6 +61,13 @@ spec:
                 fieldRef:
                   fieldPath: metadata.labels['topology.kubernetes.io/zone']
             {{- end }}
+            {{- if .Values.backup.caConfigMap }}
+            - {name: SSL_CERT_FILE, value: /etc/kvd-backup/ca.crt}
+            {{- end }}
+          {{- with .Values.backup.existingSecret }}
+          envFrom:
+            - secretRef: {name: {{ quote . }}}
+          {{- end }}
           ports:
             - {name: http, containerPort: 7480}
             - {name: redis, containerPort: 6679}
@@ -88,6 +98,9 @@ spec:
             {{- if .Values.tls.secretName }}
             - {name: tls, mountPath: /etc/kvd-tls, readOnly: true}
             {{- end }}
+            {{- if .Values.backup.caConfigMap }}
+            - {name: backup-ca, mountPath: /etc/kvd-backup, readOnly: true}
+            {{- end }}
       volumes:
         - name: config
           configMap:
@@ -101,6 +114,11 @@ spec:
           secret:
             secretName: {{ .Values.tls.secretName }}
             defaultMode: 0440
+        {{- end }}
+        {{- with .Values.backup.caConfigMap }}
+        - name: backup-ca
+          configMap:
+            name: {{ quote . }}
         {{- end }}
   volumeClaimTemplates:
     - metadata:

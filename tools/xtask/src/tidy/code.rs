@@ -30,6 +30,8 @@ const SLEEP_FILES: &[(&str, &str)] = &[
     ("crates/kvcli/src/run/backup/create.rs", "backs off while a cluster elects a leader"),
     ("crates/kvcli/tests/backups/seaweed.rs", "polls a server that does not announce its readiness"),
     ("crates/kvd-backup/src/s3/transport.rs", "backs off between retries"),
+    ("crates/kvd-backup/src/schedule.rs", "waits until the next backup is due"),
+    ("crates/kvcli/tests/backups/schedule.rs", "polls for backups that a server creates on its own"),
     ("crates/kvd-client/src/retry.rs", "backs off between retries"),
     ("crates/kvd-cluster/src/joining.rs", "polls for members that have not started yet"),
     (

@@ -46,6 +46,7 @@ const GRAPH: &[(&str, &[&str])] = &[
         "kvd-server",
         &[
             "kvd-alloc",
+            "kvd-backup",
             "kvd-cluster",
             "kvd-config",
             "kvd-engine",

@@ -80,9 +80,11 @@ impl From<Error> for Failure {
             Error::Settings(_) => Exit::Usage,
             Error::Unavailable(_) => Exit::NotReachable,
             Error::Denied(_) => Exit::NotAuthorised,
-            Error::Storage(_) | Error::Damaged { .. } | Error::NewerFormat { .. } | Error::Unfinished(_) => {
-                Exit::BadFile
-            }
+            Error::Storage(_)
+            | Error::Damaged { .. }
+            | Error::NewerFormat { .. }
+            | Error::Unfinished(_)
+            | Error::Export(_) => Exit::BadFile,
         };
         Failure::new(exit, error)
     }

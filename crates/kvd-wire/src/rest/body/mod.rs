@@ -53,8 +53,8 @@ pub use partitions::{PartitionNode, PartitionPlace, PartitionsAnswer, decode_rev
 pub use patch::TypedCommit;
 pub use record::ImportAnswer;
 pub use report::{
-    ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DurabilityStats, InfoAnswer, InfoLimits, MemoryStats,
-    OperationStats, ReloadAnswer, StatsAnswer, WatchStats, WhoamiAnswer,
+    BackupStats, ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DurabilityStats, InfoAnswer, InfoLimits,
+    MemoryStats, OperationStats, ReloadAnswer, StatsAnswer, WatchStats, WhoamiAnswer,
 };
 pub use request::{BatchRequest, encode_request};
 pub use transaction::encode_begin;

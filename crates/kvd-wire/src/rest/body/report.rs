@@ -66,6 +66,17 @@ pub struct StatsAnswer {
     pub databases: BTreeMap<u8, DatabaseStats>,
 }
 
+/// The field `backup` of `GET /v1/stats`, which only a server with scheduled backups reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupStats {
+    /// The time between backups.
+    pub interval_s: u64,
+    /// The start of the store's newest complete backup in Unix seconds, or `None` if the server has found none.
+    pub last_success_s: Option<u64>,
+    /// The number of this server's failed attempts to create or prune backups.
+    pub failures: u64,
+}
+
 /// Serializes a map's numeric keys as strings, in both JSON and CBOR.
 mod by_number {
     use serde::de::Error;
