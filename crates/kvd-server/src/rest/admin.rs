@@ -51,7 +51,10 @@ pub(super) async fn serve(
     Ok(match operation {
         Operation::Stats => {
             let stats = status::with_process(server, store.stats().await);
-            backup().map_or_else(|| builder.stats(&stats), |backup| builder.stats_with_backup(&stats, backup))
+            match backup() {
+                Some(backup) => builder.stats_with_backup(stats, backup),
+                None => builder.stats(&stats),
+            }
         }
         Operation::Info => builder.info(&status::info(server, backend)),
         Operation::Partitions => builder.cluster(revision, &backend.placement().unwrap_or_default()),

@@ -17,9 +17,9 @@ use kvd_types::{Command, ContentType, Entry, Etag, ItemFailure, Modify, Reply, R
 
 use self::value::written_value;
 use super::body::{
-    BeginAnswer, CommitAnswer, DeletePrefixAnswer, Format, HistoryAnswer, ImportAnswer, IncrementAnswer, InfoAnswer,
-    Listing, Message, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult, ReloadAnswer, SetItem, StatsAnswer,
-    TransactionAnswer, TtlAnswer,
+    BackupStats, BeginAnswer, CommitAnswer, DeletePrefixAnswer, Format, HistoryAnswer, ImportAnswer, IncrementAnswer,
+    InfoAnswer, Listing, Message, MultiDeleteAnswer, MultiGetAnswer, MultiSetAnswer, OpResult, ReloadAnswer, SetItem,
+    StatsAnswer, StatsWithBackup, TransactionAnswer, TtlAnswer,
 };
 use super::collections::MemberRequest;
 use super::condition::TagList;
@@ -240,14 +240,8 @@ impl ResponseBuilder {
     }
 
     /// Like [`stats`](Self::stats), for a server with scheduled backups.
-    pub fn stats_with_backup(&self, stats: &StatsAnswer, backup: super::body::BackupStats) -> Response<Bytes> {
-        #[derive(serde::Serialize)]
-        struct Extended<'a> {
-            #[serde(flatten)]
-            stats: &'a StatsAnswer,
-            backup: super::body::BackupStats,
-        }
-        self.message(Revision(stats.revision), &Extended { stats, backup })
+    pub fn stats_with_backup(&self, stats: StatsAnswer, backup: BackupStats) -> Response<Bytes> {
+        self.message(Revision(stats.revision), &StatsWithBackup { stats, backup })
     }
 
     pub fn tokens(&self, toml: String) -> Response<Bytes> {

@@ -52,6 +52,7 @@ pub use member::{encode_add, encode_remove};
 pub use partitions::{PartitionNode, PartitionPlace, PartitionsAnswer, decode_revisions};
 pub use patch::TypedCommit;
 pub use record::ImportAnswer;
+pub(crate) use report::StatsWithBackup;
 pub use report::{
     BackupStats, ClockStats, ClusterAnswer, ClusterMember, DatabaseStats, DurabilityStats, InfoAnswer, InfoLimits,
     MemoryStats, OperationStats, ReloadAnswer, StatsAnswer, WatchStats, WhoamiAnswer,

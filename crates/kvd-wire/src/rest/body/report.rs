@@ -77,6 +77,14 @@ pub struct BackupStats {
     pub failures: u64,
 }
 
+/// The response to `GET /v1/stats` with the field `backup`. Adding that field to [`StatsAnswer`] would break its users.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StatsWithBackup {
+    #[serde(flatten)]
+    pub(crate) stats: StatsAnswer,
+    pub(crate) backup: BackupStats,
+}
+
 /// Serializes a map's numeric keys as strings, in both JSON and CBOR.
 mod by_number {
     use serde::de::Error;
