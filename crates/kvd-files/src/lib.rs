@@ -22,5 +22,5 @@ pub use atomic_file::AtomicFile;
 pub use directory::{make_dir, make_shared_dir, sync_dir};
 pub use manual::write_manual;
 pub use quoting::quoted;
-pub use signal_cleanup::{SignalCleanup, restore_terminal_on_signal, skip_cleanup_on_sigint};
+pub use signal_cleanup::{SignalCleanup, restore_terminal_on_signal, skip_cleanup_on_sigint, skip_cleanup_on_signals};
 pub use tilde::{TildeError, expand, expand_in};

@@ -22,7 +22,7 @@ pub(crate) type Remove = fn(&Path) -> io::Result<()>;
 
 /// The paths to remove on a fatal signal.
 struct Registry {
-    /// Whether the signal thread has been started.
+    /// Whether the signal thread has been started, or the program handles all signals itself.
     is_watched: bool,
     paths: Vec<(PathBuf, Remove)>,
     restore_terminal: Option<fn()>,
@@ -35,6 +35,12 @@ static REGISTRY: Mutex<Registry> =
 /// path is registered.
 pub fn skip_cleanup_on_sigint() -> io::Result<()> {
     registry().watch(&[SIGTERM, SIGHUP])
+}
+
+/// Turns signal cleanup off, for a server that shuts down gracefully. Otherwise, after the first file is written, a signal would
+/// end the process at once. Must be called before any path is registered.
+pub fn skip_cleanup_on_signals() {
+    registry().is_watched = true;
 }
 
 /// Makes a fatal signal call `restore` before the process ends. `restore` runs on an ordinary thread, and must do nothing

@@ -23,6 +23,7 @@ const WRITE_PERIOD: Duration = Duration::from_secs(1);
 /// Runs the server until it is stopped. If an instance `number` is given, the process runs as a daemon in a new
 /// session.
 pub(crate) fn serve(args: &ServeArgs, number: Option<u32>) -> anyhow::Result<ExitCode> {
+    kvd_files::skip_cleanup_on_signals();
     let daemon = number.is_some();
     if daemon {
         rustix::process::setsid().context("cannot create a new session")?;

@@ -18,7 +18,7 @@ use super::field::{Base64, EtagText, MediaType, Plain, PlainOrNumber, pair, pres
 use super::health::HealthAnswer;
 use super::partitions::PartitionsAnswer;
 use super::record::ImportAnswer;
-use super::report::{ClusterAnswer, InfoAnswer, ReloadAnswer, StatsAnswer, StatsWithBackup, WhoamiAnswer};
+use super::report::{ClusterAnswer, InfoAnswer, ReloadAnswer, StatsAnswer, WhoamiAnswer};
 use super::transaction_answer::{
     BeginAnswer, CommitAnswer, DeletePrefixAnswer, IncrementAnswer, OpResult, TransactionAnswer, TtlAnswer,
 };
@@ -403,7 +403,6 @@ macro_rules! plain_messages {
 plain_messages!(
     MultiDeleteAnswer,
     StatsAnswer,
-    StatsWithBackup,
     InfoAnswer,
     ClusterAnswer,
     HealthAnswer,

@@ -6,6 +6,9 @@ use std::collections::BTreeMap;
 use kvd_types::{LIST_ITEMS_DEFAULT, LIST_ITEMS_MAX, Limits, URL_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
+use super::codec::{InvalidMessage, decode_response, encode};
+use super::{Format, Message};
+
 /// The response to `GET /v1/stats`. Statistics that do not apply to the server are 0 or `None`.
 ///
 /// Sizes are in bytes, and the suffix of a time field gives its unit. Operations are counted per key since the process
@@ -78,11 +81,36 @@ pub struct BackupStats {
 }
 
 /// The response to `GET /v1/stats` with the field `backup`. Adding that field to [`StatsAnswer`] would break its users.
-#[derive(Serialize, Deserialize)]
 pub(crate) struct StatsWithBackup {
-    #[serde(flatten)]
     pub(crate) stats: StatsAnswer,
     pub(crate) backup: BackupStats,
+}
+
+impl Message for StatsWithBackup {
+    /// Appends the field to the encoded statistics. `serde(flatten)` would write a CBOR map of indefinite length, which
+    /// clients reject.
+    fn encode(&self, format: Format, _: bool) -> Vec<u8> {
+        let (stats, backup) = (encode(format, &self.stats), encode(format, &self.backup));
+        match format {
+            Format::Json => [&stats[..stats.len() - 1], br#","backup":"#, &backup, b"}"].concat(),
+            Format::Cbor => {
+                let mut decoder = minicbor::Decoder::new(&stats);
+                let fields = decoder.map().ok().flatten().expect("a struct is a map of definite length");
+                let mut head = minicbor::Encoder::new(Vec::new());
+                head.map(fields + 1).expect("writing to a Vec cannot fail");
+                [head.writer().as_slice(), &stats[decoder.position()..], &encode(format, &"backup"), &backup].concat()
+            }
+        }
+    }
+
+    fn decode(format: Format, body: &[u8]) -> Result<Self, InvalidMessage> {
+        #[derive(Deserialize)]
+        struct Added {
+            backup: BackupStats,
+        }
+        let Added { backup } = decode_response(format, body)?;
+        Ok(StatsWithBackup { stats: decode_response(format, body)?, backup })
+    }
 }
 
 /// Serializes a map's numeric keys as strings, in both JSON and CBOR.
