@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use kvd_backup::{Chunks, Origin, Schedule, Source, SourceState};
+use kvd_backup::{Chunks, Origin, Source, SourceState};
 use kvd_config::Config;
 use kvd_store::{Context, Exporting, Principal, Store, StoreError, blocking, list_tokens};
 use kvd_types::Key;
@@ -13,7 +13,7 @@ use kvd_wire::rest::export::Export;
 use tokio::sync::mpsc::{self, Sender, UnboundedSender};
 use tracing::error;
 
-use crate::state::{ServerState, State};
+use crate::state::{ServerState, State, backup_schedule};
 
 /// A request for the store's state, and for an export if `exports` is set.
 struct Request {
@@ -32,14 +32,9 @@ enum Reply {
 /// The backup thread's connection to the worker.
 struct Link(UnboundedSender<Request>);
 
-/// Returns the configured schedule, if any.
-pub(crate) fn schedule(config: &Config) -> Option<Arc<Schedule>> {
-    config.backup.to.clone().map(|location| Schedule::new(location, config.backup.every, config.backup.keep))
-}
-
 /// Checks the location and the S3 settings. This must not be called inside an async runtime.
 pub fn check_backup_location(config: &Config) -> anyhow::Result<()> {
-    schedule(config).map_or(Ok(()), |schedule| schedule.check().context("cannot use backup.to"))
+    backup_schedule(config).map_or(Ok(()), |schedule| schedule.check().context("cannot use backup.to"))
 }
 
 /// Starts the backup thread once the server is ready, and serves its requests until the worker stops.

@@ -22,7 +22,7 @@ use crate::activity::{Activity, Recorder};
 use crate::memory_settings::MemorySettings;
 use crate::net::tls::Tls;
 use crate::pubsub::channels::Channels;
-use crate::{backup, slow_log_settings};
+use crate::slow_log_settings;
 
 /// The channel for a reload's result: the settings that need a restart, or the error that prevented the reload.
 pub(crate) type ReloadResponder = oneshot::Sender<Result<Vec<String>, String>>;
@@ -127,7 +127,7 @@ impl ServerState {
             state: AtomicU8::new(State::Loading as u8),
             reload_requests,
             stop_requests: Notify::new(),
-            backups: backup::schedule(config),
+            backups: backup_schedule(config),
             became_ready: Notify::new(),
         })
     }
@@ -230,6 +230,11 @@ impl ServerState {
         let loads = self.connections.iter().map(Connections::open).enumerate();
         loads.min_by_key(|(_, open)| *open).map_or(0, |(worker, _)| worker)
     }
+}
+
+/// Returns the configured schedule of backups, if any.
+pub(crate) fn backup_schedule(config: &Config) -> Option<Arc<Schedule>> {
+    config.backup.to.clone().map(|location| Schedule::new(location, config.backup.every, config.backup.keep))
 }
 
 /// Returns the host names by which clients may address the server without further configuration.
