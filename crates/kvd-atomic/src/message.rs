@@ -103,6 +103,9 @@ pub struct ReadResult {
     /// sender runs an older version.
     #[n(5)]
     pub credit: Option<Credit>,
+    /// The encoded access mode of a read-only partition. It is set only if the keys were read under their locks.
+    #[n(6)]
+    pub read_only: Option<String>,
 }
 
 /// A partition's memory accounting data, which lets the coordinator admit a write that frees more memory than it uses.

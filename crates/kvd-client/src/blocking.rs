@@ -3,6 +3,7 @@
 //! Each call runs a Tokio runtime on the calling thread until the response arrives or, optionally, the user presses
 //! Ctrl-C. A background thread is started only to resolve a host name.
 
+mod access;
 mod activity;
 mod collections;
 mod tokens;

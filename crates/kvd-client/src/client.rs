@@ -6,10 +6,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderName, Method, Response, Uri};
+use http::{HeaderName, HeaderValue, Method, Response, Uri};
 use http_body_util::{BodyExt as _, Empty};
 use hyper::body;
 use kvd_types::{Command, Delete, Key, KeyTooLong, Revision, Set};
+use kvd_wire::rest::access::KVD_WRITER;
 use kvd_wire::rest::body::{
     ClusterAnswer, DeletePrefixAnswer, HealthAnswer, InfoAnswer, ItemMeta, ListAnswer, Message, MultiDeleteAnswer,
     MultiGetAnswer, MultiSetAnswer, PartitionsAnswer, StatsAnswer, WhoamiAnswer, decode_revisions,
@@ -40,11 +41,13 @@ pub struct Client {
     pub(crate) selection: Option<Selection>,
     /// The log that collects per-partition revisions from responses, if the caller supplied one.
     revisions: Option<RevisionLog>,
+    /// The value of the `Kvd-Writer` header, if the caller chose one.
+    pub(crate) writer: Option<HeaderValue>,
 }
 
 impl Client {
     pub(crate) fn with(members: Members) -> Client {
-        Client { members, scope: None, reads: None, selection: None, revisions: None }
+        Client { members, scope: None, reads: None, selection: None, revisions: None, writer: None }
     }
 
     /// Returns a client that reads from a cluster at the given consistency level. For example, local reads use the
@@ -292,6 +295,9 @@ impl Client {
         }
         if let Some(reads) = self.reads {
             reads.ask(&mut outgoing.request);
+        }
+        if let Some(writer) = &self.writer {
+            outgoing.request.headers_mut().insert(HeaderName::from_static(KVD_WRITER), writer.clone());
         }
     }
 

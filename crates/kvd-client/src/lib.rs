@@ -103,6 +103,7 @@
 
 #![warn(missing_docs)]
 
+mod access;
 mod activity;
 mod address;
 mod answer;
@@ -131,6 +132,7 @@ mod verbs;
 mod versions;
 mod watch;
 
+pub use access::AccessMode;
 pub use answer::{Deleted, Value, Written};
 pub use builder::Builder;
 pub use bytes::Bytes;

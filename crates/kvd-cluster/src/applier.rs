@@ -29,6 +29,7 @@ use openraft::EntryPayload;
 use tokio::sync::watch;
 use tracing::{Span, error, info};
 
+use crate::access;
 use crate::checksums::Checksums;
 use crate::control::{
     COLLECTIONS_LEVEL, ClusterMetadata, ControlEntry, DATABASES_LEVEL, LeadershipStart, LogPosition, Members,
@@ -124,6 +125,7 @@ impl LogApplier {
         on_tokens: OnTokens,
     ) -> LogApplier {
         on_tokens(&metadata.tokens);
+        engine.set_read_only(access::mode_in(&metadata.tokens));
         allow_features(&engine, metadata.level);
         let levels = watch::Sender::new(metadata.level);
         let (worker, revision) = (engine.worker(), shared.revision.0);
@@ -229,6 +231,7 @@ impl LogApplier {
                 }
                 ControlEntry::Tokens(tokens) => {
                     state.metadata.tokens.extend(tokens);
+                    self.engine.set_read_only(access::mode_in(&state.metadata.tokens));
                     (self.on_tokens)(&state.metadata.tokens);
                     Outcome::Done
                 }

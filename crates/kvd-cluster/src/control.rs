@@ -78,6 +78,9 @@ pub(crate) const COLLECTIONS_LEVEL: u32 = 6;
 /// The feature level at which the partitions of a node share their connections, heartbeats and fsyncs.
 pub(crate) const SHARING_LEVEL: u32 = 7;
 
+/// The feature level that adds access modes.
+pub(crate) const ACCESS_LEVEL: u32 = 7;
+
 /// The number of terms whose last entry a snapshot lists.
 const TERM_ENDS_MAX: usize = 256;
 

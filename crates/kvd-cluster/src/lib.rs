@@ -10,6 +10,7 @@
 //!  follower   log, fsync -> committed -> applied -> visible
 //! ```
 
+mod access;
 mod acknowledgements;
 mod applier;
 mod bootstrap;
@@ -67,6 +68,7 @@ mod types;
 mod wire;
 mod zones;
 
+pub use access::access_change;
 pub use applier::OnTokens;
 pub use bootstrap::{Recovered, bootstrap, bootstrap_nodes, recover};
 pub use cluster::{Cluster, MemberInfo};

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::cluster::Cluster;
-use crate::control::{RECORDS_LEVEL, Records};
+use crate::control::{ACCESS_LEVEL, RECORDS_LEVEL, Records};
 
 /// A guard that prevents this member from starting a new leadership period. It ensures that work admitted under one
 /// leadership period cannot commit under another.
@@ -20,6 +20,11 @@ impl Cluster {
     /// Returns whether all members support marks.
     pub fn supports_marks(&self) -> bool {
         self.applier.level() >= RECORDS_LEVEL
+    }
+
+    /// Returns whether all members enforce the access mode.
+    pub fn supports_access_modes(&self) -> bool {
+        self.applier.level() >= ACCESS_LEVEL
     }
 
     /// Returns a guard for the leadership `reign`, or `None` if that is not this member's current leadership.

@@ -175,7 +175,7 @@ pub use commit::apply::NotApplied;
 pub use commit::change_feed::{Change, NotRetained};
 pub use commit::position::Position;
 pub use commit::queue::Batch;
-pub use commit::sequencer::Visibility;
+pub use commit::sequencer::{Visibility, Writer};
 pub use commit::visibility::VisibilityFuture;
 pub use commit::watch::Watch;
 pub use config::{Config, OrderedIndexPolicy};

@@ -120,6 +120,7 @@ pub struct Worker {
     pub(crate) request_bytes: u64,
     /// The number of members that an operation may visit, and its source of randomness.
     pub(crate) allowance: Allowance,
+    pub(crate) writer: crate::commit::sequencer::Writer,
     /// Whether the worker is applying a replicated commit.
     pub(crate) is_applying: bool,
     /// The time that the source store assigned to the commit being applied.
@@ -272,6 +273,7 @@ impl Engine {
             points,
             position,
             request_bytes,
+            writer: Default::default(),
             is_applying,
             applied_time_ms: None,
             awaited,

@@ -133,6 +133,7 @@ pub fn never_fits(bytes: usize, most: usize) -> RespError {
 /// Converts a store error into an error reply.
 pub fn refusal(error: &Error) -> RespError {
     match error {
+        Error::ReadOnly(why) => format!("READONLY {why}").into(),
         Error::WrongType => WRONG_TYPE.into(),
         Error::Invalid(message) => message.clone(),
         Error::NotAnInteger => NOT_AN_INTEGER.into(),

@@ -22,6 +22,8 @@ pub struct Context<'a> {
     pub reads: Reads,
     /// The open transaction in which the request runs.
     pub transaction: Option<TransactionId>,
+    /// The name under which the request may write to a read-only store.
+    pub writer: Option<&'a str>,
     /// The position of the client's earlier writes that are not acknowledged yet. The request's reads see them.
     pub unacknowledged: Position,
     /// The request's share of the inbound budget, which is released when the request ends.
@@ -49,6 +51,7 @@ impl<'a> Context<'a> {
             limits,
             reads: Reads::Linearizable,
             transaction: None,
+            writer: None,
             unacknowledged: Position::NONE,
             request_bytes: 0,
             needs_revisions: true,

@@ -16,6 +16,9 @@ pub const SECRET_FILE: &str = "cluster.secret";
 /// The marker of a node whose new cluster does not serve clients yet.
 pub(crate) const FORMING_FILE: &str = "cluster.forming";
 
+/// The file that holds the access mode of a read-only standalone server.
+pub(crate) const READ_ONLY_FILE: &str = "read-only";
+
 /// The directory to which a rejoining member moves its old data. Only the data from the most recent rejoin is kept.
 pub(crate) const SET_ASIDE: &str = "set-aside";
 

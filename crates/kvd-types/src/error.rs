@@ -189,6 +189,9 @@ pub enum Error {
     /// receives this error.
     #[error("the command must run on a separate thread; nothing was changed")]
     TooLong,
+    /// The store's access mode does not admit the write. The text says why, and what to do.
+    #[error("{0}")]
+    ReadOnly(Box<str>),
     /// The store is stopping.
     #[error("the store is closed")]
     Closed,
@@ -247,6 +250,7 @@ impl Error {
             Error::Shortage | Error::TooLong => "busy",
             Error::OlderMember | Error::CollectionsUnsupported => "unsupported",
             Error::WrongType => "wrong-type",
+            Error::ReadOnly(_) => "read-only",
             Error::Invalid(_) => "invalid-operation",
             Error::JournalFailed => "journal-failed",
             Error::OutcomeUnknown => "outcome-unknown",

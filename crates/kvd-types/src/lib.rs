@@ -25,6 +25,7 @@ mod limits;
 #[allow(missing_docs, reason = "the names of the accessors say what they do")]
 mod operation;
 mod partition;
+mod read_only;
 mod reply;
 mod revision;
 mod time;
@@ -48,6 +49,7 @@ pub use limits::{
 };
 pub use operation::{Environment, Lookup, Operands, Operation, OperationFn, OperationKey, Outcome};
 pub use partition::{Partitions, SLOTS, slot, tag};
+pub use read_only::ReadOnly;
 pub use reply::{HistoryItem, Page, PageItem, Reply, SortedPage, Transferred};
 pub use revision::{ANY_COLLECTION, ANY_STRING, Epoch, Etag, Revision};
 pub use time::{Expiry, Now};

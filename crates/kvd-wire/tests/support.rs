@@ -93,6 +93,8 @@ pub(crate) fn operation_name(operation: &Operation<'_>) -> &'static str {
         Operation::CreateTokens => "create tokens",
         Operation::RevokeToken(_) => "revoke token",
         Operation::Remove(_) => "remove",
+        Operation::Access => "access",
+        Operation::SetAccess => "set access",
         Operation::Whoami => "whoami",
         Operation::Settings => "settings",
         Operation::Healthz => "healthz",

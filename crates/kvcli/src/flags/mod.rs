@@ -1,6 +1,7 @@
 //! Defines the subcommands and their help texts. `arguments` defines the per-command options, and `global` the shared
 //! options.
 
+mod access;
 mod activity;
 mod advice;
 mod arguments;
@@ -16,6 +17,7 @@ use std::path::PathBuf;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
+pub(crate) use access::AccessChange;
 pub(crate) use activity::{Slow, Top};
 pub(crate) use arguments::{
     Append, Condition, Delete, Expire, Export, ExportFormat, FileFormat, Get, Import, ImportMode, Incr, Keys, List,
@@ -445,6 +447,16 @@ Examples:
   kvcli snapshot
   kvcli stats | grep snapshot")]
     Snapshot,
+
+    /// Show whether the store accepts writes, or change that
+    #[command(after_help = "\
+Examples:
+  kvcli access
+  kvcli access read-only --reason 'moving to db2'")]
+    Access {
+        #[command(subcommand)]
+        change: Option<AccessChange>,
+    },
 
     /// Print a shell completion script
     #[command(after_help = "\

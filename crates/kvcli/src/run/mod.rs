@@ -15,6 +15,7 @@
 //! | `backup` | backup |
 //! | `env` | .env output of get, set and export |
 //! | `server` | stats, info, whoami, ping, snapshot, member |
+//! | `access` | access |
 //! | `status` | status, with its text from `nodes` and `health` |
 //! | `top` | top |
 //! | `sizes` | top --largest, top --prefixes |
@@ -23,6 +24,7 @@
 //! | `login` | login |
 //! | `shell` | shell |
 
+mod access;
 mod activity;
 mod backup;
 mod collections;
@@ -240,6 +242,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         Command::Whoami => server::whoami(&connect()?, output)?,
         Command::Info => server::info(&connect()?, output)?,
         Command::Snapshot => server::snapshot(&connect()?, output)?,
+        Command::Access { change } => access::access(&connect()?, output, change.as_ref())?,
         Command::Ping => server::ping(&connect()?, output)?,
     };
     output.out.flush()?;

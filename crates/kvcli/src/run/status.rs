@@ -55,6 +55,14 @@ pub(super) fn status(client: &Connection, output: &mut Output, wait: bool) -> Re
         return print_document(output, &serde_json::to_vec(&status).expect("a status has only string keys"));
     }
     status.lines().iter().try_for_each(|line| writeln!(output.out, "{line}"))?;
+    // The request needs every leader, so it would delay the report of an outage.
+    if status.pending().is_none() {
+        match client.access() {
+            Ok(mode) if mode.is_read_only => writeln!(output.out, "the store is {}", super::access::describe(&mode))?,
+            Err(error) if error.code() != Some("no-such-route") => output.warn(error)?,
+            _ => {}
+        }
+    }
     Ok(Exit::Ok)
 }
 

@@ -52,6 +52,9 @@ fn try_clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result
         let mut seq = store.sequencer.enter();
         store.check_writable()?;
         seq.check_role(worker.is_applying)?;
+        if !worker.is_applying {
+            worker.writer.check(&seq)?;
+        }
         // Retry if another of the selected databases received its first key since `indexes` was collected.
         if in_use().count() != indexes.len() && !failpoint!(NewDatabaseNotCleared) {
             return Err(CommitAbort::Retry);

@@ -14,6 +14,7 @@ use crate::command::paged::{self, Edited, PartialWrite};
 use crate::command::{condition, decide, read};
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::protocol;
+use crate::commit::sequencer::Writer;
 use crate::index::Version;
 use crate::memory::admit;
 use crate::store::{Store, Worker};
@@ -72,10 +73,12 @@ pub(crate) fn multi_delete(
 /// Removes those of `keys` that are still expired, and returns their number.
 pub(crate) fn expire(store: &Store, worker: &mut Worker, keys: &[&Key<'_>]) -> Result<usize, Error> {
     let demand = keys.iter().fold(CapacityDemand::NONE, |demand, key| demand.delete(key));
-    let committed = admit::many(store, worker, keys, demand, |current, _, _| {
-        let has_ended = |(_, current): &(usize, &Current<'_>)| current.newest.is_some() && current.alive.is_none();
-        let ended = current.iter().enumerate().filter(has_ended);
-        Ok(ended.map(|(at, _)| (at, Mutation::Delete(Reason::Expired))).collect())
+    let committed = worker.as_writer(Writer::Store, |worker| {
+        admit::many(store, worker, keys, demand, |current, _, _| {
+            let has_ended = |(_, current): &(usize, &Current<'_>)| current.newest.is_some() && current.alive.is_none();
+            let ended = current.iter().enumerate().filter(has_ended);
+            Ok(ended.map(|(at, _)| (at, Mutation::Delete(Reason::Expired))).collect())
+        })
     })?;
     Ok(committed.changed)
 }

@@ -1,5 +1,6 @@
 //! The commit protocol: ordering, visibility, replication hooks and the change feed.
 
+mod access;
 pub(crate) mod apply;
 pub(crate) mod change_feed;
 pub(crate) mod cleanup;

@@ -156,7 +156,7 @@ fn try_pass(
     }
 
     let mut seq = store.sequencer.enter();
-    if seq.keeps_versions() && !failpoint!(NeedNotChecked) || premise.check(&mut seq, &delta).is_err() {
+    if seq.keeps_versions() && !failpoint!(NeedNotChecked) || premise.check(&mut seq, &delta, &worker.writer).is_err() {
         drop(seq);
         return abandon(&prepared, keys);
     }

@@ -5,7 +5,7 @@ use kvd_types::{Database, Databases, Error, Now, Revision};
 
 use crate::command::current::EarliestExpiry;
 use crate::commit::mutation::CapacityDemand;
-use crate::commit::sequencer::SequencerGuard;
+use crate::commit::sequencer::{SequencerGuard, Writer};
 use crate::index::{Index, Root};
 use crate::memory::reclaim::Guard;
 use crate::stats::Delta;
@@ -100,9 +100,17 @@ impl<'a> CommitPreconditions<'a> {
     }
 
     /// Checks, under the sequencer lock, that the commit's assumptions still hold.
-    pub(super) fn check(&self, seq: &mut SequencerGuard<'_>, delta: &Delta) -> Result<(), CommitAbort> {
+    pub(super) fn check(
+        &self,
+        seq: &mut SequencerGuard<'_>,
+        delta: &Delta,
+        writer: &Writer,
+    ) -> Result<(), CommitAbort> {
         self.store.check_writable()?;
         seq.check_role(self.is_applied)?;
+        if !self.is_applied {
+            writer.check(seq)?;
+        }
         let now = seq.now();
         let has_ended = self.earliest_expiry.is_past(now) && !failpoint!(NoExpiryRecheck);
         let is_clock_set = now.offset_ms != self.now.offset_ms && !failpoint!(ClockNotChecked);

@@ -8,7 +8,7 @@
 //! | Call `decide` on the newest versions, at NOW | Reject, finish without changes, or unlock and reserve more |
 //! | Build the records, find the slots, install version nodes | Cannot fail |
 //! | In SEQ: check that no key read has expired, and that there was no clock change or clear | Undo the nodes; retry or reject |
-//! | In SEQ: check that the store has not become a follower | Undo the nodes; reject |
+//! | In SEQ: check that the store has not become a follower, and that its access mode admits the writer | Undo the nodes; reject |
 //! | In SEQ: check that a new watch has not turned on queueing | Undo the nodes; retry |
 //! | In SEQ: assign the revision, queue, publish | Cannot fail; this is the commit point |
 //! | Prune each key's old versions, unlock, retire the garbage | Cannot fail |
@@ -206,7 +206,7 @@ fn try_one<'c>(
 
     if target.is_plain() && !store.sequencer.keeps_versions() {
         let mut seq = store.sequencer.enter();
-        if let Err(stop) = premise.check(&mut seq, &delta) {
+        if let Err(stop) = premise.check(&mut seq, &delta, &worker.writer) {
             drop(seq);
             target.abandon(hashed);
             return Err(stop);
@@ -238,7 +238,7 @@ fn try_one<'c>(
     }
     target.install(change, None);
     let mut seq = store.sequencer.enter();
-    if let Err(stop) = premise.check(&mut seq, &delta) {
+    if let Err(stop) = premise.check(&mut seq, &delta, &worker.writer) {
         drop(seq);
         target.undo(hashed, &guard, &mut worker.trash);
         return Err(stop);
@@ -310,7 +310,7 @@ fn try_many<'c>(
     let judged = if worker.expired_meanwhile.is_some() { &[] } else { &current[..] };
     premise.earliest_expiry = judged.iter().map(Current::expiry).fold(EarliestExpiry::NEVER, EarliestExpiry::or);
     let mut seq = store.sequencer.enter();
-    if let Err(stop) = premise.check(&mut seq, &delta) {
+    if let Err(stop) = premise.check(&mut seq, &delta, &worker.writer) {
         drop(seq);
         failpoint!(UndoForgetsSlot, targets.remove(0));
         targets.iter().for_each(|(target, _, at)| target.undo(hashed[*at], &guard, &mut worker.trash));

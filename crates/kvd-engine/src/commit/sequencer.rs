@@ -11,6 +11,7 @@
 //! These values are stored with Release under the lock and loaded with Acquire outside it, so a thread that sees commit
 //! `r` sees all commits up to `r`.
 
+mod access;
 mod committing;
 mod following;
 mod sizes;
@@ -18,8 +19,9 @@ mod sizes;
 use std::sync::Arc;
 
 use kvd_failpoints::failpoint;
-use kvd_types::{Database, Error, Now, Revision};
+use kvd_types::{Database, Error, Now, ReadOnly, Revision};
 
+pub use self::access::Writer;
 use self::sizes::Sizes;
 use crate::commit::clocks::{Clocks, LockedClockState};
 use crate::commit::queue::{Batch, Lanes, Queue};
@@ -87,6 +89,7 @@ struct State {
     queue: Queue,
     lanes: Lanes,
     time: LockedClockState,
+    read_only: Option<Arc<ReadOnly>>,
 }
 
 /// A guard for the sequencer lock.
@@ -117,6 +120,7 @@ impl Sequencer {
             queue,
             lanes: Lanes::default(),
             time: LockedClockState::default(),
+            read_only: None,
         };
         Sequencer {
             state: Mutex::new(state),

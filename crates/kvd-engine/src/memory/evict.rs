@@ -20,6 +20,7 @@ use kvd_types::{Database, Error, Key, Reason, Revision};
 use crate::command::current::Current;
 use crate::commit::mutation::{CapacityDemand, Mutation};
 use crate::commit::protocol::{self, Outcome};
+use crate::commit::sequencer::Writer;
 use crate::index::{Index, Newest, Reordered, Version};
 use crate::memory::policy::Chooser;
 use crate::memory::usage::Memory;
@@ -180,7 +181,8 @@ fn remove(store: &Store, worker: &mut Worker, victims: &[Victim]) -> Result<(), 
         let judged = current.iter().enumerate().filter(is_judged);
         Ok(judged.map(|(at, _)| (at, Mutation::Delete(Reason::Evicted))).collect())
     };
-    let outcome = protocol::commit_many(store, worker, &keys, &demand, decide);
+    let outcome =
+        worker.as_writer(Writer::Store, |worker| protocol::commit_many(store, worker, &keys, &demand, decide));
     (worker.position, worker.unchanged, worker.expired_meanwhile) = (position, unchanged, expired);
     let Outcome::Done(committed) = outcome? else { unreachable!("a delete needs no memory") };
     worker.counters.evicted(committed.changed);

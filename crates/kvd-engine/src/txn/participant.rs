@@ -14,6 +14,7 @@ use crate::commit::mutation::{Mutation, Patch};
 use crate::commit::position::Position;
 use crate::commit::protocol::{self, Outcome};
 use crate::commit::sequencer::Visible;
+use crate::commit::sequencer::Writer;
 use crate::durability::space;
 use crate::index::{Newest, Version};
 use crate::memory::limit;
@@ -86,7 +87,8 @@ impl Engine {
         worker.mark = mark.map(Arc::new);
         // The effects are already decided, so a key that expires during the commit must not change them.
         worker.expired_meanwhile = Some(Vec::new());
-        let committed = change(store, worker, effects).and_then(|cleared| match cleared {
+        let changed = worker.as_writer(Writer::Store, |worker| change(store, worker, effects));
+        let committed = changed.and_then(|cleared| match cleared {
             Some(cleared) => Ok(cleared),
             None => protocol::commit_empty(store, worker).map(|()| 0),
         });

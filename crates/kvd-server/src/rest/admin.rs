@@ -7,6 +7,7 @@ use http::Response;
 use hyper::body::Incoming;
 use kvd_store::{Access, AuthenticatedUser, Principal, create_tokens, list_tokens, locked, revoke_token};
 use kvd_types::{Grant, Limit};
+use kvd_wire::rest::access::parse as parse_access;
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::request::Operation;
 use kvd_wire::rest::response::ResponseBuilder;
@@ -41,6 +42,8 @@ pub(super) async fn serve(
         Operation::Stats | Operation::Metrics | Operation::Info | Operation::Whoami => Access::Stats,
         Operation::Cluster | Operation::Health | Operation::Partitions => Access::Stats,
         Operation::Samples(_) | Operation::Popular(_) | Operation::Slow(_) => Access::Stats,
+        Operation::Access => Access::Stats,
+        Operation::SetAccess => Access::Control("set access mode"),
         Operation::ClearSlow => Access::Control("reset slow log"),
         _ => Access::Settings,
     };
@@ -93,6 +96,11 @@ pub(super) async fn serve(
             // The client may have lost its permission while it sent the body.
             principal.check_permission(&access)?;
             create_tokens(store, &server.auth, &text).await.map(|()| builder.done())?
+        }
+        Operation::Access => builder.access(Box::pin(store.read_only(&principal)).await?.as_ref()),
+        Operation::SetAccess => {
+            let (text, _reserved) = service.read_body(body, Limit::BatchBytes, &mut principal).await?;
+            Box::pin(store.set_read_only(&principal, parse_access(&text)?)).await.map(|()| builder.done())?
         }
         Operation::RevokeToken(name) => revoke_token(store, &server.auth, &name).await.map(|()| builder.done())?,
         Operation::Snapshot { wait: false } => backend.request_snapshots().map(|_| builder.accepted())?,

@@ -141,8 +141,15 @@ async fn answer(
         Operation::Import(file, database) => {
             connection.timing.count_only();
             let reader = ImportReader::new(file).with_target(database);
-            Box::pin(import::import(&service.worker, store, &principal, reader, &request.response_builder, incoming))
-                .await
+            Box::pin(import::import(
+                &service.worker,
+                store,
+                (&principal, request.writer),
+                reader,
+                &request.response_builder,
+                incoming,
+            ))
+            .await
         }
         _ => {
             let (body, mut _reserved) = match request.operation.body_limit() {

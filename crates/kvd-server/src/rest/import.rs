@@ -28,6 +28,7 @@ struct Importer<'a> {
     worker: &'a WorkerState,
     store: &'a Store,
     principal: &'a Principal,
+    writer: Option<&'a str>,
     reader: ImportReader,
     progress: Importing,
     /// The collection whose first line was stored and whose last line was not.
@@ -38,13 +39,20 @@ struct Importer<'a> {
 pub(super) async fn import(
     worker: &WorkerState,
     store: &Store,
-    principal: &Principal,
+    (principal, writer): (&Principal, Option<&str>),
     reader: ImportReader,
     builder: &ResponseBuilder,
     body: &mut Incoming,
 ) -> Result<Response<Bytes>, Problem> {
-    let mut importer =
-        Importer { worker, store, principal, reader, progress: store.begin_import(principal)?, incomplete: None };
+    let mut importer = Importer {
+        worker,
+        store,
+        principal,
+        writer,
+        reader,
+        progress: store.begin_import(principal)?,
+        incomplete: None,
+    };
     let mut result = importer.read_all(body).await;
     if let (Err(problem), Some(key)) = (&mut result, importer.incomplete.take()) {
         // The store's error describes only the line that failed.
@@ -156,7 +164,11 @@ impl Importer<'_> {
     async fn store(&mut self, commands: Vec<Command<'static>>, request_bytes: usize) -> Result<(), Problem> {
         // The client's token may have changed since the upload began.
         let principal = self.worker.auth.refresh(self.principal).ok_or_else(Problem::wrong_token)?;
-        let cx = Context { request_bytes, ..Context::new(&principal, &self.worker.server.config.limits) };
+        let cx = Context {
+            request_bytes,
+            writer: self.writer,
+            ..Context::new(&principal, &self.worker.server.config.limits)
+        };
         Ok(self.store.import(&cx, commands, &mut self.progress).await?)
     }
 
@@ -182,8 +194,10 @@ impl Importer<'_> {
         }
         let deleting = async {
             let principal = self.worker.auth.refresh(self.principal).ok_or_else(Problem::wrong_token)?;
-            let (cx, delete) =
-                (Context::new(&principal, &self.worker.server.config.limits), Command::Delete(Delete::new(key)));
+            let (cx, delete) = (
+                Context { writer: self.writer, ..Context::new(&principal, &self.worker.server.config.limits) },
+                Command::Delete(Delete::new(key)),
+            );
             let executed = self.store.execute(&cx, CommandRef::Brief(&delete)).await?;
             self.store.barrier(executed.receipt).await?;
             executed.result.map_err(|error| ResponseBuilder::default().request_error(error))

@@ -56,10 +56,14 @@ pub(super) async fn serve(
     request: Request<'_>,
     body: Bytes,
 ) -> Answer {
-    let (server, Request { operation, response_builder: mut builder, transaction, .. }) =
+    let (server, Request { operation, response_builder: mut builder, transaction, writer, .. }) =
         (&origin.worker.server, request);
-    let mut cx =
-        Context { reads: builder.reads(server.reads), transaction, ..Context::new(principal, &server.config.limits) };
+    let mut cx = Context {
+        reads: builder.reads(server.reads),
+        transaction,
+        writer,
+        ..Context::new(principal, &server.config.limits)
+    };
     // Only a request that may be forwarded needs its body after parsing.
     let forwarded_body = if store.has_keys() { Bytes::new() } else { body.clone() };
     let may_be_large = !store.has_keys() || matches!(operation, Operation::Batch(_)) || builder.returns_members();

@@ -16,6 +16,7 @@ use tracing::{info, warn};
 use super::Backend;
 use crate::damage::explain_damage;
 use crate::data_dir::{PARTITIONS_DIR, has_file};
+use crate::local::access_file::AccessFile;
 use crate::local::clock::Clock;
 use crate::local::recovery::{Progress, log_recovery, recover_engine};
 use crate::local::settings::{engine_config, options};
@@ -143,7 +144,9 @@ impl Backend {
             // From now on, the directory has a standalone server's data, which a later formation must not remove.
             finish_forming(config)?;
         }
-        let storage = Storage { written_ms: report.now_ms, ..Storage::new(config, engine, clock, buffers.clone()) };
+        let access_file = AccessFile::load(&config.data_dir, &engine)?;
+        let storage =
+            Storage { written_ms: report.now_ms, access_file, ..Storage::new(config, engine, clock, buffers.clone()) };
         let warnings = log_recovery(&report, &storage, begun.elapsed());
         Ok(Backend::standalone(config, storage, warnings))
     }

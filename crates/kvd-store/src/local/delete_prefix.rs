@@ -1,7 +1,7 @@
 //! Deletes all keys with a prefix by listing them and committing one page at a time. The operation is not atomic:
 //! other clients can see a partial result, and keys added during the scan may survive.
 
-use kvd_engine::{Engine, Position, Worker};
+use kvd_engine::{Engine, Position, Worker, Writer};
 use kvd_types::{Command, Delete, Error, Key, List, ListSorted, ListValues, Reply, Revision};
 
 use crate::error::StoreError;
@@ -23,11 +23,11 @@ pub(crate) struct Deletion {
 
 /// Deletes all keys that start with `prefix`, stopping at the first error. This is slow, so call it on a blocking
 /// thread.
-pub(crate) fn delete_prefix(engine: &Engine, prefix: &Key<'_>) -> Deletion {
+pub(crate) fn delete_prefix(engine: &Engine, prefix: &Key<'_>, writer: &Writer) -> Deletion {
     let mut worker = engine.worker();
     let mut done = Deletion::default();
     loop {
-        match scan_and_delete(engine, &mut worker, prefix, &mut done) {
+        match worker.as_writer(writer.clone(), |worker| scan_and_delete(engine, worker, prefix, &mut done)) {
             Ok(()) => return done,
             // The index was reordered. Restart the scan to find the remaining keys.
             Err(Error::StaleCursor) => {}

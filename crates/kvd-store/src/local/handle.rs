@@ -5,7 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::slice;
 use std::sync::Arc;
 
-use kvd_engine::{Engine, Position, Scope, Worker};
+use kvd_engine::{Engine, Position, Scope, Worker, Writer};
 use kvd_types::{Command, Error, Key, Reply, Revision};
 
 use super::optimistic::Optimistic;
@@ -31,6 +31,7 @@ pub struct Local {
 #[derive(Clone)]
 struct Call {
     transaction: Option<TransactionKey>,
+    writer: Writer,
     unacknowledged: Position,
     receipt: Receipt,
     /// The claims in which a write must reserve memory for its response before it runs, if any.
@@ -83,6 +84,7 @@ impl Local {
         let reserves_first = self.storage.partition.is_some() || matches!(command, CommandRef::Long(_));
         let call = Call {
             transaction: cx.transaction.map(|id| TransactionKey { id, owner: cx.principal.owner() }),
+            writer: Writer::of_client(cx.writer),
             unacknowledged: cx.unacknowledged,
             receipt: Receipt { position: Position::NONE, leadership, reads: cx.reads },
             claims: if reserves_first && cx.transaction.is_none() && !is_read(&command) {
@@ -190,20 +192,22 @@ fn execute(
         return Err(StoreError::NoResponseMemory);
     }
     storage.tick_for(slice::from_ref(command));
-    let result = match call.transaction {
-        None if call.unacknowledged == Position::NONE => match scope {
-            Scope::Brief => engine.execute_brief(worker, command),
-            Scope::Long => engine.execute(worker, command),
-        },
-        None => {
-            let mut only = None;
-            engine.execute_batch(worker, slice::from_ref(command), call.unacknowledged, |_, result, _| {
-                only = Some(result)
-            });
-            only.expect("every command has a result")
-        }
-        Some(key) => storage.transactions.lease(key, slice::from_ref(command))?.execute(engine, worker, command),
-    };
+    let result = worker.as_writer(call.writer.clone(), |worker| {
+        Ok::<_, StoreError>(match call.transaction {
+            None if call.unacknowledged == Position::NONE => match scope {
+                Scope::Brief => engine.execute_brief(worker, command),
+                Scope::Long => engine.execute(worker, command),
+            },
+            None => {
+                let mut only = None;
+                engine.execute_batch(worker, slice::from_ref(command), call.unacknowledged, |_, result, _| {
+                    only = Some(result)
+                });
+                only.expect("every command has a result")
+            }
+            Some(key) => storage.transactions.lease(key, slice::from_ref(command))?.execute(engine, worker, command),
+        })
+    })?;
     let is_reserved = call.claims.is_some() || storage.partition.is_some() && !is_read(command);
     let receipt = Receipt { position: worker.position(), ..call.receipt };
     Ok(Executed { result, receipt, is_reserved, partitions: None })

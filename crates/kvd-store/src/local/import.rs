@@ -1,6 +1,6 @@
 //! Commits a batch of imported items.
 
-use kvd_engine::Position;
+use kvd_engine::{Position, Writer};
 use kvd_types::{Command, Error, Item, Modify, OnFailure, Reply, Rule, Set, Transaction, Ttl};
 use kvd_wire::rest::body::ImportAnswer;
 
@@ -13,6 +13,7 @@ pub(crate) fn import_batch(
     storage: &Storage,
     mut commands: Vec<Command<'_>>,
     request_bytes: usize,
+    writer: &Writer,
 ) -> (Result<ImportAnswer, Error>, Position) {
     // Update the clock first, because a store without TTLs updates it rarely.
     storage.tick();
@@ -30,7 +31,8 @@ pub(crate) fn import_batch(
             let (commands, on_failure) = ([command].into_iter().chain(following).collect(), OnFailure::Continue);
             command = Command::Transaction(Transaction { checks: Vec::new(), commands, otherwise: None, on_failure });
         }
-        let counted = count(engine.execute_internal(&mut worker, &command), &mut counts);
+        let counted =
+            count(worker.as_writer(writer.clone(), |worker| engine.execute_internal(worker, &command)), &mut counts);
         position = position.and(worker.position());
         if let Err(error) = counted {
             return (Err(error), position);

@@ -7,11 +7,13 @@
 //! | `settings`, `recovery` | Configuring the engine, and loading it from disk |
 //! | `transactions`, `optimistic` | Open transactions, and the transactions of scripts |
 //! | `export`, `import`, `delete_prefix` | Bulk operations |
+//! | `access_file` | The stored access mode of a standalone server |
 //! | `tickets` | The blocked clients of a partition's replica |
 //! | `visibility_wait` | Waiting until a commit is visible |
 //! | `threads`, `helper` | Starting and stopping `background`, `flusher` and `snapshots` |
 //! | `clock`, `group_commit`, `priority_lock`, `snapshot_requests` | The policies and state of those threads |
 
+pub(crate) mod access_file;
 pub(crate) mod background;
 pub(crate) mod clock;
 pub(crate) mod delete_prefix;

@@ -11,6 +11,7 @@ use kvd_wire::rest::body::{
     ClockStats, DatabaseStats, DurabilityStats, MemoryStats, OperationStats, StatsAnswer, WatchStats,
 };
 
+use super::access_file::AccessFile;
 use super::clock::{Clock, SKEW_WARNING_MS, STEP_MS, roughly};
 use super::priority_lock::PriorityLock;
 use super::settings::engine_policy;
@@ -57,6 +58,7 @@ pub struct Storage {
     /// The longest delay between a key's expiry and its removal during the last sweep, in milliseconds.
     pub(crate) expiry_lag_ms: AtomicU64,
     pub is_stopping: AtomicBool,
+    pub(crate) access_file: AccessFile,
 }
 
 impl Storage {
@@ -79,6 +81,7 @@ impl Storage {
             loaded: (totals.keys, totals.key_bytes + totals.value_bytes),
             expiry_lag_ms: AtomicU64::new(0),
             is_stopping: AtomicBool::new(false),
+            access_file: AccessFile::default(),
         }
     }
 

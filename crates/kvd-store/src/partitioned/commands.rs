@@ -42,7 +42,7 @@ impl Partitioned {
                     false => Intent::Write,
                 };
                 let (runnable, keys) = Runnable::new(&self.node, command.clone().into_owned(), cx.needs_values);
-                runnable.across(self, WirePrincipal::of(cx.principal), keys, intent).await?
+                runnable.across(self, (WirePrincipal::of(cx.principal), cx.writer), keys, intent).await?
             }
         };
         let (revisions, CrossResult { outcome, now, written, .. }) = (ran.revisions(), ran);
@@ -76,7 +76,7 @@ impl Partitioned {
             keys.add(&Access::Get(Database::ZERO, &[b""]), false);
         }
         let intent = if parts.iter().any(Access::writes) { Intent::Write } else { Intent::Read };
-        Ok(self.run_cross_partition(WirePrincipal::of(cx.principal), keys, intent, run).await?.outcome)
+        Ok(self.run_cross_partition((WirePrincipal::of(cx.principal), cx.writer), keys, intent, run).await?.outcome)
     }
 
     /// Executes an authorized deletion on these partitions. Returns the number of deleted keys and the revisions.
@@ -89,8 +89,12 @@ impl Partitioned {
         if !self.node.supports_prepared_locks() {
             return Err(StoreError::OlderNode);
         }
-        let deleting =
-            self.with_partitions_locked(WirePrincipal::of(cx.principal), partitions.clone(), Some(change), async || ());
+        let deleting = self.with_partitions_locked(
+            WirePrincipal::of(cx.principal),
+            partitions.clone(),
+            Some((change, cx.writer)),
+            async || (),
+        );
         let ((), applied) = Box::pin(deleting).await?;
         if let Some(late) = partitions.find(|partition| cx.needs_revisions && !applied.contains_key(partition)) {
             return Err(StoreError::OUTCOME_UNKNOWN.explained(format!(

@@ -54,6 +54,8 @@ fn types(kind: Kind) -> Types {
         Kind::Page => of::<page::Page>(),
         Kind::Bind => of::<transactions::Bind>(),
         Kind::End => of::<transactions::EndTransaction>(),
+        Kind::GetAccess => of::<super::access::GetAccess>(),
+        Kind::SetAccess => of::<super::access::SetAccess>(),
         Kind::Sets => of::<import::Sets>(),
         Kind::OpenExport => of::<records::OpenExport>(),
         Kind::Records => of::<records::Records>(),

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use kvd_atomic::LockSet;
 use kvd_atomic::cbor::bytes as as_bytes;
+use kvd_engine::Writer;
 use kvd_types::Command;
 use kvd_wire::rest::body::ImportAnswer;
 use kvd_wire::rest::import::{pack, unpack};
@@ -18,9 +19,8 @@ use minicbor::{Decode, Encode};
 use super::codec::{RpcResult, Wire};
 use super::router::{Handler, Partitioned, Target};
 use super::rpc::{Kind, Repetition, Rpc, WirePrincipal};
-use crate::auth::authorize::Principal;
 use crate::blocking;
-use crate::context::Receipt;
+use crate::context::{Context, Receipt};
 use crate::error::StoreError;
 use crate::local::import::import_batch;
 
@@ -28,9 +28,9 @@ use crate::local::import::import_batch;
 /// partition.
 pub(crate) const PARTITIONED_BATCH_ITEMS: usize = 10_000;
 
-/// One partition's items from an import batch.
+/// One partition's items from an import batch, with their client and its writer name.
 #[derive(Clone, Debug, Encode, Decode)]
-pub(crate) struct Sets(#[n(0)] Vec<Packed>, #[n(1)] Option<WirePrincipal>);
+pub(crate) struct Sets(#[n(0)] Vec<Packed>, #[n(1)] Option<WirePrincipal>, #[n(2)] Option<String>);
 
 #[derive(Clone, Debug, Encode, Decode)]
 #[cbor(transparent)]
@@ -39,17 +39,18 @@ struct Packed(#[cbor(n(0), with = "as_bytes")] Bytes);
 /// Stores a batch of authorized import commands, and adds the results to `counts` and `revisions`.
 pub(crate) async fn import_partitions(
     store: &Rc<Partitioned>,
-    principal: &Principal,
+    cx: &Context<'_>,
     commands: Vec<Command<'static>>,
     (counts, revisions): (&mut ImportAnswer, &mut Revisions),
 ) -> Result<(), StoreError> {
-    let (partitions, who) = (store.node.partitions, WirePrincipal::of(principal));
+    let (partitions, who, writer) =
+        (store.node.partitions, WirePrincipal::of(cx.principal), cx.writer.map(str::to_owned));
     let splitting = blocking::run(move |_| {
         let mut shares = BTreeMap::<u16, Sets>::new();
         for command in &commands {
             let mut partition = 0;
             command.each_key(&mut |key| partition = partitions.of(key.as_bytes()));
-            let share = shares.entry(partition).or_insert_with(|| Sets(Vec::new(), Some(who.clone())));
+            let share = shares.entry(partition).or_insert_with(|| Sets(Vec::new(), Some(who.clone()), writer.clone()));
             share.0.push(Packed(pack(command).into()));
         }
         shares
@@ -87,9 +88,10 @@ impl Handler for Sets {
         let (receipt, storage, items) = (at.group.receipt(), Arc::clone(at.storage()), self.0.clone());
         let importing = async {
             at.check(self.1.as_ref())?;
+            let writer = Writer::of_client(self.2.as_deref());
             let committing = blocking::run(move |_| {
                 let commands = items.iter().map(|Packed(item)| unpack(item)).collect::<Result<_, _>>();
-                commands.map(|commands| import_batch(&storage, commands, 0))
+                commands.map(|commands| import_batch(&storage, commands, 0, &writer))
             });
             let (counts, position) = committing.await??;
             at.group.barrier(Receipt { position, ..receipt }).await?;

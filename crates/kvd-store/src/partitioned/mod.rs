@@ -21,6 +21,7 @@
 //! | `map`, `endpoints` | Status reports, the routing map, and the addresses announced to Redis clients |
 //! | `node_rpcs`, `stats`, `health` | Internal RPCs, statistics and alarms |
 
+pub(crate) mod access;
 pub(crate) mod admission;
 mod batcher;
 pub(crate) mod bindings;

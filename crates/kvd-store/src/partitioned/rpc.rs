@@ -62,6 +62,10 @@ pub enum Kind {
     ReportTerms,
     #[n(25)]
     ForwardedGets,
+    #[n(40)]
+    GetAccess,
+    #[n(41)]
+    SetAccess,
 }
 
 /// The role that a member must have to execute an RPC.

@@ -151,7 +151,7 @@ pub(crate) async fn commit_parts(
     let keys: Vec<Key<'static>> = checks.iter().map(|check| check.key.clone()).collect();
     let whole = Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Abort };
     let (runnable, wanted) = Runnable::new(&store.node, Command::Transaction(whole), &|_| true);
-    let ran = runnable.across(store, who.clone(), wanted, intent).await;
+    let ran = runnable.across(store, (who.clone(), None), wanted, intent).await;
     let ran = ran.map_err(ended)?;
     let revision = ran.revisions().highest();
     ran.outcome?.map(|_| revision).map_err(|error| {

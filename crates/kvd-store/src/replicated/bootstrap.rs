@@ -43,6 +43,10 @@ pub(crate) fn refuse_wiped_member(config: &Config) -> anyhow::Result<()> {
 /// Converts a stopped standalone server's store into the first member of a cluster, with the cluster address `address`.
 /// Fails if the data is unusable or already belongs to a member.
 pub fn init_cluster(config: &Config, address: &str) -> anyhow::Result<()> {
+    ensure!(
+        !config.data_dir.join(crate::data_dir::READ_ONLY_FILE).exists(),
+        "the store is read-only, and a new cluster would not keep that mode: run `kvcli access read-write` first"
+    );
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(&config.data_dir)?);
     let engine = engine_config(config, &Buffers::default())?;
     let durability = config.durability.context("a cluster member requires on-disk storage")?;

@@ -9,6 +9,7 @@
 //! | `departure`, `rejoin` | Leaving the cluster, and joining it again under a new ID |
 //! | `changes`, `stop_permits`, `health` | Administration and health reports |
 
+pub(crate) mod access;
 pub(crate) mod bootstrap;
 pub(crate) mod changes;
 pub(crate) mod cluster_secret;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kvd_atomic::Change;
 use kvd_atomic::cbor::WireKey;
+use kvd_engine::Writer;
 use kvd_types::{Command, Databases, Epoch, Key, List, Partitions, Revision};
 use kvd_wire::rest::body::ImportAnswer;
 use kvd_wire::rest::export::Export;
@@ -114,8 +115,9 @@ impl Store {
             return Ok((deleted, StoreRevision::Partitions(revisions)));
         }
         let (receipt, engine) = (self.receipt(Reads::Linearizable), self.local().engine().clone());
+        let writer = Writer::of_client(cx.writer);
         // Like every write, the deletion continues if the client disconnects.
-        let deletion = blocking::run(move |_| delete_prefix(&engine, &prefix)).await?;
+        let deletion = blocking::run(move |_| delete_prefix(&engine, &prefix, &writer)).await?;
         self.barrier(Receipt { position: deletion.position, ..receipt }).await?;
         deletion.failure.map_or(Ok((deletion.deleted, StoreRevision::Whole(deletion.revision))), Err)
     }
@@ -190,12 +192,13 @@ impl Store {
     ) -> Result<(), StoreError> {
         cx.principal.authorize(&Access::Commands(&commands))?;
         if let StoreRevision::Partitions(revisions) = &mut progress.revision {
-            return import_partitions(self.partitioned(), cx.principal, commands, (&mut progress.counts, revisions))
-                .await;
+            return import_partitions(self.partitioned(), cx, commands, (&mut progress.counts, revisions)).await;
         }
         self.wait_for_clock().await;
         let (storage, request_bytes) = (Arc::clone(&self.local().storage), cx.request_bytes);
-        let (counts, position) = blocking::run(move |_| import_batch(&storage, commands, request_bytes)).await?;
+        let writer = Writer::of_client(cx.writer);
+        let (counts, position) =
+            blocking::run(move |_| import_batch(&storage, commands, request_bytes, &writer)).await?;
         progress.receipt.position = progress.receipt.position.and(position);
         let counts = counts?;
         progress.counts.created += counts.created;

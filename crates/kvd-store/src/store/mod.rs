@@ -11,8 +11,10 @@
 //! |---|---|
 //! | `transactions` | Open transactions, and procedures such as scripts |
 //! | `bulk` | Listing, watching, exporting, importing and deleting many keys |
+//! | `access_mode` | Making the store read-only |
 //! | `routing` | Routing and forwarding requests, and serving other nodes |
 
+mod access_mode;
 pub(crate) mod bulk;
 pub(crate) mod routing;
 mod transactions;

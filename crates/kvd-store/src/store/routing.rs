@@ -16,6 +16,7 @@ use crate::budget::counted::{COUNTED_BYTES_MIN, counted_bytes};
 use crate::context::Context;
 use crate::error::StoreError;
 use crate::local::tickets::Tickets;
+use crate::partitioned::access::{GetAccess, SetAccess};
 use crate::partitioned::admission::Weight;
 use crate::partitioned::changes::{Changes, NextChanges};
 use crate::partitioned::codec::forwarded::{Forwarded, ForwardedResponse};
@@ -222,6 +223,6 @@ async fn dispatch(
     }
     dispatch!(
         NextReport IsMember CatchUp Figures NewSnapshot Step SubtransactionRequest NextChanges Page Bind EndTransaction Sets
-        OpenExport Records KeepAlive Newest Commits AwaitTurn ReportTerms ForwardedGets
+        OpenExport Records KeepAlive Newest Commits AwaitTurn ReportTerms ForwardedGets GetAccess SetAccess
     )
 }

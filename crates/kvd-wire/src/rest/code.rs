@@ -52,6 +52,8 @@ codes! {
     REQUEST_TIMEOUT = "request-timeout" REQUEST_TIMEOUT "Request timeout" retryable;
     CONFLICT = "conflict" CONFLICT "Conflict" retryable;
     MEMBERS_UNCHANGED = "members-unchanged" CONFLICT "Members unchanged";
+    READ_ONLY = "read-only" CONFLICT "Read-only";
+    MIXED_ACCESS = "mixed-access" CONFLICT "Mixed access modes";
     TX_BUSY = "tx-busy" CONFLICT "Transaction busy" retryable;
     OPERATION_CONDITION = "precondition-failed" CONFLICT "Precondition failed";
     NOT_AN_INTEGER = "not-an-integer" CONFLICT "Not an integer";

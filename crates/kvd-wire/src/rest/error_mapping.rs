@@ -72,6 +72,7 @@ impl ResponseBuilder {
             Error::OlderMember | Error::CollectionsUnsupported => Problem::new(UNSUPPORTED, detail),
             Error::WrongType => Problem::new(WRONG_TYPE, detail).with_errors(self.only(command)),
             Error::Invalid(_) => Problem::new(INVALID_OPERATION, detail),
+            Error::ReadOnly(_) => Problem::new(super::code::READ_ONLY, detail),
             Error::JournalFailed => Problem::new(JOURNAL_FAILED, detail),
             Error::OutcomeUnknown => Problem::new(OUTCOME_UNKNOWN, detail),
             Error::Closed | Error::Abandoned => Problem::new(CLOSED, detail),

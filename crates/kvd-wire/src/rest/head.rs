@@ -20,6 +20,7 @@ pub(crate) struct Head<'h> {
     pub(crate) ttl: Option<&'h HeaderValue>,
     /// The open transaction that the request runs in.
     pub(crate) transaction: Option<&'h HeaderValue>,
+    pub(crate) writer: Option<&'h HeaderValue>,
     /// Whether the request has `Prefer: return=representation`.
     pub(crate) wants_representation: bool,
     /// Whether the request may have a non-empty body.
@@ -48,6 +49,7 @@ impl<'h> Head<'h> {
                 }
                 "kvd-ttl" => once(&mut head.ttl, value, "Kvd-TTL")?,
                 "kvd-tx" => once(&mut head.transaction, value, "Kvd-Tx")?,
+                "kvd-writer" => once(&mut head.writer, value, "Kvd-Writer")?,
                 "prefer" => head.wants_representation |= wants_representation(value),
                 _ => {}
             }

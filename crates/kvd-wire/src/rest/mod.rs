@@ -5,6 +5,7 @@
 //! `watch`, `export` and `import` implement the streaming routes. `authorization` parses credentials, `origin` blocks
 //! cross-site browser requests, and `caching` sets `Cache-Control`. `console` recognizes requests for the web console.
 
+pub mod access;
 #[warn(missing_docs)]
 pub mod activity;
 pub mod authorization;

@@ -37,7 +37,7 @@ const LINE_END: &[u8] = b" HTTP/1.1\r\n";
 
 /// Headers that force the slow path, because they affect the meaning, access checks or framing of a GET. `Host`,
 /// `Connection` and `Authorization` are handled separately. A test checks that `request` ignores all other headers.
-const SLOW_PATH_HEADERS: [&str; 13] = [
+const SLOW_PATH_HEADERS: [&str; 14] = [
     "content-length",
     "content-type",
     "expect",
@@ -46,6 +46,7 @@ const SLOW_PATH_HEADERS: [&str; 13] = [
     "if-range",
     "kvd-ttl",
     "kvd-tx",
+    "kvd-writer",
     "origin",
     "range",
     "sec-fetch-site",

@@ -14,7 +14,7 @@ use crate::LARGE_BYTES;
 
 /// Headers that force the slow path, because they affect the meaning, access checks or framing of a PUT. A test checks that
 /// `request` ignores all headers that are neither listed here nor interpreted by this module.
-const SLOW_PATH_HEADERS: [&str; 13] = [
+const SLOW_PATH_HEADERS: [&str; 14] = [
     "content-encoding",
     "content-range",
     "expect",
@@ -22,6 +22,7 @@ const SLOW_PATH_HEADERS: [&str; 13] = [
     "if-none-match",
     "if-range",
     "kvd-tx",
+    "kvd-writer",
     "origin",
     "prefer",
     "range",

@@ -44,6 +44,8 @@ pub struct Request<'a> {
     pub response_builder: ResponseBuilder,
     /// The open transaction in which to execute the operation.
     pub transaction: Option<TransactionId>,
+    /// The name under which the request may write to a read-only store.
+    pub writer: Option<&'a str>,
     /// Whether the request has an unneeded body that must pass [`check_unused_body`].
     pub has_unused_body: bool,
 }
@@ -115,6 +117,10 @@ pub enum Operation<'a> {
     CreateTokens,
     /// `DELETE /v1/admin/tokens`, with the token name.
     RevokeToken(String),
+    /// `GET /v1/admin/access`
+    Access,
+    /// `PUT /v1/admin/access`, with the mode in the body.
+    SetAccess,
     /// `GET /v1/whoami`
     Whoami,
     /// `POST /v1/admin/snapshot`
@@ -155,6 +161,7 @@ impl Operation<'_> {
             | Operation::ChangeMembers(_)
             | Operation::Rollback(_)
             | Operation::Begin(_)
+            | Operation::SetAccess
             | Operation::CreateTokens => Some(Limit::BatchBytes),
             _ => None,
         }
@@ -209,6 +216,7 @@ pub fn parse_for<'a>(
             operation: Operation::Options,
             response_builder,
             transaction: None,
+            writer: None,
             has_unused_body: false,
         });
     }
@@ -245,6 +253,8 @@ pub fn parse_for<'a>(
         }
         None => None,
     };
+    let is_in_transaction = transaction.is_some() || matches!(record.name, "begin" | "commit");
+    let writer = head.writer.map(|value| super::access::writer(value, is_in_transaction)).transpose()?;
     let reads = if record.is_read { query.take_reads()? } else { None };
     if reads.is_some() && transaction.is_some() {
         return Err(consistency::refuse_in_transaction());
@@ -260,7 +270,7 @@ pub fn parse_for<'a>(
     if transaction.is_some() && matches!(operation, Operation::Run(Command::GetAt { .. })) {
         return Err(Problem::new(BAD_QUERY, "`rev` cannot be used in a transaction; omit either `rev` or Kvd-Tx"));
     }
-    Ok(Request { operation, response_builder: asked.answer, transaction, has_unused_body })
+    Ok(Request { operation, response_builder: asked.answer, transaction, writer, has_unused_body })
 }
 
 type Read<'a> = Result<Operation<'a>, Problem>;

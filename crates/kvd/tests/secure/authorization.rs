@@ -68,6 +68,8 @@ const ROUTES: &[(&str, &str, &str, &str)] = &[
     ("", "POST /v1/admin/remove?member=2", "", "/v1/admin/remove"),
     ("", "POST /v1/admin/reload", "", "/v1/admin/reload"),
     ("", "GET /v1/admin/settings", "", "/v1/admin/settings"),
+    ("nrpw", "GET /v1/admin/access", "", "/v1/admin/access"),
+    ("", "PUT /v1/admin/access", "x", "/v1/admin/access"),
     ("", "GET /v1/admin/tokens", "", "/v1/admin/tokens"),
     ("", "POST /v1/admin/tokens", "x", "/v1/admin/tokens"),
     ("", "DELETE /v1/admin/tokens?name=x", "", "/v1/admin/tokens"),

@@ -1,13 +1,14 @@
 //! Restores a backup. All checks, including the verification of the backup, come before the first change to the store.
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Cursor, Read};
 use std::sync::mpsc::{Receiver, sync_channel};
 
 use anyhow::anyhow;
 use kvd_backup::{Manifest, Repository};
 use kvd_client::blocking::Client;
-use kvd_client::{Format, Import, ListOptions};
+use kvd_client::{AccessMode, Format, Import, ListOptions};
 use kvd_types::Databases;
 
 use super::catalog::{self, CHOOSE};
@@ -16,7 +17,13 @@ use super::{advised, report};
 use crate::exit::{Exit, Failure};
 use crate::flags::RestoreBackup;
 use crate::render::Output;
+use crate::run::access::describe;
 use crate::run::write::confirmed;
+
+/// The start of a restore's writer name. The rest is unique, so that a delayed request of an earlier restore is refused.
+const WRITER_PREFIX: &str = "restore-";
+
+const REOPEN: &str = "to accept writes without a complete restore, run `kvcli access read-write`";
 
 pub(super) fn restore(
     repository: &Repository,
@@ -29,14 +36,54 @@ pub(super) fn restore(
     let Some(tokens) = prepared.map_err(|failure| advised(failure, "the store was not changed"))? else {
         return Ok(output.note("nothing was restored")?);
     };
-    let advice = format!(
+    let writer = close(client, output, &manifest, arguments.replace)?;
+    let mut advice = format!(
         "the store is only partly restored: fix the cause, and repeat the command with --replace --id {}",
         manifest.id
     );
-    load(repository, client, output, &manifest, arguments.replace)
+    if writer.is_some() {
+        advice = format!("{advice}; the store stays read-only; {REOPEN}");
+    }
+    load(repository, writer.as_ref().unwrap_or(client), output, &manifest, arguments.replace)
         .and_then(|()| tokens.apply(client))
+        .and_then(|()| writer.map_or(Ok(()), |_| Ok(client.set_access(&AccessMode::read_write())?)))
         .map_err(|failure| advised(failure, &advice))?;
     report(output, "restored", &manifest)
+}
+
+/// Returns the store's access mode, or `None` if the server is too old to have one. Fails if the store is read-only for another
+/// reason than a restore.
+fn access_mode(client: &Client) -> Result<Option<AccessMode>, Failure> {
+    match client.access() {
+        Err(error) if error.code() == Some("no-such-route") => Ok(None),
+        Ok(mode) if mode.is_read_only && !mode.writer.as_ref().is_some_and(|name| name.starts_with(WRITER_PREFIX)) => {
+            Err(Failure::new(Exit::Conflict, anyhow!("the store is {}", describe(&mode)))
+                .hint("if that no longer applies, run `kvcli access read-write`, and repeat the command"))
+        }
+        mode => Ok(Some(mode?)),
+    }
+}
+
+/// Makes the store read-only, and checks once more that it is empty unless `replace` is set. Returns the client that may still
+/// write, or `None` if the store has to stay open to all clients.
+fn close(client: &Client, output: &mut Output, manifest: &Manifest, replace: bool) -> Result<Option<Client>, Failure> {
+    let unchanged = |failure: Failure| advised(failure, "the store was not changed");
+    let require_empty = || if replace { Ok(()) } else { require_empty(client) };
+    let (before, is_admin) = (access_mode(client).map_err(unchanged)?, client.whoami()?.admin);
+    let Some(before) = before.filter(|_| is_admin) else {
+        let cause =
+            if is_admin { "the server has no access modes" } else { "only an admin token can make it read-only" };
+        output.warn(format_args!("other clients can write to the store during the restore, because {cause}"))?;
+        return require_empty().map(|()| None).map_err(unchanged);
+    };
+    let name = format!("{WRITER_PREFIX}{:016x}", RandomState::new().hash_one(std::process::id()));
+    let mode = AccessMode::read_only(format!("restoring backup {}", manifest.id)).with_writer(&name);
+    client.set_access(&mode).map_err(|error| advised(error, &format!("no key was changed; {REOPEN}")))?;
+    if let Err(failure) = require_empty() {
+        client.set_access(&before).map_err(|error| advised(error, &format!("no key was changed; {REOPEN}")))?;
+        return Err(unchanged(failure));
+    }
+    Ok(Some(client.as_writer(name)))
 }
 
 fn select(repository: &Repository, output: &mut Output, arguments: &RestoreBackup) -> Result<Manifest, Failure> {
@@ -71,8 +118,10 @@ fn prepare(
         (None, Some(_)) => return Err(Failure::usage("the backup has no tokens").hint("omit --tokens-file")),
         _ => Changes::default(),
     };
-    let require_empty = || if arguments.replace { Ok(()) } else { require_empty(client) };
-    require_empty()?;
+    access_mode(client)?;
+    if !arguments.replace {
+        require_empty(client)?;
+    }
     if !changes.create.is_empty() {
         let names: Vec<&str> = changes.create.keys().map(String::as_str).collect();
         output.warn(format_args!("these tokens become valid, even if they were revoked: {}", names.join(", ")))?;
@@ -83,8 +132,6 @@ fn prepare(
         return Ok(None);
     }
     catalog::check(repository, output, manifest)?;
-    // A client may have written a key during the verification.
-    require_empty()?;
     if let Some((tokens, path)) = tokens.zip(arguments.tokens_file.as_ref()) {
         tokens.save(path)?;
         let advice = "name that file in the server's setting security.tokens, and restart the server";

@@ -98,7 +98,7 @@ impl Runnable {
     pub(crate) async fn across(
         &self,
         store: &Rc<Partitioned>,
-        who: WirePrincipal,
+        who: (WirePrincipal, Option<&str>),
         wanted: RequestedKeys,
         intent: Intent,
     ) -> Result<CrossResult<Outcome>, StoreError> {

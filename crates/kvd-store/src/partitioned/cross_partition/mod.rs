@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use kvd_atomic::{Applied, Change, Failure, KeyRequest, PerPartition, Plan, ReadResult};
 use kvd_engine::{SuppliedKeys, WriteSet};
-use kvd_types::{Now, Revision};
+use kvd_types::{Error, Now, ReadOnly, Revision};
 use kvd_wire::rest::partitions::Revisions;
 
 use self::read_set::{ReadSet, RequestedKeys};
@@ -53,12 +53,20 @@ pub(crate) struct CrossResult<T> {
     pub written: Revisions,
 }
 
+/// Fails unless every partition admitted the writer while it held the request's locks.
+fn check_access(found: &PerPartition<ReadResult>, writer: Option<&str>) -> Result<(), Error> {
+    let mut modes = found.values().map(|read| read.read_only.as_deref().map(ReadOnly::decode));
+    modes
+        .find(|mode| !ReadOnly::admits(mode.as_ref(), writer))
+        .map_or(Ok(()), |mode| Err(ReadOnly::refusal(mode.as_ref())))
+}
+
 impl Partitioned {
     /// Calls `run` with a consistent view of the keys and commits its write set atomically. `run` may be called several
     /// times, and only the last call takes effect.
     pub(crate) async fn run_cross_partition<T>(
         self: &Rc<Self>,
-        who: WirePrincipal,
+        (who, writer): (WirePrincipal, Option<&str>),
         wanted: RequestedKeys,
         intent: Intent,
         mut run: impl AsyncFnMut(Arc<SuppliedKeys>) -> (T, Option<WriteSet>),
@@ -90,17 +98,21 @@ impl Partitioned {
             Intent::Write | Intent::WriteWithRevisions => {
                 let admitted = async |found: PerPartition<ReadResult>| {
                     let bytes = outbound::encoded_bytes(found.values().map(ReadResult::bytes).sum());
+                    let admission = check_access(&found, writer);
                     let worked = if outbound::admit(bytes) { Some(work(found).await) } else { None };
                     // Defer the memory refusal until the locks are released. The router stops forwarding RPCs for a
                     // refused request, which would include the RPCs that release the locks.
                     match (outbound::take_refusal(), worked) {
-                        (None, Some((done, changes))) => (Ok(done), changes),
+                        (None, Some((done, changes))) => match admission {
+                            Err(refusal) if !changes.is_empty() => (Ok(Err(refusal)), PerPartition::new()),
+                            _ => (Ok(Ok(done)), changes),
+                        },
                         (needed, _) => (Err(needed.unwrap_or(bytes)), PerPartition::new()),
                     }
                 };
                 let written = self.admission.run(weight, pin!(kvd_atomic::write(&network, ages, plan, admitted))).await;
                 match written.map_err(|failure| self.error_of(failure))? {
-                    (Ok(done), applied) => (done, applied),
+                    (Ok(done), applied) => (done?, applied),
                     (Err(needed), _) => {
                         outbound::refuse(needed);
                         return Err(StoreError::NoResponseMemory);
@@ -116,21 +128,29 @@ impl Partitioned {
     }
 
     /// Locks all keys of these partitions while `run` executes, then applies `change`, if any, to each partition.
+    /// The change comes with the client's writer name.
     pub(crate) async fn with_partitions_locked<T>(
         self: &Rc<Self>,
         who: WirePrincipal,
         partitions: Range<u16>,
-        change: Option<Change>,
+        change: Option<(Change, Option<&str>)>,
         mut run: impl AsyncFnMut() -> T,
     ) -> Result<(T, PerPartition<Applied>), StoreError> {
         let whole =
             partitions.clone().map(|partition| (partition, KeyRequest { is_whole: true, ..KeyRequest::default() }));
         let plan = Plan { waits: true, ..self.plan(whole.collect()) };
-        let changes = || partitions.clone().filter_map(|partition| Some((partition, change.clone()?))).collect();
+        let changes = || partitions.clone().filter_map(|partition| Some((partition, change.clone()?.0))).collect();
         let network = LeaderNetwork::new(self, Some(who), false);
-        kvd_atomic::write(&network, &self.node.ages, plan, async |_| (run().await, changes()))
-            .await
-            .map_err(|failure| self.error_of(failure))
+        let work = async |found: PerPartition<ReadResult>| match change
+            .as_ref()
+            .map_or(Ok(()), |(_, writer)| check_access(&found, *writer))
+        {
+            Ok(()) => (Ok(run().await), changes()),
+            Err(refusal) => (Err(refusal), PerPartition::new()),
+        };
+        let written = kvd_atomic::write(&network, &self.node.ages, plan, work).await;
+        let (outcome, applied) = written.map_err(|failure| self.error_of(failure))?;
+        Ok((outcome?, applied))
     }
 
     fn error_of(&self, failure: Failure) -> StoreError {

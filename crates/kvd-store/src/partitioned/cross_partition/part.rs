@@ -10,7 +10,7 @@ use kvd_atomic::cbor::WireKey;
 use kvd_atomic::{
     Applied, Change, Credit, KeyRequest, NotCommitted, ReadResult, ReadVersions, RecordUpdates, Rejection, Store,
 };
-use kvd_engine::{EffectCursor, Engine, Position, Worker};
+use kvd_engine::{EffectCursor, Engine, Position, Worker, Writer};
 use kvd_types::{Database, Effect, Error, Key, Reason, Revision};
 use kvd_wire::rest::reads::Reads;
 use tokio::time::timeout;
@@ -112,6 +112,7 @@ impl Store for ReplicaStore {
                 available_bytes: reserve_bytes,
                 count: 0,
                 credit,
+                read_only: is_held.then(|| engine.read_only()).flatten().map(|mode| mode.encode()),
             })
         });
         reading.await?.map_err(|error: Error| StoreError::from(error).into())
@@ -166,7 +167,7 @@ impl Store for ReplicaStore {
             }
             Some(Change::DeletePrefix(WireKey(prefix))) => {
                 let prefix = prefix.clone();
-                let deleting = self.work(usize::MAX, move |engine, _| delete_prefix(engine, &prefix));
+                let deleting = self.work(usize::MAX, move |engine, _| delete_prefix(engine, &prefix, &Writer::Store));
                 let deletion = deleting.await.map_err(NotCommitted::Refused)?;
                 // If the deletion failed, the prepared lock stays in place, so no client sees the partial result. The
                 // primary partition will resend the message that releases the lock.

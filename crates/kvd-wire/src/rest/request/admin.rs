@@ -55,6 +55,14 @@ pub(super) fn revoke_token<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     asked.query.take_name().map(Operation::RevokeToken)
 }
 
+pub(super) fn access<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
+    Ok(Operation::Access)
+}
+
+pub(super) fn set_access<'a>(_: &mut RouteInput<'a, '_>) -> Read<'a> {
+    Ok(Operation::SetAccess)
+}
+
 pub(super) fn whoami<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     asked.negotiate_response(Format::Json)?;
     Ok(Operation::Whoami)

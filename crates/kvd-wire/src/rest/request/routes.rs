@@ -136,7 +136,7 @@ pub(crate) static ROUTES: &[Route] = &[
             record(Method::DELETE, "deletePrefix", "delete keys by prefix, or all keys", request::delete_prefix)
                 .db(DbField::Keys)
                 .fields(&["Deletion"])
-                .success_responses(&[done("Deleted")], &[507]),
+                .success_responses(&[done("Deleted")], &[409, 507]),
         ],
     },
     Route {
@@ -231,7 +231,7 @@ pub(crate) static ROUTES: &[Route] = &[
             .db(DbField::Import)
             .with(Body::File)
             .fields(&["Mode", "Skip"])
-            .success_responses(&[done("Imported")], &[422, 507])],
+            .success_responses(&[done("Imported")], &[409, 422, 507])],
     },
     Route {
         path: Path::Exact("/v1/stats"),
@@ -375,6 +375,18 @@ pub(crate) static ROUTES: &[Route] = &[
             record(Method::DELETE, "revokeToken", "revoke a token on all members", admin::revoke_token)
                 .fields(&["Name"])
                 .success_responses(&[answer(204, "Revoked", ResponseContent::Nothing)], &[409, 422]),
+        ],
+    },
+    Route {
+        path: Path::Exact("/v1/admin/access"),
+        records: &[
+            record(Method::GET, "access", "show the access mode", admin::access).success_responses(
+                &[answer(200, "The access mode", ResponseContent::Other(&[("application/json", "Access")], &[]))],
+                &[409],
+            ),
+            record(Method::PUT, "setAccess", "make the store read-only or read-write", admin::set_access)
+                .with(Body::Value)
+                .success_responses(&[answer(204, "Changed", ResponseContent::Nothing)], &[409, 422]),
         ],
     },
     Route {

@@ -1,0 +1,66 @@
+//! The access mode: read-write, or read-only with an optional writer.
+//!
+//! A change is a *fence*: once it has succeeded, every write that the previous mode admitted is visible or will never commit.
+//!
+//! - **One engine** checks the mode at the commit point, under the sequencer lock. The change sets the mode under that lock,
+//!   and then waits until the newest commit is visible.
+//! - **A Raft group** replicates the mode, and each member passes it to its engine when it applies the entry. The leader then
+//!   waits for its newest commit, and the change fails if its leadership has ended. A later leader applies the entry before it
+//!   executes a write, and an earlier leader can no longer commit.
+//! - **Partitions** each change their mode as a Raft group. A decided cross-partition write must complete in every mode, so its
+//!   coordinator checks the modes that the partitions reported under the write's locks. The change finally locks all
+//!   partitions once, which waits for the writes that saw the previous mode.
+
+use std::sync::Arc;
+
+use kvd_types::ReadOnly;
+
+use super::Store;
+use crate::access::Access;
+use crate::auth::authorize::Principal;
+use crate::blocking;
+use crate::error::StoreError;
+use crate::partitioned::rpc::WirePrincipal;
+
+impl Store {
+    /// Returns the access mode, which is `None` for a read-write store.
+    pub async fn read_only(&self, principal: &Principal) -> Result<Option<ReadOnly>, StoreError> {
+        principal.check_permission(&Access::Stats)?;
+        match self {
+            Store::Local(local) => Ok(local.engine().read_only().map(Arc::unwrap_or_clone)),
+            Store::Replicated(replicated) => Ok(replicated.read_only().await?.map(Arc::unwrap_or_clone)),
+            // Older nodes do not know the request, and the mode cannot have been set.
+            Store::Partitioned(_) if !self.supports_access_modes() => Ok(None),
+            Store::Partitioned(store) => store.read_only().await,
+        }
+    }
+
+    /// Changes the access mode. After a failure, the mode may have changed in a part of the store.
+    pub async fn set_read_only(&self, principal: &Principal, mode: Option<ReadOnly>) -> Result<(), StoreError> {
+        principal.check_permission(&Access::Control("set access mode"))?;
+        if !self.supports_access_modes() {
+            let why = "the access mode cannot change until all members support it: upgrade them, and try again";
+            return Err(StoreError::MembersUnchanged(why.to_owned()));
+        }
+        let changed = match self {
+            Store::Local(local) => {
+                let storage = Arc::clone(&local.storage);
+                let stored = blocking::run(move |_| storage.access_file.set(&storage.engine, mode)).await?;
+                match stored {
+                    Ok(()) => local.wait_visible(local.engine().newest_position()).await,
+                    Err(error) => Err(StoreError::OUTCOME_UNKNOWN.explained(format!("cannot store the mode: {error}"))),
+                }
+            }
+            Store::Replicated(replicated) => replicated.set_read_only(mode.as_ref()).await,
+            Store::Partitioned(store) => store.set_read_only(WirePrincipal::of(principal), mode.as_ref()).await,
+        };
+        changed.map_err(|error| {
+            let message = format!("the change of the access mode may be incomplete, so repeat it: {error}");
+            error.explained(message)
+        })
+    }
+
+    fn supports_access_modes(&self) -> bool {
+        self.group().is_none_or(|group| group.member.cluster().supports_access_modes())
+    }
+}
