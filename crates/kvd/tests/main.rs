@@ -1,5 +1,6 @@
 //! Integration tests that run the real `kvd` binary.
 
+mod access;
 mod client;
 mod clock;
 mod cluster;

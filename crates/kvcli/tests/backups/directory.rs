@@ -121,7 +121,9 @@ fn restore_into_too_little_memory_is_reported_and_can_be_repeated() {
         small.stop();
         small.launch_mut().args.clear();
         small.restart();
+        assert!(operator.ok(&small.url(), "access").starts_with("read-only, except for the writer restore-"));
         operator.ok(&small.url(), "backup restore saved --replace --yes");
+        assert_eq!(operator.ok(&small.url(), "access"), "read-write");
         assert_eq!(operator.ok(&small.url(), "list").lines().count(), 40);
     }
 }
@@ -135,4 +137,14 @@ fn backup_in_format_1_can_be_restored() {
     assert!(fs::read_to_string(operator.path("tokens.toml")).unwrap().contains("[token.ops]"));
     add_every_type(&expected);
     assert_eq!(operator.contents(&restored.url()), operator.contents(&expected.url()));
+}
+
+#[test]
+fn restore_refuses_a_store_that_is_read_only_for_another_reason() {
+    let (operator, server) = (Operator::new(), Server::start());
+    operator.ok(&server.url(), "backup create saved");
+    operator.ok(&server.url(), "access read-only --reason moved");
+    operator.fails(&server.url(), "backup restore saved", 5, "the store is read-only: moved");
+    operator.ok(&server.url(), "access read-write");
+    operator.ok(&server.url(), "backup restore saved");
 }

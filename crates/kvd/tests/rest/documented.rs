@@ -292,6 +292,8 @@ fn reports(api: &mut Checker) {
         api.expect(200, head, "");
     }
     api.expect(200, "GET /v1/admin/settings", "");
+    api.expect(200, "GET /v1/admin/access", "");
+    api.expect(204, "PUT /v1/admin/access", r#"{"mode":"read-write"}"#);
     api.expect(410, "GET /v1/watch?key=a&from=999999", "");
     api.expect(204, "POST /v1/admin/snapshot?wait=true", "");
     for path in ["samples", "popular", "slow"] {
