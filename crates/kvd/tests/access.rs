@@ -45,7 +45,8 @@ fn only_the_writer_writes(server: &Server) {
     eventually(|| client.set_access(&mode));
     assert_eq!(client.access().unwrap(), mode);
 
-    let file = || Cursor::new("{\"key\":\"imported\",\"value\":\"1\"}\n");
+    let file =
+        || Cursor::new("{\"kvd_export\":1}\n{\"key\":\"imported\",\"value\":\"1\"}\n{\"end\":true,\"items\":1}\n");
     for refused in [&client, &stale] {
         assert_refused(refused.set("a", "2"));
         assert_refused(refused.set_many(sets(["a", "b", "c"], "2")));

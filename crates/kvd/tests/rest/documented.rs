@@ -20,7 +20,9 @@ use crate::rest::support::{ask, json};
 
 /// The errors that this test skips because only a race can trigger them: `tx-busy`, and an export that loses its
 /// snapshot before sending any data. Their schemas are shared with operations that the test does cover.
-const RACES: [(u16, &[&str]); 3] = [
+const RACES: [(u16, &[&str]); 4] = [
+    // A change of the access mode was interrupted, or a member runs an older version.
+    (409, &["access", "setAccess"]),
     (409, &["copy", "rename"]),
     (409, &["put", "delete", "mget", "mset", "mdelete", "list", "getTtl", "putTtl", "deleteTtl", "abort"]),
     (410, &["export"]),
@@ -293,6 +295,10 @@ fn reports(api: &mut Checker) {
     }
     api.expect(200, "GET /v1/admin/settings", "");
     api.expect(200, "GET /v1/admin/access", "");
+    api.expect(422, "PUT /v1/admin/access", "{}");
+    api.expect(204, "PUT /v1/admin/access", r#"{"mode":"read-only"}"#);
+    api.expect(409, "DELETE /v1/keys?all=true", "");
+    api.expect(409, IMPORT, "{\"kvd_export\":1}\n{\"key\":\"a\",\"value\":\"1\"}\n");
     api.expect(204, "PUT /v1/admin/access", r#"{"mode":"read-write"}"#);
     api.expect(410, "GET /v1/watch?key=a&from=999999", "");
     api.expect(204, "POST /v1/admin/snapshot?wait=true", "");
