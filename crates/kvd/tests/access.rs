@@ -75,9 +75,14 @@ fn only_the_writer_writes(server: &Server) {
     assert_eq!(mirror.delete_prefix("a").unwrap().deleted, 1);
     assert_eq!(mirror.delete_all().unwrap().deleted, 4);
 
-    mirror.set_with(Set { ttl: kvd_client::Ttl::Ms(1), ..Set::new(Key::new(&b"brief"[..]).unwrap(), "1") }).unwrap();
+    let written = mirror
+        .set_with(Set { ttl: kvd_client::Ttl::Ms(1), ..Set::new(Key::new(&b"brief"[..]).unwrap(), "1") })
+        .unwrap();
     let deadline = Instant::now() + Duration::from_secs(60);
-    while client.stats().unwrap().expired == 0 {
+    // A follower does not count expired keys, but it applies their deletion.
+    let is_removed =
+        |stats: kvd_client::StatsAnswer| stats.keys == 0 && (stats.expired > 0 || stats.revision > written.revision.0);
+    while !is_removed(client.stats().unwrap()) {
         assert!(Instant::now() < deadline, "a read-only store does not remove expired keys");
     }
 
