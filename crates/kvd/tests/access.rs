@@ -80,8 +80,9 @@ fn only_the_writer_writes(server: &Server) {
         .unwrap();
     let deadline = Instant::now() + Duration::from_secs(60);
     // A follower does not count expired keys, but it applies their deletion.
-    let is_removed =
-        |stats: kvd_client::StatsAnswer| stats.keys == 0 && (stats.expired > 0 || stats.revision > written.revision.0);
+    let is_removed = |stats: kvd_client::StatsAnswer| {
+        stats.keys == 0 && (stats.expired > 0 || stats.revision > written.etag.unwrap().revision.0)
+    };
     while !is_removed(client.stats().unwrap()) {
         assert!(Instant::now() < deadline, "a read-only store does not remove expired keys");
     }
