@@ -1,6 +1,6 @@
-//! Runs every `console` block of the README and the guide on a terminal, with a fresh server for each page, and
-//! compares the output with the page. `[..]` matches text that differs between runs. Default ports are replaced with
-//! those of the test server.
+//! Runs every `console` block of the README and two manual pages on a terminal, with a fresh server for each page, and
+//! compares the output with the page. `[..]` matches text that differs between runs. Default ports and the data
+//! directory are replaced with those of the test server.
 
 use std::env;
 use std::fs;
@@ -47,6 +47,7 @@ fn run(Example { command, expected, .. }: &Example, server: &Server, directory: 
     let mut shell = Command::new("sh");
     let command = command.replace("127.0.0.1:7480", &server.address().to_string());
     let command = command.replace("redis-cli -p 6679", &format!("redis-cli -p {}", server.resp_address().port()));
+    let command = command.replace("/var/lib/kvd", &server.data_dir().to_string_lossy());
     shell.arg("-c").arg(command).current_dir(directory);
     shell
         .env("PATH", path)
@@ -96,6 +97,11 @@ fn readme_examples_match_the_real_output() {
 #[test]
 fn guide_examples_match_the_real_output() {
     eprint!("{}", check("docs/guide.md", 35));
+}
+
+#[test]
+fn rewind_recipe_matches_the_real_output() {
+    eprint!("{}", check("docs/rewind.md", 6));
 }
 
 /// Runs the examples of a page, which must have at least `commands_min` of them. Returns a note for each skipped

@@ -31,6 +31,11 @@ pub(crate) fn agreed(mut clocks: Vec<u64>, voters: usize) -> Option<u64> {
     Some(close[quorum / 2])
 }
 
+/// Returns the time at which a leader proposed a grant. `now_ms` alone is too early if the leader's clock had stopped.
+pub(crate) fn proposed_ms(now_ms: u64, until_ms: u64) -> u64 {
+    now_ms.max(until_ms.saturating_sub(GRANT_MS))
+}
+
 /// The newest time grant in the log, which limits how far the leader's clock may advance. Times are in ms since the
 /// Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -46,7 +51,7 @@ impl Grant {
     /// Returns the cluster time at which a leader elected at the monotonic time `at` would start. The time elapsed
     /// since the grant gives a lower bound that does not depend on a system clock.
     pub(crate) fn start_ms(&self, at: Duration, agreed_ms: Option<u64>) -> u64 {
-        let proposed_ms = self.now_ms.max(self.until_ms.saturating_sub(GRANT_MS));
+        let proposed_ms = proposed_ms(self.now_ms, self.until_ms);
         (proposed_ms + at.saturating_sub(self.applied).as_millis() as u64).max(agreed_ms.unwrap_or(0))
     }
 

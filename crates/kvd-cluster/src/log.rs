@@ -31,6 +31,9 @@ use crate::types::Entry;
 /// The maximum bytes of entries per read. A larger entry is returned on its own.
 const READ_BYTES: usize = 4 << 20;
 
+/// How long the commit index must be unchanged before it is written without an entry.
+const COMMIT_INDEX_DELAY: Duration = Duration::from_millis(500);
+
 /// The value of `reported_term` on a member that has halted.
 const HALTED: u64 = u64::MAX;
 
@@ -73,6 +76,8 @@ struct State {
     /// Whether the log writer thread is waiting for disk space.
     is_blocked: bool,
     is_closing: bool,
+    /// Whether a task is waiting to write the commit index.
+    is_commit_index_due: bool,
     /// The number of threads that wait on `advanced`. If it is 0, the system call to notify them is skipped.
     waiting: usize,
 }
@@ -105,6 +110,7 @@ impl Log {
             failure: None,
             is_blocked: false,
             is_closing: false,
+            is_commit_index_due: false,
             waiting: 0,
         };
         let log = Log(Arc::new(Parts {
@@ -277,6 +283,28 @@ impl Log {
     pub(crate) fn close(&self) {
         self.send(Command::Close);
         self.0.inbox.wait_closed();
+    }
+
+    /// Writes the commit index once it has stopped changing. It is otherwise written only with the next entry, so the
+    /// files of an idle member would not show `kvd rewind` that the last entry is committed.
+    fn save_commit_index_when_idle(&self, state: &mut State) {
+        if std::mem::replace(&mut state.is_commit_index_due, true) {
+            return;
+        }
+        // The task must not keep the log's directory locked.
+        let (parts, mut seen) = (Arc::downgrade(&self.0), state.remembered.committed);
+        tokio::spawn(async move {
+            loop {
+                tokio::time::sleep(COMMIT_INDEX_DELAY).await;
+                let Some(log) = parts.upgrade().map(Log) else { return };
+                let committed = log.committed();
+                if std::mem::replace(&mut seen, committed) == committed && !log.is_full() {
+                    log.state().is_commit_index_due = false;
+                    // The log's writer reports its own errors.
+                    return drop(log.save(|_| {}));
+                }
+            }
+        });
     }
 
     fn send(&self, command: Command) {

@@ -39,14 +39,14 @@ pub struct SalvagedMember {
 /// Selects the commits of a log that take effect, like `LogApplier::apply_batch`. A batch from another leadership period or
 /// with a revision gap is skipped.
 #[derive(Default)]
-struct Replay {
-    known: ClusterMetadata,
+pub(crate) struct Replay {
+    pub(crate) known: ClusterMetadata,
     /// The newest revision. Unknown without a member's snapshot, until the first batch of commits.
-    revision: Option<Revision>,
+    pub(crate) revision: Option<Revision>,
 }
 
 impl Replay {
-    fn after(snapshot: Option<&Snapshot>) -> Result<Replay, Error> {
+    pub(crate) fn after(snapshot: Option<&Snapshot>) -> Result<Replay, Error> {
         let Some(shared) = snapshot.and_then(Snapshot::shared) else { return Ok(Replay::default()) };
         Ok(Replay {
             known: ClusterMetadata::from_bytes(&shared.note).map_err(unreadable)?,
@@ -54,7 +54,7 @@ impl Replay {
         })
     }
 
-    fn commits(&mut self, entry: &LogEntry) -> Result<Vec<EntryCommit>, Error> {
+    pub(crate) fn commits(&mut self, entry: &LogEntry) -> Result<Vec<EntryCommit>, Error> {
         match ControlEntry::of(&entry.encoded).map_err(unreadable)? {
             ControlEntry::StartLeadership(..) => self.known.leadership_id = entry.index.0,
             ControlEntry::Tokens(tokens) => self.known.tokens.extend(tokens),
@@ -63,6 +63,7 @@ impl Replay {
                     && self.revision.is_none_or(|last| round.first == last.0 + 1) =>
             {
                 self.revision = Some(Revision(round.last));
+                (self.known.now_ms, self.known.until_ms) = (round.now_ms, round.until_ms);
                 return Ok(entry.encoded.commits());
             }
             _ => {}
@@ -71,7 +72,7 @@ impl Replay {
     }
 }
 
-fn unreadable(error: io::Error) -> Error {
+pub(crate) fn unreadable(error: io::Error) -> Error {
     Error::Damaged { file: "the log".to_owned(), offset: 0, what: error.to_string() }
 }
 
@@ -113,13 +114,18 @@ pub fn check(disk: Arc<dyn Disk>, target: &mut dyn Load) -> Result<CheckedMember
 }
 
 /// A store that is being rebuilt in memory.
-struct Rebuilt {
-    engine: Engine,
-    worker: Worker,
+pub(crate) struct Rebuilt {
+    pub(crate) engine: Engine,
+    pub(crate) worker: Worker,
     replay: Replay,
 }
 
 impl Rebuilt {
+    pub(crate) fn new(config: Config, snapshot: Option<&Snapshot>) -> Result<Rebuilt, Error> {
+        let engine = Engine::from_snapshot(config, snapshot)?;
+        Ok(Rebuilt { worker: engine.worker(), engine, replay: Replay::after(snapshot)? })
+    }
+
     fn add(&mut self, group: &Group) -> Result<(), Error> {
         // The first member may still have the commits from its time as a standalone server.
         if group.term() == 0 {
@@ -130,7 +136,7 @@ impl Rebuilt {
         })
     }
 
-    fn apply(&mut self, revision: Revision, effects: &[Effect<'_>]) -> Result<(), Error> {
+    pub(crate) fn apply(&mut self, revision: Revision, effects: &[Effect<'_>]) -> Result<(), Error> {
         self.engine.skip_revisions_through(Revision(revision.0 - 1));
         let applied = self.engine.apply(&mut self.worker, revision, effects);
         applied.map_err(|error| unreadable(io::Error::other(error)))
@@ -151,10 +157,7 @@ pub fn salvage(
     now_ms: u64,
 ) -> Result<SalvagedMember, Error> {
     let epoch = config.epoch;
-    let begin = |snapshot: Option<&Snapshot>| {
-        let engine = Engine::from_snapshot(config, snapshot)?;
-        Ok(Rebuilt { worker: engine.worker(), engine, replay: Replay::after(snapshot)? })
-    };
+    let begin = |snapshot: Option<&Snapshot>| Rebuilt::new(config, snapshot);
     let (rebuilt, files) = kvd_journal::read_member(from, begin, |rebuilt, group| rebuilt.add(&group))?;
     let Rebuilt { engine, mut worker, replay } = rebuilt;
     let (last, keys) = (engine.last(), engine.stats().totals.keys);

@@ -130,6 +130,8 @@ pub struct Durability {
     pub snapshot_journal_bytes: u64,
     /// The age of the last snapshot that triggers a new one, provided there are new commits.
     pub snapshot_interval: Duration,
+    /// How long old snapshots and journal segments are kept for `kvd rewind`, if disk space allows.
+    pub keep_for: Option<Duration>,
 }
 
 impl Config {
@@ -310,6 +312,7 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
             interval: settings.storage.interval,
             snapshot_journal_bytes: settings.storage.snapshot_journal_bytes as u64,
             snapshot_interval: settings.storage.snapshot_interval,
+            keep_for: settings.storage.keep_for,
         }),
         backup: settings.backup,
         script: settings.script,

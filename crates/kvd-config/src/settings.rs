@@ -132,6 +132,9 @@ pub(crate) struct Storage {
     /// The age of the last snapshot that triggers a new one, provided there are new commits.
     #[serde(with = "units::duration")]
     pub snapshot_interval: Duration,
+    /// How long old snapshots and journal segments are kept for `kvd rewind`, if disk space allows.
+    #[serde(with = "units::duration_or_none")]
+    pub keep_for: Option<Duration>,
     /// Whether persistence is disabled.
     pub in_memory: bool,
 }
@@ -460,6 +463,7 @@ impl Default for Storage {
             interval: Duration::from_secs(1),
             snapshot_journal_bytes: 256 << 20,
             snapshot_interval: Duration::from_secs(60 * 60),
+            keep_for: None,
             in_memory: false,
         }
     }

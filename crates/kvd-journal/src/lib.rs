@@ -95,6 +95,7 @@
 //! `docs/decisions/0018-replicated-log.md` records the design. The logs of a node's replicas share their fsyncs through a
 //! [`SharedJournal`].
 
+mod archive;
 mod batch;
 mod batch_size;
 mod cursor;
@@ -121,6 +122,7 @@ mod snapshot;
 mod start;
 mod writer;
 
+pub use archive::Archive;
 pub use batch::{Batch, COPIED_BYTES_MIN, EncodeBuffer, Encoded, Stamp};
 pub use batch_size::{BatchSize, NOTE_BYTES_MAX, TooLarge};
 pub use cursor::EffectCursor;
@@ -139,8 +141,8 @@ pub use run::{Appended, Commits, RecordAddress, Run};
 pub use salvage::{Salvaged, create_store, is_member, read_member, salvage};
 pub use shared::{Redo, SharedFile, SharedJournal};
 pub use snapshot::{
-    Chunk, Content, ENTRY_BYTES, Entry, History, HistoryMetadata, IncomingSnapshot, Piece, Pieces, Purged, SharedState,
-    Snapshot, SnapshotWriter, Snapshots, Version,
+    Chunk, Content, ENTRY_BYTES, Entry, History, HistoryMetadata, IncomingSnapshot, Piece, Pieces, Purged, Retention,
+    SharedState, Snapshot, SnapshotWriter, Snapshots, Version,
 };
 pub use writer::{Options, Policy, SHARED_BYTES_MAX, Writer};
 

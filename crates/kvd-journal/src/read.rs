@@ -59,6 +59,11 @@ impl Source {
         self.len
     }
 
+    /// Frees the read buffer, so that the next read sees the file's current contents.
+    pub(crate) fn drop_buffer(&mut self) {
+        self.window = Bytes::new();
+    }
+
     /// Returns `count` bytes at `offset`, or `None` if the file is too short.
     pub(crate) fn bytes(&mut self, offset: u64, count: u64) -> Result<Option<&[u8]>, Error> {
         if offset.checked_add(count).is_none_or(|end| end > self.len) {

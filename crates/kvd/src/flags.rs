@@ -1,6 +1,7 @@
 //! Defines the command line of `kvd` and its help text, and maps flags to settings.
 
 mod cluster;
+mod rewind;
 mod security;
 
 use std::path::PathBuf;
@@ -11,6 +12,7 @@ use toml::Value;
 
 use crate::daemon::{ServerSelector, StopArgs};
 pub(crate) use cluster::ClusterCommand;
+pub(crate) use rewind::RewindArgs;
 pub(crate) use security::{CertCommand, NewToken, TokenCommand};
 
 /// kvd: an in-memory key-value store with a REST API and the Redis protocol.
@@ -168,6 +170,22 @@ Examples:
         dir: PathBuf,
         /// The new data directory; created if it does not exist
         to: PathBuf,
+    },
+    /// Export the keys as they were at an earlier time or revision
+    ///
+    /// Rebuilds that state from the data directory and writes all databases to a file for `kvcli import`. Does not
+    /// modify the directory, and the server can keep running. Needs as much memory as the data did at that time. The
+    /// setting storage.keep_for extends how far back it can go. A node exports only the partitions that it holds.
+    #[command(after_help = "\
+Examples:
+  kvd rewind --list
+  kvd rewind --to-time 10m --prefix user/ -f before.ndjson
+  kvcli import --mode insert before.ndjson   restore only the missing keys")]
+    Rewind {
+        #[command(flatten)]
+        args: RewindArgs,
+        #[command(flatten)]
+        config: ConfigArgs,
     },
     /// Create, list and revoke access tokens
     ///

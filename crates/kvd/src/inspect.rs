@@ -369,7 +369,7 @@ fn database_shown(database: Database) -> String {
 }
 
 /// Quotes and escapes `bytes` for display, truncating long input.
-fn shown(bytes: &[u8]) -> String {
+pub(crate) fn shown(bytes: &[u8]) -> String {
     let (begin, rest) = bytes.split_at(bytes.len().min(SHOWN_BYTES));
     format!("\"{}\"{}", begin.escape_ascii(), if rest.is_empty() { "" } else { ".." })
 }

@@ -11,6 +11,7 @@ mod logging;
 mod notify;
 mod progress;
 mod reload;
+mod rewind;
 mod serve;
 mod service_group;
 mod tokens;
@@ -92,6 +93,10 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Check(dir) => inspect::check(&data_dir(&dir.path())?),
         Command::Dump(dir) => inspect::dump(&data_dir(&dir.path())?),
         Command::Salvage { dir, to } => inspect::salvage(&data_dir(&dir)?, &expand(&to)?),
+        Command::Rewind { args, config } => {
+            let line = CommandLine { skips_listen_checks: true, ..config.command_line() };
+            rewind::run(&kvd_config::load(&line)?.config.data_dir, &args)
+        }
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Flags::command(), "kvd", &mut script);

@@ -1,6 +1,8 @@
 //! Tests `kvcli backup` with real servers. `directory` and `tokens` use a directory, and `s3` uses SeaweedFS.
+//! `rewind` tests the other way to get data back, `kvd rewind`.
 
 mod directory;
+mod rewind;
 mod s3;
 mod schedule;
 mod seaweed;

@@ -94,6 +94,7 @@ impl RaftLogStorage<Types> for Log {
         let mut state = self.state();
         state.remembered.committed = committed.as_ref().map(LogPosition::from);
         self.send(Command::StageHardState(to_bytes(&state.remembered).into()));
+        self.save_commit_index_when_idle(&mut state);
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 use std::task::Waker;
 
-use kvd_journal::{Error, Purged};
+use kvd_journal::{Error, Purged, Retention};
 use kvd_types::Revision;
 
 use crate::commit::change_feed::Extent;
@@ -40,6 +40,12 @@ impl Engine {
             }
             store.changes.oldest_on_disk().map_or(snapshot, |oldest| Revision(oldest.0 - 1))
         })
+    }
+
+    /// Sets which files purges keep for rebuilding past states, and removes those that are no longer covered. Panics if
+    /// the store has no journal.
+    pub fn retain_files(&self, retention: Retention) -> Result<Purged, Error> {
+        self.journal().snapshots.retain(retention)
     }
 }
 

@@ -5,6 +5,7 @@
 use kvd_failpoints::failpoint;
 use kvd_types::Revision;
 
+use super::retention::Needed;
 use super::write::locked;
 use crate::disk::Disk;
 use crate::error::Error;
@@ -97,20 +98,27 @@ fn purge(
     if !failpoint!(SnapshotNameNotSynced) {
         directory.sync_dir("fsync the directory", &location)?;
     }
+    directory.remove_unretained(Needed { snapshot: oldest, after: keep_after(oldest).min(oldest) }, &mut purged)?;
+    directory.sync_dir("fsync the directory", &location)?;
+    Ok(purged)
+}
+
+/// Removes the snapshots and segments that are older than `needed`.
+pub(super) fn remove_before(disk: &dyn Disk, needed: Needed, purged: &mut Purged) -> Result<(), Error> {
+    let names = disk.list().map_err(Error::trying("list", &disk.location()))?;
     let mut remove = |name: String| {
         disk.remove(&name).map_err(Error::trying("remove", &name))?;
         purged.removed.push(name);
         Ok(())
     };
-    for revision in snapshots.iter().filter(|revision| **revision < oldest) {
-        remove(snapshot::name(*revision))?;
+    for revision in snapshot::revisions(&names).into_iter().filter(|revision| *revision < needed.snapshot) {
+        remove(snapshot::name(revision))?;
     }
     // Keep the segment that contains the first commit that is still needed, and all later segments.
-    let needed_after = keep_after(oldest).min(oldest);
     let segments = segment::numbers(&names);
     for (older, number) in segments.iter().enumerate().rev() {
         match begin(disk, *number) {
-            Ok(base) if base > needed_after => {}
+            Ok(base) if base > needed.after => {}
             Ok(_) => {
                 segments[..older].iter().try_for_each(|number| remove(segment::name(*number)))?;
                 break;
@@ -122,8 +130,7 @@ fn purge(
             Err(error) => return Err(error),
         }
     }
-    directory.sync_dir("fsync the directory", &location)?;
-    Ok(purged)
+    Ok(())
 }
 
 /// Returns the revision after which a segment starts.

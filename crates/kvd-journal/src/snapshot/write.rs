@@ -2,11 +2,12 @@
 //! fsynced and renamed. The caller scans the keys and waits for the journal's fsync.
 
 use std::io::IoSlice;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, TryLockError};
 
 use kvd_failpoints::failpoint;
 use kvd_types::{Database, Epoch, Revision};
 
+use super::retention::Retained;
 use super::{DRAFT, Entry, HEADER_BYTES, Header, History, HistoryMetadata, Piece, RENAMING, SharedState, Totals, name};
 use crate::disk::{Disk, DiskFile, DiskLock};
 use crate::error::Error;
@@ -31,6 +32,8 @@ pub struct Snapshots {
     entropy: u64,
     /// The snapshots that this process has verified, which a purge need not read again.
     pub(super) verified: Arc<Mutex<Vec<Revision>>>,
+    /// The files that are kept although recovery does not need them.
+    pub(super) retained: Arc<Mutex<Retained>>,
     /// The last revision found at startup. Snapshots up to it were written by earlier processes.
     found: Revision,
     /// A snapshot from an earlier process whose directory entry this process has made durable.
@@ -88,8 +91,20 @@ impl Snapshots {
         found: Revision,
     ) -> Snapshots {
         let verified = Arc::new(Mutex::new(loaded.into_iter().collect()));
-        let (named_anew, purging, syncing_dir, failed) = Default::default();
-        Snapshots { disk, _lock: lock, epoch, entropy, verified, found, named_anew, purging, syncing_dir, failed }
+        let (retained, named_anew, purging, syncing_dir, failed) = Default::default();
+        Snapshots {
+            disk,
+            _lock: lock,
+            epoch,
+            entropy,
+            verified,
+            retained,
+            found,
+            named_anew,
+            purging,
+            syncing_dir,
+            failed,
+        }
     }
 
     /// Starts a snapshot. `begin` is the last assigned revision (R0), read before the keys are scanned.
@@ -166,6 +181,15 @@ impl Snapshots {
     /// Blocks purges until the guard is dropped.
     pub(crate) fn lock_purging(&self) -> MutexGuard<'_, ()> {
         locked(&self.purging)
+    }
+
+    /// Like `lock_purging`, but returns `None` instead of waiting.
+    pub(super) fn try_lock_purging(&self) -> Option<MutexGuard<'_, ()>> {
+        match self.purging.try_lock() {
+            Ok(guard) => Some(guard),
+            Err(TryLockError::Poisoned(poisoned)) => Some(poisoned.into_inner()),
+            Err(TryLockError::WouldBlock) => None,
+        }
     }
 
     /// Returns [`Error::Failed`] if a snapshot or the journal has had a fatal error.

@@ -1,13 +1,13 @@
 //! The thread that takes snapshots, on the engine's schedule or on request. It works in slices and yields to other
 //! threads between them.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::anyhow;
 use kvd_cluster::Throttle;
 use kvd_config::Durability;
 use kvd_engine::{Engine, Schedule};
-use kvd_journal::Error;
+use kvd_journal::{Error, Retention};
 use tracing::{info, warn};
 
 use super::helper::Stop;
@@ -22,6 +22,11 @@ const PERIOD_IN_USE: Duration = Duration::from_millis(100);
 
 /// A snapshot stops being throttled once the journal has grown by this much.
 const PACED_GROWTH_BYTES: u64 = 4 << 20;
+
+/// Files are kept for `storage.keep_for` only while the free disk space is at least `FREE_BYTES_MIN` plus this many times
+/// the size of the data. That leaves room for the next snapshots and the journal between them.
+const FREE_SPACE_FACTOR: u64 = 4;
+const FREE_BYTES_MIN: u64 = 1 << 30;
 
 /// The start of log messages about stale TTLs after a system clock jump.
 const OUTDATED: &str = "the TTLs on disk predate a change of the system clock";
@@ -50,13 +55,36 @@ pub(super) struct Snapshotter {
     /// The size of the journal at the last check.
     seen_bytes: u64,
     last_failure: Option<String>,
+    keep_for: Option<Duration>,
+    /// The last error from removing retained files, which is logged only once.
+    retention_failure: Option<String>,
 }
 
 impl Snapshotter {
     pub(super) fn new(storage: &Storage, durability: Durability, on_snapshot: Option<OnSnapshot>) -> Snapshotter {
         let schedule =
             Schedule::new(durability.snapshot_journal_bytes, durability.snapshot_interval, storage.clock.elapsed_ms());
-        Snapshotter { schedule, on_snapshot, seen_bytes: 0, last_failure: None }
+        let keep_for = durability.keep_for;
+        Snapshotter { schedule, on_snapshot, seen_bytes: 0, last_failure: None, keep_for, retention_failure: None }
+    }
+
+    /// Applies `storage.keep_for` to the current time and data size.
+    fn update_retention(&mut self, storage: &Storage) {
+        let Some(keep_for) = self.keep_for else { return };
+        let since_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(keep_for).as_millis() as u64;
+        // The replicas of a node share its disk, and are assumed to have about the same size.
+        let stores = storage.partition.as_ref().map_or(1, |partition| u64::from(partition.of.count()));
+        let free_bytes_min = FREE_BYTES_MIN + FREE_SPACE_FACTOR * stores * storage.engine.snapshot_bytes();
+        let purged = storage.engine.retain_files(Retention { since_ms, free_bytes_min });
+        let failure = purged.as_ref().err().map(Error::to_string);
+        match purged {
+            Ok(purged) if !purged.removed.is_empty() => {
+                info!(files = purged.removed.len(), "removed old files that were kept for storage.keep_for");
+            }
+            Err(error) if failure != self.retention_failure => warn!("cannot remove old files: {error}"),
+            _ => {}
+        }
+        self.retention_failure = failure;
     }
 
     fn check_interval(&mut self, storage: &Storage) -> Duration {
@@ -64,8 +92,10 @@ impl Snapshotter {
         if std::mem::replace(&mut self.seen_bytes, bytes) == bytes { PERIOD } else { PERIOD_IN_USE }
     }
 
-    /// Returns whether a snapshot is due without a request. If so, the caller must take it.
+    /// Returns whether a snapshot is due without a request. If so, the caller must take it. Also removes the retained
+    /// files that are too old or take too much space.
     pub(super) fn is_due(&mut self, storage: &Storage) -> bool {
+        self.update_retention(storage);
         storage.snapshots.take_outgrown(&storage.engine)
             || self.schedule.is_due(&storage.engine, storage.clock.elapsed_ms())
     }
