@@ -38,3 +38,4 @@ pub use self::lifecycle::{OTHER_FILES, Show, Started, certificate_warnings, chec
 pub use self::net::listener::{BACKLOG, CannotListen};
 pub use self::net::socket_path::SocketPath;
 pub use self::reloading::Supervisor;
+pub use self::shutdown::raise_open_files_limit;

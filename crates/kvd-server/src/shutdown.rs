@@ -32,7 +32,7 @@ pub(crate) fn hangup() -> anyhow::Result<Signal> {
 }
 
 /// Raises the soft limit on open files to the hard limit, and returns it.
-pub(crate) fn raise_open_files_limit() -> std::io::Result<u64> {
+pub fn raise_open_files_limit() -> std::io::Result<u64> {
     let limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum {
         setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;

@@ -60,6 +60,7 @@ fn matches_earlier_exports(server: &Server) {
     let is_done = AtomicBool::new(false);
     scope(|scope| {
         scope.spawn(|| {
+            // Relaxed: the flag guards no other data.
             for _ in (0..30).take_while(|_| !is_done.load(Ordering::Relaxed)) {
                 run(server, &["INCR a"; 20]);
                 run(server, &["SAVE"]);
@@ -72,7 +73,7 @@ fn matches_earlier_exports(server: &Server) {
             assert_eq!(operator.contents(&copy.url()), expected);
             assert!(!fs::read_to_string(operator.path("past.ndjson")).unwrap().contains("brief"));
         }
-        is_done.store(true, Ordering::Relaxed);
+        is_done.store(true, Ordering::Relaxed); // Relaxed: the flag guards no other data
     });
     rewind_until(&operator, server, "--list", "all keys in");
     // The last write of an idle store is included, although no later log entry shows that it is committed.

@@ -5,7 +5,7 @@
 use kvd_failpoints::failpoint;
 use kvd_types::Revision;
 
-use super::retention::Needed;
+use super::retention::{Needed, Retention};
 use super::write::locked;
 use crate::disk::Disk;
 use crate::error::Error;
@@ -49,6 +49,61 @@ impl Snapshots {
         let purged = purge(self, self.disk(), &mut verified, through, keep_after);
         *locked(&self.verified) = verified;
         purged
+    }
+
+    /// Sets the retention for later purges, and removes the retained files that it no longer covers. Call this
+    /// periodically. It does not wait for a purge that is in progress.
+    pub fn retain(&self, retention: Retention) -> Result<Purged, Error> {
+        let mut purged = Purged::default();
+        let Some(_purging) = self.try_lock_purging() else {
+            locked(&self.retained).retention.iter_mut().for_each(|known| *known = retention);
+            return Ok(purged);
+        };
+        let is_first = locked(&self.retained).retention.replace(retention).is_none();
+        if is_first {
+            // An earlier process may have retained files. The two newest snapshots have not been verified and their
+            // names may not be durable, so a third one stays until the first purge.
+            let loaded = locked(&self.verified).iter().min().copied();
+            let third = self.revisions()?.into_iter().nth_back(2);
+            let oldest = third.zip(loaded).map(|(third, loaded)| third.min(loaded));
+            locked(&self.retained).delayed = oldest.map(|oldest| (Needed { snapshot: oldest, after: oldest }, 0));
+        }
+        let Some((needed, due_ms)) = locked(&self.retained).delayed else { return Ok(purged) };
+        if retention.since_ms >= due_ms || self.disk_free_bytes() < retention.free_bytes_min {
+            self.check()?;
+            self.remove_unretained(needed, &mut purged)?;
+        }
+        Ok(purged)
+    }
+
+    /// Removes the files that are neither needed nor retained. The caller must hold the purge lock.
+    fn remove_unretained(&self, needed: Needed, purged: &mut Purged) -> Result<(), Error> {
+        let (disk, retention) = (self.disk(), locked(&self.retained).retention);
+        if let Some(Retention { since_ms, free_bytes_min }) = retention {
+            for revision in self.revisions()?.into_iter().filter(|revision| *revision <= needed.snapshot) {
+                if disk.free_bytes() >= free_bytes_min {
+                    match Snapshot::open(disk, revision) {
+                        Ok(snapshot) if snapshot.now_ms() > since_ms => {
+                            locked(&self.retained).delayed = Some((needed, snapshot.now_ms()));
+                            return Ok(());
+                        }
+                        Ok(_) => {}
+                        // A damaged snapshot cannot replace the files before it.
+                        Err(Error::Damaged { .. }) => continue,
+                        Err(error) => return Err(error),
+                    }
+                }
+                remove_before(disk, Needed { snapshot: revision, after: needed.after.min(revision) }, purged)?;
+            }
+        }
+        remove_before(disk, needed, purged)?;
+        locked(&self.retained).delayed = None;
+        Ok(())
+    }
+
+    fn revisions(&self) -> Result<Vec<Revision>, Error> {
+        let disk = self.disk();
+        Ok(snapshot::revisions(&disk.list().map_err(Error::trying("list", &disk.location()))?))
     }
 }
 
@@ -104,7 +159,7 @@ fn purge(
 }
 
 /// Removes the snapshots and segments that are older than `needed`.
-pub(super) fn remove_before(disk: &dyn Disk, needed: Needed, purged: &mut Purged) -> Result<(), Error> {
+fn remove_before(disk: &dyn Disk, needed: Needed, purged: &mut Purged) -> Result<(), Error> {
     let names = disk.list().map_err(Error::trying("list", &disk.location()))?;
     let mut remove = |name: String| {
         disk.remove(&name).map_err(Error::trying("remove", &name))?;

@@ -12,6 +12,7 @@ mod injected_bugs;
 mod journal_space;
 mod real;
 mod replicated;
+mod retention;
 mod rot;
 mod roundtrip;
 mod run;

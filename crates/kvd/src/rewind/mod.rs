@@ -13,7 +13,6 @@ use kvd_files::{AtomicFile, expand, quoted};
 use kvd_journal::{RealDisk, Redo};
 use kvd_store::{OfflineExport, PARTITIONS_DIR, has_data, is_replica_complete};
 use kvd_types::{Key, Revision};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::flags::RewindArgs;
 use crate::{note, print_line, progress};
@@ -21,14 +20,13 @@ use crate::{note, print_line, progress};
 /// The minimum time between two updates of the progress line.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
+const LARGE_SNAPSHOT_BYTES: u64 = 16 << 20;
+
 /// Runs the command on the data directory `dir`.
 pub(crate) fn run(dir: &Path, args: &RewindArgs) -> anyhow::Result<ExitCode> {
     let target = args.to_time.map(RewindTarget::Time).or(args.to_revision.map(Revision).map(RewindTarget::Revision));
     // All files of a store are open at once. If the limit cannot be raised and is reached, opening a file reports it.
-    let _ = setrlimit(
-        Resource::Nofile,
-        Rlimit { current: getrlimit(Resource::Nofile).maximum, ..getrlimit(Resource::Nofile) },
-    );
+    let _ = kvd_server::raise_open_files_limit();
     let stores = Stores::find(dir)?;
     match target.zip(args.file.as_ref()) {
         Some((target, file)) => export(&stores, target, args.prefix.as_deref(), &expand(file)?)?,
@@ -80,6 +78,7 @@ impl Stores {
 
     /// Opens the stores one at a time and passes each to `visit`, with a progress line.
     fn for_each(&self, visit: &mut dyn FnMut(Past, &mut Progress) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let is_slow = self.is_partitioned() || has_large_snapshot(&self.dir);
         for (index, partition) in self.partitions.iter().enumerate() {
             let mut past = match partition.zip(self.redo.as_ref()) {
                 None => Past::open(&RealDisk::open(&self.dir)?),
@@ -93,7 +92,7 @@ impl Stores {
                 note(&format!("kvd: warning: {file} is damaged and is not used: {what}"));
             }
             let label = partition.map(|_| format!("replica {} of {}: ", index + 1, self.partitions.len()));
-            let visited = past.and_then(|past| visit(past, &mut Progress::new(label.unwrap_or_default())));
+            let visited = past.and_then(|past| visit(past, &mut Progress::new(label.unwrap_or_default(), is_slow)));
             match partition {
                 Some(number) => visited.with_context(|| format!("partition {number}"))?,
                 None => visited?,
@@ -101,6 +100,13 @@ impl Stores {
         }
         Ok(())
     }
+}
+
+/// Returns whether loading a snapshot may take a noticeable time. Unreadable files are reported when they are opened.
+fn has_large_snapshot(dir: &Path) -> bool {
+    let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut snapshots = files.filter(|file| file.path().extension().is_some_and(|kind| kind == "snapshot"));
+    snapshots.any(|file| file.metadata().is_ok_and(|metadata| metadata.len() >= LARGE_SNAPSHOT_BYTES))
 }
 
 fn replica_dir(dir: &Path, partition: u16) -> PathBuf {
@@ -115,9 +121,12 @@ struct Progress {
 }
 
 impl Progress {
-    fn new(label: String) -> Progress {
+    /// Creates the line. Loading a snapshot reports no progress, so it is announced at once if `is_slow` is set.
+    fn new(label: String, is_slow: bool) -> Progress {
         let line = progress::Line::new();
-        line.show(&format!("{label}loading"));
+        if is_slow {
+            line.show(&format!("{label}loading a snapshot"));
+        }
         Progress { line, label, shown: Instant::now() }
     }
 

@@ -28,12 +28,14 @@ const UNSAFE_FILES: &[(&str, &str)] = &[
 /// The files that may sleep, each with the reason why it cannot wait for an event instead.
 const SLEEP_FILES: &[(&str, &str)] = &[
     ("crates/kvcli/src/run/backup/create.rs", "backs off while a cluster elects a leader"),
+    ("crates/kvcli/tests/backups/rewind.rs", "separates writes in time, and polls files that lag behind responses"),
     ("crates/kvcli/tests/backups/seaweed.rs", "polls a server that does not announce its readiness"),
     ("crates/kvd-backup/src/s3/transport.rs", "backs off between retries"),
     ("crates/kvd-backup/src/schedule.rs", "waits until the next backup is due"),
     ("crates/kvcli/tests/backups/schedule.rs", "polls for backups that a server creates on its own"),
     ("crates/kvd-client/src/retry.rs", "backs off between retries"),
     ("crates/kvd-cluster/src/joining.rs", "polls for members that have not started yet"),
+    ("crates/kvd-cluster/src/log.rs", "delays writing the commit index until the log is idle"),
     (
         "crates/kvd-cluster/src/transfer.rs",
         "a broken connection: nothing signals when the other member is reachable again",
