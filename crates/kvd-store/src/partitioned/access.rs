@@ -20,28 +20,26 @@ pub(crate) struct GetAccess;
 #[derive(Debug, Encode, Decode)]
 pub(crate) struct SetAccess(#[n(0)] Option<String>);
 
-impl Partitioned {
-    /// Returns the access mode. Fails if the partitions disagree.
-    pub(crate) async fn read_only(self: &Rc<Self>) -> Result<Option<ReadOnly>, StoreError> {
-        let calls = (0..self.node.partitions.count()).map(|partition| self.call(partition, &GetAccess));
-        let modes = join_all(calls).await.into_iter().collect::<Result<Vec<_>, _>>()?;
-        if modes.iter().any(|mode| *mode != modes[0]) {
-            return Err(mixed(modes.iter().flatten().count(), modes.len()).into());
-        }
-        Ok(modes[0].as_deref().map(ReadOnly::decode))
+/// Returns the access mode. Fails if the partitions disagree.
+pub(crate) async fn read_only(store: &Rc<Partitioned>) -> Result<Option<ReadOnly>, StoreError> {
+    let calls = (0..store.node.partitions.count()).map(|partition| store.call(partition, &GetAccess));
+    let modes = join_all(calls).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    if modes.iter().any(|mode| *mode != modes[0]) {
+        return Err(mixed(modes.iter().flatten().count(), modes.len()).into());
     }
+    Ok(modes[0].as_deref().map(ReadOnly::decode))
+}
 
-    /// Sets the access mode of each partition, and waits for the cross-partition writes that the previous mode admitted.
-    pub(crate) async fn set_read_only(
-        self: &Rc<Self>,
-        who: WirePrincipal,
-        mode: Option<&ReadOnly>,
-    ) -> Result<(), StoreError> {
-        let (partitions, rpc) = (0..self.node.partitions.count(), SetAccess(mode.map(ReadOnly::encode)));
-        let results = join_all(partitions.clone().map(|partition| self.call(partition, &rpc))).await;
-        results.into_iter().collect::<Result<(), _>>()?;
-        Box::pin(self.with_partitions_locked(who, partitions, None, async || ())).await.map(drop)
-    }
+/// Sets the access mode of each partition, and waits for the cross-partition writes that the previous mode admitted.
+pub(crate) async fn set_read_only(
+    store: &Rc<Partitioned>,
+    who: WirePrincipal,
+    mode: Option<&ReadOnly>,
+) -> Result<(), StoreError> {
+    let (partitions, rpc) = (0..store.node.partitions.count(), SetAccess(mode.map(ReadOnly::encode)));
+    let results = join_all(partitions.clone().map(|partition| store.call(partition, &rpc))).await;
+    results.into_iter().collect::<Result<(), _>>()?;
+    Box::pin(store.with_partitions_locked(who, partitions, None, async || ())).await.map(drop)
 }
 
 impl Rpc for GetAccess {

@@ -18,9 +18,9 @@ use kvd_types::ReadOnly;
 use super::Store;
 use crate::access::Access;
 use crate::auth::authorize::Principal;
-use crate::blocking;
 use crate::error::StoreError;
 use crate::partitioned::rpc::WirePrincipal;
+use crate::{blocking, partitioned};
 
 impl Store {
     /// Returns the access mode, which is `None` for a read-write store.
@@ -31,7 +31,7 @@ impl Store {
             Store::Replicated(replicated) => Ok(replicated.read_only().await?.map(Arc::unwrap_or_clone)),
             // Older nodes do not know the request, and the mode cannot have been set.
             Store::Partitioned(_) if !self.supports_access_modes() => Ok(None),
-            Store::Partitioned(store) => store.read_only().await,
+            Store::Partitioned(store) => partitioned::access::read_only(store).await,
         }
     }
 
@@ -52,7 +52,9 @@ impl Store {
                 }
             }
             Store::Replicated(replicated) => replicated.set_read_only(mode.as_ref()).await,
-            Store::Partitioned(store) => store.set_read_only(WirePrincipal::of(principal), mode.as_ref()).await,
+            Store::Partitioned(store) => {
+                partitioned::access::set_read_only(store, WirePrincipal::of(principal), mode.as_ref()).await
+            }
         };
         changed.map_err(|error| {
             let message = format!("the change of the access mode may be incomplete, so repeat it: {error}");
