@@ -70,7 +70,10 @@ impl ReadOnly {
                 "the store is read-write and has no writer, so a write must not send Kvd-Writer".into(),
             );
         };
-        let reason = mode.reason().map(|reason| format!(" ({reason})")).unwrap_or_default();
-        Error::ReadOnly(format!("the store is read-only{reason}; to reopen it, run `kvcli access read-write`").into())
+        // Reopening is bad advice if a restore or a mirror has closed the store, and both give a reason.
+        Error::ReadOnly(match mode.reason() {
+            Some(reason) => format!("the store is read-only ({reason})").into(),
+            None => "the store is read-only; to reopen it, run `kvcli access read-write`".into(),
+        })
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use http::Method;
-use kvd_wire::rest::body::{Format, Message, StatsAnswer};
+use kvd_wire::rest::body::{BackupStats, Format, Message, StatsAnswer};
 use kvd_wire::rest::code::CODES;
 use kvd_wire::rest::openapi;
 use serde_json::{Map, Value, json};
@@ -41,7 +41,9 @@ fn target(method: &Method, path: &str) -> String {
 }
 
 /// The names of all operations. Only the plain variants of list, get and delete are included.
-const OPERATIONS: [&str; 41] = [
+const OPERATIONS: [&str; 43] = [
+    "access",
+    "set access",
     "pop",
     "transfer",
     "change members",
@@ -313,6 +315,7 @@ fn stats_schema_matches_the_response() {
         answer.iter().for_each(|(name, value)| compare(&properties[name], value, &format!("{path}.{name}")));
     }
     let stats = StatsAnswer { databases: [(1, Default::default())].into(), ..StatsAnswer::default() };
-    let stats: Value = serde_json::from_slice(&stats.encode(Format::Json, false)).unwrap();
+    let mut stats: Value = serde_json::from_slice(&stats.encode(Format::Json, false)).unwrap();
+    stats["backup"] = json!(BackupStats { interval_s: 1, last_success_s: None, failures: 0 });
     compare(&document()["components"]["schemas"]["Stats"], &stats, "stats");
 }

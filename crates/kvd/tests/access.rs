@@ -88,6 +88,13 @@ fn only_the_writer_writes(server: &Server) {
     }
 
     client.set_access(&AccessMode::read_write()).unwrap();
+    assert_eq!(resp.run_line("HSETEX hash PX 300 FIELDS 1 field value"), "(integer) 1");
+    client.set_access(&AccessMode::read_only("retired")).unwrap();
+    while resp.run_line("EXISTS hash") != "(integer) 0" {
+        assert!(Instant::now() < deadline, "a read-only store does not remove expired fields");
+    }
+
+    client.set_access(&AccessMode::read_write()).unwrap();
     assert_refused(mirror.set("a", "4"));
     assert_refused(mirror.set_many(sets(["a", "b", "c"], "4")));
     client.set("a", "4").unwrap();

@@ -269,6 +269,15 @@ impl Engine {
         }
     }
 
+    /// Writes and fsyncs the queued commits, whatever the policy is. Does nothing without a journal. Every error is permanent.
+    pub fn sync(&self) -> Result<(), JournalError> {
+        let store = self.parts();
+        store
+            .durable
+            .get()
+            .map_or(Ok(()), |journal| journal.flush(store, store.sequencer.now().elapsed_ms, true).map(drop))
+    }
+
     /// Records on disk how far the journal is durable, so that recovery can distinguish corruption of the last group
     /// from a torn write. Call it when the store is idle.
     ///

@@ -5,6 +5,7 @@ use kvd_types::{Database, Error, Key, Kind, Operands, OperationKey};
 
 use crate::command::{operation, write};
 use crate::commit::mutation::CapacityDemand;
+use crate::commit::sequencer::Writer;
 use crate::index::{Expired, Index};
 use crate::store::{Store, Worker};
 
@@ -59,10 +60,15 @@ fn remove(store: &Store, worker: &mut Worker, database: Database, expired: Vec<V
 /// Removes expired fields from a hash. If any remain, or if a commit fails as in `remove`, the next pass finds the hash again.
 fn remove_fields(store: &Store, worker: &mut Worker, database: Database, key: Vec<u8>) {
     let Ok(key) = Key::new(key) else { return };
+    // A mirror may still edit a field that has expired here. Its edit would recreate a removed field without an expiry time.
+    if store.sequencer.enter().read_only_mut().as_ref().is_some_and(|mode| mode.writer().is_some()) {
+        return;
+    }
     let own = OperationKey { key: key.in_database(database), is_written: true };
     for _ in 0..COMMITS_PER_HASH {
-        let committed =
-            operation::write(store, worker, &own, CapacityDemand::NONE.delete(&own.key), remove_some_fields);
+        let committed = worker.as_writer(Writer::Store, |worker| {
+            operation::write(store, worker, &own, CapacityDemand::NONE.delete(&own.key), remove_some_fields)
+        });
         worker.trash.submit_if_full();
         if !committed.is_ok_and(|committed| committed.changed > 0) {
             return;

@@ -34,6 +34,10 @@ impl AccessFile {
     pub(crate) fn set(&self, engine: &Engine, mode: Option<ReadOnly>) -> io::Result<()> {
         let dir = locked(&self.0);
         if let Some(dir) = &*dir {
+            // A power failure must not reopen the store without the last writes of a restore or a mirror.
+            if mode.is_none() {
+                engine.sync().map_err(io::Error::other)?;
+            }
             let path = dir.join(READ_ONLY_FILE);
             match &mode {
                 Some(mode) => {
