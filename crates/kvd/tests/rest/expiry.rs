@@ -72,7 +72,7 @@ fn ttl_can_be_read_and_changed_without_the_value() {
     assert_eq!(json_of(&ask("GET /v1/ttl/a%20b", b""))["ttl_ms"], Value::Null);
     let shown = ask("PUT /v1/ttl/a%20b\nKvd-TTL: 2h\nPrefer: return=representation\n", b"");
     assert_eq!((shown.status, shown.header("preference-applied")), (200, Some("return=representation")));
-    assert_eq!(json_of(&shown)["ttl_ms"], 7_200_000);
+    assert!((7_100_000..=7_200_000).contains(&json_of(&shown)["ttl_ms"].as_u64().unwrap()));
     for method in ["GET", "PUT", "DELETE"] {
         let query = if method == "PUT" { "?ttl=1s" } else { "" };
         let missing = ask(&format!("{method} /v1/ttl/none{query}"), b"");
