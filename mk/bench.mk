@@ -1,6 +1,6 @@
 # Benchmarks and size budgets.
 
-.PHONY: bench bench-alloc bench-quick bench-aims bench-redis bench-listing bench-backups bench-collections budgets bench-eviction bench-cluster bench-partitions
+.PHONY: bench bench-alloc bench-quick bench-aims bench-redis bench-listing bench-backups bench-mirror bench-collections budgets bench-eviction bench-cluster bench-partitions
 
 bench: ## Compare the engine with other maps; takes 18 minutes, 17 GiB and a quiet machine
 	$(CARGO) run --release --locked -p kvd-bench -- engine
@@ -35,6 +35,9 @@ bench-listing: has-python3 $(if $(BIN_DIR),,build) ## Measure listings among 1 a
 
 bench-backups: has-python3 $(if $(BIN_DIR),,build) ## Measure backups and restores of up to 1 GB and 10 million keys; takes 6 minutes and a quiet machine
 	python3 -B bench/backups.py $(bin-dir-option)
+
+bench-mirror: has-python3 $(if $(BIN_DIR),,build) ## Measure a mirror's copy and the pause at its cut-over; takes 6 minutes and a quiet machine
+	python3 -B bench/mirror.py $(bin-dir-option)
 
 bench-collections: has-python3 $(if $(BIN_DIR),,build) ## Compare collections and large strings with Valkey and Redis; takes 15 minutes and a quiet machine
 	python3 -B bench/data_types.py $(bin-dir-option) $(peers-option)

@@ -3,7 +3,7 @@
 .PHONY: check-python test-clients test-commands test-backups test-monitoring test-libraries test-cluster-clients models loom shuttle crash asan valgrind trial-builds cluster-faults cluster-faults-all cluster-upgrade tree
 
 # The Python files that have type annotations. Add every new file here.
-TYPED_PYTHON := bench/backups.py bench/data_types.py bench/listing.py bench/partitions.py bench/peers.py dist/monitoring/test.py $(wildcard dist/tests/*.py) \
+TYPED_PYTHON := bench/backups.py bench/data_types.py bench/listing.py bench/mirror.py bench/partitions.py bench/peers.py dist/monitoring/test.py $(wildcard dist/tests/*.py) \
 	crates/kvd/tests/clients/libraries/sidekiq_scenarios.py
 LINTERS := $(TARGET_DIR)/python-linters
 

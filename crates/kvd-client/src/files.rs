@@ -13,7 +13,7 @@ use kvd_wire::rest::export::{Export, KVD_OTHER_DATABASES};
 use kvd_wire::rest::import::Import;
 
 use crate::error::Cause;
-use crate::{Client, Error, answer, verbs};
+use crate::{Client, Error, Position, answer, verbs};
 
 /// Options for an export.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,6 +35,7 @@ pub struct Exported {
     at: usize,
     revision: Revision,
     store: Option<String>,
+    position: Position,
     other_databases: Vec<u8>,
     body: Incoming,
 }
@@ -58,8 +59,8 @@ impl Client {
         let ExportOptions { prefix, sorted, format } = options;
         let export = Export { prefix: Key::new(prefix)?, all_databases: false, sorted, format };
         let (at, answer) = self.open(verbs::export(&export)?).await?;
-        let revision = answer::revision(answer.headers());
-        let revision = revision
+        let revisions = answer::revision(answer.headers()).zip(Position::of_response(answer.headers()));
+        let (revision, position) = revisions
             .ok_or_else(|| self.not_understood(at, "the Kvd-Revision header is missing or invalid".to_owned()))?;
         let other_databases = match answer.headers().get(KVD_OTHER_DATABASES) {
             Some(list) => String::from_utf8_lossy(list.as_bytes()).split(',').map(|one| one.trim().parse()).collect(),
@@ -68,7 +69,7 @@ impl Client {
         let other_databases =
             other_databases.map_err(|why| self.not_understood(at, format!("Kvd-Other-Databases: {why}")))?;
         let store = answer::store(answer.headers()).ok();
-        Ok(Exported { client: self.clone(), at, revision, store, other_databases, body: answer.into_body() })
+        Ok(Exported { client: self.clone(), at, revision, store, position, other_databases, body: answer.into_body() })
     }
 
     /// Imports an export file in multiple commits. The client's request timeout does not apply, because a large file
@@ -96,6 +97,11 @@ impl Exported {
     /// Returns the revision at which the export reads all keys.
     pub fn revision(&self) -> Revision {
         self.revision
+    }
+
+    /// Returns the position after which [`Client::changes`] continues an export of all keys.
+    pub fn position(&self) -> &Position {
+        &self.position
     }
 
     /// Returns the epoch of the exported store, or `None` if a proxy has removed the header `Kvd-Store`.

@@ -121,13 +121,24 @@ pub(crate) fn watch(
     all_types: bool,
 ) -> Result<Outgoing, Error> {
     let filter = Filter::Prefix(check_prefix(prefix)?);
-    let watch = Watch { filter, from: from.filter(|_| last_seen.is_none()), base64: false, all_types };
+    let watch =
+        Watch { filter, from: from.filter(|_| last_seen.is_none()), base64: false, all_types, as_import: false };
+    Ok(resuming(&watch, last_seen))
+}
+
+/// Builds a watch of all databases, whose events are records for an import.
+pub(crate) fn changes(after: Option<HeaderValue>) -> Outgoing {
+    let filter = Filter::Prefix(Key::empty());
+    resuming(&Watch { filter, from: None, base64: false, all_types: false, as_import: true }, after)
+}
+
+fn resuming(watch: &Watch<'_>, last_seen: Option<HeaderValue>) -> Outgoing {
     let mut request = asking(Method::GET, watch.url());
     request.headers_mut().insert(ACCEPT, HeaderValue::from_static("text/event-stream"));
     if let Some(id) = last_seen {
         request.headers_mut().insert(LAST_EVENT_ID, id);
     }
-    Ok(Outgoing { request, is_write: false })
+    Outgoing { request, is_write: false }
 }
 
 pub(crate) fn export(export: &Export<'_>) -> Result<Outgoing, Error> {

@@ -122,12 +122,18 @@ impl Draft {
         Edit::Event(event).encode(&mut self.edits);
     }
 
-    fn record(&mut self, edit: Edit<'_>) -> bool {
-        let has_changed = self.contents.apply(edit).unwrap_or_else(|damaged| panic!("{damaged}"));
+    /// Applies and records an edit of any kind. Returns whether it changed the collection, or an error if it does not fit.
+    #[inline]
+    pub fn apply(&mut self, edit: Edit<'_>) -> Result<bool, Damaged> {
+        let has_changed = self.contents.apply(edit)?;
         if has_changed {
             edit.encode(&mut self.edits);
         }
-        has_changed
+        Ok(has_changed)
+    }
+
+    fn record(&mut self, edit: Edit<'_>) -> bool {
+        self.apply(edit).unwrap_or_else(|damaged| panic!("{damaged}"))
     }
 }
 

@@ -38,7 +38,7 @@ fn watch_filter_is_parsed_from_the_query() {
         for method in ["GET", "HEAD"] {
             assert_eq!(
                 watch(&format!("{method} {target}"), &[]),
-                Watch { filter: filter.clone(), from: None, base64: false, all_types: false }
+                Watch { filter: filter.clone(), from: None, base64: false, all_types: false, as_import: false }
             );
         }
     }
@@ -57,7 +57,7 @@ fn watch_url_round_trips() {
         Filter::Key(key("")),
     ] {
         for (from, base64) in [(None, false), (Some(Revision(7)), true)] {
-            let asked = Watch { filter: filter.clone(), from, base64, all_types: base64 };
+            let asked = Watch { filter: filter.clone(), from, base64, all_types: base64, as_import: base64 };
             assert_eq!(watch(&format!("GET {}", asked.url()), &[]), asked);
         }
     }

@@ -9,6 +9,7 @@ mod backup;
 mod collections;
 mod editing;
 mod global;
+mod mirror;
 #[cfg(test)]
 mod tests;
 
@@ -27,6 +28,7 @@ pub(crate) use backup::{Backup, BackupCommand, PruneBackups, RestoreBackup};
 pub(crate) use collections::{Add, CollectionType, Members, Pop, Remove};
 pub(crate) use editing::{CopyKey, Edit, RenameKey};
 pub(crate) use global::{Format, Global};
+pub(crate) use mirror::{Cutover, Mirror, MirrorCommand};
 
 /// Command-line client for the kvd key-value store
 #[derive(Debug, Parser)]
@@ -368,6 +370,8 @@ Examples:
     Import(Import),
 
     Backup(Backup),
+
+    Mirror(Mirror),
 
     /// Show server statistics
     #[command(

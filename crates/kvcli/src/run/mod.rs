@@ -13,6 +13,7 @@
 //! | `watch` | watch |
 //! | `files` | export, import |
 //! | `backup` | backup |
+//! | `mirror` | mirror |
 //! | `env` | .env output of get, set and export |
 //! | `server` | stats, info, whoami, ping, snapshot, member |
 //! | `access` | access |
@@ -34,6 +35,7 @@ mod env;
 mod files;
 mod health;
 mod login;
+mod mirror;
 mod modify;
 mod nodes;
 mod read;
@@ -220,6 +222,7 @@ pub(crate) fn run(cli: &Cli, output: &mut Output, files: &mut Files, connect: Co
         }
         Command::Import(arguments) => files::import(connect, output, files, arguments)?,
         Command::Backup(arguments) => backup::run(connect, output, &cli.global, &arguments.command)?,
+        Command::Mirror(arguments) => mirror::run(output, &cli.global, &arguments.command)?,
         Command::Stats(arguments) => match arguments.watch {
             Some(period) => server::watch_stats(&connect()?, output, period)?,
             None => server::stats(&connect()?, output)?,

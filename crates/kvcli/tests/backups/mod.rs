@@ -2,6 +2,8 @@
 //! `rewind` tests the other way to get data back, `kvd rewind`.
 
 mod directory;
+mod mirror;
+mod relay;
 mod rewind;
 mod s3;
 mod schedule;
@@ -10,6 +12,7 @@ mod tokens;
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use kvd_testkit::{Launch, RespConnection, Server};
 use tempfile::TempDir;
@@ -33,11 +36,16 @@ impl Operator {
         self.home.path().join(name)
     }
 
-    /// Returns the exit code, standard output and standard error. The words of `line` are separated by spaces.
-    fn run(&self, url: &str, line: &str) -> (i32, String, String) {
+    fn command(&self) -> Command {
         let mut command = self.launch.command("kvcli");
         command.env_clear().envs(self.launch.env.clone()).env("KVD_CONFIG", "/dev/null").env("HOME", self.home.path());
-        let output = command.current_dir(&self.home).args(["--url", url]).args(line.split(' ')).output().unwrap();
+        command.current_dir(&self.home);
+        command
+    }
+
+    /// Returns the exit code, standard output and standard error. The words of `line` are separated by spaces.
+    fn run(&self, url: &str, line: &str) -> (i32, String, String) {
+        let output = self.command().args(["--url", url]).args(line.split(' ')).output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
         (output.status.code().unwrap(), text(output.stdout).trim_end().to_owned(), text(output.stderr))
     }

@@ -80,3 +80,30 @@ fn scheduled_backup_has_the_tokens() {
     app.fails(&target.url(), "set a=1", 6, "");
     ops.ok(&target.url(), "set a=1");
 }
+
+#[test]
+fn cutover_copies_the_tokens() {
+    let Team { setting, members: [ops, app] } = team(["ops", "app"]);
+    let source = Server::start_with(&[&setting]);
+    ops.ok(&source.url(), "set a=1");
+    // The target's token file has only the first token.
+    let file = fs::read_to_string(ops.path("tokens.toml")).unwrap();
+    let mut tokens: toml::Table = file.parse().unwrap();
+    tokens["token"].as_table_mut().unwrap().remove("app");
+    fs::write(ops.path("ops.toml"), tokens.to_string()).unwrap();
+    let nodes = Nodes::start_with(2, 1, &[&format!("--set=security.tokens={}", ops.path("ops.toml").display())]);
+    app.fails(&nodes[0].url(), "get a", 6, "token");
+
+    let cutover = ["mirror", "cutover", "--from", &source.url(), "--to", &nodes[0].url()].map(str::to_owned);
+    assert_eq!(app.command().args(&cutover).output().unwrap().status.code(), Some(6));
+    // A refused cut-over must not change the target's tokens.
+    ops.ok(&nodes[0].url(), "set own=1");
+    assert_eq!(ops.command().args(&cutover).output().unwrap().status.code(), Some(5));
+    app.fails(&nodes[0].url(), "get a", 6, "token");
+    ops.ok(&nodes[0].url(), "delete own");
+    let change = "{\"kvd_export\":2}\n{\"change\":\"delete\",\"key\":\"a\"}\n{\"end\":true,\"items\":1}\n";
+    fs::write(app.path("change.ndjson"), change).unwrap();
+    app.fails(&source.url(), "import change.ndjson", 6, "");
+    assert!(ops.command().args(&cutover).status().unwrap().success());
+    assert_eq!(app.ok(&nodes[0].url(), "get a"), "1");
+}

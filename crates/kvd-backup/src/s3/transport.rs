@@ -148,7 +148,7 @@ impl fmt::Display for Failure {
             Failure::Timeout => to.write_str("the request timed out"),
             Failure::Status { status, code, .. } if code.is_empty() => write!(to, "{status}"),
             Failure::Status { status, code, .. } => write!(to, "{status} ({code})"),
-            Failure::NotS3 => to.write_str("the response is not one of S3"),
+            Failure::NotS3 => to.write_str("expected an S3 response"),
         }
     }
 }

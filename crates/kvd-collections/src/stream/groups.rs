@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use super::encoding::{Numbers, Reader, put_string};
-use super::{CONSUMER, GROUP, Id, PENDING, PENDING_BY_CONSUMER, decoded};
+use super::{CONSUMER, GROUP, Id, PENDING, PENDING_BY_CONSUMER, UNKNOWN_METADATA, decoded};
 use crate::{Contents, Damaged, Direction, Draft, Section};
 
 /// The maximum length of a group's or consumer's name. Every pending entry repeats both names, so whoever creates a group or
@@ -52,6 +52,17 @@ impl Consumer {
 impl<'c> Pending<'c> {
     fn decode(id: Id, mut value: Reader<'c>) -> Result<Pending<'c>, Damaged> {
         Ok(Pending { id, delivered_at_ms: value.number()?, delivery_count: value.number()?, consumer: value.0 })
+    }
+}
+
+/// Fails unless a pair can be decoded. `name` is the part after the tag.
+pub(super) fn check_pair(tag: u8, mut name: Reader<'_>, value: Reader<'_>) -> Result<(), Damaged> {
+    match tag {
+        GROUP => Group::decode(value).map(drop),
+        CONSUMER => name.string().and(Consumer::decode(value)).map(drop),
+        PENDING => Pending::decode(name.string().and(name.id())?, value).map(drop),
+        PENDING_BY_CONSUMER => name.string().and(name.string()).and(name.id()).map(drop),
+        _ => Err(UNKNOWN_METADATA),
     }
 }
 

@@ -40,6 +40,20 @@ const CONSUMER: u8 = 2;
 const PENDING: u8 = 3;
 const PENDING_BY_CONSUMER: u8 = 4;
 
+const UNKNOWN_METADATA: Damaged = Damaged("a stream has metadata of an unknown kind");
+
+/// Fails unless a pair that comes from outside the store can be decoded. Other sections than a stream's are always valid.
+pub fn check_pair(section: Section, name: &[u8], value: &[u8]) -> Result<(), Damaged> {
+    let mut reader = Reader(value);
+    match (section, name.split_first()) {
+        (Section::Entries, _) => decode_entry(name, value).map(drop),
+        (Section::Metadata, Some((&HEADER, []))) => reader.id().and(reader.number()).and(reader.id()).map(drop),
+        (Section::Metadata, Some((tag, rest))) => groups::check_pair(*tag, Reader(rest), reader),
+        (Section::Metadata, None) => Err(UNKNOWN_METADATA),
+        (Section::Members | Section::FieldExpiries, _) => Ok(()),
+    }
+}
+
 /// Decodes the names and values of the pairs with these ranks.
 fn decoded<'c, T>(
     stream: &'c Contents,
@@ -88,6 +102,7 @@ mod tests {
             (vec![4, 1, b'g', 1, b'c', 249, 1, 44, 1], vec![]),
         ];
         assert_eq!(pairs(&draft, Section::Metadata), expected);
+        assert!(expected.iter().all(|(name, value)| check_pair(Section::Metadata, name, value).is_ok()));
     }
 
     #[test]
@@ -115,5 +130,9 @@ mod tests {
         draft.put_in(Section::Metadata, &[HEADER], &[1]);
         assert!(entry(&draft, Id { ms: 1, sequence: 1 }).is_err());
         assert!(header(&draft).is_err());
+        assert!(check_pair(Section::Entries, &[1, 1], b"\x01f").is_err());
+        for name in [&[][..], &[HEADER], &[GROUP], &[CONSUMER, 9], &[PENDING, 0], &[PENDING_BY_CONSUMER, 0], &[5]] {
+            assert!(check_pair(Section::Metadata, name, &[1]).is_err(), "{name:?}");
+        }
     }
 }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvd_store::{Guard, MergedWatch, Polled, STOPPING};
+use kvd_store::{Guard, MergedWatch, Polled, STOPPING, StoreError};
 use kvd_types::{Epoch, Revision};
 use kvd_wire::rest::body::WatchLagged;
 use kvd_wire::rest::watch::{write_event, write_lagged_in, write_position};
@@ -21,6 +21,8 @@ use crate::state::ServerState;
 
 /// How soon a client is sent its updated position after commits that did not match its filter.
 const PASSED_MAX: Duration = Duration::from_secs(1);
+
+const OLDER_NODE: &str = "the watch has ended: a node runs an older version; finish the upgrade and reconnect";
 
 const INTERNAL_ERROR: &str = "the watch has ended: an internal error occurred (see the server's log); reconnect to \
      resume";
@@ -48,8 +50,10 @@ pub(super) async fn run(
     (0..watch.partitions.len()).for_each(|index| poll(&watch, index, &mut polls));
     let mut stops = pin!(server.member().expect("a node is a member").watches_end());
     let (mut written_at, mut has_passed) = (Instant::now(), false);
+    // A mirror's cut-over waits for the final position.
+    let passed_max = if watch.is_for_import() { Duration::ZERO } else { PASSED_MAX };
     loop {
-        let due = written_at + if has_passed { PASSED_MAX } else { KEEP_ALIVE_INTERVAL };
+        let due = written_at + if has_passed { passed_max } else { KEEP_ALIVE_INTERVAL };
         let polled = tokio::select! {
             () = writer.is_left() => return,
             () = &mut stops => return comment(&watch, STOPPING).await,
@@ -61,7 +65,7 @@ pub(super) async fn run(
         }
         let (mut frame, mut _reserved) = (Vec::new(), None);
         match polled {
-            Ok(Some(Ok((index, (Ok(Polled::Events(events, place)), claims))))) => {
+            Ok(Some(Ok((index, (Ok(Polled::Events(events, place) | Polled::Records(events, place)), claims))))) => {
                 _reserved = Some(claims);
                 for (revision, event) in events {
                     watch.place.0[index] = Revision(revision);
@@ -77,6 +81,7 @@ pub(super) async fn run(
                 write_lagged_in(watch.partitions.start + index as u16, lagged, &watch.place, &mut frame);
                 return writer.write(frame).await;
             }
+            Ok(Some(Ok((_, (Err(StoreError::OlderNode), _))))) => return comment(&watch, OLDER_NODE).await,
             // The partition has no leader. Retry it while the other partitions continue.
             Ok(Some(Ok((index, (Err(_), _))))) => poll(&watch, index, &mut polls),
             Ok(failed) => {

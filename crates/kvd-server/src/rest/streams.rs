@@ -36,7 +36,8 @@ pub(super) async fn watch(
     is_follower: bool,
 ) -> Result<Response<Outgoing>, Problem> {
     let StreamRequest { service, store, principal, head, timer } = stream;
-    let (filter, base64, all_types) = (watch.filter.clone().into_owned(), watch.base64, watch.all_types);
+    let filter = watch.filter.clone().into_owned();
+    let Watch { base64, all_types, as_import, .. } = watch;
     let watching = match store.watch(principal, watch, |count| Ok(EventId::of_request(&head.headers, count)?)).await {
         // The leader may retain older commits than this follower. This error makes `dispatch` proxy the request.
         Err(StoreError::CommitsNotKept(_)) if is_follower => return Err(Problem::no_leader()),
@@ -54,7 +55,7 @@ pub(super) async fn watch(
     let (guard, streaming) = (service.guards.add(principal), timer.stream_begins(true));
     Ok(head.map(|()| match watching {
         Watching::Local(watch) => {
-            let options = WatchOptions { filter, base64, all_types, epoch };
+            let options = WatchOptions { filter, base64, all_types, as_import, epoch };
             streamed(service.watches.begin(watch, options, guard, &service.server.buffers, streaming))
         }
         Watching::Merged(watch) => {

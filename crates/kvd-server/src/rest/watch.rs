@@ -90,6 +90,8 @@ pub(crate) struct WatchOptions {
     pub(crate) base64: bool,
     /// Whether changes to collections are sent as `patch` events.
     pub(crate) all_types: bool,
+    /// Whether the changes of all databases are sent as records for an import.
+    pub(crate) as_import: bool,
     pub(crate) epoch: Epoch,
 }
 
@@ -181,7 +183,9 @@ impl Events {
             _ => {
                 let etag = Etag { epoch: self.shown.epoch, revision: commit.revision() };
                 Writing {
-                    text: CommitEncoder::new(etag, self.shown.base64).with_all_types(self.shown.all_types),
+                    text: CommitEncoder::new(etag, self.shown.base64)
+                        .with_all_types(self.shown.all_types)
+                        .with_import_format(self.shown.as_import),
                     place: EffectCursor::default(),
                     whole: None,
                 }
@@ -190,7 +194,7 @@ impl Events {
         let (begin, has_begun) = (to.len(), writing.text.has_begun());
         let mut place = writing.place;
         while let Some(effect) = commit.next_effect(&mut place, |key| self.shown.filter.matches(key)) {
-            if !self.shown.filter.has_database_of(&effect) {
+            if !self.shown.as_import && !self.shown.filter.has_database_of(&effect) {
                 writing.place = place;
                 continue;
             }
@@ -231,8 +235,8 @@ impl Events {
         } else {
             self.passed_bytes += commit.bytes();
             // Report the position, so that a client with a narrow filter can still resume after older commits are
-            // discarded.
-            if self.passed_bytes >= self.watch.kept_bytes_min() / PASSED_SHARE {
+            // discarded. A mirror's cut-over waits for the final position, so it gets every one.
+            if self.shown.as_import || self.passed_bytes >= self.watch.kept_bytes_min() / PASSED_SHARE {
                 self.write_place("nothing for this watch", to);
             }
         }

@@ -3,6 +3,7 @@
 use kvd_engine::{Position, Writer};
 use kvd_types::{Command, Error, Item, Modify, OnFailure, Reply, Rule, Set, Transaction, Ttl};
 use kvd_wire::rest::body::ImportAnswer;
+use kvd_wire::rest::import::is_change;
 
 use super::storage::Storage;
 
@@ -18,7 +19,7 @@ pub(crate) fn import_batch(
     // Update the clock first, because a store without TTLs updates it rarely.
     storage.tick();
     let (engine, wall_ms) = (&storage.engine, storage.engine.now().wall_ms());
-    commands.retain(|command| expiry_of(command).is_none_or(|at_ms| at_ms > wall_ms));
+    commands.retain(|command| is_change(command) || expiry_of(command).is_none_or(|at_ms| at_ms > wall_ms));
     let mut worker = engine.worker();
     worker.set_request_bytes(request_bytes);
     let (mut counts, mut position) =

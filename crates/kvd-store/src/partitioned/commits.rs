@@ -61,6 +61,9 @@ pub(crate) struct Commits {
     /// Whether changes to collections are sent as `patch` events. `None` means false.
     #[n(6)]
     pub(crate) all_types: Option<bool>,
+    /// Whether all databases are sent as records for an import. `None` means false.
+    #[n(7)]
+    pub(crate) as_import: Option<bool>,
 }
 
 /// The result of a poll.
@@ -72,6 +75,9 @@ pub enum Polled {
     /// The next commit is no longer retained. Contains the oldest revision that is.
     #[n(1)]
     Gone(#[n(0)] u64),
+    /// The same as `Events`, in response to `as_import`. An older node ignores that field, and responds with `Events`.
+    #[n(2)]
+    Records(#[n(0)] Vec<(u64, ByteVec)>, #[n(1)] u64),
 }
 
 impl Rpc for Newest {
@@ -135,7 +141,7 @@ impl Handler for Commits {
                 let Some(event) = event else {
                     // If this poll has passed other commits, the next poll reports the missing string.
                     let is_first = after.0 == self.after;
-                    return Some(if is_first { Polled::Gone(revision.0 + 1) } else { Polled::Events(events, after.0) });
+                    return Some(if is_first { Polled::Gone(revision.0 + 1) } else { self.response(events, after) });
                 };
                 (after, bytes) = (revision, bytes + event.len());
                 events.extend((!event.is_empty()).then(|| (revision.0, event.into())));
@@ -144,8 +150,8 @@ impl Handler for Commits {
                     break;
                 }
             }
-            if is_done || is_all && bytes > 0 || Instant::now() >= until {
-                return Some(Polled::Events(events, after.0));
+            if is_done || is_all && (bytes > 0 || self.as_import.is_some()) || Instant::now() >= until {
+                return Some(self.response(events, after));
             }
             yield_now().await;
         }
@@ -183,6 +189,19 @@ pub(crate) async fn next_commits(replica: &Replica, after: Revision, until: Inst
 }
 
 impl Commits {
+    fn response(&self, events: Vec<(u64, ByteVec)>, after: Revision) -> Polled {
+        if self.as_import.is_some() { Polled::Records(events, after.0) } else { Polled::Events(events, after.0) }
+    }
+
+    /// Converts `Records` to `Events`. Fails if an older node has omitted the other databases.
+    fn checked(&self, polled: Polled) -> Result<Polled, StoreError> {
+        match polled {
+            Polled::Records(events, place) => Ok(Polled::Events(events, place)),
+            Polled::Events(..) if self.as_import.is_some() => Err(StoreError::OlderNode),
+            polled => Ok(polled),
+        }
+    }
+
     fn filter(&self) -> Filter<'_> {
         if self.is_prefix { Filter::Prefix(self.key.0.borrow()) } else { Filter::Key(self.key.0.borrow()) }
     }
@@ -205,13 +224,17 @@ impl Commits {
         let etag = Etag { epoch: engine.epoch(), revision: commit.revision() };
         let mut text = CommitEncoder::new(etag, self.base64)
             .with_all_types(self.all_types == Some(true))
+            .with_import_format(self.as_import.is_some())
             .in_partition(self.partition);
         let (mut place, mut event) = (EffectCursor::default(), Vec::new());
         while let Some(mut effect) = commit.next_effect(&mut place, |key| filter.matches(key)) {
-            if is_paged(&effect) && filter.has_database_of(&effect) {
+            if self.as_import.is_none() && !filter.has_database_of(&effect) {
+                continue;
+            }
+            if is_paged(&effect) {
                 effect = engine.whole_string(&effect, commit.revision())?;
             }
-            while filter.has_database_of(&effect) && !text.write(&effect, &mut event) {}
+            while !text.write(&effect, &mut event) {}
         }
         text.end(&mut event);
         Some(event)
@@ -239,7 +262,7 @@ impl MergedWatch {
     /// Starts an authorized watch. `resumed` returns the position to resume from, given the number of partitions.
     pub async fn begin(
         store: &Rc<Partitioned>,
-        Watch { filter, from, base64, all_types }: Watch<'_>,
+        Watch { filter, from, base64, all_types, as_import }: Watch<'_>,
         resumed: impl FnOnce(usize) -> Result<Option<EventId>, StoreError>,
     ) -> Result<MergedWatch, StoreError> {
         let (partitions, is_prefix, key) = match filter.into_owned() {
@@ -262,12 +285,18 @@ impl MergedWatch {
             base64,
             waits: false,
             all_types: all_types.then_some(true),
+            as_import: as_import.then_some(true),
         };
         let start = |(index, partition)| {
             start_of(store, Commits { partition, ..request.clone() }, seen.as_ref().map(|seen: &EventId| seen.0[index]))
         };
         let place = EventId(try_join_all(partitions.clone().enumerate().map(start)).await?);
         Ok(MergedWatch { store: Rc::clone(store), request: Commits { waits: true, ..request }, partitions, place })
+    }
+
+    /// Returns whether the watch sends records for an import.
+    pub fn is_for_import(&self) -> bool {
+        self.request.as_import.is_some()
     }
 
     /// Returns the current position in each partition.
@@ -306,7 +335,7 @@ async fn start_of(store: &Rc<Partitioned>, request: Commits, seen: Option<Revisi
     let Some(seen) = seen.map(|seen| seen.max(FIRST_COMMIT)).filter(|seen| *seen != newest) else { return Ok(newest) };
     let oldest = match seen < newest {
         true => match poll_replicas(store, &Commits { after: seen.0, ..request }).await? {
-            Polled::Events(..) => return Ok(seen),
+            Polled::Events(..) | Polled::Records(..) => return Ok(seen),
             Polled::Gone(oldest) => Revision(oldest),
         },
         false => newest,
@@ -320,13 +349,13 @@ async fn start_of(store: &Rc<Partitioned>, request: Commits, seen: Option<Revisi
 async fn poll_replicas(store: &Rc<Partitioned>, request: &Commits) -> Result<Polled, StoreError> {
     let mut oldest = match store.try_call(request.partition, request).await? {
         Polled::Gone(oldest) => oldest,
-        events => return Ok(events),
+        events => return request.checked(events),
     };
     let request = Commits { waits: false, ..request.clone() };
     for (_, polled) in store.call_all_nodes(&request, async |at| request.run(at).await).await {
         match polled {
             Polled::Gone(own) => oldest = oldest.min(own),
-            events => return Ok(events),
+            events => return request.checked(events),
         }
     }
     Ok(Polled::Gone(oldest))

@@ -9,6 +9,7 @@ use kvd_engine::Writer;
 use kvd_types::{Command, Databases, Epoch, Key, List, Partitions, Revision};
 use kvd_wire::rest::body::ImportAnswer;
 use kvd_wire::rest::export::Export;
+use kvd_wire::rest::import::is_change;
 use kvd_wire::rest::partitions::{EventId, ListCursor, Revisions};
 use kvd_wire::rest::reads::Reads;
 use kvd_wire::rest::watch::{Filter, Watch};
@@ -130,6 +131,11 @@ impl Store {
         resumed: impl FnOnce(usize) -> Result<Option<EventId>, StoreError>,
     ) -> Result<Watching, StoreError> {
         let (Filter::Prefix(key) | Filter::Key(key)) = &watch.filter;
+        if watch.as_import {
+            Databases::ALL
+                .iter()
+                .try_for_each(|database| principal.authorize(&Access::Scan(database, key.as_bytes())))?;
+        }
         let engine = self.engine(principal, &Access::Scan(key.database(), key.as_bytes()))?;
         match self {
             Store::Partitioned(store) => MergedWatch::begin(store, watch, resumed).await.map(Watching::Merged),
@@ -163,8 +169,8 @@ impl Store {
         if needs_data {
             let exporter = Exporter::new(&storage.engine, view, export, &storage.buffers);
             first = Some(blocking::run(move |awaited| exporter.next_chunk(&awaited)).await??);
-            self.barrier(receipt).await?;
         }
+        self.barrier(receipt).await?;
         Ok(Exporting::Local { revision, databases, first })
     }
 
@@ -191,6 +197,10 @@ impl Store {
         progress: &mut Importing,
     ) -> Result<(), StoreError> {
         cx.principal.authorize(&Access::Commands(&commands))?;
+        // The edits of a stream can break the references between its groups, consumers and pending entries.
+        if commands.iter().any(is_change) {
+            cx.principal.authorize(&Access::Control("import change records"))?;
+        }
         if let StoreRevision::Partitions(revisions) = &mut progress.revision {
             return import_partitions(self.partitioned(), cx, commands, (&mut progress.counts, revisions)).await;
         }

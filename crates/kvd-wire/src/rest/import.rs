@@ -6,10 +6,12 @@
 //! ```
 
 use http::HeaderMap;
-use kvd_types::{Command, Condition, Database, Key, Kind, Set, Ttl};
+use kvd_types::{Command, Condition, Database, Key, Kind, OnFailure, Set, Ttl};
 use memchr::memchr;
 
-use super::body::{Format, Record, decode_begin_record, decode_record, encode_set, item_end, items_of_end};
+use super::body::{
+    Format, Record, decode_begin_record, decode_record, encode_set, item_end, items_of_end, pack_change,
+};
 use super::code::{BAD_QUERY, INCOMPLETE_FILE, INVALID_ITEM, MALFORMED_BODY};
 use super::collections::{Line, Member};
 use super::negotiate;
@@ -88,10 +90,16 @@ pub fn items_at_end(format: Format, last: &[u8]) -> Option<u64> {
 pub fn pack(command: &Command<'_>) -> Vec<u8> {
     match command {
         Command::Set(set) => encode_set(set),
+        Command::Transaction(change) if is_change(command) => pack_change(&change.commands[0]),
         Command::Transaction(line) => pack(&line.commands[0]),
         Command::Operation(restore) => restore.arguments[0].to_vec(),
         _ => unreachable!("an import has only sets and the lines of collections"),
     }
+}
+
+/// Returns whether a command of an import comes from a change record. Such a command applies even if it has expired.
+pub fn is_change(command: &Command<'_>) -> bool {
+    matches!(command, Command::Transaction(transaction) if transaction.on_failure == OnFailure::Continue)
 }
 
 /// Decodes the output of [`pack`].
@@ -99,6 +107,7 @@ pub fn unpack(packed: &[u8]) -> Result<Command<'_>, Problem> {
     match decode_record(Format::Cbor, packed, 0, Ttl::Default)? {
         Record::Item(set) => Ok(Command::Set(set)),
         Record::Line(line) => Ok(line.command()),
+        Record::Change(command) => Ok(command),
         Record::End(_) => Err(Problem::internal()),
     }
 }
@@ -276,6 +285,15 @@ impl ImportReader {
                         condition,
                         ..set
                     })));
+                    Ok(())
+                }
+                Record::Change(_) if self.target.is_some() || self.import.mode != ImportMode::Upsert => {
+                    let detail = "a record with `change` needs mode=upsert, and an import into all databases";
+                    Err(Problem::invalid_item(format!("#/items/{}/change", self.items), detail))
+                }
+                Record::Change(command) => {
+                    self.items += 1;
+                    read.commands.extend((self.items > self.import.skip).then_some(command));
                     Ok(())
                 }
                 Record::End(items) if items == self.items => {

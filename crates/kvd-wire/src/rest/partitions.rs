@@ -20,7 +20,8 @@ use super::query::{self, Query, bad_cursor, digits};
 use super::response::{ResponseBuilder, StoreContext};
 
 /// The header that carries per-partition revisions in a streaming response, such as `0=17, 1=5`.
-const KVD_REVISIONS: HeaderName = HeaderName::from_static("kvd-revisions");
+/// The header with the revision of each partition.
+pub const KVD_REVISIONS: HeaderName = HeaderName::from_static("kvd-revisions");
 
 /// A hint that explains how hash tags place keys in the same partition.
 const ONE_TAG: &str = "keys with the same {tag} are in the same partition, for example {user7}:name and {user7}:mail";

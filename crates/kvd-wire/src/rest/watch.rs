@@ -12,7 +12,7 @@ use http::header::{CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use kvd_types::{Database, Effect, Epoch, Etag, Key, Kind, Revision, collections};
 
-use super::body::{EventWire, Format, Message, WatchEvent, WatchLagged, encode};
+use super::body::{EventWire, Format, Message, WatchEvent, WatchLagged, encode, encode_change_head};
 use super::caching::NO_STORE;
 use super::code::{BAD_HEADER, BAD_QUERY};
 use super::collections::{MemberEdit, Patch, ValueType};
@@ -43,6 +43,8 @@ pub struct Watch<'a> {
     pub base64: bool,
     /// Whether changes to collections are sent as `patch` events.
     pub all_types: bool,
+    /// Whether the watch covers all databases, and sends each change as a record for an import.
+    pub as_import: bool,
 }
 
 /// The set of keys that a watch covers.
@@ -99,6 +101,9 @@ impl<'a> Watch<'a> {
         if self.all_types {
             url.push_str("&types=all");
         }
+        if self.as_import {
+            url.push_str("&format=import");
+        }
         url
     }
 
@@ -117,7 +122,13 @@ impl<'a> Watch<'a> {
             Some(b"all") => true,
             Some(_) => return Err(Problem::new(BAD_QUERY, "`types` must be `all`")),
         };
-        Ok(Watch { filter, from: query.take_revision("from")?, base64, all_types })
+        let as_import = match query.take("format").as_deref() {
+            None => false,
+            Some(b"import") if database == Database::ZERO => true,
+            Some(b"import") => return Err(Problem::new(BAD_QUERY, "`format=import` covers all databases: omit `db`")),
+            Some(_) => return Err(Problem::new(BAD_QUERY, "`format` must be `import`")),
+        };
+        Ok(Watch { filter, from: query.take_revision("from")?, base64, all_types, as_import })
     }
 
     /// Applies `Last-Event-ID`, which overrides `from` because a reconnecting client repeats its original URL.
@@ -204,6 +215,7 @@ pub struct CommitEncoder {
     /// The progress of the value that is being encoded.
     value: Option<Value>,
     all_types: bool,
+    as_import: bool,
     /// The progress of the patch that is being encoded.
     edits: Option<Edits>,
 }
@@ -238,13 +250,28 @@ enum ValueEncoding {
 impl CommitEncoder {
     /// Creates an encoder. If `base64` is set, all values are encoded in base64.
     pub fn new(etag: Etag, base64: bool) -> CommitEncoder {
-        CommitEncoder { etag, base64, partition: None, has_begun: false, value: None, all_types: false, edits: None }
+        CommitEncoder {
+            etag,
+            base64,
+            partition: None,
+            has_begun: false,
+            value: None,
+            all_types: false,
+            as_import: false,
+            edits: None,
+        }
     }
 
     /// Chooses whether changes to collections are written as `patch` events.
     #[must_use]
     pub fn with_all_types(self, all_types: bool) -> CommitEncoder {
         CommitEncoder { all_types, ..self }
+    }
+
+    /// Chooses whether changes are written as records for an import.
+    #[must_use]
+    pub fn with_import_format(self, as_import: bool) -> CommitEncoder {
+        CommitEncoder { as_import, ..self }
     }
 
     /// Adds the partition number to the event. The `id` is omitted, because it also depends on the other partitions.
@@ -261,6 +288,7 @@ impl CommitEncoder {
     /// the same effect.
     pub fn write(&mut self, effect: &Effect<'_>, to: &mut Vec<u8>) -> bool {
         match effect {
+            _ if self.as_import => {}
             Effect::Patch { key, kind, base, edits, expires_at_ms } if self.all_types => {
                 let mut progress = self.edits.take().unwrap_or_else(|| {
                     self.separate(to);
@@ -280,8 +308,9 @@ impl CommitEncoder {
         if begun.is_none() {
             self.begin(effect, to);
         }
-        let Effect::Put { value, .. } = effect else { return true };
-        let spelling = if self.base64 { ValueEncoding::Base64 } else { ValueEncoding::Unknown { checked: 0 } };
+        let Some(value) = self.value_of(effect) else { return true };
+        let base64 = self.base64 || matches!(effect, Effect::Patch { .. });
+        let spelling = if base64 { ValueEncoding::Base64 } else { ValueEncoding::Unknown { checked: 0 } };
         let mut unfinished = begun.unwrap_or(Value { spelling, written: 0 });
         let is_written = unfinished.write(value, to);
         self.value = (!is_written).then_some(unfinished);
@@ -313,14 +342,24 @@ impl CommitEncoder {
     /// Writes everything in an effect except its value.
     fn begin(&mut self, effect: &Effect<'_>, to: &mut Vec<u8>) {
         self.separate(to);
-        let event = WatchEvent::new(effect, self.etag);
-        to.extend_from_slice(&encode(
-            Format::Json,
-            &EventWire::without_value(&event, database_of(effect), Format::Json),
-        ));
-        if matches!(effect, Effect::Put { .. }) {
+        if self.as_import {
+            to.extend(encode_change_head(effect));
+        } else {
+            let event = WatchEvent::new(effect, self.etag);
+            to.extend(encode(Format::Json, &EventWire::without_value(&event, database_of(effect), Format::Json)));
+        }
+        if self.value_of(effect).is_some() {
             // Remove the closing brace, which is written after the value.
             to.pop();
+        }
+    }
+
+    /// Returns the bytes that are streamed after the other fields of an effect.
+    fn value_of<'e>(&self, effect: &'e Effect<'_>) -> Option<&'e [u8]> {
+        match effect {
+            Effect::Put { value, .. } => Some(value),
+            Effect::Patch { edits, .. } if self.as_import => Some(edits),
+            _ => None,
         }
     }
 }

@@ -28,6 +28,8 @@ const UNSAFE_FILES: &[(&str, &str)] = &[
 /// The files that may sleep, each with the reason why it cannot wait for an event instead.
 const SLEEP_FILES: &[(&str, &str)] = &[
     ("crates/kvcli/src/run/backup/create.rs", "backs off while a cluster elects a leader"),
+    ("crates/kvcli/src/run/mirror/mod.rs", "backs off while a store is unavailable"),
+    ("crates/kvcli/tests/backups/mirror.rs", "paces a writer, and polls the mirror's status"),
     ("crates/kvcli/tests/backups/rewind.rs", "separates writes in time, and polls files that lag behind responses"),
     ("crates/kvcli/tests/backups/seaweed.rs", "polls a server that does not announce its readiness"),
     ("crates/kvd-backup/src/s3/transport.rs", "backs off between retries"),

@@ -3,7 +3,7 @@
 mod catalog;
 mod create;
 mod restore;
-mod tokens;
+pub(super) mod tokens;
 
 use std::io::Write as _;
 use std::path::Path;
@@ -68,7 +68,7 @@ fn report(output: &mut Output, verb: &str, manifest: &Manifest) -> Result<(), Fa
 }
 
 /// Adds `advice` before any hint that the failure already has.
-fn advised(failure: impl Into<Failure>, advice: &str) -> Failure {
+pub(super) fn advised(failure: impl Into<Failure>, advice: &str) -> Failure {
     let failure = failure.into();
     let hint = failure.hint.as_ref().map_or(advice.to_owned(), |hint| format!("{advice}; {hint}"));
     failure.hint(hint)

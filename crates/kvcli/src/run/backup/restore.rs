@@ -122,6 +122,9 @@ fn prepare(
     if !arguments.replace {
         require_empty(client)?;
     }
+    if client.info()?.limits.memory_policy.as_deref() == Some("evict") {
+        output.warn("memory.policy is evict, so the store loses keys if the backup does not fit into memory.max")?;
+    }
     if !changes.create.is_empty() {
         let names: Vec<&str> = changes.create.keys().map(String::as_str).collect();
         output.warn(format_args!("these tokens become valid, even if they were revoked: {}", names.join(", ")))?;

@@ -16,13 +16,13 @@ use crate::exit::{Exit, Failure};
 const ADMIN: &str = "admin";
 
 /// The contents of a token file.
-pub(super) struct Tokens {
-    pub(super) toml: String,
-    pub(super) by_name: Table,
+pub(crate) struct Tokens {
+    pub(crate) toml: String,
+    pub(crate) by_name: Table,
 }
 
 impl Tokens {
-    pub(super) fn parse(toml: String) -> Option<Tokens> {
+    pub(crate) fn parse(toml: String) -> Option<Tokens> {
         match toml.parse::<Table>().ok()?.remove("token") {
             None => Some(Tokens { toml, by_name: Table::new() }),
             Some(Value::Table(by_name)) => Some(Tokens { toml, by_name }),
@@ -31,7 +31,7 @@ impl Tokens {
     }
 
     /// Writes a token file. It never replaces a different file, which may be the one that the server uses.
-    pub(super) fn save(&self, path: &Path) -> Result<(), Failure> {
+    pub(crate) fn save(&self, path: &Path) -> Result<(), Failure> {
         let path = expand(path)?;
         let write = || {
             let mut draft = AtomicFile::new(&path)?;
@@ -50,7 +50,7 @@ impl Tokens {
 }
 
 /// Returns the tokens that the store accepts now.
-pub(super) fn current(client: &Client) -> Result<Tokens, Failure> {
+pub(crate) fn current(client: &Client) -> Result<Tokens, Failure> {
     let list = client.tokens().map_err(|error| match error.status() {
         Some(StatusCode::FORBIDDEN) => Failure::from(error).hint("use an admin token, or add --no-tokens"),
         _ => Failure::from(error),
@@ -65,14 +65,14 @@ pub(super) fn current(client: &Client) -> Result<Tokens, Failure> {
 
 /// The changes that give a cluster the tokens of a backup. A token that differs is both revoked and created.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Changes {
-    pub(super) revoke: Vec<String>,
-    pub(super) create: Table,
+pub(crate) struct Changes {
+    pub(crate) revoke: Vec<String>,
+    pub(crate) create: Table,
 }
 
 impl Changes {
     /// Plans the restore of `wanted`, and fails if the store cannot accept it. `caller` is the name of the client's token.
-    pub(super) fn plan(client: &Client, wanted: &Tokens, caller: Option<&str>) -> Result<Changes, Failure> {
+    pub(crate) fn plan(client: &Client, wanted: &Tokens, caller: Option<&str>) -> Result<Changes, Failure> {
         let current = current(client)?;
         if current.by_name == wanted.by_name {
             return Ok(Changes::default());
@@ -107,7 +107,7 @@ impl Changes {
     }
 
     /// Revokes first, because a new token may have the name or the secret of an old one.
-    pub(super) fn apply(self, client: &Client) -> Result<(), Failure> {
+    pub(crate) fn apply(self, client: &Client) -> Result<(), Failure> {
         self.revoke.iter().try_for_each(|name| client.revoke_token(name))?;
         if !self.create.is_empty() {
             client.create_tokens(&Table::from_iter([("token".to_owned(), Value::Table(self.create))]).to_string())?;

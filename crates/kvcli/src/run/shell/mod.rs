@@ -127,6 +127,7 @@ impl Shell<'_> {
             Command::Shell => Err(Failure::usage("already in a shell")),
             // The shell's handler for Ctrl-C could not cancel a transfer to or from the backups' location.
             Command::Backup(_) => Err(Failure::usage("run `kvcli backup` outside the shell")),
+            Command::Mirror(_) => Err(Failure::usage("run `kvcli mirror` outside the shell")),
             Command::Tx { command: flags::Tx::Begin { .. } } if self.tx.is_some() => {
                 Err(Failure::usage("a transaction is already open").hint(
                     "finish it first with `commit` or \

@@ -11,6 +11,7 @@
 //! | `member` | Members of collections, and the bodies of their routes |
 //! | `record`, `line` | Records of `/v1/export` and `/v1/import` |
 //! | `commit`, `patch` | Events of `/v1/watch` |
+//! | `change` | Records that go from `/v1/watch` to `/v1/import` |
 //! | `report` | `/v1/stats`, `/v1/info` and `/v1/whoami` |
 //! | `health` | `/v1/health` |
 //! | `problem_wire` | Error responses |
@@ -22,6 +23,7 @@ mod answer;
 mod answer_wire;
 mod bounded;
 mod cbor;
+mod change;
 mod codec;
 mod commit;
 mod field;
@@ -65,6 +67,7 @@ pub use transaction_answer::{
 
 pub(super) use bounded::Bounds;
 pub(super) use cbor::item_end;
+pub(super) use change::{encode_change_head, pack_change};
 pub(super) use codec::encode;
 pub(super) use commit::EventWire;
 pub(super) use history::decode_rollback;

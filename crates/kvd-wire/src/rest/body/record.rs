@@ -1,10 +1,11 @@
 //! The records of an export: a header, one record per key, and a trailer. Key records have the format of mset items and
 //! are encoded one at a time, so a file is never held in memory. `import` splits a file into records.
 
-use kvd_types::{Condition, Entry, KEY_BYTES_CEILING, Key, Now, Revision, Set, Ttl};
+use kvd_types::{Command, Condition, Entry, KEY_BYTES_CEILING, Key, Now, Revision, Set, Ttl};
 use serde::{Deserialize, Serialize};
 
 use super::Format;
+use super::change::{CHANGE_FIELD, decode_change};
 use super::codec::{InvalidMessage, decode, encode};
 use super::field::{Object, RevisionDef, True, present};
 use super::item::{ItemPosition, SetWire, database_of, is_long_as_text, item_error};
@@ -98,6 +99,7 @@ pub(in crate::rest) fn encode_end_record(format: Format, items: u64) -> Vec<u8> 
 pub(in crate::rest) enum Record<'b> {
     Item(Set<'b>),
     Line(Line),
+    Change(Command<'static>),
     /// The trailer, with the number of items in the file.
     End(u64),
 }
@@ -141,6 +143,9 @@ pub(in crate::rest) fn decode_record(
             let set = item.into_set(place)?;
             let ttl = if set.ttl == Ttl::Default { ttl } else { set.ttl };
             Ok(Record::Item(Set { key: set.key.in_database(database), ttl, ..set }))
+        }
+        Err(InvalidMessage::Invalid { pointer, .. }) if pointer == CHANGE_FIELD => {
+            decode_change(format, record, place).map(Record::Change)
         }
         Err(InvalidMessage::Invalid { pointer, .. }) if LINE_FIELDS.contains(&&*pointer) => {
             let line = decode_line(format, record, place)?;

@@ -211,7 +211,7 @@ pub(crate) static ROUTES: &[Route] = &[
         path: Path::Exact("/v1/watch"),
         records: &[record(Method::GET, "watch", "stream new and recent commits", request::watch)
             .db(DbField::Keys)
-            .fields(&["Watched", "From", "LastEventId", "Enc", "Types"])
+            .fields(&["Watched", "From", "LastEventId", "Enc", "Types", "WatchFormat"])
             .success_responses(
                 &[answer(200, "Events", ResponseContent::Other(&[("text/event-stream", "WatchEvent")], STREAM))],
                 &[410],

@@ -1,0 +1,64 @@
+//! The options of `kvcli mirror`.
+
+use clap::{Args, Subcommand};
+
+/// Copy a running store into another, follow its changes, and switch over
+///
+/// The target must be empty. It accepts only the mirror's writes until the cut-over. Both stores need an admin token, which
+/// kvcli takes from KVD_TOKEN, or from the profile that has the store's URL.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  kvcli mirror run --from old:7480 --to new:7480
+  kvcli mirror status --to new:7480
+  kvcli mirror cutover --from old:7480 --to new:7480")]
+pub(crate) struct Mirror {
+    #[command(subcommand)]
+    pub(crate) command: MirrorCommand,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum MirrorCommand {
+    /// Copy the source, and follow its changes until a cut-over
+    ///
+    /// The mirror stores its position in the target, so it resumes after a crash, also on another machine.
+    Run {
+        /// The source; separate cluster members with commas
+        #[arg(long, value_name = "URL")]
+        from: String,
+        /// The target; separate cluster members with commas
+        #[arg(long, value_name = "URL")]
+        to: String,
+    },
+
+    /// Show the state of the mirror, and how far the target lags behind
+    Status {
+        /// The target
+        #[arg(long, value_name = "URL")]
+        to: String,
+    },
+
+    /// Make the source read-only, apply its last changes, and open the target for writes
+    ///
+    /// The cut-over takes over from a running mirror. If it is interrupted, repeat it or use --abort.
+    Cutover(Cutover),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Cutover {
+    /// The source
+    #[arg(long, value_name = "URL", required_unless_present = "force")]
+    pub(crate) from: Option<String>,
+    /// The target
+    #[arg(long, value_name = "URL")]
+    pub(crate) to: String,
+    /// Keep the target's tokens, instead of replacing them with the source's
+    #[arg(long)]
+    pub(crate) no_tokens: bool,
+    /// Cancel an unfinished cut-over, and let the source accept writes again
+    #[arg(long, conflicts_with = "no_tokens")]
+    pub(crate) abort: bool,
+    /// Open the target although the source is lost. Writes that the mirror has not applied are lost too
+    #[arg(long, conflicts_with_all = ["from", "abort"])]
+    pub(crate) force: bool,
+}

@@ -1,0 +1,208 @@
+//! Moves the right to write from the source to the target.
+//!
+//! | Step | Stored phase | Source | Target |
+//! |---|---|---|---|
+//! | Take over from the mirror, and catch up | `Cutover` | writable | read-only |
+//! | Close the source, and apply its last changes | `Cutover` | read-only | read-only |
+//! | Record that the target is complete | `Final` | read-only | read-only |
+//! | Open the target, and delete the state | none | read-only | writable |
+//!
+//! Only `--abort` reopens the source. It first claims the target, which fails in the phase `Final`, and which keeps a running
+//! cut-over from storing that phase.
+
+use std::time::{Duration, Instant};
+
+use anyhow::anyhow;
+use kvd_client::{AccessMode, Client};
+
+use super::session::Session;
+use super::target::{Phase, STATE_KEY, Target, access_mode, read_state};
+use super::{Backoff, Executor, Stopped, async_client, check_pair, connect};
+use crate::exit::{Exit, Failure};
+use crate::flags::{Cutover, Global};
+use crate::render::Output;
+use crate::run::Connection;
+use crate::run::access::describe;
+use crate::run::backup::{advised, tokens};
+
+/// The source is closed once the mirror catches up within this time.
+const CATCH_UP_MAX: Duration = Duration::from_millis(500);
+
+/// The number of temporary failures after which a cut-over gives up. The pauses add up to about half a minute.
+const ATTEMPTS_MAX: usize = 14;
+
+const REASON_PREFIX: &str = "a mirror has moved its data to the store ";
+
+const UNFINISHED: &str = "the source may be read-only: repeat the command, or add --abort";
+
+pub(super) fn cutover(
+    executor: &Executor,
+    output: &mut Output,
+    global: &Global,
+    arguments: &Cutover,
+) -> Result<(), Failure> {
+    let to = connect(global, &arguments.to)?;
+    let mut target = Target::new(async_client(&to)?);
+    let Some(from) = &arguments.from else { return executor.run(force(&mut target, output)) };
+    let from = connect(global, from)?;
+    let source = async_client(&from)?;
+    let reason = executor.run(reason(target.client()))?;
+    if arguments.abort {
+        return executor.run(abort(&source, &mut target, &reason, output));
+    }
+    if executor.run(is_complete(&source, target.client()))? {
+        return Ok(output.note("the cut-over is already complete")?);
+    }
+    executor.run(check_pair(&source, target.client()))?;
+    if !from.whoami()?.admin {
+        return Err(Failure::new(Exit::NotAuthorised, anyhow!("a cut-over needs an admin token for the source")));
+    }
+
+    let state = executor.run(read_state(target.client()))?;
+    let is_closed = executor.run(is_closed(&source, &reason))?;
+    let mut closed_at = None;
+    match state.map(|(state, _)| state.phase) {
+        Some(Phase::Final) if !is_closed => {
+            let error = anyhow!("the source was reopened during the cut-over, so the target may lack its writes");
+            return Err(
+                Failure::new(Exit::Conflict, error).hint("to open the target anyway, use --force without --from")
+            );
+        }
+        Some(Phase::Final) => {}
+        _ => {
+            executor.run(require_closable(&source, &reason))?;
+            // Fail before anything has changed if the target cannot accept the tokens.
+            token_changes(&from, &to, arguments)?;
+            let finishing = finish(&source, &mut target, &reason, &mut closed_at, output);
+            executor.run(finishing).map_err(|failure| advised(failure, UNFINISHED))?;
+        }
+    }
+    let copied = token_changes(&from, &to, arguments).and_then(|changes| changes.apply(&to));
+    copied.and_then(|()| executor.run(open(target.client()))).map_err(|failure| {
+        advised(failure, "the source is read-only, and the target has all its keys: repeat the command")
+    })?;
+    let pause = closed_at.map(|at| format!("; writes were paused for {:.2} s", at.elapsed().as_secs_f64()));
+    Ok(output
+        .note(format_args!("the target accepts writes, and the source is read-only{}", pause.unwrap_or_default()))?)
+}
+
+/// Returns the reason for closing a source. It names the target, so that a cut-over recognises its own change.
+async fn reason(target: &Client) -> Result<String, Failure> {
+    Ok(format!("{REASON_PREFIX}{}", target.info().await?.epoch))
+}
+
+async fn is_closed(source: &Client, reason: &str) -> Result<bool, Failure> {
+    Ok(access_mode(source).await?.is_some_and(|mode| mode.reason.as_deref() == Some(reason)))
+}
+
+pub(super) async fn is_complete(source: &Client, target: &Client) -> Result<bool, Failure> {
+    Ok(read_state(target).await?.is_none() && is_closed(source, &reason(target).await?).await?)
+}
+
+/// Fails if the source's access mode belongs to a restore, a mirror or another cut-over. Replacing that mode could leave two
+/// stores writable.
+async fn require_closable(source: &Client, own_reason: &str) -> Result<(), Stopped> {
+    let is_foreign = |mode: &AccessMode| {
+        mode.writer.is_some()
+            || mode.reason.as_ref().is_some_and(|reason| reason.starts_with(REASON_PREFIX) && reason != own_reason)
+    };
+    let Some(mode) = access_mode(source).await?.filter(is_foreign) else { return Ok(()) };
+    let advice = "check --from, which must name the store that clients write to";
+    Err(Stopped::conflict(&format!("the source is {}", describe(&mode)), advice))
+}
+
+/// Brings the target to the phase `Final`.
+async fn finish(
+    source: &Client,
+    target: &mut Target,
+    reason: &str,
+    closed_at: &mut Option<Instant>,
+    output: &mut Output,
+) -> Result<(), Failure> {
+    let (mut backoff, mut attempts) = (Backoff::new(), 0);
+    loop {
+        let attempt = async {
+            let mut session = Session::start(source, target, Phase::Cutover, output).await?;
+            while closed_at.is_none() {
+                let (position, begun) = (source.recent_position().await?, Instant::now());
+                session.reach(&position).await?;
+                *closed_at = (begun.elapsed() <= CATCH_UP_MAX).then(Instant::now);
+            }
+            require_closable(source, reason).await?;
+            // Only a completed change of the mode proves that no write is in flight, so each attempt repeats it.
+            source.set_access(&AccessMode::read_only(reason)).await?;
+            session.reach(&source.exact_position().await?).await?;
+            // Storing the position first proves that the target has not lost earlier writes.
+            session.save([].iter()).await?;
+            session.target.state.phase = Phase::Final;
+            session.target.save().await
+        };
+        attempts += 1;
+        match attempt.await {
+            Err(Stopped::Temporarily(failure)) if attempts < ATTEMPTS_MAX => backoff.wait(&failure, output).await?,
+            // The write of the phase may have succeeded although it returned an error.
+            Err(Stopped::CutOver) if is_final(target.client()).await? => return Ok(()),
+            result => return Ok(result?),
+        }
+    }
+}
+
+async fn is_final(target: &Client) -> Result<bool, Failure> {
+    Ok(read_state(target).await?.is_some_and(|(state, _)| state.phase == Phase::Final))
+}
+
+/// The state is deleted last, so that an interrupted cut-over can be repeated.
+async fn open(target: &Client) -> Result<(), Failure> {
+    target.set_access(&AccessMode::read_write()).await?;
+    target.delete(STATE_KEY).await?;
+    Ok(())
+}
+
+fn token_changes(from: &Connection, to: &Connection, arguments: &Cutover) -> Result<tokens::Changes, Failure> {
+    let wanted = (!arguments.no_tokens).then(|| tokens::current(from)).transpose()?;
+    let Some(wanted) = wanted.filter(|wanted| !wanted.by_name.is_empty()) else {
+        return Ok(tokens::Changes::default());
+    };
+    let changes = tokens::Changes::plan(to, &wanted, to.whoami()?.name.as_deref());
+    changes.map_err(|failure| match failure.exit {
+        Exit::Usage => Failure::usage("the source's tokens can be copied only to a cluster that requires tokens")
+            .hint("give the target the source's token file, or add --no-tokens"),
+        _ => failure,
+    })
+}
+
+async fn require_mirror(target: &Client) -> Result<(), Failure> {
+    let error = anyhow!("the store in --to is not the target of a mirror, or its cut-over is complete");
+    read_state(target).await?.map(drop).ok_or_else(|| Failure::new(Exit::Conflict, error))
+}
+
+async fn abort(source: &Client, target: &mut Target, reason: &str, output: &mut Output) -> Result<(), Failure> {
+    require_mirror(target.client()).await?;
+    let mut claim = match target.claim(Some(&source.info().await?.epoch), Phase::Cutover).await {
+        Err(Stopped::CutOver) => {
+            return Err(Failure::new(Exit::Conflict, anyhow!("the target may already have accepted writes"))
+                .hint("finish the cut-over by repeating the command without --abort"));
+        }
+        claim => claim?,
+    };
+    if access_mode(source).await?.is_none_or(|mode| mode.reason.as_deref() == Some(reason)) {
+        source.set_access(&AccessMode::read_write()).await?;
+    }
+    claim.state.phase = Phase::Running;
+    claim.save().await?;
+    Ok(output.note("the cut-over is cancelled; to follow the source again, start `kvcli mirror run`")?)
+}
+
+async fn force(target: &mut Target, output: &mut Output) -> Result<(), Failure> {
+    require_mirror(target.client()).await?;
+    if !is_final(target.client()).await? {
+        let claim = target.claim(None, Phase::Final).await?;
+        if claim.state.position.is_none() {
+            output.warn("the mirror was still copying, so keys may be missing or out of date")?;
+        } else if !claim.state.uncertain.is_empty() {
+            output.warn("the mirror was editing or copying collections, which may be missing or incomplete")?;
+        }
+    }
+    open(target.client()).await?;
+    Ok(output.warn("the target accepts writes; keep clients away from the source, which may accept writes too")?)
+}

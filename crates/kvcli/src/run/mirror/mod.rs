@@ -1,0 +1,204 @@
+//! The `mirror` command, which copies a running store into another. Decision 32 explains why it survives crashes.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `session` | Copies the source and applies its changes, until the first error |
+//! | `cutover` | Moves the right to write from the source to the target |
+//! | `target` | The state that the mirror stores in the target, and all writes to the target |
+//! | `records` | Builds the body of an import |
+//! | `spool` | Queues the source's changes in a temporary file |
+
+mod cutover;
+mod records;
+mod session;
+mod spool;
+mod target;
+
+use std::io::Write as _;
+use std::time::{Duration, SystemTime};
+
+use anyhow::anyhow;
+use kvd_client::{Client, Error, Reads, StatusCode};
+use serde_json::json;
+use tokio::runtime::Runtime;
+use tokio::task::LocalSet;
+
+use self::session::Session;
+use self::target::{Phase, Target};
+use super::Connection;
+use crate::exit::{Exit, Failure};
+use crate::flags::{Global, MirrorCommand};
+use crate::render::{self, Output};
+
+/// The pauses between attempts double from the first duration to the second.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(3));
+
+pub(super) fn run(output: &mut Output, global: &Global, command: &MirrorCommand) -> Result<Exit, Failure> {
+    if global.url.is_some() || global.profile.is_some() || global.db.is_some() || global.read.is_some() {
+        return Err(Failure::usage("a mirror covers all databases of the stores in --from and --to")
+            .hint("omit --url, --profile, --db and --read"));
+    }
+    let executor = Executor::new()?;
+    match command {
+        MirrorCommand::Run { from, to } => {
+            let (source, target) = (connect(global, from)?, connect(global, to)?);
+            executor.run(follow(&async_client(&source)?, Target::new(async_client(&target)?), output))
+        }
+        MirrorCommand::Status { to } => executor.run(status(&async_client(&connect(global, to)?)?, output)),
+        MirrorCommand::Cutover(arguments) => cutover::cutover(&executor, output, global, arguments),
+    }?;
+    Ok(Exit::Ok)
+}
+
+/// Runs the mirror's tasks on the current thread.
+struct Executor(Runtime, LocalSet);
+
+impl Executor {
+    fn new() -> Result<Executor, Error> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Error::NoRuntime)?;
+        Ok(Executor(runtime, LocalSet::new()))
+    }
+
+    fn run<T>(&self, future: impl Future<Output = T>) -> T {
+        self.1.block_on(&self.0, Box::pin(future))
+    }
+}
+
+fn connect(global: &Global, url: &str) -> Result<Connection, Failure> {
+    Connection::without_tx(&Global { url: Some(url.to_owned()), ..global.clone() })
+}
+
+/// The client overrides `cluster.reads`, because an outdated read could make the mirror lose a write.
+fn async_client(connection: &Connection) -> Result<Client, Failure> {
+    Ok(connection.endpoint.builder(&connection.endpoint.urls).build()?.reading(Reads::Linearizable))
+}
+
+fn now_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}
+
+/// The reason why a session has ended.
+enum Stopped {
+    /// A new session may succeed.
+    Temporarily(Failure),
+    Permanently(Failure),
+    /// A cut-over is in progress, or has completed.
+    CutOver,
+}
+
+impl Stopped {
+    fn conflict(message: &str, advice: &str) -> Stopped {
+        Stopped::Permanently(Failure::new(Exit::Conflict, anyhow!("{message}")).hint(advice))
+    }
+}
+
+impl From<Error> for Stopped {
+    fn from(error: Error) -> Stopped {
+        let is_temporary = error.is_retryable()
+            || error.outcome_is_unknown()
+            || error.status() == Some(StatusCode::GONE)
+            // The body of an import is unreadable when the source's export fails.
+            || matches!(error, Error::Unreadable { .. })
+            // After `read-only`, the next session finds out who has taken over the target.
+            || matches!(error.code(), Some("read-only" | "members-unchanged" | "request-timeout"));
+        if is_temporary { Stopped::Temporarily(error.into()) } else { Stopped::Permanently(error.into()) }
+    }
+}
+
+impl From<std::io::Error> for Stopped {
+    fn from(error: std::io::Error) -> Stopped {
+        Stopped::Permanently(error.into())
+    }
+}
+
+impl From<Stopped> for Failure {
+    fn from(stopped: Stopped) -> Failure {
+        match stopped {
+            Stopped::Temporarily(failure) | Stopped::Permanently(failure) => failure,
+            Stopped::CutOver => Failure::new(Exit::Conflict, anyhow!("another cut-over has taken over")),
+        }
+    }
+}
+
+/// Paces the attempts after temporary failures.
+struct Backoff(Duration);
+
+impl Backoff {
+    fn new() -> Backoff {
+        Backoff(PAUSES.0)
+    }
+
+    async fn wait(&mut self, failure: &Failure, output: &mut Output) -> Result<(), Failure> {
+        if let Some(error) = &failure.error {
+            output.note(format_args!("{error:#}; trying again"))?;
+        }
+        tokio::time::sleep(self.0).await;
+        self.0 = PAUSES.1.min(2 * self.0);
+        Ok(())
+    }
+}
+
+/// Reports a wrong address, token or pair of stores at once, without retries.
+async fn check_pair(source: &Client, target: &Client) -> Result<(), Failure> {
+    if source.info().await?.epoch == target.info().await?.epoch {
+        return Err(Failure::usage("the source and the target are the same store")
+            .hint("start the target with an empty data directory"));
+    }
+    target::require_no_eviction(target).await?;
+    match source.recent_position().await {
+        Err(error) if error.status() == Some(StatusCode::BAD_REQUEST) => {
+            Err(Failure::usage("the source is too old for a mirror").hint("upgrade the source first"))
+        }
+        position => Ok(position.map(drop)?),
+    }
+}
+
+/// Starts one session after another, until a cut-over or a permanent failure.
+async fn follow(source: &Client, mut target: Target, output: &mut Output) -> Result<(), Failure> {
+    if cutover::is_complete(source, target.client()).await? {
+        return Ok(output.note("there is nothing to mirror, because the cut-over to this target is complete")?);
+    }
+    check_pair(source, target.client()).await?;
+    let mut backoff = Backoff::new();
+    loop {
+        let following = async {
+            let mut session = Session::start(source, &mut target, Phase::Running, output).await?;
+            loop {
+                session.step().await?;
+                backoff = Backoff::new();
+            }
+        };
+        let Err::<std::convert::Infallible, _>(stopped) = following.await;
+        match stopped {
+            Stopped::Temporarily(failure) => backoff.wait(&failure, output).await?,
+            Stopped::Permanently(failure) => return Err(failure),
+            Stopped::CutOver => {
+                let advice = "if it was interrupted, repeat `kvcli mirror cutover`, or add --abort";
+                return Ok(output.note(format_args!("the mirror has stopped, because a cut-over has begun; {advice}"))?);
+            }
+        }
+    }
+}
+
+async fn status(target: &Client, output: &mut Output) -> Result<(), Failure> {
+    let Some((state, _)) = target::read_state(target).await? else {
+        let error = anyhow!("this store is not the target of a mirror, or its cut-over is complete");
+        return Err(Failure::new(Exit::Missing, error));
+    };
+    let phase = match state.phase {
+        Phase::Running if state.position.is_none() => "copying",
+        Phase::Running => "following",
+        Phase::Cutover | Phase::Final => "cutover",
+    };
+    let lag_ms = state.synced_at_ms.map(|at_ms| now_ms().saturating_sub(at_ms));
+    let lag_commits = lag_ms.map(|_| state.commits_behind);
+    if output.view.is_json() {
+        let document = json!({"state": phase, "source": state.source, "lag_ms": lag_ms, "lag_commits": lag_commits});
+        return Ok(render::serialized(&mut output.out, &document)?);
+    }
+    writeln!(output.out, "state {phase}\nsource {}", state.source)?;
+    if let Some((ms, commits)) = lag_ms.zip(lag_commits) {
+        writeln!(output.out, "lag_ms {ms}\nlag_commits {commits}")?;
+    }
+    Ok(())
+}

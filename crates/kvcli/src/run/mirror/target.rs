@@ -1,0 +1,259 @@
+//! The target of a mirror: its access mode, the state in its reserved key, and the imports that change it.
+
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, RandomState};
+use std::io;
+
+use anyhow::anyhow;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use kvd_client::{AccessMode, Bytes, Client, Condition, Error, Format, Import, ImportAnswer, ListOptions, Txn};
+use kvd_types::Databases;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::Stopped;
+use super::records::{ExportReader, Lines, Name};
+use crate::exit::{Exit, Failure};
+
+/// The key in database 0 of the target that holds the mirror's [`State`].
+pub(super) const STATE_KEY: &str = "__kvd_mirror__";
+
+const WRITER_PREFIX: &str = "mirror-";
+const CUTOVER_SUFFIX: &str = "-cutover";
+const REASON: &str = "it is the target of a mirror, which `kvcli mirror cutover` ends";
+const START_AGAIN: &str = "use an empty target; to empty this one, run `kvcli access read-write`, and then \
+    `kvcli delete --all` for each database";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Phase {
+    Running,
+    /// The source may be read-only.
+    Cutover,
+    /// The target has all changes and may be open, so the source must stay read-only.
+    Final,
+}
+
+/// What the mirror needs to resume.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct State {
+    /// The epoch of the source.
+    pub(super) source: String,
+    pub(super) phase: Phase,
+    /// The target has all changes up to this position, and possibly later ones. `None` until a copy of all keys is complete.
+    pub(super) position: Option<String>,
+    /// The keys whose later edits must not be applied again. A new session copies these keys instead.
+    pub(super) uncertain: BTreeSet<Name>,
+    /// The last time at which the source had no change that the target lacks.
+    pub(super) synced_at_ms: Option<u64>,
+    pub(super) commits_behind: u64,
+    /// Makes each stored state differ from the previous one.
+    pub(super) sequence: u64,
+}
+
+pub(super) struct Target {
+    client: Client,
+    /// The start of this process's writer names. Each claim has a name of its own, which fences the requests of earlier claims.
+    identity: String,
+    claims: u64,
+    /// Whether a claim has succeeded.
+    has_claimed: bool,
+}
+
+/// The exclusive right to write to the target.
+pub(super) struct Claim {
+    pub(super) client: Client,
+    /// The state that the next write stores.
+    pub(super) state: State,
+    /// The text of the stored state.
+    stored: Option<String>,
+}
+
+/// Returns the stored state and its text.
+pub(super) async fn read_state(target: &Client) -> Result<Option<(State, String)>, Stopped> {
+    let Some(value) = target.get(STATE_KEY).await? else { return Ok(None) };
+    let text = String::from_utf8_lossy(&value.bytes).into_owned();
+    let state = serde_json::from_str(&text);
+    let invalid =
+        |_| Stopped::conflict(&format!("the key {STATE_KEY} of the target is not a mirror's state"), START_AGAIN);
+    Ok(Some((state.map_err(invalid)?, text)))
+}
+
+/// Returns the access mode, or `None` if an interrupted change has left the partitions with different modes. A server that
+/// is too old to have access modes is read-write.
+pub(super) async fn access_mode(client: &Client) -> Result<Option<AccessMode>, Error> {
+    match client.access().await {
+        Err(error) if error.code() == Some("mixed-access") => Ok(None),
+        Err(error) if error.code() == Some("no-such-route") => Ok(Some(AccessMode::read_write())),
+        mode => mode.map(Some),
+    }
+}
+
+pub(super) async fn require_no_eviction(target: &Client) -> Result<(), Stopped> {
+    if target.info().await?.limits.memory_policy.as_deref() != Some("evict") {
+        return Ok(());
+    }
+    let advice = "set memory.policy = \"reject\" on the target until the cut-over is complete";
+    Err(Stopped::conflict("the target evicts keys when its memory is full, so it could lose some", advice))
+}
+
+pub(super) fn databases(client: &Client) -> impl Iterator<Item = (u8, Client)> {
+    let numbers = Databases::ALL.iter().map(|database| database.number());
+    numbers.map(|number| (number, client.database(number).expect("the database number is valid")))
+}
+
+/// Returns the keys that do not exist in a database. The check works for values of every type.
+pub(super) async fn absent(client: &Client, db: u8, keys: Vec<Vec<u8>>) -> Result<Vec<Name>, Error> {
+    let (client, mut names) = (client.database(db).expect("the database number is valid"), Vec::new());
+    for keys in keys.chunks(500) {
+        let checks = keys.iter().fold(Txn::new(), |txn, key| txn.check(key, Condition::Exists));
+        let failed = client.transaction(&checks.otherwise()).await?.failed_checks;
+        names.extend(failed.iter().filter_map(|at| keys.get(*at as usize)).map(|key| Name { db, key: key.clone() }));
+    }
+    Ok(names)
+}
+
+impl Target {
+    pub(super) fn new(client: Client) -> Target {
+        let identity = format!("{WRITER_PREFIX}{:016x}-", RandomState::new().hash_one(std::process::id()));
+        Target { client, identity, claims: 0, has_claimed: false }
+    }
+
+    pub(super) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Makes this process the only writer of the target. `source` is the epoch that the state must name, if it is known.
+    pub(super) async fn claim(&mut self, source: Option<&str>, phase: Phase) -> Result<Claim, Stopped> {
+        let (access, found) = (access_mode(&self.client).await?, read_state(&self.client).await?);
+        self.check_state(found.as_ref().map(|(state, _)| state), source, phase).await?;
+        self.check_access(access.as_ref(), found.is_some(), phase)?;
+
+        self.claims += 1;
+        let suffix = if phase == Phase::Running { "" } else { CUTOVER_SUFFIX };
+        let writer = format!("{}{}{suffix}", self.identity, self.claims);
+        self.client.set_access(&AccessMode::read_only(REASON).with_writer(&writer)).await?;
+        // Other writers were active until now, so the first check has proved nothing.
+        let stored = read_state(&self.client).await?;
+        if let Err(stopped) = self.check_state(stored.as_ref().map(|(state, _)| state), source, phase).await {
+            // A target without a state belongs to its clients, for example because a cut-over has just completed.
+            if stored.is_none() && !matches!(stopped, Stopped::Temporarily(_)) {
+                self.client.set_access(&AccessMode::read_write()).await?;
+            }
+            return Err(stopped);
+        }
+        let (state, stored) = stored.unzip();
+        let state = state.unwrap_or_else(|| State {
+            source: source.unwrap_or_default().to_owned(),
+            phase,
+            position: None,
+            uncertain: BTreeSet::new(),
+            synced_at_ms: None,
+            commits_behind: 0,
+            sequence: 0,
+        });
+        let mut claim = Claim { client: self.client.as_writer(writer), state: State { phase, ..state }, stored };
+        claim.save().await?;
+        self.has_claimed = true;
+        Ok(claim)
+    }
+
+    async fn check_state(&self, state: Option<&State>, source: Option<&str>, phase: Phase) -> Result<(), Stopped> {
+        match state {
+            None if self.has_claimed && !access_mode(&self.client).await?.is_some_and(|mode| mode.is_read_only) => {
+                Err(Stopped::CutOver)
+            }
+            None => self.require_empty().await,
+            Some(state) if source.is_some_and(|source| source != state.source) => {
+                let advice = "check --from; if that store is lost, open the target with `kvcli mirror cutover --force`";
+                Err(Stopped::conflict(&format!("the target mirrors another store, {}", state.source), advice))
+            }
+            Some(state) if state.phase == Phase::Final || (state.phase, phase) == (Phase::Cutover, Phase::Running) => {
+                Err(Stopped::CutOver)
+            }
+            Some(_) => Ok(()),
+        }
+    }
+
+    fn check_access(&self, access: Option<&AccessMode>, has_state: bool, phase: Phase) -> Result<(), Stopped> {
+        let Some(access) = access else { return Ok(()) };
+        match access.writer.as_deref() {
+            Some(writer) if writer.starts_with(&self.identity) => Ok(()),
+            // A displaced mirror stops. A displaced cut-over takes the target back, which makes the mirror stop.
+            Some(writer) if writer.starts_with(WRITER_PREFIX) && self.has_claimed && phase == Phase::Running => {
+                Err(match writer.ends_with(CUTOVER_SUFFIX) {
+                    true => Stopped::CutOver,
+                    false => Stopped::conflict("another mirror has taken over the target", "see `kvcli mirror status`"),
+                })
+            }
+            Some(writer) if writer.starts_with(WRITER_PREFIX) => Ok(()),
+            _ if has_state => Err(Stopped::conflict(
+                "the target's access mode was changed, so other clients may have written to it",
+                START_AGAIN,
+            )),
+            _ if access.is_read_only => Err(Stopped::conflict(
+                "the target is read-only",
+                "if that no longer applies, run `kvcli access read-write`",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    async fn require_empty(&self) -> Result<(), Stopped> {
+        for (number, database) in databases(&self.client) {
+            let mut pages = database.pages(ListOptions::default());
+            while let Some(page) = pages.next_page().await? {
+                if !page.items.is_empty() {
+                    let message = format!("the target is not empty: database {number} has keys");
+                    return Err(Stopped::conflict(&message, "check --to, which must name an empty store"));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Claim {
+    /// Stores the state.
+    pub(super) async fn save(&mut self) -> Result<(), Stopped> {
+        if self.write(Lines::default(), None, |_| {}).await?.skipped > 0 {
+            let error = anyhow!("the target has lost recent writes, probably in a crash");
+            return Err(Stopped::Temporarily(Failure::new(Exit::Conflict, error)));
+        }
+        Ok(())
+    }
+
+    /// Imports `lines` and then `export`, and reports the bytes to `progress`.
+    ///
+    /// The last item replaces the stored state, unless that has changed. If the target crashes and loses any part of the import,
+    /// it also loses that item, and the next [`save`](Claim::save) fails. Partitions may store the item before the others, so the
+    /// state must not depend on them.
+    pub(super) async fn write(
+        &mut self,
+        lines: Lines,
+        export: Option<ExportReader>,
+        progress: impl Fn(usize) + Send + 'static,
+    ) -> Result<ImportAnswer, Stopped> {
+        self.state.sequence += 1;
+        let text = serde_json::to_string(&self.state).expect("the state has only strings and numbers");
+        let condition = self.stored.replace(text.clone()).map_or(json!({"absent": true}), |old| json!({"value": old}));
+        let last = json!({"key": STATE_KEY, "value": text, "content_type": "application/json", "if": condition});
+
+        let start = [Bytes::from_static(b"{\"kvd_export\":2}\n")];
+        let (items, lines) = (lines.items + 1, lines.into_bytes());
+        let rest = stream::try_unfold(Some((export, items, last)), |remaining| async move {
+            let Some((mut export, items, last)) = remaining else { return io::Result::Ok(None) };
+            let lines = if let Some(export) = &mut export { export.next().await? } else { None };
+            Ok(Some(match lines {
+                Some(lines) => {
+                    let items = items + lines.items;
+                    (lines.into_bytes(), Some((export, items, last)))
+                }
+                None => (format!("{last}\n{{\"end\":true,\"items\":{items}}}\n").into(), None),
+            }))
+        });
+        let body = stream::iter(start.into_iter().chain([lines]).map(Ok)).chain(rest);
+        let import = Import { format: Format::Json, ..Import::default() };
+        Ok(self.client.all_databases().import(import, body.inspect_ok(move |bytes| progress(bytes.len()))).await?)
+    }
+}

@@ -1,0 +1,123 @@
+//! Streams the changes of all databases as records that an import accepts. `kvcli mirror` copies a store with them.
+
+use std::fmt;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use http::{HeaderMap, HeaderValue, Method};
+use hyper::body::Incoming;
+use kvd_types::Key;
+use kvd_wire::rest::body::Format;
+use kvd_wire::rest::export::Export;
+use kvd_wire::rest::partitions::KVD_REVISIONS;
+use sse_stream::SseStream;
+
+use crate::transport::Outgoing;
+use crate::{Client, Error, Reads, answer, verbs};
+
+/// The server sends a keep-alive every 15 s, so a longer silence means that the connection is lost.
+const SILENCE_MAX: Duration = Duration::from_secs(40);
+
+/// A point in a store's history: its revision, or the revision of each partition. Its text is the ID of a watch event.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Position(Vec<u64>);
+
+impl Position {
+    /// Parses the output of `to_string`.
+    pub fn parse(text: &str) -> Option<Position> {
+        text.split('-').map(|revision| revision.parse().ok()).collect::<Option<_>>().map(Position)
+    }
+
+    /// Returns whether this position includes a commit. A store without partitions counts as partition 0.
+    pub fn includes(&self, partition: u16, revision: u64) -> bool {
+        self.0.get(usize::from(partition)).is_some_and(|own| revision <= *own)
+    }
+
+    /// Returns the number of revisions that `other` includes and this position does not.
+    pub fn behind(&self, other: &Position) -> u64 {
+        self.0.iter().zip(&other.0).map(|(own, other)| other.saturating_sub(*own)).sum()
+    }
+
+    pub(crate) fn of_response(headers: &HeaderMap) -> Option<Position> {
+        let Some(pairs) = headers.get(KVD_REVISIONS) else { return Some(Position(vec![answer::revision(headers)?.0])) };
+        let revisions = pairs.to_str().ok()?.split(',').map(|pair| pair.split_once('=')?.1.parse().ok());
+        revisions.collect::<Option<_>>().map(Position)
+    }
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.iter().map(u64::to_string).collect::<Vec<_>>().join("-"))
+    }
+}
+
+/// A stream of commits; see [`Client::changes`].
+pub struct Changes {
+    client: Client,
+    /// The index of the server that sends the stream.
+    at: usize,
+    stream: SseStream<Incoming>,
+}
+
+impl Client {
+    /// Returns the position of the server that responds. A follower's position can be slightly out of date.
+    pub async fn recent_position(&self) -> Result<Position, Error> {
+        self.position_of(verbs::changes(None)).await
+    }
+
+    /// Returns a position that includes every acknowledged write. Like an export, the request briefly locks all partitions.
+    pub async fn exact_position(&self) -> Result<Position, Error> {
+        let export = Export { prefix: Key::empty(), all_databases: false, sorted: false, format: Format::Json };
+        self.reading(Reads::Linearizable).position_of(verbs::export(&export)?).await
+    }
+
+    async fn position_of(&self, mut outgoing: Outgoing) -> Result<Position, Error> {
+        *outgoing.request.method_mut() = Method::HEAD;
+        let (at, answer) = self.open(outgoing).await?;
+        let position = Position::of_response(answer.headers());
+        position.ok_or_else(|| self.not_understood(at, "the Kvd-Revision header is missing or invalid".to_owned()))
+    }
+
+    /// Streams the commits of all databases that follow `after`. Unlike a [`Watch`](crate::Watch), the stream does not
+    /// reconnect.
+    ///
+    /// # Errors
+    /// Returns [`Error::Refused`] with status 410 if the server no longer retains the next commit.
+    pub async fn changes(&self, after: &Position) -> Result<Changes, Error> {
+        let after = HeaderValue::try_from(after.to_string()).expect("a position is ASCII");
+        let (at, answer) = self.open(verbs::changes(Some(after))).await?;
+        Ok(Changes { client: self.clone(), at, stream: SseStream::new(answer.into_body()) })
+    }
+}
+
+impl Changes {
+    /// Waits for the next position. It comes with the JSON of a commit, unless the commit has changed no key. Returns
+    /// `None` if the server no longer retains the next commit, so that resuming cannot succeed.
+    ///
+    /// # Errors
+    /// Returns [`Error::ConnectionLost`] when the stream ends for any other reason.
+    pub async fn next(&mut self) -> Result<Option<(Position, Option<String>)>, Error> {
+        let why = loop {
+            let event = match tokio::time::timeout(SILENCE_MAX, self.stream.next()).await {
+                Ok(Some(Ok(event))) => event,
+                Ok(Some(Err(error))) => break error.to_string(),
+                Ok(None) => break "the server closed the stream".to_owned(),
+                Err(_) => break "the server sent no keep-alive".to_owned(),
+            };
+            match (event.event.as_deref(), event.id.as_deref().and_then(Position::parse), event.data) {
+                (Some("commit"), Some(position), Some(data)) => return Ok(Some((position, Some(data)))),
+                (None, Some(position), None) => return Ok(Some((position, None))),
+                (None, None, None) => {}
+                (Some("lagged"), ..) => return Ok(None),
+                _ => break "the server sent an incomplete event".to_owned(),
+            }
+        };
+        Err(self.client.lost(self.at, why))
+    }
+}
+
+impl fmt::Debug for Changes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Changes").finish_non_exhaustive()
+    }
+}
