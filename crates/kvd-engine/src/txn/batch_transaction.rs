@@ -4,6 +4,7 @@
 //! The keys of both branches are locked, because the branch is chosen under the locks. A transaction that changes
 //! nothing makes no commit, but the locks still guarantee that it read the newest state.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kvd_failpoints::failpoint;
@@ -139,13 +140,15 @@ pub(crate) fn execute_branch(
 struct Named<'c> {
     keys: Vec<&'c Key<'c>>,
     positions: BTreeMap<&'c Key<'c>, usize>,
+    /// The result of the last lookup.
+    recent: Cell<usize>,
 }
 
 impl<'c> Named<'c> {
     /// Collects the keys of the checks and both branches. Fails with [`Error::NotInTransaction`] if a command is not
     /// allowed in a transaction.
     fn by(transaction: &'c Transaction<'c>) -> Result<Named<'c>, Error> {
-        let mut named = Named { keys: Vec::new(), positions: BTreeMap::new() };
+        let mut named = Named { keys: Vec::new(), positions: BTreeMap::new(), recent: Cell::new(0) };
         transaction.checks.iter().for_each(|check| named.add(&check.key));
         for command in transaction.commands.iter().chain(transaction.otherwise.iter().flatten()) {
             overlay::check_allowed(command)?;
@@ -161,8 +164,12 @@ impl<'c> Named<'c> {
         });
     }
 
+    /// A command looks its key up several times, and the next command usually has the next key. The map is the slow path.
     fn position(&self, key: &Key<'_>) -> usize {
-        self.positions[key]
+        let recent = self.recent.get();
+        let nearby = (recent..self.keys.len().min(recent + 2)).find(|at| self.keys[*at] == key);
+        self.recent.set(nearby.unwrap_or_else(|| self.positions[key]));
+        self.recent.get()
     }
 
     fn failures(&self, checks: &[Check<'_>], current: &[Current<'_>], store: &Store) -> Vec<ItemFailure> {

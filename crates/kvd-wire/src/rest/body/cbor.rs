@@ -15,8 +15,35 @@ pub(super) fn unmarked(item: &[u8]) -> &[u8] {
     item.strip_prefix(SELF_DESCRIBED).unwrap_or(item)
 }
 
+/// Returns the end offset of a small map of unsigned integers, byte strings and ASCII strings, or `None` for any other input.
+/// Most items of an export are such maps, and the general decoder takes several times longer to skip one.
+fn flat_map_end(input: &[u8]) -> Option<usize> {
+    let (&head @ 0xa0..=0xb7, mut rest) = input.split_first()? else { return None };
+    for _ in 0..2 * (head - 0xa0) {
+        let (initial, after) = rest.split_first()?;
+        let (argument, after) = match initial & 0x1f {
+            small @ 0..24 => (u64::from(small), after),
+            size @ 24..28 => {
+                let (bytes, after) = after.split_at_checked(1 << (size - 24))?;
+                (bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)), after)
+            }
+            _ => return None,
+        };
+        rest = match (initial >> 5, after.split_at_checked(argument.try_into().unwrap_or(usize::MAX))) {
+            (0, _) => after,
+            (2, Some((_, after))) => after,
+            (3, Some((text, after))) if text.is_ascii() => after,
+            _ => return None,
+        };
+    }
+    Some(input.len() - rest.len())
+}
+
 /// Returns the end offset of the first item in a CBOR sequence, or `None` if the item is incomplete.
 pub(in crate::rest) fn item_end(sequence: &[u8]) -> Result<Option<usize>, Error> {
+    if let Some(end) = flat_map_end(sequence) {
+        return Ok(Some(end));
+    }
     let mut decoder = Decoder::new(sequence);
     match decoder.skip() {
         Ok(()) => Ok(Some(decoder.position())),
@@ -27,6 +54,9 @@ pub(in crate::rest) fn item_end(sequence: &[u8]) -> Result<Option<usize>, Error>
 
 /// Checks that `body` is exactly one item with definite lengths and limited nesting.
 pub(super) fn check_shape(body: &[u8]) -> Result<(), Error> {
+    if flat_map_end(body) == Some(body.len()) {
+        return Ok(());
+    }
     let mut decoder = Decoder::new(body);
     // A stack of the remaining item counts of the open arrays and maps. The bottom entry is the body itself.
     let mut open: Vec<u64> = vec![1];
@@ -62,4 +92,24 @@ pub(super) fn check_shape(body: &[u8]) -> Result<(), Error> {
         return Err(Error::message("unexpected data after the top-level item").at(decoder.position()));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flat_maps_end_where_the_general_decoder_says() {
+        let map = *b"\xa3\x63key\x78\x01k\x61v\x59\x00\x02\xff\x00\x61t\x1b\x00\x00\x01\x00\x00\x00\x00\x00";
+        assert_eq!(flat_map_end(&map), Some(map.len()));
+        for (at, byte) in (0..map.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+            let mut changed = map;
+            changed[at] = byte;
+            for input in [&changed[..], &changed[..=at]] {
+                let Some(end) = flat_map_end(input) else { continue };
+                let mut decoder = Decoder::new(input);
+                assert!(decoder.skip().is_ok() && decoder.position() == end, "{input:x?}");
+            }
+        }
+    }
 }
