@@ -59,9 +59,8 @@ const GRAPH: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "kvd",
+        "kvd-commands",
         &[
-            "kvd-alloc",
             "kvd-cluster",
             "kvd-config",
             "kvd-engine",
@@ -74,6 +73,8 @@ const GRAPH: &[(&str, &[&str])] = &[
             "kvd-types",
         ],
     ),
+    // The binary needs `kvd-cluster` only to enable its features, and the last four crates only in tests.
+    ("kvd", &["kvd-alloc", "kvd-cluster", "kvd-commands", "kvd-journal", "kvd-tls", "kvd-types", "kvd-wire"]),
     ("kvcli", &["kvd-backup", "kvd-client", "kvd-files", "kvd-wire", "kvd-types"]),
     ("kvd-bench", &["kvd-alloc", "kvd-engine", "kvd-journal", "kvd-types"]),
     ("kvd-testkit", &["kvd-journal", "kvd-types"]),
@@ -240,7 +241,10 @@ mod tests {
     #[test]
     fn dependency_on_higher_layer_is_reported() {
         let check = |package, rest| check_manifest(dependencies, package, rest);
-        assert_eq!(check("kvd", "[dependencies]\nkvd-engine.workspace = true\nbytes.workspace = true\n"), [0; 0]);
+        assert_eq!(
+            check("kvd-commands", "[dependencies]\nkvd-engine.workspace = true\nbytes.workspace = true\n"),
+            [0; 0]
+        );
         assert_eq!(check("kvcli", "[dependencies]\nkvd-engine.workspace = true\n"), [4]);
         assert_eq!(check("kvd-types", "[target.'cfg(unix)'.build-dependencies]\nkvd-wire.workspace = true\n"), [4]);
         assert_eq!(check("kvd-wire", "[dependencies]\nkvd-testkit.workspace = true\n"), [4]);

@@ -1,0 +1,176 @@
+//! The commands of the `kvd` binary. This module dispatches them, and maps their results to exit codes.
+
+mod advice;
+mod cert;
+mod cluster;
+mod config_command;
+mod daemon;
+mod flags;
+mod inspect;
+mod logging;
+mod notify;
+mod progress;
+mod reload;
+mod rewind;
+mod serve;
+mod service_group;
+mod tokens;
+mod tuning;
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use clap::CommandFactory;
+
+use daemon::ServerSelector;
+use flags::{ClusterCommand, Command, ConfigCommand, Flags};
+use kvd_config::{CommandLine, Config, ConfigError, DataDir};
+use kvd_files::{expand, write_manual};
+
+/// The exit status for an invalid configuration. clap uses the same status for usage errors.
+const EXIT_CONFIG: u8 = 2;
+
+/// Runs the command that the process's arguments name.
+pub fn main() -> ExitCode {
+    let outcome = run(advice::flags().command);
+    outcome.unwrap_or_else(|error| {
+        if is_broken_pipe(&error) {
+            return ExitCode::SUCCESS;
+        }
+        report(&error);
+        if error.is::<ConfigError>() { ExitCode::from(EXIT_CONFIG) } else { ExitCode::FAILURE }
+    })
+}
+
+fn run(command: Command) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::Serve { args, daemon } => serve::serve(&args, daemon),
+        Command::Start(args) => daemon::start(&kvd_config::load(&args.command_line())?),
+        Command::Stop { which, ending } => {
+            let meant = which.which()?;
+            daemon::stop(&load_to_find(&which.command_line(), &meant)?, &meant, &ending)
+        }
+        Command::Restart { which, ending } => {
+            daemon::restart(&kvd_config::load(&which.command_line())?.config, &which.which()?, &ending)
+        }
+        Command::Reload { pid, which } => {
+            daemon::reload(&kvd_config::load(&which.command_line())?.config, &which.which()?, pid)
+        }
+        Command::Status(which) => {
+            let meant = which.which()?;
+            daemon::status(&load_to_find(&which.command_line(), &meant)?, &meant)
+        }
+        Command::Config { command } => match command {
+            ConfigCommand::Check(args) => config_command::check(&kvd_config::load(&args.command_line())?),
+            ConfigCommand::Show { args, origin } => {
+                config_command::show(&kvd_config::load(&args.command_line())?, origin)
+            }
+            ConfigCommand::Init { file } => config_command::init(&expand(&file)?),
+        },
+        Command::Token { command } => {
+            let which = command.which();
+            tokens::token(&kvd_config::load(&which.command_line())?, &which.which()?, &command)
+        }
+        Command::Cert { command } => cert::cert(&command),
+        Command::Cluster { command } => match command {
+            ClusterCommand::Init { address, args } => {
+                cluster::init(&kvd_config::load(&args.command_line())?.config, &address)
+            }
+            ClusterCommand::Secret { files } => cluster::create_secrets(&files),
+            ClusterCommand::Drain { delay, args } => cluster::drain(&load_without_listening(&args)?, delay),
+            ClusterCommand::Shrink(args) => cluster::shrink(&load_without_listening(&args)?),
+            ClusterCommand::Recover { dir, address, args } => {
+                cluster::recover(&kvd_config::load(&args.command_line())?.config, &expand(&dir)?, &address)
+            }
+            ClusterCommand::Try { stop: false, partitions } => cluster::start_demo(partitions.partitions),
+            ClusterCommand::Try { stop: true, .. } => cluster::stop_demo(),
+        },
+        Command::Check(dir) => inspect::check(&data_dir(&dir.path())?),
+        Command::Dump(dir) => inspect::dump(&data_dir(&dir.path())?),
+        Command::Salvage { dir, to } => inspect::salvage(&data_dir(&dir)?, &expand(&to)?),
+        Command::Rewind { args, config } => {
+            let line = CommandLine { skips_listen_checks: true, ..config.command_line() };
+            rewind::run(&kvd_config::load(&line)?.config.data_dir, &args)
+        }
+        Command::Completions { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Flags::command(), "kvd", &mut script);
+            std::io::stdout().lock().write_all(&script).context("cannot write to standard output")?;
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::Man { dir } => {
+            let dir = expand(&dir)?;
+            let written = write_manual(Flags::command(), &dir);
+            written.with_context(|| format!("cannot write manual pages to {}", dir.display()))?;
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::Version => {
+            print_line(concat!("kvd ", env!("CARGO_PKG_VERSION")))?;
+            Ok(ExitCode::SUCCESS)
+        }
+    }
+}
+
+/// Loads a server's configuration for a command that serves no clients.
+fn load_without_listening(args: &flags::ServeArgs) -> Result<Config, ConfigError> {
+    Ok(kvd_config::load(&CommandLine { skips_listen_checks: true, ..args.command_line() })?.config)
+}
+
+/// Resolves a data directory argument, and prints a warning if the result is surprising.
+fn data_dir(written: &Path) -> anyhow::Result<PathBuf> {
+    let DataDir { path, warning } = kvd_config::data_dir(Path::new(""), written)?;
+    if let Some(warning) = warning {
+        report(&anyhow!(warning));
+    }
+    Ok(path)
+}
+
+/// Loads the configuration for a command that only needs to find a server. If `--data-dir` or `--listen` is given, an
+/// invalid file is ignored, so that the server can still be stopped.
+fn load_to_find(line: &CommandLine<'_>, which: &ServerSelector) -> Result<Config, ConfigError> {
+    let error = match kvd_config::load(line) {
+        Ok(loaded) => return Ok(loaded.config),
+        Err(error) => error,
+    };
+    let named_by = match which {
+        ServerSelector { is_dir_named: true, .. } => "--data-dir",
+        ServerSelector { listen, .. } if !listen.is_empty() => "--listen",
+        _ => {
+            let advice = "use --listen or --data-dir to find the server without the configuration file";
+            return Err(ConfigError::new(format!("{error}; {advice}")));
+        }
+    };
+    let (flags, dir) = (line.flags.clone(), line.dir.clone());
+    let loaded = kvd_config::load(&CommandLine { file: Some(Path::new("/dev/null")), flags, dir, ..*line })?;
+    report(&anyhow!("{error}; ignoring the file and using {named_by}"));
+    Ok(loaded.config)
+}
+
+/// Returns whether the error means that the reader closed our output early, as `head` does.
+fn is_broken_pipe(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
+}
+
+/// Prints a line to standard output.
+fn print_line(line: &str) -> anyhow::Result<()> {
+    writeln!(std::io::stdout().lock(), "{line}").context("cannot write to standard output")
+}
+
+/// Prints an error to standard error.
+fn report(error: &anyhow::Error) {
+    note(&format!("kvd: {error:#}"));
+}
+
+/// Prints a human-readable message to standard error.
+#[expect(clippy::print_stderr, reason = "the only place that prints messages outside the log")]
+fn note(text: &str) {
+    eprintln!("{text}");
+}
+
+/// Parses the value of a flag that is a duration.
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    humantime::parse_duration(text).map_err(|_| "expected a duration with a unit, such as 30s or 2m")
+}
