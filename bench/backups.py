@@ -2,11 +2,13 @@
 """Measures the time and memory of `kvcli backup`, and the latency of GETs during a backup.
 
 A standalone server with default settings, kvcli and the load share all cores. Backups go to a directory. Restoring is compared
-with importing an NDJSON export. Each result is the median of alternating rounds.
+with importing an NDJSON export. The latency is measured twice: with shared cores, and with the backup's threads confined to the
+last core and all other threads to the remaining ones. Each result is the median of alternating rounds.
 """
 
 import argparse
 import contextlib
+import functools
 import os
 import random
 import socket
@@ -71,6 +73,24 @@ def p99_ms(server: Server, keys: int, value_bytes: int, is_done: Callable[[], bo
     return statistics.quantiles(latencies, n=100)[-1] * 1e3
 
 
+def p99_during_backup(server: Server, backups: str, measure_until: Callable[[Callable[[], bool]], float], apart: bool) -> float:
+    """If `apart` is set, kvcli and the server's threads for blocking work have the last core to themselves."""
+    cores = sorted(os.sched_getaffinity(0))
+    own, others = (cores[-1:], cores[:-1]) if apart else (cores, cores)
+    with subprocess.Popen(command(server, "backup", "create", backups), stdout=subprocess.DEVNULL) as backup:
+        os.sched_setaffinity(backup.pid, own)
+        # The server starts its threads for blocking work when the export begins.
+        time.sleep(0.1)
+        for thread in Path(f"/proc/{server.process.pid}/task").iterdir():
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                os.sched_setaffinity(int(thread.name), own if (thread / "comm").read_text().startswith("tokio") else others)
+        os.sched_setaffinity(0, others)
+        p99 = measure_until(lambda: backup.poll() is not None)
+        os.sched_setaffinity(0, cores)
+    expect("the exit code of the backup", backup.returncode, 0)
+    return p99
+
+
 def settle(server: Server) -> None:
     """Waits for a snapshot and for the disk, so that the last step's writes do not slow down the next one."""
     output(*command(server, "snapshot", "--quiet"))
@@ -87,11 +107,11 @@ def one_round(binaries: Path, export: Path, keys: int, value_bytes: int) -> dict
             results["create"], results["create MB"] = measure(source, "backup", "create", backups)
             results["size"] = sum(file.stat().st_size for file in Path(backups).glob("*/*")) / 1e6
             results["verify"], _ = measure(source, "backup", "verify", backups)
-            end = time.monotonic() + 3
-            results["p99"] = p99_ms(source, keys, value_bytes, lambda: time.monotonic() > end)
-            with subprocess.Popen(command(source, "backup", "create", backups), stdout=subprocess.DEVNULL) as backup:
-                results["p99 during"] = p99_ms(source, keys, value_bytes, lambda: backup.poll() is not None)
-            expect("the exit code of the backup", backup.returncode, 0)
+            end, measure_until = time.monotonic() + 3, functools.partial(p99_ms, source, keys, value_bytes)
+            results["p99"] = measure_until(lambda: time.monotonic() > end)
+            results["p99 shared"] = p99_during_backup(source, backups, measure_until, apart=False)
+            os.sync()
+            results["p99 apart"] = p99_during_backup(source, backups, measure_until, apart=True)
         with contextlib.ExitStack() as stack:
             target = start(stack, binaries)
             seconds, results["restore MB"] = measure(target, "backup", "restore", backups)
@@ -108,7 +128,7 @@ def main() -> None:
     options = parser.parse_args()
     print("| Store | Backup size | Create | Verify | Restore after verifying | Import |", end="")
     print(" kvcli's memory: create, restore |", end="")
-    print(" p99 of GETs: before, during a backup |\n|---|--:|--:|--:|--:|--:|--:|--:|")
+    print(" p99 of GETs: no backup, shared cores, separate cores |\n|---|--:|--:|--:|--:|--:|--:|--:|")
     for keys, value_bytes in STORES:
         rounds = defaultdict(list)
         with tempfile.NamedTemporaryFile(suffix=".ndjson") as export:
@@ -120,7 +140,7 @@ def main() -> None:
         cells = [f"{keys:,} values of {value_bytes:,} bytes", f"{median['size']:.0f} MB"]
         cells += [f"{median[name]:.1f} s" for name in ("create", "verify", "restore", "import")]
         cells += [f"{median['create MB']:.0f}, {median['restore MB']:.0f} MB"]
-        cells += [f"{median['p99']:.2f}, {median['p99 during']:.2f} ms"]
+        cells += [f"{median['p99']:.2f}, {median['p99 shared']:.2f}, {median['p99 apart']:.2f} ms"]
         print("|", " | ".join(cells), "|", flush=True)
 
 
