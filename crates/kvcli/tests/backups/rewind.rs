@@ -102,8 +102,8 @@ fn uncommitted_write_is_not_replayed() {
     run(&nodes[0], &["SET committed value"]);
     rewind_until(&operator, &nodes[1], "--to-time 0s -f follower.ndjson", "wrote 1 key ");
     nodes[1].signal(rustix::process::Signal::STOP);
-    let reply = RespConnection::open(nodes[0].resp_address()).run_line("SET uncommitted value");
-    assert!(reply.starts_with("(error)"), "{reply}");
+    let (code, _, error) = operator.run(&nodes[0].url(), "set uncommitted=value");
+    assert_ne!(code, 0, "{error}");
     let (is_ok, output) = rewind(&operator, &nodes[0], "--to-time 0s -f leader.ndjson");
     // On a slow machine, the leader can step down before it logs the write.
     assert!(output.contains(if is_ok { "wrote 1 key " } else { "not yet known to be committed" }), "{output}");
