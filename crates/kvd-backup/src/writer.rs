@@ -65,7 +65,11 @@ impl Writer {
     }
 
     fn write_part(&mut self) -> Result<(), Error> {
-        let file = zstd::bulk::compress(&self.pending, LEVEL);
+        let file = zstd::bulk::Compressor::new(LEVEL).and_then(|mut compressor| {
+            // The frame's own checksum lets the `zstd` program detect damage without the manifest.
+            compressor.include_checksum(true)?;
+            compressor.compress(&self.pending)
+        });
         let file = file.map_err(|error| Error::Storage(format!("cannot compress the export: {error}")))?;
         let part = Part { bytes: file.len() as u64, sha256: sha256(&file) };
         self.storage.write(self.id(), &part_name(self.manifest.parts.len()), file.into())?;

@@ -322,6 +322,19 @@ fn mirror_copies_again_after_missed_changes_to_a_large_string() {
 }
 
 #[test]
+fn mirror_stops_at_a_full_target_and_continues_with_more_memory() {
+    let (operator, source, target) = (Operator::new(), Server::start(), Server::start_with(&["--set=memory.max=8MiB"]));
+    let (from, to) = (source.url(), target.url());
+    operator.add_megabytes(&from, 10);
+    operator.mirror(&format!("run --from {from} --to {to}"), 7, "raise memory.max");
+    operator.mirror(&format!("cutover --force --to {to}"), 5, "has not completed a copy");
+    operator.mirror(&format!("cutover --abort --from {from} --to {to}"), 0, "no cut-over is in progress");
+    assert_eq!(RespConnection::open(target.resp_address()).run_line("CONFIG SET maxmemory 1gb"), "OK");
+    operator.mirror(&format!("cutover --from {from} --to {to}"), 0, "the target accepts writes");
+    operator.assert_equal(&from, &to);
+}
+
+#[test]
 fn interrupted_cutover_can_be_aborted() {
     let (operator, victim, source, target) = (Operator::new(), Victim::default(), Server::start(), Server::start());
     let (from, to) = (Relay::to(source.address(), &victim), Relay::to(target.address(), &victim));

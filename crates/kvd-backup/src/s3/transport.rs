@@ -144,6 +144,9 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Failure::Connection(cause) if cause.contains("UnknownIssuer") => {
+                write!(to, "{cause}; set SSL_CERT_FILE to a readable file with the server's certificate authority")
+            }
             Failure::Connection(cause) => to.write_str(cause),
             Failure::Timeout => to.write_str("the request timed out"),
             Failure::Status { status, code, .. } if code.is_empty() => write!(to, "{status}"),

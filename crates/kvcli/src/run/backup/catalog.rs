@@ -77,7 +77,8 @@ pub(super) fn newest(entries: Vec<Entry>, output: &mut Output) -> Result<Manifes
             State::Unreadable(error) => return Err(advised(error, CHOOSE)),
         }
     }
-    Err(Failure::new(Exit::Missing, anyhow!("there is no complete backup in this location")))
+    Err(Failure::new(Exit::Missing, anyhow!("there is no complete backup in this location"))
+        .hint("name the location that contains the backups' directories; --id selects one of them"))
 }
 
 /// Verifies a backup, and shows the progress.

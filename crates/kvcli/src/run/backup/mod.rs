@@ -74,6 +74,14 @@ pub(super) fn advised(failure: impl Into<Failure>, advice: &str) -> Failure {
     failure.hint(hint)
 }
 
+/// Replaces the server's message, which advises eviction, deletes or `skip`. None of those suits a restore or a mirror.
+pub(super) fn memory_full(error: &kvd_client::Error) -> Option<Failure> {
+    (error.code() == Some("memory-full")).then(|| {
+        Failure::new(Exit::Limit, anyhow::anyhow!("the target's memory is full"))
+            .hint("raise memory.max on all of its servers")
+    })
+}
+
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let exit = match error {

@@ -185,7 +185,7 @@ fn load(
         (Import { format: Format::Cbor, ..Import::default() }, Parts { parts, current: Cursor::default() });
     let imported = client.all_databases().import(import, parts);
     progress.finish_and_clear();
-    imported?;
+    imported.map_err(|error| super::memory_full(&error).unwrap_or_else(|| error.into()))?;
     match client.stats()?.evicted.saturating_sub(evicted_before) {
         0 => Ok(()),
         keys => {

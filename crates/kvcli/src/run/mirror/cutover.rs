@@ -16,7 +16,7 @@ use anyhow::anyhow;
 use kvd_client::{AccessMode, Client};
 
 use super::session::Session;
-use super::target::{Phase, STATE_KEY, Target, access_mode, read_state};
+use super::target::{Phase, STATE_KEY, State, Target, access_mode, read_state};
 use super::{Backoff, Executor, Stopped, async_client, check_pair, connect};
 use crate::exit::{Exit, Failure};
 use crate::flags::{Cutover, Global};
@@ -41,10 +41,10 @@ pub(super) fn cutover(
     global: &Global,
     arguments: &Cutover,
 ) -> Result<(), Failure> {
-    let to = connect(global, &arguments.to)?;
+    let to = connect(global, "--to", &arguments.to)?;
     let mut target = Target::new(async_client(&to)?);
     let Some(from) = &arguments.from else { return executor.run(force(&mut target, output)) };
-    let from = connect(global, from)?;
+    let from = connect(global, "--from", from)?;
     let source = async_client(&from)?;
     let reason = executor.run(reason(target.client()))?;
     if arguments.abort {
@@ -74,7 +74,10 @@ pub(super) fn cutover(
             // Fail before anything has changed if the target cannot accept the tokens.
             token_changes(&from, &to, arguments)?;
             let finishing = finish(&source, &mut target, &reason, &mut closed_at, output);
-            executor.run(finishing).map_err(|failure| advised(failure, UNFINISHED))?;
+            let finished = executor.run(finishing);
+            finished.map_err(
+                |failure| if is_closed || closed_at.is_some() { advised(failure, UNFINISHED) } else { failure },
+            )?;
         }
     }
     let copied = token_changes(&from, &to, arguments).and_then(|changes| changes.apply(&to));
@@ -171,13 +174,15 @@ fn token_changes(from: &Connection, to: &Connection, arguments: &Cutover) -> Res
     })
 }
 
-async fn require_mirror(target: &Client) -> Result<(), Failure> {
+async fn require_mirror(target: &Client) -> Result<State, Failure> {
     let error = anyhow!("the store in --to is not the target of a mirror, or its cut-over is complete");
-    read_state(target).await?.map(drop).ok_or_else(|| Failure::new(Exit::Conflict, error))
+    read_state(target).await?.map(|(state, _)| state).ok_or_else(|| Failure::new(Exit::Conflict, error))
 }
 
 async fn abort(source: &Client, target: &mut Target, reason: &str, output: &mut Output) -> Result<(), Failure> {
-    require_mirror(target.client()).await?;
+    if require_mirror(target.client()).await?.phase == Phase::Running {
+        return Ok(output.note("no cut-over is in progress")?);
+    }
     let mut claim = match target.claim(Some(&source.info().await?.epoch), Phase::Cutover).await {
         Err(Stopped::CutOver) => {
             return Err(Failure::new(Exit::Conflict, anyhow!("the target may already have accepted writes"))
@@ -194,11 +199,18 @@ async fn abort(source: &Client, target: &mut Target, reason: &str, output: &mut 
 }
 
 async fn force(target: &mut Target, output: &mut Output) -> Result<(), Failure> {
-    require_mirror(target.client()).await?;
-    if !is_final(target.client()).await? {
+    let state = require_mirror(target.client()).await?;
+    if state.position.is_none() && state.synced_at_ms.is_none() {
+        return Err(Failure::new(
+            Exit::Conflict,
+            anyhow!("the mirror has not completed a copy, so the target lacks keys"),
+        )
+        .hint("restore a backup instead; to use the incomplete copy anyway, run `kvcli access read-write` on it"));
+    }
+    if state.phase != Phase::Final {
         let claim = target.claim(None, Phase::Final).await?;
         if claim.state.position.is_none() {
-            output.warn("the mirror was still copying, so keys may be missing or out of date")?;
+            output.warn("the mirror was copying all keys again, so keys may be missing or out of date")?;
         } else if !claim.state.uncertain.is_empty() {
             output.warn("the mirror was editing or copying collections, which may be missing or incomplete")?;
         }

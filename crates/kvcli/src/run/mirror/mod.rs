@@ -26,6 +26,7 @@ use tokio::task::LocalSet;
 use self::session::Session;
 use self::target::{Phase, Target};
 use super::Connection;
+use super::backup::{advised, memory_full};
 use crate::exit::{Exit, Failure};
 use crate::flags::{Global, MirrorCommand};
 use crate::render::{self, Output};
@@ -41,10 +42,10 @@ pub(super) fn run(output: &mut Output, global: &Global, command: &MirrorCommand)
     let executor = Executor::new()?;
     match command {
         MirrorCommand::Run { from, to } => {
-            let (source, target) = (connect(global, from)?, connect(global, to)?);
+            let (source, target) = (connect(global, "--from", from)?, connect(global, "--to", to)?);
             executor.run(follow(&async_client(&source)?, Target::new(async_client(&target)?), output))
         }
-        MirrorCommand::Status { to } => executor.run(status(&async_client(&connect(global, to)?)?, output)),
+        MirrorCommand::Status { to } => executor.run(status(&async_client(&connect(global, "--to", to)?)?, output)),
         MirrorCommand::Cutover(arguments) => cutover::cutover(&executor, output, global, arguments),
     }?;
     Ok(Exit::Ok)
@@ -64,8 +65,17 @@ impl Executor {
     }
 }
 
-fn connect(global: &Global, url: &str) -> Result<Connection, Failure> {
-    Connection::without_tx(&Global { url: Some(url.to_owned()), ..global.clone() })
+/// Connects to the store that `flag` names.
+fn connect(global: &Global, flag: &str, url: &str) -> Result<Connection, Failure> {
+    let connection = Connection::without_tx(&Global { url: Some(url.to_owned()), ..global.clone() })?;
+    connection.info().map_err(|error| match Failure::from(error) {
+        failure if failure.exit == Exit::NotAuthorised => {
+            let advice = "if the stores have different tokens, unset KVD_TOKEN, and save each with `kvcli login`";
+            advised(failure, &format!("the store in {flag} has refused the token; {advice}"))
+        }
+        failure => failure,
+    })?;
+    Ok(connection)
 }
 
 /// The client overrides `cluster.reads`, because an outdated read could make the mirror lose a write.
@@ -94,6 +104,9 @@ impl Stopped {
 
 impl From<Error> for Stopped {
     fn from(error: Error) -> Stopped {
+        if let Some(failure) = memory_full(&error) {
+            return Stopped::Permanently(failure);
+        }
         let is_temporary = error.is_retryable()
             || error.outcome_is_unknown()
             || error.status() == Some(StatusCode::GONE)
@@ -132,9 +145,13 @@ impl Backoff {
         if let Some(error) = &failure.error {
             output.note(format_args!("{error:#}; trying again"))?;
         }
+        self.pause().await;
+        Ok(())
+    }
+
+    async fn pause(&mut self) {
         tokio::time::sleep(self.0).await;
         self.0 = PAUSES.1.min(2 * self.0);
-        Ok(())
     }
 }
 
@@ -170,6 +187,8 @@ async fn follow(source: &Client, mut target: Target, output: &mut Output) -> Res
         };
         let Err::<std::convert::Infallible, _>(stopped) = following.await;
         match stopped {
+            // The failure is only a symptom, and the next session reports who has taken over.
+            Stopped::Temporarily(_) if target.is_displaced().await => backoff.pause().await,
             Stopped::Temporarily(failure) => backoff.wait(&failure, output).await?,
             Stopped::Permanently(failure) => return Err(failure),
             Stopped::CutOver => {

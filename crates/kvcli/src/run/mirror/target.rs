@@ -34,7 +34,7 @@ pub(super) enum Phase {
     Final,
 }
 
-/// What the mirror needs to resume.
+/// The state from which a mirror resumes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct State {
     /// The epoch of the source.
@@ -121,6 +121,12 @@ impl Target {
 
     pub(super) fn client(&self) -> &Client {
         &self.client
+    }
+
+    /// Returns whether the target is known to have been taken from this process.
+    pub(super) async fn is_displaced(&self) -> bool {
+        let is_own = |mode: AccessMode| mode.writer.is_some_and(|writer| writer.starts_with(&self.identity));
+        self.has_claimed && self.client.access().await.is_ok_and(|mode| !is_own(mode))
     }
 
     /// Makes this process the only writer of the target. `source` is the epoch that the state must name, if it is known.
@@ -217,7 +223,8 @@ impl Claim {
     /// Stores the state.
     pub(super) async fn save(&mut self) -> Result<(), Stopped> {
         if self.write(Lines::default(), None, |_| {}).await?.skipped > 0 {
-            let error = anyhow!("the target has lost recent writes, probably in a crash");
+            let error =
+                anyhow!("the target has lost the mirror's last writes in a crash, or another mirror has taken over");
             return Err(Stopped::Temporarily(Failure::new(Exit::Conflict, error)));
         }
         Ok(())
