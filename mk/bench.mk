@@ -33,7 +33,7 @@ bench-quick: has-python3 $(if $(BIN_DIR),,build) ## Measure only pipelined GET a
 bench-listing: has-python3 $(if $(BIN_DIR),,build) ## Measure listings among 1 and 10 million keys; takes 5 minutes, 8 GiB and a quiet machine
 	python3 -B bench/listing.py $(bin-dir-option) $(peers-option)
 
-bench-backups: has-python3 $(if $(BIN_DIR),,build) ## Measure backups and restores of up to 1 GB and 10 million keys; takes 6 minutes and a quiet machine
+bench-backups: has-python3 $(if $(BIN_DIR),,build) ## Measure backups and restores of up to 1 GB and 10 million keys; takes 9 minutes and a quiet machine
 	python3 -B bench/backups.py $(bin-dir-option)
 
 bench-mirror: has-python3 $(if $(BIN_DIR),,build) ## Measure a mirror's copy and the pause at its cut-over; takes 6 minutes and a quiet machine
