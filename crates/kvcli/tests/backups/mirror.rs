@@ -40,7 +40,7 @@ const COMMANDS: &[&str] = &[
     "XADD stream# MAXLEN 30 * field ?",
     "XGROUP CREATE stream# workers 0 MKSTREAM\nXREADGROUP GROUP workers worker# COUNT 2 STREAMS stream# >",
     "XAUTOCLAIM stream# workers other 0 0 COUNT 1",
-    "PFADD visitors ?",
+    "PFADD hyperloglog ?",
     "MSET first# ? second# ?",
     "DEL hash# first#",
     "SELECT 0",

@@ -8,7 +8,7 @@
 //! | Call `decide` on the newest versions, at NOW | Reject, finish without changes, or unlock and reserve more |
 //! | Build the records, find the slots, install version nodes | Cannot fail |
 //! | In SEQ: check that no key read has expired, and that there was no clock change or clear | Undo the nodes; retry or reject |
-//! | In SEQ: check that the store is no follower, and that its access mode admits the writer | Undo the nodes; reject |
+//! | In SEQ: check that the store is not a follower, and that its access mode admits the writer | Undo the nodes; reject |
 //! | In SEQ: check that a new watch has not turned on queueing | Undo the nodes; retry |
 //! | In SEQ: assign the revision, queue, publish | Cannot fail; this is the commit point |
 //! | Prune each key's old versions, unlock, retire the garbage | Cannot fail |

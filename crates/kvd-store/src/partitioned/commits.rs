@@ -75,7 +75,7 @@ pub enum Polled {
     /// The next commit is no longer retained. Contains the oldest revision that is.
     #[n(1)]
     Gone(#[n(0)] u64),
-    /// The same as `Events`, in response to `as_import`. An older node ignores that field, and responds with `Events`.
+    /// Change records and the new position, in response to `as_import`. An older node ignores that field, and sends `Events`.
     #[n(2)]
     Records(#[n(0)] Vec<(u64, ByteVec)>, #[n(1)] u64),
 }

@@ -1,7 +1,7 @@
 //! Change records, which carry one effect from a watch with `format=import` to an import.
 //!
 //! A collection's edits are in the encoding of the storage format, so a record also covers consumer groups. Edits that do not
-//! fit the collection delete it. The importing client can then tell that it must copy the key again.
+//! fit the collection delete it. The import reports the record as skipped, and the client copies the key again.
 
 use std::borrow::Cow;
 
