@@ -111,6 +111,7 @@ clean: ## Remove build output, but keep ./data
 PACKAGE_OF_dh := debhelper
 PACKAGE_OF_ip := iproute2
 PACKAGE_OF_tc := iproute2
+PACKAGE_OF_unshare := util-linux
 PACKAGE_OF_nft := nftables
 PACKAGE_OF_wirefilter := vde-switch vde-wirefilter
 PACKAGE_OF_etcd := etcd-server

@@ -1,19 +1,26 @@
 # Long tests, model checkers, fault tests and tests with third-party clients.
 
-.PHONY: check-python test-clients test-commands test-backups test-monitoring test-libraries test-cluster-clients models loom shuttle crash asan valgrind trial-builds cluster-faults cluster-faults-all cluster-upgrade tree
+.PHONY: check-python test-clients test-commands test-backups test-monitoring test-libraries test-cluster-clients models loom shuttle crash asan valgrind trial-builds cluster-faults cluster-faults-all cluster-upgrade soak tree
 
 # The Python files that have type annotations. Add every new file here.
 TYPED_PYTHON := bench/backups.py bench/data_types.py bench/listing.py bench/mirror.py bench/partitions.py bench/peers.py dist/monitoring/test.py $(wildcard dist/tests/*.py) \
-	crates/kvd/tests/clients/libraries/sidekiq_scenarios.py
+	crates/kvd/tests/clients/libraries/sidekiq_scenarios.py tools/soak
 LINTERS := $(TARGET_DIR)/python-linters
+SOAK_VENV := $(TARGET_DIR)/soak/venv
 
 $(LINTERS)/bin/mypy: | has-python3
 	python3 -m venv $(LINTERS)
 	$(LINTERS)/bin/pip install --quiet 'ruff==0.17.*' 'mypy==2.5.*'
 
-check-python: $(LINTERS)/bin/mypy ## Check the typed Python files with ruff and mypy; installs them
+$(SOAK_VENV)/installed: tools/soak/requirements.txt | has-python3
+	python3 -m venv $(SOAK_VENV)
+	$(SOAK_VENV)/bin/pip install --quiet --requirement $<
+	touch $@
+
+# mypy reads the types of the soak test's libraries from their virtual environment.
+check-python: $(LINTERS)/bin/mypy $(SOAK_VENV)/installed ## Check the typed Python files with ruff and mypy; installs them
 	$(LINTERS)/bin/ruff check --no-cache --line-length 130 --extend-select B,E,I,UP $(TYPED_PYTHON)
-	$(LINTERS)/bin/mypy --strict --cache-dir $(LINTERS)/cache $(TYPED_PYTHON)
+	$(LINTERS)/bin/mypy --strict --cache-dir $(LINTERS)/cache --python-executable $(SOAK_VENV)/bin/python $(TYPED_PYTHON)
 
 # These tests need third-party programs, so they are not part of `make test`. They reuse its binaries.
 test-clients: ## Test with redis-cli, redis-py, three libraries, redis-benchmark, curl and openssl; installs them
@@ -155,6 +162,14 @@ cluster-faults-all: trial-builds ## Run all 52 fault runs, JOBS=1 at a time, or 
 cluster-upgrade: has-ip has-nft has-wirefilter ## Upgrade clusters under load: from the last release with and without partitions, from the first release, and to a simulated next one
 	OLDER='$(OLDER)' BIN_DIR='$(BIN_DIR)' TRIALS='$(if $(filter-out file,$(origin TRIALS)),$(TRIALS))' ONLY='$(ONLY)' \
 		bash dist/try-upgrade.sh $(TARGET_DIR)
+
+# The test mounts file systems in a private namespace. Only root can use loop devices, so other users get tmpfs.
+IS_ROOT = $(filter 0,$(shell id -u))
+
+soak: has-unshare $(SOAK_VENV)/installed $(if $(BIN_DIR),,build) ## Test the bounds on memory and disk in scenarios and a 15-minute run, or ONLY=NAME; see docs/reliability.md
+	PYTHONPATH=tools unshare --mount $(if $(IS_ROOT),,--map-root-user) $(SOAK_VENV)/bin/python -B -u -m soak \
+		--bin-dir $(or $(BIN_DIR),$(BIN)) --work $(TARGET_DIR)/soak --file-system $(if $(IS_ROOT),ext4,tmpfs) \
+		$(if $(filter file,$(origin SEED)),,--seed $(SEED)) $(if $(NO_KILL),--no-kill) $(ONLY)
 
 tree: ## Store this system's headers, libraries and programs in kvd, and compare the copies
 	$(CARGO) build --locked --bins --tests

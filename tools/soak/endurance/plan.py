@@ -1,0 +1,103 @@
+"""What a run does: its length, the phases of its load, and the features that the seed picks.
+
+A run is a fixed amount of work that is paced to a duration. A slow machine does the same work, and takes longer.
+"""
+
+import math
+import random
+from dataclasses import dataclass
+from enum import Enum
+from pathlib import Path
+
+from ..bounds import DISK_GRACE_S
+from ..node import Settings
+from ..store import Mode, Setup
+
+# This limit gives disks of about 560 MiB. Two cores can write ten times that size in all three modes in 15 minutes.
+MEMORY_MIB = 48
+
+# Each cycle goes through all phases, and writes the size of the disk.
+CYCLE_S = 90
+
+# This seed gives restarts and a lagging follower to both replicated modes, and eviction to the unpartitioned cluster.
+DEFAULT_SEED = 36
+
+
+@dataclass(frozen=True)
+class Length:
+    name: str
+    cycles: int
+    timeout_s: int
+    disk_grace_s: float
+
+    def name_of(self, mode: Mode) -> str:
+        return f"{self.name}-{mode.value}"
+
+    def names(self) -> list[str]:
+        return [self.name_of(mode) for mode in Mode]
+
+
+LONG = Length("long", cycles=10, timeout_s=1800, disk_grace_s=DISK_GRACE_S)
+
+# The short run must pass at any speed, so it sets no deadline for the disk to shrink.
+SHORT = Length("short", cycles=1, timeout_s=1200, disk_grace_s=math.inf)
+
+
+@dataclass(frozen=True)
+class Phase:
+    value_bytes: range
+    keys: int
+    members_max: int
+    members_per_write: int
+    # These fields are the phase's shares of a cycle.
+    volume_share: float
+    time_share: float
+
+
+TINY = Phase(range(10, 100), keys=3000, members_max=200, members_per_write=16, volume_share=0.003, time_share=0.1)
+SMALL = Phase(range(100, 2000), keys=2000, members_max=40, members_per_write=8, volume_share=0.047, time_share=0.15)
+MEDIUM = Phase(range(2000, 30_000), keys=1500, members_max=8, members_per_write=2, volume_share=0.15, time_share=0.2)
+LARGE = Phase(range(30_000, 200_001), keys=600, members_max=3, members_per_write=1, volume_share=0.8, time_share=0.55)
+PHASES = (TINY, SMALL, LARGE, MEDIUM)
+
+
+class Feature(Enum):
+    EVICTION = "eviction"
+    HISTORY = "history"
+    EXPIRY = "expiry"
+    WATCHES = "watches"
+    BACKUPS = "scheduled backups"
+    RESTARTS = "restarts"
+    LAG = "a lagging follower"
+
+
+def pick_features(seed: int, mode: Mode) -> list[Feature]:
+    """Returns the features of one mode. Every seed gives each feature to two modes, and eviction to one.
+
+    Eviction is rarer because it weakens the check for lost writes. Only the replicated modes have a follower that can lag.
+    """
+    rng = random.Random(seed)
+    modes = {feature: rng.sample(list(Mode), 1 if feature is Feature.EVICTION else 2) for feature in Feature}
+    modes[Feature.LAG] = [chosen for chosen in modes[Feature.LAG] if chosen is not Mode.STANDALONE]
+
+    return [feature for feature in Feature if mode in modes[feature]]
+
+
+def setup_for(mode: Mode, length: Length, features: list[Feature], backups: Path) -> Setup:
+    settings: Settings = {}
+    if Feature.HISTORY in features:
+        settings["history.versions"] = 1
+
+    if Feature.BACKUPS in features:
+        settings["backup.to"] = str(backups)
+        settings["backup.every"] = "30s"
+
+    return Setup(mode, MEMORY_MIB, evict=Feature.EVICTION in features, disk_grace_s=length.disk_grace_s, settings=settings)
+
+
+def data_share(features: list[Feature]) -> float:
+    """Returns the size of the load's live data, relative to memory.max. Without eviction, every write must fit."""
+    if Feature.EVICTION in features:
+        return 1.5
+
+    return 0.25 if Feature.HISTORY in features else 0.5
