@@ -4,7 +4,7 @@ use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
 use kvd_operations::double;
-use kvd_types::{Answer, Item};
+use kvd_types::{Answer, Collection, Item};
 use kvd_wire::output;
 
 use crate::number;
@@ -209,6 +209,13 @@ impl Output {
         }
         self.number(b'$', bytes.len());
         self.share(bytes.clone());
+        self.extend(b"\r\n");
+    }
+
+    /// Writes a paged string as a bulk string.
+    pub fn pages(&mut self, string: &Collection) {
+        self.number(b'$', string.len());
+        self.share_pages(string);
         self.extend(b"\r\n");
     }
 

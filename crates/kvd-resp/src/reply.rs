@@ -213,7 +213,7 @@ pub fn string(entry: Option<Entry>) -> Result<Option<Bytes>, Error> {
 pub fn value(output: &mut Output, entry: Option<&Entry>) {
     match entry {
         Some(Entry { value, collection: None, .. }) => output.value(value),
-        Some(paged) => output.value(&part(paged, 0..paged.size())),
+        Some(Entry { collection: Some(pages), .. }) => output.pages(pages),
         None => output.null(),
     }
 }

@@ -4,6 +4,10 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 
 use bytes::{Buf, Bytes, BytesMut};
+use kvd_types::Collection;
+
+/// Below this size, copying data is cheaper than referencing it.
+const COPIED_BYTES_MAX: usize = 256 << 10;
 
 /// The data queued for one connection. Its [`Buf`] implementation yields the unsent bytes.
 #[derive(Debug, Default)]
@@ -22,6 +26,18 @@ struct Part {
     bytes: Bytes,
     /// Whether the bytes reference the store's memory.
     is_shared: bool,
+}
+
+/// One of the [slices](kvd_types::collections::Contents::slices) of a paged string.
+struct Page {
+    string: Collection,
+    offset: usize,
+}
+
+impl AsRef<[u8]> for Page {
+    fn as_ref(&self) -> &[u8] {
+        self.string.slices(self.offset..usize::MAX).next().unwrap_or_default()
+    }
 }
 
 impl Output {
@@ -106,6 +122,30 @@ impl Output {
         before.advance(std::mem::take(&mut self.sent));
         self.push(Part { bytes: before, is_shared: false });
         self.push(Part { bytes, is_shared: true });
+    }
+
+    /// Appends a paged string. The pages of a large string are not copied.
+    pub fn share_pages(&mut self, string: &Collection) {
+        let mut offset = 0;
+        for slice in string.slices(0..usize::MAX) {
+            if string.len() < COPIED_BYTES_MAX {
+                self.extend(slice);
+            } else {
+                self.share(Bytes::from_owner(Page { string: string.clone(), offset }));
+            }
+            offset += slice.len();
+        }
+    }
+
+    /// Removes and returns all unsent bytes. A single large chunk is not copied.
+    pub fn take_all(&mut self) -> Bytes {
+        let len = self.len();
+        if len < COPIED_BYTES_MAX || self.chunk().len() < len {
+            return self.copy_to_bytes(len);
+        }
+
+        let Output { mut parts, tail, sent, .. } = std::mem::take(self);
+        parts.pop_front().map_or_else(|| tail.freeze().split_off(sent), |part| part.bytes)
     }
 }
 

@@ -228,3 +228,35 @@ fn a_node_bounds_unread_resp_responses_of_local_and_remote_partitions() {
     pipeline.send(&["a", "b", "missing", "a"].map(|key| resp_request(&["GET", key])).concat());
     assert_eq!([(); 4].map(|()| value_bytes(&pipeline.read())), [VALUE_BYTES, VALUE_BYTES, 0, VALUE_BYTES]);
 }
+
+/// Fills a list for each key, and returns requests that read the lists.
+fn ranges(server: &Server) -> Vec<Request> {
+    let mut connection = RespConnection::open(server.resp_address());
+    let element = "e".repeat(VALUE_BYTES / 64);
+    for key in KEYS.repeat(64) {
+        assert!(matches!(connection.command(&["RPUSH", key, &element]), RespReply::Integer(_)));
+    }
+    vec![resp("LRANGE a 0 -1"), resp("LRANGE b 0 -1"), resp("MULTI; LRANGE a 0 -1; EXEC")]
+}
+
+#[test]
+#[ignore = "slow: make test-full"]
+fn unread_ranges_of_collections_are_bounded() {
+    let server = Server::start_with(FLAGS);
+    assert_bounded(&server, &ranges(&server));
+
+    let nodes = Nodes::start_with(2, 2, FLAGS);
+    assert_bounded(&nodes[0], &ranges(&nodes[0]));
+}
+
+#[test]
+#[ignore = "slow: make test-full"]
+fn unread_paged_strings_are_bounded() {
+    let server = Server::start_with(FLAGS);
+    fill(&server);
+    RespConnection::open(server.resp_address()).command(&["APPEND", "a", "!"]);
+
+    let plain_get = Request::Rest("GET /v1/keys/a HTTP/1.1\r\nHost: localhost\r\n\r\n".into());
+    let conditional_get = Request::Rest("GET /v1/keys/a HTTP/1.1\r\nHost: localhost\r\nIf-Match: *\r\n\r\n".into());
+    assert_bounded(&server, &[resp("GET a"), plain_get, conditional_get]);
+}

@@ -1,7 +1,6 @@
 //! Runs a batch of requests that a node has routed to a store: a replica of a partition, the node group, or the node's own store
 //! if the keys are in several partitions. The batch gets a session of its own, and uses the same request loop as a connection.
 
-use bytes::Buf as _;
 use kvd_resp::commands::{self, Plan};
 use kvd_resp::encode::Protocol;
 use kvd_resp::parse::Request;
@@ -49,7 +48,7 @@ pub(crate) async fn run(
     if outbound::is_refused() || !batch.may_write && !outbound::claim(len) {
         return None;
     }
-    let answers = session.output.copy_to_bytes(len);
+    let answers = session.output.take_all();
     session.release_buffers(buffers);
     match store.barrier(session.receipt).await {
         Ok(()) => {}

@@ -8,9 +8,8 @@ use std::rc::Rc;
 use std::slice;
 use std::sync::Arc;
 
-use bytes::{Buf as _, Bytes};
 use futures_util::future::OptionFuture;
-use kvd_engine::{Found, Position};
+use kvd_engine::Position;
 use kvd_resp::commands::Commands;
 use kvd_resp::encode::Output;
 use kvd_resp::error::{WRONG_TYPE, refusal};
@@ -18,10 +17,11 @@ use kvd_resp::parse::{LARGE_BYTES, Request};
 use kvd_resp::reply::{self, ReplyFormat};
 use kvd_store::blocking::{self, LONG_WORK_BYTES};
 use kvd_store::outbound;
-use kvd_store::{CommandRef, Executed, Receipt, Store};
-use kvd_types::{Answer, Command, Error, Key, Modify, Now, OnFailure, Reply, Rule, Transaction};
+use kvd_store::{BeforeLongRun as _, CommandRef, Executed, Receipt, Store};
+use kvd_types::{Answer, Collection, Command, Error, Key, Kind, Modify, Now, OnFailure, Reply, Rule, Transaction};
 use tokio::sync::Mutex;
 
+use super::long_run::LongRun;
 use super::session::{OUTPUT_BYTES_MAX, Session};
 
 /// The maximum number of commands in a chunk.
@@ -146,16 +146,6 @@ impl<'r> Chunk<'r> {
                 break;
             }
             drop(turn);
-            // The size of the response is not known yet. Waiting for a permit and for capacity in the response budget bounds
-            // the number of such responses that can exceed the budget. A forwarded batch holds latches, so it must not wait.
-            let _admitted = match session.account() {
-                Some(account) => {
-                    drop(account.reserve(OUTPUT_BYTES_MAX).await);
-                    Some(shared.long_commands.acquire().await)
-                }
-                None => None,
-            };
-            session.refresh_auth();
             run_long(session, self.commands.remove(0), self.kinds.remove(0), &|_| true).await;
             self.is_stalled = false;
             self.run(session);
@@ -180,13 +170,12 @@ pub(crate) fn can_read_visible(session: &Session<'_>, store: &Store) -> bool {
 /// Looks up keys and writes their responses. Small values are copied only once, from the store to the output.
 pub(crate) fn run_gets(session: &mut Session<'_>, store: &Store, keys: &[&[u8]]) {
     let principal = Rc::clone(&session.login.principal);
-    let mut joined = Vec::new();
     let looked_up = store.get_many(&principal, session.database, keys, |found| {
         session.begin_response(Position::NONE);
         match found {
             Some(found) => match found.value() {
                 short if (1..LARGE_BYTES).contains(&short.len()) => session.output.bulk(short),
-                _ if found.collection().is_some() => write_collection(&mut session.output, found, &mut joined),
+                _ if let Some(collection) = found.collection() => write_collection(&mut session.output, collection),
                 long => match found.shared_value() {
                     Some(shared) => session.output.value(shared),
                     None => session.output.bulk(long),
@@ -203,18 +192,10 @@ pub(crate) fn run_gets(session: &mut Session<'_>, store: &Store, keys: &[&[u8]])
     }
 }
 
-/// Answers a GET with a paged string, or with the error for any other collection. `joined` has the chunk's earlier strings, so
-/// that repeated GETs share one copy. A version is identified by its address, which the chunk's epoch pin keeps in use.
+/// Answers a GET with a paged string, or with the error for any other collection.
 #[cold]
-fn write_collection(output: &mut Output, found: Found<'_>, joined: &mut Vec<(usize, Bytes)>) {
-    let address = found.collection().map_or(0, |pages| std::ptr::from_ref(pages).addr());
-    if let Some((_, string)) = joined.iter().find(|(known, _)| *known == address) {
-        return output.value(string);
-    }
-    let Some(string) = found.value_ref().string() else { return output.error(WRONG_TYPE) };
-    let string = Bytes::from(string.into_owned());
-    output.value(&string);
-    joined.push((address, string));
+fn write_collection(output: &mut Output, collection: &Collection) {
+    if collection.kind() == Kind::PagedString { output.pages(collection) } else { output.error(WRONG_TYPE) }
 }
 
 /// Executes commands up to the first that is too long for this thread, and returns how many have been answered.
@@ -291,8 +272,7 @@ pub(crate) async fn write_answer(session: &mut Session<'_>, answer: Answer) {
     let encoding = blocking::run(move |_| {
         output.answer(&answer);
         drop(answer);
-        let len = output.len();
-        output.copy_to_bytes(len)
+        output.take_all()
     });
     match (Box::pin(encoding).await, account) {
         // The connection sends a response of this size before it runs another command, so it never waits for memory that it
@@ -300,6 +280,7 @@ pub(crate) async fn write_answer(session: &mut Session<'_>, answer: Answer) {
         (Ok(encoded), Some(account)) if encoded.len() >= OUTPUT_BYTES_MAX => {
             session.output.share(account.track(encoded))
         }
+        (Ok(encoded), None) => session.output.share(encoded),
         (Ok(encoded), _) => session.output.extend(&encoded),
         (Err(error), _) => session.output.error(&session.error(error)),
     }
@@ -320,16 +301,20 @@ pub(crate) async fn execute(
     if let Some(lane) = session.service.shared.contention.taken_lane(&command) {
         drop(Box::pin(lane.lock()).await);
     }
-    let (brief, long, _lanes);
+    let long_run = LongRun::new(&session.service.shared, session.store, session.lazy_account());
+    let (brief, long);
     let command = if is_long && session.store.is_some_and(Store::has_keys) {
-        _lanes = Box::pin(session.service.shared.contention.take_all(&command)).await;
+        long_run.prepare(&command).await;
+        session.refresh_auth();
         long = Arc::new(command.into_owned());
         CommandRef::Long(&long)
     } else {
         brief = command;
         CommandRef::Brief(&brief)
     };
-    match session.execute(command, needs_values).await {
+    match session.execute(command, needs_values, &long_run).await {
+        // A forwarded read is sent again once its sender has the memory, so do not encode its result in vain.
+        Ok(Executed { result: Ok(reply), .. }) if !long_run.admits(&command, &reply) => None,
         Ok(Executed { result, receipt: Receipt { position, .. }, partitions, .. }) => {
             result.iter().for_each(|reply| session.note_writes(&command, reply, position));
             Some((result, position, partitions.map(|versions| versions.now).or(session.store.map(Store::now))?))

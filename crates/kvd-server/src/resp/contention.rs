@@ -2,14 +2,12 @@
 //! key, and new jobs and writes of that collection wait. Lanes only prevent starvation: correctness does not depend on them, and
 //! commands on strings ignore them.
 
-use std::cell::Cell;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use futures_util::future::LocalBoxFuture;
-use kvd_store::{Access, BeforeLongRun};
+use kvd_store::Access;
 use kvd_types::{Command, Database, Key};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{timeout, timeout_at};
@@ -112,24 +110,6 @@ fn may_write_collection(command: &Command<'_>) -> bool {
         Command::Transfer(_) => true,
         Command::Transaction(transaction) => transaction.commands.iter().any(may_write_collection),
         _ => false,
-    }
-}
-
-/// The lanes of a command that takes them only if it turns out to be long, such as a MULTI block.
-pub(crate) struct HeldLanes<'s> {
-    queue: &'s ContentionQueue,
-    guards: Cell<Vec<ContentionGuard<'s>>>,
-}
-
-impl<'s> HeldLanes<'s> {
-    pub(crate) fn new(queue: &'s ContentionQueue) -> HeldLanes<'s> {
-        HeldLanes { queue, guards: Cell::default() }
-    }
-}
-
-impl BeforeLongRun for HeldLanes<'_> {
-    fn prepare<'f>(&'f self, command: &'f Command<'_>) -> LocalBoxFuture<'f, ()> {
-        Box::pin(async { self.guards.set(self.queue.take_all(command).await) })
     }
 }
 

@@ -14,6 +14,7 @@
 //! | `session` | A client's state and its buffered replies, without I/O |
 //! | `service`, `jobs` | The state of a worker, and scripts and other procedures |
 //! | `info`, `settings`, `pages`, `cursors`, `access` | INFO, CONFIG, scanning, and what a command accesses |
+//! | `long_run` | Admitting a command to a blocking thread |
 //! | `shared`, `clients`, `monitor`, `traffic`, `statistics`, `scripts`, `contention` | The state that all threads share |
 
 mod access;
@@ -28,6 +29,7 @@ mod forward;
 mod gets;
 mod info;
 mod jobs;
+mod long_run;
 mod monitor;
 mod pages;
 mod pipeline;

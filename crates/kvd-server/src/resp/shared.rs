@@ -63,7 +63,7 @@ impl Shared {
 
 /// The maximum number of concurrent long jobs, counted separately for jobs with and without scripts. It bounds their
 /// memory use.
-const RUNS_MAX: usize = 16;
+pub(crate) const RUNS_MAX: usize = 16;
 
 /// The concurrency limits and the kill signal for a server's long jobs.
 pub(crate) struct LongJobs {

@@ -291,11 +291,11 @@ impl FastPath {
         heads: &HeadWriter,
         output: &mut Output,
     ) {
-        let Some(string) = found.value_ref().string() else {
+        let Some(len) = found.value_ref().string_len() else {
             return heads.failed_get(&Problem::not_a_string(collection.kind()), &self.worker.next_problem_id(), output);
         };
-        write_head(store, found, string.len(), heads, output);
-        output.share(string.into_owned().into());
+        write_head(store, found, len, heads, output);
+        output.share_pages(collection);
     }
 }
 

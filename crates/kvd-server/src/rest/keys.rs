@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::request::Parts;
 use http::{Response, Version};
 use kvd_store::blocking::{self, LONG_WORK_BYTES};
-use kvd_store::outbound::{self, encoded_bytes};
+use kvd_store::outbound::{self, LazyAccount, Outbound, encoded_bytes};
 use kvd_store::{
     Access, CommandRef, Context, Executed, Forwarded, ForwardedResponse, Group, Principal, Route, Store, StoreError,
     StoreRevision,
@@ -109,7 +109,8 @@ pub(super) async fn serve(
     let _timed = origin.connection.map(|connection| connection.timing.of_command(&command));
     let is_list = matches!(*command, Command::List(_) | Command::ListSorted(_));
     let Some(Connection { socket, timer, .. }) = origin.connection.filter(|_| may_be_large || is_list) else {
-        return execute(store, &cx, command, &builder).await;
+        let account = origin.connection.map(|connection| (&connection.timer.account, &server.outbound));
+        return execute(store, &cx, command, &builder, account).await;
     };
     // The response may need a large copy of stored data, so it counts against the response budget. The request may be rerun
     // if it has changed nothing.
@@ -149,7 +150,7 @@ async fn route(
         Route::Everywhere if !access.writes() => {
             return Box::pin(list(origin.head, store, cx, &command, builder)).await;
         }
-        _ => return execute(store, cx, command, builder).await,
+        _ => return execute(store, cx, command, builder, None).await,
     };
     let forwarding = async {
         if let (Command::Get { key }, None, false) = (&*command, cx.transaction, builder.returns_members())
@@ -169,7 +170,7 @@ async fn route(
         let inner = Context { principal, transaction: subtransaction, ..*cx };
         let request = Forwarded::new(origin.head, body.clone(), cx, &access, subtransaction);
         let local = async |replica: &Store| {
-            forwarded_response(origin.worker, replica, execute(replica, &inner, command, builder).await)
+            forwarded_response(origin.worker, replica, execute(replica, &inner, command, builder, None).await)
         };
         Ok(store.forward(Group::Partition(partition), &request, local).await?.into())
     };
@@ -185,8 +186,15 @@ pub(super) fn forwarded_response(worker: &WorkerState, replica: &Store, answer: 
     }
 }
 
-/// Executes a command, waits until its result may be sent, and encodes the response.
-async fn execute(store: &Store, cx: &Context<'_>, command: CommandRef<'_>, builder: &ResponseBuilder) -> Answer {
+/// Executes a command, waits until its result may be sent, and encodes the response. A request that has no claims on the
+/// response budget passes its `account`, in case it must copy a paged string.
+async fn execute(
+    store: &Store,
+    cx: &Context<'_>,
+    command: CommandRef<'_>,
+    builder: &ResponseBuilder,
+    account: Option<(&LazyAccount, &Arc<Outbound>)>,
+) -> Answer {
     let executed = store.execute(cx, command).await.map_err(|error| problem(error, &command, builder))?;
     store.barrier(executed.receipt).await?;
     // Report a TTL that was just set exactly as given, without subtracting the time since the write.
@@ -206,6 +214,9 @@ async fn execute(store: &Store, cx: &Context<'_>, command: CommandRef<'_>, build
         let reserved = match access.writes() {
             _ if executed.is_reserved => None,
             true => outbound::wait_for(encoded_bytes(bytes)).await,
+            false if let Some((account, budget)) = account.filter(|_| bytes >= outbound::FREE_BYTES) => {
+                Some(account.get(budget).reserve(bytes).await)
+            }
             false if outbound::claim(encoded_bytes(bytes)) => None,
             false => return Err(Problem::busy()),
         };
@@ -251,12 +262,13 @@ fn problem(error: StoreError, command: &Command<'_>, builder: &ResponseBuilder) 
     }
 }
 
-/// Returns the number of bytes to encode into a response. A single value counts as zero because it is sent without copying.
+/// Returns the number of bytes to encode into a response. A single plain string is sent without copying.
 fn copied_bytes(reply: &Reply) -> usize {
     let value_bytes = |reply: &Reply| {
         if let Reply::Got { entry: Some(entry), .. } = reply { entry.string_len().unwrap_or(0) } else { 0 }
     };
     match reply {
+        Reply::Got { entry: Some(entry), .. } if entry.collection.is_some() => value_bytes(reply),
         Reply::MultiGot { entries, .. } => entries.iter().flatten().map(|entry| entry.value.len()).sum(),
         Reply::Page(page) => page.items.iter().map(|item| item.key.len() + item.entry.value.len()).sum(),
         Reply::SortedPage(page) => page.items.iter().map(|item| item.key.len() + item.entry.value.len()).sum(),

@@ -111,6 +111,11 @@ impl Outbound {
         Arc::new(Account { outbound: Arc::clone(self), bytes: AtomicUsize::new(0) })
     }
 
+    /// Returns the size of the budget in bytes.
+    pub fn limit(&self) -> usize {
+        locked(&self.state).limit
+    }
+
     /// Returns whether a reservation would have to wait.
     pub fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed) // Relaxed: this is only a hint, and reserving takes the lock.
@@ -178,6 +183,12 @@ impl Account {
             let state = locked(&self.outbound.state);
             !state.waiters.is_empty() || state.used - self.bytes() >= state.limit
         }
+    }
+
+    /// Returns whether this connection may build another response. One that holds memory may, because it could otherwise wait
+    /// for itself.
+    pub fn has_capacity(&self) -> bool {
+        self.bytes() > 0 || !self.outbound.is_full()
     }
 
     /// Waits until the budget has capacity, and reserves `bytes`.

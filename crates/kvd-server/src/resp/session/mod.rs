@@ -37,7 +37,7 @@ use self::queue::{Queue, Watched};
 use self::reply_mode::Replies;
 use self::responses::Waiting;
 use super::clients::Registered;
-use super::contention::HeldLanes;
+use super::long_run::LongRun;
 use super::service::{IoBuffers, Service};
 use crate::net::connection_info::ConnectionInfo;
 use crate::state::ServerState;
@@ -173,9 +173,9 @@ impl<'s> Session<'s> {
         &self,
         command: CommandRef<'_>,
         needs_values: &dyn Fn(usize) -> bool,
+        long_run: &LongRun<'_>,
     ) -> Result<Executed, RespError> {
-        let lanes = HeldLanes::new(&self.service.shared.contention);
-        let cx = Context { needs_values, before_long_run: Some(&lanes), ..self.context() };
+        let cx = Context { needs_values, before_long_run: Some(long_run), ..self.context() };
         self.store()?.execute(&cx, command).await.map_err(|error| self.error(error))
     }
 
@@ -196,7 +196,12 @@ impl<'s> Session<'s> {
 
     /// Returns the client's account in the response budget. A forwarded batch has none, because its sender accounts for it.
     pub(crate) fn account(&self) -> Option<&'s Arc<Account>> {
-        Some(self.origin?.account.get(&self.server.outbound))
+        Some(self.lazy_account()?.get(&self.server.outbound))
+    }
+
+    /// Like `account`, but does not create the account.
+    pub(crate) fn lazy_account(&self) -> Option<&'s LazyAccount> {
+        Some(self.origin?.account)
     }
 
     /// Returns whether another member proxies the client's connection.
