@@ -3,7 +3,7 @@
 use std::ops::{Deref, Range};
 use std::{fmt, iter};
 
-use kvd_tree::{Cursor, Pair, Prefetch};
+use kvd_tree::{Cursor, Pair, Prefetch, Relocation};
 
 use crate::keys::{self, HASH_BYTES, ORDER_BYTES, number_of, score_of, with_index_key, with_member_key};
 use crate::{Contents, Direction, Kind, Section};
@@ -30,6 +30,15 @@ impl<V> Pairs<'_, V> {
     pub fn next_pair(&mut self) -> Option<(&[u8], V)> {
         let pair = self.cursor.next_parts()?;
         Some((self.cursor.key_from(&pair, self.skip), (self.decode)(&pair)))
+    }
+}
+
+impl Collection {
+    /// Returns an equal collection in which some allocations have moved, or `None` if none should move.
+    ///
+    /// Drop `relocation` before both collections. It shares their nodes, and the account would not learn that it freed them.
+    pub fn relocated(&self, relocation: &mut Relocation<'_>) -> Option<Collection> {
+        self.0.relocated(relocation).map(Collection)
     }
 }
 

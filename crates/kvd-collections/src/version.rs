@@ -6,7 +6,7 @@
 use std::mem;
 use std::ops::Range;
 
-use kvd_tree::{Block, Buffer, Deque, Disposal, Shape, Tree, measure};
+use kvd_tree::{Block, Buffer, Deque, Disposal, Relocation, Shape, Tree, allocated_bytes, measure};
 
 use crate::account::NODES_PER_DROP;
 use crate::{Kind, MemoryAccount};
@@ -105,8 +105,8 @@ impl Contents {
     /// Returns the size of the allocations that no other version shares.
     #[inline]
     fn own_bytes(&self) -> usize {
-        Buffer::<Header>::size_for(self.0.bytes().len())
-            + self.0.header().trees.as_ref().map_or(0, |_| size_of::<Trees>())
+        Buffer::<Header>::allocated_for(self.0.bytes().len())
+            + self.0.header().trees.as_ref().map_or(0, |_| allocated_bytes(size_of::<Trees>()))
     }
 
     #[inline]
@@ -189,6 +189,28 @@ impl Contents {
         if self.0.is_shared() {
             self.0 = Buffer::new(self.next_header(), self.0.bytes());
         }
+    }
+
+    /// Returns an equal version in which some allocations have moved, or `None` if none should move.
+    pub(crate) fn relocated(&self, relocation: &mut Relocation<'_>) -> Option<Contents> {
+        let mut has_moved = relocation.should_move(self.0.header());
+        let mut copy = self.share();
+        if let Some(trees) = self.0.header().trees.as_deref() {
+            has_moved |= relocation.should_move(trees);
+            copy.change_trees(|trees| {
+                has_moved |= trees.sequence.relocate(relocation);
+                for tree in [&mut trees.members, &mut trees.index, &mut trees.expiries] {
+                    has_moved |= relocation.relocate(tree);
+                }
+            });
+        }
+        if !has_moved {
+            return None;
+        }
+
+        copy.make_private();
+        copy.count();
+        Some(copy)
     }
 
     /// Edits the trees, and queues the subtrees that are too large to free at once.

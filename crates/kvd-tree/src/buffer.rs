@@ -1,6 +1,10 @@
 //! A reference-counted allocation with a header and a variable number of bytes.
 
+use std::any::Any;
+
 use triomphe::{Arc, ThinArc};
+
+use crate::meter::allocated_bytes;
 
 static ZEROS: [u8; 4_096] = [0; _];
 
@@ -18,6 +22,12 @@ impl<H> Buffer<H> {
     /// Returns the size of an allocation with `len` bytes, including its reference count, length and header.
     pub const fn size_for(len: usize) -> usize {
         (2 * size_of::<usize>() + size_of::<H>() + len).next_multiple_of(size_of::<usize>())
+    }
+
+    /// Returns the size of the block that the allocator hands out for a buffer with `len` bytes.
+    #[inline]
+    pub const fn allocated_for(len: usize) -> usize {
+        allocated_bytes(Self::size_for(len))
     }
 
     #[inline]
@@ -72,5 +82,12 @@ impl<H> Buffer<H> {
     #[inline]
     pub fn change_bytes(&mut self, change: impl FnOnce(&mut [u8])) {
         self.0.with_arc_mut(|arc| change(Arc::get_mut(arc).expect("the buffer has one owner").slice_mut()));
+    }
+}
+
+impl<H: Clone + Any> Buffer<H> {
+    /// Returns a copy in a new allocation, if `should_move` selects this one.
+    pub(crate) fn relocated(&self, should_move: &mut dyn FnMut(&dyn Any) -> bool) -> Option<Buffer<H>> {
+        should_move(self.header()).then(|| Buffer::new(self.header().clone(), self.bytes()))
     }
 }

@@ -4,7 +4,7 @@ use std::mem;
 use std::ops::Range;
 
 use crate::node::Node;
-use crate::{Cursor, Direction, Disposal, End, Position, Tree};
+use crate::{Cursor, Direction, Disposal, End, Position, Relocation, Tree};
 
 const FRONT: usize = 0;
 const BODY: usize = 1;
@@ -147,6 +147,15 @@ impl Deque {
     #[inline]
     pub fn release(&mut self, disposal: &mut Disposal) {
         self.parts.iter_mut().for_each(|part| disposal.release(part));
+    }
+
+    /// See [`Relocation::relocate`].
+    pub fn relocate(&mut self, relocation: &mut Relocation<'_>) -> bool {
+        let mut has_moved = false;
+        for part in &mut self.parts {
+            has_moved |= relocation.relocate(part);
+        }
+        has_moved
     }
 
     /// Puts a pair into one part. If that splits an outer part, its inner leaves move to the body.

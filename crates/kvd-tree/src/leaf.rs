@@ -1,5 +1,6 @@
 //! A leaf: a sorted [`Block`] in one allocation of at most 1 KiB. A pair that exceeds this size has a leaf of its own.
 
+use std::any::Any;
 use std::ops::Range;
 use std::{hint, mem};
 
@@ -41,7 +42,7 @@ impl Leaf {
 
     #[inline]
     fn filled(shape: Shape, size: usize, fill: impl FnOnce(&mut [u8])) -> Leaf {
-        Leaf(Buffer::filled(Header { meter: Meter::new(Buffer::<Header>::size_for(size)), shape }, size, fill))
+        Leaf(Buffer::filled(Header { meter: Meter::new(Buffer::<Header>::allocated_for(size)), shape }, size, fill))
     }
 
     #[inline]
@@ -70,6 +71,11 @@ impl Leaf {
     #[inline]
     pub(crate) fn block_bytes(&self) -> usize {
         self.0.bytes().len()
+    }
+
+    /// See [`Buffer::relocated`].
+    pub(crate) fn relocated(&self, should_move: &mut dyn FnMut(&dyn Any) -> bool) -> Option<Leaf> {
+        self.0.relocated(should_move).map(Leaf)
     }
 
     #[inline]

@@ -30,6 +30,7 @@ mod leaf;
 mod meter;
 mod node;
 mod prefetch;
+mod relocation;
 mod separators;
 #[cfg(test)]
 mod tests;
@@ -42,8 +43,9 @@ pub use buffer::Buffer;
 pub use cursor::{Cursor, Direction};
 pub use deque::Deque;
 pub use disposal::Disposal;
-pub use meter::measure;
+pub use meter::{allocated_bytes, measure};
 pub use prefetch::Prefetch;
+pub use relocation::Relocation;
 
 use change::LeafEdit;
 use leaf::Leaf;

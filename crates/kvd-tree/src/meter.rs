@@ -18,6 +18,19 @@ pub fn measure<R>(work: impl FnOnce() -> R) -> (R, isize) {
     (result, ALLOCATED_BYTES.replace(outer))
 }
 
+/// Returns the size of the block that the allocator hands out for `bytes`.
+///
+/// jemalloc's sizes are multiples of 16 up to 128 bytes. Above that, there are four sizes for each doubling, at most a page apart.
+#[inline(always)]
+pub const fn allocated_bytes(bytes: usize) -> usize {
+    let step = match bytes {
+        0..=128 => 16,
+        129..=16_384 => 1 << ((bytes - 1).ilog2() - 2),
+        _ => 4_096,
+    };
+    (bytes + step - 1) & !(step - 1)
+}
+
 /// A field of a node that counts the node's size for as long as the node exists.
 pub(crate) struct Meter(u32);
 

@@ -6,7 +6,7 @@ use std::{hint, mem, ptr};
 use triomphe::Arc;
 
 use crate::leaf::Leaf;
-use crate::meter::Meter;
+use crate::meter::{Meter, allocated_bytes};
 use crate::separators::{SEPARATORS_MAX, Separators};
 
 /// The maximum number of children of a branch.
@@ -57,7 +57,7 @@ pub(crate) struct Branch {
     _meter: Meter,
     count: u8,
     /// The lower bounds of all children but the first. Copies of the branch share them. A tree without keys has none.
-    separators: Option<Separators>,
+    pub(crate) separators: Option<Separators>,
     /// The size of all allocations in the subtree.
     bytes: usize,
     /// The total length of the keys and values in the subtree.
@@ -77,7 +77,7 @@ pub(crate) enum Children {
 impl Branch {
     /// Creates a branch of 1 to [`CHILDREN_MAX`] siblings, and takes their nodes.
     pub(crate) fn new(siblings: &mut [Sibling]) -> Arc<Branch> {
-        let meter = Meter::new(size_of::<usize>() + size_of::<Branch>());
+        let meter = Meter::new(allocated_bytes(size_of::<usize>() + size_of::<Branch>()));
         let separators = Separators::new(siblings[1..].iter().map(|sibling| &sibling.bound[..]));
         let bytes = meter.bytes() + separators.as_ref().map_or(0, Separators::bytes);
         let count = siblings.len() as u8;
@@ -143,7 +143,7 @@ impl Branch {
         }
     }
 
-    /// Puts a child into an empty slot.
+    /// Puts a child into a slot, without updating the totals.
     #[inline(always)]
     pub(crate) fn set(&mut self, at: usize, child: Node) {
         match (&mut self.children, child) {

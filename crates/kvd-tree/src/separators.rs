@@ -1,5 +1,7 @@
 //! The keys that separate the children of a branch, in one allocation that the copies of the branch share.
 
+use std::any::Any;
+
 use crate::block::{append, head_of};
 use crate::buffer::Buffer;
 use crate::meter::Meter;
@@ -19,7 +21,7 @@ impl Separators {
         bounds.for_each(|bound| (all[count], count) = (bound, count + 1));
         let len = Some(all[..count].iter().map(|bound| bound.len()).sum::<usize>()).filter(|len| *len > 0)?;
         let size = 2 * WORD * count + len;
-        Some(Separators(Buffer::filled(Meter::new(Buffer::<Meter>::size_for(size)), size, |to| {
+        Some(Separators(Buffer::filled(Meter::new(Buffer::<Meter>::allocated_for(size)), size, |to| {
             let (words, mut to) = to.split_at_mut(2 * WORD * count);
             let words = words.as_chunks_mut().0;
             for (at, bound) in all[..count].iter().enumerate() {
@@ -32,6 +34,11 @@ impl Separators {
 
     pub(crate) fn bytes(&self) -> usize {
         self.0.header().bytes()
+    }
+
+    /// See [`Buffer::relocated`].
+    pub(crate) fn relocated(&self, should_move: &mut dyn FnMut(&dyn Any) -> bool) -> Option<Separators> {
+        self.0.relocated(should_move).map(Separators)
     }
 
     #[inline]
