@@ -15,6 +15,6 @@ done
 # The flags are separated by a control character, so paths may contain spaces.
 CARGO_ENCODED_RUSTFLAGS=$(printf '%s\x1f' "${flags[@]}" | head -c -1)
 export CARGO_ENCODED_RUSTFLAGS
-# Fix the time that C compilers see, because mimalloc embeds its build time.
+# Fix the time that C compilers see, in case a library embeds its build time.
 export SOURCE_DATE_EPOCH=0
 exec "$cargo" build --release --locked --target "$1" -p kvd -p kvcli

@@ -1,63 +1,58 @@
-//! A global allocator that calls mimalloc directly.
+//! The global allocator: jemalloc, behind a small cache for each worker thread.
 //!
-//! The `mimalloc` crate requests an explicit alignment for every allocation. mimalloc 3 then returns a larger block
-//! unless the size is a power of 2, for example 112 bytes instead of 96 (see its `src/alloc-aligned.c`).
+//! jemalloc places blocks below 16 KiB in *slabs*, which are runs of pages with blocks of one size. A slab is freed only when all
+//! of its blocks are. [`Usage`] shows how much memory that wastes, and [`Relocator`] finds the blocks that should move.
 
+mod control;
 mod recent;
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::ffi::c_int;
 
-use libmimalloc_sys::{
-    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
-};
+use tikv_jemalloc_sys::{MALLOCX_ALIGN, MALLOCX_ZERO, malloc, mallocx, rallocx, sdallocx};
 
+pub use control::{Relocator, Usage, flush_thread_cache, release_all_unused, release_long_unused};
 pub use recent::Reuse;
 
-/// The alignment in bytes that mimalloc guarantees for blocks of any size.
+/// The alignment in bytes that jemalloc guarantees for blocks of any size.
 const ALWAYS_ALIGNED: usize = 8;
 
-pub struct Mimalloc;
+/// jemalloc's options, as a C string. Each arena and each thread's cache holds unused memory, so there is one arena per core
+/// instead of four, and the caches are smaller. Freed pages return to the operating system after a second instead of ten.
+// SAFETY: jemalloc declares this symbol as a weak pointer to a C string, which programs may define.
+#[unsafe(export_name = "_rjem_malloc_conf")]
+static OPTIONS: &u8 =
+    &b"narenas_ratio:1,tcache_max:4096,tcache_nslots_small_max:64,dirty_decay_ms:1000,thp:always\0"[0];
 
-/// Gives up the current thread's empty pages, and returns unused memory to the operating system. Memory that was freed within
-/// the last second is only returned with `includes_recent`.
-///
-/// mimalloc only does this while it allocates. Call it about once a second on threads that allocate much, so that an idle server
-/// does not keep the buffers of its last load.
-pub fn release_unused(includes_recent: bool) {
-    // SAFETY: the function has no preconditions.
-    unsafe { mi_collect(includes_recent) }
+pub struct Jemalloc;
+
+#[inline(always)]
+fn flags(layout: Layout) -> c_int {
+    if layout.align() <= ALWAYS_ALIGNED { 0 } else { MALLOCX_ALIGN(layout.align()) }
 }
 
-// SAFETY: mimalloc meets the `GlobalAlloc` contract. Blocks are disjoint, aligned and at least as large as requested, a
-// failed allocation returns null, and freeing or resizing needs only the address. Every block is word-aligned by
-// default.
-unsafe impl GlobalAlloc for Mimalloc {
+// SAFETY: jemalloc meets the `GlobalAlloc` contract. Blocks are disjoint, aligned and at least as large as requested, and a
+// failed allocation returns null.
+unsafe impl GlobalAlloc for Jemalloc {
     // `alloc` and `dealloc` are not inlined, because that would add 1.2 MB to the server binary.
     #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         if let Some(block) = recent::take(layout) {
             return block;
         }
-        // SAFETY: both functions accept any size, and `Layout` guarantees a power-of-2 alignment.
+        // SAFETY: the caller guarantees that the size is not 0, and `Layout` guarantees a power-of-2 alignment.
         unsafe {
-            if layout.align() <= ALWAYS_ALIGNED {
-                mi_malloc(layout.size()).cast()
-            } else {
-                mi_malloc_aligned(layout.size(), layout.align()).cast()
+            match flags(layout) {
+                0 => malloc(layout.size()).cast(),
+                flags => mallocx(layout.size(), flags).cast(),
             }
         }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: both functions accept any size, and `Layout` guarantees a power-of-2 alignment.
-        unsafe {
-            if layout.align() <= ALWAYS_ALIGNED {
-                mi_zalloc(layout.size()).cast()
-            } else {
-                mi_zalloc_aligned(layout.size(), layout.align()).cast()
-            }
-        }
+        // SAFETY: the caller guarantees that the size is not 0, and `Layout` guarantees a power-of-2 alignment.
+        unsafe { mallocx(layout.size(), flags(layout) | MALLOCX_ZERO).cast() }
     }
 
     #[inline(never)]
@@ -65,20 +60,27 @@ unsafe impl GlobalAlloc for Mimalloc {
         // SAFETY: the caller guarantees that this allocator allocated the block with this layout.
         unsafe {
             if !recent::keep(pointer, layout) {
-                mi_free(pointer.cast());
+                sdallocx(pointer.cast(), layout.size(), flags(layout));
             }
         }
     }
 
-    #[inline]
+    #[inline(never)]
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: the caller guarantees that this allocator allocated the block with this alignment.
+        // SAFETY: the caller guarantees that this allocator allocated the block with this layout, and that `size` is valid for
+        // its alignment. The copy stays within both blocks.
         unsafe {
-            if layout.align() <= ALWAYS_ALIGNED {
-                mi_realloc(pointer.cast(), size).cast()
-            } else {
-                mi_realloc_aligned(pointer.cast(), size, layout.align()).cast()
+            if size > recent::BLOCK_BYTES_MAX {
+                return rallocx(pointer.cast(), size, flags(layout)).cast();
             }
+
+            // Copying a small block through the cache is faster than `rallocx`.
+            let resized = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+            if !resized.is_null() {
+                resized.copy_from_nonoverlapping(pointer, size.min(layout.size()));
+                self.dealloc(pointer, layout);
+            }
+            resized
         }
     }
 }

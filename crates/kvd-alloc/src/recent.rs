@@ -1,6 +1,6 @@
 //! A thread-local LIFO cache of small freed blocks.
 //!
-//! Overwritten records are scattered over the heap, so mimalloc would reuse one free block in each of many cold pages.
+//! Overwritten records are scattered over the heap, so jemalloc would reuse one free block in each of many cold pages.
 //! This cache reuses the most recently freed block first, while it is still in the CPU cache.
 
 use std::alloc::Layout;
@@ -8,17 +8,17 @@ use std::cell::Cell;
 use std::marker::PhantomData;
 use std::ptr;
 
-use libmimalloc_sys::mi_free;
+use tikv_jemalloc_sys::sdallocx;
 
 use crate::ALWAYS_ALIGNED;
 
 /// The size of the largest block that is cached, in bytes.
-const BLOCK_BYTES_MAX: usize = 1 << 10;
+pub(crate) const BLOCK_BYTES_MAX: usize = 1 << 10;
 
 /// The cache capacity per thread, in bytes: twice the amount that a thread writing single keys frees at once.
 const KEPT_BYTES_MAX: usize = 512 << 10;
 
-/// mimalloc rounds sizes up to whole words, so blocks with the same word count are interchangeable.
+/// jemalloc rounds sizes up to whole words, so blocks with the same word count are interchangeable.
 const WORD: usize = size_of::<usize>();
 
 struct Lists {
@@ -46,7 +46,7 @@ impl Reuse {
         Reuse(PhantomData)
     }
 
-    /// Frees all cached blocks. Call this periodically, because a cached block prevents mimalloc from returning its
+    /// Frees all cached blocks. Call this periodically, because a cached block prevents jemalloc from returning its
     /// page to the OS.
     pub fn release(&self) {
         release(true);
@@ -63,13 +63,13 @@ impl Drop for Reuse {
 #[cold]
 fn release(is_on: bool) {
     LISTS.with(|lists| {
-        for newest in &lists.newest {
+        for (words, newest) in lists.newest.iter().enumerate() {
             let mut block = newest.replace(ptr::null_mut());
             while !block.is_null() {
                 // SAFETY: `keep` took ownership of the block and stored the next pointer at its start.
                 unsafe {
                     let next = block.cast::<*mut u8>().read();
-                    mi_free(block.cast());
+                    sdallocx(block.cast(), words * WORD, 0);
                     block = next;
                 }
             }
@@ -116,7 +116,7 @@ fn prefetch(address: *const u8) {
 /// Tries to cache a freed block, and returns whether it did.
 ///
 /// # Safety
-/// mimalloc must have allocated `block` with this layout, the size must not be 0, and the block must no longer be in
+/// jemalloc must have allocated `block` with this layout, the size must not be 0, and the block must no longer be in
 /// use.
 #[inline(always)]
 pub(crate) unsafe fn keep(block: *mut u8, layout: Layout) -> bool {
@@ -142,7 +142,7 @@ mod tests {
     use std::alloc::GlobalAlloc;
 
     use super::*;
-    use crate::Mimalloc;
+    use crate::Jemalloc;
 
     struct Block(*mut u8, Layout);
 
@@ -151,7 +151,7 @@ mod tests {
             let layout = Layout::from_size_align(bytes, 1).unwrap();
             // SAFETY: no test allocates 0 bytes, and the write stays within the block.
             unsafe {
-                let block = Mimalloc.alloc(layout);
+                let block = Jemalloc.alloc(layout);
                 block.write_bytes(byte, bytes);
                 Block(block, layout)
             }
@@ -166,7 +166,7 @@ mod tests {
     impl Drop for Block {
         fn drop(&mut self) {
             // SAFETY: allocated in `new`, with this layout.
-            unsafe { Mimalloc.dealloc(self.0, self.1) }
+            unsafe { Jemalloc.dealloc(self.0, self.1) }
         }
     }
 

@@ -331,6 +331,7 @@ impl LogApplier {
             // Advance the clock only after applying, so that readers see the time and the data change together.
             self.engine.tick_to(Now::at(round.now_ms));
             self.engine.publish_committed(self.engine.seal().1);
+            self.engine.limit_follower_memory(&mut state.worker);
         }
         (state.revision, state.metadata.now_ms, state.metadata.until_ms) = (round.last, round.now_ms, round.until_ms);
         self.time.applied(round.now_ms, round.until_ms);

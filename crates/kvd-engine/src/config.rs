@@ -4,7 +4,9 @@ use kvd_types::{Epoch, Limits};
 
 use crate::commit::sequencer::Visibility;
 use crate::memory::buffers::Buffers;
+use crate::memory::heap::Heap;
 use crate::memory::policy::MemoryPolicy;
+use crate::memory::pool::MemoryPool;
 
 /// The settings for opening a store. The engine generates no random numbers, so the same configuration and commands
 /// always produce the same store.
@@ -35,13 +37,17 @@ pub struct Config {
     /// The number of most recent deletions for which the key's history is kept.
     pub history_deleted_max: usize,
     /// The limit on [`Totals::memory_bytes`](crate::Totals::memory_bytes), in bytes. Recovery refuses data that exceeds
-    /// it by an eighth.
+    /// it by an eighth, not counting the allocator's rounding.
     ///
     /// Usage can exceed the limit through index growth, concurrent writes, and each worker's pending garbage (up to 256
     /// KiB plus the data that one commit replaces).
     pub memory_bytes_max: u64,
     /// The policy for writes at the memory limit. A write that frees more memory than it uses is never rejected.
     pub memory_policy: MemoryPolicy,
+    /// The memory that the store shares with others. `memory_bytes_max` is then the store's equal share, which sizes its caches.
+    pub memory_pool: Option<MemoryPool>,
+    /// The heap whose defragmentation includes this store.
+    pub heap: Heap,
     pub ordered_index: OrderedIndexPolicy,
     /// Buffers outside the store that count toward its memory limit.
     pub buffers: Buffers,
@@ -82,6 +88,8 @@ impl Default for Config {
             history_deleted_max: 100_000,
             memory_bytes_max: u64::MAX,
             memory_policy: MemoryPolicy::Reject,
+            memory_pool: None,
+            heap: Heap::default(),
             ordered_index: OrderedIndexPolicy::Auto,
             buffers: Buffers::default(),
             transactions_max: 1_024,

@@ -130,9 +130,10 @@ impl Engine {
         limit::maintain(self.store(worker), worker)
     }
 
-    /// Estimates the bytes of removed collections that [`maintain`](Engine::maintain) has not freed yet.
-    pub fn unfreed_collection_bytes(&self) -> u64 {
-        self.0.account.waiting_bytes()
+    /// Reports that real time has passed, for state that must age even while the store's time stands still, as in an idle cluster.
+    pub fn age(&self, elapsed_ms: u64) {
+        self.0.recent_strings.age(elapsed_ms);
+        self.0.last_refusal.age(elapsed_ms);
     }
 
     /// Starts rehashing all keys with a collision-resistant hash. The store does this automatically when it detects
@@ -212,6 +213,9 @@ impl Engine {
     /// maintenance runs.
     pub fn set_memory_limit(&self, bytes_max: u64) {
         self.0.changes.set_bytes_min(watch_bytes(self.0.watch_bytes, bytes_max));
+        if bytes_max != self.0.memory_max.get() {
+            self.0.eviction.resume();
+        }
         self.0.memory_max.set(bytes_max);
     }
 

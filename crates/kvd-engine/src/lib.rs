@@ -118,7 +118,8 @@
 //!
 //! A write reserves memory before it takes any lock. Eviction is a separate, earlier commit that deletes keys with
 //! [`kvd_types::Reason::Evicted`]. Victims are chosen by access frequency (`evict`), which is tracked in per-worker
-//! buffers (`access_log`).
+//! buffers (`access_log`). Sizes are those of the blocks that the allocator hands out. Several stores can share a limit
+//! ([`MemoryPool`]), and records can move to free the allocator's sparse pages ([`Heap`]).
 //!
 //! # Replication
 //!
@@ -188,7 +189,9 @@ pub use durability::schedule::Schedule;
 pub use durability::snapshot::{SnapshotResult, SnapshotRun};
 pub use kvd_journal::EffectCursor;
 pub use memory::buffers::Buffers;
+pub use memory::heap::{Defragmentation, Heap};
 pub use memory::policy::MemoryPolicy;
+pub use memory::pool::MemoryPool;
 pub use stats::{DatabaseTotals, Operations, Stats, Totals, WatchStats};
 pub use store::{Engine, Worker};
 pub use txn::batch_transaction::fill_in_revision;

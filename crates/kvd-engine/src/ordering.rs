@@ -141,9 +141,9 @@ fn is_worth_building(store: &Store, worker: &mut Worker, database: Database) -> 
 
 /// Returns whether the ordered indexes may keep their memory and use `more_bytes` in addition.
 fn has_memory(store: &Store, worker: &mut Worker, more_bytes: u64) -> bool {
-    let (max, memory) = (store.memory_max.get(), Memory::of(store, &mut worker.reader));
+    let memory = Memory::of(store, &mut worker.reader);
     store.ordered_index == OrderedIndexPolicy::Always
-        || memory.used - memory.transient_bytes() + more_bytes <= max - store.eviction.slack(max)
+        || memory.used - memory.transient_bytes() + more_bytes <= memory.max - store.eviction.slack(memory.max)
 }
 
 /// Returns the number of keys in a database, and their total length.

@@ -66,7 +66,7 @@ pub struct Totals {
     pub member_bytes: u64,
     /// The memory of the newest versions of collections, which hold `member_bytes`.
     pub node_bytes: u64,
-    /// The size of record headers, excluding keys, values and allocator overhead.
+    /// The size of record headers, plus the bytes by which the allocator has rounded the records up.
     pub record_bytes: u64,
     /// The size of the hash indexes and the ordered indexes.
     pub index_bytes: u64,
@@ -155,7 +155,7 @@ pub(crate) struct DatabaseDelta {
     pub(crate) collections: i64,
     pub(crate) member_bytes: i64,
     pub(crate) node_bytes: i64,
-    /// The change in the size of record headers.
+    /// The change in [`Totals::record_bytes`].
     pub(crate) record_bytes: i64,
 }
 

@@ -1,6 +1,7 @@
 //! The shared state of a store, and the per-thread state in [`Worker`]. Other modules implement the operations on them.
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, atomic};
+use std::time::Duration;
 
 use kvd_journal::{ENTRY_BYTES, EncodeBuffer};
 use kvd_types::collections::MemoryAccount;
@@ -25,8 +26,11 @@ use crate::durability::journal::Journal;
 use crate::index::{Hashed, HistoryLimits, Index, ReadPoints, Shape};
 use crate::memory::access_log::AccessLog;
 use crate::memory::buffers::Buffers;
-use crate::memory::policy::Eviction;
+use crate::memory::heap::Heap;
+use crate::memory::policy::{Eviction, MemoryPolicy};
+use crate::memory::pool::PoolAccount;
 use crate::memory::reclaim::{Collector, Guard, Reader, Trash};
+use crate::memory::refusal::LastRefusal;
 use crate::memory::unsettled::GcQueue;
 use crate::stats::{Counters, Registry};
 use crate::sync::{AtomicBool, Ordering};
@@ -64,7 +68,11 @@ pub(crate) struct Store {
     pub(crate) recent_strings: RecentStrings,
     /// The configured size of the change feed, before the memory limit caps it.
     pub(crate) watch_bytes: u64,
+    /// The memory limit or, in a pool, the store's equal share.
     pub(crate) memory_max: MemoryMax,
+    pub(crate) pool: Option<PoolAccount>,
+    pub(crate) heap: Heap,
+    pub(crate) last_refusal: LastRefusal,
     /// The bytes that commits have added beyond their overdraft and not removed again. They let workers take and finish jobs
     /// however full the store is. This is a standard atomic even in model checker builds, because it synchronizes no other data.
     pub(crate) drain_reserve: atomic::AtomicU64,
@@ -118,6 +126,8 @@ pub struct Worker {
     pub(crate) position: Position,
     /// The buffer bytes used by the current request. See [`Worker::set_request_bytes`].
     pub(crate) request_bytes: u64,
+    /// See [`Heap::throttle`].
+    pub(crate) throttle_debt: Duration,
     /// The number of members that an operation may visit, and its source of randomness.
     pub(crate) allowance: Allowance,
     pub(crate) writer: crate::commit::sequencer::Writer,
@@ -215,11 +225,14 @@ impl Engine {
             let to_load = to_load.map(|keys| if database == Database::ZERO { keys } else { 0 });
             Index::new(database, shape, config.hash_key, to_load)
         });
-        Engine(Arc::new(Store {
+        // The stores of a pool must evict for each other's writes.
+        let is_eviction_paused =
+            to_load.is_some() && config.memory_policy == MemoryPolicy::Evict && config.memory_pool.is_none();
+        let store = Arc::new(Store {
             indexes,
             in_use: InUse::default(),
             sequencer: Sequencer::new(config.visibility, config.history, config.transactions_max, config.journal),
-            collector: Collector::new(),
+            collector: Collector::new(config.memory_pool.is_some()),
             account: MemoryAccount::default(),
             blocked: Arc::default(),
             settling: GcQueue::default(),
@@ -236,7 +249,10 @@ impl Engine {
             spreads_few_keys: config.spreads_few_keys,
             watch_bytes: config.watch_bytes,
             memory_max: MemoryMax::new(config.memory_bytes_max),
-            eviction: Eviction::new(config.memory_policy),
+            pool: config.memory_pool.map(PoolAccount::new),
+            heap: config.heap,
+            last_refusal: LastRefusal::default(),
+            eviction: Eviction::new(config.memory_policy, is_eviction_paused),
             ordered_index: config.ordered_index,
             remainders: ListCache::new(config.buffers.clone()),
             buffers: config.buffers,
@@ -249,7 +265,9 @@ impl Engine {
             workers: atomic::AtomicUsize::new(0),
             closed: AtomicBool::new(false),
             failed: AtomicBool::new(false),
-        }))
+        });
+        store.heap.add(Arc::<Store>::downgrade(&store));
+        Engine(store)
     }
 
     /// Creates a worker for this engine. Its counts stay in the engine's statistics after it is dropped.
@@ -273,6 +291,7 @@ impl Engine {
             points,
             position,
             request_bytes,
+            throttle_debt: Duration::ZERO,
             writer: Default::default(),
             is_applying,
             applied_time_ms: None,
@@ -351,6 +370,11 @@ impl Store {
 
     pub(crate) fn sweep_from(&self) -> MutexGuard<'_, (Database, u64)> {
         self.sweep_from.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the limit of the store's pool if it has one, and otherwise its own memory limit.
+    pub(crate) fn total_memory_max(&self) -> u64 {
+        self.pool.as_ref().map_or(self.memory_max.get(), PoolAccount::bytes_max)
     }
 
     /// Returns the size of all indexes in bytes, excluding records.

@@ -19,6 +19,7 @@ mod model;
 mod ordered;
 mod pins;
 mod pipelines;
+mod pool;
 mod refusal;
 mod rekeying;
 mod sorted;

@@ -11,9 +11,9 @@ use futures_util::FutureExt as _;
 use futures_util::future::select_all;
 use kvd_cluster::OnTokens;
 use kvd_config::{Address, Config};
+use kvd_store::heap::{self, HeapSettings};
 use kvd_store::{
-    Auth, Backend, End, FileChanges, OpenHooks, PARTITIONS_DIR, avoid_huge_pages, blocking, has_data,
-    may_succeed_later, resume_rejoin,
+    Auth, Backend, End, FileChanges, OpenHooks, PARTITIONS_DIR, blocking, has_data, may_succeed_later, resume_rejoin,
 };
 use tokio::runtime::Runtime;
 use tracing::{info, warn};
@@ -81,13 +81,15 @@ fn serve(
     show: Show,
     ready: impl FnOnce(&Started),
 ) -> anyhow::Result<End> {
-    // Huge pages must be disabled before the first thread starts. A joining server only learns later whether it is a
-    // node, so assume that it is.
+    // A joining server only learns later whether it is a node, so assume that it is.
     let may_join = !config.cluster.join.is_empty() || !config.cluster.nodes.is_empty();
     let may_be_node = config.data_dir.join(PARTITIONS_DIR).exists() || may_join && !has_data(&config.data_dir);
-    if may_be_node {
-        avoid_huge_pages(true);
-    }
+    heap::start(HeapSettings {
+        memory_bytes_max: config.memory.bytes_max(),
+        is_member: may_join || may_be_node,
+        is_partitioned: may_be_node,
+    })?;
+
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start the async runtime")?;
     runtime.block_on(async {
@@ -132,9 +134,10 @@ fn serve(
             }
             (error, ..) = &mut accepting => return Err(error),
         };
-        if may_be_node != backend.is_partitioned() {
-            avoid_huge_pages(backend.is_partitioned());
-        }
+        heap::change(|heap| {
+            heap.is_member = backend.member().is_some();
+            heap.is_partitioned = backend.is_partitioned();
+        });
         assert!(server.backend.set(backend).is_ok(), "the store is opened once");
         let backend = server.backend.wait().await;
         let config = &backend.config;

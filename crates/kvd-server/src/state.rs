@@ -194,6 +194,7 @@ impl ServerState {
         change(&mut settings);
         let memory = settings.current();
         self.inbound.set_bytes_max(settings.inbound_bytes_max());
+        kvd_store::heap::change(|heap| heap.memory_bytes_max = memory.bytes_max());
         self.outbound.set_memory_max(memory.max);
         self.channels.mailboxes.set_memory_bytes_max(memory.bytes_max());
         if let Some(backend) = self.backend.get() {

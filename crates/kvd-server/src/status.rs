@@ -2,9 +2,9 @@
 
 use std::borrow::Cow;
 use std::convert::Infallible;
-use std::fs;
 
 use kvd_engine::MemoryPolicy;
+use kvd_store::heap::Resident;
 use kvd_store::timing::{Distribution, FSYNCS, RAFT_COMMITS, SNAPSHOTS};
 use kvd_store::{Backend, every};
 use kvd_wire::rest::body::{InfoAnswer, InfoLimits, StatsAnswer};
@@ -15,7 +15,7 @@ use crate::state::ServerState;
 
 /// Fills in the fields that describe the process.
 pub(crate) fn with_process(server: &ServerState, mut stats: StatsAnswer) -> StatsAnswer {
-    stats.memory.rss = resident_bytes();
+    stats.memory.rss = Resident::measure().map(|resident| resident.bytes);
     stats.connections = server.connections_open() as u64;
     stats.auth_failures = server.auth.failures.count();
     stats.certificate_expires_s = server.tls.load().as_ref().map(|tls| tls.expires_s);
@@ -86,11 +86,4 @@ fn policy_name(policy: MemoryPolicy) -> &'static str {
         MemoryPolicy::Reject => "reject",
         MemoryPolicy::Evict => "evict",
     }
-}
-
-/// Returns the process's resident set size. Only available on Linux.
-fn resident_bytes() -> Option<u64> {
-    let statm = fs::read_to_string("/proc/self/statm").ok()?;
-    let pages: u64 = statm.split(' ').nth(1)?.parse().ok()?;
-    Some(pages * rustix::param::page_size() as u64)
 }

@@ -2,7 +2,7 @@
 //! its optimisation level also applies to link-time optimisation of the request path.
 
 #[global_allocator]
-static ALLOCATOR: kvd_alloc::Mimalloc = kvd_alloc::Mimalloc;
+static ALLOCATOR: kvd_alloc::Jemalloc = kvd_alloc::Jemalloc;
 
 fn main() -> std::process::ExitCode {
     kvd::main()

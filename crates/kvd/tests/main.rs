@@ -11,6 +11,7 @@ mod forming;
 mod injected_bugs;
 mod late_network;
 mod member_data;
+mod memory_limits;
 mod monitoring;
 mod mounts;
 mod ordered_index;

@@ -11,7 +11,7 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 
 /// The size budget of each program as `make install` installs it, without symbols.
-const BYTES_MAX: [(&str, u64); 2] = [("kvd", 24_000_000), ("kvcli", 11_000_000)];
+const BYTES_MAX: [(&str, u64); 2] = [("kvd", 32_000_000), ("kvcli", 16_000_000)];
 /// The limit on the number of crates in both programs. Lua and its binding account for 11.
 const CRATES_MAX: usize = 210;
 /// The time limit in milliseconds for a complete `kvcli get`, including the request.

@@ -102,7 +102,7 @@ pub(crate) fn demand(
     let write = PartialWrite::of_record(store, &modify.rule, newest.record)?;
     let (len, end) = (write.bytes.len(), write.end());
     // A string that would outgrow the whole store demands its full length, so that the error says that it can never fit.
-    let never_fits = end > write.len && end as u64 > store.memory_max.get() && end <= store.limits.value_bytes_max;
+    let never_fits = end > write.len && end as u64 > store.total_memory_max() && end <= store.limits.value_bytes_max;
     Some(demand.patch(&modify.key, len + EDIT_BYTES, if never_fits { end } else { len + PAGED_BYTES_MIN / 2 }, true))
 }
 

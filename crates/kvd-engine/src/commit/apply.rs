@@ -16,6 +16,7 @@ use crate::command::{clear, paged};
 use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::protocol::{self, Outcome};
 use crate::index::Version;
+use crate::memory::usage;
 use crate::store::{Engine, Store, Worker};
 
 /// The reason why a commit was not applied. No key has changed.
@@ -67,7 +68,7 @@ impl Engine {
             _ => apply(store, worker, effects),
         };
         worker.is_applying = false;
-        worker.trash.submit_if_full();
+        usage::free_after_replay(store, worker, effects.iter().map(edit_bytes).sum());
         applied
     }
 
@@ -89,6 +90,7 @@ impl Engine {
 fn apply(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(), NotApplied> {
     let keys: Vec<&Key<'_>> = effects.iter().map(key).collect();
     let room = demand(effects);
+    store.heap.throttle(room.memory_bytes, &mut worker.throttle_debt);
     let mut has_diverged = false;
     let outcome = protocol::commit_many(store, worker, &keys, &room, &mut |current: &[Current<'_>], _, _: &_| {
         let mutation = |(effect, current): (_, &Current<'_>)| {
@@ -114,6 +116,11 @@ pub(crate) fn demand(effects: &[Effect<'_>]) -> CapacityDemand {
         Effect::Delete { key, .. } => room.delete(key),
         Effect::Clear(_) => room,
     })
+}
+
+/// Returns the size of a patch's edits, or 0 for another effect.
+pub(crate) fn edit_bytes(effect: &Effect<'_>) -> usize {
+    if let Effect::Patch { edits, .. } = effect { edits.len() } else { 0 }
 }
 
 pub(crate) fn cleared(effect: &Effect<'_>) -> Database {

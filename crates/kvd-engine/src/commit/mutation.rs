@@ -116,11 +116,11 @@ impl<'c> Mutation<'c> {
 
     /// Keeps the new version of a paged string for watches.
     #[inline]
-    pub(crate) fn keep_for_watches(&self, store: &Store, key: &Key<'_>, now: Now) {
+    pub(crate) fn keep_for_watches(&self, store: &Store, key: &Key<'_>) {
         if let Mutation::Patch(Patch { collection, base: Some(base), .. }) = self
             && collection.kind() == Kind::PagedString
         {
-            store.recent_strings.add(key, *base, collection, now.elapsed_ms, store.changes.watching().watches > 0);
+            store.recent_strings.add(key, *base, collection, store.changes.watching().watches > 0);
         }
     }
 

@@ -191,7 +191,7 @@ fn try_one<'c>(
     let Some(mutation) = decide(&current, store.moment(now))? else { return premise.finish_without_changes() };
     let time_ms = store.version_time(now, worker.applied_time_ms);
     let (change, expiry) = (mutation.change(key.as_bytes(), time_ms), mutation.sweep_time(now));
-    mutation.keep_for_watches(store, key, now);
+    mutation.keep_for_watches(store, key);
     premise.has_durations = matches!(mutation.expiry(), Some(Expiry::Elapsed(_)));
     current.record_access(&change, hashed, &mut worker.uses);
     let buffers = (&mut worker.lane, &mut worker.space);
@@ -290,7 +290,7 @@ fn try_many<'c>(
     let mut targets: Vec<(Target<'_>, Option<Expiry>, usize)> = Vec::with_capacity(mutations.len());
     for (at, mutation) in mutations {
         let (change, expiry) = (mutation.change(keys[at].as_bytes(), time_ms), mutation.sweep_time(now));
-        mutation.keep_for_watches(store, keys[at], now);
+        mutation.keep_for_watches(store, keys[at]);
         premise.has_durations |= matches!(mutation.expiry(), Some(Expiry::Elapsed(_)));
         current[at].record_access(&change, hashed[at], &mut worker.uses);
         if is_queued && !faulty_steps::is_forgotten(&mutation) {

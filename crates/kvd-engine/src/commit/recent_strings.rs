@@ -37,11 +37,12 @@ struct State {
     bytes: usize,
     /// The time until which the store counts as watched. A partition's watch exists only during each of its polls.
     watched_until_ms: u64,
+    /// The sum of the times reported to `age`. The store's own time stands still in an idle cluster.
+    now_ms: u64,
 }
 
 struct Write {
     id: WriteId,
-    /// The time on the monotonic clock.
     time_ms: u64,
     /// The size of the nodes that the write allocated.
     bytes: usize,
@@ -54,14 +55,15 @@ impl RecentStrings {
 
     /// Keeps the result of a write that is about to commit. The key's bucket must be locked. If the write does not commit, the
     /// next write with the same base replaces its result.
-    pub(crate) fn add(&self, key: &Key<'_>, base: Revision, result: &Collection, now_ms: u64, is_watched: bool) {
+    pub(crate) fn add(&self, key: &Key<'_>, base: Revision, result: &Collection, is_watched: bool) {
         let (id, mut state) = ((base, key.borrow().into_owned()), self.lock());
         if state.versions.insert(id.clone(), result.clone()).is_none() {
             let bytes = result.node_bytes() - result.inherited_bytes();
             state.bytes += bytes;
-            state.order.push_back(Write { id, time_ms: now_ms, bytes });
+            let time_ms = state.now_ms;
+            state.order.push_back(Write { id, time_ms, bytes });
         }
-        state.trim(now_ms, is_watched);
+        state.trim(is_watched);
     }
 
     /// Returns the result of the committed write that changed revision `base` of `key`.
@@ -69,9 +71,13 @@ impl RecentStrings {
         self.lock().versions.get(&(base, key.borrow().into_owned())).cloned()
     }
 
+    pub(crate) fn age(&self, elapsed_ms: u64) {
+        self.lock().now_ms += elapsed_ms;
+    }
+
     /// Drops the versions that are too old.
-    pub(crate) fn trim(&self, now_ms: u64, is_watched: bool) {
-        self.lock().trim(now_ms, is_watched);
+    pub(crate) fn trim(&self, is_watched: bool) {
+        self.lock().trim(is_watched);
     }
 
     /// Drops the older half of the versions to free memory. Returns whether there were any.
@@ -84,7 +90,8 @@ impl RecentStrings {
 }
 
 impl State {
-    fn trim(&mut self, now_ms: u64, is_watched: bool) {
+    fn trim(&mut self, is_watched: bool) {
+        let now_ms = self.now_ms;
         if is_watched {
             self.watched_until_ms = now_ms + WATCHED.age_ms;
         }

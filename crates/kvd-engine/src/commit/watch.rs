@@ -64,7 +64,7 @@ impl Engine {
     pub fn watch(&self, from: Option<Revision>) -> Result<Watch, NotRetained> {
         let store = self.parts();
         let place = store.changes.join(&store.sequencer, from)?;
-        store.recent_strings.trim(store.sequencer.now().elapsed_ms, true);
+        store.recent_strings.trim(true);
         Ok(Watch { engine: self.clone(), place })
     }
 

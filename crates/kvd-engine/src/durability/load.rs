@@ -15,6 +15,7 @@ use kvd_types::{Database, Effect, Expiry, Key, Now, Revision};
 pub(crate) use self::patch::SkippedPatches;
 use self::patch::Source;
 use crate::command::scan::Scan;
+use crate::commit::apply::edit_bytes;
 use crate::commit::cleanup;
 use crate::index::{self, Change, Hashed, HistoryLimits, Index, OwnedRecord, ReadPoints, Removal, SHARED_BYTES};
 use crate::memory::reclaim::{Guard, Trash};
@@ -22,9 +23,6 @@ use crate::memory::usage;
 use crate::stats::Delta;
 use crate::store::{Engine, Store, Worker};
 use crate::sync::{AtomicU64, Mutex, Ordering, lock};
-
-/// The overhead of a record with a short key and value, in bytes.
-pub(crate) const RECORD_BYTES: u64 = 10;
 
 /// The number of keys that are prefetched together.
 const WINDOW: usize = 32;
@@ -128,6 +126,7 @@ pub(crate) fn block(
     part: Part,
     tail: Option<&SkippedPatches>,
 ) -> Result<(), Error> {
+    engine.parts().heap.throttle(groups.iter().map(Group::bytes).sum(), &mut worker.throttle_debt);
     let mut window = Window::new(engine, worker, part);
     for group in groups {
         group.effects(|stamp, effect| match effect {
@@ -156,23 +155,31 @@ struct Window<'e, 'b> {
     worker: &'e mut Worker,
     part: Part,
     effects: Vec<Loaded<'b>>,
+    /// The size of the patches in `effects`. Nothing that they replace can be freed until all of them are applied.
+    edit_bytes: usize,
     delta: Delta,
 }
 
 impl<'e, 'b> Window<'e, 'b> {
     fn new(engine: &'e Engine, worker: &'e mut Worker, part: Part) -> Window<'e, 'b> {
         let store = engine.parts();
-        Window { store, worker, part, effects: Vec::with_capacity(WINDOW), delta: Delta::default() }
+        Window { store, worker, part, effects: Vec::with_capacity(WINDOW), edit_bytes: 0, delta: Delta::default() }
     }
 
     fn add(&mut self, effect: Loaded<'b>) -> Result<(), Error> {
+        self.edit_bytes += edit_bytes(&effect.effect);
         self.effects.push(effect);
-        if self.effects.len() == WINDOW { self.apply() } else { Ok(()) }
+        if self.effects.len() == WINDOW || self.edit_bytes >= usage::EDIT_BYTES_PER_STEP {
+            self.apply()
+        } else {
+            Ok(())
+        }
     }
 
     fn apply(&mut self) -> Result<(), Error> {
         apply(self.store, self.worker, self.part, &self.effects, &mut self.delta)?;
         self.effects.clear();
+        usage::free_after_replay(self.store, self.worker, std::mem::take(&mut self.edit_bytes));
         Ok(())
     }
 

@@ -197,7 +197,7 @@ impl Load for Loader<'_> {
             // Check the memory limit up front: loading can take minutes and end in an out-of-memory kill. A snapshot
             // with history cannot be estimated, because the retained size is known only after loading. Neither can
             // the members of collections, which are checked piece by piece.
-            let values = snapshot.entries_bytes().saturating_sub(keys * (ENTRY_BYTES - load::RECORD_BYTES));
+            let values = snapshot.entries_bytes().saturating_sub(keys * (ENTRY_BYTES - usage::RECORD_HEADER_BYTES_MIN));
             usage::check_loaded(values + keys * index::KEY_BYTES, entries_limit)?;
         }
         // A snapshot has no per-database key counts, so with several databases the indexes grow during loading.

@@ -301,13 +301,22 @@ impl<'g> Locked<'g> {
 
     /// Visits the slots that hold version nodes with this tag.
     pub(super) fn nodes(&self, tag: u16, guard: &'g Guard<'_>, mut visit: impl FnMut(Slot<'g>)) {
+        self.for_each_slot(guard, |slot, word| {
+            if word.is_node() && word.tag() == tag {
+                visit(slot);
+            }
+        });
+    }
+
+    /// Visits every occupied slot with its word, including those in overflow lines.
+    pub(super) fn for_each_slot(&self, guard: &'g Guard<'_>, mut visit: impl FnMut(Slot<'g>, Word)) {
         let mut next = Some(self.bucket);
         while let Some(bucket) = next.take() {
             for slot in &bucket.slots {
                 let word = Slot(slot).word();
                 match word.view(guard) {
                     DecodedWord::Link(link) => next = Some(link),
-                    DecodedWord::Node(_) if word.tag() == tag => visit(Slot(slot)),
+                    DecodedWord::Node(_) | DecodedWord::Record(_) => visit(Slot(slot), word),
                     _ => {}
                 }
             }

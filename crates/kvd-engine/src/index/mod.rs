@@ -24,6 +24,7 @@ mod ordered;
 mod presize;
 mod record;
 mod rehash;
+mod relocate;
 mod resize;
 mod root;
 mod scan;

@@ -18,6 +18,7 @@ use std::marker::PhantomData;
 use std::ptr::NonNull;
 
 use bytes::Bytes;
+use kvd_tree::allocated_bytes;
 use kvd_types::{Collection, ContentType, Entry, Expiry, Now, Revision, ValueRef};
 
 pub(crate) use self::owned::OwnedRecord;
@@ -163,7 +164,7 @@ impl<'g> Record<'g> {
         layout(parts.value + tail)
     }
 
-    /// Returns the record's size in bytes, including a shared value but not a collection's nodes.
+    /// Returns the bytes that the allocator has handed out for the record, including a shared value but not a collection's nodes.
     #[inline]
     pub(crate) fn bytes(self) -> u64 {
         self.sizes().2
@@ -173,8 +174,12 @@ impl<'g> Record<'g> {
     #[inline]
     pub(crate) fn sizes(self) -> (u64, u64, u64) {
         let parts = self.parts();
-        let reference = if self.flags() & SHARED == 0 { 0 } else { reference_bytes(self.flags()) };
-        (parts.key_len as u64, parts.value_len as u64, (parts.value + reference + parts.value_len) as u64)
+        let record_bytes = if self.flags() & SHARED == 0 {
+            allocated_bytes(parts.value + parts.value_len)
+        } else {
+            allocated_bytes(parts.value + reference_bytes(self.flags())) + allocated_bytes(parts.value_len)
+        };
+        (parts.key_len as u64, parts.value_len as u64, record_bytes as u64)
     }
 
     pub(crate) fn has_expiry(self) -> bool {

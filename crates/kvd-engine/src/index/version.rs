@@ -138,7 +138,7 @@ impl Node {
         self.revision.store(revision.0, injectable(Ordering::Release)); // Release: pairs with the load in `revision`
     }
 
-    fn into_garbage(self: &Node) -> Garbage {
+    pub(super) fn into_garbage(self: &Node) -> Garbage {
         let pointer = std::ptr::from_ref(self).cast_mut().cast();
         // SAFETY: the node came from a `Box`, and the caller has unlinked it.
         unsafe { Garbage::new(pointer, free_boxed::<Node>, size_of::<Node>() as u64) }

@@ -118,23 +118,24 @@ struct Overdraft {
 
 impl Overdraft {
     fn of(store: &Store, worker: &mut Worker) -> Option<Overdraft> {
-        let max = Some(store.memory_max.get()).filter(|max| *max != u64::MAX)?;
+        if store.memory_max.get() == u64::MAX {
+            return None;
+        }
         let memory = Memory::of(store, &mut worker.reader);
-        Some(Overdraft { used: memory.used - memory.retired - memory.queue, max })
+        Some(Overdraft { used: memory.used - memory.retired - memory.queue, max: memory.max })
     }
 
     fn check(self, store: &Store, growth: i64) -> Result<(), CommitAbort> {
         let (Overdraft { used, max }, needed) = (self, growth.max(0).cast_unsigned());
-        let fits = used + needed <= max.saturating_add(max / OVERDRAFT_SHARE);
+        let fits = used + needed <= max.saturating_add(store.total_memory_max() / OVERDRAFT_SHARE);
+        let reserve_max = store.memory_max.get() / RESERVE_SHARE;
         let update = |taken: u64| match fits {
             true => (taken > 0).then_some(0),
-            false => {
-                Some(taken.saturating_add_signed(growth)).filter(|after| needed == 0 || *after <= max / RESERVE_SHARE)
-            }
+            false => Some(taken.saturating_add_signed(growth)).filter(|after| needed == 0 || *after <= reserve_max),
         };
         // Relaxed: the value is only a size.
         let is_reserved = store.drain_reserve.fetch_update(Ordering::Relaxed, Ordering::Relaxed, update).is_ok();
-        if fits || is_reserved { Ok(()) } else { Err(Error::MemoryFull { needed, used, max }.into()) }
+        if fits || is_reserved { Ok(()) } else { Err(limit::refuse(store, needed, used).into()) }
     }
 }
 

@@ -36,8 +36,8 @@ const CANDIDATES_PER_VICTIM: usize = if cfg!(any(kvd_loom, kvd_shuttle)) { 2 } e
 /// The maximum number of buckets scanned in one step, which bounds the work in an almost empty index.
 const BUCKETS_AT_ONCE: usize = 4_096;
 
-/// The index and allocator overhead per key, in bytes.
-const SLOT_BYTES: u64 = 24;
+/// The index overhead per key, in bytes.
+const SLOT_BYTES: u64 = 16;
 
 /// The newest `1 / YOUNG_SHARE` of the sampled keys receive the frequency bonus.
 const YOUNG_SHARE: usize = 8;
@@ -59,6 +59,7 @@ struct Victim {
     key: Key<'static>,
     /// The revision that was sampled. The key is not evicted if it has been written since.
     revision: Revision,
+    bytes: u64,
 }
 
 /// A key sampled for possible eviction.
@@ -120,6 +121,7 @@ impl Victim {
         Victim {
             key: Key::new(record.key().to_vec()).expect("stored keys are valid").in_database(candidate.database),
             revision,
+            bytes: candidate.bytes,
         }
     }
 }
@@ -146,9 +148,22 @@ fn least_useful(mut candidates: Vec<Candidate<'_>>) -> impl Iterator<Item = Cand
     worth.into_iter().map(|(_, candidate)| candidate).take(len.div_ceil(CANDIDATES_PER_VICTIM))
 }
 
-/// Evicts a few keys. Returns `false` if eviction is disabled or no key was found. Fails if the store rejects commits.
-pub(crate) fn step(store: &Store, worker: &mut Worker) -> Result<bool, Error> {
-    let Some(chooser) = store.eviction.chooser() else { return Ok(false) };
+/// Evicts a few keys, and continues until they add up to `bytes`. Returns `false` if eviction is disabled or no key was found.
+/// Fails if the store rejects commits.
+pub(crate) fn at_least(store: &Store, worker: &mut Worker, bytes: u64) -> Result<bool, Error> {
+    let mut evicted_bytes = 0;
+    while evicted_bytes <= bytes {
+        match step(store, worker)? {
+            0 => break,
+            step_bytes => evicted_bytes += step_bytes,
+        }
+    }
+    Ok(evicted_bytes > 0)
+}
+
+/// Evicts a few keys, and returns their size in bytes.
+fn step(store: &Store, worker: &mut Worker) -> Result<u64, Error> {
+    let Some(chooser) = store.eviction.chooser() else { return Ok(0) };
     let victims = loop {
         let mut chooser = store.eviction.refresh(store.sequencer.enter().totals().0.keys, chooser);
         let chosen = chooser.choose(store, worker);
@@ -161,9 +176,10 @@ pub(crate) fn step(store: &Store, worker: &mut Worker) -> Result<bool, Error> {
         }
     };
     if victims.is_empty() {
-        return Ok(false);
+        return Ok(0);
     }
-    remove(store, worker, &victims).map(|()| true)
+    remove(store, worker, &victims)?;
+    Ok(victims.iter().map(|victim| victim.bytes).sum())
 }
 
 fn remove(store: &Store, worker: &mut Worker, victims: &[Victim]) -> Result<(), Error> {
@@ -197,12 +213,15 @@ pub(crate) fn evict_in_background(store: &Store, worker: &mut Worker) -> bool {
         return false;
     }
     drop(store.eviction.refresh(store.sequencer.enter().totals().0.keys, chooser));
-    let max = store.memory_max.get();
-    let target = max - store.eviction.slack(max);
     for _ in 0..STEPS_AHEAD {
         let memory = Memory::of(store, &mut worker.reader);
+        let target = memory.max - store.eviction.slack(memory.max);
         // Stop at the target, or if even evicting every key could not reach it.
         if memory.used - memory.transient_bytes() <= target || memory.permanent_bytes() > target {
+            store.eviction.resume();
+            return false;
+        }
+        if store.eviction.is_paused() {
             return false;
         }
         if ordering::release_memory(store, worker) {
@@ -210,7 +229,7 @@ pub(crate) fn evict_in_background(store: &Store, worker: &mut Worker) -> bool {
         }
         // Errors can be ignored here. If the store is closed or its disk is full or failed, client writes report the
         // same error.
-        if !matches!(step(store, worker), Ok(true)) {
+        if !matches!(step(store, worker), Ok(1..)) {
             return false;
         }
         worker.trash.submit_if_full();

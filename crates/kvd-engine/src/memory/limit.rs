@@ -6,15 +6,18 @@
 //! 2. Wait for readers to release retired memory, if there is a lot of it or eviction is off. A pin lasts only one
 //!    call.
 //! 3. Drop the ordered indexes, unless they are configured to stay.
-//! 4. Flush the journal, which frees queued commits and versions whose removal was not durable yet.
+//! 4. Flush the journal or wait for replication, which frees queued commits and versions whose removal was not durable yet.
 //! 5. Revoke the oldest transaction, if old versions exceed their share of the limit.
 //! 6. Evict a few keys at a time, if the policy allows it.
 //!
 //! If none of that is enough, the write is rejected. A write that would not fit even in an empty store is rejected
 //! first, with a non-retryable error, so that nothing is evicted in vain.
 
+use std::time::Duration;
+
 use kvd_types::Error;
 
+use crate::commit::position::Position;
 use crate::durability::flusher;
 use crate::memory::usage::{Memory, clean_up};
 use crate::memory::{evict, version_gc};
@@ -27,6 +30,13 @@ const RETIRED_BYTES_MAX: u64 = 256 << 20;
 
 /// Under memory pressure, the oldest reader is revoked if old versions exceed the memory limit divided by this number.
 const HELD_SHARE: u64 = 8;
+
+/// A cluster member may exceed the memory limit by the limit divided by this number, while evictions are being replicated.
+const IN_FLIGHT_SHARE: u64 = 32;
+
+/// How long a write waits for the other stores of its pool to evict, and how often it checks. Their leaders can be on other nodes.
+const POOL_TIMEOUT: Duration = Duration::from_secs(5);
+const POOL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The number of buckets rehashed in one maintenance slice.
 const MOVED_AT_ONCE: usize = 1_024;
@@ -43,11 +53,45 @@ impl Engine {
     pub fn write_bytes_max(&self) -> u64 {
         write_bytes_max(self.parts())
     }
+
+    /// Returns whether writes are being refused for lack of memory.
+    pub fn is_refusing_for_memory(&self) -> bool {
+        let (mut reader, _trash) = self.parts().collector.join();
+        is_refusing(self.parts(), &Memory::of(self.parts(), &mut reader))
+    }
+
+    /// Returns the memory that the store takes from its pool, in bytes, or 0 if it has no pool.
+    pub fn pooled_bytes(&self) -> u64 {
+        self.parts().pool.as_ref().map_or(0, |pool| pool.published_bytes())
+    }
+
+    /// Keeps the store from using `bytes` of its pool, because the node of another replica has that much less free memory.
+    pub fn withhold_memory(&self, bytes: u64) {
+        if let Some(pool) = &self.parts().pool {
+            pool.withhold(bytes);
+        }
+    }
+
+    /// Returns whether [`maintain`](Engine::maintain) may have to free memory for the other stores of the pool.
+    pub fn is_pool_nearly_full(&self) -> bool {
+        is_pool_nearly_full(self.parts())
+    }
+
+    /// Frees the memory that a follower can do without, if it is above its limit. Call this after applying commits, which are
+    /// never refused.
+    pub fn limit_follower_memory(&self, worker: &mut Worker) {
+        let store = self.store(worker);
+        if store.memory_max.get() != u64::MAX {
+            while shed(store, worker) {
+                clean_up(store, worker);
+            }
+        }
+    }
 }
 
 fn write_bytes_max(store: &Store) -> u64 {
     let database_bytes = EMPTY_DATABASE_BYTES + if store.spreads_few_keys { SPREAD_DATABASE_BYTES } else { 0 };
-    match store.memory_max.get() {
+    match store.total_memory_max() {
         u64::MAX => u64::MAX,
         max => max.saturating_sub(database_bytes * store.in_use.iter().count() as u64),
     }
@@ -59,7 +103,8 @@ pub(crate) fn available_bytes(store: &Store, worker: &mut Worker) -> u64 {
     match store.memory_max.get() {
         _ if store.collector.retired_bytes() > RETIRED_BYTES_MAX => 0,
         u64::MAX => u64::MAX,
-        max => max.saturating_sub(Memory::of(store, &mut worker.reader).used),
+        _ if store.heap.write_rate().is_some() => 0,
+        _ => Memory::of(store, &mut worker.reader).free_bytes(),
     }
 }
 
@@ -81,14 +126,18 @@ pub(crate) fn ensure_capacity_for_txn(store: &Store, worker: &mut Worker, needed
             None => yield_now(),
         }
     }
-    let max = store.memory_max.get();
-    if needed == 0 || max == u64::MAX {
+    if needed == 0 || store.memory_max.get() == u64::MAX {
         return Ok(());
     }
-    let fits = |used: u64| used.saturating_add(needed) <= max;
-    if fits(Memory::of(store, &mut worker.reader).used) {
+
+    store.heap.throttle(needed, &mut worker.throttle_debt);
+    if is_pool_overdrawn(store) {
+        wait_for_pool(store, worker, needed)?;
+    }
+    if needed <= Memory::of(store, &mut worker.reader).free_bytes() {
         return Ok(());
     }
+
     let most = write_bytes_max(store).saturating_sub(own + worker.request_bytes);
     if needed > most {
         return Err(Error::NeverFits { needed, most });
@@ -96,24 +145,36 @@ pub(crate) fn ensure_capacity_for_txn(store: &Store, worker: &mut Worker, needed
     // A write that fits in an empty store must always be able to succeed, so shrink the watch backlog for very large
     // writes.
     store.changes.shrink_to(most - needed);
-    // Whether the journal has been flushed since the last eviction.
+    store.eviction.resume();
+    free_memory(store, worker, needed)
+}
+
+/// Frees memory until `needed` bytes fit, in the order that the module's documentation lists.
+#[cold]
+fn free_memory(store: &Store, worker: &mut Worker, needed: u64) -> Result<(), Error> {
+    let is_replicated_cache = store.eviction.evicts() && is_replicated(store);
+    // Whether the commits have been flushed since the last eviction.
     let mut is_flushed = false;
     loop {
         // Clean up one slice at a time, and stop as soon as the write fits.
         let more = clean_up(store, worker);
         let memory = Memory::of(store, &mut worker.reader);
+        let fits = |used: u64| used.saturating_add(needed) <= memory.max;
+        let fits_after_flush = fits(memory.used - memory.transient_bytes());
         if fits(memory.used) {
             return Ok(());
         }
-        // Drop the watch backlog, cached listings and the history of deleted keys before revoking transactions or
-        // evicting keys.
-        if more || store.changes.shrink() || store.remainders.forget() || version_gc::forget_some(store, worker) {
+
+        // Waiting for each eviction to replicate would allow only one write per round trip.
+        let may_overdraw = is_replicated_cache && !store.keeps_history();
+        if may_overdraw && fits_after_flush && fits(memory.used.saturating_sub(in_flight_bytes_max(store))) {
+            return Ok(());
+        }
+
+        if more || drop_caches(store, worker) {
             continue;
         }
-        if store.recent_strings.shrink() {
-            continue;
-        }
-        if fits(memory.used - memory.retired) && memory.retired > store.eviction.slack(max) {
+        if fits(memory.used - memory.retired) && memory.retired > store.eviction.slack(memory.max) {
             // A reader holds its pin for only one call, so the wait is short.
             yield_now();
             continue;
@@ -121,30 +182,141 @@ pub(crate) fn ensure_capacity_for_txn(store: &Store, worker: &mut Worker, needed
         if ordering::release_memory(store, worker) {
             continue;
         }
-        let refused = Err(Error::MemoryFull { needed, used: memory.used, max });
-        if !is_flushed && fits(memory.used - memory.transient_bytes()) {
+
+        if !is_flushed && fits_after_flush {
             // A flush frees queued commits, and versions that are retained until their removal is durable.
-            if !flusher::catch_up(store)? {
-                return refused;
+            if !flush(store)? {
+                return Err(refuse(store, needed, memory.used));
             }
             is_flushed = true;
             continue;
         }
-        if memory.held > max / HELD_SHARE && store.sequencer.revoke_oldest() {
+        if revoke_reader(store, &memory) {
             continue;
         }
+
         // Do not evict if the write would not fit even with all keys gone.
-        if !fits(memory.fixed) || !evict::step(store, worker)? {
-            return refused;
+        let batch_bytes = if is_replicated_cache && is_flushed { store.eviction.slack(memory.max) } else { 0 };
+        if fits(memory.permanent_bytes()) && evict::at_least(store, worker, batch_bytes)? {
+            is_flushed = false;
+            continue;
         }
-        is_flushed = false;
+        // A write can be larger than the store's share of its pool. The next writes then wait until the excess has been evicted.
+        // Without a pool, other writers can have evicted all keys for writes that are still being replicated.
+        if is_replicated_cache && (store.pool.is_some() || fits_after_flush) {
+            return Ok(());
+        }
+        return Err(refuse(store, needed, memory.used));
     }
+}
+
+fn is_replicated(store: &Store) -> bool {
+    store.durable.get().is_some_and(|journal| journal.log().is_some())
+}
+
+fn in_flight_bytes_max(store: &Store) -> u64 {
+    store.total_memory_max() / IN_FLIGHT_SHARE
+}
+
+/// Blocks until all commits are visible, and returns `false` if they cannot become visible now. Fails on a follower.
+fn flush(store: &Store) -> Result<bool, Error> {
+    if !is_replicated(store) {
+        return flusher::catch_up(store);
+    }
+
+    let position = Position::new(store.sequencer.leadership_epoch(), store.sequencer.last());
+    store.sequencer.enter().check_role(false)?;
+    // The wait is bounded, because a leader that cannot replicate steps down.
+    let is_visible = store.waiting.wait(&store.sequencer, position).is_ok();
+    store.sequencer.enter().check_role(false)?;
+    Ok(is_visible)
+}
+
+/// Drops some of the watch backlog, cached listings or the history of deleted keys. Returns whether there was any.
+fn drop_caches(store: &Store, worker: &mut Worker) -> bool {
+    store.changes.shrink()
+        || store.remainders.forget()
+        || version_gc::forget_some(store, worker)
+        || store.recent_strings.shrink()
+}
+
+/// Revokes the oldest transaction if old versions exceed their share of the memory. Returns whether it did.
+fn revoke_reader(store: &Store, memory: &Memory) -> bool {
+    memory.held > memory.max.max(store.memory_max.get()) / HELD_SHARE && store.sequencer.revoke_oldest()
+}
+
+/// Records that a write is refused, and returns the error. The error of a store in a pool describes the whole pool.
+pub(crate) fn refuse(store: &Store, needed: u64, used: u64) -> Error {
+    store.last_refusal.record(needed);
+    let used_by_others = store.pool.as_ref().map_or(0, |pool| pool.used_bytes().saturating_sub(pool.published_bytes()));
+    Error::MemoryFull { needed, used: used + used_by_others, max: store.total_memory_max() }
+}
+
+fn is_refusing(store: &Store, memory: &Memory) -> bool {
+    let max = store.total_memory_max();
+    if store.eviction.evicts() {
+        let evictable_bytes = if is_pool_overdrawn(store) { 0 } else { max.saturating_sub(memory.permanent_bytes()) };
+        return store.last_refusal.still_applies(evictable_bytes, max);
+    }
+    store.last_refusal.still_applies(memory.free_bytes(), max) || memory.used - memory.transient_bytes() > memory.max
+}
+
+fn is_pool_nearly_full(store: &Store) -> bool {
+    store.pool.as_ref().is_some_and(|pool| pool.used_bytes() > pool.bytes_max() - pool.bytes_max() / IN_FLIGHT_SHARE)
+}
+
+/// Returns whether the caches of a pool have grown to their shares faster than the larger ones have shrunk.
+#[inline]
+fn is_pool_overdrawn(store: &Store) -> bool {
+    let Some(pool) = &store.pool else { return false };
+    store.eviction.evicts() && pool.used_bytes().saturating_sub(in_flight_bytes_max(store)) > pool.bytes_max()
+}
+
+/// Evicts this store's excess, and waits until the other stores of the pool have evicted theirs.
+#[cold]
+fn wait_for_pool(store: &Store, worker: &mut Worker, needed: u64) -> Result<(), Error> {
+    let mut waited = Duration::ZERO;
+    while is_pool_overdrawn(store) {
+        free_memory(store, worker, 0)?;
+
+        // After one timeout, the following writes fail at once.
+        let memory = Memory::of(store, &mut worker.reader);
+        if waited >= POOL_TIMEOUT || is_refusing(store, &memory) {
+            return Err(refuse(store, needed, memory.used));
+        }
+        std::thread::sleep(POOL_POLL_INTERVAL);
+        waited += POOL_POLL_INTERVAL;
+    }
+    Ok(())
+}
+
+/// Frees some memory that no write of this store would ask for, because the store is a follower or because other stores of its
+/// pool need the memory. Returns whether it freed any.
+fn shed(store: &Store, worker: &mut Worker) -> bool {
+    let memory = Memory::of(store, &mut worker.reader);
+    let excess = (memory.used - memory.retired - memory.queue).saturating_sub(memory.max);
+    let is_needed = excess > 0 || is_pool_nearly_full(store) && !store.eviction.evicts();
+    if is_needed && (version_gc::forget_some(store, worker) || ordering::release_memory(store, worker)) {
+        return true;
+    }
+    excess > in_flight_bytes_max(store) && (drop_caches(store, worker) || revoke_reader(store, &memory))
 }
 
 /// Runs one slice of background rehashing, eviction and cleanup. Returns whether more work remains.
 pub(crate) fn maintain(store: &Store, worker: &mut Worker) -> bool {
-    store.recent_strings.trim(store.sequencer.now().elapsed_ms, store.changes.watching().watches > 0);
+    store.recent_strings.trim(store.changes.watching().watches > 0);
     let more_to_move = rehash::move_some(store, worker, MOVED_AT_ONCE);
     let more_to_evict = evict::evict_in_background(store, worker);
-    clean_up(store, worker) || more_to_move || more_to_evict
+    let more_to_free = clean_up(store, worker) || is_replicated(store) && shed(store, worker);
+
+    // Background eviction disregards old versions, but the writers of other stores may be waiting for their memory.
+    let is_awaited = !more_to_free && !more_to_evict && is_pool_overdrawn(store) && !store.sequencer.follows();
+    if is_awaited {
+        // Client writes report the same error.
+        let _ = free_memory(store, worker, 0);
+    }
+
+    // Forget a refusal whose cause has gone, even if nobody asks for the status.
+    is_refusing(store, &Memory::of(store, &mut worker.reader));
+    more_to_free || more_to_move || more_to_evict
 }

@@ -27,6 +27,8 @@ pub(crate) struct Eviction {
     /// Whether the policy is [`MemoryPolicy::Evict`]. It synchronizes no other data, so the model checkers need not see
     /// it.
     evicts: AtomicBool,
+    /// Whether background eviction is paused. A store that was loaded above its limit keeps all keys until a write needs memory.
+    is_paused: AtomicBool,
     /// The state for choosing keys to evict. Its lock must be taken while no other lock is held.
     chooser: Mutex<Chooser>,
     /// The size of the frequency sketch in bytes, readable without the lock.
@@ -43,11 +45,11 @@ pub(crate) struct Chooser {
 }
 
 impl Eviction {
-    pub(crate) fn new(policy: MemoryPolicy) -> Eviction {
+    pub(crate) fn new(policy: MemoryPolicy, is_paused: bool) -> Eviction {
         let chooser =
             Chooser { takers: Vec::new(), frequency: FrequencySketch::new(), from: [Some(0); Database::COUNT] };
         let evicts = AtomicBool::new(policy == MemoryPolicy::Evict);
-        Eviction { evicts, chooser: Mutex::new(chooser), bytes: AtomicU64::new(0) }
+        Eviction { evicts, is_paused: is_paused.into(), chooser: Mutex::new(chooser), bytes: AtomicU64::new(0) }
     }
 
     pub(crate) fn policy(&self) -> MemoryPolicy {
@@ -61,6 +63,16 @@ impl Eviction {
     #[inline]
     pub(crate) fn evicts(&self) -> bool {
         self.evicts.load(Ordering::Relaxed) // Relaxed: the setting synchronizes no other data
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.is_paused.load(Ordering::Relaxed) // Relaxed: the flag synchronizes no other data
+    }
+
+    pub(crate) fn resume(&self) {
+        if self.is_paused() {
+            self.is_paused.store(false, Ordering::Relaxed); // Relaxed: the flag synchronizes no other data
+        }
     }
 
     /// Returns the state for choosing keys to evict, or `None` if eviction is disabled.

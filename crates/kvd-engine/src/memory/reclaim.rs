@@ -19,14 +19,18 @@
 //!
 //! **Exact epochs.** Retired memory is stamped under the same mutex that guards epoch advances, so its stamp is never
 //! older than the epoch in which it was unlinked.
+//!
+//! **Idle workers.** A worker collects retired objects in a bag of its own, which an idle worker never fills. That matters for an
+//! old version of a collection, which can keep any number of nodes allocated. The worker therefore *parks* such objects after
+//! each command, in a list that the collector can empty.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use kvd_failpoints::failpoint;
 
 use crate::prefetch::prefetch;
-use crate::sync::{AtomicU64, Mutex, Ordering, Padded, fence, lock, yield_now};
+use crate::sync::{AtomicU64, Mutex, MutexGuard, Ordering, Padded, fence, lock, yield_now};
 
 /// The number of retired objects at which a worker submits them to the collector.
 const BAG_ITEMS: usize = 256;
@@ -85,6 +89,17 @@ struct Bag {
     garbage: Vec<Garbage>,
 }
 
+/// The retired objects that one worker has parked. The mutex is a standard one even in model checker builds, because it is never
+/// held across another synchronizing operation.
+#[derive(Default)]
+struct Parked(std::sync::Mutex<Vec<Garbage>>);
+
+impl Parked {
+    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Garbage>> {
+        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+}
+
 /// The epoch and the retired memory of one store.
 pub(crate) struct Collector {
     /// The current epoch. Advanced only while `state` is locked.
@@ -93,6 +108,8 @@ pub(crate) struct Collector {
     retired: AtomicU64,
     /// Whether `membarrier` is available, so that pinning needs no fence.
     asymmetric: bool,
+    /// Whether workers park all objects. A thread with a worker for each of many stores would otherwise keep as many bags.
+    parks_all: bool,
     state: Mutex<State>,
 }
 
@@ -100,6 +117,8 @@ pub(crate) struct Collector {
 struct State {
     /// The pin of each registered reader.
     pins: Vec<Arc<Padded<AtomicU64>>>,
+    /// The list of each worker that has ever parked an object.
+    parked: Vec<Weak<Parked>>,
     /// The submitted bags, oldest first.
     bags: VecDeque<Bag>,
     /// Large objects that are safe to free and are waiting for `free_heavy`.
@@ -133,19 +152,23 @@ pub(crate) struct Guard<'a> {
 /// The objects that a worker has retired but not yet submitted to the collector.
 pub(crate) struct Trash {
     garbage: Vec<Garbage>,
-    /// The total size of `garbage`, in bytes, plus `node_bytes`.
+    /// The total size of the objects since the last submission, in bytes, plus `node_bytes`.
     bytes: u64,
-    /// An estimate of the collection nodes that `garbage` keeps allocated. The store's memory account counts them.
+    /// An estimate of the collection nodes that those objects keep allocated. The store's memory account counts them.
     node_bytes: u64,
+    /// The length of `garbage` at which it is parked or submitted.
+    items_max: usize,
+    parked: Option<Arc<Parked>>,
     collector: Arc<Collector>,
 }
 
 impl Collector {
-    pub(crate) fn new() -> Arc<Collector> {
+    pub(crate) fn new(parks_all: bool) -> Arc<Collector> {
         Arc::new(Collector {
             epoch: Padded(AtomicU64::new(1)),
             retired: AtomicU64::new(0),
             asymmetric: barrier::register(),
+            parks_all,
             state: Mutex::default(),
         })
     }
@@ -154,9 +177,38 @@ impl Collector {
     pub(crate) fn join(self: &Arc<Self>) -> (Reader, Trash) {
         let pin = Arc::new(Padded(AtomicU64::new(0)));
         lock(&self.state).pins.push(Arc::clone(&pin));
-        let trash =
-            Trash { garbage: Vec::with_capacity(BAG_ITEMS), bytes: 0, node_bytes: 0, collector: Arc::clone(self) };
+        let trash = Trash {
+            garbage: Vec::new(),
+            bytes: 0,
+            node_bytes: 0,
+            items_max: self.items_max(),
+            parked: None,
+            collector: Arc::clone(self),
+        };
         (Reader { pin, collector: Arc::clone(self) }, trash)
+    }
+
+    fn items_max(&self) -> usize {
+        if self.parks_all { 1 } else { BAG_ITEMS }
+    }
+
+    fn add_bag(&self, state: &mut State, garbage: Vec<Garbage>) {
+        let bytes = garbage.iter().map(|garbage| garbage.bytes).sum();
+        self.retired.fetch_add(bytes, Ordering::Relaxed); // Relaxed: the counter synchronizes no other data
+        // Relaxed: the epoch changes only under the lock that the caller holds.
+        let epoch = self.epoch.load(Ordering::Relaxed);
+        state.bags.push_back(Bag { epoch, garbage });
+    }
+
+    /// Submits the objects that all workers have parked.
+    fn submit_parked(&self, state: &mut State) {
+        let mut garbage = Vec::new();
+        for parked in state.parked.iter().filter_map(Weak::upgrade) {
+            garbage.append(&mut parked.lock());
+        }
+        if !garbage.is_empty() {
+            self.add_bag(state, garbage);
+        }
     }
 
     /// Returns the bytes that are retired but not freed, excluding up to one unsubmitted bag per worker.
@@ -167,7 +219,9 @@ impl Collector {
     /// Frees a bounded amount of unreachable memory, small enough for a request thread. Leaves large objects to
     /// `free_heavy`. Returns whether more is ready.
     pub(crate) fn collect(&self) -> bool {
-        self.collect_after(|state, _| state.bags.is_empty())
+        let mut state = lock(&self.state);
+        self.submit_parked(&mut state);
+        self.collect_after(state, |state, _| state.bags.is_empty())
     }
 
     /// Frees retired memory on a writer's thread. Advancing the epoch interrupts every core, so it happens only when
@@ -175,26 +229,25 @@ impl Collector {
     #[inline(never)]
     fn collect_in_passing(&self, node_bytes: u64) {
         if self.retired_bytes() + node_bytes >= BAG_BYTES {
-            self.collect_after(|state, epoch| state.bags.is_empty() || state.is_ready(epoch));
+            self.collect_after(lock(&self.state), |state, epoch| state.bags.is_empty() || state.is_ready(epoch));
         }
     }
 
     /// Advances the epoch up to twice, until `is_enough` returns `true`, and then frees the bags that are ready.
-    fn collect_after(&self, is_enough: impl Fn(&State, u64) -> bool) -> bool {
-        let (ready, more) = {
-            let mut state = lock(&self.state);
-            // Advance twice, so that everything can be freed immediately when no reader is pinned.
-            for _ in 0..2 {
-                // Relaxed: the epoch changes only under the lock held here.
-                if is_enough(&state, self.epoch.load(Ordering::Relaxed)) || !self.advance(&state) {
-                    break;
-                }
-            }
+    fn collect_after(&self, mut state: MutexGuard<'_, State>, is_enough: impl Fn(&State, u64) -> bool) -> bool {
+        // Advance twice, so that everything can be freed immediately when no reader is pinned.
+        for _ in 0..2 {
             // Relaxed: the epoch changes only under the lock held here.
-            let epoch = self.epoch.load(Ordering::Relaxed);
-            let ready: Vec<Bag> = (0..BAGS_AT_ONCE).map_while(|_| state.take_ready(epoch)).collect();
-            (ready, state.is_ready(epoch))
-        };
+            if is_enough(&state, self.epoch.load(Ordering::Relaxed)) || !self.advance(&state) {
+                break;
+            }
+        }
+        // Relaxed: the epoch changes only under the lock held here.
+        let epoch = self.epoch.load(Ordering::Relaxed);
+        let ready: Vec<Bag> = (0..BAGS_AT_ONCE).map_while(|_| state.take_ready(epoch)).collect();
+        let more = state.is_ready(epoch);
+        drop(state);
+
         let (mut freed, mut heavy) = (0, Vec::new());
         // Prefetch the objects, because freeing accesses each of them and they are no longer in the CPU cache.
         ready.iter().flat_map(|bag| &bag.garbage).for_each(|garbage| prefetch(garbage.pointer.cast()));
@@ -322,31 +375,56 @@ impl Trash {
     pub(crate) fn note_nodes(&mut self, bytes: u64) {
         self.bytes += bytes;
         self.node_bytes += bytes;
+        self.items_max = 1;
     }
 
-    /// Submits the retired objects once enough have accumulated. Call it while unpinned, or this thread blocks the
-    /// epoch from advancing.
+    /// Submits the retired objects once enough have accumulated, and parks them if they must not wait for that. Call it while
+    /// unpinned, or this thread blocks the epoch from advancing.
     #[inline]
     pub(crate) fn submit_if_full(&mut self) {
-        if self.garbage.len() >= BAG_ITEMS || self.bytes >= BAG_BYTES {
-            let node_bytes = self.node_bytes;
-            self.submit();
-            self.collector.collect_in_passing(node_bytes);
+        if self.garbage.len() >= self.items_max || self.bytes >= BAG_BYTES {
+            self.park_or_submit();
         }
+    }
+
+    #[inline(never)]
+    fn park_or_submit(&mut self) {
+        if self.garbage.len() < BAG_ITEMS && self.bytes < BAG_BYTES && self.park() < BAG_ITEMS {
+            return;
+        }
+        let node_bytes = self.node_bytes;
+        self.submit();
+        self.collector.collect_in_passing(node_bytes);
+    }
+
+    /// Parks the retired objects, and returns the number of this worker's parked objects.
+    fn park(&mut self) -> usize {
+        self.items_max = self.collector.items_max();
+        let parked = self.parked.get_or_insert_with(|| {
+            let parked = Arc::default();
+            let mut state = lock(&self.collector.state);
+            state.parked.retain(|other| other.strong_count() > 0);
+            state.parked.push(Arc::downgrade(&parked));
+            parked
+        });
+
+        let mut parked = parked.lock();
+        parked.append(&mut self.garbage);
+        parked.len()
     }
 
     /// Submits all retired objects to the collector.
     pub(crate) fn submit(&mut self) {
-        if self.garbage.is_empty() {
-            return;
+        self.bytes = 0;
+        self.node_bytes = 0;
+        let capacity = self.garbage.len().min(BAG_ITEMS);
+        if let Some(parked) = &self.parked {
+            self.garbage.append(&mut parked.lock());
         }
-        let garbage = std::mem::replace(&mut self.garbage, Vec::with_capacity(BAG_ITEMS));
-        let bytes = std::mem::take(&mut self.bytes) - std::mem::take(&mut self.node_bytes);
-        self.collector.retired.fetch_add(bytes, Ordering::Relaxed); // Relaxed: the counter synchronizes no other data
-        let mut state = lock(&self.collector.state);
-        // Relaxed: the epoch changes only under the lock held here.
-        let epoch = self.collector.epoch.load(Ordering::Relaxed);
-        state.bags.push_back(Bag { epoch, garbage });
+        if !self.garbage.is_empty() {
+            let garbage = std::mem::replace(&mut self.garbage, Vec::with_capacity(capacity));
+            self.collector.add_bag(&mut lock(&self.collector.state), garbage);
+        }
     }
 }
 

@@ -14,9 +14,15 @@ const SETTLED_AT_ONCE: usize = 1_024;
 /// The number of bytes of large objects that one cleanup step frees before it returns.
 const FREED_AT_ONCE_BYTES: u64 = 16 << 20;
 
+/// The edits of this size replace fewer nodes than one step of the memory account frees.
+pub(crate) const EDIT_BYTES_PER_STEP: usize = 1 << 10;
+
 /// During recovery, the store may exceed the memory limit by the limit divided by this number. A full store must be
 /// able to restart, although its index size depends on insertion order. Writes are then rejected until memory is freed.
 const LOADING_SHARE: u64 = 8;
+
+/// The overhead of a record with a short key and value, in bytes.
+pub(crate) const RECORD_HEADER_BYTES_MIN: u64 = 10;
 
 /// Checks that `needed` bytes of data may be loaded under the memory limit `max`.
 pub(crate) fn check_loaded(needed: u64, max: u64) -> Result<(), JournalError> {
@@ -35,29 +41,43 @@ pub(crate) fn check_loading(store: &Store, worker: &mut Worker) -> Result<(), Jo
     }
     loop {
         let memory = Memory::of(store, &mut worker.reader);
-        let checked = check_loaded(memory.used, max);
-        if checked.is_ok() {
-            return checked;
+        if check_loaded(memory.used, max).is_ok() {
+            return Ok(());
         }
         if clean_up(store, worker) {
             continue;
         }
-        if check_loaded(memory.used - memory.retired, max).is_ok() {
+
+        let unrounded = memory.used.saturating_sub(rounding_bytes_max(store, &memory));
+        if check_loaded(unrounded, max).is_ok() {
+            return Ok(());
+        }
+        if check_loaded(unrounded.saturating_sub(memory.retired), max).is_ok() {
             // Another recovery thread holds its pin for only a few keys, so the wait is short.
             yield_now();
             continue;
         }
         // Drop the history of deleted keys, as a write would. Replaying the journal may have restored history that had
         // been dropped.
-        if !version_gc::forget_some(store, worker) {
-            return checked;
+        if !version_gc::forget_some(store, worker) && Memory::of(store, &mut worker.reader).used >= memory.used {
+            return check_loaded(memory.used, max);
         }
     }
 }
 
+/// Returns an upper bound on the part of the used memory by which the allocator has rounded sizes up. Recovery tolerates it,
+/// because older versions did not count it, and their full stores must open.
+fn rounding_bytes_max(store: &Store, memory: &Memory) -> u64 {
+    let totals = store.sequencer.enter().totals().0;
+    let in_records = totals.record_bytes.saturating_sub(totals.keys * RECORD_HEADER_BYTES_MIN);
+    in_records + totals.node_bytes / 5 + memory.held / 4
+}
+
 /// A breakdown of the memory in use, in bytes.
 pub(crate) struct Memory {
-    /// The total, which includes all other fields.
+    /// The most that the store may use now. In a pool, this depends on the other stores.
+    pub(crate) max: u64,
+    /// The total, which includes all later fields.
     pub(crate) used: u64,
     /// Old versions that are retained for readers.
     pub(crate) held: u64,
@@ -70,6 +90,7 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
+    /// Measures the store, and publishes its size to its pool.
     pub(crate) fn of(store: &Store, reader: &mut Reader) -> Memory {
         let guard = reader.pin();
         let held = store.held_bytes(&guard);
@@ -79,7 +100,20 @@ impl Memory {
         let fixed = queue + store.buffers.bytes() + watched + store.transactions_bytes();
         // The frequency sketch is not part of `fixed`, because it shrinks with the number of keys.
         let used = keys + store.eviction.bytes() + held + retired + fixed;
-        Memory { used, held, retired, queue, fixed }
+
+        let mut max = store.memory_max.get();
+        if let Some(pool) = &store.pool {
+            // Other stores must not evict keys or refuse writes because of memory that replication is about to free.
+            let keeps_versions =
+                store.keeps_history() || store.sequencer.oldest_read_point() < store.sequencer.visible().0;
+            pool.publish(used - retired - queue - if keeps_versions { 0 } else { held });
+            max = pool.limit(if store.eviction.evicts() { max } else { 0 });
+        }
+        Memory { max, used, held, retired, queue, fixed }
+    }
+
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.max.saturating_sub(self.used)
     }
 
     /// Returns the bytes that will be freed without eviction, once readers finish and the journal is flushed.
@@ -107,4 +141,16 @@ pub(crate) fn clean_up(store: &Store, worker: &mut Worker) -> bool {
         freed += bytes;
     }
     true
+}
+
+/// Frees about as much as replaying `edit_bytes` of patches can have replaced. Replay is faster than maintenance, which does not
+/// run at all during recovery. The caller must hold no lock and no pin.
+pub(crate) fn free_after_replay(store: &Store, worker: &mut Worker, edit_bytes: usize) {
+    worker.trash.submit_if_full();
+    for _ in 0..edit_bytes.div_ceil(EDIT_BYTES_PER_STEP) {
+        if store.account.waiting_bytes() == 0 {
+            break;
+        }
+        store.account.free_some();
+    }
 }

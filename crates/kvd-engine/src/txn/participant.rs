@@ -56,7 +56,7 @@ impl Engine {
         let free = match store.memory_max.get() {
             _ if store.durable.get().is_some_and(|journal| journal.room.is_full()) => 0,
             u64::MAX => u64::MAX,
-            max => max.saturating_sub(Memory::of(store, &mut worker.reader).used),
+            _ => Memory::of(store, &mut worker.reader).free_bytes(),
         };
         Ok(free.max(bytes))
     }
@@ -69,7 +69,8 @@ impl Engine {
         if max == u64::MAX || store.durable.get().is_some_and(|journal| journal.room.is_full()) {
             return None;
         }
-        Some(max.saturating_add(max / OVERDRAFT_SHARE).saturating_sub(Memory::of(store, &mut worker.reader).used))
+        let memory = Memory::of(store, &mut worker.reader);
+        Some(memory.max.saturating_add(store.total_memory_max() / OVERDRAFT_SHARE).saturating_sub(memory.used))
     }
 
     /// Commits `effects` with `mark`, even if they change nothing. The commit ignores the memory limit and may use the

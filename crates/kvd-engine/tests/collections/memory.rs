@@ -131,3 +131,32 @@ fn writes_of_many_members_do_not_pile_up_old_versions() {
         assert!(totals.history_bytes < 4 * totals.node_bytes, "after {round} writes: {totals:?}");
     }
 }
+
+#[test]
+fn an_idle_writer_does_not_keep_a_deleted_collection() {
+    let mut writer = Client::new(Config::default());
+    writer.fill("rpush q", 20_000);
+    writer.settled();
+    writer.run("rpush q last");
+
+    let mut remover = Client { engine: writer.engine.clone(), worker: writer.engine.worker() };
+    remover.execute(&Command::Delete(Delete::new(key("q")))).unwrap();
+    assert_eq!(remover.settled().history_bytes, 0);
+}
+
+#[test]
+fn replay_frees_old_versions_without_maintenance() {
+    let mut leader = Client::new(journaled());
+    let mut follower = Client::new(Config::default());
+    leader.fill("sadd big", 200_000);
+    for round in 0..20 {
+        let members: Vec<_> = (0..4_000).map(|number| format!("{round}-{number}")).collect();
+        leader.run(&format!("sadd big {}", members.join(" ")));
+    }
+
+    for batch in leader.engine.seal().1 {
+        follower.engine.apply(&mut follower.worker, batch.revision, &batch.effects()).unwrap();
+    }
+    let totals = follower.engine.stats().totals;
+    assert!(totals.history_bytes < totals.node_bytes / 4, "{totals:?}");
+}

@@ -2,6 +2,7 @@
 
 mod memory;
 mod paged;
+mod relocation;
 mod writes;
 
 use std::borrow::Cow;

@@ -79,7 +79,7 @@ fn a_watch_gets_whole_values_until_their_versions_are_dropped() {
         whole.map(|effect| if let Effect::Put { value, .. } = effect? { Some(value.len()) } else { panic!() }).collect()
     };
     assert_eq!(lengths(), [Some(100_001), Some(100_002), Some(100_003)]);
-    client.engine.tick(60_000);
+    client.engine.age(60_000);
     assert_eq!(client.settled().history_bytes, 0);
     assert_eq!(lengths(), [None, None, Some(100_003)]);
 }

@@ -24,6 +24,7 @@ mod ordered;
 mod pipelines;
 mod reads;
 mod rekeying;
+mod relocation;
 mod run;
 mod structure;
 mod taking_back;

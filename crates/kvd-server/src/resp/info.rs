@@ -162,7 +162,7 @@ fn memory(lines: &mut Lines, source: &InfoSource<'_>) {
     lines.field("maxmemory", limit);
     lines.field("maxmemory_human", human(limit));
     lines.field("maxmemory_policy", eviction_policy(source.server));
-    lines.field("mem_allocator", "mimalloc");
+    lines.field("mem_allocator", "jemalloc");
 }
 
 fn persistence(lines: &mut Lines, source: &InfoSource<'_>) {

@@ -32,9 +32,6 @@ const SWEEPS: usize = 128;
 /// An unused sorted listing is kept for at least this long, and at most twice as long.
 const LIST_IDLE: Duration = Duration::from_secs(10);
 
-/// The size of a removed collection from which this thread returns the freed memory to the operating system.
-const LARGE_COLLECTION_BYTES: u64 = 32 << 20;
-
 pub(super) fn run(storage: &Arc<Storage>, stop: &Stop) -> anyhow::Result<()> {
     storage.clock.register_ticker();
     let mut maintenance = Maintenance::new(storage);
@@ -56,8 +53,8 @@ pub(super) struct Maintenance {
     /// The number of indexes that have switched to a keyed hash.
     rekeyed: u64,
     forgot_lists: Instant,
-    /// Whether a large collection is being freed.
-    frees_large: bool,
+    /// The time of the last pass.
+    passed_ms: u64,
 }
 
 impl Maintenance {
@@ -69,7 +66,7 @@ impl Maintenance {
             clock_jumps: ClockJumpLog::default(),
             rekeyed: 0,
             forgot_lists: Instant::now(),
-            frees_large: false,
+            passed_ms: storage.clock.elapsed_ms(),
         }
     }
 
@@ -90,14 +87,10 @@ impl Maintenance {
             );
         }
         self.indexer.poll(&self.storage, &mut self.worker);
-        let unfreed = engine.unfreed_collection_bytes();
-        self.frees_large = unfreed >= LARGE_COLLECTION_BYTES || self.frees_large && unfreed > 0;
-        let has_more = engine.maintain(&mut self.worker);
-        if self.frees_large {
-            // Otherwise, a request thread would return all of this memory at once, which delays its requests.
-            kvd_alloc::release_unused(true);
-        }
-        has_more
+
+        let now_ms = storage.clock.elapsed_ms();
+        engine.age(now_ms - std::mem::replace(&mut self.passed_ms, now_ms));
+        engine.maintain(&mut self.worker)
     }
 
     pub(super) fn has_index_work(&mut self) -> bool {

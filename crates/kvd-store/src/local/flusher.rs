@@ -50,7 +50,7 @@ pub(super) fn run(storage: &Storage, durability: Durability, stop: &Stop) -> any
         }
         if is_idle && released.elapsed() >= IDLE {
             released = Instant::now();
-            kvd_alloc::release_unused(true);
+            kvd_alloc::flush_thread_cache();
         }
         let pause = engine.durability().and_then(|durability| durability.pause);
         let is_full = pause.is_some();

@@ -95,6 +95,7 @@ impl Maintained {
         if std::mem::replace(&mut self.revision, engine.revision()) != self.revision
             || self.has_more
             || engine.has_expiries() && !engine.is_follower()
+            || engine.is_pool_nearly_full()
             || transactions.open() > 0
             || snapshots.is_requested()
             || self.maintenance.has_index_work()

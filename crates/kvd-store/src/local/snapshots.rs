@@ -147,7 +147,7 @@ impl Snapshotter {
         };
         let made = storage.snapshots.while_made(asked, make);
         drop(turn);
-        kvd_alloc::release_unused(false);
+        kvd_alloc::flush_thread_cache();
         let failure = made.as_ref().err().map(Error::to_string);
         let is_known = failure == self.last_failure;
         self.last_failure = failure;

@@ -29,6 +29,9 @@ pub struct Report {
     /// Where Redis clients reach the node. `None` in the report of an older node.
     #[n(4)]
     pub(crate) endpoints: Option<Vec<Endpoint>>,
+    /// The memory of each replica in bytes, by partition number. `None` in the report of an older node.
+    #[n(7)]
+    pub(crate) replica_bytes: Option<BTreeMap<u16, u64>>,
 }
 
 /// An address that a node reports to the other nodes.

@@ -42,6 +42,7 @@ pub(crate) mod health;
 pub(crate) mod import;
 pub(crate) mod list;
 pub(crate) mod map;
+mod memory;
 pub(crate) mod node;
 pub(crate) mod node_rpcs;
 pub(crate) mod page;

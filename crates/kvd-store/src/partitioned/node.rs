@@ -14,7 +14,7 @@ use kvd_atomic::LamportClock;
 use kvd_cluster::rpc::RpcPool;
 use kvd_cluster::{Cluster, Host, Layout, Links, MemberInfo, Throttle};
 use kvd_config::{Config, Durability};
-use kvd_engine::{Buffers, Engine};
+use kvd_engine::{Buffers, Engine, MemoryPool};
 use kvd_journal::Redo;
 use kvd_types::{Epoch, Key, Partitions, Revision};
 use kvd_wire::rest::reads::Reads;
@@ -22,7 +22,6 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tracing::warn;
 
 use super::bindings::Bindings;
 use super::directory;
@@ -72,6 +71,8 @@ pub struct Node {
     /// The connections, the timer and the log thread that the replicas share.
     pub host: Arc<Host>,
     maintenance: SharedMaintenance,
+    /// The memory that the replicas share.
+    pub(crate) memory: MemoryPool,
     /// The RPC connections used by tasks on `runtime`.
     pub(crate) calls: RpcPool,
     /// This node's current status report.
@@ -90,14 +91,6 @@ pub struct Node {
     is_stopping: watch::Sender<bool>,
 }
 
-/// Turns transparent huge pages off or on. With them, an empty node with 64 partitions would use twice as much memory.
-pub fn avoid_huge_pages(avoids: bool) {
-    if let Err(error) = rustix::thread::disable_transparent_huge_pages(avoids) {
-        warn!(%error, "cannot change the transparent huge page setting: with huge pages, a node uses about 100 \
-             MB more memory");
-    }
-}
-
 impl Node {
     /// Creates the node without opening any replica. Returns `None` if the cluster is not partitioned.
     pub fn new(config: &Config, storage: &Arc<Storage>, member: &Member) -> anyhow::Result<Option<Arc<Node>>> {
@@ -113,6 +106,7 @@ impl Node {
             host: Host::start(&cluster, member.links().clone(), member.runtime().clone())
                 .context("cannot start a thread")?,
             maintenance: SharedMaintenance::start(storage)?,
+            memory: MemoryPool::new(config.memory.bytes_max(), storage.buffers.clone()),
             ages: Arc::new(LamportClock::new(cluster.id())),
             cluster,
             storage: Arc::clone(storage),
@@ -172,8 +166,9 @@ impl Node {
         let (path, epoch, buffers) = (directory::path(config, number), self.epoch_of(number), Buffers::default());
         let (mut engine, options) = directory::settings(config, partitions, epoch, &buffers)?;
         let durability = config.durability.context("a cluster member requires on-disk storage")?;
-        // Start with the node's entire memory limit. A background task later lowers it to this replica's share.
+        // One replica can need the node's entire memory.
         engine.memory_bytes_max = self.memory_bytes_max();
+        engine.memory_pool = Some(self.memory.clone());
         let (disk, clock) = (open_timed_disk(&path)?, Clock::start());
         let threads = if pace.is_some() { 1 } else { config.workers };
         let pause = |_| pace.iter().filter(|_| !self.is_stopping()).for_each(Throttle::pause);
@@ -182,7 +177,8 @@ impl Node {
         let opened = opened.with_context(|| format!("the replica in {}", path.display()))?;
         let engine = opened.engine.clone();
         ensure!(engine.epoch() == epoch, "{} is not partition {number} of this store: move it away", path.display());
-        let settings = member::settings(config, directory::share(member::NEWEST_BYTES, partitions));
+        engine.set_memory_limit(self.memory_share());
+        let settings = member::settings(config, member::NEWEST_BYTES / u64::from(partitions.count()));
         let cluster = self.runtime.block_on(self.host.start_replica(number, opened, disk, settings))?;
         let storage = Storage {
             partition: Some(Partition { number, of: partitions }),
@@ -298,6 +294,22 @@ impl Node {
     /// Returns the current `memory.max`, or `u64::MAX` if there is no limit.
     pub fn memory_bytes_max(&self) -> u64 {
         self.cluster.engine().memory_limit().map_or(u64::MAX, |(max, _)| max)
+    }
+
+    /// Returns a replica's equal share of `memory.max`, sized so that the replicas fit on the fullest node, even during moves.
+    pub(crate) fn memory_share(&self) -> u64 {
+        let mut placed = BTreeMap::<u64, usize>::new();
+        for id in self.layout().places.iter().flatten() {
+            *placed.entry(*id).or_default() += 1;
+        }
+        let map = self.map.load_full();
+        let held = map.reachable().map(|(_, report)| report.replicas.len());
+        let replicas_max = placed.into_values().chain(held).max().unwrap_or(1).max(1);
+
+        match self.memory_bytes_max() {
+            u64::MAX => u64::MAX,
+            bytes_max => bytes_max / replicas_max as u64,
+        }
     }
 
     /// Updates a partition's entry in this node's report. A role change is sent immediately, and sizes with the next

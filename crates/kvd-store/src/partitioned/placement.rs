@@ -1,4 +1,4 @@
-//! The node-wide maintenance task. It polls the other nodes and divides memory among the replicas. On the leader of the
+//! The node-wide maintenance task. It polls the other nodes. On the leader of the
 //! node group, it also rebalances the layout and removes a leaving node once it has no replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,8 +15,8 @@ use tracing::{debug, info};
 use super::map::{REPORT_PERIOD, Report};
 use super::node::Node;
 use super::node_rpcs::NextReport;
-use super::reconciler;
 use super::rpc::{Group, RpcOutcome, encode_request};
+use super::{memory, reconciler};
 use crate::error::StoreError;
 use crate::util::{every, locked};
 
@@ -28,7 +28,6 @@ async fn run(node: Arc<Node>) {
             turns.tick().await;
             listen(&node, &mut tasks, &mut listened);
             node.record_own_report();
-            share_memory(&node);
             node.bindings.sweep(&node.config.limits, Instant::now());
         }
     };
@@ -96,26 +95,6 @@ async fn next_report(calls: &RpcPool, address: &str, seen: Option<u64>) -> Optio
     }
 }
 
-/// Gives every replica an equal share of `memory.max`, sized so that the replicas fit on the fullest node, even during
-/// moves.
-fn share_memory(node: &Node) {
-    let mut placed = BTreeMap::<u64, usize>::new();
-    node.layout().places.iter().flatten().for_each(|id| *placed.entry(*id).or_default() += 1);
-    let map = node.map.load_full();
-    let most = placed.into_values().chain(map.reachable().map(|(_, report)| report.replicas.len())).max();
-    let share = match node.memory_bytes_max() {
-        u64::MAX => u64::MAX,
-        max => max / most.unwrap_or(1).max(1) as u64,
-    };
-    for replica in node.replicas() {
-        replica.engine().set_memory_policy(node.cluster.engine().memory_policy());
-        let before = replica.engine().memory_limit().map_or(u64::MAX, |(max, _)| max);
-        if share != before {
-            replica.engine().set_memory_limit(share);
-        }
-    }
-}
-
 /// Returns the nodes that are eligible for replicas: voters that are not leaving.
 pub(crate) fn staying(node: &Node) -> BTreeSet<u64> {
     let (layout, addresses) = (node.layout(), node.addresses());
@@ -164,6 +143,7 @@ impl Node {
         self.change_report(|report| report.set_endpoints(&self.address, listeners, &self.config.advertise));
         let mut tasks = locked(&self.tasks);
         tasks.spawn_on(run(Arc::clone(self)), &self.runtime);
+        tasks.spawn_on(memory::run(Arc::clone(self)), &self.runtime);
         for partition in 0..self.partitions.count() {
             tasks.spawn_on(reconciler::run(Arc::clone(self), partition), &self.runtime);
         }

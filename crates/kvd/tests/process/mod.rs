@@ -67,7 +67,7 @@ fn an_idle_connection_takes_few_kilobytes() {
     const COUNT: usize = 400;
     // With transparent huge pages, resident memory would grow in steps of 2 MiB.
     let mut launch = Launch::with(&["--workers", "1"]);
-    launch.env.push(("MIMALLOC_ALLOW_THP".into(), "0".into()));
+    launch.env.push(("_RJEM_MALLOC_CONF".into(), "thp:never".into()));
     let server = Server::launched(launch);
     let resident_bytes = || {
         let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();

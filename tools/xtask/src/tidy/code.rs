@@ -5,6 +5,7 @@ use super::{Tree, Violation};
 
 /// The files that may use `unsafe`, each with a justification.
 const UNSAFE_FILES: &[(&str, &str)] = &[
+    ("crates/kvd-alloc/src/control.rs", "calls jemalloc's control interface"),
     ("crates/kvd-alloc/src/lib.rs", "implements an allocator"),
     ("crates/kvd-alloc/src/recent.rs", "freed blocks are linked through their own memory"),
     ("crates/kvd-engine/src/index/bucket.rs", "threads that wait for a bucket's lock park on its address"),
@@ -48,6 +49,9 @@ const SLEEP_FILES: &[(&str, &str)] = &[
     ("tools/kvd-testkit/src/nodes.rs", "polls until replicas have moved"),
     ("tools/kvd-trials/src/time.rs", "times faults and paces clients"),
     ("crates/kvd-store/src/replicated/member.rs", "times out responses from a former leader"),
+    ("crates/kvd-engine/src/memory/heap.rs", "throttles writers"),
+    ("crates/kvd-engine/src/memory/limit.rs", "polls for evictions by leaders on other nodes"),
+    ("crates/kvd-store/src/heap.rs", "polls the allocator, and paces defragmentation"),
     ("crates/kvd-cluster/src/throttle.rs", "throttles background work"),
     ("crates/kvd-server/src/net/listener.rs", "backs off when file descriptors run out"),
     ("crates/kvd-server/src/net/unix_socket.rs", "polls a directory lock, because file locks have no timeout"),

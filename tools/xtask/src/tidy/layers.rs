@@ -12,7 +12,8 @@ const GRAPH: &[(&str, &[&str])] = &[
     ("kvd-collections", &["kvd-tree"]),
     ("kvd-types", &["kvd-collections"]),
     ("kvd-operations", &["kvd-types"]),
-    ("kvd-alloc", &[]),
+    // The allocator needs `kvd-tree` only in tests.
+    ("kvd-alloc", &["kvd-tree"]),
     ("kvd-failpoints", &[]),
     ("kvd-journal", &["kvd-failpoints", "kvd-types"]),
     ("kvd-tree", &[]),

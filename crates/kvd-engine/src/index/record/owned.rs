@@ -5,6 +5,7 @@ use std::marker::PhantomData;
 use std::ptr::NonNull;
 
 use bytes::Bytes;
+use kvd_tree::Relocation;
 use kvd_types::{Collection, ContentType, Expiry};
 
 use super::{
@@ -123,6 +124,34 @@ impl OwnedRecord {
             },
         }
         OwnedRecord(Record(pointer, PhantomData))
+    }
+
+    /// Returns a copy of `record` with the same revision, if the record or a part of its collection should move.
+    pub(in crate::index) fn relocated(record: Record<'_>, relocation: &mut Relocation<'_>) -> Option<OwnedRecord> {
+        let moved_collection = record.collection().and_then(|collection| collection.relocated(relocation));
+        if !relocation.should_move(record.head()) && moved_collection.is_none() {
+            return None;
+        }
+
+        let layout = record.layout();
+        // SAFETY: the layout's size is not zero.
+        let pointer = NonNull::new(unsafe { alloc(layout) }).unwrap_or_else(|| handle_alloc_error(layout));
+        let value_at = record.parts().value;
+        // SAFETY: both records have the same layout. Only immutable bytes are copied, and the reference at the end, if there is
+        // one, is cloned.
+        unsafe {
+            pointer.cast::<AtomicU64>().write(AtomicU64::new(record.flags()));
+            pointer.add(HEAD).copy_from_nonoverlapping(record.0.add(HEAD), value_at - HEAD);
+            let value = pointer.add(value_at);
+            if let Some(collection) = moved_collection.or_else(|| record.collection().cloned()) {
+                value.cast().write(CollectionTail::new(collection));
+            } else if let Some(shared) = record.shared_value() {
+                value.cast().write(Bytes::clone(shared));
+            } else {
+                value.copy_from_nonoverlapping(record.0.add(value_at), layout.size() - value_at);
+            }
+        }
+        Some(OwnedRecord(Record(pointer, PhantomData)))
     }
 
     pub(crate) fn record(&self) -> Record<'_> {

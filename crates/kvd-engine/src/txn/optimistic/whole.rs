@@ -86,7 +86,7 @@ impl OptimisticTxn {
         let store = self.engine.parts();
         let memory = Memory::of(store, &mut self.worker.reader);
         // Reject the swap now, or the commit would free memory by evicting the keys that it is moving.
-        if memory.used - memory.transient_bytes() + demand.memory_bytes > store.memory_max.get() {
+        if memory.used - memory.transient_bytes() + demand.memory_bytes > memory.max {
             return Err(Error::NotInTransaction { what: NO_MEMORY_TO_SWAP }.into());
         }
         for PageItem { key, entry } in items {

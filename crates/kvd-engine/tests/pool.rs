@@ -1,0 +1,65 @@
+//! Tests stores that share a memory limit.
+
+use kvd_engine::{Buffers, Config, Engine, MemoryPolicy, MemoryPool};
+use kvd_types::{Command, Error, Key, Reply, Set};
+
+const POOL_BYTES: u64 = 4 << 20;
+const SHARE_BYTES: u64 = POOL_BYTES / 4;
+
+fn open_two(memory_policy: MemoryPolicy) -> [Engine; 2] {
+    let memory_pool = Some(MemoryPool::new(POOL_BYTES, Buffers::default()));
+    let config = Config { memory_pool, memory_bytes_max: SHARE_BYTES, memory_policy, ..Config::default() };
+    [Engine::open(config.clone()), Engine::open(config)]
+}
+
+fn set(engine: &Engine, number: u64, len: usize) -> Result<Reply, Error> {
+    let key = Key::new(number.to_string().into_bytes()).unwrap();
+    engine.execute(&mut engine.worker(), &Command::Set(Set::new(key, vec![0; len])))
+}
+
+fn fill(engine: &Engine) {
+    let refusal = (0..).find_map(|number| set(engine, number, 1_000).err());
+    assert!(matches!(refusal, Some(Error::MemoryFull { max: POOL_BYTES, .. })), "{refusal:?}");
+}
+
+fn settled_bytes(engine: &Engine) -> u64 {
+    while engine.maintain(&mut engine.worker()) {}
+    engine.stats().totals.memory_bytes()
+}
+
+#[test]
+fn one_store_can_use_the_whole_pool() {
+    let [large, small] = open_two(MemoryPolicy::Reject);
+    fill(&large);
+    assert!(settled_bytes(&large).abs_diff(POOL_BYTES) < 10_000);
+    assert!(matches!(set(&small, 0, 20_000), Err(Error::MemoryFull { .. })));
+    assert!(small.is_refusing_for_memory());
+
+    drop(large);
+    assert!(!small.is_refusing_for_memory());
+    set(&small, 0, 2 * SHARE_BYTES as usize).unwrap();
+}
+
+#[test]
+fn withheld_memory_stays_unused() {
+    let [engine, _] = open_two(MemoryPolicy::Reject);
+    engine.withhold_memory(POOL_BYTES / 2);
+    fill(&engine);
+    assert!(settled_bytes(&engine).abs_diff(POOL_BYTES / 2) < 10_000);
+}
+
+#[test]
+fn a_cache_takes_its_share_back_from_a_larger_one() {
+    let [large, small] = open_two(MemoryPolicy::Evict);
+    for number in 0..5_000 {
+        set(&large, number, 1_000).unwrap();
+    }
+    assert!(settled_bytes(&large) > POOL_BYTES * 9 / 10);
+
+    for number in 0..900 {
+        set(&small, number, 1_000).unwrap();
+        settled_bytes(&large);
+    }
+    assert_eq!(small.stats().totals.keys, 900);
+    assert!(settled_bytes(&small) + settled_bytes(&large) <= POOL_BYTES);
+}

@@ -1,0 +1,240 @@
+//! The thread that keeps the resident memory of the process close to the memory that is in use.
+//!
+//! `memory.max` limits the blocks that the stores allocate. The process needs more than that for three reasons:
+//!
+//! | Waste | Remedy |
+//! |---|---|
+//! | Free pages | They return to the operating system after a second, or at once near the bound. |
+//! | Free blocks between used ones | Records move to denser pages. Near the bound, writers slow down until that is done. |
+//! | Free parts of huge pages | The process gets no further huge pages. |
+//!
+//! The allocator belongs to the process, so the thread runs until the process ends. It also covers stores that are loading.
+
+use std::sync::{LazyLock, Mutex};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use anyhow::Context as _;
+use kvd_alloc::{Relocator, Usage};
+use kvd_engine::{Defragmentation, Heap};
+use tracing::{debug, warn};
+
+use crate::util::locked;
+
+/// The resident memory that a process may need in addition to 115% of `memory.max`.
+const STANDALONE_FIXED_BYTES: u64 = 64 << 20;
+const MEMBER_FIXED_BYTES: u64 = 128 << 20;
+
+/// The intervals between measurements, while the heap changes and while it does not.
+const BUSY_PERIOD: Duration = Duration::from_millis(10);
+const IDLE_PERIOD: Duration = Duration::from_millis(100);
+
+/// The heap counts as changing if it differs by this much from the previous measurement.
+const CHANGE_BYTES: u64 = 256 << 10;
+
+/// Waste below this size is always tolerated.
+const WASTE_BYTES_MIN: u64 = 8 << 20;
+
+/// Each throttled writer may use the remaining memory divided by this number in a second, but at least `WRITE_RATE_MIN`.
+const HEADROOM_SHARE: u64 = 2;
+const WRITE_RATE_MIN: u64 = 1 << 20;
+
+/// A pass moves about this many allocations even in a compact heap, because each size has a slab that is partly filled.
+const FUTILE_MOVES_MAX: u64 = 2_048;
+
+/// Below this limit, huge pages waste too large a part of the memory.
+const HUGE_PAGES_LIMIT_MIN: u64 = 256 << 20;
+
+/// The stores of this process.
+pub(crate) static HEAP: LazyLock<Heap> = LazyLock::new(Heap::default);
+
+/// The settings, or `None` until the thread has started.
+static SETTINGS: Mutex<Option<HeapSettings>> = Mutex::new(None);
+
+/// What the thread must know about the server.
+#[derive(Clone, Copy)]
+pub struct HeapSettings {
+    /// `memory.max`, or `u64::MAX` if there is no limit.
+    pub memory_bytes_max: u64,
+    pub is_member: bool,
+    pub is_partitioned: bool,
+}
+
+impl HeapSettings {
+    /// Returns the bound on the resident memory that the manual promises.
+    pub fn resident_bytes_max(&self) -> u64 {
+        let fixed_bytes = if self.is_member { MEMBER_FIXED_BYTES } else { STANDALONE_FIXED_BYTES };
+        self.memory_bytes_max.saturating_add(self.memory_bytes_max / 100 * 15 + fixed_bytes)
+    }
+
+    /// Returns whether huge pages are worth their memory. With them, an empty node with 64 partitions would use twice as much.
+    fn allows_huge_pages(&self) -> bool {
+        !self.is_partitioned && self.memory_bytes_max >= HUGE_PAGES_LIMIT_MIN
+    }
+}
+
+/// Starts the thread unless it is running, and applies `settings`. Call this before other threads start, because each of them
+/// could get huge pages.
+pub fn start(settings: HeapSettings) -> anyhow::Result<()> {
+    if locked(&SETTINGS).replace(settings).is_some() {
+        return Ok(());
+    }
+
+    let mut huge_pages = HugePages::inherited();
+    huge_pages.allow(settings.allows_huge_pages());
+    let run = move || Monitor::new(huge_pages).run();
+    thread::Builder::new().name("kvd-heap".into()).spawn(run).context("cannot start a thread")?;
+    Ok(())
+}
+
+/// Changes the settings of the running thread.
+pub fn change(change: impl FnOnce(&mut HeapSettings)) {
+    if let Some(settings) = &mut *locked(&SETTINGS) {
+        change(settings);
+    }
+}
+
+/// The resident memory of the process.
+#[derive(Clone, Copy)]
+pub struct Resident {
+    pub bytes: u64,
+    /// The part of `bytes` that is not backed by a file.
+    anonymous_bytes: u64,
+}
+
+impl Resident {
+    /// Returns `None` if `/proc` cannot be read.
+    pub fn measure() -> Option<Resident> {
+        let statm = fs::read_to_string("/proc/self/statm").ok()?;
+        let page_bytes = rustix::param::page_size() as u64;
+        let field = |index| Some(statm.split(' ').nth(index)?.parse::<u64>().ok()? * page_bytes);
+
+        let bytes = field(1)?;
+        Some(Resident { bytes, anonymous_bytes: bytes.saturating_sub(field(2)?) })
+    }
+}
+
+/// Whether the process may get transparent huge pages, or `None` if kvd must not or cannot change that.
+struct HugePages(Option<bool>);
+
+impl HugePages {
+    fn inherited() -> HugePages {
+        let is_enabled = rustix::thread::transparent_huge_pages_are_disabled() == Ok(false);
+        HugePages(is_enabled.then_some(true))
+    }
+
+    fn allow(&mut self, is_allowed: bool) {
+        if self.0 != Some(!is_allowed) {
+            return;
+        }
+        self.0 = Some(is_allowed);
+        if let Err(error) = rustix::thread::disable_transparent_huge_pages(!is_allowed) {
+            warn!(%error, "cannot turn transparent huge pages off or on, so kvd can use more memory than documented");
+            self.0 = None;
+        }
+    }
+}
+
+struct Monitor {
+    relocator: Relocator,
+    huge_pages: HugePages,
+    pass: Option<Pass>,
+    /// The fragmentation that remained after a pass that found little to move. It is in allocations that cannot move.
+    immovable_bytes: u64,
+}
+
+struct Pass {
+    defragmentation: Defragmentation,
+    visited: u64,
+    moved: u64,
+    /// The heap when the pass started.
+    usage: Usage,
+}
+
+impl Monitor {
+    fn new(huge_pages: HugePages) -> Monitor {
+        Monitor { relocator: Relocator::for_this_thread(), huge_pages, pass: None, immovable_bytes: 0 }
+    }
+
+    fn run(mut self) {
+        let mut allocated_before = 0;
+        loop {
+            let settings = locked(&SETTINGS).expect("the settings exist before the thread starts");
+            let usage = Usage::measure();
+            let resident = Resident::measure().unwrap_or(Resident { bytes: usage.total, anonymous_bytes: usage.total });
+            let headroom = settings.resident_bytes_max().saturating_sub(resident.bytes);
+            let is_near_bound = headroom < settings.memory_bytes_max / 12 + STANDALONE_FIXED_BYTES / 2;
+            let is_near_limit = resident.bytes > settings.memory_bytes_max / 4 * 3;
+
+            if is_near_bound && usage.unused > headroom / 4 {
+                kvd_alloc::release_all_unused();
+            } else if usage.unused > 0 {
+                kvd_alloc::release_long_unused();
+            }
+
+            let unknown_bytes = resident.anonymous_bytes.saturating_sub(usage.total);
+            let wastes_huge_pages = unknown_bytes > 2 * WASTE_BYTES_MIN + usage.allocated / 64;
+            self.huge_pages.allow(settings.allows_huge_pages() && !wastes_huge_pages && !is_near_bound);
+
+            let is_fragmented = self.is_fragmented(&usage, is_near_limit);
+            let write_rate = (headroom / HEADROOM_SHARE).max(WRITE_RATE_MIN);
+            HEAP.limit_write_rate((is_fragmented && is_near_bound).then_some(write_rate));
+
+            if is_fragmented || self.pass.is_some() {
+                self.defragment(&usage, is_near_bound);
+            } else if is_near_limit
+                && (is_near_bound && usage.unused > 0 || usage.allocated.abs_diff(allocated_before) > CHANGE_BYTES)
+            {
+                thread::sleep(BUSY_PERIOD);
+            } else {
+                thread::sleep(IDLE_PERIOD);
+            }
+            allocated_before = usage.allocated;
+        }
+    }
+
+    /// Returns whether a pass is worth its time, which is proportional to the allocated memory.
+    fn is_fragmented(&mut self, usage: &Usage, is_near_limit: bool) -> bool {
+        self.immovable_bytes = self.immovable_bytes.min(usage.fragmented);
+        let tolerated_bytes = WASTE_BYTES_MIN + usage.allocated / if is_near_limit { 32 } else { 4 };
+        usage.fragmented - self.immovable_bytes > tolerated_bytes
+    }
+
+    /// Starts or continues a pass until the next measurement. Unless it is urgent, the pass takes half of a core.
+    fn defragment(&mut self, usage: &Usage, is_urgent: bool) {
+        let pass = self.pass.get_or_insert_with(|| Pass {
+            defragmentation: HEAP.defragment(),
+            visited: 0,
+            moved: 0,
+            usage: *usage,
+        });
+
+        let started = Instant::now();
+        while started.elapsed() < BUSY_PERIOD {
+            let step_started = Instant::now();
+            let has_more = pass.defragmentation.advance(&mut |object| {
+                let should_move = self.relocator.should_move(object);
+                pass.visited += 1;
+                pass.moved += u64::from(should_move);
+                should_move
+            });
+            if !has_more {
+                return self.finish_pass();
+            }
+            if !is_urgent {
+                thread::sleep(step_started.elapsed().min(BUSY_PERIOD));
+            }
+        }
+    }
+
+    fn finish_pass(&mut self) {
+        let Some(Pass { visited, moved, usage: before, .. }) = self.pass.take() else { return };
+        let after = Usage::measure();
+        debug!(visited, moved, ?before, ?after, "defragmented the heap");
+
+        // Concurrent deletes can fragment the heap as fast as a pass compacts it, but the pass then finds much to move.
+        let was_futile = moved <= FUTILE_MOVES_MAX.max(visited / 64);
+        self.immovable_bytes = if was_futile { before.fragmented.min(after.fragmented) } else { 0 };
+        kvd_alloc::release_all_unused();
+    }
+}

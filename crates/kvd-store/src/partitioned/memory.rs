@@ -1,0 +1,131 @@
+//! The task that keeps a partition's leader from overfilling the nodes of its followers.
+//!
+//! A node's replicas share its memory through a [`MemoryPool`](kvd_engine::MemoryPool), and followers never refuse a write. If a
+//! follower's node holds more data than the leader's, the leader therefore leaves that difference unused. The partitions that
+//! both nodes hold cancel out, so the delay of the reports matters only for the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::map::REPORT_PERIOD;
+use super::node::Node;
+use crate::util::every;
+
+/// The interval between updates while there is a memory limit.
+const PERIOD: Duration = Duration::from_millis(50);
+
+/// A node reports at once when its replicas have changed by `memory.max` divided by this number.
+const REPORTED_SHARE: u64 = 128;
+
+/// Runs until the task is aborted.
+pub(super) async fn run(node: Arc<Node>) {
+    let mut frequent_turns = every(PERIOD);
+    let mut rare_turns = every(REPORT_PERIOD);
+    let mut announced_bytes = 0;
+    loop {
+        report_sizes(&node, &mut announced_bytes);
+        let nodes = partitions_by_node(&node);
+        update_replicas(&node, &nodes);
+
+        let holds_everything = |held: &BTreeSet<u16>| held.len() == usize::from(node.partitions.count());
+        if node.memory_bytes_max() == u64::MAX || nodes.values().all(holds_everything) {
+            rare_turns.tick().await;
+        } else {
+            frequent_turns.tick().await;
+        }
+    }
+}
+
+fn report_sizes(node: &Node, announced_bytes: &mut u64) {
+    let sizes: BTreeMap<u16, u64> =
+        node.replicas().iter().map(|replica| (replica.number, replica.engine().pooled_bytes())).collect();
+    let total_bytes: u64 = sizes.values().sum();
+
+    if total_bytes.abs_diff(*announced_bytes) > node.memory_bytes_max() / REPORTED_SHARE {
+        *announced_bytes = total_bytes;
+        node.change_report(|report| report.replica_bytes = Some(sizes));
+    } else {
+        node.report.send_if_modified(|report| {
+            report.replica_bytes = Some(sizes);
+            false
+        });
+    }
+}
+
+fn update_replicas(node: &Node, nodes: &BTreeMap<String, BTreeSet<u16>>) {
+    let replicas = node.replicas();
+    let local_partitions = replicas.iter().map(|replica| replica.number).collect();
+    let withheld = withheld_bytes(&local_partitions, nodes.values(), &partition_sizes(node));
+    let share = node.memory_share();
+
+    node.memory.set_limit(node.memory_bytes_max());
+    for replica in replicas {
+        let engine = replica.engine();
+        engine.withhold_memory(withheld[usize::from(replica.number)]);
+        engine.set_memory_policy(node.cluster.engine().memory_policy());
+        if engine.memory_limit().map_or(u64::MAX, |(max, _)| max) != share {
+            engine.set_memory_limit(share);
+        }
+    }
+}
+
+/// Returns the partitions that each node holds or is about to get. A node that is down counts too, because it must catch up.
+fn partitions_by_node(node: &Node) -> BTreeMap<String, BTreeSet<u16>> {
+    let map = node.map.load_full();
+    let layout = node.layout();
+
+    let mut nodes = BTreeMap::new();
+    for (id, address) in node.addresses() {
+        let placed = (0..node.partitions.count()).filter(|number| layout.places[usize::from(*number)].contains(&id));
+        let held = map.report(&address).into_iter().flat_map(|report| report.replicas.keys().copied());
+        nodes.insert(address, placed.chain(held).collect());
+    }
+    nodes
+}
+
+/// Returns the memory of each partition's largest replica. An older node reports only the size of the keys and values.
+fn partition_sizes(node: &Node) -> Vec<u64> {
+    let mut sizes = vec![0; node.partitions.count().into()];
+    for (_, report) in node.map.load_full().reachable() {
+        for (partition, holding) in &report.replicas {
+            let reported = report.replica_bytes.as_ref().and_then(|replicas| replicas.get(partition));
+            if let Some(size) = sizes.get_mut(usize::from(*partition)) {
+                *size = *reported.unwrap_or(&holding.bytes).max(size);
+            }
+        }
+    }
+    sizes
+}
+
+/// Returns, for each partition, how much more data its fullest node holds than the local node.
+fn withheld_bytes<'n>(
+    local: &BTreeSet<u16>,
+    nodes: impl Iterator<Item = &'n BTreeSet<u16>>,
+    sizes: &[u64],
+) -> Vec<u64> {
+    let total = |partitions: &BTreeSet<u16>| partitions.iter().map(|number| sizes[usize::from(*number)]).sum::<u64>();
+    let local_bytes = total(local);
+
+    let mut withheld = vec![0; sizes.len()];
+    for partitions in nodes {
+        let surplus = total(partitions).saturating_sub(local_bytes);
+        for number in partitions {
+            let bytes = &mut withheld[usize::from(*number)];
+            *bytes = surplus.max(*bytes);
+        }
+    }
+    withheld
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_partition_leaves_room_for_its_fullest_node() {
+        let nodes = [BTreeSet::from([0, 1, 2]), BTreeSet::from([0, 3]), BTreeSet::from([1]), BTreeSet::from([0, 2, 3])];
+        let withheld = withheld_bytes(&nodes[0], nodes.iter(), &[10, 20, 5, 70]);
+        assert_eq!(withheld[..3], [50, 0, 50]);
+    }
+}

@@ -1,0 +1,84 @@
+//! Tests `memory.max` together with replication, partitions and restarts. `make soak` tests the resident memory.
+
+use kvd_testkit::{Nodes, RespConnection, RespReply, Server, resp_request};
+
+fn connect(server: &Server) -> RespConnection {
+    RespConnection::open(server.resp_address())
+}
+
+/// Writes four times as much as a cache of 4 MiB holds from many connections, and asserts that no write is refused.
+fn overfill_cache(nodes: &Nodes) {
+    let value = &"v".repeat(20_000);
+    std::thread::scope(|scope| {
+        for client in 0..20 {
+            let mut connection = connect(&nodes[client % nodes.len()]);
+            scope.spawn(move || {
+                for number in 0..40 {
+                    let reply = connection.command(&["SET", &format!("{client}:{number}"), value]);
+                    assert_eq!(reply, RespReply::Simple("OK".into()));
+                }
+            });
+        }
+    });
+
+    let keys = connect(&nodes[0]).command(&["DBSIZE"]);
+    assert!(matches!(keys, RespReply::Integer(100..=220)), "{keys}");
+}
+
+const CACHE: [&str; 4] = ["--max-memory", "4MiB", "--set", "memory.policy=evict"];
+
+#[test]
+fn a_replicated_cache_refuses_no_write() {
+    for history in ["history.versions=0", "history.versions=2"] {
+        let flags = [&CACHE[..], &["--set", history]].concat();
+        overfill_cache(&Nodes::unpartitioned_with(3, &flags));
+    }
+}
+
+#[test]
+fn a_partitioned_cache_takes_memory_back_from_a_large_partition() {
+    for history in ["history.versions=0", "history.versions=2"] {
+        let flags = [&CACHE[..], &["--set", history]].concat();
+        let nodes = Nodes::start_with(4, 2, &flags);
+        let mut connection = connect(&nodes[0]);
+        for number in 0..150 {
+            connection.command(&["SET", &format!("{{large}}{number}"), &"v".repeat(20_000)]);
+        }
+        assert_eq!(connection.command(&["DBSIZE"]), RespReply::Integer(150));
+
+        overfill_cache(&nodes);
+    }
+}
+
+#[test]
+fn one_queue_can_use_the_memory_of_its_node() {
+    let nodes = Nodes::start_with(8, 2, &["--max-memory", "4MiB"]);
+    let mut connection = connect(&nodes[0]);
+    let job = "j".repeat(20_000);
+
+    let pushes = (0..1_000).map(|_| connection.command(&["RPUSH", "queue", &job]));
+    let pushed = pushes.take_while(|reply| matches!(reply, RespReply::Integer(_))).count();
+    assert!((180..=205).contains(&pushed), "{pushed} jobs fit");
+}
+
+#[test]
+fn a_store_that_fits_only_without_rounding_opens_whole() {
+    // The allocator hands out 1,280 bytes for each of these records. Older versions counted 1,030.
+    const KEYS: i64 = 3_900;
+    let mut server = Server::start_with(&["--max-memory", "16MiB"]);
+    let mut connection = connect(&server);
+    for number in 0..KEYS {
+        connection.send(&resp_request(&["SET", &format!("{number:020}"), &"v".repeat(1_000)]));
+        assert_eq!(connection.read(), RespReply::Simple("OK".into()));
+    }
+
+    for (policy, reply) in [("memory.policy=reject", "OOM"), ("memory.policy=evict", "OK")] {
+        assert!(server.stop().success());
+        server.launch_mut().args = ["--max-memory", "4MiB", "--set", policy].map(Into::into).into();
+        server.restart();
+
+        let mut connection = connect(&server);
+        assert_eq!(connection.command(&["DBSIZE"]), RespReply::Integer(KEYS));
+        assert!(connection.run_line("SET one more").contains(reply));
+    }
+}
