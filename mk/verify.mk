@@ -163,12 +163,13 @@ cluster-upgrade: has-ip has-nft has-wirefilter ## Upgrade clusters under load: f
 	OLDER='$(OLDER)' BIN_DIR='$(BIN_DIR)' TRIALS='$(if $(filter-out file,$(origin TRIALS)),$(TRIALS))' ONLY='$(ONLY)' \
 		bash dist/try-upgrade.sh $(TARGET_DIR)
 
-# The test mounts file systems in a private namespace. Only root can use loop devices, so other users get tmpfs.
+# The test mounts file systems in a private namespace. ext4 needs a loop device, which only root can use.
 IS_ROOT = $(filter 0,$(shell id -u))
+SOAK_FILE_SYSTEM = $(if $(and $(IS_ROOT),$(wildcard /dev/loop-control)),ext4,tmpfs)
 
 soak: has-unshare $(SOAK_VENV)/installed $(if $(BIN_DIR),,build) ## Test the bounds on memory and disk in scenarios and a 15-minute run, or ONLY=NAME; see docs/reliability.md
 	PYTHONPATH=tools unshare --mount $(if $(IS_ROOT),,--map-root-user) $(SOAK_VENV)/bin/python -B -u -m soak \
-		--bin-dir $(or $(BIN_DIR),$(BIN)) --work $(TARGET_DIR)/soak --file-system $(if $(IS_ROOT),ext4,tmpfs) \
+		--bin-dir $(or $(BIN_DIR),$(BIN)) --work $(TARGET_DIR)/soak --file-system $(SOAK_FILE_SYSTEM) \
 		$(if $(filter file,$(origin SEED)),,--seed $(SEED)) $(if $(NO_KILL),--no-kill) $(ONLY)
 
 tree: ## Store this system's headers, libraries and programs in kvd, and compare the copies

@@ -51,6 +51,7 @@ def main() -> None:
     # SIGTERM must unwind the stack as Ctrl-C does, so that no server is left running.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
 
+    print(f"Testing {options.bin_dir} on {options.file_system}\n")
     reports = [scenario.run(options) for scenario in SCENARIOS if scenario.name in selected]
     for length in (SHORT, LONG):
         reports += run_side_by_side(options, length, selected)

@@ -9,7 +9,7 @@ from enum import Enum
 from pathlib import Path
 
 from .bounds import DISK_GRACE_S, MIB, disk_bound, memory_bound
-from .checks import TIMEOUT_S, Failure, wait_until
+from .checks import TIMEOUT_S, expect, wait_until
 from .monitor import Monitor
 from .node import UNAVAILABLE, Node, Settings
 from .options import Options
@@ -135,5 +135,5 @@ def running_store(options: Options, setup: Setup, report: Report) -> Iterator[St
             for breach in store.monitor.breaches.values():
                 report.fail(breach)
 
-    if not store.monitor.samples:
-        raise Failure("the monitor took no sample")
+    sampled = {sample.node for sample in store.monitor.samples}
+    expect(len(sampled) == len(store.nodes), "a node never served its metrics, so its disk was not checked")

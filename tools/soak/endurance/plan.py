@@ -1,7 +1,4 @@
-"""What a run does: its length, the phases of its load, and the features that the seed picks.
-
-A run is a fixed amount of work that is paced to a duration. A slow machine does the same work, and takes longer.
-"""
+"""What a run does: its length, the phases of its load, and the features that the seed picks."""
 
 import math
 import random
@@ -27,6 +24,8 @@ DEFAULT_SEED = 36
 class Length:
     name: str
     cycles: int
+    # A machine that cannot keep the pace takes as long as it needs to write this share of the planned volume.
+    required_share: float
     timeout_s: int
     disk_grace_s: float
 
@@ -37,10 +36,10 @@ class Length:
         return [self.name_of(mode) for mode in Mode]
 
 
-LONG = Length("long", cycles=10, timeout_s=1800, disk_grace_s=DISK_GRACE_S)
+LONG = Length("long", cycles=10, required_share=1, timeout_s=2700, disk_grace_s=DISK_GRACE_S)
 
-# The short run must pass at any speed, so it sets no deadline for the disk to shrink.
-SHORT = Length("short", cycles=1, timeout_s=1200, disk_grace_s=math.inf)
+# The short run must pass at any speed, so it sets no deadline for the disk to shrink. It still writes enough to fill a cache.
+SHORT = Length("short", cycles=1, required_share=0.2, timeout_s=1200, disk_grace_s=math.inf)
 
 
 @dataclass(frozen=True)

@@ -58,7 +58,8 @@ class Run:
                 self._client.close()
                 self._client.verify_all()
 
-        expect(self._client.written_bytes >= self._length.cycles * self._disk_size, "the load wrote too little")
+        required_bytes = self._length.required_share * self._length.cycles * self._disk_size
+        expect(self._client.written_bytes >= required_bytes, f"the load wrote less than {mib(required_bytes)}")
         self._expect_evidence(cycle_started)
 
         if len(cycle_ends) > 2 * WINDOW_CYCLES:
@@ -88,9 +89,14 @@ class Run:
         """Writes a share of the phase's volume at an even pace. After a delay, the load runs at full speed to catch up."""
         volume = share * phase.volume_share * self._disk_size
         duration_s = share * phase.time_share * CYCLE_S
+        started = time.monotonic()
         start_bytes = self._client.written_bytes
 
         while (progress := (self._client.written_bytes - start_bytes) / volume) < 1:
+            late = time.monotonic() > started + duration_s
+            if late and progress >= self._length.required_share:
+                break
+
             delay_s = self._due + progress * duration_s - time.monotonic()
             cancelled = self._cancelled.wait(max(0, delay_s))
             expect(not cancelled, "the run was interrupted")

@@ -48,12 +48,14 @@ def full_quorum(store: Store) -> None:
     """Makes two members short of space for a snapshot, while the third member still needs their logs."""
     absent = store.follower()
     absent.stop()
-    write(store.leader(), payload(), depth=4)
+    wait_until_writable(store.leader())
 
-    # A member can purge only the part of its log that its snapshots cover.
-    for node in store.running():
-        node.request("POST", "/v1/admin/snapshot?wait=true")
-    write(store.leader(), payload(), depth=4)
+    # A member can purge only the part of its log that two snapshots cover.
+    for _ in range(2):
+        write(store.leader(), payload())
+        for node in store.running():
+            node.request("POST", "/v1/admin/snapshot?wait=true")
+    write(store.leader(), payload())
 
     for node in store.running():
         node.disk.fill()

@@ -90,13 +90,13 @@ def fragmentation(store: Store) -> None:
 def scattered_members(count: int) -> Iterator[Command]:
     rng = random.Random(0)
 
-    for first in range(0, count, 100):
-        pairs = ((str(rng.randrange(10**9)), f"member:{number:013}") for number in range(first, first + 100))
+    for first in range(0, count, 1000):
+        pairs = ((str(rng.randrange(10**9)), f"member:{number:033}") for number in range(first, first + 1000))
         yield ("ZADD", "ranking", *itertools.chain.from_iterable(pairs))
 
 
 def replay(store: Store) -> None:
-    """Restarts a node whose journal has thousands of changes to one large sorted set."""
+    """Restarts a node whose journal has hundreds of large changes to one large sorted set."""
     write(store.leader(), scattered_members(800_000), depth=4)
     store.wait_until_synced()
 
