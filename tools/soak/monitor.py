@@ -73,9 +73,10 @@ class Monitor:
 
         last = samples[-1]
         used_peak = max(sample.used for sample in samples)
-        fullest = max(samples, key=lambda sample: sample.disk / sample.disk_bound)
+        disk_peak = max(sample.disk for sample in samples)
+        disk_share = max(sample.disk / sample.disk_bound for sample in samples)
         return (
-            f"{peak}, peak used {mib(used_peak)}, disk {mib(fullest.disk)} of {mib(fullest.disk_bound)}; "
+            f"{peak}, peak used {mib(used_peak)}, peak disk {mib(disk_peak)} (at most {disk_share:.0%} of its bound); "
             f"last RSS {mib(last.resident)}, used {mib(last.used)}, data {mib(last.data)}"
         )
 

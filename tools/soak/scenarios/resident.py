@@ -14,6 +14,8 @@ from ..store import Mode, Store
 from ..values import value
 from .writes import fill, pushes, strings, wait_until_writable, write
 
+MSET_KEYS = 250
+
 
 def expect_well_filled(store: Store) -> None:
     """Checks that the store does not meet its bound by leaving most of its memory unused."""
@@ -21,8 +23,15 @@ def expect_well_filled(store: Store) -> None:
     expect(data > store.memory_max / 2, f"the full store has only {mib(data)} of values")
 
 
+def awkward_strings(count: int) -> Iterator[Command]:
+    """Yields MSETs of records that are just above 1,024 bytes. A hash tag keeps each MSET in one partition."""
+    for first in range(0, count, MSET_KEYS):
+        pairs: list[Command] = [(f"{{{first:09}}}:{index:020}", value(1000, first + index)) for index in range(MSET_KEYS)]
+        yield ("MSET", *itertools.chain.from_iterable(pairs))
+
+
 def fill_with_strings(store: Store) -> int:
-    keys = fill(store.leader(), strings("key", 1000, 2 * store.memory_max))
+    keys = MSET_KEYS * fill(store.leader(), awkward_strings(store.memory_max // 500))
     store.report.note(f"full at {keys} values of 1,000 bytes")
     expect_well_filled(store)
     return keys
