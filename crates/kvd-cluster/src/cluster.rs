@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -65,8 +65,6 @@ pub struct Cluster {
     pub(crate) election_timeout: Duration,
     pub(crate) download: Mutex<Download>,
     pub(crate) uploads: Uploads,
-    /// The number of snapshots that the store has taken since the log was last purged.
-    pub(crate) unpurged_snapshots: AtomicU64,
     /// Held during a membership change.
     pub(crate) changing: tokio::sync::Mutex<()>,
     /// The log index that followers should have reached. A follower below this index is reported as lagging.
@@ -183,25 +181,6 @@ impl Cluster {
     /// Waits until `revision` is visible to readers on this member.
     pub async fn wait_visible(&self, revision: Revision) {
         self.applier.wait_visible(revision).await;
-    }
-
-    /// Records that the store has taken a snapshot, and purges the log if that is due.
-    pub async fn on_snapshot_taken(&self) {
-        self.unpurged_snapshots.fetch_add(1, Ordering::Relaxed); // Relaxed: the count guards no other data
-        self.purge_if_due().await;
-    }
-
-    /// Purges the log if a snapshot was taken. A member that is downloading a snapshot needs the entries after it, so
-    /// during a download the purge waits for one more snapshot, unless the disk is full.
-    pub(crate) async fn purge_if_due(&self) {
-        let tolerated = u64::from(self.uploads.are_active() && !self.log.is_full());
-        let due = |count| (count > tolerated).then_some(0);
-        // Relaxed ordering is enough, because the counter guards no other data.
-        if self.unpurged_snapshots.fetch_update(Ordering::Relaxed, Ordering::Relaxed, due).is_ok()
-            && let Err(error) = self.raft.trigger().snapshot().await
-        {
-            warn!("cannot purge the log: {error}");
-        }
     }
 
     /// Returns why this member has left Raft permanently, if it has.

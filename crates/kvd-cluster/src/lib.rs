@@ -20,6 +20,7 @@ mod checksums;
 mod clock;
 mod cluster;
 mod coalescer;
+mod compaction;
 mod control;
 mod disk_reader;
 mod divergence;

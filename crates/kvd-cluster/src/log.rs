@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use kvd_journal::{Disk, Error, JournalSpace, LogEntry, Purpose, Reservation, ReserveError, Snapshots, Writer};
 use kvd_types::Revision;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
 
 use self::inbox::{Command, Inbox};
 pub(crate) use self::threads::SharedThread;
@@ -57,6 +57,8 @@ struct Parts {
     advanced: Condvar,
     /// Notified when entries are added.
     extended: Notify,
+    /// The index up to which entries are no longer sent to followers, because they are being purged.
+    cutoff: watch::Sender<u64>,
 }
 
 struct State {
@@ -124,6 +126,7 @@ impl Log {
             state: Mutex::new(state),
             advanced: Condvar::new(),
             extended: Notify::new(),
+            cutoff: watch::Sender::new(0),
         }));
         let writer = LogWriter::new(writer, log.clone(), store);
         let starting = |cause| Error::Io { action: "start", file: "the log's thread".to_owned(), cause };
@@ -171,6 +174,22 @@ impl Log {
             }
             extended.await;
         }
+    }
+
+    /// Returns the index of the last purged entry.
+    pub(crate) fn purged(&self) -> u64 {
+        self.state().purged.map_or(0, |purged| purged.index)
+    }
+
+    /// Stops the replication of the entries up to `index`.
+    pub(crate) fn cut_off(&self, index: u64) {
+        self.0.cutoff.send_modify(|cutoff| *cutoff = index.max(*cutoff));
+    }
+
+    /// Waits until the entry at `index` must no longer be sent to followers.
+    pub(crate) async fn wait_cut_off(&self, index: u64) {
+        // Cannot fail, because `self` holds the sender.
+        let _ = self.0.cutoff.subscribe().wait_for(|cutoff| *cutoff >= index).await;
     }
 
     /// Returns the last entry that this member knows to be committed.
@@ -315,7 +334,8 @@ impl Log {
         self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the entries in `start..end`, up to about `bytes_max` bytes but at least one if any exists.
+    /// Returns the entries in `start..end`, up to about `bytes_max` bytes but at least one if any exists. Purged entries
+    /// are left out.
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let (mut found, first_kept) = {
             let state = self.state();

@@ -12,6 +12,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::watch;
+use tracing::warn;
 
 use crate::applier::LogApplier;
 use crate::control::{ClusterMetadata, LogPosition};
@@ -137,6 +138,9 @@ impl RaftStateMachine<Types> for Machine {
             return Err(io::Error::other("the store can only be replaced by a snapshot from another member"));
         };
         offload(|| arriving.finish(Revision(end.index()))).map_err(io::Error::other)?;
+        if let Err(error) = offload(|| self.log.snapshots().purge_replaced(Revision(end.index()))) {
+            warn!("cannot remove the files that the leader's snapshot replaces: {error}");
+        }
         self.applier.shutdown();
         self.is_replaced.send_replace(true);
         // Nothing more may be applied to the old store, so block until it is closed for reopening.

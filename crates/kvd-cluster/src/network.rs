@@ -125,6 +125,17 @@ impl Link {
             && tokio::time::timeout(COMMIT_DELAY_MAX, log.wait_beyond(previous.index())).await.is_ok()
     }
 
+    /// Sends entries, but fails as soon as they are to be purged. openraft would otherwise postpone the purge for as long as a
+    /// slow follower stays behind. After the error, it sends a snapshot.
+    async fn append_unless_purged(&self, rpc: AppendEntriesRequest<Types>) -> io::Result<AppendEntriesResponse<Types>> {
+        let Some(first) = rpc.entries.first().map(|entry| entry.log_id.index()) else { return self.append(rpc).await };
+        tokio::select! {
+            biased;
+            () = self.network.log.wait_cut_off(first) => Err(io::Error::other("the follower needs purged entries")),
+            response = self.append(rpc) => response,
+        }
+    }
+
     async fn append(&self, rpc: AppendEntriesRequest<Types>) -> io::Result<AppendEntriesResponse<Types>> {
         let Network { peers, applier, election_timeout, .. } = &self.network;
         if let Some(id) = self.outdated_id() {
@@ -212,7 +223,7 @@ impl RaftNetworkV2<Types> for Client {
         let result = match self.link.kind {
             Kind::Heartbeat => self.heartbeat(rpc).await,
             _ if self.link.is_superseded(&rpc).await => Ok(AppendEntriesResponse::Success),
-            _ => self.link.append(rpc).await,
+            _ => self.link.append_unless_purged(rpc).await,
         };
         result.map_err(|error| unreachable(&error).into())
     }

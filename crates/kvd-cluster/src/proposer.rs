@@ -19,6 +19,7 @@ use crate::load::Load;
 use crate::machine::Raft;
 use crate::offload::offload;
 use crate::raft_config::Settings;
+use crate::throttle::wait_for_snapshots;
 use crate::ticks::{next_tick, next_tick_at};
 use crate::types::{Outcome, Proposal, Types};
 
@@ -45,6 +46,7 @@ struct Proposer {
     heartbeats: Arc<Heartbeats>,
     load: Arc<Load>,
     on_commit: fn(Duration),
+    election_timeout: Duration,
     /// When the leader last checked its quorum.
     checked: Instant,
     /// One timer serves all batches, because setting an earlier timer can cost a system call.
@@ -69,6 +71,7 @@ pub(crate) fn spawn(
         heartbeats: Arc::clone(heartbeats),
         load,
         on_commit: settings.on_commit,
+        election_timeout: settings.election_timeout,
         checked: Instant::now(),
         timer: Box::pin(next_tick(POLL_INTERVAL)),
         roles: Some(raft.server_metrics()),
@@ -88,6 +91,7 @@ impl Proposer {
                 if is_tick && !self.applier.time.needs_entry() {
                     continue;
                 }
+                wait_for_snapshots(&engine, self.election_timeout / 2).await;
                 self.checked = Instant::now();
                 let is_large = engine.last().0.saturating_sub(engine.revision().0) >= MANY_COMMITS;
                 let batch = if is_large { offload(|| self.applier.next_batch()) } else { self.applier.next_batch() };

@@ -9,8 +9,6 @@ use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 pub struct Settings {
     /// How long the leader must be silent before a follower starts an election. All members must use the same value.
     pub election_timeout: Duration,
-    /// The number of entries before the newest snapshot that are kept for followers which are slightly behind.
-    pub kept_entries: u64,
     /// Bytes of the newest entries that are kept in memory.
     pub newest_bytes: usize,
     /// Receives the time that each batch of commits took to replicate, on the leader.
@@ -55,9 +53,9 @@ pub(crate) fn raft_config(settings: Settings, is_replica: bool) -> Config {
         removed_leader_step_down: StepDownPolicy::After(timeout_ms / 6),
         reset_backoff_on_transfer_leader: Some(true),
 
-        // The store decides when to take a snapshot.
+        // The store decides when to take a snapshot, and `compaction` decides what to purge.
         snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: settings.kept_entries,
+        max_in_snapshot_log_to_keep: u64::MAX,
         purge_batch_size: 1,
         // `log` also bounds the bytes of a request.
         max_payload_entries: 1_000,

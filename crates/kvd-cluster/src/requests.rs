@@ -20,6 +20,7 @@ use crate::membership::TOO_OLD;
 use crate::offload::{offload, offload_if_large};
 use crate::peer_clocks::wall_ms;
 use crate::peers::ANY_MEMBER;
+use crate::throttle::wait_for_snapshots;
 use crate::types::{Proposal, Types};
 use crate::wire::{AllocatedId, Append, Enter, PeerRequest, PeerResponse, ResponseBody, Status};
 
@@ -127,11 +128,16 @@ impl Cluster {
     async fn append(&self, append: Append) -> io::Result<ResponseBody> {
         let (is_heartbeat, has_quorum) = (append.is_heartbeat == Some(true), append.has_quorum == Some(true));
         let mut request = offload_if_large(append.bytes(), || append.into_request())?;
+        let has_entries = !request.entries.is_empty();
+        if has_entries {
+            wait_for_snapshots(&self.engine, self.election_timeout / 2).await;
+        }
+
         self.check_leader(WireVote::from(&request.vote), has_quorum)?;
         let ids = request.prev_log_id.iter().chain(request.entries.iter().map(|entry| &entry.log_id));
+        check_contiguous(ids.clone().map(|id| id.index()))?;
         self.check_log(WireVote::from(&request.vote), ids.map(LogPosition::from))?;
         self.reserve(&mut request).await?;
-        let has_entries = !request.entries.is_empty();
         let response = if is_heartbeat { self.heartbeat(request).await? } else { self.append_entries(request).await? };
         if matches!(response, AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) {
             self.leader_contact.note();
@@ -233,4 +239,25 @@ impl Cluster {
 
 fn only_deletes(entry: &kvd_journal::Encoded) -> bool {
     entry.commits().iter().flat_map(|commit| &commit.effects).all(|effect| !matches!(effect, Effect::Put { .. }))
+}
+
+/// Rejects entries that would leave a gap in the log.
+fn check_contiguous(mut indexes: impl Iterator<Item = u64>) -> io::Result<()> {
+    let Some(first) = indexes.next() else { return Ok(()) };
+    match (first + 1..).zip(indexes).find(|(expected, found)| expected != found) {
+        Some((expected, found)) => Err(io::Error::other(format!("expected log entry {expected}, found entry {found}"))),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_with_a_gap_are_rejected() {
+        for (indexes, is_valid) in [(&[][..], true), (&[4, 5, 6], true), (&[4, 6], false), (&[4, 5, 5], false)] {
+            assert_eq!(check_contiguous(indexes.iter().copied()).is_ok(), is_valid, "{indexes:?}");
+        }
+    }
 }

@@ -139,7 +139,6 @@ impl Cluster {
             election_timeout,
             download: Mutex::default(),
             uploads: Uploads::default(),
-            unpurged_snapshots: AtomicU64::new(0),
             changing: tokio::sync::Mutex::default(),
             expected_index: AtomicU64::new(0),
             shared_settings: Mutex::default(),

@@ -59,7 +59,7 @@ pub(crate) async fn run(cluster: Weak<Cluster>, period: Duration) {
         if cluster.is_quiescent() && supervisor.logged.is_empty() {
             pause = QUIESCENT_PERIODS * period;
         }
-        cluster.purge_if_due().await;
+        cluster.uploads.close_finished();
         let is_unfit = cluster.log.is_full() || cluster.has_other_data(cluster.id());
         if is_unfit && cluster.raft.is_leader() && cluster.transfer_to_healthy().await {
             warn!(

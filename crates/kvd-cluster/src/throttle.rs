@@ -1,7 +1,10 @@
 //! Throttles background work. The thread sleeps between short steps, to leave CPU time and disk bandwidth for requests.
+//! Also throttles writes that outrun the snapshots.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use kvd_engine::Engine;
 
 /// The ratio of sleep time to work time.
 const SLEEP_RATIO: u32 = 4;
@@ -29,6 +32,19 @@ impl Throttle {
         if step >= STEP_MIN {
             std::thread::sleep(SLEEP_RATIO * step.min(STEP_MAX));
             *rested = Instant::now();
+        }
+    }
+}
+
+/// Delays the next log entries while the node is close to its disk budget, for at most about `delay_max`.
+pub(crate) async fn wait_for_snapshots(engine: &Engine, delay_max: Duration) {
+    let mut waited = Duration::ZERO;
+    // The timer would round a shorter pause up to a millisecond.
+    for pause in engine.write_pauses().take_while(|pause| *pause >= STEP_MIN) {
+        tokio::time::sleep(pause).await;
+        waited += pause;
+        if waited >= delay_max {
+            break;
         }
     }
 }

@@ -20,6 +20,9 @@ const PART_BYTES_MAX: u64 = 8 << 20;
 
 const PART_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The time that a follower may need to restart with a snapshot, in addition to loading it.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Requests the first part of a member's newest snapshot.
 pub(crate) async fn first_part(peers: &Peers, from: (u64, &Peer)) -> io::Result<FilePart> {
     request(peers, from, Part { index: 0, offset: 0, bytes: None }).await
@@ -128,11 +131,22 @@ impl Uploads {
         Ok(FilePart { at, file_bytes, bytes, term_ends: term_ends.filter(|_| offset == 0) })
     }
 
-    /// Closes the files of finished transfers, and returns whether any transfer remains.
-    pub(crate) fn are_active(&self) -> bool {
-        let mut uploads = self.uploads();
-        uploads.retain(|_, upload| Instant::now() < upload.needed_until);
-        !uploads.is_empty()
+    /// Returns the index of the oldest snapshot that a receiver still depends on. On the leader, `matched` is the last entry
+    /// that all members have confirmed.
+    pub(crate) fn oldest(&self, matched: Option<u64>) -> Option<u64> {
+        let is_needed = |index: u64, upload: &Upload| {
+            Instant::now() < upload.needed_until || matched.is_some_and(|matched| matched < index)
+        };
+        self.uploads().iter().find(|(index, upload)| is_needed(**index, upload)).map(|(index, _)| *index)
+    }
+
+    pub(crate) fn close_finished(&self) {
+        self.uploads().retain(|_, upload| Instant::now() < upload.needed_until + RESTART_TIMEOUT);
+    }
+
+    /// Closes the snapshots before `index`, because a removed file uses disk space for as long as it is open.
+    pub(crate) fn cancel_before(&self, index: u64) {
+        self.uploads().retain(|snapshot, _| *snapshot >= index);
     }
 
     fn uploads(&self) -> MutexGuard<'_, BTreeMap<u64, Upload>> {

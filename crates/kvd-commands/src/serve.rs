@@ -29,7 +29,8 @@ pub(crate) fn serve(args: &ServeArgs, number: Option<u32>) -> anyhow::Result<Exi
         rustix::process::setsid().context("cannot create a new session")?;
     }
     let loaded = kvd_config::load(&args.command_line())?;
-    let logging = logging::start(&loaded.config.log)?;
+    let log = daemon.then(|| log(&loaded.config));
+    let logging = logging::start(&loaded.config.log, log.clone())?;
     let dir = std::env::current_dir().context("cannot determine the current directory")?;
     // Skip `kvd serve --daemon`, which precedes the user's flags.
     let launch = if daemon { Some(Launch::of_this_process(3)?) } else { None };
@@ -37,7 +38,6 @@ pub(crate) fn serve(args: &ServeArgs, number: Option<u32>) -> anyhow::Result<Exi
         // Leave the working directory so that its file system can be unmounted.
         std::env::set_current_dir("/").context("cannot change the working directory to /")?;
     }
-    let log = daemon.then(|| log(&loaded.config));
     let sources = Sources::new(&loaded, &dir);
     let reload = Reload::new(read_again(args, dir), &loaded, logging, log.clone());
     Ok(match run(&loaded.config, &reload, number, launch, &sources, log.as_deref()) {

@@ -1,6 +1,8 @@
 //! Defines every server setting and its default. The file, the environment, `--set` and the flags are all deserialized
 //! into these types. `check` validates combinations of values, and `layer` tracks their origins.
 
+mod log;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -8,6 +10,7 @@ use kvd_resp::events::Events;
 use kvd_types::Limits;
 use serde::{Deserialize, Serialize};
 
+pub use self::log::{Log, LogFormat, LogLevel};
 use super::advertised::Advertised;
 use super::{Address, units};
 
@@ -401,38 +404,6 @@ pub enum ReadsDefault {
     Local,
 }
 
-/// The `[log]` table.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields, expecting = "a table")]
-pub struct Log {
-    /// The minimum severity of logged events.
-    pub level: LogLevel,
-    /// The format of log events and of the startup line.
-    pub format: LogFormat,
-}
-
-/// Log levels, from most to least verbose.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub enum LogLevel {
-    Trace,
-    Debug,
-    #[default]
-    Info,
-    Warn,
-    Error,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub enum LogFormat {
-    /// One line of human-readable text per event.
-    #[default]
-    Text,
-    /// One JSON object per line.
-    Json,
-}
-
 impl Default for Resp {
     fn default() -> Self {
         Resp {
@@ -461,7 +432,7 @@ impl Default for Storage {
             dir: None,
             fsync: Fsync::default(),
             interval: Duration::from_secs(1),
-            snapshot_journal_bytes: 256 << 20,
+            snapshot_journal_bytes: 48 << 20,
             snapshot_interval: Duration::from_secs(60 * 60),
             keep_for: None,
             in_memory: false,

@@ -180,6 +180,7 @@ pub use commit::sequencer::{Visibility, Writer};
 pub use commit::visibility::VisibilityFuture;
 pub use commit::watch::Watch;
 pub use config::{Config, OrderedIndexPolicy};
+pub use durability::disk_budget::DiskBudget;
 pub use durability::flusher::{Durability, Flushed};
 pub use durability::member::Member;
 pub use durability::pause::Pause;

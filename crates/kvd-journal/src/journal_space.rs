@@ -1,7 +1,7 @@
 //! Accounts for the journal's preallocated disk space. Committing threads reserve from it without I/O or locks, and the
 //! flusher replenishes it.
 
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use kvd_failpoints::failpoint;
@@ -50,6 +50,10 @@ pub struct JournalSpace {
     wanted: AtomicU64,
     /// Reservations of at least this size fail as disk-full. `u64::MAX` while the disk has space.
     refused: AtomicU64,
+    /// The size of new segments, if it exceeds the size in the writer's options.
+    segment_bytes: AtomicU64,
+    /// Whether the writer must start a new segment, even if the current one has space.
+    is_rotation_requested: AtomicBool,
     /// `OPEN`, `STALLED` or `SHUT`. Only the writer changes it.
     state: AtomicU8,
     /// The reason why the journal is stalled. It is set before `state` becomes `STALLED`, so that a rejected client
@@ -74,6 +78,8 @@ impl JournalSpace {
             durable: AtomicU64::new(durable.0),
             wanted: AtomicU64::new(0),
             refused: AtomicU64::new(u64::MAX),
+            segment_bytes: AtomicU64::new(0),
+            is_rotation_requested: AtomicBool::new(false),
             state: AtomicU8::new(OPEN),
             stall_reason: Mutex::new(None),
             failure: OnceLock::new(),
@@ -167,6 +173,24 @@ impl JournalSpace {
 
     fn locked_stall_reason(&self) -> MutexGuard<'_, Option<String>> {
         self.stall_reason.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Enlarges new segments to `bytes`, so that a large or busy store needs few files.
+    pub fn set_segment_bytes(&self, bytes: u64) {
+        self.segment_bytes.store(bytes, Ordering::Relaxed); // Relaxed: the size guards no other data
+    }
+
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        self.segment_bytes.load(Ordering::Relaxed) // Relaxed: the size guards no other data
+    }
+
+    /// Makes the next [`ensure_space`](crate::Writer::ensure_space) start a new segment, so that the current one can be purged.
+    pub fn request_rotation(&self) {
+        self.is_rotation_requested.store(true, Ordering::Relaxed); // Relaxed: the flag guards no other data
+    }
+
+    pub(crate) fn take_rotation_request(&self) -> bool {
+        self.is_rotation_requested.swap(false, Ordering::Relaxed) // Relaxed: the flag guards no other data
     }
 
     /// Returns the bytes that only deletes may reserve.

@@ -135,14 +135,15 @@ pub use journal_space::{JournalSpace, Purpose, Reservation};
 pub use lane::{Lane, STAGED_BYTES_MAX, Staging, merge};
 pub use read::{between, entries_between};
 pub use real_disk::{RealDisk, make_for_owner};
+pub use record::record_bytes;
 pub use recover::{Checked, Load, Recovery, ReplayProgress, Replayed, check, check_files, check_member, lock_shared};
 pub use report::{Jump, Report, TornTail};
 pub use run::{Appended, Commits, RecordAddress, Run};
 pub use salvage::{Salvaged, create_store, is_member, read_member, salvage};
 pub use shared::{Redo, SharedFile, SharedJournal};
 pub use snapshot::{
-    Chunk, Content, ENTRY_BYTES, Entry, History, HistoryMetadata, IncomingSnapshot, Piece, Pieces, Purged, Retention,
-    SharedState, Snapshot, SnapshotWriter, Snapshots, Version,
+    Chunk, Content, ENTRY_BYTES, Entry, FileUsage, History, HistoryMetadata, IncomingSnapshot, Piece, Pieces, Purged,
+    Retention, SharedState, Snapshot, SnapshotWriter, Snapshots, Version,
 };
 pub use writer::{Options, Policy, SHARED_BYTES_MAX, Writer};
 

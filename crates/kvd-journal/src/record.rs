@@ -133,7 +133,7 @@ impl RecordHeader {
 }
 
 /// Returns the total size of a record with a body of `body_len` bytes.
-pub(crate) fn record_bytes(body_len: u64) -> u64 {
+pub fn record_bytes(body_len: u64) -> u64 {
     HEAD_BYTES as u64 + body_len.next_multiple_of(ALIGN)
 }
 

@@ -184,6 +184,11 @@ impl Writer {
         self.durable
     }
 
+    /// Returns the offset of the next record in the current segment.
+    pub fn offset(&self) -> u64 {
+        self.end
+    }
+
     /// Returns the wall-clock time that the caller last supplied, in ms.
     pub fn now_ms(&self) -> u64 {
         self.now_ms

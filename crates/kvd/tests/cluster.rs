@@ -2,7 +2,7 @@
 //! standalone server is converted and two others join it. Also runs the recovery procedures in docs/operations.md.
 
 mod addresses;
-mod trio;
+pub(crate) mod trio;
 mod watches;
 
 use std::io::{self, Write as _};

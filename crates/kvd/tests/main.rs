@@ -6,6 +6,7 @@ mod clock;
 mod cluster;
 mod config;
 mod disk_errors;
+mod disk_usage;
 mod durability;
 mod forming;
 mod injected_bugs;

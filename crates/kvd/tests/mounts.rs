@@ -102,7 +102,7 @@ fn full_disk_rejects_writes_accepts_deletes_and_recovers_without_a_restart() {
 }
 
 /// Fills the file system completely, and returns the path of the filler file.
-fn fill(mount: &Mount) -> PathBuf {
+pub(crate) fn fill(mount: &Mount) -> PathBuf {
     let path = mount.path().join("filler");
     let mut filler = File::create(&path).unwrap();
     for len in [1 << 20, 4096] {

@@ -10,7 +10,6 @@ use kvd_types::Revision;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
-use tracing::{info, warn};
 
 use super::inbox::Command;
 use super::{Log, READ_BYTES, ended};
@@ -69,7 +68,14 @@ impl RaftLogReader<Types> for Log {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        if start < end { self.read(start, end, READ_BYTES) } else { Ok(Vec::new()) }
+        if start >= end {
+            return Ok(Vec::new());
+        }
+        let entries = self.read(start, end, READ_BYTES);
+
+        // A replication task that is about to end can ask for purged entries. Later entries would leave a gap in the follower's
+        // log, and an error would stop Raft. Without entries, openraft sends a heartbeat.
+        if start <= self.purged() { Ok(Vec::new()) } else { entries }
     }
 }
 
@@ -148,33 +154,17 @@ impl RaftLogStorage<Types> for Log {
         truncated
     }
 
+    /// Forgets the entries up to `log_id`. `compaction` removes their files.
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         let purged = LogPosition::from(&log_id);
-        {
-            let mut state = self.state();
-            state.purged = Some(purged);
-            if state.last.is_none_or(|last| last.index < purged.index) {
-                state.last = state.purged;
-            }
-            while state.newest.front().is_some_and(|oldest| oldest.index.0 <= purged.index.min(state.durable)) {
-                state.drop_oldest();
-            }
+        let mut state = self.state();
+        state.purged = Some(purged);
+        if state.last.is_none_or(|last| last.index < purged.index) {
+            state.last = state.purged;
         }
-        let snapshots = self.0.snapshots.clone();
-        // Purging reads files and is slow. Nothing waits for it, so run it in the background.
-        tokio::task::spawn_blocking(move || match snapshots.purge_through(Revision(purged.index)) {
-            Ok(purged) => {
-                purged.damaged.iter().for_each(|(file, what)| warn!("{file}: {what}; two newer snapshots replace it"));
-                if !purged.removed.is_empty() {
-                    info!(
-                        files = purged.removed.len(),
-                        "purged log files whose entries are contained in two \
-                         snapshots"
-                    );
-                }
-            }
-            Err(error) => warn!("cannot purge the log: {error}"),
-        });
+        while state.newest.front().is_some_and(|oldest| oldest.index.0 <= purged.index.min(state.durable)) {
+            state.drop_oldest();
+        }
         Ok(())
     }
 }

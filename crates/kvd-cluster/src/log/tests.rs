@@ -232,3 +232,13 @@ async fn votes_after_power_cuts() -> [Option<WireVote>; 10] {
         remembered.vote
     })
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replication_does_not_skip_purged_entries() {
+    let mut log = open(&SimDisk::new());
+    log.append((1..=5).map(|index| filler(1, index)), IOFlushed::noop()).await.unwrap();
+    log.purge(LogId::new_term_index(1, 2)).await.unwrap();
+
+    assert_eq!(log.limited_get_log_entries(2, 6).await.unwrap().len(), 0);
+    assert_eq!(log.limited_get_log_entries(3, 6).await.unwrap().len(), 3);
+}

@@ -73,7 +73,9 @@ impl SharedThread {
     }
 
     pub(super) fn add(&self, partition: u16, writer: LogWriter) {
-        Box::new(ReplicaLog { partition, writer, queue: self.queue.clone(), checkpoint: None }).park();
+        let log = Box::new(ReplicaLog { partition, writer, queue: self.queue.clone(), checkpoint: None });
+        // A log that starts on a full disk accepts no entries, so no command would make it look for space again.
+        if log.writer.is_stalled() { log.move_to_own_thread() } else { log.park() }
     }
 
     /// Starts to use the shared journal. Until then, each log syncs its own segment.

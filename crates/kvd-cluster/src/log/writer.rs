@@ -188,10 +188,17 @@ impl LogWriter {
                 Some(room) => room,
                 None => self.retry_while_full(|writer| reserve(writer, &encoded))?,
             };
-            self.bytes += encoded.size().bytes() as u64;
             batches.push(Batch { revision: index, term, encoded, reservation });
         }
-        self.writer.append(batches, self.store.now_ms()).map(drop)
+        self.write(batches)
+    }
+
+    /// Writes `batches`, after any earlier ones that are waiting for disk space.
+    fn write(&mut self, batches: Vec<Batch>) -> Result<(), Error> {
+        let offset = self.writer.offset();
+        self.writer.append(batches, self.store.now_ms())?;
+        self.bytes += self.writer.offset() - offset;
+        Ok(())
     }
 
     fn is_full(&self) -> bool {
@@ -216,7 +223,7 @@ impl LogWriter {
     /// Writes and fsyncs all appended entries, and then notifies openraft.
     fn flush(&mut self) {
         if self.writer.has_unwritten()
-            && let Err(error) = self.writer.append(Vec::new(), self.store.now_ms())
+            && let Err(error) = self.write(Vec::new())
         {
             self.fail(&error);
         }

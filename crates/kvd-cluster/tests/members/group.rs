@@ -83,12 +83,7 @@ impl Group {
         };
         let member = time::until("the directory", open).await;
         let engine = member.engine.clone();
-        let settings = Settings {
-            election_timeout: self.election_timeout,
-            kept_entries: 20,
-            newest_bytes: 16 << 20,
-            on_commit: drop,
-        };
+        let settings = Settings { election_timeout: self.election_timeout, newest_bytes: 16 << 20, on_commit: drop };
         let cluster =
             Cluster::start(member, disk, self.network.transport(id), settings, Box::new(|_| {})).await.unwrap();
         self.network.join(id, &cluster);
@@ -142,9 +137,18 @@ impl Group {
         };
         match tokio::task::spawn_blocking(make).await.unwrap() {
             // If leadership has changed, the snapshot may have been abandoned.
-            Ok(()) | Err(Error::LeadershipChanged) => cluster.on_snapshot_taken().await,
+            Ok(()) | Err(Error::LeadershipChanged) => cluster.compact_log().await.unwrap(),
             Err(error) => panic!("a snapshot: {error}"),
         }
+    }
+
+    /// Waits until a member has only two snapshots. A leader keeps more for a follower that has responded recently.
+    pub(crate) async fn wait_until_purged(&self, id: u64) {
+        let is_purged = async || {
+            self.running[&id].cluster.compact_log().await.unwrap();
+            (self.names(id).iter().filter(|name| name.ends_with(".snapshot")).count() <= 2).then_some(())
+        };
+        time::until("the log to be purged", is_purged).await;
     }
 
     /// Restarts the members that have received a snapshot from another member. Returns their number.

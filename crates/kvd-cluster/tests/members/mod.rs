@@ -59,8 +59,7 @@ async fn a_member_far_behind_gets_a_snapshot() {
         }
         group.snapshot(leader).await;
     }
-    let names = group.names(leader);
-    time::until("the log to be purged", async || (group.names(leader) != names).then_some(())).await;
+    group.wait_until_purged(leader).await;
     write(&group.running[&leader].engine, "key@15", "by log").await.unwrap();
     let revision = write(&group.running[&leader].engine, "key", "newest").await.unwrap();
     group.start(behind).await;

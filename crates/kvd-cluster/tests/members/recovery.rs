@@ -78,6 +78,7 @@ impl Group {
                 self.snapshot(*machine).await;
             }
         }
+        self.wait_until_purged(self.leader().await).await;
     }
 }
 

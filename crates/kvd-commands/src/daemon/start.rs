@@ -72,7 +72,7 @@ pub(super) fn launch(mut home: Instance, how: &Launch) -> anyhow::Result<ExitCod
         home = home.next();
     }
     let mut log = open_log(&home.log_file())?;
-    let log_start = log.metadata()?.len();
+    let mut log_start = log.metadata()?.len();
     let mut child = how
         .command(["serve", &format!("--daemon={}", home.number())])?
         .stdin(Stdio::null())
@@ -93,6 +93,12 @@ pub(super) fn launch(mut home: Instance, how: &Launch) -> anyhow::Result<ExitCod
         return Ok(ExitCode::SUCCESS);
     }
     let status = child.wait()?;
+    let current_log = open_log(&home.log_file())?;
+    if current_log.metadata()?.len() < log_start {
+        // The server has rotated its log.
+        log = current_log;
+        log_start = 0;
+    }
     let tail = read_tail(&mut log, log_start).context("cannot read the new server's log")?;
     bail!(
         "the server did not start ({status}); its log, {}, ends with:\n{}",

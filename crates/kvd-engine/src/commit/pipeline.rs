@@ -132,7 +132,9 @@ fn try_pass(
             if !staging.fits(demand.journal) {
                 break;
             }
-            if staging.reserve(&journal.room, demand.journal, Purpose::Write, || store.sequencer.last()).is_err() {
+            if journal.account.has_debt()
+                || staging.reserve(&journal.room, demand.journal, Purpose::Write, || store.sequencer.last()).is_err()
+            {
                 return abandon(&prepared, keys);
             }
             stage(&mut worker.lane, key, &mutation, moment);

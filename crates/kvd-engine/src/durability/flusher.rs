@@ -29,6 +29,7 @@ use crate::commit::position::Position;
 use crate::commit::queue::Batch;
 use crate::commit::visibility::VisibilityFuture;
 use crate::commit::waiting::Halt;
+use crate::durability::disk_usage;
 use crate::durability::journal::{Journal, WriterState};
 use crate::durability::pause::Pause;
 use crate::store::{Engine, Store};
@@ -111,11 +112,13 @@ impl Journal {
         let (runs, lane_bytes) = writer_state.spare_lanes.merge(batches.into_iter().map(into_journal).collect());
         let commits = runs.iter().map(|run| run.commits().count()).sum::<u64>() as usize;
         if commits > 0 || writer_state.writer.has_unwritten() {
-            let bytes: u64 = runs.iter().map(|run| run.commits().bytes()).sum();
-            self.bytes.fetch_add(bytes, Ordering::Relaxed); // Relaxed: the value is only a statistic
             writer_state.is_marked = false;
             writer_state.unwritten_bytes += batch_bytes + lane_bytes;
+            let offset = writer_state.writer.offset();
             let result = writer_state.writer.append_runs(runs, store.wall_ms(now_ms));
+            let bytes = writer_state.writer.offset() - offset;
+            self.bytes.fetch_add(bytes, Ordering::Relaxed); // Relaxed: the value is only a statistic
+            disk_usage::update_after_append(store, self);
             if !writer_state.writer.has_unwritten() {
                 store.sequencer.note_unqueued(std::mem::take(&mut writer_state.unwritten_bytes));
             }
@@ -375,8 +378,7 @@ impl Engine {
         Some(Durability {
             durable: Revision(journal.durable.load(Ordering::Relaxed)), // Relaxed: the value is only a statistic
             snapshot: (snapshot > 0).then_some(Revision(snapshot)),
-            // Relaxed: the value is only a statistic
-            journal_bytes: journal.bytes().saturating_sub(journal.bytes_in_snapshot.load(Ordering::Relaxed)),
+            journal_bytes: journal.bytes_since_snapshot(),
             is_full: journal.room.is_full(),
             // Consult the space allocator too, because a flush records a pause or failure only after clients have been
             // rejected.

@@ -6,6 +6,7 @@ use kvd_journal::{Appended, JournalSpace, Policy, Snapshots, Writer};
 use kvd_types::Revision;
 
 use crate::commit::queue::{Lanes, Queue};
+use crate::durability::disk_budget::DiskAccount;
 use crate::durability::pause::Pause;
 use crate::durability::replicated_log::ReplicatedLog;
 use crate::sync::{AtomicBool, AtomicU64, Mutex, Ordering, lock};
@@ -18,6 +19,7 @@ pub(crate) struct Journal {
     log: Option<OnceLock<Arc<dyn ReplicatedLog>>>,
     pub(crate) room: Arc<JournalSpace>,
     pub(crate) snapshots: Snapshots,
+    pub(crate) account: DiskAccount,
     /// Whether a snapshot is being taken.
     pub(crate) has_snapshot_begun: AtomicBool,
     /// The file and the description of damage that a read for a watch found, until a snapshot replaces the file.
@@ -25,7 +27,7 @@ pub(crate) struct Journal {
     pub(crate) policy: Policy,
     /// The newest revision on disk.
     pub(crate) durable: AtomicU64,
-    /// The bytes of commits found at startup plus those appended since.
+    /// The bytes of records found at startup plus those appended since.
     pub(crate) bytes: AtomicU64,
     /// The part of `bytes` that the newest snapshot covers.
     pub(crate) bytes_in_snapshot: AtomicU64,
@@ -82,6 +84,7 @@ impl Journal {
             log: None,
             room: writer.room(),
             snapshots: writer.snapshots(),
+            account: DiskAccount::default(),
             has_snapshot_begun: AtomicBool::new(false),
             damage: Mutex::new(None),
             policy,
@@ -126,6 +129,10 @@ impl Journal {
     /// Returns the revision of the newest snapshot, or 0 if there is none.
     pub(crate) fn newest_snapshot(&self) -> Revision {
         Revision(self.snapshot.load(Ordering::Relaxed)) // Relaxed: only the snapshot thread writes this value
+    }
+
+    pub(crate) fn bytes_since_snapshot(&self) -> u64 {
+        self.bytes().saturating_sub(self.bytes_in_snapshot.load(Ordering::Relaxed)) // Relaxed: the value is only a statistic
     }
 
     pub(crate) fn bytes(&self) -> u64 {

@@ -11,6 +11,7 @@ use crate::commit::queue::Batch;
 use crate::commit::sequencer::Visibility;
 use crate::commit::waiting::Halt;
 use crate::config::Config;
+use crate::durability::disk_usage;
 use crate::durability::journal::Journal;
 use crate::durability::recover::{self, Loading};
 use crate::durability::replicated_log::ReplicatedLog;
@@ -121,5 +122,6 @@ impl Engine {
     /// scheduling.
     pub fn note_appended(&self, bytes: u64, durable: Revision) {
         self.journal().note_appended(bytes, durable);
+        disk_usage::update_after_append(self.parts(), self.journal());
     }
 }

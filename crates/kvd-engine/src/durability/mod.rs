@@ -1,6 +1,8 @@
 //! The journal, snapshots and recovery, for standalone stores and cluster members.
 
 pub(crate) mod checksum;
+pub(crate) mod disk_budget;
+mod disk_usage;
 pub(crate) mod flusher;
 pub(crate) mod journal;
 pub(crate) mod load;

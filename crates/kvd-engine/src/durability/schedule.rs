@@ -5,14 +5,14 @@ use std::time::Duration;
 use kvd_journal::Error;
 
 use crate::durability::snapshot::SnapshotResult;
-use crate::durability::watch_backlog;
+use crate::durability::{disk_usage, watch_backlog};
 use crate::store::{Engine, Worker};
 use crate::sync::lock;
 
 /// The delay before an automatic snapshot is retried after a failure.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// The shorter retry delay used while the disk is full and writes are rejected.
+/// The shorter retry delay used while the disk is full or the disk budget is exceeded.
 const RETRY_FULL: Duration = Duration::from_secs(1);
 
 /// The interval between checks that the files needed for recovery still exist.
@@ -67,8 +67,11 @@ impl Schedule {
     pub fn is_due(&mut self, engine: &Engine, now_ms: u64) -> bool {
         let Some(durability) = engine.durability() else { return false };
         let since = |then_ms: u64| Duration::from_millis(now_ms.saturating_sub(then_ms));
+        let account = &engine.journal().account;
+        disk_usage::update(engine.parts(), engine.journal());
+        let is_exceeded = account.is_exceeded();
         // Retry sooner on a full disk: if only the snapshot's journal tail did not fit, the next attempt may succeed.
-        let pause = if durability.is_full { RETRY_FULL } else { RETRY };
+        let pause = if durability.is_full || is_exceeded { RETRY_FULL } else { RETRY };
         let is_time_to_look = since(self.checked_ms) >= FILE_CHECK_INTERVAL;
         if is_time_to_look {
             self.checked_ms = now_ms;
@@ -77,7 +80,9 @@ impl Schedule {
         if durability.failure.is_some() || self.has_failed && since(self.ended_ms) < pause {
             return false;
         }
-        if has_lost {
+        // A member needs a new log entry for a new snapshot, whereas a standalone store makes an empty commit.
+        let can_advance = durability.journal_bytes > 0 || !engine.journal().is_member();
+        if has_lost || is_exceeded && can_advance || account.has_long_journal() {
             return true;
         }
         let (news, data_bytes) = (durability.journal_bytes, engine.parts().snapshot_bytes());
@@ -111,7 +116,10 @@ impl Schedule {
     ) -> Result<Option<SnapshotResult>, Error> {
         self.begun_ms = now_ms();
         let replaced_bytes = engine.durability().map_or(0, |durability| durability.journal_bytes);
+        disk_usage::update(engine.parts(), engine.journal());
+        engine.journal().account.begin_snapshot();
         let made = make(engine, worker, goes_on, now_ms);
+        engine.journal().account.end_snapshot(matches!(made, Ok(Some(_))));
         (self.ended_ms, self.has_failed) = (now_ms(), made.is_err());
         let is_outdated = engine.has_outdated_times();
         let was_outdated = std::mem::replace(&mut self.was_outdated, is_outdated);
@@ -142,6 +150,11 @@ fn make(
     if damage.as_ref().is_some_and(|(file, _)| engine.journal().is_active_segment(file)) {
         // Recovery would read the damaged segment from its beginning.
         engine.journal().leave_segment(engine.parts())?;
+    }
+    if engine.exceeds_disk_budget() {
+        // The current segment cannot be purged, and it may be sized for data that has been deleted.
+        engine.journal().room.request_rotation();
+        engine.flush(now_ms())?;
     }
     let mut made = try_to_make(engine, worker, goes_on, now_ms);
     match &made {
@@ -177,7 +190,10 @@ fn try_to_make(
     // then fail.
     let needed = engine.parts().snapshot_bytes();
     if needed > engine.disk_free_bytes() || !engine.journal().has_begun() {
-        engine.purge()?;
+        // A member's log is purged only through Raft, which may still send its entries to followers.
+        if !engine.journal().is_member() {
+            engine.purge()?;
+        }
         return Err(Error::DiskFull { file: "a snapshot".to_owned(), needed });
     }
     let Some(mut run) = engine.begin_snapshot(worker)? else { return Ok(None) };

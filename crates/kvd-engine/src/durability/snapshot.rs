@@ -14,7 +14,7 @@ mod pieces;
 
 use bytes::Bytes;
 use kvd_failpoints::failpoint;
-use kvd_journal::{BatchSize, Encoded, Error, Purged, Purpose, SharedState, SnapshotWriter, Snapshots};
+use kvd_journal::{BatchSize, Encoded, Error, Purged, Purpose, SharedState, SnapshotWriter, Snapshots, record_bytes};
 use kvd_types::Revision;
 
 use self::keys::{KeyScan, Progress};
@@ -130,7 +130,8 @@ impl SnapshotRun {
         self.writer = None;
         self.bytes = journal.bytes();
         self.sets = store.sequencer.clocks.clock_change_count();
-        if !journal.is_member() && journal.room.is_full() && journal.newest_snapshot() == store.sequencer.last() {
+        let needs_purge = journal.room.is_full() || journal.account.is_exceeded();
+        if !journal.is_member() && needs_purge && journal.newest_snapshot() == store.sequencer.last() {
             self.bytes += commit_nothing(store, journal);
         }
         // Read the leadership epoch before any data, so that `finish` detects a leader change during the scan.
@@ -211,7 +212,7 @@ impl SnapshotRun {
 }
 
 /// Makes an empty commit so that the next snapshot has a new revision, and returns the commit's size. Snapshots at the
-/// same revision share a file, and a full disk can be purged only once there are two snapshots.
+/// same revision share a file, and files can be purged only once there are two snapshots.
 fn commit_nothing(store: &Store, journal: &Journal) -> u64 {
     // If the empty commit does not fit on the disk, the next snapshot has the same revision as the newest snapshot and
     // replaces it.
@@ -219,7 +220,7 @@ fn commit_nothing(store: &Store, journal: &Journal) -> u64 {
         return 0;
     };
     let encoded = Encoded::new(&[]).expect("an empty commit fits in a batch");
-    let bytes = encoded.size().bytes() as u64;
+    let bytes = record_bytes(encoded.size().bytes() as u64);
     let batch = Batch::new(encoded, Some(reservation));
     store.sequencer.reserve_queue_slot();
     let mut seq = store.sequencer.enter();

@@ -91,6 +91,10 @@ fn wait_for<T>(
     journal: &Journal,
     mut try_reserve: impl FnMut() -> Result<T, ReserveError>,
 ) -> Result<T, Error> {
+    if journal.account.has_debt() {
+        wait_for_snapshots(journal);
+    }
+
     let mut has_tried = false;
     loop {
         let must_sync = match try_reserve() {
@@ -110,5 +114,13 @@ fn wait_for<T>(
         };
         // The next reservation attempt reports any failure of this flush.
         let _ = journal.flush(store, store.sequencer.now().elapsed_ms, must_sync);
+    }
+}
+
+/// Delays a writer that outruns the snapshots. A cluster member delays its log entries instead, which blocks no thread.
+#[cold]
+fn wait_for_snapshots(journal: &Journal) {
+    if !journal.is_member() {
+        journal.account.pauses().for_each(std::thread::sleep);
     }
 }

@@ -8,6 +8,7 @@ mod purge;
 mod retention;
 mod shared_state;
 mod transfer;
+mod usage;
 mod write;
 
 use bytes::{Buf, BufMut, Bytes};
@@ -21,6 +22,7 @@ pub use purge::Purged;
 pub use retention::Retention;
 pub use shared_state::SharedState;
 pub use transfer::IncomingSnapshot;
+pub use usage::FileUsage;
 pub use write::{SnapshotWriter, Snapshots};
 
 use crate::batch::{Values, decode_effect, encode_put, take};

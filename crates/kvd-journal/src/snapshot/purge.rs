@@ -41,6 +41,17 @@ impl Snapshots {
         self.purge_with(through, &|snapshot| snapshot)
     }
 
+    /// Removes the files before a snapshot that was received from another member. They are no fallback, because the log
+    /// has a gap between them and the snapshot.
+    pub fn purge_replaced(&self, received: Revision) -> Result<Purged, Error> {
+        let _purging = self.lock_purging();
+        self.check()?;
+
+        let mut purged = Purged::default();
+        self.remove_unretained(Needed { snapshot: received, after: received }, &mut purged)?;
+        Ok(purged)
+    }
+
     fn purge_with(&self, through: Revision, keep_after: &dyn Fn(Revision) -> Revision) -> Result<Purged, Error> {
         let _purging = self.lock_purging();
         self.check()?;
@@ -48,6 +59,7 @@ impl Snapshots {
         let mut verified = locked(&self.verified).clone();
         let purged = purge(self, self.disk(), &mut verified, through, keep_after);
         *locked(&self.verified) = verified;
+        locked(&self.retained).unpurged_bytes = 0;
         purged
     }
 
@@ -78,6 +90,7 @@ impl Snapshots {
 
     /// Removes the files that are neither needed nor retained. The caller must hold the purge lock.
     fn remove_unretained(&self, needed: Needed, purged: &mut Purged) -> Result<(), Error> {
+        locked(&self.retained).needed = needed;
         let (disk, retention) = (self.disk(), locked(&self.retained).retention);
         if let Some(Retention { since_ms, free_bytes_min }) = retention {
             for revision in self.revisions()?.into_iter().filter(|revision| *revision <= needed.snapshot) {
@@ -101,14 +114,15 @@ impl Snapshots {
         Ok(())
     }
 
-    fn revisions(&self) -> Result<Vec<Revision>, Error> {
+    /// Returns the revisions of all snapshots, oldest first.
+    pub fn revisions(&self) -> Result<Vec<Revision>, Error> {
         let disk = self.disk();
         Ok(snapshot::revisions(&disk.list().map_err(Error::trying("list", &disk.location()))?))
     }
 }
 
-/// Purges the directory. `known` caches the snapshots that have been verified. Nothing is removed if the older of the
-/// two kept snapshots is after `through`.
+/// Purges the directory. `known` caches the snapshots that have been verified. All entries after `through` stay, and
+/// so do the snapshots from `through` on.
 fn purge(
     directory: &Snapshots,
     disk: &dyn Disk,
@@ -138,7 +152,7 @@ fn purge(
         }
     }
     known.clone_from(&whole);
-    let Some(oldest) = whole.get(keep - 1).copied().filter(|oldest| *oldest <= through) else { return Ok(purged) };
+    let Some(oldest) = whole.get(keep - 1).copied() else { return Ok(purged) };
     // The directory entry of a snapshot from an earlier process may not be durable, and repeating a failed directory
     // fsync does not help, so the snapshot is renamed again. A power failure during the rename can lose that snapshot,
     // so first require a newer snapshot written by this process.
@@ -153,7 +167,8 @@ fn purge(
     if !failpoint!(SnapshotNameNotSynced) {
         directory.sync_dir("fsync the directory", &location)?;
     }
-    directory.remove_unretained(Needed { snapshot: oldest, after: keep_after(oldest).min(oldest) }, &mut purged)?;
+    let snapshot = oldest.min(through);
+    directory.remove_unretained(Needed { snapshot, after: keep_after(snapshot).min(snapshot) }, &mut purged)?;
     directory.sync_dir("fsync the directory", &location)?;
     Ok(purged)
 }
@@ -189,7 +204,7 @@ fn remove_before(disk: &dyn Disk, needed: Needed, purged: &mut Purged) -> Result
 }
 
 /// Returns the revision after which a segment starts.
-fn begin(disk: &dyn Disk, number: u64) -> Result<Revision, Error> {
+pub(super) fn begin(disk: &dyn Disk, number: u64) -> Result<Revision, Error> {
     let name = segment::name(number);
     let file = disk.open(&name).map_err(Error::reading("open", &name, 0))?;
     Ok(Header::read(&*file, number)?.base)

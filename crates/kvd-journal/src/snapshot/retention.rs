@@ -15,7 +15,7 @@ pub struct Retention {
 }
 
 /// The oldest data that must stay regardless of retention.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Needed {
     pub(super) snapshot: Revision,
     /// The revision after which all commits must stay.
@@ -24,6 +24,10 @@ pub(super) struct Needed {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Retained {
+    /// What the last purge found to be needed.
+    pub(super) needed: Needed,
+    /// The size of the snapshot that is being written or awaits its purge.
+    pub(super) unpurged_bytes: u64,
     pub(super) retention: Option<Retention>,
     /// Set while files are kept only for retention: what is needed without it, and the value of
     /// [`Retention::since_ms`] at which the oldest of those files can be removed.

@@ -170,7 +170,8 @@ impl Snapshots {
     /// still to be written, plus a margin for writes made in the meantime.
     pub(crate) fn needed_bytes(&self, data_bytes: u64) -> u64 {
         let snapshots = if locked(&self.verified).is_empty() { 2 } else { 1 };
-        snapshots * data_bytes + data_bytes / 8
+        let written_bytes = locked(&self.retained).unpurged_bytes.min(data_bytes);
+        snapshots * data_bytes - written_bytes + data_bytes / 8
     }
 
     /// Returns the free disk space in bytes, or `u64::MAX` if it is unknown.
@@ -415,6 +416,7 @@ impl SnapshotWriter {
         let len: usize = parts.iter().map(|part| part.len()).sum();
         self.file.write_at(self.offset, parts).map_err(Error::growing("write", DRAFT, len as u64))?;
         self.offset += len as u64;
+        locked(&self.snapshots.retained).unpurged_bytes = self.offset;
         if self.offset - self.synced >= UNSYNCED_BYTES_MAX {
             self.file.sync().map_err(Error::growing("sync", DRAFT, self.offset))?;
             self.synced = self.offset;
@@ -426,6 +428,7 @@ impl SnapshotWriter {
 impl Drop for SnapshotWriter {
     fn drop(&mut self) {
         if !self.finished {
+            locked(&self.snapshots.retained).unpurged_bytes = 0;
             // Free the space promptly. If this fails, the next snapshot or startup retries the removal and reports the
             // error.
             let _ = self.snapshots.disk.remove(DRAFT);

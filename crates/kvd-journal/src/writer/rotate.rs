@@ -110,6 +110,11 @@ impl Writer {
     pub fn ensure_space(&mut self, data_bytes: impl FnOnce() -> u64) -> Result<bool, Error> {
         self.check()?;
         self.check_written()?;
+        let is_requested = self.room.take_rotation_request() && !self.room.is_full();
+        if is_requested {
+            self.rotate_to_usual_size()?;
+        }
+
         let (free, wanted) = (self.room.free_bytes(), self.room.wanted());
         let asked = if wanted > 0 { wanted + self.room.headroom() } else { 0 };
         if self.has_enough(free, asked) {
@@ -117,9 +122,9 @@ impl Writer {
                 // A rejected reservation is evaluated again when it is retried.
                 self.room.refuse_none();
             }
-            return Ok(false);
+            return Ok(is_requested);
         }
-        let usual = segment_capacity(&self.options, &*self.disk);
+        let usual = segment_capacity(&self.scaled_options(), &*self.disk);
         let low = self.low_bytes(usual);
         let all = low.max(asked);
         // Data written to the new segment will enlarge the snapshots too.
@@ -169,9 +174,30 @@ impl Writer {
     }
 
     fn has_enough(&self, free: u64, asked: u64) -> bool {
+        let options = self.scaled_options();
         let is_enough = |usual: u64| free >= self.low_bytes(usual).max(asked);
         // The first test usually succeeds, which avoids a system call for the free disk space.
-        is_enough(self.options.segment_bytes) || is_enough(segment_capacity(&self.options, &*self.disk))
+        is_enough(options.segment_bytes) || is_enough(segment_capacity(&options, &*self.disk))
+    }
+
+    /// Returns the options with the segment size that the store currently asks for.
+    fn scaled_options(&self) -> Options {
+        Options { segment_bytes: self.options.segment_bytes.max(self.room.segment_bytes()), ..self.options }
+    }
+
+    /// Starts a new segment, and gives up the preallocated space that exceeds the usual size.
+    fn rotate_to_usual_size(&mut self) -> Result<(), Error> {
+        let usual = segment_capacity(&self.scaled_options(), &*self.disk);
+        let surplus = self.room.free_bytes().saturating_sub(usual);
+        let dropped = if self.room.take(surplus, 0) { surplus } else { 0 };
+
+        let remaining = self.remaining_bytes() - dropped;
+        self.rotate_with(remaining, 0, usual, 0).inspect_err(|_| self.room.release(dropped))
+    }
+
+    /// Returns the current segment's reserved and free space.
+    fn remaining_bytes(&self) -> u64 {
+        self.segment.size - SET_ASIDE_BYTES - self.end
     }
 
     /// On a full disk, starts a small segment and returns whether it did. It does so if there is no segment yet, if
@@ -192,7 +218,11 @@ impl Writer {
     /// Starts a new segment with `more` bytes in addition to the current one's reserved and free space. It is enlarged
     /// to `usual` bytes if that leaves `kept_free` bytes on the disk.
     pub(super) fn rotate(&mut self, more: u64, usual: u64, kept_free: u64) -> Result<(), Error> {
-        let remaining = self.segment.size - SET_ASIDE_BYTES - self.end;
+        self.rotate_with(self.remaining_bytes(), more, usual, kept_free)
+    }
+
+    /// Like `rotate`, but carries only `remaining` bytes of space over to the new segment.
+    fn rotate_with(&mut self, remaining: u64, more: u64, usual: u64, kept_free: u64) -> Result<(), Error> {
         // Check first: a failed attempt would briefly take the space, possibly from a snapshot in progress.
         let free = self.disk.free_bytes().saturating_sub(kept_free);
         let begins_with = self.start.as_ref().map_or(0, |start| start.copied_bytes() + HEAD_BYTES as u64);
@@ -209,7 +239,7 @@ impl Writer {
         }
         match begun {
             Ok(()) => {
-                self.room.release(self.segment.size - SET_ASIDE_BYTES - self.end - remaining);
+                self.room.release(self.remaining_bytes() - remaining);
                 Ok(())
             }
             Err(error) if error.is_transient() => Err(error),

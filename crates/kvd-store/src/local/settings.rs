@@ -6,8 +6,8 @@ use kvd_engine::{Buffers, OrderedIndexPolicy};
 use kvd_journal::{Options, Policy};
 use kvd_types::Epoch;
 
-/// The size of a journal segment when disk space is plentiful. It is large so that new segments are rarely needed.
-const SEGMENT_BYTES: u64 = 64 << 20;
+/// The size of a journal segment in a small store. Segments grow with the data, and shrink when disk space is scarce.
+const SEGMENT_BYTES: u64 = 16 << 20;
 
 const NO_RANDOM: &str = "cannot get random numbers from the operating system";
 

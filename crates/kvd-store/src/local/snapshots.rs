@@ -1,6 +1,8 @@
 //! The thread that takes snapshots, on the engine's schedule or on request. It works in slices and yields to other
 //! threads between them.
 
+use std::io;
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::anyhow;
@@ -15,10 +17,13 @@ use super::storage::Storage;
 use crate::timing::{SNAPSHOTS, micros};
 
 /// The interval between checks for a due snapshot.
-const PERIOD: Duration = Duration::from_secs(1);
+const PERIOD: Duration = Duration::from_millis(200);
 
-/// The check interval while the journal is growing, because it can fill a disk within seconds.
-const PERIOD_IN_USE: Duration = Duration::from_millis(100);
+/// The check interval while the journal is growing fast, because it can fill a disk within seconds.
+const PERIOD_IN_USE: Duration = Duration::from_millis(10);
+
+/// The growth between two checks that counts as fast.
+const FAST_GROWTH_BYTES: u64 = 256 << 10;
 
 /// A snapshot stops being throttled once the journal has grown by this much.
 const PACED_GROWTH_BYTES: u64 = 4 << 20;
@@ -31,8 +36,8 @@ const FREE_BYTES_MIN: u64 = 1 << 30;
 /// The start of log messages about stale TTLs after a system clock jump.
 const OUTDATED: &str = "the TTLs on disk predate a change of the system clock";
 
-/// A function that is called after each snapshot.
-pub(crate) type OnSnapshot = Box<dyn Fn() + Send>;
+/// A function that purges a cluster member's log after a snapshot.
+pub(crate) type OnSnapshot = Box<dyn Fn() -> io::Result<()> + Send>;
 
 /// Takes snapshots until the thread is stopped, which discards any snapshot in progress. Fails if data files are missing and a
 /// final snapshot could not replace them.
@@ -65,7 +70,16 @@ impl Snapshotter {
         let schedule =
             Schedule::new(durability.snapshot_journal_bytes, durability.snapshot_interval, storage.clock.elapsed_ms());
         let keep_for = durability.keep_for;
-        Snapshotter { schedule, on_snapshot, seen_bytes: 0, last_failure: None, keep_for, retention_failure: None }
+        let mut snapshotter =
+            Snapshotter { schedule, on_snapshot, seen_bytes: 0, last_failure: None, keep_for, retention_failure: None };
+
+        // Apply the retention first, because the files that it keeps do not count against the budget.
+        snapshotter.update_retention(storage);
+        storage.engine.join_disk_budget(Arc::clone(&storage.disk_budget));
+        if let Err(error) = storage.engine.measure_files() {
+            warn!("cannot measure the data files: {error}");
+        }
+        snapshotter
     }
 
     /// Applies `storage.keep_for` to the current time and data size.
@@ -89,7 +103,8 @@ impl Snapshotter {
 
     fn check_interval(&mut self, storage: &Storage) -> Duration {
         let bytes = journal_bytes(&storage.engine);
-        if std::mem::replace(&mut self.seen_bytes, bytes) == bytes { PERIOD } else { PERIOD_IN_USE }
+        let growth_bytes = std::mem::replace(&mut self.seen_bytes, bytes).abs_diff(bytes);
+        if growth_bytes < FAST_GROWTH_BYTES { PERIOD } else { PERIOD_IN_USE }
     }
 
     /// Returns whether a snapshot is due without a request. If so, the caller must take it. Also removes the retained
@@ -100,8 +115,20 @@ impl Snapshotter {
             || self.schedule.is_due(&storage.engine, storage.clock.elapsed_ms())
     }
 
+    /// Purges the log of a cluster member, and measures the remaining files. A standalone store has purged its own journal.
+    fn finish_purge(&self, engine: &Engine) {
+        let purged = match &self.on_snapshot {
+            Some(compact_log) => compact_log(),
+            None => engine.measure_files().map_err(io::Error::other),
+        };
+        if let Err(error) = purged {
+            warn!("cannot finish purging old files, retrying after the next snapshot: {error}");
+        }
+    }
+
     /// Takes a final snapshot if the next start needs one.
     pub(super) fn finish(&mut self, storage: &Storage, asked: Option<u64>) -> anyhow::Result<()> {
+        storage.engine.leave_disk_budget();
         // Data from a lost file now exists only in memory.
         let lost = storage.engine.lost_file();
         match &lost {
@@ -126,12 +153,12 @@ impl Snapshotter {
         let (engine, due_bytes) = (&storage.engine, journal_bytes(&storage.engine));
         // Throttle the snapshots of replicas, because those on one node become due at about the same time.
         let is_paced = storage.partition.is_some() && asked.is_none_or(|ticket| storage.snapshots.is_paced(ticket));
-        let turn = storage.snapshot_lock.take(!is_paced || stop.is_none() || !may_throttle(engine, due_bytes));
+        let turn = storage.snapshot_lock.take(!is_paced || stop.is_none() || !may_throttle(storage, due_bytes));
         let (pace, begun) = (is_paced.then(Throttle::begin), Instant::now());
         let may_continue = || {
             stop.is_none_or(|stop| {
                 let pace =
-                    pace.as_ref().filter(|_| may_throttle(engine, due_bytes) && !storage.snapshot_lock.is_urgent());
+                    pace.as_ref().filter(|_| may_throttle(storage, due_bytes) && !storage.snapshot_lock.is_urgent());
                 pace.map_or_else(std::thread::yield_now, Throttle::pause);
                 !stop.is_set()
             })
@@ -140,13 +167,17 @@ impl Snapshotter {
             let made = self
                 .schedule
                 .take_snapshot(engine, &mut engine.worker(), &may_continue, &|| storage.clock.elapsed_ms());
+            drop(turn);
             if let Ok(Some(_)) = made {
                 SNAPSHOTS.record(micros(begun.elapsed()), 1);
+            }
+            // On a full disk, a purge may free the space for the next attempt.
+            if matches!(made, Ok(Some(_)) | Err(Error::DiskFull { .. })) {
+                self.finish_purge(engine);
             }
             made
         };
         let made = storage.snapshots.while_made(asked, make);
-        drop(turn);
         kvd_alloc::flush_thread_cache();
         let failure = made.as_ref().err().map(Error::to_string);
         let is_known = failure == self.last_failure;
@@ -155,7 +186,6 @@ impl Snapshotter {
             Ok(Some(made)) => {
                 let (took_ms, removed) = (begun.elapsed().as_millis() as u64, made.purged.removed.len());
                 info!(revision = made.revision.0, took_ms, removed, "took a snapshot");
-                self.on_snapshot.iter().for_each(|on_snapshot| on_snapshot());
                 for (file, what) in made.purged.damaged {
                     warn!("{file}: {what}; no data is lost, and two newer snapshots will replace the file");
                 }
@@ -177,6 +207,8 @@ fn journal_bytes(engine: &Engine) -> u64 {
 }
 
 /// Returns whether a snapshot may remain throttled. `journal_bytes` is the journal's size when the snapshot became due.
-fn may_throttle(engine: &Engine, journal_bytes: u64) -> bool {
-    engine.durability().is_some_and(|now| now.pause.is_none() && now.journal_bytes < journal_bytes + PACED_GROWTH_BYTES)
+fn may_throttle(storage: &Storage, journal_bytes: u64) -> bool {
+    let Some(durability) = storage.engine.durability() else { return false };
+    let is_short_of_space = durability.pause.is_some() || storage.disk_budget.is_under_pressure();
+    !is_short_of_space && durability.journal_bytes < journal_bytes + PACED_GROWTH_BYTES
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use kvd_config::{Config, Memory};
-use kvd_engine::{Buffers, Engine, Pause};
+use kvd_engine::{Buffers, DiskBudget, Engine, Pause};
 use kvd_types::{Command, Database, Databases, Limits, Now, Partitions, Revision};
 use kvd_wire::rest::body::{
     ClockStats, DatabaseStats, DurabilityStats, MemoryStats, OperationStats, StatsAnswer, WatchStats,
@@ -39,6 +39,8 @@ pub struct Storage {
     pub transactions: Arc<Transactions>,
     pub(crate) tickets: Tickets,
     pub snapshots: SnapshotRequests,
+    /// Shared by the replicas of a node.
+    pub(crate) disk_budget: Arc<DiskBudget>,
     /// Held during a snapshot, so that the replicas of a node take snapshots one at a time.
     pub(crate) snapshot_lock: Arc<PriorityLock>,
     /// The memory outside the engine that counts towards its limit.
@@ -65,6 +67,7 @@ impl Storage {
     /// Wraps an engine that has just been loaded.
     pub fn new(config: &Config, engine: Engine, clock: Clock, buffers: Buffers) -> Storage {
         let totals = engine.stats().totals;
+        let journal_bytes = config.durability.map_or(0, |durability| durability.snapshot_journal_bytes);
         Storage {
             policy: if clock.is_shared { CLUSTER } else { config.policy() },
             engine,
@@ -72,6 +75,7 @@ impl Storage {
             transactions: Arc::new(Transactions::new(&config.limits, config.memory.max, buffers.clone())),
             tickets: Tickets::default(),
             snapshots: SnapshotRequests::default(),
+            disk_budget: Arc::new(DiskBudget::new(journal_bytes)),
             snapshot_lock: Arc::default(),
             buffers,
             limits: config.limits.clone(),

@@ -26,6 +26,9 @@ use crate::util::{unless_missing, wall_ms};
 /// The minimum share of a node-wide size limit that one replica gets.
 const SHARE_BYTES_MIN: u64 = 1 << 20;
 
+/// The total size of the current segments of all replicas, while they have little data.
+const SEGMENTS_BYTES: u64 = 24 << 20;
+
 /// Returns one partition's share of a node-wide size limit.
 pub(crate) fn share(bytes: u64, partitions: Partitions) -> u64 {
     (bytes / u64::from(partitions.count())).max(SHARE_BYTES_MIN.min(bytes))
@@ -43,14 +46,13 @@ pub(crate) fn settings(
     let engine =
         kvd_engine::Config { epoch, watch_bytes: share(engine.watch_bytes, partitions), history_deleted_max, ..engine };
     let options = options(&engine, config.durability.context("a cluster member requires on-disk storage")?)?;
-    // The remaining quarter of the disk space is for the shared journal.
-    Ok((engine, Options { segment_bytes: share(options.segment_bytes, partitions) / 4 * 3, ..options }))
+    Ok((engine, Options { segment_bytes: SEGMENTS_BYTES / u64::from(partitions.count()), ..options }))
 }
 
 /// Returns the size of each of the shared journal's two files. Emptying a file costs one fsync for each replica, so the size
 /// grows with their number.
 pub(crate) fn shared_file_bytes(partitions: Partitions) -> u64 {
-    (u64::from(partitions.count()) * (96 << 10)).max(1 << 20)
+    (u64::from(partitions.count()) * (96 << 10)).clamp(1 << 20, 8 << 20)
 }
 
 /// Restores the last writes of a replica from the shared journal, before the replica is opened.

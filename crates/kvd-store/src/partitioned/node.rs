@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use kvd_atomic::LamportClock;
 use kvd_cluster::rpc::RpcPool;
 use kvd_cluster::{Cluster, Host, Layout, Links, MemberInfo, Throttle};
-use kvd_config::{Config, Durability};
+use kvd_config::Config;
 use kvd_engine::{Buffers, Engine, MemoryPool};
 use kvd_journal::Redo;
 use kvd_types::{Epoch, Key, Partitions, Revision};
@@ -182,13 +182,12 @@ impl Node {
         let cluster = self.runtime.block_on(self.host.start_replica(number, opened, disk, settings))?;
         let storage = Storage {
             partition: Some(Partition { number, of: partitions }),
+            disk_budget: Arc::clone(&self.storage.disk_budget),
             snapshot_lock: Arc::clone(&self.storage.snapshot_lock),
             ..Storage::new(config, engine, clock.shared(), buffers)
         };
         storage.transactions.set_memory_bytes_max(config.memory.max.map(|max| max / usize::from(partitions.count())));
-        let snapshot_journal_bytes = directory::share(durability.snapshot_journal_bytes, partitions);
         let member = Member::new(cluster, self.links.clone(), self.runtime.clone());
-        let durability = Durability { snapshot_journal_bytes, ..durability };
         Ok(Replica::start(number, storage, member, durability, &self.ages, &self.maintenance))
     }
 

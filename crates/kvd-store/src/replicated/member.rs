@@ -38,10 +38,6 @@ const TOKENS_TIMEOUT: Duration = Duration::from_secs(4);
 /// The pause between attempts to reach the leader.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The number of log entries retained for lagging followers. Debug builds keep few, so that tests exercise catching up
-/// from a snapshot.
-const KEPT_ENTRIES: u64 = if cfg!(debug_assertions) { 200 } else { 10_000 };
-
 /// The number of threads for communication between members.
 const THREADS: usize = 2;
 
@@ -73,7 +69,7 @@ pub(crate) fn runtime() -> anyhow::Result<Runtime> {
 pub(crate) fn settings(config: &Config, newest_bytes: u64) -> Settings {
     let election_timeout = config.cluster.election_timeout;
     let on_commit = |took| RAFT_COMMITS.record(micros(took), 1);
-    Settings { election_timeout, kept_entries: KEPT_ENTRIES, newest_bytes: newest_bytes as usize, on_commit }
+    Settings { election_timeout, newest_bytes: newest_bytes as usize, on_commit }
 }
 
 impl Member {
@@ -308,10 +304,10 @@ impl Member {
         }
     }
 
-    /// Returns a callback that notifies Raft of a new snapshot, so that it can purge the log.
+    /// Returns a callback that compacts the Raft log after a snapshot.
     pub(crate) fn on_snapshot(&self) -> OnSnapshot {
         let (cluster, handle) = (Arc::clone(&self.cluster), self.handle.clone());
-        Box::new(move || handle.block_on(cluster.on_snapshot_taken()))
+        Box::new(move || handle.block_on(cluster.compact_log()))
     }
 
     /// Returns this member's view of the cluster membership.

@@ -62,7 +62,7 @@ fn lagging_replica_restarts_from_a_snapshot() {
     let mut nodes = Nodes::start(2, 3);
     nodes[2].kill();
     let mut client = RespConnection::open(nodes[0].resp_address());
-    // A debug build retains 200 log entries from before a snapshot, and each write adds one entry.
+    // The log is purged up to the second newest snapshot.
     for _ in 0..2 {
         (0..220).for_each(|_| assert!(client.run_line("INCR a").starts_with("(integer)")));
         nodes[..2].iter().for_each(|node| drop(stdout_of_success(kvcli(node, &["snapshot"]))));

@@ -74,9 +74,8 @@ impl Injection<'_> {
 
     /// Keeps a follower down until the other replicas have purged the Raft log entries that it lacks.
     ///
-    /// A running member retains 10,000 entries before its snapshot, and each entry is a batch of writes, so writing
-    /// that many entries would take many minutes on a slow link. A restarted member retains none of them, so the other
-    /// replicas are restarted instead.
+    /// A running member retains the entries after its second newest snapshot. A restarted member retains only those after its
+    /// newest snapshot, so the other replicas are restarted.
     pub(super) fn fall_behind(&mut self) -> Result<(), String> {
         let group = self.group;
         let (leader, mut replicas) = group.roles(self.partition())?;

@@ -86,10 +86,13 @@ impl Journaled {
             self.chunks.push_back(Chunk { first, count: 0, journal_bytes: 0, records, loaded, readers: 0 });
         }
         let chunk = self.chunks.back_mut().expect("there is a chunk");
+        // A record's header can be larger than its commits, so it counts towards the retained bytes.
+        let starts_record = chunk.count == 0 || chunk.records.is_some_and(|(_, last)| last != record);
+        let bytes = if starts_record { kvd_journal::record_bytes(commits.bytes()) } else { commits.bytes() };
         chunk.records = chunk.records.map(|(first, _)| (first, record));
         chunk.count += commits.count();
-        chunk.journal_bytes += commits.bytes();
-        self.journal_bytes += commits.bytes();
+        chunk.journal_bytes += bytes;
+        self.journal_bytes += bytes;
         if let Some(loaded) = &mut chunk.loaded {
             let before = loaded.len();
             loaded.extend(commits.into_each().map(|(revision, encoded)| Change { revision, encoded }));
