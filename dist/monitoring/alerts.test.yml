@@ -36,6 +36,22 @@ tests:
         eval_time: 1m
         exp_samples: [{ labels: '{instance="a"}', value: 1 }]
 
+  - name: refused writes fire with their reason, but an election does not, and the read-only mode only warns
+    interval: 30s
+    input_series:
+      - { series: 'kvd_writes_refused{job="kvd", instance="a", reason="memory"}', values: 1x9 0 1 1 }
+      - { series: 'kvd_writes_refused{job="kvd", instance="a", reason="disk"}', values: 0x12 }
+      - { series: 'kvd_writes_refused{job="kvd", instance="a", reason="no-quorum"}', values: 0x9 1 0 0 }
+      - { series: 'kvd_writes_refused{job="kvd", instance="a", reason="read-only"}', values: 0x12 }
+      - { series: 'kvd_writes_refused{job="kvd-old", instance="b", reason="read-only"}', values: 1x12 }
+    promql_expr_test:
+      - expr: count by (reason) (ALERTS{alertname="KvdWritesRefused", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{ labels: '{reason="memory"}', value: 1 }]
+      - expr: count by (job) (ALERTS{alertname="KvdReadOnly", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{ labels: '{job="kvd-old"}', value: 1 }]
+
   - name: a nearly full store fires, but a cache that evicts, a half-full store and a store without a limit do not
     interval: 1m
     input_series:

@@ -32,6 +32,26 @@ groups:
             `kvcli stats` shows the error. If the disk is full, free some space. If the disk has failed, export the data, fix the
             disk and restart the server.
 
+      # A full store accepts a write now and then, so the rule bridges gaps of less than a minute.
+      - alert: KvdWritesRefused
+        expr: max by (job, reason) (max_over_time(kvd_writes_refused{reason!="read-only"}[1m])) == 1
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }} refuses writes (reason: {{ $labels.reason }})"
+          description: "`kvcli status` shows the cause and the remedy."
+
+      # Restores and mirrors make a store read-only on purpose.
+      - alert: KvdReadOnly
+        expr: max by (job) (kvd_writes_refused{reason="read-only"}) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} refuses writes, because it is read-only"
+          description: "`kvcli access` shows the reason, and `kvcli access read-write` reopens the store."
+
       # A cache that evicts keys is meant to be full.
       - alert: KvdMemoryNearLimit
         expr: kvd_memory_used_bytes / kvd_memory_limit_bytes > 0.9 unless increase(kvd_evicted_total[1h]) > 0

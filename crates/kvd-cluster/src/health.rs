@@ -10,6 +10,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use crate::applier::Leadership;
 use crate::cluster::{Cluster, MemberInfo, matched_index};
 use crate::halt::Halt;
+use crate::refusals::group_refusals;
 use crate::wire::{Alarm, Health, Problem, Status};
 
 /// The codes of alarms that occur briefly during normal operation. These alarms are not logged.
@@ -110,6 +111,7 @@ impl Cluster {
                           voters";
             health.alarms.push(alarm(leader, problem("membership-change", detail)));
         }
+        health.refusals = Some(group_refusals(&self.engine, self.id(), &members, &health.alarms));
         Some(health)
     }
 

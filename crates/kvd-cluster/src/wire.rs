@@ -78,6 +78,9 @@ pub struct Health {
     pub current: u32,
     #[n(2)]
     pub alarms: Vec<Alarm>,
+    /// Why the group refuses writes. `None` from an older leader.
+    #[n(3)]
+    pub refusals: Option<Vec<Alarm>>,
 }
 
 /// A problem of one member.

@@ -66,6 +66,7 @@ fn assert_journal_failed(server: &Server, reason: &str) {
         assert!(text.contains(reason) && text.contains(".journal") && text.contains("os error 5"), "{text}");
     }
     assert_eq!(ask(server, "GET /healthz").status, 200);
+    crate::refused_writes::wait_for_report(server, "journal", true);
 }
 
 /// Asserts that `kvd stop` refuses to stop a server with data that may not be on disk, and that `kvd status` shows the

@@ -15,7 +15,7 @@ const MIB: usize = 1 << 20;
 const PATIENT: &[&str] = &["--set", "cluster.election_timeout=2s"];
 
 /// Restarts a server with its files on a file system of `megabytes`. Returns `None` if none can be mounted.
-fn move_to_mount(server: &mut Server, megabytes: u32) -> Option<Mount> {
+pub(crate) fn move_to_mount(server: &mut Server, megabytes: u32) -> Option<Mount> {
     server.stop();
     let mount = Mount::new(&server.data_dir(), megabytes);
     let mount = mount.inspect_err(|why| not_tested(&format!("a small file system: {why}"))).ok()?;
@@ -43,7 +43,7 @@ fn set(client: &mut RespConnection, key: usize, value: &str) {
     });
 }
 
-fn kvcli(server: &Server, words: &[&str]) -> Result<String, String> {
+pub(crate) fn kvcli(server: &Server, words: &[&str]) -> Result<String, String> {
     let output = Launch::default().command("kvcli").args(["--url", &server.url()]).args(words).output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     if output.status.success() { Ok(text) } else { Err(text) }

@@ -18,6 +18,7 @@ mod mounts;
 mod ordered_index;
 mod partitions;
 mod process;
+mod refused_writes;
 mod resp;
 mod rest;
 mod secure;

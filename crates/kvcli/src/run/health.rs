@@ -21,6 +21,12 @@ pub(super) fn summary(health: Option<&HealthAnswer>) -> String {
         return "redundancy unknown until all members are upgraded".to_owned();
     }
     let copies = format!("{} up-to-date {}", health.copies, if health.copies == 1 { "copy" } else { "copies" });
+    if !health.writes_refused.is_empty() {
+        return format!(
+            "WRITES ARE REFUSED: {copies}; {} can fail",
+            counted(health.tolerated_failures.into(), "member")
+        );
+    }
     match (health.healthy, health.tolerated_failures) {
         (true, 0) => {
             format!("healthy, but NO FAILURE IS TOLERATED: {copies}; it takes three members to survive the loss of one")
@@ -36,6 +42,15 @@ pub(super) fn summary(health: Option<&HealthAnswer>) -> String {
 /// Formats alarms as one line per combination of alarm code and member. Alarms that differ only in their partition
 /// share a line.
 pub(super) fn alarm_lines(alarms: &[HealthAlarm]) -> Vec<String> {
+    grouped_lines("alarm", alarms)
+}
+
+/// Formats the reasons why writes are refused, grouped like alarms.
+pub(super) fn refusal_lines(health: Option<&HealthAnswer>) -> Vec<String> {
+    grouped_lines("writes refused:", health.map_or(&[], |health| &health.writes_refused))
+}
+
+fn grouped_lines(label: &str, alarms: &[HealthAlarm]) -> Vec<String> {
     let mut groups: Vec<Vec<&HealthAlarm>> = Vec::new();
     for alarm in alarms {
         let is_alike = |other: &HealthAlarm| {
@@ -46,10 +61,10 @@ pub(super) fn alarm_lines(alarms: &[HealthAlarm]) -> Vec<String> {
             None => groups.push(vec![alarm]),
         }
     }
-    groups.iter().map(|group| alarm_line(group)).collect()
+    groups.iter().map(|group| alarm_line(label, group)).collect()
 }
 
-fn alarm_line(group: &[&HealthAlarm]) -> String {
+fn alarm_line(label: &str, group: &[&HealthAlarm]) -> String {
     let HealthAlarm { code, member, address, detail, .. } = group[0];
     let member = match (member, address) {
         (Some(member), Some(address)) => format!(", member {member} at {address}"),
@@ -64,7 +79,7 @@ fn alarm_line(group: &[&HealthAlarm]) -> String {
         2..=LISTED_MAX => format!(", partitions {}", partitions.join(" ")),
         count => format!(", {count} partitions"),
     };
-    format!("alarm {code}{member}{partitions}: {detail}")
+    format!("{label} {code}{member}{partitions}: {detail}")
 }
 
 #[cfg(test)]

@@ -55,8 +55,9 @@ pub(super) fn status(client: &Connection, output: &mut Output, wait: bool) -> Re
         return print_document(output, &serde_json::to_vec(&status).expect("a status has only string keys"));
     }
     status.lines().iter().try_for_each(|line| writeln!(output.out, "{line}"))?;
-    // The request needs every leader, so it would delay the report of an outage.
-    if status.pending().is_none() {
+    // An older server does not report the access mode with its health. The request needs every leader, so it would delay the
+    // report of an outage.
+    if status.pending().is_none() && health::refusal_lines(status.health.as_ref()).is_empty() {
         match client.access() {
             Ok(mode) if mode.is_read_only => writeln!(output.out, "the store is {}", super::access::describe(&mode))?,
             Err(error) if error.code() != Some("no-such-route") => output.warn(error)?,
@@ -77,8 +78,14 @@ impl Status {
 
     fn lines(&self) -> Vec<String> {
         let ClusterAnswer { member: asked, members, .. } = &self.cluster;
+        let refusals = health::refusal_lines(self.health.as_ref());
         if members.is_empty() {
-            return vec!["the server is ready and runs standalone".to_owned()];
+            let summary = if refusals.is_empty() {
+                "the server is ready and runs standalone"
+            } else {
+                "WRITES ARE REFUSED: the server runs standalone"
+            };
+            return [vec![summary.to_owned()], refusals].concat();
         }
         let mut lines = Vec::new();
         if let Some(partitions) = &self.partitions {
@@ -91,6 +98,7 @@ impl Status {
             lines.extend(members.iter().map(|member| member_line(member, *asked, self.alarms())));
         }
         lines.push(health::summary(self.health.as_ref()));
+        lines.extend(refusals);
         lines.extend(health::alarm_lines(self.alarms()));
         lines
     }

@@ -124,7 +124,7 @@ fn messages_of_level_5_keep_their_bytes() {
     check([
         (ResponseBody::Part(part), "8205 81 84 820203 01 4109 81820203"),
         (
-            ResponseBody::Health(Some(Health { voters: 3, current: 2, alarms })),
+            ResponseBody::Health(Some(Health { voters: 3, current: 2, alarms, refusals: None })),
             "820d 81 83 03 02 81 84 01 6161 6163 6164",
         ),
     ]);

@@ -72,6 +72,7 @@ pub(super) async fn serve(
                 backup(),
                 &status::timings(server, backend),
                 members.as_ref().map(|members| (members, &health, placement.as_ref())),
+                &health.writes_refused,
             )
         }
         Operation::Samples(since_ms) => builder.activity(&server.activity.samples.report(since_ms)),

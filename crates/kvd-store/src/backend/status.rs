@@ -15,7 +15,7 @@ use crate::local::snapshot_requests::{SnapshotRequests, SnapshotStatus};
 use crate::local::storage::Storage;
 use crate::partitioned::replica::Replica;
 use crate::replicated::changes;
-use crate::replicated::health::{combine_health, group_health, zone_alarm};
+use crate::replicated::health::{combine_health, group_health, standalone_health, zone_alarm};
 use crate::replicated::member::Member;
 
 /// Facts about a store that do not depend on its mode.
@@ -75,9 +75,13 @@ impl Backend {
 
     /// Returns the health of the whole store. On a follower this costs one request to the leader.
     pub async fn health(&self) -> HealthAnswer {
-        let Some(member) = &self.member else { return HealthAnswer::new(1, 0, Vec::new()) };
+        let Some(member) = &self.member else { return standalone_health(&self.storage.engine) };
         let mut groups = vec![group_health(member).await];
-        groups.extend(self.node.iter().flat_map(|node| node.partition_health()));
+        if let Some(node) = &self.node {
+            // The node group has no keys, so writes do not depend on it.
+            groups[0].refusals.clear();
+            groups.extend(node.partition_health());
+        }
         let (zones, members) = (member.cluster().zones(), member.cluster().members());
         let voters = members.iter().filter(|member| member.is_voter).map(|member| member.id).collect();
         let places = self.node.iter().flat_map(|node| node.layout().places.clone());

@@ -38,7 +38,7 @@ impl Node {
                     group.alarms.push(alarm);
                 }
             }
-            for alarm in &mut group.alarms {
+            for alarm in group.alarms.iter_mut().chain(&mut group.refusals) {
                 (alarm.partition, alarm.member) = (Some(partition), alarm.address.as_deref().and_then(node_at));
             }
             group

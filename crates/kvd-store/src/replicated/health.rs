@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kvd_cluster::{Alarm, Health, HealthUnknown};
+use kvd_cluster::{Alarm, Health, HealthUnknown, store_refusals};
+use kvd_engine::Engine;
 use kvd_wire::rest::body::{HealthAlarm, HealthAnswer};
 
 use super::member::Member;
@@ -32,6 +33,8 @@ pub(crate) struct GroupHealth {
     tolerated_failures: u32,
     /// The group's active alarms. The list is empty only if the group is healthy.
     pub(crate) alarms: Vec<HealthAlarm>,
+    /// Why the group refuses writes.
+    pub(crate) refusals: Vec<HealthAlarm>,
 }
 
 impl GroupHealth {
@@ -41,18 +44,29 @@ impl GroupHealth {
             copies,
             tolerated_failures: 0,
             alarms: vec![HealthAlarm::new(code, detail)],
+            refusals: Vec::new(),
         };
         let mut group = match reported {
-            Ok(Health { voters, current, alarms }) => {
+            Ok(Health { voters, current, alarms, refusals }) => {
                 let mut alarms: Vec<_> = alarms.iter().map(to_wire).collect();
                 if current < voters && alarms.is_empty() {
                     alarms.push(HealthAlarm::new("degraded", DEGRADED));
                 }
-                GroupHealth { copies: *current, tolerated_failures: current.saturating_sub(voters / 2 + 1), alarms }
+                let refusals = refusals.iter().flatten().map(to_wire).collect();
+                GroupHealth {
+                    copies: *current,
+                    tolerated_failures: current.saturating_sub(voters / 2 + 1),
+                    alarms,
+                    refusals,
+                }
             }
             Err(HealthUnknown::NoLeader) => unknown(0, HealthAlarm::NO_LEADER, NO_LEADER),
             Err(HealthUnknown::OldLeader) => unknown(1, HealthAlarm::OLD_VERSION, OLD_VERSION),
         };
+        if reported == Err(HealthUnknown::NoLeader) {
+            group.refusals.push(HealthAlarm::new("no-quorum", NO_LEADER));
+            group.refusals.extend(own.and_then(Alarm::to_refusal).as_ref().map(to_wire));
+        }
         if let Some(own) = own.map(to_wire)
             && !group.alarms.iter().any(|alarm| (&alarm.code, alarm.member) == (&own.code, own.member))
         {
@@ -85,7 +99,19 @@ pub(crate) fn zone_alarm(zones: &BTreeMap<u64, String>, groups: impl Iterator<It
 pub(crate) fn combine_health(groups: Vec<GroupHealth>) -> HealthAnswer {
     let copies = groups.iter().map(|group| group.copies).min().unwrap_or(0);
     let tolerated_failures = groups.iter().map(|group| group.tolerated_failures).min().unwrap_or(0);
-    HealthAnswer::new(copies, tolerated_failures, groups.into_iter().flat_map(|group| group.alarms).collect())
+    let refusals = groups.iter().flat_map(|group| group.refusals.clone()).collect();
+    let alarms = groups.into_iter().flat_map(|group| group.alarms).collect();
+
+    let mut health = HealthAnswer::new(copies, tolerated_failures, alarms);
+    health.writes_refused = refusals;
+    health
+}
+
+pub(crate) fn standalone_health(engine: &Engine) -> HealthAnswer {
+    let mut health = HealthAnswer::new(1, 0, Vec::new());
+    health.writes_refused =
+        store_refusals(engine).into_iter().map(|(code, detail)| HealthAlarm::new(code, detail)).collect();
+    health
 }
 
 #[cfg(test)]
@@ -93,7 +119,7 @@ mod tests {
     use super::*;
 
     fn group(voters: u32, current: u32) -> GroupHealth {
-        GroupHealth::new(Ok(&Health { voters, current, alarms: Vec::new() }), None)
+        GroupHealth::new(Ok(&Health { voters, current, ..Health::default() }), None)
     }
 
     #[test]
@@ -129,7 +155,7 @@ mod tests {
     fn own_alarm_is_reported_exactly_once() {
         let own = Alarm { member: 2, address: "b:7490".into(), code: "disk-full".into(), detail: "Free space.".into() };
         for alarms in [Vec::new(), vec![own.clone()]] {
-            let group = GroupHealth::new(Ok(&Health { voters: 3, current: 3, alarms }), Some(&own));
+            let group = GroupHealth::new(Ok(&Health { voters: 3, current: 3, alarms, refusals: None }), Some(&own));
             assert_eq!(group.alarms, [to_wire(&own)]);
         }
     }

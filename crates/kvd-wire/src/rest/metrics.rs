@@ -7,7 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Response;
 
-use super::body::{BackupStats, ClusterAnswer, DatabaseStats, HealthAnswer, PartitionsAnswer, StatsAnswer};
+use super::body::{
+    BackupStats, ClusterAnswer, DatabaseStats, HealthAlarm, HealthAnswer, PartitionsAnswer, StatsAnswer,
+};
 use super::response::ResponseBuilder;
 
 /// The media type of the Prometheus text exposition format, version 0.0.4.
@@ -61,8 +63,9 @@ impl ResponseBuilder {
         backup: Option<BackupStats>,
         timings: &Timings,
         cluster: OfCluster<'_>,
+        refusals: &[HealthAlarm],
     ) -> Response<Bytes> {
-        self.text(CONTENT_TYPE, text(version, stats, backup, timings, cluster).into())
+        self.text(CONTENT_TYPE, text(version, stats, backup, timings, cluster, refusals).into())
     }
 }
 
@@ -73,6 +76,7 @@ fn text(
     backup: Option<BackupStats>,
     timings: &Timings,
     cluster: OfCluster<'_>,
+    refusals: &[HealthAlarm],
 ) -> String {
     let mut text = Text(String::with_capacity(8 << 10));
     let seconds = |ms| Duration::from_millis(ms).as_secs_f64();
@@ -146,6 +150,7 @@ fn text(
     text.one("kvd_loaded_bytes", GAUGE, "Size of the keys and values loaded at startup.", durability.loaded_bytes);
     let is_failed = u8::from(durability.error.is_some());
     text.one("kvd_disk_failed", GAUGE, "1 if the disk has failed or is full, otherwise 0.", is_failed);
+    text.refusals(refusals);
     text.timings(timings);
     if let Some((cluster, health, partitions)) = cluster {
         text.cluster(cluster);
@@ -179,6 +184,14 @@ impl Text {
         });
         each("kvd_database_key_bytes", "Total size of the keys in the database.", |database| database.key_bytes);
         each("kvd_database_value_bytes", "Total size of the values in the database.", |database| database.value_bytes);
+    }
+
+    fn refusals(&mut self, refusals: &[HealthAlarm]) {
+        self.family("kvd_writes_refused", GAUGE, "1 if the store refuses writes for this reason, otherwise 0.");
+        for reason in HealthAlarm::REFUSAL_REASONS {
+            let is_refused = refusals.iter().any(|refusal| refusal.code == *reason);
+            self.sample("kvd_writes_refused", &[("reason", reason)], u8::from(is_refused));
+        }
     }
 
     fn timings(&mut self, Timings { operations, errors, fsyncs, raft_commits, snapshots }: &Timings) {
@@ -252,7 +265,7 @@ impl Text {
 
     /// Writes the cluster health metrics. Alarms are counted per code and member, so the number of time series does not
     /// grow with the number of partitions.
-    fn health(&mut self, HealthAnswer { healthy, copies, tolerated_failures, alarms }: &HealthAnswer) {
+    fn health(&mut self, HealthAnswer { healthy, copies, tolerated_failures, alarms, .. }: &HealthAnswer) {
         self.one("kvd_cluster_healthy", GAUGE, "1 if the cluster has no alarms, otherwise 0.", u8::from(*healthy));
         self.one("kvd_cluster_copies", GAUGE, "Fewest up-to-date, reachable voters in any Raft group.", copies);
         let help = "Members that can still fail before a Raft group loses its quorum.";

@@ -16,16 +16,20 @@ pub struct HealthAnswer {
     pub tolerated_failures: u32,
     /// The reasons why the store is not healthy.
     pub alarms: Vec<HealthAlarm>,
+    /// The reasons why writes are being refused. Each code is one of [`HealthAlarm::REFUSAL_REASONS`]. They do not affect
+    /// `healthy`, because a full or read-only store can have all its redundancy.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub writes_refused: Vec<HealthAlarm>,
 }
 
 impl HealthAnswer {
     /// Creates a response, which is healthy if `alarms` is empty.
     pub fn new(copies: u32, tolerated_failures: u32, alarms: Vec<HealthAlarm>) -> HealthAnswer {
-        HealthAnswer { healthy: alarms.is_empty(), copies, tolerated_failures, alarms }
+        HealthAnswer { healthy: alarms.is_empty(), copies, tolerated_failures, alarms, writes_refused: Vec::new() }
     }
 }
 
-/// One reason why a store is not healthy.
+/// One reason why a store is not healthy, or refuses writes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct HealthAlarm {
@@ -51,6 +55,9 @@ impl HealthAlarm {
 
     /// The alarm code for a zone whose loss would take away a quorum.
     pub const ZONE_QUORUM: &str = "zone-quorum";
+
+    /// The codes in [`HealthAnswer::writes_refused`]. Later versions may add codes.
+    pub const REFUSAL_REASONS: &[&str] = &["memory", "disk", "journal", "resources", "read-only", "no-quorum"];
 
     /// Creates an alarm that is not associated with a partition or member.
     pub fn new(code: impl Into<String>, detail: impl Into<String>) -> HealthAlarm {

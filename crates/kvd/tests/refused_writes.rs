@@ -1,0 +1,100 @@
+//! Tests that `kvcli status` and the metrics say when writes are refused, and why.
+
+use std::fs;
+
+use kvd_testkit::{Launch, Nodes, RawConnection, RawResponse, RespConnection, RespReply, Server, on_terminal};
+
+use crate::cluster::trio::eventually;
+use crate::disk_usage::{kvcli, move_to_mount};
+use crate::mounts::fill;
+
+const SMALL: &[&str] = &["--max-memory", "16MiB"];
+
+fn get(server: &Server, path: &str) -> RawResponse {
+    let mut connection = RawConnection::open(server.address());
+    connection.send(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").as_bytes());
+    connection.read_response()
+}
+
+/// Checks whether the metrics and both views of `kvcli status` report `reason`.
+fn check_report(server: &Server, reason: &str, is_refused: bool) -> Result<(), String> {
+    let sample = format!("kvd_writes_refused{{reason=\"{reason}\"}} {}", u8::from(is_refused));
+    if !get(server, "/metrics").text().contains(&sample) {
+        return Err(format!("expected the metric {sample}"));
+    }
+
+    let mut status = Launch::default().command("kvcli");
+    status.args(["--url", &server.url(), "status"]);
+    for output in [kvcli(server, &["status"])?, on_terminal(status)] {
+        if output.lines().any(|line| line.contains("refused") && line.contains(reason)) != is_refused {
+            return Err(output);
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn wait_for_report(server: &Server, reason: &str, is_refused: bool) {
+    eventually(|| check_report(server, reason, is_refused));
+}
+
+/// Writes new keys until a write fails, and repeats that until `reason` is reported.
+fn write_until_reported(server: &Server, reason: &str) {
+    let mut client = RespConnection::open(server.resp_address());
+    let value = "x".repeat(50_000);
+    let mut keys = (0_u32..).map(|number| format!("key{number}"));
+    eventually(|| {
+        keys.find(|key| matches!(client.command(&["SET", key, &value]), RespReply::Error(_)));
+        check_report(server, reason, true)
+    });
+}
+
+fn check_memory_and_access_mode(server: &Server) {
+    eventually(|| kvcli(server, &["access", "read-only"]));
+    wait_for_report(server, "read-only", true);
+    eventually(|| kvcli(server, &["access", "read-write"]));
+    wait_for_report(server, "read-only", false);
+
+    write_until_reported(server, "memory");
+    kvcli(server, &["status", "--wait"]).unwrap();
+    eventually(|| (get(server, "/readyz?synced").status == 200).then_some(()).ok_or("not ready".to_owned()));
+
+    assert_eq!(RespConnection::open(server.resp_address()).run_line("FLUSHALL"), "OK");
+    wait_for_report(server, "memory", false);
+}
+
+fn check_cluster(mut nodes: Nodes) {
+    check_memory_and_access_mode(&nodes[1]);
+    nodes[0].kill();
+    wait_for_report(&nodes[1], "no-quorum", true);
+}
+
+fn check_disk(server: &mut Server) {
+    let Some(mount) = move_to_mount(server, 60) else { return };
+    let filler = fill(&mount);
+    write_until_reported(server, "disk");
+
+    fs::remove_file(filler).unwrap();
+    wait_for_report(server, "disk", false);
+}
+
+#[test]
+fn a_standalone_server_reports_refused_writes() {
+    check_memory_and_access_mode(&Server::start_with(SMALL));
+}
+
+#[test]
+fn a_follower_reports_refused_writes() {
+    check_cluster(Nodes::unpartitioned_with(2, SMALL));
+}
+
+#[test]
+fn a_node_reports_the_refused_writes_of_partitions() {
+    check_cluster(Nodes::start_with(2, 2, SMALL));
+}
+
+#[test]
+fn a_full_disk_is_reported_in_every_mode() {
+    check_disk(&mut Server::start());
+    check_disk(&mut Nodes::unpartitioned(1)[0]);
+    check_disk(&mut Nodes::start(2, 1)[0]);
+}
