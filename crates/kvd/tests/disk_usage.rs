@@ -36,7 +36,7 @@ fn disk_bytes(path: &Path) -> usize {
 }
 
 /// Sets a key, and retries during elections.
-fn set(client: &mut RespConnection, key: usize, value: &str) {
+pub(crate) fn set(client: &mut RespConnection, key: usize, value: &str) {
     eventually(|| match client.command(&["SET", &format!("key{key}"), value]) {
         RespReply::Error(error) => Err(error),
         _ => Ok(()),

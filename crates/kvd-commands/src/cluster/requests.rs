@@ -72,7 +72,7 @@ fn repeat(
             ticks.tick().await;
             let failure = match request.send(&links, address).await {
                 Ok(NodeResponse::Done) => break,
-                Ok(NodeResponse::Refused(why)) => bail!("{why}. Correct the list of nodes"),
+                Ok(NodeResponse::Refused(why)) => bail!("{why}"),
                 Ok(NodeResponse::Wait(why)) => {
                     if why != shown {
                         note(&why);

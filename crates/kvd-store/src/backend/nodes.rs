@@ -90,11 +90,15 @@ impl Backend {
         let Some(next) = surplus else { return NodeResponse::Done };
         if let Some(unknown) = nodes.iter().find(|node| !voters.contains(node)) {
             return NodeResponse::Refused(format!(
-                "{unknown} is not a voter of the cluster, whose voters are {}",
+                "{unknown} is not a voter of the cluster, whose voters are {}. Correct the list of nodes",
                 voters.join(", ")
             ));
         }
         let surplus = members.iter().filter(|one| is_surplus(&one.address));
+        if let Err(shortage) = self.check_capacity_without(&surplus.clone().map(|one| one.id).collect()) {
+            return NodeResponse::Refused(shortage);
+        }
+
         let withdrawals =
             surplus.map(|one| timeout(PERIOD * 4, NodeRequest::Withdraw.send(member.links(), &one.address)));
         // A node that does not respond has no clients to lose.
@@ -109,7 +113,7 @@ impl Backend {
         }
         let removed = match members.iter().find(|one| one.address == nodes[0]).filter(|_| next.is_leader) {
             Some(successor) => changes::transfer_to(Some(member), successor.id).await,
-            None => self.remove_member(next.id).await,
+            None => self.start_removal(next.id).await,
         };
         NodeResponse::Wait(match removed {
             Ok(()) => format!("removing {}", next.address),

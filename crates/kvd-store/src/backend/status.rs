@@ -1,5 +1,6 @@
 //! The status of a store, and the administration of its snapshots and members. The caller authorizes these requests.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kvd_cluster::Leader;
@@ -13,6 +14,7 @@ use crate::context::StoreRevision;
 use crate::error::StoreError;
 use crate::local::snapshot_requests::{SnapshotRequests, SnapshotStatus};
 use crate::local::storage::Storage;
+use crate::partitioned::capacity::check_removal;
 use crate::partitioned::replica::Replica;
 use crate::replicated::changes;
 use crate::replicated::health::{combine_health, group_health, standalone_health, zone_alarm};
@@ -112,6 +114,17 @@ impl Backend {
 
     /// Removes member `id`. A node first moves its replicas away, which continues after this call returns.
     pub async fn remove_member(&self, id: u64) -> Result<(), StoreError> {
+        self.check_capacity_without(&BTreeSet::from([id])).map_err(StoreError::MembersUnchanged)?;
+        self.start_removal(id).await
+    }
+
+    /// Fails if the other members cannot hold the data. Without partitions, each of them already has all of it.
+    pub(super) fn check_capacity_without(&self, removed: &BTreeSet<u64>) -> Result<(), String> {
+        self.node.as_ref().map_or(Ok(()), |node| check_removal(node, removed))
+    }
+
+    /// Like `remove_member`, for a caller that has checked the capacity.
+    pub(super) async fn start_removal(&self, id: u64) -> Result<(), StoreError> {
         let Some(node) = &self.node else { return changes::remove_member(self.member.as_deref(), id).await };
         changes::find_member(self.member.as_deref(), id)?;
         node.let_leave(id).await

@@ -29,6 +29,9 @@ pub struct Report {
     /// Where Redis clients reach the node. `None` in the report of an older node.
     #[n(4)]
     pub(crate) endpoints: Option<Vec<Endpoint>>,
+    /// The node's `memory.max`, or `u64::MAX` if it has no limit. `None` in the report of an older node.
+    #[n(5)]
+    pub(crate) memory_bytes_max: Option<u64>,
     /// The memory of each replica in bytes, by partition number. `None` in the report of an older node.
     #[n(7)]
     pub(crate) replica_bytes: Option<BTreeMap<u16, u64>>,

@@ -24,6 +24,7 @@ pub(super) async fn run(node: Arc<Node>) {
     let mut rare_turns = every(REPORT_PERIOD);
     let mut announced_bytes = 0;
     loop {
+        report_limit(&node);
         report_sizes(&node, &mut announced_bytes);
         let nodes = partitions_by_node(&node);
         update_replicas(&node, &nodes);
@@ -34,6 +35,13 @@ pub(super) async fn run(node: Arc<Node>) {
         } else {
             frequent_turns.tick().await;
         }
+    }
+}
+
+fn report_limit(node: &Node) {
+    let bytes_max = Some(node.memory_bytes_max());
+    if node.report.borrow().memory_bytes_max != bytes_max {
+        node.change_report(|report| report.memory_bytes_max = bytes_max);
     }
 }
 
@@ -85,7 +93,7 @@ fn partitions_by_node(node: &Node) -> BTreeMap<String, BTreeSet<u16>> {
 }
 
 /// Returns the memory of each partition's largest replica. An older node reports only the size of the keys and values.
-fn partition_sizes(node: &Node) -> Vec<u64> {
+pub(super) fn partition_sizes(node: &Node) -> Vec<u64> {
     let mut sizes = vec![0; node.partitions.count().into()];
     for (_, report) in node.map.load_full().reachable() {
         for (partition, holding) in &report.replicas {

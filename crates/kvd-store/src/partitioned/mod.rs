@@ -25,6 +25,7 @@ pub(crate) mod access;
 pub(crate) mod admission;
 mod batcher;
 pub(crate) mod bindings;
+pub(crate) mod capacity;
 pub(crate) mod capped;
 pub(crate) mod changes;
 pub(crate) mod codec;

@@ -159,3 +159,29 @@ fn commands_that_would_lose_data_are_rejected() {
     assert!(stderr_of_failure(kvd(&["check"], &nodes[0])).contains("belongs to another partition"));
     assert!(stderr_of_failure(nodes[0].failing_start()).contains("is not partition 0 of this store"));
 }
+
+#[test]
+#[ignore = "slow: make test-full"]
+fn a_live_node_is_not_removed_if_the_others_cannot_hold_the_data() {
+    let mut nodes = Nodes::start_with(4, 4, &["--max-memory", "24MiB", "--set", "watch.retain_bytes=1MiB"]);
+    let mut client = RespConnection::open(nodes[0].resp_address());
+    let value = "x".repeat(110_000);
+    (0..216).for_each(|key| crate::disk_usage::set(&mut client, key, &value));
+    for node in 0..nodes.len() {
+        nodes.until(node, |places| {
+            places["partitions"].as_array().unwrap().iter().filter_map(|one| one["keys"].as_u64()).sum::<u64>() == 216
+        });
+    }
+
+    let remaining = [0, 1, 2].map(|node| nodes.peer_address(node)).join(",");
+    let mut shrink = Launch::default().command("kvd");
+    shrink.args(["cluster", "shrink", "--nodes", &remaining, "--data-dir"]).arg(nodes[0].data_dir());
+    shrink.env("KVD_CLUSTER__LISTEN", nodes.peer_address(0));
+    for output in [shrink.output().unwrap(), kvcli(&nodes[0], &["member", "remove", nodes.peer_address(3)])] {
+        let error = stderr_of_failure(output);
+        assert!(error.contains("MiB of memory, but its memory.max is 24 MiB"), "{error}");
+    }
+
+    nodes[3].kill();
+    nodes.until(0, |_| kvcli(&nodes[0], &["member", "remove", nodes.peer_address(3)]).status.success());
+}
