@@ -102,7 +102,7 @@ class Store:
         for node in self.running():
             try:
                 health = json.loads(node.request("GET", "/v1/health"))
-                alarms = [alarm["code"] for alarm in health["alarms"] if "memory" not in alarm["code"] + alarm["detail"]]
+                alarms = [alarm["code"] for alarm in health["alarms"]]
                 if alarms or health["copies"] < min(3, len(self.nodes)):
                     counts = {code: alarms.count(code) for code in alarms}
                     return f"{node.name} reports {health['copies']} up-to-date copies and the alarms {counts}"

@@ -16,7 +16,7 @@ RECOVERY_TIMEOUT_S = 60
 def growth(store: Store) -> None:
     """Overwrites 10 MB of data until more than the disk's size has been written."""
     node = store.leader()
-    write(node, overwrites(node.disk.size + 64 * MIB), depth=4)
+    write(node, overwrites(node.disk.size + 64 * MIB))
 
 
 def shrinkage(store: Store) -> None:

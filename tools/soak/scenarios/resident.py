@@ -10,7 +10,7 @@ from contextlib import ExitStack
 from ..bounds import RELEASE_S, disk_bound, mib
 from ..checks import expect, wait_until
 from ..resp import Command
-from ..store import Mode, Store
+from ..store import Store
 from ..values import value
 from .writes import fill, pushes, strings, wait_until_writable, write
 
@@ -141,7 +141,7 @@ def catch_up(store: Store) -> None:
     leader = store.leader()
     follower = store.follower()
     data = store.memory_max * 7 // 10
-    write(leader, strings("key", 7000, data))
+    write(leader, strings("key", 50_000, data))
     store.wait_until_synced()
 
     follower.stop()
@@ -149,8 +149,8 @@ def catch_up(store: Store) -> None:
 
     # A log that still had all these writes would break the disk bound, so the follower needs a snapshot.
     for _ in range(disk_bound(data) // data + 1):
-        write(leader, strings("key", 7000, data), depth=8 if store.setup.mode is Mode.CLUSTER else 128)
-    fill(leader, strings("rest", 7000, store.memory_max))
+        write(leader, strings("key", 50_000, data))
+    fill(leader, strings("rest", 50_000, store.memory_max))
 
     log_start = len(follower.log.read_text())
     follower.start()
