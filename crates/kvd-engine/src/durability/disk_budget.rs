@@ -23,9 +23,6 @@ const SOFT_BYTES_MIN: u64 = 128 << 20;
 /// The hard limit exceeds the soft limit by this amount plus three quarters of the data.
 const MARGIN_BYTES: u64 = 72 << 20;
 
-/// The most journal for watches that the budget covers. A larger `watch.retain_bytes` adds to the disk usage.
-const WATCHED_BYTES_MAX: u64 = 64 << 20;
-
 /// A store updates its account whenever its journal has grown by this much. Less growth never makes a snapshot due.
 const STEP_BYTES: u64 = 64 << 10;
 
@@ -145,7 +142,7 @@ impl State {
         let file_bytes =
             self.files.needed_bytes + allocated_bytes(sizes).saturating_sub(allocated_bytes(self.measured));
         let tail_bytes = if self.is_taking_snapshot { self.bytes_since_snapshot_start() } else { 0 };
-        let projected_bytes = file_bytes + tail_bytes + self.files.watched_bytes.min(WATCHED_BYTES_MAX);
+        let projected_bytes = file_bytes + tail_bytes + self.files.watched_bytes;
         let peak_data_bytes = self.peak_data_bytes[0].max(self.peak_data_bytes[1]);
         let pressure_bytes = projected_bytes.saturating_sub(SOFT_FACTOR * peak_data_bytes);
 

@@ -12,6 +12,9 @@ use crate::store::{Engine, Store};
 /// Segments grow with the data and the journal, up to this size.
 const SEGMENT_BYTES_MAX: u64 = 64 << 20;
 
+/// The most journal for watches that the budget covers. A larger `watch.retain_bytes` adds to the disk usage.
+const WATCHED_BYTES_MAX: u64 = 64 << 20;
+
 fn sizes(store: &Store, journal: &Journal) -> Sizes {
     Sizes {
         data_bytes: store.snapshot_bytes(),
@@ -54,7 +57,13 @@ impl Engine {
     /// Measures the store's files. Call this after joining a budget, and after each snapshot and its purge.
     pub fn measure_files(&self) -> Result<(), Error> {
         let journal = self.journal();
-        let files = journal.snapshots.usage()?;
+        let mut files = journal.snapshots.usage()?;
+        // No snapshot frees these files, so they must not use up the margin and delay writes permanently.
+        files.watched_bytes = match self.parts().changes.bytes_min() {
+            ..=WATCHED_BYTES_MAX => files.watched_bytes.min(WATCHED_BYTES_MAX),
+            _ => 0,
+        };
+
         journal.account.set_files(files, sizes(self.parts(), journal));
         Ok(())
     }

@@ -151,7 +151,8 @@ fn make(
         // Recovery would read the damaged segment from its beginning.
         engine.journal().leave_segment(engine.parts())?;
     }
-    if engine.exceeds_disk_budget() {
+    // On a full disk, the writer rotates by itself, and may be waiting for the space that this snapshot frees.
+    if engine.exceeds_disk_budget() && !engine.journal().room.is_full() {
         // The current segment cannot be purged, and it may be sized for data that has been deleted.
         engine.journal().room.request_rotation();
         engine.flush(now_ms())?;
