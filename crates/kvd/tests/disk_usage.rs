@@ -142,24 +142,6 @@ fn a_snapshot_on_a_full_disk_removes_no_entries_that_raft_needs() {
 }
 
 #[test]
-#[ignore = "slow: make test-full"]
-fn replicas_that_start_on_a_full_disk_resume_when_space_is_freed() {
-    let mut nodes = Nodes::start(8, 3);
-    let Some(mount) = move_to_mount(&mut nodes[2], 60) else { return };
-    wait_until_healthy(&nodes[0]);
-    let filler = fill(&mount);
-
-    let mut client = RespConnection::open(nodes[0].resp_address());
-    let value = "x".repeat(MIB / 16);
-    (0..300).for_each(|number| set(&mut client, number % 32, &value));
-    nodes[2].kill();
-    nodes[2].restart();
-
-    fs::remove_file(filler).unwrap();
-    wait_until_healthy(&nodes[0]);
-}
-
-#[test]
 fn a_background_server_rotates_its_log() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("kvd.log");

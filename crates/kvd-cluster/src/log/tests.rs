@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use futures_util::{Stream, StreamExt as _};
 use kvd_failpoints::{Fault, inject_in_process};
@@ -15,7 +16,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader, RaftSnapshotBuilder, StorageError};
 
-use super::Log;
+use super::{Log, SharedThread};
 use crate::bootstrap::join;
 use crate::control::{HardState, LogPosition, WireVote, from_bytes};
 use crate::log::Store;
@@ -241,4 +242,27 @@ async fn replication_does_not_skip_purged_entries() {
 
     assert_eq!(log.limited_get_log_entries(2, 6).await.unwrap().len(), 0);
     assert_eq!(log.limited_get_log_entries(3, 6).await.unwrap().len(), 3);
+}
+
+#[test]
+fn a_replica_that_starts_on_a_full_disk_resumes_without_a_command() {
+    let options = Options { epoch: Epoch(1), entropy: 2, segment_bytes: 1 << 16, policy: Policy::Off };
+    let simulated = SimDisk::new();
+    let disk: Arc<dyn Disk> = Arc::new(simulated.clone());
+    join(&disk, options, 1, 1).unwrap().close(1).unwrap();
+    simulated.set_capacity(simulated.used());
+
+    let writer = crate::bootstrap::log(&disk, options, 1).unwrap();
+    assert!(writer.room().is_full());
+    let thread = SharedThread::start().unwrap();
+    let log = Log::start(writer, disk, None, 1 << 20, Box::new(Alone), Some((0, &thread))).unwrap();
+
+    simulated.set_capacity(1 << 30);
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while log.is_full() {
+        assert!(Instant::now() < deadline, "the log stays full");
+        std::thread::yield_now();
+    }
+    log.close();
+    thread.stop();
 }
