@@ -30,7 +30,9 @@ pub(crate) fn check(loaded: &Loaded) -> anyhow::Result<ExitCode> {
     if let Some(max) = loaded.config.memory.max {
         let available = AvailableMemory::detect();
         print_line(
-            &available.warning(Some(max)).unwrap_or_else(|| format!("memory.max is {max} bytes, and {available}")),
+            &available
+                .warning(Some(max), kvd_store::expects_cluster(&loaded.config))
+                .unwrap_or_else(|| format!("memory.max is {max} bytes, and {available}")),
         )?;
     }
     kvd_server::check_files(&loaded.config)

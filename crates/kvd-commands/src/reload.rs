@@ -75,7 +75,8 @@ impl Reload {
         }
         apply(&config)?;
         self.logging.set_level(config.log.level)?;
-        if let Some(warning) = AvailableMemory::detect().warning(config.memory.max) {
+        if let Some(warning) = AvailableMemory::detect().warning(config.memory.max, kvd_store::expects_cluster(&config))
+        {
             warn!("{warning}");
         }
         let mut changed = kvd_config::differences(&self.started, &loaded.settings);

@@ -82,7 +82,7 @@ fn run(
     for warning in config.data_dir_warning.iter().chain(&config.warnings) {
         warn!("{warning}");
     }
-    if let Some(warning) = AvailableMemory::detect().warning(config.memory.max) {
+    if let Some(warning) = AvailableMemory::detect().warning(config.memory.max, kvd_store::expects_cluster(config)) {
         warn!("{warning}");
     }
     for hint in tuning::hints(config) {

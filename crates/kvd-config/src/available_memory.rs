@@ -9,11 +9,19 @@ use std::{fmt, fs};
 
 use bytesize::ByteSize;
 
-/// The highest percentage of the available memory that `memory.max` can safely be set to. The process uses about 10%
-/// more than `memory.max`, mostly because the allocator rounds sizes up.
-const SAFE_PERCENT_MAX: usize = 90;
+/// The resident memory of a process is at most this percentage of `memory.max`, plus a fixed amount.
+const RESIDENT_PERCENT: u64 = 115;
+const STANDALONE_FIXED_BYTES: u64 = 64 << 20;
+const MEMBER_FIXED_BYTES: u64 = 128 << 20;
 
-const ADVICE: &str = "Set memory.max = \"75%\", or start kvd with --max-memory 75%";
+/// The share of the available memory that kvd recommends for `memory.max`, unless the fixed amount requires less.
+const ADVISED_PERCENT: u64 = 75;
+
+/// Returns the bound on the resident memory of a server with this value of `memory.max`.
+pub fn resident_bytes_max(memory_bytes_max: u64, is_member: bool) -> u64 {
+    let fixed_bytes = if is_member { MEMBER_FIXED_BYTES } else { STANDALONE_FIXED_BYTES };
+    (memory_bytes_max / 100).saturating_mul(RESIDENT_PERCENT).saturating_add(fixed_bytes)
+}
 
 /// The memory that is available to this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,18 +56,22 @@ impl AvailableMemory {
     }
 
     /// Returns a warning if the store can outgrow the available memory with this value of `memory.max`.
-    pub fn warning(self, memory_max: Option<usize>) -> Option<String> {
-        let problem = match memory_max {
+    pub fn warning(self, memory_max: Option<usize>, is_member: bool) -> Option<String> {
+        let fits = |max: u64| resident_bytes_max(max, is_member) <= self.bytes as u64;
+        let problem = match memory_max.map(|max| max as u64) {
             None if self.is_cgroup_limit => format!("memory.max is not set, but {self}"),
-            Some(max) if max > self.bytes / 100 * SAFE_PERCENT_MAX + 100 => {
-                format!(
-                    "memory.max is {} and the process needs about 10% more than that, but {self}",
-                    ByteSize(max as u64)
-                )
+            Some(max) if !fits(max) => {
+                let needed = ByteSize(resident_bytes_max(max, is_member));
+                format!("memory.max is {} and the process can need {needed}, but {self}", ByteSize(max))
             }
             _ => return None,
         };
-        Some(format!("{problem}: the kernel may kill kvd when the store fills up. {ADVICE}"))
+
+        let advice = match (1..=ADVISED_PERCENT).rfind(|percent| fits(self.bytes as u64 * percent / 100)) {
+            Some(percent) => format!("Set memory.max = \"{percent}%\", or start kvd with --max-memory {percent}%"),
+            None => "Give kvd more memory".to_owned(),
+        };
+        Some(format!("{problem}: the kernel may kill kvd when the store fills up. {advice}"))
     }
 }
 

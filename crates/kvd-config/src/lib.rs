@@ -40,7 +40,7 @@ use toml::{Table, Value};
 
 pub use address::Address;
 pub use advertised::Advertised;
-pub use available_memory::AvailableMemory;
+pub use available_memory::{AvailableMemory, resident_bytes_max};
 pub use check::{MEMORY_BYTES_MIN, SLOW_LOG_ENTRIES_MAX};
 pub use layer::{Layers, known_keys};
 pub use locate::in_memory_dir;

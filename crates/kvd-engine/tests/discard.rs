@@ -47,7 +47,7 @@ fn any_command(random: &mut StdRng) -> Command<'static> {
 fn everything(engine: &Engine, worker: &mut Worker) -> Vec<String> {
     if engine.history_versions() == 0 {
         // Versions of paged strings are kept for watches for a second, and count as history bytes.
-        engine.tick(engine.now().elapsed_ms + 2_000);
+        engine.age(2_000);
     }
     while engine.maintain(worker) {}
     let newest: Vec<_> = (0..KEYS).map(|at| engine.execute(worker, &Command::Peek { key: key(at) })).collect();

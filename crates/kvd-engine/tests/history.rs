@@ -282,19 +282,20 @@ fn history_commands_fail_when_history_is_off() {
 fn disabled_history_uses_no_memory() {
     let record_bytes = |history| {
         let (engine, mut worker) = open(history);
-        set(&engine, &mut worker, 5, "value");
+        // Without a timestamp, this record fills a block of 16 bytes.
+        set(&engine, &mut worker, 5, "v");
         engine.stats().totals
     };
     let (without, with) = (record_bytes(0), record_bytes(1));
     assert_eq!((without.record_bytes, without.history_bytes), (10, 0), "the record has no timestamp");
-    assert_eq!((with.record_bytes, with.history_bytes), (16, 0), "the record includes a timestamp");
+    assert_eq!((with.record_bytes, with.history_bytes), (26, 0), "the record includes a timestamp");
 }
 
 #[test]
 fn retained_versions_are_counted_until_dropped() {
     let (engine, mut worker) = open(2);
     let node = 32;
-    let record = |value: u64| 16 + 5 + value;
+    let record = |value: u64| (16 + 5 + value).next_multiple_of(16);
     let held = |engine: &Engine| engine.stats().totals.history_bytes;
     set(&engine, &mut worker, 5, vec![1; 10]);
     assert_eq!(held(&engine), 0);

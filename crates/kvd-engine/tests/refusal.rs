@@ -145,7 +145,9 @@ impl Model {
 
     /// Returns whether an allocation of `brought` bytes is certain to fit within the memory limit.
     fn has_room(&self, brought: u64) -> bool {
-        self.value_bytes() + self.stored.len() as u64 * BYTES_PER_KEY + brought <= MAX
+        let allocated_bytes: usize =
+            self.stored.values().map(|stored| kvd_tree::allocated_bytes(stored.value.len() + 32)).sum();
+        allocated_bytes as u64 + self.stored.len() as u64 * BYTES_PER_KEY + brought <= MAX
     }
 
     fn assert_is(&self, engine: &Engine, worker: &mut Worker) {

@@ -13,7 +13,8 @@ use kvd_cluster::OnTokens;
 use kvd_config::{Address, Config};
 use kvd_store::heap::{self, HeapSettings};
 use kvd_store::{
-    Auth, Backend, End, FileChanges, OpenHooks, PARTITIONS_DIR, blocking, has_data, may_succeed_later, resume_rejoin,
+    Auth, Backend, End, FileChanges, OpenHooks, PARTITIONS_DIR, blocking, expects_cluster, has_data, may_succeed_later,
+    resume_rejoin,
 };
 use tokio::runtime::Runtime;
 use tracing::{info, warn};
@@ -86,7 +87,7 @@ fn serve(
     let may_be_node = config.data_dir.join(PARTITIONS_DIR).exists() || may_join && !has_data(&config.data_dir);
     heap::start(HeapSettings {
         memory_bytes_max: config.memory.bytes_max(),
-        is_member: may_join || may_be_node,
+        is_member: expects_cluster(config),
         is_partitioned: may_be_node,
     })?;
 

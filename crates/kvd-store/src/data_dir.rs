@@ -27,6 +27,11 @@ pub fn secret_file(config: &Config) -> PathBuf {
     config.cluster.secret_file.clone().unwrap_or_else(|| config.data_dir.join(SECRET_FILE))
 }
 
+/// Returns whether the server is a member of a cluster or is about to become one, without opening its data.
+pub fn expects_cluster(config: &Config) -> bool {
+    secret_file(config).exists()
+}
+
 /// Returns whether a directory contains a journal. An unreadable directory counts as empty.
 pub fn has_data(dir: &Path) -> bool {
     let mut files = fs::read_dir(dir).into_iter().flatten().flatten();

@@ -16,14 +16,15 @@ use std::{fs, thread};
 
 use anyhow::Context as _;
 use kvd_alloc::{Relocator, Usage};
+use kvd_config::resident_bytes_max;
 use kvd_engine::{Defragmentation, Heap};
 use tracing::{debug, warn};
 
 use crate::util::locked;
 
-/// The resident memory that a process may need in addition to 115% of `memory.max`.
-const STANDALONE_FIXED_BYTES: u64 = 64 << 20;
-const MEMBER_FIXED_BYTES: u64 = 128 << 20;
+/// The process is near its bound if it has less left than this many bytes plus `memory.max` divided by `MARGIN_SHARE`.
+const MARGIN_BYTES: u64 = 32 << 20;
+const MARGIN_SHARE: u64 = 12;
 
 /// The intervals between measurements, while the heap changes and while it does not.
 const BUSY_PERIOD: Duration = Duration::from_millis(10);
@@ -61,12 +62,6 @@ pub struct HeapSettings {
 }
 
 impl HeapSettings {
-    /// Returns the bound on the resident memory that the manual promises.
-    pub fn resident_bytes_max(&self) -> u64 {
-        let fixed_bytes = if self.is_member { MEMBER_FIXED_BYTES } else { STANDALONE_FIXED_BYTES };
-        self.memory_bytes_max.saturating_add(self.memory_bytes_max / 100 * 15 + fixed_bytes)
-    }
-
     /// Returns whether huge pages are worth their memory. With them, an empty node with 64 partitions would use twice as much.
     fn allows_huge_pages(&self) -> bool {
         !self.is_partitioned && self.memory_bytes_max >= HUGE_PAGES_LIMIT_MIN
@@ -162,8 +157,9 @@ impl Monitor {
             let settings = locked(&SETTINGS).expect("the settings exist before the thread starts");
             let usage = Usage::measure();
             let resident = Resident::measure().unwrap_or(Resident { bytes: usage.total, anonymous_bytes: usage.total });
-            let headroom = settings.resident_bytes_max().saturating_sub(resident.bytes);
-            let is_near_bound = headroom < settings.memory_bytes_max / 12 + STANDALONE_FIXED_BYTES / 2;
+            let bound = resident_bytes_max(settings.memory_bytes_max, settings.is_member);
+            let headroom = bound.saturating_sub(resident.bytes);
+            let is_near_bound = headroom < settings.memory_bytes_max / MARGIN_SHARE + MARGIN_BYTES;
             let is_near_limit = resident.bytes > settings.memory_bytes_max / 4 * 3;
 
             if is_near_bound && usage.unused > headroom / 4 {

@@ -57,7 +57,7 @@ pub use self::budget::outbound;
 pub use self::budget::outbound::{Account, Claims, FREE_BYTES, LazyAccount, Outbound};
 pub use self::context::{BeforeLongRun, CommandRef, Context, Executed, Receipt, StoreRevision, replica_epoch};
 pub use self::damage::explain_damage;
-pub use self::data_dir::{PARTITIONS_DIR, SECRET_FILE, has_data, secret_file};
+pub use self::data_dir::{PARTITIONS_DIR, SECRET_FILE, expects_cluster, has_data, secret_file};
 pub use self::error::StoreError;
 pub use self::error::render::NO_LEADER;
 pub use self::file_changes::{Changed, FileChanges};

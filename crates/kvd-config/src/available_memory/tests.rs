@@ -90,11 +90,14 @@ fn a_percentage_is_above_0_and_at_most_100() {
 #[test]
 fn missing_or_excessive_limit_causes_a_warning() {
     let (container, host) = (cgroup(512 << 20), machine(8 << 30));
-    let missing = container.warning(None).unwrap();
+    let missing = container.warning(None, false).unwrap();
     assert!(missing.starts_with("memory.max is not set, but the cgroup's memory limit is 512.0 MiB"), "{missing}");
-    assert_eq!(host.warning(None), None);
-    for available in [container, host] {
-        let warns = ["75%", "90%", "91%"].map(|text| available.warning(available.share(text)).is_some());
-        assert_eq!(warns, [false, false, true]);
-    }
+    assert_eq!(host.warning(None, false), None);
+
+    let warning = |available: AvailableMemory, share, is_member| available.warning(available.share(share), is_member);
+    assert_eq!(warning(host, "86%", false), None);
+    assert!(warning(host, "87%", false).unwrap().ends_with("--max-memory 75%"));
+    assert!(warning(container, "75%", true).unwrap().ends_with("--max-memory 65%"));
+    assert_eq!(warning(container, "65%", true), None);
+    assert_eq!(warning(cgroup(1 << 30), "75%", true), None, "the defaults of the chart and of Compose must fit");
 }
