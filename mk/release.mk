@@ -15,7 +15,7 @@ dist: ## Build static binaries, and pack them with everything that `make install
 	mv $(PACKED).root/usr/local $(PACKED)
 	rm -r $(PACKED).root
 	install -D -m 644 -t $(PACKED)/share/doc/kvd README.md CHANGELOG.md LICENSE LICENSE-APACHE LICENSE-MIT kvd.example.toml
-	install -D -m 644 -t $(PACKED)/share/doc/kvd/docs docs/*.md docs/*.png
+	install -D -m 644 -t $(PACKED)/share/doc/kvd/docs docs/*.md docs/*.png docs/*.svg
 	install -D -m 644 -t $(PACKED)/share/kvd/monitoring dist/monitoring/alerts.yml dist/monitoring/dashboard.json
 	$(CARGO) --locked xtask parts --target $(STATIC) $(PACKED)/share/doc/kvd
 	mv $(PACKED)/share/doc/kvd/kvd.cdx.json $(PACKED).cdx.json

@@ -55,22 +55,27 @@ pub(crate) struct DiskReader {
     disk: Arc<dyn Disk>,
     /// Contiguous entries that were read ahead and not yet requested.
     ahead: Mutex<VecDeque<LogEntry>>,
-    /// The approximate number of bytes to read ahead.
-    ahead_bytes: usize,
 }
 
 impl DiskReader {
-    pub(crate) fn new(disk: Arc<dyn Disk>, ahead_bytes: usize) -> DiskReader {
-        DiskReader { disk, ahead: Mutex::default(), ahead_bytes }
+    pub(crate) fn new(disk: Arc<dyn Disk>) -> DiskReader {
+        DiskReader { disk, ahead: Mutex::default() }
     }
 
-    /// Returns the entries in `start..end`, up to about `bytes_max` bytes but at least one. Read-ahead stops at
-    /// `kept_from`, where the in-memory cache starts.
-    pub(crate) fn read(&self, start: u64, end: u64, kept_from: u64, bytes_max: usize) -> io::Result<Vec<LogEntry>> {
+    /// Returns the entries in `start..end`, up to about `bytes_max` bytes but at least one. Read-ahead stops after
+    /// `ahead_bytes` or at `kept_from`, where the in-memory cache starts.
+    pub(crate) fn read(
+        &self,
+        start: u64,
+        end: u64,
+        kept_from: u64,
+        bytes_max: usize,
+        ahead_bytes: usize,
+    ) -> io::Result<Vec<LogEntry>> {
         let mut ahead = self.ahead.lock().unwrap_or_else(PoisonError::into_inner);
         while ahead.pop_front_if(|entry| entry.index.0 < start).is_some() {}
         if ahead.front().is_none_or(|entry| entry.index.0 != start) {
-            *ahead = self.read_disk(start, kept_from)?;
+            *ahead = self.read_disk(start, kept_from, ahead_bytes)?;
         }
         let (mut found, mut bytes) = (Vec::new(), 0);
         while let Some(next) = ahead.front().filter(|entry| entry.index.0 < end) {
@@ -83,11 +88,11 @@ impl DiskReader {
         Ok(found)
     }
 
-    fn read_disk(&self, start: u64, end: u64) -> io::Result<VecDeque<LogEntry>> {
+    fn read_disk(&self, start: u64, end: u64, ahead_bytes: usize) -> io::Result<VecDeque<LogEntry>> {
         let (mut found, mut bytes) = (VecDeque::new(), 0);
         let read = entries_between(&*self.disk, Revision(start - 1), Revision(end - 1), &mut |entry| {
             bytes += entry.encoded.size().bytes();
-            if !found.is_empty() && bytes > self.ahead_bytes {
+            if !found.is_empty() && bytes > ahead_bytes {
                 return Err(Error::Closed); // stops the scan early
             }
             found.push_back(entry);

@@ -31,6 +31,9 @@ use crate::types::Entry;
 /// The maximum bytes of entries per read. A larger entry is returned on its own.
 const READ_BYTES: usize = 4 << 20;
 
+/// Reading ahead by a segment's size divided by this number bounds how often a catch-up scans each segment.
+const READ_AHEAD_SHARE: usize = 8;
+
 /// How long the commit index must be unchanged before it is written without an entry.
 const COMMIT_INDEX_DELAY: Duration = Duration::from_millis(500);
 
@@ -73,6 +76,8 @@ struct State {
     remembered: HardState,
     /// The highest index that has been fsynced.
     durable: u64,
+    /// The highest index that has been applied to the store.
+    applied: u64,
     /// The error that stopped the log permanently.
     failure: Option<String>,
     /// Whether the log writer thread is waiting for disk space.
@@ -109,6 +114,7 @@ impl Log {
             purged,
             remembered,
             durable: writer.durable().0,
+            applied: 0,
             failure: None,
             is_blocked: false,
             is_closing: false,
@@ -116,7 +122,7 @@ impl Log {
             waiting: 0,
         };
         let log = Log(Arc::new(Parts {
-            older: DiskReader::new(Arc::clone(&disk), newest_bytes_max),
+            older: DiskReader::new(Arc::clone(&disk)),
             newest_bytes_max,
             snapshots: writer.snapshots(),
             room: writer.room(),
@@ -286,16 +292,17 @@ impl Log {
             Appended::Through(index) => state.durable = index.0,
             Appended::Failed(reason) => _ = state.failure.get_or_insert(reason),
         }
-        let (durable, purged) = (state.durable, state.purged.map_or(0, |purged| purged.index));
-        while let Some(oldest) = state.newest.front()
-            && oldest.index.0 <= durable
-            && (state.newest_bytes > self.0.newest_bytes_max || oldest.index.0 <= purged)
-        {
-            state.drop_oldest();
-        }
+        state.trim(self.0.newest_bytes_max);
         if state.waiting > 0 {
             self.0.advanced.notify_all();
         }
+    }
+
+    /// Records that the entries up to `index` have been applied, and evicts them from the cache if it is full.
+    pub(crate) fn note_applied(&self, index: u64) {
+        let mut state = self.state();
+        state.applied = index;
+        state.trim(self.0.newest_bytes_max);
     }
 
     /// Closes the log after its queued commands. This blocks.
@@ -359,7 +366,8 @@ impl Log {
             }
         };
         if let Some((start, end, kept_from)) = first_kept {
-            found = offload(|| self.0.older.read(start, end, kept_from, bytes_max))?;
+            let ahead_bytes = self.0.newest_bytes_max.max(self.0.room.segment_bytes() as usize / READ_AHEAD_SHARE);
+            found = offload(|| self.0.older.read(start, end, kept_from, bytes_max, ahead_bytes))?;
         }
         found.into_iter().map(from_log).collect()
     }
@@ -382,6 +390,19 @@ fn reported_term(state: &HardState) -> u64 {
 }
 
 impl State {
+    /// Evicts durable entries beyond `bytes_max`. A replica's share of the cache can be smaller than one batch, so entries that
+    /// are about to be applied may take up to `READ_BYTES`.
+    fn trim(&mut self, bytes_max: usize) {
+        let purged = self.purged.map_or(0, |purged| purged.index);
+        while let Some(oldest) = self.newest.front().map(|entry| entry.index.0) {
+            let allowed_bytes = if oldest > self.applied { bytes_max.max(READ_BYTES) } else { bytes_max };
+            if oldest > self.durable || oldest > purged && self.newest_bytes <= allowed_bytes {
+                return;
+            }
+            self.drop_oldest();
+        }
+    }
+
     fn drop_oldest(&mut self) {
         if let Some(oldest) = self.newest.pop_front() {
             self.newest_bytes -= oldest.encoded.memory_bytes();

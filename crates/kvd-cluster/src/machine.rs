@@ -121,6 +121,7 @@ impl RaftStateMachine<Types> for Machine {
             if let Some(responder) = responder {
                 responder.send(outcome);
             }
+            self.log.note_applied(entry.log_id.index());
             if turn.elapsed() > YIELD_INTERVAL {
                 tokio::task::yield_now().await;
                 turn = Instant::now();

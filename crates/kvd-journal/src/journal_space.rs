@@ -180,7 +180,7 @@ impl JournalSpace {
         self.segment_bytes.store(bytes, Ordering::Relaxed); // Relaxed: the size guards no other data
     }
 
-    pub(crate) fn segment_bytes(&self) -> u64 {
+    pub fn segment_bytes(&self) -> u64 {
         self.segment_bytes.load(Ordering::Relaxed) // Relaxed: the size guards no other data
     }
 

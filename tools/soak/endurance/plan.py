@@ -8,7 +8,7 @@ from pathlib import Path
 
 from ..bounds import DISK_GRACE_S
 from ..node import Settings
-from ..store import Mode, Setup
+from ..store import PARTITIONS, Mode, Setup
 
 # This limit gives disks of about 560 MiB. Two cores can write ten times that size in all three modes in 15 minutes.
 MEMORY_MIB = 48
@@ -28,6 +28,7 @@ class Length:
     required_share: float
     timeout_s: int
     disk_grace_s: float
+    partitions: int
 
     def name_of(self, mode: Mode) -> str:
         return f"{self.name}-{mode.value}"
@@ -36,10 +37,11 @@ class Length:
         return [self.name_of(mode) for mode in Mode]
 
 
-LONG = Length("long", cycles=10, required_share=1, timeout_s=2700, disk_grace_s=DISK_GRACE_S)
+LONG = Length("long", cycles=10, required_share=1, timeout_s=2700, disk_grace_s=DISK_GRACE_S, partitions=PARTITIONS)
 
 # The short run must pass at any speed, so it sets no deadline for the disk to shrink. It still writes enough to fill a cache.
-SHORT = Length("short", cycles=1, required_share=0.2, timeout_s=1200, disk_grace_s=math.inf)
+# It has fewer partitions, because CI runs it with a build whose Raft code is not optimised.
+SHORT = Length("short", cycles=1, required_share=0.2, timeout_s=1200, disk_grace_s=math.inf, partitions=8)
 
 
 @dataclass(frozen=True)
@@ -84,6 +86,9 @@ def pick_features(seed: int, mode: Mode) -> list[Feature]:
 
 def setup_for(mode: Mode, length: Length, features: list[Feature], backups: Path) -> Setup:
     settings: Settings = {}
+    if mode is Mode.PARTITIONS:
+        settings["cluster.partitions"] = length.partitions
+
     if Feature.HISTORY in features:
         settings["history.versions"] = 1
 

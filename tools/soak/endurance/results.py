@@ -11,9 +11,9 @@ from matplotlib.figure import Figure
 
 from ..bounds import MIB
 from ..monitor import Sample
-from ..store import PARTITIONS, Mode
+from ..store import Mode
 
-TITLES = {Mode.STANDALONE: "Standalone", Mode.CLUSTER: "Cluster", Mode.PARTITIONS: f"{PARTITIONS} partitions"}
+TITLES = {Mode.STANDALONE: "Standalone", Mode.CLUSTER: "Cluster", Mode.PARTITIONS: "Partitions"}
 POINTS_MAX = 120
 
 # Each row of the plot has three curves: the bound, the bounded quantity, and a quantity for comparison.

@@ -33,7 +33,7 @@ pub struct Report {
     #[n(5)]
     pub(crate) memory_bytes_max: Option<u64>,
     /// The memory of each replica in bytes, by partition number. `None` in the report of an older node.
-    #[n(7)]
+    #[n(6)]
     pub(crate) replica_bytes: Option<BTreeMap<u16, u64>>,
 }
 

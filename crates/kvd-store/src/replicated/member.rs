@@ -42,7 +42,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const THREADS: usize = 2;
 
 /// The size of the in-memory cache of recent log entries.
-pub(crate) const NEWEST_BYTES: u64 = 16 << 20;
+pub(crate) const NEWEST_BYTES: u64 = 8 << 20;
 
 pub struct Member {
     cluster: Arc<Cluster>,
