@@ -41,6 +41,27 @@ fn one_store_can_use_the_whole_pool() {
 }
 
 #[test]
+fn buffers_do_not_make_a_cache_wait_for_other_stores() {
+    let buffers = Buffers::default();
+    let pool = MemoryPool::new(POOL_BYTES, buffers.clone());
+    pool.set_other_nodes(0, true);
+    let config = Config {
+        memory_pool: Some(pool),
+        memory_bytes_max: SHARE_BYTES,
+        memory_policy: MemoryPolicy::Evict,
+        ..Config::default()
+    };
+    let engine = Engine::open(config);
+    engine.withhold_memory(POOL_BYTES - SHARE_BYTES);
+    buffers.add(POOL_BYTES / 2);
+
+    for number in 0..1_000 {
+        set(&engine, number, 1_000).unwrap();
+    }
+    assert!(settled_bytes(&engine) <= SHARE_BYTES / 2);
+}
+
+#[test]
 fn withheld_memory_stays_unused() {
     let [engine, _] = open_two(MemoryPolicy::Reject);
     engine.withhold_memory(POOL_BYTES / 2);

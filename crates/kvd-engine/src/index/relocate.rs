@@ -6,7 +6,7 @@
 use std::any::Any;
 
 use kvd_tree::Relocation;
-use kvd_types::Revision;
+use kvd_types::{Kind, Revision};
 
 use super::version::{self, Node};
 use super::word::DecodedWord;
@@ -44,6 +44,12 @@ impl Index {
         locked.for_each_slot(guard, |slot, word| {
             let collection = version::any_record(word, guard).and_then(|record| record.collection());
             let parts = collection.map_or(1, |collection| collection.node_bytes().div_ceil(PART_BYTES));
+            // A snapshot compares the versions of a list by the addresses of their leaves. The parts of two versions differ, so a
+            // leaf could move in only one of them.
+            if parts > 1 && word.is_node() && collection.is_some_and(|collection| collection.kind() == Kind::List) {
+                return;
+            }
+
             parts_max = parts_max.max(parts);
             if part >= parts {
                 return;

@@ -269,7 +269,7 @@ fn is_pool_nearly_full(store: &Store) -> bool {
 #[inline]
 fn is_pool_overdrawn(store: &Store) -> bool {
     let Some(pool) = &store.pool else { return false };
-    store.eviction.evicts() && pool.used_bytes().saturating_sub(in_flight_bytes_max(store)) > pool.bytes_max()
+    store.eviction.evicts() && pool.overdrawn_bytes() > in_flight_bytes_max(store)
 }
 
 /// Evicts this store's excess, and waits until the other stores of the pool have evicted theirs.
@@ -302,6 +302,21 @@ fn shed(store: &Store, worker: &mut Worker) -> bool {
     excess > in_flight_bytes_max(store) && (drop_caches(store, worker) || revoke_reader(store, &memory))
 }
 
+/// Evicts keys if old versions keep the store above its limit, which background eviction disregards. This does not wait for
+/// replication, because one thread maintains all stores of the pool.
+fn evict_for_old_versions(store: &Store, worker: &mut Worker) {
+    if store.sequencer.follows() || store.sequencer.visible() < store.sequencer.last() {
+        return;
+    }
+
+    let memory = Memory::of(store, &mut worker.reader);
+    let excess = (memory.used - memory.retired - memory.queue).saturating_sub(memory.max);
+    if excess > 0 && !revoke_reader(store, &memory) {
+        // An evicted key also frees its history. Client writes report any error.
+        let _ = evict::at_least(store, worker, excess / 2);
+    }
+}
+
 /// Runs one slice of background rehashing, eviction and cleanup. Returns whether more work remains.
 pub(crate) fn maintain(store: &Store, worker: &mut Worker) -> bool {
     store.recent_strings.trim(store.changes.watching().watches > 0);
@@ -309,11 +324,8 @@ pub(crate) fn maintain(store: &Store, worker: &mut Worker) -> bool {
     let more_to_evict = evict::evict_in_background(store, worker);
     let more_to_free = clean_up(store, worker) || is_replicated(store) && shed(store, worker);
 
-    // Background eviction disregards old versions, but the writers of other stores may be waiting for their memory.
-    let is_awaited = !more_to_free && !more_to_evict && is_pool_overdrawn(store) && !store.sequencer.follows();
-    if is_awaited {
-        // Client writes report the same error.
-        let _ = free_memory(store, worker, 0);
+    if !more_to_free && !more_to_evict && is_pool_overdrawn(store) {
+        evict_for_old_versions(store, worker);
     }
 
     // Forget a refusal whose cause has gone, even if nobody asks for the status.

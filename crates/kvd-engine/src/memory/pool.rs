@@ -6,7 +6,7 @@
 
 // These are standard atomics even in model checker builds. They are only sizes, so all accesses are relaxed.
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use crate::memory::buffers::Buffers;
 
@@ -17,22 +17,32 @@ const PUBLISHED_STEP_BYTES: u64 = 4 << 10;
 #[derive(Clone, Debug)]
 pub struct MemoryPool(Arc<Shared>);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Shared {
     bytes_max: AtomicU64,
     /// The sum of the published sizes. Concurrent updates can briefly make it negative.
     store_bytes: AtomicI64,
     buffers: Buffers,
+    /// See [`MemoryPool::set_other_nodes`].
+    remote_buffer_bytes: AtomicU64,
+    can_wait: AtomicBool,
 }
 
 impl MemoryPool {
     /// Creates a pool of `bytes_max` bytes, towards which `buffers` also count.
     pub fn new(bytes_max: u64, buffers: Buffers) -> MemoryPool {
-        MemoryPool(Arc::new(Shared { bytes_max: AtomicU64::new(bytes_max), store_bytes: AtomicI64::new(0), buffers }))
+        MemoryPool(Arc::new(Shared { bytes_max: AtomicU64::new(bytes_max), buffers, ..Shared::default() }))
     }
 
     pub fn set_limit(&self, bytes_max: u64) {
         self.0.bytes_max.store(bytes_max, Ordering::Relaxed); // Relaxed: only a size
+    }
+
+    /// Describes the other nodes to the stores that evict. They make room for `buffer_bytes`, the largest buffers of any node.
+    /// `can_wait` says whether the other nodes' leaders evict down to this pool's limit, so that waiting for them helps.
+    pub fn set_other_nodes(&self, buffer_bytes: u64, can_wait: bool) {
+        self.0.remote_buffer_bytes.store(buffer_bytes, Ordering::Relaxed); // Relaxed: only a size
+        self.0.can_wait.store(can_wait, Ordering::Relaxed); // Relaxed: the flag guards no other data
     }
 }
 
@@ -69,20 +79,36 @@ impl PoolAccount {
         self.withheld_bytes.store(bytes, Ordering::Relaxed); // Relaxed: only a size
     }
 
-    /// Returns the bytes of the pool that are in use, or withheld from this store.
-    pub(crate) fn used_bytes(&self) -> u64 {
+    /// Returns the bytes of the pool that stores use, or that are withheld from this store.
+    fn stored_bytes(&self) -> u64 {
         let store_bytes = self.pool.store_bytes.load(Ordering::Relaxed).max(0); // Relaxed: only a size
-        let withheld_bytes = self.withheld_bytes.load(Ordering::Relaxed); // Relaxed: only a size
-        store_bytes as u64 + withheld_bytes + self.pool.buffers.bytes()
+        store_bytes as u64 + self.withheld_bytes.load(Ordering::Relaxed) // Relaxed: only a size
     }
 
-    /// Returns the bytes that this store may use now. It may always use `guaranteed_bytes`, less its part of the buffers.
-    pub(crate) fn limit(&self, guaranteed_bytes: u64) -> u64 {
-        let bytes_max = self.bytes_max();
-        let used_by_others = self.used_bytes().saturating_sub(self.published_bytes());
-        let shares = (bytes_max / guaranteed_bytes.max(1)).max(1);
-        let guaranteed_bytes = guaranteed_bytes.saturating_sub(self.pool.buffers.bytes() / shares);
-        bytes_max.saturating_sub(used_by_others).max(guaranteed_bytes)
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.stored_bytes() + self.pool.buffers.bytes()
+    }
+
+    /// Returns the excess that a writer can wait for. It leaves out the buffers, which the writer's own thread may have to drain.
+    pub(crate) fn overdrawn_bytes(&self) -> u64 {
+        let can_wait = self.pool.can_wait.load(Ordering::Relaxed); // Relaxed: the flag guards no other data
+        if can_wait { self.stored_bytes().saturating_sub(self.bytes_max()) } else { 0 }
+    }
+
+    /// Returns the bytes that this store may use now, unless it evicts.
+    pub(crate) fn limit(&self) -> u64 {
+        self.bytes_max().saturating_sub(self.used_bytes().saturating_sub(self.published_bytes()))
+    }
+
+    /// Returns the bytes that a store that evicts may use now. That is at least its share, less its part of the buffers.
+    pub(crate) fn cache_limit(&self, share_bytes: u64) -> u64 {
+        let remote_buffer_bytes = self.pool.remote_buffer_bytes.load(Ordering::Relaxed); // Relaxed: only a size
+        let buffer_bytes = self.pool.buffers.bytes().max(remote_buffer_bytes);
+        let used_by_others = self.stored_bytes().saturating_sub(self.published_bytes()) + buffer_bytes;
+
+        let shares = (self.bytes_max() / share_bytes.max(1)).max(1);
+        let guaranteed_bytes = share_bytes.saturating_sub(buffer_bytes / shares);
+        self.bytes_max().saturating_sub(used_by_others).max(guaranteed_bytes)
     }
 }
 

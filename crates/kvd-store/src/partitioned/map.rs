@@ -35,6 +35,9 @@ pub struct Report {
     /// The memory of each replica in bytes, by partition number. `None` in the report of an older node.
     #[n(6)]
     pub(crate) replica_bytes: Option<BTreeMap<u16, u64>>,
+    /// The memory of the requests and responses of the node's clients. `None` in the report of an older node.
+    #[n(7)]
+    pub(crate) buffer_bytes: Option<u64>,
 }
 
 /// An address that a node reports to the other nodes.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::map::REPORT_PERIOD;
+use super::map::{REPORT_PERIOD, Report};
 use super::node::Node;
 use crate::util::every;
 
@@ -18,6 +18,9 @@ const PERIOD: Duration = Duration::from_millis(50);
 /// A node reports at once when its replicas have changed by `memory.max` divided by this number.
 const REPORTED_SHARE: u64 = 128;
 
+/// The limits of two nodes count as equal if they differ by at most a limit divided by this number.
+const LIMIT_TOLERANCE_SHARE: u64 = 50;
+
 /// Runs until the task is aborted.
 pub(super) async fn run(node: Arc<Node>) {
     let mut frequent_turns = every(PERIOD);
@@ -26,6 +29,7 @@ pub(super) async fn run(node: Arc<Node>) {
     loop {
         report_limit(&node);
         report_sizes(&node, &mut announced_bytes);
+        update_pool(&node);
         let nodes = partitions_by_node(&node);
         update_replicas(&node, &nodes);
 
@@ -49,16 +53,34 @@ fn report_sizes(node: &Node, announced_bytes: &mut u64) {
     let sizes: BTreeMap<u16, u64> =
         node.replicas().iter().map(|replica| (replica.number, replica.engine().pooled_bytes())).collect();
     let total_bytes: u64 = sizes.values().sum();
+    let update = |report: &mut Report| {
+        report.replica_bytes = Some(sizes);
+        report.buffer_bytes = Some(node.storage.buffers.bytes());
+    };
 
     if total_bytes.abs_diff(*announced_bytes) > node.memory_bytes_max() / REPORTED_SHARE {
         *announced_bytes = total_bytes;
-        node.change_report(|report| report.replica_bytes = Some(sizes));
+        node.change_report(update);
     } else {
         node.report.send_if_modified(|report| {
-            report.replica_bytes = Some(sizes);
+            update(report);
             false
         });
     }
+}
+
+fn update_pool(node: &Node) {
+    let bytes_max = node.memory_bytes_max();
+    let map = node.map.load_full();
+    let others = || map.reachable().filter(|(address, _)| *address != node.address).map(|(_, report)| report);
+
+    // An older node, or one with a higher limit, keeps more data in its partitions than this node would.
+    let tolerated_max = bytes_max.saturating_add(bytes_max / LIMIT_TOLERANCE_SHARE);
+    let can_wait = others().all(|report| report.memory_bytes_max.is_some_and(|max| max <= tolerated_max));
+    let buffer_bytes = others().filter_map(|report| report.buffer_bytes).max().unwrap_or(0);
+
+    node.memory.set_limit(bytes_max);
+    node.memory.set_other_nodes(buffer_bytes, can_wait);
 }
 
 fn update_replicas(node: &Node, nodes: &BTreeMap<String, BTreeSet<u16>>) {
@@ -67,7 +89,6 @@ fn update_replicas(node: &Node, nodes: &BTreeMap<String, BTreeSet<u16>>) {
     let withheld = withheld_bytes(&local_partitions, nodes.values(), &partition_sizes(node));
     let share = node.memory_share();
 
-    node.memory.set_limit(node.memory_bytes_max());
     for replica in replicas {
         let engine = replica.engine();
         engine.withhold_memory(withheld[usize::from(replica.number)]);
