@@ -9,7 +9,7 @@
 # last release's binaries, BIN_DIR is the directory of this version's binaries, and TRIALS is the kvd-trials program.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-target=$(realpath -m "$1") first=48aec85 last=b019f46 only=${ONLY:-} sources=$(mktemp -d)
+target=$(realpath -m "$1") first=48aec85 last=52cb9eed only=${ONLY:-} sources=$(mktemp -d)
 trap 'rm -r "$sources"' EXIT
 [[ $only =~ ^(release|chain|)$ ]] || { echo "error: expected ONLY=release or ONLY=chain, found ONLY=$only" >&2; exit 2; }
 

@@ -71,7 +71,7 @@ fn write_that_can_never_fit_is_rejected_without_evicting() {
             });
         }
         engine.execute(&mut worker, &fits).unwrap();
-        engine.execute(&mut worker, &Command::Delete(Delete::new(key(0)))).unwrap();
+        engine.execute(&mut worker, &set(0, value_len / 2)).unwrap();
 
         // A transaction's buffered writes reduce the capacity for its next write.
         let mut update = engine.update().unwrap();

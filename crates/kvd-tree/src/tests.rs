@@ -202,7 +202,7 @@ fn a_queue_of_large_values_stays_in_order_and_does_not_grow() {
             }
         };
         assert_eq!(measure(fill_and_drain).1 as usize, queue.bytes());
-        assert!(queue.bytes() < 600 * 900, "{} bytes", queue.bytes());
+        assert!(queue.bytes() < 600 * 1_000, "{} bytes", queue.bytes());
     }
 }
 

@@ -141,8 +141,8 @@ fn listen(cluster: &Cluster, members: &[usize]) -> Vec<RespConnection> {
     listening
 }
 
-/// The number of writes that a stopped member misses. It exceeds the number of log entries that members retain.
-const MISSED: i64 = 300;
+/// The number of writes that a stopped member misses. A snapshot follows each, and members retain the log since the older one.
+const MISSED: i64 = 2;
 
 /// Returns a shell command that waits until the server logs `text`.
 fn logs(text: &str) -> String {
@@ -283,9 +283,9 @@ fn three_members_replicate_and_survive_leader_failure() {
     assert_eq!(connection.command(&["AUTH", &cluster.secret]), RespReply::Simple("OK".to_owned()));
     for count in 1..=MISSED {
         assert_eq!(connection.command(&["INCR", "missed"]), RespReply::Integer(count));
-    }
-    for at in &rest {
-        machines[*at].run("kvcli --url unix:///var/lib/kvd/kvd.admin.sock snapshot");
+        for at in &rest {
+            machines[*at].run("kvcli --url unix:///var/lib/kvd/kvd.admin.sock snapshot");
+        }
     }
     machines[killed].run(&format!("kvd start\n{}", logs("restarting to catch up with the cluster")));
     // The server closes its ports while it restarts, so wait until it responds again.

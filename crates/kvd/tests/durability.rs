@@ -258,8 +258,14 @@ fn journal_growth_triggers_a_snapshot() {
         client.set("hot", vec![7; 100_000]).unwrap();
     }
     // Poll without sleeping, since each request already takes a round trip.
-    while client.stats().unwrap().durability.snapshot_revision.is_none() {}
-    assert!(client.stats().unwrap().durability.journal_bytes < 1 << 20);
+    let started = std::time::Instant::now();
+    loop {
+        let durability = client.stats().unwrap().durability;
+        if durability.snapshot_revision.is_some() && durability.journal_bytes < 1 << 20 {
+            break;
+        }
+        assert!(started.elapsed().as_secs() < 60, "no snapshot has covered the journal: {durability:?}");
+    }
 }
 
 #[test]

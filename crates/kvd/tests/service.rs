@@ -140,13 +140,14 @@ fn lowered_memory_limit_allows_writes_and_a_restart() {
     for key in 0..8 {
         limited.set(format!("{key}"), vec![7; 300_000]).unwrap();
     }
+    let overfilled = Some(limited.stats().unwrap().revision);
     lower("2MiB");
     for key in 0..8 {
         limited.delete(format!("{key}")).unwrap();
     }
     limited.set("small", "fits").unwrap();
     // The server takes a snapshot on its own.
-    while limited.stats().unwrap().durability.snapshot_revision.is_none() {}
+    while limited.stats().unwrap().durability.snapshot_revision <= overfilled {}
     server.kill();
     server.restart();
     assert_eq!(client(&server).stats().unwrap().keys, 2);

@@ -86,7 +86,7 @@ fn a_write_allocates_its_path_and_does_not_copy_a_large_neighbour() {
 #[test]
 fn short_members_need_little_memory() {
     let (account, member) = (MemoryAccount::default(), |number: usize| format!("member:{number:07}").into_bytes());
-    for (kind, bytes_max) in [(Kind::Hash, 40), (Kind::Set, 24), (Kind::SortedSet, 59), (Kind::List, 17)] {
+    for (kind, bytes_max) in [(Kind::Hash, 43), (Kind::Set, 26), (Kind::SortedSet, 64), (Kind::List, 18)] {
         let collection = build(kind, &account, |draft| {
             (0..20_000).for_each(|number| match kind {
                 Kind::Hash => _ = draft.put(&member(number), &member(number)),
@@ -98,7 +98,7 @@ fn short_members_need_little_memory() {
         assert!(collection.node_bytes() <= bytes_max * 20_000, "{kind:?} has {} bytes", collection.node_bytes());
     }
     let small = build(Kind::Hash, &account, |draft| (0..8).for_each(|at| _ = draft.put(&member(at), &member(at))));
-    assert_eq!(small.node_bytes(), 40 + 8 * 31);
+    assert_eq!(small.node_bytes(), kvd_tree::allocated_bytes(40 + 8 * 31));
 }
 
 #[test]

@@ -296,7 +296,9 @@ fn shed(store: &Store, worker: &mut Worker) -> bool {
     let memory = Memory::of(store, &mut worker.reader);
     let excess = (memory.used - memory.retired - memory.queue).saturating_sub(memory.max);
     let is_needed = excess > 0 || is_pool_nearly_full(store) && !store.eviction.evicts();
-    if is_needed && (version_gc::forget_some(store, worker) || ordering::release_memory(store, worker)) {
+    if is_needed
+        && (store.changes.shrink() || version_gc::forget_some(store, worker) || ordering::release_memory(store, worker))
+    {
         return true;
     }
     excess > in_flight_bytes_max(store) && (drop_caches(store, worker) || revoke_reader(store, &memory))

@@ -128,11 +128,8 @@ fn full_partition_rejects_the_entire_write() {
     let nodes = Nodes::start_with(PARTITIONS, 1, &["--set", "memory.max=16MiB"]);
     let (client, large) = (client(&nodes[0]), |len| vec![7; len]);
     let set = |key: &'static str, len| Set::new(Key::new(key.as_bytes()).unwrap(), large(len));
-    // Wait until each replica has been assigned its share of the memory limit.
-    while client.set_many(vec![set("a", 5 << 20), set("b", 1)]).is_ok() {
-        client.delete_all().unwrap();
-    }
-    client.set("{a}1", large(3 << 20)).unwrap();
+    client.set("{a}1", large(6 << 20)).unwrap();
+    while client.set(format!("{{a}}filler{}", client.stats().unwrap().keys), large(1 << 20)).is_ok() {}
     let error = client.set_many(vec![set("b", 1), set("a", 2 << 20)]).unwrap_err();
     assert_eq!(error.code(), Some("memory-full"));
     assert!(client.get("b").unwrap().is_none());
