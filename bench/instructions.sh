@@ -16,7 +16,7 @@ fi
 touch "$work/ready"
 trap 'kill $server 2>"$work/log" || true; wait; rm -rf "$work"' EXIT
 
-valgrind --quiet --tool=callgrind --separate-threads=yes --callgrind-out-file="$work/out" \
+valgrind --quiet --tool=callgrind --separate-threads=yes --compress-strings=no --callgrind-out-file="$work/out" \
     "$kvd" serve --in-memory --resp 127.0.0.1:0 --workers 1 --listen 127.0.0.1:0 --log-format json >"$work/ready" 2>"$work/log" &
 server=$!
 until grep -q listen "$work/ready"; do kill -0 $server; done
@@ -83,11 +83,12 @@ mset() {
     ask --json "{\"items\":[${items%,}]}" "$url/v1/mset#[1-1000]"
 }
 
-# The worker is the thread with the highest instruction count.
+# The worker is the thread with the highest instruction count, apart from the one that polls the allocator's statistics.
 count() {
     callgrind_control --zero $server &>"$work/control"
     "${@:2}"
     callgrind_control --dump $server &>"$work/control"
+    grep --files-with-matches ctl_refresh "$work"/out.*-* | xargs rm -f || true
     echo "$1: $(($(sed -n 's/^totals: //p' "$work"/out.*-* | sort -n | tail -1) / 1000))"
     rm "$work"/out.*-*
 }

@@ -132,7 +132,6 @@ async fn serve(
                 protocols.rest.sweep(now);
                 services.worker.recorder.rearm();
                 reuse.release();
-                kvd_alloc::flush_thread_cache();
             }
             timeout = &mut drain_signal => break timeout,
         }

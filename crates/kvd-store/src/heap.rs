@@ -26,9 +26,10 @@ use crate::util::locked;
 const MARGIN_BYTES: u64 = 32 << 20;
 const MARGIN_SHARE: u64 = 12;
 
-/// The intervals between measurements, while the heap changes and while it does not.
+/// The intervals between measurements, while a nearly full heap changes, otherwise, and without a memory limit.
 const BUSY_PERIOD: Duration = Duration::from_millis(10);
 const IDLE_PERIOD: Duration = Duration::from_millis(100);
+const UNLIMITED_PERIOD: Duration = Duration::from_millis(400);
 
 /// The heap counts as changing if it differs by this much from the previous measurement.
 const CHANGE_BYTES: u64 = 256 << 10;
@@ -182,6 +183,8 @@ impl Monitor {
                 && (is_near_bound && usage.unused > 0 || usage.allocated.abs_diff(allocated_before) > CHANGE_BYTES)
             {
                 thread::sleep(BUSY_PERIOD);
+            } else if settings.memory_bytes_max == u64::MAX {
+                thread::sleep(UNLIMITED_PERIOD);
             } else {
                 thread::sleep(IDLE_PERIOD);
             }

@@ -20,7 +20,7 @@ pub fn measure<R>(work: impl FnOnce() -> R) -> (R, isize) {
 
 /// Returns the size of the block that the allocator hands out for `bytes`.
 ///
-/// jemalloc's sizes are multiples of 16 up to 128 bytes. Above that, there are four sizes for each doubling, at most a page apart.
+/// jemalloc's sizes are multiples of 16 up to 128 bytes. Above that, there are four sizes per doubling, at most a page apart.
 #[inline(always)]
 pub const fn allocated_bytes(bytes: usize) -> usize {
     let step = match bytes {

@@ -121,6 +121,8 @@ fn wait_for<T>(
 #[cold]
 fn wait_for_snapshots(journal: &Journal) {
     if !journal.is_member() {
-        journal.account.pauses().for_each(std::thread::sleep);
+        for pause in journal.account.pauses() {
+            std::thread::sleep(pause);
+        }
     }
 }

@@ -171,9 +171,18 @@ impl<'g> Record<'g> {
     }
 
     /// Returns the sizes of the key, the value and the whole record.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn sizes(self) -> (u64, u64, u64) {
-        let parts = self.parts();
+        if self.flags() & FLAGS != 0 {
+            return self.sizes_by_flags();
+        }
+        let parts = self.parts_short(0);
+        (parts.key_len as u64, parts.value_len as u64, allocated_bytes(parts.value + parts.value_len) as u64)
+    }
+
+    #[inline(never)]
+    fn sizes_by_flags(self) -> (u64, u64, u64) {
+        let parts = self.parts_by_flags(self.flags());
         let record_bytes = if self.flags() & SHARED == 0 {
             allocated_bytes(parts.value + parts.value_len)
         } else {

@@ -1,7 +1,7 @@
 //! Moves the records of a bucket to new allocations.
 //!
-//! A move is not a commit. Under the bucket lock, it replaces a slot's version chain with an equal one, and retires the parts that
-//! it has copied. A reader finds the same versions in either chain.
+//! A move is not a commit. Under the bucket lock, it replaces a slot's version chain with an equal one, and retires the parts
+//! that it has copied. A reader finds the same versions in either chain.
 
 use std::any::Any;
 

@@ -34,7 +34,7 @@ const HELD_SHARE: u64 = 8;
 /// A cluster member may exceed the memory limit by the limit divided by this number, while evictions are being replicated.
 const IN_FLIGHT_SHARE: u64 = 32;
 
-/// How long a write waits for the other stores of its pool to evict, and how often it checks. Their leaders can be on other nodes.
+/// How long a write waits for the other stores of its pool to evict, and how often it checks. Their leaders can be remote.
 const POOL_TIMEOUT: Duration = Duration::from_secs(5);
 const POOL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 

@@ -1,6 +1,6 @@
 //! Admits a command to a blocking thread.
 //!
-//! The size of its response is not known before it has run. A command on large collections therefore takes several of the server's
+//! The size of its response is not known in advance. A command on large collections therefore takes several of the server's
 //! permits, so that the responses under construction stay within the response budget. It starts only while the finished responses
 //! leave room in that budget.
 
