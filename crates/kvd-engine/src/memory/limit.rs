@@ -38,6 +38,9 @@ const IN_FLIGHT_SHARE: u64 = 32;
 const POOL_TIMEOUT: Duration = Duration::from_secs(5);
 const POOL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
+/// How long the first write that does not fit waits for the other stores of its pool to drop history.
+const SHED_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// The number of buckets rehashed in one maintenance slice.
 const MOVED_AT_ONCE: usize = 1_024;
 
@@ -155,6 +158,7 @@ fn free_memory(store: &Store, worker: &mut Worker, needed: u64) -> Result<(), Er
     let is_replicated_cache = store.eviction.evicts() && is_replicated(store);
     // Whether the commits have been flushed since the last eviction.
     let mut is_flushed = false;
+    let mut waited = Duration::ZERO;
     loop {
         // Clean up one slice at a time, and stop as soon as the write fits.
         let more = clean_up(store, worker);
@@ -205,6 +209,14 @@ fn free_memory(store: &Store, worker: &mut Worker, needed: u64) -> Result<(), Er
         // Without a pool, other writers can have evicted all keys for writes that are still being replicated.
         if is_replicated_cache && (store.pool.is_some() || fits_after_flush) {
             return Ok(());
+        }
+
+        // The next maintenance of the pool's other stores drops the history of their deleted keys.
+        if store.keeps_history() && is_pool_nearly_full(store) && waited < SHED_TIMEOUT && !is_refusing(store, &memory)
+        {
+            std::thread::sleep(POOL_POLL_INTERVAL);
+            waited += POOL_POLL_INTERVAL;
+            continue;
         }
         return Err(refuse(store, needed, memory.used));
     }
