@@ -18,6 +18,7 @@ const NOT_FOLLOWED: &[(&str, &str)] = &[
     ("kvd_types..entry..Entry$GT$", "drops an entry, and possibly its collection, during unwinding"),
     ("kvd_types..reply..Reply", "drops a reply, and possibly its collection, during unwinding"),
     ("5Trash6submit", "submits a full batch of memory retired by this worker's writes"),
+    ("5Trash14park_or_submit", "parks or submits memory retired by this worker's writes"),
     ("9Collector18collect_in_passing", "frees memory retired by writes"),
     ("panic", "aborts the request"),
     ("expect_failed", "aborts the request"),

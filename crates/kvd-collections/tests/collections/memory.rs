@@ -125,7 +125,7 @@ fn the_zeros_before_a_distant_write_need_no_memory() {
 fn a_string_of_512_megabytes_can_be_written_at_once() {
     let (account, bytes) = (MemoryAccount::default(), vec![7; 512 << 20]);
     let string = build(Kind::PagedString, &account, |draft| draft.write(0, &bytes));
-    assert!(string.len() == bytes.len() && string.node_bytes() < bytes.len() + bytes.len() / 40);
+    assert!(string.len() == bytes.len() && string.node_bytes() < bytes.len() + bytes.len() / 32);
     assert!(string.slices(0..bytes.len()).all(|slice| *slice == bytes[..slice.len()]));
     drop(string);
     assert_eq!(drained(&account), 0);

@@ -25,7 +25,8 @@ fn peak_resident_bytes(server: &Server) -> usize {
 #[test]
 #[ignore = "slow: make test-full"]
 fn largest_value_is_streamed_with_bounded_buffers() {
-    let server = Server::start();
+    // A snapshot would copy the value.
+    let server = Server::start_with(&["--set", "storage.snapshot_journal_bytes=256MiB"]);
     let client = client(&server);
     let (value, idle) = (pattern(64 * MIB), peak_resident_bytes(&server));
     client.set("big", value.clone()).unwrap();
