@@ -31,6 +31,8 @@ class Setup:
     evict: bool = False
     cluster_size: int = 3
     disk_grace_s: float = DISK_GRACE_S
+    # The memory bound is higher by this many bytes, for the code of a build that is not optimised.
+    code_allowance: int = 0
     settings: Settings = field(default_factory=dict)
 
 
@@ -51,7 +53,7 @@ class Store:
         for node in self.nodes:
             node.configure(self._settings(node, secret))
 
-        bound = memory_bound(self.memory_max, self.clustered)
+        bound = memory_bound(self.memory_max, self.clustered) + setup.code_allowance
         history = "history.versions" in setup.settings
         self.monitor = Monitor(self.nodes, bound, setup.disk_grace_s, kill=options.kill, history=history)
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
 
-from ..bounds import DISK_GRACE_S
+from ..bounds import DISK_GRACE_S, MIB
 from ..node import Settings
 from ..store import PARTITIONS, Mode, Setup
 
@@ -29,6 +29,7 @@ class Length:
     timeout_s: int
     disk_grace_s: float
     partitions: int
+    code_allowance: int = 0
 
     def name_of(self, mode: Mode) -> str:
         return f"{self.name}-{mode.value}"
@@ -40,8 +41,8 @@ class Length:
 LONG = Length("long", cycles=10, required_share=1, timeout_s=2700, disk_grace_s=DISK_GRACE_S, partitions=PARTITIONS)
 
 # The short run must pass at any speed, so it sets no deadline for the disk to shrink. It still writes enough to fill a cache.
-# It has fewer partitions, because CI runs it with a build whose Raft code is not optimised.
-SHORT = Length("short", cycles=1, required_share=0.2, timeout_s=1200, disk_grace_s=math.inf, partitions=8)
+# CI runs it with a build that is mostly not optimised, so it has fewer partitions and allows for the larger program.
+SHORT = Length("short", cycles=1, required_share=0.2, timeout_s=1200, disk_grace_s=math.inf, partitions=8, code_allowance=24 * MIB)
 
 
 @dataclass(frozen=True)
@@ -96,7 +97,14 @@ def setup_for(mode: Mode, length: Length, features: list[Feature], backups: Path
         settings["backup.to"] = str(backups)
         settings["backup.every"] = "30s"
 
-    return Setup(mode, MEMORY_MIB, evict=Feature.EVICTION in features, disk_grace_s=length.disk_grace_s, settings=settings)
+    return Setup(
+        mode,
+        MEMORY_MIB,
+        evict=Feature.EVICTION in features,
+        disk_grace_s=length.disk_grace_s,
+        code_allowance=length.code_allowance,
+        settings=settings,
+    )
 
 
 def data_share(features: list[Feature]) -> float:
