@@ -42,7 +42,9 @@ LONG = Length("long", cycles=10, required_share=1, timeout_s=2700, disk_grace_s=
 
 # The short run must pass at any speed, so it sets no deadline for the disk to shrink. It still writes enough to fill a cache.
 # CI runs it with a build that is mostly not optimised, so it has fewer partitions and allows for the larger program.
-SHORT = Length("short", cycles=1, required_share=0.2, timeout_s=1200, disk_grace_s=math.inf, partitions=8, code_allowance=24 * MIB)
+SHORT = Length(
+    "short", cycles=1, required_share=0.2, timeout_s=1200, disk_grace_s=math.inf, partitions=8, code_allowance=24 * MIB
+)
 
 
 @dataclass(frozen=True)
