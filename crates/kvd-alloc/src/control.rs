@@ -117,7 +117,7 @@ pub struct Relocator {
 }
 
 impl Relocator {
-    /// Turns off the current thread's cache for good, because the cache would reuse the blocks that were just freed.
+    /// Permanently disables the current thread's cache, because the cache would reuse the blocks that were just freed.
     pub fn for_this_thread() -> Relocator {
         write(c"thread.tcache.enabled", false);
         Relocator {

@@ -130,7 +130,7 @@ impl Engine {
         limit::maintain(self.store(worker), worker)
     }
 
-    /// Reports that real time has passed, for state that must age while the store's time stands still, as in an idle cluster.
+    /// Advances the timeouts that depend on real time. They cannot use the store's clock, which stops in an idle cluster.
     pub fn age(&self, elapsed_ms: u64) {
         self.0.recent_strings.age(elapsed_ms);
         self.0.last_refusal.age(elapsed_ms);

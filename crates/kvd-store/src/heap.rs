@@ -53,7 +53,7 @@ pub(crate) static HEAP: LazyLock<Heap> = LazyLock::new(Heap::default);
 /// The settings, or `None` until the thread has started.
 static SETTINGS: Mutex<Option<HeapSettings>> = Mutex::new(None);
 
-/// What the thread must know about the server.
+/// The server settings that the heap's thread uses.
 #[derive(Clone, Copy)]
 pub struct HeapSettings {
     /// `memory.max`, or `u64::MAX` if there is no limit.

@@ -37,7 +37,7 @@ struct State {
     bytes: usize,
     /// The time until which the store counts as watched. A partition's watch exists only during each of its polls.
     watched_until_ms: u64,
-    /// The sum of the times reported to `age`. The store's own time stands still in an idle cluster.
+    /// The sum of the times reported to `age`. An idle cluster does not advance the store's own clock.
     now_ms: u64,
 }
 

@@ -45,7 +45,7 @@ pub struct DiskBudget {
     total: Mutex<Charge>,
 }
 
-/// What one store, or all stores together, count against the budget.
+/// The amounts charged to the budget by one store, or by all stores together.
 #[derive(Clone, Copy, Default)]
 struct Charge {
     stores: u64,

@@ -1,7 +1,7 @@
 //! Lets the replicas of a node share one memory limit.
 //!
 //! Each store publishes its size to the pool, and may use whatever the others leave free. A store that evicts may also always use
-//! its equal share. It then takes memory back from the stores that are above their shares, whose leaders evict the excess in the
+//! its equal share. If that overfills the pool, the leaders of the stores that exceed their shares evict the excess in the
 //! background.
 
 // These are standard atomics even in model checker builds. They are only sizes, so all accesses are relaxed.
@@ -38,7 +38,7 @@ impl MemoryPool {
         self.0.bytes_max.store(bytes_max, Ordering::Relaxed); // Relaxed: only a size
     }
 
-    /// Describes the other nodes to the stores that evict. They make room for `buffer_bytes`, the largest buffers of any node.
+    /// Describes the other nodes to the stores that evict. These stores reserve `buffer_bytes`, the largest buffers of any node.
     /// `can_wait` says whether the other nodes' leaders evict down to this pool's limit, so that waiting for them helps.
     pub fn set_other_nodes(&self, buffer_bytes: u64, can_wait: bool) {
         self.0.remote_buffer_bytes.store(buffer_bytes, Ordering::Relaxed); // Relaxed: only a size

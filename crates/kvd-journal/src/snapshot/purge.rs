@@ -41,7 +41,7 @@ impl Snapshots {
         self.purge_with(through, &|snapshot| snapshot)
     }
 
-    /// Removes the files before a snapshot that was received from another member. They are no fallback, because the log
+    /// Removes the files before a snapshot that was received from another member. Recovery cannot use them, because the log
     /// has a gap between them and the snapshot.
     pub fn purge_replaced(&self, received: Revision) -> Result<Purged, Error> {
         let _purging = self.lock_purging();
