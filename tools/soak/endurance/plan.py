@@ -10,7 +10,7 @@ from ..bounds import DISK_GRACE_S, MIB
 from ..node import Settings
 from ..store import PARTITIONS, Mode, Setup
 
-# This limit gives disks of about 560 MiB. Two cores can write ten times that size in all three modes in 15 minutes.
+# This limit gives disks of about 560 MiB. The long run writes ten times that size.
 MEMORY_MIB = 48
 
 # Each cycle goes through all phases, and writes the size of the disk.

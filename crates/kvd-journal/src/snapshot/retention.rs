@@ -24,7 +24,7 @@ pub(super) struct Needed {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Retained {
-    /// The disk space that was required at the last purge.
+    /// The oldest snapshot and commit that the last purge had to keep.
     pub(super) needed: Needed,
     /// The size of the snapshot that is being written or awaits its purge.
     pub(super) unpurged_bytes: u64,
