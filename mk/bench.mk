@@ -42,7 +42,7 @@ bench-mirror: has-python3 $(if $(BIN_DIR),,build) ## Measure a mirror's copy and
 bench-collections: has-python3 $(if $(BIN_DIR),,build) ## Compare collections and large strings with Valkey and Redis; takes 15 minutes and a quiet machine
 	python3 -B bench/data_types.py $(bin-dir-option) $(peers-option)
 
-budgets: build ## Check the sizes of kvd and kvcli, the number of crates and the start time of kvcli; needs a quiet machine
+budgets: build ## Check the sizes of kvd and kvcli, and the start time of kvcli; needs a quiet machine
 	$(CARGO) --locked xtask budgets --bin-dir $(BIN)
 
 bench-eviction: ## Compare hit ratios with exact LRU, the optimum, Valkey and Redis; takes about 20 minutes

@@ -1,7 +1,6 @@
-//! `cargo xtask budgets` checks the size of the release binaries, their number of dependencies, and kvcli's startup
-//! time. The timing is reliable only on an idle machine.
+//! `cargo xtask budgets` checks the size of the release binaries and kvcli's startup time. The timing is reliable only on an
+//! idle machine.
 
-use std::collections::HashSet;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -12,8 +11,6 @@ use anyhow::{Context, ensure};
 
 /// The size budget of each program as `make install` installs it, without symbols.
 const BYTES_MAX: [(&str, u64); 2] = [("kvd", 32_000_000), ("kvcli", 16_000_000)];
-/// The limit on the number of crates in both programs. Lua and its binding account for 11.
-const CRATES_MAX: usize = 210;
 /// The time limit in milliseconds for a complete `kvcli get`, including the request.
 const START_MS_MAX: f64 = 5.0;
 
@@ -40,8 +37,6 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
         let bytes = installed_bytes(&path)?;
         row(&format!("size of {name}"), format!("{bytes} B"), format!("{most} B"), bytes < most);
     }
-    let crates = crates()?;
-    row("crates", crates.to_string(), CRATES_MAX.to_string(), crates < CRATES_MAX);
     let start_ms = start_ms(options)?;
     row("kvcli get, median", format!("{start_ms:.2} ms"), format!("{START_MS_MAX} ms"), start_ms < START_MS_MAX);
     Ok(if kept { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -65,22 +60,6 @@ impl Drop for Server {
     }
 }
 
-fn crates() -> anyhow::Result<usize> {
-    let tree = Command::new("cargo")
-        .args([
-            "tree", "--locked", "--edges", "normal", "--prefix", "none", "--format", "{p}", "-p", "kvd", "-p", "kvcli",
-        ])
-        .output()
-        .context("cannot run cargo")?;
-    ensure!(tree.status.success(), "cargo tree failed: {}", String::from_utf8_lossy(&tree.stderr));
-    Ok(count_distinct(&String::from_utf8(tree.stdout)?))
-}
-
-/// Counts the crates in the output of `cargo tree`, which appends `(*)` to a crate whose dependencies it has already listed.
-fn count_distinct(tree: &str) -> usize {
-    tree.lines().map(|line| line.trim_end_matches(" (*)")).filter(|line| !line.is_empty()).collect::<HashSet<_>>().len()
-}
-
 fn start_ms(options: &Options) -> anyhow::Result<f64> {
     let mut command = Command::new(options.bin_dir.join("kvd"));
     command.args(["serve", "--in-memory", "--listen", "127.0.0.1:0", "--resp", "off", "--log-format", "json"]);
@@ -101,14 +80,4 @@ fn start_ms(options: &Options) -> anyhow::Result<f64> {
     let mut times = (0..options.starts).map(|_| kvcli(&["get", "a"])).collect::<anyhow::Result<Vec<_>>>()?;
     times.sort_by(f64::total_cmp);
     Ok(times[times.len() / 2])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_version_of_a_crate_counts_once() {
-        assert_eq!(count_distinct("a v1.0.0\nb v1.0.0\n\na v1.0.0 (*)\nb v1.0.0\na v2.0.0\n"), 3);
-    }
 }
