@@ -21,9 +21,9 @@ use crate::commit::position::Position;
 use crate::durability::flusher;
 use crate::memory::usage::{Memory, clean_up};
 use crate::memory::{evict, version_gc};
+use crate::ordering;
 use crate::store::{Engine, Store, Worker};
 use crate::sync::yield_now;
-use crate::{ordering, rehash};
 
 /// The amount of retired memory, in bytes, above which writers wait for reclamation.
 const RETIRED_BYTES_MAX: u64 = 256 << 20;
@@ -40,9 +40,6 @@ const POOL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// How long the first write that does not fit waits for the other stores of its pool to drop history.
 const SHED_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// The number of buckets rehashed in one maintenance slice.
-const MOVED_AT_ONCE: usize = 1_024;
 
 /// The maximum memory of an empty database in bytes: a one-bucket index and one line of the frequency sketch.
 const EMPTY_DATABASE_BYTES: u64 = 1 << 10;
@@ -78,17 +75,6 @@ impl Engine {
     /// Returns whether [`maintain`](Engine::maintain) may have to free memory for the other stores of the pool.
     pub fn is_pool_nearly_full(&self) -> bool {
         is_pool_nearly_full(self.parts())
-    }
-
-    /// Frees the memory that a follower can do without, if it is above its limit. Call this after applying commits, which are
-    /// never refused.
-    pub fn limit_follower_memory(&self, worker: &mut Worker) {
-        let store = self.store(worker);
-        if store.memory_max.get() != u64::MAX {
-            while shed(store, worker) {
-                clean_up(store, worker);
-            }
-        }
     }
 }
 
@@ -222,11 +208,11 @@ fn free_memory(store: &Store, worker: &mut Worker, needed: u64) -> Result<(), Er
     }
 }
 
-fn is_replicated(store: &Store) -> bool {
+pub(super) fn is_replicated(store: &Store) -> bool {
     store.durable.get().is_some_and(|journal| journal.log().is_some())
 }
 
-fn in_flight_bytes_max(store: &Store) -> u64 {
+pub(super) fn in_flight_bytes_max(store: &Store) -> u64 {
     store.total_memory_max() / IN_FLIGHT_SHARE
 }
 
@@ -245,7 +231,7 @@ fn flush(store: &Store) -> Result<bool, Error> {
 }
 
 /// Drops some of the watch backlog, cached listings or the history of deleted keys. Returns whether there was any.
-fn drop_caches(store: &Store, worker: &mut Worker) -> bool {
+pub(super) fn drop_caches(store: &Store, worker: &mut Worker) -> bool {
     store.changes.shrink()
         || store.remainders.forget()
         || version_gc::forget_some(store, worker)
@@ -253,7 +239,7 @@ fn drop_caches(store: &Store, worker: &mut Worker) -> bool {
 }
 
 /// Revokes the oldest transaction if old versions exceed their share of the memory. Returns whether it did.
-fn revoke_reader(store: &Store, memory: &Memory) -> bool {
+pub(super) fn revoke_reader(store: &Store, memory: &Memory) -> bool {
     memory.held > memory.max.max(store.memory_max.get()) / HELD_SHARE && store.sequencer.revoke_oldest()
 }
 
@@ -264,7 +250,7 @@ pub(crate) fn refuse(store: &Store, needed: u64, used: u64) -> Error {
     Error::MemoryFull { needed, used: used + used_by_others, max: store.total_memory_max() }
 }
 
-fn is_refusing(store: &Store, memory: &Memory) -> bool {
+pub(super) fn is_refusing(store: &Store, memory: &Memory) -> bool {
     let max = store.total_memory_max();
     if store.eviction.evicts() {
         let evictable_bytes = if is_pool_overdrawn(store) { 0 } else { max.saturating_sub(memory.permanent_bytes()) };
@@ -273,13 +259,13 @@ fn is_refusing(store: &Store, memory: &Memory) -> bool {
     store.last_refusal.still_applies(memory.free_bytes(), max) || memory.used - memory.transient_bytes() > memory.max
 }
 
-fn is_pool_nearly_full(store: &Store) -> bool {
+pub(super) fn is_pool_nearly_full(store: &Store) -> bool {
     store.pool.as_ref().is_some_and(|pool| pool.used_bytes() > pool.bytes_max() - pool.bytes_max() / IN_FLIGHT_SHARE)
 }
 
 /// Returns whether the caches of a pool have grown to their shares faster than the larger ones have shrunk.
 #[inline]
-fn is_pool_overdrawn(store: &Store) -> bool {
+pub(super) fn is_pool_overdrawn(store: &Store) -> bool {
     let Some(pool) = &store.pool else { return false };
     store.eviction.evicts() && pool.overdrawn_bytes() > in_flight_bytes_max(store)
 }
@@ -300,49 +286,4 @@ fn wait_for_pool(store: &Store, worker: &mut Worker, needed: u64) -> Result<(), 
         waited += POOL_POLL_INTERVAL;
     }
     Ok(())
-}
-
-/// Frees some memory that no write of this store would ask for, because the store is a follower or because other stores of its
-/// pool need the memory. Returns whether it freed any.
-fn shed(store: &Store, worker: &mut Worker) -> bool {
-    let memory = Memory::of(store, &mut worker.reader);
-    let excess = (memory.used - memory.retired - memory.queue).saturating_sub(memory.max);
-    let is_needed = excess > 0 || is_pool_nearly_full(store) && !store.eviction.evicts();
-    if is_needed
-        && (store.changes.shrink() || version_gc::forget_some(store, worker) || ordering::release_memory(store, worker))
-    {
-        return true;
-    }
-    excess > in_flight_bytes_max(store) && (drop_caches(store, worker) || revoke_reader(store, &memory))
-}
-
-/// Evicts keys if old versions keep the store above its limit, which background eviction disregards. This does not wait for
-/// replication, because one thread maintains all stores of the pool.
-fn evict_for_old_versions(store: &Store, worker: &mut Worker) {
-    if store.sequencer.follows() || store.sequencer.visible() < store.sequencer.last() {
-        return;
-    }
-
-    let memory = Memory::of(store, &mut worker.reader);
-    let excess = (memory.used - memory.retired - memory.queue).saturating_sub(memory.max);
-    if excess > 0 && !revoke_reader(store, &memory) {
-        // An evicted key also frees its history. Client writes report any error.
-        let _ = evict::at_least(store, worker, excess / 2);
-    }
-}
-
-/// Runs one slice of background rehashing, eviction and cleanup. Returns whether more work remains.
-pub(crate) fn maintain(store: &Store, worker: &mut Worker) -> bool {
-    store.recent_strings.trim(store.changes.watching().watches > 0);
-    let more_to_move = rehash::move_some(store, worker, MOVED_AT_ONCE);
-    let more_to_evict = evict::evict_in_background(store, worker);
-    let more_to_free = clean_up(store, worker) || is_replicated(store) && shed(store, worker);
-
-    if !more_to_free && !more_to_evict && is_pool_overdrawn(store) {
-        evict_for_old_versions(store, worker);
-    }
-
-    // Forget a refusal whose cause has gone, even if nobody asks for the status.
-    is_refusing(store, &Memory::of(store, &mut worker.reader));
-    more_to_free || more_to_move || more_to_evict
 }

@@ -8,6 +8,7 @@ pub(crate) mod expire;
 pub(crate) mod frequency_sketch;
 pub(crate) mod heap;
 pub(crate) mod limit;
+pub(crate) mod maintenance;
 pub(crate) mod policy;
 pub(crate) mod pool;
 pub(crate) mod reclaim;

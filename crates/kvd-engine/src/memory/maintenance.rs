@@ -1,0 +1,70 @@
+//! Frees memory outside of a client's write: in the background, and on followers, which never refuse a commit.
+
+use crate::memory::limit::{
+    drop_caches, in_flight_bytes_max, is_pool_nearly_full, is_pool_overdrawn, is_refusing, is_replicated, revoke_reader,
+};
+use crate::memory::usage::{Memory, clean_up};
+use crate::memory::{evict, version_gc};
+use crate::store::{Engine, Store, Worker};
+use crate::{ordering, rehash};
+
+/// The number of buckets rehashed in one maintenance slice.
+const MOVED_AT_ONCE: usize = 1_024;
+
+impl Engine {
+    /// Frees the memory that a follower can do without, if it is above its limit. Call this after applying commits, which are
+    /// never refused.
+    pub fn limit_follower_memory(&self, worker: &mut Worker) {
+        let store = self.store(worker);
+        if store.memory_max.get() != u64::MAX {
+            while shed(store, worker) {
+                clean_up(store, worker);
+            }
+        }
+    }
+}
+
+/// Frees some memory that no write of this store would ask for, because the store is a follower or because other stores of its
+/// pool need the memory. Returns whether it freed any.
+fn shed(store: &Store, worker: &mut Worker) -> bool {
+    let memory = Memory::of(store, &mut worker.reader);
+    let excess = (memory.used - memory.retired - memory.queue).saturating_sub(memory.max);
+    let is_needed = excess > 0 || is_pool_nearly_full(store) && !store.eviction.evicts();
+    if is_needed
+        && (store.changes.shrink() || version_gc::forget_some(store, worker) || ordering::release_memory(store, worker))
+    {
+        return true;
+    }
+    excess > in_flight_bytes_max(store) && (drop_caches(store, worker) || revoke_reader(store, &memory))
+}
+
+/// Evicts keys if old versions keep the store above its limit, which background eviction disregards. This does not wait for
+/// replication, because one thread maintains all stores of the pool.
+fn evict_for_old_versions(store: &Store, worker: &mut Worker) {
+    if store.sequencer.follows() || store.sequencer.visible() < store.sequencer.last() {
+        return;
+    }
+
+    let memory = Memory::of(store, &mut worker.reader);
+    let excess = (memory.used - memory.retired - memory.queue).saturating_sub(memory.max);
+    if excess > 0 && !revoke_reader(store, &memory) {
+        // An evicted key also frees its history. Client writes report any error.
+        let _ = evict::at_least(store, worker, excess / 2);
+    }
+}
+
+/// Runs one slice of background rehashing, eviction and cleanup. Returns whether more work remains.
+pub(crate) fn maintain(store: &Store, worker: &mut Worker) -> bool {
+    store.recent_strings.trim(store.changes.watching().watches > 0);
+    let more_to_move = rehash::move_some(store, worker, MOVED_AT_ONCE);
+    let more_to_evict = evict::evict_in_background(store, worker);
+    let more_to_free = clean_up(store, worker) || is_replicated(store) && shed(store, worker);
+
+    if !more_to_free && !more_to_evict && is_pool_overdrawn(store) {
+        evict_for_old_versions(store, worker);
+    }
+
+    // Forget a refusal whose cause has gone, even if nobody asks for the status.
+    is_refusing(store, &Memory::of(store, &mut worker.reader));
+    more_to_free || more_to_move || more_to_evict
+}
