@@ -54,7 +54,8 @@ impl Cluster {
             None => {}
         }
         let fatal = || self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string);
-        if let Some(failure) = self.log.failure().or_else(fatal) {
+        // Raft also ends with an error when a member shuts down to load the leader's snapshot.
+        if let Some(failure) = self.log.failure().or_else(|| fatal().filter(|_| self.tasks().is_some())) {
             let detail = format!("the member's log has failed: {failure}. Fix the cause and restart the member");
             return Some(problem("log-failed", detail));
         }

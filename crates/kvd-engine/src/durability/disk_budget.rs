@@ -252,6 +252,10 @@ impl DiskAccount {
         });
     }
 
+    pub(crate) fn has_taken_snapshot(&self) -> bool {
+        self.with(|state| state.idle_snapshots > 0)
+    }
+
     /// Returns whether the node's journals have grown by the snapshot threshold, and this store's by more than its share.
     pub(crate) fn has_long_journal(&self) -> bool {
         self.with(|State { budget, charge, .. }| {

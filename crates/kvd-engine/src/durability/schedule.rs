@@ -80,8 +80,10 @@ impl Schedule {
         if durability.failure.is_some() || self.has_failed && since(self.ended_ms) < pause {
             return false;
         }
-        // A member needs a new log entry for a new snapshot, whereas a standalone store makes an empty commit.
-        let can_advance = durability.journal_bytes > 0 || !engine.journal().is_member();
+        // A member needs a new log entry for a new snapshot, whereas a standalone store makes an empty commit. An idle member
+        // proposes that entry after each snapshot, so its first snapshot cannot wait for one.
+        let can_advance =
+            durability.journal_bytes > 0 || !engine.journal().is_member() || !account.has_taken_snapshot();
         if has_lost || is_exceeded && can_advance || account.has_long_journal() {
             return true;
         }
