@@ -330,8 +330,8 @@ pub(crate) struct ServeArgs {
     /// Keep N older versions of each key for `?rev=` reads, history and rollback [default: 0, none]
     #[arg(long, value_name = "N")]
     history: Option<u16>,
-    /// Limit memory to a size such as 4GiB, or to a share such as 75% of the container's or machine's memory;
-    /// memory.policy controls what happens at the limit [default: none]
+    /// Limit memory to a size such as 4GiB, to a share such as 75% of the container's or machine's memory, or to
+    /// what fits in that memory with `auto`; memory.policy controls what happens at the limit [default: none]
     #[arg(long, alias = "memory", value_name = "SIZE")]
     max_memory: Option<String>,
     /// Address at which other cluster members reach this server; a member remembers it across restarts

@@ -108,6 +108,7 @@ impl Reload {
         config.limits.inbound_bytes_max = current.limits.inbound_bytes_max;
         config.uncapped_inbound_bytes_max = current.uncapped_inbound_bytes_max;
         config.memory.max = current.memory.max;
+        config.loading_bytes_max = current.loading_bytes_max;
         config.shared_settings.extend(current.shared_settings.into_iter().filter(|(name, _)| name == "memory.max"));
         config.admin_token_file = current.admin_token_file;
         config.tokens = current.tokens;

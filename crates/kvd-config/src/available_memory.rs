@@ -14,13 +14,22 @@ const RESIDENT_PERCENT: u64 = 115;
 const STANDALONE_FIXED_BYTES: u64 = 64 << 20;
 const MEMBER_FIXED_BYTES: u64 = 128 << 20;
 
-/// The share of the available memory that kvd recommends for `memory.max`, unless the fixed amount requires less.
-const ADVISED_PERCENT: u64 = 75;
+/// The value of `memory.max` that selects [`AvailableMemory::fitting_bytes`].
+pub(super) const AUTO: &str = "auto";
+
+/// The share of the available memory that `auto` selects, unless the fixed amount requires less.
+const USUAL_PERCENT: u64 = 75;
+
+/// The share that `auto` selects if the available memory is too small for the fixed amount.
+const LEAST_PERCENT: u64 = 10;
 
 /// Returns the bound on the resident memory of a server with this value of `memory.max`.
 pub fn resident_bytes_max(memory_bytes_max: u64, is_member: bool) -> u64 {
-    let fixed_bytes = if is_member { MEMBER_FIXED_BYTES } else { STANDALONE_FIXED_BYTES };
-    (memory_bytes_max / 100).saturating_mul(RESIDENT_PERCENT).saturating_add(fixed_bytes)
+    (memory_bytes_max / 100).saturating_mul(RESIDENT_PERCENT).saturating_add(fixed_bytes(is_member))
+}
+
+fn fixed_bytes(is_member: bool) -> u64 {
+    if is_member { MEMBER_FIXED_BYTES } else { STANDALONE_FIXED_BYTES }
 }
 
 /// The memory that is available to this process.
@@ -55,6 +64,20 @@ impl AvailableMemory {
         (percent > 0.0 && percent <= 100.0).then(|| (self.bytes as f64 * percent / 100.0) as usize)
     }
 
+    /// Returns the usual share of the available memory.
+    pub(super) fn usual_bytes(self) -> usize {
+        (self.bytes as u64 * USUAL_PERCENT / 100) as usize
+    }
+
+    /// Returns the usual share, or less if the process could otherwise need more than the available memory.
+    pub(super) fn fitting_bytes(self, is_member: bool) -> usize {
+        let variable_bytes = (self.bytes as u64).saturating_sub(fixed_bytes(is_member));
+        let fitting_bytes = variable_bytes / RESIDENT_PERCENT * 100;
+        let least_bytes = self.bytes as u64 * LEAST_PERCENT / 100;
+
+        self.usual_bytes().min(fitting_bytes.max(least_bytes) as usize)
+    }
+
     /// Returns a warning if the store can outgrow the available memory with this value of `memory.max`.
     pub fn warning(self, memory_max: Option<usize>, is_member: bool) -> Option<String> {
         let fits = |max: u64| resident_bytes_max(max, is_member) <= self.bytes as u64;
@@ -67,9 +90,10 @@ impl AvailableMemory {
             _ => return None,
         };
 
-        let advice = match (1..=ADVISED_PERCENT).rfind(|percent| fits(self.bytes as u64 * percent / 100)) {
-            Some(percent) => format!("Set memory.max = \"{percent}%\", or start kvd with --max-memory {percent}%"),
-            None => "Give kvd more memory".to_owned(),
+        let advice = if fits(self.fitting_bytes(is_member) as u64) {
+            "Set memory.max = \"auto\", or start kvd with --max-memory auto"
+        } else {
+            "Give kvd more memory"
         };
         Some(format!("{problem}: the kernel may kill kvd when the store fills up. {advice}"))
     }

@@ -48,7 +48,7 @@ pub use nodes::member_address_error;
 pub use paths::{DataDir, data_dir};
 pub use settings::{
     Backup, Cluster, Fsync, History, LISTEN_DEFAULT, Log, LogFormat, LogLevel, Memory, MemoryPolicy, OrderedIndex,
-    RESP_DEFAULT, ReadsDefault, Script, SlowLog, Tls,
+    RESP_DEFAULT, ReadsDefault, SECRET_FILE, Script, SlowLog, Tls,
 };
 
 /// A sample configuration file that documents every setting and its default.
@@ -102,6 +102,9 @@ pub struct Config {
     pub slow_log: SlowLog,
     pub history: History,
     pub memory: Memory,
+    /// The memory limit that applies while the store loads. With `memory.max = "auto"`, it can exceed the limit in `memory`, so
+    /// that a store that was filled to the usual share still opens.
+    pub loading_bytes_max: u64,
     /// The size, in bytes, of the buffer of recent commits kept for watches.
     pub watch_bytes: u64,
     pub ordered_index: OrderedIndex,
@@ -280,6 +283,13 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
         settings.security.tokens.get_or_insert_with(|| data_dir.path.join("tokens.toml"));
     }
     settings.cluster.nodes = nodes::expand(&settings.cluster.nodes).expect("the nodes were checked");
+
+    let loading_bytes_max = settings.memory.bytes_max();
+    if layers.value("memory.max").and_then(Value::as_str) == Some(available_memory::AUTO) {
+        let is_member = settings.cluster.secret_path(&data_dir.path).exists();
+        settings.memory.max = Some(AvailableMemory::detect().fitting_bytes(is_member));
+    }
+
     let table = Table::try_from(&settings).expect("settings are valid TOML");
     let inbound_bytes_max = settings.limits.inbound_bytes_max.min(settings.memory.inbound_bytes_max());
     let limits = Limits { inbound_bytes_max, ..settings.limits };
@@ -319,6 +329,7 @@ pub fn load(command_line: &CommandLine<'_>) -> Result<Loaded, ConfigError> {
         slow_log: settings.slow_log,
         history: settings.history,
         memory: settings.memory,
+        loading_bytes_max,
         ordered_index: settings.index.ordered,
         watch_bytes: settings.watch.retain_bytes as u64,
         tokens: settings.security.tokens,

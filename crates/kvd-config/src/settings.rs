@@ -3,7 +3,7 @@
 
 mod log;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kvd_resp::events::Events;
@@ -357,6 +357,16 @@ pub struct Cluster {
     /// How long the leader must be silent before a follower starts an election.
     #[serde(with = "units::duration")]
     pub election_timeout: Duration,
+}
+
+/// The name of the cluster secret file in the data directory.
+pub const SECRET_FILE: &str = "cluster.secret";
+
+impl Cluster {
+    /// Returns the path of the cluster secret file. The file exists only if the server is or becomes a member.
+    pub fn secret_path(&self, data_dir: &Path) -> PathBuf {
+        self.secret_file.clone().unwrap_or_else(|| data_dir.join(SECRET_FILE))
+    }
 }
 
 impl Default for Cluster {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, de};
 
 use super::address::{Address, TLS, UNIX};
 use super::advertised::Advertised;
-use super::available_memory::AvailableMemory;
+use super::available_memory::{AUTO, AvailableMemory};
 
 /// A size in bytes: an integer, or a string such as `64MiB` (powers of 1024) or `64MB` (powers of 1000).
 pub(super) mod size {
@@ -33,13 +33,15 @@ pub(super) mod size {
     }
 }
 
-/// Deserializes a size, a percentage of the available memory such as `75%`, or `none`.
+/// Deserializes a size, a percentage of the available memory such as `75%`, `auto` or `none`. `auto` gives the usual share,
+/// which `load` lowers once it knows whether the server is a cluster member.
 pub(super) fn memory_limit<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<usize>, D::Error> {
     let bytes = deserializer.deserialize_any(IntegerVisitor {
-        expected: "a size: bytes, a number with a unit such as \"4GiB\", a percentage above 0 and up to 100 such as \"75%\", or \
-                   \"none\"",
+        expected: "a size: bytes, a number with a unit such as \"4GiB\", a percentage above 0 and up to 100 such as \"75%\", \
+                   \"auto\" or \"none\"",
         from_text: |text| match text {
             "none" => Some(usize::MAX),
+            AUTO => Some(AvailableMemory::detect().usual_bytes()),
             _ if text.contains('%') => AvailableMemory::detect().share(text),
             _ => size::parse(text).filter(|bytes| *bytes != usize::MAX),
         },

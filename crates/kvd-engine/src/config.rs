@@ -42,6 +42,8 @@ pub struct Config {
     /// Usage can exceed the limit through index growth, concurrent writes, and each worker's pending garbage (up to 256
     /// KiB plus the data that one commit replaces).
     pub memory_bytes_max: u64,
+    /// The memory limit during recovery, if it is higher than `memory_bytes_max`.
+    pub loading_bytes_max: u64,
     /// The policy for writes at the memory limit. A write that frees more memory than it uses is never rejected.
     pub memory_policy: MemoryPolicy,
     /// The memory that the store shares with others. `memory_bytes_max` is then the store's equal share, which sizes its caches.
@@ -87,6 +89,7 @@ impl Default for Config {
             history_loaded: true,
             history_deleted_max: 100_000,
             memory_bytes_max: u64::MAX,
+            loading_bytes_max: 0,
             memory_policy: MemoryPolicy::Reject,
             memory_pool: None,
             heap: Heap::default(),

@@ -9,7 +9,7 @@ use crate::commit::queue::{Batch, Queue};
 use crate::commit::waiting::Halt;
 use crate::index::{Index, Newest};
 use crate::memory::policy::MemoryPolicy;
-use crate::memory::{expire, limit};
+use crate::memory::{expire, maintenance};
 use crate::stats::{DatabaseTotals, Stats};
 use crate::store::{Engine, Worker, watch_bytes};
 use crate::sync::Ordering;
@@ -127,7 +127,7 @@ impl Engine {
     ///
     /// A call takes up to tens of milliseconds. Call it several times a second from a background thread.
     pub fn maintain(&self, worker: &mut Worker) -> bool {
-        limit::maintain(self.store(worker), worker)
+        maintenance::maintain(self.store(worker), worker)
     }
 
     /// Advances the timeouts that depend on real time. They cannot use the store's clock, which stops in an idle cluster.

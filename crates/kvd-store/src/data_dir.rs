@@ -6,12 +6,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use kvd_config::Config;
+pub use kvd_config::SECRET_FILE;
 
 /// The directory that holds a node's replicas.
 pub const PARTITIONS_DIR: &str = "partitions";
-
-/// The name of the cluster secret file.
-pub const SECRET_FILE: &str = "cluster.secret";
 
 /// The marker of a node whose new cluster does not serve clients yet.
 pub(crate) const FORMING_FILE: &str = "cluster.forming";
@@ -24,7 +22,7 @@ pub(crate) const SET_ASIDE: &str = "set-aside";
 
 /// Returns the path of the cluster secret file, which may not exist.
 pub fn secret_file(config: &Config) -> PathBuf {
-    config.cluster.secret_file.clone().unwrap_or_else(|| config.data_dir.join(SECRET_FILE))
+    config.cluster.secret_path(&config.data_dir)
 }
 
 /// Returns whether the server is a member of a cluster or is about to become one, without opening its data.

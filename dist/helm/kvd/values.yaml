@@ -27,7 +27,7 @@ tls:
   # A Secret of the type kubernetes.io/tls. If it is set, both client ports use TLS.
   secretName: ""
 
-# kvd keeps its data within 75% of the memory limit.
+# kvd keeps its data within 75% of the memory limit. With a limit below 1Gi, also set settings.memory.max to auto.
 resources:
   requests:
     cpu: 500m

@@ -96,8 +96,26 @@ fn missing_or_excessive_limit_causes_a_warning() {
 
     let warning = |available: AvailableMemory, share, is_member| available.warning(available.share(share), is_member);
     assert_eq!(warning(host, "86%", false), None);
-    assert!(warning(host, "87%", false).unwrap().ends_with("--max-memory 75%"));
-    assert!(warning(container, "75%", true).unwrap().ends_with("--max-memory 65%"));
+    assert!(warning(host, "87%", false).unwrap().ends_with("--max-memory auto"));
+    assert!(warning(container, "75%", true).unwrap().ends_with("--max-memory auto"));
     assert_eq!(warning(container, "65%", true), None);
     assert_eq!(warning(cgroup(1 << 30), "75%", true), None, "the defaults of the chart and of Compose must fit");
+}
+
+#[test]
+fn the_automatic_limit_fits_the_container() {
+    let cases = [(256, false, 166), (512, false, 384), (256, true, 111), (512, true, 333), (1024, true, 768)];
+
+    for (container_mib, is_member, expected_mib) in cases {
+        let container = cgroup(container_mib << 20);
+        let limit = container.fitting_bytes(is_member);
+
+        assert_eq!(limit >> 20, expected_mib, "{container_mib} MiB");
+        assert_eq!(container.warning(Some(limit), is_member), None, "{container_mib} MiB");
+    }
+
+    let tiny = cgroup(100 << 20);
+    let limit = tiny.fitting_bytes(true);
+    assert_eq!(limit, 10 << 20);
+    assert!(tiny.warning(Some(limit), true).unwrap().ends_with("Give kvd more memory"));
 }

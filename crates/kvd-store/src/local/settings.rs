@@ -23,6 +23,7 @@ pub(crate) fn engine_config(config: &Config, buffers: &Buffers) -> anyhow::Resul
         history: config.history.versions,
         history_deleted_max: config.history.deleted_keys,
         memory_bytes_max: config.memory.bytes_max(),
+        loading_bytes_max: config.loading_bytes_max,
         memory_policy: engine_policy(config.memory.policy),
         heap: crate::heap::HEAP.clone(),
         ordered_index: match config.ordered_index {

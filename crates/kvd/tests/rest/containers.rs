@@ -77,6 +77,7 @@ fn the_memory_limit_can_be_a_percentage_in_every_source_and_on_reload() {
         fs::write(&file, format!("memory.max = '{max}'")).unwrap();
         (ask(server.address(), "POST /v1/admin/reload", b"").status, memory_limit(&server).as_u64())
     };
+    assert_eq!(reload("auto").1.map(|bytes| bytes >> 20), Some(three_quarters >> 20));
     assert_eq!(reload("25%"), (204, Some(three_quarters / 3)));
     assert_eq!(reload("101%"), (422, Some(three_quarters / 3)));
     assert_eq!((reload("100%").0, warnings()), (204, 1));
@@ -86,7 +87,7 @@ fn the_memory_limit_can_be_a_percentage_in_every_source_and_on_reload() {
 #[test]
 fn a_limit_above_the_available_memory_is_logged_at_start() {
     let log = Server::start_with(&["--max-memory", "100TiB"]).log();
-    assert!(log.contains("memory.max is 100.0 TiB") && log.contains("--max-memory 75%"), "{log}");
+    assert!(log.contains("memory.max is 100.0 TiB") && log.contains("--max-memory auto"), "{log}");
 }
 
 #[test]
