@@ -6,6 +6,7 @@
 use std::io::{self, ErrorKind};
 
 use bytes::Bytes;
+use kvd_journal::GatherBuffer;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufWriter};
 
 /// The size of read and write buffers, which matches the maximum payload of one TLS record.
@@ -13,8 +14,37 @@ pub(crate) const BUFFER_BYTES: usize = 16 << 10;
 
 const TOO_LONG: &str = "a message between members is too long";
 
+/// The body of an outgoing frame.
+pub(crate) trait Body {
+    fn parts(&self) -> impl Iterator<Item = &[u8]> + Send;
+
+    fn len(&self) -> usize {
+        self.parts().map(<[u8]>::len).sum()
+    }
+}
+
+/// A body in one slice.
+pub(crate) struct Contiguous<B>(pub(crate) B);
+
+impl<B: AsRef<[u8]>> Body for Contiguous<B> {
+    fn parts(&self) -> impl Iterator<Item = &[u8]> + Send {
+        std::iter::once(self.0.as_ref())
+    }
+}
+
+impl Body for GatherBuffer {
+    fn parts(&self) -> impl Iterator<Item = &[u8]> + Send {
+        GatherBuffer::parts(self)
+    }
+}
+
 /// Sends a frame without a call ID. A short frame is sent in a single write.
 pub async fn send(stream: impl AsyncWrite + Unpin, body: &[u8]) -> io::Result<()> {
+    send_body(stream, &Contiguous(body)).await
+}
+
+/// Like [`send`], for a body in any number of parts.
+pub(crate) async fn send_body(stream: impl AsyncWrite + Unpin, body: &impl Body) -> io::Result<()> {
     let mut stream = BufWriter::with_capacity(BUFFER_BYTES.min(size_of::<u32>() + body.len()), stream);
     write(&mut stream, None, body).await?;
     stream.flush().await
@@ -37,12 +67,20 @@ pub(crate) async fn receive_with_id(mut stream: impl AsyncRead + Unpin) -> io::R
 }
 
 /// Writes a frame without flushing the buffer.
-pub(crate) async fn write(to: &mut BufWriter<impl AsyncWrite + Unpin>, id: Option<u64>, body: &[u8]) -> io::Result<()> {
+pub(crate) async fn write(
+    to: &mut BufWriter<impl AsyncWrite + Unpin>,
+    id: Option<u64>,
+    body: &impl Body,
+) -> io::Result<()> {
     to.write_u32_le(body.len().try_into().map_err(|_| io::Error::other(TOO_LONG))?).await?;
     if let Some(id) = id {
         to.write_u64_le(id).await?;
     }
-    to.write_all(body).await
+
+    for part in body.parts() {
+        to.write_all(part).await?;
+    }
+    Ok(())
 }
 
 async fn read_body(mut stream: impl AsyncRead + Unpin, len: u32) -> io::Result<Vec<u8>> {

@@ -9,13 +9,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kvd_journal::GatherBuffer;
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::control::Peer;
-use crate::frame::{receive, send};
+use crate::frame::{receive, send_body};
 use crate::link::{Links, Outgoing, Purpose};
 use crate::peers::{Kind, ResponseFuture, Transport};
 
@@ -40,7 +41,7 @@ struct ConnectionHandle {
 }
 
 struct Request {
-    bytes: Bytes,
+    bytes: GatherBuffer,
     within: Duration,
     response: oneshot::Sender<io::Result<Bytes>>,
 }
@@ -71,7 +72,7 @@ impl PeerPool {
 }
 
 impl Transport for PeerPool {
-    fn request(&self, _: u64, peer: &Peer, kind: Kind, bytes: Bytes, within: Duration) -> ResponseFuture {
+    fn request(&self, _: u64, peer: &Peer, kind: Kind, bytes: GatherBuffer, within: Duration) -> ResponseFuture {
         let handle = self.connection(&peer.address, kind);
         let exchange = async move {
             let (response, responded) = oneshot::channel();
@@ -132,7 +133,7 @@ impl Connection {
             return Ok(Bytes::new());
         }
         let exchange = async {
-            send(&mut *stream, &request.bytes).await?;
+            send_body(&mut *stream, &request.bytes).await?;
             receive(stream, u32::MAX).await
         };
         let response = timeout(request.within + LATE_MAX, exchange).await??;
@@ -154,13 +155,14 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::frame::send;
 
     #[tokio::test]
     async fn a_timeout_keeps_the_connection_and_its_late_response_is_discarded() {
         let (links, listener) = (Links::new(b"secret").unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
         let peer = Peer { address: listener.local_addr().unwrap().to_string() };
         let pool = PeerPool::new(links.clone(), None);
-        let ask = |text: &'static str, within| pool.request(1, &peer, Kind::Log, text.into(), within);
+        let ask = |text: &'static str, within| pool.request(1, &peer, Kind::Log, Vec::from(text).into(), within);
         let long = Duration::from_secs(60);
 
         // The first caller gives up before the handshake has begun. Only this one connection is ever accepted.

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kvd_journal::GatherBuffer;
 use tokio::sync::watch;
 
-use crate::control::{Peer, from_bytes, to_bytes};
+use crate::control::{Peer, from_bytes};
 use crate::followers::Followers;
 use crate::levels::Levels;
 use crate::offload::offload_if_large;
@@ -43,7 +44,7 @@ pub enum Kind {
 pub trait Transport: Send + Sync + 'static {
     /// Sends a request to a member, which responds with [`Cluster::handle_request`](crate::Cluster::handle_request). It
     /// is sent at most once.
-    fn request(&self, to: u64, peer: &Peer, kind: Kind, question: Bytes, within: Duration) -> ResponseFuture;
+    fn request(&self, to: u64, peer: &Peer, kind: Kind, question: GatherBuffer, within: Duration) -> ResponseFuture;
 
     /// Makes the next requests to a member resolve its address and connect again.
     fn reconnect(&self, _peer: &Peer) {}
@@ -79,9 +80,9 @@ impl Peers {
         question: &PeerRequest,
         within: Duration,
     ) -> io::Result<ResponseBody> {
-        let request = offload_if_large(question.payload_bytes(), || to_bytes(question));
+        let request = offload_if_large(question.payload_bytes(), || question.gather());
         let sent = Instant::now();
-        let response = self.transport.request(to, peer, kind, request.into(), within).await;
+        let response = self.transport.request(to, peer, kind, request, within).await;
         if response.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
             self.followers.with(to, |follower| follower.is_absent = true);
         }

@@ -9,13 +9,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use kvd_journal::GatherBuffer;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader, BufWriter};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Mutex as AsyncMutex, oneshot};
 use tokio::time::timeout;
 use tracing::debug;
 
-use crate::frame::{self, BUFFER_BYTES};
+use crate::frame::{self, BUFFER_BYTES, Body, Contiguous};
 use crate::link::{Duplex, Links, Purpose};
 
 /// How long a node may take to accept a connection.
@@ -71,7 +72,7 @@ pub struct RpcConnection(Arc<Mutex<Option<Open>>>);
 
 /// The state of an open connection. Dropping it fails all pending calls and stops the connection's task.
 struct Open {
-    requests: UnboundedSender<(u64, Vec<u8>)>,
+    requests: UnboundedSender<(u64, GatherBuffer)>,
     last_id: u64,
     pending: HashMap<u64, oneshot::Sender<Vec<u8>>>,
     _stop: oneshot::Sender<()>,
@@ -97,6 +98,11 @@ impl RpcConnection {
     /// Sends a request and returns a receiver for its response. Returns `None`, without sending, if the connection is
     /// closed. If the receiver fails, the request may have been executed.
     pub fn call(&self, request: Vec<u8>) -> Option<oneshot::Receiver<Vec<u8>>> {
+        self.call_gathered(request.into())
+    }
+
+    /// Like [`call`](RpcConnection::call), for a request in any number of parts.
+    pub(crate) fn call_gathered(&self, request: GatherBuffer) -> Option<oneshot::Receiver<Vec<u8>>> {
         let (sender, response) = oneshot::channel();
         let mut state = locked(&self.0);
         let open = state.as_mut()?;
@@ -148,13 +154,13 @@ pub async fn serve<Response: Future<Output: AsRef<[u8]> + 'static> + 'static>(
 /// Sends the response to one call.
 pub(crate) struct Responder<B> {
     id: u64,
-    responses: UnboundedSender<(u64, B)>,
+    responses: UnboundedSender<(u64, Contiguous<B>)>,
 }
 
 impl<B> Responder<B> {
     pub(crate) fn respond(self, response: B) {
         // The connection may have been closed.
-        let _ = self.responses.send((self.id, response));
+        let _ = self.responses.send((self.id, Contiguous(response)));
     }
 }
 
@@ -184,14 +190,14 @@ async fn read_frames(from: impl AsyncRead + Unpin, on_frame: impl Fn(u64, Vec<u8
     }
 }
 
-async fn write_frames<B: AsRef<[u8]>>(
+async fn write_frames<B: Body>(
     to: impl AsyncWrite + Unpin,
     mut queue: UnboundedReceiver<(u64, B)>,
     flush: Flush,
 ) -> io::Result<()> {
     let mut to = BufWriter::with_capacity(BUFFER_BYTES, to);
     while let Some((id, body)) = queue.recv().await {
-        frame::write(&mut to, Some(id), body.as_ref()).await?;
+        frame::write(&mut to, Some(id), &body).await?;
         if queue.is_empty() && flush == Flush::AfterOtherTasks {
             tokio::task::yield_now().await;
         }

@@ -1,10 +1,11 @@
 //! The CBOR messages that members exchange. Log entries use the journal's encoding.
 
+mod entry_bytes;
+
 use std::collections::BTreeMap;
 use std::io;
 
-use bytes::Bytes;
-use kvd_journal::Encoded;
+use kvd_journal::{Encoded, GatherBuffer};
 use minicbor::{Decode, Encode};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
 
@@ -176,8 +177,8 @@ pub(crate) struct Append {
 struct WireEntry {
     #[n(0)]
     at: LogPosition,
-    #[cbor(n(1), with = "minicbor::bytes")]
-    bytes: Vec<u8>,
+    #[cbor(n(1), with = "entry_bytes")]
+    bytes: GatherBuffer,
 }
 
 #[derive(Encode, Decode)]
@@ -314,15 +315,19 @@ impl PeerRequest {
     pub(crate) fn payload_bytes(&self) -> usize {
         if let PeerRequest::Append(append) = self { append.bytes() } else { 0 }
     }
+
+    /// Encodes the request without copying the large values of its entries, which every follower would need once more.
+    pub(crate) fn gather(&self) -> GatherBuffer {
+        let entries = if let PeerRequest::Append(append) = self { &append.entries[..] } else { &[] };
+        entry_bytes::gather(self, entries.iter().flat_map(|entry| entry.bytes.shared_parts()))
+    }
 }
 
 impl Append {
     /// Builds the request, capping the commit index at `shown`, the last entry that is visible on the leader.
     pub(crate) fn new(request: &AppendEntriesRequest<Types>, shown: LogPosition) -> Append {
-        let sent = |entry: &Entry| WireEntry {
-            at: LogPosition::from(&entry.log_id),
-            bytes: to_log(entry).encoded.to_bytes().into(),
-        };
+        let sent =
+            |entry: &Entry| WireEntry { at: LogPosition::from(&entry.log_id), bytes: to_log(entry).encoded.gather() };
         Append {
             vote: WireVote::from(&request.vote),
             before: at(request.prev_log_id.as_ref()),
@@ -343,7 +348,7 @@ impl Append {
     pub(crate) fn into_request(self) -> io::Result<AppendEntriesRequest<Types>> {
         let entry = |WireEntry { at, bytes }: WireEntry| {
             let told = |what| io::Error::new(io::ErrorKind::InvalidData, format!("entry {}: {what}", at.index));
-            from_encoded(at, Encoded::parse(&Bytes::from(bytes)).map_err(told)?)
+            from_encoded(at, Encoded::parse(&bytes.into_bytes()).map_err(told)?)
         };
         Ok(AppendEntriesRequest {
             vote: self.vote.into(),

@@ -9,6 +9,7 @@ use kvd_types::{ContentType, Effect, Key, Reason, Revision};
 pub(crate) use self::decode::{EffectHead, decode_effect, decode_effect_head};
 use crate::batch_size::{BATCH_HEAD_BYTES, BatchSize, TIME_BYTES, TooLarge};
 use crate::features::Features;
+use crate::gather::GatherBuffer;
 use crate::journal_space::Reservation;
 
 const PUT: u8 = 1;
@@ -26,6 +27,13 @@ const PATCH: u8 = 7;
 
 /// Values of at least this size are shared instead of copied into a batch, and get their own allocation when read.
 pub const COPIED_BYTES_MIN: usize = 16 << 10;
+
+/// A batch or a value of at least this size has a record of its own. A second copy of such a value would be a large part of
+/// the process's fixed memory, so the value keeps the buffer into which its record was read.
+pub const HUGE_BYTES_MIN: usize = 8 << 20;
+
+/// A huge value keeps its buffer only if the rest of the buffer is at most this large, because the store does not count the rest.
+const HUGE_WASTE_BYTES_MAX: usize = 128 << 10;
 
 /// The flag bit of a put that has an expiry time.
 const HAS_EXPIRY: u8 = 1;
@@ -195,6 +203,21 @@ impl Encoded {
         let effects = own.zip(values).flat_map(|(own, value)| [own, value]).filter(|part| !part.is_empty());
         [&self.head[..]].into_iter().chain(effects)
     }
+
+    /// Returns the batch's bytes without copying its large parts.
+    pub fn gather(&self) -> GatherBuffer {
+        let mut buffer = GatherBuffer::from(self.head.to_vec());
+        let mut start = 0;
+
+        for (offset, value) in &self.shared {
+            buffer.push(&self.bytes.slice(start..*offset));
+            buffer.push(value);
+            start = *offset;
+        }
+
+        buffer.push(&self.bytes.slice(start..));
+        buffer
+    }
 }
 
 pub(crate) fn encode_time(to: &mut impl BufMut, time_ms: u64) {
@@ -240,7 +263,7 @@ pub(crate) fn encode_effect(to: &mut impl BufMut, effect: &Effect<'_>) -> Option
     None
 }
 
-/// Encodes a put in the format used by both the journal and snapshots.
+/// Encodes a put, and copies its value.
 #[inline]
 pub(crate) fn encode_put(
     to: &mut Vec<u8>,
@@ -255,7 +278,7 @@ pub(crate) fn encode_put(
 
 /// Encodes a put up to, but not including, its value.
 #[inline]
-fn encode_put_head(
+pub(crate) fn encode_put_head(
     to: &mut impl BufMut,
     key: &Key<'_>,
     value: &[u8],
@@ -289,15 +312,20 @@ pub(crate) enum Values<'a> {
     /// Each value is copied into its own allocation.
     Copied,
     /// Small values are slices of this buffer, for callers that copy them anyway. Retaining one keeps the entire buffer
-    /// alive.
+    /// alive. A huge value that fills the buffer is a slice too.
     Shared(&'a Bytes),
+    /// All values are empty, for callers that only validate the encoding.
+    Skipped,
 }
 
 impl Values<'_> {
     fn of(self, value: &[u8]) -> Bytes {
+        let fills = |whole: &Bytes| value.len() >= HUGE_BYTES_MIN && whole.len() - value.len() <= HUGE_WASTE_BYTES_MAX;
+
         match self {
-            Values::Shared(whole) if value.len() < COPIED_BYTES_MIN => whole.slice_ref(value),
-            _ => Bytes::copy_from_slice(value),
+            Values::Shared(whole) if value.len() < COPIED_BYTES_MIN || fills(whole) => whole.slice_ref(value),
+            Values::Shared(_) | Values::Copied => Bytes::copy_from_slice(value),
+            Values::Skipped => Bytes::new(),
         }
     }
 }
@@ -327,19 +355,28 @@ impl<'a> RawBatch<'a> {
         let mut head = take(body, BATCH_HEAD_BYTES)?;
         let (revision, length, count) = (Revision(head.get_u64_le()), head.get_u32_le(), head.get_u32_le());
         let bytes = take(body, length as usize)?;
-        let (stamp, whole) = (Stamp { revision, time_ms: None }, &from_here[..BATCH_HEAD_BYTES + bytes.len()]);
-        let mut batch = RawBatch { stamp, whole, is_entry: false, count, bytes };
+        let whole = &from_here[..BATCH_HEAD_BYTES + bytes.len()];
+        let batch = RawBatch::of_items(revision, count, bytes)?;
+        Ok(Some(RawBatch { whole, ..batch }))
+    }
+
+    /// Starts decoding the `count` items that follow a batch's header. The result's `whole` is empty.
+    pub(crate) fn of_items(revision: Revision, count: u32, bytes: &'a [u8]) -> Result<RawBatch<'a>, &'static str> {
+        let stamp = Stamp { revision, time_ms: None };
+        let mut batch = RawBatch { stamp, whole: &[], is_entry: false, count, bytes };
+
         if batch.is_next(NOTE) {
             let [NOTE, 0, 0, 0] = *take(&mut batch.bytes, 4)? else {
-                return Err("an entry's control data has an \
-                 unknown flag");
+                return Err("an entry's control data has an unknown flag");
             };
             let len = take(&mut batch.bytes, 4)?.get_u32_le() as usize;
             take(&mut batch.bytes, len)?;
-            (batch.is_entry, batch.count) = (true, batch.count - 1);
+            batch.is_entry = true;
+            batch.count -= 1;
         }
+
         batch.take_time()?;
-        Ok(Some(batch))
+        Ok(batch)
     }
 
     fn is_next(&self, kind: u8) -> bool {

@@ -65,7 +65,7 @@ impl Encoded {
             return Err("an entry has no control data");
         }
         let (mut has_begun, mut features) = (false, Features::NONE);
-        for item in batch.items(Values::Shared(bytes)) {
+        for item in batch.items(Values::Skipped) {
             let (_, effect) = item?;
             has_begun |= effect.is_none();
             features |= effect.as_ref().map_or(Features::NONE, Features::of_effect);
@@ -101,12 +101,15 @@ impl Encoded {
         take(&mut from, len).unwrap_or_default()
     }
 
-    /// Decodes the entry's commits, in order.
+    /// Decodes the entry's commits, in order. Retaining a value smaller than [`COPIED_BYTES_MIN`](crate::COPIED_BYTES_MIN)
+    /// keeps the entire entry alive.
     pub fn commits(&self) -> Vec<EntryCommit> {
-        let bytes = self.to_bytes();
+        let items = if self.shared.is_empty() { self.bytes.clone() } else { self.to_bytes().slice(BATCH_HEAD_BYTES..) };
+        // Each commit of an entry has its own revision, so the batch needs none.
+        let batch = RawBatch::of_items(Revision(0), self.items_count(), &items).expect("the entry was validated");
+
         let mut commits: Vec<EntryCommit> = Vec::new();
-        let batch = RawBatch::next(&mut &bytes[..]).expect("the entry was validated").expect("an entry has a header");
-        for item in batch.items(Values::Copied) {
+        for item in batch.items(Values::Shared(&items)) {
             let (Stamp { revision, time_ms }, effect) = item.expect("the entry was validated");
             match effect.map(Effect::into_owned) {
                 None => commits.push(EntryCommit { revision, time_ms, effects: Vec::new() }),

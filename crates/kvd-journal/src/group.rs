@@ -72,10 +72,18 @@ impl Group {
     /// Calls `visit` for each effect with its commit's stamp, in order. Retaining a value smaller than
     /// [`COPIED_BYTES_MIN`](crate::COPIED_BYTES_MIN) keeps the group's entire buffer alive. Damage may be found after
     /// some effects were visited.
-    pub fn effects<'a>(&'a self, mut visit: impl FnMut(Stamp, Effect<'a>) -> Result<(), Error>) -> Result<(), Error> {
+    pub fn effects<'a>(&'a self, visit: impl FnMut(Stamp, Effect<'a>) -> Result<(), Error>) -> Result<(), Error> {
+        self.decode_effects(Values::Shared(&self.body), visit)
+    }
+
+    fn decode_effects<'a>(
+        &'a self,
+        values: Values<'a>,
+        mut visit: impl FnMut(Stamp, Effect<'a>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         self.batches(|batch| {
             let is_wanted = self.wanted.contains(&batch.stamp.revision);
-            batch.effects(Values::Shared(&self.body)).try_for_each(|effect| {
+            batch.effects(values).try_for_each(|effect| {
                 let (stamp, effect) = effect.map_err(|what| self.damaged(what))?;
                 if is_wanted { visit(stamp, effect) } else { Ok(()) }
             })
@@ -85,7 +93,7 @@ impl Group {
     /// Returns the features that the effects use.
     pub(crate) fn features(&self) -> Result<Features, Error> {
         let mut features = Features::NONE;
-        self.effects(|_, effect| {
+        self.decode_effects(Values::Skipped, |_, effect| {
             features |= Features::of_effect(&effect);
             Ok(())
         })?;
@@ -94,7 +102,7 @@ impl Group {
 
     /// Validates the group by decoding all of it.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        self.effects(|_, _| Ok(()))
+        self.decode_effects(Values::Skipped, |_, _| Ok(()))
     }
 
     /// Calls `visit` for each commit, in order. Stops at damage or at the first error from `visit`.
@@ -116,6 +124,11 @@ impl Group {
     /// Calls `visit` with the encoded bytes of each commit, in order.
     pub(crate) fn raw(&self, mut visit: impl FnMut(&[u8]) -> Result<(), Error>) -> Result<(), Error> {
         self.batches(|batch| if self.wanted.contains(&batch.stamp.revision) { visit(batch.whole) } else { Ok(()) })
+    }
+
+    /// Returns a shared reference to a commit that [`raw`](Group::raw) has yielded.
+    pub(crate) fn share(&self, batch: &[u8]) -> Bytes {
+        self.body.slice_ref(batch)
     }
 
     /// Calls `visit` for each Raft log entry, in order. Stops at damage or at the first error from `visit`.

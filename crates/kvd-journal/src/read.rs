@@ -74,8 +74,8 @@ impl Source {
             let ahead =
                 if offset < self.narrow_until { 0 } else { (self.len / 32).clamp(WINDOW_BYTES / 32, WINDOW_BYTES) };
             let wanted = count.max(ahead).min(self.len - offset);
+            self.drop_buffer();
             let mut window = vec![0; wanted as usize];
-            self.window.clear();
             if let Err(error) = self.file.read_at(offset, &mut window) {
                 let len = self.file.size().map_err(Error::trying("measure", &self.name))?;
                 // The active segment is truncated to its used length when the next one starts.
@@ -354,7 +354,9 @@ pub(crate) fn groups_between(
         }
         let name: Arc<str> = source.name().into();
         let until = chain.last().map(|(_, next)| next.previous_end);
-        segment(&mut source, &header, HEADER_BYTES, until, &mut last, &mut |offset, head, body| {
+        let skipped_through = after.min(Revision(stands_to.0.saturating_sub(1)));
+        let from = skip_records(&mut source, &header, until, skipped_through, &mut last)?;
+        segment(&mut source, &header, from, until, &mut last, &mut |offset, head, body| {
             if head.kind == Kind::Group {
                 visit(&Group::new(&name, offset, head, Revision(after.0 + 1)..=stands_to, body))?;
             }
@@ -374,6 +376,28 @@ pub(crate) fn groups_between(
         ));
     }
     Ok(())
+}
+
+/// Returns the offset after the segment's records up to revision `through`, and advances `last` to that offset. It reads only
+/// their headers, because a body can be huge. It stops at an invalid header, which the caller's scan then reports.
+fn skip_records(
+    source: &mut Source,
+    header: &Header,
+    until: Option<u64>,
+    through: Revision,
+    last: &mut Revision,
+) -> Result<u64, Error> {
+    let mut offset = HEADER_BYTES;
+
+    while until.is_none_or(|until| offset < until) {
+        let Some(head) = source.head(header.salt(), offset)? else { break };
+        let Some(newest) = follow(&head, *last).ok().filter(|newest| *newest <= through) else { break };
+
+        *last = newest;
+        offset += head.record_bytes();
+    }
+
+    Ok(offset)
 }
 
 #[cfg(test)]

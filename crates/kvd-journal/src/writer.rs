@@ -30,7 +30,7 @@ use crate::snapshot::Snapshots;
 use crate::start::Start;
 
 /// The size limit of a group that has more than one run.
-const GROUP_BYTES: u64 = 8 << 20;
+const GROUP_BYTES: u64 = crate::HUGE_BYTES_MIN as u64;
 
 /// The capacity that the buffer for assembling groups retains between writes.
 const GATHERED_BYTES_KEPT: usize = 1 << 20;

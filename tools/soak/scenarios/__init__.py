@@ -40,6 +40,7 @@ SCENARIOS = [
     *in_modes("replay", resident.replay, 192, UNPARTITIONED),
     *in_modes("slow-readers", resident.slow_readers, 64),
     *in_modes("catch-up", resident.catch_up, 192, REPLICATED),
+    *in_modes("huge-values", resident.huge_values, 256),
     *in_modes("backup", resident.backup, 192),
     *in_modes("idle-worker", release.idle_worker, 16, UNPARTITIONED),
     *in_modes("delete", release.delete, 256),

@@ -7,14 +7,17 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 
-from ..bounds import RELEASE_S, disk_bound, mib
+from ..bounds import MIB, RELEASE_S, disk_bound, mib
 from ..checks import expect, wait_until
 from ..resp import Command
 from ..store import Store
 from ..values import value
-from .writes import fill, pushes, strings, wait_until_writable, write
+from .writes import fill, pushes, strings, wait_until_writable, write, write_with_retries
 
 MSET_KEYS = 250
+
+# This is the default of limits.value_bytes_max.
+VALUE_BYTES_MAX = 64 * MIB
 
 
 def expect_well_filled(store: Store) -> None:
@@ -159,6 +162,32 @@ def catch_up(store: Store) -> None:
     downloaded = "downloading the leader's snapshot" in follower.log.read_text()[log_start:]
     expect(downloaded, f"{follower.name} caught up without a snapshot")
     wait_until(lambda: None if follower.metrics()["kvd_keys"] == leader.metrics()["kvd_keys"] else "the follower lacks keys")
+
+
+def huge_values(store: Store) -> None:
+    """Overwrites a value of the largest size in a store that is half full, while a node restarts and catches up."""
+    write(store.leader(), strings("key", 50_000, store.memory_max * 2 // 5))
+    huge_value = random.Random(0).randbytes(VALUE_BYTES_MAX)
+
+    def overwrite(step: str) -> None:
+        for _ in range(4):
+            write_with_retries(store.leader(), [("SET", "huge", huge_value)])
+        for node in store.nodes:
+            store.report.note(f"{step}, {store.monitor.figures(node)}")
+
+    overwrite("at first")
+
+    restarted = store.follower() if store.clustered else store.leader()
+    restarted.stop()
+    if store.clustered:
+        overwrite("without a follower")
+    restarted.start()
+    store.wait_until_synced()
+    overwrite("after the restart")
+
+    for node in store.nodes:
+        with node.connect() as connection:
+            expect(connection.call("GET", "huge") == huge_value, f"{node.name} returns a different value")
 
 
 def backup(store: Store) -> None:

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kvd_journal::GatherBuffer;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex as AsyncMutex, oneshot, watch};
 use tokio::time::timeout;
@@ -156,16 +157,17 @@ impl ReplicaTransport {
 }
 
 impl Transport for ReplicaTransport {
-    fn request(&self, to: u64, peer: &Peer, kind: Kind, request: Bytes, within: Duration) -> ResponseFuture {
+    fn request(&self, to: u64, peer: &Peer, kind: Kind, mut request: GatherBuffer, within: Duration) -> ResponseFuture {
         let mut own = locked(&self.own);
         own.take_if(|_| *self.level.borrow() >= SHARING_LEVEL);
         if let Some(own) = &*own {
             return own.request(to, peer, kind, request, within);
         }
         drop(own);
-        let ((address, turn), pool, mut request) =
-            (self.turn(&peer.address, kind), Arc::clone(&self.pool), Vec::from(request));
-        request.extend(self.partition.to_le_bytes());
+
+        let (address, turn) = self.turn(&peer.address, kind);
+        let pool = Arc::clone(&self.pool);
+        request.tail().extend(self.partition.to_le_bytes());
         let which: fn(&Connections) -> &Connection = match kind {
             Kind::Log if request.len() < LARGE_BYTES => |connections| &connections.entries,
             Kind::Log | Kind::Snapshot => |connections| &connections.bulk,
@@ -180,7 +182,7 @@ impl Transport for ReplicaTransport {
             }
             *in_flight = None;
             let connection = pool.connect(&address, which).await?;
-            let response = connection.call(request).ok_or(ErrorKind::BrokenPipe)?;
+            let response = connection.call_gathered(request).ok_or(ErrorKind::BrokenPipe)?;
             let overdue = Instant::now() + within + LATE_MAX;
             let response = (&mut in_flight.insert(InFlight { connection, response, overdue }).response).await;
             *in_flight = None;

@@ -43,7 +43,10 @@ fn append(entries: Vec<WireEntry>, is_heartbeat: Option<bool>) -> PeerRequest {
 fn requests_of_level_4_keep_their_bytes() {
     let candidate = || Candidate { vote: VOTE, last: Some(AT), is_asked_for: false };
     check([
-        (append(vec![WireEntry { at: AT, bytes: vec![9] }], None), "8200 81 84 830405f5 820203 f6 81 82 820203 4109"),
+        (
+            append(vec![WireEntry { at: AT, bytes: vec![9].into() }], None),
+            "8200 81 84 830405f5 820203 f6 81 82 820203 4109",
+        ),
         (PeerRequest::Vote(candidate()), "8201 81 83 830405f5 820203 f4"),
         (PeerRequest::PreVote(candidate()), "8202 81 83 830405f5 820203 f4"),
         (
@@ -58,6 +61,22 @@ fn requests_of_level_4_keep_their_bytes() {
         (PeerRequest::Word, "8209 80"),
         (PeerRequest::ReadIndex(TermReport { member: 5, term: 4 }), "820a 81 820504"),
     ]);
+}
+
+#[test]
+fn large_values_are_sent_without_a_copy() {
+    let value = bytes::Bytes::from(vec![7; 1 << 20]);
+    let entry = || {
+        let mut bytes = GatherBuffer::from(vec![1, 2]);
+        bytes.push(&value);
+        WireEntry { at: AT, bytes }
+    };
+    let request = append(vec![entry(), entry()], Some(false));
+
+    let gathered = request.gather();
+    let addresses: Vec<_> = gathered.shared_parts().map(|part| part.as_ptr()).collect();
+    assert_eq!(addresses, [value.as_ptr(); 2]);
+    assert!(gathered.into_bytes() == to_bytes(&request));
 }
 
 #[test]

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_cluster::{Cluster, Kind, Peer, ResponseFuture, Transport};
+use kvd_journal::GatherBuffer;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -133,10 +134,10 @@ struct From {
 }
 
 impl Transport for From {
-    fn request(&self, _: u64, peer: &Peer, _: Kind, question: Bytes, within: Duration) -> ResponseFuture {
+    fn request(&self, _: u64, peer: &Peer, _: Kind, question: GatherBuffer, within: Duration) -> ResponseFuture {
         let (network, from, to) = (self.network.clone(), self.id, number(&peer.address));
         Box::pin(async move {
-            let asked = tokio::time::timeout(within, network.ask(from, to, question)).await;
+            let asked = tokio::time::timeout(within, network.ask(from, to, question.into_bytes())).await;
             asked.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
         })
     }

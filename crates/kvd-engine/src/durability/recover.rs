@@ -12,8 +12,8 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
 use kvd_journal::{
-    Disk, ENTRY_BYTES, Error, Group, Jump, Load, Options, Policy, Recovery, ReplayProgress, Replayed, Report,
-    SharedState, Snapshot,
+    Disk, ENTRY_BYTES, Error, Group, HUGE_BYTES_MIN, Jump, Load, Options, Policy, Recovery, ReplayProgress, Replayed,
+    Report, SharedState, Snapshot,
 };
 use kvd_types::{Database, Epoch, Now, Revision};
 
@@ -160,10 +160,16 @@ impl<'a> Loader<'a> {
 
     fn load(mut self, recovery: Recovery) -> Result<(Engine, Replayed), Error> {
         let memory_bytes_max = self.config.memory_bytes_max;
+        self.config.memory_bytes_max = memory_bytes_max.max(self.config.loading_bytes_max);
+
         let loaded = recovery.load(&mut self);
         // Join the replay threads even after an error, so that none outlives this call.
         let applied = self.replay.take().map(Replay::end);
         let opened = loaded.and_then(|replayed| Ok((applied.expect("loading has started")?, replayed)));
+        if let Ok((engine, _)) = &opened {
+            engine.set_memory_limit(memory_bytes_max);
+        }
+
         opened.map_err(|error| match error {
             // Report the configured memory limit, not the doubled limit that applies while the snapshot's journal tail
             // is replayed.
@@ -303,7 +309,8 @@ impl Replay {
     }
 
     fn take(&mut self, group: Group) -> Result<(), Error> {
-        if group.has_clear() {
+        // Several huge groups must not wait in the threads' queues at once.
+        if group.has_clear() || group.bytes() >= HUGE_BYTES_MIN as u64 {
             self.settle()?;
             return load::block(&self.engine, &mut self.engine.worker(), &[group], Part::ALL, self.tail.as_deref());
         }

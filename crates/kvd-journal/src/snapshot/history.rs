@@ -6,6 +6,7 @@ use kvd_types::{ContentType, Database, Key, Reason, Revision};
 
 use super::Entry;
 use crate::batch::take;
+use crate::gather::GatherBuffer;
 use crate::report::Jump;
 
 const PUT: u8 = 1;
@@ -77,12 +78,12 @@ impl History<'static> {
 }
 
 impl History<'_> {
-    pub(super) fn encode(&self, to: &mut Vec<u8>) {
+    pub(super) fn encode(&self, to: &mut GatherBuffer) {
         self.encode_up_to(HISTORY_BYTES_MAX, to);
     }
 
     /// Encodes the newest version, and as many older ones as fit in `bytes_max`.
-    fn encode_up_to(&self, bytes_max: usize, to: &mut Vec<u8>) {
+    fn encode_up_to(&self, bytes_max: usize, buffer: &mut GatherBuffer) {
         let mut bytes = 0;
         let fits = |version: &&Version| {
             let is_newest = bytes == 0;
@@ -91,11 +92,13 @@ impl History<'_> {
         };
         let count = self.versions.iter().take_while(fits).count();
         let is_cut = self.is_cut || count < self.versions.len();
+
+        let to = buffer.tail();
         to.put_slice(&[if is_cut { IS_CUT } else { 0 }, self.key.database().number(), 0, 0]);
         to.put_u32_le(u32::try_from(self.key.len()).expect("a key's length fits in 32 bits"));
         to.put_u32_le(u32::try_from(count).expect("the size limit bounds the number of versions"));
         to.put_slice(self.key.as_bytes());
-        self.versions[..count].iter().for_each(|version| version.encode(to));
+        self.versions[..count].iter().for_each(|version| version.encode(buffer));
     }
 
     fn decode(from: &mut &[u8]) -> Result<History<'static>, &'static str> {
@@ -133,7 +136,8 @@ impl Version {
         }
     }
 
-    fn encode(&self, to: &mut Vec<u8>) {
+    fn encode(&self, buffer: &mut GatherBuffer) {
+        let to = buffer.tail();
         to.put_u64_le(self.revision.0);
         let time = if self.time_ms.is_some() { HAS_TIME } else { 0 };
         match &self.content {
@@ -145,7 +149,7 @@ impl Version {
                 to.put_u32_le(u32::try_from(value.len()).expect("a value is smaller than the batch size limit"));
                 [self.time_ms, *expires_at_ms].into_iter().flatten().for_each(|at| to.put_u64_le(at));
                 to.put_slice(content_type);
-                to.put_slice(value);
+                buffer.push(value);
             }
             Content::Deleted(reason) => {
                 let reason = match reason {
@@ -250,10 +254,10 @@ mod tests {
         })
     }
 
-    fn encoded(histories: &[History<'_>]) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        histories.iter().for_each(|history| history.encode(&mut bytes));
-        bytes
+    fn encoded(histories: &[History<'_>]) -> Bytes {
+        let mut buffer = GatherBuffer::default();
+        histories.iter().for_each(|history| history.encode(&mut buffer));
+        buffer.into_bytes()
     }
 
     proptest! {
@@ -295,11 +299,11 @@ mod tests {
         let version = |revision| Version { revision: Revision(revision), time_ms: None, content: content() };
         let history = History { key: Key::empty(), versions: vec![version(3), version(2), version(1)], is_cut: false };
         for (bytes_max, kept) in [(0, 1), (264, 2), (1_000, 3)] {
-            let mut bytes = Vec::new();
-            history.encode_up_to(bytes_max, &mut bytes);
+            let mut buffer = GatherBuffer::default();
+            history.encode_up_to(bytes_max, &mut buffer);
             let versions = history.versions[..kept].to_vec();
             let expected = History { versions, is_cut: kept < 3, ..history.clone() };
-            assert_eq!(decode_histories(&bytes, 1), Ok(vec![expected]));
+            assert_eq!(decode_histories(&buffer.into_bytes(), 1), Ok(vec![expected]));
         }
     }
 

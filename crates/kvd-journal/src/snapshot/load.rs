@@ -12,11 +12,17 @@ use super::{
     Entry, HEADER_BYTES, Header, History, HistoryMetadata, Pieces, SharedState, Totals, decode_entries,
     decode_histories, name,
 };
+use crate::batch::HUGE_BYTES_MIN;
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 use crate::features::Features;
 use crate::group::Group;
 use crate::record::{HEAD_BYTES, Kind, RecordHeader};
+
+/// The size of the buffer in which a huge record's checksum is computed.
+const CHECKED_AT_ONCE_BYTES: usize = 1 << 20;
+
+const INVALID_BODY: &str = "a record's body has an invalid checksum";
 
 /// An open snapshot whose record headers have been validated.
 #[derive(Clone)]
@@ -147,14 +153,36 @@ impl Snapshot {
         }
     }
 
-    /// Verifies the snapshot by decoding all of it.
+    /// Verifies the snapshot by decoding all of it. Of a huge record, it verifies only the checksum, which needs no copy of the
+    /// record in memory.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        (0..self.chunks_count())
-            .try_for_each(|index| self.chunk(index)?.entries().try_for_each(|entry| entry.map(drop)))?;
-        (0..self.piece_runs_count())
-            .flat_map(|index| self.piece_run(index))
-            .try_for_each(|pieces| pieces?.each(&mut |_| Ok(())))?;
-        self.tail().try_for_each(|group| group?.check())
+        let piece_records = self.piece_runs.iter().flatten();
+
+        for record in self.chunks.iter().chain(piece_records).chain(&self.groups) {
+            let (_, head) = record;
+            match head.kind {
+                _ if head.body_len as usize >= HUGE_BYTES_MIN => self.check_sum(record)?,
+                Kind::Pieces => self.read_pieces(record)?.each(&mut |_| Ok(()))?,
+                Kind::Group => self.read_group(record)?.check()?,
+                _ => self.read_chunk(record)?.entries().try_for_each(|entry| entry.map(drop))?,
+            }
+        }
+
+        Ok(())
+    }
+
+    fn check_sum(&self, (offset, head): &(u64, RecordHeader)) -> Result<(), Error> {
+        let end = offset + head.record_bytes();
+        let mut buffer = vec![0; CHECKED_AT_ONCE_BYTES];
+        let mut sum = self.header.salt().sum(*offset, []);
+
+        for start in (offset + HEAD_BYTES as u64..end).step_by(CHECKED_AT_ONCE_BYTES) {
+            let part = &mut buffer[..CHECKED_AT_ONCE_BYTES.min((end - start) as usize)];
+            self.file.read_at(start, part).map_err(Error::reading("read", &self.name, *offset))?;
+            sum = crc32c::crc32c_append(sum, part);
+        }
+
+        if sum == head.body_sum { Ok(()) } else { Err(self.damaged(*offset, INVALID_BODY)) }
     }
 
     /// Returns the revision (R1) that the store has after loading the entries and replaying the tail.
@@ -226,7 +254,10 @@ impl Snapshot {
     /// Reads a chunk and verifies its checksum. Panics unless `index` is below
     /// [`chunks_count`](Snapshot::chunks_count).
     pub fn chunk(&self, index: usize) -> Result<Chunk, Error> {
-        let record = &self.chunks[index];
+        self.read_chunk(&self.chunks[index])
+    }
+
+    fn read_chunk(&self, record: &(u64, RecordHeader)) -> Result<Chunk, Error> {
         let body = self.body(record)?;
         let has_history = record.1.kind == Kind::Histories;
         Ok(Chunk { file: Arc::clone(&self.name), offset: record.0, count: record.1.count, has_history, body })
@@ -240,22 +271,22 @@ impl Snapshot {
     /// Reads the records of a run of pieces one by one, and verifies their checksums. Panics unless `index` is below
     /// [`piece_runs_count`](Snapshot::piece_runs_count).
     pub fn piece_run(&self, index: usize) -> impl Iterator<Item = Result<Pieces, Error>> {
-        self.piece_runs[index].iter().map(|record| {
-            Ok(Pieces {
-                file: Arc::clone(&self.name),
-                offset: record.0,
-                keys: record.1.count,
-                body: self.body(record)?,
-            })
-        })
+        self.piece_runs[index].iter().map(|record| self.read_pieces(record))
+    }
+
+    fn read_pieces(&self, record: &(u64, RecordHeader)) -> Result<Pieces, Error> {
+        let (offset, head) = record;
+        Ok(Pieces { file: Arc::clone(&self.name), offset: *offset, keys: head.count, body: self.body(record)? })
     }
 
     /// Iterates over the batches committed during the scan (after R0, up to R1). Apply them after loading all entries.
     pub fn tail(&self) -> impl Iterator<Item = Result<Group, Error>> {
-        self.groups.iter().map(|record| {
-            let (offset, head) = record;
-            Ok(Group::new(&self.name, *offset, head, Revision(0)..=Revision(u64::MAX), self.body(record)?))
-        })
+        self.groups.iter().map(|record| self.read_group(record))
+    }
+
+    fn read_group(&self, record: &(u64, RecordHeader)) -> Result<Group, Error> {
+        let (offset, head) = record;
+        Ok(Group::new(&self.name, *offset, head, Revision(0)..=Revision(u64::MAX), self.body(record)?))
     }
 
     /// Reads and verifies a record's body, and returns it without padding.
@@ -264,7 +295,7 @@ impl Snapshot {
         let read = self.file.read_at(offset + HEAD_BYTES as u64, &mut body);
         read.map_err(Error::reading("read", &self.name, *offset))?;
         if self.header.salt().sum(*offset, [&body[..]]) != head.body_sum {
-            return Err(self.damaged(*offset, "a record's body has an invalid checksum"));
+            return Err(self.damaged(*offset, INVALID_BODY));
         }
         let mut body = Bytes::from(body);
         body.truncate(head.body_len as usize);

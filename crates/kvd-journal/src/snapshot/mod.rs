@@ -25,10 +25,11 @@ pub use transfer::IncomingSnapshot;
 pub use usage::FileUsage;
 pub use write::{SnapshotWriter, Snapshots};
 
-use crate::batch::{Values, decode_effect, encode_put, take};
+use crate::batch::{Values, decode_effect, encode_put_head, take};
 use crate::disk::{Disk, DiskFile};
 use crate::error::Error;
 use crate::features::Features;
+use crate::gather::GatherBuffer;
 use crate::record::Salt;
 use crate::segment;
 
@@ -60,9 +61,10 @@ pub struct Entry<'a> {
 }
 
 impl Entry<'_> {
-    fn encode(&self, to: &mut Vec<u8>) {
-        to.put_u64_le(self.revision.0);
-        encode_put(to, &self.key, &self.value, self.content_type.as_ref(), self.expires_at_ms);
+    fn encode(&self, to: &mut GatherBuffer) {
+        to.tail().put_u64_le(self.revision.0);
+        encode_put_head(to.tail(), &self.key, &self.value, self.content_type.as_ref(), self.expires_at_ms);
+        to.push(&self.value);
     }
 
     pub(crate) fn into_owned(self) -> Entry<'static> {

@@ -8,6 +8,7 @@ use kvd_types::{Effect, Revision};
 
 use crate::batch::{Stamp, Values, decode_effect, encode_effect, take};
 use crate::error::Error;
+use crate::gather::GatherBuffer;
 
 const IS_FIRST: u8 = 1;
 const IS_TRUNCATED: u8 = 2;
@@ -38,7 +39,8 @@ pub struct Pieces {
 }
 
 impl<'a> Piece<'a> {
-    pub(super) fn encode(&self, to: &mut Vec<u8>) {
+    pub(super) fn encode(&self, buffer: &mut GatherBuffer) {
+        let to = buffer.tail();
         let flag = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
         let Stamp { revision, time_ms } = self.stamp;
         to.put_u64_le(revision.0);
@@ -47,7 +49,7 @@ impl<'a> Piece<'a> {
         );
         time_ms.into_iter().for_each(|time_ms| to.put_u64_le(time_ms));
         if let Some(large) = encode_effect(to, &self.effect) {
-            to.put_slice(&large);
+            buffer.push(&large);
         }
     }
 

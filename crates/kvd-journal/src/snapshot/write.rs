@@ -9,9 +9,11 @@ use kvd_types::{Database, Epoch, Revision};
 
 use super::retention::Retained;
 use super::{DRAFT, Entry, HEADER_BYTES, Header, History, HistoryMetadata, Piece, RENAMING, SharedState, Totals, name};
+use crate::batch::HUGE_BYTES_MIN;
 use crate::disk::{Disk, DiskFile, DiskLock};
 use crate::error::Error;
 use crate::features::Features;
+use crate::gather::GatherBuffer;
 use crate::record::{self, Kind, RecordHeader};
 use crate::{read, segment};
 
@@ -58,11 +60,11 @@ pub struct SnapshotWriter {
     /// The offset up to which the file has been fsynced.
     synced: u64,
     /// The body of the next record.
-    chunk: Vec<u8>,
+    chunk: GatherBuffer,
     /// The number of entries or batches in `chunk`.
     count: u32,
     /// The body of the next record of pieces, and the number of keys that start in it.
-    pieces: (Vec<u8>, u32),
+    pieces: (GatherBuffer, u32),
     /// The revision of the first batch in `chunk`.
     first: Revision,
     /// The Raft term of the batches in `chunk`.
@@ -150,9 +152,9 @@ impl Snapshots {
             header,
             offset: 0,
             synced: 0,
-            chunk: Vec::new(),
+            chunk: GatherBuffer::default(),
             count: 0,
-            pieces: (Vec::new(), 0),
+            pieces: Default::default(),
             first: begin,
             term: 0,
             sums: Totals::default(),
@@ -252,6 +254,10 @@ impl SnapshotWriter {
     /// the snapshot has history.
     pub fn add(&mut self, entry: &Entry<'_>) -> Result<(), Error> {
         assert_eq!(self.keys(), Kind::Entries, "a snapshot with history requires add_history");
+        if entry.value.len() >= HUGE_BYTES_MIN {
+            self.flush(Kind::Entries)?;
+        }
+
         entry.encode(&mut self.chunk);
         self.added(entry.key.database())
     }
@@ -332,7 +338,7 @@ impl SnapshotWriter {
         self.flush_pieces()?;
         self.first.0 += 1;
         let disk = Arc::clone(&self.snapshots.disk);
-        if !self.is_copy && !failpoint!(NoTail) {
+        if self.header.begin < end && !self.is_copy && !failpoint!(NoTail) {
             read::groups_between(&*disk, self.header.begin, end, &mut |group| {
                 self.header.features |= group.features()?;
                 if group.term() != self.term {
@@ -340,7 +346,11 @@ impl SnapshotWriter {
                     self.term = group.term();
                 }
                 group.raw(|batch| {
-                    self.chunk.extend_from_slice(batch);
+                    if batch.len() >= HUGE_BYTES_MIN {
+                        self.flush(Kind::Group)?;
+                    }
+
+                    self.chunk.push(&group.share(batch));
                     self.count += 1;
                     self.sums.batches += 1;
                     if self.chunk.len() >= CHUNK_BYTES { self.flush(Kind::Group) } else { Ok(()) }
@@ -352,19 +362,19 @@ impl SnapshotWriter {
             let past = self.past.to_bytes();
             let body_len = u32::try_from(past.len()).expect("the number of jumps is bounded");
             let count = u32::try_from(self.past.jumps.len()).expect("the number of jumps is bounded");
-            self.record(RecordHeader { body_len, count, ..RecordHeader::bare(Kind::Past, 0, end, 0) }, &past)?;
+            self.record(RecordHeader { body_len, count, ..RecordHeader::bare(Kind::Past, 0, end, 0) }, &past.into())?;
         }
         if let Some(shared) = self.shared.take() {
             let bytes = shared.to_bytes();
             let body_len = u32::try_from(bytes.len()).expect("the cluster metadata is smaller than 4 GiB");
-            self.record(RecordHeader { body_len, ..RecordHeader::bare(Kind::HardState, 0, end, 0) }, &bytes)?;
+            self.record(RecordHeader { body_len, ..RecordHeader::bare(Kind::HardState, 0, end, 0) }, &bytes.into())?;
         }
         let sums = self.sums.to_bytes();
         // Formats 7 to 9 allow other databases, so their trailer says whether the snapshot uses any.
         let count = u32::from(self.header.features == Features::ALL);
         let trailer =
             RecordHeader { body_len: sums.len() as u32, count, ..RecordHeader::bare(Kind::Trailer, 0, end, now_ms) };
-        self.record(trailer, &sums)?;
+        self.record(trailer, &sums.to_vec().into())?;
         let name = name(end);
         if self.header.features != Features::NONE {
             // Update the format version, because the features were not known when the header was written.
@@ -404,12 +414,17 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    fn record(&mut self, head: RecordHeader, body: &[u8]) -> Result<(), Error> {
+    fn record(&mut self, head: RecordHeader, body: &GatherBuffer) -> Result<(), Error> {
         let salt = self.header.salt();
         let padding = record::padding(u64::from(head.body_len));
-        let head = RecordHeader { body_sum: salt.sum(self.offset, [body, padding]), ..head };
-        let bytes = head.seal(salt, self.offset);
-        self.write(&mut [IoSlice::new(&bytes), IoSlice::new(body), IoSlice::new(padding)])
+        let padded_body = || body.parts().chain([padding]);
+
+        let head = RecordHeader { body_sum: salt.sum(self.offset, padded_body()), ..head };
+        let head_bytes = head.seal(salt, self.offset);
+
+        let mut parts = vec![IoSlice::new(&head_bytes)];
+        parts.extend(padded_body().map(IoSlice::new));
+        self.write(&mut parts)
     }
 
     fn write(&mut self, parts: &mut [IoSlice<'_>]) -> Result<(), Error> {
@@ -469,14 +484,14 @@ mod tests {
         for revision in revisions {
             let mut batch = Encoded::new(&[Effect::Clear(Database::ZERO)]).unwrap();
             batch.stamp(Revision(*revision));
-            batch.parts().for_each(|part| writer.chunk.extend_from_slice(part));
+            batch.parts().for_each(|part| writer.chunk.tail().extend_from_slice(part));
             (writer.count, writer.first) = (1, Revision(*revision));
             writer.flush(Kind::Group).unwrap();
         }
         let end = Revision(revisions.len() as u64);
         let sums = Totals { entries: 0, batches: end.0 }.to_bytes();
         let trailer = RecordHeader { body_len: sums.len() as u32, ..RecordHeader::bare(Kind::Trailer, 0, end, 0) };
-        writer.record(trailer, &sums).unwrap();
+        writer.record(trailer, &sums.to_vec().into()).unwrap();
         disk.rename(DRAFT, &name(end)).unwrap();
         Snapshot::open(&*disk, end)
     }

@@ -25,14 +25,15 @@ fn peak_resident_bytes(server: &Server) -> usize {
 #[test]
 #[ignore = "slow: make test-full"]
 fn largest_value_is_streamed_with_bounded_buffers() {
-    // A snapshot would copy the value.
-    let server = Server::start_with(&["--set", "storage.snapshot_journal_bytes=256MiB"]);
+    let server = Server::start();
     let client = client(&server);
     let (value, idle) = (pattern(64 * MIB), peak_resident_bytes(&server));
     client.set("big", value.clone()).unwrap();
     for _ in 0..3 {
         assert!(client.get("big").unwrap().unwrap().bytes == value, "the value differs");
     }
+    assert_eq!(ask(server.address(), "POST /v1/admin/snapshot?wait=true", b"").status, 204);
+
     // Allow for the value itself plus far less than a second copy. The allocator releases freed memory with a delay.
     let growth = peak_resident_bytes(&server) - idle;
     assert!(growth < 64 * MIB + 24 * MIB, "{} MiB for one value of 64 MiB", growth / MIB);
