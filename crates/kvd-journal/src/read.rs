@@ -125,6 +125,18 @@ impl Source {
         })
     }
 
+    /// Returns whether the body of the record at `offset` matches its checksum. It is read one buffer at a time.
+    fn has_valid_body(&mut self, salt: Salt, offset: u64, head: &RecordHeader) -> Result<bool, Error> {
+        let end = offset + head.record_bytes();
+        let mut sum = salt.sum(offset, []);
+
+        for start in (offset + HEAD_BYTES as u64..end).step_by(WINDOW_BYTES as usize) {
+            let Some(part) = self.bytes(start, WINDOW_BYTES.min(end - start))? else { return Ok(false) };
+            sum = crc32c::crc32c_append(sum, part);
+        }
+        Ok(sum == head.body_sum)
+    }
+
     /// Returns the number of zero bytes at `at`, in aligned words and at most one block. This skips the unwritten part
     /// of a segment quickly.
     fn zeros(&mut self, at: u64) -> Result<u64, Error> {
@@ -354,15 +366,16 @@ pub(crate) fn groups_between(
         }
         let name: Arc<str> = source.name().into();
         let until = chain.last().map(|(_, next)| next.previous_end);
-        let skipped_through = after.min(Revision(stands_to.0.saturating_sub(1)));
-        let from = skip_records(&mut source, &header, until, skipped_through, &mut last)?;
-        segment(&mut source, &header, from, until, &mut last, &mut |offset, head, body| {
-            if head.kind == Kind::Group {
-                visit(&Group::new(&name, offset, head, Revision(after.0 + 1)..=stands_to, body))?;
-            }
-            let newest = head.revision.0 + u64::from(head.count.saturating_sub(1));
-            Ok(if newest >= stands_to.0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-        })?;
+        let from = skip_records(&mut source, &header, until, after.min(stands_to), &mut last)?;
+        if last < stands_to || from == HEADER_BYTES {
+            segment(&mut source, &header, from, until, &mut last, &mut |offset, head, body| {
+                if head.kind == Kind::Group {
+                    visit(&Group::new(&name, offset, head, Revision(after.0 + 1)..=stands_to, body))?;
+                }
+                let newest = head.revision.0 + u64::from(head.count.saturating_sub(1));
+                Ok(if newest >= stands_to.0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+            })?;
+        }
         last = last.min(stands_to);
     }
     if last < through {
@@ -378,8 +391,9 @@ pub(crate) fn groups_between(
     Ok(())
 }
 
-/// Returns the offset after the segment's records up to revision `through`, and advances `last` to that offset. It reads only
-/// their headers, because a body can be huge. It stops at an invalid header, which the caller's scan then reports.
+/// Returns the offset after the segment's records up to revision `through`, and advances `last` to that offset. It verifies
+/// their checksums without holding a whole body, which can be huge. It stops at an invalid record, which the caller's scan then
+/// reports.
 fn skip_records(
     source: &mut Source,
     header: &Header,
@@ -389,9 +403,12 @@ fn skip_records(
 ) -> Result<u64, Error> {
     let mut offset = HEADER_BYTES;
 
-    while until.is_none_or(|until| offset < until) {
+    while *last < through && until.is_none_or(|until| offset < until) {
         let Some(head) = source.head(header.salt(), offset)? else { break };
         let Some(newest) = follow(&head, *last).ok().filter(|newest| *newest <= through) else { break };
+        if !source.has_valid_body(header.salt(), offset, &head)? {
+            break;
+        }
 
         *last = newest;
         offset += head.record_bytes();

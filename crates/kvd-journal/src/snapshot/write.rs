@@ -338,7 +338,7 @@ impl SnapshotWriter {
         self.flush_pieces()?;
         self.first.0 += 1;
         let disk = Arc::clone(&self.snapshots.disk);
-        if self.header.begin < end && !self.is_copy && !failpoint!(NoTail) {
+        if !self.is_copy && !failpoint!(NoTail) {
             read::groups_between(&*disk, self.header.begin, end, &mut |group| {
                 self.header.features |= group.features()?;
                 if group.term() != self.term {
