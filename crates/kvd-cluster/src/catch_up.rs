@@ -70,6 +70,8 @@ impl Cluster {
     }
 
     async fn replace_store(&self, vote: WireVote, leader: &Peer) -> io::Result<ResponseBody> {
+        let _permit = self.download_permits.acquire().await.map_err(io::Error::other)?;
+
         let first = first_part(&self.peers, (vote.member, leader)).await?;
         let at = first.at;
         self.check_log(vote, [at])?;

@@ -10,7 +10,7 @@ use kvd_engine::Engine;
 use kvd_types::Revision;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::{Instant as _, RaftMetrics};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tracing::warn;
 
@@ -64,6 +64,8 @@ pub struct Cluster {
     pub(crate) started_at: Instant,
     pub(crate) election_timeout: Duration,
     pub(crate) download: Mutex<Download>,
+    /// Limits the concurrent downloads of the node's replicas.
+    pub(crate) download_permits: Arc<Semaphore>,
     pub(crate) uploads: Uploads,
     /// Held during a membership change.
     pub(crate) changing: tokio::sync::Mutex<()>,

@@ -8,7 +8,7 @@ use std::time::Instant;
 use kvd_engine::{Engine, Member};
 use kvd_journal::Disk;
 use kvd_types::Revision;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tracing::Instrument as _;
 
 use crate::applier::{LogApplier, OnTokens};
@@ -32,6 +32,7 @@ pub(crate) struct Hosted<'a> {
     pub(crate) partition: u16,
     pub(crate) logs: &'a SharedThread,
     pub(crate) load: Arc<Load>,
+    pub(crate) download_permits: Arc<Semaphore>,
     /// The feature level of the node group.
     pub(crate) level_max: watch::Receiver<u32>,
 }
@@ -89,6 +90,7 @@ impl Cluster {
         let config = Arc::new(raft_config(settings, hosted.is_some()).validate().map_err(io::Error::other)?);
         let campaigns_from = Instant::now() + settings.lease();
         let load = hosted.as_ref().map(|hosted| Arc::clone(&hosted.load));
+        let download_permits = hosted.as_ref().map(|hosted| Arc::clone(&hosted.download_permits));
         let network = Network {
             peers: peers.clone(),
             applier: Arc::clone(&applier),
@@ -138,6 +140,7 @@ impl Cluster {
             started_at: Instant::now(),
             election_timeout,
             download: Mutex::default(),
+            download_permits: download_permits.unwrap_or_else(|| Arc::new(Semaphore::new(1))),
             uploads: Uploads::default(),
             changing: tokio::sync::Mutex::default(),
             expected_index: AtomicU64::new(0),

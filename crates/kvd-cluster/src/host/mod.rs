@@ -22,6 +22,7 @@ use bytes::Bytes;
 use kvd_engine::Member;
 use kvd_journal::{Disk, SharedJournal};
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tracing::warn;
 
@@ -40,6 +41,9 @@ use crate::ticks::next_tick;
 /// The interval between attempts to create the shared journal, for example on a full disk.
 const JOURNAL_RETRY: Duration = Duration::from_secs(10);
 
+/// How many of a node's replicas download a snapshot at the same time. Each download has a part of the file in memory.
+const DOWNLOADS_MAX: usize = 4;
+
 /// Runs the replicas of one node.
 pub struct Host {
     /// This node's member of the node group.
@@ -48,6 +52,7 @@ pub struct Host {
     runtime: Handle,
     logs: SharedThread,
     load: Arc<Load>,
+    download_permits: Arc<Semaphore>,
     replicas: Mutex<BTreeMap<u16, Weak<Cluster>>>,
     tasks: Mutex<JoinSet<()>>,
 }
@@ -65,6 +70,7 @@ impl Host {
             runtime,
             logs: SharedThread::start()?,
             load: Arc::default(),
+            download_permits: Arc::new(Semaphore::new(DOWNLOADS_MAX)),
             replicas: Mutex::default(),
             tasks: Mutex::default(),
         });
@@ -82,7 +88,14 @@ impl Host {
     ) -> io::Result<Arc<Cluster>> {
         let level_max = self.nodes.applier.levels.subscribe();
         let transport = Arc::new(ReplicaTransport::new(&self.pool, partition, level_max.clone()));
-        let hosted = Hosted { partition, logs: &self.logs, load: Arc::clone(&self.load), level_max };
+        let hosted = Hosted {
+            partition,
+            logs: &self.logs,
+            load: Arc::clone(&self.load),
+            download_permits: Arc::clone(&self.download_permits),
+            level_max,
+        };
+
         let cluster = Cluster::start_with(member, disk, transport, settings, Box::new(|_| {}), Some(hosted)).await?;
         locked(&self.replicas).insert(partition, Arc::downgrade(&cluster));
         Ok(cluster)

@@ -179,6 +179,9 @@ impl Node {
         ensure!(engine.epoch() == epoch, "{} is not partition {number} of this store: move it away", path.display());
         engine.set_memory_limit(self.memory_share());
         let settings = member::settings(config, member::NEWEST_BYTES / u64::from(partitions.count()));
+
+        // openraft reserves 700 KiB per group that it never touches. In reused pages, that memory would stay resident.
+        kvd_alloc::release_all_unused();
         let cluster = self.runtime.block_on(self.host.start_replica(number, opened, disk, settings))?;
         let storage = Storage {
             partition: Some(Partition { number, of: partitions }),
