@@ -20,6 +20,11 @@ pub enum Error {
     Damaged { id: Id, what: String },
     #[error("backup {id} has format version {version}, which needs a newer kvcli")]
     NewerFormat { id: Id, version: u32 },
+    #[error("backup {id} is in an archive storage class; restore its objects in S3 before you use it")]
+    Archived { id: Id },
+    /// The store has only a part of its data, so it must not be backed up.
+    #[error("the store is incomplete, because {0}")]
+    IncompleteStore(&'static str),
     /// The store could not provide the data for a scheduled backup.
     #[error("cannot export the store: {0}")]
     Export(String),

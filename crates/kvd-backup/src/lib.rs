@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `repository` | lists, reads and verifies the backups in one location |
 //! | `writer` | writes a new backup |
+//! | `memory` | estimates the memory that a backup needs in a store |
 //! | `retention` | chooses the backups that pruning deletes |
 //! | `schedule` | creates and prunes a server's backups at regular intervals |
 //! | `manifest`, `id` | the manifest's format, and the names of backups |
@@ -16,6 +17,7 @@ mod directory;
 mod error;
 mod id;
 mod manifest;
+mod memory;
 mod repository;
 mod retention;
 mod s3;
@@ -26,6 +28,7 @@ mod writer;
 pub use error::Error;
 pub use id::Id;
 pub use manifest::{Manifest, Origin, Part};
+pub use memory::MemoryEstimate;
 pub use repository::{Entry, Repository, State};
 pub use retention::{Prune, Retention};
 pub use schedule::{Chunks, Schedule, Source, SourceState};

@@ -12,7 +12,7 @@ use crate::directory::Directory;
 use crate::manifest::{MANIFEST, PART_BYTES, part_name, sha256};
 use crate::s3::S3;
 use crate::storage::Storage;
-use crate::{Error, Id, Manifest, Origin, Writer};
+use crate::{Error, Id, Manifest, MemoryEstimate, Origin, Writer};
 
 /// The number of keys that verification decodes at a time.
 const DECODED_KEYS_MAX: usize = 1_000;
@@ -36,7 +36,7 @@ pub enum State {
     Complete(Manifest),
     /// There is no manifest, because the backup is still running or was interrupted.
     Incomplete,
-    /// The manifest is damaged or has a newer format.
+    /// The manifest is damaged, is archived, or has a newer format.
     Unreadable(Error),
 }
 
@@ -63,18 +63,24 @@ impl Repository {
         Writer::new(Arc::clone(&self.storage), origin)
     }
 
+    /// Returns the IDs of all backups, including incomplete ones.
+    pub(crate) fn ids(&self) -> Result<BTreeSet<Id>, Error> {
+        Ok(self.storage.ids()?.into_iter().collect())
+    }
+
     /// Returns all backups, oldest first.
     pub fn list(&self) -> Result<Vec<Entry>, Error> {
-        let ids: BTreeSet<Id> = self.storage.ids()?.into_iter().collect();
-        ids.into_iter().map(|id| Ok(Entry { state: self.state(&id)?, id })).collect()
+        self.ids()?.into_iter().map(|id| Ok(Entry { state: self.state(&id)?, id })).collect()
     }
 
     /// Reads a backup's manifest. A backup that does not exist counts as incomplete.
     pub fn state(&self, id: &Id) -> Result<State, Error> {
-        Ok(match self.storage.read(id, MANIFEST)? {
-            None => State::Incomplete,
-            Some(file) => Manifest::decode(id, &file).map_or_else(State::Unreadable, State::Complete),
-        })
+        match self.storage.read(id, MANIFEST) {
+            Ok(None) => Ok(State::Incomplete),
+            Ok(Some(file)) => Ok(Manifest::decode(id, &file).map_or_else(State::Unreadable, State::Complete)),
+            Err(error @ Error::Archived { .. }) => Ok(State::Unreadable(error)),
+            Err(error) => Err(error),
+        }
     }
 
     /// Returns the export in a backup, one part at a time. Each part is checked before it is returned.
@@ -94,8 +100,14 @@ impl Repository {
         })
     }
 
-    /// Reads a whole backup, and decodes every key as an import would. Calls `progress` with the file size of each part.
-    pub fn verify(&self, manifest: &Manifest, mut progress: impl FnMut(u64)) -> Result<(), Error> {
+    /// Reads a whole backup, and decodes every key as an import would. Calls `progress` with the file size of each part, and
+    /// adds the keys to `estimate`.
+    pub fn verify(
+        &self,
+        manifest: &Manifest,
+        mut progress: impl FnMut(u64),
+        mut estimate: Option<&mut MemoryEstimate>,
+    ) -> Result<(), Error> {
         let mut reader = ImportReader::new(Import { format: Format::Cbor, ..Import::default() });
         let mut pending = Vec::new();
         let mut decode = |part: &[u8], is_end: bool| {
@@ -105,6 +117,10 @@ impl Repository {
                 let chunk = reader.read(&pending[done..], is_end, DECODED_KEYS_MAX);
                 if let Some(problem) = chunk.decode_error {
                     return Err(Error::damaged(&manifest.id, problem.detail()));
+                }
+                if let Some(estimate) = &mut estimate {
+                    let commands = chunk.commands.iter().chain(chunk.part.as_ref().map(|part| &part.command));
+                    commands.for_each(|command| estimate.add(command));
                 }
                 match chunk.bytes {
                     0 => break,

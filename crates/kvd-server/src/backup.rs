@@ -3,31 +3,37 @@
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use kvd_backup::{Chunks, Origin, Source, SourceState};
+use kvd_backup::{Chunks, Error, Origin, Source, SourceState};
 use kvd_config::Config;
-use kvd_store::{Context, Exporting, Principal, Store, StoreError, blocking, list_tokens};
-use kvd_types::Key;
+use kvd_store::{CommandRef, Context, Exporting, Principal, Store, StoreError, blocking, list_tokens};
+use kvd_types::{Command, Key, ReadOnly};
 use kvd_wire::rest::authorization::UNCONFIRMED;
 use kvd_wire::rest::body::Format;
+use kvd_wire::rest::copies::{MIRROR_KEY, RESTORE_KEY, incomplete_copy};
 use kvd_wire::rest::export::Export;
 use tokio::sync::mpsc::{self, Sender, UnboundedSender};
+use tokio::sync::oneshot;
 use tracing::error;
 
 use crate::state::{ServerState, State, backup_schedule};
 
-/// A request for the store's state, and for an export if `exports` is set.
-struct Request {
-    exports: bool,
-    replies: Sender<Reply>,
+/// A request from the backup thread.
+enum Request {
+    State(oneshot::Sender<SourceState>),
+    Keys(oneshot::Sender<u64>),
+    IncompleteCopy(oneshot::Sender<Result<Option<&'static str>, StoreError>>),
+    Export(Sender<Reply>),
 }
 
+/// A step of an export.
 enum Reply {
-    State(SourceState),
-    /// Precedes the chunks of an export.
+    /// Precedes the chunks.
     Origin(Origin),
     Chunk(Vec<u8>),
     Failed(StoreError),
 }
+
+const STOPPING: &str = "the server is stopping";
 
 /// The backup thread's connection to the worker.
 struct Link(UnboundedSender<Request>);
@@ -38,22 +44,53 @@ pub fn check_backup_location(config: &Config) -> anyhow::Result<()> {
 }
 
 /// Starts the backup thread once the server is ready, and serves its requests until the worker stops.
-pub(crate) async fn serve(server: &ServerState, store: &Store) {
+pub(crate) async fn serve(server: &Arc<ServerState>, store: &Store) {
     let Some(schedule) = &server.backups else { return };
     server.became_ready.notified().await;
     let (link, mut requests) = mpsc::unbounded_channel();
     if let Err(error) = Arc::clone(schedule).start(Box::new(Link(link))) {
         return error!("cannot start the thread for scheduled backups: {error}");
     }
-    while let Some(Request { exports, replies }) = requests.recv().await {
-        if !exports {
-            let is_leader =
-                server.state() == State::Ready && server.member().is_none_or(|member| member.cluster().is_leader());
-            send(&replies, Reply::State(SourceState { store: store.epoch().to_string(), is_leader })).await;
-        } else if let Err(error) = Box::pin(export(server, store, &replies)).await {
-            send(&replies, Reply::Failed(error)).await;
+
+    // Sending a reply fails only if the thread has ended, and then there are no more requests.
+    while let Some(request) = requests.recv().await {
+        match request {
+            Request::State(reply) => {
+                let is_leader = server.member().is_none_or(|member| member.cluster().is_leader());
+                let is_leader = is_leader && server.state() == State::Ready;
+                _ = reply.send(SourceState { store: store.epoch().to_string(), is_leader });
+            }
+            Request::Keys(reply) => _ = reply.send(store.stats().await.keys),
+            Request::IncompleteCopy(reply) => _ = reply.send(Box::pin(find_incomplete_copy(server, store)).await),
+            // The thread sends other requests while it reads an export.
+            Request::Export(replies) => {
+                let (server, store) = (Arc::clone(server), store.clone());
+                tokio::task::spawn_local(async move {
+                    if let Err(error) = export(&server, &store, &replies).await {
+                        send(&replies, Reply::Failed(error)).await;
+                    }
+                });
+            }
         }
     }
+}
+
+/// Returns why the store has only a part of its data, if that is the case.
+async fn find_incomplete_copy(server: &ServerState, store: &Store) -> Result<Option<&'static str>, StoreError> {
+    let context = Context::new(&Principal::Anyone, &server.config.limits);
+    let peek = async |name: &'static str| {
+        let key = Key::new(name.as_bytes()).expect("the key is short");
+        let executed = store.execute(&context, CommandRef::Brief(&Command::Peek { key })).await?;
+        match executed.result? {
+            kvd_types::Reply::Got { entry, .. } => Ok(entry.map(|entry| entry.value)),
+            _ => Err(StoreError::Internal),
+        }
+    };
+
+    let mode = store.read_only(&Principal::Anyone).await?;
+    let has_restore_key = peek(RESTORE_KEY).await?.is_some();
+    let mirror_value = peek(MIRROR_KEY).await?;
+    Ok(incomplete_copy(mode.as_ref().and_then(ReadOnly::writer), has_restore_key, mirror_value.as_deref()))
 }
 
 /// Waits until the backup thread has taken the previous reply. The reply is dropped if the thread has abandoned the request.
@@ -93,24 +130,39 @@ async fn export(server: &ServerState, store: &Store, replies: &Sender<Reply>) ->
 }
 
 impl Link {
-    /// Returns the channel of the replies, or `None` if the worker has stopped.
-    fn request(&self, exports: bool) -> Option<mpsc::Receiver<Reply>> {
-        let (replies, receiver) = mpsc::channel(1);
-        self.0.send(Request { exports, replies }).ok().map(|()| receiver)
+    /// Sends a request and waits for its reply. Fails if the worker has stopped.
+    fn ask<T>(&self, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> Result<T, Error> {
+        let (sender, receiver) = oneshot::channel();
+        let reply = self.0.send(request(sender)).ok().and_then(|()| receiver.blocking_recv().ok());
+        reply.ok_or_else(|| Error::Export(STOPPING.to_owned()))
     }
 }
 
 impl Source for Link {
     fn state(&self) -> Option<SourceState> {
-        if let Reply::State(state) = self.request(false)?.blocking_recv()? { Some(state) } else { None }
+        self.ask(Request::State).ok()
+    }
+
+    fn keys(&self) -> Result<u64, Error> {
+        self.ask(Request::Keys)
+    }
+
+    fn require_whole(&self) -> Result<(), Error> {
+        match self.ask(Request::IncompleteCopy)? {
+            Ok(None) => Ok(()),
+            Ok(Some(reason)) => Err(Error::IncompleteStore(reason)),
+            Err(error) => Err(Error::Export(error.to_string())),
+        }
     }
 
     fn export(&self) -> Result<(Origin, Chunks), String> {
         let reason = |reply| match reply {
             Some(Reply::Failed(error)) => error.to_string(),
-            _ => "the server is stopping".to_owned(),
+            _ => STOPPING.to_owned(),
         };
-        let mut replies = self.request(true).ok_or_else(|| reason(None))?;
+        let (sender, mut replies) = mpsc::channel(1);
+        self.0.send(Request::Export(sender)).map_err(|_| reason(None))?;
+
         let origin = match replies.blocking_recv() {
             Some(Reply::Origin(origin)) => origin,
             other => return Err(reason(other)),

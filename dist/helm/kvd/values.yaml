@@ -46,6 +46,7 @@ backup:
   every: 24h
   keep: 7
   # A Secret with the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and optionally AWS_REGION and AWS_ENDPOINT_URL.
+  # Without these keys, kvd uses the AWS role of `serviceAccountName` or of the machine.
   existingSecret: ""
   # A ConfigMap whose key ca.crt has the certificate authorities to trust. HTTPS needs it, because the image contains none.
   caConfigMap: ""
@@ -65,6 +66,9 @@ monitoring:
   rules: ""
   # The labels by which Prometheus selects the resources.
   labels: {}
+
+# An existing service account for the pods. The default is the namespace's default account.
+serviceAccountName: ""
 
 clusterDomain: cluster.local
 podAnnotations: {}

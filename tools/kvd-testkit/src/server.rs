@@ -60,6 +60,7 @@ impl Launch {
         for (variable, _) in env::vars_os().filter(|(variable, _)| variable.as_encoded_bytes().starts_with(b"KVD_")) {
             command.env_remove(variable);
         }
+        command.env("AWS_EC2_METADATA_DISABLED", "true");
         command.env("KVD_CONFIG", "/dev/null").envs(self.env.iter().map(|(name, value)| (name, value)));
         command.stdin(Stdio::null());
         command

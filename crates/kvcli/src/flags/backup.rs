@@ -86,6 +86,9 @@ pub(crate) struct RestoreBackup {
     /// Do not ask before deleting keys or revoking tokens
     #[arg(short, long)]
     pub(crate) yes: bool,
+    /// Restore even if the backup appears to need more than the store's memory.max
+    #[arg(long)]
+    pub(crate) no_memory_check: bool,
     /// Leave the store's tokens unchanged
     #[arg(long)]
     pub(crate) no_tokens: bool,

@@ -1,84 +1,116 @@
-//! Keeps backups in an S3 bucket, with the requests PutObject, GetObject, DeleteObject and ListObjectsV2.
+//! Keeps backups in an S3 bucket, with the requests PutObject, GetObject, DeleteObject and ListObjectsV2 of `object_store`.
 //!
-//! `rusty-s3` signs each request in its URL. A URL therefore contains credentials, and must never appear in a message.
+//! | Module | Purpose |
+//! |---|---|
+//! | `settings` | The endpoint, the region and the certificate authorities |
+//! | `credentials` | The source of the credentials |
+//! | `http` | Time limits, and errors that contain no secret |
 
+mod credentials;
+mod http;
 mod settings;
-mod transport;
 
 use std::ffi::OsString;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::Method;
-use rusty_s3::S3Action as _;
-use rusty_s3::actions::ListObjectsV2;
+use futures_util::TryStreamExt as _;
+use object_store::aws::AmazonS3;
+use object_store::path::Path;
+use object_store::{BackoffConfig, ObjectStore as _, ObjectStoreExt as _, RetryConfig};
+use tokio::runtime::Runtime;
 
-use self::settings::Settings;
-use self::transport::{Failure, Transport};
+use self::credentials::{Credentials, SET_CREDENTIALS};
+use self::http::{Connector, Failure};
+use self::settings::{Settings, Variables};
 use crate::manifest::MANIFEST;
 use crate::storage::Storage;
 use crate::{Error, Id};
 
-/// How long a signature is valid. Each attempt is signed anew.
-const SIGNATURE_LIFETIME: Duration = Duration::from_secs(15 * 60);
+/// Each request is sent up to five times.
+const RETRIES: RetryConfig = RetryConfig {
+    max_retries: 4,
+    backoff: BackoffConfig { init_backoff: Duration::from_millis(250), max_backoff: Duration::from_secs(2), base: 2.0 },
+    // A signature is valid for 15 minutes.
+    retry_timeout: Duration::from_secs(10 * 60),
+};
+
+/// The code of a missing object. The status 404 is not sufficient, because a missing bucket or a proxy's error must not make a
+/// backup look incomplete.
+const NO_SUCH_KEY: &str = "NoSuchKey";
+
+/// The code of an object in an archive storage class.
+const ARCHIVED: &str = "InvalidObjectState";
 
 pub(crate) struct S3 {
     settings: Settings,
-    transport: Transport,
+    credentials: Credentials,
+    bucket: AmazonS3,
+    runtime: Runtime,
 }
 
 impl S3 {
     /// Opens `BUCKET/PREFIX`.
     pub(crate) fn open(path: &str, variable: &dyn Fn(&str) -> Option<OsString>) -> Result<S3, Error> {
-        let settings = Settings::load(path, variable).map_err(Error::Settings)?;
-        let transport = Transport::new(settings.bucket.base_url().scheme() == "https").map_err(Error::Settings)?;
-        Ok(S3 { settings, transport })
+        let variables = Variables(variable);
+        let settings = Settings::load(path, &variables).map_err(Error::Settings)?;
+        let credentials = Credentials::find(&variables).map_err(Error::Settings)?;
+
+        let builder = settings.builder(&variables, credentials.uses_tls()).map_err(Error::Settings)?;
+        let builder = credentials.configure(builder).with_retry(RETRIES).with_http_connector(Connector);
+        let bucket =
+            builder.build().map_err(|error| Error::Settings(format!("cannot create an S3 client: {error}")))?;
+
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| Error::Settings(format!("cannot create a runtime: {error}")))?;
+        Ok(S3 { settings, credentials, bucket, runtime })
     }
 
-    fn key(&self, id: &Id, file: &str) -> String {
-        format!("{}{id}/{file}", self.settings.prefix)
+    fn directory(&self, id: &Id) -> Path {
+        self.settings.prefix.clone().join(id.to_string())
     }
 
-    /// Returns the keys that start with `prefix`. A response has at most 1,000 keys.
-    fn list(&self, prefix: &str) -> Result<Vec<String>, Error> {
-        let Settings { bucket, credentials, .. } = &self.settings;
-        let (mut keys, mut next) = (Vec::new(), None);
-        loop {
-            let mut request = bucket.list_objects_v2(Some(credentials));
-            request.with_prefix(prefix);
-            if let Some(token) = next {
-                request.with_continuation_token(token);
-            }
-            let body = self.transport.send(&Method::GET, || request.sign(SIGNATURE_LIFETIME).into(), &Bytes::new());
-            let body = body.map_err(|failure| self.explain("list", prefix, &failure))?;
-            let page = str::from_utf8(&body).ok().and_then(|text| ListObjectsV2::parse_response(text).ok());
-            let page = page.ok_or_else(|| self.explain("list", prefix, &Failure::NotS3))?;
-            keys.extend(page.contents.into_iter().map(|object| object.key));
-            next = page.next_continuation_token;
-            if next.is_none() {
-                return Ok(keys);
-            }
-        }
+    /// Runs a request. The inner error is the request's own, and the outer error means that there are no credentials.
+    fn run<T>(&self, request: impl Future<Output = object_store::Result<T>>) -> Result<Result<T, Failure>, Error> {
+        self.runtime.block_on(async {
+            // The provider caches the credentials until they are about to expire.
+            self.bucket.credentials().get_credential().await.map_err(|error| self.explain_credentials(&error))?;
+            Ok(request.await.map_err(|error| Failure::of(&error)))
+        })
     }
 
-    fn delete(&self, key: &str) -> Result<(), Error> {
-        let request = self.settings.bucket.delete_object(Some(&self.settings.credentials), key);
-        match self.transport.send(&Method::DELETE, || request.sign(SIGNATURE_LIFETIME).into(), &Bytes::new()) {
-            Err(failure) if !failure.is_missing_key() => Err(self.explain("delete", key, &failure)),
+    fn delete(&self, path: &Path) -> Result<(), Error> {
+        match self.run(self.bucket.delete(path))? {
+            Err(failure) if !failure.has_code(NO_SUCH_KEY) => Err(self.explain("delete", path, &failure)),
             _ => Ok(()),
         }
     }
 
-    fn explain(&self, verb: &str, key: &str, failure: &Failure) -> Error {
-        let bucket = &self.settings.bucket;
-        let endpoint = bucket.base_url().origin().ascii_serialization();
-        let what = format!("cannot {verb} s3://{}/{key} at {endpoint}: {failure}", bucket.name());
+    fn explain_credentials(&self, error: &object_store::Error) -> Error {
+        let source = self.credentials.source();
+        match Failure::of(error) {
+            failure if matches!(self.credentials, Credentials::Instance { .. }) => {
+                Error::Settings(format!("there are no credentials for S3 ({source}: {failure}): {SET_CREDENTIALS}"))
+            }
+            Failure::NotS3 => {
+                Error::Settings(format!("cannot get credentials from {source}: check its token file and URL"))
+            }
+            failure if failure.is_temporary() => Error::Unavailable(format!("cannot reach {source}: {failure}")),
+            failure => Error::Denied(format!("{source} has refused to issue credentials: {failure}; check the role")),
+        }
+    }
+
+    fn explain(&self, verb: &str, path: &Path, failure: &Failure) -> Error {
+        let Settings { bucket, endpoint, .. } = &self.settings;
+        let what =
+            format!("cannot {verb} s3://{bucket}/{path} at {}: {failure}", endpoint.origin().ascii_serialization());
+
         match failure {
             _ if failure.is_temporary() => Error::Unavailable(what),
-            Failure::Status { region: Some(region), .. } if region != bucket.region() => {
+            Failure::Status { region: Some(region), .. } if *region != self.settings.region => {
                 Error::Settings(format!("{what}; set AWS_REGION={region}"))
             }
-            Failure::Status { code, .. } if code == "NoSuchBucket" => {
+            _ if failure.has_code("NoSuchBucket") => {
                 Error::Settings(format!("{what}; check the bucket's name, or create the bucket"))
             }
             Failure::Status { status, .. } if matches!(status.as_u16(), 401 | 403) => {
@@ -90,31 +122,38 @@ impl S3 {
 }
 
 impl Storage for S3 {
+    /// Lists only the directories, so the size of the listing does not depend on the size of the backups.
     fn ids(&self) -> Result<Vec<Id>, Error> {
         let prefix = &self.settings.prefix;
-        let id_of = |key: &String| key.strip_prefix(prefix)?.split_once('/')?.0.parse().ok();
-        Ok(self.list(prefix)?.iter().filter_map(id_of).collect())
+        let listing = self.run(self.bucket.list_with_delimiter(Some(prefix)))?;
+        let listing = listing.map_err(|failure| self.explain("list", prefix, &failure))?;
+
+        Ok(listing.common_prefixes.iter().filter_map(|directory| directory.filename()?.parse().ok()).collect())
     }
 
     fn read(&self, id: &Id, file: &str) -> Result<Option<Bytes>, Error> {
-        let key = self.key(id, file);
-        let request = self.settings.bucket.get_object(Some(&self.settings.credentials), &key);
-        match self.transport.send(&Method::GET, || request.sign(SIGNATURE_LIFETIME).into(), &Bytes::new()) {
+        let path = self.directory(id).join(file);
+
+        match self.run(async { self.bucket.get(&path).await?.bytes().await })? {
             Ok(contents) => Ok(Some(contents)),
-            Err(failure) if failure.is_missing_key() => Ok(None),
-            Err(failure) => Err(self.explain("read", &key, &failure)),
+            Err(failure) if failure.has_code(NO_SUCH_KEY) => Ok(None),
+            Err(failure) if failure.has_code(ARCHIVED) => Err(Error::Archived { id: id.clone() }),
+            Err(failure) => Err(self.explain("read", &path, &failure)),
         }
     }
 
     fn write(&self, id: &Id, file: &str, contents: Bytes) -> Result<(), Error> {
-        let key = self.key(id, file);
-        let request = self.settings.bucket.put_object(Some(&self.settings.credentials), &key);
-        let sent = self.transport.send(&Method::PUT, || request.sign(SIGNATURE_LIFETIME).into(), &contents);
-        sent.map(drop).map_err(|failure| self.explain("write", &key, &failure))
+        let path = self.directory(id).join(file);
+        let written = self.run(self.bucket.put(&path, contents.into()))?;
+        written.map(drop).map_err(|failure| self.explain("write", &path, &failure))
     }
 
     fn remove(&self, id: &Id) -> Result<(), Error> {
-        self.delete(&self.key(id, MANIFEST))?;
-        self.list(&self.key(id, ""))?.iter().try_for_each(|key| self.delete(key))
+        let directory = self.directory(id);
+        self.delete(&directory.clone().join(MANIFEST))?;
+
+        let parts = self.run(self.bucket.list(Some(&directory)).try_collect::<Vec<_>>())?;
+        let parts = parts.map_err(|failure| self.explain("list", &directory, &failure))?;
+        parts.iter().try_for_each(|part| self.delete(&part.location))
     }
 }

@@ -1,169 +1,170 @@
-//! Finds the endpoint, the region and the credentials, in the variables and the file that the AWS command line uses.
+//! Finds the endpoint, the region and the certificate authorities, in the variables that the AWS command line uses.
 //!
 //! An error never quotes a value, because a user may have put a secret in the wrong place.
 
-use std::collections::HashMap;
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use kvd_wire::text::decode_utf8;
-use rusty_s3::{Bucket, Credentials, UrlStyle};
+use object_store::aws::{AmazonS3Builder, Checksum};
+use object_store::{Certificate, ClientOptions};
+use url::Url;
 
 const DEFAULT_REGION: &str = "us-east-1";
 
-const SET_CREDENTIALS: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_SHARED_CREDENTIALS_FILE";
+/// Looks up environment variables. An empty variable counts as unset.
+pub(super) struct Variables<'v>(pub(super) &'v dyn Fn(&str) -> Option<OsString>);
+
+impl Variables<'_> {
+    pub(super) fn text(&self, name: &str) -> Option<String> {
+        let value = self.0(name)?;
+        Some(value.to_string_lossy().trim().to_owned()).filter(|text| !text.is_empty())
+    }
+
+    pub(super) fn path(&self, name: &str) -> Option<PathBuf> {
+        self.0(name).filter(|value| !value.is_empty()).map(PathBuf::from)
+    }
+
+    /// Returns two variables that must be set together.
+    pub(super) fn pair(&self, first: &str, second: &str) -> Result<Option<(String, String)>, String> {
+        match (self.text(first), self.text(second)) {
+            (Some(first), Some(second)) => Ok(Some((first, second))),
+            (None, None) => Ok(None),
+            _ => Err(format!("set both {first} and {second}, or neither")),
+        }
+    }
+}
 
 pub(super) struct Settings {
-    pub(super) bucket: Bucket,
-    /// The start of every key. It is empty or ends with a slash.
-    pub(super) prefix: String,
-    pub(super) credentials: Credentials,
+    pub(super) bucket: String,
+    /// The directory of the backups.
+    pub(super) prefix: object_store::path::Path,
+    pub(super) region: String,
+    pub(super) endpoint: Url,
+    /// Whether the endpoint's host name includes the bucket.
+    is_virtual_host: bool,
+    is_amazon: bool,
+}
+
+fn is_name(name: &str) -> bool {
+    !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
 }
 
 impl Settings {
     /// Returns the settings for `BUCKET/PREFIX`.
-    pub(super) fn load(path: &str, variable: &dyn Fn(&str) -> Option<OsString>) -> Result<Settings, String> {
-        let text =
-            |name: &str| Some(variable(name)?.to_string_lossy().trim().to_owned()).filter(|text| !text.is_empty());
-        let is_name = |name: &str| {
-            !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
-        };
-        let (name, prefix) = path.split_once('/').unwrap_or((path, ""));
-        if !is_name(name) {
-            return Err(format!("expected s3://BUCKET/PREFIX, without a port or credentials; {SET_CREDENTIALS}"));
+    pub(super) fn load(path: &str, variables: &Variables<'_>) -> Result<Settings, String> {
+        let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+        if !is_name(bucket) {
+            return Err("expected s3://BUCKET/PREFIX, without a port or credentials".to_owned());
         }
-        let segments = prefix.split('/').filter(|segment| !segment.is_empty());
-        // A URL cannot express these segments.
-        if segments.clone().any(|segment| matches!(segment, "." | "..")) {
-            return Err("the prefix of an S3 location cannot contain `.` or `..`".to_owned());
-        }
-        let prefix = segments.map(|segment| format!("{segment}/")).collect();
+        let segments: Vec<_> = prefix.split('/').filter(|segment| !segment.is_empty()).collect();
+        let prefix = object_store::path::Path::parse(segments.join("/"))
+            .map_err(|_| "the prefix of an S3 location cannot contain `.`, `..` or control characters")?;
 
-        let region = text("AWS_REGION").or_else(|| text("AWS_DEFAULT_REGION")).unwrap_or(DEFAULT_REGION.to_owned());
+        let region = variables.text("AWS_REGION").or(variables.text("AWS_DEFAULT_REGION"));
+        let region = region.unwrap_or(DEFAULT_REGION.to_owned());
         if !is_name(&region) {
             return Err("AWS_REGION must be the name of a region, such as eu-west-1".to_owned());
         }
-        let amazon = format!("https://s3.{region}.amazonaws.com");
-        let (endpoint, style) = match text("AWS_ENDPOINT_URL_S3").or_else(|| text("AWS_ENDPOINT_URL")) {
-            Some(endpoint) => (endpoint, UrlStyle::Path),
-            // Amazon's certificates do not cover a host name with additional dots.
-            None if name.contains('.') => (amazon, UrlStyle::Path),
-            None => (amazon, UrlStyle::VirtualHost),
-        };
-        let bucket = endpoint.parse().ok().filter(|_| !endpoint.contains('@'));
-        let bucket = bucket.and_then(|url| Bucket::new(url, style, name.to_owned(), region).ok());
-        let bucket =
-            bucket.ok_or("check the bucket's name and AWS_ENDPOINT_URL, which must be http(s)://HOST[:PORT]")?;
 
-        let credentials = match (text("AWS_ACCESS_KEY_ID"), text("AWS_SECRET_ACCESS_KEY")) {
-            (Some(key), Some(secret)) => credentials(key, secret, text("AWS_SESSION_TOKEN")),
-            (None, None) => {
-                let usual = || variable("HOME").map(|home| Path::new(&home).join(".aws/credentials"));
-                let named = text("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
-                let file = named.or_else(|| usual().filter(|file| file.exists()));
-                let file = file.ok_or_else(|| format!("there are no credentials for S3: {SET_CREDENTIALS}"))?;
-                read_credentials(&file, text("AWS_PROFILE").as_deref().unwrap_or("default"))
-                    .map_err(|why| format!("cannot use the credentials in {}: {why}", file.display()))?
-            }
-            _ => return Err("set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or neither".to_owned()),
+        let own_endpoint = variables.text("AWS_ENDPOINT_URL_S3").or(variables.text("AWS_ENDPOINT_URL"));
+        let is_amazon = own_endpoint.is_none();
+        // Amazon's certificates do not cover a host name with additional dots.
+        let is_virtual_host = is_amazon && !bucket.contains('.');
+        let endpoint = own_endpoint.unwrap_or_else(|| match is_virtual_host {
+            true => format!("https://{bucket}.s3.{region}.amazonaws.com"),
+            false => format!("https://s3.{region}.amazonaws.com"),
+        });
+        let endpoint = Url::parse(&endpoint)
+            .ok()
+            .filter(|url| matches!(url.scheme(), "http" | "https") && !endpoint.contains('@'))
+            .ok_or("check the bucket's name and AWS_ENDPOINT_URL, which must be http(s)://HOST[:PORT]")?;
+
+        Ok(Settings { bucket: bucket.to_owned(), prefix, region, endpoint, is_virtual_host, is_amazon })
+    }
+
+    /// Returns a builder without credentials. `needs_tls` says whether the source of the credentials uses TLS.
+    pub(super) fn builder(&self, variables: &Variables<'_>, needs_tls: bool) -> Result<AmazonS3Builder, String> {
+        // The module `http` has its own time limits, which depend on the size of the request.
+        let options = ClientOptions::new().with_timeout_disabled().with_allow_http(true);
+        let options = match variables.path("AWS_CA_BUNDLE") {
+            Some(file) => trust_file(options, &file).map_err(|why| format!("cannot use AWS_CA_BUNDLE: {why}"))?,
+            None if needs_tls || self.endpoint.scheme() == "https" => trust_system(options)?,
+            None => options.with_no_system_certificates(true),
         };
-        Ok(Settings { bucket, prefix, credentials })
+
+        let builder = AmazonS3Builder::new()
+            .with_bucket_name(&self.bucket)
+            .with_region(&self.region)
+            .with_endpoint(self.endpoint.as_str().trim_end_matches('/'))
+            .with_virtual_hosted_style_request(self.is_virtual_host)
+            .with_client_options(options)
+            // Google Cloud Storage has no DeleteObjects.
+            .with_disable_bulk_delete(true);
+
+        // Every upload's signature covers its SHA-256. Amazon also stores a checksum, but some other servers reject its header.
+        Ok(if self.is_amazon { builder.with_checksum_algorithm(Checksum::SHA256) } else { builder })
     }
 }
 
-fn credentials(key: String, secret: String, token: Option<String>) -> Credentials {
-    match token {
-        Some(token) => Credentials::new_with_token(key, secret, token),
-        None => Credentials::new(key, secret),
-    }
-}
-
-fn read_credentials(file: &Path, profile: &str) -> Result<Credentials, String> {
+/// Trusts only the certificate authorities in a PEM file.
+fn trust_file(options: ClientOptions, file: &Path) -> Result<ClientOptions, String> {
     let bytes = fs::read(file).map_err(|error| error.to_string())?;
-    parse_credentials(&decode_utf8(&bytes).map_err(|error| error.to_string())?, profile)
+    let text = decode_utf8(&bytes).map_err(|error| error.to_string())?;
+
+    let certificates = Certificate::from_pem_bundle(text.as_bytes()).ok().filter(|found| !found.is_empty());
+    let certificates = certificates.ok_or("expected a file with certificates in the PEM format")?;
+    Ok(certificates.into_iter().fold(options.with_no_system_certificates(true), ClientOptions::with_root_certificate))
 }
 
-/// Reads one section of an INI file.
-fn parse_credentials(text: &str, profile: &str) -> Result<Credentials, String> {
-    let (mut section, mut values) = (None, HashMap::new());
-    for line in text.split(['\r', '\n']).map(str::trim) {
-        if let Some((name, _comment)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-            section = Some(name.trim());
-        } else if let Some((name, value)) = line.split_once('=').filter(|_| section == Some(profile)) {
-            values.insert(name.trim().to_ascii_lowercase(), value.trim().to_owned());
-        }
+/// Checks that the system, or `SSL_CERT_FILE`, has certificate authorities. The client trusts those by default.
+fn trust_system(options: ClientOptions) -> Result<ClientOptions, String> {
+    if rustls_native_certs::load_native_certs().certs.is_empty() {
+        return Err("no trusted certificate authority was found: install ca-certificates, or set AWS_CA_BUNDLE".into());
     }
-    let mut take = |name: &str| {
-        let value = values.remove(name).filter(|value| !value.is_empty());
-        value.ok_or_else(|| format!("expected a line `{name} = VALUE` in the section [{profile}]"))
-    };
-    Ok(credentials(take("aws_access_key_id")?, take("aws_secret_access_key")?, take("aws_session_token").ok()))
+    Ok(options)
+}
+
+/// Calls `work` with the variables in `text`, which has the form `NAME=VALUE NAME=VALUE`.
+#[cfg(test)]
+pub(super) fn with_variables<T>(text: &str, work: impl FnOnce(&Variables<'_>) -> T) -> T {
+    let values: std::collections::HashMap<_, _> = text.split(' ').filter_map(|pair| pair.split_once('=')).collect();
+    work(&Variables(&|name| values.get(name).map(OsString::from)))
 }
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
-    const KEYS: &str = "AWS_ACCESS_KEY_ID=key AWS_SECRET_ACCESS_KEY=hunter2";
-
-    /// `variables` has the form `NAME=VALUE NAME=VALUE`.
     fn load(path: &str, variables: &str) -> Result<Settings, String> {
-        let variables: HashMap<_, _> = variables.split(' ').filter_map(|pair| pair.split_once('=')).collect();
-        Settings::load(path, &|name| variables.get(name).map(OsString::from))
+        with_variables(variables, |variables| Settings::load(path, variables))
     }
 
     #[test]
-    fn location_and_variables_determine_the_url() {
-        for (path, variables, expected) in [
-            ("logs", "", "https://logs.s3.us-east-1.amazonaws.com/x"),
-            ("logs//a b/", "AWS_REGION=eu-west-1", "https://logs.s3.eu-west-1.amazonaws.com/a%20b/x"),
-            ("my.logs/a", "", "https://s3.us-east-1.amazonaws.com/my.logs/a/x"),
-            ("logs/a", "AWS_ENDPOINT_URL=http://localhost:8333", "http://localhost:8333/logs/a/x"),
+    fn location_and_variables_determine_the_endpoint() {
+        for (path, variables, endpoint, prefix) in [
+            ("logs", "", "https://logs.s3.us-east-1.amazonaws.com/", ""),
+            ("logs//a b/", "AWS_REGION=eu-west-1", "https://logs.s3.eu-west-1.amazonaws.com/", "a b"),
+            ("my.logs/a", "", "https://s3.us-east-1.amazonaws.com/", "a"),
+            ("logs/a//%20", "AWS_ENDPOINT_URL=http://localhost:8333", "http://localhost:8333/", "a/%20"),
         ] {
-            let settings = load(path, &format!("{KEYS} {variables}")).unwrap();
-            assert_eq!(settings.bucket.object_url(&format!("{}x", settings.prefix)).as_str(), expected);
+            let settings = load(path, variables).unwrap();
+            assert_eq!((settings.endpoint.as_str(), settings.prefix.as_ref()), (endpoint, prefix));
         }
     }
 
     #[test]
     fn errors_name_the_setting_and_quote_no_secret() {
         for (path, variables, expected) in [
-            ("key:hunter2@logs", KEYS, "without a port or credentials"),
-            ("logs/../a", KEYS, "cannot contain"),
+            ("key:hunter2@logs", "", "without a port or credentials"),
+            ("logs/../a", "", "cannot contain"),
             ("logs", "AWS_ENDPOINT_URL=https://key:hunter2@host", "AWS_ENDPOINT_URL"),
             ("logs", "AWS_ENDPOINT_URL=localhost:8333", "AWS_ENDPOINT_URL"),
             ("logs", "AWS_REGION=hunter2/", "AWS_REGION"),
-            ("logs", "AWS_SECRET_ACCESS_KEY=hunter2", "set both"),
-            ("logs", "", "there are no credentials"),
-            ("logs", "AWS_SHARED_CREDENTIALS_FILE=/dev/null", "in the section [default]"),
         ] {
             let error = load(path, variables).err().unwrap();
             assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
-        }
-    }
-
-    #[test]
-    fn credentials_file_is_read_as_people_save_it() {
-        let text = "[default]\naws_access_key_id=other\n\n[ ops ] # backups\n# aws_session_token = old\n\
-                    AWS_ACCESS_KEY_ID = key\naws_secret_access_key = a/b=\n";
-        let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
-        let utf16 = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for bytes in [text.into(), windows.into_bytes(), utf16] {
-            let file = tempfile::NamedTempFile::new().unwrap();
-            fs::write::<_, Vec<u8>>(&file, bytes).unwrap();
-            let found = read_credentials(file.path(), "ops").unwrap();
-            assert_eq!((found.key(), found.secret(), found.token()), ("key", "a/b=", None));
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn malformed_file_is_never_quoted(text in r"(\[default\]|aws_access_key_id|hunter2|[\[\]= \r\né]){0,20}") {
-            let error = parse_credentials(&text, "default").err().unwrap();
-            prop_assert!(!error.contains("hunter2"));
         }
     }
 }

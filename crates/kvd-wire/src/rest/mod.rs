@@ -17,6 +17,7 @@ pub mod collections;
 pub mod condition;
 mod consistency;
 pub mod console;
+pub mod copies;
 pub mod database;
 mod error_mapping;
 mod etag;

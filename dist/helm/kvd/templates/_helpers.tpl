@@ -79,6 +79,9 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 
 {{/* The fields that the pods of the StatefulSet and of the hook share. */}}
 {{- define "kvd.pod" -}}
+{{ with .Values.serviceAccountName -}}
+serviceAccountName: {{ quote . }}
+{{ end -}}
 automountServiceAccountToken: false
 # Service links would define variables such as KVD_PORT.
 enableServiceLinks: false

@@ -8,9 +8,6 @@
 {{- if and (ne .Values.mode "partitioned") (ne (int .Values.partitions) 64) }}
 {{- fail "partitions applies only with mode=partitioned" }}
 {{- end }}
-{{- if and .Values.backup.to (not .Values.backup.existingSecret) }}
-{{- fail "backup.to needs backup.existingSecret, a Secret with the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY" }}
-{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

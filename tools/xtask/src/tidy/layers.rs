@@ -25,7 +25,7 @@ const GRAPH: &[(&str, &[&str])] = &[
     ("kvd-tls", &["kvd-wire"]),
     ("kvd-client", &["kvd-tls", "kvd-wire", "kvd-types"]),
     ("kvd-files", &[]),
-    ("kvd-backup", &["kvd-files", "kvd-wire"]),
+    ("kvd-backup", &["kvd-files", "kvd-wire", "kvd-types"]),
     ("kvd-script", &[]),
     ("kvd-config", &["kvd-files", "kvd-resp", "kvd-wire", "kvd-types"]),
     (

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 
 use anyhow::anyhow;
 use indicatif::ProgressBar;
-use kvd_backup::{Entry, Id, Manifest, Repository, Retention, State};
+use kvd_backup::{Entry, Id, Manifest, MemoryEstimate, Repository, Retention, State};
 
 use super::{advised, report};
 use crate::escape::escape;
@@ -48,7 +48,7 @@ pub(super) fn verify(repository: &Repository, output: &mut Output, id: Option<&I
         Some(id) => named(repository, id)?,
         None => newest(repository.list()?, output)?,
     };
-    check(repository, output, &manifest)?;
+    check(repository, output, &manifest, None)?;
     report(output, "verified", &manifest)
 }
 
@@ -82,9 +82,14 @@ pub(super) fn newest(entries: Vec<Entry>, output: &mut Output) -> Result<Manifes
 }
 
 /// Verifies a backup, and shows the progress.
-pub(super) fn check(repository: &Repository, output: &Output, manifest: &Manifest) -> Result<(), Failure> {
+pub(super) fn check(
+    repository: &Repository,
+    output: &Output,
+    manifest: &Manifest,
+    estimate: Option<&mut MemoryEstimate>,
+) -> Result<(), Failure> {
     let progress = progress(output, "verifying", manifest);
-    let verified = repository.verify(manifest, |bytes| progress.inc(bytes));
+    let verified = repository.verify(manifest, |bytes| progress.inc(bytes), estimate);
     progress.finish_and_clear();
     Ok(verified?)
 }
@@ -111,7 +116,7 @@ pub(super) fn prune(repository: &Repository, output: &mut Output, arguments: &Pr
     let plan = retention.plan(&entries, SystemTime::now());
     for manifest in plan.verify.iter().filter(|_| !arguments.dry_run) {
         let advice = "nothing was deleted; if the backup is damaged, delete its files and create a new backup";
-        check(repository, output, manifest).map_err(|failure| advised(failure, advice))?;
+        check(repository, output, manifest, None).map_err(|failure| advised(failure, advice))?;
     }
     for id in &plan.delete {
         if !arguments.dry_run {

@@ -7,6 +7,7 @@ use indicatif::ProgressBar;
 use kvd_backup::{Manifest, Origin, Repository, Writer};
 use kvd_client::blocking::{Client, Exported};
 use kvd_client::{Error, ExportOptions, Format, Reads, StatusCode};
+use kvd_wire::rest::copies::{MIRROR_KEY, RESTORE_KEY, incomplete_copy};
 
 use super::{report, tokens};
 use crate::exit::{Exit, Failure};
@@ -72,8 +73,13 @@ impl Backup<'_> {
     fn attempt(&self, output: &mut Output) -> Result<Manifest, Stopped> {
         let tokens = if self.with_tokens { self.tokens()? } else { None };
         let client = self.reads.map_or_else(|| self.client.clone(), |reads| self.client.reading(reads));
+
+        // The export's revision lies between the two checks.
+        require_whole(&client)?;
         let export =
             client.all_databases().export(ExportOptions { format: Format::Cbor, ..ExportOptions::default() })?;
+        require_whole(&client)?;
+
         let Some(store) = export.store().map(str::to_owned) else {
             let error = anyhow!("the export lacks the header Kvd-Store; connect to the server without a proxy");
             return Err(Stopped::Permanently(Failure::new(Exit::Server, error)));
@@ -101,6 +107,23 @@ impl Backup<'_> {
             _ => Stopped::Permanently(failure),
         })?;
         Ok(Some(list.toml).filter(|_| !list.by_name.is_empty()))
+    }
+}
+
+/// Fails if a restore or a mirror has not finished its copy into the store.
+fn require_whole(client: &Client) -> Result<(), Stopped> {
+    let writer = match client.access() {
+        Ok(mode) => mode.writer,
+        // An older server has no access mode, and a member without a quorum can still be backed up with local reads.
+        Err(error) if matches!(error.code(), Some("no-such-route" | "no-leader")) => None,
+        Err(error) => return Err(error.into()),
+    };
+    let has_restore_key = client.get(RESTORE_KEY)?.is_some();
+    let mirror_value = if writer.is_some() { client.get(MIRROR_KEY)?.map(|value| value.bytes) } else { None };
+
+    match incomplete_copy(writer.as_deref(), has_restore_key, mirror_value.as_deref()) {
+        Some(reason) => Err(kvd_backup::Error::IncompleteStore(reason).into()),
+        None => Ok(()),
     }
 }
 

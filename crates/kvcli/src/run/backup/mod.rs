@@ -1,5 +1,6 @@
-//! The `backup` command. `create`, `restore` and `tokens` work with a server, and `catalog` only with the backups' location.
+//! The `backup` command. `catalog` works only with the backups' location, and the other modules with a server.
 
+mod capacity;
 mod catalog;
 mod create;
 mod restore;
@@ -88,7 +89,9 @@ impl From<Error> for Failure {
             Error::Settings(_) => Exit::Usage,
             Error::Unavailable(_) => Exit::NotReachable,
             Error::Denied(_) => Exit::NotAuthorised,
+            Error::IncompleteStore(_) => Exit::Conflict,
             Error::Storage(_)
+            | Error::Archived { .. }
             | Error::Damaged { .. }
             | Error::NewerFormat { .. }
             | Error::Unfinished(_)

@@ -4,24 +4,24 @@ use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Cursor, Read};
 use std::sync::mpsc::{Receiver, sync_channel};
+use std::time::Duration;
 
 use anyhow::anyhow;
-use kvd_backup::{Manifest, Repository};
+use kvd_backup::{Manifest, MemoryEstimate, Repository};
 use kvd_client::blocking::Client;
 use kvd_client::{AccessMode, Format, Import, ListOptions};
 use kvd_types::Databases;
+use kvd_wire::rest::copies::{RESTORE_KEY, RESTORE_WRITER_PREFIX};
 
 use super::catalog::{self, CHOOSE};
 use super::tokens::{Changes, Tokens};
-use super::{advised, report};
+use super::{advised, capacity, report};
 use crate::exit::{Exit, Failure};
 use crate::flags::RestoreBackup;
 use crate::render::Output;
 use crate::run::access::describe;
+use crate::run::count_of_keys;
 use crate::run::write::confirmed;
-
-/// The start of a restore's writer name. The rest is unique, so that a delayed request of an earlier restore is refused.
-const WRITER_PREFIX: &str = "restore-";
 
 const REOPEN: &str = "to accept writes without a complete restore, run `kvcli access read-write`";
 
@@ -36,7 +36,7 @@ pub(super) fn restore(
     let Some(tokens) = prepared.map_err(|failure| advised(failure, "the store was not changed"))? else {
         return Ok(output.note("nothing was restored")?);
     };
-    let writer = close(client, output, &manifest, arguments.replace)?;
+    let writer = close(repository, client, output, &manifest, arguments.replace)?;
     let mut advice = format!(
         "the store is only partly restored: fix the cause, and repeat the command with --replace --id {}",
         manifest.id
@@ -44,7 +44,14 @@ pub(super) fn restore(
     if writer.is_some() {
         advice = format!("{advice}; the store stays read-only; {REOPEN}");
     }
-    load(repository, writer.as_ref().unwrap_or(client), output, &manifest, arguments.replace)
+
+    let prepared = match &writer {
+        Some(writer) => clear(writer, arguments.replace),
+        None => mark_and_clear(client, &manifest, arguments.replace),
+    };
+    prepared
+        .and_then(|()| load(repository, writer.as_ref().unwrap_or(client), output, &manifest))
+        .and_then(|()| Ok(writer.as_ref().unwrap_or(client).delete(RESTORE_KEY).map(drop)?))
         .and_then(|()| tokens.apply(client))
         .and_then(|()| writer.map_or(Ok(()), |_| Ok(client.set_access(&AccessMode::read_write())?)))
         .map_err(|failure| advised(failure, &advice))?;
@@ -56,7 +63,10 @@ pub(super) fn restore(
 fn access_mode(client: &Client) -> Result<Option<AccessMode>, Failure> {
     match client.access() {
         Err(error) if error.code() == Some("no-such-route") => Ok(None),
-        Ok(mode) if mode.is_read_only && !mode.writer.as_ref().is_some_and(|name| name.starts_with(WRITER_PREFIX)) => {
+        Ok(mode)
+            if mode.is_read_only
+                && !mode.writer.as_ref().is_some_and(|name| name.starts_with(RESTORE_WRITER_PREFIX)) =>
+        {
             Err(Failure::new(Exit::Conflict, anyhow!("the store is {}", describe(&mode)))
                 .hint("if that no longer applies, run `kvcli access read-write`, and repeat the command"))
         }
@@ -64,22 +74,34 @@ fn access_mode(client: &Client) -> Result<Option<AccessMode>, Failure> {
     }
 }
 
-/// Makes the store read-only, and checks once more that it is empty unless `replace` is set. Returns the client that may still
-/// write, or `None` if the store has to stay open to all clients.
-fn close(client: &Client, output: &mut Output, manifest: &Manifest, replace: bool) -> Result<Option<Client>, Failure> {
+/// Makes the store read-only, which also stops its schedule from pruning. Then checks once more that the backup exists, and
+/// that the store is empty unless `replace` is set. Returns the client that may still write, or `None` if the store has to stay
+/// open to all clients.
+fn close(
+    repository: &Repository,
+    client: &Client,
+    output: &mut Output,
+    manifest: &Manifest,
+    replace: bool,
+) -> Result<Option<Client>, Failure> {
     let unchanged = |failure: Failure| advised(failure, "the store was not changed");
-    let require_empty = || if replace { Ok(()) } else { require_empty(client) };
+    let check_again = || {
+        catalog::named(repository, &manifest.id)?;
+        if replace { Ok(()) } else { require_empty(client) }
+    };
+
     let (before, is_admin) = (access_mode(client).map_err(unchanged)?, client.whoami()?.admin);
     let Some(before) = before.filter(|_| is_admin) else {
         let cause =
             if is_admin { "the server has no access modes" } else { "only an admin token can make it read-only" };
         output.warn(format_args!("other clients can write to the store during the restore, because {cause}"))?;
-        return require_empty().map(|()| None).map_err(unchanged);
+        return check_again().map(|()| None).map_err(unchanged);
     };
-    let name = format!("{WRITER_PREFIX}{:016x}", RandomState::new().hash_one(std::process::id()));
+    // The name is unique, so that a delayed request of an earlier restore is refused.
+    let name = format!("{RESTORE_WRITER_PREFIX}{:016x}", RandomState::new().hash_one(std::process::id()));
     let mode = AccessMode::read_only(format!("restoring backup {}", manifest.id)).with_writer(&name);
     client.set_access(&mode).map_err(|error| advised(error, &format!("no key was changed; {REOPEN}")))?;
-    if let Err(failure) = require_empty() {
+    if let Err(failure) = check_again() {
         client.set_access(&before).map_err(|error| advised(error, &format!("no key was changed; {REOPEN}")))?;
         return Err(unchanged(failure));
     }
@@ -122,25 +144,48 @@ fn prepare(
     if !arguments.replace {
         require_empty(client)?;
     }
-    if client.info()?.limits.memory_policy.as_deref() == Some("evict") {
+    let limits = client.info()?.limits;
+    if limits.memory_policy.as_deref() == Some("evict") {
         output.warn("memory.policy is evict, so the store loses keys if the backup does not fit into memory.max")?;
     }
     if !changes.create.is_empty() {
         let names: Vec<&str> = changes.create.keys().map(String::as_str).collect();
         output.warn(format_args!("these tokens become valid, even if they were revoked: {}", names.join(", ")))?;
     }
-    let mut losses = Vec::from_iter(arguments.replace.then(|| "every key in all databases".to_owned()));
+
+    let limit_bytes = limits.memory_bytes_max.filter(|_| !arguments.no_memory_check);
+    let mut estimate = MemoryEstimate::default();
+    catalog::check(repository, output, manifest, limit_bytes.and(Some(&mut estimate)))?;
+    if let Some(limit_bytes) = limit_bytes {
+        capacity::require_fit(client, &estimate, limit_bytes)?;
+    }
+
+    let mut losses = Vec::new();
+    if arguments.replace {
+        output.note(compare(manifest, client.stats()?.keys))?;
+        losses.push("every key in all databases".to_owned());
+    }
     losses.extend((!changes.revoke.is_empty()).then(|| format!("the current tokens {}", changes.revoke.join(", "))));
     if !losses.is_empty() && !arguments.yes && !confirmed(output, &losses.join(" and "))? {
         return Ok(None);
     }
-    catalog::check(repository, output, manifest)?;
+
     if let Some((tokens, path)) = tokens.zip(arguments.tokens_file.as_ref()) {
         tokens.save(path)?;
         let advice = "name that file in the server's setting security.tokens, and restart the server";
         output.note(format_args!("saved the tokens in {}; to use them, {advice}", path.display()))?;
     }
     Ok(Some(changes))
+}
+
+/// Describes a backup beside the store that it replaces.
+fn compare(manifest: &Manifest, store_keys: u64) -> String {
+    let age_s = manifest.id.time().elapsed().unwrap_or_default().as_secs();
+    let age = humantime::format_duration(Duration::from_secs(if age_s < 60 { age_s } else { age_s / 60 * 60 }));
+    let backup_keys = count_of_keys(manifest.keys as usize);
+    let store_keys = count_of_keys(store_keys as usize);
+
+    format!("backup {} is {age} old and has {backup_keys}; the store has {store_keys}", manifest.id)
 }
 
 fn databases(client: &Client) -> impl Iterator<Item = (u8, Client)> {
@@ -160,17 +205,30 @@ fn require_empty(client: &Client) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Imports the backup's keys, after deleting the existing ones if `replace` is set.
-fn load(
-    repository: &Repository,
-    client: &Client,
-    output: &Output,
-    manifest: &Manifest,
-    replace: bool,
-) -> Result<(), Failure> {
+/// Deletes all keys if `replace` is set.
+fn clear(client: &Client, replace: bool) -> Result<(), Failure> {
     if replace {
         databases(client).try_for_each(|(_, database)| database.delete_all().map(drop))?;
     }
+    Ok(())
+}
+
+/// Like [`clear`], for a store that stays writable. A key then tells the store's schedule that a restore is incomplete.
+fn mark_and_clear(client: &Client, manifest: &Manifest, replace: bool) -> Result<(), Failure> {
+    // Database 0 is cleared first, because that deletes the mark.
+    if replace {
+        client.delete_all()?;
+    }
+    client.set(RESTORE_KEY, manifest.id.to_string())?;
+
+    for (_, database) in databases(client).skip(1).filter(|_| replace) {
+        database.delete_all()?;
+    }
+    Ok(())
+}
+
+/// Imports the backup's keys.
+fn load(repository: &Repository, client: &Client, output: &Output, manifest: &Manifest) -> Result<(), Failure> {
     let evicted_before = client.stats()?.evicted;
     let (progress, (sender, parts)) = (catalog::progress(output, "restoring", manifest), sync_channel(1));
     let (fetched, (repository, manifest)) = (progress.clone(), (repository.clone(), manifest.clone()));

@@ -1,7 +1,7 @@
 //! The operations that add, remove and pop members. A member is passed to an operation as one argument in CBOR, and the answer
 //! is a [`MembersChanged`] in CBOR.
 
-mod restore;
+pub(super) mod restore;
 
 use std::borrow::Cow;
 use std::collections::HashSet;

@@ -3,12 +3,17 @@
 use std::borrow::Cow;
 
 use kvd_types::collections::stream::{self, NAME_BYTES_MAX, Pending};
-use kvd_types::collections::{Damaged, Draft};
-use kvd_types::{Answer, Command, Condition, Error, ExpiryCondition, Modify, Operands, Rule, Ttl};
+use kvd_types::collections::{Damaged, Draft, MemoryAccount};
+use kvd_types::{
+    Answer, Command, Condition, Environment, Error, ExpiryCondition, Modify, Operands, Outcome, Rule, Ttl,
+};
 
 use super::{invalid, operation, put, transaction};
 use crate::rest::body::{self, Format};
 use crate::rest::collections::{Line, MembersChanged, StreamState};
+
+/// The typical memory of a stream's group, consumer or pending entry.
+const STREAM_RECORD_BYTES: usize = 64;
 
 impl Line {
     /// Builds the transaction that imports the line. Its first command is an operation whose only argument is the line in CBOR.
@@ -22,6 +27,28 @@ impl Line {
         // A failed check skips the key. The operation checks the condition of a later line itself, because that is an error.
         transaction(self.key, if self.part == 0 { self.condition } else { Condition::Always }, commands)
     }
+}
+
+/// Returns the line that a command of an import restores, and the memory of its members. Returns `None` for any other command.
+pub fn collection_bytes(command: &Command<'_>, account: &MemoryAccount) -> Option<(Line, usize)> {
+    let Command::Transaction(transaction) = command else { return None };
+    let Some(Command::Operation(operation)) = transaction.commands.first() else { return None };
+    let mut line = body::unpack_line(operation.arguments.first()?).ok()?;
+
+    // Each line becomes a collection of its own, so the memory of this function does not depend on the collection's size.
+    let environment = Environment { now_ms: 0, seed: 0, budget: usize::MAX, account };
+    let mut operands = Operands::new(&operation.keys, |_| None, environment);
+    let draft = operands.replace(0, line.kind);
+    for member in std::mem::take(&mut line.members) {
+        put(draft, member, false, 0, &mut MembersChanged::default()).ok()?;
+    }
+
+    let member_bytes = match operands.finish().next() {
+        Some((_, Outcome::Created { collection, .. })) => collection.node_bytes(),
+        _ => 0,
+    };
+    let state_bytes = line.state.len() * STREAM_RECORD_BYTES;
+    Some((line, member_bytes + state_bytes))
 }
 
 fn restore(operands: &mut Operands<'_>, arguments: &[Cow<'_, [u8]>], answer: &mut Answer) -> Result<(), Error> {
