@@ -11,6 +11,7 @@ mod endpoint;
 mod escape;
 mod exit;
 mod flags;
+mod header;
 mod input;
 mod profile;
 mod render;

@@ -33,7 +33,7 @@ const END: &[u8] = b"\n\0\n";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Layout {
-    delimiter: u8,
+    pub(super) delimiter: u8,
     columns: Vec<Field>,
     /// The number of non-empty lines before the first pair.
     lines_before: usize,

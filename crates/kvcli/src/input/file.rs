@@ -18,10 +18,14 @@ use serde_json::value::RawValue;
 
 use super::dumps::Dump;
 use super::item::{Item, Items, Text, bad, format_by_name, is_comment};
-use super::{Files, KEYS_MAX, csv, detect, key, name, rdb, shell_quote, too_many, tsv};
+use super::{Files, KEYS_MAX, csv, detect, key, name, properties, rdb, shell_quote, too_many, tsv};
 use crate::dotenv;
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;
+use crate::header;
+
+const READ_AS_PRINTED: &str =
+    "quotes and backslashes are read as `kvcli get` prints them; use --format csv for a file from a spreadsheet";
 
 /// The command-line options that control how a file is parsed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -35,6 +39,11 @@ pub(crate) struct FileOptions {
 pub(super) fn read(path: &[u8], files: &mut Files, form: FileOptions) -> Result<Vec<Item>, Failure> {
     let file = name(path);
     let bytes = files.read(path)?;
+    if form.format.is_none() && format_by_name(path) == Some(FileFormat::Tsv) && tsv::is_written_by_get(&bytes) {
+        files.notes.extend(tsv::is_ambiguous(&bytes).then(|| format!("{file}: {READ_AS_PRINTED}")));
+        files.notes.extend(header::warning(&file, &bytes, b'\t').filter(|_| !form.no_header));
+        return within_limits(path, FileFormat::Tsv, tsv::items(file, &bytes[..], true).collect());
+    }
     if form
         .format
         .map_or_else(|| matches!(detect::format(path, &bytes), Ok(FileFormat::Cbor)), |given| given == FileFormat::Cbor)
@@ -62,11 +71,20 @@ pub(super) fn read(path: &[u8], files: &mut Files, form: FileOptions) -> Result<
     let items: Result<Vec<Item>, Failure> = match format {
         FileFormat::Json | FileFormat::Ndjson => {
             text::decode_utf8(&text).map_err(|error| bad(&file, error))?;
-            if format == FileFormat::Ndjson { ndjson(&file, 1, &text) } else { body(&file, &text, Format::Json) }
+            match properties::items(&file, &text, files) {
+                Some(items) => items,
+                None if format == FileFormat::Ndjson => ndjson(&file, 1, &text),
+                None => body(&file, &text, Format::Json),
+            }
         }
         FileFormat::Env => env(&file, &text, files),
         _ => line_parser(&file, &text, true, form, format, files)?(Box::new(Cursor::new(text))).collect(),
     };
+    within_limits(path, format, items)
+}
+
+/// Fails if the items exceed the size of one batch.
+fn within_limits(path: &[u8], format: FileFormat, items: Result<Vec<Item>, Failure>) -> Result<Vec<Item>, Failure> {
     let items = items.and_then(|items| if items.len() > KEYS_MAX { Err(too_many(items.len())) } else { Ok(items) });
     items.map_err(|failure| match failure.exit {
         // `import` is not subject to the batch limits.
@@ -105,6 +123,10 @@ pub(super) fn line_parser(
     format: FileFormat,
     files: &mut Files,
 ) -> Result<impl FnOnce(Text) -> Items + use<>, Failure> {
+    // `kvcli get` writes no header, so a file with one comes from a spreadsheet.
+    let may_have_header = form.format.is_none() && !form.no_header;
+    let format = if may_have_header && lines(head).any(header::is_tsv_header) { FileFormat::Csv } else { format };
+
     let layout = match format {
         FileFormat::Csv => {
             if form.format.is_none() {
@@ -121,10 +143,7 @@ pub(super) fn line_parser(
         }
         let is_named = form.format.is_some() || format_by_name(file.as_bytes()).is_some();
         if !is_named && tsv::has_quoted_cell(head) {
-            files.notes.push(format!(
-                "{file}: quotes and backslashes are read as `kvcli get` prints them; use --format csv for a file \
-                 from a spreadsheet"
-            ));
+            files.notes.push(format!("{file}: {READ_AS_PRINTED}"));
         }
     }
     if layout.as_ref().is_some_and(|layout| layout.has_header) {
@@ -133,12 +152,10 @@ pub(super) fn line_parser(
     if layout.as_ref().is_some_and(|layout| layout.has_padding(head)) {
         files.notes.push(format!("{file}: the space after each separator is stored as part of the data"));
     }
-    if layout.is_none()
-        && head.to_ascii_lowercase().starts_with(b"key\tvalue")
-        && csv::is_csv_start(lines(head).next().unwrap_or_default())
-    {
-        files.notes.push(format!("{file}: the first line is read as data; use --format csv to read it as a header"));
+    if !form.no_header && !layout.as_ref().is_some_and(|layout| layout.has_header) {
+        files.notes.extend(header::warning(file, head, layout.as_ref().map_or(b'\t', |layout| layout.delimiter)));
     }
+
     let file = file.to_owned();
     Ok(move |text: Text| -> Items {
         match layout {

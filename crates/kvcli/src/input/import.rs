@@ -13,7 +13,7 @@ use super::dumps::Dump;
 use super::file::{FileOptions, env, line_parser, ndjson};
 use super::item::{Items, NOT_UTF8, Record, Records, Text, bad, format_by_name};
 use super::omitted::{Partial, SkippedCounts};
-use super::{Files, detect, rdb, shell_quote};
+use super::{Files, detect, properties, rdb, shell_quote};
 use crate::exit::{Exit, Failure};
 use crate::flags::FileFormat;
 
@@ -87,6 +87,12 @@ pub(crate) fn open_import(
     // detection.
     let whole_lines = head.iter().rposition(|byte| *byte == b'\n').filter(|_| !is_whole).unwrap_or(head.len());
     let format = form.format.map_or_else(|| detect::format(path, &head[..whole_lines]), Ok)?;
+    if format == FileFormat::Json || format == FileFormat::Ndjson && is_whole {
+        text.read_to_end(&mut head).map_err(unread)?;
+        if let Some(items) = properties::items(file, &head, files) {
+            return Ok(ImportSource::Pairs(ExportEncoder::new(Box::new(items?.into_iter().map(Ok)))));
+        }
+    }
     let of_lines = match format {
         FileFormat::Env => {
             text.read_to_end(&mut head).map_err(unread)?;

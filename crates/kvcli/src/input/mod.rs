@@ -11,6 +11,7 @@ mod members;
 mod modify;
 mod omitted;
 mod pairs;
+mod properties;
 mod rdb;
 mod reader;
 mod script;

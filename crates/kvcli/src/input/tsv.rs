@@ -1,5 +1,6 @@
 //! Reads the TSV that `kvcli get` prints, in which a backslash starts an escape and quotes are data. Spreadsheets do the
-//! opposite, so a file that appears to come from a spreadsheet is rejected unless the user chose the format.
+//! opposite, so a file that appears to come from a spreadsheet is rejected unless the user chose the format, or the
+//! whole file is exactly as `kvcli get` writes it.
 
 use std::io::BufRead;
 
@@ -8,8 +9,9 @@ use kvd_wire::text::lines;
 
 use super::item::{Item, NOT_UTF8, bad, is_comment};
 use super::key;
-use crate::escape::{EscapeStyle, unescape};
+use crate::escape::{EscapeStyle, escape, escape_key, unescape};
 use crate::exit::Failure;
+use crate::header::is_tsv_header;
 use crate::syntax::is_windows_path;
 
 const BOTH_READINGS: &str = "use --format csv to read it as a spreadsheet does (quotes are removed, backslashes are kept), \
@@ -37,6 +39,29 @@ pub(super) fn reject_quoted(file: &str, head: &[u8]) -> Result<(), Failure> {
         return Err(bad(file, "every key is in quotes, which may or may not be part of the data").hint(BOTH_READINGS));
     }
     Ok(())
+}
+
+/// Returns whether `kvcli get` could have written a whole file.
+pub(super) fn is_written_by_get(text: &[u8]) -> bool {
+    let is_printed = |cell: &[u8], print: fn(&[u8]) -> String| {
+        unescape(cell, EscapeStyle::Tsv).is_ok_and(|bytes| print(&bytes).as_bytes() == cell)
+    };
+    let is_pair = |line: &[u8]| match cells(line).collect::<Vec<_>>()[..] {
+        [b"", b""] => false,
+        // `get` escapes the first letter of a key whose line would be read as a header.
+        [[b'\\', b'x', _, _, key @ ..], value] | [key, value] if is_printed(key, escape_key) => {
+            is_printed(value, escape)
+        }
+        _ => false,
+    };
+
+    text.strip_suffix(b"\n")
+        .is_some_and(|text| text.split(|byte| *byte == b'\n').all(|line| is_pair(line) && !is_tsv_header(line)))
+}
+
+/// Returns whether a spreadsheet could have written a file too, and would read it differently.
+pub(super) fn is_ambiguous(text: &[u8]) -> bool {
+    reject_quoted("", text).is_err() || lines(text).flat_map(cells).any(|cell| spreadsheet_syntax(cell).is_some())
 }
 
 /// Reads the pairs in file order. `is_explicit` is true if the user passed `--format tsv`.
@@ -118,7 +143,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::escape::escape;
 
     #[test]
     fn errors_name_the_line() {

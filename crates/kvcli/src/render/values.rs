@@ -5,9 +5,11 @@ use std::io::{self, Write};
 use bytesize::ByteSize;
 use comfy_table::{Cell, ContentArrangement, Row};
 use pretty_hex::{HexConfig, config_hex};
+use rustix::fs::FileType;
 
 use super::table;
 use crate::escape::{escape, escape_key};
+use crate::header::is_tsv_header;
 
 /// The maximum number of bytes shown in a hex dump.
 const DUMP_BYTES_MAX: usize = 256;
@@ -39,7 +41,17 @@ pub(crate) fn hexdump(out: &mut impl Write, value: &[u8]) -> io::Result<()> {
 
 /// Writes a pair as one TSV line, which `set --from - --format tsv` can read back.
 pub(crate) fn pair_tsv(out: &mut impl Write, key: &[u8], value: &[u8]) -> io::Result<()> {
-    writeln!(out, "{}\t{}", escape_key(key), escape(value))
+    let line = format!("{}\t{}", escape_key(key), escape(value));
+
+    // In a file, the pair `key`, `value` would be read as a header. An escaped first letter prevents that.
+    if is_tsv_header(line.as_bytes()) && writes_to_file() {
+        return writeln!(out, "\\x{:02x}{}", line.as_bytes()[0], &line[1..]);
+    }
+    writeln!(out, "{line}")
+}
+
+fn writes_to_file() -> bool {
+    rustix::fs::fstat(io::stdout()).is_ok_and(|status| FileType::from_raw_mode(status.st_mode).is_file())
 }
 
 /// Writes pairs as a table with one line per pair, truncating long values.

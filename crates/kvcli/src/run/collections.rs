@@ -1,5 +1,7 @@
 //! The `members`, `add`, `remove` and `pop` commands.
 
+use std::io::Write as _;
+
 use kvd_client::{
     Bytes, ChangeOptions, End, Key, Member, MemberOptions, MemberPage, MembersChanged, Revision, ValueType,
 };
@@ -108,6 +110,13 @@ pub(super) fn pop(client: &Connection, output: &mut Output, key: &Key<'_>, argum
     match output.view {
         _ if popped.members.is_empty() => return modify::missing(output, key),
         View::Json => output.json(&popped.encode(Format::Json, false))?,
+        // As with `get`, a single raw value has no line break.
+        View::Raw
+            if arguments.count == 1
+                && let Member::Value(value) | Member::Scored { value, .. } = &popped.members[0] =>
+        {
+            output.out.write_all(value)?
+        }
         _ => print(output, &popped.members)?,
     }
     Ok(Exit::Ok)

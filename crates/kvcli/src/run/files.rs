@@ -329,6 +329,11 @@ fn refused(error: Error, name: &str, parse_error: Option<Failure>, is_snapshot: 
             let advice = failure.hint.clone().unwrap_or_else(|| TAKE_REDIS_SNAPSHOT.to_owned());
             failure.hint(format!("{advice}; keys imported before the error: {done}"))
         }
+        // Another format would also have changed the items that are already imported.
+        Some(done) if has_mistake && failure.hint.as_ref().is_some_and(|hint| hint.contains("--format")) => {
+            let advice = failure.hint.clone().unwrap_or_default();
+            failure.hint(format!("{advice}; then import the whole file again. Keys imported before the error: {done}"))
+        }
         Some(done) => {
             let advice =
                 failure.hint.as_ref().filter(|_| has_mistake).map_or(String::new(), |hint| format!("{hint}; "));

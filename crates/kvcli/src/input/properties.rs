@@ -1,0 +1,29 @@
+//! Reads a JSON object such as `{"greeting":"Hello"}` as one key for each property.
+
+use std::collections::BTreeMap;
+
+use kvd_client::Set;
+use serde_json::value::RawValue;
+
+use super::item::Item;
+use super::{Files, key};
+use crate::exit::Failure;
+
+/// The properties that identify an item, an mset body or an export instead.
+const RESERVED: [&str; 6] = ["items", "key", "key_b64", "value", "value_b64", "kvd_export"];
+
+/// Returns the pairs of an object, or `None` if the text is anything else. A value other than a string is stored as JSON.
+pub(super) fn items(file: &str, text: &[u8], files: &mut Files) -> Option<Result<Vec<Item>, Failure>> {
+    let properties: BTreeMap<String, &RawValue> = serde_json::from_slice(text).ok()?;
+    if properties.is_empty() || RESERVED.iter().any(|name| properties.contains_key(*name)) {
+        return None;
+    }
+    files.notes.push(format!("{file}: each property of the object is stored as a key"));
+
+    let item = |(name, json): (String, &RawValue)| {
+        let name = key(name.into_bytes()).map_err(|failure| failure.at(file))?;
+        let value = serde_json::from_str::<String>(json.get()).unwrap_or_else(|_| json.get().to_owned());
+        Ok(Item { set: Set::new(name, value.into_bytes()), place: Some(file.to_owned()) })
+    };
+    Some(properties.into_iter().map(item).collect())
+}
