@@ -3,7 +3,7 @@
 import { KeysView } from "./keys/view.js";
 import { getToken } from "./lib/api.js";
 import { clock } from "./lib/format.js";
-import { describeHealth } from "./lib/health.js";
+import { describeHealth, describeWarnings } from "./lib/health.js";
 import { useListener, useShortcuts } from "./lib/hooks.js";
 import { lazy } from "./lib/lazy.js";
 import { html, render, useEffect, useState } from "./lib/preact.js";
@@ -92,6 +92,7 @@ function App() {
         </p>`
         : !needsToken && problem && html`<p class="banner" role="alert">${problem}. Retrying…</p>`
     }
+    ${health && describeWarnings(health).map((warning) => html`<p class="banner" role="alert">${warning}</p>`)}
     ${
       needsToken
         ? html`<${SignIn} onSignIn=${onSignIn} />`

@@ -195,6 +195,8 @@ declare namespace Api {
     copies: number;
     tolerated_failures: number;
     alarms: { code: string; partition: number | null; member: number | null; detail: string }[];
+    writes_refused?: { code: string; detail: string }[];
+    backup_problem?: string;
   }
   interface Partition {
     number: number;

@@ -16,6 +16,33 @@ tests:
         eval_time: 3m
         exp_samples: [{ labels: '{instance="a"}', value: 1 }]
 
+  - name: a server of the Helm chart that is down fires, whatever the name of its release
+    interval: 1m
+    input_series:
+      - { series: 'up{job="shop/kvd", instance="a"}', values: 0x5 }
+      - { series: 'up{job="shop/cache", instance="b"}', values: 1 0x5 }
+      - { series: 'kvd_uptime_seconds{job="shop/cache", instance="b"}', values: 60 stale }
+      - { series: 'up{job="kvd/node", instance="c"}', values: 0x5 }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="KvdDown", alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{ labels: '{instance="a"}', value: 1 }, { labels: '{instance="b"}', value: 1 }]
+
+  - name: a vanished server or member fires, but a complete cluster does not
+    interval: 1m
+    input_series:
+      - { series: 'up{job="shop/gone", instance="a"}', values: 1 stale }
+      - { series: 'kvd_uptime_seconds{job="shop/gone", instance="a"}', values: 60 stale }
+      - { series: 'up{job="shop/short", instance="a"}', values: 1x9 }
+      - { series: 'kvd_cluster_members{job="shop/short", instance="a"}', values: 3x9 }
+      - { series: 'up{job="shop/whole", instance="a"}', values: 1x9 }
+      - { series: 'kvd_uptime_seconds{job="shop/whole", instance="a"}', values: 0+60x9 }
+      - { series: 'kvd_cluster_members{job="shop/whole", instance="a"}', values: 1x9 }
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="KvdTargetsMissing", alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{ labels: '{job="shop/gone"}', value: 1 }, { labels: '{job="shop/short"}', value: 1 }]
+
   - name: repeated restarts fire, but one restart does not
     interval: 1m
     input_series:

@@ -1,18 +1,31 @@
 # Prometheus alert rules for kvd. Add this file to `rule_files` in prometheus.yml.
 #
-# Scrape every server. Use one job for each cluster, with a name that starts with "kvd".
+# Scrape every server. Use one job for each cluster, with a name that contains "kvd". Under the Helm chart, the job is
+# NAMESPACE/NAME.
 # The latency thresholds suit a local network with SSDs. Adjust them to your own objectives.
 groups:
   - name: kvd-server
     rules:
       - alert: KvdDown
-        expr: up{job=~"kvd.*"} == 0
+        expr: up{job=~"(.*/)?[^/]*kvd[^/]*"} == 0 or up == 0 and on (job) last_over_time(kvd_uptime_seconds[1d])
         for: 1m
         labels:
           severity: critical
         annotations:
           summary: Prometheus cannot scrape {{ $labels.instance }}
           description: Run `kvd status` on the machine. If the server is running, check the network, the token and the certificate.
+
+      # Service discovery drops the target of a deleted pod, and `up` then has no series that KvdDown could match.
+      - alert: KvdTargetsMissing
+        expr: >-
+          max by (job) (kvd_cluster_members) > count by (job) (up)
+          or count by (job) (last_over_time(kvd_uptime_seconds[1h])) unless count by (job) (up)
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Prometheus has no target for some servers of {{ $labels.job }}
+          description: Check that all servers are running, and that the job or the PodMonitor selects each of them.
 
       - alert: KvdRestarting
         expr: resets(kvd_uptime_seconds[30m]) > 2

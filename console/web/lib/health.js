@@ -32,3 +32,14 @@ export function describeHealth(health) {
   ];
   return sentences.filter(Boolean).join(" ");
 }
+
+/**
+ * Describes the problems that a healthy store can have too. A missing quorum is left to `describeHealth`.
+ * @param {Api.Health} health
+ */
+export function describeWarnings({ writes_refused = [], backup_problem }) {
+  const refusals = writes_refused.filter(({ code }) => code !== "no-quorum");
+  const details = new Map(refusals.map(({ code, detail }) => [code, detail]));
+  const warnings = [...details].map(([code, detail]) => `Writes are refused (${code}): ${detail}`);
+  return backup_problem ? [...warnings, `Backups are failing: ${backup_problem}`] : warnings;
+}

@@ -4,12 +4,13 @@ use std::fmt;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use http::{HeaderMap, HeaderValue, Method};
+use http::{HeaderMap, Method};
 use hyper::body::Incoming;
 use kvd_types::Key;
 use kvd_wire::rest::body::Format;
 use kvd_wire::rest::export::Export;
 use kvd_wire::rest::partitions::KVD_REVISIONS;
+use kvd_wire::rest::watch::WatchPosition;
 use sse_stream::SseStream;
 
 use crate::transport::Outgoing;
@@ -19,35 +20,48 @@ use crate::{Client, Error, Reads, answer, verbs};
 const SILENCE_MAX: Duration = Duration::from_secs(40);
 
 /// A point in a store's history: its revision, or the revision of each partition. Its text is the ID of a watch event.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Position(Vec<u64>);
+#[derive(Clone, Debug, Eq)]
+pub struct Position(Vec<WatchPosition>);
 
 impl Position {
     /// Parses the output of `to_string`.
     pub fn parse(text: &str) -> Option<Position> {
-        text.split('-').map(|revision| revision.parse().ok()).collect::<Option<_>>().map(Position)
+        text.split('-').map(WatchPosition::parse).collect::<Option<_>>().map(Position)
     }
 
     /// Returns whether this position includes a commit. A store without partitions counts as partition 0.
     pub fn includes(&self, partition: u16, revision: u64) -> bool {
-        self.0.get(usize::from(partition)).is_some_and(|own| revision <= *own)
+        self.revisions().nth(usize::from(partition)).is_some_and(|own| revision <= own)
     }
 
     /// Returns the number of revisions that `other` includes and this position does not.
     pub fn behind(&self, other: &Position) -> u64 {
-        self.0.iter().zip(&other.0).map(|(own, other)| other.saturating_sub(*own)).sum()
+        self.revisions().zip(other.revisions()).map(|(own, other)| other.saturating_sub(own)).sum()
+    }
+
+    fn revisions(&self) -> impl Iterator<Item = u64> {
+        self.0.iter().map(|position| position.revision.0)
     }
 
     pub(crate) fn of_response(headers: &HeaderMap) -> Option<Position> {
-        let Some(pairs) = headers.get(KVD_REVISIONS) else { return Some(Position(vec![answer::revision(headers)?.0])) };
-        let revisions = pairs.to_str().ok()?.split(',').map(|pair| pair.split_once('=')?.1.parse().ok());
+        let Some(pairs) = headers.get(KVD_REVISIONS) else {
+            return Some(Position(vec![answer::revision(headers)?.into()]));
+        };
+        let revisions = pairs.to_str().ok()?.split(',').map(|pair| WatchPosition::parse(pair.split_once('=')?.1));
         revisions.collect::<Option<_>>().map(Position)
+    }
+}
+
+/// Compares only the revisions, because only the positions of a stream of changes name their timeline.
+impl PartialEq for Position {
+    fn eq(&self, other: &Position) -> bool {
+        self.revisions().eq(other.revisions())
     }
 }
 
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.iter().map(u64::to_string).collect::<Vec<_>>().join("-"))
+        f.write_str(&self.0.iter().map(WatchPosition::to_string).collect::<Vec<_>>().join("-"))
     }
 }
 
@@ -62,7 +76,7 @@ pub struct Changes {
 impl Client {
     /// Returns the position of the server that responds. A follower's position can be slightly out of date.
     pub async fn recent_position(&self) -> Result<Position, Error> {
-        self.position_of(verbs::changes(None)).await
+        self.position_of(verbs::changes(None, false)).await
     }
 
     /// Returns a position that includes every acknowledged write. Like an export, the request briefly locks all partitions.
@@ -82,10 +96,15 @@ impl Client {
     /// reconnect.
     ///
     /// # Errors
-    /// Returns [`Error::Refused`] with status 410 if the server no longer retains the next commit.
+    /// Returns [`Error::Refused`] with status 410 if the server no longer retains the next commit, or if `after` is from
+    /// another history because the server's files were replaced by an older copy.
     pub async fn changes(&self, after: &Position) -> Result<Changes, Error> {
-        let after = HeaderValue::try_from(after.to_string()).expect("a position is ASCII");
-        let (at, answer) = self.open(verbs::changes(Some(after))).await?;
+        let after = after.to_string();
+        let (at, answer) = match self.open(verbs::changes(Some(&after), true)).await {
+            // An older server has no timelines.
+            Err(error) if error.code() == Some("bad-query") => self.open(verbs::changes(Some(&after), false)).await?,
+            opened => opened?,
+        };
         Ok(Changes { client: self.clone(), at, stream: SseStream::new(answer.into_body()) })
     }
 }

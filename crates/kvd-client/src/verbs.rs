@@ -117,26 +117,33 @@ pub(crate) fn abandon(id: TransactionId) -> Outgoing {
 pub(crate) fn watch(
     prefix: &[u8],
     from: Option<Revision>,
-    last_seen: Option<HeaderValue>,
+    last_seen: Option<&str>,
     all_types: bool,
+    timelines: bool,
 ) -> Result<Outgoing, Error> {
-    let filter = Filter::Prefix(check_prefix(prefix)?);
-    let watch =
-        Watch { filter, from: from.filter(|_| last_seen.is_none()), base64: false, all_types, as_import: false };
+    let from = from.filter(|_| last_seen.is_none());
+    let watch = Watch { from, all_types, timelines, ..Watch::new(Filter::Prefix(check_prefix(prefix)?)) };
     Ok(resuming(&watch, last_seen))
 }
 
 /// Builds a watch of all databases, whose events are records for an import.
-pub(crate) fn changes(after: Option<HeaderValue>) -> Outgoing {
-    let filter = Filter::Prefix(Key::empty());
-    resuming(&Watch { filter, from: None, base64: false, all_types: false, as_import: true }, after)
+pub(crate) fn changes(after: Option<&str>, timelines: bool) -> Outgoing {
+    resuming(&Watch { as_import: true, timelines, ..Watch::new(Filter::Prefix(Key::empty())) }, after)
 }
 
-fn resuming(watch: &Watch<'_>, last_seen: Option<HeaderValue>) -> Outgoing {
+/// `last_seen` must be a valid header value.
+fn resuming(watch: &Watch<'_>, last_seen: Option<&str>) -> Outgoing {
     let mut request = asking(Method::GET, watch.url());
     request.headers_mut().insert(ACCEPT, HeaderValue::from_static("text/event-stream"));
+
     if let Some(id) = last_seen {
-        request.headers_mut().insert(LAST_EVENT_ID, id);
+        // A server without timelines accepts only the revisions.
+        let positions = id.split('-').map(|position| match position.split_once('.') {
+            Some((revision, _)) if !watch.timelines => revision,
+            _ => position,
+        });
+        let id = HeaderValue::try_from(positions.collect::<Vec<_>>().join("-"));
+        request.headers_mut().insert(LAST_EVENT_ID, id.expect("a part of a header value is valid"));
     }
     Outgoing { request, is_write: false }
 }

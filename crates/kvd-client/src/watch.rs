@@ -114,8 +114,8 @@ impl Watch {
     /// missing or repeating events. This method is cancel safe: dropping its future loses no events.
     ///
     /// # Errors
-    /// - [`Error::Refused`] with status 410: the server no longer retains the next commit. Read the current state again
-    ///   and watch from its revision.
+    /// - [`Error::Refused`] with status 410: the server no longer retains the next commit, or its files were replaced by an
+    ///   older copy. Read the current state again and watch from its revision.
     /// - [`Error::OtherStore`]: the server now has a different store, whose revisions are unrelated to those seen so
     ///   far.
     /// - Connection errors: returned immediately for the first connection, and otherwise after retrying for up to a
@@ -149,8 +149,10 @@ impl Watch {
     /// Opens the event stream. Retries transient errors if the watch has connected before.
     async fn open(&mut self) -> Result<SseStream<Incoming>, Error> {
         let mut all_types = self.all_types;
+        let mut timelines = true;
         loop {
-            let request = verbs::watch(&self.prefix, self.from, self.last_seen.clone(), all_types)?;
+            let last_seen = self.last_seen.as_ref().and_then(|id| id.to_str().ok());
+            let request = verbs::watch(&self.prefix, self.from, last_seen, all_types, timelines)?;
             match self.client.open(request).await {
                 Ok((at, answer)) => {
                     self.at = at;
@@ -168,10 +170,13 @@ impl Watch {
                     }
                     return Ok(SseStream::new(answer.into_body()));
                 }
+                // An older server rejects `ids`.
+                Err(error) if timelines && error.code() == Some("bad-query") => timelines = false,
                 // A server that rejects `types` is too old to have collections.
                 Err(error) if all_types && error.code() == Some("bad-query") => all_types = false,
                 Err(error) if error.is_retryable() => {
                     all_types = self.all_types;
+                    timelines = true;
                     self.wait_before_another(error).await?;
                 }
                 Err(error) => return Err(error),

@@ -127,6 +127,9 @@ impl LogApplier {
         on_tokens(&metadata.tokens);
         engine.set_read_only(access::mode_in(&metadata.tokens));
         allow_features(&engine, metadata.level);
+        if let Some(opening) = metadata.opening {
+            engine.begin_timeline(shared.revision, opening.random as u32);
+        }
         let levels = watch::Sender::new(metadata.level);
         let (worker, revision) = (engine.worker(), shared.revision.0);
         let shown = VisibleState { at: LogPosition { term: metadata.term, index: at.0 }, revision };
@@ -284,6 +287,7 @@ impl LogApplier {
         let leadership_id = at.index;
         (state.metadata.leadership_id, state.metadata.opening) =
             (leadership_id, Some(LeadershipStart { index: leadership_id, random: awaited }));
+        self.engine.begin_timeline(Revision(state.revision), awaited as u32);
         // The previous leader's last time grant may not have expired yet. In that case the proposer waits and retries.
         if state.awaited.take_if(|own| *own == awaited).is_some() && !state.is_ending && self.time.may_lead() {
             self.time.lead();

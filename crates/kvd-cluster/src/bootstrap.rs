@@ -115,7 +115,9 @@ pub fn recover(
     let (index, known) = helm.metadata();
     let (term, revision, keys) = (known.term, engine.revision(), engine.stats().totals.keys);
     let members_at = Some(LogPosition { term, index });
-    let known = ClusterMetadata { members: Members::first(FIRST, peer), members_at, ..known };
+    let partitions = known.layout.as_ref().and_then(|layout| Partitions::new(layout.places.len() as u16));
+    let layout = partitions.map(|partitions| Layout::first(partitions, FIRST));
+    let known = ClusterMetadata { members: Members::first(FIRST, peer), members_at, layout, ..known };
     let mut log = join(to, options, FIRST, now_ms)?;
     // The member's next vote must be newer than its log.
     let vote = Some(WireVote { term, member: FIRST, is_committed: false });
@@ -124,6 +126,12 @@ pub fn recover(
     engine.copy_to(&mut engine.worker(), &log.snapshots(), Revision(index), shared)?;
     log.close(now_ms)?;
     Ok(Recovered { term, entry: index, revision, keys })
+}
+
+/// Returns the number of partitions, if the stopped member in `disk` is a node of a partitioned store.
+pub fn partitions_of(disk: &Arc<dyn Disk>) -> Result<Option<Partitions>, Error> {
+    let checked = crate::offline::check(Arc::clone(disk), &mut NoopLoader)?;
+    Ok(checked.partitions.and_then(|count| Partitions::new(count as u16)))
 }
 
 fn save_member_id(mut writer: Writer, id: u64, now_ms: u64) -> Result<(), Error> {

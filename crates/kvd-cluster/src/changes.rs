@@ -3,14 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use openraft::metrics::WaitError;
+use openraft::raft::VoteRequest;
+use openraft::{RaftMetrics, Vote};
 use tokio::time::{interval, timeout};
+use tracing::{debug, warn};
 
 use crate::cluster::{Cluster, MemberInfo, matched_index};
 use crate::control::{ControlEntry, TOKENS_LEVEL, Tokens};
 use crate::error::{ClusterError, refused};
 use crate::layout::Layout;
+use crate::machine::Raft;
 use crate::peers::Kind;
 use crate::proposer::COMMIT_TIMEOUT;
 use crate::types::{Proposal, Types};
@@ -127,7 +131,11 @@ impl Cluster {
         // expire.
         let mut shown = self.applier.shown();
         let _ = timeout(self.election_timeout / 2, shown.wait_for(|_| !self.applier.time.is_lowering())).await;
-        self.raft.trigger().transfer_leader(next).await.map_err(|fatal| ClusterError::Stopped(fatal.to_string()))
+
+        let term = self.term();
+        self.raft.trigger().transfer_leader(next).await.map_err(|fatal| ClusterError::Stopped(fatal.to_string()))?;
+        tokio::spawn(end_failed_transfer(self.raft.clone(), term, next, 2 * self.election_timeout));
+        Ok(())
     }
 
     /// Waits until the connection that will carry the transfer request works. openraft sends that request only once, and after a
@@ -158,5 +166,25 @@ impl Cluster {
         };
         let found = self.raft.wait(None).metrics(|metrics| next(metrics).is_some(), "a voter has all entries").await;
         found.ok().as_ref().and_then(next).ok_or_else(|| ClusterError::Stopped("the member is stopping".to_owned()))
+    }
+}
+
+/// Steps down if the leader of `term` has not been replaced within `deadline`. openraft cannot cancel a transfer, and refuses all
+/// writes until the term ends.
+///
+/// The member casts the vote that it would have given to `next`. That only restricts its own later votes, so it is always safe.
+/// As a follower, the member then takes part in an ordinary election.
+async fn end_failed_transfer(raft: Raft, term: u64, next: u64, deadline: Duration) {
+    let wait = raft.wait(Some(deadline));
+    let ended = wait.metrics(|metrics| metrics.current_term > term, "the transfer has ended").await;
+    if !matches!(ended, Err(WaitError::Timeout(..))) {
+        return;
+    }
+
+    warn!("member {next} has not taken over the leadership within {deadline:?}, so an election follows");
+    let last_log_id = raft.data_metrics().borrow_watched().last_log;
+    let request = VoteRequest { vote: Vote::new(term + 1, next), last_log_id, leadership_transfer: true };
+    if let Err(error) = raft.vote(request).await {
+        debug!("cannot end the leadership transfer: {error}");
     }
 }

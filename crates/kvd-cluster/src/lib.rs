@@ -73,7 +73,7 @@ mod zones;
 
 pub use access::access_change;
 pub use applier::OnTokens;
-pub use bootstrap::{Recovered, bootstrap, bootstrap_nodes, recover};
+pub use bootstrap::{Recovered, bootstrap, bootstrap_nodes, partitions_of, recover};
 pub use cluster::{Cluster, MemberInfo};
 pub use control::{Peer, Records, Tokens};
 pub use error::ClusterError;

@@ -94,6 +94,9 @@ pub struct Client {
     /// Whether the client's TCP connection uses TLS. `None` for a Unix socket, or if an older member sent this.
     #[n(2)]
     pub is_tls: Option<bool>,
+    /// The text with which a former leader can hand a Redis connection back. `None` if an older member sent this.
+    #[n(3)]
+    pub marker: Option<String>,
 }
 
 impl Client {
@@ -370,7 +373,7 @@ mod tests {
     async fn meet(one: &Links, other: &Links) -> (io::Result<()>, io::Result<Purpose>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let client = Client { address: "10.0.0.9:1234".to_owned(), names: vec!["app".to_owned()], is_tls: Some(true) };
+        let client = Client { address: "10.0.0.9:1234".to_owned(), names: vec!["app".to_owned()], ..Client::default() };
         let purpose = Purpose::Rest(client);
         let connecting = async { one.connect(&address, &purpose).await.map(drop) };
         let accepting = async { Ok::<_, io::Error>(other.accept(listener.accept().await?.0).await?.0) };

@@ -21,5 +21,5 @@ pub use collection::{Collection, Pairs};
 pub use draft::Draft;
 pub use edit::{Damaged, Edit, Section, decode};
 pub use kind::Kind;
-pub use kvd_tree::Direction;
+pub use kvd_tree::{Direction, allocated_bytes};
 pub use version::Contents;

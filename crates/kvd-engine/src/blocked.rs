@@ -5,7 +5,7 @@
 //! is awake, or a commit is about to wake it.**
 //!
 //! - A commit that changes a collection wakes the first client afterwards, without waiting for the disk. Readers of a stream take
-//!   nothing from each other, so all of them are woken, also when the stream is deleted.
+//!   nothing from each other, so all of them are woken, also when the stream is deleted or replaced.
 //! - A client that is the first in any of its queues starts awake, because a commit may have come before it joined.
 //! - A client that leaves while it is awake wakes the next client. A pop that leaves members behind wakes the client that made
 //!   it, so that client passes the turn on.
@@ -69,7 +69,12 @@ impl BlockedClients {
 
     /// Wakes all readers of streams, after databases have been cleared.
     pub(crate) fn wake_stream_readers(&self) {
-        self.change(Queues::wake_stream_readers);
+        self.change(|queues| queues.wake_each(|kind| kind == Kind::Stream));
+    }
+
+    /// Wakes all clients, after the store has become read-only.
+    pub(crate) fn wake_all(&self) {
+        self.change(|queues| queues.wake_each(|_| true));
     }
 
     /// Returns whether all keys have waiting clients, and at least one of those clients is about to take members.

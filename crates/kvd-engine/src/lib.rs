@@ -177,6 +177,7 @@ pub use commit::change_feed::{Change, NotRetained};
 pub use commit::position::Position;
 pub use commit::queue::Batch;
 pub use commit::sequencer::{Visibility, Writer};
+pub use commit::timelines::Timelines;
 pub use commit::visibility::VisibilityFuture;
 pub use commit::watch::Watch;
 pub use config::{Config, OrderedIndexPolicy};

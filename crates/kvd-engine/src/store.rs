@@ -19,6 +19,7 @@ use crate::commit::position::Position;
 use crate::commit::queue::{LaneWriter, Mark};
 use crate::commit::recent_strings::RecentStrings;
 use crate::commit::sequencer::{INITIAL_PINS, Sequencer};
+use crate::commit::timelines::Timelines;
 use crate::commit::waiting::Waiting;
 use crate::config::{Config, OrderedIndexPolicy};
 use crate::databases::InUse;
@@ -66,6 +67,7 @@ pub(crate) struct Store {
     pub(crate) waiting: Waiting,
     pub(crate) changes: ChangeFeed,
     pub(crate) recent_strings: RecentStrings,
+    pub(crate) timelines: std::sync::Mutex<Timelines>,
     /// The configured size of the change feed, before the memory limit caps it.
     pub(crate) watch_bytes: u64,
     /// The memory limit or, in a pool, the store's equal share.
@@ -245,6 +247,7 @@ impl Engine {
             waiting: Waiting::default(),
             changes: ChangeFeed::new(watch_bytes(config.watch_bytes, config.memory_bytes_max)),
             recent_strings: RecentStrings::default(),
+            timelines: Default::default(),
             drain_reserve: atomic::AtomicU64::new(0),
             spreads_few_keys: config.spreads_few_keys,
             watch_bytes: config.watch_bytes,

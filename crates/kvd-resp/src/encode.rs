@@ -146,27 +146,29 @@ impl Output {
         self.may_have_errors = true;
     }
 
-    /// Calls `see` with the message of each error in the buffer, including errors inside arrays. Call this once before sending
-    /// the buffer, which must start with a reply. It costs only a branch if no error has been written.
+    /// Calls `see` with the offset and the message of each error in the buffer, also inside arrays. Call this once before
+    /// sending the buffer, which must start with a reply. It costs only a branch if no error has been written.
     #[inline]
-    pub fn take_errors(&mut self, see: impl FnMut(&[u8])) {
+    pub fn take_errors(&mut self, see: impl FnMut(usize, &[u8])) {
         if self.may_have_errors {
             self.scan_errors(see);
         }
     }
 
     #[cold]
-    fn scan_errors(&mut self, mut see: impl FnMut(&[u8])) {
+    fn scan_errors(&mut self, mut see: impl FnMut(usize, &[u8])) {
         self.may_have_errors = false;
         // Only the contents of a string can continue in the next chunk.
         let mut skipped = 0;
+        let mut chunk_end = 0;
         for mut chunk in self.chunks() {
+            chunk_end += chunk.len();
             while let Some(rest) = chunk.get(skipped..)
                 && let Some(end) = rest.iter().position(|byte| *byte == b'\r')
             {
                 let mut string_len = None;
                 match &rest[..end] {
-                    [b'-', message @ ..] => see(message),
+                    [b'-', message @ ..] => see(chunk_end - rest.len(), message),
                     [b'$' | b'=', len @ ..] => {
                         string_len = number::integer(len).and_then(|len| usize::try_from(len).ok())
                     }
@@ -398,7 +400,7 @@ mod tests {
         output.null();
         output.error("OOM nested");
         for _ in 0..2 {
-            output.take_errors(|message| found.push(message.to_vec()));
+            output.take_errors(|_, message| found.push(message.to_vec()));
         }
         assert_eq!(found, [&b"ERR first"[..], b"OOM nested"]);
     }

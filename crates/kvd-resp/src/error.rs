@@ -130,6 +130,12 @@ pub fn never_fits(bytes: usize, most: usize) -> RespError {
     .into()
 }
 
+/// Returns whether an error reply says that a write may have taken effect. The reply can come from a node of an older version,
+/// so only its text identifies it.
+pub fn is_unknown_outcome(message: &[u8]) -> bool {
+    message.starts_with(b"MISCONF ") && String::from_utf8_lossy(message).contains("may or may not have")
+}
+
 /// Converts a store error into an error reply.
 pub fn refusal(error: &Error) -> RespError {
     match error {

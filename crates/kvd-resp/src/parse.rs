@@ -174,6 +174,12 @@ impl Parser {
         (missing > 0).then(|| large.limit(missing))
     }
 
+    /// Returns whether the input buffer still has all received bytes of the current request, so that another parser could
+    /// start over with it.
+    pub fn is_in_input(&self) -> bool {
+        self.kept == 0 && self.large.is_none() && !self.is_skipping
+    }
+
     /// Returns the memory that the current request uses outside the input buffer. This counts memory that the OS may
     /// have committed, not just the bytes received.
     pub fn kept_bytes(&self) -> usize {

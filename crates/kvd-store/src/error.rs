@@ -80,6 +80,13 @@ impl StoreError {
         StoreError::Explained(Box::new(self), message.into())
     }
 
+    /// Returns the error for a watch that resumes after a revision from another history.
+    pub(crate) fn forked(revision: Revision) -> StoreError {
+        StoreError::CommitsNotKept(format!(
+            "revision {revision} is from another history of this store, whose files have been replaced by an older copy"
+        ))
+    }
+
     /// Names the partition in which the error occurred.
     pub(crate) fn in_partition(self, partition: u16) -> StoreError {
         let message = format!("partition {partition}: {self}");

@@ -166,7 +166,7 @@ mod tests {
         assert_eq!(limits.check_value_bytes(9, 9), Ok(()));
         assert_eq!(limits.check_value_bytes(10, 9).unwrap_err().limit, Limit::ValueBytes);
         assert_eq!(limits.check_answer(1, 9), Ok(()));
-        assert_eq!(limits.check_answer(2, 9).unwrap_err().limit, Limit::BatchBytes);
+        assert_eq!(limits.check_answer(2, 9).unwrap_err().limit, Limit::ReplyBytes);
     }
 
     #[test]

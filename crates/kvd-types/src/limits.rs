@@ -97,10 +97,18 @@ impl Limits {
     /// # Errors
     /// Fails if several values together exceed `batch_bytes_max`.
     pub fn check_answer(&self, values: usize, bytes: usize) -> Result<(), LimitExceeded> {
-        if values <= 1 { Ok(()) } else { self.check_batch_bytes(bytes) }
+        if values <= 1 { Ok(()) } else { self.check_reply_bytes(bytes) }
     }
 
-    /// Checks the size of a batch request or response.
+    /// Checks the size of a reply.
+    ///
+    /// # Errors
+    /// Fails if `actual` exceeds `batch_bytes_max`.
+    pub fn check_reply_bytes(&self, actual: usize) -> Result<(), LimitExceeded> {
+        self.check_batch_bytes(actual).map_err(|exceeded| LimitExceeded { limit: Limit::ReplyBytes, ..exceeded })
+    }
+
+    /// Checks the size of a batch request.
     ///
     /// # Errors
     /// Fails if `actual` exceeds `batch_bytes_max`.
@@ -163,6 +171,8 @@ pub enum Limit {
     TransactionsBytes,
     /// The limit on the number of items on a page (`list_items_max`). It is not configurable.
     ListItems,
+    /// The size of a reply, which has the same limit as a batch.
+    ReplyBytes,
 }
 
 impl Limit {
@@ -173,7 +183,7 @@ impl Limit {
             Limit::ValueBytes => "value_bytes_max",
             Limit::BatchItems => "batch_items_max",
             Limit::TransactionOps => "transaction_ops_max",
-            Limit::BatchBytes => "batch_bytes_max",
+            Limit::BatchBytes | Limit::ReplyBytes => "batch_bytes_max",
             Limit::TransactionsBytes => "transactions_bytes_max",
             Limit::ListItems => "list_items_max",
         }
@@ -200,7 +210,8 @@ impl fmt::Display for LimitExceeded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} is {}", self.limit.name(), self.max)?;
         if let Some(actual) = self.actual {
-            write!(f, ", but this request has {actual}")?;
+            let subject = if self.limit == Limit::ReplyBytes { "the reply" } else { "this request" };
+            write!(f, ", but {subject} has {actual}")?;
         }
         if let Some(item) = self.item {
             write!(f, " in item {item}")?;

@@ -36,10 +36,7 @@ fn watch_filter_is_parsed_from_the_query() {
     ];
     for (target, filter) in table {
         for method in ["GET", "HEAD"] {
-            assert_eq!(
-                watch(&format!("{method} {target}"), &[]),
-                Watch { filter: filter.clone(), from: None, base64: false, all_types: false, as_import: false }
-            );
+            assert_eq!(watch(&format!("{method} {target}"), &[]), Watch::new(filter.clone()));
         }
     }
     assert!(watch("GET /v1/watch?enc=base64", &[]).base64);
@@ -57,7 +54,14 @@ fn watch_url_round_trips() {
         Filter::Key(key("")),
     ] {
         for (from, base64) in [(None, false), (Some(Revision(7)), true)] {
-            let asked = Watch { filter: filter.clone(), from, base64, all_types: base64, as_import: base64 };
+            let asked = Watch {
+                from,
+                base64,
+                all_types: base64,
+                as_import: base64,
+                timelines: base64,
+                ..Watch::new(filter.clone())
+            };
             assert_eq!(watch(&format!("GET {}", asked.url()), &[]), asked);
         }
     }

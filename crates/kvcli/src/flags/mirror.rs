@@ -11,6 +11,7 @@ use clap::{Args, Subcommand};
 Examples:
   kvcli mirror run --from old:7480 --to new:7480
   kvcli mirror status --to new:7480
+  kvcli mirror verify --from old:7480 --to new:7480
   kvcli mirror cutover --from old:7480 --to new:7480")]
 pub(crate) struct Mirror {
     #[command(subcommand)]
@@ -33,6 +34,18 @@ pub(crate) enum MirrorCommand {
 
     /// Show the state of the mirror, and how far the target lags behind
     Status {
+        /// The target
+        #[arg(long, value_name = "URL")]
+        to: String,
+    },
+
+    /// Compare all keys of the two stores, and exit with 5 if they differ
+    ///
+    /// The mirror can keep running. Keys that the source changes during the comparison are counted as `changing`.
+    Verify {
+        /// The source
+        #[arg(long, value_name = "URL")]
+        from: String,
         /// The target
         #[arg(long, value_name = "URL")]
         to: String,

@@ -3,6 +3,7 @@
 use kvd_client::{HealthAlarm, HealthAnswer};
 
 use super::nodes::counted;
+use crate::escape::escape;
 
 /// The maximum number of partitions that an alarm line lists individually. Above this limit, only their count is shown.
 const LISTED_MAX: usize = 8;
@@ -48,6 +49,19 @@ pub(super) fn alarm_lines(alarms: &[HealthAlarm]) -> Vec<String> {
 /// Formats the reasons why writes are refused, grouped like alarms.
 pub(super) fn refusal_lines(health: Option<&HealthAnswer>) -> Vec<String> {
     grouped_lines("writes refused:", health.map_or(&[], |health| &health.writes_refused))
+}
+
+/// Formats the zones and any problem with scheduled backups.
+pub(super) fn other_lines(health: Option<&HealthAnswer>) -> Vec<String> {
+    let Some(health) = health else { return Vec::new() };
+
+    let zones = health.zones.iter().map(|(zone, members)| {
+        let noun = if members.len() == 1 { "member" } else { "members" };
+        let ids: Vec<_> = members.iter().map(u64::to_string).collect();
+        format!("zone {}: {noun} {}", escape(zone.as_bytes()), ids.join(" "))
+    });
+    let backups = health.backup_problem.iter().map(|problem| format!("BACKUPS ARE FAILING: {problem}"));
+    zones.chain(backups).collect()
 }
 
 fn grouped_lines(label: &str, alarms: &[HealthAlarm]) -> Vec<String> {

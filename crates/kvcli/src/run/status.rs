@@ -85,7 +85,7 @@ impl Status {
             } else {
                 "WRITES ARE REFUSED: the server runs standalone"
             };
-            return [vec![summary.to_owned()], refusals].concat();
+            return [vec![summary.to_owned()], refusals, health::other_lines(self.health.as_ref())].concat();
         }
         let mut lines = Vec::new();
         if let Some(partitions) = &self.partitions {
@@ -100,6 +100,7 @@ impl Status {
         lines.push(health::summary(self.health.as_ref()));
         lines.extend(refusals);
         lines.extend(health::alarm_lines(self.alarms()));
+        lines.extend(health::other_lines(self.health.as_ref()));
         lines
     }
 

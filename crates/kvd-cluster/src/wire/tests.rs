@@ -158,12 +158,13 @@ fn messages_of_level_5_keep_their_bytes() {
 
 #[test]
 fn the_purposes_of_connections_keep_their_bytes() {
-    let client = |is_tls| Client { address: "a:1".to_owned(), names: vec!["n".to_owned()], is_tls };
+    let client = |is_tls| Client { address: "a:1".to_owned(), names: vec!["n".to_owned()], is_tls, marker: None };
     check([
         (Purpose::Members, "8200 80"),
         (Purpose::Rest(client(None)), "8201 81 82 63613a31 81616e"),
         (Purpose::Resp(client(None)), "8202 81 82 63613a31 81616e"),
         (Purpose::Resp(client(Some(true))), "8202 81 83 63613a31 81616e f5"),
+        (Purpose::Resp(Client { marker: Some("m".to_owned()), ..client(None) }), "8202 81 84 63613a31 81616e f6 616d"),
         (Purpose::Replicas(7), "8203 81 07"),
         (Purpose::Calls, "8204 80"),
     ]);

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use anyhow::{Context, ensure};
 use kvd_config::{Config, ConfigError, member_address_error};
 use kvd_files::quoted;
-use kvd_store::{PARTITIONS_DIR, SECRET_FILE, recover_cluster};
+use kvd_store::{PARTITIONS_DIR, RecoveredNode, SECRET_FILE, recover_cluster, recover_node};
 use rustix::fs::{Gid, Uid, chown};
 use rustix::process::geteuid;
 
@@ -21,13 +21,6 @@ pub(crate) fn recover(config: &Config, old: &Path, address: &str) -> anyhow::Res
         return Err(ConfigError::new(why).into());
     }
     ensure!(old.is_dir(), "{} is not a directory", old.display());
-    ensure!(
-        !old.join(PARTITIONS_DIR).exists(),
-        "{} holds a partitioned store, and each partition must be recovered separately: specify one of the \
-         directories in {}. See docs/partitions.md",
-        old.display(),
-        old.join(PARTITIONS_DIR).display()
-    );
     let is_inside = fs::canonicalize(old).is_ok_and(|old| config.data_dir.starts_with(old));
     ensure!(!is_inside, "the new data directory is inside {}: choose another directory with --data-dir", old.display());
     let owner = fs::metadata(old).context("cannot read the old data directory")?;
@@ -50,6 +43,13 @@ pub(crate) fn recover(config: &Config, old: &Path, address: &str) -> anyhow::Res
             chown(&own, Some(Uid::from_raw(owner.uid())), Some(Gid::from_raw(owner.gid())))?;
         }
     }
+
+    if old.join(PARTITIONS_DIR).exists() {
+        let recovered = recover_node(config, old, address);
+        report_node(config, &recovered.context("the recovery is incomplete, so do not start the nodes yet")?)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+
     let recovered = recover_cluster(config, old, address)?;
     let (term, entry, keys) = (recovered.term, recovered.entry, recovered.keys);
     print_line(&format!("saved      {keys} keys, up to revision {}", recovered.revision))?;
@@ -61,4 +61,27 @@ Start only that member, and join all other machines to it with empty data direct
         quoted(&config.data_dir)
     ));
     Ok(ExitCode::SUCCESS)
+}
+
+fn report_node(config: &Config, recovered: &RecoveredNode) -> anyhow::Result<()> {
+    let RecoveredNode { partitions, keys, missing } = recovered;
+    let saved = usize::from(partitions.count()) - missing.len();
+    print_line(&format!("saved      {keys} keys in {saved} of {} partitions", partitions.count()))?;
+
+    if !missing.is_empty() {
+        let numbers: Vec<_> = missing.iter().map(u16::to_string).collect();
+        print_line(&format!("missing    partitions {}", numbers.join(" ")))?;
+        note(
+            "warning: this node had no replica of the missing partitions, so THEIR KEYS ARE LOST in the new store.
+If another survivor has them, copy those directories from its `partitions` to the old directory, remove the new directory, and
+repeat this command. Otherwise restore a backup.",
+        );
+    }
+
+    note(&format!(
+        "Start this node, and join all other machines to it with empty data directories:
+  kvd start --data-dir {}",
+        quoted(&config.data_dir)
+    ));
+    Ok(())
 }

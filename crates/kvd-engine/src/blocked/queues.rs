@@ -47,10 +47,11 @@ impl Queues {
         queue.take(if kind == Kind::Stream { usize::MAX } else { 1 }).filter(wake).collect()
     }
 
-    pub(super) fn wake_stream_readers(&mut self) -> Vec<u64> {
-        let readers = self.clients.iter_mut().filter(|(_, client)| client.kind == Kind::Stream);
+    /// Wakes every client that waits for a selected kind of collection.
+    pub(super) fn wake_each(&mut self, is_selected: impl Fn(Kind) -> bool) -> Vec<u64> {
+        let selected = self.clients.iter_mut().filter(|(_, client)| is_selected(client.kind));
         let wake = |(id, client): (&u64, &mut Client)| (!std::mem::replace(&mut client.is_woken, true)).then_some(*id);
-        readers.filter_map(wake).collect()
+        selected.filter_map(wake).collect()
     }
 
     pub(super) fn are_contested<'k>(&self, mut keys: impl Iterator<Item = &'k Key<'k>>, kind: Kind) -> bool {

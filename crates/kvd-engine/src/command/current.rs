@@ -1,7 +1,7 @@
 //! Looks up a key's state before a commit, while its home bucket is locked.
 
 use kvd_failpoints::failpoint;
-use kvd_types::{Expiry, Now, Revision};
+use kvd_types::{Expiry, Kind, Now, Revision};
 
 use crate::index::{Change, Hashed, HistoryLimits, HomeBucket, Index, KeyHistory, Root, Target, Version};
 use crate::memory::access_log::AccessLog;
@@ -63,6 +63,13 @@ impl<'g> Current<'g> {
     pub(crate) fn past(&self, depth: HistoryLimits) -> (KeyHistory<'g>, Revision) {
         let empty = KeyHistory { depth, ..KeyHistory::default() };
         (self.target.map_or(empty, |target| target.past(depth, self.guard)), self.root.since())
+    }
+
+    /// Returns whether the key holds a stream, whose readers must be woken when it is deleted or replaced.
+    #[inline]
+    pub(crate) fn is_stream(&self) -> bool {
+        let collection = self.newest.and_then(|version| version.record.collection());
+        collection.is_some_and(|collection| collection.kind() == Kind::Stream)
     }
 
     /// Returns the version that the next write frees, or `None` if history retains it.

@@ -16,9 +16,15 @@ impl Engine {
 
     /// Changes the access mode for all later commits. The engine does not persist the mode.
     pub fn set_read_only(&self, mode: Option<ReadOnly>) {
+        let is_read_only = mode.is_some();
         let mut mode = mode.map(Arc::new);
         // Swap, so that the old mode is freed outside the sequencer lock.
         std::mem::swap(self.parts().sequencer.enter().read_only_mut(), &mut mode);
+
+        // No client can add the members that the blocked clients wait for.
+        if is_read_only {
+            self.parts().blocked.wake_all();
+        }
     }
 }
 

@@ -104,14 +104,15 @@ impl<'c> Mutation<'c> {
         }
     }
 
-    /// Returns the kind of collection whose waiting clients must be woken. The readers of a stream also wait for its deletion.
+    /// Returns the kinds of collection whose waiting clients must be woken. `was_stream` says whether the key held a stream.
     #[inline]
-    pub(crate) fn awaited_kind(&self) -> Option<Kind> {
-        match self {
-            Mutation::Put { .. } => None,
+    pub(crate) fn awaited_kinds(&self, was_stream: bool) -> [Option<Kind>; 2] {
+        let written = match self {
             Mutation::Patch(patch) => Some(patch.collection.kind()),
-            Mutation::Delete(_) => Some(Kind::Stream),
-        }
+            Mutation::Put { .. } | Mutation::Delete(_) => None,
+        };
+        let replaced = (was_stream && written != Some(Kind::Stream)).then_some(Kind::Stream);
+        [written, replaced]
     }
 
     /// Keeps the new version of a paged string for watches.
@@ -120,7 +121,7 @@ impl<'c> Mutation<'c> {
         if let Mutation::Patch(Patch { collection, base: Some(base), .. }) = self
             && collection.kind() == Kind::PagedString
         {
-            store.recent_strings.add(key, *base, collection, store.changes.watching().watches > 0);
+            store.recent_strings.add(key, *base, collection, &store.changes);
         }
     }
 

@@ -14,7 +14,7 @@ use std::borrow::Cow;
 
 use kvd_failpoints::failpoint;
 use kvd_journal::Purpose;
-use kvd_types::{Command, Effect, Entry, Error, Expiry, Key, Kind, Reason, Reply, Revision, Rule};
+use kvd_types::{Command, Effect, Entry, Error, Expiry, Key, Reason, Reply, Revision, Rule};
 
 use crate::command::current::Current;
 use crate::command::modify::{self, CurrentValue};
@@ -83,9 +83,6 @@ pub(crate) fn commit(
             set_revision(&mut reply, revision);
             answer(Ok(reply), Position::new(leadership_epoch, revision));
         }
-        if deletes > 0 && store.blocked.any(Kind::Stream) {
-            commands[..count].iter().filter_map(key_of).for_each(|key| store.blocked.wake(key, Kind::Stream));
-        }
         worker.counters.sets(count - deletes);
         worker.counters.deletes(deletes, 0);
     }
@@ -120,6 +117,10 @@ fn try_pass(
         let Some(home) = index.try_lock(root, *hashed, &guard) else { break };
         let current = Current::find(index, &home, *hashed, now, &guard);
         if store.limits.check(command).is_err() || current.target.is_some_and(|target| !target.is_plain()) {
+            break;
+        }
+        // A pass wakes no clients.
+        if current.is_stream() {
             break;
         }
         let Some(reply) = decide(store, command, &current, moment) else { break };

@@ -66,15 +66,16 @@ pub(crate) fn commit_one<'c>(
     room: &CapacityDemand,
     decide: &mut impl FnMut(&Current<'_>, Moment, &CapacityDemand) -> Result<Option<Mutation<'c>>, CommitAbort>,
 ) -> Result<Outcome, Error> {
-    let (hashed, mut awaited) = (store.hash(key), None);
+    let (hashed, mut awaited) = (store.hash(key), [None; 2]);
     let outcome = attempt(store, worker, room, |worker, space| {
         try_one(store, worker, key, hashed, space, |current, moment| {
-            decide(current, moment, room)
-                .inspect(|mutation| awaited = mutation.as_ref().and_then(Mutation::awaited_kind))
+            let mutation = decide(current, moment, room)?;
+            awaited = mutation.as_ref().map_or([None; 2], |mutation| mutation.awaited_kinds(current.is_stream()));
+            Ok(mutation)
         })
     })?;
     if let Outcome::Done(committed) = &outcome {
-        if let Some(kind) = awaited {
+        for kind in awaited.into_iter().flatten() {
             store.blocked.wake(key, kind);
         }
         if committed.counted {
@@ -108,7 +109,9 @@ pub(crate) fn commit_many<'c>(
         large_commit::check_tries(worker, keys.len(), tries)?;
         try_many(store, worker, keys, &hashed, space, |current, moment| {
             let mutations = decide(current, moment, room)?;
-            let kinds = mutations.iter().filter_map(|(at, mutation)| Some((*at, mutation.awaited_kind()?)));
+            let kinds = mutations.iter().flat_map(|(at, mutation)| {
+                mutation.awaited_kinds(current[*at].is_stream()).into_iter().flatten().map(|kind| (*at, kind))
+            });
             awaited = kinds.filter(|(_, kind)| store.blocked.any(*kind)).collect();
             Ok(mutations)
         })

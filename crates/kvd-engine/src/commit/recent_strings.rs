@@ -1,8 +1,10 @@
 //! Keeps recent versions of paged strings for watches.
 //!
 //! The journal has only the bytes that a commit wrote to a paged string, but a watch delivers the whole value. Each write
-//! therefore leaves its result here for a short time. Versions share their pages, so a version costs only the pages that its
-//! write touched.
+//! therefore leaves its result here. Versions share their pages, so a version costs only the pages that its write touched.
+//!
+//! A version is kept while the whole lengths of it and all later versions fit into the retention of watches, and otherwise for
+//! a short time.
 
 use std::collections::{BTreeMap, VecDeque};
 // This is a standard mutex even in model checker builds, because it synchronizes no other data.
@@ -10,7 +12,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kvd_types::{Collection, Key, Revision};
 
-/// The limits on the versions that are kept. The newest version is kept whatever its size.
+use crate::commit::change_feed::ChangeFeed;
+
+/// The limits on the versions that are kept beyond the retention of watches. The newest version is kept whatever its size.
 struct Limits {
     count: usize,
     bytes: usize,
@@ -35,6 +39,8 @@ struct State {
     order: VecDeque<Write>,
     /// The total size of the writes.
     bytes: usize,
+    /// The total length of the versions.
+    whole_bytes: u64,
     /// The time until which the store counts as watched. A partition's watch exists only during each of its polls.
     watched_until_ms: u64,
     /// The sum of the times reported to `age`. An idle cluster does not advance the store's own clock.
@@ -46,6 +52,8 @@ struct Write {
     time_ms: u64,
     /// The size of the nodes that the write allocated.
     bytes: usize,
+    /// The length of the result.
+    whole_bytes: u64,
 }
 
 impl RecentStrings {
@@ -55,15 +63,17 @@ impl RecentStrings {
 
     /// Keeps the result of a write that is about to commit. The key's bucket must be locked. If the write does not commit, the
     /// next write with the same base replaces its result.
-    pub(crate) fn add(&self, key: &Key<'_>, base: Revision, result: &Collection, is_watched: bool) {
+    pub(crate) fn add(&self, key: &Key<'_>, base: Revision, result: &Collection, feed: &ChangeFeed) {
         let (id, mut state) = ((base, key.borrow().into_owned()), self.lock());
         if state.versions.insert(id.clone(), result.clone()).is_none() {
             let bytes = result.node_bytes() - result.inherited_bytes();
+            let whole_bytes = result.len() as u64;
             state.bytes += bytes;
+            state.whole_bytes += whole_bytes;
             let time_ms = state.now_ms;
-            state.order.push_back(Write { id, time_ms, bytes });
+            state.order.push_back(Write { id, time_ms, bytes, whole_bytes });
         }
-        state.trim(is_watched);
+        state.trim(feed);
     }
 
     /// Returns the result of the committed write that changed revision `base` of `key`.
@@ -76,8 +86,8 @@ impl RecentStrings {
     }
 
     /// Drops the versions that are too old.
-    pub(crate) fn trim(&self, is_watched: bool) {
-        self.lock().trim(is_watched);
+    pub(crate) fn trim(&self, feed: &ChangeFeed) {
+        self.lock().trim(feed);
     }
 
     /// Drops the older half of the versions to free memory. Returns whether there were any.
@@ -90,16 +100,18 @@ impl RecentStrings {
 }
 
 impl State {
-    fn trim(&mut self, is_watched: bool) {
+    fn trim(&mut self, feed: &ChangeFeed) {
         let now_ms = self.now_ms;
-        if is_watched {
+        if feed.watching().watches > 0 {
             self.watched_until_ms = now_ms + WATCHED.age_ms;
         }
         let limits = if now_ms < self.watched_until_ms { WATCHED } else { UNWATCHED };
-        self.drop_while(|State { order, bytes, .. }, oldest| {
-            order.len() > limits.count
-                || order.len() > 1 && *bytes > limits.bytes
-                || oldest.time_ms + limits.age_ms < now_ms
+        let retained_bytes = feed.bytes_min();
+
+        self.drop_while(|State { order, bytes, whole_bytes, .. }, oldest| {
+            let is_too_many = order.len() > limits.count || order.len() > 1 && *bytes > limits.bytes;
+            let is_too_old = oldest.time_ms + limits.age_ms < now_ms;
+            *whole_bytes > retained_bytes && (is_too_many || is_too_old)
         });
     }
 
@@ -108,6 +120,7 @@ impl State {
         while let Some(oldest) = self.order.front().filter(|oldest| is_excess(self, oldest)) {
             self.versions.remove(&oldest.id);
             self.bytes -= oldest.bytes;
+            self.whole_bytes -= oldest.whole_bytes;
             self.order.pop_front();
         }
     }

@@ -27,6 +27,11 @@ impl Watch {
         self.engine.parts().changes.bytes_min()
     }
 
+    /// See [`Engine::timeline_at`].
+    pub fn timeline_at(&self, revision: Revision) -> Option<u32> {
+        self.engine.timeline_at(revision)
+    }
+
     /// See [`Engine::whole_string`].
     pub fn whole_string(&self, patch: &Effect<'_>, revision: Revision) -> Option<Effect<'static>> {
         self.engine.whole_string(patch, revision)
@@ -64,7 +69,7 @@ impl Engine {
     pub fn watch(&self, from: Option<Revision>) -> Result<Watch, NotRetained> {
         let store = self.parts();
         let place = store.changes.join(&store.sequencer, from)?;
-        store.recent_strings.trim(true);
+        store.recent_strings.trim(&store.changes);
         Ok(Watch { engine: self.clone(), place })
     }
 

@@ -55,7 +55,7 @@ fn evict_for_old_versions(store: &Store, worker: &mut Worker) {
 
 /// Runs one slice of background rehashing, eviction and cleanup. Returns whether more work remains.
 pub(crate) fn maintain(store: &Store, worker: &mut Worker) -> bool {
-    store.recent_strings.trim(store.changes.watching().watches > 0);
+    store.recent_strings.trim(&store.changes);
     let more_to_move = rehash::move_some(store, worker, MOVED_AT_ONCE);
     let more_to_evict = evict::evict_in_background(store, worker);
     let more_to_free = clean_up(store, worker) || is_replicated(store) && shed(store, worker);

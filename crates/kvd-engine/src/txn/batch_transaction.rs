@@ -125,6 +125,8 @@ pub(crate) fn execute_branch(
                 (values, bytes) = (values + more, bytes + more_bytes);
             }
             Err(Error::TooLong) => return Err(Error::TooLong),
+            // The later commands may rely on this one, and Redis would have run it.
+            Err(error @ Error::LimitExceeded(_)) if *on_failure == OnFailure::Continue => return Err(error.clone()),
             Err(_) if *on_failure == OnFailure::Continue => keys.tally().rejected += stats::keys_written(command),
             Err(error) => {
                 return Err(Error::OperationFailed { index: first + index, error: Box::new(error.clone()) });

@@ -326,6 +326,14 @@ pub struct BlockingCommand<'r> {
     pub kind: Kind,
     /// The command waits for this many of its first keys.
     pub awaited_keys: usize,
+    pub timeout_argument: TimeoutArgument,
+}
+
+/// The unit and the index of a blocking command's timeout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeoutArgument {
+    Seconds(usize),
+    Milliseconds(usize),
 }
 
 impl BlockingCommand<'_> {

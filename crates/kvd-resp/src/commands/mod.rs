@@ -35,7 +35,8 @@ use super::reply::ReplyFormat;
 
 pub use action::{
     Action, BlockingCommand, ClientAttribute, Cluster, CommandFilter, Conditional, Credentials, Diagnostics, Eval,
-    Hello, Kill, Messages, Naming, ReplyMode, Scan, Sort, Tracking, TrackingMode, TrackingOptions, Unblock, Wait,
+    Hello, Kill, Messages, Naming, ReplyMode, Scan, Sort, TimeoutArgument, Tracking, TrackingMode, TrackingOptions,
+    Unblock, Wait,
 };
 pub use group::Group;
 pub use table::RECORDS;

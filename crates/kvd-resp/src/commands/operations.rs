@@ -5,7 +5,9 @@ use std::borrow::Cow;
 use kvd_operations::{Definition, Effect, Family, KeyPositions, TABLES};
 use kvd_types::{Command, Kind, Operation, slot, tag};
 
-use super::{Action, BlockingCommand, Built, CommandSpec, Flags, Group, KeyArguments, Sort, action, is, one};
+use super::{
+    Action, BlockingCommand, Built, CommandSpec, Flags, Group, KeyArguments, Sort, TimeoutArgument, action, is, one,
+};
 use crate::error::{RespError, refusal};
 use crate::parse::Request;
 use crate::reply::ReplyFormat;
@@ -100,7 +102,32 @@ fn blocking<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> 
     let operation = operation(spec, request)?;
     // The second key of these commands is their destination.
     let awaited_keys = if matches!(spec.name, "blmove" | "brpoplpush") { 1 } else { operation.keys.len() };
-    action(Action::Blocking(Box::new(BlockingCommand { command: Command::Operation(operation), kind, awaited_keys })))
+    let timeout_argument = match spec.name {
+        _ if kind == Kind::Stream => TimeoutArgument::Milliseconds(block_option(request) + 1),
+        "blmpop" | "bzmpop" => TimeoutArgument::Seconds(1),
+        _ => TimeoutArgument::Seconds(request.len() - 1),
+    };
+
+    let command = Command::Operation(operation);
+    action(Action::Blocking(Box::new(BlockingCommand { command, kind, awaited_keys, timeout_argument })))
+}
+
+/// Returns the index of the last BLOCK option of XREAD or XREADGROUP, or 0 if there is none.
+fn block_option(request: &Request<'_>) -> usize {
+    let mut found = 0;
+    let mut index = 1;
+    while index < request.len() && !is(request.get(index), "streams") {
+        let option = request.get(index);
+        if is(option, "block") {
+            found = index;
+        }
+        index += match option {
+            _ if is(option, "group") => 3,
+            _ if is(option, "noack") => 1,
+            _ => 2,
+        };
+    }
+    found
 }
 
 fn sort<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {

@@ -20,13 +20,15 @@ pub(crate) struct ConnectionInfo {
     pub(crate) is_tls: Option<bool>,
     /// Whether another member accepted the connection and proxies it to this one.
     pub(crate) is_forwarded: bool,
+    /// The text with which the connection can be handed back to that member.
+    pub(crate) marker: Option<String>,
 }
 
 impl ConnectionInfo {
     pub(crate) fn new(stream: &Stream) -> io::Result<ConnectionInfo> {
         let (address, local) = stream.addresses()?.unzip();
         let is_tls = address.map(|_| matches!(stream, Stream::Tls(_)));
-        Ok(ConnectionInfo { address, local, names: client_names(stream), is_tls, is_forwarded: false })
+        Ok(ConnectionInfo { address, local, names: client_names(stream), is_tls, is_forwarded: false, marker: None })
     }
 
     /// Describes a client whose connection another member proxies over `stream`.
@@ -38,12 +40,13 @@ impl ConnectionInfo {
             names: client.names,
             is_tls: client.is_tls,
             is_forwarded: true,
+            marker: client.marker,
         })
     }
 
     /// Returns the description of this client that is sent to another member.
     pub(crate) fn client(&self) -> Client {
         let address = self.address.map(|address| address.to_string()).unwrap_or_default();
-        Client { address, names: self.names.clone(), is_tls: self.is_tls }
+        Client { address, names: self.names.clone(), is_tls: self.is_tls, marker: None }
     }
 }

@@ -52,6 +52,8 @@ pub(crate) async fn run(
     session.release_buffers(buffers);
     match store.barrier(session.receipt).await {
         Ok(()) => {}
+        // A blocking command that has found nothing has had no effect.
+        Err(_) if wait.is_some() => return None,
         Err(error) if !error.is_no_leader() && batch.may_write && !answers.is_empty() => {
             return Some(batch.refused(count, &session.error(error)));
         }

@@ -163,7 +163,7 @@ impl Pages<'_> {
             let Some(found) = filter_by_pattern(pattern, page_keys, &continues) else { return Ok(keys) };
             bytes += found.iter().map(|key| key.len()).sum::<usize>();
             keys.extend(found);
-            limits.check_batch_bytes(bytes)?;
+            limits.check_reply_bytes(bytes)?;
             if cursor.is_none() && sorted.after.is_none() || !continues() {
                 return Ok(keys);
             }

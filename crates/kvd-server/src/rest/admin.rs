@@ -62,7 +62,11 @@ pub(super) async fn serve(
         Operation::Info => builder.info(&status::info(server, backend)),
         Operation::Partitions => builder.cluster(revision, &backend.placement().unwrap_or_default()),
         Operation::Cluster => builder.cluster(revision, &backend.members().unwrap_or_default()),
-        Operation::Health => builder.cluster(revision, &backend.health().await),
+        Operation::Health => {
+            let mut health = backend.health().await;
+            health.backup_problem = server.backups.as_ref().and_then(|schedule| schedule.problem());
+            builder.cluster(revision, &health)
+        }
         Operation::Metrics => {
             let (stats, health) = (status::with_process(server, backend.local_stats()), backend.health().await);
             let (members, placement) = (backend.members(), backend.placement());

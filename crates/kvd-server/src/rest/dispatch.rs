@@ -48,6 +48,10 @@ pub(super) async fn serve(
             service.buffered(problem.respond(&service.worker.next_problem_id()))
         }
     };
+    let admission = match service.server.member() {
+        Some(member) if delays_transfer(service, &head) => Some(Box::pin(member.admit()).await),
+        _ => None,
+    };
     let response = match proxy::route(service, &head, client, timer).await {
         Ok(RequestRoute::Here { is_newest }) => {
             match answer(service, &head, &mut body, is_newest, Connection { socket, timer, timing }, client).await {
@@ -62,6 +66,7 @@ pub(super) async fn serve(
             }
         }
         Ok(RequestRoute::There(leader)) => {
+            drop(admission);
             let is_read = body.is_end_stream();
             return (
                 relayed(Box::pin(proxy::proxy(service, head, Some(body), Some(leader), client, timer)).await),
@@ -86,6 +91,15 @@ pub(super) async fn serve(
     timing.count_status(response.status());
     caching::set_cache_control(&head.method, &head.headers, response.headers_mut());
     (response, is_read)
+}
+
+/// Returns whether a leadership transfer must wait for a request. A read is repeated on the next leader instead, an import can
+/// run for too long, and each partition admits its own requests.
+fn delays_transfer(service: &Service, head: &Parts) -> bool {
+    service.worker.store().is_some_and(Store::has_keys)
+        && !head.method.is_safe()
+        && request::is_about_keys(&head.method, &head.uri)
+        && head.uri.path() != "/v1/import"
 }
 
 /// Executes a request on this server. `is_newest` means that this follower has reached the read index.

@@ -7,10 +7,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_engine::Timelines;
 use kvd_store::{Guard, MergedWatch, Polled, STOPPING, StoreError};
 use kvd_types::{Epoch, Revision};
 use kvd_wire::rest::body::WatchLagged;
-use kvd_wire::rest::watch::{write_event, write_lagged_in, write_position};
+use kvd_wire::rest::watch::{WatchPosition, write_event, write_lagged_in, write_position};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tracing::error;
@@ -65,18 +66,24 @@ pub(super) async fn run(
         }
         let (mut frame, mut _reserved) = (Vec::new(), None);
         match polled {
-            Ok(Some(Ok((index, (Ok(Polled::Events(events, place) | Polled::Records(events, place)), claims))))) => {
+            Ok(Some(Ok((
+                index,
+                (Ok(Polled::Events(events, place, timelines) | Polled::Records(events, place, timelines)), claims),
+            )))) => {
                 _reserved = Some(claims);
+                let timelines = Timelines(timelines.unwrap_or_default());
+                let position = |revision| WatchPosition { revision, timeline: timelines.id_at(revision) };
+
                 for (revision, event) in events {
-                    watch.place.0[index] = Revision(revision);
+                    watch.place.0[index] = position(Revision(revision));
                     write_event(&watch.place, &event, &mut frame);
                 }
-                has_passed = has_passed && frame.is_empty() || watch.place.0[index].0 < place;
-                watch.place.0[index] = Revision(place);
+                has_passed = has_passed && frame.is_empty() || watch.place.0[index].revision.0 < place;
+                watch.place.0[index] = position(Revision(place));
                 poll(&watch, index, &mut polls);
             }
             Ok(Some(Ok((index, (Ok(Polled::Gone(oldest)), _))))) => {
-                let revision = std::mem::replace(&mut watch.place.0[index], Revision(oldest - 1));
+                let revision = std::mem::replace(&mut watch.place.0[index], Revision(oldest - 1).into()).revision;
                 let lagged = WatchLagged { revision, oldest: Revision(oldest) };
                 write_lagged_in(watch.partitions.start + index as u16, lagged, &watch.place, &mut frame);
                 return writer.write(frame).await;

@@ -37,7 +37,7 @@ pub(super) async fn watch(
 ) -> Result<Response<Outgoing>, Problem> {
     let StreamRequest { service, store, principal, head, timer } = stream;
     let filter = watch.filter.clone().into_owned();
-    let Watch { base64, all_types, as_import, .. } = watch;
+    let Watch { base64, all_types, as_import, timelines, .. } = watch;
     let watching = match store.watch(principal, watch, |count| Ok(EventId::of_request(&head.headers, count)?)).await {
         // The leader may retain older commits than this follower. This error makes `dispatch` proxy the request.
         Err(StoreError::CommitsNotKept(_)) if is_follower => return Err(Problem::no_leader()),
@@ -55,7 +55,7 @@ pub(super) async fn watch(
     let (guard, streaming) = (service.guards.add(principal), timer.stream_begins(true));
     Ok(head.map(|()| match watching {
         Watching::Local(watch) => {
-            let options = WatchOptions { filter, base64, all_types, as_import, epoch };
+            let options = WatchOptions { filter, base64, all_types, as_import, timelines, epoch };
             streamed(service.watches.begin(watch, options, guard, &service.server.buffers, streaming))
         }
         Watching::Merged(watch) => {

@@ -17,7 +17,7 @@ use kvd_engine::{Buffers, Change, EffectCursor};
 use kvd_store::{Guard, STOPPING, counted_bytes};
 use kvd_types::{Effect, Epoch, Etag, Kind, Revision};
 use kvd_wire::rest::body::WatchLagged;
-use kvd_wire::rest::watch::{CommitEncoder, Filter, write_lagged, write_position};
+use kvd_wire::rest::watch::{CommitEncoder, Filter, WatchPosition, write_lagged, write_position};
 use tokio::time::Instant;
 
 use crate::net::timeouts::Streaming;
@@ -92,6 +92,8 @@ pub(crate) struct WatchOptions {
     pub(crate) all_types: bool,
     /// Whether the changes of all databases are sent as records for an import.
     pub(crate) as_import: bool,
+    /// Whether event IDs name their timeline.
+    pub(crate) timelines: bool,
     pub(crate) epoch: Epoch,
 }
 
@@ -185,7 +187,8 @@ impl Events {
                 Writing {
                     text: CommitEncoder::new(etag, self.shown.base64)
                         .with_all_types(self.shown.all_types)
-                        .with_import_format(self.shown.as_import),
+                        .with_import_format(self.shown.as_import)
+                        .with_timeline(self.timeline_at(commit.revision())),
                     place: EffectCursor::default(),
                     whole: None,
                 }
@@ -260,8 +263,13 @@ impl Events {
         }
     }
 
+    fn timeline_at(&self, revision: Revision) -> Option<u32> {
+        self.shown.timelines.then(|| self.watch.timeline_at(revision)).flatten()
+    }
+
     fn write_place(&mut self, comment: &str, to: &mut Vec<u8>) {
-        write_position(comment, self.watch.place(), to);
+        let revision = self.watch.place();
+        write_position(comment, WatchPosition { revision, timeline: self.timeline_at(revision) }, to);
         self.passed_bytes = 0;
     }
 }

@@ -95,6 +95,9 @@ impl Backend {
         let (config, Some(member)) = (&self.config, &self.member) else { return Ok(None) };
         let entering = async {
             if !config.cluster.join.is_empty() {
+                if !member.cluster().is_voter() {
+                    show(crate::replicated::bootstrap::JOINING);
+                }
                 let entered = member.join_as_voter(&member.address(config)?, &config.cluster.join).await;
                 entered.context("this server has the cluster's data, but is not a member yet")?;
                 finish_rejoin(config)?;

@@ -97,6 +97,7 @@ impl Backend {
                 disk: Arc::clone(&disk),
                 options,
                 on_tokens,
+                show,
                 wait_for_network,
             };
             let member = opener.open(clock.start_ms, joins, &|loading| progress.report(loading))?;

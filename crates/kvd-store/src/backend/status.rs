@@ -88,7 +88,12 @@ impl Backend {
         let voters = members.iter().filter(|member| member.is_voter).map(|member| member.id).collect();
         let places = self.node.iter().flat_map(|node| node.layout().places.clone());
         groups[0].alarms.extend(zone_alarm(&zones, [voters].into_iter().chain(places)));
-        combine_health(groups)
+
+        let mut health = combine_health(groups);
+        for (member, zone) in zones {
+            health.zones.entry(zone).or_default().push(member);
+        }
+        health
     }
 
     /// Returns the members of the cluster, or `None` on a standalone server.

@@ -89,9 +89,9 @@ impl StoreError {
             StoreError::InMemory => "ERR cannot take a snapshot because the server runs with --in-memory".into(),
             StoreError::JournalFailed(why) => format!("MISCONF the journal has failed: {why}").into(),
             StoreError::KeysLocked | StoreError::NoResponseMemory => format!("TRYAGAIN {self}").into(),
-            StoreError::DecisionUnknown => format!("MISCONF {self}").into(),
             StoreError::Remote(RemoteError(_, Some(text))) => text.clone().into(),
             _ if self.is_no_leader() => NO_LEADER.into(),
+            _ if self.code() == "outcome-unknown" => format!("MISCONF {self}").into(),
             _ => format!("ERR {self}").into(),
         }
     }

@@ -2,12 +2,14 @@
 //! This module determines the key order, and `kvd-wire` the format.
 //!
 //! The exported revision is retained for as long as memory allows. If it is discarded, the response ends without its
-//! final record.
+//! final record. The export of a cache continues instead, and omits the keys that have changed, as if they had been evicted.
 
-use kvd_engine::{Awaited, Buffers, Engine, SHARED_BYTES, View, Worker};
+use kvd_engine::{Awaited, Buffers, Engine, MemoryPolicy, SHARED_BYTES, View, Worker};
 use kvd_types::{
     Command, Cursor, Database, Error, KEY_BYTES_CEILING, Key, List, ListSorted, ListValues, Page, PageItem, Reply,
+    Revision,
 };
+use kvd_wire::rest::copies::{MIRROR_KEY, is_mirror_state};
 use kvd_wire::rest::export::{Export, ExportEncoder, KeyRecords};
 
 use crate::budget::counted::Counted;
@@ -41,6 +43,9 @@ const SORTED_BYTES_FLOOR: usize = 2 * (KEY_BYTES_CEILING + KEY_OVERHEAD_BYTES);
 
 pub struct Exporter {
     engine: Engine,
+    /// The exported revision.
+    revision: Revision,
+    /// A view of that revision, or of a later one if a cache has discarded it.
     view: View,
     /// The export's parameters. Their key prefix also identifies the database that is currently being read.
     export: Export<'static>,
@@ -100,6 +105,7 @@ impl Exporter {
         let has_collections = totals.collections > 0;
         Exporter {
             engine: engine.clone(),
+            revision: view.revision(),
             view,
             export,
             text: None,
@@ -117,8 +123,7 @@ impl Exporter {
     pub fn next_chunk(mut self, awaited: &Awaited) -> Result<Chunk, Error> {
         let mut worker = self.engine.worker();
         let mut to = Vec::new();
-        let begin =
-            |to: &mut Vec<u8>| ExportEncoder::begin(&self.export, self.view.revision(), self.has_collections, to);
+        let begin = |to: &mut Vec<u8>| ExportEncoder::begin(&self.export, self.revision, self.has_collections, to);
         let mut text = self.text.take().unwrap_or_else(|| begin(&mut to));
         while to.len() < CHUNK_BYTES {
             let Some((record, starts_key)) = self.next_record(&mut worker, awaited)? else {
@@ -161,9 +166,17 @@ impl Exporter {
 
     fn next(&mut self, worker: &mut Worker, awaited: &Awaited) -> Result<Option<PageItem>, Error> {
         loop {
-            if let Some(item) = self.next_in_database(worker, awaited)? {
-                return Ok(Some(item));
+            match self.next_in_database(worker, awaited) {
+                Ok(Some(item)) if self.is_omitted(&item) => continue,
+                Ok(Some(item)) => return Ok(Some(item)),
+                Ok(None) => {}
+                Err(Error::SnapshotTooOld { .. }) if self.engine.memory_policy() == MemoryPolicy::Evict => {
+                    self.view = self.engine.view()?;
+                    continue;
+                }
+                Err(error) => return Err(error),
             }
+
             let is_later = |database: &Database| *database > self.export.prefix.database();
             let Some(database) = self.export.databases().iter().find(is_later) else { return Ok(None) };
             self.export.prefix = self.export.prefix.clone().in_database(database);
@@ -171,6 +184,13 @@ impl Exporter {
         }
     }
 
+    /// Returns whether an item is newer than the export, or is the state of a mirror, which is valid only in its own target.
+    fn is_omitted(&self, PageItem { key, entry }: &PageItem) -> bool {
+        let is_mirror_key = key.database() == Database::ZERO && key.as_bytes() == MIRROR_KEY.as_bytes();
+        entry.revision > self.revision || is_mirror_key && is_mirror_state(&entry.value)
+    }
+
+    /// Returns the next item of the current database. After an error, the next call repeats the step that has failed.
     fn next_in_database(&mut self, worker: &mut Worker, awaited: &Awaited) -> Result<Option<PageItem>, Error> {
         loop {
             match &mut self.source {
@@ -178,21 +198,24 @@ impl Exporter {
                     if let Some(item) = page.next() {
                         return Ok(Some(item));
                     }
-                    let Some(cursor) = next.take() else { return Ok(None) };
+                    let Some(cursor) = *next else { return Ok(None) };
                     let values = ListValues::Full;
                     let list = List { prefix: self.export.prefix.borrow(), limit: PAGE_VALUES, cursor, values };
                     let found = list_while(awaited, &self.view, &self.engine, worker, &list)?;
                     (*page, *next) = (found.items.into_iter(), found.cursor.map(Some));
                 }
                 Source::Sorted { keys, next } => {
-                    if let Some(key) = keys.next() {
-                        let command = Command::Peek { key: key.borrow() };
-                        return match self.view.execute(&self.engine, worker, &command)? {
-                            Reply::Got { entry: Some(entry), .. } => Ok(Some(PageItem { key, entry })),
-                            other => unreachable!("the key exists at this revision: {other:?}"),
-                        };
+                    if let Some(key) = keys.as_slice().first() {
+                        let reply = self.view.execute(&self.engine, worker, &Command::Peek { key: key.borrow() })?;
+                        match (keys.next(), reply) {
+                            (Some(key), Reply::Got { entry: Some(entry), .. }) => {
+                                return Ok(Some(PageItem { key, entry }));
+                            }
+                            // The key was listed in an earlier view.
+                            _ => continue,
+                        }
                     }
-                    let Some(after) = next.take() else { return Ok(None) };
+                    let Some(after) = next.clone() else { return Ok(None) };
                     let (database, revision) = (self.export.prefix.database(), self.view.revision());
                     let (sorted, has_more) = match self.engine.has_ordered_index(worker, database, revision) {
                         true => self.indexed(worker, after)?,

@@ -66,6 +66,11 @@ pub struct Storage {
 impl Storage {
     /// Wraps an engine that has just been loaded.
     pub fn new(config: &Config, engine: Engine, clock: Clock, buffers: Buffers) -> Storage {
+        // In a cluster, each leadership is a timeline.
+        if !clock.is_shared {
+            engine.begin_timeline(engine.revision(), fastrand::u32(..));
+        }
+
         let totals = engine.stats().totals;
         let journal_bytes = config.durability.map_or(0, |durability| durability.snapshot_journal_bytes);
         Storage {
@@ -240,7 +245,9 @@ impl Storage {
         let mut stats = DurabilityStats { policy: self.policy.into(), ..DurabilityStats::default() };
         if let Some(durability) = self.engine.durability() {
             (stats.loaded_keys, stats.loaded_bytes) = self.loaded;
-            stats.revision_durable = Some(durability.durable.0);
+            // A member's journal counts log entries, and its commits become visible once a quorum has them on disk.
+            let durable = if self.clock.is_shared { self.engine.revision() } else { durability.durable };
+            stats.revision_durable = Some(durable.0);
             stats.journal_bytes = durability.journal_bytes;
             stats.snapshot_revision = durability.snapshot.map(|revision| revision.0);
             let no_snapshot = || self.snapshots.last().failure.map(|failure| format!("no snapshot: {failure}"));

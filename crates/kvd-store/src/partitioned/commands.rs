@@ -131,7 +131,7 @@ impl Partitioned {
         // Wait for all reads even if one fails, so that no subtransaction stays busy.
         let (ids, found): (PerPartition<WireId>, PerPartition<ReadResult>) =
             join_all(reading).await.into_iter().collect::<Result<_, _>>()?;
-        cx.limits.check_batch_bytes(found.values().map(ReadResult::bytes).sum())?;
+        cx.limits.check_reply_bytes(found.values().map(ReadResult::bytes).sum())?;
         let read_set = ReadSet::new(&keys, found);
         let (outcome, write_set) = runnable.run(read_set.given.clone()).await;
         let mut writes = PerPartition::<Vec<_>>::new();

@@ -10,10 +10,10 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use kvd_atomic::cbor::WireKey;
 use kvd_cluster::Leader;
-use kvd_engine::{Change, EffectCursor, Engine, NotRetained};
+use kvd_engine::{Change, EffectCursor, Engine, NotRetained, Timelines};
 use kvd_types::{Effect, Etag, Revision};
 use kvd_wire::rest::partitions::{EventId, Revisions};
-use kvd_wire::rest::watch::{CommitEncoder, Filter, Watch};
+use kvd_wire::rest::watch::{CommitEncoder, Filter, Watch, WatchPosition};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use tokio::task::yield_now;
@@ -64,20 +64,23 @@ pub(crate) struct Commits {
     /// Whether all databases are sent as records for an import. `None` means false.
     #[n(7)]
     pub(crate) as_import: Option<bool>,
+    /// Whether the response lists the timelines from `after` on. `None` means false.
+    #[n(8)]
+    pub(crate) timelines: Option<bool>,
 }
 
 /// The result of a poll.
 #[derive(Debug, Encode, Decode)]
 pub enum Polled {
-    /// The events, each with its revision but without an event ID, and the last revision that was examined.
+    /// The events, each with its revision but without an event ID, the last revision that was examined, and the timelines.
     #[n(0)]
-    Events(#[n(0)] Vec<(u64, ByteVec)>, #[n(1)] u64),
+    Events(#[n(0)] Vec<(u64, ByteVec)>, #[n(1)] u64, #[n(2)] Option<Vec<(u64, u32)>>),
     /// The next commit is no longer retained. Contains the oldest revision that is.
     #[n(1)]
     Gone(#[n(0)] u64),
     /// Change records and the new position, in response to `as_import`. An older node ignores that field, and sends `Events`.
     #[n(2)]
-    Records(#[n(0)] Vec<(u64, ByteVec)>, #[n(1)] u64),
+    Records(#[n(0)] Vec<(u64, ByteVec)>, #[n(1)] u64, #[n(2)] Option<Vec<(u64, u32)>>),
 }
 
 impl Rpc for Newest {
@@ -141,7 +144,11 @@ impl Handler for Commits {
                 let Some(event) = event else {
                     // If this poll has passed other commits, the next poll reports the missing string.
                     let is_first = after.0 == self.after;
-                    return Some(if is_first { Polled::Gone(revision.0 + 1) } else { self.response(events, after) });
+                    return Some(if is_first {
+                        Polled::Gone(revision.0 + 1)
+                    } else {
+                        self.response(replica.engine(), events, after)
+                    });
                 };
                 (after, bytes) = (revision, bytes + event.len());
                 events.extend((!event.is_empty()).then(|| (revision.0, event.into())));
@@ -151,7 +158,7 @@ impl Handler for Commits {
                 }
             }
             if is_done || is_all && (bytes > 0 || self.as_import.is_some()) || Instant::now() >= until {
-                return Some(self.response(events, after));
+                return Some(self.response(replica.engine(), events, after));
             }
             yield_now().await;
         }
@@ -189,14 +196,18 @@ pub(crate) async fn next_commits(replica: &Replica, after: Revision, until: Inst
 }
 
 impl Commits {
-    fn response(&self, events: Vec<(u64, ByteVec)>, after: Revision) -> Polled {
-        if self.as_import.is_some() { Polled::Records(events, after.0) } else { Polled::Events(events, after.0) }
+    fn response(&self, engine: &Engine, events: Vec<(u64, ByteVec)>, after: Revision) -> Polled {
+        let timelines = self.timelines.map(|_| engine.timelines_from(Revision(self.after)).0);
+        match self.as_import {
+            Some(_) => Polled::Records(events, after.0, timelines),
+            None => Polled::Events(events, after.0, timelines),
+        }
     }
 
     /// Converts `Records` to `Events`. Fails if an older node has omitted the other databases.
     fn checked(&self, polled: Polled) -> Result<Polled, StoreError> {
         match polled {
-            Polled::Records(events, place) => Ok(Polled::Events(events, place)),
+            Polled::Records(events, place, timelines) => Ok(Polled::Events(events, place, timelines)),
             Polled::Events(..) if self.as_import.is_some() => Err(StoreError::OlderNode),
             polled => Ok(polled),
         }
@@ -262,7 +273,7 @@ impl MergedWatch {
     /// Starts an authorized watch. `resumed` returns the position to resume from, given the number of partitions.
     pub async fn begin(
         store: &Rc<Partitioned>,
-        Watch { filter, from, base64, all_types, as_import }: Watch<'_>,
+        Watch { filter, from, base64, all_types, as_import, timelines, .. }: Watch<'_>,
         resumed: impl FnOnce(usize) -> Result<Option<EventId>, StoreError>,
     ) -> Result<MergedWatch, StoreError> {
         let (partitions, is_prefix, key) = match filter.into_owned() {
@@ -274,7 +285,7 @@ impl MergedWatch {
         };
         let seen = match (resumed(partitions.len())?, from) {
             (None, Some(Revision(2..))) if partitions.len() > 1 => return Err(StoreError::WatchAcrossPartitions),
-            (None, Some(from)) => Some(EventId(vec![Revision(from.0.saturating_sub(1)); partitions.len()])),
+            (None, Some(from)) => Some(EventId(vec![Revision(from.0.saturating_sub(1)).into(); partitions.len()])),
             (seen, _) => seen,
         };
         let request = Commits {
@@ -286,6 +297,7 @@ impl MergedWatch {
             waits: false,
             all_types: all_types.then_some(true),
             as_import: as_import.then_some(true),
+            timelines: timelines.then_some(true),
         };
         let start = |(index, partition)| {
             start_of(store, Commits { partition, ..request.clone() }, seen.as_ref().map(|seen: &EventId| seen.0[index]))
@@ -301,7 +313,7 @@ impl MergedWatch {
 
     /// Returns the current position in each partition.
     pub fn revisions(&self) -> Revisions {
-        Revisions(self.partitions.clone().zip(self.place.0.iter().copied()).collect())
+        Revisions(self.partitions.clone().zip(self.place.0.iter().map(|position| position.revision)).collect())
     }
 
     /// Returns a future that waits for the next commits of the partition with this index in `partitions`, within the response
@@ -314,13 +326,13 @@ impl MergedWatch {
     ) -> impl Future<Output = (Result<Polled, StoreError>, Arc<Claims>)> + use<> {
         let request = Commits {
             partition: self.partitions.start + index as u16,
-            after: self.place.0[index].0,
+            after: self.place.0[index].revision.0,
             ..self.request.clone()
         };
         let (store, account) = (Rc::clone(&self.store), Arc::clone(account));
         async move {
             let (polled, claims) = account.bounded(async || poll_replicas(&store, &request).await).await;
-            if syncs && matches!(&polled, Ok(Polled::Events(events, _)) if !events.is_empty()) {
+            if syncs && matches!(&polled, Ok(Polled::Events(events, ..)) if !events.is_empty()) {
                 store.nodes.sync().await;
             }
             (polled, claims)
@@ -328,20 +340,37 @@ impl MergedWatch {
     }
 }
 
-/// Returns the revision after which a watch starts in one partition: `seen`, or else the latest revision.
-async fn start_of(store: &Rc<Partitioned>, request: Commits, seen: Option<Revision>) -> Result<Revision, StoreError> {
+/// Returns the position after which a watch starts in one partition: `seen`, or else the latest revision.
+async fn start_of(
+    store: &Rc<Partitioned>,
+    request: Commits,
+    seen: Option<WatchPosition>,
+) -> Result<WatchPosition, StoreError> {
     let partition = request.partition;
     let newest = Revision(store.call(partition, &Newest).await?);
-    let Some(seen) = seen.map(|seen| seen.max(FIRST_COMMIT)).filter(|seen| *seen != newest) else { return Ok(newest) };
-    let oldest = match seen < newest {
-        true => match poll_replicas(store, &Commits { after: seen.0, ..request }).await? {
-            Polled::Events(..) | Polled::Records(..) => return Ok(seen),
-            Polled::Gone(oldest) => Revision(oldest),
-        },
-        false => newest,
+    let revision = seen.map_or(newest, |seen| seen.revision.max(FIRST_COMMIT));
+    let seen_timeline = seen.and_then(|seen| seen.timeline);
+    let gone = |oldest| {
+        let gone = NotRetained { wanted: Revision(revision.0.saturating_add(1)), oldest, newest };
+        StoreError::CommitsNotKept(gone.to_string()).in_partition(partition)
     };
-    let gone = NotRetained { wanted: Revision(seen.0.saturating_add(1)), oldest, newest };
-    Err(StoreError::CommitsNotKept(gone.to_string()).in_partition(partition))
+
+    if revision > newest {
+        return Err(gone(newest));
+    }
+    if revision == newest && request.timelines.is_none() && seen_timeline.is_none() {
+        return Ok(revision.into());
+    }
+
+    let polled = poll_replicas(store, &Commits { after: revision.0, timelines: Some(true), ..request.clone() }).await?;
+    let timelines = match polled {
+        Polled::Events(.., timelines) | Polled::Records(.., timelines) => Timelines(timelines.unwrap_or_default()),
+        Polled::Gone(oldest) => return Err(gone(Revision(oldest))),
+    };
+    if seen_timeline.is_some_and(|id| timelines.has_forked(revision, id)) {
+        return Err(StoreError::forked(revision).in_partition(partition));
+    }
+    Ok(WatchPosition { revision, timeline: request.timelines.and(timelines.id_at(revision)) })
 }
 
 /// Polls a partition for its next commits. Reports them as lost only if no replica has them, because a newly copied replica

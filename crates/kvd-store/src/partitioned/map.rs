@@ -101,6 +101,8 @@ pub struct Map {
     reports: BTreeMap<Arc<str>, Option<Arc<Report>>>,
     /// The address of each partition's leader.
     leaders: BTreeMap<u16, Arc<str>>,
+    /// The latest known leader of each partition and its latest report, even if it is no longer reachable.
+    last_leaders: BTreeMap<u16, (Arc<str>, Arc<Report>)>,
 }
 
 impl Map {
@@ -115,7 +117,14 @@ impl Map {
             leads.extend(led.map(|(term, partition)| (term, partition, Arc::clone(address))));
         }
         leads.sort_unstable();
-        Map { reports, leaders: leads.into_iter().map(|(_, partition, address)| (partition, address)).collect() }
+        let leaders: BTreeMap<_, _> = leads.into_iter().map(|(_, partition, address)| (partition, address)).collect();
+
+        let mut last_leaders = self.last_leaders.clone();
+        for (partition, address) in &leaders {
+            let report = reports[address].clone().expect("only a reachable node is a leader");
+            last_leaders.insert(*partition, (Arc::clone(address), report));
+        }
+        Map { reports, leaders, last_leaders }
     }
 
     /// Returns whether both maps have the same leaders and agree on whether `address` is reachable.
@@ -140,6 +149,11 @@ impl Map {
     /// Returns the address of a partition's leader.
     pub fn leader(&self, partition: u16) -> Option<&str> {
         self.leaders.get(&partition).map(|address| &**address)
+    }
+
+    /// Returns the address and the report of the node that was last known to lead a partition.
+    pub fn last_leader(&self, partition: u16) -> Option<(&str, &Report)> {
+        self.last_leaders.get(&partition).map(|(address, report)| (&**address, &**report))
     }
 
     /// Returns the leader's report for a partition.

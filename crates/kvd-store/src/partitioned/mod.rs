@@ -55,5 +55,6 @@ pub(crate) mod router;
 pub(crate) mod rpc;
 pub(crate) mod stats;
 pub(crate) mod subtransactions;
+pub(crate) mod survivor;
 pub(crate) mod tickets;
 pub(crate) mod transactions;

@@ -30,10 +30,8 @@ pub struct Replica {
     pub number: u16,
     pub storage: Arc<Storage>,
     pub member: Arc<Member>,
-    /// Requests that need the leader hold this lock shared. A leadership transfer holds it exclusively.
-    admission: RwLock<()>,
     /// Lets a leadership transfer block new transactions while the open ones finish. Lock order: `opening`, then
-    /// `admission`.
+    /// the member's `admission`.
     opening: RwLock<()>,
     /// The cross-partition transaction state of this replica's most recent leadership.
     participant_state: Mutex<Option<Arc<ParticipantState>>>,
@@ -64,7 +62,6 @@ impl Replica {
             maintenance: maintenance.add(&storage, durability, member.on_snapshot()),
             storage,
             member: Arc::new(member),
-            admission: RwLock::new(()),
             opening: RwLock::new(()),
             participant_state: Mutex::default(),
             ages: Arc::clone(ages),
@@ -118,7 +115,7 @@ impl Replica {
     /// Waits for any leadership transfer in progress, and blocks new transfers until the guard is dropped.
     pub async fn admit(&self, needs: RpcTarget) -> RwLockReadGuard<'_, ()> {
         let _opening = if needs == RpcTarget::LeaderForTransaction { Some(self.opening.read().await) } else { None };
-        self.admission.read().await
+        self.member.admit().await
     }
 
     /// Transfers leadership to member `to`, or to any member. New requests wait in the meantime, so that no write is in
@@ -136,7 +133,7 @@ impl Replica {
         if timeout(patience, transactions.wait_until_none_open()).await.is_err() && to.is_some() {
             return false;
         }
-        let alone = timeout(patience, self.admission.write()).await;
+        let alone = timeout(patience, member.admission.write()).await;
         let is_asked = match to {
             Some(to) => alone.is_ok() && transactions.open() == 0 && member.cluster().transfer(to).await.is_ok(),
             None => member.cluster().transfer_leadership().await,

@@ -74,6 +74,10 @@ pub fn recover_cluster(config: &Config, from: &Path, address: &str) -> anyhow::R
 /// The segment size for the node group of a partitioned store, which has no keys.
 pub(crate) const NODES_SEGMENT_BYTES: u64 = 1 << 20;
 
+/// The status of a server that asks the leader to add it.
+pub(crate) const JOINING: &str =
+    "waiting for the cluster: joining needs a leader, and therefore a quorum of the other members";
+
 /// The parameters for opening a member's store.
 pub(crate) struct MemberOpener<'c> {
     pub config: &'c Config,
@@ -81,6 +85,8 @@ pub(crate) struct MemberOpener<'c> {
     pub disk: Arc<dyn Disk>,
     pub options: Options,
     pub on_tokens: OnTokens,
+    /// Receives what the member is waiting for.
+    pub show: &'c dyn Fn(&str),
     /// Waits on the given runtime until the network is ready for joining.
     pub wait_for_network: &'c dyn Fn(&Runtime) -> anyhow::Result<()>,
 }
@@ -89,12 +95,13 @@ impl MemberOpener<'_> {
     /// Opens the store, joining the cluster first if needed. `joins` means that the directory has no data, except for
     /// leftovers of an interrupted start.
     pub(crate) fn open(self, now_ms: u64, joins: bool, report: &(dyn Fn(Loading) + Sync)) -> anyhow::Result<Member> {
-        let MemberOpener { config, engine, disk, options, on_tokens, wait_for_network } = self;
+        let MemberOpener { config, engine, disk, options, on_tokens, show, wait_for_network } = self;
         let (links, runtime) = (cluster_secret::links(config)?, member::runtime()?);
         let join = || {
             wait_for_network(&runtime)?;
             let (transport, members) = (Arc::new(PeerPool::new(links.clone(), None)), &config.cluster.join);
             info!(?members, "joining the cluster");
+            show(JOINING);
             let joined = runtime.block_on(kvd_cluster::join(transport, members, &disk, options, wall_ms(), || {}));
             joined.context(
                 "cannot join the cluster. Check that the address is the one given to `kvd cluster init`, that a \

@@ -10,20 +10,18 @@ use crate::error::StoreError;
 /// Transfers leadership to member `id`. Fails if it does not exist or does not become the leader in time.
 pub(crate) async fn transfer_to(here: Option<&Member>, id: u64) -> Result<(), StoreError> {
     let here = find_member(here, id)?;
-    let cluster = Arc::clone(here.cluster());
-    if id == cluster.id() {
+    if id == here.cluster().id() {
         return Ok(());
     }
-    let asked = here.runtime().spawn(async move { cluster.transfer(id).await });
-    if !matches!(asked.await, Ok(Ok(()))) {
-        return Err(StoreError::MembersUnchanged(format!(
+
+    here.hand_over(Some(id)).await.map_err(|_| {
+        StoreError::MembersUnchanged(format!(
             "cannot transfer leadership to member {id}: it is unreachable or too far behind"
-        )));
-    }
-    let next = async {
-        here.wait_leader_change(None).await;
-        here.cluster().watch_leader().wait_for(|leader| *leader != Leader::Unknown).await.is_ok()
-    };
+        ))
+    })?;
+
+    let mut leader = here.cluster().watch_leader();
+    let next = async { leader.wait_for(|leader| *leader != Leader::Unknown).await.is_ok() };
     let is_known = tokio::time::timeout(LEADER_TIMEOUT, next).await;
     match here.cluster().leader() {
         Some((leader, _)) if is_known == Ok(true) && leader == id => Ok(()),

@@ -16,7 +16,8 @@ use kvd_config::Config;
 use kvd_journal::Disk;
 use kvd_wire::rest::body::{ClusterAnswer, ClusterMember};
 use tokio::runtime::{Builder, Handle, Runtime};
-use tokio::sync::watch;
+use tokio::sync::{RwLock, watch};
+use tokio::time::Instant;
 use tracing::{debug, info};
 
 use super::cluster_secret::Secrets;
@@ -57,6 +58,10 @@ pub struct Member {
     is_forming: AtomicBool,
     /// The fingerprints of the cluster secrets in use.
     fingerprints: Mutex<String>,
+    /// Requests hold this lock shared, and a leadership transfer holds it exclusively.
+    pub(crate) admission: RwLock<()>,
+    /// When the latest leadership transfer began, unless it was refused.
+    pub(super) transfer_begun: Mutex<Option<Instant>>,
 }
 
 /// Creates the runtime for communication between members.
@@ -95,8 +100,19 @@ impl Member {
     /// Wraps a cluster member that is already running on the given runtime.
     pub fn new(cluster: Arc<Cluster>, links: Links, handle: Handle) -> Member {
         let (leader, is_stopping) = (cluster.watch_leader(), watch::Sender::new(false));
-        let (runtime, is_forming, fingerprints) = Default::default();
-        Member { cluster, links, leader, is_stopping, runtime, handle, is_forming, fingerprints }
+        let (runtime, is_forming, fingerprints, admission, transfer_begun) = Default::default();
+        Member {
+            cluster,
+            links,
+            leader,
+            is_stopping,
+            runtime,
+            handle,
+            is_forming,
+            fingerprints,
+            admission,
+            transfer_begun,
+        }
     }
 
     #[inline]
@@ -167,14 +183,14 @@ impl Member {
         self.leader.borrow().clone()
     }
 
-    /// Returns the leader, or `None` if this member is the leader. Waits up to `LEADER_TIMEOUT` for one. A forwarded request is
-    /// never forwarded again, so it waits for this member to become the leader.
+    /// Returns the leader, or `None` if this member is the leader. Waits up to `LEADER_TIMEOUT` for one. A forwarded request
+    /// waits for this member to become the leader, unless this member has just transferred the leadership.
     pub async fn remote_leader(&self, is_forwarded: bool) -> Result<Option<Peer>, StoreError> {
         let mut leader = self.leader.clone();
         let is_known = |leader: &Leader| match leader {
             Leader::Unknown => false,
             Leader::Local => true,
-            Leader::Remote(_) => !is_forwarded,
+            Leader::Remote(_) => !is_forwarded || self.is_handing_over(),
         };
         let known = tokio::select! {
             biased;
@@ -211,6 +227,11 @@ impl Member {
     pub async fn wait_leader_change_with_grace(&self, peer: &Peer) {
         self.wait_leader_change(Some(peer)).await;
         tokio::time::sleep(self.cluster.election_timeout()).await;
+    }
+
+    /// Returns whether this member is transferring its leadership, or has just done so.
+    pub fn is_handing_over(&self) -> bool {
+        locked(&self.transfer_begun).is_some_and(|begun| begun.elapsed() < LEADER_TIMEOUT)
     }
 
     /// Returns the current leadership ID, or `None` on a follower.
@@ -276,18 +297,6 @@ impl Member {
     /// Returns the connector that authenticates other members.
     pub fn links(&self) -> &Links {
         &self.links
-    }
-
-    /// Transfers leadership if this member is the leader, so that clients do not have to wait for an election timeout.
-    pub async fn transfer_leadership(&self) {
-        let cluster = Arc::clone(&self.cluster);
-        let handed_over = self.handle.spawn(async move { cluster.transfer_leadership().await });
-        if matches!(handed_over.await, Ok(true)) {
-            // If the transfer does not complete, the other members hold a normal election.
-            let mut leader = self.leader.clone();
-            let has_successor = leader.wait_for(|leader| matches!(leader, Leader::Remote(_)));
-            let _ = tokio::time::timeout(self.cluster.election_timeout(), has_successor).await;
-        }
     }
 
     /// Replicates a token change to all members. Fails if there is no leader or the outcome is unknown.

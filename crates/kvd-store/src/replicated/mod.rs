@@ -7,6 +7,7 @@
 //! | `bootstrap`, `cluster_secret` | Creating, joining and opening a member's store |
 //! | `formation` | Finding the other nodes of `cluster.nodes` |
 //! | `departure`, `rejoin` | Leaving the cluster, and joining it again under a new ID |
+//! | `transfer` | Transferring the leadership without failing requests |
 //! | `changes`, `stop_permits`, `health` | Administration and health reports |
 
 pub(crate) mod access;
@@ -20,3 +21,4 @@ pub(crate) mod health;
 pub(crate) mod member;
 pub(crate) mod rejoin;
 pub(crate) mod stop_permits;
+pub(crate) mod transfer;

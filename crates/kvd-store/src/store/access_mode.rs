@@ -35,6 +35,11 @@ impl Store {
         }
     }
 
+    /// Returns the access mode of this server's engine, without confirming it with a quorum.
+    pub fn local_access_mode(&self) -> Option<Arc<ReadOnly>> {
+        self.local().engine().read_only()
+    }
+
     /// Changes the access mode. After a failure, the mode may have changed in a part of the store.
     pub async fn set_read_only(&self, principal: &Principal, mode: Option<ReadOnly>) -> Result<(), StoreError> {
         principal.check_permission(&Access::Control("set access mode"))?;

@@ -137,13 +137,18 @@ impl Store {
                 .try_for_each(|database| principal.authorize(&Access::Scan(database, key.as_bytes())))?;
         }
         let engine = self.engine(principal, &Access::Scan(key.database(), key.as_bytes()))?;
-        match self {
-            Store::Partitioned(store) => MergedWatch::begin(store, watch, resumed).await.map(Watching::Merged),
-            _ => engine
-                .watch(watch.from)
-                .map(Watching::Local)
-                .map_err(|gone| StoreError::CommitsNotKept(gone.to_string())),
+        if let Store::Partitioned(store) = self {
+            return MergedWatch::begin(store, watch, resumed).await.map(Watching::Merged);
         }
+
+        let started = engine.watch(watch.from).map_err(|gone| StoreError::CommitsNotKept(gone.to_string()))?;
+        if let (Some(from), Some(id)) = (watch.from, watch.resumed_timeline) {
+            let seen = Revision(from.0 - 1);
+            if engine.timelines_from(seen).has_forked(seen, id) {
+                return Err(StoreError::forked(seen));
+            }
+        }
+        Ok(Watching::Local(started))
     }
 
     /// Starts an export of a consistent snapshot. Errors are detected here wherever possible, before the response starts.

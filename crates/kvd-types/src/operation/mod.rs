@@ -65,7 +65,7 @@ impl Operation<'_> {
             return Err(Error::TooLong);
         }
         if answer.is_incomplete() {
-            limits.check_batch_bytes(answer.size())?;
+            limits.check_reply_bytes(answer.size())?;
         }
         Ok(answer)
     }

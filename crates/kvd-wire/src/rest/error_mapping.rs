@@ -86,7 +86,8 @@ impl ResponseBuilder {
             _ if self.members.is_some() => Vec::new(),
             // A write that returns a value runs internally as a two-command transaction. Report no item position in
             // that case, because the client sent a single command.
-            Part::Item(index) if self.returning.is_none() => vec![self.item(command, index)],
+            Part::Item(index) if !self.is_wrapped() => vec![self.item(command, index)],
+            Part::Check(_) if self.is_increment => Vec::new(),
             Part::Check(index) => vec![self.checked(command, index)],
             Part::Whole | Part::Item(_) => Vec::new(),
         };
@@ -102,7 +103,7 @@ impl ResponseBuilder {
     /// internal wrapper for a single-key request, the response does not mention the transaction.
     fn operation_failed(&self, command: &Command<'_>, index: usize, error: Error) -> Problem {
         let Some(failed) = operation_at(command, index) else { return Problem::internal() };
-        if self.returning.is_some() {
+        if self.is_wrapped() {
             return self.command_error(failed, error);
         }
         let (detail, is_condition) =
@@ -119,7 +120,7 @@ impl ResponseBuilder {
 
     /// Converts a limit error. The key is omitted, because it may be too long to quote.
     fn limit_exceeded(&self, command: &Command<'_>, mut exceeded: LimitExceeded) -> Problem {
-        if self.returning.is_some() || self.members.is_some() {
+        if self.is_wrapped() || self.members.is_some() {
             exceeded.item = None;
         }
         let pointer = |index| ItemProblem { pointer: Some(self.pointer(command, index)), ..ItemProblem::default() };

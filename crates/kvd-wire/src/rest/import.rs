@@ -14,6 +14,7 @@ use super::body::{
 };
 use super::code::{BAD_QUERY, INCOMPLETE_FILE, INVALID_ITEM, MALFORMED_BODY};
 use super::collections::{Line, Member};
+pub use super::member_writes::restore::collection_bytes;
 use super::negotiate;
 use super::problem::Problem;
 use super::query::{Query, digits};

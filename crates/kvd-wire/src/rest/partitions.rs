@@ -18,6 +18,7 @@ use super::code::{BAD_HEADER, BAD_QUERY, CONFLICT, CROSS_PARTITION};
 use super::problem::{ItemProblem, Problem};
 use super::query::{self, Query, bad_cursor, digits};
 use super::response::{ResponseBuilder, StoreContext};
+use super::watch::WatchPosition;
 
 /// The header that carries per-partition revisions in a streaming response, such as `0=17, 1=5`.
 /// The header with the revision of each partition.
@@ -252,14 +253,14 @@ impl fmt::Display for ListCursor {
 /// The text form is the revisions in partition order, separated by dashes. For a single partition it is a plain
 /// revision, as in a store without partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EventId(pub Vec<Revision>);
+pub struct EventId(pub Vec<WatchPosition>);
 
 impl EventId {
     /// Parses `Last-Event-ID`, if the request has it. Fails with 400 unless it has exactly `partitions` revisions.
     pub fn of_request(headers: &HeaderMap, partitions: usize) -> Result<Option<EventId>, Problem> {
         let mut values = headers.get_all("last-event-id").iter();
         let Some(value) = values.next() else { return Ok(None) };
-        let seen = value.as_bytes().split(|byte| *byte == b'-').map(|text| digits(text).map(Revision));
+        let seen = value.to_str().unwrap_or_default().split('-').map(WatchPosition::parse);
         match seen.collect::<Option<Vec<_>>>() {
             Some(seen) if seen.len() == partitions && values.next().is_none() => Ok(Some(EventId(seen))),
             _ => {
@@ -276,7 +277,7 @@ impl EventId {
 impl fmt::Display for EventId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut dashes = std::iter::once("").chain(std::iter::repeat("-"));
-        self.0.iter().try_for_each(|revision| write!(f, "{}{revision}", dashes.next().unwrap_or_default()))
+        self.0.iter().try_for_each(|position| write!(f, "{}{position}", dashes.next().unwrap_or_default()))
     }
 }
 

@@ -236,6 +236,12 @@ pub fn parse_for<'a>(
         query.take("_");
     }
     let head = Head::read(headers)?;
+    if head.ttl.is_some() && record.refuses_ttl {
+        return Err(Problem::new(
+            BAD_HEADER,
+            "this route does not accept Kvd-TTL; set the key's expiry with PUT /v1/ttl/{key}",
+        ));
+    }
     let takes_body = !matches!(record.body, Body::Nothing | Body::EmptyObject);
     let has_unused_body = head.has_body && !takes_body;
     if has_unused_body && record.body != Body::EmptyObject {
@@ -327,7 +333,8 @@ impl<'a> RouteInput<'a, '_> {
             ));
         }
         let format = self.message_format()?;
-        Ok(Operation::Batch(Batch { verb, format, bounds: Bounds::from(self.limits), database: self.database() }))
+        let ttl = if verb == Verb::Set { single_key::ttl(self.head.ttl, &mut self.query)? } else { None };
+        Ok(Operation::Batch(Batch { verb, format, ttl, bounds: Bounds::from(self.limits), database: self.database() }))
     }
 }
 
@@ -433,7 +440,8 @@ fn delete_ttl<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
 
 fn increment<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
     let (key, condition) = changed(asked)?;
-    Ok(Operation::Run(single_key::increment(key, &mut asked.query, condition)?))
+    asked.answer.is_increment = true;
+    Ok(Operation::Run(single_key::increment(key, asked.head.ttl, &mut asked.query, condition)?))
 }
 
 /// Parses the key, condition and response options of a request that modifies one key.

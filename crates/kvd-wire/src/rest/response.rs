@@ -74,6 +74,8 @@ pub struct ResponseBuilder {
     pub(super) read: Option<Box<Read>>,
     /// The value to return from a write, if the request asks for one.
     pub(super) returning: Option<Returning>,
+    /// Whether the request is an increment, which becomes a transaction if it has a TTL.
+    pub(super) is_increment: bool,
     /// Whether the request accepts a read consistency level. `reads` is the level that it specifies.
     pub(super) is_read: bool,
     pub(super) reads: Option<Reads>,
@@ -90,6 +92,7 @@ impl Default for ResponseBuilder {
             array: "items",
             read: None,
             returning: None,
+            is_increment: false,
             is_read: true,
             reads: None,
             members: None,
@@ -172,6 +175,7 @@ impl ResponseBuilder {
                 let replies = replies.into_iter().collect::<Result<Vec<_>, _>>();
                 let replies = replies.map_err(|error| self.command_error(command, error))?;
                 match self.returning {
+                    _ if self.is_increment => self.first_of(store, transaction, replies),
                     Some(returning) => self.returned(store, returning, replies),
                     None => self.transaction(store, transaction, revision, &failed_checks, replies),
                 }
@@ -301,6 +305,22 @@ impl ResponseBuilder {
         let mut response = Response::new(Bytes::new());
         *response.status_mut() = StatusCode::ACCEPTED;
         self.finish(response)
+    }
+
+    /// Returns whether a transaction is only the server's way to run a single-key request, so errors must not mention it.
+    pub(super) fn is_wrapped(&self) -> bool {
+        self.returning.is_some() || self.is_increment
+    }
+
+    /// Responds to the first command of a transaction that wraps a single-key request.
+    fn first_of(
+        &self,
+        store: StoreContext,
+        wrapper: &Transaction<'_>,
+        replies: Vec<Reply>,
+    ) -> Result<Response<Bytes>, Problem> {
+        let reply = replies.into_iter().next().ok_or_else(Problem::internal)?;
+        self.respond(store, &wrapper.commands[0], reply)
     }
 
     fn modified(

@@ -1,7 +1,7 @@
 //! Parses the options of single-key requests: the TTL, the increment, and whether to return the previous or new value.
 
 use http::HeaderValue;
-use kvd_types::{Command, Condition, ExpiryCondition, Key, Modify, Rule, Set, Transaction, Ttl};
+use kvd_types::{Check, Command, Condition, ExpiryCondition, Key, Modify, Rule, Set, Transaction, Ttl};
 
 use super::code::{BAD_HEADER, BAD_QUERY};
 use super::problem::Problem;
@@ -81,13 +81,35 @@ pub(super) fn with_expiry(key: Key<'_>, ttl: Ttl, condition: Condition) -> Comma
     Command::Modify(Modify { key, rule: Rule::Expire { ttl, only: ExpiryCondition::Always }, condition })
 }
 
-/// Builds an increment command from the `by` parameter, which defaults to 1.
-pub(super) fn increment<'a>(key: Key<'a>, query: &mut Query<'_>, condition: Condition) -> Result<Command<'a>, Problem> {
+/// Builds an increment command from the `by` parameter, which defaults to 1, and the request's TTL.
+///
+/// A duration applies only to a new key or one that does not expire, so that later increments do not extend a time window.
+pub(super) fn increment<'a>(
+    key: Key<'a>,
+    header: Option<&HeaderValue>,
+    query: &mut Query<'_>,
+    condition: Condition,
+) -> Result<Command<'a>, Problem> {
     let by = match query.take("by") {
         None => 1,
         Some(text) => std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok()).ok_or_else(|| {
             Problem::new(BAD_QUERY, format!("`by` must be an integer from {} to {}", i64::MIN, i64::MAX))
         })?,
     };
-    Ok(Command::Modify(Modify { key, rule: Rule::Increment { by }, condition }))
+    let increment = Command::Modify(Modify { key: key.clone(), rule: Rule::Increment { by }, condition });
+    let ttl = match ttl(header, query)? {
+        None | Some(Ttl::Keep) => return Ok(increment),
+        Some(ttl) => ttl,
+    };
+
+    let expire = |only| {
+        Command::Modify(Modify { key: key.clone(), rule: Rule::Expire { ttl, only }, condition: Condition::Always })
+    };
+    let if_existing = if ttl == Ttl::None { ExpiryCondition::Always } else { ExpiryCondition::Absent };
+    Ok(Command::Transaction(Transaction {
+        commands: vec![increment.clone(), expire(ExpiryCondition::Always)],
+        otherwise: Some(vec![increment, expire(if_existing)]),
+        checks: vec![Check { key, condition: Condition::Absent }],
+        on_failure: Default::default(),
+    }))
 }

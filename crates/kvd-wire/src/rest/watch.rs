@@ -3,7 +3,7 @@
 //!
 //! An `id` line without data advances the client's position without dispatching an event.
 
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::io::Write;
 
 use base64::display::Base64Display;
@@ -45,6 +45,43 @@ pub struct Watch<'a> {
     pub all_types: bool,
     /// Whether the watch covers all databases, and sends each change as a record for an import.
     pub as_import: bool,
+    /// Whether event IDs name their timeline.
+    pub timelines: bool,
+    /// The timeline of the revision before `from`, if the client has named it.
+    pub resumed_timeline: Option<u32>,
+}
+
+/// A position in the commits of one store or partition. Its text is `REVISION` or `REVISION.TIMELINE`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WatchPosition {
+    pub revision: Revision,
+    /// Tells this revision from the one with the same number that a restored copy of the store assigns.
+    pub timeline: Option<u32>,
+}
+
+impl WatchPosition {
+    pub fn parse(text: &str) -> Option<WatchPosition> {
+        let (revision, timeline) = match text.split_once('.') {
+            Some((revision, timeline)) => (revision, Some(u32::from_str_radix(timeline, 16).ok()?)),
+            None => (text, None),
+        };
+        Some(WatchPosition { revision: Revision(digits(revision.as_bytes())?), timeline })
+    }
+}
+
+impl From<Revision> for WatchPosition {
+    fn from(revision: Revision) -> WatchPosition {
+        WatchPosition { revision, timeline: None }
+    }
+}
+
+impl Display for WatchPosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.timeline {
+            Some(timeline) => write!(f, "{}.{timeline:x}", self.revision),
+            None => write!(f, "{}", self.revision),
+        }
+    }
 }
 
 /// The set of keys that a watch covers.
@@ -85,6 +122,19 @@ impl Filter<'_> {
 }
 
 impl<'a> Watch<'a> {
+    /// Returns a watch of the future commits of strings.
+    pub fn new(filter: Filter<'a>) -> Watch<'a> {
+        Watch {
+            filter,
+            from: None,
+            base64: false,
+            all_types: false,
+            as_import: false,
+            timelines: false,
+            resumed_timeline: None,
+        }
+    }
+
     /// Returns the path and query of the request. `Selection::ask` adds the database.
     pub fn url(&self) -> String {
         let mut url = String::from("/v1/watch?");
@@ -103,6 +153,9 @@ impl<'a> Watch<'a> {
         }
         if self.as_import {
             url.push_str("&format=import");
+        }
+        if self.timelines {
+            url.push_str("&ids=timeline");
         }
         url
     }
@@ -128,13 +181,19 @@ impl<'a> Watch<'a> {
             Some(b"import") => return Err(Problem::new(BAD_QUERY, "`format=import` covers all databases: omit `db`")),
             Some(_) => return Err(Problem::new(BAD_QUERY, "`format` must be `import`")),
         };
-        Ok(Watch { filter, from: query.take_revision("from")?, base64, all_types, as_import })
+        let timelines = match query.take("ids").as_deref() {
+            None => false,
+            Some(b"timeline") => true,
+            Some(_) => return Err(Problem::new(BAD_QUERY, "`ids` must be `timeline`")),
+        };
+        Ok(Watch { from: query.take_revision("from")?, base64, all_types, as_import, timelines, ..Watch::new(filter) })
     }
 
     /// Applies `Last-Event-ID`, which overrides `from` because a reconnecting client repeats its original URL.
     pub(super) fn resumed(self, headers: &HeaderMap) -> Result<Watch<'a>, Problem> {
-        let from = last_event_id(headers)?.map(|seen| Revision(seen.0.saturating_add(1))).or(self.from);
-        Ok(Watch { from, ..self })
+        let Some(seen) = last_event_id(headers)? else { return Ok(self) };
+        let from = Revision(seen.revision.0.saturating_add(1));
+        Ok(Watch { from: Some(from), resumed_timeline: seen.timeline, ..self })
     }
 }
 
@@ -145,12 +204,12 @@ fn database_of(effect: &Effect<'_>) -> Database {
     }
 }
 
-fn last_event_id(headers: &HeaderMap) -> Result<Option<Revision>, Problem> {
+fn last_event_id(headers: &HeaderMap) -> Result<Option<WatchPosition>, Problem> {
     let mut values = headers.get_all("last-event-id").iter();
     let (first, second) = (values.next(), values.next());
     let Some(value) = first else { return Ok(None) };
-    match digits(value.as_bytes()) {
-        Some(revision) if second.is_none() => Ok(Some(Revision(revision))),
+    match value.to_str().ok().and_then(WatchPosition::parse) {
+        Some(position) if second.is_none() => Ok(Some(position)),
         _ => Err(Problem::new(
             BAD_HEADER,
             "Last-Event-ID must be the `id` of an event from this stream: a single \
@@ -210,6 +269,8 @@ pub struct CommitEncoder {
     base64: bool,
     /// The commit's partition, if the store has partitions.
     partition: Option<u16>,
+    /// The timeline that the event's ID names.
+    timeline: Option<u32>,
     /// Whether the event has been started and must be terminated.
     has_begun: bool,
     /// The progress of the value that is being encoded.
@@ -254,6 +315,7 @@ impl CommitEncoder {
             etag,
             base64,
             partition: None,
+            timeline: None,
             has_begun: false,
             value: None,
             all_types: false,
@@ -272,6 +334,12 @@ impl CommitEncoder {
     #[must_use]
     pub fn with_import_format(self, as_import: bool) -> CommitEncoder {
         CommitEncoder { as_import, ..self }
+    }
+
+    /// Chooses the timeline that the event's ID names.
+    #[must_use]
+    pub fn with_timeline(self, timeline: Option<u32>) -> CommitEncoder {
+        CommitEncoder { timeline, ..self }
     }
 
     /// Adds the partition number to the event. The `id` is omitted, because it also depends on the other partitions.
@@ -331,8 +399,9 @@ impl CommitEncoder {
             to.push(b',');
         } else {
             self.has_begun = true;
+            let id = WatchPosition { revision, timeline: self.timeline };
             match self.partition {
-                None => write(to, format_args!("id: {revision}\nevent: commit\ndata: {{")),
+                None => write(to, format_args!("id: {id}\nevent: commit\ndata: {{")),
                 Some(partition) => write(to, format_args!("event: commit\ndata: {{\"partition\":{partition},")),
             }
             write(to, format_args!("\"revision\":{revision},\"events\":["));

@@ -14,9 +14,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
 use kvd_client::{AccessMode, Client};
+use kvd_wire::rest::copies::MIRROR_KEY;
 
+use super::copy::staging_key;
+use super::records::Lines;
 use super::session::Session;
-use super::target::{Phase, STATE_KEY, State, Target, access_mode, read_state};
+use super::target::{Phase, State, Target, access_mode, read_state};
 use super::{Backoff, Executor, Stopped, async_client, check_pair, connect};
 use crate::exit::{Exit, Failure};
 use crate::flags::{Cutover, Global};
@@ -157,7 +160,7 @@ async fn is_final(target: &Client) -> Result<bool, Failure> {
 /// The state is deleted last, so that an interrupted cut-over can be repeated.
 async fn open(target: &Client) -> Result<(), Failure> {
     target.set_access(&AccessMode::read_write()).await?;
-    target.delete(STATE_KEY).await?;
+    target.delete(MIRROR_KEY).await?;
     Ok(())
 }
 
@@ -208,11 +211,15 @@ async fn force(target: &mut Target, output: &mut Output) -> Result<(), Failure> 
         .hint("restore a backup instead; to use the incomplete copy anyway, run `kvcli access read-write` on it"));
     }
     if state.phase != Phase::Final {
-        let claim = target.claim(None, Phase::Final).await?;
+        let mut claim = target.claim(None, Phase::Final).await?;
+        let mut deletes = Lines::default();
+        claim.state.uncertain.iter().for_each(|name| deletes.delete(&staging_key(name)));
+        claim.write(deletes).await?;
+
         if claim.state.position.is_none() {
             output.warn("the mirror was copying all keys again, so keys may be missing or out of date")?;
         } else if !claim.state.uncertain.is_empty() {
-            output.warn("the mirror was editing or copying collections, which may be missing or incomplete")?;
+            output.warn("the mirror was editing or copying collections, which may be missing or out of date")?;
         }
     }
     open(target.client()).await?;

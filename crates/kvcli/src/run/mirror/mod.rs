@@ -3,16 +3,20 @@
 //! | Module | Job |
 //! |---|---|
 //! | `session` | Copies the source and applies its changes, until the first error |
+//! | `copy` | Replaces keys in the target with those of an export |
+//! | `verify` | Compares the two stores |
 //! | `cutover` | Moves the right to write from the source to the target |
 //! | `target` | The state that the mirror stores in the target, and all writes to the target |
 //! | `records` | Builds the body of an import |
 //! | `spool` | Queues the source's changes in a temporary file |
 
+mod copy;
 mod cutover;
 mod records;
 mod session;
 mod spool;
 mod target;
+mod verify;
 
 use std::io::Write as _;
 use std::time::{Duration, SystemTime};
@@ -46,6 +50,11 @@ pub(super) fn run(output: &mut Output, global: &Global, command: &MirrorCommand)
             executor.run(follow(&async_client(&source)?, Target::new(async_client(&target)?), output))
         }
         MirrorCommand::Status { to } => executor.run(status(&async_client(&connect(global, "--to", to)?)?, output)),
+        MirrorCommand::Verify { from, to } => {
+            let source = async_client(&connect(global, "--from", from)?)?;
+            let target = async_client(&connect(global, "--to", to)?)?;
+            executor.run(verify::verify(&source, &target, output))
+        }
         MirrorCommand::Cutover(arguments) => cutover::cutover(&executor, output, global, arguments),
     }?;
     Ok(Exit::Ok)

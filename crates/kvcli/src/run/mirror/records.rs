@@ -6,8 +6,13 @@ use std::io;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kvd_client::{Bytes, Exported};
+use kvd_wire::rest::copies::MIRROR_KEY;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use serde_json::value::RawValue;
+
+const INTERRUPTED: &str =
+    "a store has interrupted its export, for example because it has stopped or is short of memory";
 
 /// A key and its database.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -15,6 +20,17 @@ use serde_json::json;
 pub(super) struct Name {
     pub(super) db: u8,
     pub(super) key: Vec<u8>,
+}
+
+impl Name {
+    pub(super) fn is_state_key(&self) -> bool {
+        self.db == 0 && self.key == MIRROR_KEY.as_bytes()
+    }
+
+    /// Returns whether the mirror assembles collections under this name.
+    pub(super) fn is_staging_key(&self) -> bool {
+        self.key.strip_prefix(MIRROR_KEY.as_bytes()).is_some_and(|tag| tag.starts_with(b"{"))
+    }
 }
 
 impl From<Name> for (u8, String) {
@@ -41,6 +57,26 @@ pub(super) enum Change {
     Clear,
 }
 
+/// One line of the stream of changes.
+#[derive(Deserialize)]
+pub(super) struct Commit<'a> {
+    #[serde(default)]
+    pub(super) partition: u16,
+    pub(super) revision: u64,
+    #[serde(borrow)]
+    events: Vec<&'a RawValue>,
+}
+
+impl<'a> Commit<'a> {
+    pub(super) fn parse(line: &'a str) -> io::Result<Commit<'a>> {
+        Ok(serde_json::from_str(line)?)
+    }
+
+    pub(super) fn records(&self) -> impl Iterator<Item = &'a [u8]> {
+        self.events.iter().map(|event| event.get().as_bytes())
+    }
+}
+
 /// A record without its value.
 #[derive(Deserialize)]
 pub(super) struct Head<'a> {
@@ -52,11 +88,9 @@ pub(super) struct Head<'a> {
     key_b64: Option<String>,
     pub(super) expires_at_ms: Option<u64>,
     #[serde(default)]
-    part: u64,
+    pub(super) part: u64,
     #[serde(default)]
-    more: bool,
-    #[serde(default)]
-    end: bool,
+    pub(super) more: bool,
 }
 
 impl<'a> Head<'a> {
@@ -95,52 +129,52 @@ impl Lines {
         );
     }
 
+    /// Adds an empty line if there is no other. An import ignores it, and would time out if it got nothing for a while.
+    pub(super) fn kept_alive(mut self) -> Lines {
+        if self.text.is_empty() {
+            self.text.push(b'\n');
+        }
+        self
+    }
+
     pub(super) fn into_bytes(self) -> Bytes {
         self.text.into()
     }
 }
 
-/// Reads an export, and keeps the items that a filter accepts.
-pub(super) struct ExportReader {
+/// Splits an export into records.
+pub(super) struct RecordReader {
     export: Exported,
-    accepts: Box<dyn Fn(&Name) -> bool + Send>,
-    /// The start of a line whose end has not arrived yet.
-    rest: Vec<u8>,
+    /// The part of the latest piece that has not been returned yet.
+    piece: Bytes,
+    /// Whether the latest record was the export's trailer.
     has_ended: bool,
-    /// Whether to delete a key before writing an item that expires. If the import skips the item because it has expired, the
-    /// key would otherwise keep an older value.
-    deletes_first: bool,
 }
 
-impl ExportReader {
-    pub(super) fn new(export: Exported, deletes_first: bool, accepts: impl Fn(&Name) -> bool + Send + 'static) -> Self {
-        ExportReader { export, accepts: Box::new(accepts), rest: Vec::new(), has_ended: false, deletes_first }
+impl RecordReader {
+    pub(super) fn new(export: Exported) -> RecordReader {
+        RecordReader { export, piece: Bytes::new(), has_ended: false }
     }
 
-    /// Returns the next lines, or `None` after the export's trailer.
-    pub(super) async fn next(&mut self) -> io::Result<Option<Lines>> {
-        let Some(piece) = self.export.next_piece().await.map_err(io::Error::other)? else {
-            return if self.has_ended { Ok(None) } else { Err(io::Error::other("the source's export is incomplete")) };
-        };
-        let mut lines = Lines::default();
-        for part in piece.split_inclusive(|byte| *byte == b'\n') {
-            self.rest.extend_from_slice(part);
-            let Some(record) = self.rest.strip_suffix(b"\n") else { break };
-            let head = Head::parse(record)?;
-            self.has_ended = head.end;
-            if let Some(name) = head.name()?.filter(&self.accepts) {
-                if self.deletes_first && head.part == 0 && head.expires_at_ms.is_some() {
-                    lines.delete(&name);
+    /// Returns the next record without its line break, or `None` after the trailer.
+    pub(super) async fn next(&mut self) -> io::Result<Option<Bytes>> {
+        let mut start = Vec::new();
+        while !self.has_ended {
+            if let Some(end) = self.piece.iter().position(|byte| *byte == b'\n') {
+                let mut record = self.piece.split_to(end + 1).slice(..end);
+                if !start.is_empty() {
+                    start.extend_from_slice(&record);
+                    record = start.into();
                 }
-                lines.push(record);
-                lines.items -= u64::from(head.more);
+                self.has_ended = record.starts_with(br#"{"end":true"#);
+                return Ok(Some(record));
             }
-            self.rest.clear();
+
+            start.extend_from_slice(&self.piece);
+            let piece =
+                self.export.next_piece().await.map_err(|error| io::Error::other(format!("{INTERRUPTED}: {error}")))?;
+            self.piece = piece.ok_or_else(|| io::Error::other(INTERRUPTED))?;
         }
-        // An import ignores empty lines, and would time out if the filter rejected all items for a while.
-        if lines.text.is_empty() {
-            lines.text.push(b'\n');
-        }
-        Ok(Some(lines))
+        Ok(None)
     }
 }

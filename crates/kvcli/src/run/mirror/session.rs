@@ -7,12 +7,11 @@ use std::time::{Duration, Instant};
 use anyhow::anyhow;
 use indicatif::{ProgressBar, ProgressFinish};
 use kvd_client::{Client, ExportOptions, Format, ListOptions, ListValues, Position, StatusCode};
-use serde::Deserialize;
-use serde_json::value::RawValue;
 
-use super::records::{Change, ExportReader, Head, Lines, Name};
+use super::copy::{Selection, copy, staging_key};
+use super::records::{Change, Commit, Head, Lines, Name, RecordReader};
 use super::spool::Spool;
-use super::target::{Claim, Phase, STATE_KEY, Target, absent, databases, require_no_eviction};
+use super::target::{Claim, Phase, Target, absent, databases, require_no_eviction};
 use super::{Stopped, now_ms};
 use crate::exit::{Exit, Failure};
 use crate::render::Output;
@@ -38,19 +37,13 @@ pub(super) struct Session<'a> {
     missing: BTreeSet<Name>,
     /// The keys that were copied at a later position than `position`. Their changes are ignored up to that position.
     ahead: BTreeMap<Name, Position>,
+    /// The export of a cache can omit the keys that change while it runs. Up to this position, an edited collection may therefore
+    /// still have its value from before the export.
+    stale_until: Option<Position>,
     /// The source's positions that the target has not reached, each with the time at which it was read.
     probes: VecDeque<(u64, Position)>,
     probed_at: Option<Instant>,
     progress: ProgressBar,
-}
-
-#[derive(Deserialize)]
-struct Commit<'a> {
-    #[serde(default)]
-    partition: u16,
-    revision: u64,
-    #[serde(borrow)]
-    events: Vec<&'a RawValue>,
 }
 
 /// The work for one batch of commits.
@@ -61,10 +54,6 @@ struct Plan {
     /// The edited collections, each with the expiry time that its last change leaves. A delete counts as an expiry at time 0.
     edited: BTreeMap<Name, Option<u64>>,
     cleared: BTreeSet<u8>,
-}
-
-fn is_state_key(name: &Name) -> bool {
-    name.db == 0 && name.key == STATE_KEY.as_bytes()
 }
 
 fn progress(output: &Output, template: &str) -> ProgressBar {
@@ -82,23 +71,29 @@ impl<'a> Session<'a> {
         phase: Phase,
         output: &mut Output,
     ) -> Result<Session<'a>, Stopped> {
-        let store = source.info().await?.epoch;
-        let mut target = target.claim(Some(&store), phase).await?;
+        let info = source.info().await?;
+        let mut target = target.claim(Some(&info.epoch), phase).await?;
         let resumed = match target.state.position.as_deref().and_then(Position::parse) {
             None => None,
             Some(position) => match source.changes(&position).await {
                 Err(error) if error.status() == Some(StatusCode::GONE) => {
                     require_same(source, &target).await?;
-                    output.warn(CHANGES_LOST)?;
+                    output.warn(format_args!("{CHANGES_LOST} ({error})"))?;
                     None
                 }
                 changes => Some((Spool::start(changes?)?, position)),
             },
         };
+
+        // The claim has stored the first state.
+        let replaces = resumed.is_none() && target.state.sequence > 1;
         let (spool, position) = match resumed {
             Some(resumed) => resumed,
-            None => copy_all(source, &mut target, output).await?,
+            None => copy_all(source, &mut target, replaces, output).await?,
         };
+        let is_cache = info.limits.memory_policy.as_deref() == Some("evict");
+        let stale_until = if replaces && is_cache { Some(source.exact_position().await?) } else { None };
+
         require_same(source, &target).await?;
         output.note("following the source's changes")?;
         Ok(Session {
@@ -108,6 +103,7 @@ impl<'a> Session<'a> {
             spool,
             position,
             ahead: BTreeMap::new(),
+            stale_until,
             probes: VecDeque::new(),
             probed_at: None,
             progress: progress(output, "{spinner} {msg}"),
@@ -124,7 +120,7 @@ impl<'a> Session<'a> {
     }
 
     fn has_reached(&self, position: &Position) -> bool {
-        self.missing.is_empty() && self.position.behind(position) == 0
+        self.missing.is_empty() && self.stale_until.is_none() && self.position.behind(position) == 0
     }
 
     /// Applies the next batch of changes, if one arrives soon.
@@ -140,6 +136,7 @@ impl<'a> Session<'a> {
         self.apply(plan).await?;
         if let Some(position) = batch.position {
             self.ahead.retain(|_, copied_at| position.behind(copied_at) > 0);
+            self.stale_until.take_if(|end| position.behind(end) == 0);
             self.position = position;
         }
         // An export scans the source, so one export serves all keys that went missing while the mirror was behind.
@@ -152,18 +149,24 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    fn plan(&self, commits: &str) -> io::Result<Plan> {
+    fn plan(&mut self, commits: &str) -> io::Result<Plan> {
         let mut plan = Plan::default();
         for line in commits.lines() {
-            let Commit { partition, revision, events } = serde_json::from_str(line)?;
-            for record in events.iter().map(|event| event.get().as_bytes()) {
+            let commit = Commit::parse(line)?;
+            let (partition, revision) = (commit.partition, commit.revision);
+            for record in commit.records() {
                 let head = Head::parse(record)?;
                 let Some(name) = head.name()? else {
                     plan.cleared.insert(head.db);
                     continue;
                 };
                 let is_copied = self.ahead.get(&name).is_some_and(|at| at.includes(partition, revision));
-                if is_copied || self.missing.contains(&name) || is_state_key(&name) {
+                if is_copied || self.missing.contains(&name) || name.is_state_key() {
+                    continue;
+                }
+                let may_be_stale = self.stale_until.as_ref().is_some_and(|end| end.includes(partition, revision));
+                if may_be_stale && head.change == Some(Change::Edit) {
+                    self.missing.insert(name);
                     continue;
                 }
                 plan.lines.push(record);
@@ -181,7 +184,7 @@ impl<'a> Session<'a> {
         if lines.items > 0 {
             self.save(edited.keys()).await?;
             // Deletes count as skipped, and so do edits that did not fit, which delete their collection.
-            if self.target.write(lines, None, |_| {}).await?.skipped > deletes {
+            if self.target.write(lines).await?.skipped > deletes {
                 let now_ms = now_ms();
                 let alive = edited.into_iter().filter(|(_, expiry)| expiry.is_none_or(|at_ms| at_ms > now_ms));
                 let mut by_database = BTreeMap::<u8, Vec<_>>::new();
@@ -200,7 +203,8 @@ impl<'a> Session<'a> {
     /// Stores the position. `editing` names the collections that are about to be edited.
     pub(super) async fn save(&mut self, editing: impl Iterator<Item = &Name>) -> Result<(), Stopped> {
         let state = &mut self.target.state;
-        state.position = Some(self.position.to_string());
+        // Another session could not tell which collections are stale, so it must copy all keys.
+        state.position = self.stale_until.is_none().then(|| self.position.to_string());
         state.uncertain = editing.cloned().chain(self.missing.iter().chain(self.ahead.keys()).cloned()).collect();
         self.target.save().await
     }
@@ -217,11 +221,16 @@ impl<'a> Session<'a> {
             let options = ExportOptions { prefix, format: Format::Json, ..ExportOptions::default() };
             let export = self.source.all_databases().export(options).await?;
             require_same(self.source, &self.target).await?;
-            let (copied_at, wanted) = (export.position().clone(), BTreeSet::from_iter(names.iter().cloned()));
+
+            let copied_at = export.position().clone();
+            let selection = Selection::Only(names.iter().cloned().collect());
+            let absent = copy(RecordReader::new(export), selection, &mut self.target, |_| {}).await?;
+
+            // An interrupted copy may have left staging keys.
             let mut deletes = Lines::default();
-            names.iter().for_each(|name| deletes.delete(name));
-            let export = ExportReader::new(export, false, move |name| wanted.contains(name));
-            self.target.write(deletes, Some(export), |_| {}).await?;
+            absent.iter().for_each(|name| deletes.delete(name));
+            names.iter().for_each(|name| deletes.delete(&staging_key(name)));
+            self.target.write(deletes).await?;
             self.ahead.extend(names.iter().map(|name| (name.clone(), copied_at.clone())));
         }
         self.missing.clear();
@@ -273,10 +282,14 @@ async fn require_same(source: &Client, target: &Claim) -> Result<(), Stopped> {
 }
 
 /// Copies all keys, and starts to queue the later changes. The target keeps serving its old keys until they are replaced.
-async fn copy_all(source: &Client, target: &mut Claim, output: &mut Output) -> Result<(Spool, Position), Stopped> {
+/// `replaces` says whether it has any.
+async fn copy_all(
+    source: &Client,
+    target: &mut Claim,
+    replaces: bool,
+    output: &mut Output,
+) -> Result<(Spool, Position), Stopped> {
     output.note("copying all keys")?;
-    // The claim has stored the first state.
-    let has_keys = target.state.sequence > 1;
     target.state.position = None;
     target.state.uncertain.clear();
     target.save().await?;
@@ -286,11 +299,12 @@ async fn copy_all(source: &Client, target: &mut Claim, output: &mut Output) -> R
     let spool = Spool::start(source.changes(&position).await?)?;
     require_same(source, target).await?;
     let progress = progress(output, "{spinner} copied {bytes}, {bytes_per_sec}, {elapsed}");
-    let (export, counter) = (ExportReader::new(export, has_keys, |name| !is_state_key(name)), progress.clone());
-    let written = target.write(Lines::default(), Some(export), move |bytes| counter.inc(bytes as u64)).await;
+    let counter = progress.clone();
+    let count = move |bytes| counter.inc(bytes as u64);
+    let written = copy(RecordReader::new(export), Selection::All { replaces }, target, count).await;
     progress.finish_and_clear();
     written?;
-    for (db, _) in databases(source).filter(|_| has_keys) {
+    for (db, _) in databases(source).filter(|_| replaces) {
         delete_surplus(source, target, db).await?;
     }
     Ok((spool, position))
@@ -304,10 +318,14 @@ async fn delete_surplus(source: &Client, target: &mut Claim, db: u8) -> Result<(
     while let Some(page) = pages.next_page().await? {
         let keys = page.items.iter().map(|item| item.key.as_bytes().to_vec()).collect();
         let mut deletes = Lines::default();
-        absent(source, db, keys).await?.iter().filter(|name| !is_state_key(name)).for_each(|name| deletes.delete(name));
+        absent(source, db, keys)
+            .await?
+            .iter()
+            .filter(|name| !name.is_state_key())
+            .for_each(|name| deletes.delete(name));
         if deletes.items > 0 {
             require_same(source, target).await?;
-            target.write(deletes, None, |_| {}).await?;
+            target.write(deletes).await?;
         }
     }
     Ok(())

@@ -5,20 +5,17 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 
 use anyhow::anyhow;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use kvd_client::{AccessMode, Bytes, Client, Condition, Error, Format, Import, ImportAnswer, ListOptions, Txn};
 use kvd_types::Databases;
+use kvd_wire::rest::copies::{MIRROR_KEY, MIRROR_WRITER_PREFIX};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::Stopped;
-use super::records::{ExportReader, Lines, Name};
+use super::records::{Lines, Name};
 use crate::exit::{Exit, Failure};
 
-/// The key in database 0 of the target that holds the mirror's [`State`].
-pub(super) const STATE_KEY: &str = "__kvd_mirror__";
-
-const WRITER_PREFIX: &str = "mirror-";
 const CUTOVER_SUFFIX: &str = "-cutover";
 const REASON: &str = "it is the target of a mirror, which `kvcli mirror cutover` ends";
 const START_AGAIN: &str = "use an empty target; to empty this one, run `kvcli access read-write`, and then \
@@ -71,11 +68,11 @@ pub(super) struct Claim {
 
 /// Returns the stored state and its text.
 pub(super) async fn read_state(target: &Client) -> Result<Option<(State, String)>, Stopped> {
-    let Some(value) = target.get(STATE_KEY).await? else { return Ok(None) };
+    let Some(value) = target.get(MIRROR_KEY).await? else { return Ok(None) };
     let text = String::from_utf8_lossy(&value.bytes).into_owned();
     let state = serde_json::from_str(&text);
     let invalid =
-        |_| Stopped::conflict(&format!("the key {STATE_KEY} of the target is not a mirror's state"), START_AGAIN);
+        |_| Stopped::conflict(&format!("the key {MIRROR_KEY} of the target is not a mirror's state"), START_AGAIN);
     Ok(Some((state.map_err(invalid)?, text)))
 }
 
@@ -115,7 +112,7 @@ pub(super) async fn absent(client: &Client, db: u8, keys: Vec<Vec<u8>>) -> Resul
 
 impl Target {
     pub(super) fn new(client: Client) -> Target {
-        let identity = format!("{WRITER_PREFIX}{:016x}-", RandomState::new().hash_one(std::process::id()));
+        let identity = format!("{MIRROR_WRITER_PREFIX}{:016x}-", RandomState::new().hash_one(std::process::id()));
         Target { client, identity, claims: 0, has_claimed: false }
     }
 
@@ -186,13 +183,13 @@ impl Target {
         match access.writer.as_deref() {
             Some(writer) if writer.starts_with(&self.identity) => Ok(()),
             // A displaced mirror stops. A displaced cut-over takes the target back, which makes the mirror stop.
-            Some(writer) if writer.starts_with(WRITER_PREFIX) && self.has_claimed && phase == Phase::Running => {
+            Some(writer) if writer.starts_with(MIRROR_WRITER_PREFIX) && self.has_claimed && phase == Phase::Running => {
                 Err(match writer.ends_with(CUTOVER_SUFFIX) {
                     true => Stopped::CutOver,
                     false => Stopped::conflict("another mirror has taken over the target", "see `kvcli mirror status`"),
                 })
             }
-            Some(writer) if writer.starts_with(WRITER_PREFIX) => Ok(()),
+            Some(writer) if writer.starts_with(MIRROR_WRITER_PREFIX) => Ok(()),
             _ if has_state => Err(Stopped::conflict(
                 "the target's access mode was changed, so other clients may have written to it",
                 START_AGAIN,
@@ -222,7 +219,7 @@ impl Target {
 impl Claim {
     /// Stores the state.
     pub(super) async fn save(&mut self) -> Result<(), Stopped> {
-        if self.write(Lines::default(), None, |_| {}).await?.skipped > 0 {
+        if self.write(Lines::default()).await?.skipped > 0 {
             let error =
                 anyhow!("the target has lost the mirror's last writes in a crash, or another mirror has taken over");
             return Err(Stopped::Temporarily(Failure::new(Exit::Conflict, error)));
@@ -230,36 +227,38 @@ impl Claim {
         Ok(())
     }
 
-    /// Imports `lines` and then `export`, and reports the bytes to `progress`.
+    /// Imports `lines`.
+    pub(super) async fn write(&mut self, lines: Lines) -> Result<ImportAnswer, Stopped> {
+        self.write_all(stream::iter([Ok(lines)]), |_| {}).await
+    }
+
+    /// Imports a stream of lines, and reports the bytes to `progress`.
     ///
     /// The last item replaces the stored state, unless that has changed. If the target crashes and loses any part of the import,
     /// it also loses that item, and the next [`save`](Claim::save) fails. Partitions may store the item before the others, so the
     /// state must not depend on them.
-    pub(super) async fn write(
+    pub(super) async fn write_all(
         &mut self,
-        lines: Lines,
-        export: Option<ExportReader>,
+        lines: impl Stream<Item = io::Result<Lines>> + Send + 'static,
         progress: impl Fn(usize) + Send + 'static,
     ) -> Result<ImportAnswer, Stopped> {
         self.state.sequence += 1;
         let text = serde_json::to_string(&self.state).expect("the state has only strings and numbers");
         let condition = self.stored.replace(text.clone()).map_or(json!({"absent": true}), |old| json!({"value": old}));
-        let last = json!({"key": STATE_KEY, "value": text, "content_type": "application/json", "if": condition});
+        let last = json!({"key": MIRROR_KEY, "value": text, "content_type": "application/json", "if": condition});
 
-        let start = [Bytes::from_static(b"{\"kvd_export\":2}\n")];
-        let (items, lines) = (lines.items + 1, lines.into_bytes());
-        let rest = stream::try_unfold(Some((export, items, last)), |remaining| async move {
-            let Some((mut export, items, last)) = remaining else { return io::Result::Ok(None) };
-            let lines = if let Some(export) = &mut export { export.next().await? } else { None };
-            Ok(Some(match lines {
+        let start = Bytes::from_static(b"{\"kvd_export\":2}\n");
+        let rest = stream::try_unfold(Some((Box::pin(lines), 1, last)), |remaining| async move {
+            let Some((mut source, items, last)) = remaining else { return io::Result::Ok(None) };
+            Ok(Some(match source.try_next().await? {
                 Some(lines) => {
                     let items = items + lines.items;
-                    (lines.into_bytes(), Some((export, items, last)))
+                    (lines.into_bytes(), Some((source, items, last)))
                 }
                 None => (format!("{last}\n{{\"end\":true,\"items\":{items}}}\n").into(), None),
             }))
         });
-        let body = stream::iter(start.into_iter().chain([lines]).map(Ok)).chain(rest);
+        let body = stream::iter([Ok(start)]).chain(rest);
         let import = Import { format: Format::Json, ..Import::default() };
         Ok(self.client.all_databases().import(import, body.inspect_ok(move |bytes| progress(bytes.len()))).await?)
     }

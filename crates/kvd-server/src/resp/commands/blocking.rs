@@ -11,15 +11,19 @@ use kvd_engine::{BlockedClient, Position};
 use kvd_resp::commands::{Action, BlockingCommand, Plan, Unblock};
 use kvd_resp::error::{RespError, refusal};
 use kvd_resp::parse::Request;
-use kvd_store::Access;
-use kvd_types::{Answer, Command, OnFailure, Reply, Transaction, Wait};
+use kvd_store::{Access, Store};
+use kvd_types::{Answer, Command, Error, OnFailure, ReadOnly, Reply, Transaction, Wait};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use crate::resp::clients::Client;
 use crate::resp::session::Session;
-use crate::resp::session::blocked::Blocked;
+use crate::resp::session::blocked::{Blocked, MovableRequest};
 use crate::resp::{chunk, jobs};
+
+/// The error for a client that was waiting when the store became read-only.
+pub(crate) const NOW_READ_ONLY: &str =
+    "UNBLOCKED force unblock from blocking operation, the store has become read-only";
 
 /// The timeout of a blocking command, and its link to CLIENT UNBLOCK.
 pub(crate) struct Patience {
@@ -79,6 +83,8 @@ enum Attempt {
     Empty(Wait),
     /// The command has its result, and the caller must write it.
     Served(Answer),
+    /// The command would write, but the store is read-only. The caller must write an error.
+    ReadOnly(Error),
     /// The command has written an error.
     Failed,
 }
@@ -86,8 +92,9 @@ enum Attempt {
 async fn attempt(session: &mut Session<'_>, command: &Command<'_>) -> Attempt {
     // A read runs as a transaction, which locks its keys and sees the commits that are not visible yet. Such a commit may have
     // looked for waiting clients before this client joined the queues.
+    let writes = matches!(command, Command::Operation(operation) if operation.writes());
     let command = match command {
-        Command::Operation(operation) if operation.writes() => command.clone(),
+        _ if writes => command.clone(),
         _ => {
             let (checks, commands) = (Vec::new(), vec![command.clone()]);
             Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Continue })
@@ -104,12 +111,18 @@ async fn attempt(session: &mut Session<'_>, command: &Command<'_>) -> Attempt {
             if let Some(wait) = answer.wait() {
                 // The reply after a timeout depends on what this attempt has seen.
                 session.receipt.position = session.receipt.position.and(position);
-                return Attempt::Empty(wait.clone());
+                // A command that finds nothing commits nothing, so the engine has not checked the access mode.
+                let mode = session.store.filter(|_| writes).and_then(Store::local_access_mode);
+                return match mode {
+                    Some(mode) => Attempt::ReadOnly(ReadOnly::refusal(Some(&mode))),
+                    None => Attempt::Empty(wait.clone()),
+                };
             }
             session.begin_response(position);
             Attempt::Served(answer)
         }
         Ok(_) => unreachable!("an operation returns an answer"),
+        Err(error @ Error::ReadOnly(_)) => Attempt::ReadOnly(error),
         Err(error) => {
             session.begin_response(position);
             session.output.error(&refusal(&error));
@@ -135,16 +148,28 @@ pub(crate) async fn start<'s>(
                 chunk::write_answer(session, answer).await;
                 return Ok(None);
             }
+            Attempt::ReadOnly(error) => return Err(refusal(&error)),
             Attempt::Failed => return Ok(None),
         },
     };
-    let (keys, kind, patience) = (blocking.keys(), blocking.kind, Patience::new(session, &wait));
-    let mut command = blocking.command.into_owned();
+
+    let keys = blocking.keys();
+    let patience = Patience::new(session, &wait);
+    let BlockingCommand { command, kind, timeout_argument, .. } = blocking;
+    let mut command = command.into_owned();
+    let mut movable = None;
     if let Command::Operation(operation) = &mut command {
         wait.replaced_arguments.into_iter().for_each(|(at, argument)| operation.arguments[at] = argument.into());
+
+        if session.server.member().is_some() {
+            let arguments = operation.arguments.iter().map(|argument| argument.to_vec()).collect();
+            movable = Some(Box::new(MovableRequest { arguments, timeout_argument, deadline: patience.deadline }));
+        }
     }
+
     // The connection first sends the earlier responses, so a client that reads them slowly does not hold up the queues.
-    Ok(Some(queue_up(command, patience, async move { engine.block(keys, kind) })))
+    let blocked = queue_up(command, patience, async move { engine.block(keys, kind) });
+    Ok(Some(Blocked { movable, ..blocked }))
 }
 
 /// Waits for the client's turn, and then runs the command again.
@@ -171,6 +196,7 @@ fn queue_up<'s>(
                 queued.leave(true);
                 chunk::write_answer(session, answer).await;
             }
+            Attempt::ReadOnly(_) => session.write_error(NOW_READ_ONLY),
             Attempt::Failed => {}
         }
         None
@@ -196,6 +222,10 @@ pub(crate) async fn attempt_for_node(session: &mut Session<'_>, request: &Reques
         Attempt::Served(answer) => {
             tickets.leave(ticket, true);
             chunk::write_answer(session, answer).await;
+        }
+        Attempt::ReadOnly(error) => {
+            tickets.leave(ticket, false);
+            session.write_error(&refusal(&error));
         }
         Attempt::Failed => tickets.leave(ticket, false),
     }

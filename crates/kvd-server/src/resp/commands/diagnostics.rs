@@ -19,7 +19,6 @@ const EVENT: &[u8] = b"command";
 /// Executes a command, and writes its response unless it fails.
 pub(crate) async fn answer(session: &mut Session<'_>, command: &Diagnostics<'_>) -> Result<(), RespError> {
     session.authorize(&match command {
-        Diagnostics::SlowLogReset => Access::Control("reset slow log"),
         Diagnostics::LatencyReset(_) => Access::Control("reset latency"),
         Diagnostics::ResetStatistics => Access::Control("reset statistics"),
         _ => Access::Stats,
@@ -34,7 +33,13 @@ pub(crate) async fn answer(session: &mut Session<'_>, command: &Diagnostics<'_>)
         }
         Diagnostics::SlowLogLen => output.count(slow_log.len()),
         Diagnostics::SlowLogReset => {
-            slow_log.clear();
+            let principal = &session.login.principal;
+            let access = Access::Control("reset slow log");
+            if principal.check_permission(&access).is_ok() && principal.authorize(&access).is_ok() {
+                slow_log.clear();
+            } else {
+                slow_log.clear_readable(principal);
+            }
             output.simple("OK");
         }
         Diagnostics::LatencyLatest => {

@@ -207,15 +207,13 @@ pub(crate) async fn run_queued(
                 continue;
             }
         };
-        // Check limits per command, so that only the offending command fails. The store would reject the whole transaction.
-        elements.push(match planned.iter().try_for_each(|command| session.server.config.resp_limits.check(command)) {
-            Ok(()) => {
-                commands.extend(planned);
-                only_counts.resize(commands.len(), chunk::counts_keys(format));
-                Element::Data(format)
-            }
-            Err(error) => Element::Refused(refusal(&Error::LimitExceeded(error))),
-        });
+        if let Err(error) = planned.iter().try_for_each(|command| session.server.config.resp_limits.check(command)) {
+            return session.write_error(&refusal(&Error::LimitExceeded(error)));
+        }
+
+        commands.extend(planned);
+        only_counts.resize(commands.len(), chunk::counts_keys(format));
+        elements.push(Element::Data(format));
     }
     let actions = || {
         elements.iter().filter_map(|element| {

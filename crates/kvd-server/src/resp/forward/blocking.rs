@@ -12,7 +12,7 @@ use kvd_types::{Command, Wait};
 
 use super::layout;
 use super::parts::{Part, note_writes, pass, store_of};
-use crate::resp::commands::blocking::{Patience, give_up};
+use crate::resp::commands::blocking::{NOW_READ_ONLY, Patience, give_up};
 use crate::resp::session::Session;
 use crate::resp::session::blocked::Blocked;
 
@@ -84,7 +84,12 @@ fn queue_up<'s>(command: Command<'static>, mut patience: Patience, ticket: Ticke
         let (arguments, mut requests) =
             (Vec::from_iter(operation.arguments.iter().map(|own| &own[..])), Requests::default());
         let attempted = attempt(session, &ticket, &requests.only(&arguments), &command).await;
-        attempted.inspect_err(|error| session.write_error(error)).ok()??;
-        Some(queue_up(command, patience, ticket))
+        match attempted {
+            Ok(Some(_)) => return Some(queue_up(command, patience, ticket)),
+            Ok(None) => {}
+            Err(error) if error.starts_with("READONLY") => session.write_error(NOW_READ_ONLY),
+            Err(error) => session.write_error(&error),
+        }
+        None
     })
 }

@@ -62,7 +62,7 @@ pub(crate) async fn merge(
                 bytes += answer.len();
                 let limits = &session.server.config.limits;
                 limits
-                    .check_batch_bytes(bytes.saturating_sub(count * FRAME_BYTES))
+                    .check_reply_bytes(bytes.saturating_sub(count * FRAME_BYTES))
                     .map_err(|exceeded| session.error(exceeded))?;
                 arrays.push(answer);
             }

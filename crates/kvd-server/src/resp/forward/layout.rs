@@ -11,7 +11,7 @@ use kvd_config::Address;
 use kvd_resp::commands::{Cluster, CommandSpec};
 use kvd_resp::encode::Output;
 use kvd_resp::error::RespError;
-use kvd_store::{Access, Group, Map, Node, Route, Viewpoint};
+use kvd_store::{Access, Group, Map, Node, Report, Route, Viewpoint};
 use kvd_types::SLOTS;
 
 use super::parts::{Destination, store_of};
@@ -33,20 +33,36 @@ fn node_id(number: u64) -> String {
     format!("{number:040x}")
 }
 
-/// Returns the node that clients should use for a partition. If they cannot reach a leader, returns this node, which
-/// can route any key.
-fn server<'a>(node: &'a Node, map: &'a Map, client: &Viewpoint<'_>, partition: u16) -> &'a str {
-    let is_reached =
-        |leader: &&str| map.report(leader).is_some_and(|report| client.address_of(leader, report).is_some());
-    map.leader(partition).filter(is_reached).unwrap_or(&node.address)
+/// Returns whether this node cannot reach a quorum of the nodes.
+fn is_isolated(node: &Node, map: &Map) -> bool {
+    let addresses = node.addresses();
+    let reachable = addresses.iter().filter(|(_, address)| map.report(address).is_some());
+    2 * reachable.count() <= addresses.len()
+}
+
+/// Returns the node that clients should use for each partition, and its report. If clients cannot reach a leader, that is this
+/// node, which can route any key.
+///
+/// An isolated node names the last known leaders instead. A client that was told only of this node would never leave it.
+fn servers<'a>(node: &'a Node, map: &'a Map, client: &Viewpoint<'_>) -> Vec<(&'a str, Option<&'a Report>)> {
+    let is_isolated = is_isolated(node, map);
+    let server = |partition| {
+        let leader = map.last_leader(partition).filter(|_| is_isolated || map.leader(partition).is_some());
+        match leader.filter(|(address, report)| client.address_of(address, report).is_some()) {
+            Some((address, report)) => (address, Some(report)),
+            None => (node.address.as_str(), map.report(&node.address)),
+        }
+    };
+    (0..node.partitions.count()).map(server).collect()
 }
 
 fn masters(node: &Node, map: &Map, client: &Viewpoint<'_>) -> Vec<Master> {
-    let servers: Vec<_> = (0..node.partitions.count()).map(|partition| server(node, map, client, partition)).collect();
+    let servers = servers(node, map, client);
     let master = |(number, address): (u64, String)| {
-        let (host, port) = client.address_of(&address, map.report(&address)?)?;
-        let served = (0..node.partitions.count()).filter(|partition| servers[usize::from(*partition)] == address);
-        let slots = served.map(|partition| node.partitions.slots(partition)).collect();
+        let served = || (0..).zip(&servers).filter(|(_, (server, _))| *server == address);
+        let report = map.report(&address).or_else(|| served().find_map(|(_, (_, report))| *report))?;
+        let (host, port) = client.address_of(&address, report)?;
+        let slots = served().map(|(partition, _)| node.partitions.slots(partition)).collect();
         Some(Master { id: node_id(number), host, port, address, slots })
     };
     node.addresses().into_iter().filter_map(master).collect()
@@ -75,8 +91,14 @@ fn redirects(session: &Session<'_>) -> bool {
 /// Returns the partitions that KEYS, SCAN, DBSIZE and RANDOMKEY cover, in order.
 pub(crate) fn covered(session: &Session<'_>) -> Vec<u16> {
     let (node, client) = (node_of(session), viewpoint(session));
-    let (map, is_whole) = (node.map.load(), !redirects(session));
-    (0..node.partitions.count()).filter(|one| is_whole || server(node, &map, &client, *one) == node.address).collect()
+    let partitions = 0..node.partitions.count();
+    if !redirects(session) {
+        return partitions.collect();
+    }
+
+    let map = node.map.load();
+    let servers = servers(node, &map, &client);
+    partitions.filter(|partition| servers[usize::from(*partition)].0 == node.address).collect()
 }
 
 /// Returns the destination of a request with keys. If redirects are enabled, fails with MOVED if another node leads the

@@ -101,6 +101,8 @@ pub(crate) struct Context {
     pub(crate) has_keys: bool,
     /// The reason why the last script was halted.
     pub(crate) halted: Option<Stop>,
+    /// The error of the latest command, if one of kvd's limits has stopped it.
+    pub(crate) exceeded_limit: Option<RespError>,
     /// The first result of TIME, which stays fixed for the rest of the run.
     time: Option<Duration>,
     /// The number of lines that this run has logged.
@@ -131,6 +133,7 @@ impl Context {
             is_read_only: false,
             has_keys: false,
             halted: None,
+            exceeded_limit: None,
             time: None,
             logged: 0,
             random: RandomState::new().hash_one(()),
@@ -148,6 +151,7 @@ impl Context {
     /// Resets the per-run state and discards any uncommitted writes.
     pub(crate) fn end(&mut self) {
         self.transaction.discard();
+        self.exceeded_limit = None;
         self.messages.clear();
         (self.messages_bytes, self.logged) = (0, 0);
         (self.time, self.client.tracker, self.client.claims) = (None, None, None);
@@ -204,8 +208,7 @@ impl Context {
             Plan::Get(key) => self.answer(&Command::Get { key }, ReplyFormat::Value, output)?,
             Plan::Data(Commands::One(command), format) => self.answer(&command, format, output)?,
             Plan::Data(Commands::Several(commands), format) => {
-                let replies: Result<Vec<_>, _> =
-                    commands.iter().map(|command| self.transaction.execute(command)).collect();
+                let replies: Result<Vec<_>, _> = commands.iter().map(|command| self.execute(command)).collect();
                 let mut replies = replies?.into_iter();
                 reply::write(output, format, self.transaction.now(), || {
                     replies.next().expect("each command has a reply")
@@ -217,9 +220,17 @@ impl Context {
     }
 
     fn answer(&mut self, command: &Command<'_>, format: ReplyFormat, output: &mut Output) -> Result<(), Abort> {
-        let mut result = Some(self.transaction.execute(command)?);
+        let mut result = Some(self.execute(command)?);
         reply::write(output, format, self.transaction.now(), || result.take().expect("there is one reply"));
         Ok(())
+    }
+
+    fn execute(&mut self, command: &Command<'_>) -> Result<Result<Reply, Error>, Abort> {
+        let result = self.transaction.execute(command)?;
+        if let Err(error @ Error::LimitExceeded(_)) = &result {
+            self.exceeded_limit = Some(refusal(error));
+        }
+        Ok(result)
     }
 
     fn act(&mut self, action: Action<'_>, output: &mut Output) -> Result<bool, Stop> {
@@ -302,7 +313,7 @@ impl Context {
             Ok(None) => None,
             Ok(Some(Patch { offset, bytes })) => {
                 let rule = Rule::SetRange { offset, bytes: bytes.into() };
-                self.transaction.execute(&Command::Modify(Modify { key, rule, condition: Condition::Always }))?.err()
+                self.execute(&Command::Modify(Modify { key, rule, condition: Condition::Always }))?.err()
             }
             Err(exceeded) => Some(exceeded.into()),
         };
@@ -326,7 +337,7 @@ impl Context {
         let written = match (&read, comparison.holds(value.and_then(ValueRef::string).as_deref())) {
             (Err(error), _) => Err(error.clone()),
             (Ok(Reply::Got { entry: Some(entry), .. }), _) if !reply::is_string(entry) => Err(Error::WrongType),
-            (_, Ok(true)) => self.transaction.execute(&write)?,
+            (_, Ok(true)) => self.execute(&write)?,
             (_, Ok(false)) => Err(Error::PreconditionFailed { failures: Vec::new(), total: 1 }),
             (_, Err(text)) => {
                 output.error(text);
@@ -361,7 +372,7 @@ impl Context {
         let len = result.len();
         let write =
             if len == 0 { Command::Delete(Delete::new(target)) } else { Command::Set(Set::new(target, result)) };
-        match self.transaction.execute(&write)? {
+        match self.execute(&write)? {
             Ok(_) => output.count(len),
             Err(error) => output.error(&refusal(&error)),
         }

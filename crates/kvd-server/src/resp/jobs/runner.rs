@@ -126,6 +126,12 @@ impl Runner {
             if !self.step(request, &mut output)? {
                 left.push((output.len(), index));
             }
+            // The other commands of a transaction may rely on this one, and Redis would have run it.
+            let exceeded_limit = self.context.borrow_mut().exceeded_limit.take();
+            if let Some(error) = exceeded_limit.filter(|_| job.requests.len() > 1) {
+                return Err(Stop::Refused(error));
+            }
+
             let context = self.context.borrow();
             context.transaction.check_work(output.len())?;
             self.shared.server.config.limits.check_answer(index + 1, output.len()).map_err(Error::from)?;
@@ -170,9 +176,14 @@ impl Runner {
             Err(refusal) => Err(Failure::Error(refusal.into_owned())),
         };
         match ran {
-            Ok(()) => {}
+            // The script has handled any error of its commands.
+            Ok(()) => self.context.borrow_mut().exceeded_limit = None,
             Err(Failure::Error(text)) => output.error(&text),
-            Err(Failure::Memory) => output.error(&self.context.borrow().out_of_memory()?),
+            Err(Failure::Memory) => {
+                let error = self.context.borrow().out_of_memory()?;
+                output.error(&error);
+                self.context.borrow_mut().exceeded_limit = Some(error.into());
+            }
             Err(Failure::Stack) => {
                 self.context.borrow().transaction.check_long()?;
                 output.error(TOO_MANY_VALUES);

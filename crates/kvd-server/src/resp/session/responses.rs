@@ -67,8 +67,8 @@ impl Session<'_> {
         }
     }
 
-    /// Waits until the commits behind the buffered responses are visible. If that fails, replaces each waiting response
-    /// with an error.
+    /// Waits until the commits behind the buffered responses are visible. If that fails, the leader of a cluster drops
+    /// the waiting responses, and any other server replaces each with an error.
     pub(crate) async fn wait_visible(&mut self) {
         let mut is_reached = true;
         if let Some(waiting) = self.waiting.take()
@@ -77,10 +77,13 @@ impl Session<'_> {
         {
             is_reached = false;
             self.output.truncate(waiting.begin);
-            let error = self.error(error);
-            (0..waiting.answers).for_each(|_| self.output.error(&error));
-            // Close the connection, so that the client reconnects and reaches the new leader.
-            self.should_close |= self.confirms;
+            if self.confirms {
+                // This member is no longer the leader. The client reconnects, and reaches the next one.
+                self.should_close = true;
+            } else {
+                let error = self.error(error);
+                (0..waiting.answers).for_each(|_| self.output.error(&error));
+            }
             // Also close a connection that receives push messages, because the client cannot know which of its
             // subscriptions and options took effect.
             self.should_close |= self.listener.is_some();

@@ -1,5 +1,7 @@
 //! The response to `GET /v1/health`: how many failures the store can survive, and what needs attention.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// The redundancy of the whole store, across all of its Raft groups.
@@ -20,12 +22,26 @@ pub struct HealthAnswer {
     /// `healthy`, because a full or read-only store can have all its redundancy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub writes_refused: Vec<HealthAlarm>,
+    /// Why scheduled backups are failing, paused or overdue. It does not affect `healthy`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_problem: Option<String>,
+    /// The IDs of the members in each zone.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub zones: BTreeMap<String, Vec<u64>>,
 }
 
 impl HealthAnswer {
     /// Creates a response, which is healthy if `alarms` is empty.
     pub fn new(copies: u32, tolerated_failures: u32, alarms: Vec<HealthAlarm>) -> HealthAnswer {
-        HealthAnswer { healthy: alarms.is_empty(), copies, tolerated_failures, alarms, writes_refused: Vec::new() }
+        HealthAnswer {
+            healthy: alarms.is_empty(),
+            copies,
+            tolerated_failures,
+            alarms,
+            writes_refused: Vec::new(),
+            backup_problem: None,
+            zones: BTreeMap::new(),
+        }
     }
 }
 

@@ -21,6 +21,8 @@ pub(crate) struct Endpoint {
     pub(crate) is_local: bool,
     /// Whether the request accepts a read consistency level.
     pub(crate) is_read: bool,
+    /// Whether the request stores a value, but cannot give it the expiry that a `Kvd-TTL` header asks for.
+    pub(crate) refuses_ttl: bool,
     /// The meaning of the `db` parameter, or `None` if it is not accepted.
     pub(crate) db: Option<DbField>,
     /// The accepted query parameters and headers, by their names in components.json.
@@ -94,6 +96,7 @@ pub(super) const fn record(
         is_open,
         is_local,
         is_read,
+        refuses_ttl: false,
         db: None,
         fields,
         success_responses,
@@ -103,6 +106,11 @@ pub(super) const fn record(
 }
 
 impl Endpoint {
+    pub(super) const fn without_ttl(mut self) -> Endpoint {
+        self.refuses_ttl = true;
+        self
+    }
+
     pub(super) const fn with(mut self, body: Body) -> Endpoint {
         self.body = body;
         self

@@ -1,5 +1,7 @@
 //! Operations whose request body has not been read yet.
 
+use std::slice;
+
 use bytes::Bytes;
 use kvd_types::{Command, Condition, ContentType, Database, Key, Set, Ttl};
 
@@ -47,6 +49,8 @@ impl Begin {
 pub struct Batch {
     pub(super) verb: Verb,
     pub(super) format: Format,
+    /// The TTL of the items of an mset that have none of their own.
+    pub(super) ttl: Option<Ttl>,
     pub(super) bounds: Bounds,
     pub(super) database: Database,
 }
@@ -74,6 +78,14 @@ impl Batch {
     ) -> Result<Command<'b>, Problem> {
         let (mut command, array) = body::decode_request(self.verb, self.format, body, shared, self.bounds)?;
         command.select(self.database);
+        if let Some(ttl) = self.ttl {
+            let sets = match &mut command {
+                Command::Set(set) => slice::from_mut(set),
+                Command::MultiSet { sets } => sets,
+                _ => &mut [],
+            };
+            sets.iter_mut().filter(|set| set.ttl == Ttl::Default).for_each(|set| set.ttl = ttl);
+        }
         answer.array = array;
         Ok(command)
     }

@@ -108,6 +108,7 @@ pub(crate) static ROUTES: &[Route] = &[
         records: &[record(Method::POST, "mset", "set several keys atomically", request::set_many)
             .with(Body::Message("Sets"))
             .in_transaction()
+            .fields(&["Ttl"])
             .success_responses(&[done("ManyWritten")], &[409, 410, 412, 422, 507])],
     },
     Route {
@@ -120,6 +121,7 @@ pub(crate) static ROUTES: &[Route] = &[
     Route {
         path: Path::Exact("/v1/txn"),
         records: &[record(Method::POST, "txn", "run a transaction in one request", request::transact)
+            .without_ttl()
             .db(DbField::Keys)
             .with(Body::Message("Transaction"))
             .fields(&["Enc"])
@@ -160,7 +162,7 @@ pub(crate) static ROUTES: &[Route] = &[
         path: Path::Key("/v1/incr/", "/v1/incr64/"),
         records: &[record(Method::POST, "incr", "increment an integer value", request::increment)
             .in_transaction()
-            .fields(&["By", "Prefer", "IfMatch", "IfNoneMatch"])
+            .fields(&["By", "Ttl", "Prefer", "IfMatch", "IfNoneMatch"])
             .success_responses(
                 &[answer(200, "Done", ResponseContent::Message("Sum", &["Preference-Applied"]))],
                 &[409, 410, 412, 422, 507],
@@ -176,6 +178,7 @@ pub(crate) static ROUTES: &[Route] = &[
     Route {
         path: Path::Key("/v1/rollback/", "/v1/rollback64/"),
         records: &[record(Method::POST, "rollback", "restore an old version of a key", request::rollback)
+            .without_ttl()
             .db(DbField::Keys)
             .with(Body::Message("RollbackTo"))
             .fields(&["IfMatch", "IfNoneMatch"])
@@ -211,7 +214,7 @@ pub(crate) static ROUTES: &[Route] = &[
         path: Path::Exact("/v1/watch"),
         records: &[record(Method::GET, "watch", "stream new and recent commits", request::watch)
             .db(DbField::Keys)
-            .fields(&["Watched", "From", "LastEventId", "Enc", "Types", "WatchFormat"])
+            .fields(&["Watched", "From", "LastEventId", "Enc", "Types", "WatchFormat", "WatchIds"])
             .success_responses(
                 &[answer(200, "Events", ResponseContent::Other(&[("text/event-stream", "WatchEvent")], STREAM))],
                 &[410],
@@ -228,6 +231,7 @@ pub(crate) static ROUTES: &[Route] = &[
     Route {
         path: Path::Exact("/v1/import"),
         records: &[record(Method::POST, "import", "import keys from an export", request::import)
+            .without_ttl()
             .db(DbField::Import)
             .with(Body::File)
             .fields(&["Mode", "Skip"])

@@ -35,12 +35,6 @@ fn members<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
 }
 
 fn add<'a>(asked: &mut RouteInput<'a, '_>) -> Read<'a> {
-    if asked.head.ttl.is_some() {
-        return Err(Problem::new(
-            BAD_HEADER,
-            "this route does not accept Kvd-TTL; set the key's expiry with PUT /v1/ttl/{key}",
-        ));
-    }
     let end = take_end(&mut asked.query)?;
     change(asked, ChangeVerb::Add(end))
 }
@@ -121,6 +115,7 @@ pub(super) const MEMBERS: Route = Route {
 pub(super) const ADD: Route = Route {
     path: Path::Key("/v1/add/", "/v1/add64/"),
     records: &[record(Method::POST, "addMembers", "add members to a collection", add)
+        .without_ttl()
         .with(Body::Message("NewMembers"))
         .in_transaction()
         .fields(&["End", "IfMatch", "IfNoneMatch"])
@@ -147,6 +142,7 @@ pub(super) const POP: Route = Route {
 pub(super) const COPY: Route = Route {
     path: Path::Key("/v1/copy/", "/v1/copy64/"),
     records: &[record(Method::POST, "copy", "copy a key of any type", copy)
+        .without_ttl()
         .in_transaction()
         .fields(&["To", "Replace"])
         .success_responses(TRANSFERRED, &[404, 409, 410, 412, 422, 507])],
@@ -155,6 +151,7 @@ pub(super) const COPY: Route = Route {
 pub(super) const RENAME: Route = Route {
     path: Path::Key("/v1/rename/", "/v1/rename64/"),
     records: &[record(Method::POST, "rename", "rename a key of any type", rename)
+        .without_ttl()
         .in_transaction()
         .fields(&["To", "Replace"])
         .success_responses(TRANSFERRED, &[404, 409, 410, 412, 422, 507])],

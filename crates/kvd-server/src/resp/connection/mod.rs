@@ -1,5 +1,15 @@
 //! The I/O loop of a RESP connection. It reads requests, passes them to the request loop, sends each pipeline's responses in one
 //! write, and enforces per-client memory limits.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `output` | Sending responses and push messages |
+//! | `waiting` | Waiting for a blocked request |
+//! | `leadership` | Moving or closing the connection when the leader changes |
+
+mod leadership;
+mod output;
+mod waiting;
 
 use std::future::poll_fn;
 use std::io;
@@ -7,32 +17,27 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use bytes::{Buf as _, BytesMut};
-use futures_util::future::LocalBoxFuture;
+use bytes::Buf as _;
 use kvd_resp::commands::ReplyMode;
 use kvd_resp::error::never_fits;
 use kvd_resp::parse::{LARGE_BYTES, Parser, ProtocolError};
-use kvd_store::outbound::{FREE_BYTES, Reservation};
-use kvd_store::{Counted, Reserved, Store};
+use kvd_store::{Admission, Reserved, Store};
 use kvd_types::RECORD_OVERHEAD_BYTES;
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::watch;
 
+use self::leadership::{Mobility, follow_leadership};
 use super::clients::Client;
 use super::gets::{answer_partitioned_gets, answer_plain_gets, store_for_partitioned_gets};
 use super::pipeline::{Pause, Pipeline};
 use super::proxy::{self, Handover};
 use super::service::{IoBuffers, Service};
-use super::session::blocked::{Blocked, Resume};
 use super::session::login::Login;
-use super::session::pushes::WRITE_BYTES;
 use super::session::{Origin, Session};
-use super::stopwatch::Stopwatch;
 use crate::net::connection_info::ConnectionInfo;
 use crate::net::stopping::stop_requested;
 use crate::net::stream::Stream;
 use crate::net::timeouts::ConnectionTimer;
-use crate::net::write_output;
 use crate::state::State;
 
 /// The buffer space reserved for each socket read, in bytes.
@@ -57,6 +62,9 @@ struct Connection<'s> {
     session: Session<'s>,
     /// The incomplete request's reservation in the inbound budget.
     held: Reserved<'s>,
+    mobility: &'s Mobility,
+    /// Delays a leadership transfer while requests are in flight.
+    admission: Option<Admission<'s>>,
 }
 
 /// Serves a connection until either side closes it or the server stops.
@@ -67,21 +75,22 @@ pub(crate) async fn serve(
     timer: &ConnectionTimer,
     stopping: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    // Direct clients of a partitioned node do not depend on the leader of the node group until they subscribe.
-    let depends_on_leader = info.is_forwarded || service.worker.store().is_some_and(Store::has_keys);
-    let member = service.worker.server.member().filter(|_| depends_on_leader);
-    // The forwarding member believes that this member is the leader. Wait, because it may be about to become the leader.
-    if let Some(member) = member.filter(|_| info.is_forwarded)
-        && member.remote_leader(true).await.is_err()
-    {
-        return proxy::refuse(&mut socket).await;
+    let server = &*service.worker.server;
+
+    // The proxying member believes that this member is the leader. Wait, because it may be about to become the leader.
+    if let Some(member) = server.member().filter(|_| info.is_forwarded) {
+        match (member.remote_leader(true).await, &info.marker) {
+            (Ok(None), _) => {}
+            (Ok(Some(_)), Some(marker)) => return Box::pin(proxy::hand_back(&mut socket, marker, None, &[])).await,
+            (Ok(Some(_)), None) => return Ok(()),
+            (Err(_), _) => return proxy::refuse(server, &mut socket).await,
+        }
     }
-    let Some(member) = member else { return serve_requests(service, socket, info, timer, stopping).await };
-    tokio::select! {
-        served = serve_requests(service, socket, info, timer, stopping) => served,
-        // Close the connection when leadership is lost, because its state is valid only for that leadership period.
-        () = member.wait_leadership_lost() => Ok(()),
-    }
+
+    let mobility = Mobility::default();
+    let serving = pin!(serve_requests(service, socket, info, timer, stopping, &mobility));
+    let is_standalone = server.backend.get().is_some_and(|backend| backend.member().is_none());
+    if is_standalone { serving.await } else { Box::pin(follow_leadership(server, info, &mobility, serving)).await }
 }
 
 /// Reads and answers requests. On shutdown, requests that have fully arrived still get responses.
@@ -91,6 +100,7 @@ async fn serve_requests(
     info: &ConnectionInfo,
     timer: &ConnectionTimer,
     stopping: watch::Receiver<bool>,
+    mobility: &Mobility,
 ) -> io::Result<()> {
     let (server, now) = (&*service.worker.server, timer.now());
     let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
@@ -102,16 +112,21 @@ async fn serve_requests(
         timer.set_authenticated();
     }
     let session = Session::new(service, Some(Origin { info, account: &timer.account }), login, client);
-    let mut connection = Connection { socket, timer, stopping: &stopping, session, held: server.inbound.reserve() };
+    let held = server.inbound.reserve();
+    let mut connection = Connection { socket, timer, stopping: &stopping, session, held, mobility, admission: None };
     timer.request_begins();
     let mut parser = Parser::new(&server.config.limits);
-    let mut stop_signal = pin!(stop_requested(&stopping));
+    let mut server_stops = pin!(stop_requested(&stopping));
+    let mut end_signal = poll_fn(|context| match info.is_forwarded && mobility.must_move() {
+        true => Poll::Ready(()),
+        false => server_stops.as_mut().poll(context),
+    });
     loop {
         // Poll the socket first, because polling the shutdown signal costs as much as a GET.
         tokio::select! {
             biased;
             ready = connection.socket.readable() => ready?,
-            _ = &mut stop_signal => return Ok(()),
+            () = &mut end_signal => return connection.end(&parser, &[]).await,
             () = connection.session.client.wait_for_message() => {}
         }
         let mut buffers = connection.session.acquire_buffers();
@@ -130,7 +145,7 @@ async fn serve_requests(
             let bytes = tokio::select! {
                 biased;
                 read = read => Some(read?),
-                _ = &mut stop_signal => return Ok(()),
+                () = &mut end_signal => return connection.end(&parser, &buffers.input).await,
                 () = connection.session.client.wait_for_message(), if !is_amid_request => None,
             };
             // Deliver pushes first, so that a PONG follows every message published before its PING.
@@ -159,19 +174,17 @@ async fn serve_requests(
             } else {
                 buffers.input.advance(answered);
                 while let Some(handover) = connection.serve_input(&mut parser, &mut buffers).await? {
-                    let Connection { socket, session, .. } = &mut connection;
+                    connection.release_admission();
                     // Boxed so that this future does not add to the size of every connection.
-                    let proxying =
-                        proxy::proxy(session, socket, timer, &handover, &buffers.input, stop_signal.as_mut());
-                    if Box::pin(proxying).await? {
+                    let Some(input) = Box::pin(connection.go_to_leader(*handover, &buffers.input)).await? else {
                         return Ok(());
-                    }
-                    // This member has become the leader, so execute the requests locally.
-                    buffers.input = BytesMut::from_iter([&handover.requests[..], &buffers.input].concat());
+                    };
+                    buffers.input = input;
                 }
+                connection.release_admission();
             }
             if connection.session.should_close || server.state() == State::Stopping {
-                return Ok(());
+                return connection.end(&parser, &buffers.input).await;
             }
             is_amid_request = parser.is_amid_request(&buffers.input);
             if !is_amid_request {
@@ -193,8 +206,13 @@ impl<'s> Connection<'s> {
         let limits = &self.session.server.config.limits;
         self.session.has_read_index = false;
         for number in 1_u32.. {
-            self.session.refresh_auth();
             self.session.refresh_store();
+            if self.needs_admission() {
+                Box::pin(self.admit()).await;
+                self.note_move();
+                self.session.refresh_store();
+            }
+            self.session.refresh_auth();
             // Parse one request at a time before authentication, because AUTH changes the limits for the requests pipelined
             // after it.
             let was_unauthenticated = self.session.login.is_unauthenticated();
@@ -227,7 +245,9 @@ impl<'s> Connection<'s> {
                 match pause {
                     Pause::Done => break None,
                     Pause::Proxy { is_late } => {
-                        break Some(Box::new(Handover::new(&buffers.requests, pipeline.rest.clone(), is_late)));
+                        let mut handover = Handover { is_late, ..Handover::default() };
+                        handover.extend(&buffers.requests, pipeline.rest.clone());
+                        break Some(Box::new(handover));
                     }
                     Pause::Full => {
                         let start = Instant::now();
@@ -235,12 +255,22 @@ impl<'s> Connection<'s> {
                         pipeline.stopwatch.exclude_since(start);
                     }
                     Pause::Blocked(blocked) => {
-                        let result = Box::pin(self.wait(blocked, &mut pipeline.stopwatch)).await;
+                        let can_move = parsed.is_ok() && parser.is_in_input();
+                        let result = Box::pin(self.wait(blocked, &mut pipeline.stopwatch, can_move)).await;
                         pipeline.lap(&self.session);
                         // Record the request even if its client has given up.
-                        result.inspect_err(|_| {
+                        let moved = result.inspect_err(|_| {
                             pipeline.stopwatch.record(&self.session, &buffers.requests, Duration::ZERO)
                         })?;
+                        if let Some(request) = moved {
+                            self.note_move();
+                            self.session.refresh_store();
+
+                            let mut handover = Handover::default();
+                            handover.push(&request.into_arguments());
+                            handover.extend(&buffers.requests, pipeline.rest.clone());
+                            break Some(Box::new(handover));
+                        }
                     }
                 }
                 // The client's permissions may have changed during the pause.
@@ -288,129 +318,6 @@ impl<'s> Connection<'s> {
             tokio::task::yield_now().await;
         }
         Ok(None)
-    }
-
-    /// Waits until a blocked request has written its reply. Earlier replies and push messages are sent meanwhile. Fails if the
-    /// client disconnects.
-    async fn wait(&mut self, blocked: Blocked<'s>, stopwatch: &mut Stopwatch) -> io::Result<()> {
-        // The client has asked for the delay of WAIT, whereas commands such as KEYS and SAVE wait for real work.
-        let is_deliberate = self.session.newest.is_some_and(|spec| spec.name == "wait");
-        let mut blocked = Some(blocked);
-        while let Some(Blocked { waiting, is_idle }) = blocked {
-            let start = Instant::now();
-            let sent = if self.session.client.has_messages() { self.deliver().await } else { self.send().await };
-            stopwatch.exclude_since(start);
-            sent?;
-            let start = Instant::now();
-            let resume = if is_idle {
-                self.wait_idle(waiting).await
-            } else {
-                tokio::select! {
-                    biased;
-                    resume = waiting => Ok(resume),
-                    // Wait for an error rather than EOF, because a client that closed only its write side still reads responses.
-                    failed = self.socket.failed() => failed.and(Err(io::ErrorKind::ConnectionReset.into())),
-                }
-            };
-            if is_deliberate || is_idle {
-                stopwatch.exclude_since(start);
-            }
-            let session = &mut self.session;
-            session.is_ending =
-                session.should_close || self.socket.is_read_closed() || session.server.state() == State::Stopping;
-            if is_idle && session.is_ending {
-                return Err(io::ErrorKind::ConnectionAborted.into());
-            }
-            blocked = resume?(session).await;
-        }
-        Ok(())
-    }
-
-    /// Awaits a blocking command's turn, and sends push messages meanwhile. Fails if the client closes its side of the connection
-    /// or the server stops.
-    async fn wait_idle(&mut self, mut waiting: LocalBoxFuture<'s, Resume<'s>>) -> io::Result<Resume<'s>> {
-        while !self.session.should_close {
-            tokio::select! {
-                biased;
-                resume = &mut waiting => return Ok(resume),
-                () = self.socket.read_closed() => break,
-                () = stop_requested(self.stopping) => break,
-                () = self.session.client.wait_for_message() => {}
-            }
-            self.deliver().await?;
-        }
-        Err(io::ErrorKind::ConnectionAborted.into())
-    }
-
-    /// Waits for the commits on which the buffered responses depend. Large output is first charged to the response budget,
-    /// because many connections can hold large responses while they wait for the same commit.
-    async fn wait_for_commits(&mut self) -> Option<Reservation> {
-        let Connection { timer, session, .. } = self;
-        let is_large = session.output.len() >= FREE_BYTES && session.output.own_len() >= FREE_BYTES;
-        let charged = is_large.then(|| timer.account.get(&session.server.outbound).charge(session.output.own_len()));
-        session.wait_visible().await;
-        charged
-    }
-
-    /// Sends all buffered responses, after waiting for their commits.
-    async fn send(&mut self) -> io::Result<()> {
-        let mut charged = if self.session.must_wait() { self.wait_for_commits().await } else { None };
-        let Connection { socket, timer, session, .. } = self;
-        let server = session.server;
-        if session.replies.muted_from.is_some() {
-            session.discard_muted();
-            session.replies.muted_from = Some(0);
-        }
-        session.output.take_errors(|message| session.service.worker.recorder.count_resp_error(message));
-        // Count the output only if the socket blocks. Output that is sent immediately is not worth updating a shared counter.
-        let mut _counted = None;
-        while write_output::is_left(socket, &session.output) {
-            if let Some(bytes) = write_output::write(socket, &mut session.output)? {
-                session.service.traffic.sent_bytes.add(bytes);
-                timer.request_begins();
-            } else {
-                timer.reading_is_due();
-                match session.output.own_len() {
-                    // Keep the existing charge, because the buffer does not shrink until all of it is sent.
-                    _ if charged.is_some() => {}
-                    bytes if bytes < FREE_BYTES => _counted = Some(Counted::new(&server.buffers, bytes)),
-                    bytes => charged = Some(timer.account.get(&server.outbound).charge(bytes)),
-                }
-                socket.writable().await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Sends all responses, then the push messages queued so far.
-    async fn deliver(&mut self) -> io::Result<()> {
-        self.session.wait_visible().await;
-        self.session.discard_muted();
-        // CLIENT REPLY does not mute pushes.
-        let was_muted = self.session.replies.muted_from.take().is_some();
-        // Read this revision before counting the messages, so that the count includes all invalidations up to it.
-        let notified = self.session.tracking().map(|tracking| tracking.keys().notified_revision());
-        let mailbox = self.session.client.mailbox();
-        let mut left = mailbox.count();
-        loop {
-            let messages = mailbox.take(WRITE_BYTES);
-            self.session.write_pushes(&mailbox, &messages);
-            self.send().await?;
-            mailbox.sent(&messages);
-            left = left.saturating_sub(messages.len());
-            if left == 0 || self.session.should_close {
-                break;
-            }
-        }
-        self.session.replies.muted_from = was_muted.then_some(0);
-        if let (Some(tracking), Some(notified)) = (self.session.tracking_mut(), notified) {
-            tracking.forget_writes(notified);
-        }
-        if mailbox.has_messages() {
-            // Let other connections run.
-            tokio::task::yield_now().await;
-        }
-        Ok(())
     }
 
     /// Counts the incomplete request against the inbound budget. A request that can never fit is rejected and skipped.

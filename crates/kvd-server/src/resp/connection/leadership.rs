@@ -1,0 +1,131 @@
+//! Decides what happens to a connection when its member loses the leadership.
+//!
+//! A planned transfer waits for the requests in flight. The connection then *moves*: its later requests, and a blocking command
+//! that has found nothing, run on the next leader. Any other loss closes the connection, and so does state that cannot move.
+
+use std::cell::Cell;
+use std::future::{pending, poll_fn};
+use std::io;
+use std::task::Poll;
+
+use bytes::{Bytes, BytesMut};
+use kvd_engine::Position;
+use kvd_resp::parse::Parser;
+
+use super::Connection;
+use crate::net::connection_info::ConnectionInfo;
+use crate::resp::proxy::{self, Handover};
+use crate::state::ServerState;
+
+/// The flags that a connection shares with [`follow_leadership`].
+#[derive(Default)]
+pub(super) struct Mobility {
+    /// Whether the connection cannot move now.
+    pub(super) is_pinned: Cell<bool>,
+    /// Whether the leadership has been transferred, and the connection has not reacted yet.
+    must_move: Cell<bool>,
+}
+
+impl Mobility {
+    pub(super) fn must_move(&self) -> bool {
+        self.must_move.get()
+    }
+
+    /// Waits until the connection must move. No waker is needed, because the task that sets the flag then polls this future.
+    pub(super) async fn wait_for_move(&self) {
+        poll_fn(|_| if self.must_move() { Poll::Ready(()) } else { Poll::Pending }).await
+    }
+}
+
+/// Runs `serving` until it ends, or until a change of leader closes the connection.
+pub(super) async fn follow_leadership(
+    server: &ServerState,
+    info: &ConnectionInfo,
+    mobility: &Mobility,
+    serving: impl Future<Output = io::Result<()>>,
+) -> io::Result<()> {
+    let must_close = async {
+        let backend = server.backend.wait().await;
+        // Direct clients of a partitioned node do not depend on the leader of the node group until they subscribe.
+        let depends_on_leader = info.is_forwarded || !backend.is_partitioned();
+        let Some(member) = backend.member().filter(|_| depends_on_leader) else { return pending().await };
+
+        loop {
+            member.wait_leadership_lost().await;
+            if backend.is_partitioned() || mobility.is_pinned.get() || !member.is_handing_over() {
+                return;
+            }
+            mobility.must_move.set(true);
+        }
+    };
+
+    tokio::select! {
+        biased;
+        () = must_close => Ok(()),
+        served = serving => served,
+    }
+}
+
+impl Connection<'_> {
+    /// Returns whether this connection's requests need an admission, because they may run on the leader of a cluster.
+    #[inline]
+    pub(super) fn needs_admission(&self) -> bool {
+        self.session.store.is_some_and(|store| store.confirms_reads()) && self.admission.is_none()
+    }
+
+    /// Waits for any leadership transfer in progress, and delays the next one until [`Connection::release_admission`].
+    pub(super) async fn admit(&mut self) {
+        let Some(member) = self.session.server.member() else { return };
+
+        self.admission = Some(member.admit().await);
+        self.mobility.is_pinned.set(true);
+    }
+
+    /// Lets the leadership move, unless the client is in the middle of a transaction.
+    #[inline]
+    pub(super) fn release_admission(&mut self) {
+        if self.admission.is_some() && self.session.queue.is_none() && self.session.watched.bytes == 0 {
+            self.admission = None;
+            self.mobility.is_pinned.set(self.session.listener.is_some());
+        }
+    }
+
+    /// Forgets the positions of the previous leadership, whose commits are all visible. A proxied connection moves only by being
+    /// handed back.
+    pub(super) fn note_move(&mut self) {
+        if self.mobility.must_move() {
+            self.session.receipt.position = Position::NONE;
+            self.mobility.must_move.set(self.session.is_proxied());
+        }
+    }
+
+    /// Continues with `handover` and `input` on the leader. Returns the input that this member must serve after all, or `None` if
+    /// the connection has ended.
+    pub(super) async fn go_to_leader(&mut self, handover: Handover, input: &[u8]) -> io::Result<Option<BytesMut>> {
+        let mut unexecuted = BytesMut::from(Bytes::from(handover.requests));
+        unexecuted.extend_from_slice(input);
+
+        // Proxying a proxied connection again would add a hop with each change of leader.
+        if self.session.is_proxied() && (self.session.is_follower || self.mobility.must_move()) {
+            self.hand_back(&unexecuted).await?;
+            return Ok(None);
+        }
+        proxy::proxy(&mut self.session, &mut self.socket, self.timer, self.stopping, unexecuted, handover.is_late).await
+    }
+
+    /// Ends the connection between two responses. A proxied connection that must move is handed back.
+    pub(super) async fn end(&mut self, parser: &Parser, input: &[u8]) -> io::Result<()> {
+        if self.mobility.must_move() && parser.is_in_input() && !self.session.should_close {
+            Box::pin(self.hand_back(input)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the connection to the member that proxies it. Does nothing if that member is too old to take it.
+    async fn hand_back(&mut self, unexecuted: &[u8]) -> io::Result<()> {
+        let marker = self.session.origin.and_then(|origin| origin.info.marker.as_deref());
+        let Some(marker) = marker else { return Ok(()) };
+
+        proxy::hand_back(&mut self.socket, marker, Some(&self.session), unexecuted).await
+    }
+}

@@ -1,0 +1,103 @@
+//! Sends a connection's responses and push messages.
+
+use std::io;
+
+use kvd_resp::error::is_unknown_outcome;
+use kvd_store::Counted;
+use kvd_store::outbound::{FREE_BYTES, Reservation};
+
+use super::Connection;
+use crate::net::write_output;
+use crate::resp::session::Session;
+use crate::resp::session::pushes::WRITE_BYTES;
+
+impl Connection<'_> {
+    /// Waits for the commits on which the buffered responses depend. Large output is first charged to the response budget,
+    /// because many connections can hold large responses while they wait for the same commit.
+    pub(super) async fn wait_for_commits(&mut self) -> Option<Reservation> {
+        let Connection { timer, session, .. } = self;
+        let is_large = session.output.len() >= FREE_BYTES && session.output.own_len() >= FREE_BYTES;
+        let charged = is_large.then(|| timer.account.get(&session.server.outbound).charge(session.output.own_len()));
+        session.wait_visible().await;
+        charged
+    }
+
+    /// Sends all buffered responses, after waiting for their commits.
+    pub(super) async fn send(&mut self) -> io::Result<()> {
+        let mut charged = if self.session.must_wait() { self.wait_for_commits().await } else { None };
+        let Connection { socket, timer, session, .. } = self;
+        let server = session.server;
+        if session.replies.muted_from.is_some() {
+            session.discard_muted();
+            session.replies.muted_from = Some(0);
+        }
+        review_errors(session);
+        // Count the output only if the socket blocks. Output that is sent immediately is not worth updating a shared counter.
+        let mut _counted = None;
+        while write_output::is_left(socket, &session.output) {
+            if let Some(bytes) = write_output::write(socket, &mut session.output)? {
+                session.service.traffic.sent_bytes.add(bytes);
+                timer.request_begins();
+            } else {
+                timer.reading_is_due();
+                match session.output.own_len() {
+                    // Keep the existing charge, because the buffer does not shrink until all of it is sent.
+                    _ if charged.is_some() => {}
+                    bytes if bytes < FREE_BYTES => _counted = Some(Counted::new(&server.buffers, bytes)),
+                    bytes => charged = Some(timer.account.get(&server.outbound).charge(bytes)),
+                }
+                socket.writable().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends all responses, then the push messages queued so far.
+    pub(super) async fn deliver(&mut self) -> io::Result<()> {
+        self.session.wait_visible().await;
+        self.session.discard_muted();
+        // CLIENT REPLY does not mute pushes.
+        let was_muted = self.session.replies.muted_from.take().is_some();
+        // Read this revision before counting the messages, so that the count includes all invalidations up to it.
+        let notified = self.session.tracking().map(|tracking| tracking.keys().notified_revision());
+        let mailbox = self.session.client.mailbox();
+        let mut left = mailbox.count();
+        loop {
+            let messages = mailbox.take(WRITE_BYTES);
+            self.session.write_pushes(&mailbox, &messages);
+            self.send().await?;
+            mailbox.sent(&messages);
+            left = left.saturating_sub(messages.len());
+            if left == 0 || self.session.should_close {
+                break;
+            }
+        }
+        self.session.replies.muted_from = was_muted.then_some(0);
+        if let (Some(tracking), Some(notified)) = (self.session.tracking_mut(), notified) {
+            tracking.forget_writes(notified);
+        }
+        if mailbox.has_messages() {
+            // Let other connections run.
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+}
+
+/// Counts the errors in the output. In a cluster, an unknown outcome ends the output and the connection instead, because clients
+/// know how to recover from a closed connection, but treat an error as final.
+#[inline]
+fn review_errors(session: &mut Session<'_>) {
+    let mut unknown_outcome_at = None;
+    session.output.take_errors(|offset, message| {
+        session.service.worker.recorder.count_resp_error(message);
+        if is_unknown_outcome(message) && session.server.member().is_some() {
+            unknown_outcome_at.get_or_insert(offset);
+        }
+    });
+
+    if let Some(offset) = unknown_outcome_at {
+        session.output.truncate(offset);
+        session.should_close = true;
+    }
+}
