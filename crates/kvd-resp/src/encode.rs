@@ -3,11 +3,10 @@
 use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
-use kvd_operations::double;
 use kvd_types::{Answer, Collection, Item};
 use kvd_wire::output;
 
-use crate::number;
+use crate::{double, number};
 
 /// Values of at least this many bytes are passed to the socket by reference instead of being copied.
 const SHARED_BYTES: usize = 16 << 10;

@@ -8,19 +8,19 @@ use kvd_types::{Error, Limit, LimitExceeded};
 /// The text of an error reply: a code, a space and a message.
 pub type RespError = Cow<'static, str>;
 
-pub(crate) const SYNTAX: &str = "ERR syntax error";
-pub(crate) const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
-pub(crate) const NOT_A_FLOAT: &str = "ERR value is not a valid float";
-pub(crate) const NOT_FINITE: &str = "ERR increment would produce NaN or Infinity";
-pub(crate) const NO_SUCH_KEY: &str = "ERR no such key";
-pub(crate) const OFFSET_OUT_OF_RANGE: &str = "ERR offset is out of range";
-pub(crate) const DB_OUT_OF_RANGE: &str = "ERR DB index is out of range";
-pub(crate) const SAME_OBJECTS: &str = "ERR source and destination objects are the same";
-pub(crate) const OVERFLOW: &str = "ERR increment or decrement would overflow";
-pub(crate) const DECREMENT_OVERFLOW: &str = "ERR decrement would overflow";
-pub(crate) const INVALID_CURSOR: &str = "ERR invalid cursor";
-pub(crate) const PROTOCOL_NOT_AN_INTEGER: &str = "ERR Protocol version is not an integer or out of range";
-pub(crate) const NO_FREQUENCY: &str = "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note \
+pub const SYNTAX: &str = "ERR syntax error";
+pub const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
+pub const NOT_A_FLOAT: &str = "ERR value is not a valid float";
+pub const NOT_FINITE: &str = "ERR increment would produce NaN or Infinity";
+pub const NO_SUCH_KEY: &str = "ERR no such key";
+pub const OFFSET_OUT_OF_RANGE: &str = "ERR offset is out of range";
+pub const DB_OUT_OF_RANGE: &str = "ERR DB index is out of range";
+pub const SAME_OBJECTS: &str = "ERR source and destination objects are the same";
+pub const OVERFLOW: &str = "ERR increment or decrement would overflow";
+pub const DECREMENT_OVERFLOW: &str = "ERR decrement would overflow";
+pub const INVALID_CURSOR: &str = "ERR invalid cursor";
+pub const PROTOCOL_NOT_AN_INTEGER: &str = "ERR Protocol version is not an integer or out of range";
+pub const NO_FREQUENCY: &str = "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note \
     that when switching between policies at runtime LRU and LFU data will take some time to adjust.";
 const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
@@ -58,7 +58,7 @@ pub const NOT_IN_SCRIPT: &str = "ERR This Redis command is not allowed from scri
 /// Returned if a read-only script calls a write command.
 pub const READ_ONLY_SCRIPT: &str = "ERR Write commands are not allowed from read-only scripts.";
 
-/// Converts an error from [`find`](super::commands::find) into the form that Redis reports to scripts.
+/// Converts the error of a failed command lookup into the form that Redis reports to scripts.
 pub fn in_script(refusal: RespError) -> RespError {
     match &*refusal {
         text if text.starts_with("ERR unknown ") => "ERR Unknown Redis command called from script".into(),
@@ -90,11 +90,11 @@ pub fn exec_abort(reason: &str) -> RespError {
     format!("EXECABORT Transaction discarded because of: {}", reason.trim_start_matches("ERR ")).into()
 }
 
-pub(crate) fn arity(name: &str) -> RespError {
+pub fn arity(name: &str) -> RespError {
     format!("ERR wrong number of arguments for '{name}' command").into()
 }
 
-pub(crate) fn expire_time(name: &str) -> RespError {
+pub fn expire_time(name: &str) -> RespError {
     format!("ERR invalid expire time in '{name}' command").into()
 }
 
@@ -107,7 +107,7 @@ pub fn shown(bytes: &[u8]) -> Cow<'_, str> {
 }
 
 /// Returns the error for an unknown command. As in Redis, it quotes the start of the arguments.
-pub(crate) fn unknown_command<'a>(name: &[u8], arguments: impl Iterator<Item = &'a [u8]>) -> RespError {
+pub fn unknown_command<'a>(name: &[u8], arguments: impl Iterator<Item = &'a [u8]>) -> RespError {
     let mut beginning = String::new();
     for argument in arguments {
         let Some(left) = SHOWN_BYTES.checked_sub(beginning.len()).filter(|left| *left > 0) else { break };
@@ -116,7 +116,7 @@ pub(crate) fn unknown_command<'a>(name: &[u8], arguments: impl Iterator<Item = &
     format!("ERR unknown command '{}', with args beginning with: {beginning}", shown(name)).into()
 }
 
-pub(crate) fn unknown_subcommand(container: &str, name: &[u8]) -> RespError {
+pub fn unknown_subcommand(container: &str, name: &[u8]) -> RespError {
     format!("ERR unknown subcommand '{}'. Try {} HELP.", shown(name), container.to_ascii_uppercase()).into()
 }
 

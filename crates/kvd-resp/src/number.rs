@@ -1,7 +1,7 @@
 //! Parses numbers in requests with the same strict rules as Redis.
 
 /// Parses a decimal integer. A plus sign, leading zeros and spaces are rejected.
-pub(crate) fn integer(text: &[u8]) -> Option<i64> {
+pub fn integer(text: &[u8]) -> Option<i64> {
     let (is_negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
         digits => (false, digits),
@@ -33,7 +33,7 @@ pub(crate) fn short_line(text: &[u8]) -> Option<(i64, usize)> {
 
 /// Validates a decimal number with an optional fraction and exponent. Infinity is accepted here, and a non-finite
 /// result is rejected later.
-pub(crate) fn decimal(text: &[u8]) -> Option<&str> {
+pub fn decimal(text: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(text).ok()?;
     text.parse::<f64>().is_ok_and(|number| !number.is_nan()).then_some(text)
 }

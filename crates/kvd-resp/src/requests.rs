@@ -127,7 +127,7 @@ impl<'r> Request<'r> {
     }
 
     /// Returns the nested request that starts at argument `index`, which must exist.
-    pub(crate) fn inner(&self, index: usize) -> Request<'r> {
+    pub fn inner(&self, index: usize) -> Request<'r> {
         Request { arguments: &self.arguments[index..], ..*self }
     }
 

@@ -1,7 +1,4 @@
-//! Tests RESP request parsing, command translation and reply encoding without a socket.
+//! Tests RESP request parsing without a socket.
 
-mod commands;
-mod docs;
 mod frames;
-mod replies;
 mod support;

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use http::{Method, Uri};
-use kvd_resp::commands::{CommandSpec, RECORDS};
+use kvd_redis::{CommandSpec, RECORDS};
 use kvd_wire::rest::request;
 
 /// The name of a request that matches no command or route.
@@ -90,7 +90,7 @@ mod tests {
     fn operations_have_the_names_of_their_commands_and_routes() {
         let route = |method, path| Operation::of_route(&method, &Uri::from_static(path));
         for (operation, protocol, name) in [
-            (Operation::of_command(Some(kvd_resp::commands::GET)), Protocol::Resp, "get"),
+            (Operation::of_command(Some(kvd_redis::GET)), Protocol::Resp, "get"),
             (Operation::of_command(None), Protocol::Resp, UNKNOWN),
             (route(Method::HEAD, "/v1/k64/YQ"), Protocol::Http, "get"),
             (route(Method::DELETE, "/v1/keys"), Protocol::Http, "deletePrefix"),

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::Method;
-use kvd_resp::commands::GET;
+use kvd_redis::GET;
 use kvd_store::timing::micros;
 use kvd_types::Database;
 

@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::sync::{Arc, Mutex, Weak};
 
 use kvd_engine::{Change, EffectCursor, Engine, Watch};
-use kvd_resp::commands::{CommandSpec, Flags};
+use kvd_redis::{CommandSpec, Flags};
 use kvd_resp::parse::Request;
 use kvd_store::locked;
 use kvd_types::{Effect, Revision};

@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
 use kvd_engine::Position;
-use kvd_resp::commands::Commands;
+use kvd_redis::Commands;
 use kvd_resp::encode::Output;
 use kvd_resp::error::{WRONG_TYPE, refusal};
 use kvd_resp::parse::{LARGE_BYTES, Request};
-use kvd_resp::reply::{self, ReplyFormat};
+use kvd_redis::reply::{self, ReplyFormat};
 use kvd_store::blocking::{self, LONG_WORK_BYTES};
 use kvd_store::outbound;
 use kvd_store::{BeforeLongRun as _, CommandRef, Executed, Receipt, Store};

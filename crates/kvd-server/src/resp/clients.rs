@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::{Poll, Waker};
 
-use kvd_resp::commands::{CommandSpec, Kill, Unblock};
+use kvd_redis::{CommandSpec, Kill, Unblock};
 use kvd_resp::encode::Protocol;
 use kvd_store::locked;
 use kvd_types::Database;

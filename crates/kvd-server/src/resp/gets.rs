@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::time::Instant;
 
-use kvd_resp::{commands, plain_get};
+use kvd_resp::plain_get;
 use kvd_store::{GETS_MAX, Store};
 
 use super::chunk::{CHUNK, can_read_visible, run_gets};
@@ -22,7 +22,7 @@ const SKIPS: u8 = 32;
 #[inline]
 pub(crate) fn answer_plain_gets(session: &mut Session<'_>, input: &[u8]) -> usize {
     let Some(store) = plain_get::read(input).and_then(|_| store_for_plain_gets(session)) else { return 0 };
-    session.newest = Some(commands::GET);
+    session.newest = Some(kvd_redis::GET);
     let mut answered = 0;
     while session.output.len() < OUTPUT_BYTES_MAX && answered < ANSWERED_BYTES_MAX {
         let (mut keys, mut count) = ([&[][..]; CHUNK], 0);
@@ -101,14 +101,14 @@ pub(crate) async fn answer_partitioned_gets(session: &mut Session<'_>, store: &S
         }
         // These GETs can wait for another node, so all of them are timed.
         session.service.worker.recorder.record(&Finished {
-            operation: Operation::of_command(Some(commands::GET)),
+            operation: Operation::of_command(Some(kvd_redis::GET)),
             count: keys.len(),
             duration: begun.elapsed(),
             client: session.client.entry.address,
             keys: Some(&|index, see: SeeKey<'_>| see(session.database, keys[index])),
         });
         session.service.traffic.requests.add(keys.len());
-        (session.newest, answered) = (Some(commands::GET), end);
+        (session.newest, answered) = (Some(kvd_redis::GET), end);
     }
     session.record_activity();
     answered

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 use std::{fs, process};
 
 use bytesize::ByteSize;
-use kvd_resp::commands::Naming;
+use kvd_redis::Naming;
 use kvd_resp::encode::Output;
 use kvd_store::{Backend, SnapshotRequests, SnapshotStatus, StoreInfo, locked};
 use kvd_wire::rest::body::StatsAnswer;

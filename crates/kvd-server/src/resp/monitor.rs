@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
-use kvd_resp::commands::{self, Flags};
+use kvd_redis::{Flags};
 use kvd_resp::parse::Request;
 use kvd_store::locked;
 
@@ -43,7 +43,7 @@ impl Monitors {
     /// Sends a request to the monitors. Unknown commands are omitted, because they may be a misspelled AUTH.
     #[cold]
     pub(crate) fn show(&self, channels: &Channels, request: &Request<'_>, address: Option<SocketAddr>) {
-        let Some(spec) = commands::find(request).ok().filter(|spec| !spec.flags.has(Flags::ADMIN)) else {
+        let Some(spec) = kvd_redis::find(request).ok().filter(|spec| !spec.flags.has(Flags::ADMIN)) else {
             return;
         };
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();

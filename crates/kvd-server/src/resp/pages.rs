@@ -1,9 +1,9 @@
 //! Finds the keys for KEYS, SCAN and RANDOMKEY, page by page, and writes the responses.
 
 use kvd_engine::{Engine, OptimisticTxn, View, Worker};
-use kvd_resp::commands::Scan;
+use kvd_redis::Scan;
 use kvd_resp::encode::Output;
-use kvd_resp::glob;
+use kvd_redis::glob;
 use kvd_types::{
     Command, Cursor, Database, Error, Key, LIST_ITEMS_MAX, Limits, List, ListSorted, ListValues, Page, PageItem, Reply,
 };

@@ -4,10 +4,10 @@
 use std::ops::Range;
 use std::time::Instant;
 
-use kvd_resp::commands::{self, Action, Commands, Flags, Plan};
+use kvd_redis::{Action, Commands, Flags, Plan};
 use kvd_resp::error::{LOADING, NO_AUTH};
 use kvd_resp::parse::{LARGE_BYTES, Request, Requests};
-use kvd_resp::reply::ReplyFormat;
+use kvd_redis::reply::ReplyFormat;
 use kvd_store::Store;
 
 use super::chunk::{self, CHUNK, Chunk};
@@ -140,7 +140,7 @@ impl<'r> Pipeline<'r> {
 
     /// Performs the synchronous part of a request, and returns the remaining work.
     fn step(&mut self, session: &mut Session<'_>, request: Request<'r>) -> Rest<'r> {
-        let spec = match commands::find(&request) {
+        let spec = match kvd_redis::find(&request) {
             Ok(spec) => spec,
             Err(_) if !self.chunk.run(session) => return self.postpone(),
             Err(error) => {

@@ -1,7 +1,7 @@
 //! The slow path of the request loop. It decides whether a request runs here, on the leader or in partitions, and applies
 //! what a session's unusual state requires: a paused clock, muted replies, subscriptions, key tracking or MONITOR.
 
-use kvd_resp::commands::{self, Action, CommandSpec, Flags, Group, Hello, Plan, Tracking};
+use kvd_redis::{Action, CommandSpec, Flags, Group, Hello, Plan, Tracking};
 use kvd_resp::parse::Request;
 use kvd_store::Store;
 use kvd_types::Database;
@@ -39,7 +39,7 @@ pub(crate) async fn route<'s, 'r>(
     index: usize,
     request: Request<'r>,
 ) -> Next<'s, 'r> {
-    let (found, request) = (commands::find(&request).ok(), request.in_database(session.database));
+    let (found, request) = (kvd_redis::find(&request).ok(), request.in_database(session.database));
     let spec = found.filter(|spec| !session.needs_auth(spec) && session.store.is_some());
     let is_queued = spec.is_some_and(|spec| session.queue.is_some() && !spec.flags.has(Flags::NOW));
     // Without a plan, the request loop queues the request or reports its error.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use futures_util::future::LocalBoxFuture;
-use kvd_resp::commands::Plan;
+use kvd_redis::Plan;
 use kvd_resp::encode::Output;
 use kvd_resp::parse::Requests;
 use kvd_store::{BatchResponse, RespBatch, Store};

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, Weak};
 
-use kvd_resp::lcs::TABLE_BYTES_MAX;
+use kvd_redis::lcs::TABLE_BYTES_MAX;
 use kvd_store::ScriptCommand;
 use tokio::sync::{Semaphore, watch};
 

@@ -7,7 +7,7 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use kvd_resp::commands::{self, CommandSpec};
+use kvd_redis::{CommandSpec};
 use kvd_resp::parse::{Request, Requests};
 use kvd_types::Database;
 
@@ -111,7 +111,7 @@ impl Stopwatch {
             };
             match lap.spec {
                 Some(spec) => record(Some(spec), lap.requests.clone()),
-                None => lap.requests.clone().for_each(|at| record(commands::find(&requests.get(at)).ok(), at..at + 1)),
+                None => lap.requests.clone().for_each(|at| record(kvd_redis::find(&requests.get(at)).ok(), at..at + 1)),
             }
         }
         self.earlier.clear();

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use kvd_resp::commands::RECORDS;
+use kvd_redis::RECORDS;
 use kvd_testkit::{RawConnection, RawResponse, RespConnection};
 use serde_json::Value;
 

@@ -11,7 +11,7 @@ use super::{Tree, Violation};
 const GRAPH: &[(&str, &[&str])] = &[
     ("kvd-collections", &["kvd-tree"]),
     ("kvd-types", &["kvd-collections"]),
-    ("kvd-operations", &["kvd-types"]),
+    ("kvd-redis", &["kvd-resp", "kvd-types"]),
     // The allocator needs `kvd-tree` only in tests.
     ("kvd-alloc", &["kvd-tree"]),
     ("kvd-failpoints", &[]),
@@ -21,7 +21,7 @@ const GRAPH: &[(&str, &[&str])] = &[
     ("kvd-cluster", &["kvd-engine", "kvd-failpoints", "kvd-journal", "kvd-types"]),
     ("kvd-atomic", &["kvd-failpoints", "kvd-types"]),
     ("kvd-wire", &["kvd-types"]),
-    ("kvd-resp", &["kvd-operations", "kvd-wire", "kvd-types"]),
+    ("kvd-resp", &["kvd-wire", "kvd-types"]),
     ("kvd-tls", &["kvd-wire"]),
     ("kvd-client", &["kvd-tls", "kvd-wire", "kvd-types"]),
     ("kvd-files", &[]),
@@ -38,6 +38,7 @@ const GRAPH: &[(&str, &[&str])] = &[
             "kvd-engine",
             "kvd-files",
             "kvd-journal",
+            "kvd-redis",
             "kvd-resp",
             "kvd-wire",
             "kvd-types",
@@ -51,6 +52,7 @@ const GRAPH: &[(&str, &[&str])] = &[
             "kvd-cluster",
             "kvd-config",
             "kvd-engine",
+            "kvd-redis",
             "kvd-resp",
             "kvd-script",
             "kvd-store",
@@ -84,7 +86,7 @@ const GRAPH: &[(&str, &[&str])] = &[
 ];
 
 /// The crates that are always allowed as dev-dependencies.
-const FOR_TESTS: &[&str] = &["kvd-operations", "kvd-testkit", "kvd-client", "kvd-resp"];
+const FOR_TESTS: &[&str] = &["kvd-redis", "kvd-testkit", "kvd-client", "kvd-resp"];
 
 /// A set of names that certain modules must not use outside tests.
 struct Boundary {
@@ -117,7 +119,7 @@ const BOUNDARIES: &[Boundary] = &[
         why: "the store returns replies and errors, never HTTP or RESP: add a variant to `StoreError`",
     },
     Boundary {
-        modules: &["crates/kvd-types/src/", "crates/kvd-wire/src/", "crates/kvd-resp/src/"],
+        modules: &["crates/kvd-types/src/", "crates/kvd-wire/src/", "crates/kvd-resp/src/", "crates/kvd-redis/src/"],
         names: &[
             "TcpStream",
             "TcpListener",
@@ -129,7 +131,7 @@ const BOUNDARIES: &[Boundary] = &[
             "Instant",
             "SystemTime",
         ],
-        why: "kvd-types, kvd-wire and kvd-resp must not do I/O, start threads or read clocks",
+        why: "kvd-types, kvd-wire, kvd-resp and kvd-redis must not do I/O, start threads or read clocks",
     },
 ];
 

@@ -1,7 +1,7 @@
 //! Dispatches the commands that do not map directly to a store command, and implements those that cannot run inside EXEC.
 
 use kvd_engine::Position;
-use kvd_resp::commands::{self, Action, Messages, ReplyMode};
+use kvd_redis::{Action, Messages, ReplyMode};
 use kvd_resp::encode::Protocol;
 use kvd_resp::error::RespError;
 use kvd_resp::parse::Request;
@@ -70,7 +70,7 @@ async fn try_act<'s>(
             return Ok(pubsub::unsubscribe(session, naming, &names).await);
         }
         Action::ConfigSet(pairs) => configure::configure(session, &pairs, false).await.map(|()| session.ok())?,
-        Action::Cluster(_) => return Err(commands::unknown(&request)),
+        Action::Cluster(_) => return Err(kvd_redis::unknown(&request)),
         Action::Monitor => monitor(session)?,
         Action::Shutdown if session.is_proxied() => {
             return Err(

@@ -8,7 +8,7 @@ use std::slice;
 use std::sync::Arc;
 
 use kvd_engine::{BlockedClient, Position};
-use kvd_resp::commands::{Action, BlockingCommand, Plan, Unblock};
+use kvd_redis::{Action, BlockingCommand, Plan, Unblock};
 use kvd_resp::error::{RespError, refusal};
 use kvd_resp::parse::Request;
 use kvd_store::{Access, Store};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::OptionFuture;
-use kvd_resp::commands::{Diagnostics, lookup};
+use kvd_redis::{Diagnostics, lookup};
 use kvd_resp::encode::Output;
 use kvd_resp::error::RespError;
 use kvd_store::{Access, Store};

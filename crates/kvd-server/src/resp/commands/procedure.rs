@@ -1,7 +1,7 @@
 //! Runs the commands whose writes depend on what they read, such as scripts, as jobs. The job's replies become the session's.
 
 use kvd_engine::Scope;
-use kvd_resp::commands::{Action, Plan};
+use kvd_redis::{Action, Plan};
 use kvd_resp::error::RespError;
 use kvd_resp::parse::Request;
 use kvd_store::outbound;

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use kvd_engine::Position;
-use kvd_resp::commands::{Messages, Naming};
+use kvd_redis::{Messages, Naming};
 use kvd_resp::error::RespError;
-use kvd_resp::glob;
+use kvd_redis::glob;
 use kvd_store::{Access, Published};
 
 use crate::pubsub::channels::receives_keyspace_events;

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use kvd_resp::bits::Bits;
+use kvd_redis::bits::Bits;
 use kvd_resp::encode::Output;
 use kvd_resp::error::{WRONG_TYPE, refusal};
-use kvd_resp::lcs::{self, Lcs};
-use kvd_resp::reply;
+use kvd_redis::lcs::{self, Lcs};
+use kvd_redis::reply;
 use kvd_store::Counted;
 use kvd_store::blocking::{self, LONG_WORK_BYTES};
 use kvd_types::{Command, Entry, Key, Reply};

@@ -1,7 +1,7 @@
 //! KEYS, SCAN and RANDOMKEY outside a transaction. Long scans run on a blocking thread, and stop if the client disconnects.
 
 use kvd_engine::{Awaited, Engine, Position};
-use kvd_resp::commands::{Action, Scan};
+use kvd_redis::{Action, Scan};
 use kvd_resp::error::{RespError, refusal};
 use kvd_store::{Store, blocking};
 use kvd_types::Key;

@@ -3,8 +3,8 @@
 use std::time::SystemTime;
 
 use futures_util::future::OptionFuture;
-use kvd_resp::commands::{Action, ClientAttribute, Hello, Kill};
-use kvd_resp::docs;
+use kvd_redis::{Action, ClientAttribute, Hello, Kill};
+use kvd_redis::docs;
 use kvd_resp::error::{self, RespError};
 use kvd_store::{Access, Backend, RequestedSnapshots, ScriptCommand, Store};
 

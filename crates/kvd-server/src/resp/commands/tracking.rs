@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kvd_resp::commands::{self, TrackingMode, TrackingOptions};
+use kvd_redis::{TrackingMode, TrackingOptions};
 use kvd_resp::error::{RespError, shown};
 use kvd_store::Access;
 

@@ -4,7 +4,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use kvd_engine::Position;
-use kvd_resp::commands::Wait;
+use kvd_redis::Wait;
 use kvd_store::Store;
 use tokio::time::{Instant, timeout};
 

@@ -18,7 +18,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use bytes::Buf as _;
-use kvd_resp::commands::ReplyMode;
+use kvd_redis::ReplyMode;
 use kvd_resp::error::never_fits;
 use kvd_resp::parse::{LARGE_BYTES, Parser, ProtocolError};
 use kvd_store::{Admission, Reserved, Store};

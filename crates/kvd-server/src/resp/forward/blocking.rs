@@ -4,7 +4,7 @@
 
 use std::slice;
 
-use kvd_resp::commands::{BlockingCommand, CommandSpec};
+use kvd_redis::{BlockingCommand, CommandSpec};
 use kvd_resp::error::RespError;
 use kvd_resp::parse::{Request, Requests};
 use kvd_store::{Access, Group, Route, Ticket};

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 
 use kvd_cluster::Leader;
 use kvd_config::Address;
-use kvd_resp::commands::{Cluster, CommandSpec};
+use kvd_redis::{Cluster, CommandSpec};
 use kvd_resp::encode::Output;
 use kvd_resp::error::RespError;
 use kvd_store::{Access, Group, Map, Node, Report, Route, Viewpoint};

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use kvd_cluster::Leader;
-use kvd_resp::commands::Naming;
+use kvd_redis::Naming;
 use kvd_resp::error::RespError;
 use kvd_resp::parse::Request;
 use kvd_store::{Access, Group};

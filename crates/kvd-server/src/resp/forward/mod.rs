@@ -18,7 +18,7 @@ pub(crate) mod parts;
 mod transaction;
 mod wait;
 
-use kvd_resp::commands::{Action, CommandSpec, Messages, Plan, Tracking};
+use kvd_redis::{Action, CommandSpec, Messages, Plan, Tracking};
 use kvd_resp::error::RespError;
 use kvd_resp::parse::Request;
 use kvd_store::{Access, Group, Route};

@@ -6,7 +6,7 @@ use std::slice;
 
 use futures_util::future::try_join_all;
 use kvd_resp::answers;
-use kvd_resp::commands::{Action, CommandSpec, Plan};
+use kvd_redis::{Action, CommandSpec, Plan};
 use kvd_resp::error::RespError;
 use kvd_resp::parse::{Request, Requests};
 use kvd_store::{Access, Group, Route};

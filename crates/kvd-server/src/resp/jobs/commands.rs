@@ -9,13 +9,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::{BufMut, Bytes};
 use kvd_engine::{Abort, Scope};
-use kvd_resp::bits::{Bits, Operator, Patch};
-use kvd_resp::commands::{self, Action, CommandSpec, Commands, Conditional, Flags, Plan};
-use kvd_resp::docs;
+use kvd_redis::bits::{Bits, Operator, Patch};
+use kvd_redis::{Action, CommandSpec, Commands, Conditional, Flags, Plan};
+use kvd_redis::docs;
 use kvd_resp::encode::{Output, Protocol};
 use kvd_resp::error::{self, RespError, refusal};
 use kvd_resp::parse::{Request, Requests};
-use kvd_resp::reply::{self, ReplyFormat};
+use kvd_redis::reply::{self, ReplyFormat};
 use kvd_script::{Halt, Host};
 use kvd_store::{Access, Backend, FREE_BYTES, Optimistic, Principal, Published, StoreError};
 use kvd_types::{Command, Condition, Database, Delete, Entry, Error, Key, Modify, Reply, Rule, Set, ValueRef};
@@ -46,7 +46,7 @@ const SORT_LEAVES_SLOT: &str = "ERR in a partitioned store, a BY or GET pattern 
 
 /// Looks up a request's command and parses its arguments.
 pub(crate) fn plan<'r>(request: &Request<'r>) -> Result<(&'static CommandSpec, Plan<'r>), RespError> {
-    let spec = commands::find(request)?;
+    let spec = kvd_redis::find(request)?;
     Ok((spec, spec.plan(request)?))
 }
 
@@ -410,7 +410,7 @@ impl Context {
 
     /// Parses a command called by a script, and checks that the script may run it.
     fn plan_call<'r>(&self, request: &Request<'r>) -> Result<(&'static CommandSpec, Plan<'r>), RespError> {
-        let spec = commands::find(request).map_err(error::in_script)?;
+        let spec = kvd_redis::find(request).map_err(error::in_script)?;
         if spec.flags.has(Flags::NOSCRIPT) {
             return Err(error::NOT_IN_SCRIPT.into());
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use kvd_engine::{Position, Scope};
-use kvd_resp::commands::{Action, Eval, Plan};
+use kvd_redis::{Action, Eval, Plan};
 use kvd_resp::encode::{Output, Protocol};
 use kvd_resp::error::NO_SCRIPT;
 use kvd_resp::parse::Request;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use kvd_engine::{Abort, Position, SuppliedKeys, WriteSet};
-use kvd_resp::commands::{Group, find};
+use kvd_redis::{Group, find};
 use kvd_resp::encode::{Output, Protocol};
 use kvd_resp::error::RespError;
 use kvd_resp::parse::Request;

@@ -1,7 +1,7 @@
 //! The state of a connection that moves between members.
 
 use kvd_engine::Position;
-use kvd_resp::commands::{Credentials, ReplyMode};
+use kvd_redis::{Credentials, ReplyMode};
 use kvd_resp::encode::Protocol;
 use kvd_types::Database;
 use kvd_wire::rest::reads::Reads;

@@ -6,7 +6,7 @@
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use kvd_engine::Position;
-use kvd_resp::commands::TimeoutArgument;
+use kvd_redis::TimeoutArgument;
 use kvd_resp::encode::Output;
 use kvd_store::StoreError;
 use tokio::time::Instant;

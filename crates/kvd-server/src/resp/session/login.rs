@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use kvd_resp::commands::{CommandSpec, Credentials, Flags};
+use kvd_redis::{CommandSpec, Credentials, Flags};
 use kvd_resp::error;
 use kvd_store::{AuthenticatedUser, Authentication, Authenticator, Principal};
 use kvd_wire::rest::authorization::ClientCredentials;

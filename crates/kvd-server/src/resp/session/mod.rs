@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kvd_engine::{Engine, Position, Scope};
-use kvd_resp::commands::CommandSpec;
+use kvd_redis::CommandSpec;
 use kvd_resp::encode::Output;
 use kvd_resp::error::{LOADING, RespError};
 use kvd_store::{Access, Account, CommandRef, Context, Executed, LazyAccount, Published, Receipt, Store, StoreError};

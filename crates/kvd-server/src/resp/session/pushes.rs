@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use kvd_engine::Position;
-use kvd_resp::commands::{self, Naming};
+use kvd_redis::{Naming};
 use kvd_resp::encode::Protocol;
 use kvd_resp::error::NO_AUTH;
 use kvd_resp::parse::Request;
@@ -123,7 +123,7 @@ impl<'s> Session<'s> {
         if self.has_other_rights() {
             return Screened::RightsChanged;
         }
-        let spec = commands::find(request).ok();
+        let spec = kvd_redis::find(request).ok();
         self.note_reads(spec, request);
         let Some(spec) = spec.filter(|_| self.output.protocol() == Protocol::Resp2 && self.is_subscribed()) else {
             return Screened::Run;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kvd_resp::commands::CommandSpec;
+use kvd_redis::CommandSpec;
 use kvd_resp::error::{RespError, refusal};
 use kvd_resp::parse::{Request, Requests};
 use kvd_store::{Budget, Reserved};

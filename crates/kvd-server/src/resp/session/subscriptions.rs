@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kvd_resp::commands::Naming;
+use kvd_redis::Naming;
 use kvd_resp::error::RespError;
 use kvd_store::Counted;
 

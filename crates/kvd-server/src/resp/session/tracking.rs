@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kvd_engine::Position;
-use kvd_resp::commands::{self, Action, CommandSpec, Plan, TrackingMode};
+use kvd_redis::{Action, CommandSpec, Plan, TrackingMode};
 use kvd_resp::encode::Protocol;
 use kvd_resp::events::INVALIDATE_CHANNEL;
 use kvd_resp::parse::Request;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ::bytes::Bytes;
 use kvd_atomic::LockSet;
 use kvd_atomic::cbor::{WireKey, bytes};
-use kvd_resp::commands::Naming;
+use kvd_redis::Naming;
 use kvd_resp::parse::{Request, Requests};
 use kvd_types::{Check, Condition, Database, Revision, Wait};
 use kvd_wire::rest::reads::Reads;

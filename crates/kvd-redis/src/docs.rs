@@ -1,0 +1,249 @@
+//! Generates the replies to COMMAND, COMMAND INFO, COMMAND DOCS and HELP from the command table. Client libraries use
+//! them to locate a command's keys, and redis-cli uses them for its hints.
+
+use crate::commands::{CommandFilter, CommandSpec, Flags, Group, KeyArguments, RECORDS, lookup};
+use kvd_resp::encode::Output;
+use crate::glob;
+use crate::syntax::{self, Argument, Kind};
+
+/// Returns the top-level commands.
+fn commands() -> impl Iterator<Item = &'static CommandSpec> {
+    RECORDS.iter().filter(|record| record.container().is_none())
+}
+
+/// Looks up a command by its full name, which can name a subcommand, as in `client|id`.
+fn named(name: &[u8]) -> Option<&'static CommandSpec> {
+    match name.iter().position(|byte| *byte == b'|') {
+        Some(bar) => lookup(&name[..bar], Some(&name[bar + 1..])),
+        None => lookup(name, None),
+    }
+}
+
+/// Writes the reply to COMMAND COUNT.
+pub fn count(output: &mut Output) {
+    output.count(commands().count());
+}
+
+/// Writes the reply to COMMAND LIST, which includes subcommands.
+pub fn list(output: &mut Output, filter: CommandFilter<'_>) {
+    let pattern = if let CommandFilter::Pattern(pattern) = filter { pattern.to_ascii_lowercase() } else { Vec::new() };
+    let is_listed = |record: &&CommandSpec| match filter {
+        CommandFilter::All => true,
+        CommandFilter::Module => false,
+        CommandFilter::Category(name) => {
+            categories(record).iter().any(|one| name.eq_ignore_ascii_case(&one.as_bytes()[1..]))
+        }
+        CommandFilter::Pattern(_) => glob::matches(&pattern, record.name.as_bytes()),
+    };
+    let listed: Vec<_> = RECORDS.iter().filter(is_listed).collect();
+    output.array(listed.len());
+    listed.iter().for_each(|record| output.bulk(record.name.as_bytes()));
+}
+
+/// Writes the reply to COMMAND or COMMAND INFO for `names`, or for all commands. An unknown name yields a null entry.
+pub fn info(output: &mut Output, names: Option<&[&[u8]]>) {
+    let Some(names) = names else {
+        output.array(commands().count());
+        return commands().for_each(|record| one_info(output, record));
+    };
+    output.array(names.len());
+    for name in names {
+        match named(name) {
+            Some(record) => one_info(output, record),
+            None => output.null(),
+        }
+    }
+}
+
+fn one_info(output: &mut Output, record: &'static CommandSpec) {
+    let KeyArguments { first, last, step } = record.keys;
+    output.array(10);
+    output.bulk(record.name.as_bytes());
+    output.integer(record.arity.into());
+    // redis-py's cluster client can route PUBLISH to a node only if the command has the `pubsub` flag.
+    let is_about_messages = record.group == Group::PubSub && !record.flags.has(Flags::CONTAINER);
+    let flags = is_about_messages.then_some("pubsub").into_iter().chain(record.flags.names());
+    simple_set(output, &flags.chain(record.keys.is_counted().then_some("movablekeys")).collect::<Vec<_>>());
+    for number in if record.keys.is_counted() { [0; 3] } else { [first, last, step] } {
+        output.integer(number.into());
+    }
+    simple_set(output, &categories(record));
+    // The list of command tips, which is always empty.
+    output.array(0);
+    key_specification(output, record);
+    output.array(record.subcommands().count());
+    record.subcommands().for_each(|sub| one_info(output, sub));
+}
+
+fn simple_set(output: &mut Output, words: &[&str]) {
+    output.set(words.len());
+    words.iter().for_each(|word| output.simple(word));
+}
+
+/// Returns the ACL categories of a command.
+fn categories(record: &CommandSpec) -> Vec<&'static str> {
+    let has = |flag| record.flags.has(flag);
+    let group = match record.group {
+        Group::String => "@string",
+        Group::Generic => "@keyspace",
+        Group::PubSub => "@pubsub",
+        Group::Connection | Group::Cluster => "@connection",
+        Group::Server => "@admin",
+        Group::Transactions => "@transaction",
+        Group::Bitmap => "@bitmap",
+        Group::Scripting => "@scripting",
+        Group::Hash => "@hash",
+        Group::Set => "@set",
+        Group::List => "@list",
+        Group::SortedSet => "@sortedset",
+        Group::Stream => "@stream",
+        Group::HyperLogLog => "@hyperloglog",
+    };
+    let is_admin = record.group == Group::Server;
+    [
+        (has(Flags::WRITE), "@write"),
+        (has(Flags::READ), "@read"),
+        (!is_admin || has(Flags::ADMIN), group),
+        (has(Flags::ADMIN), "@dangerous"),
+        (has(Flags::FAST), "@fast"),
+        (!has(Flags::FAST), "@slow"),
+        (has(Flags::BLOCKING), "@blocking"),
+    ]
+    .into_iter()
+    .filter(|(is_in, _)| *is_in)
+    .map(|(_, name)| name)
+    .collect()
+}
+
+/// Writes a command's key specification in the Redis 7 format.
+fn key_specification(output: &mut Output, record: &CommandSpec) {
+    let KeyArguments { first, last, step } = record.keys;
+    let is_script = record.flags.has(Flags::MOVABLE_KEYS);
+    if !record.has_keys() {
+        return output.array(0);
+    }
+    output.array(1);
+    output.map(3);
+    output.bulk(b"flags");
+    let may_write = record.flags.has(Flags::WRITE) || is_script && !record.flags.has(Flags::READ);
+    let flags: &[&str] = if may_write { &["RW", "update"] } else { &["RO", "access"] };
+    simple_set(output, flags);
+    if record.flags.has(Flags::COMPUTED_KEYS) {
+        // With this type, clients call COMMAND GETKEYS.
+        for step in ["begin_search", "find_keys"] {
+            output.bulk(step.as_bytes());
+            pair(output, "type", "unknown");
+            output.map(0);
+        }
+        return;
+    }
+    output.bulk(b"begin_search");
+    pair(output, "type", "index");
+    numbers(output, &[("index", if is_script { 2 } else { first - i8::from(record.keys.is_counted()) })]);
+    output.bulk(b"find_keys");
+    if is_script || record.keys.is_counted() {
+        pair(output, "type", "keynum");
+        return numbers(output, &[("keynumidx", 0), ("firstkey", 1), ("keystep", step.max(1))]);
+    }
+    pair(output, "type", "range");
+    // `lastkey` is relative to the first key.
+    numbers(output, &[("lastkey", if last < 0 { last } else { last - first }), ("keystep", step), ("limit", 0)]);
+}
+
+/// Starts a two-entry map with the given pair and the key `spec`. The caller writes the value of `spec`.
+fn pair(output: &mut Output, name: &str, value: &str) {
+    output.map(2);
+    output.bulk(name.as_bytes());
+    output.bulk(value.as_bytes());
+    output.bulk(b"spec");
+}
+
+fn numbers(output: &mut Output, numbers: &[(&str, i8)]) {
+    output.map(numbers.len());
+    for (name, number) in numbers {
+        output.bulk(name.as_bytes());
+        output.integer((*number).into());
+    }
+}
+
+/// Writes the reply to COMMAND DOCS for `names`, or for all commands. Unknown names are omitted.
+pub fn docs(output: &mut Output, names: Option<&[&[u8]]>) {
+    let records: Vec<_> = match names {
+        None => commands().collect(),
+        Some(names) => names.iter().filter_map(|name| named(name)).collect(),
+    };
+    output.map(records.len());
+    records.into_iter().for_each(|record| one_doc(output, record));
+}
+
+fn one_doc(output: &mut Output, record: &'static CommandSpec) {
+    let arguments = syntax::parse(record.syntax);
+    let subcommands = record.subcommands().count();
+    output.bulk(record.name.as_bytes());
+    output.map(4 + usize::from(!arguments.is_empty()) + usize::from(subcommands > 0));
+    for (name, text) in [
+        ("summary", record.summary),
+        ("since", record.since),
+        ("group", record.group.name()),
+        ("complexity", record.complexity),
+    ] {
+        output.bulk(name.as_bytes());
+        output.bulk(text.as_bytes());
+    }
+    if !arguments.is_empty() {
+        output.bulk(b"arguments");
+        write_arguments(output, &arguments);
+    }
+    if subcommands > 0 {
+        output.bulk(b"subcommands");
+        output.map(subcommands);
+        record.subcommands().for_each(|sub| one_doc(output, sub));
+    }
+}
+
+fn write_arguments(output: &mut Output, arguments: &[Argument]) {
+    output.array(arguments.len());
+    for argument in arguments {
+        let flags: Vec<_> = [(argument.is_optional, "optional"), (argument.is_multiple, "multiple")]
+            .into_iter()
+            .filter_map(|(is_set, name)| is_set.then_some(name))
+            .collect();
+        let is_key = argument.kind == Kind::Key;
+        let fields = [is_key, argument.token.is_some(), !flags.is_empty(), !argument.arguments.is_empty()];
+        output.map(2 + fields.into_iter().filter(|is_there| *is_there).count());
+        output.bulk(b"name");
+        output.bulk(argument.name.as_bytes());
+        output.bulk(b"type");
+        output.bulk(argument.kind.name().as_bytes());
+        if is_key {
+            output.bulk(b"key_spec_index");
+            output.integer(0);
+        }
+        if let Some(token) = argument.token {
+            output.bulk(b"token");
+            output.bulk(token.as_bytes());
+        }
+        if !flags.is_empty() {
+            output.bulk(b"flags");
+            simple_set(output, &flags);
+        }
+        if !argument.arguments.is_empty() {
+            output.bulk(b"arguments");
+            write_arguments(output, &argument.arguments);
+        }
+    }
+}
+
+/// Writes the reply to the HELP subcommand of `container`.
+pub fn help(output: &mut Output, container: &str) {
+    let Some(record) = named(container.as_bytes()) else { unreachable!("every subcommand's parent is in the table") };
+    let mut lines =
+        vec![format!("{} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:", container.to_ascii_uppercase())];
+    for sub in record.subcommands() {
+        let (_, name) = sub.name.split_once('|').expect("a subcommand's name starts with its parent's name");
+        lines.push(format!("{} {}", name.to_ascii_uppercase(), sub.syntax).trim_end().to_owned());
+        lines.push(format!("    {}", sub.summary));
+    }
+    output.array(lines.len());
+    lines.iter().for_each(|line| output.simple(line));
+}

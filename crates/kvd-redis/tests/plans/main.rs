@@ -1,0 +1,6 @@
+//! Tests the translation of requests into plans, and of results into replies, without a store.
+
+mod commands;
+mod docs;
+mod replies;
+mod support;
