@@ -6,11 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvd_types::{Command, Database, Key, Kind};
 
-use crate::bits::{Bits, Operator};
-use crate::compare::Comparison;
 use kvd_resp::encode::Protocol;
 use crate::lcs::Lcs;
-use crate::reply::ReplyFormat;
 
 /// A parsed Redis command that the connection or server handles.
 #[derive(Clone, Debug, PartialEq)]
@@ -90,12 +87,6 @@ pub enum Action<'r> {
     Scan(Scan<'r>),
     RandomKey,
     Lcs([Key<'r>; 2], Lcs),
-    /// A bitmap command on one key.
-    Bits(Key<'r>, Bits),
-    /// BITOP, with the operator, the destination key and the source keys.
-    BitOp(Operator, Key<'r>, Vec<Key<'r>>),
-    /// SET or DELEX with IFNE, IFDEQ or IFDNE.
-    Conditional(Box<Conditional<'r>>),
     /// A command that waits if its keys have no members.
     Blocking(Box<BlockingCommand<'r>>),
     /// SORT or SORT_RO with a pattern that names other keys.
@@ -305,18 +296,6 @@ pub enum Cluster {
     Slots,
 }
 
-/// A write of one key that happens only if a comparison with the key's current value passes.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Conditional<'r> {
-    pub key: Key<'r>,
-    pub comparison: Comparison,
-    /// The unconditional set or delete to execute if the comparison passes.
-    pub write: Command<'r>,
-    /// The format of the reply: [`ReplyFormat::Set`], [`ReplyFormat::Deleted`], or [`ReplyFormat::Previous`] for SET
-    /// with GET.
-    pub shape: ReplyFormat,
-}
-
 /// A command such as BLPOP, or XREAD with BLOCK.
 #[derive(Clone, Debug, PartialEq)]
 pub struct BlockingCommand<'r> {
@@ -370,9 +349,9 @@ pub struct Eval<'r> {
     pub is_digest: bool,
     pub is_read_only: bool,
     /// The keys, followed by the other arguments.
-    pub(super) words: Vec<&'r [u8]>,
+    pub(crate) words: Vec<&'r [u8]>,
     /// The number of keys at the start of `words`.
-    pub(super) keys: usize,
+    pub(crate) keys: usize,
 }
 
 impl<'r> Eval<'r> {

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 use std::time::Duration;
 
+use kvd_resp::number;
 use kvd_types::Error;
 
 /// A whole request, starting with the command's name.
@@ -30,11 +31,14 @@ pub fn is(argument: &[u8], keyword: &str) -> bool {
     argument.eq_ignore_ascii_case(keyword.as_bytes())
 }
 
+/// Returns the value in `choices` whose name matches `word`, ignoring case.
+pub fn choice<T: Copy>(word: &[u8], choices: &[(&str, T)]) -> Option<T> {
+    choices.iter().find(|(name, _)| is(word, name)).map(|(_, meaning)| *meaning)
+}
+
 /// Parses an integer that has no plus sign and no leading zeros.
 pub fn integer(argument: &[u8]) -> Result<i64, Error> {
-    let digits = argument.strip_prefix(b"-").unwrap_or(argument);
-    let is_canonical = argument == b"0" || matches!(digits.first(), Some(b'1'..=b'9'));
-    match str::from_utf8(argument).ok().filter(|_| is_canonical).and_then(|text| text.parse().ok()) {
+    match number::integer(argument) {
         Some(number) => Ok(number),
         None => Err(NOT_AN_INTEGER),
     }

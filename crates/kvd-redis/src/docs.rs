@@ -1,14 +1,19 @@
 //! Generates the replies to COMMAND, COMMAND INFO, COMMAND DOCS and HELP from the command table. Client libraries use
 //! them to locate a command's keys, and redis-cli uses them for its hints.
 
-use crate::commands::{CommandFilter, CommandSpec, Flags, Group, KeyArguments, RECORDS, lookup};
+use crate::action::CommandFilter;
+use crate::commands::{COMMANDS, lookup};
+use crate::flags::Flags;
+use crate::group::Group;
+use crate::key_positions::{KeyPositions, Search};
+use crate::spec::CommandSpec;
 use kvd_resp::encode::Output;
 use crate::glob;
 use crate::syntax::{self, Argument, Kind};
 
 /// Returns the top-level commands.
 fn commands() -> impl Iterator<Item = &'static CommandSpec> {
-    RECORDS.iter().filter(|record| record.container().is_none())
+    COMMANDS.iter().filter(|record| record.container().is_none())
 }
 
 /// Looks up a command by its full name, which can name a subcommand, as in `client|id`.
@@ -35,7 +40,7 @@ pub fn list(output: &mut Output, filter: CommandFilter<'_>) {
         }
         CommandFilter::Pattern(_) => glob::matches(&pattern, record.name.as_bytes()),
     };
-    let listed: Vec<_> = RECORDS.iter().filter(is_listed).collect();
+    let listed: Vec<_> = COMMANDS.iter().filter(is_listed).collect();
     output.array(listed.len());
     listed.iter().for_each(|record| output.bulk(record.name.as_bytes()));
 }
@@ -56,15 +61,12 @@ pub fn info(output: &mut Output, names: Option<&[&[u8]]>) {
 }
 
 fn one_info(output: &mut Output, record: &'static CommandSpec) {
-    let KeyArguments { first, last, step } = record.keys;
+    let KeyPositions { first, last, step, .. } = record.keys;
     output.array(10);
     output.bulk(record.name.as_bytes());
     output.integer(record.arity.into());
-    // redis-py's cluster client can route PUBLISH to a node only if the command has the `pubsub` flag.
-    let is_about_messages = record.group == Group::PubSub && !record.flags.has(Flags::CONTAINER);
-    let flags = is_about_messages.then_some("pubsub").into_iter().chain(record.flags.names());
-    simple_set(output, &flags.chain(record.keys.is_counted().then_some("movablekeys")).collect::<Vec<_>>());
-    for number in if record.keys.is_counted() { [0; 3] } else { [first, last, step] } {
+    simple_set(output, &record.flags.names().collect::<Vec<_>>());
+    for number in [first, last, step] {
         output.integer(number.into());
     }
     simple_set(output, &categories(record));
@@ -117,8 +119,9 @@ fn categories(record: &CommandSpec) -> Vec<&'static str> {
 
 /// Writes a command's key specification in the Redis 7 format.
 fn key_specification(output: &mut Output, record: &CommandSpec) {
-    let KeyArguments { first, last, step } = record.keys;
-    let is_script = record.flags.has(Flags::MOVABLE_KEYS);
+    let KeyPositions { first, last, step, .. } = record.keys;
+    let is_script = matches!(record.keys.search, Search::Script);
+    let is_counted = matches!(record.keys.search, Search::CountedPairs);
     if !record.has_keys() {
         return output.array(0);
     }
@@ -128,7 +131,7 @@ fn key_specification(output: &mut Output, record: &CommandSpec) {
     let may_write = record.flags.has(Flags::WRITE) || is_script && !record.flags.has(Flags::READ);
     let flags: &[&str] = if may_write { &["RW", "update"] } else { &["RO", "access"] };
     simple_set(output, flags);
-    if record.flags.has(Flags::COMPUTED_KEYS) {
+    if record.flags.has(Flags::MOVABLE_KEYS) && !is_script && !is_counted {
         // With this type, clients call COMMAND GETKEYS.
         for step in ["begin_search", "find_keys"] {
             output.bulk(step.as_bytes());
@@ -139,11 +142,11 @@ fn key_specification(output: &mut Output, record: &CommandSpec) {
     }
     output.bulk(b"begin_search");
     pair(output, "type", "index");
-    numbers(output, &[("index", if is_script { 2 } else { first - i8::from(record.keys.is_counted()) })]);
+    numbers(output, &[("index", if is_script { 2 } else { first.max(1) })]);
     output.bulk(b"find_keys");
-    if is_script || record.keys.is_counted() {
+    if is_script || is_counted {
         pair(output, "type", "keynum");
-        return numbers(output, &[("keynumidx", 0), ("firstkey", 1), ("keystep", step.max(1))]);
+        return numbers(output, &[("keynumidx", 0), ("firstkey", 1), ("keystep", if is_counted { 2 } else { 1 })]);
     }
     pair(output, "type", "range");
     // `lastkey` is relative to the first key.

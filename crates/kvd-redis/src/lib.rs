@@ -1,30 +1,45 @@
-//! The Redis commands on collections. Each command is one function, which parses its arguments, reads and edits its keys, and
-//! writes its answer. See [`kvd_types::Operation`] for how the engine runs it.
+//! The Redis commands. A command is one table row and one function, which serve connections, MULTI and scripts alike.
+//!
+//! A row's [`Handler`] says what its function does. Most functions are *operations*, which the engine calls with their keys; see
+//! [`kvd_types::Operation`]. The others translate a request into a [`Plan`]: the engine's typed commands for the most frequent
+//! requests, or an [`Action`] that the server executes.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `commands` | The rows and functions by group, and the lookup of a name |
+//! | `spec`, `flags`, `key_positions`, `group` | The columns of a row |
+//! | `plan`, `action`, `operations` | What a request becomes |
+//! | `reply` | The replies of typed commands |
+//! | `docs`, `syntax` | The replies of COMMAND and HELP |
+//! | `arguments`, `members`, `random`, `scan` | Code that the operations on several types share |
+//! | `glob`, `compare`, `lcs` | Glob matching, digests, and the longest common subsequence |
 
+mod action;
 pub mod arguments;
-mod definition;
-pub mod double;
+mod commands;
+mod compare;
+pub mod docs;
+mod flags;
 pub mod glob;
-mod hashes;
-mod hyperloglog;
-mod lists;
+mod group;
+mod key_positions;
+pub mod lcs;
 mod members;
+mod operations;
+mod plan;
 mod random;
+pub mod reply;
 mod scan;
-mod sets;
-mod sort;
-mod sorted_sets;
-mod streams;
+mod spec;
+mod syntax;
 
-pub use definition::{Definition, Effect, Family, KeyPositions};
-
-/// The commands of each family. Each table is sorted by name.
-pub const TABLES: [(Family, &[Definition]); 7] = [
-    (Family::Hash, hashes::COMMANDS),
-    (Family::Set, sets::COMMANDS),
-    (Family::List, lists::COMMANDS),
-    (Family::SortedSet, sorted_sets::COMMANDS),
-    (Family::Stream, streams::COMMANDS),
-    (Family::HyperLogLog, hyperloglog::COMMANDS),
-    (Family::Generic, sort::COMMANDS),
-];
+pub use action::{
+    Action, BlockingCommand, ClientAttribute, Cluster, CommandFilter, Credentials, Diagnostics, Eval, Hello, Kill,
+    Messages, Naming, ReplyMode, Scan, Sort, TimeoutArgument, Tracking, TrackingMode, TrackingOptions, Unblock, Wait,
+};
+pub use commands::{COMMANDS, GET, find, lookup, unknown};
+pub use flags::Flags;
+pub use group::Group;
+pub use key_positions::KeyPositions;
+pub use plan::{Built, Commands, Plan};
+pub use spec::{CommandSpec, Handler, Timeout};

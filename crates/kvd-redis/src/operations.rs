@@ -1,127 +1,111 @@
-//! Adds the commands that `kvd-operations` defines to the command table, and turns their requests into plans.
+//! Turns a request into a plan, according to the handler in its row.
 
 use std::borrow::Cow;
 
-use crate::{Definition, Effect, Family, KeyPositions, TABLES};
-use kvd_types::{Command, Kind, Operation, slot, tag};
-
-use super::{
-    Action, BlockingCommand, Built, CommandSpec, Flags, Group, KeyArguments, Sort, TimeoutArgument, action, is, one,
-};
 use kvd_resp::error::{RespError, refusal};
 use kvd_resp::parse::Request;
+use kvd_types::{Command, Database, Error, Key, Kind, Operation, OperationFn, OperationKey, Properties, slot, tag};
+
+use crate::action::{Action, BlockingCommand, Sort, TimeoutArgument};
+use crate::arguments::is;
+use crate::flags::Flags;
+use crate::group::Group;
+use crate::key_positions::Search;
+use crate::plan::{Built, action, one};
 use crate::reply::ReplyFormat;
+use crate::spec::{CommandSpec, Handler, Timeout, borrowed_arguments};
 
-/// The number of commands that `kvd-operations` defines.
-pub(super) const COUNT: usize = {
-    let (mut count, mut table) = (0, 0);
-    while table < TABLES.len() {
-        count += TABLES[table].1.len();
-        table += 1;
-    }
-    count
-};
-
-/// Returns the table entry for the definition at this position, counted over all tables.
-pub(super) const fn spec(mut at: usize) -> CommandSpec {
-    let mut table = 0;
-    while at >= TABLES[table].1.len() {
-        at -= TABLES[table].1.len();
-        table += 1;
-    }
-    let (family, definition) = (TABLES[table].0, &TABLES[table].1[at]);
-    let Definition { name, arity, since, complexity, syntax, summary, .. } = *definition;
-    let keys = match definition.keys {
-        KeyPositions::Fixed { first, last, .. } => KeyArguments { first, last, step: 1 },
-        // As in Redis, COMMAND INFO reports a key that always comes first.
-        KeyPositions::Computed(_)
-            if matches!(syntax.as_bytes(), [b'k', b'e', b'y', ..] | [b'd', b'e', b's', b't', ..]) =>
-        {
-            KeyArguments::ONE
+impl CommandSpec {
+    /// Parses the arguments of `request`, which must be a request for this command.
+    #[inline]
+    pub fn plan<'r>(&'static self, request: &Request<'r>) -> Built<'r> {
+        match self.handler {
+            Handler::Plan(plan) => plan(self, request),
+            Handler::Operation(function) => plan_operation(self, function, request),
+            Handler::Blocking(function, timeout) => plan_blocking(self, function, timeout, request),
+            Handler::Sort(function) => plan_sort(self, function, request),
         }
-        KeyPositions::Computed(_) => KeyArguments::NONE,
-    };
-    let group = match family {
-        Family::Hash => Group::Hash,
-        Family::Set => Group::Set,
-        Family::List => Group::List,
-        Family::SortedSet => Group::SortedSet,
-        Family::Stream => Group::Stream,
-        Family::HyperLogLog => Group::HyperLogLog,
-        Family::Generic => Group::Generic,
-    };
-    let build = match (family, definition.is_blocking) {
-        (Family::Generic, _) => sort,
-        (_, true) => blocking,
-        (_, false) => plain,
-    };
-    let (flags, definition) = (flags(definition), Some(definition));
-    CommandSpec { index: 0, name, arity, flags, keys, group, since, complexity, syntax, summary, build, definition }
-}
-
-const fn flags(definition: &Definition) -> Flags {
-    let mut flags = match definition.effect {
-        Effect::Reads => Flags::READ,
-        Effect::Removes => Flags::WRITE,
-        Effect::Adds => Flags::WRITE.with(Flags::DENYOOM),
-    };
-    if definition.is_blocking {
-        flags = flags.with(Flags::BLOCKING);
-    } else if matches!(
-        definition.complexity.as_bytes(),
-        [b'O', b'(', b'1', b')', ..] | [b'O', b'(', b'l', b'o', b'g', b' ', b'N', b')', ..]
-    ) {
-        flags = flags.with(Flags::FAST);
     }
-    if matches!(definition.keys, KeyPositions::Computed(_)) {
-        flags = flags.with(Flags::COMPUTED_KEYS);
+
+    /// Returns the command's function, if it is an operation.
+    pub fn function(&self) -> Option<OperationFn> {
+        match self.handler {
+            Handler::Operation(function) | Handler::Blocking(function, _) | Handler::Sort(function) => Some(function),
+            Handler::Plan(_) => None,
+        }
     }
-    flags
+
+    /// Builds the operation that calls `function`. The number of arguments must match the command's arity.
+    pub fn operation<'a>(
+        &self,
+        function: OperationFn,
+        arguments: Vec<Cow<'a, [u8]>>,
+        database: Database,
+    ) -> Result<Operation<'a>, Error> {
+        let writes = self.flags.has(Flags::WRITE);
+        let key_at = |(position, is_written): (usize, bool)| {
+            let key = Key::new(arguments[position].clone());
+            let key = key.map_err(|error| Error::Invalid(format!("ERR {error}").into()))?;
+            Ok(OperationKey { key: key.in_database(database), is_written: is_written && writes })
+        };
+
+        let keys: Result<_, Error> = if let Search::Function(find) = self.keys.search {
+            find(&arguments)?.into_iter().map(key_at).collect()
+        } else {
+            let positions = self.keys.fixed_in(arguments.len()).enumerate();
+            positions.map(|(index, position)| key_at((position, index < self.keys.written))).collect()
+        };
+
+        let properties = Properties {
+            uses_clock: self.flags.has(Flags::USES_CLOCK),
+            is_on_strings: matches!(self.group, Group::String | Group::Bitmap),
+            moves_members: self.flags.has(Flags::MOVES),
+            has_encoded_arguments: false,
+        };
+        Ok(Operation { function, keys: keys?, arguments, adds_data: self.flags.add_data(), properties })
+    }
 }
 
-pub(super) fn arguments<'r>(request: &Request<'r>) -> Vec<Cow<'r, [u8]>> {
-    request.from(0).map(Cow::Borrowed).collect()
+fn operation<'r>(spec: &CommandSpec, function: OperationFn, request: &Request<'r>) -> Result<Operation<'r>, RespError> {
+    spec.operation(function, borrowed_arguments(request), request.database()).map_err(|error| refusal(&error))
 }
 
-fn operation<'r>(spec: &CommandSpec, request: &Request<'r>) -> Result<Operation<'r>, RespError> {
-    let definition = spec.definition.expect("only a command with a definition is an operation");
-    definition.operation(arguments(request), request.database()).map_err(|error| refusal(&error))
+pub(crate) fn plan_operation<'r>(spec: &CommandSpec, function: OperationFn, request: &Request<'r>) -> Built<'r> {
+    one(Command::Operation(operation(spec, function, request)?), ReplyFormat::Answer)
 }
 
-fn plain<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
-    one(Command::Operation(operation(spec, request)?), ReplyFormat::Answer)
-}
-
-fn blocking<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn plan_blocking<'r>(spec: &CommandSpec, function: OperationFn, timeout: Timeout, request: &Request<'r>) -> Built<'r> {
+    let timeout_argument = match timeout {
+        Timeout::First => TimeoutArgument::Seconds(1),
+        Timeout::Last => TimeoutArgument::Seconds(request.len() - 1),
+        Timeout::BlockOption => match block_option(request) {
+            Some(position) => TimeoutArgument::Milliseconds(position + 1),
+            None => return plan_operation(spec, function, request),
+        },
+    };
     let kind = match spec.group {
-        Group::Stream if !request.from(1).any(|word| is(word, "block")) => return plain(spec, request),
         Group::Stream => Kind::Stream,
         Group::SortedSet => Kind::SortedSet,
         _ => Kind::List,
     };
-    let operation = operation(spec, request)?;
-    // The second key of these commands is their destination.
-    let awaited_keys = if matches!(spec.name, "blmove" | "brpoplpush") { 1 } else { operation.keys.len() };
-    let timeout_argument = match spec.name {
-        _ if kind == Kind::Stream => TimeoutArgument::Milliseconds(block_option(request) + 1),
-        "blmpop" | "bzmpop" => TimeoutArgument::Seconds(1),
-        _ => TimeoutArgument::Seconds(request.len() - 1),
-    };
 
+    let operation = operation(spec, function, request)?;
+    let awaited_keys = if spec.flags.has(Flags::MOVES) { 1 } else { operation.keys.len() };
     let command = Command::Operation(operation);
     action(Action::Blocking(Box::new(BlockingCommand { command, kind, awaited_keys, timeout_argument })))
 }
 
-/// Returns the index of the last BLOCK option of XREAD or XREADGROUP, or 0 if there is none.
-fn block_option(request: &Request<'_>) -> usize {
-    let mut found = 0;
-    let mut index = 1;
-    while index < request.len() && !is(request.get(index), "streams") {
-        let option = request.get(index);
+/// Returns the position of the last BLOCK option of XREAD or XREADGROUP.
+fn block_option(request: &Request<'_>) -> Option<usize> {
+    let mut found = None;
+    let mut position = 1;
+
+    while position < request.len() && !is(request.get(position), "streams") {
+        let option = request.get(position);
         if is(option, "block") {
-            found = index;
+            found = Some(position);
         }
-        index += match option {
+        position += match option {
             _ if is(option, "group") => 3,
             _ if is(option, "noack") => 1,
             _ => 2,
@@ -130,14 +114,17 @@ fn block_option(request: &Request<'_>) -> usize {
     found
 }
 
-fn sort<'r>(spec: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn plan_sort<'r>(spec: &CommandSpec, function: OperationFn, request: &Request<'r>) -> Built<'r> {
     // A BY or GET pattern reads other keys if it has a `*`. The names of those keys start with the text before the `*`.
-    let patterns = request.from(2).zip(request.from(3)).filter(|(option, _)| is(option, "by") || is(option, "get"));
+    let options = request.from(2).zip(request.from(3));
+    let patterns = options.filter(|(option, _)| is(option, "by") || is(option, "get"));
     let prefixes: Vec<_> =
         patterns.filter_map(|(_, pattern)| Some(&pattern[..pattern.iter().position(|byte| *byte == b'*')?])).collect();
     if prefixes.is_empty() {
-        return plain(spec, request);
+        return plan_operation(spec, function, request);
     }
+
     let stays_in_slot = prefixes.iter().all(|prefix| tag(prefix).is_some() && slot(prefix) == slot(request.get(1)));
-    action(Action::Sort(Box::new(Sort { command: Command::Operation(operation(spec, request)?), stays_in_slot })))
+    let command = Command::Operation(operation(spec, function, request)?);
+    action(Action::Sort(Box::new(Sort { command, stays_in_slot })))
 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use kvd_types::collections::Contents;
-use kvd_types::{Answer, Error, Item, Kind, Operands};
+use kvd_types::{Answer, Error, Item, Kind, Operands, Call};
 
-use crate::arguments::{Arguments, SYNTAX, invalid, is, signed_count};
+use crate::arguments::{SYNTAX, invalid, is, signed_count};
 use crate::members::{WriteValue, charge_all, charge_bytes, has_expired};
 
 /// Returns the ranks below `len` in random order. It is a Fisher-Yates shuffle that stores only the displaced ranks, so its cost
@@ -20,24 +20,22 @@ pub(crate) fn shuffled_ranks(operands: &Operands, len: usize) -> impl Iterator<I
 
 /// Runs `key [count [KEYWORD]]`. `values` has the keyword that asks for values, and is `None` for a set.
 pub(crate) fn random_members(
-    operands: &Operands,
-    arguments: Arguments,
-    answer: &mut Answer,
+    call: &mut Call,
     kind: Kind,
     values: Option<(&str, WriteValue)>,
 ) -> Result<(), Error> {
-    if values.is_none() && arguments.len() > 3 {
+    if values.is_none() && call.arguments.len() > 3 {
         return Err(SYNTAX);
     }
-    let Some(count) = arguments.get(2) else {
-        match operands.get(0, kind)? {
-            Some(contents) => write_sample(operands, contents, 1, true, None, answer)?,
-            None => answer.push(Item::Null),
+    let Some(count) = call.arguments.get(2) else {
+        match call.keys.get(0, kind)? {
+            Some(contents) => write_sample(call.keys, contents, 1, true, None, call.reply)?,
+            None => call.reply.push(Item::Null),
         }
         return Ok(());
     };
     let count = signed_count(count)?;
-    let write_value = match (&arguments[3..], values) {
+    let write_value = match (&call.arguments[3..], values) {
         ([], _) => None,
         ([word], Some((keyword, write_value))) if is(word, keyword) => Some(write_value),
         _ => return Err(SYNTAX),
@@ -45,16 +43,16 @@ pub(crate) fn random_members(
     if write_value.is_some() && count.abs() > i64::MAX / 2 {
         return Err(invalid("ERR value is out of range"));
     }
-    let Some(contents) = operands.get(0, kind)? else {
-        answer.push(Item::Array(0));
+    let Some(contents) = call.keys.get(0, kind)? else {
+        call.reply.push(Item::Array(0));
         return Ok(());
     };
     let may_repeat = count < 0;
     let available =
-        if may_repeat { usize::MAX } else { contents.len() - contents.fields_expired_by(operands.now_ms()) };
+        if may_repeat { usize::MAX } else { contents.len() - contents.fields_expired_by(call.keys.now_ms()) };
     let count = available.min(count.unsigned_abs() as usize);
-    answer.push(if write_value.is_some() { Item::Pairs(count) } else { Item::Array(count) });
-    write_sample(operands, contents, count, may_repeat, write_value, answer)
+    call.reply.push(if write_value.is_some() { Item::Pairs(count) } else { Item::Array(count) });
+    write_sample(call.keys, contents, count, may_repeat, write_value, call.reply)
 }
 
 /// Writes `count` unexpired members. Unless they may repeat, the collection must have that many.

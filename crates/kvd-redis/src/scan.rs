@@ -1,6 +1,6 @@
 //! HSCAN, SSCAN and ZSCAN.
 
-use kvd_types::{Answer, Error, Item, Kind, Operands};
+use kvd_types::{Error, Item, Kind, Operands, Call};
 
 use crate::arguments::{Arguments, SYNTAX, integer, invalid, is};
 use crate::glob;
@@ -50,37 +50,35 @@ impl<'a> Options<'a> {
 
 /// Runs `key cursor [MATCH pattern] [COUNT count] [NOVALUES]`. `write_value` is `None` for a set.
 pub(crate) fn scan(
-    operands: &Operands,
-    arguments: Arguments,
-    answer: &mut Answer,
+    call: &mut Call,
     kind: Kind,
     write_value: Option<WriteValue>,
 ) -> Result<(), Error> {
-    let cursor = str::from_utf8(arguments[2].trim_ascii_start()).ok().and_then(|text| text.parse().ok());
+    let cursor = str::from_utf8(call.arguments[2].trim_ascii_start()).ok().and_then(|text| text.parse().ok());
     let cursor: u64 = cursor.ok_or(invalid("ERR invalid cursor"))?;
-    answer.push(Item::Array(2));
-    let Some(contents) = operands.get(0, kind)? else {
-        answer.bytes(b"0");
-        answer.push(Item::Array(0));
+    call.reply.push(Item::Array(2));
+    let Some(contents) = call.keys.get(0, kind)? else {
+        call.reply.bytes(b"0");
+        call.reply.push(Item::Array(0));
         return Ok(());
     };
-    let options = Options::parse(&arguments[3..], kind)?;
+    let options = Options::parse(&call.arguments[3..], kind)?;
     let write_value = write_value.filter(|_| options.has_values);
     let numbers = ordered_integers(contents);
     let (ranks, next_cursor) = match numbers {
         Some(_) => (0..contents.len(), 0),
         None => contents.scan(cursor, options.count.min(contents.len())),
     };
-    operands.charge(ranks.len())?;
-    answer.bytes(itoa::Buffer::new().format(next_cursor).as_bytes());
-    let (page, mut items) = (answer.open(Item::Array), 0);
+    call.keys.charge(ranks.len())?;
+    call.reply.bytes(itoa::Buffer::new().format(next_cursor).as_bytes());
+    let (page, mut items) = (call.reply.open(Item::Array), 0);
     let mut add = |name: &[u8], value: &[u8]| {
-        if options.matches(operands, name)? && !has_expired(contents, name, operands.now_ms()) {
-            charge_bytes(operands, name.len() + write_value.map_or(0, |_| value.len()))?;
-            answer.bytes(name);
+        if options.matches(call.keys, name)? && !has_expired(contents, name, call.keys.now_ms()) {
+            charge_bytes(call.keys, name.len() + write_value.map_or(0, |_| value.len()))?;
+            call.reply.bytes(name);
             items += 1;
             if let Some(write_value) = write_value {
-                write_value(answer, value);
+                write_value(call.reply, value);
                 items += 1;
             }
         }
@@ -94,6 +92,6 @@ pub(crate) fn scan(
             add(name, value)?;
         }
     }
-    answer.close(page, items);
+    call.reply.close(page, items);
     Ok(())
 }

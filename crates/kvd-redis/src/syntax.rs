@@ -192,7 +192,7 @@ fn alone(mut block: Argument) -> Argument {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::RECORDS;
+    use crate::commands::COMMANDS;
 
     /// Formats parsed arguments as a synopsis again.
     fn written(arguments: &[Argument]) -> String {
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn every_synopsis_round_trips() {
-        for record in RECORDS {
+        for record in COMMANDS {
             let bare = |syntax: &str| syntax.replace([' ', '<', '>'], "");
             assert_eq!(bare(&written(&parse(record.syntax))), bare(record.syntax), "{}", record.name);
         }

@@ -19,11 +19,8 @@ pub enum Access<'a> {
     Checks(&'a [Check<'a>]),
     /// Record the revisions of these keys, as the preconditions of a later transaction.
     Watch(&'a [Key<'a>]),
-    /// Run a procedure that reads the values of some keys, and may write one key.
-    Keys {
-        read: &'a [Key<'a>],
-        written: Option<&'a Key<'a>>,
-    },
+    /// Read the values of these keys.
+    Read(&'a [Key<'a>]),
     /// Run a script that declares these keys. Each command that the script calls is authorized separately.
     Script {
         database: Database,
@@ -87,10 +84,7 @@ impl Access<'_> {
             Access::Lookups(command) => each_key(command, &mut see_key),
             Access::Checks(checks) => checks.iter().for_each(|check| see_key(&check.key, compares(&check.condition))),
             Access::Watch(keys) => keys.iter().for_each(|key| see_key(key, false)),
-            Access::Keys { read, written } => {
-                written.into_iter().for_each(|key| see_key(key, false));
-                read.iter().for_each(|key| see_key(key, true));
-            }
+            Access::Read(keys) => keys.iter().for_each(|key| see_key(key, true)),
             _ => {}
         }
     }
@@ -100,10 +94,10 @@ impl Access<'_> {
         match *self {
             Access::Commands(commands) => !commands.iter().all(is_read),
             Access::Lookups(command) => !is_read(command),
-            Access::Keys { written, .. } => written.is_some(),
             Access::Script { writes, .. } => writes,
             Access::Connection
             | Access::Get(..)
+            | Access::Read(_)
             | Access::Checks(_)
             | Access::Watch(_)
             | Access::Scan(..)
@@ -114,7 +108,7 @@ impl Access<'_> {
 
     /// Returns whether the request only reads keys that it names. Any up-to-date member can serve such a request.
     pub fn is_key_read(&self) -> bool {
-        matches!(self, Access::Get(..) | Access::Commands(_) | Access::Keys { .. })
+        matches!(self, Access::Get(..) | Access::Commands(_) | Access::Read(_))
             && !self.writes()
             && !self.spans_keyspace()
     }
@@ -136,7 +130,7 @@ impl Access<'_> {
             Access::Commands(commands) => commands.iter().any(|command| uses_ttl(command, has_default)),
             Access::Lookups(command) => uses_ttl(command, has_default),
             Access::Script { .. } | Access::Swap(_) => true,
-            other => matches!(other, Access::Keys { written: Some(_), .. }),
+            _ => false,
         }
     }
 
@@ -158,7 +152,7 @@ impl Access<'_> {
             | Access::Commands(_)
             | Access::Lookups(_)
             | Access::Watch(_)
-            | Access::Keys { .. }
+            | Access::Read(_)
             | Access::Script { .. } => self.extend_route(Route::AnyPartition, partitions),
             _ => Route::Here,
         }
@@ -225,10 +219,7 @@ pub(crate) fn uses_ttl(command: &Command<'_>, has_default: bool) -> bool {
         Command::MultiSet { sets } => sets.iter().any(|set| counts(&set.ttl)),
         Command::Modify(Modify { rule: Rule::Expire { ttl, .. }, .. }) => counts(ttl),
         Command::Modify(_) => has_default,
-        // Writes can record the time, and the stream commands, whose names start with X, report idle times.
-        Command::Operation(operation) => {
-            operation.writes() || operation.arguments.first().is_some_and(|name| matches!(name[..], [b'x' | b'X', ..]))
-        }
+        Command::Operation(operation) => operation.writes() || operation.properties.uses_clock,
         Command::Transaction(transaction) => {
             let mut all = transaction.commands.iter().chain(transaction.otherwise.iter().flatten());
             all.any(|command| uses_ttl(command, has_default))

@@ -1,7 +1,7 @@
 //! Checks a command against the limits on client input.
 
 use crate::limits::at_most;
-use crate::{Command, Key, LIST_ITEMS_MAX, Limit, LimitExceeded, Limits, Rule, Transaction};
+use crate::{Command, Key, LIST_ITEMS_MAX, Limit, LimitExceeded, Limits, Operation, Rule, Transaction};
 
 impl Limits {
     /// Checks `command` against the limits on keys, values and items.
@@ -49,15 +49,7 @@ impl Limits {
             },
             Command::Transfer(transfer) => self.check_key(&transfer.to, None),
             Command::Transaction(transaction) => self.check_transaction(transaction),
-            Command::Operation(operation) => {
-                self.check_batch_items(operation.keys.len())?;
-                if operation.adds_data {
-                    let mut written = operation.keys.iter().filter(|own| own.is_written);
-                    written.try_for_each(|own| self.check_key(&own.key, None))?;
-                    operation.arguments.iter().try_for_each(|argument| self.check_value(argument.len(), None))?;
-                }
-                Ok(())
-            }
+            Command::Operation(operation) => self.check_operation(operation),
             Command::List(list) => at_most(Limit::ListItems, LIST_ITEMS_MAX, list.limit, None),
             Command::ListSorted(list) => at_most(Limit::ListItems, LIST_ITEMS_MAX, list.limit, None),
             Command::Get { .. }
@@ -69,6 +61,26 @@ impl Limits {
             | Command::Clear
             | Command::ClearDatabases(_) => Ok(()),
         }
+    }
+
+    fn check_operation(&self, operation: &Operation<'_>) -> Result<(), LimitExceeded> {
+        if !operation.properties.is_on_strings {
+            self.check_batch_items(operation.keys.len())?;
+        }
+        if operation.properties.moves_members {
+            self.check_key(&operation.keys[1].key, None)?;
+        }
+        if !operation.adds_data {
+            return Ok(());
+        }
+
+        for written in operation.keys.iter().filter(|key| key.is_written) {
+            self.check_key(&written.key, None)?;
+        }
+        if operation.properties.has_encoded_arguments || !operation.writes() {
+            return Ok(());
+        }
+        operation.arguments.iter().try_for_each(|argument| self.check_value(argument.len(), None))
     }
 
     fn check_transaction(&self, transaction: &Transaction<'_>) -> Result<(), LimitExceeded> {

@@ -1,9 +1,9 @@
 //! Operations that make seeded random edits to collections of every type, for tests of storage and replication.
 
-use std::borrow::Cow;
+use std::borrow::{Cow};
 
 use kvd_types::collections::{Direction, Draft, Kind, Section};
-use kvd_types::{Answer, Command, Error, Key, Operands, Operation, OperationKey};
+use kvd_types::{Command, Error, Key, Operation, OperationKey, Call};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -14,13 +14,13 @@ const FIELD_EXPIRY_MS: u64 = 1 << 46;
 pub fn random_edits(key: Key<'static>, kind: Kind, count: u64, seed: u64) -> Command<'static> {
     let arguments = [kind as u64, count, seed].map(|number| Cow::Owned(number.to_le_bytes().to_vec())).to_vec();
     let keys = vec![OperationKey { key, is_written: true }];
-    Command::Operation(Operation { function: edit, keys, arguments, adds_data: true })
+    Command::Operation(Operation { function: edit, keys, arguments, adds_data: true, properties: Default::default() })
 }
 
-fn edit(operands: &mut Operands<'_>, arguments: &[Cow<'_, [u8]>], _: &mut Answer) -> Result<(), Error> {
-    let number = |at: usize| u64::from_le_bytes(arguments[at][..].try_into().expect("an argument has 8 bytes"));
+fn edit(call: &mut Call) -> Result<(), Error> {
+    let number = |at: usize| u64::from_le_bytes(call.arguments[at][..].try_into().expect("an argument has 8 bytes"));
     let kind = Kind::from_number(number(0) as u8).expect("the first argument is a type");
-    let draft = if operands.get(0, kind).is_ok() { operands.edit(0, kind)? } else { operands.replace(0, kind) };
+    let draft = if call.keys.get(0, kind).is_ok() { call.keys.edit(0, kind)? } else { call.keys.replace(0, kind) };
     let mut random = SmallRng::seed_from_u64(number(2));
     (0..number(1)).for_each(|_| edit_once(draft, &mut random));
     Ok(())

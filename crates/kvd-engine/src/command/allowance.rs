@@ -24,17 +24,21 @@ impl Allowance {
         Allowance { is_unlimited: false, seed }
     }
 
-    /// Returns an allowance for a command that cannot run again on another thread.
-    pub(crate) fn unlimited(self) -> Allowance {
-        Allowance { is_unlimited: true, ..self }
+    /// Returns an allowance with a seed of its own, for a command that cannot run again on another thread.
+    pub(crate) fn fork_unlimited(&mut self) -> Allowance {
+        Allowance { is_unlimited: true, seed: self.next_seed().reverse_bits() }
+    }
+
+    /// Advances a linear congruential generator with the constants of Knuth's MMIX.
+    fn next_seed(&mut self) -> u64 {
+        self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.seed
     }
 
     /// Returns the environment of the next operation.
     pub(crate) fn environment<'s>(&mut self, account: &'s MemoryAccount, now: Now) -> Environment<'s> {
-        // A linear congruential generator with the constants of Knuth's MMIX.
-        self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let budget = if self.is_unlimited { usize::MAX } else { BRIEF_MEMBERS_MAX };
-        Environment { now_ms: now.wall_ms(), seed: self.seed, budget, account }
+        Environment { now_ms: now.wall_ms(), seed: self.next_seed(), budget, account }
     }
 
     /// Checks that the command may copy this many bytes.

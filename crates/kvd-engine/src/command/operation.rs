@@ -1,4 +1,4 @@
-//! Executes operations on collections outside transactions.
+//! Executes operations outside transactions.
 
 use std::borrow::Cow;
 use std::slice;
@@ -26,7 +26,7 @@ pub(crate) fn execute(
     match (&operation.keys[..], operation.writes()) {
         ([own], false) => read_one(store, worker, &own.key, operation),
         (_, false) => read_many(store, worker, operation),
-        ([own], true) => {
+        ([own], true) if !operation.properties.is_on_strings => {
             let mut answer = Answer::default();
             let demand = CapacityDemand::NONE.operation(operation);
             let committed = write(store, worker, own, demand, |operands| {
@@ -101,6 +101,7 @@ fn mutation(
             let content_type = current.alive.and_then(|version| version.record.content_type()).map(Cow::Owned);
             return Ok(Mutation::Put { value: Cow::Owned(value), content_type, expiry: kept_expiry() });
         }
+        Outcome::Overwritten(..) | Outcome::Range(..) => unreachable!("a write to strings runs as a transaction"),
         Outcome::Edited { collection, edits } => (collection, edits, current.alive, kept_expiry()),
         Outcome::Created { collection, edits } => {
             store.in_use.check_collections_allowed()?;
@@ -110,9 +111,12 @@ fn mutation(
     Ok(Mutation::Patch(Patch { adds_data, ..Patch::new(base, collection, edits.into(), expiry) }))
 }
 
-/// Returns the operation of a command that writes exactly one key and is within the limits.
+/// Returns the operation of a command that writes exactly one collection and is within the limits.
 fn single_write<'c, 'k>(store: &Store, command: &'c Command<'k>) -> Option<&'c Operation<'k>> {
     let Command::Operation(operation) = command else { return None };
+    if operation.properties.is_on_strings {
+        return None;
+    }
     (matches!(&operation.keys[..], [own] if own.is_written) && store.limits.check(command).is_ok()).then_some(operation)
 }
 

@@ -188,7 +188,7 @@ impl Update {
         }
         let tally = self.tally;
         let mut session =
-            Session { update: self, allowance: worker.allowance.unlimited(), worker, replaced: Vec::new() };
+            Session { update: self, allowance: worker.allowance.fork_unlimited(), worker, replaced: Vec::new() };
         let result = overlay::execute(&mut session, store, command);
         let replaced = session.replaced;
         // When memory is full, accept a write only if the transaction's pending writes free more memory than they use.

@@ -9,7 +9,7 @@
 
 use kvd_types::collections::Edit;
 use kvd_types::{
-    Collection, Command, Delete, Entry, Error, Key, Kind, Modify, Operands, Operation, Outcome as Changed, Reply,
+    Collection, Command, Condition, Delete, Entry, Error, Key, Kind, Modify, Operands, Operation, Outcome as Changed, Reply,
     Revision, Rule, Set, Transfer, Transferred, Ttl,
 };
 
@@ -297,7 +297,9 @@ fn so_far(keys: &impl Overlay, key: &Key<'_>, collection: Collection, revision: 
 }
 
 fn operation(keys: &mut impl Overlay, store: &Store, operation: &Operation<'_>) -> Result<Reply, Error> {
-    keys.check_members()?;
+    if !operation.properties.is_on_strings {
+        keys.check_members()?;
+    }
     let entries = look_all(keys, operation.keys.iter().map(|own| &own.key))?;
     let (now, can_read_any_key) = (keys.moment().now, keys.can_read_any_key());
     let environment = keys.allowance().environment(&store.account, now);
@@ -325,6 +327,16 @@ fn operation(keys: &mut impl Overlay, store: &Store, operation: &Operation<'_>) 
             Changed::String(value) => {
                 let content_type = before.and_then(|entry| entry.content_type.clone());
                 set(keys, &Set { content_type, ttl: Ttl::Keep, ..Set::new(key.borrow(), value) })?;
+                continue;
+            }
+            Changed::Overwritten(value, ttl) => {
+                store.limits.check_value_bytes(value.len(), 0)?;
+                set(keys, &Set { ttl, ..Set::new(key.borrow(), value) })?;
+                continue;
+            }
+            Changed::Range(offset, bytes) => {
+                let rule = Rule::SetRange { offset, bytes };
+                modify(keys, store, &Modify { key: key.borrow(), rule, condition: Condition::Always })?;
                 continue;
             }
             Changed::Edited { collection, edits } => {

@@ -17,9 +17,8 @@ fn key(name: &str) -> Key<'static> {
 /// Parses a Redis command on collections, whose words are separated by spaces.
 fn command(line: &str) -> Command<'static> {
     let words: Vec<Cow<'static, [u8]>> = line.split(' ').map(|word| word.as_bytes().to_vec().into()).collect();
-    let mut all = kvd_redis::TABLES.iter().flat_map(|(_, table)| *table);
-    let definition = all.find(|definition| definition.name.as_bytes() == &*words[0]).expect("a known command");
-    Command::Operation(definition.operation(words, Database::ZERO).unwrap())
+    let spec = kvd_redis::lookup(&words[0], None).expect("a known command");
+    Command::Operation(spec.operation(spec.function().unwrap(), words, Database::ZERO).unwrap())
 }
 
 fn transaction(commands: Vec<Command<'static>>, on_failure: OnFailure) -> Command<'static> {

@@ -1,6 +1,5 @@
 //! Tests that collections of every type, and their older versions, are the same after a restart. `databases` adds crashes.
 
-use std::borrow::Cow;
 
 use kvd_engine::{Config, Engine, SnapshotRun, Worker};
 use kvd_failpoints::{Fault, inject};
@@ -145,15 +144,15 @@ fn detects_deleted_base_in_the_tail_taken_for_damage() {
 
 /// Returns a command that pushes `count` numbered elements of 1,000 bytes to the list, and trims it to 3,000 elements.
 fn rotate(first: u64, count: u64) -> Command<'static> {
-    fn run(operands: &mut Operands<'_>, arguments: &[Cow<'_, [u8]>], _: &mut Answer) -> Result<(), Error> {
-        let list = operands.edit(0, Kind::List)?;
-        arguments.iter().for_each(|element| list.insert(list.len(), element));
+    fn run(call: &mut Call) -> Result<(), Error> {
+        let list = call.keys.edit(0, Kind::List)?;
+        call.arguments.iter().for_each(|element| list.insert(list.len(), element));
         list.cut(0..list.len().saturating_sub(3_000));
         Ok(())
     }
     let arguments = (first..first + count).map(|number| format!("{number:1000}").into_bytes().into()).collect();
     let keys = vec![OperationKey { key: key(0), is_written: true }];
-    Command::Operation(Operation { function: run, keys, arguments, adds_data: true })
+    Command::Operation(Operation { function: run, keys, arguments, adds_data: true, properties: Default::default() })
 }
 
 /// Rotates a list of three pieces between all steps of a snapshot, and returns whether it is the same after a restart.

@@ -2,12 +2,35 @@
 
 use kvd_types::slot;
 
-use super::{Action, Built, Cluster, CommandSpec, action};
 use kvd_resp::parse::Request;
+use super::{Built, CommandSpec, action, container, help};
+use crate::action::{Action, Cluster};
+use crate::spec::commands;
+
+pub(super) const COMMANDS: &[CommandSpec] = commands! {
+    "asking" 1 [FAST NOT_QUEUED] NONE Cluster "3.0.0" "O(1)"
+        "" "Has no effect, because kvd never sends ASK redirections." Plan(asking);
+    "cluster" -2 [CONTAINER] NONE Cluster "3.0.0" "Depends on subcommand."
+        "" "A container for commands that describe a partitioned store." Plan(container);
+    "cluster|help" 2 [LOADING STALE] NONE Cluster "5.0.0" "O(1)"
+        "" "Returns helpful text about the different subcommands." Plan(help);
+    "cluster|info" 2 [LOADING STALE NOT_QUEUED NEEDS_STORE] NONE Cluster "3.0.0" "O(N) where N is the number of partitions"
+        "" "Returns the state of a partitioned store." Plan(info);
+    "cluster|keyslot" 3 [STALE NOT_QUEUED] NONE Cluster "3.0.0" "O(N) where N is the length of the name"
+        "name" "Returns the hash slot of a key." Plan(keyslot);
+    "cluster|myid" 2 [LOADING STALE NOT_QUEUED NEEDS_STORE] NONE Cluster "3.0.0" "O(1)"
+        "" "Returns the ID of this node." Plan(myid);
+    "cluster|nodes" 2 [LOADING STALE NOT_QUEUED NEEDS_STORE] NONE Cluster "3.0.0" "O(N) where N is the number of partitions"
+        "" "Returns the nodes and the slots for which each node is the leader." Plan(nodes);
+    "cluster|shards" 2 [LOADING STALE NOT_QUEUED NEEDS_STORE] NONE Cluster "7.0.0" "O(N) where N is the number of partitions"
+        "" "Returns the slots for which each node is the leader." Plan(shards);
+    "cluster|slots" 2 [LOADING STALE NOT_QUEUED NEEDS_STORE] NONE Cluster "3.0.0" "O(N) where N is the number of partitions"
+        "" "Returns the slots of each partition, and its leader." Plan(slots);
+};
 
 macro_rules! plain {
     ($($name:ident $asked:ident;)*) => {
-        $(pub(super) fn $name<'r>(_: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
+        $(fn $name<'r>(_: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
             action(Action::Cluster(Cluster::$asked))
         })*
     };
@@ -22,6 +45,6 @@ plain! {
     slots Slots;
 }
 
-pub(super) fn keyslot<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn keyslot<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     action(Action::Cluster(Cluster::KeySlot(slot(request.get(2)))))
 }

@@ -1,8 +1,39 @@
 //! Parses SLOWLOG, LATENCY and CONFIG RESETSTAT.
 
-use super::{Action, Built, CommandSpec, Diagnostics, action};
 use kvd_resp::parse::Request;
 use kvd_resp::{error, number};
+use super::{Built, CommandSpec, action, container, help};
+use crate::action::{Action, Diagnostics};
+use crate::spec::commands;
+
+pub(super) const COMMANDS: &[CommandSpec] = commands! {
+    "config|resetstat" 2 [ADMIN NOSCRIPT LOADING STALE] NONE Server "2.0.0" "O(1)"
+        "" "Resets the statistics that INFO reports." Plan(config_resetstat);
+    "latency" -2 [CONTAINER] NONE Server "2.8.13" "Depends on subcommand."
+        "" "A container for latency diagnostics commands." Plan(container);
+    "latency|doctor" 2 [ADMIN NOSCRIPT LOADING STALE] NONE Server "2.8.13" "O(1)"
+        "" "Returns a summary of the latency spikes." Plan(latency_doctor);
+    "latency|help" 2 [LOADING STALE] NONE Server "2.8.13" "O(1)"
+        "" "Returns helpful text about the different subcommands." Plan(help);
+    "latency|histogram" -2 [ADMIN NOSCRIPT LOADING STALE] NONE Server "7.0.0" "O(N) where N is the number of commands"
+        "[command...]" "Returns the cumulative distribution of the latencies of commands." Plan(latency_histogram);
+    "latency|history" 3 [ADMIN NOSCRIPT LOADING STALE] NONE Server "2.8.13" "O(1)"
+        "event" "Returns the time and latency of an event's recent spikes." Plan(latency_history);
+    "latency|latest" 2 [ADMIN NOSCRIPT LOADING STALE] NONE Server "2.8.13" "O(1)"
+        "" "Returns the latest and the longest latency spike." Plan(latency_latest);
+    "latency|reset" -2 [ADMIN NOSCRIPT LOADING STALE] NONE Server "2.8.13" "O(1)"
+        "[event...]" "Forgets the latency spikes." Plan(latency_reset);
+    "slowlog" -2 [CONTAINER] NONE Server "2.2.12" "Depends on subcommand."
+        "" "A container for slow log commands." Plan(container);
+    "slowlog|get" -2 [ADMIN LOADING STALE] NONE Server "2.2.12" "O(N) where N is the number of entries returned"
+        "[count]" "Returns the newest entries of the slow log." Plan(slowlog_get);
+    "slowlog|help" 2 [LOADING STALE] NONE Server "6.2.0" "O(1)"
+        "" "Returns helpful text about the different subcommands." Plan(help);
+    "slowlog|len" 2 [ADMIN LOADING STALE] NONE Server "2.2.12" "O(1)"
+        "" "Returns the number of entries in the slow log." Plan(slowlog_len);
+    "slowlog|reset" 2 [ADMIN LOADING STALE] NONE Server "2.2.12" "O(1)"
+        "" "Clears all entries from the slow log." Plan(slowlog_reset);
+};
 
 /// The number of entries that SLOWLOG GET returns by default.
 const ENTRIES_DEFAULT: usize = 10;
@@ -14,7 +45,7 @@ fn diagnose(command: Diagnostics<'_>) -> Built<'_> {
 /// Defines the parsers for commands that take no arguments.
 macro_rules! plain {
     ($($name:ident $command:ident;)*) => {
-        $(pub(super) fn $name<'r>(_: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
+        $(fn $name<'r>(_: &'static CommandSpec, _: &Request<'r>) -> Built<'r> {
             diagnose(Diagnostics::$command)
         })*
     };
@@ -28,7 +59,7 @@ plain! {
     slowlog_reset SlowLogReset;
 }
 
-pub(super) fn slowlog_get<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn slowlog_get<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let count = match request.len() {
         2 => ENTRIES_DEFAULT,
         3 => match number::integer(request.get(2)) {
@@ -40,14 +71,14 @@ pub(super) fn slowlog_get<'r>(record: &'static CommandSpec, request: &Request<'r
     diagnose(Diagnostics::SlowLogGet(count))
 }
 
-pub(super) fn latency_histogram<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn latency_histogram<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     diagnose(Diagnostics::LatencyHistogram(request.from(2).collect()))
 }
 
-pub(super) fn latency_history<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn latency_history<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     diagnose(Diagnostics::LatencyHistory(request.get(2)))
 }
 
-pub(super) fn latency_reset<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn latency_reset<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     diagnose(Diagnostics::LatencyReset(request.from(2).collect()))
 }

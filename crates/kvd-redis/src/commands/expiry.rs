@@ -2,11 +2,34 @@
 
 use kvd_types::{Command, Condition, ExpiryCondition, Modify, Rule, Ttl};
 
-use super::{Built, CommandSpec, is, key, one};
 use kvd_resp::error::{self, RespError};
 use kvd_resp::number;
 use kvd_resp::parse::Request;
 use crate::reply::ReplyFormat;
+use super::{Built, CommandSpec, is, key, one};
+use crate::spec::commands;
+
+pub(super) const COMMANDS: &[CommandSpec] = commands! {
+    "expire" -3 [WRITE FAST] ONE Generic "1.0.0" "O(1)"
+        "key seconds [NX|XX|GT|LT]" "Sets the expiration time of a key in seconds." Plan(expire);
+    "expireat" -3 [WRITE FAST] ONE Generic "1.2.0" "O(1)"
+        "key unix-time-seconds [NX|XX|GT|LT]" "Sets the expiration time of a key to a Unix timestamp." Plan(expireat);
+    "expiretime" 2 [READ FAST] ONE Generic "7.0.0" "O(1)"
+        "key" "Returns the expiration time of a key as a Unix timestamp." Plan(expiretime);
+    "persist" 2 [WRITE FAST] ONE Generic "2.2.0" "O(1)"
+        "key" "Removes the expiration time of a key." Plan(persist);
+    "pexpire" -3 [WRITE FAST] ONE Generic "2.6.0" "O(1)"
+        "key milliseconds [NX|XX|GT|LT]" "Sets the expiration time of a key in milliseconds." Plan(pexpire);
+    "pexpireat" -3 [WRITE FAST] ONE Generic "2.6.0" "O(1)"
+        "key unix-time-milliseconds [NX|XX|GT|LT]" "Sets the expiration time of a key to a Unix milliseconds timestamp."
+        Plan(pexpireat);
+    "pexpiretime" 2 [READ FAST] ONE Generic "7.0.0" "O(1)"
+        "key" "Returns the expiration time of a key as a Unix milliseconds timestamp." Plan(pexpiretime);
+    "pttl" 2 [READ FAST] ONE Generic "2.6.0" "O(1)"
+        "key" "Returns the expiration time in milliseconds of a key." Plan(pttl);
+    "ttl" 2 [READ FAST] ONE Generic "1.0.0" "O(1)"
+        "key" "Returns the expiration time in seconds of a key." Plan(ttl);
+};
 
 /// The unit and reference point of an expiry argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,22 +55,22 @@ impl TimeFormat {
         names.into_iter().find(|(name, _)| is(word, name)).map(|(_, moment)| moment)
     }
 
-    fn milliseconds(self, record: &'static CommandSpec, text: &[u8]) -> Result<i64, RespError> {
+    fn milliseconds(self, command: &str, text: &[u8]) -> Result<i64, RespError> {
         let value = number::integer(text).ok_or(error::NOT_AN_INTEGER)?;
         let ms = value.checked_mul(self.unit_ms).filter(|ms| self.is_absolute || *ms <= TTL_MS_MAX);
-        ms.ok_or_else(|| error::expire_time(record.name))
+        ms.ok_or_else(|| error::expire_time(command))
     }
 
     /// Parses the expiry option of a command such as SET. The number must be positive.
-    pub(super) fn ttl(self, record: &'static CommandSpec, text: &[u8]) -> Result<Ttl, RespError> {
-        let ms = self.milliseconds(record, text)?;
-        let ms = u64::try_from(ms).ok().filter(|ms| *ms > 0).ok_or_else(|| error::expire_time(record.name))?;
+    pub(super) fn ttl(self, command: &str, text: &[u8]) -> Result<Ttl, RespError> {
+        let ms = self.milliseconds(command, text)?;
+        let ms = u64::try_from(ms).ok().filter(|ms| *ms > 0).ok_or_else(|| error::expire_time(command))?;
         Ok(if self.is_absolute { Ttl::At(ms) } else { Ttl::Ms(ms) })
     }
 
     /// Parses the time argument of a command such as EXPIRE. A time in the past is allowed and deletes the key.
-    fn any(self, record: &'static CommandSpec, text: &[u8]) -> Result<Ttl, RespError> {
-        let ms = self.milliseconds(record, text)?;
+    fn any(self, command: &str, text: &[u8]) -> Result<Ttl, RespError> {
+        let ms = self.milliseconds(command, text)?;
         Ok(match u64::try_from(ms) {
             Ok(ms) if self.is_absolute => Ttl::At(ms),
             Ok(ms) if ms > 0 => Ttl::Ms(ms),
@@ -80,7 +103,7 @@ fn set_expiry<'r>(record: &'static CommandSpec, request: &Request<'r>, moment: T
         (_, true, ..) => ExpiryCondition::Present,
         _ => ExpiryCondition::Always,
     };
-    let rule = Rule::Expire { ttl: moment.any(record, request.get(2))?, only };
+    let rule = Rule::Expire { ttl: moment.any(record.name, request.get(2))?, only };
     modify(request, rule)
 }
 
@@ -89,23 +112,23 @@ fn modify<'r>(request: &Request<'r>, rule: Rule) -> Built<'r> {
     one(Command::Modify(modify), ReplyFormat::Changed)
 }
 
-pub(super) fn expire<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn expire<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     set_expiry(record, request, IN_SECONDS)
 }
 
-pub(super) fn pexpire<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn pexpire<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     set_expiry(record, request, IN_MILLISECONDS)
 }
 
-pub(super) fn expireat<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn expireat<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     set_expiry(record, request, AT_SECONDS)
 }
 
-pub(super) fn pexpireat<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn pexpireat<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     set_expiry(record, request, AT_MILLISECONDS)
 }
 
-pub(super) fn persist<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn persist<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     modify(request, Rule::Expire { ttl: Ttl::None, only: ExpiryCondition::Present })
 }
 
@@ -113,18 +136,18 @@ fn ask<'r>(request: &Request<'r>, shape: ReplyFormat) -> Built<'r> {
     one(Command::Peek { key: key(request, 1)? }, shape)
 }
 
-pub(super) fn ttl<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn ttl<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     ask(request, ReplyFormat::Expiry { in_seconds: true, is_absolute: false })
 }
 
-pub(super) fn pttl<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn pttl<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     ask(request, ReplyFormat::Expiry { in_seconds: false, is_absolute: false })
 }
 
-pub(super) fn expiretime<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn expiretime<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     ask(request, ReplyFormat::Expiry { in_seconds: true, is_absolute: true })
 }
 
-pub(super) fn pexpiretime<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn pexpiretime<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     ask(request, ReplyFormat::Expiry { in_seconds: false, is_absolute: true })
 }

@@ -2,12 +2,56 @@
 
 use kvd_types::{Command, Databases, Delete, Transfer};
 
-use super::{Built, CommandSpec, Commands, Plan, database, integer, is, key, keys_from, one};
 use kvd_resp::error;
 use kvd_resp::parse::Request;
 use crate::reply::ReplyFormat;
+use super::{Built, CommandSpec, Commands, Plan, container, database, help, integer, is, key, keys_from, one};
+use crate::spec::commands;
 
-pub(super) fn del<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+pub(super) const COMMANDS: &[CommandSpec] = commands! {
+    "copy" -3 [WRITE DENYOOM] TWO Generic "6.2.0" "O(1)"
+        "source destination [DB destination-db] [REPLACE]" "Copies the value of a key to a new key." Plan(copy);
+    "del" -2 [WRITE] ALL Generic "1.0.0" "O(N) where N is the number of keys"
+        "key..." "Deletes one or more keys atomically." Plan(del);
+    "exists" -2 [READ FAST] ALL Generic "1.0.0" "O(N) where N is the number of keys"
+        "key..." "Determines whether one or more keys exist." Plan(exists);
+    "flushall" -1 [WRITE] NONE Server "1.0.0" "O(1), memory is freed in the background"
+        "[ASYNC|SYNC]" "Removes all keys of all databases." Plan(flushall);
+    "flushdb" -1 [WRITE] NONE Server "1.0.0" "O(1), memory is freed in the background"
+        "[ASYNC|SYNC]" "Removes all keys of the selected database." Plan(flushdb);
+    "memory" -2 [CONTAINER] NONE Server "4.0.0" "Depends on subcommand."
+        "" "A container for memory diagnostics commands." Plan(container);
+    "memory|help" 2 [LOADING STALE] NONE Server "4.0.0" "O(1)"
+        "" "Returns helpful text about the different subcommands." Plan(help);
+    "memory|usage" -3 [READ] SECOND Server "4.0.0" "O(1)"
+        "key [SAMPLES count]" "Estimates the memory usage of a key." Plan(memory_usage);
+    "move" 3 [WRITE FAST] ONE Generic "1.0.0" "O(1)"
+        "key db" "Moves a key to another database, unless the key already exists there." Plan(move_);
+    "object" -2 [CONTAINER] NONE Generic "2.2.3" "Depends on subcommand."
+        "" "A container for object introspection commands." Plan(container);
+    "object|encoding" 3 [READ] SECOND Generic "2.2.3" "O(1)"
+        "key" "Returns the internal encoding that Redis would use for a value." Plan(object_encoding);
+    "object|freq" 3 [READ] SECOND Generic "4.0.0" "O(1)"
+        "key" "Returns an error for an existing key, because kvd does not track access frequency." Plan(object_freq);
+    "object|help" 2 [LOADING STALE] NONE Generic "6.2.0" "O(1)"
+        "" "Returns helpful text about the different subcommands." Plan(help);
+    "object|idletime" 3 [READ] SECOND Generic "2.2.3" "O(1)"
+        "key" "Returns 0 for an existing key, because kvd does not track idle time." Plan(object_idletime);
+    "object|refcount" 3 [READ] SECOND Generic "2.2.3" "O(1)"
+        "key" "Returns the reference count of a value, which is always 1." Plan(object_refcount);
+    "rename" 3 [WRITE] TWO Generic "1.0.0" "O(1)"
+        "key newkey" "Renames a key and overwrites the destination." Plan(rename);
+    "renamenx" 3 [WRITE FAST] TWO Generic "1.0.0" "O(1)"
+        "key newkey" "Renames a key only when the target key name doesn't exist." Plan(renamenx);
+    "touch" -2 [READ FAST] ALL Generic "3.2.1" "O(N) where N is the number of keys"
+        "key..." "Returns how many of the given keys exist." Plan(touch);
+    "type" 2 [READ FAST] ONE Generic "1.0.0" "O(1)"
+        "key" "Determines the type of value stored at a key." Plan(type_);
+    "unlink" -2 [WRITE FAST] ALL Generic "4.0.0" "O(N) where N is the number of keys"
+        "key..." "Deletes one or more keys atomically." Plan(del);
+};
+
+fn del<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     if request.len() == 2 {
         return one(Command::Delete(Delete::new(key(request, 1)?)), ReplyFormat::Count);
     }
@@ -15,7 +59,7 @@ pub(super) fn del<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'
     one(Command::MultiDelete { deletes, require_all: false }, ReplyFormat::Count)
 }
 
-pub(super) fn exists<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn exists<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     if request.len() == 2 {
         return one(Command::Get { key: key(request, 1)? }, ReplyFormat::Count);
     }
@@ -23,7 +67,7 @@ pub(super) fn exists<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Buil
 }
 
 /// Implements TOUCH as one get per key, which marks each key as recently used.
-pub(super) fn touch<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn touch<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     if request.len() == 2 {
         return one(Command::Get { key: key(request, 1)? }, ReplyFormat::Count);
     }
@@ -36,27 +80,27 @@ fn ask<'r>(request: &Request<'r>, index: usize, shape: ReplyFormat) -> Built<'r>
     one(Command::Peek { key: key(request, index)? }, shape)
 }
 
-pub(super) fn type_<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn type_<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     ask(request, 1, ReplyFormat::Type)
 }
 
-pub(super) fn object_encoding<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn object_encoding<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     ask(request, 2, ReplyFormat::Encoding)
 }
 
-pub(super) fn object_idletime<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn object_idletime<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     ask(request, 2, ReplyFormat::IdleTime)
 }
 
-pub(super) fn object_refcount<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn object_refcount<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     ask(request, 2, ReplyFormat::ReferenceCount)
 }
 
-pub(super) fn object_freq<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn object_freq<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     ask(request, 2, ReplyFormat::Frequency)
 }
 
-pub(super) fn memory_usage<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn memory_usage<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     match request.len() {
         3 => {}
         // SAMPLES is validated but ignored, because the size of every value is known exactly.
@@ -66,11 +110,11 @@ pub(super) fn memory_usage<'r>(_: &'static CommandSpec, request: &Request<'r>) -
     ask(request, 2, ReplyFormat::Memory { key_bytes: request.get(2).len() })
 }
 
-pub(super) fn rename<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn rename<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     transfer(request, true, ReplyFormat::Renamed)
 }
 
-pub(super) fn renamenx<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn renamenx<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     transfer(request, false, ReplyFormat::RenamedIfAbsent)
 }
 
@@ -83,7 +127,7 @@ fn transfer<'r>(request: &Request<'r>, replace: bool, shape: ReplyFormat) -> Bui
     one(Command::Transfer(Transfer { from, to, replace, keep: false }), shape)
 }
 
-pub(super) fn copy<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn copy<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let (mut replace, mut target) = (false, request.database());
     let mut at = 3;
     while at < request.len() {
@@ -100,7 +144,7 @@ pub(super) fn copy<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<
     to_another(Transfer { from: key(request, 1)?, to: key(request, 2)?.in_database(target), replace, keep: true })
 }
 
-pub(super) fn move_<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn move_<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let to = key(request, 1)?.in_database(database(integer(request, 2)?)?);
     to_another(Transfer { from: key(request, 1)?, to, replace: false, keep: false })
 }
@@ -112,11 +156,11 @@ fn to_another(transfer: Transfer<'_>) -> Built<'_> {
     one(Command::Transfer(transfer), ReplyFormat::Copied)
 }
 
-pub(super) fn flushall<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn flushall<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     flush(request, Databases::ALL)
 }
 
-pub(super) fn flushdb<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn flushdb<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     flush(request, request.database().into())
 }
 

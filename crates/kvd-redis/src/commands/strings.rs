@@ -4,17 +4,75 @@
 use std::collections::HashSet;
 use std::ops::Range;
 
+use bytes::Bytes;
 use kvd_types::{ANY_COLLECTION, ANY_STRING, Command, Condition, Delete, ExpiryCondition, Key, Modify, Rule, Set, Ttl};
 
-use super::Conditional;
-use super::conditional::Test;
+use super::conditional::set_compared;
+use super::set_options::{Expiry, SetOptions, Test};
+use crate::operations::plan_operation;
 use super::expiry::{self, TimeFormat};
-use super::{Action, Built, CommandSpec, Commands, Plan, action, integer, is, key, keys_from, one};
 use kvd_resp::error::{self, RespError};
 use crate::lcs::Lcs;
 use kvd_resp::number;
 use kvd_resp::parse::Request;
 use crate::reply::ReplyFormat;
+use super::{Built, CommandSpec, Commands, Plan, action, integer, is, key, keys_from, one};
+use crate::action::{Action};
+use crate::spec::commands;
+
+pub(super) const COMMANDS: &[CommandSpec] = commands! {
+    "append" 3 [WRITE DENYOOM FAST] ONE String "2.0.0" "O(N) with N being the length of the value"
+        "key value" "Appends to the value of a key. Creates the key if it doesn't exist." Plan(append);
+    "decr" 2 [WRITE DENYOOM FAST] ONE String "1.0.0" "O(1)"
+        "key" "Decrements the integer value of a key by one. Uses 0 as initial value if the key doesn't exist." Plan(decr);
+    "decrby" 3 [WRITE DENYOOM FAST] ONE String "1.0.0" "O(1)"
+        "key decrement" "Decrements a number from the integer value of a key." Plan(decrby);
+    "get" 2 [READ FAST] ONE String "1.0.0" "O(1)"
+        "key" "Returns the string value of a key." Plan(get);
+    "getdel" 2 [WRITE FAST] ONE String "6.2.0" "O(1)"
+        "key" "Returns the string value of a key after deleting the key." Plan(getdel);
+    "getex" -2 [WRITE FAST] ONE String "6.2.0" "O(1)"
+        "key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST]"
+        "Returns the string value of a key after setting its expiration time." Plan(getex);
+    "getrange" 4 [READ] ONE String "2.4.0" "O(N) where N is the length of the returned string"
+        "key start end" "Returns a substring of the string stored at a key." Plan(getrange);
+    "getset" 3 [WRITE DENYOOM FAST] ONE String "1.0.0" "O(1)"
+        "key value" "Returns the previous string value of a key after setting it to a new value." Plan(getset);
+    "incr" 2 [WRITE DENYOOM FAST] ONE String "1.0.0" "O(1)"
+        "key" "Increments the integer value of a key by one. Uses 0 as initial value if the key doesn't exist." Plan(incr);
+    "incrby" 3 [WRITE DENYOOM FAST] ONE String "1.0.0" "O(1)"
+        "key increment" "Increments the integer value of a key by a number." Plan(incrby);
+    "incrbyfloat" 3 [WRITE DENYOOM FAST] ONE String "2.6.0" "O(1)"
+        "key increment" "Increments the floating point value of a key by a number." Plan(incrbyfloat);
+    "lcs" -3 [READ NOT_QUEUED] TWO String "7.0.0" "O(N*M) where N and M are the lengths of the values"
+        "key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]" "Finds the longest common substring." Plan(lcs);
+    "mget" -2 [READ FAST] ALL String "1.0.0" "O(N) where N is the number of keys"
+        "key..." "Returns the string values of one or more keys, read at a single revision." Plan(mget);
+    "mset" -3 [WRITE DENYOOM] PAIRS String "1.0.1" "O(N) where N is the number of keys"
+        "key value [key value...]" "Sets the string values of one or more keys atomically." Plan(mset);
+    "msetex" -4 [WRITE DENYOOM MOVABLE_KEYS] COUNTED_PAIRS String "8.4.0" "O(N) where N is the number of keys"
+        "numkeys key value [key value...] [NX|XX] \
+         [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]"
+        "Sets several keys atomically, with a shared expiration time." Plan(msetex);
+    "msetnx" -3 [WRITE DENYOOM] PAIRS String "1.0.1" "O(N) where N is the number of keys"
+        "key value [key value...]" "Sets the string values of one or more keys, only when none of them exists." Plan(msetnx);
+    "psetex" 4 [WRITE DENYOOM] ONE String "2.6.0" "O(1)"
+        "key milliseconds value" "Sets both string value and expiration time in milliseconds of a key." Plan(psetex);
+    "set" -3 [WRITE DENYOOM] ONE String "1.0.0" "O(1)"
+        "key value [NX|XX|IFEQ comparison-value|IFNE comparison-value|IFDEQ digest|IFDNE digest] [GET] \
+         [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]"
+        "Sets the string value of a key, replacing any existing value." Plan(set);
+    "setex" 4 [WRITE DENYOOM] ONE String "2.0.0" "O(1)"
+        "key seconds value" "Sets the string value and expiration time of a key." Plan(setex);
+    "setnx" 3 [WRITE DENYOOM FAST] ONE String "1.0.0" "O(1)"
+        "key value" "Sets the string value of a key only when the key doesn't exist." Plan(setnx);
+    "setrange" 4 [WRITE DENYOOM] ONE String "2.2.0" "O(N) with N being the length of the value"
+        "key offset value" "Overwrites a part of a string value with another by an offset." Plan(setrange);
+    "strlen" 2 [READ FAST] ONE String "2.2.0" "O(1)"
+        "key" "Returns the length of a string value." Plan(strlen);
+    "substr" 4 [READ] ONE String "1.0.0" "O(N) where N is the length of the returned string"
+        "key start end" "Returns a substring from a string value." Plan(getrange);
+};
 
 /// Returns a plan that atomically reads `key` and then executes `then`. The reply is the key's previous value.
 fn with_previous<'r>(key: &Key<'r>, mut then: Command<'r>) -> Built<'r> {
@@ -38,148 +96,84 @@ fn modify<'r>(request: &Request<'r>, rule: Rule, shape: ReplyFormat) -> Built<'r
     one(Command::Modify(modify), shape)
 }
 
-pub(super) fn get<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn get<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     Ok(Plan::Get(key(request, 1)?))
 }
 
-pub(super) fn strlen<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn strlen<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     one(Command::Get { key: key(request, 1)? }, ReplyFormat::Length)
 }
 
-pub(super) fn getrange<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn getrange<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let (start, end) = (integer(request, 2)?, integer(request, 3)?);
     one(Command::Get { key: key(request, 1)? }, ReplyFormat::Range { start, end })
 }
 
-pub(super) fn mget<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn mget<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     one(Command::MultiGet { keys: keys_from(request, 1)?, require_all: false }, ReplyFormat::Values)
 }
 
-pub(super) fn set<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn set<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let mut set = Set::new(key(request, 1)?, request.value(2));
     if request.len() == 3 {
         return one(Command::Set(set), ReplyFormat::Set);
     }
-    let (mut expiry, mut test, mut wants_previous) = (None, None, false);
-    // A condition may be repeated, but not combined with another condition.
-    let mut test_word: Option<&[u8]> = None;
-    let mut at = 3;
-    while at < request.len() {
-        let word = request.get(at);
-        let existence = Test::existence(word).map(|condition| (Test::Native(condition), 0));
-        if let Some((parsed, operands)) = existence.or_else(|| Some((Test::parse(request, at)?, 1))) {
-            if test_word.replace(word).is_some_and(|before| !before.eq_ignore_ascii_case(word)) {
-                return Err(error::SYNTAX.into());
-            }
-            test = Some(parsed);
-            at += operands;
-        } else if is(word, "get") {
-            wants_previous = true;
-        } else if let Some(said) = Expiry::said(request, at, &expiry, ("keepttl", Ttl::Keep)) {
-            at += said.values();
-            expiry = Some(said);
-        } else {
-            return Err(error::SYNTAX.into());
-        }
-        at += 1;
-    }
-    set.ttl = expiry.map_or(Ok(Ttl::Default), |expiry| expiry.ttl(record, request))?;
-    match test {
-        None => {}
-        Some(Test::Native(condition)) => set.condition = condition,
-        Some(Test::Compared(comparison)) => {
-            let (key, shape) = (set.key.clone(), if wants_previous { ReplyFormat::Previous } else { ReplyFormat::Set });
-            return action(Action::Conditional(Box::new(Conditional {
-                key,
-                comparison,
-                write: Command::Set(set),
-                shape,
-            })));
-        }
-    }
-    if wants_previous {
+
+    let options = SetOptions::parse(request.from(3))?;
+    set.ttl = options.ttl;
+    set.condition = match options.test {
+        None => Condition::Always,
+        Some(Test::Absent) => Condition::Absent,
+        Some(Test::Exists) => Condition::Exists,
+        Some(Test::ValueEquals) => Condition::Value(Bytes::copy_from_slice(options.operand)),
+        Some(Test::Compared(_)) => return plan_operation(record, set_compared, request),
+    };
+
+    if options.returns_previous {
         let key = set.key.clone();
         return with_previous(&key, Command::Set(set));
     }
     one(Command::Set(set), ReplyFormat::Set)
 }
 
-/// An expiry option of SET or GETEX.
-enum Expiry {
-    /// An option without an argument: KEEPTTL or PERSIST.
-    Plain(Ttl),
-    /// A time format and the position of its argument.
-    Moment(TimeFormat, usize),
-}
-
-impl Expiry {
-    /// Parses the expiry option at position `at`. Returns `None` if there is no such option or it conflicts with the
-    /// earlier option `before`. `plain` is the command's argument-less option and its meaning.
-    fn said(request: &Request<'_>, at: usize, before: &Option<Expiry>, plain: (&str, Ttl)) -> Option<Expiry> {
-        let word = request.get(at);
-        if is(word, plain.0) {
-            return matches!(before, None | Some(Expiry::Plain(_))).then_some(Expiry::Plain(plain.1));
-        }
-        let moment = TimeFormat::named(word).filter(|_| at + 1 < request.len())?;
-        let fits = match before {
-            None => true,
-            Some(Expiry::Plain(_)) => false,
-            Some(Expiry::Moment(before, _)) => *before == moment,
-        };
-        fits.then_some(Expiry::Moment(moment, at + 1))
-    }
-
-    /// Returns the number of arguments that follow the option name.
-    fn values(&self) -> usize {
-        usize::from(matches!(self, Expiry::Moment(..)))
-    }
-
-    fn ttl(self, record: &'static CommandSpec, request: &Request<'_>) -> Result<Ttl, RespError> {
-        match self {
-            Expiry::Plain(ttl) => Ok(ttl),
-            Expiry::Moment(moment, at) => moment.ttl(record, request.get(at)),
-        }
-    }
-}
-
-pub(super) fn setnx<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn setnx<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let set = Set { condition: Condition::Absent, ..Set::new(key(request, 1)?, request.value(2)) };
     one(Command::Set(set), ReplyFormat::SetIfAbsent)
 }
 
 fn set_with_expiry<'r>(record: &'static CommandSpec, request: &Request<'r>, moment: TimeFormat) -> Built<'r> {
-    let ttl = moment.ttl(record, request.get(2))?;
+    let ttl = moment.ttl(record.name, request.get(2))?;
     one(Command::Set(Set { ttl, ..Set::new(key(request, 1)?, request.value(3)) }), ReplyFormat::Set)
 }
 
-pub(super) fn setex<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn setex<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     set_with_expiry(record, request, expiry::IN_SECONDS)
 }
 
-pub(super) fn psetex<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn psetex<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     set_with_expiry(record, request, expiry::IN_MILLISECONDS)
 }
 
-pub(super) fn getset<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn getset<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let key = key(request, 1)?;
     with_previous(&key, Command::Set(Set::new(key.clone(), request.value(2))))
 }
 
-pub(super) fn getdel<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn getdel<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let key = key(request, 1)?;
     with_previous(&key, Command::Delete(Delete::new(key.clone())))
 }
 
-pub(super) fn getex<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn getex<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let key = key(request, 1)?;
-    let (mut expiry, mut at) = (None, 2);
-    while at < request.len() {
-        let said = Expiry::said(request, at, &expiry, ("persist", Ttl::None)).ok_or(error::SYNTAX)?;
-        at += 1 + said.values();
-        expiry = Some(said);
+    let mut words = request.from(2);
+    let mut expiry = None;
+    while let Some(word) = words.next() {
+        expiry = Some(Expiry::parse(word, &mut words, expiry, ("persist", Ttl::None))?);
     }
+
     let Some(expiry) = expiry else { return Ok(Plan::Get(key)) };
-    let rule = Rule::Expire { ttl: expiry.ttl(record, request)?, only: ExpiryCondition::Always };
+    let rule = Rule::Expire { ttl: expiry.ttl(record.name)?, only: ExpiryCondition::Always };
     with_previous(&key, Command::Modify(Modify { key: key.clone(), rule, condition: Condition::Always }))
 }
 
@@ -208,43 +202,47 @@ fn pairs_in<'r>(request: &Request<'r>, range: Range<usize>, condition: &Conditio
     Ok(sets)
 }
 
-pub(super) fn mset<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn mset<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     one(Command::MultiSet { sets: pairs(record, request, &Condition::Always)? }, ReplyFormat::Ok)
 }
 
-pub(super) fn msetnx<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn msetnx<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     one(Command::MultiSet { sets: pairs(record, request, &Condition::Absent)? }, ReplyFormat::SetIfAbsent)
 }
 
-pub(super) fn msetex<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn msetex<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let count = number::integer(request.get(1)).filter(|count| (1..=i64::from(i32::MAX)).contains(count));
     let end = 2 + 2 * count.ok_or("ERR invalid numkeys value")? as usize;
     if end > request.len() {
         return Err("ERR wrong number of key-value pairs".into());
     }
-    let (mut expiry, mut condition, mut at) = (None, None, end);
-    while at < request.len() {
-        match Test::existence(request.get(at)) {
-            Some(parsed) if condition.as_ref().is_none_or(|before| *before == parsed) => condition = Some(parsed),
-            _ => {
-                let said = Expiry::said(request, at, &expiry, ("keepttl", Ttl::Keep)).ok_or(error::SYNTAX)?;
-                at += said.values();
-                expiry = Some(said);
-            }
+
+    let mut words = request.from(end);
+    let mut expiry = None;
+    let mut test = None;
+    while let Some(word) = words.next() {
+        match Test::named(word) {
+            Some(named) if !named.has_operand() && test.is_none_or(|earlier| earlier == named) => test = Some(named),
+            _ => expiry = Some(Expiry::parse(word, &mut words, expiry, ("keepttl", Ttl::Keep))?),
         }
-        at += 1;
     }
-    let ttl = expiry.map_or(Ok(Ttl::Default), |expiry| expiry.ttl(record, request))?;
-    let mut sets = pairs_in(request, 2..end, &condition.unwrap_or_default())?;
+    let condition = match test {
+        None => Condition::Always,
+        Some(Test::Absent) => Condition::Absent,
+        Some(_) => Condition::Exists,
+    };
+
+    let ttl = expiry.map_or(Ok(Ttl::Default), |expiry| expiry.ttl(record.name))?;
+    let mut sets = pairs_in(request, 2..end, &condition)?;
     sets.iter_mut().for_each(|set| set.ttl = ttl);
     one(Command::MultiSet { sets }, ReplyFormat::SetIfAbsent)
 }
 
-pub(super) fn append<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn append<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     modify(request, Rule::Append { bytes: request.value(2) }, ReplyFormat::Length)
 }
 
-pub(super) fn setrange<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn setrange<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let offset = usize::try_from(integer(request, 2)?).map_err(|_| error::OFFSET_OUT_OF_RANGE)?;
     if request.get(3).is_empty() {
         // An empty SETRANGE writes nothing at any offset, so only return the current length.
@@ -257,28 +255,28 @@ fn increment<'r>(request: &Request<'r>, by: i64) -> Built<'r> {
     modify(request, Rule::Increment { by }, ReplyFormat::Integer)
 }
 
-pub(super) fn incr<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn incr<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     increment(request, 1)
 }
 
-pub(super) fn decr<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn decr<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     increment(request, -1)
 }
 
-pub(super) fn incrby<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn incrby<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     increment(request, integer(request, 2)?)
 }
 
-pub(super) fn decrby<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn decrby<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     increment(request, integer(request, 2)?.checked_neg().ok_or(error::DECREMENT_OVERFLOW)?)
 }
 
-pub(super) fn incrbyfloat<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn incrbyfloat<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let by = number::decimal(request.get(2)).ok_or(error::NOT_A_FLOAT)?;
     modify(request, Rule::IncrementDecimal { by: by.into() }, ReplyFormat::Float)
 }
 
-pub(super) fn lcs<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+fn lcs<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
     let mut asked = Lcs::default();
     let mut at = 3;
     while at < request.len() {

@@ -6,6 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
+use kvd_redis::Flags;
 use tempfile::TempDir;
 
 use crate::reply::{Protocol, Reply};
@@ -143,7 +144,7 @@ impl Server {
 
 impl Target for Server {
     fn call(&mut self, request: &Request) -> Reply {
-        match (definition(request).map(|definition| definition.is_blocking), self.wrapper) {
+        match (definition(request).map(|definition| definition.flags.has(Flags::BLOCKING)), self.wrapper) {
             (None, _) | (Some(false), Wrapper::Plain) => {
                 let [reply] = self.connection.exchange([request]);
                 reply

@@ -1,13 +1,12 @@
 //! Examples of the commands on sets.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use kvd_types::collections::{Draft, MemoryAccount};
-use kvd_types::{Answer, Database, Environment, Kind, Operands, ValueRef};
+use kvd_types::{Answer, Call, Limits, Environment, Kind, Operands, ValueRef};
 
 use crate::reply::Protocol;
-use crate::store::{Store, definition};
+use crate::store::{Store, operation};
 use crate::{Target, words};
 
 #[test]
@@ -43,11 +42,11 @@ fn an_endless_sample_stops_at_the_limit_of_the_answer() {
     set.put(b"member", b"");
     let (set, _) = set.finish();
     let request = words("SRANDMEMBER s -9223372036854775807");
-    let arguments = request.iter().map(|argument| Cow::from(&argument[..])).collect();
-    let operation = definition(&request).unwrap().operation(arguments, Database::default()).unwrap();
+    let operation = operation(&request).unwrap();
     let environment = Environment { now_ms: 0, seed: 0, budget: usize::MAX, account: &account };
     let mut operands = Operands::new(&operation.keys, |_| Some(ValueRef::Collection(&set)), environment);
     let mut answer = Answer::with_limit(1_000);
-    (operation.function)(&mut operands, &operation.arguments, &mut answer).unwrap();
+    let limits = &Limits::DEFAULT;
+    (operation.function)(&mut Call { keys: &mut operands, arguments: &operation.arguments, reply: &mut answer, limits }).unwrap();
     assert!(answer.is_incomplete() && answer.size() < 1_100);
 }

@@ -6,9 +6,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use kvd_redis::arguments::wrong_arity;
-use kvd_redis::{Definition, TABLES};
+use kvd_redis::{COMMANDS, CommandSpec, Flags, Group};
 use kvd_types::collections::{Draft, Edit, MemoryAccount, decode};
-use kvd_types::{Answer, Collection, Database, Entry, Environment, Error, Operands, Outcome, Revision, Wait};
+use kvd_types::{Answer, Call, Limits, Operation, Collection, Database, Entry, Environment, Error, Operands, Outcome, Revision, Wait};
 
 use crate::reply::{Protocol, Reply};
 use crate::{Request, Target, name_of, show, words};
@@ -38,12 +38,24 @@ pub(crate) fn system_time_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is after 1970").as_millis() as u64
 }
 
-pub(crate) fn definition(request: &Request) -> Option<&'static Definition> {
-    let is_named = |definition: &&Definition| {
-        let parts = definition.name.split('|');
-        parts.enumerate().all(|(at, part)| request.get(at).is_some_and(|own| own.eq_ignore_ascii_case(part.as_bytes())))
+/// Returns the row of a request's command, if it is an operation on collections.
+pub(crate) fn definition(request: &Request) -> Option<&'static CommandSpec> {
+    let is_named = |spec: &&CommandSpec| {
+        let mut parts = spec.name.split('|').enumerate();
+        parts.all(|(position, part)| request.get(position).is_some_and(|word| word.eq_ignore_ascii_case(part.as_bytes())))
     };
-    TABLES.iter().flat_map(|(_, table)| *table).find(is_named)
+    operations().find(is_named)
+}
+
+/// Returns the rows of the operations on collections.
+pub(crate) fn operations() -> impl Iterator<Item = &'static CommandSpec> {
+    COMMANDS.iter().filter(|spec| spec.function().is_some() && spec.group != Group::Bitmap)
+}
+
+pub(crate) fn operation(request: &Request) -> Result<Operation<'_>, Error> {
+    let spec = definition(request).expect("the command is an operation");
+    let arguments = request.iter().map(|argument| Cow::from(&argument[..])).collect();
+    spec.operation(spec.function().expect("the command is an operation"), arguments, Database::default())
 }
 
 fn entry(value: Bytes, collection: Option<Collection>) -> Entry {
@@ -86,8 +98,7 @@ impl Store {
         if request.len() < arity || definition.arity > 0 && request.len() > arity {
             return Err(wrong_arity(definition.name.as_bytes()));
         }
-        let operation =
-            definition.operation(request.iter().map(|own| Cow::from(&own[..])).collect(), Database::default())?;
+        let operation = operation(request)?;
         self.seed += 1;
         let now_ms = self.now_ms.unwrap_or_else(system_time_ms);
         let attempt = |budget: usize| {
@@ -98,7 +109,8 @@ impl Store {
             if budget == usize::MAX {
                 operands = operands.with_lookup(&mut look_up);
             }
-            (operation.function)(&mut operands, &operation.arguments, &mut answer)?;
+            let limits = &Limits::DEFAULT;
+            (operation.function)(&mut Call { keys: &mut operands, arguments: &operation.arguments, reply: &mut answer, limits })?;
             Ok((answer, operands.finish().collect::<Vec<_>>()))
         };
         let (answer, outcomes) = match attempt(BUDGET) {
@@ -116,7 +128,7 @@ impl Store {
         }
         self.wait = answer.wait().cloned();
         assert!(
-            definition.is_blocking || self.wait.is_none(),
+            definition.flags.has(Flags::BLOCKING) || self.wait.is_none(),
             "{} waits, but is not a blocking command",
             show(request)
         );
@@ -132,6 +144,7 @@ impl Store {
         let (mut replica, collection, edits) = match outcome {
             Outcome::Deleted => return drop(self.entries.remove(key).expect("a deleted key existed")),
             Outcome::String(value) => return drop(self.entries.insert(key.to_vec(), entry(value, None))),
+            Outcome::Overwritten(..) | Outcome::Range(..) => unreachable!("only operations on strings do this"),
             Outcome::Edited { collection, edits } => {
                 (Draft::after(&old_replica.expect("an edited key existed")), collection, edits)
             }

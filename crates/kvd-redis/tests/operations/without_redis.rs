@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use kvd_redis::TABLES;
 
 use crate::Target;
 use crate::families::FAMILIES;
 use crate::generator::round;
 use crate::reply::Protocol;
-use crate::store::{Store, definition};
+use crate::store::{Store, definition, operations};
 
 #[test]
 fn every_command_succeeds_and_fails_and_its_edits_replay() {
@@ -21,7 +20,7 @@ fn every_command_succeeds_and_fails_and_its_edits_replay() {
         }
         assert!(store.changes > 0, "the requests for {} change nothing", family.name);
     }
-    let names = TABLES.iter().flat_map(|(_, table)| *table).map(|definition| definition.name);
+    let names = operations().map(|definition| definition.name);
     let missing: Vec<_> =
         names.flat_map(|name| [(name, false), (name, true)]).filter(|result| !results.contains(result)).collect();
     assert_eq!(missing, [], "these commands never had this result, where true is an error");

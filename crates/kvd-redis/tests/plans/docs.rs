@@ -1,7 +1,7 @@
 //! Tests that the replies to COMMAND are well formed and agree with the command table.
 
 use bytes::Buf;
-use kvd_redis::{RECORDS, lookup};
+use kvd_redis::{COMMANDS, lookup};
 use kvd_redis::docs;
 use kvd_resp::encode::{Output, Protocol};
 
@@ -40,7 +40,7 @@ fn every_command_is_described_in_a_well_formed_reply() {
         }
     }
     let all = written(Protocol::Resp2, |output| docs::docs(output, None));
-    for record in RECORDS {
+    for record in COMMANDS {
         assert!(all.contains(&format!("\r\n{}\r\n", record.name)), "{}", record.name);
     }
 }
@@ -58,7 +58,7 @@ fn command_info_and_docs_match_redis() {
     assert_eq!(docs.replace("\r\n", "|").replace("$57", "$65"), expected);
     assert_eq!(
         written(Protocol::Resp2, docs::count),
-        format!(":{}\r\n", RECORDS.iter().filter(|record| record.container().is_none()).count())
+        format!(":{}\r\n", COMMANDS.iter().filter(|record| record.container().is_none()).count())
     );
 }
 
@@ -70,7 +70,7 @@ fn key_positions_match_the_syntax() {
         let found = lookup(name.as_bytes(), None).unwrap().keys;
         assert_eq!((found.first, found.last, found.step), keys, "{name}");
     }
-    for record in RECORDS {
+    for record in COMMANDS {
         // A command's syntax mentions keys if and only if its table entry declares keys.
         let words: Vec<_> = record.syntax.split([' ', '.', '[', ']']).collect();
         let has_keys = ["key", "key1", "source", "destkey"].iter().any(|key| words.contains(key));

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use http::{Method, Uri};
-use kvd_redis::{CommandSpec, RECORDS};
+use kvd_redis::{CommandSpec, COMMANDS};
 use kvd_wire::rest::request;
 
 /// The name of a request that matches no command or route.
@@ -21,7 +21,7 @@ pub(crate) struct Operation(usize);
 
 /// The protocol and the name of each operation, and whether it is part of the workload.
 static OPERATIONS: LazyLock<Vec<(Protocol, &str, bool)>> = LazyLock::new(|| {
-    let commands = RECORDS.iter().map(|spec| spec.name).chain([UNKNOWN]).map(|name| (Protocol::Resp, name, true));
+    let commands = COMMANDS.iter().map(|spec| spec.name).chain([UNKNOWN]).map(|name| (Protocol::Resp, name, true));
     let routes = [(UNKNOWN, false)].into_iter().chain(request::operations());
     commands.chain(routes.map(|(name, is_about_keys)| (Protocol::Http, name, is_about_keys))).collect()
 });
@@ -41,11 +41,11 @@ impl Operation {
     /// Returns the operation of a Redis command. `None` stands for an unknown command or a wrong number of arguments.
     #[inline]
     pub(crate) fn of_command(spec: Option<&CommandSpec>) -> Operation {
-        Operation(spec.map_or(RECORDS.len(), |spec| spec.index.into()))
+        Operation(spec.map_or(COMMANDS.len(), |spec| spec.index.into()))
     }
 
     pub(crate) fn of_route(method: &Method, uri: &Uri) -> Operation {
-        Operation(RECORDS.len() + 1 + request::operation_index(method, uri).map_or(0, |index| index + 1))
+        Operation(COMMANDS.len() + 1 + request::operation_index(method, uri).map_or(0, |index| index + 1))
     }
 
     /// Returns the operation of a REST request for a single key.
@@ -72,7 +72,7 @@ impl Operation {
     }
 
     pub(crate) fn is_command(self) -> bool {
-        self.0 < RECORDS.len()
+        self.0 < COMMANDS.len()
     }
 
     /// Returns whether this is a Redis command or a REST request for keys. Probes and the polling of dashboards are not part of

@@ -15,7 +15,7 @@ pub(crate) const NO_SWAP: &str = "\
 /// Returns what a parsed command accesses. A connection or server command checks its own permissions when it runs.
 pub(crate) fn access_of<'p>(plan: &'p Plan<'_>, database: Database) -> Access<'p> {
     match plan {
-        Plan::Get(key) => Access::Keys { read: slice::from_ref(key), written: None },
+        Plan::Get(key) => Access::Read(slice::from_ref(key)),
         Plan::Data(Commands::One(command), _) => Access::Commands(slice::from_ref(command)),
         Plan::Data(Commands::Several(commands), _) => Access::Commands(commands),
         Plan::Action(action) => access_of_action(action, database),
@@ -24,12 +24,9 @@ pub(crate) fn access_of<'p>(plan: &'p Plan<'_>, database: Database) -> Access<'p
 
 pub(crate) fn access_of_action<'p>(action: &'p Action<'_>, database: Database) -> Access<'p> {
     match action {
-        Action::Bits(key, bits) => Access::Keys { read: slice::from_ref(key), written: bits.written().map(|_| key) },
-        Action::Conditional(write) => Access::Keys { read: slice::from_ref(&write.key), written: Some(&write.key) },
-        Action::BitOp(_, target, sources) => Access::Keys { read: sources, written: Some(target) },
         Action::Blocking(blocking) => Access::Commands(slice::from_ref(&blocking.command)),
         Action::Sort(sort) => Access::Lookups(&sort.command),
-        Action::Lcs(keys, _) => Access::Keys { read: keys, written: None },
+        Action::Lcs(keys, _) => Access::Read(keys),
         Action::Watch(keys) => Access::Watch(keys),
         Action::Eval(eval) => Access::Script { database, keys: eval.keys(), writes: !eval.is_read_only },
         Action::Keys(pattern) => Access::Scan(database, glob::literal_prefix(pattern)),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::{Poll, Waker};
 
@@ -46,6 +46,8 @@ pub(crate) struct Client {
     /// The server's address, or `None` for a Unix socket.
     pub(crate) local: Option<SocketAddr>,
     since: Instant,
+    /// Whether the connection is sending push messages while its blocking command waits.
+    is_delivering: AtomicBool,
     /// Aborts the connection's task from any thread.
     pub(crate) ending: Option<AbortHandle>,
     info: Mutex<ClientInfo>,
@@ -132,7 +134,15 @@ impl Client {
             queued: None,
             unblock: None,
         };
-        Client { address, local, since: now, ending, info: Mutex::new(info), waker, mailbox: OnceLock::new() }
+        Client { address, local, since: now, is_delivering: AtomicBool::new(false), ending, info: Mutex::new(info), waker, mailbox: OnceLock::new() }
+    }
+
+    pub(crate) fn is_delivering(&self) -> bool {
+        self.is_delivering.load(Ordering::Relaxed) // Relaxed: only the connection's own task uses the flag
+    }
+
+    pub(crate) fn set_delivering(&self, is_delivering: bool) {
+        self.is_delivering.store(is_delivering, Ordering::Relaxed); // Relaxed: only the connection's own task uses the flag
     }
 
     /// Marks the connection as waiting in a blocking command, until the returned receiver of CLIENT UNBLOCK is dropped.

@@ -50,7 +50,7 @@ impl ContentionQueue {
     pub(crate) async fn wait_for_holders(&self, parts: &[Access<'_>]) {
         let mut lanes = Vec::new();
         for part in
-            parts.iter().filter(|part| matches!(part, Access::Script { .. } | Access::Keys { .. }) && part.writes())
+            parts.iter().filter(|part| matches!(part, Access::Script { writes: true, .. }))
         {
             part.each_key(&mut |database, key, _| lanes.push(self.of(database, key)));
         }

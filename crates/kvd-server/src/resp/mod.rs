@@ -13,6 +13,7 @@
 //! | `stopwatch` | Timing the requests of a pipeline |
 //! | `session` | A client's state and its buffered replies, without I/O |
 //! | `service`, `jobs` | The state of a worker, and scripts and other procedures |
+//! | `common` | The server commands that connections and jobs share |
 //! | `info`, `settings`, `pages`, `cursors`, `access` | INFO, CONFIG, scanning, and what a command accesses |
 //! | `long_run` | Admitting a command to a blocking thread |
 //! | `shared`, `clients`, `monitor`, `traffic`, `statistics`, `scripts`, `contention` | The state that all threads share |
@@ -23,6 +24,7 @@ mod chunk;
 mod clients;
 mod commands;
 mod connection;
+mod common;
 mod contention;
 mod cursors;
 mod forward;

@@ -165,7 +165,7 @@ impl<'r> Pipeline<'r> {
             }
             transaction::enqueue(session, spec, &request);
             return Rest::Nothing;
-        } else if session.store.is_none() && !spec.flags.has(Flags::LOADING) {
+        } else if session.store.is_none() && !spec.flags.allow_loading() {
             Err(LOADING.into())
         } else {
             spec.plan(&request.in_database(session.database))

@@ -54,6 +54,32 @@ pub(crate) struct Cache {
     forgotten: u64,
 }
 
+/// A script that a job has cached after its SCRIPT FLUSH.
+pub(crate) struct CachedScript {
+    pub(crate) script: Arc<Script>,
+    /// Whether the script comes from SCRIPT LOAD.
+    pub(crate) is_loaded: bool,
+}
+
+impl CachedScript {
+    /// Returns the script with this hexadecimal SHA-1.
+    pub(crate) fn find<'c>(cached: &'c [CachedScript], digest: &[u8]) -> Option<&'c Arc<Script>> {
+        let digest = Digest::parse(digest)?;
+        cached.iter().map(|cached| &cached.script).find(|script| script.digest() == digest)
+    }
+}
+
+/// Fails if a script is too large for the cache.
+pub(crate) fn check_size(script: &Script) -> Result<(), String> {
+    let len = script.text().len();
+    if len > SCRIPT_BYTES_MAX {
+        return Err(format!(
+            "ERR a script can have at most {SCRIPT_BYTES_MAX} bytes, but this one has {len}: pass data as arguments"
+        ));
+    }
+    Ok(())
+}
+
 fn bytes(script: &Script) -> usize {
     script.text().len() + OVERHEAD_BYTES
 }
@@ -94,17 +120,24 @@ impl Scripts {
     /// Caches a script, evicting others if necessary. `is_loaded` is true for SCRIPT LOAD. Fails if the script is too
     /// large.
     pub(crate) fn add(&self, script: &Arc<Script>, is_loaded: bool) -> Result<(), String> {
-        let len = script.text().len();
-        if len > SCRIPT_BYTES_MAX {
-            return Err(format!(
-                "ERR a script can have at most {SCRIPT_BYTES_MAX} bytes, but this one has {len}: pass data as \
-                 arguments"
-            ));
+        check_size(script)?;
+        self.insert(script, is_loaded);
+        Ok(())
+    }
+
+    /// Flushes the cache, and then adds scripts that have passed [`check_size`].
+    pub(crate) fn replace(&self, cached: &[CachedScript]) {
+        self.flush();
+        for CachedScript { script, is_loaded } in cached {
+            self.insert(script, *is_loaded);
         }
+    }
+
+    fn insert(&self, script: &Arc<Script>, is_loaded: bool) {
         let known = &mut *locked(&self.known);
         if let Some(((was_loaded, _), _)) = known.scripts.get_mut(&script.digest()) {
             *was_loaded |= is_loaded;
-            return Ok(());
+            return;
         }
         if known.bytes + bytes(script) > BYTES_MAX {
             let mut ranked: Vec<_> = known.scripts.drain().collect();
@@ -121,7 +154,6 @@ impl Scripts {
         known.added += 1;
         known.bytes += bytes(script);
         known.scripts.insert(script.digest(), ((is_loaded, known.added), Arc::clone(script)));
-        Ok(())
     }
 
     pub(crate) fn flush(&self) {

@@ -161,11 +161,7 @@ fn allows(grant: &Grant, access: &Access<'_>) -> Result<(), Option<Forbidden>> {
             grant.allows(command).map_err(Some).and(reads_all)
         }
         Access::Checks(checks) => checks.iter().try_for_each(|check| reads(check.key.database(), check.key.as_bytes())),
-        Access::Watch(keys) => keys.iter().try_for_each(|key| reads(key.database(), key.as_bytes())),
-        Access::Keys { read, written } => {
-            written.into_iter().try_for_each(writes)?;
-            read.iter().try_for_each(|key| reads(key.database(), key.as_bytes()))
-        }
+        Access::Watch(keys) | Access::Read(keys) => keys.iter().try_for_each(|key| reads(key.database(), key.as_bytes())),
         Access::Transaction => require(grant.reads_any(), false),
         Access::Scan(database, prefix) => reads(database, prefix),
         Access::Import => require(grant.writes_any(), true),
@@ -207,7 +203,7 @@ impl Subject {
             | Access::Lookups(_)
             | Access::Checks(_)
             | Access::Watch(_)
-            | Access::Keys { .. }
+            | Access::Read(_)
             | Access::Script { .. } => Subject::Key,
             Access::Publish { .. } | Access::Subscribe { .. } => Subject::Channel,
             _ => Subject::Other,

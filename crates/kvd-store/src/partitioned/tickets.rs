@@ -91,10 +91,15 @@ impl Ticket {
         if self.is_queued.get() { Ok(false) } else { self.poll(0).await }
     }
 
-    /// Waits for the client's turn, and then returns `true`. Fails if the partition has no leader for too long.
-    pub async fn turn(&self) -> Result<bool, StoreError> {
+    /// Waits for the client's turn. Fails if the partition has no leader for too long.
+    pub async fn turn(&self) -> Result<(), StoreError> {
         while !self.poll(POLL_TIMEOUT_MS).await? {}
-        Ok(true)
+        Ok(())
+    }
+
+    /// Returns a new ticket for the same keys, which has no place in the queues yet.
+    pub fn renewed(&self) -> Ticket {
+        Ticket::new(&self.store, self.partition, self.keys.clone(), self.kind)
     }
 
     /// Notes that the leader has served the client, and has therefore removed it from the queues.

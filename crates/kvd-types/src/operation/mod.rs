@@ -1,7 +1,7 @@
-//! Operations on the members of collections.
+//! Operations on the members of collections, and the less common ones on strings.
 //!
 //! An operation is a function, and the engine does not know what it does. The engine looks up the operation's keys, and calls
-//! the function with [`Operands`]. The function reads and edits them, and writes an [`Answer`]. The engine then commits the
+//! the function with a [`Call`]. The function reads and edits the keys, and writes an [`Answer`]. The engine then commits the
 //! edits. If the function fails, nothing changes. The function may run more than once, so it must have no other effects.
 
 mod operands;
@@ -15,10 +15,32 @@ use crate::{Answer, Error, Key, Kind, Limits};
 /// The size of the largest answer that is built on a thread that serves other clients.
 const BRIEF_ANSWER_BYTES_MAX: usize = 256 << 10;
 
-/// The function that implements an operation. It gets the operation's keys and arguments.
-pub type OperationFn = fn(&mut Operands<'_>, &[Cow<'_, [u8]>], &mut Answer) -> Result<(), Error>;
+/// The function that implements an operation.
+pub type OperationFn = fn(&mut Call<'_, '_>) -> Result<(), Error>;
 
-/// A request to read or change the members of collections.
+/// The inputs and the output of an operation's function.
+pub struct Call<'c, 'v> {
+    pub keys: &'c mut Operands<'v>,
+    /// The operation's [arguments](Operation::arguments).
+    pub arguments: &'c [Cow<'c, [u8]>],
+    pub reply: &'c mut Answer,
+    pub limits: &'c Limits,
+}
+
+/// What the engine and the server must know about an operation, apart from its keys.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Properties {
+    /// Whether the result depends on the current time even if the operation only reads.
+    pub uses_clock: bool,
+    /// Whether the operation uses only strings. It then works where collections do not, such as across partitions.
+    pub is_on_strings: bool,
+    /// Whether the operation moves members to its second key, which it may create.
+    pub moves_members: bool,
+    /// Whether an argument can be an encoding of several values. The function then checks their sizes itself.
+    pub has_encoded_arguments: bool,
+}
+
+/// A request to call a function with some keys.
 #[derive(Clone)]
 pub struct Operation<'a> {
     pub function: OperationFn,
@@ -28,6 +50,7 @@ pub struct Operation<'a> {
     pub arguments: Vec<Cow<'a, [u8]>>,
     /// Whether the operation may add data. An operation that only removes or moves data also runs when memory or disk is full.
     pub adds_data: bool,
+    pub properties: Properties,
 }
 
 /// A key of an operation.
@@ -60,7 +83,8 @@ impl Operation<'_> {
     pub fn run(&self, operands: &mut Operands<'_>, limits: &Limits) -> Result<Answer, Error> {
         let bytes_max = if operands.is_brief() { BRIEF_ANSWER_BYTES_MAX } else { usize::MAX };
         let mut answer = Answer::with_limit(bytes_max.min(limits.batch_bytes_max));
-        (self.function)(operands, &self.arguments, &mut answer)?;
+        (self.function)(&mut Call { keys: operands, arguments: &self.arguments, reply: &mut answer, limits })?;
+
         if answer.size() > bytes_max {
             return Err(Error::TooLong);
         }
@@ -78,6 +102,7 @@ impl Operation<'_> {
             keys: self.keys.into_iter().map(key).collect(),
             arguments: self.arguments.into_iter().map(|argument| Cow::Owned(argument.into_owned())).collect(),
             adds_data: self.adds_data,
+            properties: self.properties,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The keys of a running operation: their values before it, and the changes that it has made so far.
 
+use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
@@ -7,7 +8,10 @@ use bytes::Bytes;
 use kvd_collections::{Collection, Contents, Draft, Kind, MemoryAccount};
 
 use super::OperationKey;
-use crate::{Entry, Error, ValueRef};
+use crate::{Entry, Error, Ttl, ValueRef};
+
+/// The number of bytes whose reading costs as much as visiting a member.
+const BYTES_PER_MEMBER: usize = 256;
 
 /// Reads a key that the operation does not name, in the database of its first key.
 pub type Lookup<'e> = dyn FnMut(&[u8]) -> Result<Option<Entry>, Error> + 'e;
@@ -38,6 +42,10 @@ pub enum Outcome {
     },
     /// The key has a new string, and keeps its expiry.
     String(Bytes),
+    /// The key has a new string and a new TTL, as after SET.
+    Overwritten(Bytes, Ttl),
+    /// A part of the key's string has changed, starting at this offset.
+    Range(usize, Bytes),
     Deleted,
 }
 
@@ -46,6 +54,8 @@ enum Change {
     Edited(Draft),
     Created(Draft),
     String(Bytes),
+    /// A change after which the operation does not use the key again.
+    Final(Box<Outcome>),
 }
 
 struct Slot<'v> {
@@ -141,7 +151,7 @@ impl<'v> Operands<'v> {
             (Change::Edited(draft) | Change::Created(draft), _) => draft,
             (Change::None, Some(ValueRef::Collection(collection))) => collection,
             (Change::None, None) => return Ok(None),
-            (Change::String(_), _) | (Change::None, Some(ValueRef::String(_))) => return Err(Error::WrongType),
+            (Change::String(_) | Change::Final(_), _) | (Change::None, Some(ValueRef::String(_))) => return Err(Error::WrongType),
         };
         Ok(exists(contents, self.now_ms).then_some(contents))
     }
@@ -201,6 +211,43 @@ impl<'v> Operands<'v> {
         self.slots[first].change = Change::String(value);
     }
 
+    /// Returns the key's string as it was before the operation, or `None` if the key is missing. Fails if it has another type.
+    pub fn stored_string(&self, at: usize) -> Result<Option<ValueRef<'v>>, Error> {
+        match self.slot(at).value {
+            Some(value) if value.string_len().is_none() => Err(Error::WrongType),
+            value => Ok(value),
+        }
+    }
+
+    /// Returns the bytes of [`stored_string`](Self::stored_string), and accounts for reading all of them.
+    pub fn whole_string(&self, at: usize) -> Result<Option<Cow<'v, [u8]>>, Error> {
+        let string = self.stored_string(at)?;
+        self.charge(string.and_then(ValueRef::string_len).unwrap_or(0) / BYTES_PER_MEMBER)?;
+        Ok(string.and_then(ValueRef::string))
+    }
+
+    /// Replaces the key's value of any type, as SET does. Only an operation [on strings](super::Properties) may call this.
+    pub fn overwrite(&mut self, at: usize, value: Bytes, ttl: Ttl) {
+        self.finish_key(at, Outcome::Overwritten(value, ttl));
+    }
+
+    /// Overwrites a part of the key's string, as SETRANGE does. Only an operation [on strings](super::Properties) may call this.
+    pub fn write_range(&mut self, at: usize, offset: usize, bytes: Bytes) {
+        self.finish_key(at, Outcome::Range(offset, bytes));
+    }
+
+    /// Deletes the key if it exists.
+    pub fn delete(&mut self, at: usize) {
+        if self.slot(at).value.is_some() {
+            self.finish_key(at, Outcome::Deleted);
+        }
+    }
+
+    fn finish_key(&mut self, at: usize, outcome: Outcome) {
+        let first = self.slots[at].first;
+        self.slots[first].change = Change::Final(Box::new(outcome));
+    }
+
     /// Reads a key that the operation does not name, as it was before the operation.
     ///
     /// # Errors
@@ -217,6 +264,7 @@ impl<'v> Operands<'v> {
             let outcome = match slot.change {
                 Change::None => return None,
                 Change::String(bytes) => Outcome::String(bytes),
+                Change::Final(outcome) => *outcome,
                 Change::Edited(draft) if draft.edits().is_empty() => return None,
                 Change::Edited(draft) | Change::Created(draft) if !exists(&draft, now_ms) => {
                     slot.value.map(|_| Outcome::Deleted)?

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use kvd_redis::RECORDS;
+use kvd_redis::COMMANDS;
 use kvd_testkit::{RawConnection, RawResponse, RespConnection};
 use serde_json::Value;
 
@@ -253,9 +253,9 @@ fn every_route_is_authorized() {
 #[test]
 fn every_command_is_authorized() {
     let (server, clients) = start();
-    let mut untested: BTreeSet<_> = RECORDS.iter().map(|record| record.name).collect();
+    let mut untested: BTreeSet<_> = COMMANDS.iter().map(|record| record.name).collect();
     // Container commands are tested through their subcommands.
-    untested.retain(|name| !RECORDS.iter().any(|record| record.container() == Some(*name)) || *name == "command");
+    untested.retain(|name| !COMMANDS.iter().any(|record| record.container() == Some(*name)) || *name == "command");
     // SHUTDOWN is not in the table, because the admin would stop the server with it.
     for (allowed, lines) in COMMANDS.iter().chain([&("", "shutdown")]) {
         for line in lines.split(", ") {

@@ -1,6 +1,6 @@
 //! HGETDEL, HGETEX and HSETEX of Redis 8, which read or set fields and also change when they expire.
 
-use kvd_types::{Answer, Error, Item, Kind, Operands};
+use kvd_types::{Answer, Error, Item, Kind, Operands, Call};
 
 use super::expiry::{
     BAD_FIELD_COUNT, MILLISECONDS, SECONDS, TimeFormat, UNIX_MILLISECONDS, UNIX_SECONDS, expire_field, expiry_event,
@@ -76,16 +76,16 @@ impl<'a, 'b> Options<'a, 'b> {
     }
 }
 
-pub(super) fn hgetdel(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    operands.get(0, Kind::Hash)?;
-    let names = field_list(&arguments[2..], BAD_FIELD_COUNT)?;
-    read_and_expire(operands, names, Expiry::At(0), answer)
+pub(super) fn hgetdel(call: &mut Call) -> Result<(), Error> {
+    call.keys.get(0, Kind::Hash)?;
+    let names = field_list(&call.arguments[2..], BAD_FIELD_COUNT)?;
+    read_and_expire(call.keys, names, Expiry::At(0), call.reply)
 }
 
-pub(super) fn hgetex(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    operands.get(0, Kind::Hash)?;
-    let options = Options::parse(arguments, false, operands.now_ms())?;
-    read_and_expire(operands, options.fields, options.expiry.unwrap_or(Expiry::Keep), answer)
+pub(super) fn hgetex(call: &mut Call) -> Result<(), Error> {
+    call.keys.get(0, Kind::Hash)?;
+    let options = Options::parse(call.arguments, false, call.keys.now_ms())?;
+    read_and_expire(call.keys, options.fields, options.expiry.unwrap_or(Expiry::Keep), call.reply)
 }
 
 fn read_and_expire(
@@ -114,13 +114,13 @@ fn read_and_expire(
     Ok(())
 }
 
-pub(super) fn hsetex(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    let now_ms = operands.now_ms();
-    let Options { expiry, must_exist, fields } = Options::parse(arguments, true, now_ms)?;
+pub(super) fn hsetex(call: &mut Call) -> Result<(), Error> {
+    let now_ms = call.keys.now_ms();
+    let Options { expiry, must_exist, fields } = Options::parse(call.arguments, true, now_ms)?;
     let (pairs, _) = fields.as_chunks();
-    let hash = operands.edit(0, Kind::Hash)?;
+    let hash = call.keys.edit(0, Kind::Hash)?;
     if must_exist.is_some_and(|wanted| pairs.iter().any(|[name, _]| field(hash, name, now_ms).is_some() != wanted)) {
-        answer.count(0);
+        call.reply.count(0);
         return Ok(());
     }
     with_event(hash, "hset", |hash| {
@@ -136,6 +136,6 @@ pub(super) fn hsetex(operands: &mut Operands, arguments: Arguments, answer: &mut
             pairs.iter().for_each(|[name, _]| expire_field(hash, name, time_ms, now_ms));
         });
     }
-    answer.count(1);
+    call.reply.count(1);
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! The commands that set, read and remove the expiry times of fields.
 
 use kvd_types::collections::Draft;
-use kvd_types::{Answer, Error, Item, Kind, Operands};
+use kvd_types::{Error, Item, Kind, Call};
 
 use super::read::field;
 use crate::arguments::{Arguments, at_least, integer, invalid, is};
@@ -82,33 +82,33 @@ const CONDITIONS: [(&str, Condition); 4] = [
     ("lt", |current, new| current.is_none_or(|current| new < current)),
 ];
 
-pub(super) fn hexpire(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    set(operands, arguments, answer, SECONDS)
+pub(super) fn hexpire(call: &mut Call) -> Result<(), Error> {
+    set(call, SECONDS)
 }
 
-pub(super) fn hpexpire(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    set(operands, arguments, answer, MILLISECONDS)
+pub(super) fn hpexpire(call: &mut Call) -> Result<(), Error> {
+    set(call, MILLISECONDS)
 }
 
-pub(super) fn hexpireat(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    set(operands, arguments, answer, UNIX_SECONDS)
+pub(super) fn hexpireat(call: &mut Call) -> Result<(), Error> {
+    set(call, UNIX_SECONDS)
 }
 
-pub(super) fn hpexpireat(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    set(operands, arguments, answer, UNIX_MILLISECONDS)
+pub(super) fn hpexpireat(call: &mut Call) -> Result<(), Error> {
+    set(call, UNIX_MILLISECONDS)
 }
 
-fn set(operands: &mut Operands, arguments: Arguments, answer: &mut Answer, format: TimeFormat) -> Result<(), Error> {
-    let now_ms = operands.now_ms();
-    let hash = operands.edit(0, Kind::Hash)?;
-    let time_ms = format.parse(&arguments[2], now_ms, &arguments[0])?;
-    let condition = CONDITIONS.iter().find(|(word, _)| is(&arguments[3], word)).map(|(_, condition)| condition);
-    let rest = &arguments[3 + usize::from(condition.is_some())..];
+fn set(call: &mut Call, format: TimeFormat) -> Result<(), Error> {
+    let now_ms = call.keys.now_ms();
+    let hash = call.keys.edit(0, Kind::Hash)?;
+    let time_ms = format.parse(&call.arguments[2], now_ms, &call.arguments[0])?;
+    let condition = CONDITIONS.iter().find(|(word, _)| is(&call.arguments[3], word)).map(|(_, condition)| condition);
+    let rest = &call.arguments[3 + usize::from(condition.is_some())..];
     let names = field_list(rest, invalid("ERR Parameter `numFields` should be greater than 0"))?;
-    answer.push(Item::Array(names.len()));
+    call.reply.push(Item::Array(names.len()));
     with_event(hash, expiry_event(time_ms, now_ms), |hash| {
         for name in names {
-            answer.push(Item::Integer(if field(hash, name, now_ms).is_none() {
+            call.reply.push(Item::Integer(if field(hash, name, now_ms).is_none() {
                 NO_FIELD
             } else if condition.is_some_and(|holds| !holds(hash.field_expiry(name), time_ms)) {
                 CONDITION_FAILED
@@ -121,29 +121,29 @@ fn set(operands: &mut Operands, arguments: Arguments, answer: &mut Answer, forma
     Ok(())
 }
 
-pub(super) fn httl(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    get(operands, arguments, answer, SECONDS)
+pub(super) fn httl(call: &mut Call) -> Result<(), Error> {
+    get(call, SECONDS)
 }
 
-pub(super) fn hpttl(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    get(operands, arguments, answer, MILLISECONDS)
+pub(super) fn hpttl(call: &mut Call) -> Result<(), Error> {
+    get(call, MILLISECONDS)
 }
 
-pub(super) fn hexpiretime(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    get(operands, arguments, answer, UNIX_SECONDS)
+pub(super) fn hexpiretime(call: &mut Call) -> Result<(), Error> {
+    get(call, UNIX_SECONDS)
 }
 
-pub(super) fn hpexpiretime(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    get(operands, arguments, answer, UNIX_MILLISECONDS)
+pub(super) fn hpexpiretime(call: &mut Call) -> Result<(), Error> {
+    get(call, UNIX_MILLISECONDS)
 }
 
-fn get(operands: &Operands, arguments: Arguments, answer: &mut Answer, format: TimeFormat) -> Result<(), Error> {
-    let (hash, now_ms) = (operands.get(0, Kind::Hash)?, operands.now_ms());
-    let names = field_list(&arguments[2..], BAD_FIELD_COUNT)?;
-    answer.push(Item::Array(names.len()));
+fn get(call: &mut Call, format: TimeFormat) -> Result<(), Error> {
+    let (hash, now_ms) = (call.keys.get(0, Kind::Hash)?, call.keys.now_ms());
+    let names = field_list(&call.arguments[2..], BAD_FIELD_COUNT)?;
+    call.reply.push(Item::Array(names.len()));
     for name in names {
         let expiry = hash.filter(|hash| field(hash, name, now_ms).is_some()).map(|hash| hash.field_expiry(name));
-        answer.push(Item::Integer(match expiry {
+        call.reply.push(Item::Integer(match expiry {
             None => NO_FIELD,
             Some(None) => NO_EXPIRY,
             Some(Some(time_ms)) => (time_ms - format.origin_ms(now_ms)).div_ceil(format.unit_ms).cast_signed(),
@@ -152,14 +152,14 @@ fn get(operands: &Operands, arguments: Arguments, answer: &mut Answer, format: T
     Ok(())
 }
 
-pub(super) fn hpersist(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    let now_ms = operands.now_ms();
-    let hash = operands.edit(0, Kind::Hash)?;
-    let names = field_list(&arguments[2..], BAD_FIELD_COUNT)?;
-    answer.push(Item::Array(names.len()));
+pub(super) fn hpersist(call: &mut Call) -> Result<(), Error> {
+    let now_ms = call.keys.now_ms();
+    let hash = call.keys.edit(0, Kind::Hash)?;
+    let names = field_list(&call.arguments[2..], BAD_FIELD_COUNT)?;
+    call.reply.push(Item::Array(names.len()));
     with_event(hash, "hpersist", |hash| {
         for name in names {
-            answer.push(Item::Integer(if field(hash, name, now_ms).is_none() {
+            call.reply.push(Item::Integer(if field(hash, name, now_ms).is_none() {
                 NO_FIELD
             } else if hash.field_expiry(name).is_none() {
                 NO_EXPIRY

@@ -1,9 +1,8 @@
 //! The commands that read a hash.
 
 use kvd_types::collections::Contents;
-use kvd_types::{Answer, Error, Item, Kind, Operands};
+use kvd_types::{Answer, Error, Item, Kind, Operands, Call};
 
-use crate::arguments::Arguments;
 use crate::members::{charge_all, charge_bytes, has_expired};
 use crate::random::random_members;
 use crate::scan::scan;
@@ -29,43 +28,43 @@ fn write_field(operands: &Operands, name: &[u8], answer: &mut Answer) -> Result<
     Ok(())
 }
 
-pub(super) fn hget(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    write_field(operands, &arguments[2], answer)
+pub(super) fn hget(call: &mut Call) -> Result<(), Error> {
+    write_field(call.keys, &call.arguments[2], call.reply)
 }
 
-pub(super) fn hmget(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    answer.push(Item::Array(arguments.len() - 2));
-    arguments[2..].iter().try_for_each(|name| write_field(operands, name, answer))
+pub(super) fn hmget(call: &mut Call) -> Result<(), Error> {
+    call.reply.push(Item::Array(call.arguments.len() - 2));
+    call.arguments[2..].iter().try_for_each(|name| write_field(call.keys, name, call.reply))
 }
 
-pub(super) fn hexists(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    answer.count(field_of_key(operands, &arguments[2])?.is_some().into());
+pub(super) fn hexists(call: &mut Call) -> Result<(), Error> {
+    call.reply.count(field_of_key(call.keys, &call.arguments[2])?.is_some().into());
     Ok(())
 }
 
-pub(super) fn hstrlen(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    answer.count(field_of_key(operands, &arguments[2])?.map_or(0, <[u8]>::len));
+pub(super) fn hstrlen(call: &mut Call) -> Result<(), Error> {
+    call.reply.count(field_of_key(call.keys, &call.arguments[2])?.map_or(0, <[u8]>::len));
     Ok(())
 }
 
-pub(super) fn hlen(operands: &mut Operands, _: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    answer.count(operands.get(0, Kind::Hash)?.map_or(0, |hash| hash.len() - hash.fields_expired_by(operands.now_ms())));
+pub(super) fn hlen(call: &mut Call) -> Result<(), Error> {
+    call.reply.count(call.keys.get(0, Kind::Hash)?.map_or(0, |hash| hash.len() - hash.fields_expired_by(call.keys.now_ms())));
     Ok(())
 }
 
-pub(super) fn hgetall(operands: &mut Operands, _: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    write_all(operands, answer, Item::Map, |answer, name, value| {
-        answer.bytes(name);
-        answer.bytes(value);
+pub(super) fn hgetall(call: &mut Call) -> Result<(), Error> {
+    write_all(call.keys, call.reply, Item::Map, |call.reply, name, value| {
+        call.reply.bytes(name);
+        call.reply.bytes(value);
     })
 }
 
-pub(super) fn hkeys(operands: &mut Operands, _: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    write_all(operands, answer, Item::Array, |answer, name, _| answer.bytes(name))
+pub(super) fn hkeys(call: &mut Call) -> Result<(), Error> {
+    write_all(call.keys, call.reply, Item::Array, |call.reply, name, _| call.reply.bytes(name))
 }
 
-pub(super) fn hvals(operands: &mut Operands, _: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    write_all(operands, answer, Item::Array, |answer, _, value| answer.bytes(value))
+pub(super) fn hvals(call: &mut Call) -> Result<(), Error> {
+    write_all(call.keys, call.reply, Item::Array, |call.reply, _, value| call.reply.bytes(value))
 }
 
 fn write_all(
@@ -90,10 +89,10 @@ fn write_all(
     Ok(())
 }
 
-pub(super) fn hrandfield(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    random_members(operands, arguments, answer, Kind::Hash, Some(("withvalues", Answer::bytes)))
+pub(super) fn hrandfield(call: &mut Call) -> Result<(), Error> {
+    random_members(call, Kind::Hash, Some(("withvalues", Answer::bytes)))
 }
 
-pub(super) fn hscan(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    scan(operands, arguments, answer, Kind::Hash, Some(Answer::bytes))
+pub(super) fn hscan(call: &mut Call) -> Result<(), Error> {
+    scan(call, Kind::Hash, Some(Answer::bytes))
 }

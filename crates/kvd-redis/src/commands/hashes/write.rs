@@ -2,7 +2,7 @@
 
 use kvd_types::collections::Draft;
 use kvd_types::fraction::{self, Sum};
-use kvd_types::{Answer, Error, Item, Kind, Operands};
+use kvd_types::{Error, Item, Kind, Operands, Call};
 
 use super::read::field_of_key;
 use crate::arguments::{Arguments, float, integer, invalid, wrong_arity};
@@ -36,54 +36,54 @@ fn set_fields(operands: &mut Operands, arguments: Arguments) -> Result<usize, Er
     }))
 }
 
-pub(super) fn hset(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    answer.count(set_fields(operands, arguments)?);
+pub(super) fn hset(call: &mut Call) -> Result<(), Error> {
+    call.reply.count(set_fields(call.keys, call.arguments)?);
     Ok(())
 }
 
-pub(super) fn hmset(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    set_fields(operands, arguments)?;
-    answer.ok();
+pub(super) fn hmset(call: &mut Call) -> Result<(), Error> {
+    set_fields(call.keys, call.arguments)?;
+    call.reply.ok();
     Ok(())
 }
 
-pub(super) fn hsetnx(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    let exists = field_of_key(operands, &arguments[2])?.is_some();
-    answer.count(if exists { 0 } else { set_fields(operands, arguments)? });
+pub(super) fn hsetnx(call: &mut Call) -> Result<(), Error> {
+    let exists = field_of_key(call.keys, &call.arguments[2])?.is_some();
+    call.reply.count(if exists { 0 } else { set_fields(call.keys, call.arguments)? });
     Ok(())
 }
 
-pub(super) fn hdel(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    let now_ms = operands.now_ms();
-    let hash = operands.edit(0, Kind::Hash)?;
-    answer.count(with_event(hash, "hdel", |hash| {
-        arguments[2..].iter().filter(|name| !has_expired(hash, name, now_ms) && hash.remove(name)).count()
+pub(super) fn hdel(call: &mut Call) -> Result<(), Error> {
+    let now_ms = call.keys.now_ms();
+    let hash = call.keys.edit(0, Kind::Hash)?;
+    call.reply.count(with_event(hash, "hdel", |hash| {
+        call.arguments[2..].iter().filter(|name| !has_expired(hash, name, now_ms) && hash.remove(name)).count()
     }));
     Ok(())
 }
 
-pub(super) fn hincrby(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    let increment = integer(&arguments[3])?;
-    let number = field_of_key(operands, &arguments[2])?.map_or(Ok(0), integer);
+pub(super) fn hincrby(call: &mut Call) -> Result<(), Error> {
+    let increment = integer(&call.arguments[3])?;
+    let number = field_of_key(call.keys, &call.arguments[2])?.map_or(Ok(0), integer);
     let number = number.map_err(|_| invalid("ERR hash value is not an integer"))?;
     let sum = number.checked_add(increment).ok_or(invalid("ERR increment or decrement would overflow"))?;
-    answer.push(Item::Integer(sum));
-    store_sum(operands, &arguments[2], itoa::Buffer::new().format(sum), "hincrby")
+    call.reply.push(Item::Integer(sum));
+    store_sum(call.keys, &call.arguments[2], itoa::Buffer::new().format(sum), "hincrby")
 }
 
-pub(super) fn hincrbyfloat(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    if float(&arguments[3])?.is_infinite() {
+pub(super) fn hincrbyfloat(call: &mut Call) -> Result<(), Error> {
+    if float(&call.arguments[3])?.is_infinite() {
         return Err(invalid("ERR value is NaN or Infinity"));
     }
-    let number = field_of_key(operands, &arguments[2])?.unwrap_or(b"0");
-    charge_bytes(operands, number.len())?;
+    let number = field_of_key(call.keys, &call.arguments[2])?.unwrap_or(b"0");
+    charge_bytes(call.keys, number.len())?;
     float(number).map_err(|_| invalid("ERR hash value is not a float"))?;
-    let sum = fraction::sum(&String::from_utf8_lossy(number), &String::from_utf8_lossy(&arguments[3]))
+    let sum = fraction::sum(&String::from_utf8_lossy(number), &String::from_utf8_lossy(&call.arguments[3]))
         .filter(|sum| !matches!(sum, Sum::Float(sum) if !sum.is_finite()))
         .ok_or(invalid("ERR increment would produce NaN or Infinity"))?
         .to_string();
-    answer.bytes(sum.as_bytes());
-    store_sum(operands, &arguments[2], &sum, "hincrbyfloat")
+    call.reply.bytes(sum.as_bytes());
+    store_sum(call.keys, &call.arguments[2], &sum, "hincrbyfloat")
 }
 
 fn store_sum(operands: &mut Operands, name: &[u8], sum: &str, event: &str) -> Result<(), Error> {

@@ -3,47 +3,22 @@
 mod estimate;
 mod sketch;
 
-use kvd_types::{Answer, Error, Item, Operands};
+use kvd_types::{Error, Item, Operands, Call};
 
 use self::estimate::register_of;
 use self::sketch::{Sketch, check_header};
-use crate::Effect::{Adds, Reads};
-use crate::arguments::Arguments;
 use crate::members::charge_member;
-use crate::{Definition, KeyPositions};
+use crate::spec::{CommandSpec, commands};
 
-const ALL_KEYS: KeyPositions = KeyPositions::Fixed { first: 1, last: -1, written: 1 };
 
-pub(crate) const COMMANDS: &[Definition] = &[
-    Definition::new(
-        "pfadd",
-        -2,
-        Adds,
-        pfadd,
-        ["2.8.9", "O(M) for M elements", "key [element [element ...]]", "Add elements to a HyperLogLog."],
-    ),
-    Definition::new(
-        "pfcount",
-        -2,
-        Reads,
-        pfcount,
-        ["2.8.9", "O(K) for K keys", "key [key ...]", "Estimate the number of distinct elements in HyperLogLogs."],
-    )
-    .with_keys(ALL_KEYS),
-    Definition::new(
-        "pfmerge",
-        -2,
-        Adds,
-        pfmerge,
-        [
-            "2.8.9",
-            "O(K) for K keys",
-            "destkey [sourcekey [sourcekey ...]]",
-            "Add the elements of HyperLogLogs to another HyperLogLog.",
-        ],
-    )
-    .with_keys(ALL_KEYS),
-];
+pub(super) const COMMANDS: &[CommandSpec] = commands! {
+    "pfadd" -2 [WRITE DENYOOM FAST] ONE HyperLogLog "2.8.9" "O(M) for M elements"
+        "key [element [element ...]]" "Add elements to a HyperLogLog." Operation(pfadd);
+    "pfcount" -2 [READ] ALL HyperLogLog "2.8.9" "O(K) for K keys"
+        "key [key ...]" "Estimate the number of distinct elements in HyperLogLogs." Operation(pfcount);
+    "pfmerge" -2 [WRITE DENYOOM] DESTINATION_FIRST HyperLogLog "2.8.9" "O(K) for K keys"
+        "destkey [sourcekey [sourcekey ...]]" "Add the elements of HyperLogLogs to another HyperLogLog." Operation(pfmerge);
+};
 
 /// The factor by which decoding a string's registers is slower than copying it.
 const DECODING_COST: usize = 8;
@@ -65,42 +40,42 @@ fn merge_others(operands: &Operands, sketch: &mut Sketch) -> Result<bool, Error>
     })
 }
 
-fn pfadd(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    let stored = load(operands, 0)?;
+fn pfadd(call: &mut Call) -> Result<(), Error> {
+    let stored = load(call.keys, 0)?;
     let (mut has_changed, mut sketch) = (stored.is_none(), stored.unwrap_or(Sketch::EMPTY));
-    for (index, value) in arguments[2..].iter().map(|element| register_of(element)) {
+    for (index, value) in call.arguments[2..].iter().map(|element| register_of(element)) {
         has_changed |= sketch.raise(index, value);
     }
     if has_changed {
-        operands.set_string(0, sketch.encode().into());
+        call.keys.set_string(0, sketch.encode().into());
     }
-    answer.count(has_changed.into());
+    call.reply.count(has_changed.into());
     Ok(())
 }
 
 /// Unlike in Redis, the command is a pure read: it uses a cached count, but does not store one.
-fn pfcount(operands: &mut Operands, _: Arguments, answer: &mut Answer) -> Result<(), Error> {
+fn pfcount(call: &mut Call) -> Result<(), Error> {
     let mut sketch = Sketch::EMPTY;
-    if let Some(string) = string(operands, 0)? {
+    if let Some(string) = string(call.keys, 0)? {
         if let Some(count) = check_header(&string)?
-            && operands.count() == 1
+            && call.keys.count() == 1
         {
-            answer.push(Item::Integer(count));
+            call.reply.push(Item::Integer(count));
             return Ok(());
         }
         sketch = Sketch::decode(string)?;
     }
-    merge_others(operands, &mut sketch)?;
-    answer.push(Item::Integer(sketch.count()));
+    merge_others(call.keys, &mut sketch)?;
+    call.reply.push(Item::Integer(sketch.count()));
     Ok(())
 }
 
-fn pfmerge(operands: &mut Operands, _: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    let stored = load(operands, 0)?;
+fn pfmerge(call: &mut Call) -> Result<(), Error> {
+    let stored = load(call.keys, 0)?;
     let (is_new, mut sketch) = (stored.is_none(), stored.unwrap_or(Sketch::EMPTY));
-    if merge_others(operands, &mut sketch)? || is_new {
-        operands.set_string(0, sketch.encode().into());
+    if merge_others(call.keys, &mut sketch)? || is_new {
+        call.keys.set_string(0, sketch.encode().into());
     }
-    answer.ok();
+    call.reply.ok();
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use kvd_types::collections::{Direction, Draft};
-use kvd_types::{Answer, Error, Item, Kind, Operands, Wait};
+use kvd_types::{Answer, Error, Item, Kind, Operands, Wait, Call};
 
 use super::ranks::{len, write_elements};
 use crate::arguments::{Arguments, NOT_POSITIVE, SYNTAX, at_least, invalid, is, key_count, timeout, wrong_arity};
@@ -47,19 +47,19 @@ impl End {
     }
 }
 
-fn push(operands: &mut Operands, arguments: Arguments, answer: &mut Answer, end: End) -> Result<(), Error> {
-    let list = operands.edit(0, Kind::List)?;
-    end.push(list, arguments[2..].iter().map(|element| &element[..]));
-    answer.count(list.len());
+fn push(call: &mut Call, end: End) -> Result<(), Error> {
+    let list = call.keys.edit(0, Kind::List)?;
+    end.push(list, call.arguments[2..].iter().map(|element| &element[..]));
+    call.reply.count(list.len());
     Ok(())
 }
 
-fn push_if_exists(operands: &mut Operands, arguments: Arguments, answer: &mut Answer, end: End) -> Result<(), Error> {
-    if len(operands, 0)? == 0 {
-        answer.count(0);
+fn push_if_exists(call: &mut Call, end: End) -> Result<(), Error> {
+    if len(call.keys, 0)? == 0 {
+        call.reply.count(0);
         return Ok(());
     }
-    push(operands, arguments, answer, end)
+    push(call, end)
 }
 
 /// Removes `count` elements from the list at position `at`, which has at least that many, and writes them.
@@ -73,19 +73,19 @@ fn take(operands: &mut Operands, at: usize, end: End, count: usize, answer: &mut
     Ok(())
 }
 
-fn pop(operands: &mut Operands, arguments: Arguments, answer: &mut Answer, end: End) -> Result<(), Error> {
-    let count = match &arguments[2..] {
+fn pop(call: &mut Call, end: End) -> Result<(), Error> {
+    let count = match &call.arguments[2..] {
         [] => None,
         [count] => Some(at_least(0, count, NOT_POSITIVE)?),
-        _ => return Err(wrong_arity(&arguments[0])),
+        _ => return Err(wrong_arity(&call.arguments[0])),
     };
-    match (len(operands, 0)?, count) {
-        (0, None) => answer.push(Item::Null),
-        (0, Some(_)) => answer.push(Item::NullArray),
-        (_, None) => take(operands, 0, end, 1, answer)?,
+    match (len(call.keys, 0)?, count) {
+        (0, None) => call.reply.push(Item::Null),
+        (0, Some(_)) => call.reply.push(Item::NullArray),
+        (_, None) => take(call.keys, 0, end, 1, call.reply)?,
         (len, Some(count)) => {
-            answer.push(Item::Array(count.min(len)));
-            take(operands, 0, end, count.min(len), answer)?;
+            call.reply.push(Item::Array(count.min(len)));
+            take(call.keys, 0, end, count.min(len), call.reply)?;
         }
     }
     Ok(())
@@ -94,32 +94,30 @@ fn pop(operands: &mut Operands, arguments: Arguments, answer: &mut Answer, end: 
 /// Pops from the first key that has a list, and writes the key and the result: one element, or with `count` an array. Returns
 /// whether any key has a list.
 fn pop_first(
-    operands: &mut Operands,
-    keys: Arguments,
-    answer: &mut Answer,
+    call: &mut Call,
     end: End,
     count: Option<usize>,
 ) -> Result<bool, Error> {
-    for (at, key) in keys.iter().enumerate() {
-        let taken = len(operands, at)?.min(count.unwrap_or(1));
+    for (at, key) in call.arguments.iter().enumerate() {
+        let taken = len(call.keys, at)?.min(count.unwrap_or(1));
         if taken > 0 {
-            answer.push(Item::Array(2));
-            answer.bytes(key);
+            call.reply.push(Item::Array(2));
+            call.reply.bytes(key);
             if count.is_some() {
-                answer.push(Item::Array(taken));
+                call.reply.push(Item::Array(taken));
             }
-            take(operands, at, end, taken, answer)?;
+            take(call.keys, at, end, taken, call.reply)?;
             return Ok(true);
         }
     }
     Ok(false)
 }
 
-fn blocking_pop(operands: &mut Operands, arguments: Arguments, answer: &mut Answer, end: End) -> Result<(), Error> {
-    let last = arguments.len() - 1;
-    let timeout = timeout(&arguments[last])?;
-    if !pop_first(operands, &arguments[1..last], answer, end, None)? {
-        wait(answer, timeout);
+fn blocking_pop(call: &mut Call, end: End) -> Result<(), Error> {
+    let last = call.arguments.len() - 1;
+    let timeout = timeout(&call.arguments[last])?;
+    if !pop_first(call.keys, &call.arguments[1..last], call.reply, end, None)? {
+        wait(call.reply, timeout);
     }
     Ok(())
 }
@@ -145,21 +143,21 @@ fn end_and_count(options: Arguments) -> Result<(End, usize), Error> {
     }
 }
 
-pub(super) fn lmpop(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    let (keys, options) = arguments[2..].split_at(operands.count());
+pub(super) fn lmpop(call: &mut Call) -> Result<(), Error> {
+    let (keys, options) = call.arguments[2..].split_at(call.keys.count());
     let (end, count) = end_and_count(options)?;
-    if !pop_first(operands, keys, answer, end, Some(count))? {
-        answer.push(Item::NullArray);
+    if !pop_first(call.keys, keys, call.reply, end, Some(count))? {
+        call.reply.push(Item::NullArray);
     }
     Ok(())
 }
 
-pub(super) fn blmpop(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    let (keys, options) = arguments[3..].split_at(operands.count());
+pub(super) fn blmpop(call: &mut Call) -> Result<(), Error> {
+    let (keys, options) = call.arguments[3..].split_at(call.keys.count());
     let (end, count) = end_and_count(options)?;
-    let timeout = timeout(&arguments[1])?;
-    if !pop_first(operands, keys, answer, end, Some(count))? {
-        wait(answer, timeout);
+    let timeout = timeout(&call.arguments[1])?;
+    if !pop_first(call.keys, keys, call.reply, end, Some(count))? {
+        wait(call.reply, timeout);
     }
     Ok(())
 }
@@ -191,44 +189,44 @@ fn move_element(
 }
 
 /// Runs LMOVE or BLMOVE.
-pub(super) fn lmove(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    let ends = (End::parse(&arguments[3])?, End::parse(&arguments[4])?);
-    move_element(operands, answer, ends, arguments.get(5).map(AsRef::as_ref))
+pub(super) fn lmove(call: &mut Call) -> Result<(), Error> {
+    let ends = (End::parse(&call.arguments[3])?, End::parse(&call.arguments[4])?);
+    move_element(call.keys, call.reply, ends, call.arguments.get(5).map(AsRef::as_ref))
 }
 
 /// Runs RPOPLPUSH or BRPOPLPUSH.
-pub(super) fn rpoplpush(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    move_element(operands, answer, (End::Right, End::Left), arguments.get(3).map(AsRef::as_ref))
+pub(super) fn rpoplpush(call: &mut Call) -> Result<(), Error> {
+    move_element(call.keys, call.reply, (End::Right, End::Left), call.arguments.get(3).map(AsRef::as_ref))
 }
 
-pub(super) fn lpush(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    push(operands, arguments, answer, End::Left)
+pub(super) fn lpush(call: &mut Call) -> Result<(), Error> {
+    push(call, End::Left)
 }
 
-pub(super) fn rpush(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    push(operands, arguments, answer, End::Right)
+pub(super) fn rpush(call: &mut Call) -> Result<(), Error> {
+    push(call, End::Right)
 }
 
-pub(super) fn lpushx(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    push_if_exists(operands, arguments, answer, End::Left)
+pub(super) fn lpushx(call: &mut Call) -> Result<(), Error> {
+    push_if_exists(call, End::Left)
 }
 
-pub(super) fn rpushx(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    push_if_exists(operands, arguments, answer, End::Right)
+pub(super) fn rpushx(call: &mut Call) -> Result<(), Error> {
+    push_if_exists(call, End::Right)
 }
 
-pub(super) fn lpop(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    pop(operands, arguments, answer, End::Left)
+pub(super) fn lpop(call: &mut Call) -> Result<(), Error> {
+    pop(call, End::Left)
 }
 
-pub(super) fn rpop(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    pop(operands, arguments, answer, End::Right)
+pub(super) fn rpop(call: &mut Call) -> Result<(), Error> {
+    pop(call, End::Right)
 }
 
-pub(super) fn blpop(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    blocking_pop(operands, arguments, answer, End::Left)
+pub(super) fn blpop(call: &mut Call) -> Result<(), Error> {
+    blocking_pop(call, End::Left)
 }
 
-pub(super) fn brpop(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    blocking_pop(operands, arguments, answer, End::Right)
+pub(super) fn brpop(call: &mut Call) -> Result<(), Error> {
+    blocking_pop(call, End::Right)
 }

@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use kvd_types::collections::{Contents, Direction};
-use kvd_types::{Answer, Error, Item, Kind, Operands};
+use kvd_types::{Answer, Error, Item, Kind, Operands, Call};
 
-use crate::arguments::{Arguments, integer, invalid, ranks};
+use crate::arguments::{integer, invalid, ranks};
 use crate::members::{charge_bytes, with_event};
 
 /// Returns the length of the list at position `at`, which is 0 only if the key is missing.
@@ -36,50 +36,50 @@ fn rank(argument: &[u8], len: usize) -> Result<Option<usize>, Error> {
     Ok(usize::try_from(if index < 0 { index + len as i64 } else { index }).ok().filter(|rank| *rank < len))
 }
 
-pub(super) fn llen(operands: &mut Operands, _: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    answer.count(len(operands, 0)?);
+pub(super) fn llen(call: &mut Call) -> Result<(), Error> {
+    call.reply.count(len(call.keys, 0)?);
     Ok(())
 }
 
-pub(super) fn lindex(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    if let Some(list) = operands.get(0, Kind::List)?
-        && let Some(rank) = rank(&arguments[2], list.len())?
+pub(super) fn lindex(call: &mut Call) -> Result<(), Error> {
+    if let Some(list) = call.keys.get(0, Kind::List)?
+        && let Some(rank) = rank(&call.arguments[2], list.len())?
     {
-        return write_elements(operands, list, rank..rank + 1, Direction::Forward, answer);
+        return write_elements(call.keys, list, rank..rank + 1, Direction::Forward, call.reply);
     }
-    answer.push(Item::Null);
+    call.reply.push(Item::Null);
     Ok(())
 }
 
-pub(super) fn lrange(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    let ranks = ranks(integer(&arguments[2])?, integer(&arguments[3])?, len(operands, 0)?);
-    answer.push(Item::Array(ranks.len()));
-    operands
+pub(super) fn lrange(call: &mut Call) -> Result<(), Error> {
+    let ranks = ranks(integer(&call.arguments[2])?, integer(&call.arguments[3])?, len(call.keys, 0)?);
+    call.reply.push(Item::Array(ranks.len()));
+    call.keys
         .get(0, Kind::List)?
-        .map_or(Ok(()), |list| write_elements(operands, list, ranks, Direction::Forward, answer))
+        .map_or(Ok(()), |list| write_elements(call.keys, list, ranks, Direction::Forward, call.reply))
 }
 
-pub(super) fn lset(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    let list = operands.edit(0, Kind::List)?;
+pub(super) fn lset(call: &mut Call) -> Result<(), Error> {
+    let list = call.keys.edit(0, Kind::List)?;
     if list.is_empty() {
         return Err(invalid("ERR no such key"));
     }
-    let rank = rank(&arguments[2], list.len())?.ok_or(invalid("ERR index out of range"))?;
-    if list.elements(rank..rank + 1, Direction::Forward).next() != Some(&arguments[3]) {
+    let rank = rank(&call.arguments[2], list.len())?.ok_or(invalid("ERR index out of range"))?;
+    if list.elements(rank..rank + 1, Direction::Forward).next() != Some(&call.arguments[3]) {
         list.cut(rank..rank + 1);
-        list.insert(rank, &arguments[3]);
+        list.insert(rank, &call.arguments[3]);
         list.notify("lset");
     }
-    answer.ok();
+    call.reply.ok();
     Ok(())
 }
 
-pub(super) fn ltrim(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    let kept = ranks(integer(&arguments[2])?, integer(&arguments[3])?, len(operands, 0)?);
-    with_event(operands.edit(0, Kind::List)?, "ltrim", |list| {
+pub(super) fn ltrim(call: &mut Call) -> Result<(), Error> {
+    let kept = ranks(integer(&call.arguments[2])?, integer(&call.arguments[3])?, len(call.keys, 0)?);
+    with_event(call.keys.edit(0, Kind::List)?, "ltrim", |list| {
         list.cut(kept.end..list.len());
         list.cut(0..kept.start);
     });
-    answer.ok();
+    call.reply.ok();
     Ok(())
 }

@@ -1,9 +1,9 @@
 //! The commands that search a list for an element.
 
 use kvd_types::collections::{Contents, Direction};
-use kvd_types::{Answer, Error, Item, Kind, Operands};
+use kvd_types::{Error, Item, Kind, Operands, Call};
 
-use crate::arguments::{Arguments, SYNTAX, at_least, invalid, is, signed_count};
+use crate::arguments::{SYNTAX, at_least, invalid, is, signed_count};
 use crate::members::charge_member;
 
 struct Search {
@@ -49,33 +49,33 @@ fn limit(count: usize) -> usize {
     if count == 0 { usize::MAX } else { count }
 }
 
-pub(super) fn linsert(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    let is_after = is(&arguments[2], "after");
-    if !is_after && !is(&arguments[2], "before") {
+pub(super) fn linsert(call: &mut Call) -> Result<(), Error> {
+    let is_after = is(&call.arguments[2], "after");
+    if !is_after && !is(&call.arguments[2], "before") {
         return Err(SYNTAX);
     }
-    let Some(list) = operands.get(0, Kind::List)? else {
-        answer.count(0);
+    let Some(list) = call.keys.get(0, Kind::List)? else {
+        call.reply.count(0);
         return Ok(());
     };
-    let Some(pivot) = Search::FIRST.run(operands, list, &arguments[3])?.pop() else {
-        answer.push(Item::Integer(-1));
+    let Some(pivot) = Search::FIRST.run(call.keys, list, &call.arguments[3])?.pop() else {
+        call.reply.push(Item::Integer(-1));
         return Ok(());
     };
-    let list = operands.edit(0, Kind::List)?;
-    list.insert(pivot + usize::from(is_after), &arguments[4]);
+    let list = call.keys.edit(0, Kind::List)?;
+    list.insert(pivot + usize::from(is_after), &call.arguments[4]);
     list.notify("linsert");
-    answer.count(list.len());
+    call.reply.count(list.len());
     Ok(())
 }
 
-pub(super) fn lrem(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    let count = signed_count(&arguments[2])?;
+pub(super) fn lrem(call: &mut Call) -> Result<(), Error> {
+    let count = signed_count(&call.arguments[2])?;
     let search =
         Search { direction: direction_of(count), found_max: limit(count.unsigned_abs() as usize), ..Search::FIRST };
     let mut found =
-        operands.get(0, Kind::List)?.map_or(Ok(Vec::new()), |list| search.run(operands, list, &arguments[3]))?;
-    answer.count(found.len());
+        call.keys.get(0, Kind::List)?.map_or(Ok(Vec::new()), |list| search.run(call.keys, list, &call.arguments[3]))?;
+    call.reply.count(found.len());
     if found.is_empty() {
         return Ok(());
     }
@@ -83,7 +83,7 @@ pub(super) fn lrem(operands: &mut Operands, arguments: Arguments, answer: &mut A
         found.reverse();
     }
     // Cutting from the end keeps the remaining ranks valid.
-    let list = operands.edit(0, Kind::List)?;
+    let list = call.keys.edit(0, Kind::List)?;
     for run in found.chunk_by(|higher, lower| *higher == lower + 1) {
         list.cut(run[0] + 1 - run.len()..run[0] + 1);
     }
@@ -91,9 +91,9 @@ pub(super) fn lrem(operands: &mut Operands, arguments: Arguments, answer: &mut A
     Ok(())
 }
 
-pub(super) fn lpos(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+pub(super) fn lpos(call: &mut Call) -> Result<(), Error> {
     let (mut search, mut has_count) = (Search::FIRST, false);
-    for option in arguments[3..].chunks(2) {
+    for option in call.arguments[3..].chunks(2) {
         match option {
             [word, rank] if is(word, "rank") => {
                 let rank = signed_count(rank)?;
@@ -114,12 +114,12 @@ pub(super) fn lpos(operands: &mut Operands, arguments: Arguments, answer: &mut A
         }
     }
     let found =
-        operands.get(0, Kind::List)?.map_or(Ok(Vec::new()), |list| search.run(operands, list, &arguments[2]))?;
+        call.keys.get(0, Kind::List)?.map_or(Ok(Vec::new()), |list| search.run(call.keys, list, &call.arguments[2]))?;
     if has_count {
-        answer.push(Item::Array(found.len()));
+        call.reply.push(Item::Array(found.len()));
     } else if found.is_empty() {
-        answer.push(Item::Null);
+        call.reply.push(Item::Null);
     }
-    found.into_iter().for_each(|rank| answer.count(rank));
+    found.into_iter().for_each(|rank| call.reply.count(rank));
     Ok(())
 }

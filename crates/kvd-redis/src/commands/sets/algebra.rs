@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kvd_types::collections::Contents;
-use kvd_types::{Answer, Error, Item, Kind, Operands};
+use kvd_types::{Answer, Error, Item, Kind, Operands, Call};
 
 use crate::arguments::{Arguments, SYNTAX, at_least, invalid, is, key_count};
 use crate::members::{charge_all, charge_member, order_integers, visit_set};
@@ -102,28 +102,28 @@ fn store(operands: &mut Operands, answer: &mut Answer, combine: Combine, event: 
     Ok(())
 }
 
-pub(super) fn sinter(operands: &mut Operands, _: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    reply(operands, answer, intersection)
+pub(super) fn sinter(call: &mut Call) -> Result<(), Error> {
+    reply(call.keys, call.reply, intersection)
 }
 
-pub(super) fn sunion(operands: &mut Operands, _: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    reply(operands, answer, union)
+pub(super) fn sunion(call: &mut Call) -> Result<(), Error> {
+    reply(call.keys, call.reply, union)
 }
 
-pub(super) fn sdiff(operands: &mut Operands, _: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    reply(operands, answer, difference)
+pub(super) fn sdiff(call: &mut Call) -> Result<(), Error> {
+    reply(call.keys, call.reply, difference)
 }
 
-pub(super) fn sinterstore(operands: &mut Operands, _: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    store(operands, answer, intersection, "sinterstore")
+pub(super) fn sinterstore(call: &mut Call) -> Result<(), Error> {
+    store(call.keys, call.reply, intersection, "sinterstore")
 }
 
-pub(super) fn sunionstore(operands: &mut Operands, _: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    store(operands, answer, union, "sunionstore")
+pub(super) fn sunionstore(call: &mut Call) -> Result<(), Error> {
+    store(call.keys, call.reply, union, "sunionstore")
 }
 
-pub(super) fn sdiffstore(operands: &mut Operands, _: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    store(operands, answer, difference, "sdiffstore")
+pub(super) fn sdiffstore(call: &mut Call) -> Result<(), Error> {
+    store(call.keys, call.reply, difference, "sdiffstore")
 }
 
 pub(super) fn sintercard_keys(arguments: Arguments) -> Result<Vec<(usize, bool)>, Error> {
@@ -133,15 +133,15 @@ pub(super) fn sintercard_keys(arguments: Arguments) -> Result<Vec<(usize, bool)>
     }
 }
 
-pub(super) fn sintercard(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
+pub(super) fn sintercard(call: &mut Call) -> Result<(), Error> {
     let mut limit = 0;
-    for option in arguments[2 + operands.count()..].chunks(2) {
+    for option in call.arguments[2 + call.keys.count()..].chunks(2) {
         limit = match option {
             [word, limit] if is(word, "limit") => at_least(0, limit, invalid("ERR LIMIT can't be negative"))?,
             _ => return Err(SYNTAX),
         };
     }
     let limit = if limit == 0 { usize::MAX } else { limit };
-    answer.count(visit_common(operands, &sets(operands, 0)?, limit, &mut |_| {})?);
+    call.reply.count(visit_common(call.keys, &sets(call.keys, 0)?, limit, &mut |_| {})?);
     Ok(())
 }

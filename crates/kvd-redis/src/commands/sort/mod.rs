@@ -8,30 +8,22 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kvd_types::collections::{Contents, Direction};
-use kvd_types::{Answer, Error, Item, Kind, Operands};
+use kvd_types::{Error, Item, Kind, Operands, Call};
 
 use self::options::Options;
 use self::pattern::resolve;
-use crate::Effect::{Adds, Reads};
 use crate::arguments::{Arguments, float, invalid};
 use crate::members::{charge_all, charge_member, visit_set};
-use crate::{Definition, KeyPositions};
+use crate::spec::{CommandSpec, commands};
 
-pub(crate) const COMMANDS: &[Definition] = &[
-    Definition::new("sort", -2, Adds, sort, [
-        "1.0.0",
-        "O(N log N)",
-        "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA] [STORE destination]",
-        "Sort a list, set or sorted set, and return or store the result.",
-    ])
-    .with_keys(KeyPositions::Computed(keys)),
-    Definition::new("sort_ro", -2, Reads, sort, [
-        "7.0.0",
-        "O(N log N)",
-        "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA]",
-        "Sort a list, set or sorted set, and return the result.",
-    ]),
-];
+pub(super) const COMMANDS: &[CommandSpec] = commands! {
+    "sort" -2 [WRITE DENYOOM MOVABLE_KEYS] (ONE.found_by(keys)) Generic "1.0.0" "O(N log N)"
+        "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA] [STORE destination]"
+        "Sort a list, set or sorted set, and return or store the result." Sort(sort);
+    "sort_ro" -2 [READ MOVABLE_KEYS] ONE Generic "7.0.0" "O(N log N)"
+        "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] [ALPHA]"
+        "Sort a list, set or sorted set, and return the result." Sort(sort);
+};
 
 /// The limit on a stored result and on the weights. Patterns can make both far larger than the stored data.
 const STORED_BYTES_MAX: usize = 512 << 20;
@@ -41,35 +33,35 @@ fn keys(arguments: Arguments) -> Result<Vec<(usize, bool)>, Error> {
     Ok([(1, false)].into_iter().chain(destination).collect())
 }
 
-fn sort(operands: &mut Operands, arguments: Arguments, answer: &mut Answer) -> Result<(), Error> {
-    let mut options = Options::parse(arguments)?;
-    let elements = select(operands, &mut options)?;
+fn sort(call: &mut Call) -> Result<(), Error> {
+    let mut options = Options::parse(call.arguments)?;
+    let elements = select(call.keys, &mut options)?;
     let patterns = if options.gets.is_empty() { &[&b"#"[..]] } else { &options.gets[..] };
     let (total, is_stored) = (elements.len() * patterns.len(), options.destination_at.is_some());
     if is_stored {
-        operands.replace(1, Kind::List);
-        answer.count(total);
+        call.keys.replace(1, Kind::List);
+        call.reply.count(total);
     } else {
-        answer.push(Item::Array(total));
+        call.reply.push(Item::Array(total));
     }
     for (element, pattern) in elements.iter().flat_map(|element| patterns.iter().map(move |pattern| (element, pattern)))
     {
-        if answer.is_incomplete() && !is_stored {
+        if call.reply.is_incomplete() && !is_stored {
             break;
         }
-        let value = resolve(operands, pattern, element)?;
+        let value = resolve(call.keys, pattern, element)?;
         if !is_stored {
-            answer.bytes_or_null(value.as_deref());
+            call.reply.bytes_or_null(value.as_deref());
             continue;
         }
-        let list = operands.edit(1, Kind::List)?;
+        let list = call.keys.edit(1, Kind::List)?;
         list.insert(list.len(), &value.unwrap_or_default());
         if list.edits().len() > STORED_BYTES_MAX {
             return Err(invalid("ERR the result of SORT is larger than 512 MiB; store a part of it with LIMIT"));
         }
     }
     if is_stored && total > 0 {
-        operands.edit(1, Kind::List)?.notify("sortstore");
+        call.keys.edit(1, Kind::List)?.notify("sortstore");
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::ops::Range;
 
 use kvd_types::collections::{Contents, Direction};
-use kvd_types::{Answer, Error, Kind, Operands};
+use kvd_types::{Error, Kind, Operands, Call};
 
 use super::{member, start_members, store};
 use crate::arguments::{Arguments, SYNTAX, float, integer, invalid, is};
@@ -190,15 +190,13 @@ impl<'c> Query<'c> {
 
 /// Runs ZUNION, ZINTER, ZDIFF, their variants that store the result, or ZINTERCARD.
 pub(super) fn combine(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
     operator: Operator,
     output: Output,
 ) -> Result<(), Error> {
-    let query = Query::parse(operands, arguments, operator, output)?;
+    let query = Query::parse(call.keys, call.arguments, operator, output)?;
     let (mut members, mut count) = (Vec::new(), 0);
-    query.run(operands, &mut |name, score| {
+    query.run(call.keys, &mut |name, score| {
         if output != Output::Count {
             members.push((name.to_vec(), score));
         }
@@ -207,14 +205,14 @@ pub(super) fn combine(
     })?;
     members.sort_unstable_by(|one, other| one.1.total_cmp(&other.1).then_with(|| one.0.cmp(&other.0)));
     match (output, operator) {
-        (Output::Count, _) => answer.count(count as usize),
+        (Output::Count, _) => call.reply.count(count as usize),
         (Output::Reply, _) => {
-            start_members(answer, members.len(), query.with_scores);
-            members.iter().for_each(|(name, score)| member(answer, name, *score, query.with_scores));
+            start_members(call.reply, members.len(), query.with_scores);
+            members.iter().for_each(|(name, score)| member(call.reply, name, *score, query.with_scores));
         }
-        (Output::Store, Operator::Union) => store(operands, members, "zunionstore", answer),
-        (Output::Store, Operator::Intersection) => store(operands, members, "zinterstore", answer),
-        (Output::Store, Operator::Difference) => store(operands, members, "zdiffstore", answer),
+        (Output::Store, Operator::Union) => store(call.keys, members, "zunionstore", call.reply),
+        (Output::Store, Operator::Intersection) => store(call.keys, members, "zinterstore", call.reply),
+        (Output::Store, Operator::Difference) => store(call.keys, members, "zdiffstore", call.reply),
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Commands that add, remove or look up members by name.
 
-use kvd_types::{Answer, Error, Item, Kind, Operands};
+use kvd_types::{Error, Item, Kind, Call};
 
 use crate::arguments::{Arguments, SYNTAX, float, invalid, is, wrong_arity};
 
@@ -60,31 +60,25 @@ impl AddOptions {
 }
 
 pub(super) fn zadd(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    add(operands, arguments, answer, AddOptions::default())
+    add(call, AddOptions::default())
 }
 
 pub(super) fn zincrby(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    add(operands, arguments, answer, AddOptions { increments: true, ..AddOptions::default() })
+    add(call, AddOptions { increments: true, ..AddOptions::default() })
 }
 
 fn add(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
     mut options: AddOptions,
 ) -> Result<(), Error> {
-    let (pairs, _) = options.parse(&arguments[2..])?.as_chunks();
+    let (pairs, _) = options.parse(&call.arguments[2..])?.as_chunks();
     // Redis reports an invalid score before a wrong type.
     let first_error = |error| pairs.iter().find_map(|[score, _]| float(score).err()).unwrap_or(error);
-    let draft = operands.edit(0, Kind::SortedSet).map_err(first_error)?;
+    let draft = call.keys.edit(0, Kind::SortedSet).map_err(first_error)?;
     let (mut added, mut updated, mut last_score) = (0, 0, None);
     for [score, member] in pairs {
         let given = float(score)?;
@@ -101,94 +95,82 @@ fn add(
         draft.notify(if options.increments { "zincr" } else { "zadd" });
     }
     if options.increments {
-        answer.push(last_score.map_or(Item::Null, Item::Double));
+        call.reply.push(last_score.map_or(Item::Null, Item::Double));
     } else {
-        answer.count(if options.counts_changes { added + updated } else { added });
+        call.reply.count(if options.counts_changes { added + updated } else { added });
     }
     Ok(())
 }
 
 pub(super) fn zrem(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    let draft = operands.edit(0, Kind::SortedSet)?;
-    let removed = arguments[2..].iter().filter(|member| draft.remove(member)).count();
+    let draft = call.keys.edit(0, Kind::SortedSet)?;
+    let removed = call.arguments[2..].iter().filter(|member| draft.remove(member)).count();
     if removed > 0 {
         draft.notify("zrem");
     }
-    answer.count(removed);
+    call.reply.count(removed);
     Ok(())
 }
 
-pub(super) fn zcard(operands: &mut Operands<'_>, _: Arguments<'_, '_>, answer: &mut Answer) -> Result<(), Error> {
-    answer.count(operands.get(0, Kind::SortedSet)?.map_or(0, |set| set.len()));
+pub(super) fn zcard(call: &mut Call) -> Result<(), Error> {
+    call.reply.count(call.keys.get(0, Kind::SortedSet)?.map_or(0, |set| set.len()));
     Ok(())
 }
 
 pub(super) fn zscore(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    let set = operands.get(0, Kind::SortedSet)?;
-    for member in &arguments[2..] {
-        answer.push(set.and_then(|set| set.score(member)).map_or(Item::Null, Item::Double));
+    let set = call.keys.get(0, Kind::SortedSet)?;
+    for member in &call.arguments[2..] {
+        call.reply.push(set.and_then(|set| set.score(member)).map_or(Item::Null, Item::Double));
     }
     Ok(())
 }
 
 pub(super) fn zmscore(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    answer.push(Item::Array(arguments.len() - 2));
-    zscore(operands, arguments, answer)
+    call.reply.push(Item::Array(call.arguments.len() - 2));
+    zscore(call)
 }
 
 pub(super) fn zrank(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    rank(operands, arguments, answer, false)
+    rank(call, false)
 }
 
 pub(super) fn zrevrank(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    rank(operands, arguments, answer, true)
+    rank(call, true)
 }
 
 fn rank(
-    operands: &Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
     is_reversed: bool,
 ) -> Result<(), Error> {
-    let with_score = match &arguments[3..] {
+    let with_score = match &call.arguments[3..] {
         [] => false,
         [option] if is(option, "withscore") => true,
         [_] => return Err(SYNTAX),
-        _ => return Err(wrong_arity(&arguments[0])),
+        _ => return Err(wrong_arity(&call.arguments[0])),
     };
-    let member = &arguments[2];
-    let Some((set, score)) = operands.get(0, Kind::SortedSet)?.and_then(|set| Some((set, set.score(member)?))) else {
-        answer.push(if with_score { Item::NullArray } else { Item::Null });
+    let member = &call.arguments[2];
+    let Some((set, score)) = call.keys.get(0, Kind::SortedSet)?.and_then(|set| Some((set, set.score(member)?))) else {
+        call.reply.push(if with_score { Item::NullArray } else { Item::Null });
         return Ok(());
     };
     let rank = set.rank_by_score(score, member);
     let rank = if is_reversed { set.len() - 1 - rank } else { rank };
     if with_score {
-        answer.push(Item::Array(2));
-        answer.count(rank);
-        answer.push(Item::Double(score));
+        call.reply.push(Item::Array(2));
+        call.reply.count(rank);
+        call.reply.push(Item::Double(score));
     } else {
-        answer.count(rank);
+        call.reply.count(rank);
     }
     Ok(())
 }

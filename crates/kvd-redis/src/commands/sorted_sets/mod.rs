@@ -10,7 +10,7 @@ mod table;
 
 use kvd_types::{Answer, Item, Kind, Operands};
 
-pub(crate) use self::table::COMMANDS;
+pub(super) use self::table::COMMANDS;
 
 /// Starts a reply of `count` members.
 fn start_members(answer: &mut Answer, count: usize, with_scores: bool) {

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use kvd_types::collections::Direction;
-use kvd_types::{Answer, Error, Item, Kind, Operands};
+use kvd_types::{Error, Item, Kind, Operands, Call};
 
 use super::member;
 use crate::arguments::{Arguments, NOT_POSITIVE, SYNTAX, at_least, invalid, is, timeout};
@@ -49,36 +49,32 @@ fn take(
 
 /// Runs ZPOPMIN or ZPOPMAX.
 pub(super) fn pop(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
     direction: Direction,
 ) -> Result<(), Error> {
-    let wanted = match &arguments[2..] {
+    let wanted = match &call.arguments[2..] {
         [] => None,
         [count] => Some(at_least(0, count, NOT_POSITIVE)?),
         _ => return Err(SYNTAX),
     };
-    let count = first_with_members(operands)?.map_or(0, |(_, len)| len.min(wanted.unwrap_or(1)));
-    answer.push(if wanted.is_some() { Item::Pairs(count) } else { Item::Array(2 * count) });
-    take(operands, 0, count, direction, &mut |name, score| member(answer, name, score, true))
+    let count = first_with_members(call.keys)?.map_or(0, |(_, len)| len.min(wanted.unwrap_or(1)));
+    call.reply.push(if wanted.is_some() { Item::Pairs(count) } else { Item::Array(2 * count) });
+    take(call.keys, 0, count, direction, &mut |name, score| member(call.reply, name, score, true))
 }
 
 /// Runs BZPOPMIN or BZPOPMAX.
 pub(super) fn blocking_pop(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
     direction: Direction,
 ) -> Result<(), Error> {
-    let timeout = timeout(&arguments[arguments.len() - 1])?;
-    let Some((at, _)) = first_with_members(operands)? else {
-        wait(answer, timeout);
+    let timeout = timeout(&call.arguments[call.arguments.len() - 1])?;
+    let Some((at, _)) = first_with_members(call.keys)? else {
+        wait(call.reply, timeout);
         return Ok(());
     };
-    answer.push(Item::Array(3));
-    answer.bytes(&arguments[1 + at]);
-    take(operands, at, 1, direction, &mut |name, score| member(answer, name, score, true))
+    call.reply.push(Item::Array(3));
+    call.reply.bytes(&call.arguments[1 + at]);
+    take(call.keys, at, 1, direction, &mut |name, score| member(call.reply, name, score, true))
 }
 
 /// Returns the positions of the keys of ZMPOP or BZMPOP, whose number is at `count_at`.
@@ -90,18 +86,16 @@ pub(super) fn key_positions(arguments: Arguments<'_, '_>, count_at: usize) -> Re
 
 /// Runs ZMPOP or BZMPOP.
 pub(super) fn multi_pop(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
     blocks: bool,
 ) -> Result<(), Error> {
-    let keys = key_positions(arguments, 1 + usize::from(blocks))?;
-    let direction = match &arguments[keys.end] {
+    let keys = key_positions(call.arguments, 1 + usize::from(blocks))?;
+    let direction = match &call.arguments[keys.end] {
         end if is(end, "min") => Direction::Forward,
         end if is(end, "max") => Direction::Backward,
         _ => return Err(SYNTAX),
     };
-    let wanted = match &arguments[keys.end + 1..] {
+    let wanted = match &call.arguments[keys.end + 1..] {
         [] => 1,
         [option, count, rest @ ..] if is(option, "count") => {
             let count = at_least(1, count, invalid("ERR count should be greater than 0"))?;
@@ -109,19 +103,19 @@ pub(super) fn multi_pop(
         }
         _ => return Err(SYNTAX),
     };
-    let timeout = blocks.then(|| timeout(&arguments[1])).transpose()?;
-    let Some((at, len)) = first_with_members(operands)? else {
+    let timeout = blocks.then(|| timeout(&call.arguments[1])).transpose()?;
+    let Some((at, len)) = first_with_members(call.keys)? else {
         match timeout {
-            Some(timeout) => wait(answer, timeout),
-            None => answer.push(Item::NullArray),
+            Some(timeout) => wait(call.reply, timeout),
+            None => call.reply.push(Item::NullArray),
         }
         return Ok(());
     };
-    answer.push(Item::Array(2));
-    answer.bytes(&arguments[keys.start + at]);
-    answer.push(Item::Array(wanted.min(len)));
-    take(operands, at, wanted.min(len), direction, &mut |name, score| {
-        answer.push(Item::Array(2));
-        member(answer, name, score, true);
+    call.reply.push(Item::Array(2));
+    call.reply.bytes(&call.arguments[keys.start + at]);
+    call.reply.push(Item::Array(wanted.min(len)));
+    take(call.keys, at, wanted.min(len), direction, &mut |name, score| {
+        call.reply.push(Item::Array(2));
+        member(call.reply, name, score, true);
     })
 }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use kvd_types::collections::{Contents, Direction};
-use kvd_types::{Answer, Error, Item, Kind, Operands};
+use kvd_types::{Error, Item, Kind, Call};
 
 use super::interval::{By, Interval};
 use super::{member, start_members, store};
@@ -70,72 +70,64 @@ impl<'a> Query<'a> {
 
 /// Runs ZRANGE, or the variant that has this kind of interval and this direction.
 pub(super) fn read(
-    operands: &Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
     variant: Option<(By, Direction)>,
 ) -> Result<(), Error> {
-    let query = Query::parse(&arguments[2..], variant, false)?;
-    let Some(set) = operands.get(0, Kind::SortedSet)? else {
-        answer.push(Item::Array(0));
+    let query = Query::parse(&call.arguments[2..], variant, false)?;
+    let Some(set) = call.keys.get(0, Kind::SortedSet)? else {
+        call.reply.push(Item::Array(0));
         return Ok(());
     };
     let ranks = query.ranks(set);
-    operands.charge(ranks.len())?;
-    start_members(answer, ranks.len(), query.with_scores);
+    call.keys.charge(ranks.len())?;
+    start_members(call.reply, ranks.len(), query.with_scores);
     let mut pairs = set.by_score(ranks, query.direction);
     while let Some((name, score)) = pairs.next_pair() {
-        charge_bytes(operands, name.len())?;
-        member(answer, name, score, query.with_scores);
+        charge_bytes(call.keys, name.len())?;
+        member(call.reply, name, score, query.with_scores);
     }
     Ok(())
 }
 
 pub(super) fn zrangestore(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    let query = Query::parse(&arguments[3..], None, true)?;
+    let query = Query::parse(&call.arguments[3..], None, true)?;
     let mut members = Vec::new();
-    if let Some(set) = operands.get(1, Kind::SortedSet)? {
+    if let Some(set) = call.keys.get(1, Kind::SortedSet)? {
         let ranks = query.ranks(set);
-        operands.charge(ranks.len())?;
+        call.keys.charge(ranks.len())?;
         let mut pairs = set.by_score(ranks, Direction::Forward);
         while let Some((name, score)) = pairs.next_pair() {
-            charge_bytes(operands, name.len())?;
+            charge_bytes(call.keys, name.len())?;
             members.push((name.to_vec(), score));
         }
     }
-    store(operands, members, "zrangestore", answer);
+    store(call.keys, members, "zrangestore", call.reply);
     Ok(())
 }
 
 /// Runs ZCOUNT or ZLEXCOUNT.
 pub(super) fn count(
-    operands: &Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
     by: By,
 ) -> Result<(), Error> {
-    let interval = Interval::parse(by, &arguments[2], &arguments[3])?;
-    answer.count(operands.get(0, Kind::SortedSet)?.map_or(0, |set| interval.ranks(set).len()));
+    let interval = Interval::parse(by, &call.arguments[2], &call.arguments[3])?;
+    call.reply.count(call.keys.get(0, Kind::SortedSet)?.map_or(0, |set| interval.ranks(set).len()));
     Ok(())
 }
 
 /// Runs ZREMRANGEBYRANK, ZREMRANGEBYSCORE or ZREMRANGEBYLEX.
 pub(super) fn remove(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
     by: By,
 ) -> Result<(), Error> {
-    let interval = Interval::parse(by, &arguments[2], &arguments[3])?;
-    let ranks = operands.get(0, Kind::SortedSet)?.map_or(0..0, |set| interval.ranks(set));
-    charge_share(operands, operands.get(0, Kind::SortedSet)?, ranks.len())?;
-    answer.count(ranks.len());
+    let interval = Interval::parse(by, &call.arguments[2], &call.arguments[3])?;
+    let ranks = call.keys.get(0, Kind::SortedSet)?.map_or(0..0, |set| interval.ranks(set));
+    charge_share(call.keys, call.keys.get(0, Kind::SortedSet)?, ranks.len())?;
+    call.reply.count(ranks.len());
     if !ranks.is_empty() {
-        let draft = operands.edit(0, Kind::SortedSet)?;
+        let draft = call.keys.edit(0, Kind::SortedSet)?;
         draft.cut(ranks);
         draft.notify(match by {
             By::Rank => "zremrangebyrank",

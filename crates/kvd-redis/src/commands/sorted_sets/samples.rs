@@ -1,8 +1,7 @@
 //! Commands that return members in no particular order.
 
-use kvd_types::{Answer, Error, Item, Kind, Operands};
+use kvd_types::{Answer, Error, Item, Kind, Call};
 
-use crate::arguments::Arguments;
 use kvd_resp::double;
 use crate::random::random_members;
 use crate::scan::scan;
@@ -12,20 +11,16 @@ fn decode(score: &[u8]) -> f64 {
 }
 
 pub(super) fn zrandmember(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    let write_score = |answer: &mut Answer, score: &[u8]| answer.push(Item::Double(decode(score)));
-    random_members(operands, arguments, answer, Kind::SortedSet, Some(("withscores", write_score)))
+    let write_score = |call.reply: &mut Answer, score: &[u8]| call.reply.push(Item::Double(decode(score)));
+    random_members(call, Kind::SortedSet, Some(("withscores", write_score)))
 }
 
 pub(super) fn zscan(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
     // ZSCAN returns scores as strings, even in RESP3.
-    let write_score = |answer: &mut Answer, score: &[u8]| double::format(decode(score), |text| answer.bytes(text));
-    scan(operands, arguments, answer, Kind::SortedSet, Some(write_score))
+    let write_score = |call.reply: &mut Answer, score: &[u8]| double::format(decode(score), |text| call.reply.bytes(text));
+    scan(call, Kind::SortedSet, Some(write_score))
 }

@@ -2,7 +2,7 @@
 
 use kvd_types::collections::Draft;
 use kvd_types::collections::stream::{self, Group, Id, Pending};
-use kvd_types::{Answer, Error, Item, Kind, Operands};
+use kvd_types::{Answer, Error, Item, Kind, Call};
 
 use super::{answer_entry, answer_id, check_name, ids, printable, stream_and_group, touch_consumer};
 use crate::arguments::{Arguments, SYNTAX, integer, invalid, is};
@@ -74,15 +74,13 @@ impl<'a> Claim<'a> {
 }
 
 pub(super) fn xclaim(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    let now_ms = operands.now_ms();
-    let (_, group) = stream_and_group(operands, 0, &arguments[1], &arguments[2], "")?;
-    let mut claim = Claim::new(arguments, now_ms, "ERR Invalid min-idle-time argument for XCLAIM")?;
-    let wanted: Vec<Id> = arguments[5..].iter().map_while(|id| ids::explicit(id).ok()).collect();
-    let (mut rest, mut time_ms, mut last_id) = (&arguments[5 + wanted.len()..], -1, Id::MIN);
+    let now_ms = call.keys.now_ms();
+    let (_, group) = stream_and_group(call.keys, 0, &call.arguments[1], &call.arguments[2], "")?;
+    let mut claim = Claim::new(call.arguments, now_ms, "ERR Invalid min-idle-time argument for XCLAIM")?;
+    let wanted: Vec<Id> = call.arguments[5..].iter().map_while(|id| ids::explicit(id).ok()).collect();
+    let (mut rest, mut time_ms, mut last_id) = (&call.arguments[5 + wanted.len()..], -1, Id::MIN);
     while let Some(option) = rest.split_off_first() {
         let unrecognized = || Error::Invalid(format!("ERR Unrecognized XCLAIM option '{}'", printable(option)).into());
         let mut value = || rest.split_off_first().ok_or_else(unrecognized);
@@ -102,25 +100,23 @@ pub(super) fn xclaim(
     }
     claim.delivered_at_ms = u64::try_from(time_ms).unwrap_or(now_ms).min(now_ms);
 
-    let draft = operands.edit(0, Kind::Stream)?;
+    let draft = call.keys.edit(0, Kind::Stream)?;
     if last_id > group.last_delivered_id {
         stream::put_group(draft, claim.group, Group { last_delivered_id: last_id, ..group });
     }
-    let (array, mut count) = (answer.open(Item::Array), 0);
+    let (array, mut count) = (call.reply.open(Item::Array), 0);
     for id in wanted {
-        count += usize::from(claim.attempt(draft, id, answer)? == Attempt::Claimed);
+        count += usize::from(claim.attempt(draft, id, call.reply)? == Attempt::Claimed);
     }
-    answer.close(array, count);
+    call.reply.close(array, count);
     touch_consumer(draft, claim.group, claim.consumer, now_ms, count > 0)
 }
 
 pub(super) fn xautoclaim(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    let mut claim = Claim::new(arguments, operands.now_ms(), "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
-    let (first, mut count_max, mut rest) = (ids::interval_start(&arguments[5])?, 100, &arguments[6..]);
+    let mut claim = Claim::new(call.arguments, call.keys.now_ms(), "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
+    let (first, mut count_max, mut rest) = (ids::interval_start(&call.arguments[5])?, 100, &call.arguments[6..]);
     while let Some(option) = rest.split_off_first() {
         match rest {
             [count, after @ ..] if is(option, "count") => match integer(count) {
@@ -131,7 +127,7 @@ pub(super) fn xautoclaim(
             _ => return Err(SYNTAX),
         }
     }
-    let (contents, _) = stream_and_group(operands, 0, &arguments[1], claim.group, "")?;
+    let (contents, _) = stream_and_group(call.keys, 0, &call.arguments[1], claim.group, "")?;
 
     // The reply starts with the cursor, so the entries are chosen before any is claimed.
     let (mut chosen, mut cursor) = (Vec::new(), Id::MIN);
@@ -141,23 +137,23 @@ pub(super) fn xautoclaim(
             cursor = id;
             break;
         }
-        operands.charge(1)?;
+        call.keys.charge(1)?;
         if claim.now_ms.saturating_sub(delivered_at_ms) >= claim.idle_ms_min || stream::entry(contents, id)?.is_none() {
             chosen.push(id);
         }
     }
 
-    let draft = operands.edit(0, Kind::Stream)?;
-    answer.push(Item::Array(3));
-    answer_id(answer, cursor);
-    let (array, mut deleted) = (answer.open(Item::Array), Vec::new());
+    let draft = call.keys.edit(0, Kind::Stream)?;
+    call.reply.push(Item::Array(3));
+    answer_id(call.reply, cursor);
+    let (array, mut deleted) = (call.reply.open(Item::Array), Vec::new());
     for &id in &chosen {
-        if claim.attempt(draft, id, answer)? == Attempt::Deleted {
+        if claim.attempt(draft, id, call.reply)? == Attempt::Deleted {
             deleted.push(id);
         }
     }
-    answer.close(array, chosen.len() - deleted.len());
-    answer.push(Item::Array(deleted.len()));
-    deleted.iter().for_each(|id| answer_id(answer, *id));
+    call.reply.close(array, chosen.len() - deleted.len());
+    call.reply.push(Item::Array(deleted.len()));
+    deleted.iter().for_each(|id| answer_id(call.reply, *id));
     touch_consumer(draft, claim.group, claim.consumer, claim.now_ms, chosen.len() > deleted.len())
 }

@@ -2,7 +2,7 @@
 
 use kvd_types::collections::Contents;
 use kvd_types::collections::stream::{self, Group, Id};
-use kvd_types::{Answer, Error, Kind, Operands};
+use kvd_types::{Error, Kind, Operands, Call};
 
 use super::{check_name, ids, named_group, subcommand_syntax, touch_consumer};
 use crate::arguments::{Arguments, integer, invalid, is};
@@ -31,19 +31,17 @@ fn options(arguments: Arguments<'_, '_>, allows_mkstream: bool) -> Result<(bool,
 }
 
 pub(super) fn create(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    let (has_mkstream, entries_read) = options(arguments, true)?;
+    let (has_mkstream, entries_read) = options(call.arguments, true)?;
     if !has_mkstream {
-        existing(operands)?;
+        existing(call.keys)?;
     }
-    let draft = operands.edit(0, Kind::Stream)?;
-    if arguments.len() > 8 {
-        return Err(subcommand_syntax(arguments));
+    let draft = call.keys.edit(0, Kind::Stream)?;
+    if call.arguments.len() > 8 {
+        return Err(subcommand_syntax(call.arguments));
     }
-    let (name, id) = (&arguments[3], &arguments[4][..]);
+    let (name, id) = (&call.arguments[3], &call.arguments[4][..]);
     let last_delivered_id = if id == b"$" { stream::header(draft)?.last_id } else { ids::explicit(id)? };
     if stream::group(draft, name)?.is_some() {
         return Err(invalid("BUSYGROUP Consumer Group name already exists"));
@@ -51,77 +49,69 @@ pub(super) fn create(
     check_name("group", name)?;
     stream::put_group(draft, name, Group { last_delivered_id, entries_read });
     draft.notify("xgroup-create");
-    answer.ok();
+    call.reply.ok();
     Ok(())
 }
 
 pub(super) fn set_id(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    let (_, entries_read) = options(arguments, false)?;
-    named_group(existing(operands)?, arguments)?;
-    if arguments.len() > 7 {
-        return Err(subcommand_syntax(arguments));
+    let (_, entries_read) = options(call.arguments, false)?;
+    named_group(existing(call.keys)?, call.arguments)?;
+    if call.arguments.len() > 7 {
+        return Err(subcommand_syntax(call.arguments));
     }
-    let (draft, id) = (operands.edit(0, Kind::Stream)?, &arguments[4][..]);
+    let (draft, id) = (call.keys.edit(0, Kind::Stream)?, &call.arguments[4][..]);
     let last_delivered_id = if id == b"$" { stream::header(draft)?.last_id } else { ids::explicit_or_extreme(id, 0)? };
-    stream::put_group(draft, &arguments[3], Group { last_delivered_id, entries_read });
+    stream::put_group(draft, &call.arguments[3], Group { last_delivered_id, entries_read });
     draft.notify("xgroup-setid");
-    answer.ok();
+    call.reply.ok();
     Ok(())
 }
 
 pub(super) fn destroy(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    let (contents, group) = (existing(operands)?, &arguments[3]);
+    let (contents, group) = (existing(call.keys)?, &call.arguments[3]);
     let exists = stream::group(contents, group)?.is_some();
     if exists {
         let consumers = stream::consumers(contents, group);
-        operands.charge(consumers.len())?;
+        call.keys.charge(consumers.len())?;
         for (consumer, _) in consumers.collect::<Result<Vec<_>, _>>()? {
-            remove_consumer(operands, group, &consumer)?;
+            remove_consumer(call.keys, group, &consumer)?;
         }
-        let draft = operands.edit(0, Kind::Stream)?;
+        let draft = call.keys.edit(0, Kind::Stream)?;
         stream::remove_group(draft, group);
         draft.notify("xgroup-destroy");
     }
-    answer.count(exists.into());
+    call.reply.count(exists.into());
     Ok(())
 }
 
 pub(super) fn create_consumer(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    let (contents, group, consumer, now_ms) = (existing(operands)?, &arguments[3], &arguments[4], operands.now_ms());
-    named_group(contents, arguments)?;
+    let (contents, group, consumer, now_ms) = (existing(call.keys)?, &call.arguments[3], &call.arguments[4], call.keys.now_ms());
+    named_group(contents, call.arguments)?;
     let is_new = stream::consumer(contents, group, consumer)?.is_none();
     if is_new {
-        touch_consumer(operands.edit(0, Kind::Stream)?, group, consumer, now_ms, false)?;
+        touch_consumer(call.keys.edit(0, Kind::Stream)?, group, consumer, now_ms, false)?;
     }
-    answer.count(is_new.into());
+    call.reply.count(is_new.into());
     Ok(())
 }
 
 pub(super) fn delete_consumer(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    let (contents, group, consumer) = (existing(operands)?, &arguments[3], &arguments[4]);
-    named_group(contents, arguments)?;
+    let (contents, group, consumer) = (existing(call.keys)?, &call.arguments[3], &call.arguments[4]);
+    named_group(contents, call.arguments)?;
     let mut pending_count = 0;
     if stream::consumer(contents, group, consumer)?.is_some() {
-        pending_count = remove_consumer(operands, group, consumer)?;
-        operands.edit(0, Kind::Stream)?.notify("xgroup-delconsumer");
+        pending_count = remove_consumer(call.keys, group, consumer)?;
+        call.keys.edit(0, Kind::Stream)?.notify("xgroup-delconsumer");
     }
-    answer.count(pending_count);
+    call.reply.count(pending_count);
     Ok(())
 }
 

@@ -2,12 +2,12 @@
 
 use kvd_types::collections::stream::{self, Group, Id};
 use kvd_types::collections::{Contents, Direction};
-use kvd_types::{Answer, Error, Item, Kind, Operands};
+use kvd_types::{Answer, Error, Item, Kind, Operands, Call};
 
 use super::progress::Extent;
 use super::ranges::answer_entries;
 use super::{NO_SUCH_KEY, answer_entry, answer_id, answer_number, named_group, subcommand_syntax};
-use crate::arguments::{Arguments, integer, is};
+use crate::arguments::{integer, is};
 
 /// The default number of entries and pending entries in each list of XINFO STREAM FULL.
 const FULL_COUNT_DEFAULT: usize = 10;
@@ -21,39 +21,37 @@ fn field<'a>(answer: &'a mut Answer, name: &str) -> &'a mut Answer {
 }
 
 pub(super) fn consumers(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    let (contents, group) = (operands.get(0, Kind::Stream)?.ok_or(NO_SUCH_KEY)?, &arguments[3]);
-    named_group(contents, arguments)?;
+    let (contents, group) = (call.keys.get(0, Kind::Stream)?.ok_or(NO_SUCH_KEY)?, &call.arguments[3]);
+    named_group(contents, call.arguments)?;
     let consumers = stream::consumers(contents, group);
-    operands.charge(consumers.len())?;
-    answer.push(Item::Array(consumers.len()));
-    let elapsed_ms = |time_ms: u64| operands.now_ms().saturating_sub(time_ms).cast_signed();
+    call.keys.charge(consumers.len())?;
+    call.reply.push(Item::Array(consumers.len()));
+    let elapsed_ms = |time_ms: u64| call.keys.now_ms().saturating_sub(time_ms).cast_signed();
     for consumer in consumers {
         let (name, consumer) = consumer?;
-        answer.push(Item::Map(4));
-        field(answer, "name").bytes(&name);
-        field(answer, "pending").count(stream::pending_count(contents, group, Some(&name)));
-        field(answer, "idle").push(Item::Integer(elapsed_ms(consumer.seen_at_ms)));
-        field(answer, "inactive").push(Item::Integer(consumer.active_at_ms.map_or(-1, elapsed_ms)));
+        call.reply.push(Item::Map(4));
+        field(call.reply, "name").bytes(&name);
+        field(call.reply, "pending").count(stream::pending_count(contents, group, Some(&name)));
+        field(call.reply, "idle").push(Item::Integer(elapsed_ms(consumer.seen_at_ms)));
+        field(call.reply, "inactive").push(Item::Integer(consumer.active_at_ms.map_or(-1, elapsed_ms)));
     }
     Ok(())
 }
 
-pub(super) fn groups(operands: &mut Operands<'_>, _: Arguments<'_, '_>, answer: &mut Answer) -> Result<(), Error> {
-    let contents = operands.get(0, Kind::Stream)?.ok_or(NO_SUCH_KEY)?;
+pub(super) fn groups(call: &mut Call) -> Result<(), Error> {
+    let contents = call.keys.get(0, Kind::Stream)?.ok_or(NO_SUCH_KEY)?;
     let (extent, groups) = (Extent::of(contents)?, stream::groups(contents));
-    operands.charge(groups.len())?;
-    answer.push(Item::Array(groups.len()));
+    call.keys.charge(groups.len())?;
+    call.reply.push(Item::Array(groups.len()));
     for group in groups {
         let (name, group) = group?;
-        answer.push(Item::Map(6));
-        field(answer, "name").bytes(&name);
-        field(answer, "consumers").count(stream::consumers(contents, &name).len());
-        field(answer, "pending").count(stream::pending_count(contents, &name, None));
-        progress(answer, &extent, group);
+        call.reply.push(Item::Map(6));
+        field(call.reply, "name").bytes(&name);
+        field(call.reply, "consumers").count(stream::consumers(contents, &name).len());
+        field(call.reply, "pending").count(stream::pending_count(contents, &name, None));
+        progress(call.reply, &extent, group);
     }
     Ok(())
 }
@@ -65,50 +63,48 @@ fn progress(answer: &mut Answer, extent: &Extent, group: Group) {
 }
 
 pub(super) fn stream(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    let contents = operands.get(0, Kind::Stream)?.ok_or(NO_SUCH_KEY)?;
-    let full_count = match &arguments[3..] {
+    let contents = call.keys.get(0, Kind::Stream)?.ok_or(NO_SUCH_KEY)?;
+    let full_count = match &call.arguments[3..] {
         [] => None,
         [full] if is(full, "full") => Some(FULL_COUNT_DEFAULT),
         [full, option, count] if is(full, "full") && is(option, "count") => Some(match integer(count)? {
             0 => usize::MAX,
             count => count.try_into().unwrap_or(FULL_COUNT_DEFAULT),
         }),
-        _ => return Err(subcommand_syntax(arguments)),
+        _ => return Err(subcommand_syntax(call.arguments)),
     };
     let (extent, groups, len) = (Extent::of(contents)?, stream::groups(contents), contents.len());
-    answer.push(Item::Map(if full_count.is_some() { 9 } else { 10 }));
-    field(answer, "length").count(len);
+    call.reply.push(Item::Map(if full_count.is_some() { 9 } else { 10 }));
+    field(call.reply, "length").count(len);
     // Clients expect these two fields. They describe the stream's B+tree, in which each entry is a key.
-    field(answer, "radix-tree-keys").count(len);
-    field(answer, "radix-tree-nodes").count(contents.node_bytes().div_ceil(NODE_BYTES));
-    answer_id(field(answer, "last-generated-id"), extent.header.last_id);
-    answer_id(field(answer, "max-deleted-entry-id"), extent.header.max_deleted_id);
-    answer_number(field(answer, "entries-added"), extent.header.entries_added);
-    answer_id(field(answer, "recorded-first-entry-id"), extent.first_id);
+    field(call.reply, "radix-tree-keys").count(len);
+    field(call.reply, "radix-tree-nodes").count(contents.node_bytes().div_ceil(NODE_BYTES));
+    answer_id(field(call.reply, "last-generated-id"), extent.header.last_id);
+    answer_id(field(call.reply, "max-deleted-entry-id"), extent.header.max_deleted_id);
+    answer_number(field(call.reply, "entries-added"), extent.header.entries_added);
+    answer_id(field(call.reply, "recorded-first-entry-id"), extent.first_id);
     let Some(count) = full_count else {
-        field(answer, "groups").count(groups.len());
+        field(call.reply, "groups").count(groups.len());
         for (name, direction) in [("first-entry", Direction::Forward), ("last-entry", Direction::Backward)] {
             match stream::entries(contents, 0..len, direction).next().transpose()? {
-                Some((id, fields)) => answer_entry(field(answer, name), id, Some(fields)),
-                None => field(answer, name).push(Item::Null),
+                Some((id, fields)) => answer_entry(field(call.reply, name), id, Some(fields)),
+                None => field(call.reply, name).push(Item::Null),
             }
         }
         return Ok(());
     };
-    answer_entries(operands, contents, 0..len, count, Direction::Forward, field(answer, "entries"))?;
-    operands.charge(groups.len())?;
-    field(answer, "groups").push(Item::Array(groups.len()));
+    answer_entries(call.keys, contents, 0..len, count, Direction::Forward, field(call.reply, "entries"))?;
+    call.keys.charge(groups.len())?;
+    field(call.reply, "groups").push(Item::Array(groups.len()));
     for group in groups {
         let (name, group) = group?;
-        answer.push(Item::Map(7));
-        field(answer, "name").bytes(&name);
-        progress(answer, &extent, group);
-        pending_entries(operands, contents, &name, None, count, answer)?;
-        full_consumers(operands, contents, &name, count, field(answer, "consumers"))?;
+        call.reply.push(Item::Map(7));
+        field(call.reply, "name").bytes(&name);
+        progress(call.reply, &extent, group);
+        pending_entries(call.keys, contents, &name, None, count, call.reply)?;
+        full_consumers(call.keys, contents, &name, count, field(call.reply, "consumers"))?;
     }
     Ok(())
 }

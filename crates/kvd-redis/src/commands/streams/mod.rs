@@ -16,7 +16,7 @@ use kvd_types::collections::stream::{self, Consumer, Fields, Group, Id, NAME_BYT
 use kvd_types::collections::{Contents, Draft};
 use kvd_types::{Answer, Error, Item, Kind, Operands};
 
-pub(crate) use self::table::COMMANDS;
+pub(super) use self::table::COMMANDS;
 use crate::arguments::{Arguments, invalid};
 use crate::members::charge_bytes;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kvd_types::collections::stream::{self, Id, Pending};
 use kvd_types::collections::{Contents, Direction};
-use kvd_types::{Answer, Error, Item, Kind, OpenItem, Operands, Wait};
+use kvd_types::{Answer, Error, Item, Kind, OpenItem, Wait, Call};
 
 use super::progress::Extent;
 use super::ranges::answer_entries;
@@ -110,15 +110,13 @@ fn ranks_after(contents: &Contents, id: Id) -> Range<usize> {
 }
 
 pub(super) fn xread(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    let request = Request::parse(arguments, false, operands.now_ms())?;
+    let request = Request::parse(call.arguments, false, call.keys.now_ms())?;
     let (mut streams, mut replaced_arguments) = (Streams::default(), Vec::new());
-    for (at, key) in arguments[request.keys.clone()].iter().enumerate() {
-        let (contents, id_at) = (operands.get(at, Kind::Stream)?, request.keys.end + at);
-        let ranks = match (&arguments[id_at][..], contents) {
+    for (at, key) in call.arguments[request.keys.clone()].iter().enumerate() {
+        let (contents, id_at) = (call.keys.get(at, Kind::Stream)?, request.keys.end + at);
+        let ranks = match (&call.arguments[id_at][..], contents) {
             (b"+", Some(contents)) if !contents.is_empty() => contents.len() - 1..contents.len(),
             (b"$" | b"+", _) => {
                 let last_id = contents.map(stream::header).transpose()?.unwrap_or_default().last_id;
@@ -136,57 +134,55 @@ pub(super) fn xread(
             }
         };
         if let Some(contents) = contents.filter(|_| !ranks.is_empty()) {
-            streams.add(answer, key);
-            answer_entries(operands, contents, ranks, request.count, Direction::Forward, answer)?;
+            streams.add(call.reply, key);
+            answer_entries(call.keys, contents, ranks, request.count, Direction::Forward, call.reply)?;
         }
     }
-    streams.finish(answer, request.block_ms, replaced_arguments);
+    streams.finish(call.reply, request.block_ms, replaced_arguments);
     Ok(())
 }
 
 pub(super) fn xreadgroup(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    let now_ms = operands.now_ms();
-    let request = Request::parse(arguments, true, now_ms)?;
+    let now_ms = call.keys.now_ms();
+    let request = Request::parse(call.arguments, true, now_ms)?;
     let mut streams = Streams::default();
-    for (at, key) in arguments[request.keys.clone()].iter().enumerate() {
+    for (at, key) in call.arguments[request.keys.clone()].iter().enumerate() {
         let (contents, mut group) =
-            stream_and_group(operands, at, key, request.group, " in XREADGROUP with GROUP option")?;
+            stream_and_group(call.keys, at, key, request.group, " in XREADGROUP with GROUP option")?;
         let mut deliveries = Vec::new();
-        let history_start = history_start(&arguments[request.keys.end + at])?;
+        let history_start = history_start(&call.arguments[request.keys.end + at])?;
         if let Some(first) = history_start {
-            streams.add(answer, key);
+            streams.add(call.reply, key);
             let history = stream::pending_entries(contents, request.group, Some(request.consumer), first, Id::MAX)
                 .take(request.count);
-            operands.charge(history.len())?;
-            answer.push(Item::Array(history.len()));
+            call.keys.charge(history.len())?;
+            call.reply.push(Item::Array(history.len()));
             for pending in history {
                 let Pending { id, delivery_count, .. } = pending?;
                 let fields = stream::entry(contents, id)?;
                 deliveries.extend(fields.is_some().then_some((id, delivery_count.saturating_add(1))));
-                answer_charged_entry(operands, answer, id, fields)?;
+                answer_charged_entry(call.keys, call.reply, id, fields)?;
             }
         } else {
             let entries = stream::entries(contents, ranks_after(contents, group.last_delivered_id), Direction::Forward)
                 .take(request.count);
             if entries.len() > 0 {
-                operands.charge(entries.len())?;
-                streams.add(answer, key);
-                answer.push(Item::Array(entries.len()));
+                call.keys.charge(entries.len())?;
+                streams.add(call.reply, key);
+                call.reply.push(Item::Array(entries.len()));
                 let extent = Extent::of(contents)?;
                 for entry in entries {
                     let (id, fields) = entry?;
-                    answer_charged_entry(operands, answer, id, Some(fields))?;
+                    answer_charged_entry(call.keys, call.reply, id, Some(fields))?;
                     deliveries.push((id, 1));
                     group = extent.advance(group, id);
                 }
             }
         }
 
-        let draft = operands.edit(at, Kind::Stream)?;
+        let draft = call.keys.edit(at, Kind::Stream)?;
         let has_new_entries = history_start.is_none() && !deliveries.is_empty();
         touch_consumer(draft, request.group, request.consumer, now_ms, has_new_entries && request.needs_ack)?;
         if has_new_entries {
@@ -199,7 +195,7 @@ pub(super) fn xreadgroup(
             }
         }
     }
-    streams.finish(answer, request.block_ms, Vec::new());
+    streams.finish(call.reply, request.block_ms, Vec::new());
     Ok(())
 }
 

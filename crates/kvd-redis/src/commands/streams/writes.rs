@@ -1,19 +1,17 @@
 //! Commands that add or remove entries, or change a stream's header.
 
 use kvd_types::collections::stream::{self, Header, Id};
-use kvd_types::{Answer, Error, Item, Kind, Operands};
+use kvd_types::{Error, Item, Kind, Call};
 
 use super::ids::{self, NewId};
 use super::trim::Trim;
 use super::{NO_SUCH_KEY, answer_id};
-use crate::arguments::{Arguments, SYNTAX, integer, invalid, is, wrong_arity};
+use crate::arguments::{SYNTAX, integer, invalid, is, wrong_arity};
 
 pub(super) fn xadd(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    let (mut trim, mut may_create, mut new_id, mut rest) = (Trim::default(), true, None, &arguments[2..]);
+    let (mut trim, mut may_create, mut new_id, mut rest) = (Trim::default(), true, None, &call.arguments[2..]);
     while new_id.is_none() {
         if !trim.parse_option(&mut rest)? {
             match rest.split_off_first() {
@@ -26,50 +24,46 @@ pub(super) fn xadd(
     trim.check(false)?;
     let new_id = new_id
         .filter(|_| !rest.is_empty() && rest.len().is_multiple_of(2))
-        .ok_or_else(|| wrong_arity(&arguments[0]))?;
+        .ok_or_else(|| wrong_arity(&call.arguments[0]))?;
     if new_id == NewId::Explicit(Id::MIN) {
         return Err(invalid("ERR The ID specified in XADD must be greater than 0-0"));
     }
-    if !may_create && operands.get(0, Kind::Stream)?.is_none() {
-        answer.push(Item::Null);
+    if !may_create && call.keys.get(0, Kind::Stream)?.is_none() {
+        call.reply.push(Item::Null);
         return Ok(());
     }
-    let now_ms = operands.now_ms();
-    let draft = operands.edit(0, Kind::Stream)?;
+    let now_ms = call.keys.now_ms();
+    let draft = call.keys.edit(0, Kind::Stream)?;
     let id = new_id.after(stream::header(draft)?.last_id, now_ms)?;
     stream::put_entry(draft, id, rest);
     draft.notify("xadd");
     trim.apply(draft)?;
-    answer_id(answer, id);
+    answer_id(call.reply, id);
     Ok(())
 }
 
 pub(super) fn xtrim(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    let (mut trim, mut rest) = (Trim::default(), &arguments[2..]);
+    let (mut trim, mut rest) = (Trim::default(), &call.arguments[2..]);
     while trim.parse_option(&mut rest)? {}
     if !rest.is_empty() {
         return Err(SYNTAX);
     }
     trim.check(true)?;
-    let exists = operands.get(0, Kind::Stream)?.is_some();
-    answer.count(if exists { trim.apply(operands.edit(0, Kind::Stream)?)? } else { 0 });
+    let exists = call.keys.get(0, Kind::Stream)?.is_some();
+    call.reply.count(if exists { trim.apply(call.keys.edit(0, Kind::Stream)?)? } else { 0 });
     Ok(())
 }
 
 pub(super) fn xdel(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
     let mut removed = 0;
-    if operands.get(0, Kind::Stream)?.is_some() {
-        let draft = operands.edit(0, Kind::Stream)?;
+    if call.keys.get(0, Kind::Stream)?.is_some() {
+        let draft = call.keys.edit(0, Kind::Stream)?;
         let mut header = stream::header(draft)?;
-        for argument in &arguments[2..] {
+        for argument in &call.arguments[2..] {
             let id = ids::explicit(argument)?;
             if stream::remove_entry(draft, id) {
                 header.max_deleted_id = header.max_deleted_id.max(id);
@@ -81,18 +75,16 @@ pub(super) fn xdel(
             draft.notify("xdel");
         }
     }
-    answer.count(removed);
+    call.reply.count(removed);
     Ok(())
 }
 
 pub(super) fn xsetid(
-    operands: &mut Operands<'_>,
-    arguments: Arguments<'_, '_>,
-    answer: &mut Answer,
+    call: &mut Call,
 ) -> Result<(), Error> {
-    let last_id = ids::explicit(&arguments[2])?;
+    let last_id = ids::explicit(&call.arguments[2])?;
     let (mut entries_added, mut max_deleted_id) = (None, Id::MIN);
-    for option in arguments[3..].chunks(2) {
+    for option in call.arguments[3..].chunks(2) {
         match option {
             [name, count] if is(name, "entriesadded") => {
                 entries_added =
@@ -109,7 +101,7 @@ pub(super) fn xsetid(
             _ => return Err(SYNTAX),
         }
     }
-    let contents = operands.get(0, Kind::Stream)?.ok_or(NO_SUCH_KEY)?;
+    let contents = call.keys.get(0, Kind::Stream)?.ok_or(NO_SUCH_KEY)?;
     let old = stream::header(contents)?;
     let entries_added = entries_added.unwrap_or(old.entries_added);
     if last_id < old.max_deleted_id {
@@ -120,9 +112,9 @@ pub(super) fn xsetid(
         return Err(invalid("ERR The entries_added specified in XSETID is smaller than the target stream length"));
     }
     let max_deleted_id = if max_deleted_id == Id::MIN { old.max_deleted_id } else { max_deleted_id };
-    let draft = operands.edit(0, Kind::Stream)?;
+    let draft = call.keys.edit(0, Kind::Stream)?;
     stream::set_header(draft, Header { last_id, entries_added, max_deleted_id });
     draft.notify("xsetid");
-    answer.ok();
+    call.reply.ok();
     Ok(())
 }

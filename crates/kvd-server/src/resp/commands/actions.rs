@@ -9,7 +9,7 @@ use kvd_store::{Access, Backend, StoreError};
 use kvd_types::{Database, Revision};
 use kvd_wire::rest::reads::Reads;
 
-use super::{blocking, configure, procedure, pubsub, reads, scan, server, transaction, wait};
+use super::{blocking, configure, lcs, procedure, pubsub, scan, server, transaction, wait};
 use crate::resp::access::access_of_action;
 use crate::resp::session::Session;
 use crate::resp::session::blocked::Blocked;
@@ -63,8 +63,7 @@ async fn try_act<'s>(
             return Ok(Some(Blocked::reply(saving, |output, _| output.simple("OK"))));
         }
         Action::Keys(_) | Action::Scan(_) | Action::RandomKey => return scan::scan(session, &action).await,
-        Action::Lcs(keys, options) => Box::pin(reads::compare(session, keys, options)).await,
-        Action::Bits(key, bits) if bits.written().is_none() => Box::pin(reads::read_bits(session, key, bits)).await,
+        Action::Lcs(keys, options) => Box::pin(lcs::compare(session, keys, options)).await,
         Action::Messages(Messages::Subscribe(naming, names)) => pubsub::subscribe(session, naming, &names).await,
         Action::Messages(Messages::Unsubscribe(naming, names)) => {
             return Ok(pubsub::unsubscribe(session, naming, &names).await);

@@ -3,16 +3,16 @@
 //! The operation itself never waits. If it finds nothing, the client joins the engine's queue for each key, and runs the
 //! operation again whenever it is woken. See [`BlockedClient`] for the protocol.
 
-use std::future::{pending, poll_fn, ready};
+use std::future::{pending, poll_fn};
 use std::slice;
 use std::sync::Arc;
 
-use kvd_engine::{BlockedClient, Position};
+use kvd_engine::{BlockedClient, Engine, Position};
 use kvd_redis::{Action, BlockingCommand, Plan, Unblock};
 use kvd_resp::error::{RespError, refusal};
 use kvd_resp::parse::Request;
-use kvd_store::{Access, Store};
-use kvd_types::{Answer, Command, Error, OnFailure, ReadOnly, Reply, Transaction, Wait};
+use kvd_store::{Access, Store, StoreError};
+use kvd_types::{Answer, Command, Error, Key, Kind, OnFailure, ReadOnly, Reply, Transaction, Wait};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -22,31 +22,31 @@ use crate::resp::session::blocked::{Blocked, MovableRequest};
 use crate::resp::{chunk, jobs};
 
 /// The error for a client that was waiting when the store became read-only.
-pub(crate) const NOW_READ_ONLY: &str =
+const NOW_READ_ONLY: &str =
     "UNBLOCKED force unblock from blocking operation, the store has become read-only";
 
 /// The timeout of a blocking command, and its link to CLIENT UNBLOCK.
-pub(crate) struct Patience {
+struct Timeout {
     deadline: Option<Instant>,
     client: Arc<Client>,
     /// It is set once the client is in the queues of its keys.
     unblocked: Option<oneshot::Receiver<Unblock>>,
 }
 
-impl Patience {
-    pub(crate) fn new(session: &mut Session<'_>, wait: &Wait) -> Patience {
+impl Timeout {
+    fn new(session: &mut Session<'_>, wait: &Wait) -> Timeout {
         session.record_activity();
         let deadline = wait.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        Patience { deadline, client: Arc::clone(&session.client.entry), unblocked: None }
+        Timeout { deadline, client: Arc::clone(&session.client.entry), unblocked: None }
     }
 
     /// Shows the client as blocked in INFO and CLIENT LIST, until this value is dropped.
-    pub(crate) fn announce(&mut self) {
+    fn announce(&mut self) {
         self.unblocked.get_or_insert_with(|| self.client.block());
     }
 
     /// Awaits `turn`. Fails if the command times out or is unblocked first.
-    pub(crate) async fn wait<T>(&mut self, turn: impl Future<Output = T>) -> Result<T, Unblock> {
+    async fn wait<T>(&mut self, turn: impl Future<Output = T>) -> Result<T, Unblock> {
         let unblocked = async {
             match &mut self.unblocked {
                 Some(unblocked) => unblocked.await.unwrap_or(Unblock::Timeout),
@@ -69,7 +69,7 @@ impl Patience {
 }
 
 /// Writes the reply of a command whose wait has ended without members.
-pub(crate) fn give_up(session: &mut Session<'_>, reply: Unblock) {
+fn give_up(session: &mut Session<'_>, reply: Unblock) {
     session.begin_response(Position::NONE);
     match reply {
         Unblock::Timeout => session.output.null_array(),
@@ -131,6 +131,65 @@ async fn attempt(session: &mut Session<'_>, command: &Command<'_>) -> Attempt {
     }
 }
 
+/// A client's place in the queues of its keys.
+pub(crate) trait Waiter {
+    /// Joins the queues, unless the client is in them. Returns whether it is known to be the client's turn.
+    async fn join(&mut self) -> Result<bool, StoreError>;
+
+    async fn wait_for_turn(&self) -> Result<(), StoreError>;
+
+    /// Leaves the queues, which passes the turn to the next client.
+    fn leave(&mut self);
+
+    /// Runs the command once. Writes its reply, unless it has found nothing and should wait.
+    async fn attempt(&self, session: &mut Session<'_>, command: &Command<'_>) -> Result<Option<Wait>, RespError>;
+}
+
+/// A waiter on a standalone server or on the leader of a cluster.
+struct LocalWaiter<'s> {
+    engine: &'s Engine,
+    keys: Vec<Key<'static>>,
+    kind: Kind,
+    queued: Option<BlockedClient>,
+}
+
+impl Waiter for LocalWaiter<'_> {
+    async fn join(&mut self) -> Result<bool, StoreError> {
+        self.queued.get_or_insert_with(|| self.engine.block(self.keys.clone(), self.kind));
+        Ok(false)
+    }
+
+    async fn wait_for_turn(&self) -> Result<(), StoreError> {
+        let queued = self.queued.as_ref().expect("the client has joined the queues");
+        poll_fn(|context| queued.poll_turn(context)).await;
+        Ok(())
+    }
+
+    fn leave(&mut self) {
+        self.queued = None;
+    }
+
+    async fn attempt(&self, session: &mut Session<'_>, command: &Command<'_>) -> Result<Option<Wait>, RespError> {
+        match attempt(session, command).await {
+            Attempt::Empty(wait) => {
+                if let Some(queued) = &self.queued {
+                    queued.found_nothing();
+                }
+                return Ok(Some(wait));
+            }
+            Attempt::Served(answer) => {
+                if let Some(queued) = &self.queued {
+                    queued.leave(true);
+                }
+                chunk::write_answer(session, answer).await;
+            }
+            Attempt::ReadOnly(error) => return Err(refusal(&error)),
+            Attempt::Failed => {}
+        }
+        Ok(None)
+    }
+}
+
 /// Runs a blocking command on a standalone server or on the leader of a cluster.
 pub(crate) async fn start<'s>(
     session: &mut Session<'s>,
@@ -138,66 +197,88 @@ pub(crate) async fn start<'s>(
 ) -> Result<Option<Blocked<'s>>, RespError> {
     let engine = session.engine(&Access::Commands(slice::from_ref(&blocking.command)))?;
     let Command::Operation(operation) = &blocking.command else { unreachable!("a blocking command is an operation") };
+    let waiter = LocalWaiter { engine, keys: blocking.keys(), kind: blocking.kind, queued: None };
+
     // Members that have just arrived belong to the clients that were already waiting.
-    let queued = engine.wait_behind_others(operation, blocking.awaited_keys, blocking.kind);
-    let wait = match queued {
-        Some(wait) => wait,
-        None => match attempt(session, &blocking.command).await {
-            Attempt::Empty(wait) => wait,
-            Attempt::Served(answer) => {
-                chunk::write_answer(session, answer).await;
-                return Ok(None);
-            }
-            Attempt::ReadOnly(error) => return Err(refusal(&error)),
-            Attempt::Failed => return Ok(None),
-        },
+    let wait = match engine.wait_behind_others(operation, blocking.awaited_keys, blocking.kind) {
+        Some(wait) => Some(wait),
+        None => waiter.attempt(session, &blocking.command).await?,
     };
+    Ok(wait.map(|wait| block(session, waiter, blocking, wait)))
+}
 
-    let keys = blocking.keys();
-    let patience = Patience::new(session, &wait);
-    let BlockingCommand { command, kind, timeout_argument, .. } = blocking;
-    let mut command = command.into_owned();
-    let mut movable = None;
-    if let Command::Operation(operation) = &mut command {
-        wait.replaced_arguments.into_iter().for_each(|(at, argument)| operation.arguments[at] = argument.into());
-
-        if session.server.member().is_some() {
-            let arguments = operation.arguments.iter().map(|argument| argument.to_vec()).collect();
-            movable = Some(Box::new(MovableRequest { arguments, timeout_argument, deadline: patience.deadline }));
+/// Blocks a client whose command has found nothing.
+pub(crate) fn block<'s>(
+    session: &mut Session<'s>,
+    waiter: impl Waiter + 's,
+    blocking: BlockingCommand<'_>,
+    wait: Wait,
+) -> Blocked<'s> {
+    let timeout = Timeout::new(session, &wait);
+    let mut command = blocking.command.into_owned();
+    let Command::Operation(operation) = &mut command else { unreachable!("a blocking command is an operation") };
+    for (position, replacement) in wait.replaced_arguments {
+        if let Some(argument) = operation.arguments.get_mut(position) {
+            *argument = replacement.into();
         }
     }
 
-    // The connection first sends the earlier responses, so a client that reads them slowly does not hold up the queues.
-    let blocked = queue_up(command, patience, async move { engine.block(keys, kind) });
-    Ok(Some(Blocked { movable, ..blocked }))
+    // A waiter of a partitioned store follows its partition's leader by itself.
+    let can_move = session.server.member().is_some() && session.store.is_some_and(Store::has_keys);
+    let movable = can_move.then(|| {
+        let arguments = operation.arguments.iter().map(|argument| argument.to_vec()).collect();
+        Box::new(MovableRequest { arguments, timeout_argument: blocking.timeout_argument, deadline: timeout.deadline })
+    });
+
+    Blocked { movable, ..queue_up(waiter, command, timeout) }
 }
 
-/// Waits for the client's turn, and then runs the command again.
-fn queue_up<'s>(
-    command: Command<'static>,
-    mut patience: Patience,
-    queued: impl Future<Output = BlockedClient> + 's,
-) -> Blocked<'s> {
-    let waiting = async move {
-        let queued = queued.await;
-        patience.announce();
-        (patience.wait(poll_fn(|context| queued.poll_turn(context))).await, patience, queued)
+/// The end of a wait for the client's turn.
+enum Turn {
+    Run,
+    /// The client was not reading its push messages, so it has passed its turn on.
+    Passed,
+    GiveUp(Unblock),
+    Failed(StoreError),
+}
+
+async fn await_turn(waiter: &mut impl Waiter, timeout: &mut Timeout) -> Turn {
+    let mut result = timeout.wait(waiter.join()).await;
+    timeout.announce();
+    if matches!(result, Ok(Ok(false))) {
+        result = timeout.wait(async { waiter.wait_for_turn().await.map(|()| true) }).await;
+    }
+
+    let turn = match result {
+        Ok(Ok(_)) if !timeout.client.is_delivering() => return Turn::Run,
+        Ok(Ok(_)) => Turn::Passed,
+        Ok(Err(error)) => Turn::Failed(error),
+        Err(reply) => Turn::GiveUp(reply),
     };
-    Blocked::idle(waiting, async move |session, (turn, patience, queued)| {
-        turn.inspect_err(|reply| give_up(session, *reply)).ok()?;
-        // The client's permissions may have changed while it waited.
-        session.refresh_auth();
-        match attempt(session, &command).await {
-            Attempt::Empty(_) => {
-                queued.found_nothing();
-                return Some(queue_up(command, patience, ready(queued)));
+    waiter.leave();
+    turn
+}
+
+/// Waits for the client's turn, and then runs the command again. The client joins the queues only after the connection has sent
+/// the earlier responses, so a client that reads them slowly does not hold up the others.
+fn queue_up<'s>(mut waiter: impl Waiter + 's, command: Command<'static>, mut timeout: Timeout) -> Blocked<'s> {
+    let waiting = async move { (await_turn(&mut waiter, &mut timeout).await, waiter, timeout) };
+
+    Blocked::idle(waiting, async move |session, (turn, waiter, timeout)| {
+        match turn {
+            Turn::Run => {
+                // The client's permissions may have changed while it waited.
+                session.refresh_auth();
+                match waiter.attempt(session, &command).await {
+                    Ok(Some(_)) => return Some(queue_up(waiter, command, timeout)),
+                    Ok(None) => {}
+                    Err(error) if error.starts_with("READONLY") => session.write_error(NOW_READ_ONLY),
+                    Err(error) => session.write_error(&error),
+                }
             }
-            Attempt::Served(answer) => {
-                queued.leave(true);
-                chunk::write_answer(session, answer).await;
-            }
-            Attempt::ReadOnly(_) => session.write_error(NOW_READ_ONLY),
-            Attempt::Failed => {}
+            Turn::Passed => return Some(queue_up(waiter, command, timeout)),
+            Turn::GiveUp(reply) => give_up(session, reply),
+            Turn::Failed(error) => session.write_error(&error.to_resp("")),
         }
         None
     })

@@ -5,7 +5,7 @@
 //! | `actions` | Dispatches the commands below, and implements connection and server commands |
 //! | `transaction` | MULTI, EXEC and WATCH |
 //! | `procedure` | Scripts and other commands that run as jobs |
-//! | `scan`, `reads` | KEYS, SCAN and RANDOMKEY; bit reads and LCS |
+//! | `scan`, `lcs` | KEYS, SCAN and RANDOMKEY; LCS |
 //! | `pubsub`, `tracking` | Pub/sub and client-side caching |
 //! | `blocking` | BLPOP and the other commands that wait for members |
 //! | `configure`, `wait` | CONFIG SET and WAIT |
@@ -17,9 +17,9 @@ pub(crate) mod actions;
 pub(crate) mod blocking;
 pub(crate) mod configure;
 pub(crate) mod diagnostics;
+pub(crate) mod lcs;
 pub(crate) mod procedure;
 pub(crate) mod pubsub;
-pub(crate) mod reads;
 pub(crate) mod scan;
 pub(crate) mod server;
 pub(crate) mod sizes;

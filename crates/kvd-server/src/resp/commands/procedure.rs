@@ -16,7 +16,7 @@ use crate::resp::session::Session;
 /// Returns whether a command must run as a job. Inside EXEC, it makes the whole transaction a job.
 pub(crate) fn is_procedure(action: &Action<'_>, store: Option<&Store>) -> bool {
     match action {
-        Action::Bits(..) | Action::BitOp(..) | Action::Conditional(_) | Action::Eval(_) | Action::SwapDb(..) => true,
+        Action::Eval(_) | Action::SwapDb(..) => true,
         Action::DbSize | Action::Keys(_) | Action::RandomKey | Action::Scan(_) | Action::Sort(_) => true,
         // A job can compile a large script on a blocking thread, but it only reaches this server's script cache.
         Action::ScriptLoad(_) | Action::ScriptExists(_) | Action::ScriptFlush => store.is_some_and(Store::has_keys),
@@ -24,15 +24,11 @@ pub(crate) fn is_procedure(action: &Action<'_>, store: Option<&Store>) -> bool {
     }
 }
 
-/// Tries to run a single script or conditional write without waiting, and writes its response. Returns `false` if the request
+/// Tries to run a single script without waiting, and writes its response. Returns `false` if the request
 /// has had no effect and must take the normal path. Most requests succeed here, and so avoid the cost of its futures.
 pub(crate) fn try_run_at_once(session: &mut Session<'_>, action: &Action<'_>, request: Request<'_>) -> bool {
-    let is_short = match action {
-        Action::Eval(_) | Action::Conditional(_) => true,
-        Action::Bits(_, bits) => bits.written().is_some(),
-        _ => false,
-    };
-    let Some(store) = session.store.filter(|store| is_short && store.has_keys()) else { return false };
+    let Action::Eval(_) = action else { return false };
+    let Some(store) = session.store.filter(|store| store.has_keys()) else { return false };
     if session.login.principal.check_permission(&Access::Transaction).is_err() {
         return false;
     }
@@ -100,6 +96,9 @@ fn end_response(session: &mut Session<'_>, mut done: JobResult) {
     let rest = done.output.len();
     session.output.take_from(&mut done.output, rest);
     session.select(done.database);
+    if let Some(loaded) = done.scripts_after_flush {
+        session.service.shared.scripts.replace(&loaded);
+    }
     done.messages.into_iter().for_each(|message| session.publish_later(message));
     session.service.jobs.reuse(done.output);
 }

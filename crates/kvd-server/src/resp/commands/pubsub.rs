@@ -57,21 +57,6 @@ fn confirm(session: &mut Session<'_>, naming: Naming, word: &str, name: Option<&
     session.output.count(total);
 }
 
-/// Executes PUBLISH. The caller must have called `begin_response`.
-pub(crate) fn publish(
-    session: &mut Session<'_>,
-    naming: Naming,
-    channel: &[u8],
-    message: &Bytes,
-) -> Result<(), RespError> {
-    session.authorize(&publishing(channel))?;
-    session.output.count(session.server.channels.receivers(naming, channel));
-    // Queue the message even without receivers: a client may subscribe and read the old value before this client's
-    // writes are visible.
-    session.publish_later(Published::new(naming, channel, message.clone()));
-    Ok(())
-}
-
 /// Executes PUBSUB. The caller must have called `begin_response`.
 pub(crate) fn write_pubsub(session: &mut Session<'_>, asked: &Messages<'_>) -> Result<(), RespError> {
     session.authorize(&Access::Stats)?;

@@ -1,14 +1,17 @@
 //! Commands that act on the session or the server. They never wait for keys, so they can also run inside EXEC.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use futures_util::future::OptionFuture;
+use kvd_resp::encode::Output;
+use kvd_types::Database;
+use kvd_wire::rest::body::StatsAnswer;
 use kvd_redis::{Action, ClientAttribute, Hello, Kill};
 use kvd_redis::docs;
 use kvd_resp::error::{self, RespError};
-use kvd_store::{Access, Backend, RequestedSnapshots, ScriptCommand, Store};
+use kvd_store::{Access, Backend, Published, RequestedSnapshots, ScriptCommand};
 
 use super::{configure, diagnostics, pubsub, tracking};
+use crate::resp::common::{self, Caller};
 use crate::resp::session::{OUTPUT_BYTES_MAX, Session};
 use crate::resp::{info, settings};
 
@@ -49,33 +52,66 @@ async fn broadcast(session: &Session<'_>, command: ScriptCommand) -> Result<(), 
     if results.contains(&true) { Ok(()) } else { Err(error::NOT_BUSY.into()) }
 }
 
+impl Caller for Session<'_> {
+    type Error = RespError;
+
+    fn output(&mut self) -> &mut Output {
+        &mut self.output
+    }
+
+    fn authorize(&self, access: &Access<'_>) -> Result<(), RespError> {
+        Session::authorize(self, access)
+    }
+
+    fn time(&mut self) -> Duration {
+        SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
+    }
+
+    async fn stats(&self) -> Option<StatsAnswer> {
+        Some(self.store?.stats().await)
+    }
+
+    fn select(&mut self, database: Database) {
+        Session::select(self, database);
+    }
+
+    fn count_keys(&mut self) -> Result<u64, RespError> {
+        Ok(self.engine(&Access::Count)?.stats().databases[self.database.index()].keys)
+    }
+
+    fn publish(&mut self, message: Published, _: usize) -> Result<(), RespError> {
+        self.publish_later(message);
+        Ok(())
+    }
+
+    fn has_script(&self, digest: &[u8]) -> bool {
+        self.service.shared.scripts.has(digest)
+    }
+
+    async fn flush_scripts(&mut self) -> Result<(), RespError> {
+        broadcast(self, ScriptCommand::Flush).await
+    }
+}
+
 /// Writes no output if the command fails.
 async fn try_action(session: &mut Session<'_>, action: &Action<'_>) -> Result<(), RespError> {
     let (shared, server) = (&session.service.shared, session.server);
+    if common::answer(session, shared, action).await? {
+        return Ok(());
+    }
+
     let now = session.now();
     match action {
-        Action::Ping(None) => session.output.simple("PONG"),
-        Action::Ping(Some(text)) | Action::Echo(text) => session.output.bulk(text),
         Action::Auth(credentials) => {
             session.authenticate(*credentials)?;
             session.output.simple("OK");
         }
         Action::AclWhoami => session.output.bulk(session.login.principal.name().as_bytes()),
         Action::Hello(hello) => greet(session, hello)?,
-        Action::Select(database) => {
-            session.select(*database);
-            session.output.simple("OK");
-        }
         Action::ScriptKill => broadcast(session, ScriptCommand::Kill).await.map(|()| session.output.simple("OK"))?,
-        Action::ScriptFlush => broadcast(session, ScriptCommand::Flush).await.map(|()| session.output.simple("OK"))?,
         Action::ScriptLoad(text) => {
             session.authorize(&Access::Transaction)?;
             session.output.bulk(session.service.jobs.cache_script(shared, text, true)?.to_string().as_bytes());
-        }
-        Action::ScriptExists(digests) => {
-            session.authorize(&Access::Transaction)?;
-            session.output.array(digests.len());
-            digests.iter().for_each(|digest| session.output.integer(shared.scripts.has(digest).into()));
         }
         Action::ClientNoEvict | Action::Unwatch => session.output.simple("OK"),
         Action::ClientId => session.output.integer(session.client.id as i64),
@@ -113,33 +149,21 @@ async fn try_action(session: &mut Session<'_>, action: &Action<'_>) -> Result<()
         }
         Action::Tracking(command) => tracking::track(session, command)?,
         Action::Messages(command) => pubsub::write_pubsub(session, command)?,
-        Action::Publish { naming, channel, message } => pubsub::publish(session, *naming, channel, message)?,
         Action::CommandInfo(names) => docs::info(&mut session.output, names.as_deref()),
         Action::CommandCount => docs::count(&mut session.output),
-        Action::CommandList(filter) => docs::list(&mut session.output, *filter),
         Action::ModuleList => session.output.array(0),
-        Action::Wait(_) => session.output.count(server.backend.get().map_or(0, Backend::guaranteed_followers)),
         Action::CommandDocs(names) => docs::docs(&mut session.output, names.as_deref()),
         Action::CommandKeys(keys) => {
             session.output.array(keys.len());
             keys.iter().for_each(|key| session.output.bulk(key));
         }
         Action::Help(container) => docs::help(&mut session.output, container),
-        Action::Info(sections) => {
-            session.authorize(&Access::Stats)?;
-            let stats = OptionFuture::from(session.store.map(Store::stats)).await;
-            session.output.verbatim(&info::text(shared, sections, stats));
-        }
         Action::ConfigGet(patterns) => {
             session.authorize(&Access::Settings)?;
             settings::get(&mut session.output, server, patterns);
         }
         Action::ConfigSet(pairs) => {
             configure::configure(session, pairs, true).await.map(|()| session.output.simple("OK"))?
-        }
-        Action::DbSize => {
-            let engine = session.engine(&Access::Count)?;
-            session.output.integer(engine.stats().databases[session.database.index()].keys as i64);
         }
         Action::Role => {
             session.output.array(3);
@@ -148,7 +172,6 @@ async fn try_action(session: &mut Session<'_>, action: &Action<'_>) -> Result<()
             session.output.array(0);
         }
         Action::Diagnostics(command) => diagnostics::answer(session, command).await?,
-        Action::Time => info::write_time(&mut session.output, SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()),
         Action::LastSave => {
             session.authorize(&Access::Stats)?;
             let (last, _) = info::last_snapshot(server);

@@ -35,7 +35,6 @@ impl<'s> Sizes<'s> {
         let format = match plan {
             Plan::Get(_) => ReplyFormat::Value,
             Plan::Data(_, format) => *format,
-            Plan::Action(Action::Conditional(conditional)) => conditional.shape,
             Plan::Action(Action::Select(selected)) => {
                 self.database = *selected;
                 return 0;

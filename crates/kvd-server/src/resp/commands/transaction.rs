@@ -76,9 +76,10 @@ pub(crate) fn multi(session: &mut Session<'_>) -> Result<(), RespError> {
 }
 
 pub(crate) fn enqueue(session: &mut Session<'_>, spec: &'static CommandSpec, request: &Request<'_>) {
-    let added = match spec.flags.has(Flags::NO_MULTI) {
-        true => Err(error::not_in_multi(spec.name, spec.flags.has(Flags::READ) || spec.flags.has(Flags::WRITE))),
-        false => add(session, spec, request),
+    let added = if spec.flags.allow_queuing() {
+        add(session, spec, request)
+    } else {
+        Err(error::not_in_multi(spec.name, spec.flags.has(Flags::READ) || spec.flags.has(Flags::WRITE)))
     };
     if let Err(error) = added {
         return reject(session, request, &error);

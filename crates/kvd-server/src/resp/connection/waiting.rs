@@ -1,6 +1,8 @@
 //! Waits for a connection's blocked request, while watching the socket and sending push messages.
 
 use std::io;
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::future::LocalBoxFuture;
@@ -26,12 +28,17 @@ impl<'s> Connection<'s> {
         let is_deliberate = self.session.newest.is_some_and(|spec| spec.name == "wait");
         let movable = blocked.movable.take().filter(|_| can_move);
 
+        let mut has_waited = false;
         loop {
             let Blocked { waiting, is_idle, .. } = blocked;
-            let start = Instant::now();
-            let sent = if self.session.client.has_messages() { self.deliver().await } else { self.send().await };
-            stopwatch.exclude_since(start);
-            sent?;
+            // A client that has a place in the queues gets its push messages from `wait_for_turn`.
+            if !(is_idle && has_waited) {
+                let start = Instant::now();
+                let sent = if self.session.client.has_messages() { self.deliver().await } else { self.send().await };
+                stopwatch.exclude_since(start);
+                sent?;
+            }
+            has_waited = is_idle;
 
             let start = Instant::now();
             let resume =
@@ -92,8 +99,26 @@ impl<'s> Connection<'s> {
                 () = stop_requested(self.stopping) => break,
                 () = self.session.client.wait_for_message() => {}
             }
-            self.deliver().await?;
+            if let Some(resume) = self.deliver_while(&mut waiting).await? {
+                return Ok(resume);
+            }
         }
         Err(io::ErrorKind::ConnectionAborted.into())
+    }
+
+    /// Sends push messages, which takes long if the client does not read. `waiting` keeps running, so that the command can pass
+    /// its turn on. Returns its result if it has completed meanwhile.
+    async fn deliver_while(&mut self, waiting: &mut LocalBoxFuture<'s, Resume<'s>>) -> io::Result<Option<Resume<'s>>> {
+        let client = Arc::clone(&self.session.client.entry);
+        let mut delivery = pin!(self.deliver());
+
+        client.set_delivering(true);
+        let result = tokio::select! {
+            biased;
+            delivered = &mut delivery => delivered.map(|()| None),
+            resume = waiting => delivery.await.map(|()| Some(resume)),
+        };
+        client.set_delivering(false);
+        result
     }
 }

@@ -95,7 +95,7 @@ pub(crate) async fn act<'s>(
             result
         }
         Action::Wait(wait) => return Acted::Done(Some(wait::wait(session, *wait))),
-        Action::Blocking(command) => match Box::pin(blocking::start(session, spec, request, command)).await {
+        Action::Blocking(command) => match Box::pin(blocking::start(session, spec, command)).await {
             Ok(blocked) => return Acted::Done(blocked),
             Err(error) => Err(error),
         },

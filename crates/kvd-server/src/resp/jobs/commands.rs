@@ -7,24 +7,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use bytes::{BufMut, Bytes};
+use bytes::BufMut;
+use futures_util::FutureExt as _;
+use kvd_wire::rest::body::StatsAnswer;
 use kvd_engine::{Abort, Scope};
-use kvd_redis::bits::{Bits, Operator, Patch};
-use kvd_redis::{Action, CommandSpec, Commands, Conditional, Flags, Plan};
-use kvd_redis::docs;
+use kvd_redis::{Action, CommandSpec, Commands, Flags, Plan};
 use kvd_resp::encode::{Output, Protocol};
 use kvd_resp::error::{self, RespError, refusal};
 use kvd_resp::parse::{Request, Requests};
 use kvd_redis::reply::{self, ReplyFormat};
 use kvd_script::{Halt, Host};
 use kvd_store::{Access, Backend, FREE_BYTES, Optimistic, Principal, Published, StoreError};
-use kvd_types::{Command, Condition, Database, Delete, Entry, Error, Key, Modify, Reply, Rule, Set, ValueRef};
+use kvd_types::{Command, Database, Error, Reply};
 use tracing::{debug, info, warn};
 
 use super::types::{ClientContext, Job, Stop};
 use crate::resp::access::{access_of, check_call};
 use crate::resp::cursors::Cursors;
-use crate::resp::info;
+use crate::resp::common::{self, Caller};
+use crate::resp::scripts::CachedScript;
 use crate::resp::pages::{self, Pages};
 use crate::resp::shared::Shared;
 
@@ -103,6 +104,8 @@ pub(crate) struct Context {
     pub(crate) halted: Option<Stop>,
     /// The error of the latest command, if one of kvd's limits has stopped it.
     pub(crate) exceeded_limit: Option<RespError>,
+    /// The scripts that the run has cached since its SCRIPT FLUSH, or `None` if it has not flushed.
+    pub(crate) scripts_after_flush: Option<Vec<CachedScript>>,
     /// The first result of TIME, which stays fixed for the rest of the run.
     time: Option<Duration>,
     /// The number of lines that this run has logged.
@@ -134,6 +137,7 @@ impl Context {
             has_keys: false,
             halted: None,
             exceeded_limit: None,
+            scripts_after_flush: None,
             time: None,
             logged: 0,
             random: RandomState::new().hash_one(()),
@@ -152,6 +156,7 @@ impl Context {
     pub(crate) fn end(&mut self) {
         self.transaction.discard();
         self.exceeded_limit = None;
+        self.scripts_after_flush = None;
         self.messages.clear();
         (self.messages_bytes, self.logged) = (0, 0);
         (self.time, self.client.tracker, self.client.claims) = (None, None, None);
@@ -235,148 +240,23 @@ impl Context {
 
     fn act(&mut self, action: Action<'_>, output: &mut Output) -> Result<bool, Stop> {
         match action {
-            Action::Ping(None) => output.simple("PONG"),
-            Action::Ping(Some(text)) | Action::Echo(text) => output.bulk(text),
-            Action::Time => {
-                let time = self.time.get_or_insert_with(|| SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default());
-                info::write_time(output, *time);
-            }
-            Action::Info(sections) => {
-                let stats = self.shared.server.backend.get().map(Backend::local_stats);
-                output.verbatim(&info::text(&self.shared, &sections, stats));
-            }
-            Action::Select(database) => {
-                self.client.database = database;
-                output.simple("OK");
-            }
-            Action::DbSize => output.integer(self.transaction.size(self.client.database) as i64),
             Action::SwapDb(one, other) => {
                 self.transaction.swap(one, other)?;
                 output.simple("OK");
             }
-            Action::Publish { naming, channel, message } => {
-                self.messages_bytes += channel.len() + message.len() + MESSAGE_BYTES;
-                self.transaction.check_work(self.messages_bytes)?;
-                self.shared.server.config.limits.check_batch_bytes(self.messages_bytes).map_err(Error::from)?;
-                output.count(self.shared.server.channels.receivers(naming, channel));
-                self.messages.push(Published::new(naming, channel, message));
-            }
-            Action::ScriptExists(digests) => {
-                output.array(digests.len());
-                digests.iter().for_each(|digest| output.integer(self.shared.scripts.has(digest).into()));
-            }
-            Action::ScriptFlush => {
-                self.shared.scripts.flush();
-                output.simple("OK");
-            }
-            Action::CommandList(filter) => docs::list(output, filter),
-            Action::Wait(_) => output.count(self.shared.server.backend.get().map_or(0, Backend::guaranteed_followers)),
             Action::Blocking(blocking) => self.answer(&blocking.command, ReplyFormat::Answer, output)?,
             Action::Sort(sort) if self.transaction.is_partial() && !sort.stays_in_slot => {
                 output.error(SORT_LEAVES_SLOT)
             }
             Action::Sort(sort) => self.answer(&sort.command, ReplyFormat::Answer, output)?,
-            Action::Conditional(conditional) => self.write_if(*conditional, output)?,
-            Action::Bits(key, bits) => self.bits(key, &bits, output)?,
-            Action::BitOp(operator, target, sources) => self.combine(operator, target, sources, output)?,
             Action::Keys(_) | Action::Scan(_) | Action::RandomKey => self.scan(&action, output)?,
-            _ => return Ok(false),
+            _ => {
+                let shared = Arc::clone(&self.shared);
+                let mut caller = JobCaller { context: self, output };
+                return common::answer(&mut caller, &shared, &action).now_or_never().expect("a job never waits");
+            }
         }
         Ok(true)
-    }
-
-    /// Reads a string. The inner result is an error if the key has another type.
-    fn value(&mut self, read: &Command<'_>) -> Result<Result<Option<Bytes>, Error>, Abort> {
-        match self.transaction.execute(read)?? {
-            Reply::Got { entry, .. } => {
-                self.transaction.check_work(entry.as_ref().and_then(Entry::string_len).unwrap_or(0))?;
-                Ok(reply::string(entry))
-            }
-            _ => unreachable!("Get returns Got"),
-        }
-    }
-
-    fn bits(&mut self, key: Key<'_>, bits: &Bits, output: &mut Output) -> Result<(), Abort> {
-        let end = bits.written().map_or(0, |written| written.end);
-        let read = if end == 0 { Command::Get { key: key.borrow() } } else { Command::Peek { key: key.borrow() } };
-        let Reply::Got { entry, .. } = self.transaction.execute(&read)?? else {
-            unreachable!("a get returns an entry")
-        };
-        if !entry.as_ref().is_none_or(reply::is_string) {
-            output.error(error::WRONG_TYPE);
-            return Ok(());
-        }
-        let (len, begin) = (entry.as_ref().map_or(0, Entry::size), output.len());
-        self.transaction.check_work(bits.work_bytes(len))?;
-        let fits = self.shared.server.config.limits.check_value_bytes(end, len);
-        let failure = match fits.map(|()| bits.answer(entry.as_ref().map(Entry::value_ref), output)) {
-            Ok(None) => None,
-            Ok(Some(Patch { offset, bytes })) => {
-                let rule = Rule::SetRange { offset, bytes: bytes.into() };
-                self.execute(&Command::Modify(Modify { key, rule, condition: Condition::Always }))?.err()
-            }
-            Err(exceeded) => Some(exceeded.into()),
-        };
-        if let Some(error) = failure {
-            output.truncate(begin);
-            output.error(&refusal(&error));
-        }
-        Ok(())
-    }
-
-    /// Runs SET or DELEX with IFNE, IFDEQ or IFDNE.
-    fn write_if(&mut self, conditional: Conditional<'_>, output: &mut Output) -> Result<(), Abort> {
-        let Conditional { key, comparison, write, shape: format } = conditional;
-        let read = self.transaction.execute(&if format == ReplyFormat::Previous {
-            Command::Get { key }
-        } else {
-            Command::Peek { key }
-        })?;
-        let value = if let Ok(Reply::Got { entry: Some(entry), .. }) = &read { Some(entry.value_ref()) } else { None };
-        self.transaction.check_work(value.and_then(ValueRef::string_len).unwrap_or(0))?;
-        let written = match (&read, comparison.holds(value.and_then(ValueRef::string).as_deref())) {
-            (Err(error), _) => Err(error.clone()),
-            (Ok(Reply::Got { entry: Some(entry), .. }), _) if !reply::is_string(entry) => Err(Error::WrongType),
-            (_, Ok(true)) => self.execute(&write)?,
-            (_, Ok(false)) => Err(Error::PreconditionFailed { failures: Vec::new(), total: 1 }),
-            (_, Err(text)) => {
-                output.error(text);
-                return Ok(());
-            }
-        };
-        let mut replies = (format == ReplyFormat::Previous).then_some(read).into_iter().chain([written]);
-        reply::write(output, format, self.transaction.now(), || {
-            replies.next().expect("the format decides the number of replies")
-        });
-        Ok(())
-    }
-
-    /// Executes BITOP.
-    fn combine(
-        &mut self,
-        operator: Operator,
-        target: Key<'_>,
-        sources: Vec<Key<'_>>,
-        output: &mut Output,
-    ) -> Result<(), Stop> {
-        let mut result = None;
-        for key in sources {
-            self.limit.check()?;
-            let Ok(value) = self.value(&Command::Get { key })? else {
-                output.error(error::WRONG_TYPE);
-                return Ok(());
-            };
-            result = Some(operator.combine(result, &value.unwrap_or_default()));
-        }
-        let result = result.unwrap_or_default();
-        let len = result.len();
-        let write =
-            if len == 0 { Command::Delete(Delete::new(target)) } else { Command::Set(Set::new(target, result)) };
-        match self.execute(&write)? {
-            Ok(_) => output.count(len),
-            Err(error) => output.error(&refusal(&error)),
-        }
-        Ok(())
     }
 
     /// Executes KEYS, SCAN or RANDOMKEY.
@@ -414,7 +294,7 @@ impl Context {
         if spec.flags.has(Flags::NOSCRIPT) {
             return Err(error::NOT_IN_SCRIPT.into());
         }
-        if self.is_read_only && (spec.flags.has(Flags::WRITE) || spec.publishes()) {
+        if self.is_read_only && (spec.flags.has(Flags::WRITE) || spec.flags.has(Flags::PUBLISHES)) {
             return Err(error::READ_ONLY_SCRIPT.into());
         }
         let plan = spec.plan(request)?;
@@ -444,6 +324,63 @@ impl Context {
             return Err(Stop::Refused(self.out_of_memory()?.into()));
         }
         self.reserve_copies(output.len())
+    }
+}
+
+/// A job's view of the commands that connections also execute.
+struct JobCaller<'a> {
+    context: &'a mut Context,
+    output: &'a mut Output,
+}
+
+impl Caller for JobCaller<'_> {
+    type Error = Stop;
+
+    fn output(&mut self) -> &mut Output {
+        self.output
+    }
+
+    /// A job has authorized each command before it runs.
+    fn authorize(&self, _: &Access<'_>) -> Result<(), RespError> {
+        Ok(())
+    }
+
+    fn time(&mut self) -> Duration {
+        *self.context.time.get_or_insert_with(|| SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
+    }
+
+    async fn stats(&self) -> Option<StatsAnswer> {
+        self.context.shared.server.backend.get().map(Backend::local_stats)
+    }
+
+    fn select(&mut self, database: Database) {
+        self.context.client.database = database;
+    }
+
+    fn count_keys(&mut self) -> Result<u64, RespError> {
+        Ok(self.context.transaction.size(self.context.client.database))
+    }
+
+    fn publish(&mut self, message: Published, bytes: usize) -> Result<(), Stop> {
+        let context = &mut *self.context;
+        context.messages_bytes += bytes + MESSAGE_BYTES;
+        context.transaction.check_work(context.messages_bytes)?;
+        context.shared.server.config.limits.check_batch_bytes(context.messages_bytes).map_err(Error::from)?;
+
+        context.messages.push(message);
+        Ok(())
+    }
+
+    fn has_script(&self, digest: &[u8]) -> bool {
+        match &self.context.scripts_after_flush {
+            Some(cached) => CachedScript::find(cached, digest).is_some(),
+            None => self.context.shared.scripts.has(digest),
+        }
+    }
+
+    async fn flush_scripts(&mut self) -> Result<(), RespError> {
+        self.context.scripts_after_flush = Some(Vec::new());
+        Ok(())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Schedules and retries requests whose writes depend on what they read: scripts, bit writes, SWAPDB, and MULTI blocks
+//! Schedules and retries requests whose writes depend on what they read: scripts, SORT with patterns, SWAPDB, and MULTI blocks
 //! that contain such commands or scans.
 //!
 //! They run as jobs in optimistic transactions, so a run that does not commit has no effect and can be repeated. A job

@@ -7,18 +7,21 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use kvd_engine::{Position, Scope};
-use kvd_redis::{Action, Eval, Plan};
+use kvd_redis::{Action, Credentials, Eval, Plan};
 use kvd_resp::encode::{Output, Protocol};
 use kvd_resp::error::NO_SCRIPT;
 use kvd_resp::parse::Request;
 use kvd_script::{Digest, Failure, Interpreter, Run, Script};
 use kvd_store::{FREE_BYTES, Optimistic};
+use kvd_wire::rest::authorization::ClientCredentials;
 use kvd_types::Error;
+use tokio::time::Instant;
 
 use super::commands::{Context, plan};
 use super::types::{ClientContext, Job, JobResult, Stop};
-use crate::resp::scripts::{Cache, Handle};
+use crate::resp::scripts::{Cache, CachedScript, Handle, check_size};
 use crate::resp::shared::Shared;
+use crate::state::ServerState;
 
 /// The largest capacity, in bytes, of a buffer that is kept for reuse.
 pub(crate) const KEPT_BYTES_MAX: usize = 256 << 10;
@@ -155,7 +158,8 @@ impl Runner {
             None => (context.transaction.commit(is_tracking)?, None),
         };
         let (messages, database) = (std::mem::take(&mut context.messages), context.client.database);
-        Ok(JobResult { position, write_set, written, checks_hold, output, left, messages, database })
+        let scripts_after_flush = context.scripts_after_flush.take();
+        Ok(JobResult { position, write_set, written, checks_hold, output, left, messages, scripts_after_flush, database })
     }
 
     /// Executes one request. Returns false if the session must execute it instead.
@@ -171,6 +175,15 @@ impl Runner {
             Ok(Plan::Action(Action::ScriptLoad(text))) => {
                 drop(context);
                 self.load(text, true).map(|script| output.bulk(script.digest().to_string().as_bytes()))
+            }
+            Ok(Plan::Action(Action::Hello(hello))) => {
+                // The session writes the reply, but the later replies of this job must already use the new protocol.
+                if let Some(protocol) = hello.protocol
+                    && hello.credentials.is_none_or(|credentials| accepts(&self.shared.server, credentials))
+                {
+                    output.set_protocol(protocol);
+                }
+                return Ok(false);
             }
             Ok(plan) => return context.run(plan, output),
             Err(refusal) => Err(Failure::Error(refusal.into_owned())),
@@ -206,8 +219,9 @@ impl Runner {
 
     /// Returns the script with this source, compiling and caching it if necessary. `is_loaded` is true for SCRIPT LOAD.
     pub(crate) fn load(&mut self, text: &[u8], is_loaded: bool) -> Result<Handle, Failure> {
+        let has_flushed = self.context.borrow().scripts_after_flush.is_some();
         let script = match self.scripts.find_by_text(&self.shared.scripts, text) {
-            Some(script) if !is_loaded => return Ok(script),
+            Some(script) if !is_loaded && !has_flushed => return Ok(script),
             Some(script) => script,
             None => {
                 let script = Script::new(text).map_err(Failure::Error)?;
@@ -215,15 +229,28 @@ impl Runner {
                 Rc::new(Arc::new(script))
             }
         };
-        self.shared.scripts.add(&script, is_loaded).map_err(Failure::Error)?;
+
+        if let Some(cached) = &mut self.context.borrow_mut().scripts_after_flush {
+            check_size(&script).map_err(Failure::Error)?;
+            cached.push(CachedScript { script: Arc::clone(&script), is_loaded });
+        } else {
+            self.shared.scripts.add(&script, is_loaded).map_err(Failure::Error)?;
+        }
         Ok(script)
+    }
+
+    /// Returns the script with this hexadecimal SHA-1.
+    fn find(&mut self, digest: &[u8]) -> Option<Handle> {
+        match &self.context.borrow().scripts_after_flush {
+            Some(cached) => CachedScript::find(cached, digest).cloned().map(Rc::new),
+            None => self.scripts.find(&self.shared.scripts, Digest::parse(digest)?),
+        }
     }
 
     /// Runs a script. A script that fails changes nothing.
     fn eval(&mut self, eval: &Eval<'_>, output: &mut Output) -> Result<(), Failure> {
         let script = if eval.is_digest {
-            let found = Digest::parse(eval.script).and_then(|digest| self.scripts.find(&self.shared.scripts, digest));
-            found.ok_or_else(|| Failure::Error(NO_SCRIPT.to_owned()))?
+            self.find(eval.script).ok_or_else(|| Failure::Error(NO_SCRIPT.to_owned()))?
         } else {
             self.load(eval.script, false)?
         };
@@ -284,4 +311,16 @@ impl Runner {
         }
         ran
     }
+}
+
+/// Returns whether HELLO will accept these credentials.
+fn accepts(server: &ServerState, credentials: Credentials<'_>) -> bool {
+    let claim = ClientCredentials { name: credentials.user.map(<[u8]>::to_vec), secret: credentials.password.to_vec() };
+    server.auth.cache().read(|authenticator| {
+        if authenticator.requires_auth() {
+            authenticator.find(&claim, Instant::now()).is_some()
+        } else {
+            credentials.user == Some(b"default")
+        }
+    })
 }

@@ -12,6 +12,7 @@ use kvd_store::{Claims, Principal, Published};
 use kvd_types::{Check, Database, Error, Key};
 
 use crate::pubsub::feed::Tracker;
+use crate::resp::scripts::CachedScript;
 
 /// Requests that commit atomically if the preconditions in `checks` hold.
 pub(crate) struct Job<'a> {
@@ -51,6 +52,8 @@ pub(crate) struct JobResult {
     pub(crate) left: Vec<(usize, usize)>,
     /// The messages to publish after the commit.
     pub(crate) messages: Vec<Published>,
+    /// The scripts that replace the cache, if the job has run SCRIPT FLUSH.
+    pub(crate) scripts_after_flush: Option<Vec<CachedScript>>,
     /// The database that is selected after the job.
     pub(crate) database: Database,
 }
@@ -69,6 +72,12 @@ pub(crate) enum Stop {
 impl From<Abort> for Stop {
     fn from(abort: Abort) -> Stop {
         Stop::Abort(abort)
+    }
+}
+
+impl From<RespError> for Stop {
+    fn from(error: RespError) -> Stop {
+        Stop::Refused(error)
     }
 }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use kvd_engine::Position;
-use kvd_redis::{Naming};
+use kvd_redis::{Flags, Naming};
 use kvd_resp::encode::Protocol;
 use kvd_resp::error::NO_AUTH;
 use kvd_resp::parse::Request;
@@ -131,7 +131,7 @@ impl<'s> Session<'s> {
         match spec.name {
             "ping" if request.len() <= 2 => Screened::Pong(request.from(1).next().unwrap_or_default()),
             "ping" | "quit" | "reset" => Screened::Run,
-            _ if spec.changes_subscriptions() => Screened::Run,
+            _ if spec.flags.has(Flags::SUBSCRIBES) => Screened::Run,
             name => Screened::NotNow(name),
         }
     }

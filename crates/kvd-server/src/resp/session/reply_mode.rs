@@ -1,7 +1,7 @@
 //! The state of CLIENT REPLY. Muted requests run as usual, and their replies are cut from the output before it is sent.
 //! Pushes are not muted.
 
-use kvd_redis::{CommandSpec, ReplyMode};
+use kvd_redis::{Flags, CommandSpec, ReplyMode};
 
 /// The CLIENT REPLY state of a connection.
 #[derive(Default)]
@@ -21,7 +21,7 @@ impl Replies {
     /// Returns whether the reply to the next request must be discarded. Subscription confirmations are push messages, so they
     /// are never discarded.
     pub(crate) fn mutes(&self, spec: Option<&CommandSpec>) -> bool {
-        self.mode != ReplyMode::On && !spec.is_some_and(CommandSpec::changes_subscriptions)
+        self.mode != ReplyMode::On && !spec.is_some_and(|spec| spec.flags.has(Flags::SUBSCRIBES))
     }
 
     /// Records that a request has arrived, which uses up CLIENT REPLY SKIP.

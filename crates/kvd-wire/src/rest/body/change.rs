@@ -3,13 +3,9 @@
 //! A collection's edits are in the encoding of the storage format, so a record also covers consumer groups. Edits that do not
 //! fit the collection delete it. The import reports the record as skipped, and the client copies the key again.
 
-use std::borrow::Cow;
 
 use kvd_types::collections::{self, Edit, Section};
-use kvd_types::{
-    Answer, Command, Condition, Delete, Effect, Error, ExpiryCondition, Key, Kind, Modify, OnFailure, Operands,
-    Operation, OperationKey, Rule, Set, Transaction, Ttl,
-};
+use kvd_types::{Command, Condition, Delete, Effect, Error, ExpiryCondition, Key, Kind, Modify, OnFailure, Operation, OperationKey, Rule, Set, Transaction, Ttl, Call};
 use serde::{Deserialize, Serialize};
 
 use super::Format;
@@ -123,6 +119,7 @@ pub(super) fn decode_change(format: Format, record: &[u8], place: ItemPosition) 
                 arguments: vec![encode(Format::Cbor, &packed).into()],
                 keys: vec![OperationKey { key: key.clone(), is_written: true }],
                 adds_data: true,
+                properties: Default::default(),
             };
             let rule = Rule::Expire { ttl, only: ExpiryCondition::Always };
             vec![Command::Operation(operation), Command::Modify(Modify { key, rule, condition })]
@@ -154,15 +151,15 @@ pub(in crate::rest) fn pack_change(first: &Command<'_>) -> Vec<u8> {
 }
 
 /// The only argument is the record in CBOR. Answers 1 after `create`, 2 after `edit`, and 0 if the edits did not fit.
-fn apply_edits(operands: &mut Operands<'_>, arguments: &[Cow<'_, [u8]>], answer: &mut Answer) -> Result<(), Error> {
+fn apply_edits(call: &mut Call) -> Result<(), Error> {
     let Object(wire): Object<ChangeWire<'_>> =
-        decode(Format::Cbor, &arguments[0]).expect("the record was encoded here");
+        decode(Format::Cbor, &call.arguments[0]).expect("the record was encoded here");
     let kind: Kind = wire.value_type.and_then(ValueType::kind).expect("the record has a collection's type");
     let edits = unpair((wire.value, None)).expect("the record has edits");
     let is_new = wire.change == Some(Change::Create);
-    let draft = match operands.get(0, kind) {
-        _ if is_new => Some(operands.replace(0, kind)),
-        Ok(Some(_)) => Some(operands.edit(0, kind)?),
+    let draft = match call.keys.get(0, kind) {
+        _ if is_new => Some(call.keys.replace(0, kind)),
+        Ok(Some(_)) => Some(call.keys.edit(0, kind)?),
         Ok(None) | Err(_) => None,
     };
     let has_fit = draft.is_some_and(|draft| {
@@ -177,8 +174,8 @@ fn apply_edits(operands: &mut Operands<'_>, arguments: &[Cow<'_, [u8]>], answer:
         })
     });
     if !has_fit {
-        operands.replace(0, kind);
+        call.keys.replace(0, kind);
     }
-    answer.count(if has_fit { 2 - usize::from(is_new) } else { 0 });
+    call.reply.count(if has_fit { 2 - usize::from(is_new) } else { 0 });
     Ok(())
 }

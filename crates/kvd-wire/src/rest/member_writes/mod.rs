@@ -3,15 +3,12 @@
 
 pub(super) mod restore;
 
-use std::borrow::Cow;
+use std::borrow::{Cow};
 use std::collections::HashSet;
 
 use kvd_types::collections::stream::{self, Id};
 use kvd_types::collections::{Damaged, Direction, Draft};
-use kvd_types::{
-    Answer, Check, Command, Condition, Error, Key, Kind, OnFailure, Operands, Operation, OperationFn, OperationKey,
-    Transaction,
-};
+use kvd_types::{Properties, Answer, Check, Command, Condition, Error, Key, Kind, OnFailure, Operands, Operation, OperationFn, OperationKey, Transaction, Call};
 
 use crate::rest::body::{self, Format, Message};
 use crate::rest::code::BAD_QUERY;
@@ -50,7 +47,14 @@ impl PendingChange {
                     return Err(Problem::new(BAD_QUERY, "`end` applies only when members are added to a list"));
                 }
                 let options = vec![kind as u8, u8::from(end == Some(End::Front))];
-                operation(add, &key, [options].into_iter().chain(members.iter().map(body::pack_member)).collect(), true)
+                let arguments = [options].into_iter().chain(members.iter().map(body::pack_member));
+                Command::Operation(Operation {
+                    function: add,
+                    keys: vec![OperationKey { key: key.clone(), is_written: true }],
+                    arguments: arguments.map(Cow::Owned).collect(),
+                    adds_data: true,
+                    properties: Properties { has_encoded_arguments: true, ..Properties::default() },
+                })
             }
             ChangeVerb::Remove => operation(remove, &key, body::decode_remove(format, body)?, false),
         };
@@ -72,6 +76,7 @@ fn operation(function: OperationFn, key: &Key<'static>, arguments: Vec<Vec<u8>>,
         keys,
         arguments: arguments.into_iter().map(Cow::Owned).collect(),
         adds_data,
+        properties: Properties::default(),
     })
 }
 
@@ -90,13 +95,15 @@ fn invalid(reason: impl ToString) -> Error {
 }
 
 /// The first argument has the kind and whether to push to the front. The others are the members.
-fn add(operands: &mut Operands<'_>, arguments: &[Cow<'_, [u8]>], answer: &mut Answer) -> Result<(), Error> {
-    let (kind, is_front) = (Kind::from_number(arguments[0][0]).expect("`command` passes a kind"), arguments[0][1] == 1);
-    let now_ms = operands.now_ms();
-    let draft = operands.edit(0, kind)?;
+fn add(call: &mut Call) -> Result<(), Error> {
+    let (kind, is_front) = (Kind::from_number(call.arguments[0][0]).expect("`command` passes a kind"), call.arguments[0][1] == 1);
+    let now_ms = call.keys.now_ms();
+    let draft = call.keys.edit(0, kind)?;
     let mut changed = MembersChanged::default();
-    for argument in &arguments[1..] {
-        put(draft, body::unpack_member(argument).map_err(invalid)?, is_front, now_ms, &mut changed)?;
+    for argument in &call.arguments[1..] {
+        let member = body::unpack_member(argument).map_err(invalid)?;
+        call.limits.check_value_bytes(longest_part(&member), 0)?;
+        put(draft, member, is_front, now_ms, &mut changed)?;
     }
     if !draft.edits().is_empty() {
         draft.notify(match kind {
@@ -108,7 +115,16 @@ fn add(operands: &mut Operands<'_>, arguments: &[Cow<'_, [u8]>], answer: &mut An
             _ => "xadd",
         });
     }
-    finish(operands, changed, answer)
+    finish(call.keys, changed, call.reply)
+}
+
+/// Returns the length of a member's longest name or value. `value_bytes_max` applies to each, as in a Redis command.
+fn longest_part(member: &Member) -> usize {
+    match member {
+        Member::Value(value) | Member::Scored { value, .. } => value.len(),
+        Member::Field { field, value, .. } => field.len().max(value.len()),
+        Member::Entry { fields, .. } => fields.iter().map(|(name, value)| name.len().max(value.len())).max().unwrap_or(0),
+    }
 }
 
 /// Adds or replaces a member, and records the result in `changed`.
@@ -154,26 +170,26 @@ fn put(
 }
 
 /// The arguments are the names of the members.
-fn remove(operands: &mut Operands<'_>, names: &[Cow<'_, [u8]>], answer: &mut Answer) -> Result<(), Error> {
-    let Some(contents) = operands.any_collection(0)? else {
-        return finish(operands, MembersChanged::default(), answer);
+fn remove(call: &mut Call) -> Result<(), Error> {
+    let Some(contents) = call.keys.any_collection(0)? else {
+        return finish(call.keys, MembersChanged::default(), call.reply);
     };
-    let (kind, now_ms) = (contents.kind(), operands.now_ms());
-    operands.charge(if kind == Kind::List { contents.len() } else { 0 })?;
-    let draft = operands.edit(0, kind)?;
+    let (kind, now_ms) = (contents.kind(), call.keys.now_ms());
+    call.keys.charge(if kind == Kind::List { contents.len() } else { 0 })?;
+    let draft = call.keys.edit(0, kind)?;
     let is_live = |draft: &Draft, name: &[u8]| draft.field_expiry(name).is_none_or(|at_ms| at_ms > now_ms);
     let (count, event) = match kind {
-        Kind::Hash => (names.iter().filter(|name| is_live(draft, name) && draft.remove(name)).count(), "hdel"),
-        Kind::Set => (names.iter().filter(|name| draft.remove(name)).count(), "srem"),
-        Kind::SortedSet => (names.iter().filter(|name| draft.remove(name)).count(), "zrem"),
-        Kind::List => (remove_elements(draft, names), "lrem"),
-        Kind::Stream => (remove_entries(draft, names)?, "xdel"),
+        Kind::Hash => (call.arguments.iter().filter(|name| is_live(draft, name) && draft.remove(name)).count(), "hdel"),
+        Kind::Set => (call.arguments.iter().filter(|name| draft.remove(name)).count(), "srem"),
+        Kind::SortedSet => (call.arguments.iter().filter(|name| draft.remove(name)).count(), "zrem"),
+        Kind::List => (remove_elements(draft, call.arguments), "lrem"),
+        Kind::Stream => (remove_entries(draft, call.arguments)?, "xdel"),
         Kind::PagedString => return Err(Error::WrongType),
     };
     if count > 0 {
         draft.notify(event);
     }
-    finish(operands, MembersChanged { count: count as u64, ..MembersChanged::default() }, answer)
+    finish(call.keys, MembersChanged { count: count as u64, ..MembersChanged::default() }, call.reply)
 }
 
 /// Removes every element that equals one of `values`, and returns their number.
@@ -198,13 +214,13 @@ fn remove_entries(draft: &mut Draft, names: &[Cow<'_, [u8]>]) -> Result<usize, D
 }
 
 /// The arguments are the maximum number of members and the name of the end.
-fn pop(operands: &mut Operands<'_>, arguments: &[Cow<'_, [u8]>], answer: &mut Answer) -> Result<(), Error> {
-    let count = usize::from_le_bytes((*arguments[0]).try_into().expect("`pop_command` passes a number"));
-    let is_front = *arguments[1] == *End::Front.name().as_bytes();
-    let Some(contents) = operands.any_collection(0)? else {
-        return finish(operands, MembersChanged::default(), answer);
+fn pop(call: &mut Call) -> Result<(), Error> {
+    let count = usize::from_le_bytes((*call.arguments[0]).try_into().expect("`pop_command` passes a number"));
+    let is_front = *call.arguments[1] == *End::Front.name().as_bytes();
+    let Some(contents) = call.keys.any_collection(0)? else {
+        return finish(call.keys, MembersChanged::default(), call.reply);
     };
-    let (kind, len, now_ms) = (contents.kind(), contents.len(), operands.now_ms());
+    let (kind, len, now_ms) = (contents.kind(), contents.len(), call.keys.now_ms());
     let event = match (kind, is_front) {
         (Kind::List, true) => "lpop",
         (Kind::List, false) => "rpop",
@@ -213,16 +229,16 @@ fn pop(operands: &mut Operands<'_>, arguments: &[Cow<'_, [u8]>], answer: &mut An
         (Kind::Set, _) => "spop",
         _ => return Err(Error::WrongType),
     };
-    operands.charge(count.min(len))?;
+    call.keys.charge(count.min(len))?;
     let (mut members, mut bytes) = (Vec::new(), 0);
     while members.len() < count.min(len) && bytes < PAGE_BYTES {
         let remaining = len - members.len();
         let rank = match kind {
-            Kind::Set => operands.random_below(remaining),
+            Kind::Set => call.keys.random_below(remaining),
             _ if is_front => 0,
             _ => remaining - 1,
         };
-        let draft = operands.edit(0, kind)?;
+        let draft = call.keys.edit(0, kind)?;
         let (mut read, _) = page::read(draft, rank..rank + 1, now_ms, usize::MAX)?;
         let member = read.pop().expect("every rank below the length has a member");
         match (&member, kind) {
@@ -232,8 +248,8 @@ fn pop(operands: &mut Operands<'_>, arguments: &[Cow<'_, [u8]>], answer: &mut An
         bytes += member.bytes();
         members.push(member);
     }
-    operands.edit(0, kind)?.notify(event);
-    finish(operands, MembersChanged { count: members.len() as u64, members, ..MembersChanged::default() }, answer)
+    call.keys.edit(0, kind)?.notify(event);
+    finish(call.keys, MembersChanged { count: members.len() as u64, members, ..MembersChanged::default() }, call.reply)
 }
 
 /// Writes whether the key still exists, and then the result.

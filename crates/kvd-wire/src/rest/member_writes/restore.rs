@@ -1,12 +1,9 @@
 //! The operation that imports one line of a collection.
 
-use std::borrow::Cow;
 
 use kvd_types::collections::stream::{self, NAME_BYTES_MAX, Pending};
 use kvd_types::collections::{Damaged, Draft, MemoryAccount};
-use kvd_types::{
-    Answer, Command, Condition, Environment, Error, ExpiryCondition, Modify, Operands, Outcome, Rule, Ttl,
-};
+use kvd_types::{Command, Condition, Environment, Error, ExpiryCondition, Modify, Operands, Outcome, Rule, Ttl, Call};
 
 use super::{invalid, operation, put, transaction};
 use crate::rest::body::{self, Format};
@@ -51,23 +48,23 @@ pub fn collection_bytes(command: &Command<'_>, account: &MemoryAccount) -> Optio
     Some((line, member_bytes + state_bytes))
 }
 
-fn restore(operands: &mut Operands<'_>, arguments: &[Cow<'_, [u8]>], answer: &mut Answer) -> Result<(), Error> {
-    let line = body::unpack_line(&arguments[0]).map_err(|problem| invalid(problem.detail()))?;
-    let (existed, now_ms) = (!matches!(operands.any_collection(0), Ok(None)), operands.now_ms());
+fn restore(call: &mut Call) -> Result<(), Error> {
+    let line = body::unpack_line(&call.arguments[0]).map_err(|problem| invalid(problem.detail()))?;
+    let (existed, now_ms) = (!matches!(call.keys.any_collection(0), Ok(None)), call.keys.now_ms());
     let draft = match line.part {
-        0 => operands.replace(0, line.kind),
+        0 => call.keys.replace(0, line.kind),
         _ if line.condition == Condition::Exists && !existed => {
             return Err(invalid("a collection was deleted or evicted while it was being imported"));
         }
-        _ => operands.edit(0, line.kind)?,
+        _ => call.keys.edit(0, line.kind)?,
     };
     for member in line.members {
         put(draft, member, false, now_ms, &mut MembersChanged::default())?;
     }
     line.state.into_iter().try_for_each(|record| put_state(draft, record).map_err(invalid))?;
     draft.notify("restore");
-    let is_stored = line.has_more || operands.any_collection(0)?.is_some();
-    answer.count(match (line.part, existed) {
+    let is_stored = line.has_more || call.keys.any_collection(0)?.is_some();
+    call.reply.count(match (line.part, existed) {
         (0, true) => 2,
         (0, false) => usize::from(is_stored),
         _ => 0,

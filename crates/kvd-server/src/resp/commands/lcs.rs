@@ -1,16 +1,13 @@
-//! Bit reads and LCS outside a transaction. They only need their keys' values, so any cluster member can serve them. Long
-//! computations run on a blocking thread.
+//! LCS, which only needs the values of its keys, so that any cluster member can serve it. It runs on a blocking thread.
 
 use std::sync::Arc;
 
-use kvd_redis::bits::Bits;
-use kvd_resp::encode::Output;
-use kvd_resp::error::{WRONG_TYPE, refusal};
+use kvd_resp::error::refusal;
 use kvd_redis::lcs::{self, Lcs};
 use kvd_redis::reply;
 use kvd_store::Counted;
-use kvd_store::blocking::{self, LONG_WORK_BYTES};
-use kvd_types::{Command, Entry, Key, Reply};
+use kvd_store::blocking;
+use kvd_types::{Command, Key, Reply};
 
 use crate::resp::chunk;
 use crate::resp::session::Session;
@@ -20,26 +17,6 @@ async fn read(session: &mut Session<'_>, command: Command<'_>) -> Option<Reply> 
     let (result, position, _) = chunk::execute(session, command, false, &|_| true).await?;
     session.begin_response(position);
     result.inspect_err(|error| session.output.error(&refusal(error))).ok()
-}
-
-pub(crate) async fn read_bits(session: &mut Session<'_>, key: Key<'_>, bits: Bits) {
-    let Some(Reply::Got { entry, .. }) = read(session, Command::Get { key }).await else { return };
-    if !entry.as_ref().is_none_or(reply::is_string) {
-        return session.output.error(WRONG_TYPE);
-    }
-    if bits.work_bytes(entry.as_ref().map_or(0, Entry::size)) < LONG_WORK_BYTES {
-        bits.answer(entry.as_ref().map(Entry::value_ref), &mut session.output);
-        return;
-    }
-    let mut answer = Output::new(session.output.protocol());
-    let answered = blocking::run(move |_| {
-        bits.answer(entry.as_ref().map(Entry::value_ref), &mut answer);
-        (answer.len(), answer)
-    });
-    match answered.await {
-        Ok((len, mut answer)) => session.output.take_from(&mut answer, len),
-        Err(error) => session.output.error(&session.error(error)),
-    }
 }
 
 /// Executes LCS. Its cost is the product of the two value lengths.

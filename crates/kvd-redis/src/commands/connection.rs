@@ -1,0 +1,259 @@
+//! The commands that act on a client's connection, including its transaction.
+
+use kvd_resp::encode::Protocol;
+use kvd_resp::parse::Request;
+use kvd_resp::{error, number};
+
+use crate::action::{Action, ClientAttribute, Credentials, Hello, Kill, ReplyMode, Unblock};
+use super::{Built, CommandSpec, action, container, database, help, integer, is, keys_from};
+use crate::spec::commands;
+
+pub(super) const COMMANDS: &[CommandSpec] = commands! {
+    "acl" -2 [CONTAINER] NONE Server "6.0.0" "Depends on subcommand."
+        "" "A container for Access List Control commands." Plan(container);
+    "acl|help" 2 [LOADING STALE] NONE Server "6.0.0" "O(1)"
+        "" "Returns helpful text about the different subcommands." Plan(help);
+    "acl|whoami" 2 [NOSCRIPT LOADING STALE] NONE Server "6.0.0" "O(1)"
+        "" "Returns the authenticated username of the current connection." Plan(|_, _| action(Action::AclWhoami));
+    "auth" -2 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY] NONE Connection "1.0.0" "O(1)"
+        "[username] password" "Authenticates the connection." Plan(auth);
+    "client" -2 [CONTAINER] NONE Connection "2.4.0" "Depends on subcommand."
+        "" "A container for client connection commands." Plan(container);
+    "client|getname" 2 [NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "2.6.9" "O(1)"
+        "" "Returns the name of the connection." Plan(|_, _| action(Action::ClientGetName));
+    "client|help" 2 [LOADING STALE] NONE Connection "5.0.0" "O(1)"
+        "" "Returns helpful text about the different subcommands." Plan(help);
+    "client|id" 2 [NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "5.0.0" "O(1)"
+        "" "Returns the unique client ID of the connection." Plan(|_, _| action(Action::ClientId));
+    "client|info" 2 [NOSCRIPT LOADING STALE] NONE Connection "6.2.0" "O(1)"
+        "" "Returns information about the connection." Plan(|_, _| action(Action::ClientInfo));
+    "client|kill" -3 [ADMIN NOSCRIPT LOADING STALE] NONE Connection "2.4.0" "O(N) where N is the number of client connections"
+        "[old-address] [ID client-id] [TYPE type] [USER username] [ADDR address] [LADDR address] [SKIPME YES|NO]"
+        "Terminates open connections." Plan(client_kill);
+    "client|list" -2 [ADMIN NOSCRIPT LOADING STALE] NONE Connection "2.4.0" "O(N) where N is the number of client connections"
+        "[TYPE NORMAL|MASTER|REPLICA|PUBSUB] [ID client-id...]" "Lists open connections." Plan(client_list);
+    "client|no-evict" 3 [ADMIN NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "7.0.0" "O(1)"
+        "ON|OFF" "Has no effect, because kvd never evicts connections." Plan(client_no_evict);
+    "client|reply" 3 [NOSCRIPT LOADING STALE NO_MULTI ALLOW_BUSY] NONE Connection "3.2.0" "O(1)"
+        "ON|OFF|SKIP" "Turns replies on or off, or skips the next reply." Plan(client_reply);
+    "client|setinfo" 4 [NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "7.2.0" "O(1)"
+        "LIB-NAME libname|LIB-VER libver" "Sets information specific to the client or connection." Plan(client_setinfo);
+    "client|setname" 3 [NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "2.6.9" "O(1)"
+        "connection-name" "Sets the connection name." Plan(client_setname);
+    "client|unblock" -3 [ADMIN NOSCRIPT LOADING STALE] NONE Connection "5.0.0" "O(log N) where N is the number of connections"
+        "client-id [TIMEOUT|ERROR]" "Ends the wait of a connection in a blocking command." Plan(client_unblock);
+    "discard" 1 [NOSCRIPT LOADING STALE FAST ALLOW_BUSY NOW] NONE Transactions "2.0.0"
+        "O(N) where N is the number of queued commands"
+        "" "Discards a transaction." Plan(|_, _| action(Action::Discard));
+    "echo" 2 [LOADING STALE FAST] NONE Connection "1.0.0" "O(1)"
+        "message" "Returns the given string." Plan(echo);
+    "exec" 1 [NOSCRIPT LOADING STALE SKIP_COMMANDLOG NOW] NONE Transactions "1.2.0" "Depends on commands in the transaction"
+        "" "Executes all commands in a transaction." Plan(|_, _| action(Action::Exec));
+    "hello" -1 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY] NONE Connection "6.0.0" "O(1)"
+        "[protover [AUTH username password] [SETNAME clientname]]" "Handshakes with the server." Plan(hello);
+    "multi" 1 [NOSCRIPT LOADING STALE FAST NO_MULTI ALLOW_BUSY NOW] NONE Transactions "1.2.0" "O(1)"
+        "" "Starts a transaction." Plan(|_, _| action(Action::Multi));
+    "ping" -1 [FAST] NONE Connection "1.0.0" "O(1)"
+        "[message]" "Returns the server's liveliness response." Plan(ping);
+    "quit" -1 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY NOW] NONE Connection "1.0.0" "O(1)"
+        "" "Closes the connection." Plan(|_, _| action(Action::Quit));
+    "readonly" 1 [LOADING STALE FAST NOT_QUEUED] NONE Connection "3.0.0" "O(1)"
+        "" "Allows stale reads from a cluster member on this connection." Plan(|_, _| action(Action::ReadOnly));
+    "readwrite" 1 [LOADING STALE FAST NOT_QUEUED] NONE Connection "3.0.0" "O(1)"
+        "" "Restores up-to-date reads from a cluster member on this connection." Plan(|_, _| action(Action::ReadWrite));
+    "reset" 1 [NOSCRIPT LOADING STALE FAST NO_AUTH ALLOW_BUSY NOW] NONE Connection "6.2.0" "O(1)"
+        "" "Resets the connection." Plan(|_, _| action(Action::Reset));
+    "select" 2 [LOADING STALE FAST ALLOW_BUSY] NONE Connection "1.0.0" "O(1)"
+        "index" "Selects a database by its number, from 0 to 15." Plan(select);
+    "unwatch" 1 [NOSCRIPT LOADING STALE FAST ALLOW_BUSY] NONE Transactions "2.2.0" "O(1)"
+        "" "Forgets about watched keys of a transaction." Plan(|_, _| action(Action::Unwatch));
+    "watch" -2 [NOSCRIPT LOADING STALE FAST NO_MULTI ALLOW_BUSY NOW] ALL Transactions "2.2.0" "O(1) for every key"
+        "key..." "Monitors changes to keys to determine the execution of a transaction." Plan(watch);
+};
+
+/// The maximum length of a client name, library name or library version, in bytes.
+const CLIENT_TEXT_BYTES_MAX: usize = 256;
+
+fn ping<'r>(record: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    match request.len() {
+        1 => action(Action::Ping(None)),
+        2 => action(Action::Ping(Some(request.get(1)))),
+        _ => Err(error::arity(record.name)),
+    }
+}
+
+fn echo<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    action(Action::Echo(request.get(1)))
+}
+
+fn auth<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    let credentials = match request.len() {
+        2 => Credentials { user: None, password: request.get(1) },
+        3 => Credentials { user: Some(request.get(1)), password: request.get(2) },
+        _ => return Err(error::SYNTAX.into()),
+    };
+    action(Action::Auth(credentials))
+}
+
+fn hello<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    let mut hello = Hello::default();
+    if request.len() > 1 {
+        let version = number::integer(request.get(1)).ok_or(error::PROTOCOL_NOT_AN_INTEGER)?;
+        hello.protocol = Some(match version {
+            2 => Protocol::Resp2,
+            3 => Protocol::Resp3,
+            _ => return Err(error::NO_PROTOCOL.into()),
+        });
+    }
+    let mut at = 2;
+    while at < request.len() {
+        let word = request.get(at);
+        let left = request.len() - at - 1;
+        if is(word, "auth") && left >= 2 {
+            hello.credentials = Some(Credentials { user: Some(request.get(at + 1)), password: request.get(at + 2) });
+            at += 3;
+        } else if is(word, "setname") && left >= 1 {
+            hello.name = Some(client_name(request.get(at + 1))?);
+            at += 2;
+        } else {
+            return Err(format!("ERR Syntax error in HELLO option '{}'", error::shown(word)).into());
+        }
+    }
+    action(Action::Hello(hello))
+}
+
+fn select<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    action(Action::Select(database(integer(request, 1)?)?))
+}
+
+/// Validates a client name. CLIENT LIST separates fields with spaces, so the name must be printable and contain no
+/// spaces.
+fn client_name(name: &[u8]) -> Result<&[u8], error::RespError> {
+    if !is_printable(name) {
+        return Err(error::BAD_CLIENT_NAME.into());
+    }
+    check_client_text("Client names", name)?;
+    Ok(name)
+}
+
+/// Limits the length of a client attribute, which is stored for the life of the connection and shown in every CLIENT
+/// LIST.
+fn check_client_text(what: &str, text: &[u8]) -> Result<(), error::RespError> {
+    if text.len() <= CLIENT_TEXT_BYTES_MAX {
+        return Ok(());
+    }
+    Err(format!("ERR {what} cannot be longer than {CLIENT_TEXT_BYTES_MAX} bytes, got {}", text.len()).into())
+}
+
+fn is_printable(text: &[u8]) -> bool {
+    text.iter().all(|byte| (b'!'..=b'~').contains(byte))
+}
+
+fn client_setname<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    action(Action::ClientSetName(client_name(request.get(2))?))
+}
+
+fn client_setinfo<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    let (word, value) = (request.get(2), request.get(3));
+    let attribute = if is(word, "lib-name") {
+        ClientAttribute::LibName
+    } else if is(word, "lib-ver") {
+        ClientAttribute::LibVersion
+    } else {
+        return Err(format!("ERR Unrecognized option '{}'", error::shown(word)).into());
+    };
+    let name = String::from_utf8_lossy(word).to_ascii_lowercase();
+    if !is_printable(value) {
+        return Err(format!("ERR {name} cannot contain spaces, newlines or special characters.").into());
+    }
+    check_client_text(&name, value)?;
+    action(Action::ClientSetInfo(attribute, value))
+}
+
+/// Parses a client type and returns whether it means subscribers. Returns `None` for the replication types, which no
+/// kvd connection has.
+fn is_subscriber(name: &[u8]) -> Result<Option<bool>, error::RespError> {
+    const TYPES: [&str; 5] = ["master", "slave", "replica", "pubsub", "normal"];
+    if !TYPES.into_iter().any(|known| is(name, known)) {
+        return Err(format!("ERR Unknown client type '{}'", error::shown(name)).into());
+    }
+    Ok((is(name, "normal") || is(name, "pubsub")).then(|| is(name, "pubsub")))
+}
+
+fn client_kill<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    if request.len() == 3 {
+        let address = Some(request.get(2));
+        return action(Action::ClientKill(Kill { address, with_self: true, is_named: true, ..Kill::default() }));
+    }
+    let mut kill = Kill::default();
+    for at in (2..request.len()).step_by(2) {
+        if at + 1 == request.len() {
+            return Err(error::SYNTAX.into());
+        }
+        let (word, value) = (request.get(at), request.get(at + 1));
+        if is(word, "id") {
+            let id = number::integer(value).filter(|id| *id > 0);
+            kill.id = Some(id.ok_or("ERR client-id should be greater than 0")?);
+        } else if is(word, "type") {
+            kill.is_subscriber = is_subscriber(value)?;
+            kill.is_of_other_type = kill.is_subscriber.is_none();
+        } else if is(word, "addr") {
+            kill.address = Some(value);
+        } else if is(word, "laddr") {
+            kill.local = Some(value);
+        } else if is(word, "user") {
+            kill.user = Some(value);
+        } else if is(word, "skipme") && (is(value, "yes") || is(value, "no")) {
+            kill.with_self = is(value, "no");
+        } else {
+            return Err(error::SYNTAX.into());
+        }
+    }
+    action(Action::ClientKill(kill))
+}
+
+fn client_list<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    match request.len() {
+        2 => action(Action::ClientList(None)),
+        4 if is(request.get(2), "type") => match is_subscriber(request.get(3))? {
+            Some(is_subscriber) => action(Action::ClientListOfType { is_subscriber }),
+            None => action(Action::ClientList(Some(Vec::new()))),
+        },
+        len if len > 3 && is(request.get(2), "id") => {
+            let ids = (3..len).map(|at| {
+                let id = number::integer(request.get(at));
+                id.ok_or_else(|| error::RespError::from("ERR Invalid client ID"))
+            });
+            action(Action::ClientList(Some(ids.collect::<Result<_, _>>()?)))
+        }
+        _ => Err(error::SYNTAX.into()),
+    }
+}
+
+fn client_no_evict<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    if is(request.get(2), "on") || is(request.get(2), "off") {
+        return action(Action::ClientNoEvict);
+    }
+    Err(error::SYNTAX.into())
+}
+
+fn client_reply<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    let modes = [("on", ReplyMode::On), ("off", ReplyMode::Off), ("skip", ReplyMode::Skip)];
+    let (_, mode) = modes.into_iter().find(|(name, _)| is(request.get(2), name)).ok_or(error::SYNTAX)?;
+    action(Action::ClientReply(mode))
+}
+
+fn client_unblock<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    let reply = match request.len() {
+        3 => Unblock::Timeout,
+        4 if is(request.get(3), "timeout") => Unblock::Timeout,
+        4 if is(request.get(3), "error") => Unblock::Error,
+        4 => return Err("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR".into()),
+        _ => return Err(error::SYNTAX.into()),
+    };
+    action(Action::ClientUnblock(integer(request, 2)?, reply))
+}
+
+fn watch<'r>(_: &'static CommandSpec, request: &Request<'r>) -> Built<'r> {
+    action(Action::Watch(keys_from(request, 1)?))
+}
