@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvd_types::{Command, Database, Key, Kind};
 
-use kvd_resp::encode::Protocol;
 use crate::lcs::Lcs;
+use kvd_resp::encode::Protocol;
 
 /// A parsed Redis command that the connection or server handles.
 #[derive(Clone, Debug, PartialEq)]

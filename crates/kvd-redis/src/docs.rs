@@ -4,12 +4,12 @@
 use crate::action::CommandFilter;
 use crate::commands::{COMMANDS, lookup};
 use crate::flags::Flags;
+use crate::glob;
 use crate::group::Group;
 use crate::key_positions::{KeyPositions, Search};
 use crate::spec::CommandSpec;
-use kvd_resp::encode::Output;
-use crate::glob;
 use crate::syntax::{self, Argument, Kind};
+use kvd_resp::encode::Output;
 
 /// Returns the top-level commands.
 fn commands() -> impl Iterator<Item = &'static CommandSpec> {
@@ -100,6 +100,7 @@ fn categories(record: &CommandSpec) -> Vec<&'static str> {
         Group::SortedSet => "@sortedset",
         Group::Stream => "@stream",
         Group::HyperLogLog => "@hyperloglog",
+        Group::Geo => "@geo",
     };
     let is_admin = record.group == Group::Server;
     [

@@ -18,6 +18,7 @@ pub enum Group {
     SortedSet,
     Stream,
     HyperLogLog,
+    Geo,
 }
 
 impl Group {
@@ -39,6 +40,7 @@ impl Group {
             Group::SortedSet => "sorted-set",
             Group::Stream => "stream",
             Group::HyperLogLog => "hyperloglog",
+            Group::Geo => "geo",
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kvd_types::collections::Contents;
-use kvd_types::{Answer, Error, Item, Kind, Operands, Call};
+use kvd_types::{Answer, Call, Error, Item, Kind, Operands};
 
 use crate::arguments::{SYNTAX, invalid, is, signed_count};
 use crate::members::{WriteValue, charge_all, charge_bytes, has_expired};
@@ -19,11 +19,7 @@ pub(crate) fn shuffled_ranks(operands: &Operands, len: usize) -> impl Iterator<I
 }
 
 /// Runs `key [count [KEYWORD]]`. `values` has the keyword that asks for values, and is `None` for a set.
-pub(crate) fn random_members(
-    call: &mut Call,
-    kind: Kind,
-    values: Option<(&str, WriteValue)>,
-) -> Result<(), Error> {
+pub(crate) fn random_members(call: &mut Call, kind: Kind, values: Option<(&str, WriteValue)>) -> Result<(), Error> {
     if values.is_none() && call.arguments.len() > 3 {
         return Err(SYNTAX);
     }

@@ -1,6 +1,6 @@
 //! HSCAN, SSCAN and ZSCAN.
 
-use kvd_types::{Error, Item, Kind, Operands, Call};
+use kvd_types::{Call, Error, Item, Kind, Operands};
 
 use crate::arguments::{Arguments, SYNTAX, integer, invalid, is};
 use crate::glob;
@@ -49,11 +49,7 @@ impl<'a> Options<'a> {
 }
 
 /// Runs `key cursor [MATCH pattern] [COUNT count] [NOVALUES]`. `write_value` is `None` for a set.
-pub(crate) fn scan(
-    call: &mut Call,
-    kind: Kind,
-    write_value: Option<WriteValue>,
-) -> Result<(), Error> {
+pub(crate) fn scan(call: &mut Call, kind: Kind, write_value: Option<WriteValue>) -> Result<(), Error> {
     let cursor = str::from_utf8(call.arguments[2].trim_ascii_start()).ok().and_then(|text| text.parse().ok());
     let cursor: u64 = cursor.ok_or(invalid("ERR invalid cursor"))?;
     call.reply.push(Item::Array(2));

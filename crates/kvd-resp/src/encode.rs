@@ -300,6 +300,8 @@ impl Output {
                 (Item::Bytes(bytes), _) => self.bulk(bytes),
                 (Item::Integer(number), _) => self.integer(number),
                 (Item::Double(number), _) => self.double(number),
+                (Item::Decimal(text), Protocol::Resp2) => self.bulk(text.as_bytes()),
+                (Item::Decimal(text), Protocol::Resp3) => self.line(b',', text.as_bytes()),
                 (Item::Status(text), _) => self.simple(text),
                 (Item::Null, _) => self.null(),
                 (Item::NullArray, _) => self.null_array(),

@@ -13,6 +13,8 @@ pub enum Item<'a> {
     Status(&'a str),
     Integer(i64),
     Double(f64),
+    /// A floating-point number that is already formatted.
+    Decimal(&'a str),
     Bytes(&'a [u8]),
     Array(usize),
     Set(usize),
@@ -84,6 +86,7 @@ impl Answer {
             Item::Map(len) => (8, len as u64, &[]),
             Item::Pairs(len) => (9, len as u64, &[]),
             Item::NestedMap(len) => (10, len as u64, &[]),
+            Item::Decimal(text) => (11, text.len() as u64, text.as_bytes()),
         };
         self.append(tag, number, string);
     }
@@ -94,7 +97,7 @@ impl Answer {
             return;
         }
         if self.encoded.capacity() == 0 {
-            let is_aggregate = tag >= 6 && number > 1;
+            let is_aggregate = matches!(tag, 6..=10) && number > 1;
             self.encoded = Vec::with_capacity(if is_aggregate { AGGREGATE_BYTES } else { HEAD_BYTES + string.len() });
         }
         let mut head = [tag; HEAD_BYTES];
@@ -151,7 +154,7 @@ impl Answer {
             let number = u64::from_le_bytes(*number);
             let len = number as usize;
             let string;
-            (string, rest) = after.split_at(if matches!(tag, 2 | 5) { len } else { 0 });
+            (string, rest) = after.split_at(if matches!(tag, 2 | 5 | 11) { len } else { 0 });
             Some(match tag {
                 0 => Item::Null,
                 1 => Item::NullArray,
@@ -163,7 +166,8 @@ impl Answer {
                 7 => Item::Set(len),
                 8 => Item::Map(len),
                 9 => Item::Pairs(len),
-                _ => Item::NestedMap(len),
+                10 => Item::NestedMap(len),
+                _ => Item::Decimal(str::from_utf8(string).expect("a number is text")),
             })
         })
     }

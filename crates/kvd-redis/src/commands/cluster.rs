@@ -2,10 +2,10 @@
 
 use kvd_types::slot;
 
-use kvd_resp::parse::Request;
 use super::{Built, CommandSpec, action, container, help};
 use crate::action::{Action, Cluster};
 use crate::spec::commands;
+use kvd_resp::parse::Request;
 
 pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "asking" 1 [FAST NOT_QUEUED] NONE Cluster "3.0.0" "O(1)"

@@ -4,8 +4,8 @@ use kvd_resp::encode::Protocol;
 use kvd_resp::parse::Request;
 use kvd_resp::{error, number};
 
-use crate::action::{Action, ClientAttribute, Credentials, Hello, Kill, ReplyMode, Unblock};
 use super::{Built, CommandSpec, action, container, database, help, integer, is, keys_from};
+use crate::action::{Action, ClientAttribute, Credentials, Hello, Kill, ReplyMode, Unblock};
 use crate::spec::commands;
 
 pub(super) const COMMANDS: &[CommandSpec] = commands! {

@@ -1,10 +1,10 @@
 //! Parses SLOWLOG, LATENCY and CONFIG RESETSTAT.
 
-use kvd_resp::parse::Request;
-use kvd_resp::{error, number};
 use super::{Built, CommandSpec, action, container, help};
 use crate::action::{Action, Diagnostics};
 use crate::spec::commands;
+use kvd_resp::parse::Request;
+use kvd_resp::{error, number};
 
 pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "config|resetstat" 2 [ADMIN NOSCRIPT LOADING STALE] NONE Server "2.0.0" "O(1)"

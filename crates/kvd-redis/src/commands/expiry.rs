@@ -2,12 +2,12 @@
 
 use kvd_types::{Command, Condition, ExpiryCondition, Modify, Rule, Ttl};
 
+use super::{Built, CommandSpec, is, key, one};
+use crate::reply::ReplyFormat;
+use crate::spec::commands;
 use kvd_resp::error::{self, RespError};
 use kvd_resp::number;
 use kvd_resp::parse::Request;
-use crate::reply::ReplyFormat;
-use super::{Built, CommandSpec, is, key, one};
-use crate::spec::commands;
 
 pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "expire" -3 [WRITE FAST] ONE Generic "1.0.0" "O(1)"

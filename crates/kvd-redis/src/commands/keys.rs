@@ -2,11 +2,11 @@
 
 use kvd_types::{Command, Databases, Delete, Transfer};
 
+use super::{Built, CommandSpec, Commands, Plan, container, database, help, integer, is, key, keys_from, one};
+use crate::reply::ReplyFormat;
+use crate::spec::commands;
 use kvd_resp::error;
 use kvd_resp::parse::Request;
-use crate::reply::ReplyFormat;
-use super::{Built, CommandSpec, Commands, Plan, container, database, help, integer, is, key, keys_from, one};
-use crate::spec::commands;
 
 pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "copy" -3 [WRITE DENYOOM] TWO Generic "6.2.0" "O(1)"

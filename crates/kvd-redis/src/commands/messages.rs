@@ -1,10 +1,10 @@
 //! Parses pub/sub commands and CLIENT TRACKING into an [`Action`].
 
-use kvd_resp::error;
-use kvd_resp::parse::Request;
 use super::{Built, CommandSpec, action, container, help, integer, is};
 use crate::action::{Action, Messages, Naming, Tracking, TrackingMode, TrackingOptions};
 use crate::spec::commands;
+use kvd_resp::error;
+use kvd_resp::parse::Request;
 
 pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "client|caching" 3 [NOSCRIPT LOADING STALE ALLOW_BUSY] NONE Connection "6.0.0" "O(1)"

@@ -4,11 +4,7 @@ use super::is;
 use kvd_resp::error::{RespError, shown};
 
 /// Pairs of an error message and the space-separated commands that return it.
-const MISSING: [(&str, &str); 3] = [
-    (
-        "kvd does not support geospatial indexes",
-        "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore",
-    ),
+const MISSING: [(&str, &str); 2] = [
     ("kvd does not support modules", "module"),
     ("kvd does not support functions; send the code as a script with EVAL", "fcall fcall_ro function"),
 ];

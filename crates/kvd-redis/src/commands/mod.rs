@@ -6,6 +6,7 @@ mod conditional;
 mod connection;
 mod diagnostics;
 mod expiry;
+mod geo;
 mod hashes;
 mod hyperloglog;
 mod keys;
@@ -39,6 +40,7 @@ const TABLES: &[&[CommandSpec]] = &[
     connection::COMMANDS,
     diagnostics::COMMANDS,
     expiry::COMMANDS,
+    geo::COMMANDS,
     hashes::COMMANDS,
     hyperloglog::COMMANDS,
     keys::COMMANDS,
@@ -232,7 +234,7 @@ fn keys_from<'r>(request: &Request<'r>, index: usize) -> Result<Vec<Key<'r>>, Re
 }
 
 fn integer(request: &Request<'_>, index: usize) -> Result<i64, RespError> {
-    kvd_resp::number::integer(request.get(index)).ok_or(error::NOT_AN_INTEGER.into())
+    number::integer(request.get(index)).ok_or(error::NOT_AN_INTEGER.into())
 }
 
 /// Rejects a container command that was sent without a subcommand.

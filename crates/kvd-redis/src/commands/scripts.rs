@@ -1,10 +1,10 @@
 //! Parses EVAL and SCRIPT commands into an [`Action`].
 
-use kvd_resp::parse::Request;
 use super::{Built, CommandSpec, action, container, help, integer, is};
 use crate::action::{Action, Eval};
 use crate::flags::Flags;
 use crate::spec::commands;
+use kvd_resp::parse::Request;
 
 pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "eval" -3 [NOSCRIPT STALE SKIP_MONITOR NO_MANDATORY_KEYS MOVABLE_KEYS] SCRIPT Scripting "2.6.0" "Depends on the script."

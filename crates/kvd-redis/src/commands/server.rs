@@ -5,9 +5,9 @@ use std::time::Duration;
 use kvd_resp::parse::Request;
 use kvd_resp::{error, number};
 
+use super::{Built, CommandSpec, Plan, action, container, database, find, help, integer, is, lookup};
 use crate::action::{Action, CommandFilter, Scan, Wait};
 use crate::flags::Flags;
-use super::{Built, CommandSpec, Plan, action, container, database, find, help, integer, is, lookup};
 use crate::spec::commands;
 
 pub(super) const COMMANDS: &[CommandSpec] = commands! {

@@ -56,7 +56,9 @@ impl<'a> Expiry<'a> {
         match (TimeFormat::named(word), earlier) {
             (None, None | Some(Expiry::Plain(_))) if is(word, plain.0) => Ok(Expiry::Plain(plain.1)),
             (Some(format), Some(Expiry::Time(earlier, _))) if format != earlier => Err(error::SYNTAX.into()),
-            (Some(format), None | Some(Expiry::Time(..))) => Ok(Expiry::Time(format, rest.next().ok_or(error::SYNTAX)?)),
+            (Some(format), None | Some(Expiry::Time(..))) => {
+                Ok(Expiry::Time(format, rest.next().ok_or(error::SYNTAX)?))
+            }
             _ => Err(error::SYNTAX.into()),
         }
     }

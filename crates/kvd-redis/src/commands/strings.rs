@@ -8,17 +8,17 @@ use bytes::Bytes;
 use kvd_types::{ANY_COLLECTION, ANY_STRING, Command, Condition, Delete, ExpiryCondition, Key, Modify, Rule, Set, Ttl};
 
 use super::conditional::set_compared;
-use super::set_options::{Expiry, SetOptions, Test};
-use crate::operations::plan_operation;
 use super::expiry::{self, TimeFormat};
-use kvd_resp::error::{self, RespError};
+use super::set_options::{Expiry, SetOptions, Test};
+use super::{Built, CommandSpec, Commands, Plan, action, integer, is, key, keys_from, one};
+use crate::action::Action;
 use crate::lcs::Lcs;
+use crate::operations::plan_operation;
+use crate::reply::ReplyFormat;
+use crate::spec::commands;
+use kvd_resp::error::{self, RespError};
 use kvd_resp::number;
 use kvd_resp::parse::Request;
-use crate::reply::ReplyFormat;
-use super::{Built, CommandSpec, Commands, Plan, action, integer, is, key, keys_from, one};
-use crate::action::{Action};
-use crate::spec::commands;
 
 pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "append" 3 [WRITE DENYOOM FAST] ONE String "2.0.0" "O(N) with N being the length of the value"

@@ -69,6 +69,8 @@ impl Reply {
                 double::format(number, |digits| text.extend_from_slice(digits));
                 if protocol == Protocol::Resp2 { Reply::Bytes(text) } else { Reply::Double(text) }
             }
+            (Item::Decimal(text), Protocol::Resp2) => Reply::Bytes(text.into()),
+            (Item::Decimal(text), Protocol::Resp3) => Reply::Double(text.into()),
             (Item::Array(len), _) | (Item::Set(len), Protocol::Resp2) => Reply::Array(all(len)),
             (Item::Set(len), Protocol::Resp3) => Reply::Set(all(len)),
             (Item::Map(len) | Item::Pairs(len), Protocol::Resp2) => Reply::Array(all(2 * len)),

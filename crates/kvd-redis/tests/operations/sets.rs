@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kvd_types::collections::{Draft, MemoryAccount};
-use kvd_types::{Answer, Call, Limits, Environment, Kind, Operands, ValueRef};
+use kvd_types::{Answer, Call, Environment, Kind, Limits, Operands, ValueRef};
 
 use crate::reply::Protocol;
 use crate::store::{Store, operation};
@@ -47,6 +47,12 @@ fn an_endless_sample_stops_at_the_limit_of_the_answer() {
     let mut operands = Operands::new(&operation.keys, |_| Some(ValueRef::Collection(&set)), environment);
     let mut answer = Answer::with_limit(1_000);
     let limits = &Limits::DEFAULT;
-    (operation.function)(&mut Call { keys: &mut operands, arguments: &operation.arguments, reply: &mut answer, limits }).unwrap();
+    (operation.function)(&mut Call {
+        keys: &mut operands,
+        arguments: &operation.arguments,
+        reply: &mut answer,
+        limits,
+    })
+    .unwrap();
     assert!(answer.is_incomplete() && answer.size() < 1_100);
 }

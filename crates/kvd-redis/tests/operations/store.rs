@@ -8,7 +8,9 @@ use bytes::Bytes;
 use kvd_redis::arguments::wrong_arity;
 use kvd_redis::{COMMANDS, CommandSpec, Flags, Group};
 use kvd_types::collections::{Draft, Edit, MemoryAccount, decode};
-use kvd_types::{Answer, Call, Limits, Operation, Collection, Database, Entry, Environment, Error, Operands, Outcome, Revision, Wait};
+use kvd_types::{
+    Answer, Call, Collection, Database, Entry, Environment, Error, Limits, Operands, Operation, Outcome, Revision, Wait,
+};
 
 use crate::reply::{Protocol, Reply};
 use crate::{Request, Target, name_of, show, words};
@@ -42,7 +44,9 @@ pub(crate) fn system_time_ms() -> u64 {
 pub(crate) fn definition(request: &Request) -> Option<&'static CommandSpec> {
     let is_named = |spec: &&CommandSpec| {
         let mut parts = spec.name.split('|').enumerate();
-        parts.all(|(position, part)| request.get(position).is_some_and(|word| word.eq_ignore_ascii_case(part.as_bytes())))
+        parts.all(|(position, part)| {
+            request.get(position).is_some_and(|word| word.eq_ignore_ascii_case(part.as_bytes()))
+        })
     };
     operations().find(is_named)
 }
@@ -110,7 +114,12 @@ impl Store {
                 operands = operands.with_lookup(&mut look_up);
             }
             let limits = &Limits::DEFAULT;
-            (operation.function)(&mut Call { keys: &mut operands, arguments: &operation.arguments, reply: &mut answer, limits })?;
+            (operation.function)(&mut Call {
+                keys: &mut operands,
+                arguments: &operation.arguments,
+                reply: &mut answer,
+                limits,
+            })?;
             Ok((answer, operands.finish().collect::<Vec<_>>()))
         };
         let (answer, outcomes) = match attempt(BUDGET) {

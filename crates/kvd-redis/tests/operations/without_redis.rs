@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-
 use crate::Target;
 use crate::families::FAMILIES;
 use crate::generator::round;

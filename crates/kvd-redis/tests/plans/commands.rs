@@ -2,8 +2,8 @@
 //! arguments.
 
 use bytes::Bytes;
-use kvd_redis::{Action, Plan};
 use kvd_redis::reply::ReplyFormat;
+use kvd_redis::{Action, Plan};
 use kvd_types::{
     ANY_COLLECTION, ANY_STRING, Command, Condition, Database, Databases, Delete, ExpiryCondition, Key, Modify, Rule,
     Set, Transfer, Ttl,

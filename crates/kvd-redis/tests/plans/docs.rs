@@ -1,8 +1,8 @@
 //! Tests that the replies to COMMAND are well formed and agree with the command table.
 
 use bytes::Buf;
-use kvd_redis::{COMMANDS, lookup};
 use kvd_redis::docs;
+use kvd_redis::{COMMANDS, lookup};
 use kvd_resp::encode::{Output, Protocol};
 
 fn written(protocol: Protocol, write: impl FnOnce(&mut Output)) -> String {

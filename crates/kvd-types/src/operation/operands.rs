@@ -151,7 +151,9 @@ impl<'v> Operands<'v> {
             (Change::Edited(draft) | Change::Created(draft), _) => draft,
             (Change::None, Some(ValueRef::Collection(collection))) => collection,
             (Change::None, None) => return Ok(None),
-            (Change::String(_) | Change::Final(_), _) | (Change::None, Some(ValueRef::String(_))) => return Err(Error::WrongType),
+            (Change::String(_) | Change::Final(_), _) | (Change::None, Some(ValueRef::String(_))) => {
+                return Err(Error::WrongType);
+            }
         };
         Ok(exists(contents, self.now_ms).then_some(contents))
     }

@@ -1,6 +1,6 @@
 //! HGETDEL, HGETEX and HSETEX of Redis 8, which read or set fields and also change when they expire.
 
-use kvd_types::{Answer, Error, Item, Kind, Operands, Call};
+use kvd_types::{Answer, Call, Error, Item, Kind, Operands};
 
 use super::expiry::{
     BAD_FIELD_COUNT, MILLISECONDS, SECONDS, TimeFormat, UNIX_MILLISECONDS, UNIX_SECONDS, expire_field, expiry_event,

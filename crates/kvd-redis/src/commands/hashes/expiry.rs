@@ -1,7 +1,7 @@
 //! The commands that set, read and remove the expiry times of fields.
 
 use kvd_types::collections::Draft;
-use kvd_types::{Error, Item, Kind, Call};
+use kvd_types::{Call, Error, Item, Kind};
 
 use super::read::field;
 use crate::arguments::{Arguments, at_least, integer, invalid, is};

@@ -1,7 +1,7 @@
 //! The commands that read a hash.
 
 use kvd_types::collections::Contents;
-use kvd_types::{Answer, Error, Item, Kind, Operands, Call};
+use kvd_types::{Answer, Call, Error, Item, Kind, Operands};
 
 use crate::members::{charge_all, charge_bytes, has_expired};
 use crate::random::random_members;
@@ -48,23 +48,24 @@ pub(super) fn hstrlen(call: &mut Call) -> Result<(), Error> {
 }
 
 pub(super) fn hlen(call: &mut Call) -> Result<(), Error> {
-    call.reply.count(call.keys.get(0, Kind::Hash)?.map_or(0, |hash| hash.len() - hash.fields_expired_by(call.keys.now_ms())));
+    call.reply
+        .count(call.keys.get(0, Kind::Hash)?.map_or(0, |hash| hash.len() - hash.fields_expired_by(call.keys.now_ms())));
     Ok(())
 }
 
 pub(super) fn hgetall(call: &mut Call) -> Result<(), Error> {
-    write_all(call.keys, call.reply, Item::Map, |call.reply, name, value| {
-        call.reply.bytes(name);
-        call.reply.bytes(value);
+    write_all(call.keys, call.reply, Item::Map, |reply, name, value| {
+        reply.bytes(name);
+        reply.bytes(value);
     })
 }
 
 pub(super) fn hkeys(call: &mut Call) -> Result<(), Error> {
-    write_all(call.keys, call.reply, Item::Array, |call.reply, name, _| call.reply.bytes(name))
+    write_all(call.keys, call.reply, Item::Array, |reply, name, _| reply.bytes(name))
 }
 
 pub(super) fn hvals(call: &mut Call) -> Result<(), Error> {
-    write_all(call.keys, call.reply, Item::Array, |call.reply, _, value| call.reply.bytes(value))
+    write_all(call.keys, call.reply, Item::Array, |reply, _, value| reply.bytes(value))
 }
 
 fn write_all(

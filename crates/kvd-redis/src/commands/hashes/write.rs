@@ -2,7 +2,7 @@
 
 use kvd_types::collections::Draft;
 use kvd_types::fraction::{self, Sum};
-use kvd_types::{Error, Item, Kind, Operands, Call};
+use kvd_types::{Call, Error, Item, Kind, Operands};
 
 use super::read::field_of_key;
 use crate::arguments::{Arguments, float, integer, invalid, wrong_arity};

@@ -3,13 +3,12 @@
 mod estimate;
 mod sketch;
 
-use kvd_types::{Error, Item, Operands, Call};
+use kvd_types::{Call, Error, Item, Operands};
 
 use self::estimate::register_of;
 use self::sketch::{Sketch, check_header};
 use crate::members::charge_member;
 use crate::spec::{CommandSpec, commands};
-
 
 pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "pfadd" -2 [WRITE DENYOOM FAST] ONE HyperLogLog "2.8.9" "O(M) for M elements"

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use kvd_types::collections::{Direction, Draft};
-use kvd_types::{Answer, Error, Item, Kind, Operands, Wait, Call};
+use kvd_types::{Answer, Call, Error, Item, Kind, Operands, Wait};
 
 use super::ranks::{len, write_elements};
 use crate::arguments::{Arguments, NOT_POSITIVE, SYNTAX, at_least, invalid, is, key_count, timeout, wrong_arity};
@@ -93,12 +93,8 @@ fn pop(call: &mut Call, end: End) -> Result<(), Error> {
 
 /// Pops from the first key that has a list, and writes the key and the result: one element, or with `count` an array. Returns
 /// whether any key has a list.
-fn pop_first(
-    call: &mut Call,
-    end: End,
-    count: Option<usize>,
-) -> Result<bool, Error> {
-    for (at, key) in call.arguments.iter().enumerate() {
+fn pop_first(call: &mut Call, names: Arguments, end: End, count: Option<usize>) -> Result<bool, Error> {
+    for (at, key) in names.iter().enumerate() {
         let taken = len(call.keys, at)?.min(count.unwrap_or(1));
         if taken > 0 {
             call.reply.push(Item::Array(2));
@@ -116,7 +112,7 @@ fn pop_first(
 fn blocking_pop(call: &mut Call, end: End) -> Result<(), Error> {
     let last = call.arguments.len() - 1;
     let timeout = timeout(&call.arguments[last])?;
-    if !pop_first(call.keys, &call.arguments[1..last], call.reply, end, None)? {
+    if !pop_first(call, &call.arguments[1..last], end, None)? {
         wait(call.reply, timeout);
     }
     Ok(())
@@ -146,7 +142,7 @@ fn end_and_count(options: Arguments) -> Result<(End, usize), Error> {
 pub(super) fn lmpop(call: &mut Call) -> Result<(), Error> {
     let (keys, options) = call.arguments[2..].split_at(call.keys.count());
     let (end, count) = end_and_count(options)?;
-    if !pop_first(call.keys, keys, call.reply, end, Some(count))? {
+    if !pop_first(call, keys, end, Some(count))? {
         call.reply.push(Item::NullArray);
     }
     Ok(())
@@ -156,7 +152,7 @@ pub(super) fn blmpop(call: &mut Call) -> Result<(), Error> {
     let (keys, options) = call.arguments[3..].split_at(call.keys.count());
     let (end, count) = end_and_count(options)?;
     let timeout = timeout(&call.arguments[1])?;
-    if !pop_first(call.keys, keys, call.reply, end, Some(count))? {
+    if !pop_first(call, keys, end, Some(count))? {
         wait(call.reply, timeout);
     }
     Ok(())

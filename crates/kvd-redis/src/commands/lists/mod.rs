@@ -6,7 +6,6 @@ mod search;
 
 use crate::spec::{CommandSpec, commands};
 
-
 pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "blmove" 6 [WRITE DENYOOM BLOCKING MOVES] TWO List "6.2.0" "O(log N)"
         "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout" "Wait for an element, and move it to another list."

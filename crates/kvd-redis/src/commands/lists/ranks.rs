@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use kvd_types::collections::{Contents, Direction};
-use kvd_types::{Answer, Error, Item, Kind, Operands, Call};
+use kvd_types::{Answer, Call, Error, Item, Kind, Operands};
 
 use crate::arguments::{integer, invalid, ranks};
 use crate::members::{charge_bytes, with_event};

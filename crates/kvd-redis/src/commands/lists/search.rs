@@ -1,7 +1,7 @@
 //! The commands that search a list for an element.
 
 use kvd_types::collections::{Contents, Direction};
-use kvd_types::{Error, Item, Kind, Operands, Call};
+use kvd_types::{Call, Error, Item, Kind, Operands};
 
 use crate::arguments::{SYNTAX, at_least, invalid, is, signed_count};
 use crate::members::charge_member;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kvd_types::collections::Contents;
-use kvd_types::{Answer, Error, Item, Kind, Operands, Call};
+use kvd_types::{Answer, Call, Error, Item, Kind, Operands};
 
 use crate::arguments::{Arguments, SYNTAX, at_least, invalid, is, key_count};
 use crate::members::{charge_all, charge_member, order_integers, visit_set};

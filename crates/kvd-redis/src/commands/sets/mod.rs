@@ -5,7 +5,6 @@ mod single;
 
 use crate::spec::{CommandSpec, commands};
 
-
 pub(super) const COMMANDS: &[CommandSpec] = commands! {
     "sadd" -3 [WRITE DENYOOM FAST] ONE Set "1.0.0" "O(M log N) for M members"
         "key member [member ...]" "Add members to a set." Operation(single::sadd);

@@ -1,6 +1,6 @@
 //! The commands that read, add, remove and move the members of a set.
 
-use kvd_types::{Error, Item, Kind, Call};
+use kvd_types::{Call, Error, Item, Kind};
 
 use crate::arguments::{NOT_POSITIVE, SYNTAX, at_least};
 use crate::members::{charge_all, charge_bytes, visit_set, with_event};
@@ -9,7 +9,8 @@ use crate::scan::scan;
 
 pub(super) fn sadd(call: &mut Call) -> Result<(), Error> {
     let set = call.keys.edit(0, Kind::Set)?;
-    call.reply.count(with_event(set, "sadd", |set| call.arguments[2..].iter().filter(|name| set.put(name, b"")).count()));
+    call.reply
+        .count(with_event(set, "sadd", |set| call.arguments[2..].iter().filter(|name| set.put(name, b"")).count()));
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kvd_types::collections::{Contents, Direction};
-use kvd_types::{Error, Item, Kind, Operands, Call};
+use kvd_types::{Call, Error, Item, Kind, Operands};
 
 use self::options::Options;
 use self::pattern::resolve;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::ops::Range;
 
 use kvd_types::collections::{Contents, Direction};
-use kvd_types::{Error, Kind, Operands, Call};
+use kvd_types::{Call, Error, Kind, Operands};
 
 use super::{member, start_members, store};
 use crate::arguments::{Arguments, SYNTAX, float, integer, invalid, is};
@@ -189,11 +189,7 @@ impl<'c> Query<'c> {
 }
 
 /// Runs ZUNION, ZINTER, ZDIFF, their variants that store the result, or ZINTERCARD.
-pub(super) fn combine(
-    call: &mut Call,
-    operator: Operator,
-    output: Output,
-) -> Result<(), Error> {
+pub(super) fn combine(call: &mut Call, operator: Operator, output: Output) -> Result<(), Error> {
     let query = Query::parse(call.keys, call.arguments, operator, output)?;
     let (mut members, mut count) = (Vec::new(), 0);
     query.run(call.keys, &mut |name, score| {
@@ -210,9 +206,9 @@ pub(super) fn combine(
             start_members(call.reply, members.len(), query.with_scores);
             members.iter().for_each(|(name, score)| member(call.reply, name, *score, query.with_scores));
         }
-        (Output::Store, Operator::Union) => store(call.keys, members, "zunionstore", call.reply),
-        (Output::Store, Operator::Intersection) => store(call.keys, members, "zinterstore", call.reply),
-        (Output::Store, Operator::Difference) => store(call.keys, members, "zdiffstore", call.reply),
+        (Output::Store, Operator::Union) => store(call, 0, members, "zunionstore"),
+        (Output::Store, Operator::Intersection) => store(call, 0, members, "zinterstore"),
+        (Output::Store, Operator::Difference) => store(call, 0, members, "zdiffstore"),
     }
     Ok(())
 }

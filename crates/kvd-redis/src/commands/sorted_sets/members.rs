@@ -1,6 +1,6 @@
 //! Commands that add, remove or look up members by name.
 
-use kvd_types::{Error, Item, Kind, Call};
+use kvd_types::{Call, Error, Item, Kind};
 
 use crate::arguments::{Arguments, SYNTAX, float, invalid, is, wrong_arity};
 
@@ -59,22 +59,15 @@ impl AddOptions {
     }
 }
 
-pub(super) fn zadd(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(in crate::commands) fn zadd(call: &mut Call) -> Result<(), Error> {
     add(call, AddOptions::default())
 }
 
-pub(super) fn zincrby(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn zincrby(call: &mut Call) -> Result<(), Error> {
     add(call, AddOptions { increments: true, ..AddOptions::default() })
 }
 
-fn add(
-    call: &mut Call,
-    mut options: AddOptions,
-) -> Result<(), Error> {
+fn add(call: &mut Call, mut options: AddOptions) -> Result<(), Error> {
     let (pairs, _) = options.parse(&call.arguments[2..])?.as_chunks();
     // Redis reports an invalid score before a wrong type.
     let first_error = |error| pairs.iter().find_map(|[score, _]| float(score).err()).unwrap_or(error);
@@ -102,9 +95,7 @@ fn add(
     Ok(())
 }
 
-pub(super) fn zrem(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn zrem(call: &mut Call) -> Result<(), Error> {
     let draft = call.keys.edit(0, Kind::SortedSet)?;
     let removed = call.arguments[2..].iter().filter(|member| draft.remove(member)).count();
     if removed > 0 {
@@ -119,9 +110,7 @@ pub(super) fn zcard(call: &mut Call) -> Result<(), Error> {
     Ok(())
 }
 
-pub(super) fn zscore(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn zscore(call: &mut Call) -> Result<(), Error> {
     let set = call.keys.get(0, Kind::SortedSet)?;
     for member in &call.arguments[2..] {
         call.reply.push(set.and_then(|set| set.score(member)).map_or(Item::Null, Item::Double));
@@ -129,29 +118,20 @@ pub(super) fn zscore(
     Ok(())
 }
 
-pub(super) fn zmscore(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn zmscore(call: &mut Call) -> Result<(), Error> {
     call.reply.push(Item::Array(call.arguments.len() - 2));
     zscore(call)
 }
 
-pub(super) fn zrank(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn zrank(call: &mut Call) -> Result<(), Error> {
     rank(call, false)
 }
 
-pub(super) fn zrevrank(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn zrevrank(call: &mut Call) -> Result<(), Error> {
     rank(call, true)
 }
 
-fn rank(
-    call: &mut Call,
-    is_reversed: bool,
-) -> Result<(), Error> {
+fn rank(call: &mut Call, is_reversed: bool) -> Result<(), Error> {
     let with_score = match &call.arguments[3..] {
         [] => false,
         [option] if is(option, "withscore") => true,

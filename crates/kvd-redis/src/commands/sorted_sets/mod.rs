@@ -8,8 +8,9 @@ mod ranges;
 mod samples;
 mod table;
 
-use kvd_types::{Answer, Item, Kind, Operands};
+use kvd_types::{Answer, Call, Item, Kind};
 
+pub(super) use self::members::zadd;
 pub(super) use self::table::COMMANDS;
 
 /// Starts a reply of `count` members.
@@ -24,10 +25,11 @@ fn member(answer: &mut Answer, name: &[u8], score: f64, with_score: bool) {
     }
 }
 
-/// Replaces the first key with these members, or deletes it if there are none. Replies with their number.
-fn store(operands: &mut Operands<'_>, members: Vec<(Vec<u8>, f64)>, event: &str, answer: &mut Answer) {
-    answer.count(members.len());
-    let draft = operands.replace(0, Kind::SortedSet);
+/// Replaces the key at position `destination` with these members, or deletes it if there are none. Replies with their number.
+pub(super) fn store(call: &mut Call, destination: usize, members: Vec<(Vec<u8>, f64)>, event: &str) {
+    call.reply.count(members.len());
+
+    let draft = call.keys.replace(destination, Kind::SortedSet);
     for (name, score) in members {
         draft.set_score(&name, score);
     }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use kvd_types::collections::Direction;
-use kvd_types::{Error, Item, Kind, Operands, Call};
+use kvd_types::{Call, Error, Item, Kind, Operands};
 
 use super::member;
 use crate::arguments::{Arguments, NOT_POSITIVE, SYNTAX, at_least, invalid, is, timeout};
@@ -48,10 +48,7 @@ fn take(
 }
 
 /// Runs ZPOPMIN or ZPOPMAX.
-pub(super) fn pop(
-    call: &mut Call,
-    direction: Direction,
-) -> Result<(), Error> {
+pub(super) fn pop(call: &mut Call, direction: Direction) -> Result<(), Error> {
     let wanted = match &call.arguments[2..] {
         [] => None,
         [count] => Some(at_least(0, count, NOT_POSITIVE)?),
@@ -63,10 +60,7 @@ pub(super) fn pop(
 }
 
 /// Runs BZPOPMIN or BZPOPMAX.
-pub(super) fn blocking_pop(
-    call: &mut Call,
-    direction: Direction,
-) -> Result<(), Error> {
+pub(super) fn blocking_pop(call: &mut Call, direction: Direction) -> Result<(), Error> {
     let timeout = timeout(&call.arguments[call.arguments.len() - 1])?;
     let Some((at, _)) = first_with_members(call.keys)? else {
         wait(call.reply, timeout);
@@ -85,10 +79,7 @@ pub(super) fn key_positions(arguments: Arguments<'_, '_>, count_at: usize) -> Re
 }
 
 /// Runs ZMPOP or BZMPOP.
-pub(super) fn multi_pop(
-    call: &mut Call,
-    blocks: bool,
-) -> Result<(), Error> {
+pub(super) fn multi_pop(call: &mut Call, blocks: bool) -> Result<(), Error> {
     let keys = key_positions(call.arguments, 1 + usize::from(blocks))?;
     let direction = match &call.arguments[keys.end] {
         end if is(end, "min") => Direction::Forward,

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use kvd_types::collections::{Contents, Direction};
-use kvd_types::{Error, Item, Kind, Call};
+use kvd_types::{Call, Error, Item, Kind};
 
 use super::interval::{By, Interval};
 use super::{member, start_members, store};
@@ -69,10 +69,7 @@ impl<'a> Query<'a> {
 }
 
 /// Runs ZRANGE, or the variant that has this kind of interval and this direction.
-pub(super) fn read(
-    call: &mut Call,
-    variant: Option<(By, Direction)>,
-) -> Result<(), Error> {
+pub(super) fn read(call: &mut Call, variant: Option<(By, Direction)>) -> Result<(), Error> {
     let query = Query::parse(&call.arguments[2..], variant, false)?;
     let Some(set) = call.keys.get(0, Kind::SortedSet)? else {
         call.reply.push(Item::Array(0));
@@ -89,9 +86,7 @@ pub(super) fn read(
     Ok(())
 }
 
-pub(super) fn zrangestore(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn zrangestore(call: &mut Call) -> Result<(), Error> {
     let query = Query::parse(&call.arguments[3..], None, true)?;
     let mut members = Vec::new();
     if let Some(set) = call.keys.get(1, Kind::SortedSet)? {
@@ -103,25 +98,19 @@ pub(super) fn zrangestore(
             members.push((name.to_vec(), score));
         }
     }
-    store(call.keys, members, "zrangestore", call.reply);
+    store(call, 0, members, "zrangestore");
     Ok(())
 }
 
 /// Runs ZCOUNT or ZLEXCOUNT.
-pub(super) fn count(
-    call: &mut Call,
-    by: By,
-) -> Result<(), Error> {
+pub(super) fn count(call: &mut Call, by: By) -> Result<(), Error> {
     let interval = Interval::parse(by, &call.arguments[2], &call.arguments[3])?;
     call.reply.count(call.keys.get(0, Kind::SortedSet)?.map_or(0, |set| interval.ranks(set).len()));
     Ok(())
 }
 
 /// Runs ZREMRANGEBYRANK, ZREMRANGEBYSCORE or ZREMRANGEBYLEX.
-pub(super) fn remove(
-    call: &mut Call,
-    by: By,
-) -> Result<(), Error> {
+pub(super) fn remove(call: &mut Call, by: By) -> Result<(), Error> {
     let interval = Interval::parse(by, &call.arguments[2], &call.arguments[3])?;
     let ranks = call.keys.get(0, Kind::SortedSet)?.map_or(0..0, |set| interval.ranks(set));
     charge_share(call.keys, call.keys.get(0, Kind::SortedSet)?, ranks.len())?;

@@ -2,7 +2,7 @@
 
 use kvd_types::collections::Draft;
 use kvd_types::collections::stream::{self, Group, Id, Pending};
-use kvd_types::{Answer, Error, Item, Kind, Call};
+use kvd_types::{Answer, Call, Error, Item, Kind};
 
 use super::{answer_entry, answer_id, check_name, ids, printable, stream_and_group, touch_consumer};
 use crate::arguments::{Arguments, SYNTAX, integer, invalid, is};
@@ -73,9 +73,7 @@ impl<'a> Claim<'a> {
     }
 }
 
-pub(super) fn xclaim(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn xclaim(call: &mut Call) -> Result<(), Error> {
     let now_ms = call.keys.now_ms();
     let (_, group) = stream_and_group(call.keys, 0, &call.arguments[1], &call.arguments[2], "")?;
     let mut claim = Claim::new(call.arguments, now_ms, "ERR Invalid min-idle-time argument for XCLAIM")?;
@@ -112,10 +110,9 @@ pub(super) fn xclaim(
     touch_consumer(draft, claim.group, claim.consumer, now_ms, count > 0)
 }
 
-pub(super) fn xautoclaim(
-    call: &mut Call,
-) -> Result<(), Error> {
-    let mut claim = Claim::new(call.arguments, call.keys.now_ms(), "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
+pub(super) fn xautoclaim(call: &mut Call) -> Result<(), Error> {
+    let mut claim =
+        Claim::new(call.arguments, call.keys.now_ms(), "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
     let (first, mut count_max, mut rest) = (ids::interval_start(&call.arguments[5])?, 100, &call.arguments[6..]);
     while let Some(option) = rest.split_off_first() {
         match rest {

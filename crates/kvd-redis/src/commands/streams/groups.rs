@@ -2,7 +2,7 @@
 
 use kvd_types::collections::Contents;
 use kvd_types::collections::stream::{self, Group, Id};
-use kvd_types::{Error, Kind, Operands, Call};
+use kvd_types::{Call, Error, Kind, Operands};
 
 use super::{check_name, ids, named_group, subcommand_syntax, touch_consumer};
 use crate::arguments::{Arguments, integer, invalid, is};
@@ -30,9 +30,7 @@ fn options(arguments: Arguments<'_, '_>, allows_mkstream: bool) -> Result<(bool,
     Ok((has_mkstream, entries_read))
 }
 
-pub(super) fn create(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn create(call: &mut Call) -> Result<(), Error> {
     let (has_mkstream, entries_read) = options(call.arguments, true)?;
     if !has_mkstream {
         existing(call.keys)?;
@@ -53,9 +51,7 @@ pub(super) fn create(
     Ok(())
 }
 
-pub(super) fn set_id(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn set_id(call: &mut Call) -> Result<(), Error> {
     let (_, entries_read) = options(call.arguments, false)?;
     named_group(existing(call.keys)?, call.arguments)?;
     if call.arguments.len() > 7 {
@@ -69,9 +65,7 @@ pub(super) fn set_id(
     Ok(())
 }
 
-pub(super) fn destroy(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn destroy(call: &mut Call) -> Result<(), Error> {
     let (contents, group) = (existing(call.keys)?, &call.arguments[3]);
     let exists = stream::group(contents, group)?.is_some();
     if exists {
@@ -88,10 +82,9 @@ pub(super) fn destroy(
     Ok(())
 }
 
-pub(super) fn create_consumer(
-    call: &mut Call,
-) -> Result<(), Error> {
-    let (contents, group, consumer, now_ms) = (existing(call.keys)?, &call.arguments[3], &call.arguments[4], call.keys.now_ms());
+pub(super) fn create_consumer(call: &mut Call) -> Result<(), Error> {
+    let (contents, group, consumer, now_ms) =
+        (existing(call.keys)?, &call.arguments[3], &call.arguments[4], call.keys.now_ms());
     named_group(contents, call.arguments)?;
     let is_new = stream::consumer(contents, group, consumer)?.is_none();
     if is_new {
@@ -101,9 +94,7 @@ pub(super) fn create_consumer(
     Ok(())
 }
 
-pub(super) fn delete_consumer(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn delete_consumer(call: &mut Call) -> Result<(), Error> {
     let (contents, group, consumer) = (existing(call.keys)?, &call.arguments[3], &call.arguments[4]);
     named_group(contents, call.arguments)?;
     let mut pending_count = 0;

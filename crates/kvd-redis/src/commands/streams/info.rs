@@ -2,7 +2,7 @@
 
 use kvd_types::collections::stream::{self, Group, Id};
 use kvd_types::collections::{Contents, Direction};
-use kvd_types::{Answer, Error, Item, Kind, Operands, Call};
+use kvd_types::{Answer, Call, Error, Item, Kind, Operands};
 
 use super::progress::Extent;
 use super::ranges::answer_entries;
@@ -20,9 +20,7 @@ fn field<'a>(answer: &'a mut Answer, name: &str) -> &'a mut Answer {
     answer
 }
 
-pub(super) fn consumers(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn consumers(call: &mut Call) -> Result<(), Error> {
     let (contents, group) = (call.keys.get(0, Kind::Stream)?.ok_or(NO_SUCH_KEY)?, &call.arguments[3]);
     named_group(contents, call.arguments)?;
     let consumers = stream::consumers(contents, group);
@@ -62,9 +60,7 @@ fn progress(answer: &mut Answer, extent: &Extent, group: Group) {
     field(answer, "lag").push(extent.lag(group).map_or(Item::Null, Item::Integer));
 }
 
-pub(super) fn stream(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn stream(call: &mut Call) -> Result<(), Error> {
     let contents = call.keys.get(0, Kind::Stream)?.ok_or(NO_SUCH_KEY)?;
     let full_count = match &call.arguments[3..] {
         [] => None,

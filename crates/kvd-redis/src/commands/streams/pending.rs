@@ -1,14 +1,12 @@
 //! Commands that list or acknowledge pending entries.
 
 use kvd_types::collections::stream;
-use kvd_types::{Error, Item, Kind, Call};
+use kvd_types::{Call, Error, Item, Kind};
 
 use super::{answer_id, answer_number, ids, stream_and_group};
 use crate::arguments::{SYNTAX, integer, is};
 
-pub(super) fn xack(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn xack(call: &mut Call) -> Result<(), Error> {
     let (group, mut count) = (&call.arguments[2], 0);
     if let Some(contents) = call.keys.get(0, Kind::Stream)?
         && stream::group(contents, group)?.is_some()
@@ -22,9 +20,7 @@ pub(super) fn xack(
     Ok(())
 }
 
-pub(super) fn xpending(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn xpending(call: &mut Call) -> Result<(), Error> {
     let (idle_ms_min, rest) = match &call.arguments[3..] {
         [] => return summary(call),
         rest if !(3..=6).contains(&rest.len()) => return Err(SYNTAX),
@@ -36,7 +32,9 @@ pub(super) fn xpending(
     let (first, last) = (ids::interval_start(start)?, ids::interval_end(end)?);
     let (contents, _) = stream_and_group(call.keys, 0, &call.arguments[1], &call.arguments[2], "")?;
     let (array, mut count) = (call.reply.open(Item::Array), 0);
-    for pending in stream::pending_entries(contents, &call.arguments[2], rest.first().map(|name| &name[..]), first, last) {
+    for pending in
+        stream::pending_entries(contents, &call.arguments[2], rest.first().map(|name| &name[..]), first, last)
+    {
         if count == count_max {
             break;
         }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use kvd_types::collections::{Contents, Direction, stream};
-use kvd_types::{Answer, Error, Item, Kind, Operands, Call};
+use kvd_types::{Answer, Call, Error, Item, Kind, Operands};
 
 use super::{answer_charged_entry, ids};
 use crate::arguments::{SYNTAX, integer, is};
@@ -14,10 +14,7 @@ pub(super) fn xlen(call: &mut Call) -> Result<(), Error> {
 }
 
 /// Runs XRANGE or XREVRANGE.
-pub(super) fn read(
-    call: &mut Call,
-    direction: Direction,
-) -> Result<(), Error> {
+pub(super) fn read(call: &mut Call, direction: Direction) -> Result<(), Error> {
     let (start_at, end_at) = if direction == Direction::Forward { (2, 3) } else { (3, 2) };
     let (first, last) = (ids::interval_start(&call.arguments[start_at])?, ids::interval_end(&call.arguments[end_at])?);
     let mut count = usize::MAX;

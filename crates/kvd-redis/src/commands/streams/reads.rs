@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kvd_types::collections::stream::{self, Id, Pending};
 use kvd_types::collections::{Contents, Direction};
-use kvd_types::{Answer, Error, Item, Kind, OpenItem, Wait, Call};
+use kvd_types::{Answer, Call, Error, Item, Kind, OpenItem, Wait};
 
 use super::progress::Extent;
 use super::ranges::answer_entries;
@@ -109,9 +109,7 @@ fn ranks_after(contents: &Contents, id: Id) -> Range<usize> {
     id.next().map_or(0..0, |first| stream::entry_ranks(contents, first, Id::MAX))
 }
 
-pub(super) fn xread(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn xread(call: &mut Call) -> Result<(), Error> {
     let request = Request::parse(call.arguments, false, call.keys.now_ms())?;
     let (mut streams, mut replaced_arguments) = (Streams::default(), Vec::new());
     for (at, key) in call.arguments[request.keys.clone()].iter().enumerate() {
@@ -142,9 +140,7 @@ pub(super) fn xread(
     Ok(())
 }
 
-pub(super) fn xreadgroup(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn xreadgroup(call: &mut Call) -> Result<(), Error> {
     let now_ms = call.keys.now_ms();
     let request = Request::parse(call.arguments, true, now_ms)?;
     let mut streams = Streams::default();

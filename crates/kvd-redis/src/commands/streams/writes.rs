@@ -1,16 +1,14 @@
 //! Commands that add or remove entries, or change a stream's header.
 
 use kvd_types::collections::stream::{self, Header, Id};
-use kvd_types::{Error, Item, Kind, Call};
+use kvd_types::{Call, Error, Item, Kind};
 
 use super::ids::{self, NewId};
 use super::trim::Trim;
 use super::{NO_SUCH_KEY, answer_id};
 use crate::arguments::{SYNTAX, integer, invalid, is, wrong_arity};
 
-pub(super) fn xadd(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn xadd(call: &mut Call) -> Result<(), Error> {
     let (mut trim, mut may_create, mut new_id, mut rest) = (Trim::default(), true, None, &call.arguments[2..]);
     while new_id.is_none() {
         if !trim.parse_option(&mut rest)? {
@@ -42,9 +40,7 @@ pub(super) fn xadd(
     Ok(())
 }
 
-pub(super) fn xtrim(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn xtrim(call: &mut Call) -> Result<(), Error> {
     let (mut trim, mut rest) = (Trim::default(), &call.arguments[2..]);
     while trim.parse_option(&mut rest)? {}
     if !rest.is_empty() {
@@ -56,9 +52,7 @@ pub(super) fn xtrim(
     Ok(())
 }
 
-pub(super) fn xdel(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn xdel(call: &mut Call) -> Result<(), Error> {
     let mut removed = 0;
     if call.keys.get(0, Kind::Stream)?.is_some() {
         let draft = call.keys.edit(0, Kind::Stream)?;
@@ -79,9 +73,7 @@ pub(super) fn xdel(
     Ok(())
 }
 
-pub(super) fn xsetid(
-    call: &mut Call,
-) -> Result<(), Error> {
+pub(super) fn xsetid(call: &mut Call) -> Result<(), Error> {
     let last_id = ids::explicit(&call.arguments[2])?;
     let (mut entries_added, mut max_deleted_id) = (None, Id::MIN);
     for option in call.arguments[3..].chunks(2) {

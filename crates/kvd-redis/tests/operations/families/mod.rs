@@ -1,5 +1,6 @@
 //! Describes how to generate the requests of each family of commands, and how to compare their replies.
 
+mod geo;
 mod hashes;
 mod hyperloglogs;
 mod lists;
@@ -15,6 +16,7 @@ use crate::reply::Reply;
 use crate::{Request, Target};
 
 pub(crate) const FAMILIES: &[Family] = &[
+    geo::FAMILY,
     hashes::FAMILY,
     hyperloglogs::FAMILY,
     lists::FAMILY,
