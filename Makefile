@@ -64,12 +64,12 @@ test: ## Test the product, with a tenth of each randomised test
 	$(call run-tests,,)
 
 # The large models of kvd-atomic need an optimised build, so only `make models` runs them. Only `make test-commands` runs
-# the tests that need Redis, and only `make test-backups` those that need an S3 server.
+# the tests that need Redis or Valkey, and only `make test-backups` those that need an S3 server.
 test-full test-slow: export KVD_TEST_FULL := 1
 test-full: test test-slow ## Run all tests at full size
 
 test-slow: ## Run the tests that `make test` leaves out: the slow ones, the documentation's and the tools'
-	$(call run-tests,,--ignored --skip in_large_cases --skip against_redis --skip backups::s3)
+	$(call run-tests,,--ignored --skip in_large_cases --skip against_redis --skip agree_with_valkey --skip backups::s3)
 	$(CARGO) test --locked --doc
 	$(call run-tests,$(TOOLS),)
 	$(CARGO) test --locked $(TOOLS) --doc

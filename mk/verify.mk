@@ -35,10 +35,18 @@ $(REDIS_74)/bin/redis-server:
 	@command -v micromamba >/dev/null || { echo "micromamba is missing: install it, or set REDIS_SERVER to the path of Redis 7.4"; exit 1; }
 	micromamba create --quiet --yes --prefix $(REDIS_74) --channel conda-forge 'redis-server=7.4.7'
 
-test-commands: $(REDIS_SERVER) ## Compare random commands on collections with Redis 7.4 (more with SEEDS=0..100); installs Redis
+VALKEY := $(abspath $(TARGET_DIR)/peers/valkey-9.1)
+VALKEY_SERVER ?= $(VALKEY)/bin/valkey-server
+
+$(VALKEY)/bin/valkey-server:
+	@command -v micromamba >/dev/null || { echo "micromamba is missing: install it, or set VALKEY_SERVER to the path of Valkey 9.1"; exit 1; }
+	micromamba create --quiet --yes --prefix $(VALKEY) --channel conda-forge 'valkey-server=9.1.0'
+
+test-commands: $(REDIS_SERVER) $(VALKEY_SERVER) ## Compare random commands with Redis 7.4 (more with SEEDS=0..100), and COMMAND with Valkey; installs them
 	$(CARGO) build --locked --bins --tests
 	REDIS_SERVER=$(abspath $(REDIS_SERVER)) KVD=$(abspath $(TARGET_DIR)/debug/kvd) \
 		$(CARGO) test --locked --test operations -- --ignored against_redis
+	VALKEY_SERVER=$(abspath $(VALKEY_SERVER)) $(CARGO) test --locked --test server -- --ignored agree_with_valkey
 
 SEAWEEDFS := $(abspath $(TARGET_DIR)/peers/seaweedfs)
 WEED ?= $(SEAWEEDFS)/bin/weed

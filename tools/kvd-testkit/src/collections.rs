@@ -1,9 +1,9 @@
 //! Operations that make seeded random edits to collections of every type, for tests of storage and replication.
 
-use std::borrow::{Cow};
+use std::borrow::Cow;
 
 use kvd_types::collections::{Direction, Draft, Kind, Section};
-use kvd_types::{Command, Error, Key, Operation, OperationKey, Call};
+use kvd_types::{Call, Command, Error, Key, Operation, OperationKey};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 

@@ -9,8 +9,8 @@
 
 use kvd_types::collections::Edit;
 use kvd_types::{
-    Collection, Command, Condition, Delete, Entry, Error, Key, Kind, Modify, Operands, Operation, Outcome as Changed, Reply,
-    Revision, Rule, Set, Transfer, Transferred, Ttl,
+    Collection, Command, Condition, Delete, Entry, Error, Key, Kind, Modify, Operands, Operation, Outcome as Changed,
+    Reply, Revision, Rule, Set, Transfer, Transferred, Ttl,
 };
 
 use crate::command::allowance::Allowance;

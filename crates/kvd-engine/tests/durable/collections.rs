@@ -1,6 +1,5 @@
 //! Tests that collections of every type, and their older versions, are the same after a restart. `databases` adds crashes.
 
-
 use kvd_engine::{Config, Engine, SnapshotRun, Worker};
 use kvd_failpoints::{Fault, inject};
 use kvd_journal::{Batch, Encoded, Error as JournalError, Options, Policy, Purpose, Recovery};

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use http::{Method, Uri};
-use kvd_redis::{CommandSpec, COMMANDS};
+use kvd_redis::{COMMANDS, CommandSpec};
 use kvd_wire::rest::request;
 
 /// The name of a request that matches no command or route.

@@ -2,9 +2,9 @@
 
 use std::slice;
 
+use kvd_redis::glob;
 use kvd_redis::{Action, CommandSpec, Commands, Naming, Plan};
 use kvd_resp::error::{RespError, shown};
-use kvd_redis::glob;
 use kvd_resp::events;
 use kvd_store::{Access, Partition};
 use kvd_types::{Database, Databases};

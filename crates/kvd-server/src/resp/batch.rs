@@ -1,7 +1,7 @@
 //! Runs a batch of requests that a node has routed to a store: a replica of a partition, the node group, or the node's own store
 //! if the keys are in several partitions. The batch gets a session of its own, and uses the same request loop as a connection.
 
-use kvd_redis::{Plan};
+use kvd_redis::Plan;
 use kvd_resp::encode::Protocol;
 use kvd_resp::parse::Request;
 use kvd_store::outbound;

@@ -134,7 +134,16 @@ impl Client {
             queued: None,
             unblock: None,
         };
-        Client { address, local, since: now, is_delivering: AtomicBool::new(false), ending, info: Mutex::new(info), waker, mailbox: OnceLock::new() }
+        Client {
+            address,
+            local,
+            since: now,
+            is_delivering: AtomicBool::new(false),
+            ending,
+            info: Mutex::new(info),
+            waker,
+            mailbox: OnceLock::new(),
+        }
     }
 
     pub(crate) fn is_delivering(&self) -> bool {

@@ -49,9 +49,7 @@ impl ContentionQueue {
     /// Waits until no other job holds the lane (the striped lock) of any key that these procedures may write.
     pub(crate) async fn wait_for_holders(&self, parts: &[Access<'_>]) {
         let mut lanes = Vec::new();
-        for part in
-            parts.iter().filter(|part| matches!(part, Access::Script { writes: true, .. }))
-        {
+        for part in parts.iter().filter(|part| matches!(part, Access::Script { writes: true, .. })) {
             part.each_key(&mut |database, key, _| lanes.push(self.of(database, key)));
         }
         for lane in lanes {

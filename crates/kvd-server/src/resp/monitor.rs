@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
-use kvd_redis::{Flags};
+use kvd_redis::Flags;
 use kvd_resp::parse::Request;
 use kvd_store::locked;
 

@@ -2,8 +2,8 @@
 
 use kvd_engine::{Engine, OptimisticTxn, View, Worker};
 use kvd_redis::Scan;
-use kvd_resp::encode::Output;
 use kvd_redis::glob;
+use kvd_resp::encode::Output;
 use kvd_types::{
     Command, Cursor, Database, Error, Key, LIST_ITEMS_MAX, Limits, List, ListSorted, ListValues, Page, PageItem, Reply,
 };

@@ -4,10 +4,10 @@
 use std::ops::Range;
 use std::time::Instant;
 
+use kvd_redis::reply::ReplyFormat;
 use kvd_redis::{Action, Commands, Flags, Plan};
 use kvd_resp::error::{LOADING, NO_AUTH};
 use kvd_resp::parse::{LARGE_BYTES, Request, Requests};
-use kvd_redis::reply::ReplyFormat;
 use kvd_store::Store;
 
 use super::chunk::{self, CHUNK, Chunk};

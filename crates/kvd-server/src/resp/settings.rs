@@ -3,10 +3,10 @@
 
 use kvd_cluster::Tokens as Agreed;
 use kvd_engine::MemoryPolicy;
+use kvd_redis::glob;
 use kvd_resp::encode::Output;
 use kvd_resp::error::{self, RespError};
 use kvd_resp::events::Events;
-use kvd_redis::glob;
 use kvd_store::timing::micros;
 use kvd_types::Database;
 

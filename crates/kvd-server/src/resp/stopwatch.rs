@@ -7,7 +7,7 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use kvd_redis::{CommandSpec};
+use kvd_redis::CommandSpec;
 use kvd_resp::parse::{Request, Requests};
 use kvd_types::Database;
 

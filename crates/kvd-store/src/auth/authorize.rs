@@ -161,7 +161,9 @@ fn allows(grant: &Grant, access: &Access<'_>) -> Result<(), Option<Forbidden>> {
             grant.allows(command).map_err(Some).and(reads_all)
         }
         Access::Checks(checks) => checks.iter().try_for_each(|check| reads(check.key.database(), check.key.as_bytes())),
-        Access::Watch(keys) | Access::Read(keys) => keys.iter().try_for_each(|key| reads(key.database(), key.as_bytes())),
+        Access::Watch(keys) | Access::Read(keys) => {
+            keys.iter().try_for_each(|key| reads(key.database(), key.as_bytes()))
+        }
         Access::Transaction => require(grant.reads_any(), false),
         Access::Scan(database, prefix) => reads(database, prefix),
         Access::Import => require(grant.writes_any(), true),

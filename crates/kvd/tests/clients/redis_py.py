@@ -161,7 +161,7 @@ def server(r):
     expect(r.save(), True)
     assert abs(r.lastsave().timestamp() - time.time()) < 100
     raises(redis.ResponseError, "unknown command", r.execute_command, "NOSUCH")
-    raises(redis.ResponseError, "kvd does not support geospatial indexes", r.geopos, "places", "home")
+    raises(redis.ResponseError, "kvd does not support functions", r.function_list)
     raises(redis.ResponseError, "DB index is out of range", r.execute_command, "SELECT", 16)
 
 

@@ -6,6 +6,9 @@ use kvd_testkit::{Nodes, RespConnection, RespReply, Server};
 
 use super::deployments::{eventually, expect, open};
 
+/// The number of messages of 1 MiB that exceed the buffers of a loopback socket.
+const MESSAGES: usize = 20;
+
 /// The clients of one server.
 struct Clients<'s> {
     server: &'s Server,
@@ -175,6 +178,40 @@ fn a_failover_ends_the_waits_in_a_cluster_and_loses_no_member() {
     let waiting = Clients::of(&nodes[1]).block(["BLPOP jobs 0"]);
     expect(&mut open(&nodes[1]), "LMOVE other jobs LEFT LEFT", &["\"acknowledged\""]);
     assert_eq!(replies(waiting), [r#"["jobs", "acknowledged"]"#]);
+}
+
+fn check_stalled_subscriber(server: &Server) {
+    let mut clients = Clients::of(server);
+    let mut stalled = open(server);
+    stalled.run_line("HELLO 3");
+    stalled.run_line("SUBSCRIBE news");
+    stalled.send(b"BLPOP jobs 0\r\n");
+    clients.await_blocked(1);
+
+    let mut worker = open(server);
+    worker.send(b"BLPOP jobs 20\r\n");
+    clients.await_blocked(2);
+
+    // These messages fill the subscriber's socket, but not its mailbox.
+    let message = "x".repeat(1 << 20);
+    for _ in 0..MESSAGES {
+        clients.observer.command(&["PUBLISH", "news", &message]);
+    }
+    expect(&mut clients.observer, "RPUSH jobs first", &["(integer) 1"]);
+    assert_eq!(worker.read().to_string(), r#"["jobs", "first"]"#);
+
+    // The subscriber waits again once it reads.
+    for _ in 0..MESSAGES {
+        assert!(matches!(stalled.read(), RespReply::Push(_)));
+    }
+    expect(&mut clients.observer, "RPUSH jobs second", &["(integer) 1"]);
+    assert_eq!(stalled.read().to_string(), r#"["jobs", "second"]"#);
+}
+
+#[test]
+fn a_subscriber_that_does_not_read_passes_its_turn_on() {
+    check_stalled_subscriber(&Server::start());
+    check_stalled_subscriber(&Nodes::start(2, 1)[0]);
 }
 
 #[test]

@@ -10,6 +10,21 @@ fn server(limits: &[&str]) -> Server {
 }
 
 #[test]
+fn the_destination_of_a_move_is_bounded() {
+    let server = server(&["key_bytes_max=10"]);
+    let mut connection = RespConnection::open(server.resp_address());
+    connection.run_line("RPUSH list m");
+    connection.run_line("SADD set m");
+
+    for command in
+        ["LMOVE list LONG LEFT LEFT", "RPOPLPUSH list LONG", "BLMOVE list LONG LEFT LEFT 0", "SMOVE set LONG m"]
+    {
+        let reply = connection.run_line(&command.replace("LONG", &"k".repeat(11)));
+        assert_eq!(reply, "(error) ERR key_bytes_max is 10, but this request has 11", "{command}");
+    }
+}
+
+#[test]
 fn keys_values_and_batches_are_bounded() {
     let server = server(&["key_bytes_max=10", "value_bytes_max=100", "batch_items_max=3"]);
     let mut connection = RespConnection::open(server.resp_address());

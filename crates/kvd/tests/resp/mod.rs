@@ -4,6 +4,7 @@ mod blocking;
 mod collections;
 pub(crate) mod deployments;
 mod durable;
+mod every_command;
 mod hostile;
 mod large;
 mod limits;

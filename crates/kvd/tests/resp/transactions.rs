@@ -98,3 +98,34 @@ fn concurrent_msetnx_has_one_winner() {
         assert!(pair[0] == pair[1] && pair[0] != RespReply::Null, "{pair:?}");
     }
 }
+
+#[test]
+fn script_flush_takes_effect_in_order_although_its_transaction_runs_twice() {
+    let server = Server::start();
+    let mut connection = RespConnection::open(server.resp_address());
+    let old = connection.run_line("SCRIPT LOAD return(1)");
+    let new = connection.run_line("SCRIPT LOAD return(2)");
+
+    // KEYS abandons the first attempt, which runs on the worker thread.
+    connection.run_line("MULTI");
+    for line in ["EVALSHA OLD 0", "SCRIPT FLUSH", "SCRIPT LOAD return(2)", "SCRIPT EXISTS OLD NEW", "KEYS z*"] {
+        assert_eq!(connection.run_line(&line.replace("OLD", &old).replace("NEW", &new)), "QUEUED");
+    }
+
+    let exists = "[(integer) 0, (integer) 1]";
+    assert_eq!(connection.run_line("EXEC"), format!("[(integer) 1, OK, {new}, {exists}, []]"));
+    assert_eq!(connection.run_line(&format!("SCRIPT EXISTS {old} {new}")), exists);
+}
+
+#[test]
+fn hello_changes_the_later_replies_of_a_transaction_with_a_script() {
+    let server = Server::start();
+    let mut connection = RespConnection::open(server.resp_address());
+
+    for line in ["HSET h f v", "MULTI", "EVAL return(1) 0", "HGETALL h", "HELLO 3", "HGETALL h"] {
+        connection.run_line(line);
+    }
+    let reply = connection.run_line("EXEC");
+
+    assert!(reply.starts_with(r#"[(integer) 1, ["f", "v"], {"#) && reply.ends_with(r#"{"f", "v"}]"#), "{reply}");
+}

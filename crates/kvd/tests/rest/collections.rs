@@ -9,7 +9,7 @@ use kvd_client::{
 use kvd_testkit::{Nodes, RawResponse, Server};
 use serde_json::{Value, json};
 
-use super::support::{ask, client, code, json};
+use super::support::{ask, begin, client, code, json};
 
 const CHECKS: [fn(&Server); 6] = [
     string_operations_fail_and_change_nothing,
@@ -297,4 +297,34 @@ fn old_versions_of_a_collection_are_read_and_restored() {
     assert_eq!(client(&server).history("s").unwrap().unwrap().items[1].size, 3);
     assert_eq!(post(&server, "rollback/s", json!({"to_revision": revision})).status, 200);
     assert_eq!(members(&server, "s"), json!([{"value": "old"}]));
+}
+
+#[test]
+fn the_limit_on_values_applies_to_the_value_of_a_member() {
+    let server = Server::start_with(&["--set", "limits.value_bytes_max=100"]);
+    let add = |len: usize| {
+        let body = json!({"type": "hash", "members": [{"field": "f".repeat(50), "value": "v".repeat(len)}]});
+        ask(server.address(), "POST /v1/add/h", body.to_string().as_bytes())
+    };
+
+    assert_eq!(add(100).status, 200);
+    assert!(add(101).text().contains("value_bytes_max is 100, but this request has 101"));
+}
+
+#[test]
+fn pops_in_open_transactions_choose_different_members() {
+    let server = Server::start_with(&["--workers", "1"]);
+    let members: Vec<_> = (0..100).map(|number| json!({"value": number.to_string()})).collect();
+    ask(server.address(), "POST /v1/add/s", json!({"type": "set", "members": members}).to_string().as_bytes());
+
+    let pop = || {
+        let transaction = begin(server.address(), "read-write");
+        let popped = transaction.ask("POST /v1/pop/s", b"");
+        assert_eq!(popped.status, 200);
+        transaction.roll_back();
+        popped.body
+    };
+    let first = pop();
+
+    assert!((0..20).any(|_| pop() != first));
 }

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use kvd_redis::COMMANDS;
 use kvd_testkit::{RawConnection, RawResponse, RespConnection};
 use serde_json::Value;
 
@@ -101,6 +100,14 @@ const COMMANDS: &[(&str, &str)] = &[
     ("rpw", "bitcount k, bitfield_ro k, bitpos k 1, getbit k 0"),
     ("pw", "move k 1, delex k, delex k ifeq v, delifeq k v, msetex 1 k b ex 9"),
     ("w", "msetex 2 a 1 b 2, delifeq b v"),
+    // Geospatial indexes.
+    (
+        "rpw",
+        "geodist k m n, geohash k m, geopos k m, georadius k 0 0 1 m, georadius_ro k 0 0 1 m, georadiusbymember k m 1 m, \
+         georadiusbymember_ro k m 1 m, geosearch k frommember m byradius 1 m",
+    ),
+    ("pw", "geoadd k 0 0 m, georadius k 0 0 1 m store a, geosearchstore a k frommember m byradius 1 m"),
+    ("w", "georadius k 0 0 1 m storedist b, georadiusbymember k m 1 m store b"),
     // Collections.
     (
         "rpw",
@@ -253,7 +260,7 @@ fn every_route_is_authorized() {
 #[test]
 fn every_command_is_authorized() {
     let (server, clients) = start();
-    let mut untested: BTreeSet<_> = COMMANDS.iter().map(|record| record.name).collect();
+    let mut untested: BTreeSet<_> = kvd_redis::COMMANDS.iter().map(|spec| spec.name).collect();
     // Container commands are tested through their subcommands.
     untested.retain(|name| !COMMANDS.iter().any(|record| record.container() == Some(*name)) || *name == "command");
     // SHUTDOWN is not in the table, because the admin would stop the server with it.

@@ -22,8 +22,7 @@ use crate::resp::session::blocked::{Blocked, MovableRequest};
 use crate::resp::{chunk, jobs};
 
 /// The error for a client that was waiting when the store became read-only.
-const NOW_READ_ONLY: &str =
-    "UNBLOCKED force unblock from blocking operation, the store has become read-only";
+const NOW_READ_ONLY: &str = "UNBLOCKED force unblock from blocking operation, the store has become read-only";
 
 /// The timeout of a blocking command, and its link to CLIENT UNBLOCK.
 struct Timeout {

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use kvd_resp::error::refusal;
 use kvd_redis::lcs::{self, Lcs};
 use kvd_redis::reply;
+use kvd_resp::error::refusal;
 use kvd_store::Counted;
 use kvd_store::blocking;
 use kvd_types::{Command, Key, Reply};

@@ -1,15 +1,14 @@
 //! SUBSCRIBE, UNSUBSCRIBE, PUBLISH and PUBSUB.
 
-use bytes::Bytes;
 use kvd_engine::Position;
+use kvd_redis::glob;
 use kvd_redis::{Messages, Naming};
 use kvd_resp::error::RespError;
-use kvd_redis::glob;
-use kvd_store::{Access, Published};
+use kvd_store::Access;
 
 use crate::pubsub::channels::receives_keyspace_events;
 use crate::pubsub::feed::Feed;
-use crate::resp::access::{publishing, subscribing};
+use crate::resp::access::subscribing;
 use crate::resp::session::Session;
 use crate::resp::session::blocked::Blocked;
 use crate::resp::session::subscriptions::check_pattern;

@@ -1,8 +1,8 @@
 //! Estimates the size of a response before its request runs, so that a write can wait for the response budget.
 
+use kvd_redis::reply::ReplyFormat;
 use kvd_redis::{Action, Plan};
 use kvd_resp::parse::Request;
-use kvd_redis::reply::ReplyFormat;
 use kvd_store::{Access, Store};
 use kvd_types::{Database, Key};
 

@@ -14,19 +14,19 @@ use crate::resp::session::subscriptions::NameMemory;
 use crate::resp::session::tracking::Tracking;
 
 /// Executes a tracking command. The caller must have called `begin_response`.
-pub(crate) fn track(session: &mut Session<'_>, asked: &commands::Tracking<'_>) -> Result<(), RespError> {
+pub(crate) fn track(session: &mut Session<'_>, asked: &kvd_redis::Tracking<'_>) -> Result<(), RespError> {
     match asked {
-        commands::Tracking::On(options) => track_on(session, options)?,
-        commands::Tracking::Off => {
+        kvd_redis::Tracking::On(options) => track_on(session, options)?,
+        kvd_redis::Tracking::Off => {
             session.listen().tracking = None;
             session.listener_changed();
         }
-        commands::Tracking::Caching(is_yes) => caching(session, *is_yes)?,
-        commands::Tracking::GetRedirect => {
+        kvd_redis::Tracking::Caching(is_yes) => caching(session, *is_yes)?,
+        kvd_redis::Tracking::GetRedirect => {
             write_redirect(session);
             return Ok(());
         }
-        commands::Tracking::Info => {
+        kvd_redis::Tracking::Info => {
             write_tracking_info(session);
             return Ok(());
         }

@@ -2,10 +2,10 @@
 //! are reported only then.
 
 use kvd_engine::Position;
+use kvd_redis::reply::{self, ReplyFormat};
 use kvd_redis::{Action, CommandSpec, Commands, Flags, Plan};
 use kvd_resp::error::{self, RespError, never_fits, refusal};
 use kvd_resp::parse::{LARGE_BYTES, Request, Requests};
-use kvd_redis::reply::{self, ReplyFormat};
 use kvd_store::blocking::LONG_WORK_BYTES;
 use kvd_store::outbound::FREE_BYTES;
 use kvd_store::{Access, Principal, Reserved, Store, StoreError};

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use kvd_resp::answers;
 use kvd_redis::{Action, Scan};
+use kvd_resp::answers;
 use kvd_resp::error::RespError;
 use kvd_resp::parse::{Request, Requests};
 use kvd_store::{Access, Group};

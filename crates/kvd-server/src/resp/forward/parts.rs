@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use kvd_resp::answers;
 use kvd_redis::{Action, Naming, Plan};
+use kvd_resp::answers;
 use kvd_resp::encode::Protocol;
 use kvd_resp::error::RespError;
 use kvd_resp::parse::{LARGE_BYTES, Request, Requests};

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::slice;
 
 use futures_util::future::try_join_all;
+use kvd_redis::{Action, CommandSpec, Flags, Plan};
 use kvd_resp::answers;
-use kvd_redis::{Flags, Action, CommandSpec, Plan};
 use kvd_resp::error::RespError;
 use kvd_resp::parse::{Request, Requests};
 use kvd_store::{Access, Group, Route};
@@ -90,7 +90,9 @@ pub(crate) async fn exec(session: &mut Session<'_>, exec: &CommandSpec) -> Resul
             session.select(database);
         }
         // Use the subscriber count from publishing, because only the leader of the node group has subscribers.
-        let counted = (has_run && spec.flags.has(Flags::PUBLISHES)).then(|| published.get(&(spec.name, request.value(1)))).flatten();
+        let counted = (has_run && spec.flags.has(Flags::PUBLISHES))
+            .then(|| published.get(&(spec.name, request.value(1))))
+            .flatten();
         pass(session, counted.cloned().unwrap_or(answer));
     }
     Ok(())

@@ -2,8 +2,8 @@
 //! count.
 
 use futures_util::future::try_join_all;
-use kvd_resp::answers;
 use kvd_redis::Wait;
+use kvd_resp::answers;
 use kvd_resp::error::RespError;
 use kvd_resp::parse::Requests;
 use kvd_store::{Access, Group};

@@ -9,24 +9,24 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::BufMut;
 use futures_util::FutureExt as _;
-use kvd_wire::rest::body::StatsAnswer;
 use kvd_engine::{Abort, Scope};
+use kvd_redis::reply::{self, ReplyFormat};
 use kvd_redis::{Action, CommandSpec, Commands, Flags, Plan};
 use kvd_resp::encode::{Output, Protocol};
 use kvd_resp::error::{self, RespError, refusal};
 use kvd_resp::parse::{Request, Requests};
-use kvd_redis::reply::{self, ReplyFormat};
 use kvd_script::{Halt, Host};
 use kvd_store::{Access, Backend, FREE_BYTES, Optimistic, Principal, Published, StoreError};
 use kvd_types::{Command, Database, Error, Reply};
+use kvd_wire::rest::body::StatsAnswer;
 use tracing::{debug, info, warn};
 
 use super::types::{ClientContext, Job, Stop};
 use crate::resp::access::{access_of, check_call};
-use crate::resp::cursors::Cursors;
 use crate::resp::common::{self, Caller};
-use crate::resp::scripts::CachedScript;
+use crate::resp::cursors::Cursors;
 use crate::resp::pages::{self, Pages};
+use crate::resp::scripts::CachedScript;
 use crate::resp::shared::Shared;
 
 /// The memory overhead in bytes of a published message that is waiting for the commit.

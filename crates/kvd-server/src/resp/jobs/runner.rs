@@ -13,8 +13,8 @@ use kvd_resp::error::NO_SCRIPT;
 use kvd_resp::parse::Request;
 use kvd_script::{Digest, Failure, Interpreter, Run, Script};
 use kvd_store::{FREE_BYTES, Optimistic};
-use kvd_wire::rest::authorization::ClientCredentials;
 use kvd_types::Error;
+use kvd_wire::rest::authorization::ClientCredentials;
 use tokio::time::Instant;
 
 use super::commands::{Context, plan};
@@ -159,7 +159,17 @@ impl Runner {
         };
         let (messages, database) = (std::mem::take(&mut context.messages), context.client.database);
         let scripts_after_flush = context.scripts_after_flush.take();
-        Ok(JobResult { position, write_set, written, checks_hold, output, left, messages, scripts_after_flush, database })
+        Ok(JobResult {
+            position,
+            write_set,
+            written,
+            checks_hold,
+            output,
+            left,
+            messages,
+            scripts_after_flush,
+            database,
+        })
     }
 
     /// Executes one request. Returns false if the session must execute it instead.

@@ -1,7 +1,7 @@
 //! The state of CLIENT REPLY. Muted requests run as usual, and their replies are cut from the output before it is sent.
 //! Pushes are not muted.
 
-use kvd_redis::{Flags, CommandSpec, ReplyMode};
+use kvd_redis::{CommandSpec, Flags, ReplyMode};
 
 /// The CLIENT REPLY state of a connection.
 #[derive(Default)]

@@ -125,7 +125,7 @@ impl Session<'_> {
             (Some(queue), _) if name == "exec" => {
                 for (spec, request) in queue.queued() {
                     if spec.name == "client|caching"
-                        && let Ok(Plan::Action(Action::Tracking(commands::Tracking::Caching(is_yes)))) =
+                        && let Ok(Plan::Action(Action::Tracking(kvd_redis::Tracking::Caching(is_yes)))) =
                             spec.plan(&request)
                     {
                         tracking.is_exception |= tracking.takes_caching(is_yes);

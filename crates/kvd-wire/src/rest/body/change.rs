@@ -3,9 +3,11 @@
 //! A collection's edits are in the encoding of the storage format, so a record also covers consumer groups. Edits that do not
 //! fit the collection delete it. The import reports the record as skipped, and the client copies the key again.
 
-
 use kvd_types::collections::{self, Edit, Section};
-use kvd_types::{Command, Condition, Delete, Effect, Error, ExpiryCondition, Key, Kind, Modify, OnFailure, Operation, OperationKey, Rule, Set, Transaction, Ttl, Call};
+use kvd_types::{
+    Call, Command, Condition, Delete, Effect, Error, ExpiryCondition, Key, Kind, Modify, OnFailure, Operation,
+    OperationKey, Rule, Set, Transaction, Ttl,
+};
 use serde::{Deserialize, Serialize};
 
 use super::Format;

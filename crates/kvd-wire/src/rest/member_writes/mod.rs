@@ -3,12 +3,15 @@
 
 pub(super) mod restore;
 
-use std::borrow::{Cow};
+use std::borrow::Cow;
 use std::collections::HashSet;
 
 use kvd_types::collections::stream::{self, Id};
 use kvd_types::collections::{Damaged, Direction, Draft};
-use kvd_types::{Properties, Answer, Check, Command, Condition, Error, Key, Kind, OnFailure, Operands, Operation, OperationFn, OperationKey, Transaction, Call};
+use kvd_types::{
+    Answer, Call, Check, Command, Condition, Error, Key, Kind, OnFailure, Operands, Operation, OperationFn,
+    OperationKey, Properties, Transaction,
+};
 
 use crate::rest::body::{self, Format, Message};
 use crate::rest::code::BAD_QUERY;
@@ -96,7 +99,8 @@ fn invalid(reason: impl ToString) -> Error {
 
 /// The first argument has the kind and whether to push to the front. The others are the members.
 fn add(call: &mut Call) -> Result<(), Error> {
-    let (kind, is_front) = (Kind::from_number(call.arguments[0][0]).expect("`command` passes a kind"), call.arguments[0][1] == 1);
+    let (kind, is_front) =
+        (Kind::from_number(call.arguments[0][0]).expect("`command` passes a kind"), call.arguments[0][1] == 1);
     let now_ms = call.keys.now_ms();
     let draft = call.keys.edit(0, kind)?;
     let mut changed = MembersChanged::default();
@@ -123,7 +127,9 @@ fn longest_part(member: &Member) -> usize {
     match member {
         Member::Value(value) | Member::Scored { value, .. } => value.len(),
         Member::Field { field, value, .. } => field.len().max(value.len()),
-        Member::Entry { fields, .. } => fields.iter().map(|(name, value)| name.len().max(value.len())).max().unwrap_or(0),
+        Member::Entry { fields, .. } => {
+            fields.iter().map(|(name, value)| name.len().max(value.len())).max().unwrap_or(0)
+        }
     }
 }
 

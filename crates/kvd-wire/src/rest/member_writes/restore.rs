@@ -1,9 +1,8 @@
 //! The operation that imports one line of a collection.
 
-
 use kvd_types::collections::stream::{self, NAME_BYTES_MAX, Pending};
 use kvd_types::collections::{Damaged, Draft, MemoryAccount};
-use kvd_types::{Command, Condition, Environment, Error, ExpiryCondition, Modify, Operands, Outcome, Rule, Ttl, Call};
+use kvd_types::{Call, Command, Condition, Environment, Error, ExpiryCondition, Modify, Operands, Outcome, Rule, Ttl};
 
 use super::{invalid, operation, put, transaction};
 use crate::rest::body::{self, Format};

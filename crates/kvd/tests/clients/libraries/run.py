@@ -18,7 +18,7 @@ from suites import KNOWN, SUITES
 PART_SECONDS_MAX = 600
 
 # Client libraries strip the leading "ERR".
-LEFT_OUT = re.compile(r"kvd does not support (geospatial indexes|functions|modules)")
+LEFT_OUT = re.compile(r"kvd does not support (functions|modules)")
 
 Result = collections.namedtuple("Result", "state text")
 NOT_RUN = Result("not run", "")

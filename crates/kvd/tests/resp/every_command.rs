@@ -1,0 +1,199 @@
+//! Tests that every data command has the same result however it is sent, and that its description agrees with Valkey's.
+
+use std::collections::BTreeSet;
+use std::io::{BufRead as _, BufReader};
+use std::net::TcpListener;
+use std::process::{Child, Command, Stdio};
+
+use kvd_redis::{COMMANDS, Flags};
+use kvd_testkit::{Nodes, RespConnection, RespReply, Server, resp_request};
+
+use super::deployments::{eventually, expect, open};
+
+struct Example {
+    words: Vec<String>,
+    depends_on_time: bool,
+    /// Whether a transaction or a script refuses the command, in some mode.
+    must_run_alone: bool,
+}
+
+fn examples() -> Vec<Example> {
+    let lines = include_str!("scripts/every_command.txt").lines();
+    let requests = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
+
+    let parse = |line: &str| {
+        let request = line.trim_start_matches(['~', '!', ' ']);
+        let marks = &line[..line.len() - request.len()];
+        let words = request.split(' ').map(|word| word.replace('@', "{t}")).collect();
+        Example { words, depends_on_time: marks.contains('~'), must_run_alone: marks.contains('!') }
+    };
+    requests.map(parse).collect()
+}
+
+/// The ways to send a command.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Way {
+    Direct,
+    Pipelined,
+    Transaction,
+    /// A transaction that contains a script, and therefore runs as a job.
+    Job,
+    Script,
+}
+
+/// Returns the requests that send `example` in this way. The last one gets the reply.
+fn requests(example: &Example, way: Way) -> Vec<Vec<&str>> {
+    let words: Vec<&str> = example.words.iter().map(String::as_str).collect();
+
+    match way {
+        _ if example.must_run_alone => vec![words],
+        Way::Direct | Way::Pipelined => vec![words],
+        Way::Transaction => vec![vec!["MULTI"], words, vec!["EXEC"]],
+        Way::Job => vec![vec!["MULTI"], words, vec!["EVAL", "return 1", "1", "{t}s"], vec!["EXEC"]],
+        Way::Script => vec![[vec!["EVAL", "return redis.call(unpack(ARGV))", "1", "{t}s"], words].concat()],
+    }
+}
+
+/// The replies to all examples, and the keyspace notifications that they have caused.
+struct Results {
+    replies: Vec<String>,
+    notifications: Vec<String>,
+}
+
+fn run_examples(server: &Server, way: Way) -> Results {
+    let examples = examples();
+    let mut client = open(server);
+    let mut subscriber = open(server);
+    subscriber.run_line("PSUBSCRIBE __keyspace@0__:{t}*");
+
+    if way == Way::Pipelined {
+        client.send(&examples.iter().flat_map(|example| resp_request(&example.words)).collect::<Vec<_>>());
+    }
+
+    let mut replies = Vec::new();
+    for example in &examples {
+        let requests = requests(example, way);
+        if way != Way::Pipelined {
+            client.send(&requests.iter().flat_map(|request| resp_request(request)).collect::<Vec<_>>());
+        }
+
+        let mut received: Vec<_> = requests.iter().map(|_| client.read()).collect();
+        let reply = match received.pop().unwrap() {
+            RespReply::Array(mut replies) if requests.len() > 1 => replies.remove(0),
+            reply => reply,
+        };
+        let request = example.words.join(" ");
+        assert!(!matches!(reply, RespReply::Error(_)), "{way:?}: {request}: {reply}");
+        replies.push(if example.depends_on_time { request } else { format!("{request}: {reply}") });
+    }
+
+    expect(&mut client, "SET {t}end 1; DEL {t}end", &["OK", "(integer) 1"]);
+    let messages = std::iter::repeat_with(|| subscriber.read().to_string());
+    let notifications = messages.take_while(|message| !message.contains("{t}end")).collect();
+    Results { replies, notifications }
+}
+
+fn enable_notifications(server: &Server) {
+    eventually(|| open(server).run_line("SADD ready 1").starts_with("(integer)"));
+    expect(&mut open(server), "DEL ready; CONFIG SET notify-keyspace-events KA", &["(integer) 1", "OK"]);
+}
+
+#[test]
+fn every_data_command_has_an_example() {
+    let examples = examples();
+    let has_example = |name: &str| {
+        let is_named =
+            |example: &Example| name.split('|').zip(&example.words).all(|(part, word)| word.eq_ignore_ascii_case(part));
+        examples.iter().any(is_named)
+    };
+
+    // Scripts run other commands, and a partitioned store has no SWAPDB.
+    let exceptions = ["eval_ro", "evalsha_ro", "swapdb"];
+    let data_commands = COMMANDS.iter().filter(|spec| spec.flags.has(Flags::READ) || spec.flags.has(Flags::WRITE));
+    let missing: Vec<_> = data_commands.map(|spec| spec.name).filter(|name| !has_example(name)).collect();
+    assert_eq!(missing, exceptions);
+}
+
+#[test]
+fn every_data_command_has_the_same_result_in_every_way_and_mode() {
+    let standalone = Server::start();
+    let cluster = Nodes::unpartitioned(2);
+    let partitions = Nodes::start(2, 2);
+    let modes = [("standalone", &standalone), ("cluster", &cluster[1]), ("partitions", &partitions[1])];
+    for (_, server) in modes {
+        enable_notifications(server);
+    }
+
+    let expected = run_examples(&standalone, Way::Direct);
+    for (mode, server) in modes {
+        for way in [Way::Direct, Way::Pipelined, Way::Transaction, Way::Job, Way::Script] {
+            let results = run_examples(server, way);
+
+            for (reply, expected) in results.replies.iter().zip(&expected.replies) {
+                assert_eq!(reply, expected, "{mode}, {way:?}");
+            }
+            for (index, expected) in expected.notifications.iter().enumerate() {
+                assert_eq!(results.notifications.get(index), Some(expected), "{mode}, {way:?}, notification {index}");
+            }
+            assert_eq!(results.notifications.len(), expected.notifications.len(), "{mode}, {way:?}");
+        }
+    }
+}
+
+/// A Valkey server, which is killed when this is dropped.
+struct Valkey(Child);
+
+impl Valkey {
+    fn start() -> (Valkey, RespConnection) {
+        let program = std::env::var("VALKEY_SERVER").expect("set VALKEY_SERVER, or run make test-commands");
+        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+
+        let mut command = Command::new(program);
+        command.args(["--bind", "127.0.0.1", "--port", &address.port().to_string(), "--save", ""]);
+        let mut valkey = Valkey(command.stdout(Stdio::piped()).spawn().unwrap());
+
+        let mut log = BufReader::new(valkey.0.stdout.as_mut().unwrap()).lines();
+        assert!(log.any(|line| line.unwrap().contains("Ready to accept connections")), "Valkey has not started");
+        (valkey, RespConnection::open(address))
+    }
+}
+
+impl Drop for Valkey {
+    fn drop(&mut self) {
+        self.0.kill().unwrap();
+        self.0.wait().unwrap();
+    }
+}
+
+/// Returns the arity and the flags of a command, or `None` if the server does not have it.
+fn arity_and_flags(connection: &mut RespConnection, name: &str) -> Option<String> {
+    let RespReply::Array(commands) = connection.command(&["COMMAND", "INFO", name]) else {
+        panic!("expected an array")
+    };
+    let RespReply::Array(info) = &commands[0] else { return None };
+    Some(format!("{} {}", info[1], info[2]))
+}
+
+#[test]
+#[ignore = "needs Valkey: make test-commands"]
+fn flags_and_keys_agree_with_valkey() {
+    let (_valkey, mut valkey) = Valkey::start();
+    let server = Server::start();
+    let mut kvd = open(&server);
+
+    let mut only_in_kvd = BTreeSet::new();
+    for spec in COMMANDS {
+        match arity_and_flags(&mut valkey, spec.name) {
+            Some(expected) => assert_eq!(arity_and_flags(&mut kvd, spec.name), Some(expected), "{}", spec.name),
+            None => drop(only_in_kvd.insert(spec.name.to_uppercase())),
+        }
+    }
+    assert_eq!(Vec::from_iter(&only_in_kvd), ["DELEX", "DIGEST"]);
+
+    let others = ["EVAL s 2 a b c", "EVALSHA_RO s 1 a", "EVAL s 0", "WATCH a b", "SPUBLISH c m", "SSUBSCRIBE c", "GET"];
+    let requests = examples().into_iter().map(|example| example.words.join(" ")).chain(others.map(str::to_owned));
+    for request in requests.filter(|request| !only_in_kvd.contains(request.split(' ').next().unwrap())) {
+        let line = format!("COMMAND GETKEYS {request}");
+        assert_eq!(kvd.run_line(&line), valkey.run_line(&line), "{request}");
+    }
+}
