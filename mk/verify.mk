@@ -1,10 +1,10 @@
 # Long tests, model checkers, fault tests and tests with third-party clients.
 
-.PHONY: check-python test-clients test-commands test-backups test-monitoring test-libraries test-cluster-clients models loom shuttle crash asan valgrind trial-builds cluster-faults cluster-faults-all cluster-upgrade soak tree
+.PHONY: check-python test-clients test-commands test-backups test-monitoring test-libraries test-cluster-clients test-workers models loom shuttle crash asan valgrind trial-builds cluster-faults cluster-faults-all cluster-upgrade soak tree
 
 # The Python files that have type annotations. Add every new file here.
 TYPED_PYTHON := bench/backups.py bench/data_types.py bench/listing.py bench/mirror.py bench/partitions.py bench/peers.py dist/monitoring/test.py $(wildcard dist/tests/*.py) \
-	crates/kvd/tests/clients/libraries/sidekiq_scenarios.py tools/soak
+	$(wildcard $(addprefix crates/kvd/tests/clients/libraries/,install.py sidekiq_scenarios.py workers*.py)) tools/soak
 LINTERS := $(TARGET_DIR)/python-linters
 SOAK_VENV := $(TARGET_DIR)/soak/venv
 
@@ -62,6 +62,13 @@ test-libraries: has-python3 $(if $(BIN_DIR),,build) ## Run the test suites of Re
 test-cluster-clients: has-python3 ## Run clients of Redis Cluster against three nodes with partitions; installs them
 	$(CARGO) build --locked --bins --tests
 	python3 -B crates/kvd/tests/clients/libraries/cluster.py --bin-dir $(TARGET_DIR)/debug --work $(TARGET_DIR)/test-libraries
+
+# MODE is plain or partitions, CHANGE is planned or kill, and LIBRARY is celery, bullmq or sidekiq. The default is all of them.
+# RATE=50 limits the jobs per second of each library.
+test-workers: has-python3 has-unshare has-ip $(if $(BIN_DIR),,build) ## Run Celery, BullMQ and Sidekiq through COUNT=20 leader changes (select with MODE, CHANGE, LIBRARY); installs them; about 15 minutes
+	python3 -B crates/kvd/tests/clients/libraries/workers.py --bin-dir $(or $(BIN_DIR),$(BIN)) --work $(TARGET_DIR)/test-libraries \
+		$(addprefix --mode=,$(MODE)) $(addprefix --change=,$(CHANGE)) $(addprefix --library=,$(LIBRARY)) \
+		$(addprefix --count=,$(COUNT)) $(addprefix --rate=,$(RATE))
 
 # Each model checker replaces the locks and atomics, so it needs a separate build.
 models: loom shuttle ## Run loom and shuttle on the engine, and the large models of cross-partition writes
