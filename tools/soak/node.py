@@ -39,6 +39,7 @@ class Node:
         self._bin_dir = options.bin_dir
 
         self.http_port = reserve_port(cleanup)
+        self.url = f"http://127.0.0.1:{self.http_port}"
         self.resp_port = reserve_port(cleanup)
         self.peer_address = f"127.0.0.1:{reserve_port(cleanup)}"
 
@@ -123,7 +124,7 @@ class Node:
         return {name: float(value) for name, value in series}
 
     def kvcli(self, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
-        return run(self._bin_dir / "kvcli", "--url", f"http://127.0.0.1:{self.http_port}", *arguments)
+        return run(self._bin_dir / "kvcli", "--url", self.url, *arguments)
 
     def kvd(self, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
         return run(self._bin_dir / "kvd", *arguments, "--config", self.config)

@@ -30,6 +30,8 @@ class Setup:
     memory_mib: int
     evict: bool = False
     cluster_size: int = 3
+    # The nodes' names start with this word, which must be unique among the stores of a test.
+    name: str = "node"
     disk_grace_s: float = DISK_GRACE_S
     # The memory bound is higher by this many bytes, for the code of a build that is not optimised.
     code_allowance: int = 0
@@ -45,9 +47,10 @@ class Store:
 
         count = setup.cluster_size if self.clustered else 1
         disk_size = disk_bound(self.memory_max) + 16 * MIB
-        self.nodes = [Node(options, report.directory / f"node{number + 1}", disk_size, cleanup) for number in range(count)]
+        paths = [report.directory / f"{setup.name}{number + 1}" for number in range(count)]
+        self.nodes = [Node(options, path, disk_size, cleanup) for path in paths]
 
-        secret = report.directory / "cluster.secret"
+        secret = report.directory / f"{setup.name}.secret"
         secret.touch(mode=0o600)
         secret.write_text(secrets.token_hex(32))
         for node in self.nodes:

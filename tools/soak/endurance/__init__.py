@@ -24,7 +24,7 @@ def run_mode(options: Options, length: Length, mode: Mode, cancelled: threading.
         setup = setup_for(mode, length, features, Path(backups))
         with running_store(options, setup, report) as store:
             samples = store.monitor.samples
-            Run(store, length, features, options.seed, cancelled).execute()
+            Run(options, store, length, features, cancelled).execute()
 
     return report, samples
 

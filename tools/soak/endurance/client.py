@@ -18,7 +18,8 @@ TRANSIENT = ("CLUSTERDOWN", "TRYAGAIN", "LOADING", "leader", "may or may not", "
 
 
 class Client:
-    def __init__(self, store: Store, workload: Workload) -> None:
+    def __init__(self, store: Store, workload: Workload, eviction: bool) -> None:
+        """`eviction` says whether the store is a cache or a copy of a cache."""
         self.written_bytes = 0
         self.acknowledged = 0
         self.unknown = 0
@@ -26,6 +27,7 @@ class Client:
 
         self._store = store
         self._workload = workload
+        self._eviction = eviction
         self._connection: Connection | None = None
         self._connections = 0
 
@@ -57,15 +59,15 @@ class Client:
 
         if unknown:
             self.unknown += len(unknown)
-            self._verify([[write.before, write.after] for write in unknown])
+            self.verify([[write.before, write.after] for write in unknown])
             self._repeat_until_done([("DEL", write.before.key) for write in unknown])
 
     def verify_all(self) -> None:
         """Reads every key, including the deleted keys."""
-        existing = self._verify([[state] for state in self._workload.states.values()])
+        existing = self.verify([[state] for state in self._workload.states.values()])
         expect(existing > 0, "the store has lost or evicted every key")
 
-    def _verify(self, keys: list[list[State]]) -> int:
+    def verify(self, keys: list[list[State]]) -> int:
         """Compares each key with its candidate states, and returns the number of keys that exist."""
         existing = 0
 
@@ -73,7 +75,7 @@ class Client:
             batch = keys[start : start + READS_PER_PIPELINE]
             replies = self._repeat_until_done([read_command(states[0].kind, states[0].key) for states in batch])
             for states, reply in zip(batch, replies, strict=True):
-                existing += check(reply, states, self._store.setup.evict)
+                existing += check(reply, states, self._eviction)
 
         self.verified += existing
         return existing
@@ -120,5 +122,8 @@ class Client:
             refused = error_text.startswith("OOM") or "full" in error_text
             transient = any(phrase in error_text for phrase in TRANSIENT)
             expect(transient and not refused, f"a request was refused: {error_text}")
+
+            unknown_outcome = self._store.clustered and "may or may not" in error_text
+            expect(not unknown_outcome, f"expected a cluster to close the connection, found the error {error_text}")
 
         return replies

@@ -16,8 +16,9 @@ MEMORY_MIB = 48
 # Each cycle goes through all phases, and writes the size of the disk.
 CYCLE_S = 90
 
-# This seed gives restarts and a lagging follower to both replicated modes, and eviction to the unpartitioned cluster.
-DEFAULT_SEED = 36
+# This seed gives restarts, a lagging follower, planned leader changes and a mirror to both replicated modes. The unpartitioned
+# cluster is a full cache that is also backed up and restored.
+DEFAULT_SEED = 719
 
 
 @dataclass(frozen=True)
@@ -73,16 +74,24 @@ class Feature(Enum):
     BACKUPS = "scheduled backups"
     RESTARTS = "restarts"
     LAG = "a lagging follower"
+    TRANSFERS = "planned leader changes"
+    MIRROR = "a mirror"
+    RESTORES = "restores"
+
+
+# These features do not apply to a standalone server.
+REPLICATED_ONLY = (Feature.LAG, Feature.TRANSFERS)
 
 
 def pick_features(seed: int, mode: Mode) -> list[Feature]:
-    """Returns the features of one mode. Every seed gives each feature to two modes, and eviction to one.
+    """Returns the features of one mode. Every seed draws two modes for each feature, so every feature is in a replicated mode.
 
-    Eviction is rarer because it weakens the check for lost writes. Only the replicated modes have a follower that can lag.
+    Eviction is given to only one mode, because it weakens the check for lost writes.
     """
     rng = random.Random(seed)
     modes = {feature: rng.sample(list(Mode), 1 if feature is Feature.EVICTION else 2) for feature in Feature}
-    modes[Feature.LAG] = [chosen for chosen in modes[Feature.LAG] if chosen is not Mode.STANDALONE]
+    for feature in REPLICATED_ONLY:
+        modes[feature] = [chosen for chosen in modes[feature] if chosen is not Mode.STANDALONE]
 
     return [feature for feature in Feature if mode in modes[feature]]
 
@@ -107,6 +116,15 @@ def setup_for(mode: Mode, length: Length, features: list[Feature], backups: Path
         code_allowance=length.code_allowance,
         settings=settings,
     )
+
+
+def setup_for_copy(name: str, source: Setup) -> Setup:
+    """Returns the setup of a standalone server that receives a mirror or a restore.
+
+    A mirror that copies all keys again deletes the outdated keys last, so its target needs memory for the old and the new data.
+    """
+    memory_mib = (3 if source.evict else 2) * source.memory_mib
+    return Setup(Mode.STANDALONE, memory_mib, name=name, disk_grace_s=source.disk_grace_s, code_allowance=source.code_allowance)
 
 
 def data_share(features: list[Feature]) -> float:

@@ -7,10 +7,14 @@ from contextlib import ExitStack, closing
 from ..bounds import mib
 from ..checks import expect, wait_until
 from ..node import Node
-from ..store import Store
+from ..options import Options
+from ..store import Mode, Store, running_store
 from .client import Client
+from .leaders import Transfers
 from .levels import WINDOW_CYCLES, check_levels
-from .plan import CYCLE_S, LARGE, MEDIUM, PHASES, SMALL, Feature, Length, Phase, data_share
+from .mirror import Mirror
+from .plan import CYCLE_S, LARGE, MEDIUM, PHASES, SMALL, TINY, Feature, Length, Phase, data_share, setup_for_copy
+from .restores import check_restore
 from .watcher import watching
 from .workload import Workload
 
@@ -22,36 +26,42 @@ EVIDENCE = {
 }
 
 
+# This share of each phase follows the phase's faults. The backup for a restore starts with it.
+FINAL_SHARE = 0.3
+
+
 class Run:
-    def __init__(self, store: Store, length: Length, features: list[Feature], seed: int, cancelled: threading.Event) -> None:
+    def __init__(
+        self, options: Options, store: Store, length: Length, features: list[Feature], cancelled: threading.Event
+    ) -> None:
+        self._options = options
         self._store = store
         self._length = length
         self._features = features
         self._cancelled = cancelled
         self._disk_size = store.nodes[0].disk.size
 
-        workload = Workload(seed, int(data_share(features) * store.memory_max), Feature.EXPIRY in features)
-        self._client = Client(store, workload)
+        self._workload = Workload(options.seed, int(data_share(features) * store.memory_max), Feature.EXPIRY in features)
+        self._client = Client(store, self._workload, eviction=store.setup.evict)
 
+        self._transfers: Transfers | None = None
+        self._mirror: Mirror | None = None
+        self._restore_target: Store | None = None
+
+        # Each store's monitor has its own clock.
+        self._cycle_ends: dict[Store, list[float]] = {store: []}
         self._due = time.monotonic()
         self._deadline = self._due + length.timeout_s
 
     def execute(self) -> None:
-        cycle_ends = []
-
         with ExitStack() as cleanup:
             cleanup.callback(self._note_totals)
             cleanup.enter_context(closing(self._client))
-            if Feature.WATCHES in self._features:
-                cleanup.enter_context(watching(self._store.nodes[-1], self._store.report))
+            self._start_features(cleanup)
 
             for cycle in range(self._length.cycles):
                 cycle_started = time.time()
-                for phase in PHASES:
-                    self._phase(cycle, phase)
-
-                cycle_ends.append(self._store.monitor.seconds())
-                self._store.report.note(f"cycle {cycle + 1} of {self._length.cycles} ended at {cycle_ends[-1]:.0f} s")
+                self._cycle(cycle)
 
             self._store.wait_until_synced()
             for _ in self._store.nodes:
@@ -62,28 +72,81 @@ class Run:
         expect(self._client.written_bytes >= required_bytes, f"the load wrote less than {mib(required_bytes)}")
         self._expect_evidence(cycle_started)
 
-        if len(cycle_ends) > 2 * WINDOW_CYCLES:
-            for node in self._store.nodes:
-                check_levels(node.name, self._store.monitor.samples, cycle_ends, self._store.report)
+        if self._length.cycles > 2 * WINDOW_CYCLES:
+            for store, cycle_ends in self._cycle_ends.items():
+                for node in store.nodes:
+                    check_levels(node.name, store.monitor.samples, cycle_ends, store.report)
+
+    def _start_features(self, cleanup: ExitStack) -> None:
+        if Feature.WATCHES in self._features:
+            cleanup.enter_context(watching(self._store.nodes[-1], self._store.report))
+
+        if Feature.TRANSFERS in self._features:
+            self._transfers = Transfers(self._store, self._client)
+            cleanup.callback(self._transfers.note_totals)
+
+        if Feature.RESTORES in self._features:
+            self._restore_target = self._start_server("restored", cleanup)
+
+        if Feature.MIRROR in self._features:
+            standby = self._start_server("standby", cleanup)
+            self._mirror = Mirror(self._options.bin_dir / "kvcli", self._store, standby)
+            cleanup.callback(self._mirror.close)
+
+    def _start_server(self, name: str, cleanup: ExitStack) -> Store:
+        """Starts a server for a copy of the data, and applies the checks of memory and disk to it."""
+        setup = setup_for_copy(name, self._store.setup)
+        store = cleanup.enter_context(running_store(self._options, setup, self._store.report))
+        self._cycle_ends[store] = []
+        return store
+
+    def _cycle(self, cycle: int) -> None:
+        for phase in PHASES:
+            self._phase(cycle, phase)
+
+        if self._mirror is not None:
+            self._mirror.check(self._workload)
+
+        for store, cycle_ends in self._cycle_ends.items():
+            cycle_ends.append(store.monitor.seconds())
+        self._store.report.note(f"cycle {cycle + 1} of {self._length.cycles} ended at {self._store.monitor.seconds():.0f} s")
 
     def _phase(self, cycle: int, phase: Phase) -> None:
-        # A long lag needs a snapshot to catch up, and a short lag can use the log.
-        lagging_phase = LARGE if cycle % 2 == 0 else MEDIUM
+        if self._transfers is not None:
+            self._transfers.transfer(phase)
 
-        if Feature.RESTARTS in self._features and phase is SMALL:
-            self._load(phase, 0.5)
-            self._restart(cycle, phase)
-            self._load(phase, 0.5)
-        elif Feature.LAG in self._features and phase is lagging_phase:
-            follower = self._pause_follower()
-            self._load(phase, 0.7)
-            follower.set_paused(False)
-            self._load(phase, 0.3)
+        self._load_with_faults(cycle, phase, 1 - FINAL_SHARE)
+
+        if self._restore_target is not None and phase is PHASES[-1]:
+            check_restore(self._store, self._restore_target, self._workload, lambda: self._load(phase, FINAL_SHARE))
         else:
-            self._load(phase, 1)
+            self._load(phase, FINAL_SHARE)
 
         self._client.close()
         self._client.verify_all()
+
+    def _load_with_faults(self, cycle: int, phase: Phase, share: float) -> None:
+        # A long lag needs a snapshot to catch up, and a short lag can use the log.
+        lagging_phase = LARGE if cycle % 2 == 0 else MEDIUM
+
+        # A node transfers the leadership of its partitions when it stops, and gets it back after its start.
+        moves_partitions = Feature.TRANSFERS in self._features and self._store.setup.mode is Mode.PARTITIONS
+
+        if Feature.RESTARTS in self._features and phase is SMALL:
+            self._load(phase, share / 2)
+            # With the default fsync policy, a standalone server may lose its last writes when it is killed.
+            self._restart(cycle, phase, kill=self._store.clustered and cycle % 2 == 0)
+            self._load(phase, share / 2)
+        elif moves_partitions and phase is TINY:
+            self._load(phase, share / 2)
+            self._restart(cycle, phase, kill=False)
+            self._load(phase, share / 2)
+        elif Feature.LAG in self._features and phase is lagging_phase:
+            follower = self._pause_follower()
+            self._load(phase, share)
+            follower.set_paused(False)
+        else:
+            self._load(phase, share)
 
     def _load(self, phase: Phase, share: float) -> None:
         """Writes a share of the phase's volume at an even pace. After a delay, the load runs at full speed to catch up."""
@@ -110,13 +173,10 @@ class Run:
         """Returns the nodes that faults may affect. A cluster's last node is spared, because a restart would hide its leaks."""
         return self._store.nodes[:2]
 
-    def _restart(self, cycle: int, phase: Phase) -> None:
+    def _restart(self, cycle: int, phase: Phase, kill: bool) -> None:
         self._store.wait_until_synced()
         victims = self._victims()
         node = victims[cycle % len(victims)]
-
-        # With the default fsync policy, a standalone server may lose its last writes when it is killed.
-        kill = self._store.clustered and cycle % 2 == 0
 
         def restart() -> None:
             if kill:

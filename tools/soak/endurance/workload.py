@@ -7,6 +7,9 @@ possible states for each key.
 import itertools
 import random
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
 
 from ..bounds import MIB
 from .kinds import SINGLE_ITEM, Item, Kind, add_command, trim_command
@@ -41,6 +44,16 @@ class Workload:
         self._data_bytes = 0
         self._data_bytes_max = data_bytes_max
         self._expiry = expiry
+        self._histories: dict[str, list[State]] | None = None
+
+    @contextmanager
+    def recording(self) -> Iterator[dict[str, list[State]]]:
+        """Collects all states that each key may have while the body runs."""
+        self._histories = {state.key: [state] for state in self.states.values()}
+        try:
+            yield self._histories
+        finally:
+            self._histories = None
 
     def next_pipeline(self, phase: Phase) -> list[Write]:
         writes = {write.slot: write for write in self._deletes()}
@@ -56,11 +69,21 @@ class Workload:
     def acknowledge(self, write: Write) -> None:
         self.states[write.slot] = write.after
         self._data_bytes += weight(write.after) - weight(write.before)
+        self._record(write.before, write.after)
 
     def abandon(self, write: Write) -> None:
         """Forgets the key of a write whose outcome is unknown. The slot's next write uses a new key."""
         self.states.pop(write.slot, None)
         self._data_bytes -= weight(write.before)
+
+        # The client deletes the key, and the write can still take effect after that.
+        deleted = State(write.before.key, write.before.kind)
+        added = tuple(item for item in write.after.items if item not in write.before.items)
+        self._record(write.before, write.after, deleted, replace(write.after, items=added))
+
+    def _record(self, before: State, *later: State) -> None:
+        if self._histories is not None:
+            self._histories.setdefault(before.key, [before]).extend(later)
 
     def _deletes(self) -> list[Write]:
         """Deletes random keys until the data is within its limit."""

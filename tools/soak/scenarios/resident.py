@@ -165,9 +165,11 @@ def catch_up(store: Store) -> None:
 
 
 def huge_values(store: Store) -> None:
-    """Overwrites a value of the largest size in a store that is half full, while a node restarts and catches up."""
-    write(store.leader(), strings("key", 50_000, store.memory_max * 2 // 5))
-    huge_value = random.Random(0).randbytes(VALUE_BYTES_MAX)
+    """Overwrites a huge value in a store that is half full, while a node restarts and catches up."""
+    write(store.leader(), strings("key", 50_000, store.memory_max // 2 if store.clustered else store.memory_max * 2 // 5))
+
+    # In a cluster, the bound covers values of up to an eighth of the limit.
+    huge_value = random.Random(0).randbytes(store.memory_max // 8 if store.clustered else VALUE_BYTES_MAX)
 
     def overwrite(step: str) -> None:
         for _ in range(4):
