@@ -152,7 +152,7 @@ def catch_up(store: Store) -> None:
 
     # A log that still had all these writes would break the disk bound, so the follower needs a snapshot.
     for _ in range(disk_bound(data) // data + 1):
-        write(leader, strings("key", 50_000, data))
+        write_with_retries(leader, strings("key", 50_000, data))
     fill(leader, strings("rest", 50_000, store.memory_max))
 
     log_start = len(follower.log.read_text())
