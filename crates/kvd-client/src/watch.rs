@@ -179,9 +179,22 @@ impl Watch {
                     timelines = true;
                     self.wait_before_another(error).await?;
                 }
+                Err(error) if error.status().is_some_and(|status| status == 410) => {
+                    return Err(self.other_store().await.unwrap_or(error));
+                }
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Returns the error for a server that has another store than the watch began in, or `None` if that is not known to be so.
+    async fn other_store(&mut self) -> Option<Error> {
+        let watched = self.store.clone()?;
+        let request = verbs::watch(&self.prefix, None, None, false, false).ok()?;
+        let (at, answer) = self.client.open(request).await.ok()?;
+
+        let found = answer::store(answer.headers()).ok()?;
+        (found != watched).then(|| self.client.other_store(at, watched, found))
     }
 
     /// Sleeps until the next reconnection attempt, or returns `error` if no attempts are left.

@@ -84,3 +84,22 @@ fn each_client_gets_addresses_that_it_can_reach() {
         assert_eq!(local.run_line(&format!("SET {key} 1")), "OK");
     }
 }
+
+#[test]
+fn an_isolated_node_reports_the_last_known_layout() {
+    let Some(network) = Network::enter("cluster::addresses::an_isolated_node_reports_the_last_known_layout") else {
+        return;
+    };
+    let trio = Trio::start(&network, "--partitions=4", [""; 3]);
+    wait_until_every_node_leads(&trio);
+
+    trio.cut(0, 1);
+    trio.cut(0, 2);
+    eventually(|| match trio.clients[0].health() {
+        Ok(health) if health.writes_refused.is_empty() => Err("the node still has a quorum".to_owned()),
+        _ => Ok(()),
+    });
+
+    let slots = over_tls(&trio, "CLUSTER SLOTS");
+    assert!(slots.contains("10.0.0.2") && slots.contains("10.0.0.3"), "{slots}");
+}

@@ -4,6 +4,7 @@ use kvd_testkit::{Nodes, RawConnection, Server, resp_request};
 use rustix::process::Signal;
 
 use super::{ENDLESS, LOG_ALL, get, info, keys, logged, metrics, pipeline, resp, series};
+use crate::disk_usage::kvcli;
 use crate::rest::support::{ask, request};
 
 fn flags() -> Vec<&'static str> {
@@ -105,4 +106,25 @@ fn node_of_the_client_records_a_forwarded_request() {
     assert!(nodes.iter().all(|node| metrics(node)["kvd_fsync_duration_seconds_count"] > 0.0));
     assert_eq!(connection.run_line("CONFIG SET slowlog-log-slower-than 777"), "OK");
     nodes.until_health(0, |_| nodes.iter().all(|node| get(node, "/v1/slow")["threshold_us"] == 777));
+}
+
+#[test]
+fn the_durable_revision_of_a_cluster_is_a_revision() {
+    let nodes = Nodes::unpartitioned(2);
+
+    // A pipeline commits many revisions in few log entries.
+    pipeline(&mut resp(&nodes[0]), &[&["INCR", "count"][..]; 300]);
+    let read = ask(nodes[0].address(), "GET /v1/keys/count", b"");
+    let revision: f64 = read.header("kvd-revision").unwrap().parse().unwrap();
+
+    assert_eq!(metrics(&nodes[0])["kvd_durable_revision"], revision);
+}
+
+#[test]
+fn the_status_shows_the_zones() {
+    let nodes = Nodes::unpartitioned_with(2, &["--set", "cluster.zone=east"]);
+    nodes.until_health(0, |health| health["zones"]["east"].as_array().is_some_and(|members| members.len() == 2));
+
+    let status = kvcli(&nodes[0], &["status"]).unwrap_or_else(|unhealthy| unhealthy);
+    assert!(status.contains("zones.east 1\n"), "{status}");
 }

@@ -44,3 +44,19 @@ fn reports_show_only_readable_keys() {
         }
     }
 }
+
+#[test]
+fn slowlog_reset_clears_only_the_entries_that_a_token_can_read() {
+    let server = AuthServer::start("", &LOG_ALL);
+    let reader = server.token(&["create", "reader", "--read=app/"]);
+    let mut admin = server.resp(&server.admin);
+    admin.run_line("GET private");
+    admin.run_line("GET app/a");
+
+    assert_eq!(server.resp(&reader).run_line("SLOWLOG RESET"), "OK");
+    let log = admin.run_line("SLOWLOG GET -1");
+    assert!(log.contains("private") && !log.contains("app/a"), "{log}");
+
+    assert_eq!(admin.run_line("SLOWLOG RESET"), "OK");
+    assert!(!admin.run_line("SLOWLOG GET -1").contains("private"));
+}

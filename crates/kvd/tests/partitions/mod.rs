@@ -8,3 +8,4 @@ mod resp;
 mod rest;
 mod sharing;
 mod starting;
+mod survivor;

@@ -5,6 +5,7 @@ use std::thread;
 use kvd_testkit::{Nodes, RespConnection, RespReply, Server};
 
 use super::deployments::{eventually, expect, open};
+use crate::disk_usage::kvcli;
 
 /// The clients of one server.
 struct Clients<'s> {
@@ -194,4 +195,33 @@ fn a_wait_is_not_a_slow_request_and_does_not_delay_shutdown() {
     let [mut waiting] = clients.block(["BLPOP a 0"]);
     assert!(server.stop().success());
     assert_eq!(waiting.try_read(), None);
+}
+
+fn check_waits_that_can_no_longer_succeed(server: &Server) {
+    let mut clients = Clients::of(server);
+    let writer = &mut open(server);
+
+    expect(writer, "XGROUP CREATE s group $ MKSTREAM", &["OK"]);
+    let [reply] = {
+        let waiting = clients.block(["XREADGROUP GROUP group consumer BLOCK 0 STREAMS s >"]);
+        expect(writer, "SET s text", &["OK"]);
+        replies(waiting)
+    };
+    assert!(reply.starts_with("(error) WRONGTYPE"), "{reply}");
+
+    let waiting = clients.block(["BLPOP q 0"]);
+    kvcli(server, &["access", "read-only"]).unwrap();
+    let [reply] = replies(waiting);
+    assert!(reply.starts_with("(error) UNBLOCKED"), "{reply}");
+
+    let reply = writer.run_line("BLPOP q 0");
+    assert!(reply.starts_with("(error) READONLY"), "{reply}");
+    expect(writer, "XREAD BLOCK 1 STREAMS other $", &["(nil)"]);
+}
+
+#[test]
+fn a_wait_ends_when_its_stream_is_replaced_or_the_store_becomes_read_only() {
+    check_waits_that_can_no_longer_succeed(&Server::start());
+    check_waits_that_can_no_longer_succeed(&Nodes::unpartitioned(2)[1]);
+    check_waits_that_can_no_longer_succeed(&Nodes::start(2, 2)[1]);
 }

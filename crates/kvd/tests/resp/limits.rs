@@ -1,7 +1,9 @@
 //! Tests that each limit rejects exactly the RESP requests that exceed it, with an error that explains why.
 
 use kvd_client::{Client, blocking};
-use kvd_testkit::{RawConnection, RespConnection, RespReply, Server, resp_request};
+use kvd_testkit::{Nodes, RawConnection, RespConnection, RespReply, Server, resp_request};
+
+use super::deployments::{eventually, expect, open};
 
 fn server(limits: &[&str]) -> Server {
     let limits: Vec<_> = limits.iter().map(|limit| format!("limits.{limit}")).collect();
@@ -182,4 +184,37 @@ fn errors_truncate_client_input() {
         let refused = connection.run_line(&command);
         assert!(refused.starts_with("(error) ERR ") && refused.contains("xxx") && refused.len() < 400, "{refused}");
     }
+}
+
+fn check_exceeded_limit_aborts_transaction(server: &Server) {
+    let client = &mut open(server);
+    let element = "x".repeat(100_000);
+    eventually(|| client.run_line("SADD ready 1").starts_with("(integer)"));
+    for _ in 0..40 {
+        client.command(&["RPUSH", "l", &element]);
+    }
+
+    expect(client, "MULTI; LRANGE l 0 -1; DEL l", &["OK", "QUEUED", "QUEUED"]);
+    let reply = client.run_line("EXEC");
+    assert!(reply.starts_with("(error) ERR batch_bytes_max is 2097152, but the reply has"), "{reply:.200}");
+    expect(client, "LLEN l", &["(integer) 40"]);
+
+    let long_key = format!("{{l}}{}", "k".repeat(100));
+    expect(client, &format!("MULTI; DEL l; SET {long_key} 1"), &["OK", "QUEUED", "QUEUED"]);
+    let reply = client.run_line("EXEC");
+    assert!(reply.starts_with("(error) ERR key_bytes_max"), "{reply}");
+    expect(client, "LLEN l", &["(integer) 40"]);
+}
+
+#[test]
+fn a_transaction_that_exceeds_a_limit_changes_nothing_in_any_mode() {
+    let limits = ["limits.batch_bytes_max=2MiB", "limits.value_bytes_max=1MiB", "limits.key_bytes_max=100"];
+    let flags: Vec<_> = limits.into_iter().flat_map(|limit| ["--set", limit]).collect();
+
+    check_exceeded_limit_aborts_transaction(&Server::start_with(&flags));
+    check_exceeded_limit_aborts_transaction(&Nodes::unpartitioned_with(2, &flags)[1]);
+    Nodes::start_with(2, 2, &flags).iter().for_each(|node| {
+        check_exceeded_limit_aborts_transaction(node);
+        expect(&mut open(node), "DEL l", &["(integer) 1"]);
+    });
 }

@@ -6,6 +6,7 @@ pub(crate) mod deployments;
 mod durable;
 mod hostile;
 mod large;
+mod leader_changes;
 mod limits;
 mod loading;
 mod lua;

@@ -70,3 +70,25 @@ fn paged_strings_work_through_a_follower() {
 fn paged_strings_work_with_partitions() {
     check(&Nodes::start(4, 2)[1]);
 }
+
+#[test]
+fn a_watch_resumes_from_an_append_that_a_later_append_has_replaced() {
+    let server = Server::start();
+    let client = client(&server);
+    let text = "x".repeat(20_000);
+    client.set("s", text.clone()).unwrap();
+    client.append("s", "1").unwrap();
+    let first_append = client.get("s").unwrap().unwrap().meta.etag.unwrap().revision;
+    client.append("s", "2").unwrap();
+
+    // Old versions are freed in the background. Once an expired key is gone, that work has run.
+    expect(&mut open(&server), "SET timer 1 PX 4000", &["OK"]);
+    let events = client.watch(WatchOptions { prefix: b"timer".to_vec(), from: Some(first_append) });
+    assert_eq!(events.filter(|watched| matches!(watched, Ok(Watched::Commit(_)))).take(2).count(), 2);
+
+    let watch = client.watch(WatchOptions { prefix: b"s".to_vec(), from: Some(first_append) });
+    for (watched, end) in watch.take(2).zip(["1", "12"]) {
+        let Ok(Watched::Commit(commit)) = watched else { panic!("the watch has no commit that ends with {end}") };
+        assert!(matches!(&commit.events[..], [WatchEvent::Set { value, .. }] if *value == format!("{text}{end}")));
+    }
+}

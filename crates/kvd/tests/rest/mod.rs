@@ -16,6 +16,7 @@ mod documented;
 mod expiry;
 mod files;
 mod folders;
+mod headers;
 mod histories;
 mod history;
 mod hostile;

@@ -111,7 +111,7 @@ mod tests {
         let stream = format!("{responses}{}rest", marker.0).into_bytes();
 
         for split in 0..stream.len() {
-            let mut leader = stream[..split].chain(&stream[split..]);
+            let mut leader = tokio::io::AsyncReadExt::chain(&stream[..split], &stream[split..]);
             let mut relayed = Vec::new();
             let mut returned = relay_responses(&mut leader, &mut relayed, &marker).await.unwrap().unwrap();
             leader.read_to_end(&mut returned).await.unwrap();
