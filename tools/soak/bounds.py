@@ -6,6 +6,9 @@ MEMORY_FACTOR = 1.15
 MEMORY_FIXED_STANDALONE = 64 * MIB
 MEMORY_FIXED_CLUSTER = 128 * MIB
 
+# The Raft groups of 64 partitions need more than the fixed amount. The factor covers that, unless the limit is small.
+MEMORY_MARGIN_PARTITIONS = 176 * MIB
+
 DISK_FACTOR = 6
 DISK_FIXED = 256 * MIB
 
@@ -16,9 +19,10 @@ DISK_GRACE_S = 15
 RELEASE_S = 2
 
 
-def memory_bound(memory_max: int, clustered: bool) -> int:
+def memory_bound(memory_max: int, clustered: bool, partitioned: bool) -> int:
     fixed = MEMORY_FIXED_CLUSTER if clustered else MEMORY_FIXED_STANDALONE
-    return int(MEMORY_FACTOR * memory_max) + fixed
+    bound = int(MEMORY_FACTOR * memory_max) + fixed
+    return max(bound, memory_max + MEMORY_MARGIN_PARTITIONS) if partitioned else bound
 
 
 def disk_bound(data: int) -> int:

@@ -45,6 +45,7 @@ class Store:
         self.clustered = setup.mode is not Mode.STANDALONE
         self.memory_max = setup.memory_mib * MIB
 
+        self.partitioned = setup.mode is Mode.PARTITIONS
         count = setup.cluster_size if self.clustered else 1
         disk_size = disk_bound(self.memory_max) + 16 * MIB
         paths = [report.directory / f"{setup.name}{number + 1}" for number in range(count)]
@@ -56,7 +57,7 @@ class Store:
         for node in self.nodes:
             node.configure(self._settings(node, secret))
 
-        bound = memory_bound(self.memory_max, self.clustered) + setup.code_allowance
+        bound = memory_bound(self.memory_max, self.clustered, self.partitioned) + setup.code_allowance
         history = "history.versions" in setup.settings
         self.monitor = Monitor(self.nodes, bound, setup.disk_grace_s, kill=options.kill, history=history)
 

@@ -27,7 +27,7 @@ def expect_released(store: Store, action: str) -> None:
         # The commits that are retained for watches can take an eighth of the limit, and the empty index takes a little.
         retained = min(int(metrics["kvd_memory_buffers_bytes"]), store.memory_max // 8)
         used_max = retained + MIB + store.memory_max // 50
-        resident_max = memory_bound(used_max, store.clustered)
+        resident_max = memory_bound(used_max, store.clustered, store.partitioned)
 
         if used > used_max or usage.resident > resident_max:
             store.report.fail(f"{figures}; expected at most {mib(used_max)} and {mib(resident_max)}")
