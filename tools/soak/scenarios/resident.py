@@ -152,7 +152,7 @@ def catch_up(store: Store) -> None:
 
     # A log that still had all these writes would break the disk bound, so the follower needs a snapshot.
     for _ in range(disk_bound(data) // data + 1):
-        write(leader, strings("key", 50_000, data))
+        write_with_retries(leader, strings("key", 50_000, data))
     fill(leader, strings("rest", 50_000, store.memory_max))
 
     log_start = len(follower.log.read_text())
@@ -165,9 +165,11 @@ def catch_up(store: Store) -> None:
 
 
 def huge_values(store: Store) -> None:
-    """Overwrites a value of the largest size in a store that is half full, while a node restarts and catches up."""
-    write(store.leader(), strings("key", 50_000, store.memory_max * 2 // 5))
-    huge_value = random.Random(0).randbytes(VALUE_BYTES_MAX)
+    """Overwrites a huge value in a store that is half full, while a node restarts and catches up."""
+    write(store.leader(), strings("key", 50_000, store.memory_max // 2 if store.clustered else store.memory_max * 2 // 5))
+
+    # In a cluster, the bound covers values of up to an eighth of the limit.
+    huge_value = random.Random(0).randbytes(store.memory_max // 8 if store.clustered else VALUE_BYTES_MAX)
 
     def overwrite(step: str) -> None:
         for _ in range(4):

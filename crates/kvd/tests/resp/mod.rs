@@ -7,6 +7,7 @@ mod durable;
 mod every_command;
 mod hostile;
 mod large;
+mod leader_changes;
 mod limits;
 mod loading;
 mod lua;
