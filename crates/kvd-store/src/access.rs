@@ -73,18 +73,36 @@ pub enum Route {
 }
 
 impl Access<'_> {
-    /// Calls `see` with each key that the request names, and with whether the request needs that key's value.
-    pub fn each_key(&self, see: &mut impl FnMut(Database, &[u8], bool)) {
-        let mut see_key = |key: &Key<'_>, needs_value| see(key.database(), key.as_bytes(), needs_value);
+    /// Calls `visit` with each key that the request names, and with whether the request needs that key's value.
+    pub fn each_key(&self, visit: &mut impl FnMut(Database, &[u8], bool)) {
+        let mut visit_key = |key: &Key<'_>, needs_value| visit(key.database(), key.as_bytes(), needs_value);
         match *self {
             Access::Get(database, keys) | Access::Script { database, keys, .. } => {
-                keys.iter().for_each(|key| see(database, key, true));
+                for key in keys {
+                    visit(database, key, true);
+                }
             }
-            Access::Commands(commands) => commands.iter().for_each(|command| each_key(command, &mut see_key)),
-            Access::Lookups(command) => each_key(command, &mut see_key),
-            Access::Checks(checks) => checks.iter().for_each(|check| see_key(&check.key, compares(&check.condition))),
-            Access::Watch(keys) => keys.iter().for_each(|key| see_key(key, false)),
-            Access::Read(keys) => keys.iter().for_each(|key| see_key(key, true)),
+            Access::Commands(commands) => {
+                for command in commands {
+                    each_key(command, &mut visit_key);
+                }
+            }
+            Access::Lookups(command) => each_key(command, &mut visit_key),
+            Access::Checks(checks) => {
+                for check in checks {
+                    visit_key(&check.key, compares(&check.condition));
+                }
+            }
+            Access::Watch(keys) => {
+                for key in keys {
+                    visit_key(key, false);
+                }
+            }
+            Access::Read(keys) => {
+                for key in keys {
+                    visit_key(key, true);
+                }
+            }
             _ => {}
         }
     }
@@ -175,18 +193,29 @@ fn compares(condition: &Condition) -> bool {
     matches!(condition, Condition::Value(_))
 }
 
-fn each_key(command: &Command<'_>, see: &mut impl FnMut(&Key<'_>, bool)) {
+fn each_key(command: &Command<'_>, visit: &mut impl FnMut(&Key<'_>, bool)) {
     match command {
-        Command::Set(set) => see(&set.key, compares(&set.condition)),
-        Command::MultiSet { sets } => sets.iter().for_each(|set| see(&set.key, compares(&set.condition))),
-        Command::Delete(delete) => see(&delete.key, compares(&delete.condition)),
-        Command::MultiDelete { deletes, .. } => deletes.iter().for_each(|one| see(&one.key, compares(&one.condition))),
-        Command::Transaction(transaction) => {
-            transaction.checks.iter().for_each(|check| see(&check.key, compares(&check.condition)));
-            let all = transaction.commands.iter().chain(transaction.otherwise.iter().flatten());
-            all.for_each(|command| each_key(command, see));
+        Command::Set(set) => visit(&set.key, compares(&set.condition)),
+        Command::MultiSet { sets } => {
+            for set in sets {
+                visit(&set.key, compares(&set.condition));
+            }
         }
-        other => other.each_key(&mut |key| see(key, true)),
+        Command::Delete(delete) => visit(&delete.key, compares(&delete.condition)),
+        Command::MultiDelete { deletes, .. } => {
+            for delete in deletes {
+                visit(&delete.key, compares(&delete.condition));
+            }
+        }
+        Command::Transaction(transaction) => {
+            for check in &transaction.checks {
+                visit(&check.key, compares(&check.condition));
+            }
+            for command in transaction.commands.iter().chain(transaction.otherwise.iter().flatten()) {
+                each_key(command, visit);
+            }
+        }
+        other => other.each_key(&mut |key| visit(key, true)),
     }
 }
 
