@@ -88,6 +88,7 @@ impl Limits {
         let otherwise = otherwise.as_deref().unwrap_or_default();
         let ops = checks.len() + commands.iter().chain(otherwise).map(keys_named).sum::<usize>();
         at_most(Limit::TransactionOps, self.transaction_ops_max, ops, None)?;
+
         let at_item = |(item, command)| {
             self.check(command).map_err(|error| LimitExceeded { item: error.item.or(Some(item)), ..error })
         };
@@ -130,10 +131,13 @@ mod tests {
         let limits = Limits { key_bytes_max: 2, value_bytes_max: 3, batch_items_max: 2, ..Limits::DEFAULT };
         let check = |sets| limits.check(&Command::MultiSet { sets });
         assert_eq!(check(vec![set(b"ab", b"123"), set(b"", b"")]), Ok(()));
+
         let error = check(vec![set(b"ab", b"123"), set(b"abc", b"")]).unwrap_err();
         assert_eq!(error.to_string(), "key_bytes_max is 2, but this request has 3 in item 1");
+
         let error = check(vec![set(b"ab", b"1234")]).unwrap_err();
         assert_eq!((error.limit, error.item), (Limit::ValueBytes, Some(0)));
+
         let error = check(vec![set(b"a", b""), set(b"b", b""), set(b"c", b"")]).unwrap_err();
         assert_eq!((error.limit, error.item, error.actual), (Limit::BatchItems, None, Some(3)));
     }
@@ -141,7 +145,8 @@ mod tests {
     #[test]
     fn stored_data_may_exceed_request_limits() {
         let limits = Limits { key_bytes_max: 2, value_bytes_max: 3, batch_bytes_max: 4, ..Limits::DEFAULT };
-        let (long, short) = (|| Key::new(&b"abc"[..]).unwrap(), || Key::new(&b"a"[..]).unwrap());
+        let long = || Key::new(&b"abc"[..]).unwrap();
+        let short = || Key::new(&b"a"[..]).unwrap();
         let modify = |rule| Command::Modify(Modify { key: long(), rule, condition: Condition::Always });
         let transfer = |from, to| Command::Transfer(Transfer { from, to, replace: true, keep: false });
         let transaction = |command| {
@@ -150,6 +155,7 @@ mod tests {
             Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Abort })
         };
         let to = Revision(1);
+
         for command in [
             Command::Get { key: long() },
             Command::Peek { key: long() },
@@ -166,6 +172,7 @@ mod tests {
             assert_eq!(limits.check(&command), Ok(()), "{command:?}");
         }
         assert_eq!(limits.check(&transaction(Command::Delete(Delete::new(long())))), Ok(()));
+
         for command in [
             Command::Set(set(b"abc", b"")),
             modify(Rule::Increment { by: 1 }),
@@ -175,6 +182,7 @@ mod tests {
         ] {
             assert_eq!(limits.check(&command).unwrap_err().limit, Limit::KeyBytes, "{command:?}");
         }
+
         assert_eq!(limits.check_value_bytes(9, 9), Ok(()));
         assert_eq!(limits.check_value_bytes(10, 9).unwrap_err().limit, Limit::ValueBytes);
         assert_eq!(limits.check_answer(1, 9), Ok(()));
@@ -186,15 +194,18 @@ mod tests {
         let limits = Limits { transaction_ops_max: 4, value_bytes_max: 3, ..Limits::DEFAULT };
         let check = |commands, otherwise| {
             let checks = vec![Check { key: Key::empty(), condition: Condition::Absent }];
-            let (otherwise, on_failure) = (Some(otherwise), OnFailure::Abort);
-            limits.check(&Command::Transaction(Transaction { checks, commands, otherwise, on_failure }))
+            let transaction =
+                Transaction { checks, commands, otherwise: Some(otherwise), on_failure: OnFailure::Abort };
+            limits.check(&Command::Transaction(transaction))
         };
         let many = || Command::MultiSet { sets: vec![set(b"a", b""), set(b"b", b"")] };
-        let one = |value| Command::Set(set(b"c", value));
-        assert_eq!(check(vec![many()], vec![one(b"")]), Ok(()));
-        let error = check(vec![many()], vec![one(b""), one(b"")]).unwrap_err();
+        let single = |value| Command::Set(set(b"c", value));
+
+        assert_eq!(check(vec![many()], vec![single(b"")]), Ok(()));
+        let error = check(vec![many()], vec![single(b""), single(b"")]).unwrap_err();
         assert_eq!((error.limit, error.actual, error.item), (Limit::TransactionOps, Some(5), None));
-        let error = check(vec![one(b""), one(b"1234")], vec![]).unwrap_err();
+
+        let error = check(vec![single(b""), single(b"1234")], vec![]).unwrap_err();
         assert_eq!((error.limit, error.item), (Limit::ValueBytes, Some(1)));
     }
 }

@@ -21,8 +21,11 @@ fn edit(call: &mut Call) -> Result<(), Error> {
     let number = |at: usize| u64::from_le_bytes(call.arguments[at][..].try_into().expect("an argument has 8 bytes"));
     let kind = Kind::from_number(number(0) as u8).expect("the first argument is a type");
     let draft = if call.keys.get(0, kind).is_ok() { call.keys.edit(0, kind)? } else { call.keys.replace(0, kind) };
+
     let mut random = SmallRng::seed_from_u64(number(2));
-    (0..number(1)).for_each(|_| edit_once(draft, &mut random));
+    for _ in 0..number(1) {
+        edit_once(draft, &mut random);
+    }
     Ok(())
 }
 
@@ -32,6 +35,7 @@ fn edit_once(draft: &mut Draft, random: &mut SmallRng) {
     let value = vec![random.random::<u8>(); random.random_range(1..24)];
     let rank = random.random_range(0..=draft.len());
     let removes = rank < draft.len() && random.random_ratio(1, 4);
+
     match draft.kind() {
         Kind::Hash | Kind::Set if removes => {
             let name = draft.members(rank..rank + 1).next_pair().expect("the rank exists").0.to_vec();

@@ -149,6 +149,7 @@ fn allows(grant: &Grant, access: &Access<'_>) -> Result<(), Option<Forbidden>> {
         |is_allowed, is_write| if is_allowed { Ok(()) } else { Err(Some(Forbidden { is_write, part: Part::Whole })) };
     let reads = |database, prefix: &[u8]| require(grant.covers(database) && grant.reads(prefix), false);
     let writes = |key: &Key<'_>| require(grant.covers(key.database()) && grant.writes(key.as_bytes()), true);
+
     match *access {
         Access::Connection | Access::Stats | Access::Count => Ok(()),
         Access::Get(database, keys) | Access::Script { database, keys, .. } => {
@@ -231,7 +232,9 @@ impl Denied {
     /// Returns a human-readable message that says what the token permits.
     pub fn detail(&self) -> String {
         let Some(token) = &self.0.token else { return "authentication is required".to_owned() };
-        let (name, grant) = (&token.name, &token.grant);
+        let name = &token.name;
+        let grant = &token.grant;
+
         let (verb, granted) = match self.0.forbidden {
             None => {
                 return format!(
@@ -244,15 +247,17 @@ impl Denied {
         if granted.is_empty() {
             return format!("the token {name} may not {verb} keys");
         }
+
         let mut names: Vec<String> =
             granted.iter().take(NAMED_MAX).map(|prefix| format!("\"{}\"", prefix.escape_ascii())).collect();
         if granted.len() > NAMED_MAX {
             names.push("..".to_owned());
         }
-        let place = grant.databases.map_or(String::new(), |databases| {
+
+        let scope = grant.databases.map_or(String::new(), |databases| {
             let numbers: Vec<String> = databases.iter().map(|database| database.to_string()).collect();
             format!(" in database {}", numbers.join(" or "))
         });
-        format!("the token {name} may only {verb} keys that start with {}{place}", names.join(", "))
+        format!("the token {name} may only {verb} keys that start with {}{scope}", names.join(", "))
     }
 }

@@ -96,10 +96,10 @@ impl Operation<'_> {
 
     /// Copies the keys and arguments if they are borrowed.
     pub fn into_owned(self) -> Operation<'static> {
-        let key = |own: OperationKey<'_>| OperationKey { key: own.key.into_owned(), is_written: own.is_written };
+        let owned_key = |OperationKey { key, is_written }| OperationKey { key: Key::into_owned(key), is_written };
         Operation {
             function: self.function,
-            keys: self.keys.into_iter().map(key).collect(),
+            keys: self.keys.into_iter().map(owned_key).collect(),
             arguments: self.arguments.into_iter().map(|argument| Cow::Owned(argument.into_owned())).collect(),
             adds_data: self.adds_data,
             properties: self.properties,

@@ -104,8 +104,8 @@ impl<'v> Operands<'v> {
     }
 
     /// Returns whether two positions have the same key.
-    pub fn are_same(&self, one: usize, other: usize) -> bool {
-        self.slots[one].first == self.slots[other].first
+    pub fn are_same(&self, left: usize, right: usize) -> bool {
+        self.slots[left].first == self.slots[right].first
     }
 
     /// Returns the Unix time in milliseconds. It does not change while the operation runs.
@@ -178,11 +178,13 @@ impl<'v> Operands<'v> {
             self.slots[first].value = None;
             return Ok(self.replace(at, kind));
         }
+
         let first = self.slots[at].first;
         let slot = &mut self.slots[first];
         if let (Change::None, Some(ValueRef::Collection(base))) = (&slot.change, slot.value) {
             slot.change = Change::Edited(Draft::after(base));
         }
+
         match &mut slot.change {
             Change::Edited(draft) | Change::Created(draft) if draft.kind() == kind => Ok(draft),
             _ => Err(Error::WrongType),

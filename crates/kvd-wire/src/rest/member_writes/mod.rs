@@ -99,16 +99,20 @@ fn invalid(reason: impl ToString) -> Error {
 
 /// The first argument has the kind and whether to push to the front. The others are the members.
 fn add(call: &mut Call) -> Result<(), Error> {
-    let (kind, is_front) =
-        (Kind::from_number(call.arguments[0][0]).expect("`command` passes a kind"), call.arguments[0][1] == 1);
+    let options = &call.arguments[0];
+    let kind = Kind::from_number(options[0]).expect("`command` passes a kind");
+    let is_front = options[1] == 1;
+
     let now_ms = call.keys.now_ms();
     let draft = call.keys.edit(0, kind)?;
+
     let mut changed = MembersChanged::default();
     for argument in &call.arguments[1..] {
         let member = body::unpack_member(argument).map_err(invalid)?;
         call.limits.check_value_bytes(longest_part(&member), 0)?;
         put(draft, member, is_front, now_ms, &mut changed)?;
     }
+
     if !draft.edits().is_empty() {
         draft.notify(match kind {
             Kind::Hash => "hset",
@@ -180,9 +184,11 @@ fn remove(call: &mut Call) -> Result<(), Error> {
     let Some(contents) = call.keys.any_collection(0)? else {
         return finish(call.keys, MembersChanged::default(), call.reply);
     };
-    let (kind, now_ms) = (contents.kind(), call.keys.now_ms());
+    let kind = contents.kind();
+    let now_ms = call.keys.now_ms();
     call.keys.charge(if kind == Kind::List { contents.len() } else { 0 })?;
     let draft = call.keys.edit(0, kind)?;
+
     let is_live = |draft: &Draft, name: &[u8]| draft.field_expiry(name).is_none_or(|at_ms| at_ms > now_ms);
     let (count, event) = match kind {
         Kind::Hash => (call.arguments.iter().filter(|name| is_live(draft, name) && draft.remove(name)).count(), "hdel"),
@@ -226,7 +232,10 @@ fn pop(call: &mut Call) -> Result<(), Error> {
     let Some(contents) = call.keys.any_collection(0)? else {
         return finish(call.keys, MembersChanged::default(), call.reply);
     };
-    let (kind, len, now_ms) = (contents.kind(), contents.len(), call.keys.now_ms());
+    let kind = contents.kind();
+    let len = contents.len();
+    let now_ms = call.keys.now_ms();
+
     let event = match (kind, is_front) {
         (Kind::List, true) => "lpop",
         (Kind::List, false) => "rpop",
@@ -235,8 +244,10 @@ fn pop(call: &mut Call) -> Result<(), Error> {
         (Kind::Set, _) => "spop",
         _ => return Err(Error::WrongType),
     };
+
     call.keys.charge(count.min(len))?;
-    let (mut members, mut bytes) = (Vec::new(), 0);
+    let mut members = Vec::new();
+    let mut bytes = 0;
     while members.len() < count.min(len) && bytes < PAGE_BYTES {
         let remaining = len - members.len();
         let rank = match kind {
@@ -254,6 +265,7 @@ fn pop(call: &mut Call) -> Result<(), Error> {
         bytes += member.bytes();
         members.push(member);
     }
+
     call.keys.edit(0, kind)?.notify(event);
     finish(call.keys, MembersChanged { count: members.len() as u64, members, ..MembersChanged::default() }, call.reply)
 }

@@ -20,6 +20,7 @@ impl Line {
             let rule = Rule::Expire { ttl: self.ttl, only: ExpiryCondition::Always };
             commands.push(Command::Modify(Modify { key: self.key.clone(), rule, condition: Condition::Always }));
         }
+
         // A failed check skips the key. The operation checks the condition of a later line itself, because that is an error.
         transaction(self.key, if self.part == 0 { self.condition } else { Condition::Always }, commands)
     }
@@ -49,7 +50,9 @@ pub fn collection_bytes(command: &Command<'_>, account: &MemoryAccount) -> Optio
 
 fn restore(call: &mut Call) -> Result<(), Error> {
     let line = body::unpack_line(&call.arguments[0]).map_err(|problem| invalid(problem.detail()))?;
-    let (existed, now_ms) = (!matches!(call.keys.any_collection(0), Ok(None)), call.keys.now_ms());
+    let existed = !matches!(call.keys.any_collection(0), Ok(None));
+    let now_ms = call.keys.now_ms();
+
     let draft = match line.part {
         0 => call.keys.replace(0, line.kind),
         _ if line.condition == Condition::Exists && !existed => {
@@ -57,11 +60,15 @@ fn restore(call: &mut Call) -> Result<(), Error> {
         }
         _ => call.keys.edit(0, line.kind)?,
     };
+
     for member in line.members {
         put(draft, member, false, now_ms, &mut MembersChanged::default())?;
     }
-    line.state.into_iter().try_for_each(|record| put_state(draft, record).map_err(invalid))?;
+    for record in line.state {
+        put_state(draft, record).map_err(invalid)?;
+    }
     draft.notify("restore");
+
     let is_stored = line.has_more || call.keys.any_collection(0)?.is_some();
     call.reply.count(match (line.part, existed) {
         (0, true) => 2,
