@@ -19,6 +19,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut paths = files_below(Path::new(WEB_DIR))?;
     // The order of a directory varies between file systems, but the binary must be reproducible.
     paths.sort();
+
     let mut table = String::from("&[\n");
     for (index, path) in paths.iter().enumerate() {
         let Some(content_type) = content_type(path) else { continue };
@@ -27,15 +28,18 @@ fn main() -> Result<(), Box<dyn Error>> {
         encoder.write_all(&content)?;
         let compressed = out_dir.join(format!("{index}.gz"));
         fs::write(&compressed, encoder.finish()?)?;
+
         let mut hasher = DefaultHasher::new();
         hasher.write(&content);
+        let name = path.strip_prefix(WEB_DIR)?;
         // The tag is weak because it identifies both the compressed and the uncompressed response.
-        let (name, etag) = (path.strip_prefix(WEB_DIR)?, format!("W/\"{:016x}\"", hasher.finish()));
+        let etag = format!("W/\"{:016x}\"", hasher.finish());
         writeln!(
             table,
             "File {{ name: {name:?}, content_type: {content_type:?}, etag: {etag:?}, gzip: include_bytes!({compressed:?}) }},"
         )?;
     }
+
     Ok(fs::write(out_dir.join("console_files.rs"), table + "]\n")?)
 }
 

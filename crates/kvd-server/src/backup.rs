@@ -47,6 +47,7 @@ pub fn check_backup_location(config: &Config) -> anyhow::Result<()> {
 pub(crate) async fn serve(server: &Arc<ServerState>, store: &Store) {
     let Some(schedule) = &server.backups else { return };
     server.became_ready.notified().await;
+
     let (link, mut requests) = mpsc::unbounded_channel();
     if let Err(error) = Arc::clone(schedule).start(Box::new(Link(link))) {
         return error!("cannot start the thread for scheduled backups: {error}");
@@ -64,7 +65,8 @@ pub(crate) async fn serve(server: &Arc<ServerState>, store: &Store) {
             Request::IncompleteCopy(reply) => _ = reply.send(Box::pin(find_incomplete_copy(server, store)).await),
             // The thread sends other requests while it reads an export.
             Request::Export(replies) => {
-                let (server, store) = (Arc::clone(server), store.clone());
+                let server = Arc::clone(server);
+                let store = store.clone();
                 tokio::task::spawn_local(async move {
                     if let Err(error) = export(&server, &store, &replies).await {
                         send(&replies, Reply::Failed(error)).await;
@@ -95,8 +97,8 @@ async fn find_incomplete_copy(server: &ServerState, store: &Store) -> Result<Opt
 
 /// Waits until the backup thread has taken the previous reply. The reply is dropped if the thread has abandoned the request.
 async fn send(replies: &Sender<Reply>, reply: Reply) {
-    if let Ok(room) = replies.reserve().await {
-        room.send(reply);
+    if let Ok(permit) = replies.reserve().await {
+        permit.send(reply);
     }
 }
 
@@ -106,6 +108,7 @@ async fn export(server: &ServerState, store: &Store, replies: &Sender<Reply>) ->
         return Err(StoreError::NoLeader);
     }
     let tokens = tokens.lines().any(|line| line.starts_with("[token.")).then_some(tokens);
+
     let origin = |revision| Reply::Origin(Origin { store: store.epoch().to_string(), revision, tokens });
     let export = Export { prefix: Key::empty(), all_databases: true, sorted: false, format: Format::Cbor };
     match store.export(&Context::new(&Principal::Anyone, &server.config.limits), export, true).await? {
@@ -113,7 +116,9 @@ async fn export(server: &ServerState, store: &Store, replies: &Sender<Reply>) ->
             send(replies, origin(revision.0)).await;
             while let Some(chunk) = next.take() {
                 send(replies, Reply::Chunk(chunk.text)).await;
-                if let Some(exporter) = chunk.rest.filter(|_| !replies.is_closed()) {
+                if let Some(exporter) = chunk.rest
+                    && !replies.is_closed()
+                {
                     next = Some(blocking::run(move |awaited| exporter.next_chunk(&awaited)).await??);
                 }
             }

@@ -66,6 +66,7 @@ pub fn run(
     backup::check_backup_location(config)?;
     let rejoining = resume_rejoin(config)?;
     let keeps_trying = rejoining.is_some() || !config.cluster.nodes.is_empty();
+
     match serve(rejoining.as_ref().unwrap_or(config), private, supervisor, show, ready) {
         Err(error) if keeps_trying && may_succeed_later(&error) => {
             warn!("{error:#}. Retrying");
@@ -97,6 +98,7 @@ fn serve(
         let mut signals = Signals::new()?;
         // Install the SIGHUP handler now, or the signal would kill a server that is still loading.
         let hangup = shutdown::hangup()?;
+
         let listeners = tokio::select! {
             listeners = network_wait::bind_clients(config, &*show) => listeners?,
             reason = signals.stop() => {
@@ -105,11 +107,15 @@ fn serve(
             }
         };
         let private = Listeners::bind_private(private).await;
-        let (listen, resp) = (listeners.addresses(Protocol::Rest)?, listeners.addresses(Protocol::Resp)?);
+let listen = listeners.addresses(Protocol::Rest)?;
+let resp = listeners.addresses(Protocol::Resp)?;
+
         let (reload_requests, reloads) = tokio::sync::mpsc::unbounded_channel();
-        let (files, credentials) = (FileChanges::new(config), FileChanges::new(config));
+let files = FileChanges::new(config);
+let credentials = FileChanges::new(config);
         let server = Arc::new(ServerState::new(config, &listen, &resp, reload_requests)?);
         let workers = Workers::start(config.workers, &server)?;
+
         let assign = |connection| workers.assign(connection);
         // The private socket has its own limit, so that clients cannot lock the owner out.
         let accepting = [
@@ -126,7 +132,8 @@ fn serve(
         });
         let backend = tokio::select! {
             opened = blocking::detached({
-                let (server, show) = (Arc::clone(&server), Arc::clone(&show));
+                let server = Arc::clone(&server);
+                let show = Arc::clone(&show);
                 move || open_store(&server, &*show)
             })? => opened??,
             reason = stop_requested(&mut signals, &server) => {
@@ -135,6 +142,7 @@ fn serve(
             }
             (error, ..) = &mut accepting => return Err(error),
         };
+
         heap::change(|heap| {
             heap.is_member = backend.member().is_some();
             heap.is_partitioned = backend.is_partitioned();
@@ -142,10 +150,12 @@ fn serve(
         assert!(server.backend.set(backend).is_ok(), "the store is opened once");
         let backend = server.backend.wait().await;
         let config = &backend.config;
+
         // Apply the memory settings to the store, because the cluster may have overridden them while the store was
         // loading.
         server.change_memory(|_| {});
         backend.start_threads(config)?;
+
         let peers = tokio::select! {
             peers = network_wait::bind_peers(config, &server, &*show) => peers,
             reason = stop_requested(&mut signals, &server) => {
@@ -158,24 +168,27 @@ fn serve(
             Ok(peers) => peers,
             Err(error) => return backend.close(Err(error)).map(|()| End::Stopped),
         };
-        let mut meeting = peers.accept(assign, connections_max(config)).boxed_local();
+
+        let mut accepting_peers = peers.accept(assign, connections_max(config)).boxed_local();
         let mut maintaining = backend.maintain().boxed_local();
         let entered = tokio::select! {
             entered = backend.enter_cluster(&server.resp, show) => entered,
             never = &mut maintaining => match never {},
             never = reloading::while_starting(&server, credentials) => match never {},
             reason = stop_requested(&mut signals, &server) => Err(anyhow!("stopped before joining the cluster ({reason})")),
-            error = &mut meeting => Err(error),
+            error = &mut accepting_peers => Err(error),
             (error, ..) = &mut accepting => Err(error),
         };
         if let Some(next) = entered.transpose() {
-            drop((accepting, meeting));
+            drop((accepting, accepting_peers));
             let next = next.and_then(|departure| departure.prepare(config, backend.member()));
             return stop(next, workers, backend, config.stop_timeout, &server, &mut signals).await;
         }
+
         server.set_state(State::Ready);
         server.became_ready.notify_one();
-        let (keys, warnings) = (backend.local_stats().keys, backend.warnings.clone());
+let keys = backend.local_stats().keys;
+let warnings = backend.warnings.clone();
         ready(&Started { listen, resp, policy: server.policy(), keys, warnings });
 
         let stop_timeout = Cell::new(config.stop_timeout);
@@ -185,12 +198,13 @@ fn serve(
                 Ok(End::Stopped)
             }
             (error, ..) = &mut accepting => Err(error),
-            error = &mut meeting => Err(error),
+            error = &mut accepting_peers => Err(error),
             departure = backend.departure() => departure.prepare(config, backend.member()),
             never = reloading::serve(supervisor, hangup, reloads, &server, &stop_timeout, files) => match never {},
             never = maintaining => match never {},
             never = status::take_samples(&server, backend) => match never {},
         };
+
         drop(accepting);
         if !matches!(next, Ok(End::Restart)) {
             supervisor.stopping();
@@ -199,14 +213,15 @@ fn serve(
         // need one to request this member's vote.
         tokio::select! {
             () = backend.transfer_leadership() => {}
-            error = meeting => warn!("{error:#}"),
+            error = accepting_peers => warn!("{error:#}"),
         }
         stop(next, workers, backend, stop_timeout.get(), &server, &mut signals).await
     })
 }
 
 fn open_store(server: &Arc<ServerState>, show: &(dyn Fn(&str) + Sync)) -> anyhow::Result<Backend> {
-    let (config, weak) = (&server.config, Arc::downgrade(server));
+    let config = &server.config;
+    let weak = Arc::downgrade(server);
     let on_tokens: OnTokens = Box::new(move |entries| {
         // Upgrading the weak reference fails only after the server has stopped.
         if let Some(server) = weak.upgrade() {
@@ -214,6 +229,7 @@ fn open_store(server: &Arc<ServerState>, show: &(dyn Fn(&str) + Sync)) -> anyhow
             server.override_settings(entries);
         }
     });
+
     let wait_for_network = &|runtime: &Runtime| runtime.block_on(network_wait::before_joining(config, show));
     Backend::open(config, OpenHooks { buffers: &server.buffers, show, on_tokens, wait_for_network })
 }
@@ -230,6 +246,7 @@ async fn stop(
     server.set_state(State::Stopping);
     backend.begin_shutdown();
     let drained = drain(workers, timeout, signals).await;
+
     let (end, served) = match (next, drained) {
         (Ok(End::Stopped), drained) => (End::Stopped, drained),
         (next, drained) => {
@@ -239,6 +256,7 @@ async fn stop(
             (End::Restart, next.map(drop))
         }
     };
+
     // Close the store even if serving failed, so that acknowledged writes reach the disk.
     backend.close(served).map(|()| end)
 }

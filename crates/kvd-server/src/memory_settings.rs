@@ -27,8 +27,12 @@ pub(crate) struct MemorySettings {
 
 impl MemorySettings {
     pub(crate) fn new(config: &Config) -> MemorySettings {
-        let (configured, uncapped_inbound_bytes_max) = (config.memory.clone(), config.uncapped_inbound_bytes_max);
-        MemorySettings { configured, uncapped_inbound_bytes_max, max: None, policy: None }
+        MemorySettings {
+            configured: config.memory.clone(),
+            uncapped_inbound_bytes_max: config.uncapped_inbound_bytes_max,
+            max: None,
+            policy: None,
+        }
     }
 
     /// Returns the effective memory settings: the configured values with any overrides applied.
@@ -57,6 +61,7 @@ impl MemorySettings {
                 self.max = None;
             }
         }
+
         self.configured.max = config.memory.max;
         self.uncapped_inbound_bytes_max = config.uncapped_inbound_bytes_max;
     }
@@ -66,8 +71,8 @@ impl MemorySettings {
         let text = |name: &str| Some(entries.get(name)?.as_ref()?.trim_start_matches(COMMENT));
         let max = text(MAX_ENTRY).map(|text| parse_max(text).map(|max| self.max = max));
         let policy = text(POLICY_ENTRY).map(|text| parse_policy(text).map(|policy| self.policy = policy));
-        for why in [max, policy].into_iter().flatten().filter_map(Result::err) {
-            error!("this version cannot apply a memory setting of the cluster: {why}");
+        for reason in [max, policy].into_iter().flatten().filter_map(Result::err) {
+            error!("this version cannot apply a memory setting of the cluster: {reason}");
         }
     }
 }
@@ -84,9 +89,11 @@ pub(crate) fn parse_max(text: &str) -> Result<Option<usize>, String> {
         ("g", 1_000_000_000),
         ("gb", 1 << 30),
     ];
+
     if text.eq_ignore_ascii_case(DEFAULT) {
         return Ok(None);
     }
+
     let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let factor = UNITS.iter().find(|(name, _)| unit.eq_ignore_ascii_case(name));
     let bytes = factor.and_then(|(_, factor)| digits.parse::<usize>().ok()?.checked_mul(*factor));
@@ -126,6 +133,7 @@ mod tests {
         {
             assert_eq!(parse_max(text), Ok(Some(bytes)), "{text}");
         }
+
         for text in ["", "mb", "-1", "+2mb", "1.5gb", "50%", "1 gb", "1", "99999999999gb", "18446744073709551615"] {
             assert!(parse_max(text).is_err(), "{text}");
         }
@@ -135,7 +143,8 @@ mod tests {
     fn every_accepted_memory_value_is_a_valid_limit() {
         const PIECES: [&str; 11] = ["", "0", "1", "4294967296", "k", "M", "g", "b", "-", " ", "é"];
         for number in 0..PIECES.len().pow(4) {
-            let text: String = (0..4).map(|place| PIECES[number / PIECES.len().pow(place) % PIECES.len()]).collect();
+            let text: String =
+                (0..4).map(|position| PIECES[number / PIECES.len().pow(position) % PIECES.len()]).collect();
             if let Ok(Some(bytes)) = parse_max(&text) {
                 assert!(bytes == 0 || bytes >= MEMORY_BYTES_MIN, "{text}");
                 assert_eq!(parse_max(&bytes.to_string()), Ok(Some(bytes)), "{text}");

@@ -62,7 +62,9 @@ pub(crate) async fn before_joining(config: &Config, show: &dyn Fn(&str)) -> anyh
 /// Retries `attempt` for as long as it fails because a host name does not resolve, or an IP address or route is
 /// unavailable. Each such error is passed to `show`.
 async fn retry<T>(show: &dyn Fn(&str), attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let (mut attempts, mut warned) = (every(RETRY_PERIOD), None::<Instant>);
+    let mut attempts = every(RETRY_PERIOD);
+    let mut warned = None::<Instant>;
+
     loop {
         attempts.tick().await;
         match attempt().await {

@@ -52,9 +52,12 @@ pub(crate) async fn serve(
 ) -> anyhow::Result<()> {
     let server = &services.rest.server;
     // Close the connection while the store is still loading. The other member will retry.
-    let (Accepted::Tcp(socket), Some(member)) = (socket, server.member()) else { return Ok(()) };
+    let Accepted::Tcp(socket) = socket else { return Ok(()) };
+    let Some(member) = server.member() else { return Ok(()) };
+
     SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE).with_interval(SILENCE))?;
     let (purpose, incoming) = member.links().accept(TcpStream::from_std(socket)?).await?;
+
     if let Purpose::Members | Purpose::Replicas(_) | Purpose::Groups = purpose {
         timer.set_authenticated();
         // Exempt the connection from the idle timeout.
@@ -70,12 +73,14 @@ pub(crate) async fn serve(
             _ = stopping.wait_for(|is_stopping| *is_stopping) => Ok(()),
         };
     }
+
     if purpose == Purpose::Node {
         timer.set_authenticated();
         timer.request_begins();
         let backend = server.backend.wait().await;
         return Ok(NodeRequest::serve(incoming, |request| Box::pin(backend.respond_to_node(request))).await?);
     }
+
     let stream = Stream::Tls(Box::new(incoming));
     match purpose {
         Purpose::Members | Purpose::Replicas(_) | Purpose::Groups | Purpose::Node => unreachable!("served above"),
@@ -86,7 +91,8 @@ pub(crate) async fn serve(
             timer.set_authenticated();
             timer.request_begins();
             let answer = |request: Vec<u8>| {
-                let (store, services) = (store.clone(), Rc::clone(&services));
+                let store = store.clone();
+                let services = Rc::clone(&services);
                 async move { store.serve_rpc(&request, &*services).await }
             };
             Ok(rpc::serve(stream, answer, stopping.wait_for(|is_stopping| *is_stopping)).await?)
@@ -108,9 +114,11 @@ async fn serve_raft(server: Arc<ServerState>, purpose: Purpose, mut stream: Inco
     // file descriptor.
     let socket = stream.get_mut().0;
     *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+
     if purpose == Purpose::Groups {
         return server.backend.wait().await.host().ok_or(ErrorKind::Unsupported)?.serve(stream).await;
     }
+
     loop {
         let request = receive(&mut stream, u32::MAX).await?;
         // Keep the connection open even if the replica is closed. Otherwise the other node would keep reconnecting and

@@ -48,12 +48,17 @@ pub(crate) async fn serve(
                 }
             },
         };
+
         let outcome = supervisor.reload(|config| {
-            (files, current) = (FileChanges::new(config), server.adopt(config).map(|()| config.clone())?);
+            let new_files = FileChanges::new(config);
+            server.adopt(config)?;
+            files = new_files;
+            current = config.clone();
             stop_timeout.set(config.stop_timeout);
             Ok(())
         });
         let outcome = outcome.await.map_err(|error| format!("{error:#}"));
+
         match &outcome {
             Ok(waiting) if waiting.is_empty() => info!("reloaded the configuration"),
             Ok(waiting) => {

@@ -37,7 +37,7 @@ pub(crate) fn adopt(settings: &mut SlowLog, entries: &Agreed, configured: SlowLo
         text(THRESHOLD_ENTRY).map(|text| parse_threshold(text, configured).map(|new| settings.threshold = new)),
         text(ENTRIES_MAX_ENTRY).map(|text| parse_entries_max(text, configured).map(|new| settings.entries_max = new)),
     ];
-    for why in results.into_iter().flatten().filter_map(Result::err) {
-        error!("this version cannot apply a slow log setting of the cluster: {why}");
+    for reason in results.into_iter().flatten().filter_map(Result::err) {
+        error!("this version cannot apply a slow log setting of the cluster: {reason}");
     }
 }

@@ -38,7 +38,7 @@ pub(crate) struct ServerState {
     /// The settings as `GET /v1/admin/settings` lists them. Reloads update them.
     pub(crate) listed_settings: Mutex<Vec<SettingEntry>>,
     /// The REST listen addresses, which are always valid in a Host header.
-    own_hosts: Vec<String>,
+    listen_hosts: Vec<String>,
     /// The RESP listeners, with the ports that they are bound to.
     pub(crate) resp: Vec<Address>,
     /// The default consistency level of reads.
@@ -84,6 +84,7 @@ pub(crate) struct WorkerState {
 #[derive(Default)]
 #[repr(align(64))]
 pub(crate) struct Connections(AtomicUsize);
+
 /// The server's state as reported to readiness probes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum State {
@@ -99,16 +100,20 @@ impl ServerState {
         resp: &[Address],
         reload_requests: UnboundedSender<ReloadResponder>,
     ) -> anyhow::Result<ServerState> {
-        let (buffers, tls) = (Buffers::default(), Tls::new(config)?);
-        tls.iter().for_each(Tls::log_warnings);
-        let own_hosts: Vec<_> = listen.iter().filter_map(Address::tcp).map(|address| address.to_string()).collect();
+        let buffers = Buffers::default();
+        let tls = Tls::new(config)?;
+        if let Some(tls) = &tls {
+            tls.log_warnings();
+        }
+
+        let listen_hosts: Vec<_> = listen.iter().filter_map(Address::tcp).map(|address| address.to_string()).collect();
         Ok(ServerState {
             backend: SetOnce::new(),
             progress: Mutex::new("the store is still loading".to_owned()),
             config: config.clone(),
             listed_settings: Mutex::new(config.listed_settings.clone()),
-            auth: Auth::new(&hosts(&own_hosts, tls.as_ref()), config)?,
-            own_hosts,
+            auth: Auth::new(&hosts(&listen_hosts, tls.as_ref()), config)?,
+            listen_hosts,
             resp: resp.to_vec(),
             reads: match config.cluster.reads {
                 ReadsDefault::Linearizable => Reads::Linearizable,
@@ -157,15 +162,22 @@ impl ServerState {
     /// or the certificate is invalid.
     pub(crate) fn adopt(&self, config: &Config) -> anyhow::Result<()> {
         let tls = Tls::new(config)?;
-        if let (Some(new), Some(current)) = (&tls, &*self.tls.load()) {
+        if let Some(new) = &tls
+            && let Some(current) = &*self.tls.load()
+        {
             new.check_replaces(current)?;
         }
-        self.auth.reload(&hosts(&self.own_hosts, tls.as_ref()), config)?;
-        tls.iter().for_each(Tls::log_warnings);
+        self.auth.reload(&hosts(&self.listen_hosts, tls.as_ref()), config)?;
+
+        if let Some(tls) = &tls {
+            tls.log_warnings();
+        }
         self.tls.store(tls.map(Arc::new));
         locked(&self.listed_settings).clone_from(&config.listed_settings);
         self.change_memory(|settings| settings.reload(config, self.member().is_some()));
-        self.backend.get().into_iter().for_each(|backend| backend.adopt(config));
+        if let Some(backend) = self.backend.get() {
+            backend.adopt(config);
+        }
         if let Some(member) = self.member() {
             // Update only `memory.max`, because the other cluster-wide settings need a restart to change.
             let reloaded = config.shared_settings.clone().into_iter().filter(|(name, _)| name == "memory.max");
@@ -192,6 +204,7 @@ impl ServerState {
         // Hold the lock until the function returns, so that concurrent changes are applied to all budgets in the same order.
         let mut settings = self.memory_settings();
         change(&mut settings);
+
         let memory = settings.current();
         self.inbound.set_bytes_max(settings.inbound_bytes_max());
         kvd_store::heap::change(|heap| heap.memory_bytes_max = memory.bytes_max());
@@ -218,7 +231,10 @@ impl ServerState {
 
     pub(crate) fn state(&self) -> State {
         let state = self.state.load(Ordering::Acquire); // Acquire: pairs with the store in `set_state`
-        [State::Loading, State::Ready].into_iter().find(|one| *one as u8 == state).unwrap_or(State::Stopping)
+        [State::Loading, State::Ready]
+            .into_iter()
+            .find(|candidate| *candidate as u8 == state)
+            .unwrap_or(State::Stopping)
     }
 
     /// Returns the number of open connections across all workers.
@@ -239,13 +255,14 @@ pub(crate) fn backup_schedule(config: &Config) -> Option<Arc<Schedule>> {
 }
 
 /// Returns the host names by which clients may address the server without further configuration.
-fn hosts(own_hosts: &[String], tls: Option<&Tls>) -> Vec<String> {
-    own_hosts.iter().cloned().chain(tls.into_iter().flat_map(Tls::hosts)).collect()
+fn hosts(listen_hosts: &[String], tls: Option<&Tls>) -> Vec<String> {
+    listen_hosts.iter().cloned().chain(tls.into_iter().flat_map(Tls::hosts)).collect()
 }
 
 impl WorkerState {
     pub(crate) fn new(index: usize, server: &Arc<ServerState>) -> WorkerState {
-        let (auth, clock) = (Rc::new(server.auth.cache()), Rc::new(Cell::new(Instant::now())));
+        let auth = Rc::new(server.auth.cache());
+        let clock = Rc::new(Cell::new(Instant::now()));
         let recorder = Recorder::new(&server.activity, index);
         WorkerState {
             index,

@@ -40,13 +40,16 @@ pub(crate) fn timings(server: &ServerState, backend: &Backend) -> Timings {
         count: durations.count(),
         sum_us: durations.sum_us(),
     };
-    let (totals, is_durable) = (server.activity.totals(), server.config.durability.is_some());
+
+    let totals = server.activity.totals();
+    let is_durable = server.config.durability.is_some();
     let operations = totals.operations.iter().map(|(operation, total)| OperationTimings {
         protocol: operation.protocol().name(),
         operation: operation.name(),
         requests: total.requests,
         durations: buckets(&total.durations),
     });
+
     Timings {
         operations: operations.collect(),
         errors: Protocol::ALL.map(|protocol| (protocol.name(), totals.errors(protocol))).into(),
@@ -62,6 +65,7 @@ pub(crate) fn info(server: &ServerState, backend: &Backend) -> InfoAnswer {
     let always = ["batch", "cbor", "conditions", "list", "range", "transactions", "ttl", "watch"];
     let optional =
         [(store.history_versions > 0).then_some("history"), backend.is_partitioned().then_some("partitions")];
+
     InfoAnswer {
         version: env!("CARGO_PKG_VERSION").into(),
         api: 1,

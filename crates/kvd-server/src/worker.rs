@@ -64,13 +64,14 @@ impl Workers {
             let _ = worker.drain.send(timeout);
             waiting.push((worker.drained, worker.thread));
         }
-        let mut cut = 0;
+
+        let mut aborted = 0;
         for (drained, thread) in waiting {
-            cut += drained.await.map_err(|_| anyhow!("a worker panicked"))?;
+            aborted += drained.await.map_err(|_| anyhow!("a worker panicked"))?;
             thread.join().map_err(|_| anyhow!("a worker panicked"))?;
         }
-        if cut > 0 {
-            anyhow::bail!("{cut} connections were still busy after {timeout:?} and were closed");
+        if aborted > 0 {
+            anyhow::bail!("{aborted} connections were still busy after {timeout:?} and were closed");
         }
         Ok(())
     }
@@ -81,22 +82,24 @@ impl Handle {
         let (sockets, incoming) = unbounded_channel();
         let (drain, drain_signal) = oneshot::channel();
         let (has_drained, drained) = oneshot::channel();
-        let (begins, begun) = mpsc::channel();
+        let (has_started, started) = mpsc::channel();
+
         let resp = Arc::clone(resp);
         let work = move || {
             // The runtime is not `Send`, so build it on this thread and report the result to the main thread.
             let runtime = match Builder::new_current_thread().enable_all().build_local(LocalOptions::default()) {
                 Ok(runtime) => runtime,
-                Err(error) => return drop(begins.send(Err(error))),
+                Err(error) => return drop(has_started.send(Err(error))),
             };
-            drop(begins.send(Ok(())));
-            let cut = runtime.block_on(serve(index, resp, incoming, drain_signal));
+            drop(has_started.send(Ok(())));
+            let aborted = runtime.block_on(serve(index, resp, incoming, drain_signal));
             // Sending fails only if the main thread has stopped waiting.
-            let _ = has_drained.send(cut);
+            let _ = has_drained.send(aborted);
         };
+
         let name = format!("kvd-worker-{index}");
         let thread = std::thread::Builder::new().name(name).spawn(work).context("cannot start a thread")?;
-        begun.recv().context("a worker panicked")?.context("cannot start the async runtime")?;
+        started.recv().context("a worker panicked")?.context("cannot start the async runtime")?;
         Ok(Handle { sockets, drain, drained, thread })
     }
 }
@@ -120,11 +123,13 @@ async fn serve(
     let worker = Rc::new(WorkerState::new(index, &resp.server));
     let server = Arc::clone(&worker.server);
     let mut timeouts = Timeouts::new(&server.config.limits, server.connections.len(), Rc::clone(&worker.clock));
+
     if index == 0 {
         tokio::task::spawn_local(maintain(Rc::clone(&worker)));
     }
     let protocols = Rc::new(Services { rest: rest::Service::new(&worker), resp: resp::service(&worker, resp) });
     let services = Dispatcher { worker, protocols: Rc::clone(&protocols), stopping: watch::Sender::new(false) };
+
     let timeout = loop {
         tokio::select! {
             Some(connection) = incoming.recv() => services.begin(connection, &mut timeouts),
@@ -175,21 +180,23 @@ impl Dispatcher {
         if protocol != Protocol::Private && self.worker.auth.requires_auth() {
             timeouts.require_auth(&timer);
         }
-        let (services, own_timer, mut stopping) =
-            (Rc::clone(&self.protocols), Rc::clone(&timer), self.stopping.subscribe());
+
+        let services = Rc::clone(&self.protocols);
+        let task_timer = Rc::clone(&timer);
+        let mut stopping = self.stopping.subscribe();
         // Each protocol has its own task type, so that a task is only as large as its protocol needs.
         let task = match protocol {
             Protocol::Rest | Protocol::Private => spawn(ended, async move {
-                let stream = socket.open(&services.rest.server.tls, &own_timer, protocol, &mut stopping).await?;
+                let stream = socket.open(&services.rest.server.tls, &task_timer, protocol, &mut stopping).await?;
                 let info = ConnectionInfo::new(&stream)?;
-                rest::serve(&services.rest, stream, info, protocol == Protocol::Private, own_timer, stopping).await
+                rest::serve(&services.rest, stream, info, protocol == Protocol::Private, task_timer, stopping).await
             }),
             Protocol::Resp => spawn(ended, async move {
-                let stream = socket.open(&services.rest.server.tls, &own_timer, protocol, &mut stopping).await?;
+                let stream = socket.open(&services.rest.server.tls, &task_timer, protocol, &mut stopping).await?;
                 let info = ConnectionInfo::new(&stream)?;
-                Ok(resp::serve(&services.resp, stream, &info, &own_timer, stopping).await?)
+                Ok(resp::serve(&services.resp, stream, &info, &task_timer, stopping).await?)
             }),
-            Protocol::Peer => spawn(ended, peer::serve(services, socket, own_timer, stopping)),
+            Protocol::Peer => spawn(ended, peer::serve(services, socket, task_timer, stopping)),
         };
         timeouts.register(&timer, task);
     }

@@ -103,7 +103,8 @@ impl WorkerCounters {
     pub(super) fn count_resp_error(&self, message: &[u8]) {
         let word = message.split(|byte| *byte == b' ').next().unwrap_or_default();
         let is_code = (1..=CODE_BYTES_MAX).contains(&word.len()) && word.iter().all(u8::is_ascii_uppercase);
-        let code = str::from_utf8(word).ok().filter(|_| is_code).unwrap_or(OTHER_CODE);
+        let code = if is_code { str::from_utf8(word).unwrap_or(OTHER_CODE) } else { OTHER_CODE };
+
         let mut errors = locked(&self.resp_errors);
         if let Some(count) = errors.get_mut(code) {
             *count += 1;
@@ -118,8 +119,11 @@ impl WorkerCounters {
             let requests @ 1.. = counters.requests.get() else { continue };
             let total = totals.operations.entry(operation).or_default();
             total.requests += requests;
-            counters.histogram.get().into_iter().for_each(|histogram| total.durations.add(&histogram.read()));
+            if let Some(histogram) = counters.histogram.get() {
+                total.durations.add(&histogram.read());
+            }
         }
+
         for (code, count) in &*locked(&self.resp_errors) {
             *totals.resp_errors.entry(code.clone()).or_default() += count;
         }
@@ -159,12 +163,15 @@ mod tests {
 
     #[test]
     fn error_codes_are_bounded_and_omit_the_message() {
-        let (worker, mut totals) = (WorkerCounters::default(), Totals::default());
+        let worker = WorkerCounters::default();
+        let mut totals = Totals::default();
+
         for message in ["NOPERM no", "NOPERM", "ERR x", "hunter2 is wrong", "", &"A".repeat(33)] {
             worker.count_resp_error(message.as_bytes());
         }
         worker.add_to(&mut totals);
         assert_eq!(Vec::from_iter(totals.resp_errors), [("ERR".to_owned(), 4), ("NOPERM".to_owned(), 2)]);
+
         for (first, second) in (b'A'..=b'Z').flat_map(|first| (b'A'..=b'Z').map(move |second| (first, second))) {
             worker.count_resp_error(&[first, second]);
         }

@@ -73,7 +73,7 @@ struct Window {
 impl Reservoir {
     fn estimates(self) -> impl Iterator<Item = (LoggedKey, Estimate)> {
         let scale = self.offered as f64 / self.kept.len() as f64;
-        self.kept.into_iter().map(move |(key, one)| (key, Estimate { requests: one.requests * scale, ..one }))
+        self.kept.into_iter().map(move |(key, sample)| (key, Estimate { requests: sample.requests * scale, ..sample }))
     }
 }
 
@@ -84,8 +84,11 @@ fn merge(counts: impl Iterator<Item = (LoggedKey, Estimate)>) -> Counts {
         let sum = sums.entry(key).or_default();
         *sum = Estimate { requests: sum.requests + requests, samples: sum.samples + samples };
     }
+
     let mut sums = Vec::from_iter(sums);
-    sums.sort_unstable_by(|one, other| other.1.requests.total_cmp(&one.1.requests).then_with(|| one.0.cmp(&other.0)));
+    sums.sort_unstable_by(|left, right| {
+        right.1.requests.total_cmp(&left.1.requests).then_with(|| left.0.cmp(&right.0))
+    });
     sums
 }
 
@@ -115,32 +118,40 @@ impl HotKeys {
 
     pub(super) fn end_interval(&self) {
         let mut window = locked(&self.window);
-        let mut hottest = merge(self.reservoirs.iter().flat_map(|one| mem::take(&mut *locked(&one.0)).estimates()));
+        let mut hottest =
+            merge(self.reservoirs.iter().flat_map(|reservoir| mem::take(&mut *locked(&reservoir.0)).estimates()));
         hottest.truncate(INTERVAL_KEYS);
         hottest.shrink_to_fit();
-        let begun = mem::replace(&mut window.current, Instant::now());
+
+        let start = mem::replace(&mut window.current, Instant::now());
         if window.intervals.len() == INTERVALS {
             window.intervals.pop_front();
         }
-        window.intervals.push_back((begun, hottest));
+        window.intervals.push_back((start, hottest));
     }
 
     /// Returns the `limit` hottest keys that the client may read.
     pub(crate) fn report(&self, principal: &Principal, limit: usize) -> PopularAnswer {
         let window = locked(&self.window);
-        let length = window.intervals.front().map_or(window.current, |(begun, _)| *begun).elapsed().max(WINDOW_MIN);
+        let length = window.intervals.front().map_or(window.current, |(start, _)| *start).elapsed().max(WINDOW_MIN);
         let complete = window.intervals.iter().flat_map(|(_, counts)| counts.iter().cloned());
-        let hottest = merge(complete.chain(self.reservoirs.iter().flat_map(|one| locked(&one.0).clone().estimates())));
+        let hottest = merge(
+            complete.chain(self.reservoirs.iter().flat_map(|reservoir| locked(&reservoir.0).clone().estimates())),
+        );
         drop(window);
+
         let readable =
             hottest.into_iter().filter(|(_, estimate)| estimate.is_reliable()).filter_map(|(logged, estimate)| {
                 let mut key = PopularKey::default();
-                (key.key, key.db) = (logged.report_to(principal)?, logged.database.number());
+                key.key = logged.report_to(principal)?;
+                key.db = logged.database.number();
                 key.requests_per_second = estimate.requests / length.as_secs_f64();
                 Some(key)
             });
+
         let mut answer = PopularAnswer::default();
-        (answer.window_ms, answer.keys) = (length.as_millis() as u64, readable.take(limit).collect());
+        answer.window_ms = length.as_millis() as u64;
+        answer.keys = readable.take(limit).collect();
         answer
     }
 }
@@ -151,17 +162,22 @@ mod tests {
 
     #[test]
     fn hot_key_stands_out_among_many_and_then_leaves_the_window() {
-        let (hot, mut random) = (HotKeys::new(1), fastrand::Rng::with_seed(1));
+        let hot = HotKeys::new(1);
+        let mut random = fastrand::Rng::with_seed(1);
         for number in 0..100_000 {
             let key = if number % 4 == 0 { "hot".to_owned() } else { number.to_string() };
             hot.offer(0, (Database::ZERO, key.as_bytes()), 1, |bound| random.usize(..bound));
         }
         hot.end_interval();
+
         let report = hot.report(&Principal::Anyone, usize::MAX);
         assert_eq!((&report.keys[0].key.bytes[..], report.keys.len()), (&b"hot"[..], 1), "rare keys are not reported");
         let requests = report.keys[0].requests_per_second * report.window_ms as f64 / 1_000.0;
         assert!((20_000.0..30_000.0).contains(&requests), "{requests}");
-        (0..INTERVALS).for_each(|_| hot.end_interval());
+
+        for _ in 0..INTERVALS {
+            hot.end_interval();
+        }
         assert_eq!(hot.report(&Principal::Anyone, usize::MAX).keys, []);
     }
 }

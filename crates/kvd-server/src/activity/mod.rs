@@ -61,7 +61,9 @@ impl Activity {
     /// Returns the counters since startup, summed over all workers.
     pub(crate) fn totals(&self) -> Totals {
         let mut totals = Totals::default();
-        self.workers.iter().for_each(|worker| worker.add_to(&mut totals));
+        for worker in &self.workers {
+            worker.add_to(&mut totals);
+        }
         totals
     }
 

@@ -85,28 +85,33 @@ impl Recorder {
         self.gets[protocol as usize].sampler.is_due().then(Instant::now)
     }
 
-    /// Ends a non-empty group of GETs on a fast path. `begun` is the result of [`Recorder::begin_gets`].
+    /// Ends a non-empty group of GETs on a fast path. `started` is the result of [`Recorder::begin_gets`].
     #[inline]
     pub(crate) fn end_gets(
         &self,
         protocol: Protocol,
-        begun: Option<Instant>,
+        started: Option<Instant>,
         keys: &[&[u8]],
         origin: impl FnOnce() -> (Database, Option<SocketAddr>),
     ) {
         let gets = &self.gets[protocol as usize];
         self.counters.of(gets.operation).requests.add(keys.len());
-        if let Some(begun) = begun {
-            self.sample_gets(gets, begun, keys, origin());
+        if let Some(started) = started {
+            self.sample_gets(gets, started, keys, origin());
         }
     }
 
     #[cold]
-    fn sample_gets(&self, gets: &FastGets, begun: Instant, keys: &[&[u8]], origin: (Database, Option<SocketAddr>)) {
-        let (operation, duration, (database, client)) = (gets.operation, begun.elapsed(), origin);
-        let (counters, duration_us) = (self.counters.of(operation), micros(duration));
+    fn sample_gets(&self, gets: &FastGets, started: Instant, keys: &[&[u8]], origin: (Database, Option<SocketAddr>)) {
+        let operation = gets.operation;
+        let duration = started.elapsed();
+        let (database, client) = origin;
+
+        let counters = self.counters.of(operation);
+        let duration_us = micros(duration);
         counters.time(duration_us, counters.untimed());
         gets.last_duration_us.set(duration_us);
+
         let each_key: EachKey<'_> = &|index, see| see(database, keys[index]);
         if self.activity.slow_log.is_slow(duration_us) {
             self.log_slow(
@@ -127,9 +132,11 @@ impl Recorder {
     /// delays a whole pipeline, whose requests would otherwise displace all other entries.
     #[inline]
     pub(crate) fn record_once(&self, finished: &Finished<'_>, logged: &mut Vec<Operation>) {
-        let (counters, duration_us) = (self.counters.of(finished.operation), micros(finished.duration));
+        let counters = self.counters.of(finished.operation);
+        let duration_us = micros(finished.duration);
         counters.requests.add(finished.count);
         counters.time(duration_us, finished.count);
+
         if self.activity.slow_log.is_slow(duration_us) {
             self.log_slow(finished, logged);
         }
@@ -163,13 +170,18 @@ impl Recorder {
         let add = |requests: Range<usize>| {
             let mut keys = SlowKeys::default();
             if let Some(each_key) = finished.keys {
-                requests.for_each(|index| each_key(index, &mut |database, key| keys.add(database, key)));
+                for index in requests {
+                    each_key(index, &mut |database, key| keys.add(database, key));
+                }
             }
             self.activity.slow_log.add(finished.operation, micros(finished.duration), keys, finished.client);
         };
+
         if self.is_slow(Duration::ZERO) {
             // A threshold of zero asks for every request.
-            (0..finished.count).for_each(|index| add(index..index + 1));
+            for index in 0..finished.count {
+                add(index..index + 1);
+            }
         } else if !logged.contains(&finished.operation) {
             logged.push(finished.operation);
             add(0..finished.count);

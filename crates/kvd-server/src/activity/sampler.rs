@@ -36,8 +36,8 @@ impl Sampler {
     /// Returns whether to sample the current group. If so, it keeps returning `true` until [`Sampler::pick`] is called.
     #[inline]
     pub(super) fn is_due(&self) -> bool {
-        let left = self.countdown.get().checked_sub(1);
-        left.map(|left| self.countdown.set(left)).is_none()
+        let remaining = self.countdown.get().checked_sub(1);
+        remaining.map(|remaining| self.countdown.set(remaining)).is_none()
     }
 
     /// Picks requests from a sampled group of `count`, and schedules the next sample. Returns their indexes, and the number of
@@ -49,6 +49,7 @@ impl Sampler {
             let index = self.below(count);
             (index..index + 1, count * self.period.get())
         };
+
         self.credit.set(self.credit.get().saturating_sub(count));
         if self.credit.get() == 0 && !samples_all {
             let uniform = (self.below(1 << 24) + 1) as f32 / (1 << 24) as f32;
@@ -88,7 +89,10 @@ mod tests {
     #[test]
     fn estimates_do_not_depend_on_the_size_or_order_of_groups() {
         const ROUNDS: usize = 200_000;
-        let (sampler, mut estimates, mut samples) = (Sampler::new(7), [0; 2], 0);
+        let sampler = Sampler::new(7);
+        let mut estimates = [0; 2];
+        let mut samples = 0;
+
         for _ in 0..ROUNDS {
             for (estimate, count) in estimates.iter_mut().zip([1, 16]) {
                 if sampler.is_due() {
@@ -98,6 +102,7 @@ mod tests {
                 }
             }
         }
+
         for (found, expected) in [(estimates[0], ROUNDS), (estimates[1], 16 * ROUNDS), (samples, 2 * ROUNDS / PERIOD)] {
             assert!(found.abs_diff(expected) < expected / 20, "expected {expected}, found {found}");
         }

@@ -40,11 +40,13 @@ impl Samples {
         // A node's counters fall when a replica moves away.
         let increase = |counter: fn(&StatsAnswer) -> u64| counter(stats).saturating_sub(counter(&before));
 
-        let (mut sample, mut durations) = (Sample::default(), Distribution::default());
+        let mut sample = Sample::default();
+        let mut durations = Distribution::default();
         for (_, total) in new.operations.iter().filter(|(operation, _)| operation.is_workload()) {
             sample.requests += total.requests;
             durations.add(&total.durations);
         }
+
         sample.time_ms = time_ms;
         sample.errors = Protocol::ALL.into_iter().map(|protocol| new.errors(protocol)).sum();
         sample.gets = increase(|stats| stats.ops.get);
@@ -52,8 +54,11 @@ impl Samples {
         sample.misses = increase(|stats| stats.misses);
         sample.sets = increase(|stats| stats.ops.set);
         sample.deletes = increase(|stats| stats.ops.delete);
-        (sample.p50_us, sample.p99_us) = (durations.quantile_us(0.5), durations.quantile_us(0.99));
-        (sample.keys, sample.memory_bytes, sample.connections) = (stats.keys, stats.memory.used, stats.connections);
+        sample.p50_us = durations.quantile_us(0.5);
+        sample.p99_us = durations.quantile_us(0.99);
+        sample.keys = stats.keys;
+        sample.memory_bytes = stats.memory.used;
+        sample.connections = stats.connections;
 
         // If the system clock was set back, drop the samples that now seem to lie in the future.
         while history.samples.pop_back_if(|newest| newest.time_ms >= time_ms).is_some() {}
@@ -81,10 +86,15 @@ mod tests {
         let samples = Samples::default();
         let add =
             |time_ms, hits| samples.add(time_ms, &Totals::default(), &StatsAnswer { hits, ..StatsAnswer::default() });
-        let after =
-            |since_ms| Vec::from_iter(samples.report(since_ms).samples.iter().map(|one| (one.time_ms, one.hits)));
-        (1..=1_000).for_each(|second| add(second * 1_000, second * 3));
+        let after = |since_ms| {
+            Vec::from_iter(samples.report(since_ms).samples.iter().map(|sample| (sample.time_ms, sample.hits)))
+        };
+
+        for second in 1..=1_000 {
+            add(second * 1_000, second * 3);
+        }
         assert_eq!((after(0).len(), after(998_000)), (SAMPLES_MAX, vec![(999_000, 3), (1_000_000, 3)]));
+
         add(998_500, 0);
         assert_eq!(after(997_000), [(998_000, 3), (998_500, 0)]);
     }

@@ -159,8 +159,11 @@ impl SlowLog {
         let is_admin = principal.check_permission(&Access::Settings).is_ok();
         let report = |Entry { id, time_ms, duration_us, operation, keys, client }: &Entry| {
             let mut entry = SlowEntry::default();
-            (entry.id, entry.time_ms, entry.duration_us) = (*id, *time_ms, *duration_us);
-            (entry.protocol, entry.operation) = (operation.protocol().name().to_owned(), operation.name().to_owned());
+            entry.id = *id;
+            entry.time_ms = *time_ms;
+            entry.duration_us = *duration_us;
+            entry.protocol = operation.protocol().name().to_owned();
+            entry.operation = operation.name().to_owned();
             entry.db = keys.first.first().map_or(0, |key| key.database.number());
             entry.keys = keys.first.iter().filter_map(|key| key.report_to(principal)).collect();
             entry.keys_omitted = (keys.count - entry.keys.len()) as u64;
@@ -169,7 +172,9 @@ impl SlowLog {
             }
             entry
         };
-        let (log, mut answer) = (locked(&self.log), SlowAnswer::default());
+
+        let log = locked(&self.log);
+        let mut answer = SlowAnswer::default();
         answer.threshold_us = log.settings.threshold.map(micros);
         answer.entries = log.entries.iter().take(limit).map(report).collect();
         answer

@@ -35,17 +35,21 @@ impl Chain<'_> {
 
     /// Returns a warning for each problem that may make clients reject the certificate chain, now or soon.
     pub(crate) fn warnings(&self, config: &Config) -> Vec<String> {
-        let (path, leaf, now_s) = (self.path.display(), &self.certificates[0], now_s());
+        let path = self.path.display();
+        let leaf = &self.certificates[0];
+        let now_s = now_s();
+
         let (index, expires_s) = self.first_to_expire();
         let mut warnings = Vec::from_iter(self.expired());
-        if let Some(left_s @ ..EXPIRY_WARNING_S) = expires_s.checked_sub(now_s) {
-            let when = format!("expires in {} days, at {}", left_s / DAY_S, timestamp(expires_s));
+        if let Some(remaining_s @ ..EXPIRY_WARNING_S) = expires_s.checked_sub(now_s) {
+            let when = format!("expires in {} days, at {}", remaining_s / DAY_S, timestamp(expires_s));
             warnings.push(self.expiry_message(index, &when));
         }
         if leaf.not_before_s > now_s {
             let start = timestamp(leaf.not_before_s);
             warnings.push(format!("the certificate in {path} is not valid before {start}. Check the system clock"));
         }
+
         let covered = if leaf.hosts().is_empty() { "no host".to_owned() } else { leaf.hosts().join(", ") };
         for host in uncovered_hosts(leaf, config) {
             warnings.push(format!(
@@ -74,7 +78,9 @@ impl Chain<'_> {
         if index == 0 {
             return format!("the certificate in {path} {when}. Renew it (`kvd cert new DIR`), then run `kvd reload`");
         }
-        let (number, name) = (index + 1, self.certificates[index].common_name().unwrap_or_default());
+
+        let number = index + 1;
+        let name = self.certificates[index].common_name().unwrap_or_default();
         format!(
             "certificate {number} in {path}, the authority {name:?}, {when}. Replace it, or remove it if clients do not need \
              it, then run `kvd reload`"
@@ -100,9 +106,11 @@ fn uncovered_hosts(leaf: &Certificate, config: &Config) -> Vec<String> {
     let listeners = tls_addresses(config).filter(|address| !address.is_unspecified());
     let mut hosts: Vec<String> = listeners.map(|address| address.to_string()).collect();
     hosts.extend(config.advertise.iter().filter(|address| address.is_tls).map(|address| address.host.clone()));
-    let member = config.cluster.address.as_deref().filter(|_| listens_on_all_addresses(config));
+
+    let member = if listens_on_all_addresses(config) { config.cluster.address.as_deref() } else { None };
     let member = member.and_then(|address| address.rsplit_once(':'));
     hosts.extend(member.map(|(host, _)| host.trim_matches(['[', ']']).to_owned()));
+
     hosts.sort();
     hosts.dedup();
     hosts.retain(|host| ServerName::try_from(host.as_str()).is_ok_and(|name| leaf.check_host(&name).is_err()));

@@ -91,8 +91,9 @@ impl Listeners {
 
     /// Listens on all configured addresses. If one fails, none stays open.
     pub(crate) async fn bind(config: &Config) -> anyhow::Result<Listeners> {
-        let (rest, resp) =
-            (config.listen.iter().zip(repeat(Protocol::Rest)), config.resp.iter().zip(repeat(Protocol::Resp)));
+        let rest = config.listen.iter().zip(repeat(Protocol::Rest));
+        let resp = config.resp.iter().zip(repeat(Protocol::Resp));
+
         let mut listeners = Vec::new();
         for (address, protocol) in rest.chain(resp) {
             let listener = match address {
@@ -111,7 +112,7 @@ impl Listeners {
 
     /// Returns the bound addresses of a protocol, with port 0 replaced by the assigned port.
     pub(crate) fn addresses(&self, protocol: Protocol) -> anyhow::Result<Vec<Address>> {
-        let listeners = self.0.iter().filter(|(_, spoken)| *spoken == protocol);
+        let listeners = self.0.iter().filter(|(_, served)| *served == protocol);
         listeners.map(|(listener, _)| listener.address().context("cannot get the listen address")).collect()
     }
 
@@ -127,6 +128,7 @@ impl Listeners {
         if self.0.is_empty() {
             return pending().await;
         }
+
         let mut failures = RepeatedFailure::default();
         let permits = Arc::new(Semaphore::new(connections_max.min(Semaphore::MAX_PERMITS)));
         loop {
@@ -137,6 +139,7 @@ impl Listeners {
             let protocol = self.0[index].1;
             // Rotate the listeners so that none is starved.
             self.0.rotate_left(index + 1);
+
             match accepted {
                 Ok(socket) => {
                     if let Err(error) = assign(NewConnection { socket, protocol, permit }) {
@@ -195,6 +198,7 @@ fn bind_tcp(address: SocketAddr, protocol: Protocol) -> anyhow::Result<TcpListen
         socket.bind(address)?;
         socket.listen(BACKLOG)
     };
+
     let remedy = match protocol {
         Protocol::Resp => "choose another --resp address, or disable the Redis protocol with `--resp off`",
         Protocol::Peer => {

@@ -18,12 +18,13 @@ pub struct SocketPath {
 impl SocketPath {
     /// Shortens `path` if necessary, which fails if its directory cannot be opened.
     pub fn new(path: &Path) -> io::Result<SocketPath> {
-        let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
+        let Some((dir, name)) = path.parent().zip(path.file_name()) else {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the path has no file name"));
         };
         if path.as_os_str().len() <= BYTES_MAX {
             return Ok(SocketPath { path: path.to_owned(), _dir: None });
         }
+
         let dir = File::open(dir)?;
         let path = Path::new("/proc/self/fd").join(dir.as_raw_fd().to_string()).join(name);
         Ok(SocketPath { path, _dir: Some(dir) })
@@ -50,6 +51,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let deep = dir.path().join("d".repeat(200));
         std::fs::create_dir(&deep).unwrap();
+
         for dir in [dir.path(), &deep] {
             let path = dir.join("kvd.sock");
             let _listener = UnixListener::bind(SocketPath::new(&path).unwrap().get()).unwrap();

@@ -204,11 +204,11 @@ impl AsyncRead for Stream {
 
 /// Evaluates the same expression for every variant of `Stream`.
 macro_rules! on {
-    ($stream:expr, $own:ident => $call:expr) => {
+    ($stream:expr, $inner:ident => $call:expr) => {
         match $stream {
-            Stream::Tcp($own) => $call,
-            Stream::Unix($own) => $call,
-            Stream::Tls($own) => $call,
+            Stream::Tcp($inner) => $call,
+            Stream::Unix($inner) => $call,
+            Stream::Tls($inner) => $call,
         }
     };
 }

@@ -59,7 +59,7 @@ pub(crate) struct ConnectionTimer {
     /// Wakes the stream's writer when the client has read some data.
     unblocked: Cell<Option<Waker>>,
     /// Aborts the connection's task from any thread. It is set before the task first runs.
-    ending: OnceCell<AbortHandle>,
+    abort_handle: OnceCell<AbortHandle>,
     /// The time since which the client has been unauthenticated. `None` if it has authenticated or does not need to.
     unauthenticated_since: Cell<Option<Instant>>,
     /// The connection's account in the response budget.
@@ -78,7 +78,7 @@ impl ConnectionTimer {
             is_streaming: Cell::new(false),
             is_endless: Cell::new(false),
             unblocked: Cell::new(None),
-            ending: OnceCell::new(),
+            abort_handle: OnceCell::new(),
             unauthenticated_since: Cell::new(None),
             account: LazyAccount::default(),
         })
@@ -136,8 +136,15 @@ impl ConnectionTimer {
     }
 
     /// Returns a handle that aborts the connection.
-    pub(crate) fn ending(&self) -> Option<AbortHandle> {
-        self.ending.get().cloned()
+    pub(crate) fn abort_handle(&self) -> Option<AbortHandle> {
+        self.abort_handle.get().cloned()
+    }
+
+    /// Aborts the connection.
+    pub(crate) fn abort(&self) {
+        if let Some(task) = self.abort_handle.get() {
+            task.abort();
+        }
     }
 
     /// Returns the time of the last sweep.
@@ -213,15 +220,25 @@ pub(crate) struct Timeouts {
 impl Timeouts {
     /// Creates the timeouts for one of `workers` workers, which share the connection limit. Each sweep advances `clock`.
     pub(crate) fn new(limits: &Limits, workers: usize, clock: Rc<Cell<Instant>>) -> Timeouts {
-        let (idle, head, unread) = (limits.keep_alive_timeout, limits.header_timeout, limits.body_idle_timeout);
+        let idle = limits.keep_alive_timeout;
+        let head = limits.header_timeout;
+        let unread = limits.body_idle_timeout;
+
         // Tick often enough for the shortest limit, but never in a busy loop.
         let tick = (idle.min(head).min(unread) / 4).clamp(Duration::from_millis(10), Duration::from_secs(1));
         let ticks = every(tick);
-        // `since` can be up to one tick early, so add one tick to each limit.
-        let (idle, head, unread) = (idle + tick, head + tick, unread + tick);
-        let (connections, unauthenticated) = (Vec::new(), VecDeque::new());
-        let unauthenticated_max = (limits.connections_max / UNAUTHENTICATED_SHARE / workers).max(UNAUTHENTICATED_MIN);
-        Timeouts { idle, head, unread, ticks, clock, connections, unauthenticated, unauthenticated_max }
+
+        Timeouts {
+            // `since` can be up to one tick early, so add one tick to each limit.
+            idle: idle + tick,
+            head: head + tick,
+            unread: unread + tick,
+            ticks,
+            clock,
+            connections: Vec::new(),
+            unauthenticated: VecDeque::new(),
+            unauthenticated_max: (limits.connections_max / UNAUTHENTICATED_SHARE / workers).max(UNAUTHENTICATED_MIN),
+        }
     }
 
     /// Creates the timer for a new connection.
@@ -240,14 +257,14 @@ impl Timeouts {
         if self.unauthenticated.len() >= self.unauthenticated_max
             && let Some(oldest) = self.unauthenticated.pop_front().and_then(|oldest| oldest.upgrade())
         {
-            oldest.ending.get().into_iter().for_each(AbortHandle::abort);
+            oldest.abort();
         }
         self.unauthenticated.push_back(Rc::downgrade(timer));
     }
 
     /// Registers a connection with the sweep, along with the handle that aborts it.
     pub(crate) fn register(&mut self, timer: &Rc<ConnectionTimer>, connection: AbortHandle) {
-        timer.ending.get_or_init(|| connection);
+        timer.abort_handle.get_or_init(|| connection);
         self.connections.push(Rc::downgrade(timer));
     }
 
@@ -255,28 +272,29 @@ impl Timeouts {
     pub(crate) async fn sweep(&mut self) -> Instant {
         let now = self.ticks.tick().await;
         self.clock.set(now);
-        let (idle, head, unread) = (self.idle, self.head, self.unread);
+
         self.connections.retain(|timer| {
             let Some(timer) = timer.upgrade() else { return false };
             let is_late = |since| now.saturating_duration_since(since) > AUTH_TIMEOUT;
             if timer.unauthenticated_since.get().is_some_and(is_late) {
                 debug!("closed a connection that did not authenticate in time");
-                timer.ending.get().into_iter().for_each(AbortHandle::abort);
+                timer.abort();
                 return false;
             }
+
             let limit = match timer.phase.get() {
-                Phase::Idle => idle,
-                Phase::Head => head,
-                Phase::Unread if timer.account.blocks_others() => unread.min(STALLED_TIMEOUT),
-                Phase::Unread | Phase::PartialRequest => unread,
+                Phase::Idle => self.idle,
+                Phase::Head => self.head,
+                Phase::Unread if timer.account.blocks_others() => self.unread.min(STALLED_TIMEOUT),
+                Phase::Unread | Phase::PartialRequest => self.unread,
                 Phase::Request | Phase::Stream => return true,
             };
-            let overstayed = now.saturating_duration_since(timer.since.get()) > limit;
-            if overstayed {
+            let has_timed_out = now.saturating_duration_since(timer.since.get()) > limit;
+            if has_timed_out {
                 debug!(phase = ?timer.phase.get(), "closed a connection that timed out");
-                timer.ending.get().into_iter().for_each(AbortHandle::abort);
+                timer.abort();
             }
-            !overstayed
+            !has_timed_out
         });
         now
     }

@@ -48,7 +48,12 @@ impl Tls {
     /// Loads the certificate and key. Returns `None` if no listener uses TLS.
     pub(crate) fn new(config: &Config) -> anyhow::Result<Option<Tls>> {
         let has_tls = config.listen.iter().chain(&config.resp).any(|address| matches!(address, Address::Tls(_)));
-        let (Some(cert), Some(key), true) = (&config.tls.cert, &config.tls.key, has_tls) else { return Ok(None) };
+        let Some(cert) = &config.tls.cert else { return Ok(None) };
+        let Some(key) = &config.tls.key else { return Ok(None) };
+        if !has_tls {
+            return Ok(None);
+        }
+
         let provider = Arc::new(default_provider());
         let builder =
             ServerConfig::builder_with_provider(Arc::clone(&provider)).with_safe_default_protocol_versions()?;
@@ -60,6 +65,7 @@ impl Tls {
                 builder.with_client_cert_verifier(verifier.build()?)
             }
         };
+
         let Identity { chain, certified_key, .. } =
             Identity::read(cert, key, &provider).context("tls.cert and tls.key")?;
         let names = match chain[0].alt_names {
@@ -71,9 +77,11 @@ impl Tls {
                 .map(str::to_owned)
                 .collect(),
         };
+
         let ders = certified_key.cert.clone();
         let mut server = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified_key)));
         server.alpn_protocols = vec![b"http/1.1".to_vec()];
+
         let chain = Chain { path: cert, certificates: &chain };
         Ok(Some(Tls {
             acceptor: TlsAcceptor::from(Arc::new(server)),
@@ -134,9 +142,9 @@ impl Accepted {
                 timer.has_read();
                 // Box the handshake future, so that it does not enlarge the task of every plaintext connection.
                 let tls = tls.load_full();
-                let shaken = Box::pin(handshake(TcpStream::from_std(socket)?, tls.as_deref(), protocol));
+                let handshaking = Box::pin(handshake(TcpStream::from_std(socket)?, tls.as_deref(), protocol));
                 let stream = tokio::select! {
-                    shaken = shaken => shaken?,
+                    stream = handshaking => stream?,
                     _ = stopping.wait_for(|is_stopping| *is_stopping) => {
                         return Err(io::Error::other("the server is stopping"));
                     }
@@ -157,6 +165,7 @@ async fn handshake(mut socket: TcpStream, tls: Option<&Tls>, protocol: Protocol)
         socket.write_all(&wrong_protocol(protocol)).await?;
         return Err(io::Error::new(ErrorKind::InvalidData, "a client sent plaintext to a TLS port"));
     }
+
     let tls = tls.ok_or_else(|| io::Error::other("there is no certificate"))?;
     Ok(Stream::Tls(Box::new(tls.acceptor.accept(socket).await?)))
 }
@@ -166,6 +175,7 @@ fn wrong_protocol(protocol: Protocol) -> Vec<u8> {
     if protocol == Protocol::Resp {
         return b"-ERR this port requires TLS: connect with --tls or a rediss:// URL\r\n".to_vec();
     }
+
     let response = Problem::tls_required().respond("without-tls");
     let mut answer =
         format!("HTTP/1.1 {}\r\ncontent-length: {}\r\n", response.status(), response.body().len()).into_bytes();

@@ -22,23 +22,25 @@ pub(crate) struct Listener {
 }
 
 impl Listener {
-    /// Listens at `at`, setting `mode` before any client can connect. Fails if another server listens there or the path
-    /// is not a socket.
-    pub(crate) async fn bind(at: SocketPath, mode: u32, backlog: u32) -> anyhow::Result<Listener> {
-        let path = at.get();
+    /// Listens at `socket_path`, setting `mode` before any client can connect. Fails if another server listens there or
+    /// the path is not a socket.
+    pub(crate) async fn bind(socket_path: SocketPath, mode: u32, backlog: u32) -> anyhow::Result<Listener> {
+        let path = socket_path.get();
         let dir = path.parent().context("the path has no file name")?;
+
         // Lock the directory, so that two servers starting together cannot both find a stale socket and then remove
         // each other's.
         let dir = File::open(dir).with_context(|| format!("cannot use the directory {}", dir.display()))?;
         lock(&dir).await?;
         remove_dead(path).await?;
+
         let socket = UnixSocket::new_stream()?;
         socket.bind(path)?;
         let file = fs::symlink_metadata(path).map(|file| (file.dev(), file.ino()))?;
         // Until now the mode came from the umask. That is safe, because the socket refuses connections until it
         // listens.
         fs::set_permissions(path, Permissions::from_mode(mode))?;
-        Ok(Listener { listener: socket.listen(backlog)?, path: at, file })
+        Ok(Listener { listener: socket.listen(backlog)?, path: socket_path, file })
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -90,6 +92,7 @@ async fn remove_dead(path: &Path) -> anyhow::Result<()> {
         }
         Ok(_) => {}
     }
+
     match UnixStream::connect(path).await {
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => {
             fs::remove_file(path).context("cannot remove the old socket")

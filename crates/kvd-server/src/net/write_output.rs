@@ -12,7 +12,7 @@ const SLICES: usize = 32;
 
 /// Returns whether any output remains, in `output` or in the TLS layer.
 #[inline]
-pub(crate) fn is_left(stream: &Stream, output: &Output) -> bool {
+pub(crate) fn has_unsent(stream: &Stream, output: &Output) -> bool {
     output.has_remaining() || stream.has_buffered_output()
 }
 

@@ -84,7 +84,7 @@ impl Channels {
         let Some(Some(text)) = agreed.get(NOTIFY_ENTRY) else { return };
         match text.trim_start_matches(COMMENT).parse() {
             Ok(events) => *locked(&self.events) = events,
-            Err(why) => error!("this version cannot apply the cluster's notify-keyspace-events setting: {why}"),
+            Err(reason) => error!("this version cannot apply the cluster's notify-keyspace-events setting: {reason}"),
         }
     }
 
@@ -108,10 +108,12 @@ impl Channels {
                 Some(pattern) => Push::new(&[b"pmessage", pattern, channel, message]),
             };
             let mut encoded = None;
-            for to in receivers.iter().filter(|to| !to.mailbox.is_closed() && may_see(&to.principal)) {
+            for receiver in
+                receivers.iter().filter(|receiver| !receiver.mailbox.is_closed() && may_see(&receiver.principal))
+            {
                 let encoded =
                     encoded.get_or_insert_with(|| sender.message(Content::Message(encode()), receivers.len()));
-                sender.put(&to.mailbox, Arc::clone(encoded));
+                sender.put(&receiver.mailbox, Arc::clone(encoded));
             }
         });
     }
@@ -173,6 +175,7 @@ impl Channels {
         if let Some(receivers) = stripe.get(channel) {
             see(None, receivers);
         }
+
         if naming == Naming::Shard {
             return;
         }
@@ -213,17 +216,22 @@ impl Channels {
     }
 
     /// Disconnects every subscriber that can receive keyspace notifications, because some were missed.
-    pub(crate) fn notifications_missed(&self, why: &str) {
+    pub(crate) fn notifications_missed(&self, reason: &str) {
         if !self.events().is_on() {
             return;
         }
+
         let disconnect = |naming, table: &Table| {
             let affected = table.iter().filter(|(name, _)| receives_keyspace_events(naming, name));
-            affected
-                .flat_map(|(_, receivers)| receivers)
-                .for_each(|receiver| receiver.mailbox.disconnect(&self.mailboxes, why));
+            for receiver in affected.flat_map(|(_, receivers)| receivers) {
+                receiver.mailbox.disconnect(&self.mailboxes, reason);
+            }
         };
-        self.channels.iter().for_each(|stripe| disconnect(Naming::Channel, &locked(stripe)));
-        self.patterns().iter().for_each(|patterns| disconnect(Naming::Pattern, patterns));
+        for stripe in &self.channels {
+            disconnect(Naming::Channel, &locked(stripe));
+        }
+        if let Some(patterns) = self.patterns() {
+            disconnect(Naming::Pattern, &patterns);
+        }
     }
 }

@@ -37,10 +37,12 @@ impl Feed {
         if let Some(feed) = current.upgrade() {
             return feed;
         }
+
         let (running, dropped) = oneshot::channel();
         let keys = TrackedKeys::new(&channels.mailboxes.buffers);
         let feed = Arc::new(Feed { channels: Arc::clone(channels), engine: engine.clone(), keys, _running: running });
         *current = Arc::downgrade(&feed);
+
         let following = follow(Arc::downgrade(&feed), feed.watch(), dropped);
         tokio::task::spawn_blocking(|| Handle::current().block_on(following));
         feed
@@ -51,19 +53,27 @@ impl Feed {
     }
 
     fn dispatch(&self, commits: &[Change]) {
-        let (events, broadcasts) = (self.channels.events(), self.keys.broadcasts());
-        let (mut sender, mut channel, mut count) = (self.channels.sender(), Vec::new(), 0);
+        let events = self.channels.events();
+        let broadcasts = self.keys.broadcasts();
+        let mut sender = self.channels.sender();
+        let mut channel = Vec::new();
+        let mut count = 0;
+
         for commit in commits {
-            let (revision, mut place) = (commit.revision(), EffectCursor::default());
-            while let Some(effect) = commit.next_effect(&mut place, |_| true) {
+            let revision = commit.revision();
+            let mut cursor = EffectCursor::default();
+            while let Some(effect) = commit.next_effect(&mut cursor, |_| true) {
                 match &effect {
                     Effect::Put { key, .. } | Effect::Patch { key, .. } | Effect::Delete { key, .. } => {
                         self.keys.changed(&mut sender, key, revision);
-                        broadcasts.iter().for_each(|broadcast| broadcast.changed(&mut sender, key, revision));
+                        for broadcast in &broadcasts {
+                            broadcast.changed(&mut sender, key, revision);
+                        }
                     }
                     Effect::Clear(database) => self.keys.flush(&mut sender, Some(*database), revision),
                 }
                 self.channels.notify(&mut sender, events, &effect, &mut channel);
+
                 count += 1;
                 if count % EFFECTS_AT_ONCE == 0 {
                     sender.wake();
@@ -74,10 +84,10 @@ impl Feed {
 
     /// Handles a gap in the commits up to `revision`: flushes client caches and disconnects notification subscribers.
     fn missed(&self, revision: Revision) {
-        const WHY: &str = "notifications and tracking fell behind the writes by more than watch.retain_bytes";
-        warn!("{WHY}: flushing all client-side caches");
+        const REASON: &str = "notifications and tracking fell behind the writes by more than watch.retain_bytes";
+        warn!("{REASON}: flushing all client-side caches");
         self.keys.flush(&mut self.channels.sender(), None, revision);
-        self.channels.notifications_missed(WHY);
+        self.channels.notifications_missed(REASON);
     }
 }
 
@@ -87,6 +97,7 @@ async fn follow(feed: Weak<Feed>, mut watch: Watch, mut dropped: oneshot::Receiv
             commits = poll_fn(|context| watch.poll_commits(context, COMMITS_AT_ONCE)) => commits,
             _ = &mut dropped => return,
         };
+
         let Some(feed) = feed.upgrade() else { return };
         if let Ok(commits) = commits {
             // An empty batch means that the server is stopping.

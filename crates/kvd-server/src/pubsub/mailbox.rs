@@ -18,10 +18,10 @@ use tracing::warn;
 const WAITING_BYTES_MAX: usize = 32 << 20;
 
 /// The memory counted for one queue slot, doubled because a queue may be half empty.
-const PLACE_BYTES: usize = 2 * size_of::<usize>();
+const SLOT_BYTES: usize = 2 * size_of::<usize>();
 
 /// The capacity that an empty queue retains.
-const KEPT_PLACES: usize = 32;
+const KEPT_SLOTS: usize = 32;
 
 /// The divisor of `memory.max` that gives each of the budgets for queued messages, subscriptions and tracked keys.
 const MEMORY_SHARE: u64 = 16;
@@ -72,7 +72,7 @@ pub(crate) struct Mailbox {
     /// Whether the mailbox has stopped accepting messages. It is written only while the queue's lock is held.
     is_closed: AtomicBool,
     waker: Waker,
-    ending: Option<AbortHandle>,
+    abort_handle: Option<AbortHandle>,
 }
 
 #[derive(Default)]
@@ -107,9 +107,10 @@ impl Mailboxes {
     }
 
     /// Creates the mailbox of the connection `id`.
-    pub(crate) fn create(&self, id: u64, waker: Waker, ending: Option<AbortHandle>) -> Arc<Mailbox> {
+    pub(crate) fn create(&self, id: u64, waker: Waker, abort_handle: Option<AbortHandle>) -> Arc<Mailbox> {
         let (has_messages, is_closed) = Default::default();
-        let mailbox = Arc::new(Mailbox { id, queue: Mutex::default(), has_messages, is_closed, waker, ending });
+        let mailbox = Arc::new(Mailbox { id, queue: Mutex::default(), has_messages, is_closed, waker, abort_handle });
+
         let mut all = locked(&self.all);
         if all.len() == all.capacity() {
             all.retain(|mailbox| mailbox.strong_count() > 0);
@@ -142,8 +143,9 @@ impl Mailbox {
             bytes >= bytes_min
         });
         let taken = messages.drain(..last.map_or(messages.len(), |last| last + 1)).collect();
+
         if messages.is_empty() {
-            messages.shrink_to(KEPT_PLACES);
+            messages.shrink_to(KEPT_SLOTS);
             self.has_messages.store(false, Ordering::Relaxed); // Relaxed: the queue's lock orders writes to this flag
         }
         taken
@@ -168,11 +170,13 @@ impl Mailbox {
     }
 
     /// Disconnects the client, because it would otherwise miss a message.
-    pub(crate) fn disconnect(&self, mailboxes: &Mailboxes, why: &str) {
+    pub(crate) fn disconnect(&self, mailboxes: &Mailboxes, reason: &str) {
         if self.close() {
-            warn!(client = self.id, "a subscriber was disconnected: {why}");
+            warn!(client = self.id, "a subscriber was disconnected: {reason}");
             mailboxes.disconnected.fetch_add(1, Ordering::Relaxed); // Relaxed: this count guards no other data
-            self.ending.iter().for_each(AbortHandle::abort);
+            if let Some(task) = &self.abort_handle {
+                task.abort();
+            }
         }
     }
 }
@@ -187,6 +191,7 @@ impl<'s> PushSender<'s> {
         if self.excess_bytes() > 0 {
             self.disconnect_slowest();
         }
+
         let bytes = size_of::<PushMessage>()
             + match &content {
                 Content::Message(push) => push.bytes(),
@@ -197,7 +202,7 @@ impl<'s> PushSender<'s> {
         Arc::new(PushMessage {
             content,
             bytes,
-            _counted: sums.map(|sum| Counted::new(sum, bytes + receivers * PLACE_BYTES)),
+            _counted: sums.map(|sum| Counted::new(sum, bytes + receivers * SLOT_BYTES)),
         })
     }
 
@@ -210,6 +215,7 @@ impl<'s> PushSender<'s> {
             drop(queue);
             return mailbox.disconnect(self.mailboxes, "its backlog of messages exceeded 32 MiB");
         }
+
         if queue.messages.is_empty() {
             mailbox.has_messages.store(true, Ordering::Release); // Release: pairs with the Acquire load in `has_messages`
             self.to_wake.push(mailbox.waker.clone());
@@ -226,7 +232,9 @@ impl<'s> PushSender<'s> {
 
     /// Wakes the receivers of the messages enqueued so far.
     pub(crate) fn wake(&mut self) {
-        self.to_wake.drain(..).for_each(Waker::wake);
+        for waker in self.to_wake.drain(..) {
+            waker.wake();
+        }
     }
 
     fn excess_bytes(&self) -> usize {
@@ -238,6 +246,7 @@ impl<'s> PushSender<'s> {
         let bytes = |mailbox: &Mailbox| locked(&mailbox.queue).bytes;
         let mut mailboxes: Vec<_> = locked(&self.mailboxes.all).iter().filter_map(Weak::upgrade).collect();
         mailboxes.sort_by_cached_key(|mailbox| Reverse((mailbox.is_closed(), bytes(mailbox))));
+
         // A disconnected client holds some messages until its task ends. Count them as freed, so that no other client
         // is disconnected because of them.
         let mut soon_free = 0;

@@ -35,38 +35,42 @@ impl Relay {
         if let Some(relay) = current.upgrade() {
             return Ok(relay);
         }
+
         let partitions = 0..store.partitions().map_or(0, |partitions| partitions.count());
         let starts = try_join_all(partitions.clone().map(|partition| store.changes(partition, None))).await?;
         let mut tasks = JoinSet::new();
         for (partition, start) in partitions.zip(starts) {
             tasks.spawn_local(follow(Arc::clone(channels), store.clone(), Rc::clone(auth), partition, start.place));
         }
+
         let relay = Arc::new(Relay { _tasks: tasks });
         *current = Arc::downgrade(&relay);
         Ok(relay)
     }
 }
 
-async fn follow(channels: Arc<Channels>, store: Store, auth: Rc<AuthCache>, partition: u16, mut place: u64) {
+async fn follow(channels: Arc<Channels>, store: Store, auth: Rc<AuthCache>, partition: u16, mut revision: u64) {
     let mut channel = Vec::new();
     loop {
         // Just retry. A partition without a leader makes no commits, so nothing is missed.
-        let Ok(next) = store.changes(partition, Some(place)).await else { continue };
-        place = next.place;
+        let Ok(next) = store.changes(partition, Some(revision)).await else { continue };
+        revision = next.place;
         if next.changes.is_none() {
             channels.notifications_missed(MISSED);
         }
-        let (events, mut changes) = (channels.events(), next.changes.unwrap_or_default().into_iter());
+
+        let events = channels.events();
+        let mut changes = next.changes.unwrap_or_default().into_iter();
         if changes.len() > 0 && events.is_on() && auth.requires_auth() {
             // The subscribers' tokens must be checked against every revocation that precedes these changes.
             store.sync().await;
         }
+
         while changes.len() > 0 {
             let mut sender = channels.sender();
-            changes
-                .by_ref()
-                .take(CHANGES_AT_ONCE)
-                .for_each(|change| channels.notify(&mut sender, events, &change.effect(), &mut channel));
+            for change in changes.by_ref().take(CHANGES_AT_ONCE) {
+                channels.notify(&mut sender, events, &change.effect(), &mut channel);
+            }
             drop(sender);
             tokio::task::yield_now().await;
         }

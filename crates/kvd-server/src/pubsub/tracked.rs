@@ -94,7 +94,8 @@ impl Cache {
 
 impl Broadcast {
     pub(crate) fn changed(&self, sender: &mut PushSender<'_>, key: &Key<'_>, revision: Revision) {
-        let (cache, name) = (&self.cache, key.as_bytes());
+        let cache = &self.cache;
+        let name = key.as_bytes();
         let before = &self.prefixes[..self.prefixes.partition_point(|prefix| **prefix <= *name)];
         let is_wanted = before.last().is_some_and(|prefix| name.starts_with(prefix));
         let is_new = revision.0 > cache.emptied.load(Ordering::Relaxed); // a stale value only causes an extra invalidation
@@ -111,9 +112,11 @@ impl Shard {
         let bytes = |notes: &Vec<TrackingEntry>| {
             if notes.is_empty() { 0 } else { KEY_BYTES + key.len() + notes.capacity() * NOTE_BYTES }
         };
+
         let before = bytes(notes);
         change(notes);
         let after = bytes(notes);
+
         if notes.is_empty() {
             self.notes.remove(key);
         }
@@ -176,12 +179,15 @@ impl TrackedKeys {
             shard.notes.insert(key.into(), Vec::with_capacity(1));
         }
         shard.change(key, |notes| {
-            let Err(at) = notes.binary_search_by_key(&Arc::as_ptr(cache), |note| note.cache.as_ptr()) else { return };
-            notes.insert(at, TrackingEntry { cache: Arc::downgrade(cache), revision });
+            let Err(index) = notes.binary_search_by_key(&Arc::as_ptr(cache), |note| note.cache.as_ptr()) else {
+                return;
+            };
+            notes.insert(index, TrackingEntry { cache: Arc::downgrade(cache), revision });
             if notes.len() == notes.capacity() {
                 notes.retain(|note| note.cache.strong_count() > 0);
             }
         });
+
         while shard.bytes > sender.mailboxes.share_bytes() / SHARDS {
             shard.evict_after(sender, key);
         }
@@ -211,9 +217,9 @@ impl TrackedKeys {
     /// visible revision.
     pub(crate) fn flush(&self, sender: &mut PushSender<'_>, database: Option<Database>, revision: Revision) {
         for cache in locked(&self.caches).values() {
-            let is_meant = database.is_none_or(|database| cache.receiver.principal.sees_database(database));
+            let is_affected = database.is_none_or(|database| cache.receiver.principal.sees_database(database));
             // Relaxed is enough, because `emptied` changes only under the `caches` lock.
-            if is_meant && cache.emptied.fetch_max(revision.0, Ordering::Relaxed) < revision.0 {
+            if is_affected && cache.emptied.fetch_max(revision.0, Ordering::Relaxed) < revision.0 {
                 cache.invalidate(sender, None, None);
             }
         }

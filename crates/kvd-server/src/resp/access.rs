@@ -33,7 +33,7 @@ pub(crate) fn access_of_action<'p>(action: &'p Action<'_>, database: Database) -
         Action::Scan(scan) => Access::Scan(database, glob::literal_prefix(scan.pattern.unwrap_or_default())),
         Action::RandomKey => Access::Scan(database, b""),
         Action::DbSize => Access::Count,
-        Action::SwapDb(one, other) => Access::Swap(Databases::from(*one).with(*other)),
+        Action::SwapDb(first, second) => Access::Swap(Databases::from(*first).with(*second)),
         Action::ScriptFlush => Access::Control("script flush"),
         Action::Publish { channel, .. } => publishing(channel),
         _ => Access::Connection,
@@ -64,10 +64,10 @@ pub(crate) fn check_inside(spec: &CommandSpec, access: &Access<'_>, inside: &str
     }
 }
 
-/// Rejects a script's call if it needs another partition. `own` is the replica that runs the script, or `None` for a
+/// Rejects a script's call if it needs another partition. `replica` runs the script, and is `None` for a
 /// cross-partition script. `has_keys` says whether the script declared any keys.
 pub(crate) fn check_call(
-    own: Option<Partition>,
+    replica: Option<Partition>,
     has_keys: bool,
     spec: &CommandSpec,
     access: &Access<'_>,
@@ -76,14 +76,16 @@ pub(crate) fn check_call(
     if spec.name == "info" {
         return Err("ERR a script cannot call INFO in a partitioned store; nothing was done".into());
     }
-    let mut elsewhere = None;
+
+    let mut foreign_key = None;
     access.each_key(&mut |_, key, _| {
         // A script without keys runs in any partition, so it would find a key only by chance.
-        if elsewhere.is_none() && own.is_some_and(|own| !has_keys || own.of.of(key) != own.number) {
-            elsewhere = Some(shown(key).into_owned());
+        if foreign_key.is_none() && replica.is_some_and(|replica| !has_keys || replica.of.of(key) != replica.number) {
+            foreign_key = Some(shown(key).into_owned());
         }
     });
-    let Some(key) = elsewhere else { return Ok(()) };
-    let why = if has_keys { "which is in a different partition from its KEYS" } else { "but has no KEYS" };
-    Err(format!("ERR the script uses the key '{key}', {why}; nothing was done. Pass each key in KEYS").into())
+
+    let Some(key) = foreign_key else { return Ok(()) };
+    let reason = if has_keys { "which is in a different partition from its KEYS" } else { "but has no KEYS" };
+    Err(format!("ERR the script uses the key '{key}', {reason}; nothing was done. Pass each key in KEYS").into())
 }

@@ -27,7 +27,9 @@ pub(crate) async fn run(
     batch: &RespBatch,
     plans: &[Plan<'_>],
 ) -> Option<BatchResponse> {
-    let (receipt, auth, now) = (store.receipt(batch.reads()), &service.worker.auth, service.worker.clock.get());
+    let receipt = store.receipt(batch.reads());
+    let auth = &service.worker.auth;
+    let now = service.worker.clock.get();
     if store.confirms_reads()
         && batch.needs() != RpcTarget::Any
         && (receipt.leadership.is_none() || store.is_follower())
@@ -37,17 +39,22 @@ pub(crate) async fn run(
     if let Err(error) = service.shared.scripts.adopt(batch.scripts.iter().flatten().map(|text| &text[..])) {
         return Some(batch.refused(batch.requests.len(), &error));
     }
+
     let login = Login::of(batch.who.resolve(auth), auth.version(), now);
     let mut session = Session::new(service, None, login, service.shared.clients.unlisted(now));
-    (session.store, session.database, session.receipt) = (Some(store), batch.database, receipt);
+    session.store = Some(store);
+    session.database = batch.database;
+    session.receipt = receipt;
     session.output.set_protocol(if batch.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 });
     let buffers = session.acquire_buffers();
+
     let mut wait = None;
     let count = execute(&mut session, store, batch, plans, &mut wait).await;
     let len = session.output.len();
     if outbound::is_refused() || !batch.may_write && !outbound::claim(len) {
         return None;
     }
+
     let answers = session.output.take_all();
     session.release_buffers(buffers);
     match store.barrier(session.receipt).await {
@@ -59,10 +66,12 @@ pub(crate) async fn run(
         }
         Err(_) => return None,
     }
+
     if store.has_keys() && !store.is_replica() {
         // Deliver the published messages here, because this server leads the node group and so serves all subscribers.
         Box::pin(session.release(true)).await;
     }
+
     let messages = session.outbox.drain(..).filter_map(|(notification, _)| match notification {
         Notification::Message(message) => Some(message),
         Notification::Changed(..) | Notification::Cleared(..) => None,
@@ -86,19 +95,22 @@ async fn execute(
     plans: &[Plan<'_>],
     wait: &mut Option<Wait>,
 ) -> usize {
-    let (requests, database) = (&batch.requests, batch.database);
+    let requests = &batch.requests;
+    let database = batch.database;
     if store.is_clock_paused()
         && requests.iter().any(|request| plan(&request).is_ok_and(|(_, plan)| needs_clock(store, &plan, database)))
     {
         store.wait_for_clock().await;
     }
-    let known = &session.service.shared.scripts;
+
+    let cached_scripts = &session.service.shared.scripts;
     let may_run = |request: Request<'_>| {
-        batch.scripts.is_some() || scripts::digest(&request).is_none_or(|digest| known.has(digest))
+        batch.scripts.is_some() || scripts::digest(&request).is_none_or(|digest| cached_scripts.has(digest))
     };
     // Only writes need an estimate. Reads reserve their exact response size afterwards.
-    let mut sizes = Sizes::new(session, usize::MAX).filter(|_| batch.may_write);
+    let mut sizes = if batch.may_write { Sizes::new(session, usize::MAX) } else { None };
     let mut estimate = |request: Request<'_>, plan| sizes.as_mut().map_or(0, |sizes| sizes.of(&request, plan));
+
     if let Some(watched) = &batch.watched {
         if !requests.iter().all(may_run)
             || !outbound::admit(requests.iter().map(|request| estimate(request, None)).sum())
@@ -121,7 +133,9 @@ async fn execute(
         }
         return requests.len();
     }
-    let (mut pipeline, mut count) = (Pipeline::new(requests, None), 0);
+
+    let mut pipeline = Pipeline::new(requests, None);
+    let mut count = 0;
     // Run the requests one at a time. These responses are copied, so a chunk of large values would use a lot of memory.
     for request in requests.iter() {
         if session.output.len() >= OUTPUT_BYTES_MAX
@@ -134,7 +148,9 @@ async fn execute(
             *wait = Box::pin(blocking::attempt_for_node(session, &request.in_database(database), ticket)).await;
             return usize::from(!outbound::is_refused());
         }
-        (pipeline.rest, pipeline.planned) = (count..count + 1, plans.get(count).cloned());
+
+        pipeline.rest = count..count + 1;
+        pipeline.planned = plans.get(count).cloned();
         // Only WAIT blocks here. It names no key, so the batch holds no latch.
         let mut blocked = if let Pause::Blocked(blocked) = pipeline.run(session).await { Some(blocked) } else { None };
         while let Some(Blocked { waiting, .. }) = blocked {
@@ -145,6 +161,7 @@ async fn execute(
         }
         count += 1;
     }
+
     if count > 0 {
         // The requests that ran must not be retried, so clear the response budget's rejection and report success. The next
         // RPC resumes at the rejected request.

@@ -80,6 +80,7 @@ impl<'r> Chunk<'r> {
             run_gets(session, store, &[key.as_bytes()]);
             return true;
         }
+
         // Allocate the full capacity at once to avoid reallocations.
         self.gets.reserve_exact(self.capacity - self.gets.len());
         self.gets.push(key);
@@ -92,15 +93,21 @@ impl<'r> Chunk<'r> {
         if !self.gets.is_empty() {
             self.run(session);
         }
+
         let (command, kind) = as_one(commands, format);
-        if let Some(store) = session.store.filter(|_| self.capacity == 1) {
+        if let Some(store) = session.store
+            && self.capacity == 1
+        {
             let commands = slice::from_ref(&command);
             if !needs_lane(session, commands) && run_commands(session, store, commands, &[kind]) == 1 {
                 return true;
             }
-            (self.commands, self.kinds, self.is_stalled) = (vec![command], vec![kind], true);
+            self.commands = vec![command];
+            self.kinds = vec![kind];
+            self.is_stalled = true;
             return false;
         }
+
         self.commands.reserve_exact(self.capacity - self.commands.len());
         self.kinds.reserve_exact(self.capacity - self.kinds.len());
         self.commands.push(command);
@@ -110,14 +117,21 @@ impl<'r> Chunk<'r> {
 
     /// Executes the commands in the chunk, and empties it. Returns `false` if the chunk has stalled instead.
     pub(crate) fn run(&mut self, session: &mut Session<'_>) -> bool {
-        let Some(store) = session.store.filter(|_| self.len() > 0) else { return true };
+        let Some(store) = session.store else { return true };
+        if self.len() == 0 {
+            return true;
+        }
+
         if self.commands.is_empty() && can_read_visible(session, store) {
             let mut keys: [&[u8]; CHUNK] = [&[]; CHUNK];
-            keys.iter_mut().zip(&self.gets).for_each(|(place, key)| *place = key.as_bytes());
+            for (slot, key) in keys.iter_mut().zip(&self.gets) {
+                *slot = key.as_bytes();
+            }
             run_gets(session, store, &keys[..self.gets.len()]);
             self.gets.clear();
             return true;
         }
+
         self.kinds.extend(self.gets.iter().map(|_| ReplyKind::One(ReplyFormat::Value)));
         self.commands.extend(self.gets.drain(..).map(|key| Command::Get { key }));
         self.is_stalled = needs_lane(session, &self.commands);
@@ -136,7 +150,9 @@ impl<'r> Chunk<'r> {
     /// Executes the commands of a stalled chunk. Returns `false` if it stopped because the output is full, and must be called
     /// again.
     pub(crate) async fn resume(&mut self, session: &mut Session<'_>) -> bool {
-        let (shared, Some(store)) = (&session.service.shared, session.store) else { return true };
+        let shared = &session.service.shared;
+        let Some(store) = session.store else { return true };
+
         while self.is_stalled && session.output.len() < OUTPUT_BYTES_MAX {
             // The whole chunk is one turn in the lane.
             let lane = self.commands.iter().find_map(|command| shared.contention.taken_lane(command));
@@ -145,6 +161,7 @@ impl<'r> Chunk<'r> {
             if self.run_commands(session, store) || session.output.len() >= OUTPUT_BYTES_MAX {
                 break;
             }
+
             drop(turn);
             run_long(session, self.commands.remove(0), self.kinds.remove(0), &|_| true).await;
             self.is_stalled = false;
@@ -184,10 +201,15 @@ pub(crate) fn run_gets(session: &mut Session<'_>, store: &Store, keys: &[&[u8]])
             None => session.output.null(),
         }
     });
+
     match looked_up {
         Ok(()) => {}
         // Authorize the keys one by one, because only some of them may be denied.
-        Err(_) if keys.len() > 1 => keys.chunks(1).for_each(|key| run_gets(session, store, key)),
+        Err(_) if keys.len() > 1 => {
+            for key in keys.chunks(1) {
+                run_gets(session, store, key);
+            }
+        }
         Err(denied) => session.write_error(&session.error(denied)),
     }
 }
@@ -200,27 +222,35 @@ fn write_collection(output: &mut Output, collection: &Collection) {
 
 /// Executes commands up to the first that is too long for this thread, and returns how many have been answered.
 fn run_commands(session: &mut Session<'_>, store: &Store, commands: &[Command<'_>], kinds: &[ReplyKind]) -> usize {
-    let (mut next_kind, mut first_time) = (kinds.iter(), None);
+    let mut next_kind = kinds.iter();
+    let mut first_time = None;
     let mut tracked = if session.tracking().is_some() { commands } else { &[] }.iter();
     let principal = Rc::clone(&session.login.principal);
+
     let executed = store.execute_each(&principal, commands, session.receipt.position, |result, position| {
         if matches!(result, Err(Error::TooLong)) {
             return;
         }
-        if let (Some(command), Ok(reply)) = (tracked.next(), &result) {
+        if let Some(command) = tracked.next()
+            && let Ok(reply) = &result
+        {
             session.note_writes(command, reply, position);
         }
+
         let kind = *next_kind.next().expect("every command has a reply format");
         // Use a time no older than the command's, so that a reported TTL never exceeds the TTL that was set.
-        let (first, latest) = (*first_time.get_or_insert_with(|| store.now()), store.command_time());
-        write_reply(session, kind, if latest.elapsed_ms > first.elapsed_ms { latest } else { first }, result, position);
+        let first = *first_time.get_or_insert_with(|| store.now());
+        let latest = store.command_time();
+        let now = if latest.elapsed_ms > first.elapsed_ms { latest } else { first };
+        write_reply(session, kind, now, result, position);
     });
+
     match executed {
         Ok(()) => kinds.len() - next_kind.len(),
         // Authorize the commands one by one, because only some of them may be denied.
         Err(_) if commands.len() > 1 => {
             let singles = commands.chunks(1).zip(kinds.chunks(1));
-            singles.take_while(|(one, kind)| run_commands(session, store, one, kind) == 1).count()
+            singles.take_while(|(command, kind)| run_commands(session, store, command, kind) == 1).count()
         }
         Err(denied) => {
             session.write_error(&session.error(denied));
@@ -267,13 +297,16 @@ pub(crate) async fn write_answer(session: &mut Session<'_>, answer: Answer) {
     if answer.size() < LONG_WORK_BYTES {
         return session.output.answer(&answer);
     }
-    let (mut output, account) = (Output::new(session.output.protocol()), session.account());
+
+    let mut output = Output::new(session.output.protocol());
+    let account = session.account();
     let _charged = account.map(|account| account.charge(answer.size()));
     let encoding = blocking::run(move |_| {
         output.answer(&answer);
         drop(answer);
         output.take_all()
     });
+
     match (Box::pin(encoding).await, account) {
         // The connection sends a response of this size before it runs another command, so it never waits for memory that it
         // holds itself.
@@ -301,6 +334,7 @@ pub(crate) async fn execute(
     if let Some(lane) = session.service.shared.contention.taken_lane(&command) {
         drop(Box::pin(lane.lock()).await);
     }
+
     let long_run = LongRun::new(&session.service.shared, session.store, session.lazy_account());
     let (brief, long);
     let command = if is_long && session.store.is_some_and(Store::has_keys) {
@@ -312,11 +346,14 @@ pub(crate) async fn execute(
         brief = command;
         CommandRef::Brief(&brief)
     };
+
     match session.execute(command, needs_values, &long_run).await {
         // A forwarded read is sent again once its sender has the memory, so do not encode its result in vain.
         Ok(Executed { result: Ok(reply), .. }) if !long_run.admits(&command, &reply) => None,
         Ok(Executed { result, receipt: Receipt { position, .. }, partitions, .. }) => {
-            result.iter().for_each(|reply| session.note_writes(&command, reply, position));
+            if let Ok(reply) = &result {
+                session.note_writes(&command, reply, position);
+            }
             Some((result, position, partitions.map(|versions| versions.now).or(session.store.map(Store::now))?))
         }
         // The sender of a forwarded batch waits for response memory and then sends the request again.

@@ -49,7 +49,7 @@ pub(crate) struct Client {
     /// Whether the connection is sending push messages while its blocking command waits.
     is_delivering: AtomicBool,
     /// Aborts the connection's task from any thread.
-    pub(crate) ending: Option<AbortHandle>,
+    pub(crate) abort_handle: Option<AbortHandle>,
     info: Mutex<ClientInfo>,
     /// Wakes the connection's task.
     waker: Waker,
@@ -117,7 +117,7 @@ impl Client {
     pub(crate) fn new(
         info: Option<&ConnectionInfo>,
         now: Instant,
-        ending: Option<AbortHandle>,
+        abort_handle: Option<AbortHandle>,
         waker: Waker,
     ) -> Client {
         let (address, local) = info.map_or((None, None), |info| (info.address, info.local));
@@ -134,12 +134,13 @@ impl Client {
             queued: None,
             unblock: None,
         };
+
         Client {
             address,
             local,
             since: now,
             is_delivering: AtomicBool::new(false),
-            ending,
+            abort_handle,
             info: Mutex::new(info),
             waker,
             mailbox: OnceLock::new(),
@@ -162,7 +163,9 @@ impl Client {
     }
 
     fn mailbox(&self, id: u64, channels: &Channels) -> Arc<Mailbox> {
-        Arc::clone(self.mailbox.get_or_init(|| channels.mailboxes.create(id, self.waker.clone(), self.ending.clone())))
+        Arc::clone(
+            self.mailbox.get_or_init(|| channels.mailboxes.create(id, self.waker.clone(), self.abort_handle.clone())),
+        )
     }
 
     /// Formats the connection's line for CLIENT LIST.
@@ -172,6 +175,7 @@ impl Client {
         let db = info.database;
         let multi = info.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
         let Listening { channels, patterns, shard_channels, tracking_flags, redirect } = info.listening;
+
         let flag = |is_true, flag| if is_true { flag } else { "" };
         let flags = [
             flag(info.listening.is_subscriber(), "P"),
@@ -182,6 +186,7 @@ impl Client {
         .concat();
         let flags = if flags.is_empty() { "N" } else { &flags };
         let redirect = if info.listening.is_tracking() { redirect } else { -1 };
+
         format!(
             "id={id} addr={} laddr={} name={} age={} idle={} flags={flags} db={db} sub={channels} psub={patterns} \
              ssub={shard_channels} multi={multi} cmd={} user={} redir={redirect} resp={} lib-name={} lib-ver={}",
@@ -216,7 +221,8 @@ impl Clients {
 
     /// Adds a connection to the registry and assigns its ID. `member` is this server's ID in its cluster, or 0.
     pub(crate) fn register(&self, client: Client, member: u64) -> Registered<'_> {
-        let (client, first_id) = (Arc::new(client), member % ID_RANGES * IDS_OF_MEMBER);
+        let client = Arc::new(client);
+        let first_id = member % ID_RANGES * IDS_OF_MEMBER;
         let id = first_id + self.count.fetch_add(1, Ordering::Relaxed) + 1; // Relaxed: IDs only need to be unique
         locked(&self.open).insert(id, Arc::clone(&client));
         Registered { clients: self, entry: client, id }
@@ -227,26 +233,30 @@ impl Clients {
         Registered { clients: self, entry: Arc::new(Client::new(None, now, None, Waker::noop().clone())), id: 0 }
     }
 
-    /// Aborts the connections that match the filter, and returns their IDs. The connection `own` is not aborted,
+    /// Aborts the connections that match the filter, and returns their IDs. The connection `caller_id` is not aborted,
     /// because it closes itself.
-    pub(crate) fn kill(&self, kill: &Kill<'_>, own: u64) -> Vec<u64> {
-        let is = |wanted: Option<&[u8]>, address| wanted.is_none_or(|wanted| shown(address).as_bytes() == wanted);
-        let is_meant = |id: &u64, client: &mut Arc<Client>| {
+    pub(crate) fn kill(&self, kill: &Kill<'_>, caller_id: u64) -> Vec<u64> {
+        let matches_address =
+            |wanted: Option<&[u8]>, address| wanted.is_none_or(|wanted| shown(address).as_bytes() == wanted);
+        let matches_filter = |id: &u64, client: &mut Arc<Client>| {
             !kill.is_of_other_type
                 && kill.is_subscriber.is_none_or(|wanted| locked(&client.info).listening.is_subscriber() == wanted)
-                && (kill.with_self || *id != own)
+                && (kill.with_self || *id != caller_id)
                 && kill.id.is_none_or(|wanted| u64::try_from(wanted) == Ok(*id))
-                && is(kill.address, client.address)
-                && is(kill.local, client.local)
+                && matches_address(kill.address, client.address)
+                && matches_address(kill.local, client.local)
                 && kill.user.is_none_or(|user| locked(&client.info).user.as_bytes() == user)
         };
+
         // Remove the entries now, so that a second CLIENT KILL does not count connections that are still closing.
-        let meant: Vec<_> = locked(&self.open).extract_if(.., is_meant).collect();
+        let killed: Vec<_> = locked(&self.open).extract_if(.., matches_filter).collect();
         // Abort after releasing the registry lock, because a closing connection takes that lock too.
-        for (_, client) in meant.iter().filter(|(id, _)| *id != own) {
-            client.ending.iter().for_each(AbortHandle::abort);
+        for (_, client) in killed.iter().filter(|(id, _)| *id != caller_id) {
+            if let Some(task) = &client.abort_handle {
+                task.abort();
+            }
         }
-        meant.into_iter().map(|(id, _)| id).collect()
+        killed.into_iter().map(|(id, _)| id).collect()
     }
 
     /// Returns the IDs of the connections that pass the filter.

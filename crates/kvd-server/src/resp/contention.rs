@@ -62,8 +62,10 @@ impl ContentionQueue {
         match command {
             _ if !self.any_taken() => None,
             Command::Operation(operation) => {
-                let written = operation.keys.iter().filter(|own| own.is_written);
-                written.map(|own| self.of(own.key.database(), own.key.as_bytes())).find(|lane| lane.try_lock().is_err())
+                let written = operation.keys.iter().filter(|operand| operand.is_written);
+                written
+                    .map(|operand| self.of(operand.key.database(), operand.key.as_bytes()))
+                    .find(|lane| lane.try_lock().is_err())
             }
             Command::Transaction(transaction) => {
                 transaction.commands.iter().find_map(|command| self.taken_lane(command))
@@ -82,6 +84,7 @@ impl ContentionQueue {
         // A common order prevents a deadlock between two long commands.
         lanes.sort_unstable_by_key(|lane| std::ptr::from_ref(*lane));
         lanes.dedup_by_key(|lane| std::ptr::from_ref(*lane));
+
         let mut guards = Vec::with_capacity(lanes.len());
         for lane in lanes {
             self.takers.fetch_add(1, Ordering::Relaxed); // Relaxed: a stale count affects only fairness
@@ -92,12 +95,17 @@ impl ContentionQueue {
         guards
     }
 
-    /// Acquires a key's lane (its striped lock) for a job whose previous run lasted `took`. Returns `None` if the
+    /// Acquires a key's lane (its striped lock) for a job whose previous run lasted `duration`. Returns `None` if the
     /// deadline passes first.
-    pub(crate) async fn take(&self, key: &Key<'_>, took: Duration, end: Instant) -> Option<ContentionGuard<'_>> {
+    pub(crate) async fn take(
+        &self,
+        key: &Key<'_>,
+        duration: Duration,
+        deadline: Instant,
+    ) -> Option<ContentionGuard<'_>> {
         self.takers.fetch_add(1, Ordering::Relaxed); // Relaxed: a stale count affects only fairness
-        let mut lane = ContentionGuard { takers: &self.takers, held: None, lease: 2 * took + LEASE_SLACK };
-        lane.held = Some(timeout_at(end.into(), self.of(key.database(), key.as_bytes()).lock()).await.ok()?);
+        let mut lane = ContentionGuard { takers: &self.takers, held: None, lease: 2 * duration + LEASE_SLACK };
+        lane.held = Some(timeout_at(deadline.into(), self.of(key.database(), key.as_bytes()).lock()).await.ok()?);
         Some(lane)
     }
 }
@@ -115,9 +123,9 @@ impl ContentionGuard<'_> {
     /// Awaits a job's run, and holds the job's lane (its striped lock) until the run finishes or the lease expires.
     pub(crate) async fn keep<T>(lane: Option<ContentionGuard<'_>>, mut run: impl Future<Output = T> + Unpin) -> T {
         if let Some(lane) = lane
-            && let Ok(ran) = timeout(lane.lease, &mut run).await
+            && let Ok(result) = timeout(lane.lease, &mut run).await
         {
-            return ran;
+            return result;
         }
         run.await
     }

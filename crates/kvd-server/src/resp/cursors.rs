@@ -43,7 +43,8 @@ pub(crate) struct Cursors {
 
 impl Cursors {
     pub(crate) fn of(store: &Store) -> Cursors {
-        Cursors { term: store.member().filter(|_| store.is_replica()).map(|member| member.cluster().term()) }
+        let member = if store.is_replica() { store.member() } else { None };
+        Cursors { term: member.map(|member| member.cluster().term()) }
     }
 
     /// Returns the tag that identifies the cursor's key order, and the number of distinct tags.
@@ -96,8 +97,11 @@ mod tests {
             let next_hash = !step.wrapping_mul(0x9e37_79b9_7f4a_7c15);
             let start = Cursor { epoch: Epoch(next_hash as u32), next_hash: 0, is_keyed: step % 2 == 0 };
             let cursor = Cursor { next_hash, ..start };
-            let (standalone, replica) = (Cursors::default(), Cursors { term: Some(step) });
-            let (plain, partial) = (standalone.encode(cursor), replica.encode(cursor));
+            let standalone = Cursors::default();
+            let replica = Cursors { term: Some(step) };
+
+            let plain = standalone.encode(cursor);
+            let partial = replica.encode(cursor);
             assert!(plain.max(join(255, partial)) < 10_u64.pow(14));
             assert_eq!(split(join(255, partial)), (255, partial));
             assert_eq!(standalone.decode(plain, start), round_down(cursor));

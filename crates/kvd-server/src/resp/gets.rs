@@ -22,28 +22,33 @@ const SKIPS: u8 = 32;
 #[inline]
 pub(crate) fn answer_plain_gets(session: &mut Session<'_>, input: &[u8]) -> usize {
     let Some(store) = plain_get::read(input).and_then(|_| store_for_plain_gets(session)) else { return 0 };
-    session.newest = Some(kvd_redis::GET);
+    session.last_command = Some(kvd_redis::GET);
+
     let mut answered = 0;
     while session.output.len() < OUTPUT_BYTES_MAX && answered < ANSWERED_BYTES_MAX {
-        let (mut keys, mut count) = ([&[][..]; CHUNK], 0);
+        let mut keys = [&[][..]; CHUNK];
+        let mut count = 0;
         while count < CHUNK
             && let Some((key, len)) = plain_get::read(&input[answered..])
         {
             keys[count] = key;
-            (count, answered) = (count + 1, answered + len);
+            count += 1;
+            answered += len;
         }
+
         if count > 0 {
             session.service.traffic.requests.add(count);
             let recorder = &session.service.worker.recorder;
-            let begun = recorder.begin_gets(Protocol::Resp);
+            let started = recorder.begin_gets(Protocol::Resp);
             run_gets(session, store, &keys[..count]);
             recorder
-                .end_gets(Protocol::Resp, begun, &keys[..count], || (session.database, session.client.entry.address));
+                .end_gets(Protocol::Resp, started, &keys[..count], || (session.database, session.client.entry.address));
         }
         if count < CHUNK {
             break;
         }
     }
+
     session.record_activity();
     answered
 }
@@ -72,7 +77,8 @@ pub(crate) fn store_for_partitioned_gets<'s>(session: &mut Session<'s>, input: &
 
 /// Like [`answer_plain_gets`], in a partitioned store. Stops at the first GETs that must be routed like other requests.
 pub(crate) async fn answer_partitioned_gets(session: &mut Session<'_>, store: &Store, input: &[u8]) -> usize {
-    let (mut answered, mut keys) = (0, Vec::new());
+    let mut answered = 0;
+    let mut keys = Vec::new();
     while session.output.len() < OUTPUT_BYTES_MAX && answered < ANSWERED_BYTES_MAX {
         let mut end = answered;
         keys.clear();
@@ -85,31 +91,37 @@ pub(crate) async fn answer_partitioned_gets(session: &mut Session<'_>, store: &S
         if keys.is_empty() {
             break;
         }
+
         // The client's permissions may have changed while the previous GETs waited.
         session.refresh_auth();
-        let (begun, principal) = (Instant::now(), Rc::clone(&session.login.principal));
-        let Some(all) = store.get_in_partitions(&principal, session.database, &keys, session.receipt.reads).await
+        let started = Instant::now();
+        let principal = Rc::clone(&session.login.principal);
+        let Some(values) = store.get_in_partitions(&principal, session.database, &keys, session.receipt.reads).await
         else {
-            (session.gets_begun, session.gets_to_skip) = (Some(begun), SKIPS);
+            session.gets_started = Some(started);
+            session.gets_to_skip = SKIPS;
             break;
         };
-        for value in all {
+        for value in values {
             match value {
                 Some(value) => session.output.value(&value),
                 None => session.output.null(),
             }
         }
+
         // These GETs can wait for another node, so all of them are timed.
         session.service.worker.recorder.record(&Finished {
             operation: Operation::of_command(Some(kvd_redis::GET)),
             count: keys.len(),
-            duration: begun.elapsed(),
+            duration: started.elapsed(),
             client: session.client.entry.address,
             keys: Some(&|index, see: SeeKey<'_>| see(session.database, keys[index])),
         });
         session.service.traffic.requests.add(keys.len());
-        (session.newest, answered) = (Some(kvd_redis::GET), end);
+        session.last_command = Some(kvd_redis::GET);
+        answered = end;
     }
+
     session.record_activity();
     answered
 }

@@ -65,8 +65,11 @@ pub(crate) fn text(shared: &Shared, wanted: &[&[u8]], stats: Option<StatsAnswer>
     let stats = stats.map(|stats| status::with_process(server, stats));
     let statistics = shared.baseline.since(|| Statistics::read(server, &shared.clients, stats.as_ref()));
     let source = InfoSource { shared, server, store: server.backend.get().map(Backend::info), stats, statistics };
+
     let is_named = |name: &str| wanted.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
-    let (is_all, is_default) = (ALL.into_iter().any(is_named), wanted.is_empty() || is_named("default"));
+    let is_all = ALL.into_iter().any(is_named);
+    let is_default = wanted.is_empty() || is_named("default");
+
     let mut lines = Lines(String::new());
     for (name, section) in SECTIONS {
         if is_all || is_default && !OPTIONAL.contains(&name) || is_named(name) {
@@ -140,8 +143,10 @@ fn clients(lines: &mut Lines, source: &InfoSource<'_>) {
 
 fn memory(lines: &mut Lines, source: &InfoSource<'_>) {
     let Some(stats) = &source.stats else { return };
-    let (used, limit) = (stats.memory.used, stats.memory.limit.unwrap_or(0));
+    let used = stats.memory.used;
+    let limit = stats.memory.limit.unwrap_or(0);
     let human = |bytes: u64| ByteSize::b(bytes).display().iec_short().to_string();
+
     lines.field("used_memory", used);
     lines.field("used_memory_human", human(used));
     if let Some(rss) = stats.memory.rss {
@@ -150,14 +155,17 @@ fn memory(lines: &mut Lines, source: &InfoSource<'_>) {
         lines.field("mem_fragmentation_ratio", format_args!("{:.2}", rss as f64 / used.max(1) as f64));
         lines.field("mem_fragmentation_bytes", i128::from(rss) - i128::from(used));
     }
+
     let peak = source.server.activity.memory_peak_bytes(used);
     lines.field("used_memory_peak", peak);
     lines.field("used_memory_peak_human", human(peak));
     lines.field("used_memory_peak_perc", format_args!("{:.2}%", 100.0 * used as f64 / peak.max(1) as f64));
+
     let dataset = stats.key_bytes + stats.value_bytes;
     lines.field("used_memory_overhead", used.saturating_sub(dataset));
     lines.field("used_memory_dataset", dataset);
     lines.field("used_memory_dataset_perc", format_args!("{:.2}%", 100.0 * dataset as f64 / used.max(1) as f64));
+
     lines.field("number_of_cached_scripts", source.shared.scripts.count());
     lines.field("maxmemory", limit);
     lines.field("maxmemory_human", human(limit));
@@ -166,28 +174,32 @@ fn memory(lines: &mut Lines, source: &InfoSource<'_>) {
 }
 
 fn persistence(lines: &mut Lines, source: &InfoSource<'_>) {
-    let (last, is_under_way) = last_snapshot(source.server);
+    let (last, is_in_progress) = last_snapshot(source.server);
     let durability = source.store.as_ref().and_then(|store| store.durability.as_ref());
     let is_ok = |is_ok: bool| if is_ok { "ok" } else { "err" };
+
     lines.field("loading", u8::from(source.stats.is_none()));
     // Revisions of different partitions can't be compared.
-    if let (Some(stats), Some(durability), false) = (&source.stats, &durability, is_partitioned(source.server)) {
+    if let Some(stats) = &source.stats
+        && let Some(durability) = durability
+        && !is_partitioned(source.server)
+    {
         let saved = durability.snapshot.map_or(0, |revision| revision.0);
         lines.field("rdb_changes_since_last_save", stats.revision.saturating_sub(saved));
     }
-    lines.field("rdb_bgsave_in_progress", u8::from(is_under_way));
+    lines.field("rdb_bgsave_in_progress", u8::from(is_in_progress));
     lines.field("rdb_last_save_time", last.made_ms / 1_000);
     lines.field("rdb_last_bgsave_status", is_ok(last.failure.is_none()));
+
     lines.field("aof_enabled", u8::from(durability.is_some()));
-    lines.field(
-        "aof_last_write_status",
-        is_ok(
-            durability.as_ref().is_none_or(|durability| durability.failure.is_none()) && store_error(source).is_none(),
-        ),
-    );
+    let is_journal_ok =
+        durability.is_none_or(|durability| durability.failure.is_none()) && store_error(source).is_none();
+    lines.field("aof_last_write_status", is_ok(is_journal_ok));
     // The journal is never rewritten. Segments are deleted once a snapshot covers them.
     lines.field("aof_rewrite_in_progress", 0);
-    if let (Some(stats), Some(_)) = (&source.stats, durability) {
+    if let Some(stats) = &source.stats
+        && durability.is_some()
+    {
         lines.field("aof_current_size", stats.durability.journal_bytes);
     }
 }
@@ -196,17 +208,22 @@ fn stats(lines: &mut Lines, source: &InfoSource<'_>) {
     let traffic = &source.shared.clients.traffic;
     let [request_rate, receive_rate, send_rate] = traffic.per_second(traffic.totals(), Instant::now());
     let kib = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
-    source.statistics.fields.iter().for_each(|(name, count)| lines.field(name, count));
+
+    for (name, count) in &source.statistics.fields {
+        lines.field(name, count);
+    }
     lines.field("total_error_replies", source.statistics.totals.errors(Protocol::Resp));
     lines.field("instantaneous_ops_per_sec", request_rate);
     lines.field("instantaneous_input_kbps", kib(receive_rate));
     lines.field("instantaneous_output_kbps", kib(send_rate));
     // Connections over the limit wait instead of being rejected.
     lines.field("rejected_connections", 0);
+
     let channels = &source.server.channels;
     lines.field("pubsub_channels", channels.count(Naming::Channel));
     lines.field("pubsub_patterns", channels.count(Naming::Pattern));
     lines.field("pubsubshard_channels", channels.count(Naming::Shard));
+
     let feed = locked(&source.shared.feed).upgrade();
     lines.field("tracking_total_keys", feed.map_or(0, |feed| feed.keys.count()));
     let disconnected = channels.mailboxes.disconnected.load(Ordering::Relaxed); // Relaxed: this count guards no other data
@@ -215,7 +232,8 @@ fn stats(lines: &mut Lines, source: &InfoSource<'_>) {
 
 fn command_stats(lines: &mut Lines, source: &InfoSource<'_>) {
     for (name, total) in source.statistics.commands() {
-        let (calls, usec) = (total.requests, total.durations.sum_us());
+        let calls = total.requests;
+        let usec = total.durations.sum_us();
         let per_call = usec as f64 / total.durations.count().max(1) as f64;
         lines.field(&format!("cmdstat_{name}"), format_args!("calls={calls},usec={usec},usec_per_call={per_call:.2}"));
     }
@@ -248,16 +266,17 @@ fn cpu(lines: &mut Lines, _: &InfoSource<'_>) {
     let Ok(stat) = fs::read_to_string("/proc/self/stat") else { return };
     // The process name in parentheses can contain any character. User and system time are the 12th and 13th fields
     // after it.
-    let mut behind = stat.rsplit(')').next().unwrap_or_default().split_ascii_whitespace().skip(11);
+    let mut fields = stat.rsplit(')').next().unwrap_or_default().split_ascii_whitespace().skip(11);
     for name in ["used_cpu_user", "used_cpu_sys"] {
-        let Some(Ok(ticks)) = behind.next().map(str::parse::<u64>) else { return };
+        let Some(Ok(ticks)) = fields.next().map(str::parse::<u64>) else { return };
         lines.field(name, format_args!("{:.2}", ticks as f64 / rustix::param::clock_ticks_per_second() as f64));
     }
 }
 
 /// Returns the error of a partitioned store, if a journal has failed or the key counts are incomplete.
 fn store_error<'a>(source: &'a InfoSource<'_>) -> Option<&'a str> {
-    source.stats.as_ref().filter(|_| is_partitioned(source.server))?.durability.error.as_deref()
+    let stats = source.stats.as_ref()?;
+    if is_partitioned(source.server) { stats.durability.error.as_deref() } else { None }
 }
 
 fn cluster(lines: &mut Lines, source: &InfoSource<'_>) {
@@ -269,7 +288,7 @@ fn cluster(lines: &mut Lines, source: &InfoSource<'_>) {
 
 fn keyspace(lines: &mut Lines, source: &InfoSource<'_>) {
     let Some(stats) = &source.stats else { return };
-    let others = stats.databases.iter().map(|(number, one)| (*number, one.keys, one.expires));
+    let others = stats.databases.iter().map(|(number, database)| (*number, database.keys, database.expires));
     // The counts for database 0 are the totals minus those of the other databases.
     let first = others.clone().fold((0, stats.keys, stats.expires), |(_, keys, expires), other| {
         (0, keys.saturating_sub(other.1), expires.saturating_sub(other.2))

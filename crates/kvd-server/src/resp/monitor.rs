@@ -46,6 +46,7 @@ impl Monitors {
         let Some(spec) = kvd_redis::find(request).ok().filter(|spec| !spec.flags.has(Flags::ADMIN)) else {
             return;
         };
+
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let mut line =
             format!("{}.{:06} [{} {}]", now.as_secs(), now.subsec_micros(), request.database(), shown(address));
@@ -59,10 +60,13 @@ impl Monitors {
                 break;
             }
         }
+
         let mut sender = channels.sender();
         let mailboxes = locked(&self.mailboxes);
         let message = sender.message(Content::Line(line), mailboxes.len());
-        mailboxes.values().for_each(|mailbox| sender.put(mailbox, Arc::clone(&message)));
+        for mailbox in mailboxes.values() {
+            sender.put(mailbox, Arc::clone(&message));
+        }
     }
 
     fn change(&self, change: impl FnOnce(&mut BTreeMap<u64, Arc<Mailbox>>)) {

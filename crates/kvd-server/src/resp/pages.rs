@@ -84,28 +84,33 @@ impl Pages<'_> {
     /// Returns the next cursor, which is 0 at the end, and the next keys. The caller must still match them against the
     /// pattern.
     pub(crate) fn scan(&mut self, request: &ScanRequest, cursors: Cursors) -> Result<(u64, Vec<Key<'static>>), Error> {
-        let (database, count) = (request.prefix.database(), request.count.min(LIST_ITEMS_MAX));
+        let database = request.prefix.database();
+        let count = request.count.min(LIST_ITEMS_MAX);
         let indexed_count = count.max(INDEXED_SCAN_COUNT);
         // Without the ordered index, the count limits the keys that are examined, as in Redis.
-        let (prefix, count) = match !request.prefix.is_empty() && self.lists_from_index(&request.prefix, indexed_count)
-        {
-            true => (request.prefix.borrow(), indexed_count),
-            false => (Key::empty().in_database(database), count),
+        let uses_index = !request.prefix.is_empty() && self.lists_from_index(&request.prefix, indexed_count);
+        let (prefix, count) = if uses_index {
+            (request.prefix.borrow(), indexed_count)
+        } else {
+            (Key::empty().in_database(database), count)
         };
+
         let first = cursors.decode(request.cursor, self.cursor(database, 0));
         let mut start_hash = first.next_hash;
-        let mut place = Some(first).filter(|_| start_hash != 0);
+        let mut cursor = (start_hash != 0).then_some(first);
         let mut keys = Vec::new();
         loop {
-            let page = match self.page(&prefix, place, count) {
+            let page = match self.page(&prefix, cursor, count) {
                 // The order of the keys has just changed, so the scan starts again.
-                Err(Error::StaleCursor) if place.is_some() => {
-                    (place, start_hash) = (None, 0);
+                Err(Error::StaleCursor) if cursor.is_some() => {
+                    cursor = None;
+                    start_hash = 0;
                     keys.clear();
                     continue;
                 }
                 page => page?,
             };
+
             let has_type = |item: &PageItem| {
                 request
                     .type_name
@@ -113,6 +118,7 @@ impl Pages<'_> {
                     .is_none_or(|name| name.eq_ignore_ascii_case(item.entry.type_name().as_bytes()))
             };
             keys.extend(page.items.into_iter().filter(has_type).map(|item| item.key));
+
             let Some(next) = page.cursor else { return Ok((0, keys)) };
             let rounded = cursors::round_down(next);
             // Return only if the rounded cursor is past the starting position, so that the scan makes progress. This
@@ -122,7 +128,7 @@ impl Pages<'_> {
                 while keys.pop_if(|key| self.is_ahead_of(key, rounded)).is_some() {}
                 return Ok((cursors.encode(rounded), keys));
             }
-            place = Some(next);
+            cursor = Some(next);
         }
     }
 
@@ -136,7 +142,9 @@ impl Pages<'_> {
     ) -> Result<Vec<Key<'static>>, Error> {
         // A prefix that is not a valid key cannot match any key.
         let Ok(prefix) = Key::new(glob::literal_prefix(pattern)) else { return Ok(Vec::new()) };
-        let (prefix, limit, values) = (prefix.in_database(database), LIST_ITEMS_MAX, ListValues::None);
+        let prefix = prefix.in_database(database);
+        let limit = LIST_ITEMS_MAX;
+        let values = ListValues::None;
         let mut sorted =
             ListSorted { prefix: prefix.borrow(), delimiter: None, limit, after: None, rest: None, values };
         let is_sorted = match self {
@@ -145,12 +153,16 @@ impl Pages<'_> {
             }
             _ => false,
         };
-        let (mut keys, mut bytes, mut cursor) = (Vec::new(), 0, None);
+
+        let mut keys = Vec::new();
+        let mut bytes = 0;
+        let mut cursor = None;
         loop {
             let items = match self {
                 Pages::View(engine, worker, view) if is_sorted => {
                     let page = view.list_sorted(engine, worker, &sorted)?;
-                    (sorted.after, sorted.rest) = (page.after, page.rest);
+                    sorted.after = page.after;
+                    sorted.rest = page.rest;
                     page.items
                 }
                 _ => {
@@ -159,6 +171,7 @@ impl Pages<'_> {
                     page.items
                 }
             };
+
             let page_keys = items.into_iter().map(|item| item.key).collect();
             let Some(found) = filter_by_pattern(pattern, page_keys, &continues) else { return Ok(keys) };
             bytes += found.iter().map(|key| key.len()).sum::<usize>();
@@ -172,22 +185,27 @@ impl Pages<'_> {
 
     /// Returns a roughly random key, chosen by `hash`.
     pub(crate) fn random(&mut self, database: Database, hash: u64) -> Result<Option<Key<'static>>, Error> {
-        let (mut place, mut has_wrapped) = (Some(self.cursor(database, hash)), false);
+        let mut cursor = Some(self.cursor(database, hash));
+        let mut has_wrapped = false;
         loop {
-            let page = match self.page(&Key::empty().in_database(database), place, 1) {
-                Err(Error::StaleCursor) if place.is_some() => {
-                    place = None;
+            let page = match self.page(&Key::empty().in_database(database), cursor, 1) {
+                Err(Error::StaleCursor) if cursor.is_some() => {
+                    cursor = None;
                     continue;
                 }
                 page => page?,
             };
+
             if let Some(item) = page.items.into_iter().next() {
                 return Ok(Some(item.key));
             }
             match page.cursor {
-                Some(next) => place = Some(next),
+                Some(next) => cursor = Some(next),
                 // There is no key after the random position, so wrap around to the start.
-                None if !has_wrapped => (place, has_wrapped) = (None, true),
+                None if !has_wrapped => {
+                    cursor = None;
+                    has_wrapped = true;
+                }
                 None => return Ok(None),
             }
         }
@@ -200,18 +218,20 @@ pub(crate) fn filter_by_pattern<'k>(
     keys: Vec<Key<'k>>,
     continues: impl Fn() -> bool,
 ) -> Option<Vec<Key<'k>>> {
-    let mut described = Vec::new();
+    let mut matching = Vec::new();
     for key in keys {
         if glob::matches_while(pattern, key.as_bytes(), &continues)? {
-            described.push(key);
+            matching.push(key);
         }
     }
-    Some(described)
+    Some(matching)
 }
 
 pub(crate) fn write_keys(output: &mut Output, keys: &[Key<'_>]) {
     output.array(keys.len());
-    keys.iter().for_each(|key| output.bulk(key.as_bytes()));
+    for key in keys {
+        output.bulk(key.as_bytes());
+    }
 }
 
 pub(crate) fn write_scan(output: &mut Output, cursor: u64, keys: &[Key<'_>]) {
@@ -253,6 +273,7 @@ mod tests {
             let key = Key::new(format!("key:{n}").into_bytes()).unwrap();
             engine.execute(&mut worker, &Command::Set(Set::new(key, "v"))).unwrap();
         }
+
         let mut cursor = 0;
         for _ in 0..50 {
             cursor = Pages::Visible(&engine, &mut worker).scan(&all_keys(cursor, 10), Cursors::default()).unwrap().0;
@@ -266,14 +287,15 @@ mod tests {
         let mut all = BTreeSet::new();
         rest(&engine, &mut worker, cursor, &mut all);
         assert_eq!(all.len(), 1_000);
-        let places: BTreeSet<_> = (0..50_u64)
+
+        let random_keys: BTreeSet<_> = (0..50_u64)
             .map(|n| {
                 Pages::Visible(&engine, &mut worker)
                     .random(Database::ZERO, n.wrapping_mul(0x0123_4567_89ab_cdef))
                     .unwrap()
             })
             .collect();
-        assert!(places.len() > 25 && !places.contains(&None), "{places:?}");
+        assert!(random_keys.len() > 25 && !random_keys.contains(&None), "{random_keys:?}");
     }
 
     /// With this many keys, about 13 pairs share all the hash bits that a cursor stores.
@@ -286,11 +308,15 @@ mod tests {
             let key = Key::new(format!("key:{n}").into_bytes()).unwrap();
             engine.execute(&mut worker, &Command::Set(Set::new(key, "v"))).unwrap();
         }
-        let (mut cursor, mut seen) = (0, BTreeSet::new());
+
+        let mut cursor = 0;
+        let mut seen = BTreeSet::new();
         loop {
             let (next, keys) =
                 Pages::Visible(&engine, &mut worker).scan(&all_keys(cursor, 1), Cursors::default()).unwrap();
-            keys.into_iter().for_each(|key| assert_eq!(seen.replace(key), None));
+            for key in keys {
+                assert_eq!(seen.replace(key), None);
+            }
             if next == 0 {
                 break;
             }

@@ -75,11 +75,13 @@ impl<'r> Pipeline<'r> {
                     return Pause::Full;
                 }
             }
+
             while !self.rest.is_empty() && !session.should_close {
                 if session.output.len() >= OUTPUT_BYTES_MAX {
                     return Pause::Full;
                 }
                 let request = self.requests.get(self.rest.start);
+
                 // The rare futures are boxed so that they do not add to the size of every connection.
                 if session.needs_slow_path {
                     // Routing may run the chunk, and cannot be repeated if the chunk stalls.
@@ -105,6 +107,7 @@ impl<'r> Pipeline<'r> {
                         }
                     }
                 }
+
                 self.rest.start += 1;
                 if request.len() > CHUNK && session.server.outbound.is_full() {
                     Box::pin(self.wait_for_memory(session, &request)).await;
@@ -121,10 +124,12 @@ impl<'r> Pipeline<'r> {
                 }
                 self.lap(session);
             }
+
             if self.chunk.run(session) {
                 break;
             }
         }
+
         if !self.pending.is_empty() && !Box::pin(self.pending.drain(session)).await {
             return Pause::Full;
         }
@@ -148,9 +153,10 @@ impl<'r> Pipeline<'r> {
                 return Rest::Nothing;
             }
         };
-        session.newest = Some(spec);
+        session.last_command = Some(spec);
         let index = self.rest.start - 1;
         self.stopwatch.note(index, spec);
+
         let plan = if let Some(plan) = self.planned.take() {
             Ok(plan)
         } else if session.needs_auth(spec) {
@@ -170,6 +176,7 @@ impl<'r> Pipeline<'r> {
         } else {
             spec.plan(&request.in_database(session.database))
         };
+
         match plan {
             Ok(Plan::Get(key)) => {
                 if !self.chunk.push_get(session, key) {
@@ -210,7 +217,9 @@ impl<'r> Pipeline<'r> {
     /// of them can use a lot of memory.
     async fn wait_for_memory(&mut self, session: &mut Session<'_>, request: &Request<'_>) {
         let is_mget = request.get(0).eq_ignore_ascii_case(b"mget") && !session.login.is_unauthenticated();
-        if let Some(account) = session.account().filter(|_| is_mget) {
+        if let Some(account) = session.account()
+            && is_mget
+        {
             self.chunk.run(session);
             // Wait for capacity, then drop the reservation. If the client does not read the response, the connection charges
             // its actual size to the response budget.

@@ -39,11 +39,12 @@ pub(crate) async fn route<'s, 'r>(
     index: usize,
     request: Request<'r>,
 ) -> Next<'s, 'r> {
-    let (found, request) = (kvd_redis::find(&request).ok(), request.in_database(session.database));
+    let found = kvd_redis::find(&request).ok();
+    let request = request.in_database(session.database);
     let spec = found.filter(|spec| !session.needs_auth(spec) && session.store.is_some());
     let is_queued = spec.is_some_and(|spec| session.queue.is_some() && !spec.flags.has(Flags::NOW));
     // Without a plan, the request loop queues the request or reports its error.
-    let plan = spec.filter(|_| !is_queued).and_then(|spec| Some((spec, spec.plan(&request).ok()?)));
+    let plan = if is_queued { None } else { spec.and_then(|spec| Some((spec, spec.plan(&request).ok()?))) };
 
     if let Some((spec, plan)) = &plan {
         if (session.is_follower || session.is_relaxed) && !can_serve_locally(session, spec, plan) {
@@ -63,6 +64,7 @@ pub(crate) async fn route<'s, 'r>(
         }
         _ => Ok(None),
     };
+
     let is_muted = session.replies.mutes(found);
     let keeps_state = is_muted == session.replies.muted_from.is_some();
     let joins = keeps_state && session.listener.is_none() && matches!(destination, Ok(Some(to)) if pending.accepts(to));
@@ -78,12 +80,14 @@ pub(crate) async fn route<'s, 'r>(
         chunk.run(session);
         session.set_muted(is_muted).await;
     }
+
     let screened = session.screen(&request);
     if !matches!(screened, Screened::Run) {
         chunk.run(session);
         session.answer_screened(&screened);
         return Next::Handled(None);
     }
+
     match (destination, plan) {
         (Err(error), _) => session.write_error(&error),
         (Ok(Some(to)), Some((spec, plan))) => {
@@ -123,7 +127,8 @@ fn can_serve_locally(session: &Session<'_>, spec: &CommandSpec, plan: &Plan<'_>)
         _ if session.needs_auth(spec) => true,
         // Forward unknown credentials, because the leader may have a token that is not replicated here yet.
         Plan::Action(Action::Auth(credentials) | Action::Hello(Hello { credentials: Some(credentials), .. })) => {
-            let (credentials, now) = (client_credentials(*credentials), session.now());
+            let credentials = client_credentials(*credentials);
+            let now = session.now();
             session
                 .service
                 .worker
@@ -149,7 +154,8 @@ async fn needs_leader(session: &mut Session<'_>, spec: &CommandSpec, plan: &Plan
     let is_blocking = matches!(plan, Plan::Action(Action::Blocking(_)));
     if session.is_follower && !is_blocking && access_of(plan, session.database).is_key_read() {
         let caught_up = session.store?.wait_read_index().await;
-        (session.has_read_index, is_late) = (matches!(caught_up, Ok(true)), caught_up.is_err());
+        session.has_read_index = matches!(caught_up, Ok(true));
+        is_late = caught_up.is_err();
         if session.has_read_index {
             // Catching up may have changed the client's permissions.
             session.refresh_auth();
@@ -157,6 +163,7 @@ async fn needs_leader(session: &mut Session<'_>, spec: &CommandSpec, plan: &Plan
         }
         session.refresh_store();
     }
+
     if !session.is_follower {
         session.read_from_now_on(Reads::Linearizable).await;
     }

@@ -25,13 +25,13 @@ const RECENT_MAX: usize = 8;
 /// The script cache shared by all threads.
 #[derive(Default)]
 pub(crate) struct Scripts {
-    known: Mutex<Known>,
+    entries: Mutex<Entries>,
     /// A generation counter that increases when scripts are removed, which invalidates the per-thread caches.
-    forgotten: AtomicU64,
+    generation: AtomicU64,
 }
 
 #[derive(Default)]
-struct Known {
+struct Entries {
     scripts: HashMap<Digest, (Rank, Arc<Script>)>,
     bytes: usize,
     /// The total number of scripts added.
@@ -51,7 +51,7 @@ pub(crate) struct Cache {
     scripts: HashMap<Digest, Handle>,
     /// The scripts whose sources were last hashed, newest first.
     recent: Vec<Handle>,
-    forgotten: u64,
+    generation: u64,
 }
 
 /// A script that a job has cached after its SCRIPT FLUSH.
@@ -110,11 +110,11 @@ impl Scripts {
     /// Returns the script with this hexadecimal SHA-1.
     pub(crate) fn get(&self, digest: &[u8]) -> Option<Arc<Script>> {
         let digest = Digest::parse(digest)?;
-        locked(&self.known).scripts.get(&digest).map(|(_, script)| Arc::clone(script))
+        locked(&self.entries).scripts.get(&digest).map(|(_, script)| Arc::clone(script))
     }
 
     pub(crate) fn count(&self) -> usize {
-        locked(&self.known).scripts.len()
+        locked(&self.entries).scripts.len()
     }
 
     /// Caches a script, evicting others if necessary. `is_loaded` is true for SCRIPT LOAD. Fails if the script is too
@@ -134,40 +134,42 @@ impl Scripts {
     }
 
     fn insert(&self, script: &Arc<Script>, is_loaded: bool) {
-        let known = &mut *locked(&self.known);
-        if let Some(((was_loaded, _), _)) = known.scripts.get_mut(&script.digest()) {
+        let entries = &mut *locked(&self.entries);
+        if let Some(((was_loaded, _), _)) = entries.scripts.get_mut(&script.digest()) {
             *was_loaded |= is_loaded;
             return;
         }
-        if known.bytes + bytes(script) > BYTES_MAX {
-            let mut ranked: Vec<_> = known.scripts.drain().collect();
+
+        if entries.bytes + bytes(script) > BYTES_MAX {
+            let mut ranked: Vec<_> = entries.scripts.drain().collect();
             ranked.sort_unstable_by_key(|(_, (rank, _))| *rank);
             for (digest, (rank, script)) in ranked {
-                if known.bytes > BYTES_MAX - SCRIPT_BYTES_MAX {
-                    known.bytes -= bytes(&script);
+                if entries.bytes > BYTES_MAX - SCRIPT_BYTES_MAX {
+                    entries.bytes -= bytes(&script);
                 } else {
-                    known.scripts.insert(digest, (rank, script));
+                    entries.scripts.insert(digest, (rank, script));
                 }
             }
-            self.forgotten.fetch_add(1, Ordering::Release); // Release: pairs with the Acquire load in `Cache::refresh`
+            self.generation.fetch_add(1, Ordering::Release); // Release: pairs with the Acquire load in `Cache::refresh`
         }
-        known.added += 1;
-        known.bytes += bytes(script);
-        known.scripts.insert(script.digest(), ((is_loaded, known.added), Arc::clone(script)));
+
+        entries.added += 1;
+        entries.bytes += bytes(script);
+        entries.scripts.insert(script.digest(), ((is_loaded, entries.added), Arc::clone(script)));
     }
 
     pub(crate) fn flush(&self) {
-        *locked(&self.known) = Known::default();
-        self.forgotten.fetch_add(1, Ordering::Release); // Release: pairs with the Acquire load in `Cache::refresh`
+        *locked(&self.entries) = Entries::default();
+        self.generation.fetch_add(1, Ordering::Release); // Release: pairs with the Acquire load in `Cache::refresh`
     }
 }
 
 impl Cache {
     /// Empties this cache if scripts were removed from the shared cache.
     fn refresh(&mut self, all: &Scripts) {
-        let forgotten = all.forgotten.load(Ordering::Acquire); // Acquire: pairs with the Release increments in `add` and `flush`
-        if forgotten != self.forgotten {
-            *self = Cache { forgotten, ..Cache::default() };
+        let generation = all.generation.load(Ordering::Acquire); // Acquire: pairs with the Release increments in `add` and `flush`
+        if generation != self.generation {
+            *self = Cache { generation, ..Cache::default() };
         }
     }
 
@@ -188,7 +190,7 @@ impl Cache {
         if let Some(script) = self.scripts.get(&digest) {
             return Some(Rc::clone(script));
         }
-        let script = Rc::new(Arc::clone(&locked(&all.known).scripts.get(&digest)?.1));
+        let script = Rc::new(Arc::clone(&locked(&all.entries).scripts.get(&digest)?.1));
         self.scripts.insert(digest, Rc::clone(&script));
         Some(script)
     }
@@ -200,26 +202,34 @@ mod tests {
 
     #[test]
     fn cache_is_bounded_and_evicts_oldest_eval_scripts_first() {
-        let (scripts, mut cache) = (Scripts::default(), Cache::default());
+        let scripts = Scripts::default();
+        let mut cache = Cache::default();
+
         let digests: Vec<Digest> = (0..20)
             .map(|n| {
                 let script = Arc::new(Script::new(format!("return {n}{}", " ".repeat(1 << 20)).as_bytes()).unwrap());
                 scripts.add(&script, n == 0).unwrap();
-                assert!(cache.find(&scripts, script.digest()).is_some() && locked(&scripts.known).bytes <= BYTES_MAX);
+                assert!(cache.find(&scripts, script.digest()).is_some() && locked(&scripts.entries).bytes <= BYTES_MAX);
                 script.digest()
             })
             .collect();
+
         assert_eq!([0, 1, 18].map(|n| cache.find(&scripts, digests[n]).is_some()), [true, false, true]);
     }
 
     #[test]
     fn script_is_found_by_its_source_until_it_is_flushed() {
-        let (scripts, mut cache) = (Scripts::default(), Cache::default());
+        let scripts = Scripts::default();
+        let mut cache = Cache::default();
         let texts: Vec<_> = (0..=RECENT_MAX).map(|n| format!("return {n}").into_bytes()).collect();
-        texts.iter().for_each(|text| scripts.add(&Arc::new(Script::new(text).unwrap()), false).unwrap());
+        for text in &texts {
+            scripts.add(&Arc::new(Script::new(text).unwrap()), false).unwrap();
+        }
+
         for text in texts.iter().chain(texts.iter().rev()) {
             assert_eq!(cache.find_by_text(&scripts, text).unwrap().text(), text);
         }
+
         scripts.flush();
         assert!(texts.iter().all(|text| cache.find_by_text(&scripts, text).is_none()));
     }

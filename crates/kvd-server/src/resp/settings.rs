@@ -62,6 +62,7 @@ pub(crate) fn get(output: &mut Output, server: &ServerState, patterns: &[&[u8]])
     let is_wanted =
         |name: &str| patterns.iter().any(|pattern| glob::matches(&pattern.to_ascii_lowercase(), name.as_bytes()));
     let found: Vec<_> = settings(server).into_iter().filter(|(name, _)| is_wanted(name)).collect();
+
     output.map(found.len());
     for (name, value) in found {
         // Echo the client's spelling of the name, because it will look up the result under that spelling.
@@ -79,17 +80,20 @@ pub(crate) fn set(server: &ServerState, pairs: &[(&[u8], &[u8])]) -> Result<Agre
     // Cluster members can be configured differently, so a value is known to apply on all members only if it is in the
     // replicated settings.
     let is_member = server.member().is_some();
-    for (at, (name, value)) in pairs.iter().enumerate() {
+
+    for (index, (name, value)) in pairs.iter().enumerate() {
         let shown = error::shown(name);
-        let Some((_, now)) = settings.iter().find(|(known, _)| name.eq_ignore_ascii_case(known.as_bytes())) else {
+        let Some((_, current)) = settings.iter().find(|(setting, _)| name.eq_ignore_ascii_case(setting.as_bytes()))
+        else {
             return Err(format!("ERR Unknown option or number of arguments for CONFIG SET - '{shown}'").into());
         };
-        let failed = |why: &str| {
-            RespError::from(format!("ERR CONFIG SET failed (possibly related to argument '{shown}') - {why}"))
+        let failed = |reason: &str| {
+            RespError::from(format!("ERR CONFIG SET failed (possibly related to argument '{shown}') - {reason}"))
         };
-        if pairs[..at].iter().any(|(earlier, _)| earlier.eq_ignore_ascii_case(name)) {
+        if pairs[..index].iter().any(|(earlier, _)| earlier.eq_ignore_ascii_case(name)) {
             return Err(failed("duplicate parameter"));
         }
+
         let text = String::from_utf8_lossy(value);
         let changed = match &name.to_ascii_lowercase()[..] {
             b"notify-keyspace-events" => {
@@ -97,24 +101,26 @@ pub(crate) fn set(server: &ServerState, pairs: &[(&[u8], &[u8])]) -> Result<Agre
                 (events != server.channels.events()).then_some(NOTIFY_ENTRY)
             }
             b"maxmemory" => {
-                let (max, memory) = (parse_max(&text).map_err(|why| failed(&why))?, server.memory_settings());
+                let max = parse_max(&text).map_err(|reason| failed(&reason))?;
+                let memory = server.memory_settings();
                 let is_in_effect = !is_member && max == Some(memory.current().max.unwrap_or(0));
                 (max != memory.max && !is_in_effect).then_some(MAX_ENTRY)
             }
             b"maxmemory-policy" => {
-                let (policy, memory) = (parse_policy(&text).map_err(|why| failed(&why))?, server.memory_settings());
+                let policy = parse_policy(&text).map_err(|reason| failed(&reason))?;
+                let memory = server.memory_settings();
                 let is_in_effect = !is_member && policy == Some(memory.current().policy);
                 (policy != memory.policy && !is_in_effect).then_some(POLICY_ENTRY)
             }
             b"slowlog-log-slower-than" => {
-                parse_threshold(&text, server.config.slow_log).map_err(|why| failed(&why))?;
+                parse_threshold(&text, server.config.slow_log).map_err(|reason| failed(&reason))?;
                 Some(THRESHOLD_ENTRY)
             }
             b"slowlog-max-len" => {
-                parse_entries_max(&text, server.config.slow_log).map_err(|why| failed(&why))?;
+                parse_entries_max(&text, server.config.slow_log).map_err(|reason| failed(&reason))?;
                 Some(ENTRIES_MAX_ENTRY)
             }
-            _ if now.as_bytes() == *value => None,
+            _ if current.as_bytes() == *value => None,
             _ => return Err(failed("can't set immutable config")),
         };
         entries.extend(changed.map(|entry| (entry.to_owned(), Some(format!("{COMMENT}{text}")))));

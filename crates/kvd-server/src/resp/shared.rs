@@ -76,8 +76,8 @@ pub(crate) struct LongJobs {
 
 impl Default for LongJobs {
     fn default() -> LongJobs {
-        let room = || Arc::new(Semaphore::new(RUNS_MAX));
-        LongJobs { with_scripts: room(), others: room(), kills: watch::Sender::new(()) }
+        let permits = || Arc::new(Semaphore::new(RUNS_MAX));
+        LongJobs { with_scripts: permits(), others: permits(), kills: watch::Sender::new(()) }
     }
 }
 

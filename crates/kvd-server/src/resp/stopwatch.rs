@@ -58,8 +58,13 @@ impl Stopwatch {
 
     /// Ends the current lap, because all requests before index `end` have finished.
     pub(crate) fn lap(&mut self, session: &Session<'_>, end: usize) {
-        let Some(start) = self.start.as_mut().filter(|_| end > self.first) else { return };
-        let (requests, now) = (self.first..end, Instant::now());
+        let Some(start) = self.start.as_mut() else { return };
+        if end <= self.first {
+            return;
+        }
+
+        let requests = self.first..end;
+        let now = Instant::now();
         let run = self.run.as_ref().filter(|(_, run)| run.start <= requests.start && requests.end <= run.end);
         let database = session.queue.as_ref().map_or(session.database, |queue| queue.database);
         let lap = Lap {
@@ -68,7 +73,9 @@ impl Stopwatch {
             duration: now.saturating_duration_since(*start),
             database: (!session.login.is_unauthenticated()).then_some(database),
         };
-        (*start, self.first) = (now, end);
+
+        *start = now;
+        self.first = end;
         if let Some(previous) = self.last.replace(lap) {
             self.earlier.push(previous);
         }
@@ -86,6 +93,7 @@ impl Stopwatch {
             // The wait belongs to the completed laps, not to the requests that follow them.
             self.start = self.start.map(|start| start + waited);
         }
+
         let recorder = &session.service.worker.recorder;
         // The commands that are in the slow log already with this duration, or because of the shared wait.
         let mut logged = Vec::new();
@@ -93,12 +101,13 @@ impl Stopwatch {
             if !logged.is_empty() && recorder.is_slow(lap.duration) {
                 logged.clear();
             }
+
             let mut record = |spec: Option<&'static CommandSpec>, group: Range<usize>| {
                 let keyed = spec.filter(|spec| spec.has_keys()).zip(lap.database);
                 let each_key = |index, see: SeeKey<'_>| {
-                    keyed
-                        .iter()
-                        .for_each(|(spec, database)| keys_of(spec, requests.get(group.start + index), *database, see));
+                    if let Some((spec, database)) = keyed {
+                        keys_of(spec, requests.get(group.start + index), database, see);
+                    }
                 };
                 let finished = Finished {
                     operation: Operation::of_command(spec),
@@ -109,9 +118,14 @@ impl Stopwatch {
                 };
                 recorder.record_once(&finished, &mut logged);
             };
+
             match lap.spec {
                 Some(spec) => record(Some(spec), lap.requests.clone()),
-                None => lap.requests.clone().for_each(|at| record(kvd_redis::find(&requests.get(at)).ok(), at..at + 1)),
+                None => {
+                    for index in lap.requests.clone() {
+                        record(kvd_redis::find(&requests.get(index)).ok(), index..index + 1);
+                    }
+                }
             }
         }
         self.earlier.clear();

@@ -31,14 +31,14 @@ pub(crate) type Totals = [u64; 3];
 
 /// The last sample, and the rate since the sample before it.
 struct Speed {
-    asked: Instant,
+    sampled_at: Instant,
     totals: Totals,
-    in_a_second: Totals,
+    per_second: Totals,
 }
 
 impl Default for Traffic {
     fn default() -> Traffic {
-        let last = Speed { asked: Instant::now(), totals: Totals::default(), in_a_second: Totals::default() };
+        let last = Speed { sampled_at: Instant::now(), totals: Totals::default(), per_second: Totals::default() };
         Traffic { lines: Mutex::default(), last: Mutex::new(last) }
     }
 }
@@ -61,13 +61,14 @@ impl Traffic {
     /// previous rate.
     pub(crate) fn per_second(&self, totals: Totals, now: Instant) -> Totals {
         let mut last = locked(&self.last);
-        let period = now.saturating_duration_since(last.asked);
+        let period = now.saturating_duration_since(last.sampled_at);
         if period >= PERIOD_MIN {
             // Saturate, because concurrent callers may take the lock in a different order than they read the totals.
             let rate = |index: usize| totals[index].saturating_sub(last.totals[index]) as f64 / period.as_secs_f64();
-            *last = Speed { asked: now, totals, in_a_second: std::array::from_fn(|index| rate(index).round() as u64) };
+            *last =
+                Speed { sampled_at: now, totals, per_second: std::array::from_fn(|index| rate(index).round() as u64) };
         }
-        last.in_a_second
+        last.per_second
     }
 }
 
@@ -78,18 +79,21 @@ mod tests {
     #[test]
     fn rate_is_computed_since_last_sample() {
         let traffic = Traffic::default();
-        let begin = traffic.last.lock().unwrap().asked;
+        let begin = traffic.last.lock().unwrap().sampled_at;
         let after = |ms| begin + Duration::from_millis(ms);
-        let (one, other) = (traffic.line(), traffic.line());
-        one.requests.add(1_000);
-        other.requests.add(1_000);
-        other.sent_bytes.add(5_000);
-        let ask = |ms| traffic.per_second(traffic.totals(), after(ms));
-        assert_eq!(ask(999), Totals::default(), "the interval is too short for a rate");
-        assert_eq!(ask(2_000), [1_000, 0, 2_500]);
-        one.requests.add(100);
-        assert_eq!(ask(2_500)[0], 1_000);
-        assert_eq!(ask(4_000), [50, 0, 0]);
+        let first = traffic.line();
+        let second = traffic.line();
+
+        first.requests.add(1_000);
+        second.requests.add(1_000);
+        second.sent_bytes.add(5_000);
+        let rate_at = |ms| traffic.per_second(traffic.totals(), after(ms));
+        assert_eq!(rate_at(999), Totals::default(), "the interval is too short for a rate");
+        assert_eq!(rate_at(2_000), [1_000, 0, 2_500]);
+
+        first.requests.add(100);
+        assert_eq!(rate_at(2_500)[0], 1_000);
+        assert_eq!(rate_at(4_000), [50, 0, 0]);
         assert_eq!(traffic.totals()[0], 2_100);
     }
 }

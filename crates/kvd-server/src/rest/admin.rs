@@ -48,9 +48,12 @@ pub(super) async fn serve(
         _ => Access::Settings,
     };
     principal.authorize(&access)?;
-    let (backend, store) = (server.backend()?, service.worker.store().ok_or_else(|| server.loading())?);
+
+    let backend = server.backend()?;
+    let store = service.worker.store().ok_or_else(|| server.loading())?;
     let revision = store.revision();
     let backup = || server.backups.as_ref().map(|schedule| schedule.stats());
+
     Ok(match operation {
         Operation::Stats => {
             let stats = status::with_process(server, store.stats().await);
@@ -68,8 +71,10 @@ pub(super) async fn serve(
             builder.cluster(revision, &health)
         }
         Operation::Metrics => {
-            let (stats, health) = (status::with_process(server, backend.local_stats()), backend.health().await);
-            let (members, placement) = (backend.members(), backend.placement());
+            let stats = status::with_process(server, backend.local_stats());
+            let health = backend.health().await;
+            let members = backend.members();
+            let placement = backend.placement();
             builder.metrics(
                 env!("CARGO_PKG_VERSION"),
                 &stats,
@@ -138,6 +143,7 @@ async fn readiness(
         State::Loading => Err(server.loading().into()),
         State::Stopping => Err(Problem::stopping()),
     };
+
     match principal {
         Principal::Unauthenticated => readiness.map(|_| builder.probe(None)).map_err(Problem::for_stranger),
         _ => readiness.map(|warning| builder.probe(warning.as_deref())),

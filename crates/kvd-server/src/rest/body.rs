@@ -60,6 +60,7 @@ pub(crate) async fn read<'a>(
         if !reserved.grow(data.len()) {
             return Err(Problem::busy());
         }
+
         if read.is_empty() && body.is_end_stream() {
             return Ok((Bytes::copy_from_slice(&data), reserved));
         }
@@ -69,6 +70,7 @@ pub(crate) async fn read<'a>(
         }
         read.extend_from_slice(&data);
     }
+
     read.shrink_to_fit();
     Ok((Bytes::from(read), reserved))
 }
@@ -79,7 +81,7 @@ pub(crate) async fn read_short(body: &mut Incoming, bytes_max: usize, limits: &L
     let whole = timeout(limits.body_idle_timeout, Limited::new(body, bytes_max).collect());
     match whole.await.map_err(|_| Problem::request_timeout())? {
         Ok(whole) => Ok(whole.to_bytes()),
-        Err(why) if why.is::<LengthLimitError>() => Err(Problem::unexpected_body(&Method::DELETE)),
+        Err(error) if error.is::<LengthLimitError>() => Err(Problem::unexpected_body(&Method::DELETE)),
         Err(_) => Err(Problem::incomplete_body()),
     }
 }
@@ -87,11 +89,11 @@ pub(crate) async fn read_short(body: &mut Incoming, bytes_max: usize, limits: &L
 /// Drains the body of a rejected request, so that the client sees the response instead of a connection reset. Stops if
 /// the client stalls or sends more than the batch size limit.
 pub(crate) async fn discard(mut body: Incoming, limits: Limits) {
-    let mut left = limits.batch_bytes_max;
+    let mut remaining = limits.batch_bytes_max;
     while let Ok(Some(Ok(frame))) = timeout(limits.body_idle_timeout, body.frame()).await {
         let length = frame.data_ref().map_or(0, Bytes::len);
-        match left.checked_sub(length) {
-            Some(rest) => left = rest,
+        match remaining.checked_sub(length) {
+            Some(rest) => remaining = rest,
             None => return,
         }
     }

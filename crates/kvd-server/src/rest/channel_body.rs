@@ -40,8 +40,11 @@ pub(crate) struct StreamAborted(StoreError);
 
 /// Creates a streaming body, and the writer that produces it.
 pub(crate) fn channel(server: &ServerState, timer: &ConnectionTimer, streaming: Streaming) -> (ChannelBody, Writer) {
-    let ((sender, frames), account) = (tokio::sync::mpsc::channel(1), Arc::clone(timer.account.get(&server.outbound)));
-    (ChannelBody { frames, _streaming: streaming }, Writer { frames: sender, buffers: server.buffers.clone(), account })
+    let (sender, frames) = tokio::sync::mpsc::channel(1);
+    let account = Arc::clone(timer.account.get(&server.outbound));
+    let body = ChannelBody { frames, _streaming: streaming };
+    let writer = Writer { frames: sender, buffers: server.buffers.clone(), account };
+    (body, writer)
 }
 
 impl Writer {
@@ -58,26 +61,26 @@ impl Writer {
 
     /// Like `write`, for a frame whose memory is already counted.
     pub(super) async fn send(&self, frame: Bytes) {
-        if let Ok(room) = self.frames.reserve().await {
-            room.send(Ok(frame));
+        if let Ok(permit) = self.frames.reserve().await {
+            permit.send(Ok(frame));
         }
     }
 
     /// Aborts the response with an error.
     pub(crate) async fn abort(&self, error: StoreError) {
-        let broken = StreamAborted(error);
-        warn!("{broken}");
-        if let Ok(room) = self.frames.reserve().await {
-            room.send(Err(broken));
+        let aborted = StreamAborted(error);
+        warn!("{aborted}");
+        if let Ok(permit) = self.frames.reserve().await {
+            permit.send(Err(aborted));
         }
     }
 
-    pub(crate) fn has_left(&self) -> bool {
+    pub(crate) fn is_disconnected(&self) -> bool {
         self.frames.is_closed()
     }
 
     /// Waits until the client disconnects.
-    pub(crate) async fn is_left(&self) {
+    pub(crate) async fn disconnected(&self) {
         self.frames.closed().await;
     }
 }

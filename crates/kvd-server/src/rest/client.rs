@@ -106,6 +106,7 @@ impl HttpClientState {
         if let Some(owner) = &self.owner {
             return Ok(Rc::clone(owner));
         }
+
         if let Some(last) = &*self.last.borrow()
             && last.version == authenticator.version
             && now < last.until
@@ -124,13 +125,11 @@ impl HttpClientState {
         authorization: Option<&[u8]>,
         now: Instant,
     ) -> Result<Rc<Principal>, Problem> {
-        let admitted = match authenticator
-            .find_by_certificate(&self.info.names, now)
-            .filter(|_| authorization.is_none())
-        {
-            Some(admitted) => admitted,
-            None => authenticator.find(&authorization::read(authorization)?, now).ok_or_else(Problem::wrong_token)?,
+        let admitted = match authenticator.find_by_certificate(&self.info.names, now) {
+            Some(admitted) if authorization.is_none() => admitted,
+            _ => authenticator.find(&authorization::read(authorization)?, now).ok_or_else(Problem::wrong_token)?,
         };
+
         let principal =
             Rc::new(Principal::Authenticated(AuthenticatedUser { token: admitted.token, address: self.info.address }));
         let authorization = authorization.map(<[u8]>::to_vec);

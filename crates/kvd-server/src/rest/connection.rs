@@ -40,6 +40,7 @@ pub(crate) async fn serve(
     let client = service.client_state(info, is_private);
     let socket = Socket::new(stream, &timer, &service.spare, &service.server.buffers);
     let mut stop_signal = pin!(stop_requested(&stopping).fuse());
+
     // Received bytes of requests that have not been handled yet.
     let mut read = Bytes::new();
     loop {
@@ -54,6 +55,7 @@ pub(crate) async fn serve(
                 _ = &mut stop_signal => return Ok(()),
             }
         }
+
         read = match service.fast_path.serve(&socket, &client, &timer, read).await? {
             Remaining::Nothing => Bytes::new(),
             Remaining::End => return Ok(()),
@@ -90,6 +92,7 @@ async fn serve_with_hyper(
             Ok::<_, Infallible>(response)
         })
     };
+
     socket.pass_to_hyper(read);
     let mut connection = service.http.serve_connection(socket.clone(), service_fn(serve));
     let turn = poll_fn(|context| {
@@ -100,6 +103,7 @@ async fn serve_with_hyper(
         }
         socket.poll_turn(context, ended)
     });
+
     let turn = turn.await;
     socket.send_rest().await?;
     Ok(match turn? {

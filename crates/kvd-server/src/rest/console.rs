@@ -41,6 +41,7 @@ pub(super) fn serve(config: &Config, request: ConsoleRequest<'_>, head: &Parts) 
     if !config.console {
         return Err(Problem::console_disabled());
     }
+
     let builder =
         SECURITY_HEADERS.iter().fold(Response::builder(), |builder, (name, value)| builder.header(*name, *value));
     let response = match request {
@@ -51,9 +52,10 @@ pub(super) fn serve(config: &Config, request: ConsoleRequest<'_>, head: &Parts) 
             if list_items(&head.headers, IF_NONE_MATCH).any(|etag| etag == file.etag) {
                 builder.status(StatusCode::NOT_MODIFIED).body(Bytes::new())
             } else {
-                let (builder, body) = match accepts_gzip(&head.headers) {
-                    true => (builder.header(CONTENT_ENCODING, "gzip"), Bytes::from_static(file.gzip)),
-                    false => (builder, file.decompressed()),
+                let (builder, body) = if accepts_gzip(&head.headers) {
+                    (builder.header(CONTENT_ENCODING, "gzip"), Bytes::from_static(file.gzip))
+                } else {
+                    (builder, file.decompressed())
                 };
                 builder.header(CONTENT_TYPE, file.content_type).header(CONTENT_LENGTH, body.len()).body(body)
             }

@@ -48,6 +48,7 @@ pub(super) async fn serve(
             service.buffered(problem.respond(&service.worker.next_problem_id()))
         }
     };
+
     let admission = match service.server.member() {
         Some(member) if delays_transfer(service, &head) => Some(Box::pin(member.admit()).await),
         _ => None,
@@ -68,13 +69,12 @@ pub(super) async fn serve(
         Ok(RequestRoute::There(leader)) => {
             drop(admission);
             let is_read = body.is_end_stream();
-            return (
-                relayed(Box::pin(proxy::proxy(service, head, Some(body), Some(leader), client, timer)).await),
-                is_read,
-            );
+            let response = Box::pin(proxy::proxy(service, head, Some(body), Some(leader), client, timer)).await;
+            return (relayed(response), is_read);
         }
         Err(problem) => Err(problem),
     };
+
     let is_read = body.is_end_stream();
     let mut response = response.unwrap_or_else(|problem| {
         let mut response = problem.respond(&service.worker.next_problem_id());
@@ -88,6 +88,7 @@ pub(super) async fn serve(
         }
         service.buffered(response)
     });
+
     timing.count_status(response.status());
     caching::set_cache_control(&head.method, &head.headers, response.headers_mut());
     (response, is_read)
@@ -111,12 +112,14 @@ async fn answer(
     connection: Connection<'_>,
     client: &HttpClientState,
 ) -> Result<Response<Outgoing>, Problem> {
-    let (limits, store) = (&service.server.config.limits, service.worker.store());
+    let limits = &service.server.config.limits;
+    let store = service.worker.store();
     let mut principal = service.identify(head, client, connection.timer)?;
     if let Some(request) = ConsoleRequest::parse(&head.method, &head.uri, &head.headers) {
         connection.timing.discard();
         return console::serve(&service.server.config, request, head).map(|response| service.buffered(response));
     }
+
     // While the store is loading, it is not known whether cursors and event IDs have the format for partitions.
     let is_routed = store.is_none_or(|store| store.partitions().is_some());
     let mut request = request::parse_for(&head.method, &head.uri, &head.headers, limits, is_routed)?;
@@ -127,15 +130,18 @@ async fn answer(
     if is_newest {
         request.response_builder.use_local_read();
     }
+
     // Rare operations are boxed, because this future is copied for every request.
     if !request.operation.uses_keys() {
         let response = admin::serve(service, request.operation, &request.response_builder, incoming, principal);
         return Ok(service.buffered(Box::pin(response).await?));
     }
+
     let Some(store) = store.filter(|store| store.is_ready()) else {
         principal.authorize(&Access::Stats)?;
         return Err(service.server.loading().into());
     };
+
     let response = match request.operation {
         Operation::Watch(watch) => {
             let stream = StreamRequest { service, store, principal: &principal, head, timer: connection.timer };
@@ -192,12 +198,15 @@ pub(crate) async fn serve_forwarded(
     store: &Store,
     forwarded: &Forwarded,
 ) -> Option<ForwardedResponse> {
-    let (worker, mut head) = (&service.worker, Request::new(()).into_parts().0);
-    (head.method, head.uri, head.headers) =
-        (forwarded.method.clone(), forwarded.uri.clone(), forwarded.headers.0.clone());
+    let worker = &service.worker;
+    let mut head = Request::new(()).into_parts().0;
+    head.method = forwarded.method.clone();
+    head.uri = forwarded.uri.clone();
+    head.headers = forwarded.headers.0.clone();
+
     let serving = async {
         forwarded.sender.iter().try_for_each(|sender| sender.check(&worker.auth))?;
-        let principal = forwarded.who.as_ref().map_or(Principal::Anyone, |who| who.resolve(&worker.auth));
+        let principal = forwarded.who.as_ref().map_or(Principal::Anyone, |principal| principal.resolve(&worker.auth));
         let request = request::parse(&head.method, &head.uri, &head.headers, &service.server.config.limits)?;
         let origin = Origin { worker, head: &head, connection: None };
         keys::serve(origin, store, &principal, request, forwarded.body.clone()).await

@@ -23,17 +23,19 @@ pub(super) async fn run(mut chunk: Chunk, buffers: Buffers, writer: Writer) {
         while text.len() > PROBE_BYTES {
             writer.send(text.split_to((text.len() - PROBE_BYTES).min(FRAME_BYTES_MAX))).await;
         }
+
         let Some(exporter) = chunk.rest else { return writer.send(text).await };
         let mut building = pin!(blocking::run(move |awaited| exporter.next_chunk(&awaited)));
         let mut probes = interval_at(Instant::now() + DISCONNECT_CHECK_PERIOD, DISCONNECT_CHECK_PERIOD);
         let built = loop {
             tokio::select! {
                 biased;
-                () = writer.is_left() => return,
+                () = writer.disconnected() => return,
                 built = &mut building => break built,
                 _ = probes.tick(), if text.len() > 1 => writer.send(text.split_to(1)).await,
             }
         };
+
         writer.send(text).await;
         chunk = match built.and_then(|built| Ok(built?)) {
             Ok(chunk) => chunk,

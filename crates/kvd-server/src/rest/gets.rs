@@ -91,7 +91,8 @@ impl FastPath {
         let mut buffers = self.buffers.take().unwrap_or_default();
         let Buffers { input, output } = &mut *buffers;
         input.extend_from_slice(&read);
-        let left = loop {
+
+        let remaining = loop {
             if input.is_empty() {
                 input.reserve(READ_BYTES);
                 match socket.read(input).await? {
@@ -100,12 +101,14 @@ impl FastPath {
                     None => break Remaining::Nothing,
                 }
             }
+
             timer.request_begins();
             let is_part = self.answer_plain(socket, client, timer, input, output).await?;
             timer.request_ends();
             if input.is_empty() {
                 break Remaining::Nothing;
             }
+
             // The rest of an incomplete request may have arrived by now. If not, let hyper wait for it.
             input.reserve(READ_BYTES);
             if !is_part
@@ -117,11 +120,12 @@ impl FastPath {
             // Let other connections run.
             tokio::task::yield_now().await;
         };
+
         input.clear();
         if input.capacity().max(output.capacity()) <= KEPT_BYTES_MAX {
             self.buffers.set(Some(buffers));
         }
-        Ok(left)
+        Ok(remaining)
     }
 
     /// Serves and consumes the plain GETs and PUTs at the start of `input`. Returns whether the remaining input could still
@@ -134,13 +138,17 @@ impl FastPath {
         input: &mut Vec<u8>,
         output: &mut Output,
     ) -> io::Result<bool> {
-        let (mut answered, mut sent) = (0, 0);
+        let mut answered = 0;
+        let mut sent = 0;
         let Some(store) = self.worker.store().filter(|store| store.has_keys() && store.is_ready()) else {
             return Ok(false);
         };
-        let (receipt, mut is_newest) = (store.receipt(self.worker.server.reads), false);
+
+        let receipt = store.receipt(self.worker.server.reads);
+        let mut is_newest = false;
         let is_confirmed = async || store.barrier(receipt).await.is_ok();
         let mut held = HeldGets::begin(store);
+
         let is_part = loop {
             let (length, count, follows) = self.look_up(store, &input[answered..], is_newest, client, timer, output);
             answered += length;
@@ -152,7 +160,8 @@ impl FastPath {
                 NextInput::Any => {
                     held.record(&self.worker, self.get, client, &input[sent..answered]);
                     socket.send(output, &self.worker.server.buffers).await?;
-                    (sent, held) = (answered, HeldGets::begin(store));
+                    sent = answered;
+                    held = HeldGets::begin(store);
                 }
                 // This member just lost leadership, and the responses that it buffered as leader still need
                 // confirmation.
@@ -177,12 +186,14 @@ impl FastPath {
                 },
             }
         };
+
         if answered > sent && !is_newest && store.confirms_reads() && !is_confirmed().await {
             output.truncate(0);
             input.drain(..sent);
             held.pass_on(client);
             return Ok(false);
         }
+
         held.record(&self.worker, self.get, client, &input[sent..answered]);
         socket.send(output, &self.worker.server.buffers).await?;
         input.drain(..answered);
@@ -210,9 +221,12 @@ impl FastPath {
             };
             return (0, 0, if may_ask && is_get() { NextInput::Late } else { NextInput::Other });
         }
+
         let mut keys = [const { Key::empty() }; CHUNK];
-        let (mut count, mut length, mut follows) = (0, 0, NextInput::Any);
-        let mut known: Option<Rc<Principal>> = None;
+        let mut count = 0;
+        let mut length = 0;
+        let mut follows = NextInput::Any;
+        let mut chunk_principal: Option<Rc<Principal>> = None;
         auth.read(|authenticator| {
             let mut reader = client.reader(authenticator.version);
             while count < CHUNK {
@@ -225,9 +239,11 @@ impl FastPath {
                     match client.identify(authenticator, authorization, timer.now()) {
                         // A chunk has a single identity, but a proxy may send requests of several clients on one
                         // connection.
-                        Ok(own) if known.as_ref().is_none_or(|before| Rc::ptr_eq(before, &own)) => {
+                        Ok(principal)
+                            if chunk_principal.as_ref().is_none_or(|before| Rc::ptr_eq(before, &principal)) =>
+                        {
                             timer.set_authenticated();
-                            known = Some(own);
+                            chunk_principal = Some(principal);
                         }
                         Ok(_) => return,
                         Err(_) => return follows = NextInput::Other,
@@ -238,7 +254,8 @@ impl FastPath {
                 count += 1;
             }
         });
-        let principal = known.as_deref().unwrap_or(&client.anyone);
+
+        let principal = chunk_principal.as_deref().unwrap_or(&client.anyone);
         if count > 0 && !self.answer_keys(store, principal, &keys[..count], client, timer.now(), output) {
             // The normal path in `serve_with_hyper` produces the error response.
             return (0, 0, NextInput::Other);
@@ -257,14 +274,17 @@ impl FastPath {
         output: &mut Output,
     ) -> bool {
         let mut bytes: [&[u8]; CHUNK] = [&[]; CHUNK];
-        bytes.iter_mut().zip(keys).for_each(|(bytes, key)| *bytes = key.as_bytes());
+        for (slot, key) in bytes.iter_mut().zip(keys) {
+            *slot = key.as_bytes();
+        }
         let bytes = &bytes[..keys.len()];
+
         // Read the revision before looking up the keys, so that a watch from this revision reports a missing key if it
         // is created later.
         let missing_at = store.revision();
         // In a cluster, the responses may still have to wait, so `HeldGets` records the requests.
         let recorder = (!store.confirms_reads()).then_some(&self.worker.recorder);
-        let begun = recorder.and_then(|recorder| recorder.begin_gets(Protocol::Http));
+        let started = recorder.and_then(|recorder| recorder.begin_gets(Protocol::Http));
         let is_answered = self.heads.see(store, now, |heads| {
             let looked_up = store.get_many(principal, Database::ZERO, bytes, |found| match found {
                 Some(found) => match found.collection() {
@@ -275,8 +295,9 @@ impl FastPath {
             });
             looked_up.is_ok()
         });
-        if let Some(recorder) = recorder.filter(|_| is_answered) {
-            recorder.end_gets(Protocol::Http, begun, bytes, || (Database::ZERO, client.info.address));
+
+        if is_answered && let Some(recorder) = recorder {
+            recorder.end_gets(Protocol::Http, started, bytes, || (Database::ZERO, client.info.address));
         }
         is_answered
     }

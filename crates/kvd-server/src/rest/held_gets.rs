@@ -16,14 +16,14 @@ use crate::state::WorkerState;
 /// The plain GETs whose responses have not been sent.
 pub(super) struct HeldGets {
     /// `None` on a standalone server, where responses never wait.
-    begun: Option<Instant>,
+    started: Option<Instant>,
     count: usize,
 }
 
 impl HeldGets {
     #[inline]
     pub(super) fn begin(store: &Store) -> HeldGets {
-        HeldGets { begun: store.confirms_reads().then(Instant::now), count: 0 }
+        HeldGets { started: store.confirms_reads().then(Instant::now), count: 0 }
     }
 
     #[inline]
@@ -33,21 +33,29 @@ impl HeldGets {
 
     /// Makes the time so far count towards the client's next request, which the normal path is about to serve.
     pub(super) fn pass_on(&self, client: &HttpClientState) {
-        client.waiting_since.set(self.begun);
+        client.waiting_since.set(self.started);
     }
 
     /// Records the GETs, whose responses may now be sent. `input` holds their requests.
     #[inline]
     pub(super) fn record(&self, worker: &WorkerState, operation: Operation, client: &HttpClientState, input: &[u8]) {
-        let Some(begun) = self.begun.filter(|_| self.count > 0) else { return };
+        let Some(started) = self.started else { return };
+        if self.count == 0 {
+            return;
+        }
+
         // Only slow and sampled requests need their keys, so parse them again on demand.
         let keys = LazyCell::new(|| parse_keys(worker, client, input));
         worker.recorder.record(&Finished {
             operation,
             count: self.count,
-            duration: begun.elapsed(),
+            duration: started.elapsed(),
             client: client.info.address,
-            keys: Some(&|index, see| keys.get(index).into_iter().for_each(|key| see(key.database(), key.as_bytes()))),
+            keys: Some(&|index, see| {
+                if let Some(key) = keys.get(index) {
+                    see(key.database(), key.as_bytes());
+                }
+            }),
         });
     }
 }

@@ -53,13 +53,17 @@ pub(super) async fn import(
         progress: store.begin_import(principal)?,
         incomplete: None,
     };
+
     let mut result = importer.read_all(body).await;
-    if let (Err(problem), Some(key)) = (&mut result, importer.incomplete.take()) {
+    if let Some(key) = importer.incomplete.take()
+        && let Err(problem) = &mut result
+    {
         // The store's error describes only the line that failed.
         let cause = problem.detail().replace("; nothing was changed", "");
         let detail = format!("{cause}; {}", importer.abandon(key).await);
         *problem = problem.clone().with_detail(detail);
     }
+
     let Importing { counts, revision, receipt, .. } = importer.progress;
     store.barrier(receipt).await?;
     let answer = ImportAnswer {
@@ -84,11 +88,11 @@ struct Pending<'a> {
 impl Pending<'_> {
     /// Appends `data`, or returns `false` if the memory budget does not allow it.
     fn take(&mut self, data: &[u8]) -> bool {
-        let has_room = self.reserved.resize_for_item(self.bytes.len() + data.len());
-        if has_room {
+        let has_capacity = self.reserved.resize_for_item(self.bytes.len() + data.len());
+        if has_capacity {
             self.bytes.extend_from_slice(data);
         }
-        has_room
+        has_capacity
     }
 }
 
@@ -103,6 +107,7 @@ impl Importer<'_> {
             let Some(frame) = frame.map_err(|_| Problem::request_timeout())? else {
                 return self.consume(&mut read, true).await;
             };
+
             // Ignore HTTP trailers.
             let Ok(data) = frame.map_err(|_| Problem::incomplete_body())?.into_data() else { continue };
             if !read.take(&data) {
@@ -110,10 +115,12 @@ impl Importer<'_> {
                 // buffer.
                 self.consume(&mut read, false).await?;
                 if !read.take(&data) {
-                    let (needed, max) = (read.bytes.len() + data.len(), server.inbound.item_bytes_max());
+                    let needed = read.bytes.len() + data.len();
+                    let max = server.inbound.item_bytes_max();
                     return Err(if needed > max { Problem::item_without_room(max) } else { Problem::busy() });
                 }
             }
+
             if read.bytes.len() >= enough {
                 self.consume(&mut read, false).await?;
                 // Wait for the buffered input to double before parsing again, so that a long item is not reparsed for every
@@ -125,9 +132,11 @@ impl Importer<'_> {
 
     /// Stores all complete items, and removes their input from `read`. `is_end` means that no more input follows.
     async fn consume(&mut self, read: &mut Pending<'_>, is_end: bool) -> Result<(), Problem> {
-        let (mut start, items_max) = (0, self.progress.batch_items);
+        let mut start = 0;
+        let items_max = self.progress.batch_items;
         loop {
-            let (mut reader, input) = (self.reader.clone(), std::mem::take(&mut read.bytes));
+            let mut reader = self.reader.clone();
+            let input = std::mem::take(&mut read.bytes);
             let parsing = blocking::run(move |_| {
                 let ImportChunk { bytes, commands, part, decode_error } =
                     reader.read(&input[start..], is_end, items_max);
@@ -136,6 +145,7 @@ impl Importer<'_> {
             });
             let (parsed, commands, part, decode_error);
             (parsed, commands, part, decode_error, self.reader, read.bytes) = parsing.await?;
+
             start += parsed;
             if parsed == 0 || parsed >= LARGE_BYTES {
                 read.bytes.drain(..std::mem::take(&mut start));
@@ -145,6 +155,7 @@ impl Importer<'_> {
                 read.bytes.shrink_to_fit();
                 read.reserved.resize(read.bytes.len());
             }
+
             if !commands.is_empty() {
                 self.store(commands, read.bytes.len()).await?;
             }
@@ -154,6 +165,7 @@ impl Importer<'_> {
                     .await
                     .map_err(|problem| self.reader.at_stored_record(problem))?;
             }
+
             self.progress.counts.items = self.reader.items();
             if parsed == 0 || decode_error.is_some() {
                 return decode_error.map_or(Ok(()), Err);
@@ -177,6 +189,7 @@ impl Importer<'_> {
         if !part.is_first && self.incomplete.is_none() {
             return Ok(());
         }
+
         let stored = |progress: &Importing| progress.counts.created + progress.counts.replaced;
         let before = stored(&self.progress);
         self.store(vec![part.command], request_bytes).await?;
@@ -192,12 +205,11 @@ impl Importer<'_> {
         if self.reader.mode() != ImportMode::Insert {
             return format!("the collection `{name}` is incomplete until the import is resumed");
         }
+
         let deleting = async {
             let principal = self.worker.auth.refresh(self.principal).ok_or_else(Problem::wrong_token)?;
-            let (cx, delete) = (
-                Context { writer: self.writer, ..Context::new(&principal, &self.worker.server.config.limits) },
-                Command::Delete(Delete::new(key)),
-            );
+            let cx = Context { writer: self.writer, ..Context::new(&principal, &self.worker.server.config.limits) };
+            let delete = Command::Delete(Delete::new(key));
             let executed = self.store.execute(&cx, CommandRef::Brief(&delete)).await?;
             self.store.barrier(executed.receipt).await?;
             executed.result.map_err(|error| ResponseBuilder::default().request_error(error))

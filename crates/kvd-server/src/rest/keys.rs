@@ -56,17 +56,19 @@ pub(super) async fn serve(
     request: Request<'_>,
     body: Bytes,
 ) -> Answer {
-    let (server, Request { operation, response_builder: mut builder, transaction, writer, .. }) =
-        (&origin.worker.server, request);
+    let server = &origin.worker.server;
+    let Request { operation, response_builder: mut builder, transaction, writer, .. } = request;
     let mut cx = Context {
         reads: builder.reads(server.reads),
         transaction,
         writer,
         ..Context::new(principal, &server.config.limits)
     };
+
     // Only a request that may be forwarded needs its body after parsing.
     let forwarded_body = if store.has_keys() { Bytes::new() } else { body.clone() };
     let may_be_large = !store.has_keys() || matches!(operation, Operation::Batch(_)) || builder.returns_members();
+
     let (brief, long);
     let command = match operation {
         Operation::Run(Command::List(list)) if transaction.is_none() && store.is_cheaper_sorted(&list) => {
@@ -106,12 +108,15 @@ pub(super) async fn serve(
             CommandRef::Brief(&brief)
         }
     };
+
     let _timed = origin.connection.map(|connection| connection.timing.of_command(&command));
     let is_list = matches!(*command, Command::List(_) | Command::ListSorted(_));
-    let Some(Connection { socket, timer, .. }) = origin.connection.filter(|_| may_be_large || is_list) else {
+    let bounded_connection = if may_be_large || is_list { origin.connection } else { None };
+    let Some(Connection { socket, timer, .. }) = bounded_connection else {
         let account = origin.connection.map(|connection| (&connection.timer.account, &server.outbound));
         return execute(store, &cx, command, &builder, account).await;
     };
+
     // The response may need a large copy of stored data, so it counts against the response budget. The request may be rerun
     // if it has changed nothing.
     let bounded = Box::pin(async {
@@ -152,12 +157,16 @@ async fn route(
         }
         _ => return execute(store, cx, command, builder, None).await,
     };
+
     let forwarding = async {
-        if let (Command::Get { key }, None, false) = (&*command, cx.transaction, builder.returns_members())
+        if let Command::Get { key } = &*command
+            && cx.transaction.is_none()
+            && !builder.returns_members()
             && let Some((reply, epoch, now)) = store.get_in_partition(cx.principal, key, cx.reads).await
         {
             return builder.respond(StoreContext { epoch, now }, &command, reply);
         }
+
         let (partition, subtransaction) = match cx.transaction {
             Some(id) => store
                 .subtransaction(cx.principal, id, &access)
@@ -165,6 +174,7 @@ async fn route(
                 .map_or((0, None), |(partition, id)| (partition, Some(id))),
             None => (partition, None),
         };
+
         // A subtransaction belongs to the coordinating node, and this node has already authorized the command.
         let principal = if cx.transaction.is_some() { &Principal::Anyone } else { cx.principal };
         let inner = Context { principal, transaction: subtransaction, ..*cx };
@@ -197,6 +207,7 @@ async fn execute(
 ) -> Answer {
     let executed = store.execute(cx, command).await.map_err(|error| problem(error, &command, builder))?;
     store.barrier(executed.receipt).await?;
+
     // Report a TTL that was just set exactly as given, without subtracting the time since the write.
     let access = Access::Commands(slice::from_ref(&command));
     let context = StoreContext {
@@ -210,17 +221,24 @@ async fn execute(
     if bytes < LONG_WORK_BYTES && matches!(command, CommandRef::Brief(_)) {
         return encode(context, &command, executed, builder);
     }
+
     let encoding = async {
-        let reserved = match access.writes() {
-            _ if executed.is_reserved => None,
-            true => outbound::wait_for(encoded_bytes(bytes)).await,
-            false if let Some((account, budget)) = account.filter(|_| bytes >= outbound::FREE_BYTES) => {
-                Some(account.get(budget).reserve(bytes).await)
-            }
-            false if outbound::claim(encoded_bytes(bytes)) => None,
-            false => return Err(Problem::busy()),
+        let reserved = if executed.is_reserved {
+            None
+        } else if access.writes() {
+            outbound::wait_for(encoded_bytes(bytes)).await
+        } else if let Some((account, budget)) = account
+            && bytes >= outbound::FREE_BYTES
+        {
+            Some(account.get(budget).reserve(bytes).await)
+        } else if outbound::claim(encoded_bytes(bytes)) {
+            None
+        } else {
+            return Err(Problem::busy());
         };
-        let (command, builder) = (command.to_shared(), builder.clone());
+
+        let command = command.to_shared();
+        let builder = builder.clone();
         let response = blocking::run(move |_| encode(context, &command, executed, &builder)).await??;
         Ok(match reserved {
             Some(reserved) => response.map(|body| reserved.attach(body)),
@@ -285,10 +303,11 @@ async fn list(
     command: &Command<'_>,
     builder: &ResponseBuilder,
 ) -> Answer {
-    let (partitions, is_sorted) =
-        (store.partitions().ok_or_else(Problem::internal)?, matches!(command, Command::ListSorted(_)));
+    let partitions = store.partitions().ok_or_else(Problem::internal)?;
+    let is_sorted = matches!(command, Command::ListSorted(_));
     let cursor = ListCursor::of_request(&head.uri, &head.headers, partitions, is_sorted)?.unwrap_or_default();
     let merged = store.list(cx, command, cursor).await.map_err(|error| problem(error, command, builder))?;
+
     if !outbound::claim(encoded_bytes(merged.bytes)) {
         return Err(Problem::busy());
     }

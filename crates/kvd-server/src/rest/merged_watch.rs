@@ -42,21 +42,26 @@ pub(super) async fn run(
         writer.write(frame).await;
     };
     comment(&watch, &format!("store {epoch}")).await;
+
     // Poll in separate tasks, so that a client that stops reading cannot prevent a replica from closing.
     let mut polls = JoinSet::new();
     let poll = |watch: &MergedWatch, index, polls: &mut JoinSet<_>| {
         let polling = watch.poll(index, &writer.account, guard.has_token());
         polls.spawn_local(async move { (index, polling.await) });
     };
-    (0..watch.partitions.len()).for_each(|index| poll(&watch, index, &mut polls));
+    for index in 0..watch.partitions.len() {
+        poll(&watch, index, &mut polls);
+    }
+
     let mut stops = pin!(server.member().expect("a node is a member").watches_end());
-    let (mut written_at, mut has_passed) = (Instant::now(), false);
+    let mut written_at = Instant::now();
+    let mut has_passed = false;
     // A mirror's cut-over waits for the final position.
     let passed_max = if watch.is_for_import() { Duration::ZERO } else { PASSED_MAX };
     loop {
         let due = written_at + if has_passed { passed_max } else { KEEP_ALIVE_INTERVAL };
         let polled = tokio::select! {
-            () = writer.is_left() => return,
+            () = writer.disconnected() => return,
             () = &mut stops => return comment(&watch, STOPPING).await,
             reason = poll_fn(|context| guard.poll_end(context)) => return comment(&watch, reason).await,
             polled = timeout_at(due, polls.join_next()) => polled,
@@ -64,11 +69,13 @@ pub(super) async fn run(
         if let Some(reason) = guard.reason_to_end() {
             return comment(&watch, reason).await;
         }
-        let (mut frame, mut _reserved) = (Vec::new(), None);
+
+        let mut frame = Vec::new();
+        let mut _reserved = None;
         match polled {
             Ok(Some(Ok((
                 index,
-                (Ok(Polled::Events(events, place, timelines) | Polled::Records(events, place, timelines)), claims),
+                (Ok(Polled::Events(events, reached, timelines) | Polled::Records(events, reached, timelines)), claims),
             )))) => {
                 _reserved = Some(claims);
                 let timelines = Timelines(timelines.unwrap_or_default());
@@ -78,8 +85,8 @@ pub(super) async fn run(
                     watch.place.0[index] = position(Revision(revision));
                     write_event(&watch.place, &event, &mut frame);
                 }
-                has_passed = has_passed && frame.is_empty() || watch.place.0[index].revision.0 < place;
-                watch.place.0[index] = position(Revision(place));
+                has_passed = has_passed && frame.is_empty() || watch.place.0[index].revision.0 < reached;
+                watch.place.0[index] = position(Revision(reached));
                 poll(&watch, index, &mut polls);
             }
             Ok(Some(Ok((index, (Ok(Polled::Gone(oldest)), _))))) => {
@@ -97,6 +104,7 @@ pub(super) async fn run(
             }
             Err(_) => {}
         }
+
         if frame.is_empty() && Instant::now() >= due {
             write_position(if has_passed { "nothing for this watch" } else { "quiet" }, &watch.place, &mut frame);
             has_passed = false;

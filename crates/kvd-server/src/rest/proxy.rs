@@ -78,7 +78,9 @@ pub(crate) async fn route(
     client: &HttpClientState,
     timer: &ConnectionTimer,
 ) -> Result<RequestRoute, Problem> {
-    let (Some(member), Some(store)) = (service.server.member(), service.worker.store()) else { return Ok(HERE) };
+    let Some(member) = service.server.member() else { return Ok(HERE) };
+    let Some(store) = service.worker.store() else { return Ok(HERE) };
+
     // Always consume the flag, because it applies only to this request.
     let is_late = client.is_late.take();
     if client.is_owner() || member.leader() == Leader::Local || !needs_leader(store, head) {
@@ -130,19 +132,22 @@ async fn route_on_follower(
         }
         _ => {}
     }
+
     if let Some((peer, mut sender)) = client.upstream.take()
         && matches!(member.leader(), Leader::Remote(leader) if leader == peer)
         && sender.ready().await.is_ok()
     {
         return Ok(RequestRoute::There((peer, sender)));
     }
+
     // Without a leader, the member list can still be served locally.
     let is_about_members = head.uri.path() == "/v1/cluster";
-    let (is_forwarded, purpose) = (client.info.is_forwarded, Purpose::Rest(client.info.client()));
-    let connecting = member.connect(is_forwarded, &purpose);
-    let connected = match is_about_members {
-        true => tokio::time::timeout(MEMBERS_TIMEOUT, connecting).await.unwrap_or(Err(StoreError::NoLeader)),
-        false => connecting.await,
+    let purpose = Purpose::Rest(client.info.client());
+    let connecting = member.connect(client.info.is_forwarded, &purpose);
+    let connected = if is_about_members {
+        tokio::time::timeout(MEMBERS_TIMEOUT, connecting).await.unwrap_or(Err(StoreError::NoLeader))
+    } else {
+        connecting.await
     };
     match connected {
         Ok(None) => Ok(HERE),
@@ -168,26 +173,30 @@ pub(crate) async fn proxy(
     timer: &Rc<ConnectionTimer>,
 ) -> Result<Response<Relayed>, Problem> {
     let Some(member) = service.server.member() else { return Err(Problem::no_leader()) };
-    let (until, may_wait) = (Instant::now() + LEADER_TIMEOUT, head.method.is_safe() && !client.info.is_forwarded);
+    let deadline = Instant::now() + LEADER_TIMEOUT;
+    let may_wait = head.method.is_safe() && !client.info.is_forwarded;
+
     head.version = Version::HTTP_11;
     remove_hops(&mut head.headers);
     head.headers.remove(EXPECT);
-    let again = || Request::from_parts(head.clone(), Either::Right(Empty::new()));
-    let mut request = body.map_or_else(again, |body| Request::from_parts(head.clone(), Either::Left(body)));
+    let without_body = || Request::from_parts(head.clone(), Either::Right(Empty::new()));
+    let mut request = body.map_or_else(without_body, |body| Request::from_parts(head.clone(), Either::Left(body)));
+
     loop {
         let (peer, mut sender) = match upstream.take() {
             Some(upstream) => upstream,
             None => {
                 let purpose = Purpose::Rest(client.info.client());
-                let connected = tokio::time::timeout_at(until, member.connect_anywhere(&purpose)).await;
+                let connected = tokio::time::timeout_at(deadline, member.connect_anywhere(&purpose)).await;
                 let (peer, stream) = connected.ok().and_then(Result::ok).ok_or_else(Problem::no_leader)?;
                 let sender = begin(member, stream, &peer).await?;
                 (peer, sender)
             }
         };
-        let may_wait = may_wait && Instant::now() < until;
+
+        let may_wait = may_wait && Instant::now() < deadline;
         request = match sender.try_send_request(request).await {
-            Ok(response) if may_wait && response.headers().contains_key(NO_LEADER_HEADER) => again(),
+            Ok(response) if may_wait && response.headers().contains_key(NO_LEADER_HEADER) => without_body(),
             Ok(response) => {
                 // A 401 or 503 response does not show that the client's token is valid.
                 if !matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::SERVICE_UNAVAILABLE) {
@@ -197,8 +206,8 @@ pub(crate) async fn proxy(
                 return Ok(relay(response, timer, member));
             }
             Err(mut error) => match error.take_message() {
-                Some(unsent) if Instant::now() < until => unsent,
-                None if may_wait => again(),
+                Some(unsent) if Instant::now() < deadline => unsent,
+                None if may_wait => without_body(),
                 None if !head.method.is_safe() => return Err(Problem::outcome_unknown()),
                 _ => return Err(Problem::no_leader()),
             },
@@ -211,7 +220,9 @@ pub(crate) async fn proxy(
 /// because a crashed machine never closes it.
 async fn begin(member: &Arc<Member>, stream: Outgoing, leader: &Peer) -> Result<SendRequest<Sent>, Problem> {
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|_| Problem::no_leader())?;
-    let (member, leader) = (Arc::clone(member), leader.clone());
+
+    let member = Arc::clone(member);
+    let leader = leader.clone();
     tokio::task::spawn_local(async move {
         let leader_is_lost = async {
             member.wait_leader_change_with_grace(&leader).await;
@@ -238,6 +249,7 @@ fn relay(response: Response<Incoming>, timer: &Rc<ConnectionTimer>, member: &Arc
     remove_hops(&mut head.headers);
     head.headers.remove(TRANSFER_ENCODING);
     head.headers.remove(NO_LEADER_HEADER);
+
     let is_endless = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind == "text/event-stream");
     let member = Arc::clone(member);
     let stopping = async move { member.watches_end().await };
@@ -261,6 +273,7 @@ impl RelayedWatch {
         if self.has_ended {
             return Poll::Ready(None);
         }
+
         self.stopping.take_if(|stopping| stopping.as_mut().poll(context).is_ready());
         let is_between_events = self.tail == EVENT_END;
         let reason = if self.stopping.is_none() && is_between_events {
@@ -278,6 +291,7 @@ impl RelayedWatch {
                 end => return Poll::Ready(end),
             }
         };
+
         self.has_ended = true;
         Poll::Ready(Some(Ok(Frame::data(format!(": {reason}\n\n").into()))))
     }

@@ -23,7 +23,7 @@ struct Executed<'a> {
     /// The position that the response must wait for.
     position: Position,
     key: Key<'a>,
-    begun: Instant,
+    started: Instant,
     is_rejected: bool,
 }
 
@@ -39,7 +39,7 @@ impl FastPath {
         output: &mut Output,
     ) -> Option<usize> {
         let start = output.len();
-        let Executed { length, position, key, begun, mut is_rejected } =
+        let Executed { length, position, key, started, mut is_rejected } =
             self.execute_put(store, input, client, timer, output)?;
         if !store.is_visible(position)
             && let Err(error) = store.barrier(Receipt { position, ..store.receipt(self.worker.server.reads) }).await
@@ -48,13 +48,14 @@ impl FastPath {
             self.reject_put(store, &error.into(), timer, output);
             is_rejected = true;
         }
+
         if is_rejected {
             self.worker.recorder.count_http_error();
         }
         self.worker.recorder.record(&Finished {
             operation: self.put,
             count: 1,
-            duration: begun.elapsed(),
+            duration: started.elapsed(),
             client: client.info.address,
             keys: Some(&|_, see| see(key.database(), key.as_bytes())),
         });
@@ -73,23 +74,30 @@ impl FastPath {
         if store.confirms_reads() {
             return None;
         }
+
         let (PlainPut { set, length, .. }, principal) = self.worker.auth.read(|authenticator| {
             let put = plain_put::read(input, &authenticator.hosts)?;
             let principal = client.identify(authenticator, put.authorization, timer.now()).ok()?;
             Some((put, principal))
         })?;
         timer.set_authenticated();
+
         // The body is held only while the command runs, so it is the only one in the space set aside for small bodies. Without
         // such space, it must fit in the shared budget.
-        let (inbound, bytes) = (&self.worker.server.inbound, set.value.len());
+        let inbound = &self.worker.server.inbound;
+        let bytes = set.value.len();
         if inbound.allow(&Allowance::default(), bytes as u64).is_none() && !inbound.reserve().grow(bytes) {
             return None;
         }
         let command = Command::Set(set);
         self.worker.server.config.limits.check(&command).ok()?;
-        let (begun, mut awaited, mut is_rejected) = (Instant::now(), Position::NONE, false);
+
+        let started = Instant::now();
+        let mut awaited = Position::NONE;
+        let mut is_rejected = false;
         let executed = store.execute_each(&principal, slice::from_ref(&command), Position::NONE, |result, position| {
-            (awaited, is_rejected) = (position, result.is_err());
+            awaited = position;
+            is_rejected = result.is_err();
             match result {
                 Ok(Reply::Set { revision, created }) => {
                     self.heads.see(store, timer.now(), |heads| heads.stored(revision, created, output));
@@ -100,8 +108,9 @@ impl FastPath {
                 }
             }
         });
+
         let Command::Set(set) = command else { unreachable!("the command was built above") };
-        executed.ok().map(|()| Executed { length, position: awaited, key: set.key, begun, is_rejected })
+        executed.ok().map(|()| Executed { length, position: awaited, key: set.key, started, is_rejected })
     }
 
     #[cold]

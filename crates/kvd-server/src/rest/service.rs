@@ -19,7 +19,6 @@ use kvd_wire::rest::origin::Admission;
 use kvd_wire::rest::problem::Problem;
 use kvd_wire::rest::reads::Reads;
 use kvd_wire::rest::request::is_public;
-use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use super::body::{self, ChunkedBody, Outgoing};
@@ -82,15 +81,16 @@ impl Service {
         let Some(store) = self.worker.store() else { return };
         self.watches.sweep(now);
         self.guards.sweep(store, now);
+
         // A deposed leader may be isolated and stall forever, so abort its exports and let the clients reconnect.
         let is_deposed = store.member().is_some_and(|member| member.leader() != Leader::Local);
         self.exports.borrow_mut().retain(|RunningExport { timer, principal, reads }| {
             let Some(timer) = timer.upgrade().filter(|timer| timer.is_streaming()) else { return false };
             // Abort the export if the client's permissions changed, so that it reconnects with the new ones.
             let continues = (!is_deposed || reads.is_local())
-                && self.worker.auth.refresh(principal).is_some_and(|now| now.owner() == principal.owner());
+                && self.worker.auth.refresh(principal).is_some_and(|refreshed| refreshed.owner() == principal.owner());
             if !continues {
-                timer.ending().iter().for_each(AbortHandle::abort);
+                timer.abort();
             }
             continues
         });
@@ -129,6 +129,7 @@ impl Service {
             let authorization = headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
             Ok::<_, Problem>(Some(client.identify(authenticator, authorization, timer.now())))
         });
+
         let Some(identified) = identified? else { return Ok(Rc::new(Principal::Unauthenticated)) };
         match identified {
             Ok(principal) => {

@@ -79,7 +79,7 @@ struct Shared {
     /// Whether a direct write that bypassed `waiting` is blocked.
     is_blocked: bool,
     /// Whether the client disconnected while its response was being computed.
-    is_left: bool,
+    is_disconnected: bool,
     spare: Spare,
     /// The memory counter to which `waiting` is charged while the client is not reading.
     buffers: Buffers,
@@ -96,7 +96,7 @@ impl Socket {
             waiting: Vec::new(),
             is_full: false,
             is_blocked: false,
-            is_left: false,
+            is_disconnected: false,
             spare: Rc::clone(spare),
             buffers: buffers.clone(),
             counted: None,
@@ -123,7 +123,7 @@ impl Socket {
         // Count the output only if the socket blocks. Output that is sent immediately is not worth updating a shared
         // counter.
         let mut _counted = None;
-        while write_output::is_left(self.borrow().stream.inner(), output) {
+        while write_output::has_unsent(self.borrow().stream.inner(), output) {
             let is_taken = write_output::write(self.borrow().stream.inner_mut(), output)?.is_some();
             if !is_taken {
                 self.borrow().timer.reading_is_due();
@@ -138,19 +138,20 @@ impl Socket {
     /// Passes the connection to hyper, together with the input that was already received.
     pub(crate) fn pass_to_hyper(&self, read: Bytes) {
         let mut shared = self.borrow();
-        (shared.read, shared.stage) = (read, Stage::Request);
+        shared.read = read;
+        shared.stage = Stage::Request;
     }
 
     /// Runs slow work while checking that the client is still connected. If it disconnects, the connection ends and the
-    /// work is dropped. `may_ask` says whether the client supports interim (1xx) responses.
-    pub(crate) async fn while_connected<T>(&self, may_ask: bool, work: impl Future<Output = T>) -> T {
+    /// work is dropped. `may_probe` says whether the client supports interim (1xx) responses.
+    pub(crate) async fn while_connected<T>(&self, may_probe: bool, work: impl Future<Output = T>) -> T {
         let gone = async {
-            let mut looks = interval(DISCONNECT_CHECK_PERIOD);
-            looks.tick().await; // the first tick completes immediately
+            let mut checks = interval(DISCONNECT_CHECK_PERIOD);
+            checks.tick().await; // the first tick completes immediately
             loop {
-                looks.tick().await;
-                if poll_fn(|context| Poll::Ready(self.borrow().has_left(context, may_ask))).await {
-                    self.borrow().is_left = true;
+                checks.tick().await;
+                if poll_fn(|context| Poll::Ready(self.borrow().probe_disconnect(context, may_probe))).await {
+                    self.borrow().is_disconnected = true;
                     // `poll_turn` sees the flag and ends the connection after this poll.
                     pending::<()>().await;
                 }
@@ -189,7 +190,7 @@ impl Socket {
         let mut shared = self.borrow();
         match shared.poll_send(context) {
             Poll::Ready(Err(error)) => Poll::Ready(Err(error.into())),
-            _ if shared.is_left(context) => Poll::Ready(Ok(Handoff::Closed)),
+            _ if shared.is_abandoned(context) => Poll::Ready(Ok(Handoff::Closed)),
             Poll::Ready(Ok(())) if ended.is_pending() && shared.stage == Stage::Through && !shared.is_blocked => {
                 Poll::Ready(Ok(Handoff::FastPath))
             }
@@ -222,8 +223,10 @@ impl Shared {
                 self.counted = Some(Counted::new(&self.buffers, self.waiting.capacity()));
                 self.is_full = true;
             } else if self.is_full {
-                (self.is_full, self.counted) = (false, None);
+                self.is_full = false;
+                self.counted = None;
             }
+
             let sent = ready!(self.after_write(result))?;
             if sent < self.waiting.len() {
                 self.waiting.drain(..sent);
@@ -232,6 +235,7 @@ impl Shared {
                 self.spare.set(std::mem::take(&mut self.waiting));
             }
         }
+
         if self.stream.inner().has_buffered_output() {
             let flushed = Pin::new(&mut self.stream).poll_flush(context);
             self.is_full = flushed.is_pending();
@@ -242,8 +246,9 @@ impl Shared {
 
     /// Returns whether the client has abandoned its response. For an endless response, EOF is enough. Otherwise, the
     /// client must also have stopped reading.
-    fn is_left(&mut self, context: &mut Context<'_>) -> bool {
-        self.is_left || self.timer.is_endless() && !matches!(self.peek(context), Poll::Pending | Poll::Ready(Ok(1..)))
+    fn is_abandoned(&mut self, context: &mut Context<'_>) -> bool {
+        self.is_disconnected
+            || self.timer.is_endless() && !matches!(self.peek(context), Poll::Pending | Poll::Ready(Ok(1..)))
     }
 
     /// Peeks at one byte of input. Returns 1 if data is available, and 0 at EOF.
@@ -253,11 +258,11 @@ impl Shared {
 
     /// Returns whether the client has disconnected. A half-closed client may still be reading, so it is probed if no
     /// other output is pending.
-    fn has_left(&mut self, context: &mut Context<'_>, may_ask: bool) -> bool {
+    fn probe_disconnect(&mut self, context: &mut Context<'_>, may_probe: bool) -> bool {
         match self.peek(context) {
             Poll::Pending | Poll::Ready(Ok(1..)) => false,
             Poll::Ready(Err(_)) => true,
-            Poll::Ready(Ok(0)) if !may_ask || self.is_blocked || !self.waiting.is_empty() => false,
+            Poll::Ready(Ok(0)) if !may_probe || self.is_blocked || !self.waiting.is_empty() => false,
             Poll::Ready(Ok(0)) => match self.stream.inner_mut().try_write(PROBE) {
                 Ok(written) => written < PROBE.len(),
                 Err(error) => error.kind() != ErrorKind::WouldBlock,
@@ -271,10 +276,13 @@ impl Shared {
         if self.is_full || bytes > COPIED_BYTES_MAX || self.waiting.len() + bytes > WAITING_BYTES_MAX {
             return None;
         }
+
         if self.waiting.capacity() == 0 {
             self.waiting = self.spare.take();
         }
-        pieces.iter().for_each(|piece| self.waiting.extend_from_slice(piece));
+        for piece in pieces {
+            self.waiting.extend_from_slice(piece);
+        }
         Some(bytes)
     }
 
@@ -301,11 +309,13 @@ impl Read for Socket {
             this.timer.has_read();
             return Poll::Ready(Ok(()));
         }
+
         if matches!(this.stage, Stage::Answered | Stage::Through) {
             // No waker is needed, because `poll_turn` runs right after this poll and takes the connection back.
             this.stage = Stage::Through;
             return Poll::Pending;
         }
+
         let result = Pin::new(&mut this.stream).poll_read(context, buffer);
         if result.is_ready() {
             this.timer.has_read();
@@ -374,11 +384,11 @@ mod tests {
     }
 
     /// Runs endless work until the client is detected as disconnected.
-    async fn left(socket: &Socket) {
+    async fn wait_for_disconnect(socket: &Socket) {
         let mut work = pin!(socket.while_connected(true, pending::<()>()));
         poll_fn(|context| {
             assert!(work.as_mut().poll(context).is_pending());
-            if socket.borrow().is_left(context) { Poll::Ready(()) } else { Poll::Pending }
+            if socket.borrow().is_abandoned(context) { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
     }
@@ -387,24 +397,26 @@ mod tests {
     async fn closed_connection_is_detected() {
         let (socket, client) = connection().await;
         drop(client);
-        left(&socket).await;
+        wait_for_disconnect(&socket).await;
     }
 
     #[tokio::test]
     async fn half_closed_client_is_probed_and_kept() {
         let (socket, mut client) = connection().await;
         client.shutdown(Shutdown::Write).unwrap();
+
         let client = spawn_blocking(move || {
             // The connection survives repeated probes.
-            let mut asked = [0; 2 * PROBE.len()];
-            client.read_exact(&mut asked).unwrap();
-            assert_eq!(asked, [PROBE, PROBE].concat()[..]);
+            let mut probes = [0; 2 * PROBE.len()];
+            client.read_exact(&mut probes).unwrap();
+            assert_eq!(probes, [PROBE, PROBE].concat()[..]);
             client
         });
         let client = socket.while_connected(true, client).await.unwrap();
-        assert!(!socket.borrow().is_left(&mut Context::from_waker(Waker::noop())));
+        assert!(!socket.borrow().is_abandoned(&mut Context::from_waker(Waker::noop())));
+
         drop(client);
-        left(&socket).await;
+        wait_for_disconnect(&socket).await;
     }
 
     #[tokio::test]
@@ -412,14 +424,16 @@ mod tests {
         let (socket, mut client) = connection().await;
         client.write_all(b"GET").unwrap();
         client.shutdown(Shutdown::Write).unwrap();
-        let mut looks = interval(DISCONNECT_CHECK_PERIOD);
-        let some = async {
+
+        let mut checks = interval(DISCONNECT_CHECK_PERIOD);
+        let four_checks = async {
             for _ in 0..4 {
-                looks.tick().await;
+                checks.tick().await;
             }
         };
-        socket.while_connected(true, some).await;
+        socket.while_connected(true, four_checks).await;
         drop(socket);
+
         let mut answer = Vec::new();
         // The server closes with unread input, so the client may see a reset instead of EOF.
         let _ = client.read_to_end(&mut answer);

@@ -43,6 +43,7 @@ pub(super) async fn watch(
         Err(StoreError::CommitsNotKept(_)) if is_follower => return Err(Problem::no_leader()),
         watching => watching?,
     };
+
     let revision = match &watching {
         Watching::Local(watch) => StoreRevision::Whole(watch.place()),
         Watching::Merged(watch) => StoreRevision::Partitions(watch.revisions()),
@@ -52,7 +53,9 @@ pub(super) async fn watch(
     if builder.is_head() {
         return Ok(service.buffered(head.map(|()| Bytes::new())));
     }
-    let (guard, streaming) = (service.guards.add(principal), timer.stream_begins(true));
+
+    let guard = service.guards.add(principal);
+    let streaming = timer.stream_begins(true);
     Ok(head.map(|()| match watching {
         Watching::Local(watch) => {
             let options = WatchOptions { filter, base64, all_types, as_import, timelines, epoch };
@@ -72,17 +75,20 @@ pub(super) async fn export(
     export: Export<'_>,
     builder: &ResponseBuilder,
 ) -> Result<Response<Outgoing>, Problem> {
-    let (StreamRequest { service, store, principal, timer, .. }, export) = (stream, export.into_owned());
+    let StreamRequest { service, store, principal, timer, .. } = stream;
+    let export = export.into_owned();
     let cx = Context {
         reads: builder.reads(service.server.reads),
         ..Context::new(principal, &service.server.config.limits)
     };
     let exporting = store.export(&cx, export.clone(), !builder.is_head()).await?;
+
     let (revision, databases) = match &exporting {
         Exporting::Local { revision, databases, .. } => (StoreRevision::Whole(*revision), *databases),
         Exporting::Merged(merged) => (StoreRevision::Partitions(merged.revisions.clone()), merged.databases),
     };
     let head = with_revisions(export.head(store.epoch_of(&revision), revision.highest(), databases), &revision);
+
     let streaming = || service.export_begins(principal, timer, cx.reads);
     let body = match exporting {
         Exporting::Local { first, .. } => first.map(|first| {
@@ -97,7 +103,9 @@ pub(super) async fn export(
         Exporting::Merged(merged) => {
             let (body, writer) = channel_body::channel(&service.server, timer, streaming());
             tokio::task::spawn_local(async move {
-                if let Err(error) = merged.stream(async |text| writer.write(text).await, || writer.has_left()).await {
+                if let Err(error) =
+                    merged.stream(async |text| writer.write(text).await, || writer.is_disconnected()).await
+                {
                     writer.abort(error).await;
                 }
                 drop(writer);
@@ -106,6 +114,7 @@ pub(super) async fn export(
             Some(streamed(body))
         }
     };
+
     Ok(match body {
         Some(body) => head.map(|()| body),
         None => service.buffered(head.map(|()| Bytes::new())),

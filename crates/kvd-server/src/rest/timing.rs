@@ -19,7 +19,7 @@ pub(super) struct Timing<'a> {
     operation: Operation,
     client: Option<SocketAddr>,
     /// `None` once the request has been recorded or discarded.
-    begun: Cell<Option<Instant>>,
+    started: Cell<Option<Instant>>,
 }
 
 /// A guard that records a request with the keys of its command when it is dropped.
@@ -27,13 +27,18 @@ pub(super) struct TimedCommand<'a>(&'a Timing<'a>, &'a Command<'a>);
 
 impl<'a> Timing<'a> {
     pub(super) fn begin(recorder: &'a Recorder, head: &Parts, client: &HttpClientState) -> Timing<'a> {
-        let begun = Cell::new(Some(client.waiting_since.take().unwrap_or_else(Instant::now)));
-        Timing { recorder, operation: Operation::of_route(&head.method, &head.uri), client: client.info.address, begun }
+        let started = Cell::new(Some(client.waiting_since.take().unwrap_or_else(Instant::now)));
+        Timing {
+            recorder,
+            operation: Operation::of_route(&head.method, &head.uri),
+            client: client.info.address,
+            started,
+        }
     }
 
     /// Excludes the time since `start`, during which the server waited for the client.
     pub(super) fn exclude_since(&self, start: Instant) {
-        self.begun.set(self.begun.get().map(|begun| begun + start.elapsed()));
+        self.started.set(self.started.get().map(|started| started + start.elapsed()));
     }
 
     /// Counts the request without timing it, because the client determines its duration.
@@ -44,7 +49,7 @@ impl<'a> Timing<'a> {
 
     /// Leaves the request unrecorded, because another member records it or because it only loads a file of the console.
     pub(super) fn discard(&self) {
-        self.begun.set(None);
+        self.started.set(None);
     }
 
     pub(super) fn of_command(&'a self, command: &'a Command<'a>) -> TimedCommand<'a> {
@@ -59,7 +64,7 @@ impl<'a> Timing<'a> {
     }
 
     fn finish(&self, command: Option<&Command<'_>>) {
-        let Some(begun) = self.begun.take() else { return };
+        let Some(started) = self.started.take() else { return };
         let each_key = |_, see: SeeKey<'_>| {
             let commands = command.map_or(&[][..], slice::from_ref);
             Access::Commands(commands).each_key(&mut |database, key, _| see(database, key));
@@ -67,7 +72,7 @@ impl<'a> Timing<'a> {
         self.recorder.record(&Finished {
             operation: self.operation,
             count: 1,
-            duration: begun.elapsed(),
+            duration: started.elapsed(),
             client: self.client,
             keys: if command.is_some() { Some(&each_key) } else { None },
         });

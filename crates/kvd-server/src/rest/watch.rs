@@ -46,7 +46,7 @@ pub(crate) struct Watches(RefCell<Vec<Weak<KeepAlive>>>);
 struct KeepAlive {
     since: Cell<Instant>,
     /// Set when a keep-alive comment is due.
-    is_long: Cell<bool>,
+    is_due: Cell<bool>,
     /// Wakes the watch to send the keep-alive.
     waker: Cell<Option<Waker>>,
 }
@@ -54,11 +54,11 @@ struct KeepAlive {
 impl Watches {
     /// Wakes the watches that are due for a keep-alive.
     pub(crate) fn sweep(&self, now: Instant) {
-        self.0.borrow_mut().retain(|quiet| {
-            let Some(quiet) = quiet.upgrade() else { return false };
-            if now.saturating_duration_since(quiet.since.get()) >= KEEP_ALIVE_INTERVAL {
-                quiet.is_long.set(true);
-                if let Some(waker) = quiet.waker.take() {
+        self.0.borrow_mut().retain(|keep_alive| {
+            let Some(keep_alive) = keep_alive.upgrade() else { return false };
+            if now.saturating_duration_since(keep_alive.since.get()) >= KEEP_ALIVE_INTERVAL {
+                keep_alive.is_due.set(true);
+                if let Some(waker) = keep_alive.waker.take() {
                     waker.wake();
                 }
             }
@@ -70,16 +70,25 @@ impl Watches {
     pub(crate) fn begin(
         &self,
         watch: kvd_engine::Watch,
-        shown: WatchOptions,
+        options: WatchOptions,
         guard: Rc<Guard>,
         buffers: &Buffers,
         streaming: Streaming,
     ) -> Events {
         let since = Cell::new(streaming.now());
-        let quiet = Rc::new(KeepAlive { since, is_long: Cell::new(false), waker: Cell::new(None) });
-        self.0.borrow_mut().push(Rc::downgrade(&quiet));
-        let (state, buffers) = (State::Beginning, buffers.clone());
-        Events { watch, shown, guard, state, passed_bytes: 0, must_yield: false, quiet, buffers, streaming }
+        let keep_alive = Rc::new(KeepAlive { since, is_due: Cell::new(false), waker: Cell::new(None) });
+        self.0.borrow_mut().push(Rc::downgrade(&keep_alive));
+        Events {
+            watch,
+            options,
+            guard,
+            state: State::Beginning,
+            passed_bytes: 0,
+            must_yield: false,
+            keep_alive,
+            buffers: buffers.clone(),
+            streaming,
+        }
     }
 }
 
@@ -100,14 +109,14 @@ pub(crate) struct WatchOptions {
 /// The response body of a watch.
 pub(crate) struct Events {
     watch: kvd_engine::Watch,
-    shown: WatchOptions,
+    options: WatchOptions,
     guard: Rc<Guard>,
     state: State,
     /// The size of the commits that were filtered out since the client last received its position.
     passed_bytes: u64,
     /// Set after a frame, to yield so that the socket can send it before the next is built.
     must_yield: bool,
-    quiet: Rc<KeepAlive>,
+    keep_alive: Rc<KeepAlive>,
     /// Accounts for each frame until the socket has accepted it.
     buffers: Buffers,
     /// Prevents the connection from being closed as idle.
@@ -127,7 +136,7 @@ enum State {
 struct Writing {
     text: CommitEncoder,
     /// The position just before the change that is being written.
-    place: EffectCursor,
+    cursor: EffectCursor,
     /// That change with the whole value, if it is a write to a paged string.
     whole: Option<Effect<'static>>,
 }
@@ -147,7 +156,7 @@ enum Pause {
 
 impl Events {
     /// Writes the available commits, up to the size of one frame.
-    fn fill(&mut self, context: &mut Context<'_>, to: &mut Vec<u8>) -> Result<Pause, Lagged> {
+    fn fill(&mut self, context: &mut Context<'_>, frame: &mut Vec<u8>) -> Result<Pause, Lagged> {
         let mut effects = 0;
         loop {
             // A partly sent commit has already passed the guard's check. Finish sending it, so that a message that ends
@@ -156,18 +165,20 @@ impl Events {
             let polled = self.watch.poll_commits(context, if is_mid_commit { 1 } else { COMMITS_AT_ONCE });
             // The guard is checked after the poll, so it sees every revocation that precedes these commits.
             if !is_mid_commit && let Poll::Ready(reason) = self.guard.poll_end(context) {
-                return Ok(self.end(reason, to));
+                return Ok(self.end(reason, frame));
             }
+
             let commits = match polled {
                 Poll::Pending => return Ok(Pause::Nothing),
                 Poll::Ready(Ok(commits)) => commits,
-                Poll::Ready(Err(gone)) => return self.end_overtaken(gone.oldest, to).map(|()| Pause::Yield),
+                Poll::Ready(Err(gone)) => return self.end_overtaken(gone.oldest, frame).map(|()| Pause::Yield),
             };
             if commits.is_empty() {
-                return Ok(self.end(STOPPING, to));
+                return Ok(self.end(STOPPING, frame));
             }
+
             for commit in commits {
-                if !self.show(&commit, to)? || to.len() >= FRAME_BYTES {
+                if !self.write_commit(&commit, frame)? || frame.len() >= FRAME_BYTES {
                     return Ok(Pause::Yield);
                 }
                 effects += commit.effects_count();
@@ -179,97 +190,104 @@ impl Events {
     }
 
     /// Writes or continues one commit. Returns whether it is complete.
-    fn show(&mut self, commit: &Change, to: &mut Vec<u8>) -> Result<bool, Lagged> {
+    fn write_commit(&mut self, commit: &Change, frame: &mut Vec<u8>) -> Result<bool, Lagged> {
         let mut writing = match std::mem::replace(&mut self.state, State::Waiting) {
             State::Writing(writing) => writing,
             _ => {
-                let etag = Etag { epoch: self.shown.epoch, revision: commit.revision() };
+                let etag = Etag { epoch: self.options.epoch, revision: commit.revision() };
                 Writing {
-                    text: CommitEncoder::new(etag, self.shown.base64)
-                        .with_all_types(self.shown.all_types)
-                        .with_import_format(self.shown.as_import)
+                    text: CommitEncoder::new(etag, self.options.base64)
+                        .with_all_types(self.options.all_types)
+                        .with_import_format(self.options.as_import)
                         .with_timeline(self.timeline_at(commit.revision())),
-                    place: EffectCursor::default(),
+                    cursor: EffectCursor::default(),
                     whole: None,
                 }
             }
         };
-        let (begin, has_begun) = (to.len(), writing.text.has_begun());
-        let mut place = writing.place;
-        while let Some(effect) = commit.next_effect(&mut place, |key| self.shown.filter.matches(key)) {
-            if !self.shown.as_import && !self.shown.filter.has_database_of(&effect) {
-                writing.place = place;
+
+        let begin = frame.len();
+        let has_begun = writing.text.has_begun();
+        let mut cursor = writing.cursor;
+        while let Some(effect) = commit.next_effect(&mut cursor, |key| self.options.filter.matches(key)) {
+            if !self.options.as_import && !self.options.filter.has_database_of(&effect) {
+                writing.cursor = cursor;
                 continue;
             }
+
             if writing.whole.is_none() && matches!(effect, Effect::Patch { kind: Kind::PagedString, .. }) {
                 writing.whole = self.watch.whole_string(&effect, commit.revision());
                 if writing.whole.is_none() {
-                    to.truncate(begin);
+                    frame.truncate(begin);
                     self.state = if has_begun { State::Writing(writing) } else { State::Waiting };
-                    return self.end_overtaken(Revision(commit.revision().0 + 1), to).map(|()| false);
+                    return self.end_overtaken(Revision(commit.revision().0 + 1), frame).map(|()| false);
                 }
             }
+
             let mut is_written = false;
             // Check for a full frame before each change, so that the event is always closed after its last change.
-            while !is_written && to.len() < FRAME_BYTES {
-                let before = to.len();
-                is_written = writing.text.write(writing.whole.as_ref().unwrap_or(&effect), to);
-                if to.len() == before {
+            while !is_written && frame.len() < FRAME_BYTES {
+                let before = frame.len();
+                is_written = writing.text.write(writing.whole.as_ref().unwrap_or(&effect), frame);
+                if frame.len() == before {
                     // The call only scanned a long value without writing. Yield to other tasks.
                     break;
                 }
             }
+
             if !is_written {
                 if begin > 0 && !has_begun {
                     // Defer the event to the next frame. A `lagged` event can only be sent between events, so avoid
                     // splitting one.
-                    to.truncate(begin);
+                    frame.truncate(begin);
                 } else {
                     self.state = State::Writing(writing);
                 }
                 return Ok(false);
             }
-            (writing.place, writing.whole) = (place, None);
+            writing.cursor = cursor;
+            writing.whole = None;
         }
+
         self.watch.advance_past(commit.revision());
         if writing.text.has_begun() {
-            writing.text.end(to);
+            writing.text.end(frame);
             self.passed_bytes = 0;
         } else {
             self.passed_bytes += commit.bytes();
             // Report the position, so that a client with a narrow filter can still resume after older commits are
             // discarded. A mirror's cut-over waits for the final position, so it gets every one.
-            if self.shown.as_import || self.passed_bytes >= self.watch.kept_bytes_min() / PASSED_SHARE {
-                self.write_place("nothing for this watch", to);
+            if self.options.as_import || self.passed_bytes >= self.watch.kept_bytes_min() / PASSED_SHARE {
+                self.write_current_position("nothing for this watch", frame);
             }
         }
         Ok(true)
     }
 
     /// Ends the watch with a comment that gives the reason, and with the position to resume from.
-    fn end(&mut self, reason: &str, to: &mut Vec<u8>) -> Pause {
-        self.write_place(reason, to);
+    fn end(&mut self, reason: &str, frame: &mut Vec<u8>) -> Pause {
+        self.write_current_position(reason, frame);
         self.state = State::Over;
         Pause::Yield
     }
 
-    fn end_overtaken(&mut self, oldest: Revision, to: &mut Vec<u8>) -> Result<(), Lagged> {
+    fn end_overtaken(&mut self, oldest: Revision, frame: &mut Vec<u8>) -> Result<(), Lagged> {
         match std::mem::replace(&mut self.state, State::Over) {
             State::Writing(writing) if writing.text.has_begun() => Err(Lagged),
             _ => {
-                write_lagged(WatchLagged { revision: self.watch.place(), oldest }, to);
+                write_lagged(WatchLagged { revision: self.watch.place(), oldest }, frame);
                 Ok(())
             }
         }
     }
 
     fn timeline_at(&self, revision: Revision) -> Option<u32> {
-        self.shown.timelines.then(|| self.watch.timeline_at(revision)).flatten()
+        self.options.timelines.then(|| self.watch.timeline_at(revision)).flatten()
     }
 
-    fn write_place(&mut self, comment: &str, to: &mut Vec<u8>) {
+    fn write_current_position(&mut self, comment: &str, frame: &mut Vec<u8>) {
         let revision = self.watch.place();
-        write_position(comment, WatchPosition { revision, timeline: self.timeline_at(revision) }, to);
+        write_position(comment, WatchPosition { revision, timeline: self.timeline_at(revision) }, frame);
         self.passed_bytes = 0;
     }
 }
@@ -291,28 +309,31 @@ impl Body for Events {
         if this.streaming.is_blocked(context) {
             return Poll::Pending;
         }
+
         let mut frame = Vec::new();
         if matches!(this.state, State::Beginning) {
             this.state = State::Waiting;
-            this.write_place(&format!("store {}", this.shown.epoch), &mut frame);
+            this.write_current_position(&format!("store {}", this.options.epoch), &mut frame);
         }
         let pause = match this.fill(context, &mut frame) {
             Ok(pause) => pause,
             Err(overtaken) => return Poll::Ready(Some(Err(overtaken))),
         };
-        if frame.is_empty() && this.quiet.is_long.get() && matches!(this.state, State::Waiting) {
-            this.write_place("quiet", &mut frame);
+
+        if frame.is_empty() && this.keep_alive.is_due.get() && matches!(this.state, State::Waiting) {
+            this.write_current_position("quiet", &mut frame);
         }
         if !frame.is_empty() {
             frame.shrink_to_fit();
-            this.quiet.since.set(this.streaming.now());
-            this.quiet.is_long.set(false);
+            this.keep_alive.since.set(this.streaming.now());
+            this.keep_alive.is_due.set(false);
             this.must_yield = true;
             return Poll::Ready(Some(Ok(Frame::data(counted_bytes(frame, &this.buffers)))));
         }
+
         match pause {
             Pause::Yield => context.waker().wake_by_ref(),
-            Pause::Nothing => this.quiet.waker.set(Some(context.waker().clone())),
+            Pause::Nothing => this.keep_alive.waker.set(Some(context.waker().clone())),
         }
         Poll::Pending
     }

@@ -114,16 +114,19 @@ async fn reset(session: &mut Session<'_>) {
     if std::mem::take(&mut session.replies.mode) == ReplyMode::Off {
         session.set_muted(false).await;
     }
+
     session.end_transaction();
     session.stop_listening();
     session.select(Database::ZERO);
     session.set_login(None);
     session.output.set_protocol(Protocol::Resp2);
     session.read_from_now_on(session.server.reads).await;
+
     let mut client = session.client.info();
     client.name.clear();
     client.protocol = Protocol::Resp2;
     drop(client);
+
     session.begin_response(Position::NONE);
     session.output.simple("RESET");
 }
@@ -133,6 +136,7 @@ fn monitor(session: &mut Session<'_>) -> Result<(), RespError> {
     if session.server.backend.get().is_some_and(Backend::is_partitioned) {
         return Err("ERR MONITOR is not available in a partitioned store, because no node sees all requests".into());
     }
+
     // Unregister an earlier MONITOR first, because it has the same client ID.
     session.listen().monitor = None;
     session.listen().monitor = Some(session.service.shared.monitors.add(session.client.id, session.client.mailbox()));

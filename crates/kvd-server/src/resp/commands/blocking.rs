@@ -59,6 +59,7 @@ impl Timeout {
                 turn = turn => Ok(turn),
             }
         };
+
         match self.deadline {
             Some(deadline) if deadline <= Instant::now() => Err(Unblock::Timeout),
             Some(deadline) => timeout_at(deadline, waiting).await.unwrap_or(Err(Unblock::Timeout)),
@@ -92,26 +93,32 @@ async fn attempt(session: &mut Session<'_>, command: &Command<'_>) -> Attempt {
     // A read runs as a transaction, which locks its keys and sees the commits that are not visible yet. Such a commit may have
     // looked for waiting clients before this client joined the queues.
     let writes = matches!(command, Command::Operation(operation) if operation.writes());
-    let command = match command {
-        _ if writes => command.clone(),
-        _ => {
-            let (checks, commands) = (Vec::new(), vec![command.clone()]);
-            Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Continue })
-        }
+    let command = if writes {
+        command.clone()
+    } else {
+        let commands = vec![command.clone()];
+        Command::Transaction(Transaction {
+            checks: Vec::new(),
+            commands,
+            otherwise: None,
+            on_failure: OnFailure::Continue,
+        })
     };
+
     let Some((mut result, position, _)) = chunk::execute(session, command, false, &|_| true).await else {
         return Attempt::Failed;
     };
     if let Ok(Reply::Transaction { mut replies, .. }) = result {
         result = replies.remove(0);
     }
+
     match result {
         Ok(Reply::Answered { answer, .. }) => {
             if let Some(wait) = answer.wait() {
                 // The reply after a timeout depends on what this attempt has seen.
                 session.receipt.position = session.receipt.position.and(position);
                 // A command that finds nothing commits nothing, so the engine has not checked the access mode.
-                let mode = session.store.filter(|_| writes).and_then(Store::local_access_mode);
+                let mode = if writes { session.store.and_then(Store::local_access_mode) } else { None };
                 return match mode {
                     Some(mode) => Attempt::ReadOnly(ReadOnly::refusal(Some(&mode))),
                     None => Attempt::Empty(wait.clone()),
@@ -291,6 +298,7 @@ pub(crate) async fn attempt_for_node(session: &mut Session<'_>, request: &Reques
         _ => Err(format!("ERR expected a blocking command, found '{}'", spec.name).into()),
     });
     let blocking = planned.inspect_err(|error| session.write_error(error)).ok()?;
+
     let attempted = attempt(session, &blocking.command).await;
     let tickets = session.store?.tickets();
     match attempted {

@@ -21,6 +21,7 @@ pub(crate) async fn configure(
     if entries.is_empty() {
         return Ok(());
     }
+
     // While it loads, the server does not know whether it is a member of a cluster.
     match session.server.backend().map_err(|error| session.error(error))?.member() {
         None => session.server.override_settings(&entries),
@@ -34,6 +35,7 @@ pub(crate) async fn configure(
             changed.map_err(|error| format!("ERR CONFIG SET was not confirmed by the cluster: {error}"))?;
         }
     }
+
     // A new threshold of the slow log must apply to this client's next GET.
     session.service.worker.recorder.rearm();
     Ok(())

@@ -23,13 +23,19 @@ pub(crate) async fn answer(session: &mut Session<'_>, command: &Diagnostics<'_>)
         Diagnostics::ResetStatistics => Access::Control("reset statistics"),
         _ => Access::Stats,
     })?;
-    let (shared, server, output) = (&session.service.shared, session.server, &mut session.output);
+
+    let shared = &session.service.shared;
+    let server = session.server;
+    let output = &mut session.output;
     let slow_log = &server.activity.slow_log;
+
     match command {
         Diagnostics::SlowLogGet(count) => {
             let entries = slow_log.report(&session.login.principal, *count).entries;
             output.array(entries.len());
-            entries.iter().for_each(|entry| write_entry(output, entry));
+            for entry in &entries {
+                write_entry(output, entry);
+            }
         }
         Diagnostics::SlowLogLen => output.count(slow_log.len()),
         Diagnostics::SlowLogReset => {
@@ -72,8 +78,11 @@ pub(crate) async fn answer(session: &mut Session<'_>, command: &Diagnostics<'_>)
             let is_in_named = |name: &str| name.split_once('|').is_some_and(|(container, _)| named.contains(container));
             let is_wanted = |name: &str| names.is_empty() || named.contains(name) || is_in_named(name);
             let commands = Vec::from_iter(statistics.commands().filter(|(name, _)| is_wanted(name)));
+
             output.map(commands.len());
-            commands.into_iter().for_each(|(name, total)| write_histogram(output, name, total));
+            for (name, total) in commands {
+                write_histogram(output, name, total);
+            }
         }
         Diagnostics::ResetStatistics => {
             let stats = OptionFuture::from(session.store.map(Store::stats)).await;
@@ -92,24 +101,30 @@ fn command_name(argument: &[u8]) -> Option<&'static str> {
 }
 
 fn write_integers(output: &mut Output, numbers: impl IntoIterator<Item = u64>) {
-    numbers.into_iter().for_each(|number| output.integer(number as i64));
+    for number in numbers {
+        output.integer(number as i64);
+    }
 }
 
 /// Writes an entry of the slow log. Its arguments are the command's name and its keys. The name of a REST request is `HTTP` and
 /// its operation.
 fn write_entry(output: &mut Output, entry: &SlowEntry) {
-    let mut words: Vec<Vec<u8>> = match entry.protocol == Protocol::Http.name() {
-        true => vec![b"HTTP".into(), entry.operation.as_bytes().into()],
-        false => entry.operation.split('|').map(|word| word.as_bytes().to_ascii_uppercase()).collect(),
+    let mut words: Vec<Vec<u8>> = if entry.protocol == Protocol::Http.name() {
+        vec![b"HTTP".into(), entry.operation.as_bytes().into()]
+    } else {
+        entry.operation.split('|').map(|word| word.as_bytes().to_ascii_uppercase()).collect()
     };
     words.extend(entry.keys.iter().map(|key| [&key.bytes[..], if key.truncated { b"..." } else { b"" }].concat()));
     if entry.keys_omitted > 0 {
         words.push(format!("... ({} more keys)", entry.keys_omitted).into_bytes());
     }
+
     output.array(6);
     write_integers(output, [entry.id, entry.time_ms / 1_000, entry.duration_us]);
     output.array(words.len());
-    words.iter().for_each(|word| output.bulk(word));
+    for word in &words {
+        output.bulk(word);
+    }
     output.bulk(entry.client.as_bytes());
     // The log does not keep the client's name.
     output.bulk(b"");
@@ -119,6 +134,7 @@ fn write_entry(output: &mut Output, entry: &SlowEntry) {
 fn write_histogram(output: &mut Output, name: &str, OperationTotals { durations, .. }: &OperationTotals) {
     let mut buckets = Vec::from_iter(durations.by_powers_of_two().filter(|(_, count)| *count > 0));
     buckets.dedup_by_key(|(_, count)| *count);
+
     output.bulk(name.as_bytes());
     output.map(2);
     output.bulk(b"calls");

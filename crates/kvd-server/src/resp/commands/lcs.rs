@@ -31,16 +31,21 @@ pub(crate) async fn compare(session: &mut Session<'_>, keys: [Key<'_>; 2], optio
         return session.output.error("ERR The specified keys must contain string values");
     };
     let mut values = values.into_iter().map(Option::unwrap_or_default);
-    let (a, b) = (values.next().unwrap_or_default(), values.next().unwrap_or_default());
-    let Some(bytes) = lcs::table_bytes(&a, &b).filter(|bytes| !session.server.inbound.never_fits(*bytes as u64)) else {
+    let first = values.next().unwrap_or_default();
+    let second = values.next().unwrap_or_default();
+
+    let Some(bytes) =
+        lcs::table_bytes(&first, &second).filter(|bytes| !session.server.inbound.never_fits(*bytes as u64))
+    else {
         return session.output.error("ERR Insufficient memory, transient memory for LCS exceeds 64 MiB");
     };
     let permits = Arc::clone(&session.service.shared.comparisons).acquire_many_owned(bytes as u32).await;
     let counted = Counted::new(&session.server.buffers, bytes);
+
     let comparing = blocking::run(move |_| {
         // Keep the permits and the accounting until the computation ends, even if the client disconnects.
         let _held = (permits, counted);
-        lcs::compare(&a, &b)
+        lcs::compare(&first, &second)
     });
     match comparing.await {
         Ok(common) => options.write_reply(&mut session.output, &common),

@@ -32,6 +32,7 @@ pub(crate) fn try_run_at_once(session: &mut Session<'_>, action: &Action<'_>, re
     if session.login.principal.check_permission(&Access::Transaction).is_err() {
         return false;
     }
+
     let service = session.service;
     let tried = service.jobs.try_at_once((&service.shared, store), client_context(session), request);
     let Ok(done) = tried.inspect_err(|scope| session.job_scope.set(*scope)) else { return false };
@@ -65,6 +66,7 @@ pub(crate) async fn run(
         Err(_) if outbound::is_refused() => return Ok(()),
         finished => finished?,
     };
+
     begin_response(session, &done);
     if !done.checks_hold {
         session.output.null_array();
@@ -73,8 +75,10 @@ pub(crate) async fn run(
     if checks.is_some() {
         session.output.array(requests.len());
     }
-    let (mut taken, mut action_bytes) = (0, 0);
-    for (offset, index) in std::mem::take(&mut done.left) {
+
+    let mut taken = 0;
+    let mut action_bytes = 0;
+    for (offset, index) in std::mem::take(&mut done.deferred) {
         session.output.take_from(&mut done.output, offset - taken);
         taken = offset;
         let Ok((_, Plan::Action(action))) = jobs::plan(&requests[index]) else {
@@ -88,18 +92,23 @@ pub(crate) async fn run(
 
 fn begin_response(session: &mut Session<'_>, done: &JobResult) {
     session.begin_response(done.position);
-    done.written.iter().for_each(|key| session.wrote(key, done.position));
+    for key in &done.written {
+        session.wrote(key, done.position);
+    }
 }
 
 /// Writes the rest of a job's output, and applies the job's effects on the session.
 fn end_response(session: &mut Session<'_>, mut done: JobResult) {
     let rest = done.output.len();
     session.output.take_from(&mut done.output, rest);
+
     session.select(done.database);
     if let Some(loaded) = done.scripts_after_flush {
         session.service.shared.scripts.replace(&loaded);
     }
-    done.messages.into_iter().for_each(|message| session.publish_later(message));
+    for message in done.messages {
+        session.publish_later(message);
+    }
     session.service.jobs.reuse(done.output);
 }
 
@@ -121,7 +130,9 @@ async fn finish(
     checks: &[Check<'static>],
 ) -> Result<JobResult, RespError> {
     let scope = session.job_scope.replace(Scope::Brief);
-    let (service, store) = (session.service, session.store()?);
+    let service = session.service;
+    let store = session.store()?;
+
     let client = || client_context(session);
     let run = async |supplied| {
         let mut result =

@@ -28,7 +28,9 @@ pub(crate) async fn subscribe(session: &mut Session<'_>, naming: Naming, names: 
 fn try_subscribe(session: &mut Session<'_>, naming: Naming, names: &[&[u8]]) -> Result<(), RespError> {
     names.iter().try_for_each(|name| session.authorize(&subscribing(naming, name)))?;
     session.listen().subscriptions.check(naming, names)?;
-    let (service, store) = (session.service, session.store()?);
+    let service = session.service;
+    let store = session.store()?;
+
     for &name in names {
         if receives_keyspace_events(naming, name) && store.has_keys() && session.listen().subscriptions.feed.is_none() {
             let engine = session.engine(&subscribing(naming, name))?;
@@ -42,10 +44,11 @@ fn try_subscribe(session: &mut Session<'_>, naming: Naming, names: &[&[u8]]) -> 
 }
 
 fn confirm(session: &mut Session<'_>, naming: Naming, word: &str, name: Option<&[u8]>) {
-    let own = &session.listen().subscriptions;
+    let subscriptions = &session.listen().subscriptions;
     // Shard channels are counted separately from channels and patterns.
-    let shard_channels = own.count(Naming::Shard);
-    let total = if naming == Naming::Shard { shard_channels } else { own.total() - shard_channels };
+    let shard_channels = subscriptions.count(Naming::Shard);
+    let total = if naming == Naming::Shard { shard_channels } else { subscriptions.total() - shard_channels };
+
     session.begin_response(Position::NONE);
     session.output.push(3);
     session.output.bulk(word.as_bytes());
@@ -57,15 +60,19 @@ fn confirm(session: &mut Session<'_>, naming: Naming, word: &str, name: Option<&
 }
 
 /// Executes PUBSUB. The caller must have called `begin_response`.
-pub(crate) fn write_pubsub(session: &mut Session<'_>, asked: &Messages<'_>) -> Result<(), RespError> {
+pub(crate) fn write_pubsub(session: &mut Session<'_>, command: &Messages<'_>) -> Result<(), RespError> {
     session.authorize(&Access::Stats)?;
-    let (channels, principal) = (&session.server.channels, &session.login.principal);
-    match asked {
+    let channels = &session.server.channels;
+    let principal = &session.login.principal;
+
+    match command {
         Messages::Channels(naming, pattern) => {
             check_pattern(pattern)?;
             let names = channels.names(*naming, |name| principal.sees_channel(name) && glob::matches(pattern, name));
             session.output.array(names.len());
-            names.iter().for_each(|name| session.output.bulk(name));
+            for name in &names {
+                session.output.bulk(name);
+            }
         }
         Messages::CountSubscribers(naming, names) => {
             session.output.array(2 * names.len());
@@ -90,6 +97,7 @@ pub(crate) async fn unsubscribe<'s>(session: &mut Session<'s>, naming: Naming, n
     if !session.outbox.is_empty() {
         session.wait_visible().await;
     }
+
     let names = session.listen().subscriptions.stop(naming, names);
     let confirm_all = move |session: &mut Session<'s>, ()| {
         let word = ["unsubscribe", "punsubscribe", "sunsubscribe"][naming as usize];
@@ -103,6 +111,7 @@ pub(crate) async fn unsubscribe<'s>(session: &mut Session<'s>, naming: Naming, n
         session.listener_changed();
         None
     };
+
     // Blocking delivers the queued messages first. A RESP2 client would misread a message after the confirmation as a response.
     if session.client.has_messages() { Some(Blocked::new(async {}, confirm_all)) } else { confirm_all(session, ()) }
 }

@@ -30,11 +30,16 @@ pub(crate) async fn scan<'s>(session: &mut Session<'s>, action: &Action<'_>) -> 
     session.record_activity();
     // A scan reads the visible data, so this client's own writes must be visible first.
     session.wait_visible().await;
-    let (store, database) = (session.store()?, session.database);
+
+    let store = session.store()?;
+    let database = session.database;
     let engine = session.engine(&access_of_action(action, database))?;
+
     match action {
         Action::Keys(pattern) => {
-            let (engine, limits, pattern) = (engine.clone(), session.server.config.limits.clone(), pattern.to_vec());
+            let engine = engine.clone();
+            let limits = session.server.config.limits.clone();
+            let pattern = pattern.to_vec();
             let matching = blocking::run(move |awaited| {
                 let mut worker = engine.worker();
                 Pages::View(&engine, &mut worker, engine.view()?)
@@ -64,7 +69,8 @@ async fn scan_page<'s>(
     engine: &Engine,
     scan: &Scan<'_>,
 ) -> Result<Option<Blocked<'s>>, RespError> {
-    let (request, cursors) = (ScanRequest::new(scan, session.database), Cursors::of(store));
+    let request = ScanRequest::new(scan, session.database);
+    let cursors = Cursors::of(store);
     let scanned = if scan.count <= SHORT_SCAN {
         store.with_worker(|worker| Pages::Visible(engine, worker).scan(&request, cursors))
     } else {
@@ -73,6 +79,7 @@ async fn scan_page<'s>(
         scanning.await.map_err(|error| session.error(error))?
     };
     let (next, keys) = scanned.map_err(|error| refusal(&error))?;
+
     let keys = match scan.pattern {
         Some(pattern) if is_long_match(pattern, &keys) => {
             let pattern = pattern.to_vec();
@@ -85,6 +92,7 @@ async fn scan_page<'s>(
         Some(pattern) => filter_by_pattern(pattern, keys, || true).expect("this match cannot be cancelled"),
         None => keys,
     };
+
     session.begin_response(Position::NONE);
     write_scan(&mut session.output, next, &keys);
     Ok(None)

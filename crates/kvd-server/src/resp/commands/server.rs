@@ -43,10 +43,12 @@ pub(crate) async fn answer_queued(session: &mut Session<'_>, action: &Action<'_>
 async fn broadcast(session: &Session<'_>, command: ScriptCommand) -> Result<(), RespError> {
     let name = if command == ScriptCommand::Flush { "script flush" } else { "script kill" };
     session.authorize(&Access::Control(name))?;
+
     let (results, nodes) =
         session.store()?.broadcast(command, || session.service.shared.run_script_command(command)).await;
     if results.len() < nodes {
-        let (name, reached) = (name.to_ascii_uppercase(), results.len());
+        let name = name.to_ascii_uppercase();
+        let reached = results.len();
         return Err(format!("ERR {name} reached only {reached} of {nodes} nodes; the others did not respond").into());
     }
     if results.contains(&true) { Ok(()) } else { Err(error::NOT_BUSY.into()) }
@@ -95,7 +97,8 @@ impl Caller for Session<'_> {
 
 /// Writes no output if the command fails.
 async fn try_action(session: &mut Session<'_>, action: &Action<'_>) -> Result<(), RespError> {
-    let (shared, server) = (&session.service.shared, session.server);
+    let shared = &session.service.shared;
+    let server = session.server;
     if common::answer(session, shared, action).await? {
         return Ok(());
     }
@@ -155,7 +158,9 @@ async fn try_action(session: &mut Session<'_>, action: &Action<'_>) -> Result<()
         Action::CommandDocs(names) => docs::docs(&mut session.output, names.as_deref()),
         Action::CommandKeys(keys) => {
             session.output.array(keys.len());
-            keys.iter().for_each(|key| session.output.bulk(key));
+            for key in keys {
+                session.output.bulk(key);
+            }
         }
         Action::Help(container) => docs::help(&mut session.output, container),
         Action::ConfigGet(patterns) => {
@@ -195,13 +200,14 @@ fn kill_clients(session: &mut Session<'_>, kill: &Kill<'_>) -> Result<(), RespEr
     {
         return Err(format!("ERR No such user '{}'", error::shown(user)).into());
     }
-    let own = session.client.id;
-    let ended = session.service.shared.clients.kill(kill, own);
-    session.should_close |= ended.contains(&own);
-    match (kill.is_named, ended.len()) {
+
+    let caller_id = session.client.id;
+    let killed = session.service.shared.clients.kill(kill, caller_id);
+    session.should_close |= killed.contains(&caller_id);
+    match (kill.is_named, killed.len()) {
         (true, 0) => session.output.error("ERR No such client"),
         (true, _) => session.output.simple("OK"),
-        (false, ended) => session.output.count(ended),
+        (false, killed) => session.output.count(killed),
     }
     Ok(())
 }
@@ -212,6 +218,7 @@ fn greet(session: &mut Session<'_>, hello: &Hello<'_>) -> Result<(), RespError> 
         None if session.login.is_unauthenticated() => return Err(error::HELLO_WITHOUT_AUTH.into()),
         None => {}
     }
+
     if let Some(name) = hello.name {
         session.client.info().name = text(name);
     }
@@ -219,6 +226,7 @@ fn greet(session: &mut Session<'_>, hello: &Hello<'_>) -> Result<(), RespError> 
         session.output.set_protocol(protocol);
         session.client.info().protocol = protocol;
     }
+
     let id = session.client.id as i64;
     let output = &mut session.output;
     output.map(7);

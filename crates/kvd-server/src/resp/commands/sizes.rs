@@ -41,6 +41,7 @@ impl<'s> Sizes<'s> {
             }
             Plan::Action(_) => return 0,
         };
+
         let mut sizes = Vec::new();
         if matches!(
             format,
@@ -51,6 +52,7 @@ impl<'s> Sizes<'s> {
                 sizes.extend((bytes < self.shared_bytes).then_some(bytes));
             });
         }
+
         // Only MGET returns more than one value. Another command may name its key several times.
         if format == ReplyFormat::Values { sizes.into_iter().sum() } else { sizes.into_iter().max().unwrap_or(0) }
     }

@@ -14,8 +14,8 @@ use crate::resp::session::subscriptions::NameMemory;
 use crate::resp::session::tracking::Tracking;
 
 /// Executes a tracking command. The caller must have called `begin_response`.
-pub(crate) fn track(session: &mut Session<'_>, asked: &kvd_redis::Tracking<'_>) -> Result<(), RespError> {
-    match asked {
+pub(crate) fn track(session: &mut Session<'_>, command: &kvd_redis::Tracking<'_>) -> Result<(), RespError> {
+    match command {
         kvd_redis::Tracking::On(options) => track_on(session, options)?,
         kvd_redis::Tracking::Off => {
             session.listen().tracking = None;
@@ -36,9 +36,13 @@ pub(crate) fn track(session: &mut Session<'_>, asked: &kvd_redis::Tracking<'_>) 
 }
 
 fn track_on(session: &mut Session<'_>, options: &TrackingOptions<'_>) -> Result<(), RespError> {
-    let (shared, id, mode) = (&session.service.shared, session.client.id, options.mode);
-    let (channels, key_bytes_max) = (&session.server.channels, session.server.config.limits.key_bytes_max);
+    let shared = &session.service.shared;
+    let id = session.client.id;
+    let mode = options.mode;
+    let channels = &session.server.channels;
+    let key_bytes_max = session.server.config.limits.key_bytes_max;
     let engine = session.engine(&Access::Transaction)?;
+
     let find = |id| {
         let target = shared.clients.mailbox_of(id, session.login.principal.name());
         target.map(|target| (id, target)).ok_or("ERR The client ID you want redirect to does not exist")
@@ -51,6 +55,7 @@ fn track_on(session: &mut Session<'_>, options: &TrackingOptions<'_>) -> Result<
     } else {
         merge_prefixes(session.tracking().map_or(&[], |tracking| &tracking.broadcast.prefixes), &options.prefixes)?
     };
+
     let listener = session.listen();
     let tracking = listener.tracking.get_or_insert_with(|| {
         let cache = Arc::new(Cache::new(Arc::clone(&listener.receiver), engine.revision()));
@@ -71,13 +76,19 @@ fn track_on(session: &mut Session<'_>, options: &TrackingOptions<'_>) -> Result<
             writes: BTreeSet::new(),
         }
     });
-    (tracking.mode, tracking.redirect) = (mode, redirect);
-    (tracking.is_broken, tracking.is_exception) = (false, false);
+
+    tracking.mode = mode;
+    tracking.redirect = redirect;
+    tracking.is_broken = false;
+    tracking.is_exception = false;
     if !options.no_loop {
         tracking.writes.clear();
     }
     tracking.tracker.cache.set_no_loop(options.no_loop);
-    options.prefixes.iter().for_each(|prefix| tracking.memory.add(prefix));
+
+    for prefix in &options.prefixes {
+        tracking.memory.add(prefix);
+    }
     tracking.broadcast = Arc::new(Broadcast { cache: Arc::clone(&tracking.tracker.cache), prefixes });
     tracking.keys().add(id, &tracking.broadcast);
     session.listener_changed();
@@ -86,7 +97,7 @@ fn track_on(session: &mut Session<'_>, options: &TrackingOptions<'_>) -> Result<
 
 fn caching(session: &mut Session<'_>, is_yes: bool) -> Result<(), RespError> {
     // Inside EXEC, `note_reads` has already applied this command.
-    let is_in_exec = session.newest.is_some_and(|spec| spec.name == "exec");
+    let is_in_exec = session.last_command.is_some_and(|spec| spec.name == "exec");
     let tracking = session.tracking_mut().ok_or(
         "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
     )?;
@@ -106,15 +117,20 @@ fn write_redirect(session: &mut Session<'_>) {
 fn write_tracking_info(session: &mut Session<'_>) {
     let words = session.tracking().map_or(vec!["off"], Tracking::words);
     let prefixes = session.tracking().map_or(Vec::new(), |tracking| tracking.broadcast.prefixes.clone());
+
     session.output.map(3);
     session.output.bulk(b"flags");
     session.output.set(words.len());
-    words.iter().for_each(|word| session.output.bulk(word.as_bytes()));
+    for word in &words {
+        session.output.bulk(word.as_bytes());
+    }
     session.output.bulk(b"redirect");
     write_redirect(session);
     session.output.bulk(b"prefixes");
     session.output.array(prefixes.len());
-    prefixes.iter().for_each(|prefix| session.output.bulk(prefix));
+    for prefix in &prefixes {
+        session.output.bulk(prefix);
+    }
 }
 
 fn check_switch(from: TrackingMode, to: TrackingMode) -> Result<(), RespError> {
@@ -132,11 +148,13 @@ fn check_switch(from: TrackingMode, to: TrackingMode) -> Result<(), RespError> {
 fn merge_prefixes(old: &[Box<[u8]>], new: &[&[u8]]) -> Result<Vec<Box<[u8]>>, RespError> {
     let mut all: Vec<_> = old.iter().map(|prefix| &**prefix).chain(new.iter().copied()).zip(0..).collect();
     all.sort_unstable();
-    if let Some(&[one, other]) = all.windows(2).find(|pair| pair[1].0.starts_with(pair[0].0)) {
-        let (earlier, later) = if one.1 < other.1 { (one, other) } else { (other, one) };
+
+    if let Some(&[shorter, longer]) = all.windows(2).find(|pair| pair[1].0.starts_with(pair[0].0)) {
+        let (earlier, later) = if shorter.1 < longer.1 { (shorter, longer) } else { (longer, shorter) };
         let (first, which, second) =
             if earlier.1 < old.len() { (later, "an existing", earlier) } else { (earlier, "another provided", later) };
-        let (first, second) = (shown(first.0), shown(second.0));
+        let first = shown(first.0);
+        let second = shown(second.0);
         let rule = "Prefixes for a single client must not overlap.";
         return Err(format!("ERR Prefix '{first}' overlaps with {which} prefix '{second}'. {rule}").into());
     }

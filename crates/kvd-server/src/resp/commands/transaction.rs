@@ -54,6 +54,7 @@ fn check_queued(
     if matches!(principal, Principal::Anyone) && !is_partitioned && spec.name != "select" {
         return Ok(());
     }
+
     // Invalid arguments are reported at EXEC.
     let Ok(plan) = plan_queued(spec, request, database) else { return Ok(()) };
     let access = access_of(&plan, *database);
@@ -67,8 +68,11 @@ pub(crate) fn multi(session: &mut Session<'_>) -> Result<(), RespError> {
     if session.queue.is_some() {
         return Err(error::NESTED_MULTI.into());
     }
-    let (requests, specs, held, database) =
-        (Requests::default(), Vec::new(), session.server.inbound.reserve(), session.database);
+
+    let requests = Requests::default();
+    let specs = Vec::new();
+    let held = session.server.inbound.reserve();
+    let database = session.database;
     session.queue = Some(Queue { requests, specs, bytes: 0, kept_bytes: 0, database, has_failed: false, held });
     session.client.info().queued = Some(0);
     session.ok();
@@ -96,18 +100,22 @@ fn add(session: &mut Session<'_>, spec: &'static CommandSpec, request: &Request<
         // The transaction will never run, so do not store the request.
         return Ok(());
     }
+
     check_ops(limits, queue.specs.len() + 1).map_err(over)?;
     check_queued(&session.login.principal, session.store, spec, request, &mut queue.database)?;
     let bytes = queue.bytes + request.bytes();
     limits.check_batch_bytes(bytes).map_err(over)?;
+
     let kept_bytes = queue.kept_bytes + request.kept_bytes();
     if !queue.held.resize(kept_bytes) {
         let inbound = &session.server.inbound;
-        let most = inbound.bytes_max().saturating_sub(queue.kept_bytes);
+        let available = inbound.bytes_max().saturating_sub(queue.kept_bytes);
         let is_final = inbound.never_fits(kept_bytes as u64);
-        return Err(if is_final { never_fits(request.bytes(), most) } else { OVER_BUDGET.into() });
+        return Err(if is_final { never_fits(request.bytes(), available) } else { OVER_BUDGET.into() });
     }
-    (queue.bytes, queue.kept_bytes) = (bytes, kept_bytes);
+
+    queue.bytes = bytes;
+    queue.kept_bytes = kept_bytes;
     queue.requests.push(request);
     queue.specs.push(spec);
     session.client.info().queued = Some(queue.specs.len());
@@ -136,7 +144,9 @@ pub(crate) fn watch(session: &mut Session<'_>, keys: Vec<Key<'_>>) -> Result<(),
     if session.queue.is_some() {
         return Err(error::WATCH_IN_MULTI.into());
     }
-    let (store, mut position) = (session.store()?, session.receipt.position);
+
+    let store = session.store()?;
+    let mut position = session.receipt.position;
     for key in keys.into_iter().map(Key::into_owned) {
         let mut peeked = None;
         let executed = store.execute_each(
@@ -144,16 +154,19 @@ pub(crate) fn watch(session: &mut Session<'_>, keys: Vec<Key<'_>>) -> Result<(),
             &[Command::Peek { key: key.borrow() }],
             position,
             |result, waits_for| {
-                (position, peeked) = (position.and(waits_for), Some(result));
+                position = position.and(waits_for);
+                peeked = Some(result);
             },
         );
         executed.map_err(|denied| session.error(denied))?;
+
         let condition = match peeked.expect("every command has a result").map_err(|error| refusal(&error))? {
             Reply::Got { entry: Some(entry), .. } => Condition::Revision(entry.revision),
             _ => Condition::Absent,
         };
         session.watched.add(Check { key, condition }, &session.server.config.resp_limits)?;
     }
+
     session.begin_response(position);
     session.output.simple("OK");
     Ok(())
@@ -170,8 +183,10 @@ pub(crate) fn begin_exec<'s>(session: &mut Session<'s>) -> Result<(Queue<'s>, Ve
 pub(crate) async fn exec(session: &mut Session<'_>) -> Result<(), RespError> {
     let (mut queue, checks) = begin_exec(session)?;
     session.store()?;
+
     if session.server.outbound.is_full()
-        && let (Some(mut sizes), Some(account)) = (Sizes::new(session, LARGE_BYTES), session.account())
+        && let Some(mut sizes) = Sizes::new(session, LARGE_BYTES)
+        && let Some(account) = session.account()
         && let bytes @ FREE_BYTES.. = queue.requests.iter().map(|request| sizes.of(&request, None)).sum()
     {
         // Wait for capacity in the response budget, then drop the reservation. The connection later charges the actual size of
@@ -191,7 +206,9 @@ pub(crate) async fn run_queued(
     checks: Vec<Check<'static>>,
     held: Option<&mut Reserved<'_>>,
 ) {
-    let (mut commands, mut only_counts, mut database) = (Vec::new(), Vec::new(), session.database);
+    let mut commands = Vec::new();
+    let mut only_counts = Vec::new();
+    let mut database = session.database;
     let mut elements = Vec::with_capacity(specs.len());
     for (spec, request) in specs.iter().zip(requests.iter()) {
         let (planned, format) = match plan_queued(spec, &request, &mut database) {
@@ -216,6 +233,7 @@ pub(crate) async fn run_queued(
         only_counts.resize(commands.len(), chunk::counts_keys(format));
         elements.push(Element::Data(format));
     }
+
     let actions = || {
         elements.iter().filter_map(|element| {
             if let Element::Action(action, database) = element { Some((action, *database)) } else { None }
@@ -241,22 +259,24 @@ pub(crate) async fn run_queued(
         }
         return;
     }
+
     // From here on, large values count as store memory. A job keeps its reservation, because it may wait a long time.
     if let Some(held) = held {
         held.resize(0);
     }
+
     let is_long = requests.iter().map(|request| request.short_bytes()).sum::<usize>() >= LONG_WORK_BYTES;
-    let command = match clears {
-        true => commands.remove(0),
-        false => {
-            Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Continue })
-        }
+    let command = if clears {
+        commands.remove(0)
+    } else {
+        Command::Transaction(Transaction { checks, commands, otherwise: None, on_failure: OnFailure::Continue })
     };
     let Some((result, position, now)) =
         chunk::execute(session, command, is_long, &|index| only_counts.get(index) != Some(&true)).await
     else {
         return;
     };
+
     session.begin_response(position);
     let mut replies = match result {
         Ok(Reply::Transaction { replies, .. }) => replies.into_iter(),
@@ -264,6 +284,7 @@ pub(crate) async fn run_queued(
         Err(Error::PreconditionFailed { .. }) => return session.output.null_array(),
         Err(error) => return session.output.error(&refusal(&error)),
     };
+
     session.output.array(elements.len());
     let mut action_bytes = 0;
     for element in elements {

@@ -48,7 +48,8 @@ pub(super) async fn follow_leadership(
         let backend = server.backend.wait().await;
         // Direct clients of a partitioned node do not depend on the leader of the node group until they subscribe.
         let depends_on_leader = info.is_forwarded || !backend.is_partitioned();
-        let Some(member) = backend.member().filter(|_| depends_on_leader) else { return pending().await };
+        let member = if depends_on_leader { backend.member() } else { None };
+        let Some(member) = member else { return pending().await };
 
         loop {
             member.wait_leadership_lost().await;

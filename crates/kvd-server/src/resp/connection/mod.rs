@@ -78,7 +78,9 @@ pub(crate) async fn serve(
     let server = &*service.worker.server;
 
     // The proxying member believes that this member is the leader. Wait, because it may be about to become the leader.
-    if let Some(member) = server.member().filter(|_| info.is_forwarded) {
+    if info.is_forwarded
+        && let Some(member) = server.member()
+    {
         match (member.remote_leader(true).await, &info.marker) {
             (Ok(None), _) => {}
             (Ok(Some(_)), Some(marker)) => return Box::pin(proxy::hand_back(&mut socket, marker, None, &[])).await,
@@ -102,25 +104,29 @@ async fn serve_requests(
     stopping: watch::Receiver<bool>,
     mobility: &Mobility,
 ) -> io::Result<()> {
-    let (server, now) = (&*service.worker.server, timer.now());
+    let server = &*service.worker.server;
+    let now = timer.now();
     let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
     let member_id = server.member().map_or(0, |member| member.cluster().id());
-    let client = service.shared.clients.register(Client::new(Some(info), now, timer.ending(), waker), member_id);
+    let client = service.shared.clients.register(Client::new(Some(info), now, timer.abort_handle(), waker), member_id);
+
     let login = service.worker.auth.read(|authenticator| Login::new(authenticator, Some(info), now));
     client.info().user = login.principal.name().to_owned();
     if !login.is_unauthenticated() {
         timer.set_authenticated();
     }
+
     let session = Session::new(service, Some(Origin { info, account: &timer.account }), login, client);
     let held = server.inbound.reserve();
     let mut connection = Connection { socket, timer, stopping: &stopping, session, held, mobility, admission: None };
     timer.request_begins();
+
     let mut parser = Parser::new(&server.config.limits);
     let mut server_stops = pin!(stop_requested(&stopping));
-    let mut end_signal = poll_fn(|context| match info.is_forwarded && mobility.must_move() {
-        true => Poll::Ready(()),
-        false => server_stops.as_mut().poll(context),
+    let mut end_signal = poll_fn(|context| {
+        if info.is_forwarded && mobility.must_move() { Poll::Ready(()) } else { server_stops.as_mut().poll(context) }
     });
+
     loop {
         // Poll the socket first, because polling the shutdown signal costs as much as a GET.
         tokio::select! {
@@ -129,6 +135,7 @@ async fn serve_requests(
             () = &mut end_signal => return connection.end(&parser, &[]).await,
             () = connection.session.client.wait_for_message() => {}
         }
+
         let mut buffers = connection.session.acquire_buffers();
         let mut is_amid_request = false;
         // Keep the buffers as long as they hold an incomplete request.
@@ -148,6 +155,7 @@ async fn serve_requests(
                 () = &mut end_signal => return connection.end(&parser, &buffers.input).await,
                 () = connection.session.client.wait_for_message(), if !is_amid_request => None,
             };
+
             // Deliver pushes first, so that a PONG follows every message published before its PING.
             if connection.session.client.has_messages() {
                 connection.deliver().await?;
@@ -155,12 +163,14 @@ async fn serve_requests(
                     return Ok(());
                 }
             }
+
             let Some(bytes) = bytes else { break };
             if bytes == 0 {
                 return Ok(());
             }
             service.traffic.received_bytes.add(bytes);
             timer.request_begins();
+
             let session = &mut connection.session;
             let answered = match if is_amid_request { None } else { Some(answer_plain_gets(session, &buffers.input)) } {
                 Some(0) if let Some(store) = store_for_partitioned_gets(session, &buffers.input) => {
@@ -183,6 +193,7 @@ async fn serve_requests(
                 }
                 connection.release_admission();
             }
+
             if connection.session.should_close || server.state() == State::Stopping {
                 return connection.end(&parser, &buffers.input).await;
             }
@@ -192,6 +203,7 @@ async fn serve_requests(
             }
             timer.rest_is_due();
         }
+
         let session = &mut connection.session;
         session.release_buffers(buffers);
         if session.queue.as_ref().map_or(0, |queue| queue.kept_bytes) + session.watched.bytes > IDLE_BYTES_MAX {
@@ -213,6 +225,7 @@ impl<'s> Connection<'s> {
                 self.session.refresh_store();
             }
             self.session.refresh_auth();
+
             // Parse one request at a time before authentication, because AUTH changes the limits for the requests pipelined
             // after it.
             let was_unauthenticated = self.session.login.is_unauthenticated();
@@ -224,6 +237,7 @@ impl<'s> Connection<'s> {
                 // A follower parses one request at a time, so that the remaining input can be proxied unchanged.
                 if self.session.is_follower { 1 } else { REQUESTS_MAX }
             };
+
             let parsed = parser.parse(&buffers.input, requests_max);
             parser.take(&mut buffers.input, &mut buffers.requests);
             if !buffers.requests.is_empty() {
@@ -231,8 +245,9 @@ impl<'s> Connection<'s> {
                 self.held.resize(0);
             }
             self.session.service.traffic.requests.add(buffers.requests.len());
-            let begun = self.session.gets_begun.take().unwrap_or_else(Instant::now);
-            let mut pipeline = Pipeline::new(&buffers.requests, Some(begun));
+
+            let started = self.session.gets_started.take().unwrap_or_else(Instant::now);
+            let mut pipeline = Pipeline::new(&buffers.requests, Some(started));
             let handover = loop {
                 let pause = pipeline.run(&mut self.session).await;
                 let mut waited = Duration::ZERO;
@@ -276,6 +291,7 @@ impl<'s> Connection<'s> {
                 // The client's permissions may have changed during the pause.
                 self.session.refresh_auth();
             };
+
             drop(pipeline);
             buffers.requests.clear();
             if was_unauthenticated && !self.session.login.is_unauthenticated() {
@@ -286,11 +302,13 @@ impl<'s> Connection<'s> {
                 // reply, so it may have to be muted.
                 Box::pin(self.session.set_muted(self.session.replies.mode != ReplyMode::On)).await;
             }
+
             if handover.is_some() {
                 // Reset the parser. Any incomplete request is still entirely in the input buffer and will be parsed again.
                 *parser = Parser::new(limits);
                 return self.send().await.map(|()| handover);
             }
+
             match &parsed {
                 _ if self.session.should_close => {}
                 Ok(true) => self.reserve_partial_request(parser, &buffers.input),
@@ -302,6 +320,7 @@ impl<'s> Connection<'s> {
                     self.session.should_close = true;
                 }
             }
+
             // A follower parses requests one at a time, but still batches their responses.
             if self.session.is_follower && parsed == Ok(false) && number % 16 != 0 && !self.session.should_close {
                 continue;
@@ -311,6 +330,7 @@ impl<'s> Connection<'s> {
             } else {
                 self.send().await?;
             }
+
             if self.session.should_close || parsed == Ok(true) {
                 break;
             }
@@ -326,18 +346,20 @@ impl<'s> Connection<'s> {
             self.held.resize(0);
             return;
         }
+
         let mut bytes = (input.len() + parser.kept_bytes()).saturating_sub(UNCOUNTED_BYTES);
         if let Some((announced, value)) = parser.announced().filter(|(announced, _)| *announced >= LARGE_BYTES) {
             let is_over = self.session.server.inbound.never_fits(bytes as u64);
-            let most = if is_over { 0 } else { self.request_bytes_max().saturating_sub(announced - value) };
-            if value > most || is_over {
+            let value_bytes_max = if is_over { 0 } else { self.request_bytes_max().saturating_sub(announced - value) };
+            if value > value_bytes_max || is_over {
                 self.session.fail_queue();
-                self.session.write_error(&never_fits(value, most));
+                self.session.write_error(&never_fits(value, value_bytes_max));
                 self.session.replies.end_skip();
                 parser.skip();
                 bytes = 0;
             }
         }
+
         if !self.held.resize(bytes) {
             self.session.write_error(
                 "ERR the requests of all clients together exceed limits.inbound_bytes_max or the memory left under \

@@ -27,14 +27,16 @@ impl Connection<'_> {
         let mut charged = if self.session.must_wait() { self.wait_for_commits().await } else { None };
         let Connection { socket, timer, session, .. } = self;
         let server = session.server;
+
         if session.replies.muted_from.is_some() {
             session.discard_muted();
             session.replies.muted_from = Some(0);
         }
         review_errors(session);
+
         // Count the output only if the socket blocks. Output that is sent immediately is not worth updating a shared counter.
         let mut _counted = None;
-        while write_output::is_left(socket, &session.output) {
+        while write_output::has_unsent(socket, &session.output) {
             if let Some(bytes) = write_output::write(socket, &mut session.output)? {
                 session.service.traffic.sent_bytes.add(bytes);
                 timer.request_begins();
@@ -58,22 +60,26 @@ impl Connection<'_> {
         self.session.discard_muted();
         // CLIENT REPLY does not mute pushes.
         let was_muted = self.session.replies.muted_from.take().is_some();
+
         // Read this revision before counting the messages, so that the count includes all invalidations up to it.
         let notified = self.session.tracking().map(|tracking| tracking.keys().notified_revision());
         let mailbox = self.session.client.mailbox();
-        let mut left = mailbox.count();
+        let mut remaining = mailbox.count();
         loop {
             let messages = mailbox.take(WRITE_BYTES);
             self.session.write_pushes(&mailbox, &messages);
             self.send().await?;
             mailbox.sent(&messages);
-            left = left.saturating_sub(messages.len());
-            if left == 0 || self.session.should_close {
+            remaining = remaining.saturating_sub(messages.len());
+            if remaining == 0 || self.session.should_close {
                 break;
             }
         }
+
         self.session.replies.muted_from = was_muted.then_some(0);
-        if let (Some(tracking), Some(notified)) = (self.session.tracking_mut(), notified) {
+        if let Some(tracking) = self.session.tracking_mut()
+            && let Some(notified) = notified
+        {
             tracking.forget_writes(notified);
         }
         if mailbox.has_messages() {

@@ -25,8 +25,11 @@ impl<'s> Connection<'s> {
         can_move: bool,
     ) -> io::Result<Option<Box<MovableRequest>>> {
         // The client has asked for the delay of WAIT, whereas commands such as KEYS and SAVE wait for real work.
-        let is_deliberate = self.session.newest.is_some_and(|spec| spec.name == "wait");
-        let movable = blocked.movable.take().filter(|_| can_move);
+        let is_deliberate = self.session.last_command.is_some_and(|spec| spec.name == "wait");
+        let mut movable = blocked.movable.take();
+        if !can_move {
+            movable = None;
+        }
 
         let mut has_waited = false;
         loop {

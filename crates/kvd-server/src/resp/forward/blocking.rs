@@ -21,7 +21,8 @@ pub(crate) async fn start<'s>(
     spec: &CommandSpec,
     blocking: &BlockingCommand<'_>,
 ) -> Result<Option<Blocked<'s>>, RespError> {
-    let (store, access) = (store_of(session), Access::Commands(slice::from_ref(&blocking.command)));
+    let store = store_of(session);
+    let access = Access::Commands(slice::from_ref(&blocking.command));
     let route = store.route(&session.context(), &access).map_err(|error| session.error(error))?;
     let Route::Partition { number, .. } = route else {
         return Err(format!(

@@ -31,25 +31,32 @@ pub(crate) async fn merge(
     request: &Request<'_>,
     action: &Action<'_>,
 ) -> Result<(), RespError> {
-    let (service, store, access) = (session.service, store_of(session), access_of_action(action, session.database));
+    let service = session.service;
+    let store = store_of(session);
+    let access = access_of_action(action, session.database);
     let mut partitions = layout::covered(session);
     if let Action::Scan(scan) = action {
         return scan_all(session, partitions, request, scan).await;
     }
+
     let is_random = *action == Action::RandomKey;
     if is_random {
         let random = RandomState::new().hash_one(());
         let first = random as usize % partitions.len().max(1);
         partitions.rotate_left(first);
     }
+
     let parts: Vec<_> = partitions
         .into_iter()
         .map(|partition| Part::of(session, Group::Partition(partition), request, &access))
         .collect();
-    let asking = stream::iter(parts).map(|mut part| async move { part.answer(service, store).await });
-    let mut all = asking.buffered(if is_random { 1 } else { AT_ONCE });
-    let (mut arrays, mut count, mut bytes) = (Vec::new(), 0, 0);
-    while let Some(mut answer) = all.next().await.transpose()? {
+    let queries = stream::iter(parts).map(|mut part| async move { part.answer(service, store).await });
+    let mut responses = queries.buffered(if is_random { 1 } else { AT_ONCE });
+
+    let mut arrays = Vec::new();
+    let mut count = 0;
+    let mut bytes = 0;
+    while let Some(mut answer) = responses.next().await.transpose()? {
         match action {
             Action::DbSize => count += answers::integer(&answer).ok_or(UNKNOWN_FORMAT)? as usize,
             Action::RandomKey if answers::bulk(&answer).is_none() => {}
@@ -68,12 +75,15 @@ pub(crate) async fn merge(
             }
         }
     }
+
     match action {
         Action::DbSize => session.output.count(count),
         Action::RandomKey => session.output.null(),
         _ => session.output.array(count),
     }
-    arrays.into_iter().for_each(|array| pass(session, array));
+    for array in arrays {
+        pass(session, array);
+    }
     Ok(())
 }
 
@@ -84,21 +94,27 @@ async fn scan_all(
     request: &Request<'_>,
     scan: &Scan<'_>,
 ) -> Result<(), RespError> {
-    let (store, (first, place)) = (store_of(session), cursors::split(scan.cursor));
+    let store = store_of(session);
+    let (first, first_cursor) = cursors::split(scan.cursor);
     if store.partitions().is_none_or(|all| first >= all.count()) {
         return Err("ERR invalid cursor".into());
     }
-    let (mut pages, mut count, mut next) = (Vec::new(), 0, 0);
+
+    let mut pages = Vec::new();
+    let mut count = 0;
+    let mut next = 0;
     for partition in partitions.into_iter().filter(|partition| *partition >= first) {
         if count >= scan.count || pages.iter().map(Bytes::len).sum::<usize>() >= OUTPUT_BYTES_MAX {
             next = cursors::join(partition, 0);
             break;
         }
-        let cursor = if partition == first { place } else { 0 }.to_string();
+
+        let cursor = if partition == first { first_cursor } else { 0 }.to_string();
         let arguments: Vec<_> = [request.get(0), cursor.as_bytes()].into_iter().chain(request.from(2)).collect();
         let access = Access::Scan(session.database, b"");
         let mut part = Part::of(session, Group::Partition(partition), &Requests::default().only(&arguments), &access);
         let (cursor, keys, page) = read_page(part.answer(session.service, store).await?).ok_or(UNKNOWN_FORMAT)?;
+
         count += keys;
         pages.push(page);
         if cursor != 0 {
@@ -106,10 +122,13 @@ async fn scan_all(
             break;
         }
     }
+
     session.output.array(2);
     session.output.bulk(next.to_string().as_bytes());
     session.output.array(count);
-    pages.into_iter().for_each(|page| pass(session, page));
+    for page in pages {
+        pass(session, page);
+    }
     Ok(())
 }
 

@@ -47,7 +47,7 @@ fn is_isolated(node: &Node, map: &Map) -> bool {
 fn servers<'a>(node: &'a Node, map: &'a Map, client: &Viewpoint<'_>) -> Vec<(&'a str, Option<&'a Report>)> {
     let is_isolated = is_isolated(node, map);
     let server = |partition| {
-        let leader = map.last_leader(partition).filter(|_| is_isolated || map.leader(partition).is_some());
+        let leader = if is_isolated || map.leader(partition).is_some() { map.last_leader(partition) } else { None };
         match leader.filter(|(address, report)| client.address_of(address, report).is_some()) {
             Some((address, report)) => (address, Some(report)),
             None => (node.address.as_str(), map.report(&node.address)),
@@ -78,7 +78,7 @@ fn viewpoint<'s>(session: &Session<'s>) -> Viewpoint<'s> {
         node: &node_of(session).address,
         is_tls: session.origin.and_then(|origin| origin.info.is_tls).unwrap_or_else(has_no_plain_port),
         is_local: session.client.entry.address.is_none_or(|client| client.ip().to_canonical().is_loopback()),
-        listener: session.client.entry.local.filter(|_| !session.is_proxied()),
+        listener: if session.is_proxied() { None } else { session.client.entry.local },
     }
 }
 
@@ -90,7 +90,8 @@ fn redirects(session: &Session<'_>) -> bool {
 
 /// Returns the partitions that KEYS, SCAN, DBSIZE and RANDOMKEY cover, in order.
 pub(crate) fn covered(session: &Session<'_>) -> Vec<u16> {
-    let (node, client) = (node_of(session), viewpoint(session));
+    let node = node_of(session);
+    let client = viewpoint(session);
     let partitions = 0..node.partitions.count();
     if !redirects(session) {
         return partitions.collect();
@@ -109,7 +110,9 @@ pub(crate) fn destination_of(
     spec: &CommandSpec,
     is_key_read: bool,
 ) -> Result<Destination, RespError> {
-    let (node, map) = (node_of(session), node_of(session).map.load());
+    let node = node_of(session);
+    let map = node.map.load();
+
     let partition = match route {
         Route::Partition { number, slot } => {
             let may_stay = is_key_read && session.receipt.reads.is_local();
@@ -131,7 +134,8 @@ pub(crate) fn destination_of(
         Route::Several => return Ok(Destination::Several),
         // Without keys, prefer a partition that this node leads, then any that has a leader.
         _ => {
-            let distance = |one: &u16| map.leader(*one).map_or(2, |leader| u8::from(leader != node.address));
+            let distance =
+                |partition: &u16| map.leader(*partition).map_or(2, |leader| u8::from(leader != node.address));
             (0..node.partitions.count()).min_by_key(distance).unwrap_or(0)
         }
     };
@@ -145,7 +149,10 @@ fn moved_to(node: &Node, map: &Map, client: &Viewpoint<'_>, partition: u16, may_
     if let Some(replica) = node.replica(partition) {
         // Trust the local replica, which learns of a new leader before the node reports do. With stale reports, two nodes could
         // redirect to each other.
-        let (Leader::Remote(peer), false) = (replica.member.leader(), may_stay) else { return None };
+        let Leader::Remote(peer) = replica.member.leader() else { return None };
+        if may_stay {
+            return None;
+        }
         leader = peer.address;
     }
     client.address_of(&leader, map.report(&leader)?)
@@ -154,8 +161,12 @@ fn moved_to(node: &Node, map: &Map, client: &Viewpoint<'_>, partition: u16, may_
 /// Executes a CLUSTER subcommand.
 pub(crate) fn write_layout(session: &mut Session<'_>, command: Cluster) -> Result<(), RespError> {
     session.authorize(&Access::Stats)?;
-    let (node, client, output) = (node_of(session), viewpoint(session), &mut session.output);
+
+    let node = node_of(session);
+    let client = viewpoint(session);
+    let output = &mut session.output;
     let map = &*node.map.load();
+
     match command {
         Cluster::Asking => output.simple("OK"),
         Cluster::KeySlot(slot) => output.integer(slot.into()),
@@ -176,19 +187,23 @@ pub(crate) fn write_layout(session: &mut Session<'_>, command: Cluster) -> Resul
 fn info(node: &Node, map: &Map, masters: &[Master]) -> String {
     let led = (0..node.partitions.count()).filter(|partition| map.leader(*partition).is_some());
     let ok: usize = led.map(|partition| node.partitions.slots(partition).len()).sum();
-    let (state, failed) = (if ok > 0 { "ok" } else { "fail" }, usize::from(SLOTS) - ok);
-    let (known, size) = (node.addresses().len(), masters.iter().filter(|one| !one.slots.is_empty()).count());
+    let state = if ok > 0 { "ok" } else { "fail" };
+    let failed = usize::from(SLOTS) - ok;
+    let node_count = node.addresses().len();
+    let size = masters.iter().filter(|master| !master.slots.is_empty()).count();
+
     format!(
         "cluster_state:{state}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{ok}\r\ncluster_slots_pfail:0\r\n\
-         cluster_slots_fail:{failed}\r\ncluster_known_nodes:{known}\r\ncluster_size:{size}\r\ncluster_current_epoch:0\r\n\
+         cluster_slots_fail:{failed}\r\ncluster_known_nodes:{node_count}\r\ncluster_size:{size}\r\ncluster_current_epoch:0\r\n\
          cluster_my_epoch:0\r\n"
     )
 }
 
-fn nodes(masters: &[Master], own: &str) -> String {
+fn nodes(masters: &[Master], local_address: &str) -> String {
     let mut text = String::new();
     for Master { id, host, port, address, slots } in masters {
-        let (flags, bus) = (if address == own { "myself,master" } else { "master" }, address.rsplit(':').next());
+        let flags = if address == local_address { "myself,master" } else { "master" };
+        let bus = address.rsplit(':').next();
         let slots: String = slots.iter().map(|range| format!(" {}-{}", range.start(), range.end())).collect();
         writeln!(text, "{id} {host}:{port}@{} {flags} - 0 0 0 connected{slots}", bus.unwrap_or("0"))
             .expect("writing to a String cannot fail");
@@ -197,8 +212,10 @@ fn nodes(masters: &[Master], own: &str) -> String {
 }
 
 fn slots(output: &mut Output, masters: &[Master]) {
-    let mut ranges: Vec<_> = masters.iter().flat_map(|one| one.slots.iter().map(move |range| (range, one))).collect();
+    let mut ranges: Vec<_> =
+        masters.iter().flat_map(|master| master.slots.iter().map(move |range| (range, master))).collect();
     ranges.sort_unstable_by_key(|(range, _)| range.start());
+
     output.array(ranges.len());
     for (range, master) in ranges {
         output.array(3);
@@ -218,7 +235,11 @@ fn shards(output: &mut Output, masters: &[Master], is_tls: bool) {
         output.map(2);
         output.bulk(b"slots");
         output.array(2 * slots.len());
-        slots.iter().flat_map(|range| [range.start(), range.end()]).for_each(|slot| output.integer((*slot).into()));
+        for range in slots {
+            output.integer((*range.start()).into());
+            output.integer((*range.end()).into());
+        }
+
         output.bulk(b"nodes");
         output.array(1);
         output.map(7 + usize::from(is_tls));
@@ -227,6 +248,7 @@ fn shards(output: &mut Output, masters: &[Master], is_tls: bool) {
             output.bulk(name.as_bytes());
             output.bulk(text.as_bytes());
         }
+
         // Some clients read `tls-port` on a TLS connection, and others read only `port`.
         let tls_port = is_tls.then_some(("tls-port", *port));
         for (name, number) in [("port", *port), ("replication-offset", 0)].into_iter().chain(tls_port) {

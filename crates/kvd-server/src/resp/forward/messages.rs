@@ -8,7 +8,6 @@ use kvd_redis::Naming;
 use kvd_resp::error::RespError;
 use kvd_resp::parse::Request;
 use kvd_store::{Access, Group};
-use tokio::task::AbortHandle;
 
 use super::parts::{Part, pass, store_of};
 use crate::pubsub::channels::receives_keyspace_events;
@@ -37,20 +36,26 @@ pub(crate) async fn subscribe(session: &mut Session<'_>, naming: Naming, names: 
     let Some(member) = session.server.member().filter(|member| member.leader() == Leader::Local) else {
         return Ok(false);
     };
-    let (service, mut relay) = (session.service, None);
+
+    let service = session.service;
+    let mut relay = None;
     if names.iter().any(|name| receives_keyspace_events(naming, name)) {
         let joining =
             Relay::join(&service.shared.relay, &session.server.channels, store_of(session), &service.worker.auth);
         relay = Some(joining.await.map_err(|error| session.error(error))?);
     }
     pubsub::subscribe(session, naming, names).await;
-    let (member, ending) = (Arc::clone(member), session.client.entry.ending.clone());
-    if let Some(own) = session.listener.as_mut().map(|listener| &mut listener.on_node) {
-        own.relay = own.relay.take().or(relay);
-        if own.ending.is_empty() {
-            own.ending.spawn_local(async move {
+
+    let member = Arc::clone(member);
+    let abort_handle = session.client.entry.abort_handle.clone();
+    if let Some(on_node) = session.listener.as_mut().map(|listener| &mut listener.on_node) {
+        on_node.relay = on_node.relay.take().or(relay);
+        if on_node.leader_watch.is_empty() {
+            on_node.leader_watch.spawn_local(async move {
                 member.wait_leader_change(None).await;
-                ending.iter().for_each(AbortHandle::abort);
+                if let Some(task) = &abort_handle {
+                    task.abort();
+                }
             });
         }
     }

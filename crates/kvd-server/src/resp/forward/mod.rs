@@ -47,11 +47,12 @@ pub(crate) fn destination(
     spec: &'static CommandSpec,
     plan: &Plan<'_>,
 ) -> Result<Option<Destination>, RespError> {
-    session.newest = Some(spec);
+    session.last_command = Some(spec);
     let access = access_of(plan, session.database);
     if matches!(access, Access::Watch(_)) || matches!(plan, Plan::Action(Action::Blocking(_))) {
         return Ok(None);
     }
+
     let route = session.store()?.route(&session.context(), &access).map_err(|error| session.error(error))?;
     let destination = match (route, plan) {
         (Route::NodeGroup, _) => return Ok(Some(Destination::Group(Group::Nodes))),
@@ -61,6 +62,7 @@ pub(crate) fn destination(
         (Route::Several, Plan::Data(..)) if !access.writes() => Destination::Several,
         _ => layout::destination_of(session, route, spec, access.is_key_read())?,
     };
+
     parts::note_writes(session, &access, route);
     parts::cache_script(session, plan)?;
     Ok(Some(destination))
@@ -103,6 +105,7 @@ pub(crate) async fn act<'s>(
         Action::Tracking(Tracking::On(_)) => Err(NO_TRACKING.into()),
         _ => return Acted::NotHere,
     };
+
     if let Err(error) = result {
         session.write_error(&error);
     }

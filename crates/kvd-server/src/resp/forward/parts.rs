@@ -59,9 +59,9 @@ pub(crate) fn store_of<'s>(session: &Session<'s>) -> &'s Store {
 /// Appends responses from a partition to the output unchanged.
 pub(crate) fn pass(session: &mut Session<'_>, answers: Bytes) {
     session.output.note_foreign_replies();
-    match session.account().filter(|_| answers.len() >= LARGE_BYTES) {
-        Some(account) => session.output.share(account.track(answers)),
-        None => session.output.extend(&answers),
+    match session.account() {
+        Some(account) if answers.len() >= LARGE_BYTES => session.output.share(account.track(answers)),
+        _ => session.output.extend(&answers),
     }
 }
 
@@ -90,19 +90,22 @@ pub(crate) async fn publish_all(
     session: &Session<'_>,
     messages: &[Published],
 ) -> HashMap<(&'static str, Bytes), Bytes> {
-    let (mut part, mut published) = (Part::new(session, Destination::Group(Group::Nodes)), HashMap::new());
+    let mut part = Part::new(session, Destination::Group(Group::Nodes));
+    let mut published = HashMap::new();
     let command = |message: &Published| if message.naming() == Naming::Shard { "spublish" } else { "publish" };
     for message in messages {
         let arguments = [command(message).as_bytes(), &message.channel, &message.text];
         part.batch.push(&Requests::default().only(&arguments), &publishing(&message.channel));
     }
+
     for message in messages {
         Box::pin(part.ask(session.service, store_of(session))).await;
         published.insert((command(message), message.channel.clone()), answers::take(&mut part.done.answers));
     }
+
     // Only log the failure, because a script's response cannot report it.
-    if let Some(why) = published.values().find_map(|answer| answers::refusal(answer)) {
-        warn!("a transaction committed, but its messages may not have been published: {why}");
+    if let Some(reason) = published.values().find_map(|answer| answers::refusal(answer)) {
+        warn!("a transaction committed, but its messages may not have been published: {reason}");
     }
     published
 }
@@ -194,6 +197,7 @@ impl<'r> Pending<'r> {
             self.parts.push(Part::new(session, destination));
             self.parts.len() - 1
         });
+
         self.parts[index].batch.push(request, &access_of(&plan, session.database));
         self.parts[index].plans.push(plan);
         match self.order.back_mut() {
@@ -205,27 +209,36 @@ impl<'r> Pending<'r> {
     /// Executes the pending requests and writes their responses in order. Returns `false` if it stopped because the output is
     /// full, and must be called again.
     pub(crate) async fn drain(&mut self, session: &mut Session<'_>) -> bool {
-        let Some(store) = session.store.filter(|_| !self.is_empty()) else { return true };
+        let Some(store) = session.store else { return true };
+        if self.is_empty() {
+            return true;
+        }
+
         if !std::mem::replace(&mut self.is_sent, true) && self.parts.len() > 1 {
             join_all(self.parts.iter_mut().map(|part| part.prefetch(session.service, store))).await;
         }
+
         while let Some((index, missing)) = self.order.front_mut() {
             if session.output.len() >= OUTPUT_BYTES_MAX {
                 return false;
             }
+
             let part = &mut self.parts[*index];
             Box::pin(part.ask(session.service, store)).await;
             if !part.done.messages.is_empty() {
                 Box::pin(publish_all(session, &std::mem::take(&mut part.done.messages))).await;
             }
+
             let (count, answers) = match part.done.count {
                 count if count <= *missing => (count, std::mem::take(&mut part.done.answers)),
                 _ => (1, answers::take(&mut part.done.answers)),
             };
-            (part.done.count, *missing) = (part.done.count - count, *missing - count);
+            part.done.count -= count;
+            *missing -= count;
             self.order.pop_front_if(|(_, missing)| *missing == 0);
             pass(session, answers);
         }
+
         *self = Pending::default();
         true
     }

@@ -29,14 +29,18 @@ pub(crate) async fn watch(
     let partitions = store.partitions().expect("only a partitioned store routes requests");
     let earlier = Access::Watch(session.watched.first().map_or(&[], slice::from_ref)).route(partitions);
     layout::destination_of(session, Access::Watch(keys).extend_route(earlier, partitions), spec, false)?;
+
     let mut shares = BTreeMap::<u16, Vec<Key<'_>>>::new();
-    keys.iter().for_each(|key| shares.entry(partitions.of(key.as_bytes())).or_default().push(key.borrow()));
+    for key in keys {
+        shares.entry(partitions.of(key.as_bytes())).or_default().push(key.borrow());
+    }
     let part = |(partition, keys): (u16, Vec<Key<'_>>)| {
         let arguments: Vec<_> = [request.get(0)].into_iter().chain(keys.iter().map(Key::as_bytes)).collect();
         Part::of(session, Group::Partition(partition), &Requests::default().only(&arguments), &Access::Watch(&keys))
     };
     let mut parts: Vec<_> = shares.into_iter().map(part).collect();
     try_join_all(parts.iter_mut().map(|part| part.answer(session.service, store))).await?;
+
     let mut watched = parts.iter().flat_map(|part| &part.done.watched);
     watched.try_for_each(|key| session.watched.add(key.check(), &session.server.config.resp_limits))?;
     session.ok();
@@ -44,10 +48,13 @@ pub(crate) async fn watch(
 }
 
 pub(crate) async fn exec(session: &mut Session<'_>, exec: &CommandSpec) -> Result<(), RespError> {
-    let ((queue, checks), store) = (begin_exec(session)?, store_of(session));
+    let (queue, checks) = begin_exec(session)?;
+    let store = store_of(session);
     let partitions = store.partitions().expect("only a partitioned store routes requests");
+
     let mut route = Access::Checks(&checks).extend_route(Route::AnyPartition, partitions);
-    let (mut part, mut database) = (Part::new(session, Destination::Several), session.database);
+    let mut part = Part::new(session, Destination::Several);
+    let mut database = session.database;
     // The plan of each command, and whether it is forwarded.
     let mut plans = Vec::new();
     for (spec, request) in queue.queued() {
@@ -57,18 +64,20 @@ pub(crate) async fn exec(session: &mut Session<'_>, exec: &CommandSpec) -> Resul
         check_inside(spec, &access, "MULTI")?;
         // Cache scripts before they run. An invalid script reports its error later, in its own response.
         let _ = plan.as_ref().map(|plan| parts::cache_script(session, plan));
-        let own_route = access.route(partitions);
-        if !matches!(own_route, Route::Here | Route::NodeGroup) {
-            parts::note_writes(session, &access, own_route);
+
+        let command_route = access.route(partitions);
+        if !matches!(command_route, Route::Here | Route::NodeGroup) {
+            parts::note_writes(session, &access, command_route);
         }
         // SELECT affects later keys, and PUBLISH must stay in order.
-        let is_forwarded = own_route != Route::Here || matches!(plan, Ok(Plan::Action(Action::Select(_))));
+        let is_forwarded = command_route != Route::Here || matches!(plan, Ok(Plan::Action(Action::Select(_))));
         if is_forwarded {
             route = access.extend_route(route, partitions);
             part.batch.push(&request, &access);
         }
         plans.push((plan, is_forwarded));
     }
+
     part.destination = layout::destination_of(session, route, exec, false)?;
     part.batch.set_watched(checks);
     let mut rest = part.answer(session.service, store).await?;
@@ -76,6 +85,7 @@ pub(crate) async fn exec(session: &mut Session<'_>, exec: &CommandSpec) -> Resul
         session.output.null_array();
         return Ok(());
     }
+
     let published = parts::publish_all(session, &part.done.messages).await;
     session.output.array(queue.specs.len());
     let mut action_bytes = 0;
@@ -84,9 +94,10 @@ pub(crate) async fn exec(session: &mut Session<'_>, exec: &CommandSpec) -> Resul
             answer_keyless(session, plan, &request, &mut action_bytes).await;
             continue;
         }
+
         let answer = answers::take(&mut rest);
         let has_run = answers::refusal(&answer).is_none();
-        if let (true, Ok(Plan::Action(Action::Select(database)))) = (has_run, plan) {
+        if has_run && let Ok(Plan::Action(Action::Select(database))) = plan {
             session.select(database);
         }
         // Use the subscriber count from publishing, because only the leader of the node group has subscribers.

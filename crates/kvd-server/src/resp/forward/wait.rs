@@ -32,23 +32,28 @@ fn round<'s>(
     wanted: usize,
     deadline: Deadline,
 ) -> Blocked<'s> {
-    let (service, store, mut requests) = (session.service, store_of(session), Requests::default());
+    let service = session.service;
+    let store = store_of(session);
+    let mut requests = Requests::default();
     let arguments = ["wait".to_owned(), wanted.to_string(), deadline.next_interval().as_millis().max(1).to_string()];
     let request = requests.only(&arguments.each_ref().map(String::as_bytes));
     let parts: Vec<_> = lagging
         .iter()
         .map(|partition| Part::of(session, Group::Partition(*partition), &request, &Access::Connection))
         .collect();
+
     let count = async move |mut part: Part<'static>| {
         let count = answers::integer(&part.answer(service, store).await?).and_then(|count| usize::try_from(count).ok());
         count.ok_or(RespError::from(UNKNOWN_FORMAT))
     };
     let counting = async move { try_join_all(parts.into_iter().map(&count)).await };
+
     Blocked::new(counting, move |session, counts| {
         let counts = counts.inspect_err(|error| session.write_error(error)).ok()?;
         if reply_if_done(session, counts.iter().copied().fold(lowest, usize::min), wanted, deadline) {
             return None;
         }
+
         let lowest = counts.iter().copied().filter(|count| *count >= wanted).fold(lowest, usize::min);
         let lagging =
             lagging.into_iter().zip(counts).filter(|(_, count)| *count < wanted).map(|(partition, _)| partition);

@@ -118,13 +118,12 @@ pub(crate) struct Context {
 
 impl Context {
     pub(crate) fn new(shared: &Arc<Shared>) -> Context {
-        let (principal, protocol) = (Principal::Unauthenticated, Protocol::Resp2);
         Context {
             shared: Arc::clone(shared),
             transaction: Borrowed(None),
             client: ClientContext {
-                principal,
-                protocol,
+                principal: Principal::Unauthenticated,
+                protocol: Protocol::Resp2,
                 database: Database::ZERO,
                 tracker: None,
                 is_tracking: false,
@@ -147,8 +146,9 @@ impl Context {
 
     /// Starts a run. Returns whether the job's preconditions hold.
     pub(crate) fn begin(&mut self, job: &Job<'_>, client: ClientContext) -> Result<bool, Stop> {
-        (self.client, self.limit.deadline) = (client, job.deadline);
-        self.transaction.begin(self.limit.scope(), job.given.as_deref())?;
+        self.client = client;
+        self.limit.deadline = job.deadline;
+        self.transaction.begin(self.limit.scope(), job.supplied.as_deref())?;
         job.checks.iter().try_fold(true, |all, check| Ok(all && self.transaction.holds(check)?))
     }
 
@@ -158,8 +158,11 @@ impl Context {
         self.exceeded_limit = None;
         self.scripts_after_flush = None;
         self.messages.clear();
-        (self.messages_bytes, self.logged) = (0, 0);
-        (self.time, self.client.tracker, self.client.claims) = (None, None, None);
+        self.messages_bytes = 0;
+        self.logged = 0;
+        self.time = None;
+        self.client.tracker = None;
+        self.client.claims = None;
     }
 
     /// Frees the buffers that runs reuse.
@@ -198,7 +201,8 @@ impl Context {
 
     /// Checks that the client may run a command.
     pub(crate) fn authorize(&self, spec: &CommandSpec, plan: &Plan<'_>) -> Result<(), RespError> {
-        let (principal, access) = (&self.client.principal, access_of(plan, self.client.database));
+        let principal = &self.client.principal;
+        let access = access_of(plan, self.client.database);
         // A swap or a flush is rerun on a blocking thread. Skip the audit log now so that it is logged only once.
         if self.limit.scope() == Scope::Brief && access.spans_keyspace() && principal.check_permission(&access).is_ok()
         {
@@ -240,8 +244,8 @@ impl Context {
 
     fn act(&mut self, action: Action<'_>, output: &mut Output) -> Result<bool, Stop> {
         match action {
-            Action::SwapDb(one, other) => {
-                self.transaction.swap(one, other)?;
+            Action::SwapDb(first, second) => {
+                self.transaction.swap(first, second)?;
                 output.simple("OK");
             }
             Action::Blocking(blocking) => self.answer(&blocking.command, ReplyFormat::Answer, output)?,
@@ -261,15 +265,16 @@ impl Context {
 
     /// Executes KEYS, SCAN or RANDOMKEY.
     fn scan(&mut self, action: &Action<'_>, output: &mut Output) -> Result<(), Stop> {
-        let (database, hash) = (self.client.database, self.random());
+        let database = self.client.database;
+        let hash = self.random();
         self.transaction.check_long()?;
-        let (mut pages, continues) = (Pages::Attempt(&mut self.transaction), || self.limit.check().is_ok());
+
+        let mut pages = Pages::Attempt(&mut self.transaction);
+        let continues = || self.limit.check().is_ok();
         match action {
             Action::Keys(pattern) => {
-                pages::write_keys(
-                    output,
-                    &pages.matching(database, &self.shared.server.config.limits, pattern, continues)?,
-                );
+                let keys = pages.matching(database, &self.shared.server.config.limits, pattern, continues)?;
+                pages::write_keys(output, &keys);
             }
             Action::Scan(scan) => {
                 let (next, keys) = pages.scan(&pages::ScanRequest::new(scan, database), Cursors::default())?;
@@ -284,6 +289,7 @@ impl Context {
                 None => output.null(),
             },
         }
+
         // A scan that was interrupted by the time limit is incomplete, so it must fail.
         self.limit.check()
     }
@@ -297,6 +303,7 @@ impl Context {
         if self.is_read_only && (spec.flags.has(Flags::WRITE) || spec.flags.has(Flags::PUBLISHES)) {
             return Err(error::READ_ONLY_SCRIPT.into());
         }
+
         let plan = spec.plan(request)?;
         self.authorize(spec, &plan).map(|()| (spec, plan))
     }
@@ -319,6 +326,7 @@ impl Context {
             }
             Err(refusal) => output.error(&refusal),
         }
+
         self.transaction.check_work(output.len())?;
         if output.len() > self.shared.server.config.script.memory_max {
             return Err(Stop::Refused(self.out_of_memory()?.into()));

@@ -65,15 +65,17 @@ impl Jobs {
         if self.busy.get() >= BRIEF || shared.contention.any_taken() {
             return Err(Scope::Brief);
         }
-        let begun = Instant::now();
-        let job = Job { requests: &[request], checks: &[], deadline: begun + BRIEF, given: None };
+
+        let started = Instant::now();
+        let job = Job { requests: &[request], checks: &[], deadline: started + BRIEF, supplied: None };
         let mut runner = self.runner.borrow_mut();
         let runner = runner.get_or_insert_with(|| Runner::new(shared));
         // A large response must wait for the response budget.
         let is_small = |output_bytes| output_bytes < FREE_BYTES;
-        let ran = store.with_optimistic(|transaction| runner.run(transaction, &job, client, is_small));
-        self.busy.set(self.busy.get() + begun.elapsed());
-        ran.map_err(|stop| match stop {
+        let result = store.with_optimistic(|transaction| runner.run(transaction, &job, client, is_small));
+        self.busy.set(self.busy.get() + started.elapsed());
+
+        result.map_err(|stop| match stop {
             Stop::Abort(Abort::NotBrief) => Scope::Long,
             Stop::Time if shared.long_jobs.has_capacity() => Scope::Long,
             _ => Scope::Brief,
@@ -88,39 +90,44 @@ impl Jobs {
         client: impl Fn() -> ClientContext,
         (requests, parts): (&[Request<'_>], &[Access<'_>]),
         (checks, mut scope): (&[Check<'static>], Scope),
-        given: Option<Arc<SuppliedKeys>>,
+        supplied: Option<Arc<SuppliedKeys>>,
     ) -> Result<JobResult, RespError> {
         let time_max = time_limit(shared.server.config.script.time_max, requests);
-        let (mut end, mut lane) = (None, None);
+        let mut end = None;
+        let mut lane = None;
         if shared.contention.any_taken() {
             end = Some(Instant::now() + time_max);
             // Stop waiting for other jobs after half of the time limit.
             Box::pin(timeout(time_max / 2, shared.contention.wait_for_holders(parts))).await.unwrap_or(());
         }
-        let (mut conflicts, mut brief_runs) = (0, 0);
+
+        let mut conflicts = 0;
+        let mut brief_runs = 0;
         loop {
             if self.busy.get() >= BRIEF {
                 self.busy.take();
                 tokio::task::yield_now().await;
             }
-            let begun = Instant::now();
-            let end = *end.get_or_insert(begun + time_max);
-            let ran = match scope {
-                _ if begun >= end => Err(Stop::Time),
+
+            let started = Instant::now();
+            let end = *end.get_or_insert(started + time_max);
+            let result = match scope {
+                _ if started >= end => Err(Stop::Time),
                 Scope::Brief => {
-                    let job = Job { requests, checks, deadline: begun + BRIEF, given: given.clone() };
+                    let job = Job { requests, checks, deadline: started + BRIEF, supplied: supplied.clone() };
                     let mut runner = self.runner.borrow_mut();
                     let runner = runner.get_or_insert_with(|| Runner::new(shared));
                     store.with_optimistic(|transaction| runner.run(transaction, &job, client(), |_| true))
                 }
                 Scope::Long => {
-                    let job = Job { requests, checks, deadline: end, given: given.clone() };
+                    let job = Job { requests, checks, deadline: end, supplied: supplied.clone() };
                     Box::pin(threads::run(shared, store, &job, client(), lane.take())).await
                 }
             };
-            let took = begun.elapsed();
-            self.busy.set(self.busy.get() + took);
-            match ran {
+            let duration = started.elapsed();
+            self.busy.set(self.busy.get() + duration);
+
+            match result {
                 Ok(done) => return Ok(done),
                 Err(Stop::Abort(Abort::Conflict(key))) => {
                     conflicts += 1;
@@ -128,8 +135,11 @@ impl Jobs {
                         scope = Scope::Long;
                     }
                     let is_due = scope == Scope::Long || conflicts >= CONFLICTS_BEFORE_LANE;
-                    if let Some(key) = key.filter(|_| is_due && lane.is_none()) {
-                        lane = Box::pin(shared.contention.take(&key, took, end)).await;
+                    if is_due
+                        && lane.is_none()
+                        && let Some(key) = key
+                    {
+                        lane = Box::pin(shared.contention.take(&key, duration, end)).await;
                     }
                 }
                 Err(Stop::Time) if scope == Scope::Brief => {

@@ -80,6 +80,7 @@ impl Runner {
         let mut runner = kept.unwrap_or_else(|| Runner::new(shared));
         runner.context.borrow_mut().limit.stop = Some(stop);
         let result = run(&mut runner);
+
         if runner.interpreter.as_ref().is_some_and(|lua| lua.memory_bytes() <= KEPT_MEMORY_BYTES_MAX) {
             // Only the interpreter is kept, because the buffers and cached scripts can be large.
             runner.context.borrow_mut().release_buffers();
@@ -122,16 +123,22 @@ impl Runner {
         client: ClientContext,
         may_commit: impl FnOnce(usize) -> bool,
     ) -> Result<JobResult, Stop> {
-        let (mut output, mut left) = (std::mem::take(&mut self.output), Vec::new());
+        let mut output = std::mem::take(&mut self.output);
+        let mut deferred = Vec::new();
         output.set_protocol(client.protocol);
+
         let checks_hold = self.context.borrow_mut().begin(job, client)?;
-        for (index, request) in job.requests.iter().enumerate().filter(|_| checks_hold) {
+        let requests = if checks_hold { job.requests } else { &[] };
+        for (index, request) in requests.iter().enumerate() {
             if !self.step(request, &mut output)? {
-                left.push((output.len(), index));
+                deferred.push((output.len(), index));
             }
+
             // The other commands of a transaction may rely on this one, and Redis would have run it.
             let exceeded_limit = self.context.borrow_mut().exceeded_limit.take();
-            if let Some(error) = exceeded_limit.filter(|_| job.requests.len() > 1) {
+            if let Some(error) = exceeded_limit
+                && job.requests.len() > 1
+            {
                 return Err(Stop::Refused(error));
             }
 
@@ -145,19 +152,23 @@ impl Runner {
                 context.limit.check()?;
             }
         }
+
         if !may_commit(output.len()) {
             return Err(Stop::Time);
         }
+
         let mut context = self.context.borrow_mut();
         let is_tracking = context.client.is_tracking;
         let written = if is_tracking { context.transaction.written().cloned().collect() } else { Vec::new() };
-        let (position, write_set) = match job.given {
+        let (position, write_set) = match job.supplied {
             Some(_) => (Position::NONE, Some(context.transaction.take_write_set()?)),
             // Validate the reads of a tracking client. A key that changed after it was read but before it was tracked would
             // cause no invalidation.
             None => (context.transaction.commit(is_tracking)?, None),
         };
-        let (messages, database) = (std::mem::take(&mut context.messages), context.client.database);
+
+        let messages = std::mem::take(&mut context.messages);
+        let database = context.client.database;
         let scripts_after_flush = context.scripts_after_flush.take();
         Ok(JobResult {
             position,
@@ -165,7 +176,7 @@ impl Runner {
             written,
             checks_hold,
             output,
-            left,
+            deferred,
             messages,
             scripts_after_flush,
             database,
@@ -176,8 +187,9 @@ impl Runner {
     fn step(&mut self, request: &Request<'_>, output: &mut Output) -> Result<bool, Stop> {
         let mut context = self.context.borrow_mut();
         context.transaction.check_work(request.kept_bytes())?;
+
         let planned = plan(&request.in_database(context.client.database));
-        let ran = match planned.and_then(|(spec, plan)| context.authorize(spec, &plan).map(|()| plan)) {
+        let result = match planned.and_then(|(spec, plan)| context.authorize(spec, &plan).map(|()| plan)) {
             Ok(Plan::Action(Action::Eval(eval))) => {
                 drop(context);
                 self.eval(&eval, output)
@@ -198,7 +210,8 @@ impl Runner {
             Ok(plan) => return context.run(plan, output),
             Err(refusal) => Err(Failure::Error(refusal.into_owned())),
         };
-        match ran {
+
+        match result {
             // The script has handled any error of its commands.
             Ok(()) => self.context.borrow_mut().exceeded_limit = None,
             Err(Failure::Error(text)) => output.error(&text),
@@ -267,11 +280,12 @@ impl Runner {
         if script.text().len() > BRIEF_SCRIPT_BYTES_MAX && self.context.borrow().limit.scope() == Scope::Brief {
             return Err(Failure::Time);
         }
+
         match self.run_script(&script, eval, output, Interpreter::run) {
             Err(Failure::Stack) if matches!(self.context.borrow().limit.scope(), Scope::Long) => {
                 self.run_script(&script, eval, output, Interpreter::run_wide)
             }
-            ran => ran,
+            result => result,
         }
     }
 
@@ -284,13 +298,15 @@ impl Runner {
         method: fn(&mut Interpreter, &Script, &Run<'_>, &mut Vec<u8>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let mut context = self.context.borrow_mut();
-        let (database, messages) = (context.client.database, context.messages.len());
+        let database = context.client.database;
+        let messages = context.messages.len();
         context.transaction.savepoint();
         context.is_read_only = eval.is_read_only || script.is_read_only();
         context.has_keys = !eval.keys().is_empty();
         if let Some(key) = eval.keys().first() {
             context.transaction.prefetch(database, key);
         }
+
         let run = Run {
             keys: eval.keys(),
             arguments: eval.arguments(),
@@ -304,22 +320,24 @@ impl Runner {
             },
         };
         drop(context);
+
         let mut reply = std::mem::take(&mut self.reply);
-        let ran = method(self.interpreter(), script, &run, &mut reply);
+        let result = method(self.interpreter(), script, &run, &mut reply);
         output.extend(&reply);
         if reply.contains(&b'-') {
             output.note_foreign_replies();
         }
         reply.clear();
         self.reply = reply;
+
         let mut context = self.context.borrow_mut();
         // A SELECT inside a script does not affect the client.
         context.client.database = database;
-        if ran.is_err() {
+        if result.is_err() {
             context.transaction.rollback_to_savepoint();
             context.messages.truncate(messages);
         }
-        ran
+        result
     }
 }
 

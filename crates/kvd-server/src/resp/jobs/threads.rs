@@ -45,35 +45,44 @@ pub(crate) async fn run(
     client: ClientContext,
     lane: Option<ContentionGuard<'_>>,
 ) -> Result<JobResult, Stop> {
-    let (threads, has_script, deadline) = (&shared.long_jobs, has_script(job.requests), job.deadline);
-    let room = Arc::clone(if has_script { &threads.with_scripts } else { &threads.others });
+    let threads = &shared.long_jobs;
+    let has_script = has_script(job.requests);
+    let deadline = job.deadline;
+    let permits = Arc::clone(if has_script { &threads.with_scripts } else { &threads.others });
     let mut kills = has_script.then(|| threads.kills.subscribe());
     let verdict = CommitFlag(Arc::default());
     let on_thread = CommitFlag(Arc::clone(&verdict.0));
-    let (shared, transaction, checks) = (Arc::clone(shared), store.optimistic_for_thread(), job.checks.to_vec());
-    let given = job.given.clone();
-    let mut ran = pin!(async {
-        let permit = room.acquire_owned().await;
+
+    let shared = Arc::clone(shared);
+    let transaction = store.optimistic_for_thread();
+    let checks = job.checks.to_vec();
+    let supplied = job.supplied.clone();
+    let mut running = pin!(async {
+        let permit = permits.acquire_owned().await;
         // Copy the requests only after acquiring a permit, so that the permits bound the memory used.
         let mut requests = Requests::default();
-        job.requests.iter().for_each(|request| requests.push(request));
-        let ran = blocking::run(move |_| {
+        for request in job.requests {
+            requests.push(request);
+        }
+
+        let running = blocking::run(move |_| {
             // Keep the permit until the job ends, even if the client disconnects.
             let _permit = permit;
-            let job = Job { requests: &requests.iter().collect::<Vec<_>>(), checks: &checks, deadline, given };
+            let job = Job { requests: &requests.iter().collect::<Vec<_>>(), checks: &checks, deadline, supplied };
             Runner::on_blocking_thread(&shared, Arc::clone(&on_thread.0), |runner| {
                 runner.run(transaction(), &job, client, |_| on_thread.claim()).1
             })
         });
-        ran.await.unwrap_or_else(|failed| Err(Stop::Refused(failed.to_resp(""))))
+        running.await.unwrap_or_else(|failed| Err(Stop::Refused(failed.to_resp(""))))
     });
+
     let stop = tokio::select! {
         biased;
-        ran = timeout_at(deadline.into(), ContentionGuard::keep(lane, &mut ran)) => match ran {
-            Ok(ran) => return ran,
+        result = timeout_at(deadline.into(), ContentionGuard::keep(lane, &mut running)) => match result {
+            Ok(result) => return result,
             Err(_) => Stop::Time,
         },
         Some(_) = async { Some(kills.as_mut()?.changed().await) } => Stop::Refused(KILLED.into()),
     };
-    if verdict.claim() { Err(stop) } else { ran.await }
+    if verdict.claim() { Err(stop) } else { running.await }
 }

@@ -20,7 +20,7 @@ pub(crate) struct Job<'a> {
     pub(crate) checks: &'a [Check<'static>],
     pub(crate) deadline: Instant,
     /// The prefetched keys of a cross-partition job. Such a job produces a write set instead of committing.
-    pub(crate) given: Option<Arc<SuppliedKeys>>,
+    pub(crate) supplied: Option<Arc<SuppliedKeys>>,
 }
 
 /// The client state that a job needs.
@@ -49,7 +49,7 @@ pub(crate) struct JobResult {
     pub(crate) checks_hold: bool,
     pub(crate) output: Output,
     /// The output offset and index of each request that the session must execute itself.
-    pub(crate) left: Vec<(usize, usize)>,
+    pub(crate) deferred: Vec<(usize, usize)>,
     /// The messages to publish after the commit.
     pub(crate) messages: Vec<Published>,
     /// The scripts that replace the cache, if the job has run SCRIPT FLUSH.

@@ -93,7 +93,8 @@ pub(crate) async fn proxy(
     input: BytesMut,
     is_late: bool,
 ) -> io::Result<Option<BytesMut>> {
-    let (Some(member), Some(origin)) = (session.server.member(), session.origin) else { return Ok(Some(input)) };
+    let Some(member) = session.server.member() else { return Ok(Some(input)) };
+    let Some(origin) = session.origin else { return Ok(Some(input)) };
     if session.listener.is_some() {
         return Err(io::Error::other("cannot move subscriptions or tracked keys to another member"));
     }

@@ -76,6 +76,7 @@ impl Session<'_> {
             ),
             _ => None,
         });
+
         let credentials = self.login.credentials.take();
         self.set_login(login);
         self.login.credentials = credentials;
@@ -83,7 +84,8 @@ impl Session<'_> {
 
     /// Sets the client's identity. `None` resets it to that of a new connection.
     pub(crate) fn set_login(&mut self, login: Option<Login>) {
-        let (info, now) = (self.origin.map(|origin| origin.info), self.now());
+        let info = self.origin.map(|origin| origin.info);
+        let now = self.now();
         self.login = login
             .unwrap_or_else(|| self.service.worker.auth.read(|authenticator| Login::new(authenticator, info, now)));
         self.client.info().user = self.login.principal.name().to_owned();
@@ -92,7 +94,10 @@ impl Session<'_> {
     /// Checks the credentials of AUTH or HELLO. On failure, returns the Redis error text and keeps the current
     /// identity.
     pub(crate) fn authenticate(&mut self, credentials: Credentials<'_>) -> Result<(), &'static str> {
-        let (user, claim, now) = (credentials.user, client_credentials(credentials), self.now());
+        let user = credentials.user;
+        let claim = client_credentials(credentials);
+        let now = self.now();
+
         let login = self.service.worker.auth.read(|authenticator| {
             if authenticator.requires_auth() {
                 let found = authenticator.find(&claim, now).ok_or(error::WRONG_PASSWORD)?;
@@ -105,6 +110,7 @@ impl Session<'_> {
                 Some(_) => Err(error::WRONG_PASSWORD),
             }
         });
+
         // On a server without tokens, an AUTH attempt does not count as an authentication failure.
         if login.is_err() && !matches!(*self.login.principal, Principal::Anyone) {
             self.server.auth.failures.add(self.client.entry.address);

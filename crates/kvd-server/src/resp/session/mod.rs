@@ -60,9 +60,9 @@ pub(crate) struct Session<'s> {
     /// The database chosen with SELECT.
     pub(crate) database: Database,
     /// The most recent command.
-    pub(crate) newest: Option<&'static CommandSpec>,
+    pub(crate) last_command: Option<&'static CommandSpec>,
     /// When the fast path of a partitioned store started the GETs that it then left to the ordinary path.
-    pub(crate) gets_begun: Option<std::time::Instant>,
+    pub(crate) gets_started: Option<std::time::Instant>,
     /// How often that fast path will be skipped.
     pub(crate) gets_to_skip: u8,
     /// The commands queued by MULTI. `None` outside a transaction.
@@ -133,8 +133,8 @@ impl<'s> Session<'s> {
             client,
             output: Output::default(),
             database: Database::ZERO,
-            newest: None,
-            gets_begun: None,
+            last_command: None,
+            gets_started: None,
             gets_to_skip: 0,
             queue: None,
             watched: Watched::new(&server.inbound),
@@ -191,7 +191,7 @@ impl<'s> Session<'s> {
 
     /// Converts a store error of the current command.
     pub(crate) fn error(&self, error: impl Into<StoreError>) -> RespError {
-        error.into().to_resp(self.newest.map_or("", |spec| spec.name))
+        error.into().to_resp(self.last_command.map_or("", |spec| spec.name))
     }
 
     /// Returns the client's account in the response budget. A forwarded batch has none, because its sender accounts for it.
@@ -219,7 +219,7 @@ impl<'s> Session<'s> {
     pub(crate) fn record_activity(&mut self) {
         let now = self.now();
         let mut info = self.client.info();
-        info.command = self.newest;
+        info.command = self.last_command;
         info.active = now;
     }
 
@@ -231,7 +231,8 @@ impl<'s> Session<'s> {
 
     /// Borrows I/O buffers from the worker's pool.
     pub(crate) fn acquire_buffers(&mut self) -> IoBuffers {
-        let (mut buffers, protocol) = (self.service.acquire_buffers(), self.output.protocol());
+        let mut buffers = self.service.acquire_buffers();
+        let protocol = self.output.protocol();
         std::mem::swap(&mut self.output, &mut buffers.output);
         self.output.set_protocol(protocol);
         buffers

@@ -40,7 +40,7 @@ pub(crate) struct Listener<'s> {
 #[derive(Default)]
 pub(crate) struct OnNode {
     /// A task that closes the connection when leadership moves, because messages then go to the new leader.
-    pub(crate) ending: JoinSet<()>,
+    pub(crate) leader_watch: JoinSet<()>,
     /// Keeps the relay running, starting with the first subscription that can receive keyspace notifications.
     pub(crate) relay: Option<Arc<Relay>>,
 }
@@ -117,17 +117,21 @@ impl<'s> Session<'s> {
                 self.client.entry.address,
             );
         }
+
         if self.listener.is_none() {
             return Screened::Run;
         }
         if self.has_other_rights() {
             return Screened::RightsChanged;
         }
+
         let spec = kvd_redis::find(request).ok();
         self.note_reads(spec, request);
-        let Some(spec) = spec.filter(|_| self.output.protocol() == Protocol::Resp2 && self.is_subscribed()) else {
+        let Some(spec) = spec else { return Screened::Run };
+        if self.output.protocol() != Protocol::Resp2 || !self.is_subscribed() {
             return Screened::Run;
-        };
+        }
+
         match spec.name {
             "ping" if request.len() <= 2 => Screened::Pong(request.from(1).next().unwrap_or_default()),
             "ping" | "quit" | "reset" => Screened::Run,
@@ -168,6 +172,7 @@ impl<'s> Session<'s> {
         // Check the client's token after dequeuing, so that the check sees every revocation that precedes the messages.
         self.refresh_auth();
         self.should_close |= self.has_other_rights() || mailbox.is_closed();
+
         let mut sender = self.server.channels.sender();
         for message in if self.should_close { &[] } else { messages } {
             match &message.content {
@@ -183,7 +188,9 @@ impl<'s> Session<'s> {
     pub(crate) async fn release(&mut self, is_reached: bool) {
         let outbox = std::mem::take(&mut self.outbox);
         let channels = &self.server.channels;
-        let (mut sender, keys) = (channels.sender(), self.tracking().map(Tracking::keys));
+        let mut sender = channels.sender();
+        let keys = self.tracking().map(Tracking::keys);
+
         for (notification, _) in outbox.into_iter().filter(|(_, has_waited)| is_reached || !has_waited) {
             match (notification, keys) {
                 (Notification::Message(message), _) => {
@@ -200,6 +207,7 @@ impl<'s> Session<'s> {
                 // connections.
                 (_, None) => {}
             }
+
             // Yield, so that a subscriber is not disconnected as slow only because it could not run.
             if std::mem::take(&mut sender.backlog_bytes) > WRITE_BYTES {
                 sender.wake();

@@ -82,14 +82,18 @@ impl Session<'_> {
                 self.should_close = true;
             } else {
                 let error = self.error(error);
-                (0..waiting.answers).for_each(|_| self.output.error(&error));
+                for _ in 0..waiting.answers {
+                    self.output.error(&error);
+                }
             }
+
             // Also close a connection that receives push messages, because the client cannot know which of its
             // subscriptions and options took effect.
             self.should_close |= self.listener.is_some();
             // The client has received errors, so its later reads need not wait for these commits.
             self.receipt.position = Position::NONE;
         }
+
         if !self.outbox.is_empty() {
             self.release(is_reached).await;
         }

@@ -44,7 +44,8 @@ impl NameMemory {
 
     /// Fails if these names do not fit in the subscription budget.
     pub(crate) fn check<'n>(channels: &Channels, names: impl IntoIterator<Item = &'n [u8]>) -> Result<(), RespError> {
-        let (used, max) = (channels.subscription_bytes.bytes() as usize, channels.mailboxes.share_bytes());
+        let used = channels.subscription_bytes.bytes() as usize;
+        let max = channels.mailboxes.share_bytes();
         if names.into_iter().map(NameMemory::of).sum::<usize>() <= max.saturating_sub(used) {
             return Ok(());
         }
@@ -58,7 +59,9 @@ impl NameMemory {
 
     fn set(&mut self, bytes: usize) {
         self.bytes = bytes;
-        self.counted.iter_mut().for_each(|counted| counted.set(bytes));
+        for counted in &mut self.counted {
+            counted.set(bytes);
+        }
     }
 }
 
@@ -75,7 +78,8 @@ pub(crate) struct Subscriptions<'s> {
 
 impl<'s> Subscriptions<'s> {
     pub(crate) fn new(channels: &'s Channels, receiver: &Arc<Receiver>) -> Subscriptions<'s> {
-        let (receiver, memory) = (Arc::clone(receiver), NameMemory::new(channels));
+        let receiver = Arc::clone(receiver);
+        let memory = NameMemory::new(channels);
         Subscriptions { channels, receiver, names: Default::default(), memory, feed: None }
     }
 
@@ -102,7 +106,9 @@ impl<'s> Subscriptions<'s> {
             [] => self.names[naming as usize].iter().cloned().collect(),
             names => names.iter().map(|name| Box::from(*name)).collect(),
         };
-        names.iter().for_each(|name| self.channels.remove(naming, name, &self.receiver));
+        for name in &names {
+            self.channels.remove(naming, name, &self.receiver);
+        }
         names
     }
 
@@ -123,6 +129,7 @@ impl<'s> Subscriptions<'s> {
                 format!("ERR a connection can subscribe to at most {max} {what}; open another connection").into()
             );
         }
+
         if naming == Naming::Pattern {
             names.iter().try_for_each(|pattern| check_pattern(pattern))?;
         }
@@ -133,7 +140,9 @@ impl<'s> Subscriptions<'s> {
 impl Drop for Subscriptions<'_> {
     fn drop(&mut self) {
         for naming in [Naming::Channel, Naming::Pattern, Naming::Shard] {
-            self.names[naming as usize].iter().for_each(|name| self.channels.remove(naming, name, &self.receiver));
+            for name in &self.names[naming as usize] {
+                self.channels.remove(naming, name, &self.receiver);
+            }
         }
     }
 }

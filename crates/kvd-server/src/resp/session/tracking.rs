@@ -120,6 +120,7 @@ impl Session<'_> {
     pub(crate) fn note_reads(&mut self, spec: Option<&CommandSpec>, request: &Request<'_>) {
         let Some(tracking) = self.listener.as_mut().and_then(|listener| listener.tracking.as_mut()) else { return };
         tracking.is_noting = tracking.notes_next();
+
         let name = spec.map_or("", |spec| spec.name);
         match (&self.queue, spec) {
             (Some(queue), _) if name == "exec" => {
@@ -143,6 +144,7 @@ impl Session<'_> {
             (None, Some(spec)) if tracking.is_noting => tracking.tracker.note_request(spec, request),
             _ => {}
         }
+
         tracking.is_exception = false;
     }
 
@@ -161,17 +163,26 @@ impl Session<'_> {
         if self.tracking().is_none() {
             return;
         }
+
         let cleared = |database| (Notification::Cleared(database, position.revision()), true);
         match (command, reply) {
             (Command::Set(set), _) => self.wrote(&set.key, position),
-            (Command::MultiSet { sets }, _) => sets.iter().for_each(|set| self.wrote(&set.key, position)),
+            (Command::MultiSet { sets }, _) => {
+                for set in sets {
+                    self.wrote(&set.key, position);
+                }
+            }
             (Command::Delete(delete), Reply::Deleted { found: true, .. }) => self.wrote(&delete.key, position),
             (Command::MultiDelete { deletes, .. }, Reply::MultiDeleted { deleted: 1.., .. }) => {
-                deletes.iter().for_each(|delete| self.wrote(&delete.key, position));
+                for delete in deletes {
+                    self.wrote(&delete.key, position);
+                }
             }
             (Command::Modify(modify), Reply::Modified { changed: true, .. }) => self.wrote(&modify.key, position),
             (Command::Operation(operation), Reply::Answered { changed: true, .. }) => {
-                operation.keys.iter().filter(|own| own.is_written).for_each(|own| self.wrote(&own.key, position));
+                for operand in operation.keys.iter().filter(|operand| operand.is_written) {
+                    self.wrote(&operand.key, position);
+                }
             }
             (Command::Transfer(transfer), Reply::Transferred { outcome: Transferred::Done, .. })
                 if transfer.from != transfer.to =>
@@ -185,7 +196,9 @@ impl Session<'_> {
                 if failed_checks.is_empty() =>
             {
                 for (command, reply) in transaction.commands.iter().zip(replies) {
-                    reply.iter().for_each(|reply| self.note_writes(command, reply, position));
+                    if let Ok(reply) = reply {
+                        self.note_writes(command, reply, position);
+                    }
                 }
             }
             (Command::Clear, _) => self.outbox.push(cleared(Database::ZERO)),
@@ -197,12 +210,15 @@ impl Session<'_> {
     /// Handles an invalidation of this connection's cache.
     pub(crate) fn invalidate(&mut self, sender: &mut PushSender<'_>, key: Option<&[u8]>, revision: Option<Revision>) {
         let Some(tracking) = self.tracking_mut() else { return };
-        if let Some(key) = key.filter(|_| tracking.tracker.cache.is_no_loop()) {
+        if let Some(key) = key
+            && tracking.tracker.cache.is_no_loop()
+        {
             if revision.is_some_and(|revision| tracking.writes.contains(&(revision, key.into()))) {
                 return;
             }
             tracking.keys().forget(&tracking.tracker.cache, key);
         }
+
         match &tracking.redirect {
             None => self.write_invalidation(key, false),
             Some((_, target)) if !target.is_closed() => sender.send(target, Content::Redirected(key.map(Box::from))),
@@ -227,8 +243,11 @@ impl Session<'_> {
             Protocol::Resp2 if is_redirected && self.is_subscribed() => &[b"message", INVALIDATE_CHANNEL],
             Protocol::Resp2 => return,
         };
+
         self.output.push(head.len() + 1);
-        head.iter().for_each(|word| self.output.bulk(word));
+        for word in head {
+            self.output.bulk(word);
+        }
         let Some(key) = key else { return self.output.null() };
         self.output.array(1);
         self.output.bulk(key);
