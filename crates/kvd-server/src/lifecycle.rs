@@ -107,12 +107,12 @@ fn serve(
             }
         };
         let private = Listeners::bind_private(private).await;
-let listen = listeners.addresses(Protocol::Rest)?;
-let resp = listeners.addresses(Protocol::Resp)?;
+        let listen = listeners.addresses(Protocol::Rest)?;
+        let resp = listeners.addresses(Protocol::Resp)?;
 
         let (reload_requests, reloads) = tokio::sync::mpsc::unbounded_channel();
-let files = FileChanges::new(config);
-let credentials = FileChanges::new(config);
+        let files = FileChanges::new(config);
+        let credentials = FileChanges::new(config);
         let server = Arc::new(ServerState::new(config, &listen, &resp, reload_requests)?);
         let workers = Workers::start(config.workers, &server)?;
 
@@ -187,8 +187,8 @@ let credentials = FileChanges::new(config);
 
         server.set_state(State::Ready);
         server.became_ready.notify_one();
-let keys = backend.local_stats().keys;
-let warnings = backend.warnings.clone();
+        let keys = backend.local_stats().keys;
+        let warnings = backend.warnings.clone();
         ready(&Started { listen, resp, policy: server.policy(), keys, warnings });
 
         let stop_timeout = Cell::new(config.stop_timeout);
