@@ -50,7 +50,10 @@ impl BlockedClients {
         let mut state = self.lock();
         let wakers: Vec<_> = change(&mut state.queues).iter().filter_map(|id| state.wakers.remove(id)).collect();
         drop(state);
-        wakers.into_iter().for_each(Waker::wake);
+
+        for waker in wakers {
+            waker.wake();
+        }
     }
 
     #[inline]

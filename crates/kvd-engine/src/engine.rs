@@ -142,7 +142,9 @@ impl Engine {
     /// Commits and `maintain` migrate the keys incrementally. The store only returns to the fast hash if a clear is
     /// discarded.
     pub fn rekey(&self, worker: &mut Worker) {
-        self.store(worker).indexes().for_each(|index| index.rekey(&worker.reader.pin()));
+        for index in self.store(worker).indexes() {
+            index.rekey(&worker.reader.pin());
+        }
     }
 
     /// Seals the current commit group and returns its last revision and its batches in order. Only the consumer of the
@@ -163,10 +165,14 @@ impl Engine {
     /// Returns the operation counters and the sizes of the store. The data sizes all belong to one revision.
     pub fn stats(&self) -> Stats {
         // Read the counters first, so that the sizes include every counted operation.
-        let (operations, rekeyed) = (self.0.registry.sum(), self.0.indexes().map(Index::rekeyed).sum());
+        let operations = self.0.registry.sum();
+        let rekeyed = self.0.indexes().map(Index::rekeyed).sum();
+
         let seq = self.0.sequencer.enter();
-        let ((mut totals, revision), databases) = (seq.totals(), seq.databases());
+        let (mut totals, revision) = seq.totals();
+        let databases = seq.databases();
         drop(seq);
+
         let (mut reader, _trash) = self.0.collector.join();
         let guard = reader.pin();
         totals.index_bytes = self.0.index_bytes(&guard);
@@ -177,6 +183,7 @@ impl Engine {
         totals.buffer_bytes = self.0.buffers.bytes();
         totals.watch_bytes = self.0.changes.bytes();
         totals.transactions_bytes = self.0.transactions_bytes();
+
         Stats {
             operations,
             totals,
@@ -184,7 +191,7 @@ impl Engine {
             revision,
             rekeyed,
             watching: self.0.changes.watching(),
-            listed: self.0.remainders.examined(),
+            listed: self.0.list_cache.examined(),
         }
     }
 

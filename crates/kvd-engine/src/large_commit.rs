@@ -48,9 +48,11 @@ pub(crate) fn run(
     if blind_writes(command).is_none_or(|writes| writes <= SMALL_KEYS_MAX) {
         return execute(worker);
     }
+
     worker.expired_meanwhile = Some(Vec::new());
     let result = execute(worker);
     let expired = worker.expired_meanwhile.take().unwrap_or_default();
+
     let mut reply = result?;
     if !expired.is_empty() {
         correct(command, &mut reply, &mut expired.iter().collect());
@@ -62,6 +64,7 @@ pub(crate) fn run(
 fn blind_writes(command: &Command<'_>) -> Option<usize> {
     let is_blind_set = |set: &Set<'_>| set.condition == Condition::Always && set.ttl != Ttl::Keep;
     let is_blind_delete = |delete: &Delete<'_>| delete.condition == Condition::Always;
+
     match command {
         Command::Set(set) => is_blind_set(set).then_some(1),
         Command::MultiSet { sets } => sets.iter().all(is_blind_set).then_some(sets.len()),
@@ -83,15 +86,19 @@ fn correct<'k>(command: &'k Command<'k>, reply: &mut Reply, expired: &mut BTreeS
         (Command::Delete(delete), Reply::Deleted { found, .. }) => *found &= !expired.remove(&delete.key),
         (Command::MultiSet { sets }, Reply::MultiSet { created, replaced, .. }) => {
             let absent = sets.iter().filter(|set| expired.remove(&set.key)).count();
-            (*created, *replaced) = (*created + absent, *replaced - absent);
+            *created += absent;
+            *replaced -= absent;
         }
         (Command::MultiDelete { deletes, .. }, Reply::MultiDeleted { deleted, missing, .. }) => {
             let absent = deletes.iter().filter(|delete| expired.remove(&delete.key)).count();
-            (*deleted, *missing) = (*deleted - absent, *missing + absent);
+            *deleted -= absent;
+            *missing += absent;
         }
         (Command::Transaction(transaction), Reply::Transaction { replies, .. }) => {
             for (command, reply) in transaction.commands.iter().zip(replies) {
-                reply.iter_mut().for_each(|reply| correct(command, reply, expired));
+                if let Ok(reply) = reply {
+                    correct(command, reply, expired);
+                }
             }
         }
         _ => unreachable!("only blind writes are corrected"),

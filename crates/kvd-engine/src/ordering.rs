@@ -12,7 +12,7 @@ use crate::config::OrderedIndexPolicy;
 use crate::index::{At, Index, KeyLog, Newest, OrderedIndex, Reordered};
 use crate::memory::usage::Memory;
 use crate::rehash;
-use crate::store::{Engine, Store, Worker};
+use crate::store::{Engine, EngineState, Worker};
 
 /// The number of keys from which a listing makes a database build its index. A scan of fewer keys is cheap.
 const KEYS_MIN: u64 = if cfg!(any(kvd_loom, kvd_shuttle)) { 1 } else { 512 };
@@ -88,14 +88,19 @@ impl Engine {
 }
 
 /// Returns the ordered index of the table at `revision`, and records that a listing wants it.
-pub(crate) fn wanted(store: &Store, worker: &mut Worker, database: Database, revision: Revision) -> Arc<OrderedIndex> {
+pub(crate) fn wanted(
+    store: &EngineState,
+    worker: &mut Worker,
+    database: Database,
+    revision: Revision,
+) -> Arc<OrderedIndex> {
     let ordered = Arc::clone(store.index_of(database).ordered(At(revision), &worker.reader.pin()));
     ordered.want(store.sequencer.now().elapsed_ms);
     ordered
 }
 
 /// Drops the indexes that must yield their memory to writes. Returns whether there were any.
-pub(crate) fn release_memory(store: &Store, worker: &mut Worker) -> bool {
+pub(crate) fn release_memory(store: &EngineState, worker: &mut Worker) -> bool {
     if store.ordered_index != OrderedIndexPolicy::Auto {
         return false;
     }
@@ -104,7 +109,7 @@ pub(crate) fn release_memory(store: &Store, worker: &mut Worker) -> bool {
     used.inspect(|ordered| ordered.invalidate()).count() > 0
 }
 
-fn next_task(store: &Store, worker: &mut Worker, index: &Index) -> Option<(Task, Arc<OrderedIndex>)> {
+fn next_task(store: &EngineState, worker: &mut Worker, index: &Index) -> Option<(Task, Arc<OrderedIndex>)> {
     let ordered = Arc::clone(index.ordered(Newest, &worker.reader.pin()));
     let is_recent = |wanted_at_ms: u64| store.sequencer.now().elapsed_ms < wanted_at_ms + IDLE_MS;
     let is_wanted = match store.ordered_index {
@@ -112,24 +117,27 @@ fn next_task(store: &Store, worker: &mut Worker, index: &Index) -> Option<(Task,
         OrderedIndexPolicy::Always => true,
         OrderedIndexPolicy::Never => false,
     };
-    let task = match ordered.is_built() {
+
+    if ordered.is_built() {
         // Check the memory here too, because a follower applies commits without asking for memory.
-        true if is_wanted && ordered.is_logging() && has_memory(store, worker, 0) => Task::ApplyLogs,
-        true => Task::Free,
-        false if is_wanted && is_worth_building(store, worker, index.database) => Task::Build,
-        false => {
-            // Cancel a request that cannot be granted, so that only another listing makes the index appear.
-            if is_wanted {
-                ordered.invalidate();
-            }
-            return None;
-        }
-    };
-    Some((task, ordered))
+        let is_kept = is_wanted && ordered.is_logging() && has_memory(store, worker, 0);
+        let task = if is_kept { Task::ApplyLogs } else { Task::Free };
+        return Some((task, ordered));
+    }
+    if !is_wanted {
+        return None;
+    }
+    if is_worth_building(store, worker, index.database) {
+        return Some((Task::Build, ordered));
+    }
+
+    // Cancel a request that cannot be granted, so that only another listing makes the index appear.
+    ordered.invalidate();
+    None
 }
 
 /// Returns whether the database is large enough, and the memory limit leaves room for twice the tree and one run.
-fn is_worth_building(store: &Store, worker: &mut Worker, database: Database) -> bool {
+fn is_worth_building(store: &EngineState, worker: &mut Worker, database: Database) -> bool {
     if store.ordered_index == OrderedIndexPolicy::Always {
         return true;
     }
@@ -140,24 +148,30 @@ fn is_worth_building(store: &Store, worker: &mut Worker, database: Database) -> 
 }
 
 /// Returns whether the ordered indexes may keep their memory and use `more_bytes` in addition.
-fn has_memory(store: &Store, worker: &mut Worker, more_bytes: u64) -> bool {
+fn has_memory(store: &EngineState, worker: &mut Worker, more_bytes: u64) -> bool {
     let memory = Memory::of(store, &mut worker.reader);
     store.ordered_index == OrderedIndexPolicy::Always
         || memory.used - memory.transient_bytes() + more_bytes <= memory.max - store.eviction.slack(memory.max)
 }
 
 /// Returns the number of keys in a database, and their total length.
-fn size_of_keys(store: &Store, database: Database) -> (u64, u64) {
+fn size_of_keys(store: &EngineState, database: Database) -> (u64, u64) {
     let totals = store.sequencer.enter().databases()[database.index()];
     (totals.keys, totals.key_bytes)
 }
 
-fn run_bytes(store: &Store, database: Database) -> u64 {
+fn run_bytes(store: &EngineState, database: Database) -> u64 {
     let (keys, key_bytes) = size_of_keys(store, database);
     RUN_BYTES_MIN.max((key_bytes + keys * SORT_BYTES_PER_KEY) / RUNS_MAX)
 }
 
-fn build(store: &Store, worker: &mut Worker, index: &Index, ordered: &Arc<OrderedIndex>, continues: impl Fn() -> bool) {
+fn build(
+    store: &EngineState,
+    worker: &mut Worker,
+    index: &Index,
+    ordered: &Arc<OrderedIndex>,
+    continues: impl Fn() -> bool,
+) {
     let run_bytes = run_bytes(store, index.database);
     ordered.begin_build(run_bytes);
     match read_all_keys(store, worker, index, ordered, run_bytes, continues) {
@@ -175,7 +189,7 @@ fn build(store: &Store, worker: &mut Worker, index: &Index, ordered: &Arc<Ordere
 /// The scan sees each bucket at a different time. That is harmless, because the logs hold every change since the build
 /// began, and the logs are applied after each run.
 fn read_all_keys(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     index: &Index,
     ordered: &Arc<OrderedIndex>,
@@ -185,18 +199,27 @@ fn read_all_keys(
     // A scan needs all keys in one hash order, so finish any rehash first.
     rehash::move_all_at(store, worker, index.database, Newest);
     let is_keyed = index.is_keyed(Newest, &worker.reader.pin());
-    let (mut tree, mut next) = (Tree::default(), Some(0));
+
+    let mut tree = Tree::default();
+    let mut next = Some(0);
     while next.is_some() {
-        let (mut run, mut sort_bytes) = (KeyLog::default(), 0);
-        while let Some(from) = next.filter(|_| run.bytes() + sort_bytes < run_bytes) {
+        let mut run = KeyLog::default();
+        let mut sort_bytes = 0;
+        while let Some(from) = next
+            && run.bytes() + sort_bytes < run_bytes
+        {
             if !ordered.is_logging() || !continues() {
                 return None;
             }
             match index.scan_slots(ordered, (from, is_keyed), &mut run, &worker.reader.pin()) {
-                Ok((keys, following)) => (sort_bytes, next) = (sort_bytes + keys * SORT_BYTES_PER_KEY, following),
+                Ok((keys, next_hash)) => {
+                    sort_bytes += keys * SORT_BYTES_PER_KEY;
+                    next = next_hash;
+                }
                 Err(Reordered) => return None,
             }
         }
+
         ordered.apply(&mut tree, &[run]);
         ordered.apply_logs(&mut tree, if next.is_some() { run_bytes } else { 0 });
     }

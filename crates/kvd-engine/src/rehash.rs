@@ -3,23 +3,29 @@
 use kvd_types::Database;
 
 use crate::index::{Horizon, Newest};
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 
 /// Migrates up to `buckets` buckets per database if a rehash is running. Returns whether more remain. No lock or epoch
 /// pin may be held.
 #[inline]
-pub(crate) fn move_some(store: &Store, worker: &mut Worker, buckets: usize) -> bool {
+pub(crate) fn move_some(store: &EngineState, worker: &mut Worker, buckets: usize) -> bool {
     store.in_use.iter().fold(false, |more, database| move_some_at(store, worker, database, Newest, buckets) | more)
 }
 
 /// Finishes the rehash of the root at `horizon`, for a scan that needs all keys in one hash order.
-pub(crate) fn move_all_at(store: &Store, worker: &mut Worker, database: Database, horizon: impl Horizon) {
+pub(crate) fn move_all_at(store: &EngineState, worker: &mut Worker, database: Database, horizon: impl Horizon) {
     while move_some_at(store, worker, database, horizon, 256) {
         worker.trash.submit_if_full();
     }
 }
 
-fn move_some_at(store: &Store, worker: &mut Worker, database: Database, horizon: impl Horizon, buckets: usize) -> bool {
+fn move_some_at(
+    store: &EngineState,
+    worker: &mut Worker,
+    database: Database,
+    horizon: impl Horizon,
+    buckets: usize,
+) -> bool {
     let guard = worker.reader.pin();
     let note = |revision, hash, is_deleted| {
         store.settling.note(revision, database, hash);

@@ -89,9 +89,9 @@ pub struct Totals {
 impl Totals {
     /// Returns the total memory usage, in bytes.
     pub fn memory_bytes(&self) -> u64 {
-        let beside = self.history_bytes + self.retired_bytes + self.watch_bytes + self.transactions_bytes;
-        let around = self.queue_bytes + self.frequency_bytes + self.buffer_bytes;
-        self.data_bytes() + self.node_bytes + self.index_bytes + beside + around
+        let retained_bytes = self.history_bytes + self.retired_bytes + self.watch_bytes + self.transactions_bytes;
+        let overhead_bytes = self.queue_bytes + self.frequency_bytes + self.buffer_bytes;
+        self.data_bytes() + self.node_bytes + self.index_bytes + retained_bytes + overhead_bytes
     }
 
     /// Returns the size of the newest records of all keys, in bytes. It excludes the nodes of collections.
@@ -219,7 +219,7 @@ pub(crate) struct Registry {
 struct State {
     live: Vec<Arc<Line>>,
     /// The summed counters of dropped workers.
-    gone: Operations,
+    dropped: Operations,
 }
 
 /// A worker's handle to its counters.
@@ -237,8 +237,10 @@ impl Registry {
 
     pub(crate) fn sum(&self) -> Operations {
         let state = lock(&self.state);
-        let mut sum = state.gone;
-        state.live.iter().for_each(|line| line.add_to(&mut sum));
+        let mut sum = state.dropped;
+        for line in &state.live {
+            line.add_to(&mut sum);
+        }
         sum
     }
 }
@@ -294,7 +296,7 @@ impl Drop for Counters {
     fn drop(&mut self) {
         let mut state = lock(&self.registry);
         state.live.retain(|line| !Arc::ptr_eq(line, &self.line));
-        self.line.add_to(&mut state.gone);
+        self.line.add_to(&mut state.dropped);
     }
 }
 

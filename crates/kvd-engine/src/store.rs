@@ -24,7 +24,7 @@ use crate::commit::waiting::Waiting;
 use crate::config::{Config, OrderedIndexPolicy};
 use crate::databases::InUse;
 use crate::durability::journal::Journal;
-use crate::index::{Hashed, HistoryLimits, Index, ReadPoints, Shape};
+use crate::index::{Hashed, HistoryLimits, Index, ReadPoints, SegmentLimits};
 use crate::memory::access_log::AccessLog;
 use crate::memory::buffers::Buffers;
 use crate::memory::heap::Heap;
@@ -41,10 +41,10 @@ const WATCH_SHARE: u64 = 8;
 
 /// A thread-safe in-memory key-value store. Clones refer to the same store.
 #[derive(Clone)]
-pub struct Engine(pub(crate) Arc<Store>);
+pub struct Engine(pub(crate) Arc<EngineState>);
 
 /// The state shared by all clones of an [`Engine`].
-pub(crate) struct Store {
+pub(crate) struct EngineState {
     indexes: [Index; Database::COUNT],
     pub(crate) in_use: InUse,
     pub(crate) sequencer: Sequencer,
@@ -83,7 +83,7 @@ pub(crate) struct Store {
     pub(crate) eviction: Eviction,
     pub(crate) ordered_index: OrderedIndexPolicy,
     /// Key names that sorted lists have found and cached for later pages.
-    pub(crate) remainders: ListCache,
+    pub(crate) list_cache: ListCache,
     /// Memory outside the store that counts toward its limit.
     pub(crate) buffers: Buffers,
     /// The bytes held by open read-write transactions. It is a standard atomic even in model checker builds, because it
@@ -111,14 +111,14 @@ pub(crate) struct Store {
 /// The per-thread state of an engine: counters, epoch pin and retired memory. Create one for each thread that executes
 /// commands.
 pub struct Worker {
-    store: Arc<Store>,
+    store: Arc<EngineState>,
     pub(crate) counters: Counters,
     /// Recent key accesses, recorded for eviction.
-    pub(crate) uses: AccessLog,
+    pub(crate) access_log: AccessLog,
     pub(crate) reader: Reader,
     pub(crate) trash: Trash,
     /// The buffer in which this worker's commits are encoded, unless they use its lane.
-    pub(crate) space: EncodeBuffer,
+    pub(crate) encode_buffer: EncodeBuffer,
     pub(crate) lane: LaneWriter,
     /// A reusable buffer for the replies to a pipeline's writes.
     pub(crate) replies: Vec<Reply>,
@@ -172,8 +172,8 @@ impl Worker {
     /// before each use of a long-lived worker, or eviction treats the keys that the worker reads as unused.
     #[inline]
     pub fn follow_memory_policy(&mut self) {
-        if self.uses.is_recording() != self.store.eviction.evicts() {
-            self.uses = self.store.eviction.join();
+        if self.access_log.is_recording() != self.store.eviction.evicts() {
+            self.access_log = self.store.eviction.join();
         }
     }
 
@@ -221,16 +221,18 @@ impl Engine {
     }
 
     fn with(config: Config, to_load: Option<u64>) -> Engine {
-        let shape = Shape { buckets_max: config.segment_buckets_max, spreads_few_keys: config.spreads_few_keys };
+        let segment_limits =
+            SegmentLimits { buckets_max: config.segment_buckets_max, spreads_few_keys: config.spreads_few_keys };
         let indexes = std::array::from_fn(|number| {
             let database = Database::new(number as u8).expect("there is an index for each database");
             let to_load = to_load.map(|keys| if database == Database::ZERO { keys } else { 0 });
-            Index::new(database, shape, config.hash_key, to_load)
+            Index::new(database, segment_limits, config.hash_key, to_load)
         });
         // The stores of a pool must evict for each other's writes.
         let is_eviction_paused =
             to_load.is_some() && config.memory_policy == MemoryPolicy::Evict && config.memory_pool.is_none();
-        let store = Arc::new(Store {
+
+        let store = Arc::new(EngineState {
             indexes,
             in_use: InUse::default(),
             sequencer: Sequencer::new(config.visibility, config.history, config.transactions_max, config.journal),
@@ -257,7 +259,7 @@ impl Engine {
             last_refusal: LastRefusal::default(),
             eviction: Eviction::new(config.memory_policy, is_eviction_paused),
             ordered_index: config.ordered_index,
-            remainders: ListCache::new(config.buffers.clone()),
+            list_cache: ListCache::new(config.buffers.clone()),
             buffers: config.buffers,
             transactions_bytes: atomic::AtomicU64::new(0),
             attempts_bytes: atomic::AtomicU64::new(0),
@@ -269,36 +271,37 @@ impl Engine {
             closed: AtomicBool::new(false),
             failed: AtomicBool::new(false),
         });
-        store.heap.add(Arc::<Store>::downgrade(&store));
+
+        store.heap.add(Arc::<EngineState>::downgrade(&store));
         Engine(store)
     }
 
     /// Creates a worker for this engine. Its counts stay in the engine's statistics after it is dropped.
     pub fn worker(&self) -> Worker {
         let (reader, trash) = self.0.collector.join();
-        let (counters, uses) = (self.0.registry.counters(), self.0.eviction.join());
+        let counters = self.0.registry.counters();
+        let access_log = self.0.eviction.join();
         let points = ReadPoints { points: Vec::with_capacity(INITIAL_PINS + 2), ..ReadPoints::default() };
-        let (store, space, position) = (Arc::clone(&self.0), EncodeBuffer::default(), Position::NONE);
-        let (request_bytes, is_applying, awaited) = (0, false, None);
         let number = self.0.workers.fetch_add(1, atomic::Ordering::Relaxed); // Relaxed: any number is correct
+
         Worker {
-            store,
+            store: Arc::clone(&self.0),
             counters,
-            uses,
+            access_log,
             reader,
             trash,
-            space,
+            encode_buffer: EncodeBuffer::default(),
             lane: LaneWriter::new(number),
             allowance: Allowance::new(self.0.keyed_hasher.hash(&number.to_le_bytes())),
             replies: Vec::new(),
             points,
-            position,
-            request_bytes,
+            position: Position::NONE,
+            request_bytes: 0,
             throttle_debt: Duration::ZERO,
             writer: Default::default(),
-            is_applying,
+            is_applying: false,
             applied_time_ms: None,
-            awaited,
+            awaited: None,
             keeps_shown: false,
             unchanged: None,
             mark: None,
@@ -307,13 +310,13 @@ impl Engine {
     }
 
     /// Returns the shared state, for callers without a worker.
-    pub(crate) fn parts(&self) -> &Store {
+    pub(crate) fn parts(&self) -> &EngineState {
         &self.0
     }
 
     /// Returns the shared state. Panics if `worker` belongs to another engine.
     #[inline]
-    pub(crate) fn store(&self, worker: &Worker) -> &Store {
+    pub(crate) fn store(&self, worker: &Worker) -> &EngineState {
         assert!(Arc::ptr_eq(&self.0, &worker.store), "the worker belongs to another engine");
         &self.0
     }
@@ -328,7 +331,7 @@ pub(crate) fn watch_bytes(wanted: u64, memory_bytes_max: u64) -> u64 {
     wanted.min(memory_bytes_max / WATCH_SHARE)
 }
 
-impl Store {
+impl EngineState {
     #[inline(always)]
     pub(crate) fn index_of(&self, database: Database) -> &Index {
         // The modulo lets the compiler omit the bounds check.
@@ -360,9 +363,10 @@ impl Store {
         if !keys.is_empty() && databases == database_of(0).into() {
             return visit(self.index_of(database_of(0)), keys);
         }
+
         for database in databases.iter() {
-            let own = positions.clone().filter(|at| database_of(*at) == database);
-            visit(self.index_of(database), &own.map(|at| keys[at]).collect::<Vec<_>>());
+            let selected = positions.clone().filter(|at| database_of(*at) == database);
+            visit(self.index_of(database), &selected.map(|at| keys[at]).collect::<Vec<_>>());
         }
     }
 
@@ -436,6 +440,7 @@ impl Store {
         if !self.keeps_history() {
             return newest;
         }
+
         let (mut reader, _trash) = self.collector.join();
         newest + self.held_bytes(&reader.pin())
     }

@@ -29,12 +29,14 @@ struct Client {
 impl Queues {
     pub(super) fn join(&mut self, keys: Vec<Key<'static>>, kind: Kind) -> u64 {
         self.last_id += 1;
+
         let mut is_woken = kind == Kind::Stream;
         for key in &keys {
             let queue = self.by_key.entry((kind as u8, key.clone())).or_default();
             is_woken |= queue.is_empty();
             queue.insert(self.last_id);
         }
+
         self.clients.insert(self.last_id, Client { keys, kind, is_woken, has_turn: false });
         self.last_id
     }
@@ -71,16 +73,21 @@ impl Queues {
     }
 
     pub(super) fn end_turn(&mut self, id: u64) {
-        self.clients.get_mut(&id).into_iter().for_each(|client| client.has_turn = false);
+        if let Some(client) = self.clients.get_mut(&id) {
+            client.has_turn = false;
+        }
     }
 
     /// Removes a client, and returns its kind and the clients that it wakes. Returns `None` if the client has already left.
     pub(super) fn leave(&mut self, id: u64, is_served: bool) -> Option<(Kind, Vec<u64>)> {
         let Client { keys, kind, is_woken, has_turn } = self.remove(id)?;
+
         // A client with several keys may have been woken for another key than the one from which it has popped.
         let may_leave_members = is_woken || has_turn && (!is_served || keys.len() > 1);
-        let keys = keys.iter().filter(|_| may_leave_members && kind != Kind::Stream);
-        Some((kind, keys.flat_map(|key| self.wake(key, kind)).collect()))
+        if !may_leave_members || kind == Kind::Stream {
+            return Some((kind, Vec::new()));
+        }
+        Some((kind, keys.iter().flat_map(|key| self.wake(key, kind)).collect()))
     }
 
     fn remove(&mut self, id: u64) -> Option<Client> {
@@ -91,6 +98,7 @@ impl Queues {
                 self.by_key.remove(&name);
             }
         }
+
         Some(client)
     }
 }

@@ -46,9 +46,12 @@ impl Allowance {
     pub(crate) fn encode_whole(&self, collection: &Collection, limits: &Limits) -> Result<Vec<u8>, Error> {
         limits.check_batch_bytes(collection.member_bytes())?;
         self.check_copy(collection.member_bytes().max(collection.len().saturating_mul(BYTES_PER_MEMBER)))?;
+
         let mut pieces = collection.pieces(PIECE_BYTES);
         let mut edits = pieces.next().unwrap_or_default();
-        pieces.for_each(|piece| edits.extend_from_slice(&piece));
+        for piece in pieces {
+            edits.extend_from_slice(&piece);
+        }
         Ok(edits)
     }
 }

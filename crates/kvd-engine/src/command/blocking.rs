@@ -16,12 +16,15 @@ impl Engine {
     /// `awaited_keys` keys.
     pub fn wait_behind_others(&self, operation: &Operation<'_>, awaited_keys: usize, kind: Kind) -> Option<Wait> {
         let store = &*self.0;
-        if !store.blocked.are_contested(operation.keys.iter().take(awaited_keys).map(|own| &own.key), kind) {
+        let keys = operation.keys.iter().take(awaited_keys).map(|operand| &operand.key);
+        if !store.blocked.are_contested(keys, kind) {
             return None;
         }
+
         // On missing keys, the operation only parses its arguments. If they are invalid, the real run reports the error.
         let environment =
             Environment { now_ms: self.now().wall_ms(), seed: 0, budget: usize::MAX, account: &store.account };
-        operation.run(&mut Operands::new(&operation.keys, |_| None, environment), &store.limits).ok()?.wait().cloned()
+        let mut operands = Operands::new(&operation.keys, |_| None, environment);
+        operation.run(&mut operands, &store.limits).ok()?.wait().cloned()
     }
 }

@@ -10,14 +10,17 @@ use crate::commit::queue::Batch;
 use crate::durability::space;
 use crate::index::Index;
 use crate::memory::version_gc;
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 
 /// Removes all keys of `databases` at one revision. Readers at earlier revisions still see the keys.
-pub(crate) fn clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result<Reply, Error> {
+pub(crate) fn clear(store: &EngineState, worker: &mut Worker, databases: Databases) -> Result<Reply, Error> {
     if worker.is_applying {
         // A replicated commit must have the same effects here as on the leader.
-        databases.iter().for_each(|database| store.in_use.add(database));
+        for database in databases.iter() {
+            store.in_use.add(database);
+        }
     }
+
     let (revision, deleted) = loop {
         match try_clear(store, worker, databases) {
             Ok(cleared) => break cleared,
@@ -26,6 +29,7 @@ pub(crate) fn clear(store: &Store, worker: &mut Worker, databases: Databases) ->
             Err(CommitAbort::NeedsCapacity(_)) => unreachable!("a clear needs no memory"),
         }
     };
+
     worker.counters.deletes(usize::try_from(deleted).unwrap_or(usize::MAX), 0);
     store.blocked.wake_stream_readers();
     store.waiting.notify_flusher(&store.sequencer);
@@ -35,18 +39,20 @@ pub(crate) fn clear(store: &Store, worker: &mut Worker, databases: Databases) ->
 
 /// Clears the selected databases that are in use, and returns the revision and the number of keys removed. Does not
 /// commit if none is in use.
-fn try_clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result<(Revision, u64), CommitAbort> {
+fn try_clear(store: &EngineState, worker: &mut Worker, databases: Databases) -> Result<(Revision, u64), CommitAbort> {
     let in_use = || store.indexes().filter(|index| databases.contains(index.database));
     let indexes: Vec<&Index> = in_use().collect();
     let effects: Vec<Effect<'_>> = indexes.iter().map(|index| Effect::Clear(index.database)).collect();
     let size = effects.iter().fold(BatchSize::EMPTY, |size, _| size.clear());
     let reservation = space::reserve(store, worker, size, Purpose::Delete)?;
+
     // Always build the journal batch in advance. Whether it is needed is known only under the sequencer lock, where
     // allocating is not allowed.
     let mut batch =
         Some(Batch::new(Encoded::new(&effects).expect("a clear is small"), reservation).marked(&worker.mark));
     store.sequencer.reserve_queue_slot();
-    let reign = store.sequencer.leadership_epoch();
+
+    let leadership_epoch = store.sequencer.leadership_epoch();
     let guard = worker.reader.pin();
     let (revision, deleted) = Index::clear(&indexes, &guard, &mut worker.trash, |roots| {
         let mut seq = store.sequencer.enter();
@@ -55,6 +61,7 @@ fn try_clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result
         if !worker.is_applying {
             worker.writer.check(&seq)?;
         }
+
         // Retry if another of the selected databases received its first key since `indexes` was collected.
         if in_use().count() != indexes.len() && !failpoint!(NewDatabaseNotCleared) {
             return Err(CommitAbort::Retry);
@@ -65,6 +72,7 @@ fn try_clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result
         if !worker.is_applying {
             indexes.iter().try_for_each(|index| store.in_use.check_allowed(index.database))?;
         }
+
         let batch = if seq.queues() { batch.take() } else { None };
         let cleared = indexes.iter().map(|index| index.database).collect();
         Ok(seq.commit_clear(cleared, batch, |revision, sizes| {
@@ -73,6 +81,7 @@ fn try_clear(store: &Store, worker: &mut Worker, databases: Databases) -> Result
             }
         }))
     })?;
-    worker.position = Position::new(reign, revision);
+
+    worker.position = Position::new(leadership_epoch, revision);
     Ok((revision, deleted))
 }

@@ -39,8 +39,8 @@ impl ConditionTarget for &Entry {
     }
 }
 
-fn equals(held: ValueRef<'_>, value: &[u8]) -> bool {
-    held.string_len() == Some(value.len()) && held.string_range(0..value.len()) == value
+fn equals(stored: ValueRef<'_>, value: &[u8]) -> bool {
+    stored.string_len() == Some(value.len()) && stored.string_range(0..value.len()) == value
 }
 
 /// Returns whether `condition` holds for the key's current version.
@@ -49,21 +49,23 @@ pub(crate) fn holds(condition: &Condition, current: Option<impl ConditionTarget>
         Condition::Always => true,
         Condition::Absent => current.is_none(),
         Condition::Exists => current.is_some(),
-        Condition::Revision(revision) => current.is_some_and(|held| is_committed(held) && held.revision() == *revision),
-        Condition::AnyOf(tags) => current.is_some_and(|held| is_one_of(tags, held, epoch)),
-        Condition::NoneOf(tags) => current.is_none_or(|held| !is_one_of(tags, held, epoch)),
-        Condition::Value(value) => current.is_some_and(|held| held.has_value(value)),
+        Condition::Revision(revision) => {
+            current.is_some_and(|version| is_committed(version) && version.revision() == *revision)
+        }
+        Condition::AnyOf(tags) => current.is_some_and(|version| is_one_of(tags, version, epoch)),
+        Condition::NoneOf(tags) => current.is_none_or(|version| !is_one_of(tags, version, epoch)),
+        Condition::Value(value) => current.is_some_and(|version| version.has_value(value)),
     }
 }
 
 /// Returns whether the version is committed. Revision 0 marks a transaction's uncommitted write.
-fn is_committed(held: impl ConditionTarget) -> bool {
-    held.revision() != Revision(0)
+fn is_committed(version: impl ConditionTarget) -> bool {
+    version.revision() != Revision(0)
 }
 
-fn is_one_of(tags: &[Etag], held: impl ConditionTarget, epoch: Epoch) -> bool {
-    is_committed(held) && tags.contains(&etag(epoch, held))
-        || tags.contains(if held.is_string() { &ANY_STRING } else { &ANY_COLLECTION })
+fn is_one_of(tags: &[Etag], version: impl ConditionTarget, epoch: Epoch) -> bool {
+    is_committed(version) && tags.contains(&etag(epoch, version))
+        || tags.contains(if version.is_string() { &ANY_STRING } else { &ANY_COLLECTION })
 }
 
 /// Checks the condition of a single-key command, and returns [`Error::PreconditionFailed`] if it does not hold.
@@ -76,10 +78,11 @@ pub(crate) fn check_one(
     if holds(condition, current, epoch) {
         return Ok(());
     }
-    if matches!(condition, Condition::Value(_)) && current.is_some_and(|held| !held.is_string()) {
+    if matches!(condition, Condition::Value(_)) && current.is_some_and(|version| !version.is_string()) {
         return Err(Error::WrongType);
     }
-    let failure = ItemFailure { index: 0, have: current.map(|held| etag(epoch, held)) };
+
+    let failure = ItemFailure { index: 0, have: current.map(|version| etag(epoch, version)) };
     Err(Error::PreconditionFailed { failures: vec![failure], total: 1 })
 }
 
@@ -103,11 +106,11 @@ pub(crate) fn failures<'c, V: ConditionTarget>(
     let failed = |(_, (condition, current)): &(usize, (&Condition, Option<V>))| !holds(condition, *current, epoch);
     let failure = |(index, (_, current)): (usize, (&Condition, Option<V>))| ItemFailure {
         index,
-        have: current.map(|held| etag(epoch, held)),
+        have: current.map(|version| etag(epoch, version)),
     };
     conditions.zip(current).enumerate().filter(failed).map(failure).collect()
 }
 
-fn etag(epoch: Epoch, held: impl ConditionTarget) -> Etag {
-    Etag { epoch, revision: held.revision() }
+fn etag(epoch: Epoch, version: impl ConditionTarget) -> Etag {
+    Etag { epoch, revision: version.revision() }
 }

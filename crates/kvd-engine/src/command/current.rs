@@ -7,7 +7,7 @@ use crate::index::{Change, Hashed, HistoryLimits, HomeBucket, Index, KeyHistory,
 use crate::memory::access_log::AccessLog;
 use crate::memory::reclaim::Guard;
 use crate::stats::DatabaseDelta;
-use crate::store::Store;
+use crate::store::EngineState;
 
 /// A key's state before a commit.
 pub(crate) struct Current<'g> {
@@ -48,14 +48,14 @@ impl EarliestExpiry {
 impl<'g> Current<'g> {
     pub(crate) fn find(
         index: &Index,
-        home: &HomeBucket<'g>,
+        bucket: &HomeBucket<'g>,
         key: Hashed<'_>,
         now: Now,
         guard: &'g Guard<'_>,
     ) -> Current<'g> {
-        let (target, newest) = home.find(index, key, guard);
+        let (target, newest) = bucket.find(index, key, guard);
         let alive = newest.filter(|version| !version.record.is_expired(now));
-        Current { target, newest, alive, root: home.root(), guard }
+        Current { target, newest, alive, root: bucket.root(), guard }
     }
 
     /// Returns the key's retained history, including commits that are not visible yet, and the revision of the latest
@@ -73,8 +73,8 @@ impl<'g> Current<'g> {
     }
 
     /// Returns the version that the next write frees, or `None` if history retains it.
-    pub(crate) fn freed_version(&self, store: &Store) -> Option<Version<'g>> {
-        self.alive.filter(|_| !store.keeps_history())
+    pub(crate) fn freed_version(&self, store: &EngineState) -> Option<Version<'g>> {
+        if store.keeps_history() { None } else { self.alive }
     }
 
     /// Returns the expiry of the live version.
@@ -84,16 +84,16 @@ impl<'g> Current<'g> {
 
     /// Records an overwrite as a key access for the eviction policy. Creating a key is not recorded, because the cache
     /// miss that preceded it has already been counted.
-    pub(crate) fn record_access(&self, change: &Change, key: Hashed<'_>, uses: &mut AccessLog) {
+    pub(crate) fn record_access(&self, change: &Change, key: Hashed<'_>, access_log: &mut AccessLog) {
         if self.alive.is_some() && matches!(change, Change::Put(_)) {
-            uses.record(key.fast());
+            access_log.record(key.fast());
         }
     }
 
     /// Adds the size difference caused by `change` to `delta`. An expired key counts until it is removed or
     /// overwritten, even though replies treat it as missing.
     pub(crate) fn count(&self, change: &Change, delta: &mut DatabaseDelta) {
-        let gone = if failpoint!(CountedByReply) { self.alive } else { self.newest };
-        delta.replace(gone.map(|version| version.record), change);
+        let replaced = if failpoint!(CountedByReply) { self.alive } else { self.newest };
+        delta.replace(replaced.map(|version| version.record), change);
     }
 }

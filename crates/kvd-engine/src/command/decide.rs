@@ -60,6 +60,7 @@ impl<'c, 'k> Deletes<'c, 'k> {
         if deletes.is_empty() {
             return Err(Error::EmptyBatch);
         }
+
         let keys: Vec<&Key<'k>> = deletes.iter().map(|delete| &delete.key).collect();
         let mut seen = BTreeSet::new();
         let is_repeated = keys.iter().map(|key| !seen.insert(*key)).collect();
@@ -74,11 +75,14 @@ impl<'c, 'k> Deletes<'c, 'k> {
         epoch: Epoch,
     ) -> Result<Vec<usize>, Error> {
         condition::check_all(self.deletes.iter().map(|delete| &delete.condition), before.clone(), epoch)?;
-        let (mut found, mut missing) = (Vec::with_capacity(self.keys.len()), Vec::new());
+
+        let mut found = Vec::with_capacity(self.keys.len());
+        let mut missing = Vec::new();
         for (at, (before, is_repeated)) in before.zip(&self.is_repeated).enumerate() {
             let positions = if before.is_some() && !is_repeated { &mut found } else { &mut missing };
             positions.push(at);
         }
+
         if self.require_all && !missing.is_empty() {
             return Err(Error::Missing { missing, total: self.keys.len() });
         }
@@ -95,9 +99,10 @@ fn reject_duplicates(keys: &[&Key<'_>]) -> Result<(), Error> {
     if hashes.windows(2).all(|pair| pair[0] != pair[1]) {
         return Ok(());
     }
+
     let mut order: Vec<usize> = (0..keys.len()).collect();
     order.sort_unstable_by_key(|item| (keys[*item], *item));
-    let twice = |pair: &&[usize]| keys[pair[0]] == keys[pair[1]];
-    let lowest = order.windows(2).filter(twice).map(|pair| (pair[1], pair[0])).min();
+    let is_duplicate = |pair: &&[usize]| keys[pair[0]] == keys[pair[1]];
+    let lowest = order.windows(2).filter(is_duplicate).map(|pair| (pair[1], pair[0])).min();
     lowest.map_or(Ok(()), |(second, first)| Err(Error::DuplicateKey { first, second }))
 }

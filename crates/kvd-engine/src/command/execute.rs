@@ -7,7 +7,7 @@ use crate::commit::pipeline;
 use crate::commit::position::Position;
 use crate::index::Hashed;
 use crate::large_commit;
-use crate::store::{Engine, Store, Worker};
+use crate::store::{Engine, EngineState, Worker};
 use crate::txn::batch_transaction;
 
 impl Engine {
@@ -36,9 +36,11 @@ impl Engine {
     pub fn execute_internal(&self, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
         let store = self.store(worker);
         worker.position = Position::NONE;
+
         worker.allowance.is_unlimited = true;
         let result = store.check_open().and_then(|()| run_other(store, worker, command));
         worker.allowance.is_unlimited = false;
+
         if result.is_err() {
             worker.counters.rejected(command);
         }
@@ -62,29 +64,38 @@ impl Engine {
         mut unanswered: Position,
         mut answer: impl FnMut(usize, Result<Reply, Error>, Position),
     ) {
-        let (store, mut next) = (self.store(worker), 0);
-        'all: for some in commands.chunks(read::BATCH_KEYS) {
-            let hashed = &mut [Hashed::NONE; read::BATCH_KEYS][..some.len()];
-            match some {
-                [only] => only.single_key().into_iter().for_each(|key| hashed[0] = store.hash(key)),
-                _ => read::prefetch(store, worker, some, hashed),
+        let store = self.store(worker);
+        let mut next = 0;
+
+        'all: for chunk in commands.chunks(read::BATCH_KEYS) {
+            let hashed = &mut [Hashed::NONE; read::BATCH_KEYS][..chunk.len()];
+            match chunk {
+                [command] => {
+                    if let Some(key) = command.single_key() {
+                        hashed[0] = store.hash(key);
+                    }
+                }
+                _ => read::prefetch(store, worker, chunk, hashed),
             }
+
             let mut at = 0;
-            while let Some(command) = some.get(at) {
-                let is_own_read = read_your_writes::needed(self, unanswered, command);
+            while let Some(command) = chunk.get(at) {
+                let reads_own_writes = read_your_writes::needed(self, unanswered, command);
                 let mut answer = |result, position| {
                     unanswered = unanswered.and(position);
                     answer(next, result, position);
                     next += 1;
                 };
+
                 let committed = match pipeline::key_of(command) {
-                    Some(_) => pipeline::commit(store, worker, &some[at..], &hashed[at..], &mut answer),
-                    None => operation::commit_together(store, worker, &some[at..], &mut answer),
+                    Some(_) => pipeline::commit(store, worker, &chunk[at..], &hashed[at..], &mut answer),
+                    None => operation::commit_together(store, worker, &chunk[at..], &mut answer),
                 };
                 if committed == 0 {
-                    let result = match is_own_read {
-                        false => self.execute_brief(worker, command),
-                        true => read_your_writes::read(command, |transaction| self.execute_brief(worker, transaction)),
+                    let result = if reads_own_writes {
+                        read_your_writes::read(command, |transaction| self.execute_brief(worker, transaction))
+                    } else {
+                        self.execute_brief(worker, command)
                     };
                     let is_too_long = matches!(result, Err(Error::TooLong));
                     answer(result, worker.position);
@@ -95,11 +106,12 @@ impl Engine {
                 at += committed.max(1);
             }
         }
+
         worker.position = unanswered;
     }
 }
 
-fn run(store: &Store, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
+fn run(store: &EngineState, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
     store.limits.check(command)?;
     store.check_open()?;
     match command {
@@ -111,7 +123,7 @@ fn run(store: &Store, worker: &mut Worker, command: &Command<'_>) -> Result<Repl
 /// Executes any command. It is not inlined, so that the machine code of the get fast path contains no `lock`-prefixed
 /// instruction. `tests/assembly.rs` checks this.
 #[inline(never)]
-fn run_other(store: &Store, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
+fn run_other(store: &EngineState, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
     match command {
         Command::Get { key } => Ok(read::get(store, worker, key)),
         Command::Peek { key } => Ok(read::peek(store, worker, key)),

@@ -18,9 +18,9 @@ use kvd_types::{Entry, Error, HistoryItem, Key, Reply, Revision};
 
 use crate::command::paged;
 use crate::index::{Content, HistoryLimits, HistoryVersion, KeyHistory};
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 
-impl Store {
+impl EngineState {
     /// Returns the history start: the revision from which a key without a retained version is known not to have
     /// existed.
     pub(crate) fn history_start(&self, depth: HistoryLimits, cleared: Revision) -> Revision {
@@ -32,9 +32,10 @@ impl Store {
         if revision > newest {
             return Err(Error::FutureRevision { revision, newest });
         }
+
         // If the key has a version with exactly this revision, that commit exists and was not lost in a crash.
-        let is_there = past.at(revision).is_some_and(|version| version.revision == revision);
-        if !is_there && self.history.jumps().iter().any(|jump| jump.may_skip(revision)) {
+        let has_exact_version = past.at(revision).is_some_and(|version| version.revision == revision);
+        if !has_exact_version && self.history.jumps().iter().any(|jump| jump.may_skip(revision)) {
             return Err(Error::VersionDropped { revision });
         }
         Ok(())
@@ -42,7 +43,12 @@ impl Store {
 }
 
 /// Returns the value that a key had at a visible revision.
-pub(crate) fn get_at(store: &Store, worker: &mut Worker, key: &Key<'_>, revision: Revision) -> Result<Reply, Error> {
+pub(crate) fn get_at(
+    store: &EngineState,
+    worker: &mut Worker,
+    key: &Key<'_>,
+    revision: Revision,
+) -> Result<Reply, Error> {
     let entry = entry_at(store, worker, key, revision, || store.sequencer.visible())?;
     // The expiry of a past version is meaningless now.
     let entry = entry.map(|entry| Entry { expiry: None, ..paged::joined(entry) });
@@ -53,14 +59,14 @@ pub(crate) fn get_at(store: &Store, worker: &mut Worker, key: &Key<'_>, revision
 
 /// Returns `newest` and the history limits as of that revision. The history of keys deleted after `newest` counts as
 /// retained.
-pub(crate) fn depth_at(store: &Store, newest: Revision) -> (Revision, HistoryLimits) {
+pub(crate) fn depth_at(store: &EngineState, newest: Revision) -> (Revision, HistoryLimits) {
     let HistoryLimits { older, forgotten } = store.depth();
     (newest, HistoryLimits { older, forgotten: forgotten.min(newest.0) })
 }
 
 /// Returns a key's entry at `revision`, considering only commits up to `newest`.
 pub(crate) fn entry_at(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     key: &Key<'_>,
     revision: Revision,
@@ -69,9 +75,11 @@ pub(crate) fn entry_at(
     if !store.keeps_history() {
         return Err(Error::HistoryOff);
     }
+
     let guard = worker.reader.pin();
-    let look = || depth_at(store, newest());
-    let (visible, past, cleared) = store.index_of(key.database()).history(store.hash(key), look, &guard);
+    let horizon = || depth_at(store, newest());
+    let (visible, past, cleared) = store.index_of(key.database()).history(store.hash(key), horizon, &guard);
+
     store.check_known(revision, visible, &past)?;
     match past.at(revision) {
         Some(HistoryVersion { revision, content: Content::Value(record) }) => Ok(Some(record.entry(*revision))),
@@ -84,14 +92,15 @@ pub(crate) fn entry_at(
 }
 
 /// Returns the retained, visible versions of a key.
-pub(crate) fn history(store: &Store, worker: &mut Worker, key: &Key<'_>) -> Result<Reply, Error> {
+pub(crate) fn history(store: &EngineState, worker: &mut Worker, key: &Key<'_>) -> Result<Reply, Error> {
     if !store.keeps_history() {
         return Err(Error::HistoryOff);
     }
+
     let guard = worker.reader.pin();
-    let look = || depth_at(store, store.sequencer.visible());
+    let horizon = || depth_at(store, store.sequencer.visible());
     let (revision, KeyHistory { versions, .. }, _) =
-        store.index_of(key.database()).history(store.hash(key), look, &guard);
+        store.index_of(key.database()).history(store.hash(key), horizon, &guard);
     Ok(Reply::History { revision, versions: versions.iter().map(item).collect() })
 }
 

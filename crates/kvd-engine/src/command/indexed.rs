@@ -10,7 +10,7 @@ use crate::command::read::{BATCH_KEYS, get_in};
 use crate::index::{At, Hashed, Index};
 use crate::memory::reclaim::Reader;
 use crate::ordering;
-use crate::store::{Engine, Store, Worker};
+use crate::store::{Engine, EngineState, Worker};
 use crate::txn::pinned::Pinned;
 
 /// The most keys that a page in hash order reads from the tree, which takes a few milliseconds.
@@ -24,21 +24,25 @@ const DENSE_SHARE: usize = 3;
 
 /// Returns a page in byte order. `tree` must have been taken after `pinned`.
 pub(crate) fn sorted_page(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     list: &ListSorted<'_>,
     pinned: &Pinned,
     tree: &Tree,
 ) -> Result<SortedPage, Error> {
-    let (index, prefix) = (store.index_of(list.prefix.database()), list.prefix.as_bytes());
+    let index = store.index_of(list.prefix.database());
+    let prefix = list.prefix.as_bytes();
     let after = list.after.as_ref().map(Key::as_bytes);
-    let owned =
+    let to_key =
         |name: Vec<u8>| Key::new(name).expect("a prefix of a valid key is a valid key").in_database(index.database);
-    let (mut page, mut bytes) = (SortedPage { revision: pinned.revision, ..SortedPage::default() }, 0);
+
+    let mut page = SortedPage { revision: pinned.revision, ..SortedPage::default() };
+    let mut bytes = 0;
     let mut cursor = Some(tree.seek(after.map_or(prefix, |after| after.max(prefix))));
     let mut batch: Vec<Vec<u8>> = Vec::with_capacity(BATCH_KEYS);
     'page: while let Some(keys) = &mut cursor {
         worker.check_awaited()?;
+
         // A batch ends with the first key that is in a folder, because the other keys of that folder are usually skipped.
         while let Some((key, _)) = keys.next_pair().filter(|(key, _)| key.starts_with(prefix)) {
             batch.push(key.to_vec());
@@ -49,7 +53,8 @@ pub(crate) fn sorted_page(
         if batch.is_empty() {
             break;
         }
-        store.remainders.count_examined(batch.len());
+
+        store.list_cache.count_examined(batch.len());
         prefetch(index, &mut worker.reader, batch.iter().map(Vec::as_slice));
         let guard = worker.reader.pin();
         for mut key in batch.drain(..) {
@@ -60,22 +65,30 @@ pub(crate) fn sorted_page(
                 cursor = prefix_end(name).map(|end| tree.seek(&end));
             }
             if failpoint!(FolderOfDeletedKey) && is_folder && is_new && found.is_none() {
-                page.prefixes.push(owned(name.to_vec()));
+                page.prefixes.push(to_key(name.to_vec()));
             }
-            let Some(found) = found.filter(|_| is_new) else { continue };
-            let (count, cost) = (page.items.len() + page.prefixes.len(), item_bytes(list, name, found, is_folder));
+            if !is_new {
+                continue;
+            }
+            let Some(found) = found else { continue };
+
+            let count = page.items.len() + page.prefixes.len();
+            let cost = item_bytes(list, name, found, is_folder);
             if count >= list.limit.max(1) || count > 0 && bytes + cost > PAGE_BYTES_MAX {
                 page.after = page.items.last().map(|item| &item.key).max(page.prefixes.last()).cloned();
                 break 'page;
             }
+
             bytes += cost;
             key.truncate(name.len());
-            match is_folder {
-                true => page.prefixes.push(owned(key)),
-                false => page.items.push(PageItem { key: owned(key), entry: found.listed(list.values) }),
+            if is_folder {
+                page.prefixes.push(to_key(key));
+            } else {
+                page.items.push(PageItem { key: to_key(key), entry: found.listed(list.values) });
             }
         }
     }
+
     // Check that the pinned revision is still valid after reading, so that a discarded version is not reported as a
     // missing key.
     pinned.check()?;
@@ -115,10 +128,12 @@ pub(crate) fn next_in_hash_order(
             }
         }
     };
+
     // Find the last hash of the page first, so that only the keys of the page are copied.
     let mut hashes = Vec::new();
     for_each_key(&mut |hash, _| hashes.push(hash));
     let last = if hashes.len() > count { *hashes.select_nth_unstable(count - 1).1 } else { u64::MAX };
+
     let mut found = Vec::new();
     for_each_key(&mut |hash, key| found.extend((hash <= last).then(|| (hash, key.to_vec()))));
     found.sort_unstable();

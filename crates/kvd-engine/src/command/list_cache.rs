@@ -55,7 +55,7 @@ pub(crate) struct Names {
     pub(crate) is_complete: bool,
     /// The memory budget that the scan requested, in bytes.
     pub(crate) budget: u64,
-    pub(crate) held: NameReservation,
+    pub(crate) reservation: NameReservation,
 }
 
 impl Names {
@@ -72,54 +72,55 @@ impl Names {
     /// Returns the first cached key or folder name, the key to look up to check that it still exists, and whether it is
     /// a folder.
     pub(crate) fn first(&self) -> Option<(&[u8], &[u8], bool)> {
-        let (name, within) = self.found.first_key_value()?;
-        Some((name, within.as_ref().unwrap_or(name), within.is_some()))
+        let (name, sample_key) = self.found.first_key_value()?;
+        Some((name, sample_key.as_ref().unwrap_or(name), sample_key.is_some()))
     }
 
     /// Returns, for each cached name, the key to look up: the name itself, or a sample key if the name is a folder.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        self.found.iter().map(|(name, within)| &**within.as_ref().unwrap_or(name))
+        self.found.iter().map(|(name, sample_key)| &**sample_key.as_ref().unwrap_or(name))
     }
 
     /// Removes the first name and returns it as a key in `database`.
     pub(crate) fn take_first(&mut self, database: Database) -> Option<Key<'static>> {
-        let (name, within) = self.found.pop_first()?;
-        self.bytes -= cost(&name, within.as_deref());
+        let (name, sample_key) = self.found.pop_first()?;
+        self.bytes -= cost(&name, sample_key.as_deref());
         Some(Key::new(name.into_vec()).expect("a prefix of a valid key is a valid key").in_database(database))
     }
 
     pub(crate) fn put_back(&mut self, taken: Vec<Name>) {
-        self.bytes += taken.iter().map(|(name, within)| cost(name, within.as_deref())).sum::<usize>();
+        self.bytes += taken.iter().map(|(name, sample_key)| cost(name, sample_key.as_deref())).sum::<usize>();
         self.found.extend(taken);
     }
 
-    /// Drops all names up to and including `place`.
-    fn skip_through(&mut self, place: &[u8]) {
-        while let Some(first) = self.found.first_entry().filter(|first| **first.key() <= *place) {
-            let (name, within) = first.remove_entry();
-            self.bytes -= cost(&name, within.as_deref());
+    /// Drops all names up to and including `last`.
+    fn skip_through(&mut self, last: &[u8]) {
+        while let Some(first) = self.found.first_entry().filter(|first| **first.key() <= *last) {
+            let (name, sample_key) = first.remove_entry();
+            self.bytes -= cost(&name, sample_key.as_deref());
         }
     }
 
     /// Drops all names, which forces a new scan.
     pub(crate) fn forget(&mut self) {
         self.found.clear();
-        (self.bytes, self.is_complete) = (0, false);
+        self.bytes = 0;
+        self.is_complete = false;
     }
 
-    /// Resizes the memory reservation to the remaining names plus `beside` bytes of overhead.
-    pub(crate) fn count(&mut self, beside: usize) {
-        self.held.set((self.bytes + beside) as u64);
+    /// Resizes the memory reservation to the remaining names plus `overhead_bytes`.
+    pub(crate) fn count(&mut self, overhead_bytes: usize) {
+        self.reservation.set((self.bytes + overhead_bytes) as u64);
     }
 
     /// Releases the memory reservation before the names are dropped.
     pub(crate) fn uncount(&mut self) {
-        self.held.set(0);
+        self.reservation.set(0);
     }
 }
 
-pub(crate) fn cost(name: &[u8], within: Option<&[u8]>) -> usize {
-    name.len() + within.map_or(0, <[u8]>::len) + NAME_OVERHEAD_BYTES
+pub(crate) fn cost(name: &[u8], sample_key: Option<&[u8]>) -> usize {
+    name.len() + sample_key.map_or(0, <[u8]>::len) + NAME_OVERHEAD_BYTES
 }
 
 /// A memory reservation for cached names, released on drop.
@@ -151,20 +152,20 @@ impl Drop for NameReservation {
 
 /// The cached names of all sorted listings.
 pub(crate) struct ListCache {
-    kept: Mutex<Kept>,
+    entries: Mutex<Entries>,
     /// The memory used by cached names or reserved by running scans.
     bytes: Buffers,
     /// The store-wide buffer counter, which also includes `bytes`.
     buffers: Buffers,
     /// The total number of keys examined by scans.
-    looked_at: AtomicU64,
+    examined: AtomicU64,
 }
 
 #[derive(Default)]
-struct Kept {
+struct Entries {
     /// The cached listings by ID, oldest first.
     lists: BTreeMap<u64, CachedListing>,
-    next_number: u64,
+    next_id: u64,
 }
 
 /// The cached names of one listing.
@@ -192,74 +193,80 @@ impl CachedListing {
 
 impl ListCache {
     pub(crate) fn new(buffers: Buffers) -> ListCache {
-        let (kept, looked_at) = (Mutex::new(Kept::default()), AtomicU64::new(0));
-        ListCache { kept, bytes: Buffers::default(), buffers, looked_at }
+        let entries = Mutex::new(Entries::default());
+        ListCache { entries, bytes: Buffers::default(), buffers, examined: AtomicU64::new(0) }
     }
 
     /// Removes and returns the cached names that continue `list`. A repeated request for the same page misses the
     /// cache, and so sees keys created in the meantime.
     pub(crate) fn take(&self, list: &ListSorted<'_>, state: State, may_pass: bool) -> Option<Names> {
-        let number = list.rest?;
-        let mut kept = lock(&self.kept);
-        kept.lists.get(&number).filter(|remainder| remainder.is_of(list, state, may_pass))?;
-        let mut names = kept.lists.remove(&number)?.names;
-        drop(kept);
+        let id = list.rest?;
+        let mut entries = lock(&self.entries);
+        entries.lists.get(&id).filter(|listing| listing.is_of(list, state, may_pass))?;
+        let mut names = entries.lists.remove(&id)?.names;
+        drop(entries);
+
         names.skip_through(list.after.as_ref()?.as_bytes());
         Some(names)
     }
 
     /// Caches `names` for the page that follows `after`, and returns the ID of the cache entry.
     pub(crate) fn keep(&self, list: &ListSorted<'_>, after: &[u8], state: State, mut names: Names) -> u64 {
-        let (prefix, after): (_, Box<[u8]>) = (list.prefix.borrow().into_owned(), after.into());
+        let prefix = list.prefix.borrow().into_owned();
+        let after: Box<[u8]> = after.into();
         let delimiter: Option<Box<[u8]>> = list.delimiter.as_ref().map(|delimiter| delimiter.as_bytes().into());
-        let texts = prefix.len() + after.len() + delimiter.as_ref().map_or(0, |delimiter| delimiter.len());
-        names.count(REMAINDER_OVERHEAD_BYTES + texts);
-        let mut kept = lock(&self.kept);
-        let number = kept.next_number;
-        kept.next_number += 1;
-        kept.lists.insert(number, CachedListing { prefix, delimiter, after, state, names, is_idle: false });
-        number
+        let text_bytes = prefix.len() + after.len() + delimiter.as_ref().map_or(0, |delimiter| delimiter.len());
+        names.count(REMAINDER_OVERHEAD_BYTES + text_bytes);
+
+        let mut entries = lock(&self.entries);
+        let id = entries.next_id;
+        entries.next_id += 1;
+        entries.lists.insert(id, CachedListing { prefix, delimiter, after, state, names, is_idle: false });
+        id
     }
 
     /// Reserves up to `wanted` bytes for a scan, evicting the oldest cached listings if the budget is exhausted.
     pub(crate) fn reserve(&self, wanted: u64, used_bytes: u64, limit: u64) -> NameReservation {
         let bytes_max = BYTES_MIN.max(used_bytes / STORE_SHARE).min(limit / LIMIT_SHARE);
         let wanted = wanted.min(bytes_max);
-        let mut kept = lock(&self.kept);
-        let mut gone = Vec::new();
+
+        let mut entries = lock(&self.entries);
+        let mut evicted = Vec::new();
         while self.bytes.bytes() + wanted > bytes_max {
-            let Some((_, mut oldest)) = kept.lists.pop_first() else { break };
+            let Some((_, mut oldest)) = entries.lists.pop_first() else { break };
             oldest.names.uncount();
-            gone.push(oldest);
+            evicted.push(oldest);
         }
-        let mut held = NameReservation { all: self.bytes.clone(), buffers: self.buffers.clone(), bytes: 0 };
-        held.set(wanted.min(bytes_max.saturating_sub(self.bytes.bytes())));
-        drop(kept);
+
+        let mut reservation = NameReservation { all: self.bytes.clone(), buffers: self.buffers.clone(), bytes: 0 };
+        reservation.set(wanted.min(bytes_max.saturating_sub(self.bytes.bytes())));
+        drop(entries);
+
         // Free the evicted listings after releasing the lock.
-        drop(gone);
-        held
+        drop(evicted);
+        reservation
     }
 
     /// Drops all cached names to free memory. Returns whether there were any.
     pub(crate) fn forget(&self) -> bool {
-        let gone = std::mem::take(&mut lock(&self.kept).lists);
-        !gone.is_empty()
+        let listings = std::mem::take(&mut lock(&self.entries).lists);
+        !listings.is_empty()
     }
 
     pub(crate) fn forget_idle(&self) {
-        let mut kept = lock(&self.kept);
+        let mut entries = lock(&self.entries);
         let idle: Vec<_> =
-            kept.lists.extract_if(.., |_, remainder| std::mem::replace(&mut remainder.is_idle, true)).collect();
-        drop(kept);
+            entries.lists.extract_if(.., |_, listing| std::mem::replace(&mut listing.is_idle, true)).collect();
+        drop(entries);
         // Free the idle listings after releasing the lock.
         drop(idle);
     }
 
     pub(crate) fn count_examined(&self, keys: usize) {
-        self.looked_at.fetch_add(keys as u64, Ordering::Relaxed); // Relaxed: the value is only a statistic
+        self.examined.fetch_add(keys as u64, Ordering::Relaxed); // Relaxed: the value is only a statistic
     }
 
     pub(crate) fn examined(&self) -> u64 {
-        self.looked_at.load(Ordering::Relaxed) // Relaxed: the value is only a statistic
+        self.examined.load(Ordering::Relaxed) // Relaxed: the value is only a statistic
     }
 }

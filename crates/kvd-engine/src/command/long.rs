@@ -31,6 +31,7 @@ pub(super) fn execute(
             Err(Abort::Conflict(_) | Abort::NotBrief) => worker.check_awaited()?,
         }
     }
+
     worker.allowance.is_unlimited = true;
     let result = locked(worker);
     worker.allowance.is_unlimited = false;
@@ -45,11 +46,14 @@ fn optimistically(engine: &Engine, worker: &mut Worker, command: &Command<'_>) -
     if result.is_ok() {
         worker.position = transaction.commit()?;
     }
+
     let committed = worker.position.revision();
     match &mut result {
         Ok(Reply::Transaction { revision, replies, .. }) => {
             *revision = committed;
-            replies.iter_mut().for_each(|reply| fill_in_revision(reply, committed));
+            for reply in replies {
+                fill_in_revision(reply, committed);
+            }
         }
         result => fill_in_revision(result, committed),
     }

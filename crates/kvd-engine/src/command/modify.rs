@@ -47,12 +47,12 @@ pub(crate) enum Outcome {
 /// exceeds a limit.
 pub(crate) fn apply(
     rule: &Rule,
-    held: Option<CurrentValue<'_>>,
+    current: Option<CurrentValue<'_>>,
     moment: Moment,
     limits: &Limits,
 ) -> Result<Outcome, Error> {
     let joined;
-    let value = match held.map(|held| held.value) {
+    let value = match current.map(|current| current.value) {
         Some(ValueRef::String(plain)) => Some(plain),
         Some(other) if !matches!(rule, Rule::Expire { .. }) => {
             joined = other.string().ok_or(Error::WrongType)?;
@@ -60,6 +60,7 @@ pub(crate) fn apply(
         }
         _ => None,
     };
+
     match rule {
         Rule::Increment { by } => increment(value, *by).map(|sum| changed(value, itoa::Buffer::new().format(sum))),
         // Assume that the client meant the shortest decimal that parses to this float.
@@ -71,7 +72,9 @@ pub(crate) fn apply(
         }
         Rule::SetRange { bytes, .. } if bytes.is_empty() => Ok(Outcome::Unchanged),
         Rule::SetRange { offset, bytes } => overwrite(value, *offset, bytes, limits),
-        Rule::Expire { ttl, only } => Ok(held.map_or(Outcome::Unchanged, |held| expire(held, *ttl, *only, moment))),
+        Rule::Expire { ttl, only } => {
+            Ok(current.map_or(Outcome::Unchanged, |current| expire(current, *ttl, *only, moment)))
+        }
     }
 }
 
@@ -88,6 +91,7 @@ pub(crate) fn result_bytes_max(rule: &Rule, value_len: impl FnOnce() -> usize, l
         }
         Rule::SetRange { offset, bytes } => (value_len(), offset.saturating_add(bytes.len())),
     };
+
     let len = before.max(end);
     // Do not free memory for a write that will be rejected as too large.
     if limits.check_value_bytes(len, before).is_ok() { len } else { 0 }
@@ -132,9 +136,11 @@ fn overwrite(value: Option<&[u8]>, offset: usize, bytes: &[u8], limits: &Limits)
     let end = offset.saturating_add(bytes.len());
     let len = old.len().max(end);
     limits.check_value_bytes(len, old.len())?;
+
     if value.is_some() && old.get(offset..end) == Some(bytes) {
         return Ok(Outcome::Unchanged);
     }
+
     let mut new = BytesMut::with_capacity(len);
     new.put_slice(&old[..offset.min(old.len())]);
     new.put_bytes(0, offset - new.len());
@@ -143,11 +149,12 @@ fn overwrite(value: Option<&[u8]>, offset: usize, bytes: &[u8], limits: &Limits)
     Ok(Outcome::Value(new.freeze()))
 }
 
-fn expire(held: CurrentValue<'_>, ttl: Ttl, only: ExpiryCondition, moment: Moment) -> Outcome {
+fn expire(current: CurrentValue<'_>, ttl: Ttl, only: ExpiryCondition, moment: Moment) -> Outcome {
     if ttl == Ttl::Keep {
         return Outcome::Unchanged;
     }
-    let old = held.expiry;
+
+    let old = current.expiry;
     let new = moment.expiry(ttl, Some(old));
     let end = |expiry: Option<Expiry>| expiry.map_or(u64::MAX, |expiry| moment.now.wall_ms_at(expiry));
     let holds = match only {
@@ -158,6 +165,7 @@ fn expire(held: CurrentValue<'_>, ttl: Ttl, only: ExpiryCondition, moment: Momen
         ExpiryCondition::Earlier => end(new) < end(old),
         ExpiryCondition::PresentAndEarlier => old.is_some() && end(new) < end(old),
     };
+
     match new {
         _ if !holds => Outcome::Unchanged,
         None if old.is_none() => Outcome::Unchanged,

@@ -12,7 +12,7 @@ use crate::command::list_cache::{Names, cost};
 use crate::command::read::{Found, alive};
 use crate::index::{At, Reordered, SHARED_BYTES};
 use crate::rehash;
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 use crate::txn::pinned::Pinned;
 
 /// The maximum bytes of keys and values on a page. A single item may exceed it.
@@ -32,7 +32,7 @@ const CHECK_BUCKETS: usize = 4_096;
 ///
 /// Fails if the pinned revision was discarded or the client disconnected.
 pub(crate) fn find(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     list: &ListSorted<'_>,
     after: Option<&[u8]>,
@@ -42,36 +42,45 @@ pub(crate) fn find(
     let budget = before.as_ref().map_or(BUDGET_BYTES_MIN, |before| before.budget.saturating_mul(GROWTH));
     // Release the previous scan's memory reservation first, because the new scan may need that memory.
     drop(before);
-    let mut held = store.remainders.reserve(budget, store.sequencer.used_bytes(), store.memory_max.get());
+    let mut reservation = store.list_cache.reserve(budget, store.sequencer.used_bytes(), store.memory_max.get());
+
     loop {
         // A scan needs all keys in one hash order, so finish any rehash first.
         rehash::move_all_at(store, worker, list.prefix.database(), At(pinned.revision));
-        let mut nearest =
-            NameCollector { list, after, names: BTreeMap::new(), bytes: 0, budget: held.bytes(), is_complete: true };
+        let mut collector = NameCollector {
+            list,
+            after,
+            names: BTreeMap::new(),
+            bytes: 0,
+            budget: reservation.bytes(),
+            is_complete: true,
+        };
         // Restart the scan if the index was rehashed in the meantime.
-        if scan(store, worker, &mut nearest, pinned)?.is_ok() {
-            let NameCollector { names: found, bytes, is_complete, .. } = nearest;
-            held.set(bytes as u64);
+        if scan(store, worker, &mut collector, pinned)?.is_ok() {
+            let NameCollector { names: found, bytes, is_complete, .. } = collector;
+            reservation.set(bytes as u64);
             // Record the requested budget, even if other listings left less memory, so that the next scan does not ask
             // for less.
-            return Ok(Names { found, bytes, is_complete, budget, held });
+            return Ok(Names { found, bytes, is_complete, budget, reservation });
         }
     }
 }
 
 fn scan(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
-    nearest: &mut NameCollector<'_>,
+    collector: &mut NameCollector<'_>,
     pinned: &Pinned,
 ) -> Result<Result<(), Reordered>, Error> {
     let horizon = At(pinned.revision);
-    let index = store.index_of(nearest.list.prefix.database());
+    let index = store.index_of(collector.list.prefix.database());
     let is_keyed = index.is_keyed(horizon, &worker.reader.pin());
+
     let mut from = Some(0);
-    let mut looked_at = 0;
+    let mut examined = 0;
     for bucket in 1_usize.. {
         let Some(at) = from else { break };
+
         // Unpin between buckets so that a long scan does not block memory reclamation.
         let guard = worker.reader.pin();
         let mut found = Vec::new();
@@ -79,14 +88,16 @@ fn scan(
             Ok(next) => next,
             Err(reordered) => return Ok(Err(reordered)),
         };
-        looked_at += found.len();
-        found
-            .iter()
-            .filter(|(_, version)| alive(*version, pinned.now))
-            .for_each(|(_, version)| nearest.offer(version.record.key()));
+        examined += found.len();
+        for (_, version) in &found {
+            if alive(*version, pinned.now) {
+                collector.offer(version.record.key());
+            }
+        }
         drop(guard);
+
         if bucket % CHECK_BUCKETS == 0 || from.is_none() {
-            store.remainders.count_examined(std::mem::take(&mut looked_at));
+            store.list_cache.count_examined(std::mem::take(&mut examined));
             pinned.check()?;
             worker.check_awaited()?;
         }
@@ -109,9 +120,9 @@ pub(crate) fn listed_name<'k>(list: &ListSorted<'_>, key: &'k [u8]) -> Option<(&
 /// Returns the bytes that a key or folder adds to a page. A large value counts only if it was requested, because it is
 /// shared rather than copied.
 pub(crate) fn item_bytes(list: &ListSorted<'_>, name: &[u8], found: Found<'_>, is_folder: bool) -> usize {
-    let value = found.value_ref().string_len().unwrap_or(0);
-    let is_copied = !is_folder && (list.values == ListValues::Full || value < SHARED_BYTES);
-    name.len() + if is_copied { value } else { 0 }
+    let value_len = found.value_ref().string_len().unwrap_or(0);
+    let is_copied = !is_folder && (list.values == ListValues::Full || value_len < SHARED_BYTES);
+    name.len() + if is_copied { value_len } else { 0 }
 }
 
 /// A collector of the first key and folder names that sort after a given position, within a memory budget.
@@ -142,18 +153,21 @@ impl NameCollector<'_> {
         if is_folder && self.names.contains_key(name) {
             return;
         }
-        let within = is_folder.then(|| key.into());
-        self.bytes += cost(name, within.as_deref());
-        self.names.insert(name.into(), within);
-        while self.is_too_much() {
+
+        let sample_key = is_folder.then(|| key.into());
+        self.bytes += cost(name, sample_key.as_deref());
+        self.names.insert(name.into(), sample_key);
+
+        while self.is_over_budget() {
             let last = self.names.pop_last();
-            self.bytes -= last.map_or(0, |(name, within)| cost(&name, within.as_deref()));
+            self.bytes -= last.map_or(0, |(name, sample_key)| cost(&name, sample_key.as_deref()));
             self.is_complete = false;
         }
     }
 
-    fn is_too_much(&self) -> bool {
-        let (count, bytes) = (self.names.len(), self.bytes as u64);
+    fn is_over_budget(&self) -> bool {
+        let count = self.names.len();
+        let bytes = self.bytes as u64;
         // Keep at least one page of names plus one, to detect whether another page follows.
         bytes > self.budget && (count > self.list.limit.max(1) + 1 || count > 1 && self.bytes > PAGE_BYTES_MAX)
     }

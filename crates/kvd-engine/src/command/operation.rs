@@ -13,26 +13,27 @@ use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::position::Position;
 use crate::commit::protocol::{self, Committed};
 use crate::memory::admit;
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 use crate::txn::batch_transaction;
 
 /// Executes `command`, which is `operation`.
 pub(crate) fn execute(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     command: &Command<'_>,
     operation: &Operation<'_>,
 ) -> Result<Reply, Error> {
     match (&operation.keys[..], operation.writes()) {
-        ([own], false) => read_one(store, worker, &own.key, operation),
+        ([operand], false) => read_one(store, worker, &operand.key, operation),
         (_, false) => read_many(store, worker, operation),
-        ([own], true) => {
+        ([operand], true) => {
             let mut answer = Answer::default();
             let demand = CapacityDemand::NONE.operation(operation);
-            let committed = write(store, worker, own, demand, |operands| {
+            let committed = write(store, worker, operand, demand, |operands| {
                 answer = operation.run(operands, &store.limits)?;
                 Ok(())
             })?;
+
             worker.counters.sets(committed.changed);
             Ok(Reply::Answered { revision: committed.revision, answer, changed: committed.changed > 0 })
         }
@@ -41,24 +42,32 @@ pub(crate) fn execute(
 }
 
 /// Reads one key under the epoch pin, without a lock and without touching a reference count.
-fn read_one(store: &Store, worker: &mut Worker, key: &Key<'_>, operation: &Operation<'_>) -> Result<Reply, Error> {
-    let (index, hashed) = (store.index_of(key.database()), store.hash(key));
+fn read_one(
+    store: &EngineState,
+    worker: &mut Worker,
+    key: &Key<'_>,
+    operation: &Operation<'_>,
+) -> Result<Reply, Error> {
+    let index = store.index_of(key.database());
+    let hashed = store.hash(key);
     let guard = worker.reader.pin();
     let now = store.sequencer.clocks.readers();
     let (found, missing_at) = read::find_or_miss(store, index, hashed, &guard);
     let revision = found.map_or(missing_at, |found| found.revision());
-    worker.uses.record(hashed.fast());
+    worker.access_log.record(hashed.fast());
     worker.counters.get(found.is_some());
+
     let environment = worker.allowance.environment(&store.account, now);
     let mut operands = Operands::new(&operation.keys, |_| found.map(|found| found.value_ref()), environment);
     Ok(Reply::Answered { revision, answer: operation.run(&mut operands, &store.limits)?, changed: false })
 }
 
-fn read_many(store: &Store, worker: &mut Worker, operation: &Operation<'_>) -> Result<Reply, Error> {
-    let keys: Vec<Key<'_>> = operation.keys.iter().map(|own| own.key.borrow()).collect();
+fn read_many(store: &EngineState, worker: &mut Worker, operation: &Operation<'_>) -> Result<Reply, Error> {
+    let keys: Vec<Key<'_>> = operation.keys.iter().map(|operand| operand.key.borrow()).collect();
     let Reply::MultiGot { revision, entries } = read::multi_get(store, worker, &keys, false)? else {
         unreachable!("a multi-get returns entries")
     };
+
     let environment = worker.allowance.environment(&store.account, store.sequencer.clocks.readers());
     let mut operands = Operands::new(&operation.keys, |at| Some(entries[at].as_ref()?.value_ref()), environment);
     Ok(Reply::Answered { revision, answer: operation.run(&mut operands, &store.limits)?, changed: false })
@@ -66,21 +75,24 @@ fn read_many(store: &Store, worker: &mut Worker, operation: &Operation<'_>) -> R
 
 /// Calls `edit` with one key locked, and commits what it changes. `edit` may be called more than once.
 pub(crate) fn write(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
-    own: &OperationKey<'_>,
+    operand: &OperationKey<'_>,
     demand: CapacityDemand,
     mut edit: impl FnMut(&mut Operands<'_>) -> Result<(), Error>,
 ) -> Result<Committed, Error> {
-    let (key, adds_data) = (&own.key, demand.puts > 0);
+    let key = &operand.key;
+    let adds_data = demand.puts > 0;
     cleanup::free_replaced_nodes(store);
+
     let mut environment = worker.allowance.environment(&store.account, store.sequencer.now());
     admit::one(store, worker, key, demand, |current, moment, granted| {
         environment.now_ms = moment.now.wall_ms();
         let mut operands =
-            Operands::new(slice::from_ref(own), |_| Some(current.alive?.record.value_ref()), environment);
+            Operands::new(slice::from_ref(operand), |_| Some(current.alive?.record.value_ref()), environment);
         edit(&mut operands)?;
         let Some((_, outcome)) = operands.finish().next() else { return Ok(None) };
+
         let mutation = mutation(store, outcome, current, moment, adds_data)?;
         protocol::check_capacity(granted, CapacityDemand::NONE.mutation(key, &mutation, current.freed_version(store)))?;
         Ok(Some(mutation))
@@ -88,7 +100,7 @@ pub(crate) fn write(
 }
 
 fn mutation(
-    store: &Store,
+    store: &EngineState,
     outcome: Outcome,
     current: &Current<'_>,
     moment: Moment,
@@ -107,13 +119,15 @@ fn mutation(
             (collection, edits, None, moment.expiry(Ttl::Default, None))
         }
     };
+
     Ok(Mutation::Patch(Patch { adds_data, ..Patch::new(base, collection, edits.into(), expiry) }))
 }
 
 /// Returns the operation of a command that writes exactly one key and is within the limits.
-fn single_write<'c, 'k>(store: &Store, command: &'c Command<'k>) -> Option<&'c Operation<'k>> {
+fn single_write<'c, 'k>(store: &EngineState, command: &'c Command<'k>) -> Option<&'c Operation<'k>> {
     let Command::Operation(operation) = command else { return None };
-    (matches!(&operation.keys[..], [own] if own.is_written) && store.limits.check(command).is_ok()).then_some(operation)
+    (matches!(&operation.keys[..], [operand] if operand.is_written) && store.limits.check(command).is_ok())
+        .then_some(operation)
 }
 
 /// Commits the first commands of a pipeline together, if they are operations that write the same key. They then copy a path of
@@ -121,20 +135,25 @@ fn single_write<'c, 'k>(store: &Store, command: &'c Command<'k>) -> Option<&'c O
 ///
 /// This function reports no error. It returns 0 instead, and the first command must then run alone.
 pub(crate) fn commit_together(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     commands: &[Command<'_>],
     answer: &mut impl FnMut(Result<Reply, Error>, Position),
 ) -> usize {
     let operations = || commands.iter().map_while(|command| single_write(store, command));
+    let Some(first) = operations().next() else { return 0 };
     // With history, each write must be a version of its own.
-    let Some(first) = operations().next().filter(|_| !store.keeps_history()) else { return 0 };
+    if store.keeps_history() {
+        return 0;
+    }
+
     let mut operations: Vec<_> = operations().take_while(|operation| operation.keys == first.keys).collect();
     let mut answers = Vec::with_capacity(operations.len());
     let Committed { revision, changed, .. } = loop {
         if operations.len() < 2 {
             return 0;
         }
+
         let demand = operations.iter().fold(CapacityDemand::NONE, |demand, operation| demand.operation(operation));
         let committed = write(store, worker, &first.keys[0], demand, |operands| {
             answers.clear();
@@ -153,6 +172,7 @@ pub(crate) fn commit_together(
             }
             Ok(())
         });
+
         match committed {
             Ok(committed) => break committed,
             // Try again without the operation that stopped the others.
@@ -160,11 +180,13 @@ pub(crate) fn commit_together(
             Err(_) => return 0,
         }
     };
-    let (count, position) = (answers.len(), worker.position);
+
+    let count = answers.len();
+    let position = worker.position;
     worker.counters.sets(count * changed);
     worker.trash.submit_if_full();
-    answers
-        .into_iter()
-        .for_each(|own| answer(Ok(Reply::Answered { revision, answer: own, changed: changed > 0 }), position));
+    for result in answers {
+        answer(Ok(Reply::Answered { revision, answer: result, changed: changed > 0 }), position);
+    }
     count
 }

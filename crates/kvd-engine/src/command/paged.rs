@@ -8,7 +8,7 @@ use kvd_types::{Collection, Entry, Error, Kind, Modify, Rule, ValueRef};
 
 use crate::commit::mutation::CapacityDemand;
 use crate::index::{Newest, Record, SHARED_BYTES};
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 
 /// The length from which a partial write splits a string into pages.
 const PAGED_BYTES_MIN: usize = SHARED_BYTES;
@@ -34,7 +34,7 @@ pub(crate) struct Edited {
 impl<'w> PartialWrite<'w> {
     /// Returns the write that `rule` makes to a stored string without a content type, if pages are the better way to do it.
     #[inline]
-    pub(crate) fn of(store: &Store, rule: &'w Rule, string: ValueRef<'w>) -> Option<PartialWrite<'w>> {
+    pub(crate) fn of(store: &EngineState, rule: &'w Rule, string: ValueRef<'w>) -> Option<PartialWrite<'w>> {
         let len = match string {
             ValueRef::Collection(pages) if pages.kind() == Kind::PagedString => pages.len(),
             ValueRef::String(plain)
@@ -44,6 +44,7 @@ impl<'w> PartialWrite<'w> {
             }
             _ => return None,
         };
+
         match rule {
             Rule::Append { bytes } => Some(PartialWrite { string, len, offset: len, bytes }),
             Rule::SetRange { offset, bytes } => Some(PartialWrite { string, len, offset: *offset, bytes }),
@@ -52,8 +53,9 @@ impl<'w> PartialWrite<'w> {
     }
 
     #[inline]
-    pub(crate) fn of_record(store: &Store, rule: &'w Rule, record: Record<'w>) -> Option<PartialWrite<'w>> {
-        PartialWrite::of(store, rule, record.value_ref()).filter(|_| record.content_type_text().is_none())
+    pub(crate) fn of_record(store: &EngineState, rule: &'w Rule, record: Record<'w>) -> Option<PartialWrite<'w>> {
+        let write = PartialWrite::of(store, rule, record.value_ref())?;
+        record.content_type_text().is_none().then_some(write)
     }
 
     fn end(&self) -> usize {
@@ -61,7 +63,7 @@ impl<'w> PartialWrite<'w> {
     }
 
     /// Performs the write. Returns `None` if it changes nothing.
-    pub(crate) fn apply(&self, store: &Store) -> Result<Option<Edited>, Error> {
+    pub(crate) fn apply(&self, store: &EngineState) -> Result<Option<Edited>, Error> {
         if self.bytes.is_empty() {
             return Ok(None);
         }
@@ -69,6 +71,7 @@ impl<'w> PartialWrite<'w> {
         if self.end() <= self.len && *self.string.string_range(self.offset..self.end()) == *self.bytes {
             return Ok(None);
         }
+
         let before = match self.string {
             ValueRef::Collection(pages) => pages.clone(),
             ValueRef::String(plain) => split(store, plain),
@@ -81,7 +84,7 @@ impl<'w> PartialWrite<'w> {
 }
 
 /// Converts a plain string to pages.
-pub(crate) fn split(store: &Store, plain: &[u8]) -> Collection {
+pub(crate) fn split(store: &EngineState, plain: &[u8]) -> Collection {
     let mut draft = Draft::new(Kind::PagedString, &store.account);
     draft.write(0, plain);
     draft.finish().0
@@ -89,7 +92,7 @@ pub(crate) fn split(store: &Store, plain: &[u8]) -> Collection {
 
 /// Adds the estimated capacity for `modify` to `demand`, if it is a partial write of a large string.
 pub(crate) fn demand(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     demand: CapacityDemand,
     modify: &Modify<'_>,
@@ -97,13 +100,17 @@ pub(crate) fn demand(
     if !matches!(modify.rule, Rule::Append { .. } | Rule::SetRange { .. }) {
         return None;
     }
+
     let guard = worker.reader.pin();
     let newest = store.index_of(modify.key.database()).get(store.hash(&modify.key), Newest, &guard)?;
     let write = PartialWrite::of_record(store, &modify.rule, newest.record)?;
-    let (len, end) = (write.bytes.len(), write.end());
+    let len = write.bytes.len();
+    let end = write.end();
+
     // A string that would outgrow the whole store demands its full length, so that the error says that it can never fit.
     let never_fits = end > write.len && end as u64 > store.total_memory_max() && end <= store.limits.value_bytes_max;
-    Some(demand.patch(&modify.key, len + EDIT_BYTES, if never_fits { end } else { len + PAGED_BYTES_MIN / 2 }, true))
+    let grown_bytes = if never_fits { end } else { len + PAGED_BYTES_MIN / 2 };
+    Some(demand.patch(&modify.key, len + EDIT_BYTES, grown_bytes, true))
 }
 
 /// Turns a paged string into a plain one, for a reply that must contain the whole value.

@@ -11,7 +11,7 @@ use crate::commit::sequencer::Visible;
 use crate::index::{At, Hashed, Horizon, Index, Lookup, Newest, Version};
 use crate::memory::reclaim::Guard;
 use crate::prefetch;
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 use crate::txn::pinned::Pinned;
 
 /// The maximum number of keys for an optimistic multi-get, which reads all keys twice and compares. Larger multi-gets
@@ -81,7 +81,7 @@ pub(crate) fn alive(version: Version<'_>, now: Now) -> bool {
 /// Looks up the visible, unexpired version of a key. The caller must load `now` first.
 #[inline(always)]
 pub(crate) fn find<'g>(
-    store: &Store,
+    store: &EngineState,
     index: &Index,
     key: Hashed<'_>,
     now: Now,
@@ -95,7 +95,7 @@ pub(crate) fn find<'g>(
 /// Like [`find`], but if the key is missing, also returns a revision at which it was absent.
 #[inline(always)]
 pub(crate) fn find_or_miss<'g>(
-    store: &Store,
+    store: &EngineState,
     index: &Index,
     key: Hashed<'_>,
     guard: &'g Guard<'_>,
@@ -104,6 +104,7 @@ pub(crate) fn find_or_miss<'g>(
     if found.is_some() {
         return (found, Revision(0));
     }
+
     // Load the revision and then look again, because a later commit may have created the key.
     let missing_at = store.sequencer.visible();
     (find(store, index, key, store.sequencer.clocks.readers(), guard), missing_at)
@@ -111,7 +112,7 @@ pub(crate) fn find_or_miss<'g>(
 
 #[inline]
 pub(crate) fn get_with<R>(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     key: &[u8],
     take: impl FnOnce(Option<Found<'_>>) -> R,
@@ -123,14 +124,15 @@ pub(crate) fn get_with<R>(
     let index = store.index_of(Database::ZERO);
     let key = index.hash(key);
     let found = find(store, index, key, now, &guard);
+
     worker.counters.get(found.is_some());
-    worker.uses.record(key.fast());
+    worker.access_log.record(key.fast());
     take(found)
 }
 
 /// Executes independent gets, prefetching their buckets and then their records.
 pub(crate) fn get_many(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     database: Database,
     keys: &[&[u8]],
@@ -143,7 +145,7 @@ pub(crate) fn get_many(
 /// Like [`get_many`], but returns the number of hits instead of counting them.
 #[inline(always)]
 pub(crate) fn find_many(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     database: Database,
     keys: &[&[u8]],
@@ -152,14 +154,18 @@ pub(crate) fn find_many(
     let index = store.index_of(database);
     let guard = worker.reader.pin();
     let stale = failpoint!(VisibleRemembered).then(|| At(store.sequencer.visible()));
+
     let mut hits = 0;
     for (chunk, keys) in keys.chunks(BATCH_KEYS).enumerate() {
         let mut hashed = [Hashed::NONE; BATCH_KEYS];
         let hashed = &mut hashed[..keys.len()];
-        hashed.iter_mut().zip(keys).for_each(|(hashed, key)| *hashed = index.hash(key));
+        for (hashed, key) in hashed.iter_mut().zip(keys) {
+            *hashed = index.hash(key);
+        }
         if hashed.len() > 1 {
             index.prefetch(hashed, &guard);
         }
+
         for (at, key) in hashed.iter().enumerate() {
             // Read the clock again for each key, so that a later get in the pipeline does not check expiry against a
             // stale time.
@@ -167,7 +173,7 @@ pub(crate) fn find_many(
             let found = find(store, index, *key, now, &guard);
             let found = stale.map_or(found, |stale| get_in(index, keys[at], stale, now, &guard));
             hits += usize::from(found.is_some());
-            worker.uses.record(key.fast());
+            worker.access_log.record(key.fast());
             take(chunk * BATCH_KEYS + at, found);
         }
     }
@@ -175,14 +181,22 @@ pub(crate) fn find_many(
 }
 
 /// Prefetches the records of up to [`BATCH_KEYS`] commands that have a single key, and stores each key's hash in `hashed`.
-pub(crate) fn prefetch<'k>(store: &Store, worker: &mut Worker, commands: &'k [Command<'_>], hashed: &mut [Hashed<'k>]) {
-    let (mut databases, mut operations) = ([Database::ZERO; BATCH_KEYS], 0);
+pub(crate) fn prefetch<'k>(
+    store: &EngineState,
+    worker: &mut Worker,
+    commands: &'k [Command<'_>],
+    hashed: &mut [Hashed<'k>],
+) {
+    let mut databases = [Database::ZERO; BATCH_KEYS];
+    let mut operations = 0;
     for ((command, hashed), database) in commands.iter().zip(&mut *hashed).zip(&mut databases) {
         if let Some(key) = command.single_key() {
-            (*hashed, *database) = (store.hash(key), key.database());
+            *hashed = store.hash(key);
+            *database = key.database();
             operations += usize::from(matches!(command, Command::Operation(_)));
         }
     }
+
     let guard = worker.reader.pin();
     store.by_database(hashed, |at| databases[at], |index, hashed| index.prefetch(hashed, &guard));
     if operations > 1 {
@@ -192,43 +206,48 @@ pub(crate) fn prefetch<'k>(store: &Store, worker: &mut Worker, commands: &'k [Co
 
 /// Prefetches the members of large collections that these commands name.
 #[inline(never)]
-fn prefetch_members(store: &Store, commands: &[Command<'_>], hashed: &[Hashed<'_>], guard: &Guard<'_>) {
-    let (mut paths, mut count) = ([None; BATCH_KEYS], 0);
+fn prefetch_members(store: &EngineState, commands: &[Command<'_>], hashed: &[Hashed<'_>], guard: &Guard<'_>) {
+    let mut paths = [None; BATCH_KEYS];
+    let mut count = 0;
     let mut previous = (None, None);
     for (command, hashed) in commands.iter().zip(hashed) {
         let Command::Operation(operation) = command else { continue };
-        let [own] = &operation.keys[..] else { continue };
+        let [operand] = &operation.keys[..] else { continue };
         if previous.0 != Some(hashed.fast()) {
-            let version = store.index_of(own.key.database()).get(*hashed, Newest, guard);
+            let version = store.index_of(operand.key.database()).get(*hashed, Newest, guard);
             previous = (Some(hashed.fast()), version.and_then(|version| version.record.collection()));
         }
+
         let name = |collection: &'_ Collection| operation.likely_member(collection.kind());
-        paths[count] = previous.1.and_then(|collection| collection.prefetch(name(collection)?, own.is_written));
+        paths[count] = previous.1.and_then(|collection| collection.prefetch(name(collection)?, operand.is_written));
         count += usize::from(paths[count].is_some());
     }
+
+    // Descend all paths one level at a time, so that their cache misses overlap.
     while paths[..count].iter_mut().flatten().fold(false, |has_more, path| path.step(prefetch::prefetch) | has_more) {}
 }
 
-pub(crate) fn get(store: &Store, worker: &mut Worker, key: &Key<'_>) -> Reply {
+pub(crate) fn get(store: &EngineState, worker: &mut Worker, key: &Key<'_>) -> Reply {
     get_or_peek(store, worker, key, true)
 }
 
-pub(crate) fn peek(store: &Store, worker: &mut Worker, key: &Key<'_>) -> Reply {
+pub(crate) fn peek(store: &EngineState, worker: &mut Worker, key: &Key<'_>) -> Reply {
     get_or_peek(store, worker, key, false)
 }
 
 /// Reads one key, and counts the access if `is_get` is set. It is inlined because copying the reply would be a
 /// measurable part of a get.
 #[inline(always)]
-fn get_or_peek(store: &Store, worker: &mut Worker, key: &Key<'_>, is_get: bool) -> Reply {
+fn get_or_peek(store: &EngineState, worker: &mut Worker, key: &Key<'_>, is_get: bool) -> Reply {
     let index = store.index_of(key.database());
     let key = index.hash(key.as_bytes());
     let guard = worker.reader.pin();
     let (found, missing_at) = find_or_miss(store, index, key, &guard);
     let entry = found.map(|found| found.entry());
     drop(guard);
+
     if is_get {
-        worker.uses.record(key.fast());
+        worker.access_log.record(key.fast());
         worker.counters.get(entry.is_some());
     }
     let revision = entry.as_ref().map_or(missing_at, |entry| entry.revision);
@@ -236,20 +255,20 @@ fn get_or_peek(store: &Store, worker: &mut Worker, key: &Key<'_>, is_get: bool) 
 }
 
 /// Reads a key without locking it. Used only by injected bugs.
-pub(crate) fn read_unlocked(store: &Store, worker: &mut Worker, key: &Key<'_>) -> Option<Entry> {
+pub(crate) fn read_unlocked(store: &EngineState, worker: &mut Worker, key: &Key<'_>) -> Option<Entry> {
     let guard = worker.reader.pin();
     get_at(store, key, Visible(&store.sequencer), store.sequencer.clocks.readers(), &guard).map(|found| found.entry())
 }
 
 /// Returns the length of a key's newest value, for estimating memory needs.
-pub(crate) fn value_len(store: &Store, worker: &mut Worker, key: &Key<'_>) -> usize {
+pub(crate) fn value_len(store: &EngineState, worker: &mut Worker, key: &Key<'_>) -> usize {
     let guard = worker.reader.pin();
     let newest = store.index_of(key.database()).get(store.hash(key), Newest, &guard);
     newest.map_or(0, |version| version.record.value_len())
 }
 
 pub(crate) fn multi_get(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     keys: &[Key<'_>],
     require_all: bool,
@@ -265,6 +284,7 @@ pub(crate) fn multi_get(
             }
         }
     }
+
     multi_get_at(store, worker, keys, require_all, ReadPoint::new(store).pinned())
 }
 
@@ -278,20 +298,22 @@ impl<'k> HashedKeys<'k> {
         self.keys.iter().map(Key::database).zip(self.hashed.iter().copied())
     }
 
-    fn prefetch(&self, store: &Store, guard: &Guard<'_>) {
+    fn prefetch(&self, store: &EngineState, guard: &Guard<'_>) {
         store.by_database(&self.hashed, |at| self.keys[at].database(), |index, hashed| index.prefetch(hashed, guard));
     }
 }
 
 /// Hashes the keys of a multi-get, and records the accesses for eviction.
-pub(crate) fn hash_all<'k>(store: &Store, worker: &mut Worker, keys: &'k [Key<'_>]) -> HashedKeys<'k> {
+pub(crate) fn hash_all<'k>(store: &EngineState, worker: &mut Worker, keys: &'k [Key<'_>]) -> HashedKeys<'k> {
     let hashed: Vec<_> = keys.iter().map(|key| store.hash(key)).collect();
-    hashed.iter().for_each(|key| worker.uses.record(key.fast()));
+    for key in &hashed {
+        worker.access_log.record(key.fast());
+    }
     HashedKeys { keys, hashed }
 }
 
 pub(crate) fn multi_get_at(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     keys: &HashedKeys<'_>,
     require_all: bool,
@@ -301,6 +323,7 @@ pub(crate) fn multi_get_at(
     let found: Vec<_> = read_at(store, keys, pinned, &guard);
     let entries = copy(store, &found);
     drop(guard);
+
     // Check that the pinned revision is still valid after reading, so that a discarded version is not reported as a
     // missing key.
     pinned.check()?;
@@ -308,7 +331,12 @@ pub(crate) fn multi_get_at(
 }
 
 /// Reads all keys at the revision and time of `pinned`.
-fn read_at<'g>(store: &Store, keys: &HashedKeys<'_>, pinned: &Pinned, guard: &'g Guard<'_>) -> Vec<Option<Found<'g>>> {
+fn read_at<'g>(
+    store: &EngineState,
+    keys: &HashedKeys<'_>,
+    pinned: &Pinned,
+    guard: &'g Guard<'_>,
+) -> Vec<Option<Found<'g>>> {
     keys.prefetch(store, guard);
     let read = |(database, key)| {
         let version = store.index_of(database).get(key, At(pinned.revision), guard)?;
@@ -320,17 +348,21 @@ fn read_at<'g>(store: &Store, keys: &HashedKeys<'_>, pinned: &Pinned, guard: &'g
 /// Reads all keys twice (double collect). If both passes agree, the result is a consistent snapshot at the highest
 /// revision seen. Otherwise returns `None`.
 fn collect<'g>(
-    store: &Store,
+    store: &EngineState,
     keys: &HashedKeys<'_>,
     guard: &'g Guard<'_>,
 ) -> Option<(Revision, Vec<Option<Found<'g>>>)> {
-    let (now, visible_before) = (store.sequencer.clocks.readers(), store.sequencer.visible());
+    let now = store.sequencer.clocks.readers();
+    let visible_before = store.sequencer.visible();
     keys.prefetch(store, guard);
+
     let visible = Visible(&store.sequencer);
-    let look = |(database, key)| store.index_of(database).lookup(key, visible, guard);
-    let first: Vec<Lookup<'g>> = keys.iter().map(look).collect();
+    let lookup = |(database, key)| store.index_of(database).lookup(key, visible, guard);
+    let first: Vec<Lookup<'g>> = keys.iter().map(lookup).collect();
     let mut revision = store.sequencer.visible();
-    if !failpoint!(SingleCollect) && !keys.iter().zip(&first).all(|(key, first)| first.is_same(&look(key).recount())) {
+
+    if !failpoint!(SingleCollect) && !keys.iter().zip(&first).all(|(key, first)| first.is_same(&lookup(key).recount()))
+    {
         return None;
     }
     // If versions can become visible without changing their bucket, only an unchanged visible revision proves that a
@@ -342,14 +374,15 @@ fn collect<'g>(
     if store.sequencer.clocks.readers() != now {
         return None;
     }
-    let versions = first.iter().filter_map(|seen| seen.version);
+
+    let versions = first.iter().filter_map(|lookup| lookup.version);
     revision = versions.map(|version| version.revision).fold(revision, Revision::max);
-    let found = first.iter().map(|seen| seen.version.filter(|version| alive(*version, now)).map(Found)).collect();
+    let found = first.iter().map(|lookup| lookup.version.filter(|version| alive(*version, now)).map(Found)).collect();
     Some((revision, found))
 }
 
 /// Copies the entries after checking their total size. Without the check, 10,000 maximum-size values would need 640 GB.
-fn copy(store: &Store, found: &[Option<Found<'_>>]) -> Result<Vec<Option<Entry>>, Error> {
+fn copy(store: &EngineState, found: &[Option<Found<'_>>]) -> Result<Vec<Option<Entry>>, Error> {
     let bytes: usize = found.iter().flatten().map(|found| found.value_ref().string_len().unwrap_or(0)).sum();
     store.limits.check_answer(found.iter().flatten().count(), bytes)?;
     Ok(found.iter().map(|found| found.map(|found| paged::joined(found.entry()))).collect())
@@ -371,12 +404,12 @@ fn multi_get_reply(
 
 /// A guard that pins a revision until it is dropped.
 pub(crate) struct ReadPoint<'s> {
-    store: &'s Store,
+    store: &'s EngineState,
     pinned: Arc<Pinned>,
 }
 
 impl<'s> ReadPoint<'s> {
-    pub(crate) fn new(store: &'s Store) -> ReadPoint<'s> {
+    pub(crate) fn new(store: &'s EngineState) -> ReadPoint<'s> {
         ReadPoint { store, pinned: store.sequencer.pin_briefly() }
     }
 
@@ -393,7 +426,7 @@ impl Drop for ReadPoint<'_> {
 
 /// Looks up a key as of `horizon` and `now`, for transactions.
 pub(crate) fn get_at<'g>(
-    store: &Store,
+    store: &EngineState,
     key: &Key<'_>,
     horizon: impl Horizon,
     now: Now,

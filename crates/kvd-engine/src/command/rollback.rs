@@ -10,32 +10,33 @@ use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::protocol;
 use crate::index::{Content, HistoryVersion};
 use crate::memory::admit;
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 
 /// Commits a new version of the key that copies its value at the requested revision.
-pub(crate) fn rollback(store: &Store, worker: &mut Worker, rollback: &Rollback<'_>) -> Result<Reply, Error> {
+pub(crate) fn rollback(store: &EngineState, worker: &mut Worker, rollback: &Rollback<'_>) -> Result<Reply, Error> {
     if !store.keeps_history() {
         return Err(Error::HistoryOff);
     }
-    let (demand, allowance) = (demand(store, worker, rollback), worker.allowance);
+
+    let demand = demand(store, worker, rollback);
+    let allowance = worker.allowance;
     let committed = admit::one(store, worker, &rollback.key, demand, |current, _, demand| {
         let mutation = restored(store, current, rollback.to, allowance)?;
         condition::check_one(&rollback.condition, current.alive, store.epoch)?;
-        protocol::check_capacity(
-            demand,
-            CapacityDemand::NONE.mutation(&rollback.key, &mutation, current.freed_version(store)),
-        )?;
+        let needed = CapacityDemand::NONE.mutation(&rollback.key, &mutation, current.freed_version(store));
+        protocol::check_capacity(demand, needed)?;
         Ok(Some(mutation))
     })?;
+
     worker.counters.sets(1);
     Ok(Reply::RolledBack { revision: committed.revision })
 }
 
 /// Estimates the memory and journal space that a rollback needs, without locking the key. The exact amount is checked
 /// under the lock.
-fn demand(store: &Store, worker: &mut Worker, rollback: &Rollback<'_>) -> CapacityDemand {
-    let seen = entry_at(store, worker, &rollback.key, rollback.to, || store.sequencer.last());
-    match seen {
+fn demand(store: &EngineState, worker: &mut Worker, rollback: &Rollback<'_>) -> CapacityDemand {
+    let entry = entry_at(store, worker, &rollback.key, rollback.to, || store.sequencer.last());
+    match entry {
         Ok(Some(entry)) => CapacityDemand::NONE.put(&rollback.key, entry.size(), entry.content_type.as_ref()),
         Ok(None) | Err(_) => CapacityDemand::NONE,
     }
@@ -44,7 +45,7 @@ fn demand(store: &Store, worker: &mut Worker, rollback: &Rollback<'_>) -> Capaci
 /// Returns a write of the key's value and content type at revision `to`, without an expiry. The key's home bucket must
 /// be locked.
 fn restored(
-    store: &Store,
+    store: &EngineState,
     current: &Current<'_>,
     to: Revision,
     allowance: Allowance,
@@ -52,6 +53,7 @@ fn restored(
     let (newest, depth) = depth_at(store, store.sequencer.last());
     let (past, cleared) = current.past(depth);
     store.check_known(to, newest, &past)?;
+
     match past.at(to) {
         Some(HistoryVersion { revision, content: Content::Value(record) }) => {
             let entry = paged::joined(record.entry(*revision));

@@ -4,7 +4,7 @@ use kvd_types::Database;
 
 use crate::index::{HistoryLimits, KeyHistory, Newest, Reordered, Version};
 use crate::rehash;
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 
 /// The position of a scan.
 pub(crate) struct Scan {
@@ -16,14 +16,14 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
-    pub(crate) fn new(store: &Store, worker: &mut Worker, database: Database) -> Scan {
+    pub(crate) fn new(store: &EngineState, worker: &mut Worker, database: Database) -> Scan {
         // A scan needs all keys in one hash order, so finish any rehash first.
         rehash::move_all_at(store, worker, database, Newest);
         Scan { database, from: Some(0), is_keyed: store.index_of(database).is_keyed(Newest, &worker.reader.pin()) }
     }
 
     /// Moves to the start of the next database in use. Returns `false` if there is none.
-    pub(crate) fn next_database(&mut self, store: &Store, worker: &mut Worker) -> bool {
+    pub(crate) fn next_database(&mut self, store: &EngineState, worker: &mut Worker) -> bool {
         let Some(next) = store.in_use.after(self.database) else { return false };
         *self = Scan::new(store, worker, next);
         true
@@ -35,15 +35,18 @@ impl Scan {
     /// Fails if the index is being rehashed. The caller must then restart the scan.
     pub(crate) fn bucket(
         &mut self,
-        store: &Store,
+        store: &EngineState,
         worker: &mut Worker,
-        visit: impl FnMut(Version<'_>),
+        mut visit: impl FnMut(Version<'_>),
     ) -> Result<bool, Reordered> {
         let Some(from) = self.from else { return Ok(false) };
         let guard = worker.reader.pin();
         let mut found = Vec::new();
         let next = store.index_of(self.database).scan(from, self.is_keyed, Newest, &mut found, &guard)?;
-        found.into_iter().map(|(_, version)| version).for_each(visit);
+
+        for (_, version) in found {
+            visit(version);
+        }
         self.from = next;
         Ok(next.is_some())
     }
@@ -51,7 +54,7 @@ impl Scan {
     /// Works like `bucket`, but visits each key's history, including the histories of deleted keys.
     pub(crate) fn histories(
         &mut self,
-        store: &Store,
+        store: &EngineState,
         worker: &mut Worker,
         depth: HistoryLimits,
         mut visit: impl FnMut(&[u8], &KeyHistory<'_>),
@@ -60,7 +63,10 @@ impl Scan {
         let guard = worker.reader.pin();
         let mut found = Vec::new();
         let next = store.index_of(self.database).scan_histories(from, self.is_keyed, depth, &mut found, &guard)?;
-        found.iter().for_each(|(key, past)| visit(key, past));
+
+        for (key, history) in &found {
+            visit(key, history);
+        }
         self.from = next;
         Ok(next.is_some())
     }

@@ -16,18 +16,18 @@ use crate::command::names::{self, PAGE_BYTES_MAX, item_bytes};
 use crate::command::read::{BATCH_KEYS, ReadPoint, get_in};
 use crate::index::At;
 use crate::ordering;
-use crate::store::{Engine, Store, Worker};
+use crate::store::{Engine, EngineState, Worker};
 use crate::txn::pinned::Pinned;
 
 /// Returns the next page, read at the latest visible revision.
-pub(crate) fn list(store: &Store, worker: &mut Worker, list: &ListSorted<'_>) -> Result<Reply, Error> {
+pub(crate) fn list(store: &EngineState, worker: &mut Worker, list: &ListSorted<'_>) -> Result<Reply, Error> {
     let read_point = ReadPoint::new(store);
     page(store, worker, list, read_point.pinned(), State::Newest).map(Reply::SortedPage)
 }
 
 /// Returns the next page, read at the revision and time of a read-only transaction.
 pub(crate) fn list_at(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     list: &ListSorted<'_>,
     pinned: &Pinned,
@@ -36,7 +36,7 @@ pub(crate) fn list_at(
 }
 
 fn page(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     list: &ListSorted<'_>,
     pinned: &Pinned,
@@ -45,32 +45,35 @@ fn page(
     if let Some(tree) = ordering::wanted(store, worker, list.prefix.database(), pinned.revision).current(true) {
         return indexed::sorted_page(store, worker, list, pinned, &tree);
     }
+
     let shown = worker.keeps_shown.then(Vec::new);
-    let mut filling = PageBuilder { list, page: SortedPage::default(), bytes: 0, gone: None, shown };
-    filling.page.revision = pinned.revision;
-    let mut names = store.remainders.take(list, state, worker.keeps_shown);
+    let mut builder = PageBuilder { list, page: SortedPage::default(), bytes: 0, last_skipped: None, shown };
+    builder.page.revision = pinned.revision;
+    let mut names = store.list_cache.take(list, state, worker.keeps_shown);
+
     loop {
         let mut next = match names.take() {
             Some(names) if !names.are_used_up() => names,
-            used_up => names::find(store, worker, list, filling.place(), pinned, used_up)?,
+            used_up => names::find(store, worker, list, builder.resume_after(), pinned, used_up)?,
         };
-        let is_full = filling.fill(store, worker, &mut next, pinned);
+        let is_full = builder.fill(store, worker, &mut next, pinned);
         // Check that the pinned revision is still valid after reading, so that a discarded version is not reported as a
         // missing key.
         pinned.check()?;
-        if let Some(shown) = filling.shown.take_if(|_| is_full || next.are_last()) {
+
+        if let Some(shown) = builder.shown.take_if(|_| is_full || next.are_last()) {
             next.put_back(shown);
-            let rest = store.remainders.keep(list, list.after.as_ref().map_or(&[], Key::as_bytes), state, next);
-            let after = last(&filling.page).filter(|_| is_full).cloned();
-            return Ok(SortedPage { after, rest: Some(rest), ..filling.page });
+            let rest = store.list_cache.keep(list, list.after.as_ref().map_or(&[], Key::as_bytes), state, next);
+            let after = if is_full { last(&builder.page).cloned() } else { None };
+            return Ok(SortedPage { after, rest: Some(rest), ..builder.page });
         }
         if is_full {
-            let after = last(&filling.page).expect("a full page has an item").clone();
-            let rest = store.remainders.keep(list, after.as_bytes(), state, next);
-            return Ok(SortedPage { after: Some(after), rest: Some(rest), ..filling.page });
+            let after = last(&builder.page).expect("a full page has an item").clone();
+            let rest = store.list_cache.keep(list, after.as_bytes(), state, next);
+            return Ok(SortedPage { after: Some(after), rest: Some(rest), ..builder.page });
         }
         if next.are_last() {
-            return Ok(filling.page);
+            return Ok(builder.page);
         }
         names = Some(next);
     }
@@ -88,7 +91,7 @@ struct PageBuilder<'l> {
     /// The size of the page so far, in bytes.
     bytes: usize,
     /// The last name that was skipped because its key no longer exists.
-    gone: Option<Key<'static>>,
+    last_skipped: Option<Key<'static>>,
     /// The key and folder names on this page. They are collected only if the listing must be able to resume from the
     /// middle of the page.
     shown: Option<Vec<Name>>,
@@ -96,17 +99,18 @@ struct PageBuilder<'l> {
 
 impl PageBuilder<'_> {
     /// Returns the last key or folder name that was listed or skipped, after which the listing continues.
-    fn place(&self) -> Option<&[u8]> {
-        last(&self.page).max(self.gone.as_ref()).or(self.list.after.as_ref()).map(Key::as_bytes)
+    fn resume_after(&self) -> Option<&[u8]> {
+        last(&self.page).max(self.last_skipped.as_ref()).or(self.list.after.as_ref()).map(Key::as_bytes)
     }
 
     /// Moves entries from `names` onto the page. Returns whether the page is full and more entries follow.
-    fn fill(&mut self, store: &Store, worker: &mut Worker, names: &mut Names, pinned: &Pinned) -> bool {
+    fn fill(&mut self, store: &EngineState, worker: &mut Worker, names: &mut Names, pinned: &Pinned) -> bool {
         let index = store.index_of(self.list.prefix.database());
-        for turn in 0_usize.. {
-            if turn % BATCH_KEYS == 0 {
+        for step in 0_usize.. {
+            if step % BATCH_KEYS == 0 {
                 indexed::prefetch(index, &mut worker.reader, names.keys());
             }
+
             let Some((name, key, is_folder)) = names.first() else { break };
             let guard = worker.reader.pin();
             let Some(found) = get_in(index, key, At(pinned.revision), pinned.now, &guard) else {
@@ -115,14 +119,16 @@ impl PageBuilder<'_> {
                     names.forget();
                     break;
                 }
-                self.gone = names.take_first(index.database);
+                self.last_skipped = names.take_first(index.database);
                 continue;
             };
+
             let cost = item_bytes(self.list, name, found, is_folder);
             let count = self.page.items.len() + self.page.prefixes.len();
             if count >= self.list.limit.max(1) || count > 0 && self.bytes + cost > PAGE_BYTES_MAX {
                 return true;
             }
+
             self.bytes += cost;
             if let Some(shown) = &mut self.shown {
                 shown.push((name.into(), is_folder.then(|| key.into())));
@@ -142,6 +148,6 @@ impl Engine {
     /// Drops the cached names of sorted listings that have not been used since the previous call. Call it periodically,
     /// because clients abandon listings without notice.
     pub fn forget_idle_lists(&self) {
-        self.parts().remainders.forget_idle();
+        self.parts().list_cache.forget_idle();
     }
 }

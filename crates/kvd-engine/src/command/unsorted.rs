@@ -7,7 +7,7 @@ use kvd_types::{Cursor, Error, Key, List, Page, PageItem, Reply};
 use crate::command::indexed;
 use crate::command::read::{Found, ReadPoint, alive};
 use crate::index::{At, Reordered};
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 use crate::txn::pinned::Pinned;
 use crate::{ordering, rehash};
 
@@ -23,16 +23,22 @@ const LIST_RECORDS_EXAMINED_MAX: usize = 32_768;
 const LIST_BYTES_MAX: usize = 16 << 20;
 
 /// Returns one page in hash order, read at a single revision.
-pub(crate) fn list(store: &Store, worker: &mut Worker, list: &List<'_>) -> Result<Reply, Error> {
+pub(crate) fn list(store: &EngineState, worker: &mut Worker, list: &List<'_>) -> Result<Reply, Error> {
     let read_point = ReadPoint::new(store);
     list_at(store, worker, list, read_point.pinned()).map(Reply::Page)
 }
 
-pub(crate) fn list_at(store: &Store, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) -> Result<Page, Error> {
+pub(crate) fn list_at(
+    store: &EngineState,
+    worker: &mut Worker,
+    list: &List<'_>,
+    pinned: &Pinned,
+) -> Result<Page, Error> {
     let database = list.prefix.database();
     if list.cursor.is_some_and(|cursor| cursor.epoch != store.scan_order_id(database)) {
         return Err(Error::StaleCursor);
     }
+
     loop {
         // A scan needs all keys in one hash order, so finish any rehash first.
         rehash::move_all_at(store, worker, database, At(pinned.revision));
@@ -48,19 +54,23 @@ pub(crate) fn list_at(store: &Store, worker: &mut Worker, list: &List<'_>, pinne
     }
 }
 
-fn page(store: &Store, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) -> Result<Page, Reordered> {
-    let (horizon, database) = (At(pinned.revision), list.prefix.database());
-    let (index, epoch) = (store.index_of(database), store.scan_order_id(database));
+fn page(store: &EngineState, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) -> Result<Page, Reordered> {
+    let horizon = At(pinned.revision);
+    let database = list.prefix.database();
+    let index = store.index_of(database);
+    let epoch = store.scan_order_id(database);
     let is_keyed = index.is_keyed(horizon, &worker.reader.pin());
     if list.cursor.is_some_and(|cursor| cursor.is_keyed != is_keyed) {
         return Err(Reordered);
     }
+
     // A cursor holds the whole hash. A directory index would become invalid when the directory is resized.
     let shift = if failpoint!(CursorIsPlace) { index.directory_shift(&worker.reader.pin()) } else { 0 };
     let cursor_at = |hash: u64| Some(Cursor { epoch, next_hash: hash >> shift, is_keyed });
     let mut from = list.cursor.map_or(0, |cursor| cursor.next_hash << shift);
     let mut page = Page { revision: pinned.revision, ..Page::default() };
     let mut budget = Budget { items: list.limit.max(1), records: LIST_RECORDS_EXAMINED_MAX, bytes: LIST_BYTES_MAX };
+
     let prefix = list.prefix.as_bytes();
     let ordered = (!prefix.is_empty()).then(|| ordering::wanted(store, worker, database, pinned.revision));
     let tree = ordered.and_then(|ordered| ordered.current(false));
@@ -68,6 +78,7 @@ fn page(store: &Store, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) ->
     let mut indexed = tree.filter(|tree| indexed::beats_scan(tree, prefix, budget.items)).map(|tree| {
         indexed::next_in_hash_order(&tree, prefix, |key| index.scan_hash(key, is_keyed), from, budget.items)
     });
+
     let mut previous = None;
     loop {
         // Unpin between buckets so that a long scan does not block memory reclamation.
@@ -82,24 +93,27 @@ fn page(store: &Store, worker: &mut Worker, list: &List<'_>, pinned: &Pinned) ->
             }
             None => index.scan(from, is_keyed, horizon, &mut found, &guard)?,
         };
+
         for (hash, version) in found {
             // Never end a page between equal hashes, because a cursor cannot distinguish them.
             if budget.is_spent() && (previous != cursor_at(hash) || failpoint!(PageEndsBetweenEqual)) {
                 page.cursor = cursor_at(hash);
                 return Ok(page);
             }
+
             previous = cursor_at(hash);
             budget.records = budget.records.saturating_sub(1);
             let record = version.record;
             if alive(version, pinned.now) && record.key().starts_with(prefix) {
                 budget.items = budget.items.saturating_sub(1);
-                budget.bytes =
-                    budget.bytes.saturating_sub(record.key().len() + record.value_ref().string_len().unwrap_or(0));
+                let bytes = record.key().len() + record.value_ref().string_len().unwrap_or(0);
+                budget.bytes = budget.bytes.saturating_sub(bytes);
                 let key = Key::new(record.key().to_vec()).expect("stored keys are valid").in_database(database);
                 page.items.push(PageItem { key, entry: Found(version).listed(list.values) });
             }
         }
         drop(guard);
+
         // Count the bucket itself against the page's budget, so that a run of empty buckets also ends the page.
         budget.records = budget.records.saturating_sub(RECORDS_PER_BUCKET);
         let Some(next) = next else { return Ok(page) };

@@ -17,100 +17,109 @@ use crate::commit::protocol;
 use crate::commit::sequencer::Writer;
 use crate::index::Version;
 use crate::memory::admit;
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 
-pub(crate) fn set(store: &Store, worker: &mut Worker, set: &Set<'_>) -> Result<Reply, Error> {
+pub(crate) fn set(store: &EngineState, worker: &mut Worker, set: &Set<'_>) -> Result<Reply, Error> {
     let mut created = false;
     let committed = admit::one(store, worker, &set.key, CapacityDemand::NONE.set(set), |current, moment, _| {
         created = decide::set(set, current.alive, store.epoch)?;
         Ok(Some(Mutation::set(set, current.alive, moment)))
     })?;
+
     worker.counters.sets(1);
     Ok(Reply::Set { revision: committed.revision, created })
 }
 
-pub(crate) fn delete(store: &Store, worker: &mut Worker, delete: &Delete<'_>) -> Result<Reply, Error> {
+pub(crate) fn delete(store: &EngineState, worker: &mut Worker, delete: &Delete<'_>) -> Result<Reply, Error> {
     let mut found = false;
     let committed =
         admit::one(store, worker, &delete.key, CapacityDemand::NONE.delete(&delete.key), |current, _, _| {
             found = decide::delete(delete, current.alive, store.epoch)?;
             Ok(found.then_some(Mutation::Delete(Reason::Asked)))
         })?;
+
     worker.counters.deletes(1, usize::from(!found));
     Ok(Reply::Deleted { revision: committed.revision, found })
 }
 
-pub(crate) fn multi_set(store: &Store, worker: &mut Worker, sets: &[Set<'_>]) -> Result<Reply, Error> {
+pub(crate) fn multi_set(store: &EngineState, worker: &mut Worker, sets: &[Set<'_>]) -> Result<Reply, Error> {
     let batch = Sets::new(sets)?;
     let demand = sets.iter().fold(CapacityDemand::NONE, CapacityDemand::set);
+
     let mut replaced = 0;
     let committed = admit::many(store, worker, &batch.keys, demand, |current, moment, _| {
         replaced = batch.replaced(current.iter().map(|current| current.alive), store.epoch)?;
         let mutation = |(set, current): (_, &Current<'_>)| Mutation::set(set, current.alive, moment);
         Ok(sets.iter().zip(current).map(mutation).enumerate().collect())
     })?;
+
     worker.counters.sets(sets.len());
     Ok(Reply::MultiSet { revision: committed.revision, created: sets.len() - replaced, replaced })
 }
 
 pub(crate) fn multi_delete(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     deletes: &[Delete<'_>],
     require_all: bool,
 ) -> Result<Reply, Error> {
     let batch = Deletes::new(deletes, require_all)?;
     let demand = batch.keys.iter().fold(CapacityDemand::NONE, |demand, key| demand.delete(key));
+
     let committed = admit::many(store, worker, &batch.keys, demand, |current, _, _| {
         let found = batch.found(current.iter().map(|current| current.alive), store.epoch)?;
         Ok(found.into_iter().map(|at| (at, Mutation::Delete(Reason::Asked))).collect())
     })?;
-    let (deleted, missing) = (committed.changed, deletes.len() - committed.changed);
+
+    let deleted = committed.changed;
+    let missing = deletes.len() - deleted;
     worker.counters.deletes(deletes.len(), missing);
     Ok(Reply::MultiDeleted { revision: committed.revision, deleted, missing })
 }
 
 /// Removes those of `keys` that are still expired, and returns their number.
-pub(crate) fn expire(store: &Store, worker: &mut Worker, keys: &[&Key<'_>]) -> Result<usize, Error> {
+pub(crate) fn expire(store: &EngineState, worker: &mut Worker, keys: &[&Key<'_>]) -> Result<usize, Error> {
     let demand = keys.iter().fold(CapacityDemand::NONE, |demand, key| demand.delete(key));
     let committed = worker.as_writer(Writer::Store, |worker| {
         admit::many(store, worker, keys, demand, |current, _, _| {
-            let has_ended = |(_, current): &(usize, &Current<'_>)| current.newest.is_some() && current.alive.is_none();
-            let ended = current.iter().enumerate().filter(has_ended);
-            Ok(ended.map(|(at, _)| (at, Mutation::Delete(Reason::Expired))).collect())
+            let has_expired =
+                |(_, current): &(usize, &Current<'_>)| current.newest.is_some() && current.alive.is_none();
+            let expired = current.iter().enumerate().filter(has_expired);
+            Ok(expired.map(|(at, _)| (at, Mutation::Delete(Reason::Expired))).collect())
         })
     })?;
     Ok(committed.changed)
 }
 
 /// Applies a rule to the key's newest version under its bucket lock, so the update never conflicts with another write.
-pub(crate) fn modify(store: &Store, worker: &mut Worker, modify: &Modify<'_>) -> Result<Reply, Error> {
+pub(crate) fn modify(store: &EngineState, worker: &mut Worker, modify: &Modify<'_>) -> Result<Reply, Error> {
     // Estimate the memory and journal space needed without locking the key. The exact amount is checked under the lock.
     let demand = paged::demand(store, worker, CapacityDemand::NONE, modify).unwrap_or_else(|| {
         CapacityDemand::NONE.modify(modify, || read::value_len(store, worker, &modify.key), &store.limits)
     });
-    let seen = failpoint!(RuleBeforeLock).then(|| read::read_unlocked(store, worker, &modify.key));
+    let unlocked_entry = failpoint!(RuleBeforeLock).then(|| read::read_unlocked(store, worker, &modify.key));
+
     let mut entry = None;
     let committed = admit::one(store, worker, &modify.key, demand, |current, moment, demand| {
         condition::check_one(&modify.condition, current.alive, store.epoch)?;
         let partial = current.alive.and_then(|version| PartialWrite::of_record(store, &modify.rule, version.record));
         let mutation;
-        (entry, mutation) = match (partial, &seen) {
+        (entry, mutation) = match (partial, &unlocked_entry) {
             (Some(partial), _) => write_part(partial.apply(store)?, current, moment),
-            (None, Some(seen)) => {
-                apply_rule(store, &modify.rule, seen.as_ref().map(CurrentValue::from), current, moment)?
+            (None, Some(unlocked_entry)) => {
+                apply_rule(store, &modify.rule, unlocked_entry.as_ref().map(CurrentValue::from), current, moment)?
             }
             (None, None) => apply_rule(store, &modify.rule, current.alive.map(CurrentValue::from), current, moment)?,
         };
         let Some(mutation) = mutation else { return Ok(None) };
-        protocol::check_capacity(
-            demand,
-            CapacityDemand::NONE.mutation(&modify.key, &mutation, current.freed_version(store)),
-        )?;
+
+        let needed = CapacityDemand::NONE.mutation(&modify.key, &mutation, current.freed_version(store));
+        protocol::check_capacity(demand, needed)?;
         Ok(Some(mutation))
     })?;
+
     let changed = committed.changed > 0;
-    if let Some(entry) = entry.as_mut().filter(|_| changed) {
+    if changed && let Some(entry) = &mut entry {
         entry.revision = committed.revision;
     }
     if !matches!(modify.rule, Rule::Expire { .. }) {
@@ -124,15 +133,16 @@ type Modified = (Option<Entry>, Option<Mutation<'static>>);
 
 #[inline]
 fn apply_rule(
-    store: &Store,
+    store: &EngineState,
     rule: &Rule,
-    held: Option<CurrentValue<'_>>,
+    value: Option<CurrentValue<'_>>,
     current: &Current<'_>,
     moment: Moment,
 ) -> Result<Modified, Error> {
-    let outcome = modify::apply(rule, held, moment, &store.limits)?;
+    let outcome = modify::apply(rule, value, moment, &store.limits)?;
     let is_changed = outcome != Outcome::Unchanged;
     let entry = after(outcome, current.alive, moment);
+
     let mutation = is_changed.then(|| match &entry {
         // Only the expiry of a collection can change here.
         Some(Entry { collection: Some(collection), expiry, .. }) => {
@@ -147,7 +157,9 @@ fn write_part(edited: Option<Edited>, current: &Current<'_>, moment: Moment) -> 
     let Some(Edited { after: pages, edits, .. }) = edited else {
         return (after(Outcome::Unchanged, current.alive, moment), None);
     };
-    let (collection, expiry) = (Some(pages.clone()), current.expiry());
+
+    let collection = Some(pages.clone());
+    let expiry = current.expiry();
     let entry = Entry { value: Bytes::new(), collection, content_type: None, expiry, revision: Revision(0) };
     (Some(entry), Some(Mutation::Patch(Patch::new(current.alive, pages, edits.into(), expiry))))
 }

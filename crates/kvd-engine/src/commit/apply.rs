@@ -17,7 +17,7 @@ use crate::commit::mutation::{CapacityDemand, Mutation, Patch};
 use crate::commit::protocol::{self, Outcome};
 use crate::index::Version;
 use crate::memory::usage;
-use crate::store::{Engine, Store, Worker};
+use crate::store::{Engine, EngineState, Worker};
 
 /// The reason why a commit was not applied. No key has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,10 +55,12 @@ impl Engine {
         if !store.sequencer.follows() {
             store.sequencer.follow();
         }
+
         let next = Revision(store.sequencer.last().0 + 1);
         if revision != next {
             return Err(NotApplied::OutOfOrder { next });
         }
+
         worker.is_applying = true;
         let applied = match effects {
             [] => protocol::commit_empty(store, worker).map_err(NotApplied::Refused),
@@ -68,6 +70,7 @@ impl Engine {
             _ => apply(store, worker, effects),
         };
         worker.is_applying = false;
+
         usage::free_after_replay(store, worker, effects.iter().map(edit_bytes).sum());
         applied
     }
@@ -87,12 +90,13 @@ impl Engine {
     }
 }
 
-fn apply(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(), NotApplied> {
+fn apply(store: &EngineState, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(), NotApplied> {
     let keys: Vec<&Key<'_>> = effects.iter().map(key).collect();
-    let room = demand(effects);
-    store.heap.throttle(room.memory_bytes, &mut worker.throttle_debt);
+    let demand = demand(effects);
+    store.heap.throttle(demand.memory_bytes, &mut worker.throttle_debt);
+
     let mut has_diverged = false;
-    let outcome = protocol::commit_many(store, worker, &keys, &room, &mut |current: &[Current<'_>], _, _: &_| {
+    let outcome = protocol::commit_many(store, worker, &keys, &demand, &mut |current: &[Current<'_>], _, _: &_| {
         let mutation = |(effect, current): (_, &Current<'_>)| {
             let is_by_clock = matches!(effect, &Effect::Patch { .. }) && failpoint!(BaseJudgedByOwnClock);
             mutation(store, effect, if is_by_clock { current.alive } else { current.newest })
@@ -101,6 +105,7 @@ fn apply(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(
         has_diverged = mutations.is_none();
         Ok(mutations.into_iter().flatten().enumerate().collect())
     });
+
     match outcome {
         Ok(_) if has_diverged => Err(NotApplied::Diverged),
         Ok(Outcome::Done(_)) => Ok(()),
@@ -110,11 +115,11 @@ fn apply(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<(
 }
 
 pub(crate) fn demand(effects: &[Effect<'_>]) -> CapacityDemand {
-    effects.iter().fold(CapacityDemand::NONE, |room, effect| match effect {
-        Effect::Put { key, value, content_type, .. } => room.put(key, value.len(), content_type.as_ref()),
-        Effect::Patch { key, edits, .. } => room.patch(key, edits.len(), edits.len(), true),
-        Effect::Delete { key, .. } => room.delete(key),
-        Effect::Clear(_) => room,
+    effects.iter().fold(CapacityDemand::NONE, |demand, effect| match effect {
+        Effect::Put { key, value, content_type, .. } => demand.put(key, value.len(), content_type.as_ref()),
+        Effect::Patch { key, edits, .. } => demand.patch(key, edits.len(), edits.len(), true),
+        Effect::Delete { key, .. } => demand.delete(key),
+        Effect::Clear(_) => demand,
     })
 }
 
@@ -133,7 +138,11 @@ pub(crate) fn key<'e>(effect: &'e Effect<'_>) -> &'e Key<'e> {
 }
 
 /// Returns the mutation for an effect on a key whose stored version is `stored`, or `None` if the effect does not fit it.
-pub(crate) fn mutation<'e>(store: &Store, effect: &'e Effect<'_>, stored: Option<Version<'_>>) -> Option<Mutation<'e>> {
+pub(crate) fn mutation<'e>(
+    store: &EngineState,
+    effect: &'e Effect<'_>,
+    stored: Option<Version<'_>>,
+) -> Option<Mutation<'e>> {
     Some(match effect {
         Effect::Put { value, content_type, expires_at_ms, .. } => Mutation::Put {
             value: Cow::Borrowed(value),
@@ -155,7 +164,7 @@ pub(crate) fn mutation<'e>(store: &Store, effect: &'e Effect<'_>, stored: Option
 
 /// Returns the collection that results from replaying `edits` on `before`. The base of a paged string can be a plain string.
 pub(crate) fn patched(
-    store: &Store,
+    store: &EngineState,
     before: Option<ValueRef<'_>>,
     kind: Kind,
     edits: &[u8],

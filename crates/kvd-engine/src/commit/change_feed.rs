@@ -61,10 +61,10 @@ impl Change {
     /// Returns the next effect that is a clear or whose key satisfies `wanted`.
     pub fn next_effect(
         &self,
-        place: &mut kvd_journal::EffectCursor,
+        cursor: &mut kvd_journal::EffectCursor,
         wanted: impl Fn(&[u8]) -> bool,
     ) -> Option<Effect<'_>> {
-        self.encoded.next_effect(place, wanted)
+        self.encoded.next_effect(cursor, wanted)
     }
 }
 
@@ -99,7 +99,7 @@ impl fmt::Display for NotRetained {
 }
 
 pub(crate) struct ChangeFeed {
-    kept: Mutex<FeedState>,
+    state: Mutex<FeedState>,
     /// The number of bytes of commits to retain. It scales with the memory limit.
     bytes_min: AtomicU64,
     /// The memory that the retained commits use. It can be read without the lock.
@@ -142,7 +142,7 @@ impl FeedState {
 impl ChangeFeed {
     pub(crate) fn new(bytes_min: u64) -> ChangeFeed {
         ChangeFeed {
-            kept: Mutex::new(FeedState { next: 1, ..FeedState::default() }),
+            state: Mutex::new(FeedState { next: 1, ..FeedState::default() }),
             bytes_min: AtomicU64::new(bytes_min),
             bytes: AtomicU64::new(0),
             watches: AtomicU64::new(0),
@@ -152,9 +152,9 @@ impl ChangeFeed {
 
     /// Positions the feed after the recovered commits and revision jumps. Must be called before the store is shared.
     pub(crate) fn resume(&self, last: Revision, jumps: &[Jump]) {
-        let mut kept = lock(&self.kept);
-        kept.next = last.0 + 1;
-        kept.skipped = Skipped::new(jumps, Revision(kept.next));
+        let mut state = lock(&self.state);
+        state.next = last.0 + 1;
+        state.skipped = Skipped::new(jumps, Revision(state.next));
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -170,17 +170,17 @@ impl ChangeFeed {
     /// Appends commits, which must already be visible, and wakes the watches.
     pub(crate) fn add(&self, commits: Vec<(Revision, Encoded)>) {
         if !commits.is_empty() {
-            self.add_locked(lock(&self.kept), commits);
+            self.add_locked(lock(&self.state), commits);
         }
     }
 
-    fn add_locked(&self, mut kept: MutexGuard<'_, FeedState>, commits: Vec<(Revision, Encoded)>) {
-        let mut gone = Vec::new();
+    fn add_locked(&self, mut state: MutexGuard<'_, FeedState>, commits: Vec<(Revision, Encoded)>) {
+        let mut dropped = Vec::new();
         for (revision, encoded) in commits {
-            kept.next = revision.0 + 1;
-            kept.buffered.add(Change { revision, encoded }, self.bytes_min(), &mut gone);
+            state.next = revision.0 + 1;
+            state.buffered.add(Change { revision, encoded }, self.bytes_min(), &mut dropped);
         }
-        self.wake_watches(kept);
+        self.wake_watches(state);
     }
 
     /// Like `add`, for commits that can be read from the journal again.
@@ -188,59 +188,64 @@ impl ChangeFeed {
         if appended.is_empty() {
             return;
         }
-        let mut kept = lock(&self.kept);
+
+        let mut state = lock(&self.state);
         let is_watched = self.watching().watches > 0;
         for appended in appended {
-            kept.next = appended.commits.first().0 + appended.commits.count();
-            kept.journaled.add(appended, is_watched, self.bytes_min());
+            state.next = appended.commits.first().0 + appended.commits.count();
+            state.journaled.add(appended, is_watched, self.bytes_min());
         }
-        kept.journaled.trim(self.bytes_min());
-        self.wake_watches(kept);
+
+        state.journaled.trim(self.bytes_min());
+        self.wake_watches(state);
     }
 
     /// Releases the lock after a change of the retained commits, and wakes the watches.
-    fn wake_watches(&self, mut kept: MutexGuard<'_, FeedState>) {
-        self.note_bytes(&kept);
-        let waiting = std::mem::take(&mut kept.waiting);
-        drop(kept);
-        waiting.into_values().for_each(Waker::wake);
+    fn wake_watches(&self, mut state: MutexGuard<'_, FeedState>) {
+        self.note_bytes(&state);
+        let waiting = std::mem::take(&mut state.waiting);
+        drop(state);
+
+        for waker in waiting.into_values() {
+            waker.wake();
+        }
     }
 
-    fn note_bytes(&self, kept: &FeedState) {
-        self.bytes.store(kept.memory_bytes(), Ordering::Relaxed); // Relaxed: the value is only a statistic
+    fn note_bytes(&self, state: &FeedState) {
+        self.bytes.store(state.memory_bytes(), Ordering::Relaxed); // Relaxed: the value is only a statistic
     }
 
     /// Returns commits that a watch needs from the journal. If there are none, `loader` is woken when there are.
     pub(crate) fn wanted(&self, loader: &Waker) -> Option<Extent> {
-        let mut kept = lock(&self.kept);
-        kept.loader = Some(loader.clone());
-        kept.journaled.trim(self.bytes_min());
-        self.note_bytes(&kept);
-        kept.journaled.wanted()
+        let mut state = lock(&self.state);
+        state.loader = Some(loader.clone());
+        state.journaled.trim(self.bytes_min());
+        self.note_bytes(&state);
+        state.journaled.wanted()
     }
 
     /// Provides the commits of an [`Extent`] that starts at revision `first`.
     pub(crate) fn set_loaded(&self, first: Revision, commits: Vec<Encoded>) {
-        let mut kept = lock(&self.kept);
-        kept.journaled.set_loaded(first, commits);
-        self.wake_watches(kept);
+        let mut state = lock(&self.state);
+        state.journaled.set_loaded(first, commits);
+        self.wake_watches(state);
     }
 
     /// Gives up the commits of an unreadable [`Extent`] that starts at revision `first`, and all older ones.
     pub(crate) fn drop_through(&self, first: Revision) {
-        let mut kept = lock(&self.kept);
-        kept.journaled.drop_through(first);
-        self.wake_watches(kept);
+        let mut state = lock(&self.state);
+        state.journaled.drop_through(first);
+        self.wake_watches(state);
     }
 
     /// See [`Journaled::oldest_on_disk`].
     pub(crate) fn oldest_on_disk(&self) -> Option<Revision> {
-        lock(&self.kept).journaled.oldest_on_disk()
+        lock(&self.state).journaled.oldest_on_disk()
     }
 
     /// See [`Journaled::detach_through`].
     pub(crate) fn detach_through(&self, revision: Revision) -> Option<Extent> {
-        lock(&self.kept).journaled.detach_through(revision)
+        lock(&self.state).journaled.detach_through(revision)
     }
 
     pub(crate) fn bytes_min(&self) -> u64 {
@@ -251,9 +256,9 @@ impl ChangeFeed {
     pub(crate) fn set_bytes_min(&self, bytes: u64) {
         self.bytes_min.store(bytes, Ordering::Relaxed); // Relaxed: the setting synchronizes no other data
         self.shrink();
-        let mut kept = lock(&self.kept);
-        kept.journaled.trim(bytes);
-        self.wake_watches(kept);
+        let mut state = lock(&self.state);
+        state.journaled.trim(bytes);
+        self.wake_watches(state);
     }
 
     /// Reduces the feed's memory to `bytes_min` under memory pressure, even if that drops its only commit. Returns whether
@@ -264,106 +269,119 @@ impl ChangeFeed {
 
     /// Reduces the feed's memory to at most `bytes`, which may be below `bytes_min`. Returns whether anything was freed.
     pub(crate) fn shrink_to(&self, bytes: u64) -> bool {
-        let mut gone = Vec::new();
-        let mut kept = lock(&self.kept);
-        let before = kept.memory_bytes();
-        kept.buffered.shrink_to(bytes, &mut gone);
-        kept.journaled.shrink_to(bytes);
-        let has_shrunk = kept.memory_bytes() < before;
+        let mut dropped = Vec::new();
+        let mut state = lock(&self.state);
+        let before = state.memory_bytes();
+        state.buffered.shrink_to(bytes, &mut dropped);
+        state.journaled.shrink_to(bytes);
+
+        let has_shrunk = state.memory_bytes() < before;
         if has_shrunk {
             // A watch may be waiting for commits that were dropped before they could be loaded.
-            self.wake_watches(kept);
+            self.wake_watches(state);
         }
         has_shrunk
     }
 
     /// Makes the queued commits visible and adds them to the feed, for a store without a journal. Returns the number of
     /// commits.
-    pub(crate) fn relay(&self, sequence: &Sequencer) -> usize {
+    pub(crate) fn relay(&self, sequencer: &Sequencer) -> usize {
         // Lock the feed before the sequencer, so that concurrent callers add their commits in order.
-        let mut kept = lock(&self.kept);
-        let (sealed, batches) = sequence.seal(&mut kept.spare, None);
-        sequence.note_unqueued(batches.iter().map(Batch::memory_bytes).sum());
-        sequence.make_visible(sealed);
+        let mut state = lock(&self.state);
+        let (sealed, batches) = sequencer.seal(&mut state.spare, None);
+        sequencer.note_unqueued(batches.iter().map(Batch::memory_bytes).sum());
+        sequencer.make_visible(sealed);
+
         let count = batches.len();
         if count > 0 {
-            self.add_locked(kept, batches.into_iter().map(|batch| (batch.revision, batch.encoded)).collect());
+            self.add_locked(state, batches.into_iter().map(|batch| (batch.revision, batch.encoded)).collect());
         }
         count
     }
 
     /// Registers a watch that starts at revision `from`, or at the next commit. Fails if `from` is no longer retained
     /// or is in the future.
-    pub(crate) fn join(&self, sequence: &Sequencer, from: Option<Revision>) -> Result<FeedCursor, NotRetained> {
-        let mut kept = lock(&self.kept);
-        if !sequence.queues() {
-            kept.next = sequence.start_queueing().0 + 1;
+    pub(crate) fn join(&self, sequencer: &Sequencer, from: Option<Revision>) -> Result<FeedCursor, NotRetained> {
+        let mut state = lock(&self.state);
+        if !sequencer.queues() {
+            state.next = sequencer.start_queueing().0 + 1;
         }
-        let (oldest, newest) = (kept.oldest(), sequence.visible());
+
+        let oldest = state.oldest();
+        let newest = sequencer.visible();
         let upcoming = Revision(newest.0 + 1);
         // Revisions start at 1, so 0 means the first commit.
-        let next = from.map_or(upcoming.max(oldest), |from| kept.skipped.pass(from.max(Revision(1))));
+        let next = from.map_or(upcoming.max(oldest), |from| state.skipped.pass(from.max(Revision(1))));
         if next < oldest || next > upcoming.max(oldest) {
             return Err(NotRetained { wanted: next, oldest, newest });
         }
+
         self.watches.fetch_add(1, Ordering::Relaxed); // Relaxed: the count only changes under the lock
         Ok(FeedCursor { next, ticket: None, claim: None, has_lagged: false })
     }
 
-    /// Polls for up to `most` commits. Returns an empty list when the feed is closed and fully read, and [`NotRetained`] if
+    /// Polls for up to `count_max` commits. Returns an empty list when the feed is closed and fully read, and [`NotRetained`] if
     /// the watch has fallen too far behind.
     pub(crate) fn poll(
         &self,
-        sequence: &Sequencer,
-        place: &mut FeedCursor,
+        sequencer: &Sequencer,
+        cursor: &mut FeedCursor,
         context: &Context<'_>,
-        most: usize,
+        count_max: usize,
     ) -> Poll<Result<Vec<Change>, NotRetained>> {
-        let mut kept = lock(&self.kept);
-        let (next, oldest) = (place.next, kept.oldest());
-        kept.journaled.claim(&mut place.claim, Some(next));
+        let mut state = lock(&self.state);
+        let next = cursor.next;
+        let oldest = state.oldest();
+        state.journaled.claim(&mut cursor.claim, Some(next));
         if next < oldest {
-            if !std::mem::replace(&mut place.has_lagged, true) {
+            if !std::mem::replace(&mut cursor.has_lagged, true) {
                 self.lagged.fetch_add(1, Ordering::Relaxed); // Relaxed: the value is only a statistic
             }
-            return Poll::Ready(Err(NotRetained { wanted: next, oldest, newest: sequence.visible() }));
+            return Poll::Ready(Err(NotRetained { wanted: next, oldest, newest: sequencer.visible() }));
         }
-        if next.0 < kept.next {
-            match kept.journaled.read(next, most).or_else(|| kept.buffered.read(next, most)) {
+
+        if next.0 < state.next {
+            match state.journaled.read(next, count_max).or_else(|| state.buffered.read(next, count_max)) {
                 Some(commits) => return Poll::Ready(Ok(commits)),
-                None => kept.loader.iter().for_each(Waker::wake_by_ref),
+                None => {
+                    if let Some(loader) = &state.loader {
+                        loader.wake_by_ref();
+                    }
+                }
             }
-        } else if kept.is_closed {
+        } else if state.is_closed {
             return Poll::Ready(Ok(Vec::new()));
         }
+
         if failpoint!(CheckedThenRegistered) {
-            drop(kept);
-            kept = lock(&self.kept);
+            drop(state);
+            state = lock(&self.state);
         }
-        let ticket = *place.ticket.get_or_insert(kept.next_ticket);
-        kept.next_ticket = kept.next_ticket.max(ticket + 1);
-        kept.waiting.insert(ticket, context.waker().clone());
+        let ticket = *cursor.ticket.get_or_insert(state.next_ticket);
+        state.next_ticket = state.next_ticket.max(ticket + 1);
+        state.waiting.insert(ticket, context.waker().clone());
         Poll::Pending
     }
 
-    pub(crate) fn leave(&self, place: &mut FeedCursor) {
-        let mut kept = lock(&self.kept);
-        kept.journaled.claim(&mut place.claim, None);
+    pub(crate) fn leave(&self, cursor: &mut FeedCursor) {
+        let mut state = lock(&self.state);
+        state.journaled.claim(&mut cursor.claim, None);
         // Relaxed: the count only changes under the lock.
         if self.watches.fetch_sub(1, Ordering::Relaxed) == 1 {
-            kept.journaled.unload_all_unused();
-            self.note_bytes(&kept);
+            state.journaled.unload_all_unused();
+            self.note_bytes(&state);
         }
-        let waker = place.ticket.and_then(|ticket| kept.waiting.remove(&ticket));
-        drop(kept);
+
+        let waker = cursor.ticket.and_then(|ticket| state.waiting.remove(&ticket));
+        drop(state);
         // Drop the waker outside the lock, because it may hold the last reference to its task.
         drop(waker);
     }
 
     pub(crate) fn end(&self) {
-        let mut kept = lock(&self.kept);
-        kept.is_closed = true;
-        self.wake_watches(kept);
+        let mut state = lock(&self.state);
+        state.is_closed = true;
+        self.wake_watches(state);
     }
 }
 

@@ -6,7 +6,7 @@ use crate::index::{Hashed, Index, ReadPoints, Target};
 use crate::memory::reclaim::{Guard, Trash};
 use crate::memory::version_gc;
 use crate::rehash;
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 
 /// The number of other keys that each commit prunes, so that versions kept for transactions are freed incrementally.
 const PRUNED_PER_COMMIT: usize = 4;
@@ -16,7 +16,7 @@ const REHASHED_PER_COMMIT: usize = 2;
 
 /// Prunes a key's old versions after its commit. The key's home bucket must be locked.
 pub(super) fn prune_target(
-    store: &Store,
+    store: &EngineState,
     database: Database,
     points: &ReadPoints,
     trash: &mut Trash,
@@ -43,19 +43,19 @@ pub(crate) fn resize(index: &Index, worker: &mut Worker, counted: &[Hashed<'_>])
 
 /// Frees some of the nodes that writes of collections have replaced. Writes of many members replace nodes faster than
 /// maintenance frees them, so each write frees its share. No lock may be held.
-pub(crate) fn free_replaced_nodes(store: &Store) {
+pub(crate) fn free_replaced_nodes(store: &EngineState) {
     if store.account.waiting_bytes() > 0 {
         store.account.free_some();
     }
 }
 
 /// Wakes the flusher and does incremental maintenance after a commit. No lock may be held.
-pub(crate) fn after_commit(store: &Store, worker: &mut Worker) {
+pub(crate) fn after_commit(store: &EngineState, worker: &mut Worker) {
     after_commits(store, worker, 1);
 }
 
 /// Like `after_commit`, for `count` commits.
-pub(crate) fn after_commits(store: &Store, worker: &mut Worker, count: usize) {
+pub(crate) fn after_commits(store: &EngineState, worker: &mut Worker, count: usize) {
     if store.sequencer.queues() {
         store.waiting.notify_flusher(&store.sequencer);
     }

@@ -90,21 +90,23 @@ impl Clocks {
         if failpoint!(ReadersAtNow) { self.now.load() } else { self.readers.load() }
     }
 
-    /// Advances the time, under the sequencer lock. `is_decided` says whether all commits are visible.
-    pub(crate) fn tick(&self, guarded: &mut LockedClockState, now: Now, is_decided: bool) {
+    /// Advances the time, under the sequencer lock. `is_all_visible` says whether all commits are visible.
+    pub(crate) fn tick(&self, state: &mut LockedClockState, now: Now, is_all_visible: bool) {
         let before = self.now();
         if now.elapsed_ms < before.elapsed_ms {
             return; // a later clock reading was already applied
         }
-        let is_set = now.offset_ms.abs_diff(before.offset_ms) >= JITTER_MS;
-        let now = Now { offset_ms: if is_set { now.offset_ms } else { before.offset_ms }, ..now };
+
+        let has_offset_changed = now.offset_ms.abs_diff(before.offset_ms) >= JITTER_MS;
+        let now = Now { offset_ms: if has_offset_changed { now.offset_ms } else { before.offset_ms }, ..now };
         self.now.store(now);
-        if is_decided || guarded.is_detached {
+        if is_all_visible || state.is_detached {
             self.readers.store(now);
         }
-        if now.offset_ms.abs_diff(guarded.written_offset_ms) > OFFSETS_MS_MAX {
-            guarded.written_offset_ms = now.offset_ms;
-            if guarded.has_durations {
+
+        if now.offset_ms.abs_diff(state.written_offset_ms) > OFFSETS_MS_MAX {
+            state.written_offset_ms = now.offset_ms;
+            if state.has_durations {
                 self.clock_changes.fetch_add(1, Ordering::Release); // Release: pairs with the load in `clock_change_count`
             }
         }
@@ -117,21 +119,21 @@ impl Clocks {
     }
 
     /// Lets the reader time advance while the journal is stalled or has failed. Requires the sequencer lock.
-    pub(crate) fn detach_reader_time(&self, guarded: &mut LockedClockState) {
-        guarded.is_detached = true;
+    pub(crate) fn detach_reader_time(&self, state: &mut LockedClockState) {
+        state.is_detached = true;
         self.readers.store(self.now());
     }
 
     /// Records the time at which a commit group is sealed. Requires the sequencer lock.
-    pub(crate) fn seal(&self, guarded: &mut LockedClockState) {
-        guarded.sealed = self.now();
+    pub(crate) fn seal(&self, state: &mut LockedClockState) {
+        state.sealed = self.now();
     }
 
     /// Advances the reader time once the sealed group is durable. Call it under the sequencer lock after storing
     /// VISIBLE, so that a reader that loads this time also sees the group's commits.
-    pub(crate) fn advance_reader_time(&self, guarded: &mut LockedClockState, is_decided: bool) {
-        guarded.is_detached = false;
-        self.readers.store(if is_decided { self.now() } else { guarded.sealed });
+    pub(crate) fn advance_reader_time(&self, state: &mut LockedClockState, is_all_visible: bool) {
+        state.is_detached = false;
+        self.readers.store(if is_all_visible { self.now() } else { state.sealed });
     }
 
     /// Returns the number of system clock changes that invalidated relative TTLs on disk.
@@ -155,10 +157,10 @@ impl Clocks {
         self.waived.load(Ordering::Acquire) < self.clock_change_count()
     }
 
-    /// Records that a snapshot has corrected the TTLs on disk for the first `sets` system clock changes.
-    pub(crate) fn correct(&self, sets: u64) {
-        self.corrected.fetch_max(sets, Ordering::Relaxed); // Relaxed: only the snapshot thread uses `corrected`
-        self.waived.fetch_max(sets, Ordering::Release); // Release: pairs with the load in `blocks_syncs`
+    /// Records that a snapshot has corrected the TTLs on disk for the first `change_count` system clock changes.
+    pub(crate) fn correct(&self, change_count: u64) {
+        self.corrected.fetch_max(change_count, Ordering::Relaxed); // Relaxed: only the snapshot thread uses `corrected`
+        self.waived.fetch_max(change_count, Ordering::Release); // Release: pairs with the load in `blocks_syncs`
     }
 
     /// Stops writers from waiting for the snapshot that corrects TTLs after a clock change, for example when the disk

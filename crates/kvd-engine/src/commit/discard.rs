@@ -16,7 +16,7 @@ use kvd_types::{Effect, Key};
 use crate::commit::queue::Batch;
 use crate::durability::journal::Journal;
 use crate::stats::Delta;
-use crate::store::{Engine, Store, Worker};
+use crate::store::{Engine, EngineState, Worker};
 
 impl Engine {
     /// Discards all commits that are not yet visible and switches the store to follower mode (see
@@ -35,18 +35,24 @@ impl Engine {
             "a standalone store cannot discard commits"
         );
         assert!(store.sequencer.queues(), "discarding requires a store that queues its commits");
+
         store.sequencer.follow();
         let (_, queued) = self.seal();
 
         let guard = worker.reader.pin();
-        let (visible, sizes) = (store.sequencer.visible(), store.sequencer.enter().databases());
+        let visible = store.sequencer.visible();
+        let sizes = store.sequencer.enter().databases();
         let mut cleared = Vec::new();
-        for index in store.indexes().filter(|_| !failpoint!(ClearStays)) {
+        for index in store.indexes() {
+            if failpoint!(ClearStays) {
+                continue;
+            }
             let data_bytes = sizes[index.database.index()].data_bytes();
             let before = index.discard_clears(visible, data_bytes, &guard, &mut worker.trash);
             cleared.extend(before.map(|before| (index.database, before)));
         }
         drop(guard);
+
         let mut delta = Delta::default();
         for batch in sealed.iter().chain(&queued) {
             let mut effects = batch.effects();
@@ -59,10 +65,10 @@ impl Engine {
                 }
             }
         }
+
         store.history.discard_uncommitted(visible);
-        store
-            .sequencer
-            .discard_uncommitted(&cleared, &if failpoint!(DiscardKeepsSizes) { Delta::default() } else { delta });
+        let delta = if failpoint!(DiscardKeepsSizes) { Delta::default() } else { delta };
+        store.sequencer.discard_uncommitted(&cleared, &delta);
 
         if !failpoint!(DiscardSkipsReaderWait) {
             store.collector.wait_for_readers();
@@ -74,22 +80,26 @@ impl Engine {
 }
 
 /// Discards all invisible versions of `key`. Repeated calls for the same key discard nothing more.
-fn discard_key(store: &Store, worker: &mut Worker, key: &Key<'_>, delta: &mut Delta) {
+fn discard_key(store: &EngineState, worker: &mut Worker, key: &Key<'_>, delta: &mut Delta) {
     let index = store.index_of(key.database());
     let hashed = index.hash(key.as_bytes());
     let guard = worker.reader.pin();
-    let home = index.lock(index.newest(&guard), hashed, &guard);
-    let (Some(target), _) = home.find(index, hashed, &guard) else { return };
+    let bucket = index.lock(index.newest(&guard), hashed, &guard);
+    let (Some(target), _) = bucket.find(index, hashed, &guard) else { return };
+
     // Copy the revisions that readers still use while the bucket is locked, as a commit does before pruning.
     store.sequencer.enter().read_points(&mut worker.points);
-    let restored = target.discard_uncommitted(hashed, &worker.points, &guard, &mut worker.trash);
-    delta.of(index.database).restore(restored.gone, restored.back);
-    if let Some(revision) = restored.waits {
+    let undone = target.discard_uncommitted(hashed, &worker.points, &guard, &mut worker.trash);
+    delta.of(index.database).restore(undone.discarded, undone.restored);
+    if let Some(revision) = undone.waits {
         store.settling.note(revision, index.database, target.hash());
     }
+
     // Record the key's deletion in the history again, because the earlier entry has an outdated hash if the key was
     // rehashed.
-    if let Some(revision) = target.deleted_at(&guard).filter(|_| store.keeps_history()) {
+    if let Some(revision) = target.deleted_at(&guard)
+        && store.keeps_history()
+    {
         store.history.note_deleted(revision, index.database, target.hash());
     }
 }

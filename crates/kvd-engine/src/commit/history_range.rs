@@ -43,9 +43,9 @@ impl History {
 
     /// Stores the revision jumps found by recovery, merging the oldest ones if there are too many.
     pub(crate) fn resume(&self, mut jumps: Vec<Jump>) {
-        if let Some(oldest) = jumps.len().checked_sub(JUMPS_MAX).filter(|more| *more > 0) {
-            let known = Jump::unknown_before(jumps[oldest].to);
-            jumps.splice(..=oldest, [known]);
+        if let Some(oldest) = jumps.len().checked_sub(JUMPS_MAX).filter(|excess| *excess > 0) {
+            let merged = Jump::unknown_before(jumps[oldest].to);
+            jumps.splice(..=oldest, [merged]);
         }
         assert!(self.jumps.set(jumps).is_ok(), "a store is loaded once");
     }

@@ -13,7 +13,7 @@ use crate::command::modify;
 use crate::command::moment::Moment;
 use crate::index::{self, Change, OwnedRecord, Record, Removal, SHARED_BYTES, Version};
 use crate::stats::DatabaseDelta;
-use crate::store::Store;
+use crate::store::EngineState;
 
 /// The size of the edits that an operation may record beyond its arguments, such as a stream's header.
 const EDITS_SLACK_BYTES: usize = 128;
@@ -117,7 +117,7 @@ impl<'c> Mutation<'c> {
 
     /// Keeps the new version of a paged string for watches.
     #[inline]
-    pub(crate) fn keep_for_watches(&self, store: &Store, key: &Key<'_>) {
+    pub(crate) fn keep_for_watches(&self, store: &EngineState, key: &Key<'_>) {
         if let Mutation::Patch(Patch { collection, base: Some(base), .. }) = self
             && collection.kind() == Kind::PagedString
         {
@@ -188,8 +188,8 @@ impl CapacityDemand {
     ) -> CapacityDemand {
         let len = modify::result_bytes_max(&modify.rule, value_len, limits);
         // Changing the expiry of a large value does not copy the value.
-        let stays = matches!(modify.rule, Rule::Expire { .. }) && len >= SHARED_BYTES;
-        self.put_at_most(&modify.key, len).without(if stays { len } else { 0 })
+        let is_shared = matches!(modify.rule, Rule::Expire { .. }) && len >= SHARED_BYTES;
+        self.put_at_most(&modify.key, len).without(if is_shared { len } else { 0 })
     }
 
     /// Subtracts the size of a value that is already in memory from the memory demand.
@@ -218,28 +218,33 @@ impl CapacityDemand {
     pub(crate) fn operation(self, operation: &Operation<'_>) -> CapacityDemand {
         // Each argument is written to at most one of the keys.
         let mut argument_bytes: usize = operation.arguments.iter().map(|argument| argument.len() + 16).sum();
-        let add = |demand: CapacityDemand, own: &OperationKey<'_>| {
+        let add = |demand: CapacityDemand, operand: &OperationKey<'_>| {
             let edits_len = EDITS_SLACK_BYTES + std::mem::take(&mut argument_bytes);
-            demand.patch(&own.key, edits_len, edits_len + GROWTH_SLACK_BYTES, operation.adds_data)
+            demand.patch(&operand.key, edits_len, edits_len + GROWTH_SLACK_BYTES, operation.adds_data)
         };
-        operation.keys.iter().filter(|own| own.is_written).fold(self, add)
+        operation.keys.iter().filter(|operand| operand.is_written).fold(self, add)
     }
 
     pub(crate) fn delete(self, key: &Key<'_>) -> CapacityDemand {
         CapacityDemand { journal: self.journal.delete(key.len()), ..self }
     }
 
-    /// Adds the exact size of `mutation`. `gone` is the replaced version, if nothing will retain it.
-    pub(crate) fn mutation(self, key: &Key<'_>, mutation: &Mutation<'_>, gone: Option<Version<'_>>) -> CapacityDemand {
+    /// Adds the exact size of `mutation`. `replaced` is the replaced version, if nothing will retain it.
+    pub(crate) fn mutation(
+        self,
+        key: &Key<'_>,
+        mutation: &Mutation<'_>,
+        replaced: Option<Version<'_>>,
+    ) -> CapacityDemand {
         match mutation {
             Mutation::Put { value, content_type, .. } => {
-                let stays = gone.is_some_and(|version| version.record.value().as_ptr() == value.as_ptr());
-                self.put(key, value.len(), content_type.as_deref()).without(if stays { value.len() } else { 0 })
+                let is_shared = replaced.is_some_and(|version| version.record.value().as_ptr() == value.as_ptr());
+                self.put(key, value.len(), content_type.as_deref()).without(if is_shared { value.len() } else { 0 })
             }
             Mutation::Patch(patch) => {
                 let grown_bytes = patch.collection.node_bytes().saturating_sub(patch.base_bytes);
                 // A version that is retained keeps what the edits replace.
-                let kept_bytes = if gone.is_some() { 0 } else { patch.edits.len() };
+                let kept_bytes = if replaced.is_some() { 0 } else { patch.edits.len() };
                 self.patch(key, patch.edits.len(), grown_bytes.max(kept_bytes), patch.adds_data)
             }
             Mutation::Delete(_) => self.delete(key),
@@ -267,22 +272,26 @@ pub(crate) fn nominal_bytes(key: &Key<'_>, value_len: usize, content_type: Optio
 }
 
 impl DatabaseDelta {
-    /// Accounts for replacing the record `gone` with `change`.
-    pub(crate) fn replace(&mut self, gone: Option<Record<'_>>, change: &Change) {
-        if let Some(record) = gone {
+    /// Accounts for replacing the record `replaced` with `change`.
+    pub(crate) fn replace(&mut self, replaced: Option<Record<'_>>, change: &Change) {
+        if let Some(record) = replaced {
             self.count(record, -1);
             if let Some(tail) = record.collection_tail() {
-                tail.note_successor(if let Change::Put(draft) = change { draft.record().collection() } else { None });
+                tail.note_successor(if let Change::Put(new_record) = change {
+                    new_record.record().collection()
+                } else {
+                    None
+                });
             }
         }
-        if let Change::Put(draft) = change {
-            self.count(draft.record(), 1);
+        if let Change::Put(new_record) = change {
+            self.count(new_record.record(), 1);
         }
     }
 
-    /// Accounts for discarding the record `gone` and restoring the earlier record `back`.
-    pub(crate) fn restore(&mut self, gone: Option<Record<'_>>, back: Option<Record<'_>>) {
-        for (record, sign) in [(gone, -1), (back, 1)] {
+    /// Accounts for discarding the record `discarded` and restoring the earlier record `restored`.
+    pub(crate) fn restore(&mut self, discarded: Option<Record<'_>>, restored: Option<Record<'_>>) {
+        for (record, sign) in [(discarded, -1), (restored, 1)] {
             if let Some(record) = record {
                 self.count(record, sign);
             }
@@ -292,13 +301,15 @@ impl DatabaseDelta {
     /// Adds (`sign` = 1) or subtracts (`sign` = -1) the sizes of a record.
     #[inline(always)]
     fn count(&mut self, record: Record<'_>, sign: i64) {
-        let (key, value, bytes) = record.sizes();
-        let (key, value) = (key as i64, value as i64);
+        let (key_len, value_len, bytes) = record.sizes();
+        let key_bytes = key_len as i64;
+        let value_bytes = value_len as i64;
+
         self.keys += sign;
         self.expiring += sign * i64::from(record.has_expiry());
-        self.key_bytes += sign * key;
-        self.value_bytes += sign * value;
-        self.record_bytes += sign * (bytes as i64 - key - value);
+        self.key_bytes += sign * key_bytes;
+        self.value_bytes += sign * value_bytes;
+        self.record_bytes += sign * (bytes as i64 - key_bytes - value_bytes);
         if let Some(collection) = record.collection() {
             self.count_collection(collection, sign);
         }

@@ -29,12 +29,12 @@ use crate::durability::journal::Journal;
 use crate::index::{Change, Hashed, HomeBucket, Target};
 use crate::memory::limit;
 use crate::stats::Delta;
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 
 /// A write whose bucket is locked and whose record is built.
 struct Prepared<'g> {
     /// Holds the bucket's lock.
-    _home: HomeBucket<'g>,
+    _bucket: HomeBucket<'g>,
     target: Target<'g>,
     /// The change, until it is published.
     change: Option<Change>,
@@ -55,7 +55,7 @@ pub(crate) fn key_of<'c, 'k>(command: &'c Command<'k>) -> Option<&'c Key<'k>> {
 /// Commits as many of the first `commands` as possible, and passes their replies to `answer`. Returns their number. `hashed`
 /// holds the hash of each command's key. There must be at most 64 commands.
 pub(crate) fn commit(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     commands: &[Command<'_>],
     hashed: &[Hashed<'_>],
@@ -66,6 +66,7 @@ pub(crate) fn commit(
     if store.sequencer.keeps_versions() || store.sequencer.queues() && journal.is_none() {
         return 0;
     }
+
     let leadership_epoch = store.sequencer.leadership_epoch();
     let mut replies = std::mem::take(&mut worker.replies);
     let mut count = 0;
@@ -77,6 +78,7 @@ pub(crate) fn commit(
         }
         after_commits(store, worker, count);
         worker.trash.submit_if_full();
+
         let mut deletes = 0;
         for (mut reply, revision) in replies.drain(..).zip((first.0..).map(Revision)) {
             deletes += usize::from(matches!(reply, Reply::Deleted { .. }));
@@ -86,6 +88,7 @@ pub(crate) fn commit(
         worker.counters.sets(count - deletes);
         worker.counters.deletes(deletes, 0);
     }
+
     replies.clear();
     worker.replies = replies;
     count
@@ -94,7 +97,7 @@ pub(crate) fn commit(
 /// Runs one pass, and adds a reply for each commit to `replies`. Returns the first revision and a bit for each
 /// commit that added or removed a key, or `None` if nothing was committed.
 fn try_pass(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     journal: Option<&Journal>,
     commands: &[Command<'_>],
@@ -102,20 +105,25 @@ fn try_pass(
     replies: &mut Vec<Reply>,
 ) -> Option<(Revision, u64)> {
     let database = key_of(commands.first()?)?.database();
-    let mut memory_left = Some(limit::available_bytes(store, worker)).filter(|bytes| *bytes > 0)?;
+    let mut available_bytes = Some(limit::available_bytes(store, worker)).filter(|bytes| *bytes > 0)?;
+
     let guard = worker.reader.pin();
     let index = store.index_of(database);
     let root = index.newest(&guard);
-    let mut premise = CommitPreconditions::new(store, Roots::one(index, root), None, false, &guard);
+    let mut preconditions = CommitPreconditions::new(store, Roots::one(index, root), None, false, &guard);
     // A watch that has turned on queueing in the meantime must not miss these commits.
-    premise.is_queued = journal.is_some();
-    let (now, moment) = (premise.now, store.moment(premise.now));
-    let (mut prepared, mut delta) = (Vec::with_capacity(commands.len()), Delta::default());
+    preconditions.is_queued = journal.is_some();
+    let now = preconditions.now;
+    let moment = store.moment(now);
+
+    // Lock each command's bucket and build its record.
+    let mut prepared = Vec::with_capacity(commands.len());
+    let mut delta = Delta::default();
     worker.lane.staging.clear();
     for (command, hashed) in commands.iter().zip(keys) {
         let Some(key) = key_of(command).filter(|key| key.database() == database) else { break };
-        let Some(home) = index.try_lock(root, *hashed, &guard) else { break };
-        let current = Current::find(index, &home, *hashed, now, &guard);
+        let Some(bucket) = index.try_lock(root, *hashed, &guard) else { break };
+        let current = Current::find(index, &bucket, *hashed, now, &guard);
         if store.limits.check(command).is_err() || current.target.is_some_and(|target| !target.is_plain()) {
             break;
         }
@@ -123,35 +131,40 @@ fn try_pass(
         if current.is_stream() {
             break;
         }
+
         let Some(reply) = decide(store, command, &current, moment) else { break };
         let mutation = mutation(command, &reply, &current, moment);
         let demand = CapacityDemand::NONE.mutation(key, &mutation, None);
-        let Some(left) = memory_left.checked_sub(demand.memory_bytes) else { break };
-        memory_left = left;
+        let Some(remaining_bytes) = available_bytes.checked_sub(demand.memory_bytes) else { break };
+        available_bytes = remaining_bytes;
+
         if let Some(journal) = journal {
             let staging = &mut worker.lane.staging;
             if !staging.fits(demand.journal) {
                 break;
             }
             if journal.account.has_debt()
-                || staging.reserve(&journal.room, demand.journal, Purpose::Write, || store.sequencer.last()).is_err()
+                || staging.reserve(&journal.space, demand.journal, Purpose::Write, || store.sequencer.last()).is_err()
             {
                 return abandon(&prepared, keys);
             }
             stage(&mut worker.lane, key, &mutation, moment);
         }
-        let (change, expiry) = (mutation.change(key.as_bytes(), None), mutation.expiry());
-        current.record_access(&change, *hashed, &mut worker.uses);
+
+        let change = mutation.change(key.as_bytes(), None);
+        let expiry = mutation.expiry();
+        current.record_access(&change, *hashed, &mut worker.access_log);
         current.count(&change, delta.of(database));
         if !failpoint!(PassIgnoresExpiry) {
-            premise.earliest_expiry = premise.earliest_expiry.or(current.expiry());
+            preconditions.earliest_expiry = preconditions.earliest_expiry.or(current.expiry());
         }
-        premise.has_durations |= matches!(expiry, Some(Expiry::Elapsed(_)));
+        preconditions.has_durations |= matches!(expiry, Some(Expiry::Elapsed(_)));
+
         let target = current.target.unwrap_or_else(|| {
-            home.reserve(1, &guard);
-            home.vacant(index, *hashed, &guard)
+            bucket.reserve(1, &guard);
+            bucket.vacant(index, *hashed, &guard)
         });
-        prepared.push(Prepared { _home: home, target, change: Some(change), expiry });
+        prepared.push(Prepared { _bucket: bucket, target, change: Some(change), expiry });
         replies.push(reply);
     }
     if prepared.is_empty() {
@@ -159,7 +172,9 @@ fn try_pass(
     }
 
     let mut seq = store.sequencer.enter();
-    if seq.keeps_versions() && !failpoint!(NeedNotChecked) || premise.check(&mut seq, &delta, &worker.writer).is_err() {
+    if seq.keeps_versions() && !failpoint!(NeedNotChecked)
+        || preconditions.check(&mut seq, &delta, &worker.writer).is_err()
+    {
         drop(seq);
         return abandon(&prepared, keys);
     }
@@ -168,6 +183,7 @@ fn try_pass(
     });
     let first = seq.commit_each(&delta, journal.map(|_| &mut worker.lane), publishers);
     drop(seq);
+
     let mut counted = 0;
     for (at, write) in prepared.into_iter().enumerate() {
         counted |= u64::from(write.target.account(index, keys[at], write.expiry, &guard)) << at;
@@ -181,15 +197,19 @@ fn try_pass(
 /// Ends a pass that commits nothing.
 #[cold]
 fn abandon(prepared: &[Prepared<'_>], keys: &[Hashed<'_>]) -> Option<(Revision, u64)> {
-    prepared.iter().zip(keys).for_each(|(write, key)| write.target.abandon(*key));
+    for (write, key) in prepared.iter().zip(keys) {
+        write.target.abandon(*key);
+    }
     None
 }
 
 /// Returns a command's reply without its revision, or `None` if the command fails or changes nothing.
 #[inline]
-fn decide(store: &Store, command: &Command<'_>, current: &Current<'_>, moment: Moment) -> Option<Reply> {
-    let (revision, alive) = (Revision(0), current.alive);
+fn decide(store: &EngineState, command: &Command<'_>, current: &Current<'_>, moment: Moment) -> Option<Reply> {
+    let revision = Revision(0);
+    let alive = current.alive;
     let holds = |condition| condition::holds(condition, alive, store.epoch);
+
     match command {
         Command::Set(set) if holds(&set.condition) => Some(Reply::Set { revision, created: alive.is_none() }),
         Command::Delete(delete) if alive.is_some() && holds(&delete.condition) => {

@@ -64,10 +64,10 @@ mod tests {
     fn combined_position_takes_later_revision_and_earlier_epoch() {
         let [none, old, older, new] = [(0, 0), (1, 9), (1, 8), (2, 3)]
             .map(|(leadership_epoch, at)| Position::new(leadership_epoch, Revision(at)));
-        for (one, other, both) in
+        for (first, second, combined) in
             [(none, old, old), (older, old, old), (old, new, old), (new, older, older), (new, none, new)]
         {
-            assert_eq!((one.and(other), other.and(one)), (both, both));
+            assert_eq!((first.and(second), second.and(first)), (combined, combined));
         }
     }
 }

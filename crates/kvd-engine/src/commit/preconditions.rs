@@ -9,7 +9,7 @@ use crate::commit::sequencer::{SequencerGuard, Writer};
 use crate::index::{Index, Root};
 use crate::memory::reclaim::Guard;
 use crate::stats::Delta;
-use crate::store::Store;
+use crate::store::EngineState;
 
 pub(crate) struct Committed {
     /// The commit's revision or, if nothing changed, the newest revision at that time.
@@ -55,7 +55,7 @@ impl<'g> Roots<'g> {
 
 /// The assumptions of a commit that must be checked again under the sequencer lock.
 pub(super) struct CommitPreconditions<'a> {
-    store: &'a Store,
+    store: &'a EngineState,
     roots: Roots<'a>,
     unchanged: Option<(Databases, Revision)>,
     guard: &'a Guard<'a>,
@@ -76,15 +76,23 @@ impl<'a> CommitPreconditions<'a> {
     /// `has_durations` once it knows the mutations.
     #[inline]
     pub(super) fn new(
-        store: &'a Store,
+        store: &'a EngineState,
         roots: Roots<'a>,
         unchanged: Option<(Databases, Revision)>,
         is_applied: bool,
         guard: &'a Guard<'a>,
     ) -> Self {
-        let (now, is_queued) = (store.sequencer.now(), store.sequencer.queues());
-        let (earliest_expiry, has_durations) = (EarliestExpiry::NEVER, false);
-        Self { store, roots, unchanged, guard, now, earliest_expiry, has_durations, is_queued, is_applied }
+        Self {
+            store,
+            roots,
+            unchanged,
+            guard,
+            now: store.sequencer.now(),
+            earliest_expiry: EarliestExpiry::NEVER,
+            has_durations: false,
+            is_queued: store.sequencer.queues(),
+            is_applied,
+        }
     }
 
     /// Ends a commit that changes nothing, at the newest revision. Requests a retry if a database was cleared since its
@@ -111,16 +119,18 @@ impl<'a> CommitPreconditions<'a> {
         if !self.is_applied {
             writer.check(seq)?;
         }
+
         let now = seq.now();
-        let has_ended = self.earliest_expiry.is_past(now) && !failpoint!(NoExpiryRecheck);
-        let is_clock_set = now.offset_ms != self.now.offset_ms && !failpoint!(ClockNotChecked);
-        let is_missed = seq.queues() && !self.is_queued && !failpoint!(QueueNotChecked);
-        if has_ended || is_clock_set || is_missed || !self.roots.are_newest(self.guard) {
+        let has_expired = self.earliest_expiry.is_past(now) && !failpoint!(NoExpiryRecheck);
+        let has_clock_changed = now.offset_ms != self.now.offset_ms && !failpoint!(ClockNotChecked);
+        let lacks_batch = seq.queues() && !self.is_queued && !failpoint!(QueueNotChecked);
+        if has_expired || has_clock_changed || lacks_batch || !self.roots.are_newest(self.guard) {
             return Err(CommitAbort::Retry);
         }
         if let Some(unchanged) = self.unchanged {
             seq.check_unchanged(unchanged)?;
         }
+
         for part in delta.parts().filter(|part| part.database != Database::ZERO) {
             if !self.is_applied {
                 self.store.in_use.check_allowed(part.database)?;

@@ -38,7 +38,7 @@ use crate::index::{Commit, Hashed, HomeBucket, Target};
 use crate::large_commit;
 use crate::memory::reclaim::Guard;
 use crate::stats::Delta;
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 
 /// Checks that the reserved capacity covers what the commit needs.
 pub(crate) fn check_capacity(granted: &CapacityDemand, needed: CapacityDemand) -> Result<(), CommitAbort> {
@@ -60,20 +60,22 @@ pub(crate) enum Outcome {
 
 /// Commits a change to a single key. `decide` is called once per attempt, with the key's home bucket locked.
 pub(crate) fn commit_one<'c>(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     key: &'c Key<'_>,
-    room: &CapacityDemand,
+    demand: &CapacityDemand,
     decide: &mut impl FnMut(&Current<'_>, Moment, &CapacityDemand) -> Result<Option<Mutation<'c>>, CommitAbort>,
 ) -> Result<Outcome, Error> {
-    let (hashed, mut awaited) = (store.hash(key), [None; 2]);
-    let outcome = attempt(store, worker, room, |worker, space| {
+    let hashed = store.hash(key);
+    let mut awaited = [None; 2];
+    let outcome = attempt(store, worker, demand, |worker, space| {
         try_one(store, worker, key, hashed, space, |current, moment| {
-            let mutation = decide(current, moment, room)?;
+            let mutation = decide(current, moment, demand)?;
             awaited = mutation.as_ref().map_or([None; 2], |mutation| mutation.awaited_kinds(current.is_stream()));
             Ok(mutation)
         })
     })?;
+
     if let Outcome::Done(committed) = &outcome {
         for kind in awaited.into_iter().flatten() {
             store.blocked.wake(key, kind);
@@ -88,27 +90,30 @@ pub(crate) fn commit_one<'c>(
 
 /// Commits changes to several keys atomically. A key may be listed more than once but may be changed only once.
 pub(crate) fn commit_many<'c>(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     keys: &[&'c Key<'_>],
-    room: &CapacityDemand,
+    demand: &CapacityDemand,
     decide: &mut impl FnMut(&[Current<'_>], Moment, &CapacityDemand) -> Result<Mutations<'c>, CommitAbort>,
 ) -> Result<Outcome, Error> {
     free_replaced_nodes(store);
     let hashed: Vec<Hashed<'_>> = keys.iter().map(|key| store.hash(key)).collect();
     let database_of = |at: usize| keys[at].database();
     store.by_database(&hashed, database_of, |index, hashed| index.prefetch(hashed, &worker.reader.pin()));
-    let (mut presized, mut tries) = (Vec::new(), 0);
+
+    let mut presized = Vec::new();
     store.by_database(&hashed, database_of, |index, hashed| {
-        let new_keys = room.puts.min(hashed.len());
+        let new_keys = demand.puts.min(hashed.len());
         presized.extend(index.presize(new_keys, &worker.reader.pin(), &mut worker.trash).then_some((index, new_keys)));
     });
+
+    let mut tries = 0;
     let mut awaited = Vec::new();
-    let outcome = attempt(store, worker, room, |worker, space| {
+    let outcome = attempt(store, worker, demand, |worker, space| {
         tries += 1;
         large_commit::check_tries(worker, keys.len(), tries)?;
         try_many(store, worker, keys, &hashed, space, |current, moment| {
-            let mutations = decide(current, moment, room)?;
+            let mutations = decide(current, moment, demand)?;
             let kinds = mutations.iter().flat_map(|(at, mutation)| {
                 mutation.awaited_kinds(current[*at].is_stream()).into_iter().flatten().map(|kind| (*at, kind))
             });
@@ -116,11 +121,15 @@ pub(crate) fn commit_many<'c>(
             Ok(mutations)
         })
     });
+
     for (index, new_keys) in presized {
         index.end_presize(new_keys, &worker.reader.pin(), &mut worker.trash);
     }
+
     if let Ok(Outcome::Done(committed)) = &outcome {
-        awaited.into_iter().for_each(|(at, kind)| store.blocked.wake(keys[at], kind));
+        for (at, kind) in awaited {
+            store.blocked.wake(keys[at], kind);
+        }
         if committed.counted {
             store.by_database(&hashed, database_of, |index, hashed| resize(index, worker, hashed));
         }
@@ -130,45 +139,48 @@ pub(crate) fn commit_many<'c>(
 }
 
 /// Makes an empty commit, which gets a revision and appears in the journal and in watches.
-pub(crate) fn commit_empty(store: &Store, worker: &mut Worker) -> Result<(), Error> {
+pub(crate) fn commit_empty(store: &EngineState, worker: &mut Worker) -> Result<(), Error> {
     let space = Space::reserve(store, worker, BatchSize::EMPTY, Purpose::Delete)?;
-    let reign = store.sequencer.leadership_epoch();
-    let batch = space.encode((&mut worker.lane, &mut worker.space), None, &[], &worker.mark);
+    let leadership_epoch = store.sequencer.leadership_epoch();
+    let batch = space.encode((&mut worker.lane, &mut worker.encode_buffer), None, &[], &worker.mark);
+
     let mut seq = store.sequencer.enter();
     store.check_writable()?;
     seq.check_role(worker.is_applying)?;
     let batch = seq.queues().then_some(batch);
-    worker.position = Position::new(reign, seq.commit(&Delta::default(), batch, |_| {}));
+    let revision = seq.commit(&Delta::default(), batch, |_| {});
+    worker.position = Position::new(leadership_epoch, revision);
     drop(seq);
+
     after_commit(store, worker);
     Ok(())
 }
 
-/// Retries `try_it` until it succeeds or fails permanently. The attempt may have read commits that are not visible yet,
+/// Retries `try_commit` until it succeeds or fails permanently. The attempt may have read commits that are not visible yet,
 /// so this sets `worker.position` to the position that the response must wait for.
 fn attempt(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
-    room: &CapacityDemand,
-    mut try_it: impl FnMut(&mut Worker, Space) -> Result<Committed, CommitAbort>,
+    demand: &CapacityDemand,
+    mut try_commit: impl FnMut(&mut Worker, Space) -> Result<Committed, CommitAbort>,
 ) -> Result<Outcome, Error> {
     loop {
-        let space = Space::reserve(store, worker, room.journal, room.purpose)?;
-        let reign = store.sequencer.leadership_epoch();
-        match try_it(worker, space) {
+        let space = Space::reserve(store, worker, demand.journal, demand.purpose)?;
+        let leadership_epoch = store.sequencer.leadership_epoch();
+        match try_commit(worker, space) {
             Ok(committed) => {
-                worker.position = Position::new(reign, committed.revision);
+                worker.position = Position::new(leadership_epoch, committed.revision);
                 return Ok(Outcome::Done(committed));
             }
             Err(CommitAbort::Retry) => {}
             Err(CommitAbort::NeedsCapacity(needed)) => return Ok(Outcome::NeedsCapacity(needed)),
             Err(CommitAbort::Rejected(error)) => {
                 // These errors reveal no data, and must not wait for commits that will never become visible.
-                let shows_nothing = matches!(error, Error::Closed | Error::JournalFailed | Error::OutcomeUnknown);
-                if !shows_nothing && !failpoint!(RefusedAtOnce) {
+                let reveals_no_data = matches!(error, Error::Closed | Error::JournalFailed | Error::OutcomeUnknown);
+                if !reveals_no_data && !failpoint!(RefusedAtOnce) {
                     // The error may depend on commits that are not visible yet, so the response waits for the newest
                     // revision as of now.
-                    worker.position = Position::new(reign, store.sequencer.last());
+                    worker.position = Position::new(leadership_epoch, store.sequencer.last());
                 }
                 return Err(error);
             }
@@ -177,7 +189,7 @@ fn attempt(
 }
 
 fn try_one<'c>(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     key: &'c Key<'_>,
     hashed: Hashed<'_>,
@@ -187,36 +199,42 @@ fn try_one<'c>(
     let guard = worker.reader.pin();
     let index = store.index_of(key.database());
     let roots = Roots::one(index, index.newest(&guard));
-    let home = index.lock(roots.first.1, hashed, &guard);
-    let mut premise = CommitPreconditions::new(store, roots, worker.unchanged, worker.is_applying, &guard);
-    let now = premise.now;
-    let current = Current::find(index, &home, hashed, now, &guard);
-    let Some(mutation) = decide(&current, store.moment(now))? else { return premise.finish_without_changes() };
+    let bucket = index.lock(roots.first.1, hashed, &guard);
+
+    let mut preconditions = CommitPreconditions::new(store, roots, worker.unchanged, worker.is_applying, &guard);
+    let now = preconditions.now;
+    let current = Current::find(index, &bucket, hashed, now, &guard);
+    let Some(mutation) = decide(&current, store.moment(now))? else { return preconditions.finish_without_changes() };
+
+    // Build the record and the journal batch, and find the slot, before taking the sequencer lock.
     let time_ms = store.version_time(now, worker.applied_time_ms);
-    let (change, expiry) = (mutation.change(key.as_bytes(), time_ms), mutation.sweep_time(now));
+    let change = mutation.change(key.as_bytes(), time_ms);
+    let expiry = mutation.sweep_time(now);
     mutation.keep_for_watches(store, key);
-    premise.has_durations = matches!(mutation.expiry(), Some(Expiry::Elapsed(_)));
-    current.record_access(&change, hashed, &mut worker.uses);
-    let buffers = (&mut worker.lane, &mut worker.space);
-    let batch = premise.is_queued.then(|| space.encode(buffers, time_ms, &[mutation.effect(key, now)], &None));
-    premise.earliest_expiry = EarliestExpiry::NEVER.or(current.expiry());
+    preconditions.has_durations = matches!(mutation.expiry(), Some(Expiry::Elapsed(_)));
+    current.record_access(&change, hashed, &mut worker.access_log);
+    let buffers = (&mut worker.lane, &mut worker.encode_buffer);
+    let batch = preconditions.is_queued.then(|| space.encode(buffers, time_ms, &[mutation.effect(key, now)], &None));
+    preconditions.earliest_expiry = EarliestExpiry::NEVER.or(current.expiry());
+
     let target = current.target.unwrap_or_else(|| {
-        home.reserve(1, &guard);
-        home.vacant(index, hashed, &guard)
+        bucket.reserve(1, &guard);
+        bucket.vacant(index, hashed, &guard)
     });
     let mut delta = Delta::default();
     current.count(&change, delta.of(key.database()));
 
+    // Fast path: no reader needs the old version, so the record goes straight into the slot.
     if target.is_plain() && !store.sequencer.keeps_versions() {
         let mut seq = store.sequencer.enter();
-        if let Err(stop) = premise.check(&mut seq, &delta, &worker.writer) {
+        if let Err(abort) = preconditions.check(&mut seq, &delta, &worker.writer) {
             drop(seq);
             target.abandon(hashed);
-            return Err(stop);
+            return Err(abort);
         }
         if !seq.keeps_versions() || failpoint!(NeedNotChecked) {
-            let mut gone = None;
-            let publish = |revision| gone = target.replace(change, revision);
+            let mut replaced = None;
+            let publish = |revision| replaced = target.replace(change, revision);
             let revision;
             if failpoint!(RevisionOutsideSeq | QueuedOutsideSeq | CountedOutsideSeq) {
                 revision = faulty_steps::commit_in_two_steps(&store.sequencer, seq, &delta, batch, publish);
@@ -224,29 +242,33 @@ fn try_one<'c>(
                 revision = seq.commit(&delta, batch, publish);
                 drop(seq);
             }
+
             let counted = target.account(index, hashed, expiry, &guard);
-            drop(home);
-            if let Some(record) = gone {
+            drop(bucket);
+            if let Some(record) = replaced {
                 record.retire(&mut worker.trash);
             }
             return Ok(Committed { revision, changed: 1, counted });
         }
         // A reader registered in the meantime, so fall back to a version node.
     }
+
     if failpoint!(RollbackReinstalls)
         && let Some(publish) = target.reinstall_older(&change, &guard)
     {
         let revision = store.sequencer.enter().commit(&delta, batch, publish);
         return Ok(Committed { revision, changed: 1, counted: false });
     }
+
     target.install(change, None);
     let mut seq = store.sequencer.enter();
-    if let Err(stop) = premise.check(&mut seq, &delta, &worker.writer) {
+    if let Err(abort) = preconditions.check(&mut seq, &delta, &worker.writer) {
         drop(seq);
         target.undo(hashed, &guard, &mut worker.trash);
-        return Err(stop);
+        return Err(abort);
     }
     let revision = seq.commit(&delta, batch, |revision| target.set_revision(revision, &guard));
+
     seq.read_points(&mut worker.points);
     prune_target(store, index.database, &worker.points, &mut worker.trash, &target, &guard);
     let counted = target.account(index, hashed, expiry, &guard);
@@ -254,7 +276,7 @@ fn try_one<'c>(
 }
 
 fn try_many<'c>(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     keys: &[&'c Key<'_>],
     hashed: &[Hashed<'_>],
@@ -262,64 +284,73 @@ fn try_many<'c>(
     decide: impl FnOnce(&[Current<'_>], Moment) -> Result<Mutations<'c>, CommitAbort>,
 ) -> Result<Committed, CommitAbort> {
     let guard = worker.reader.pin();
-    let (roots, homes, home_of) = lock_many(store, keys, hashed, &guard)?;
+    let (roots, buckets, bucket_of) = lock_many(store, keys, hashed, &guard)?;
     let index_of = |at: usize| store.index_of(keys[at].database());
-    let mut premise = CommitPreconditions::new(store, roots, worker.unchanged, worker.is_applying, &guard);
-    let (now, is_queued) = (premise.now, premise.is_queued);
-    let find = |at: usize| -> Current<'_> { Current::find(index_of(at), &homes[home_of[at]], hashed[at], now, &guard) };
+
+    let mut preconditions = CommitPreconditions::new(store, roots, worker.unchanged, worker.is_applying, &guard);
+    let now = preconditions.now;
+    let is_queued = preconditions.is_queued;
+    let find =
+        |at: usize| -> Current<'_> { Current::find(index_of(at), &buckets[bucket_of[at]], hashed[at], now, &guard) };
     let mut current: Vec<Current<'_>> = (0..keys.len()).map(find).collect();
     let mutations = decide(&current, store.moment(now))?;
     if mutations.is_empty() {
-        return premise.finish_without_changes();
+        return preconditions.finish_without_changes();
     }
 
     // Reserve slots for all new keys first. That can move entries, so the affected keys are then looked up again.
-    let mut new_keys = vec![0; homes.len()];
+    let mut new_keys = vec![0; buckets.len()];
     for (at, _) in mutations.iter().filter(|(at, _)| current[*at].target.is_none()) {
-        new_keys[home_of[*at]] += 1;
+        new_keys[bucket_of[*at]] += 1;
     }
-    for (home, new_keys) in homes.iter().zip(&new_keys) {
+    for (bucket, new_keys) in buckets.iter().zip(&new_keys) {
         failpoint!(SlotsReservedPerKey, break);
-        home.reserve(*new_keys, &guard);
+        bucket.reserve(*new_keys, &guard);
     }
-    for (at, _) in mutations.iter().filter(|(at, _)| new_keys[home_of[*at]] > 0) {
+    for (at, _) in mutations.iter().filter(|(at, _)| new_keys[bucket_of[*at]] > 0) {
         current[*at] = find(*at);
     }
 
+    // Install a version node for each key. Readers ignore the nodes until `commit` has a revision.
     let commit = Commit::new();
     let time_ms = store.version_time(now, worker.applied_time_ms);
     let mut delta = Delta::default();
     let mut effects = Vec::with_capacity(if is_queued { mutations.len() } else { 0 });
     let mut targets: Vec<(Target<'_>, Option<Expiry>, usize)> = Vec::with_capacity(mutations.len());
     for (at, mutation) in mutations {
-        let (change, expiry) = (mutation.change(keys[at].as_bytes(), time_ms), mutation.sweep_time(now));
+        let change = mutation.change(keys[at].as_bytes(), time_ms);
+        let expiry = mutation.sweep_time(now);
         mutation.keep_for_watches(store, keys[at]);
-        premise.has_durations |= matches!(mutation.expiry(), Some(Expiry::Elapsed(_)));
-        current[at].record_access(&change, hashed[at], &mut worker.uses);
+        preconditions.has_durations |= matches!(mutation.expiry(), Some(Expiry::Elapsed(_)));
+        current[at].record_access(&change, hashed[at], &mut worker.access_log);
         if is_queued && !faulty_steps::is_forgotten(&mutation) {
             effects.push(mutation.effect(keys[at], now));
         }
         current[at].count(&change, delta.of(keys[at].database()));
+
         // Fill each slot before searching for the next, so that two new keys in one bucket cannot get the same slot.
-        let home = &homes[home_of[at]];
-        failpoint!(SlotsReservedPerKey, home.reserve(usize::from(current[at].target.is_none()), &guard));
-        let target = current[at].target.take().unwrap_or_else(|| home.vacant(index_of(at), hashed[at], &guard));
+        let bucket = &buckets[bucket_of[at]];
+        failpoint!(SlotsReservedPerKey, bucket.reserve(usize::from(current[at].target.is_none()), &guard));
+        let target = current[at].target.take().unwrap_or_else(|| bucket.vacant(index_of(at), hashed[at], &guard));
         target.install(change, Some(commit));
         targets.push((target, expiry, at));
     }
-    let buffers = (&mut worker.lane, &mut worker.space);
+    let buffers = (&mut worker.lane, &mut worker.encode_buffer);
     let batch = is_queued.then(|| space.encode(buffers, time_ms, &effects, &worker.mark));
 
-    let judged = if worker.expired_meanwhile.is_some() { &[] } else { &current[..] };
-    premise.earliest_expiry = judged.iter().map(Current::expiry).fold(EarliestExpiry::NEVER, EarliestExpiry::or);
+    let checked = if worker.expired_meanwhile.is_some() { &[] } else { &current[..] };
+    preconditions.earliest_expiry = checked.iter().map(Current::expiry).fold(EarliestExpiry::NEVER, EarliestExpiry::or);
     let mut seq = store.sequencer.enter();
-    if let Err(stop) = premise.check(&mut seq, &delta, &worker.writer) {
+    if let Err(abort) = preconditions.check(&mut seq, &delta, &worker.writer) {
         drop(seq);
         failpoint!(UndoForgetsSlot, targets.remove(0));
-        targets.iter().for_each(|(target, _, at)| target.undo(hashed[*at], &guard, &mut worker.trash));
+        for (target, _, at) in &targets {
+            target.undo(hashed[*at], &guard, &mut worker.trash);
+        }
         worker.trash.retire(commit.as_garbage());
-        return Err(stop);
+        return Err(abort);
     }
+
     if failpoint!(CommitKeyByKey) {
         for (target, ..) in &targets {
             seq.commit(&Delta::default(), None, |revision| target.set_revision(revision, &guard));
@@ -333,6 +364,7 @@ fn try_many<'c>(
     if let Some(expired) = &mut worker.expired_meanwhile {
         *expired = large_commit::expired_by(committed_at, keys, &current);
     }
+
     let mut counted = false;
     for (target, expiry, at) in &targets {
         let index = index_of(*at);
@@ -340,14 +372,15 @@ fn try_many<'c>(
         prune_target(store, index.database, &worker.points, &mut worker.trash, target, &guard);
         counted |= target.account(index, hashed[*at], *expiry, &guard);
     }
-    drop(homes);
+
+    drop(buckets);
     worker.trash.retire(commit.as_garbage());
     Ok(Committed { revision, changed: targets.len(), counted })
 }
 
 /// Locks the home buckets of all keys, in database order. The third result maps each key to the index of its bucket.
 fn lock_many<'g>(
-    store: &'g Store,
+    store: &'g EngineState,
     keys: &[&Key<'_>],
     hashed: &[Hashed<'_>],
     guard: &'g Guard<'_>,
@@ -355,24 +388,30 @@ fn lock_many<'g>(
     let index = store.index_of(keys.first().map_or(Database::ZERO, |key| key.database()));
     if keys.iter().all(|key| key.database() == index.database) {
         let root = index.newest(guard);
-        let (homes, home_of) = index.lock_many(root, hashed, guard);
-        return Ok((Roots::one(index, root), homes, home_of));
+        let (buckets, bucket_of) = index.lock_many(root, hashed, guard);
+        return Ok((Roots::one(index, root), buckets, bucket_of));
     }
-    let (mut roots, mut homes, mut home_of) = (Vec::new(), Vec::new(), vec![0; keys.len()]);
+
+    let mut roots = Vec::new();
+    let mut buckets = Vec::new();
+    let mut bucket_of = vec![0; keys.len()];
     let database_of = |at: usize| keys[at].database();
     store.by_database(hashed, database_of, |index, hashed| {
         let root = index.newest(guard);
-        let (own_homes, own_home_of) = index.lock_many(root, hashed, guard);
+        let (database_buckets, database_bucket_of) = index.lock_many(root, hashed, guard);
         let positions = (0..keys.len()).filter(|at| database_of(*at) == index.database);
-        positions.zip(own_home_of).for_each(|(at, home)| home_of[at] = homes.len() + home);
-        homes.extend(own_homes);
+        for (at, bucket) in positions.zip(database_bucket_of) {
+            bucket_of[at] = buckets.len() + bucket;
+        }
+        buckets.extend(database_buckets);
         roots.push((index, root));
     });
     let roots = Roots { first: roots.remove(0), others: roots };
+
     // A clear replaces its roots one at a time under the sequencer lock. No read or error may be based on a mix of old
     // and new roots.
     let seq = store.sequencer.enter();
     let are_newest = roots.are_newest(guard);
     drop(seq);
-    if are_newest { Ok((roots, homes, home_of)) } else { Err(CommitAbort::Retry) }
+    if are_newest { Ok((roots, buckets, bucket_of)) } else { Err(CommitAbort::Retry) }
 }

@@ -150,8 +150,11 @@ impl Queue {
             self.before = queue.before.take();
             full.push(std::mem::take(&mut queue.newest));
         }
+
         let mut batches = Vec::with_capacity(self.newest.len() + full.iter().map(Vec::len).sum::<usize>());
-        full.into_iter().rev().for_each(|block| batches.extend(block));
+        for block in full.into_iter().rev() {
+            batches.extend(block);
+        }
         batches.append(&mut self.newest);
         batches
     }
@@ -179,12 +182,13 @@ mod tests {
                 if queue.is_nearly_full() {
                     queue.push_block(Box::new(Queue::with_block()));
                 }
-                let places = queue.newest.capacity();
+                let capacity = queue.newest.capacity();
                 let mut batch = Batch::new(Encoded::new(&[]).unwrap(), None);
                 batch.revision = Revision(revision);
                 queue.push(batch);
-                assert_eq!(queue.newest.capacity(), places);
+                assert_eq!(queue.newest.capacity(), capacity);
             }
+
             assert_eq!(queue.is_empty(), count == 0);
             let revisions: Vec<u64> = queue.take_all().iter().map(|batch| batch.revision.0).collect();
             assert_eq!(revisions, (1..=count as u64).collect::<Vec<_>>());

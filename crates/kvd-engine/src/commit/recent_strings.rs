@@ -64,7 +64,8 @@ impl RecentStrings {
     /// Keeps the result of a write that is about to commit. The key's bucket must be locked. If the write does not commit, the
     /// next write with the same base replaces its result.
     pub(crate) fn add(&self, key: &Key<'_>, base: Revision, result: &Collection, feed: &ChangeFeed) {
-        let (id, mut state) = ((base, key.borrow().into_owned()), self.lock());
+        let id = (base, key.borrow().into_owned());
+        let mut state = self.lock();
         if state.versions.insert(id.clone(), result.clone()).is_none() {
             let bytes = result.node_bytes() - result.inherited_bytes();
             let whole_bytes = result.len() as u64;

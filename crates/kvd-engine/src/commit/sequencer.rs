@@ -95,7 +95,7 @@ struct State {
 /// A guard for the sequencer lock.
 pub(crate) struct SequencerGuard<'a> {
     state: MutexGuard<'a, State>,
-    sequence: &'a Sequencer,
+    sequencer: &'a Sequencer,
 }
 
 /// A read horizon that reloads the visible revision on every check.
@@ -110,18 +110,18 @@ impl Horizon for Visible<'_> {
 
 impl Sequencer {
     pub(crate) fn new(visibility: Visibility, history: usize, transactions_max: usize, queues: bool) -> Sequencer {
-        let (pins, queue) = (Vec::with_capacity(INITIAL_PINS), Queue::default());
         let state = State {
             last: 0,
             sealed: 0,
             databases: Default::default(),
-            pins,
+            pins: Vec::with_capacity(INITIAL_PINS),
             transactions: 0,
-            queue,
+            queue: Queue::default(),
             lanes: Lanes::default(),
             time: LockedClockState::default(),
             read_only: None,
         };
+
         Sequencer {
             state: Mutex::new(state),
             visible: AtomicU64::new(0),
@@ -144,7 +144,7 @@ impl Sequencer {
     }
 
     pub(crate) fn enter(&self) -> SequencerGuard<'_> {
-        SequencerGuard { state: lock(&self.state), sequence: self }
+        SequencerGuard { state: lock(&self.state), sequencer: self }
     }
 
     /// Returns the newest revision that readers see (VISIBLE).
@@ -239,8 +239,9 @@ impl Sequencer {
     /// Updates the store's time. Monotonic time only advances, but system time can move in either direction.
     pub(crate) fn tick(&self, now: impl FnOnce(Now) -> Now) {
         let mut seq = self.enter();
-        let (now, is_decided) = (now(self.now()), seq.is_all_visible());
-        self.clocks.tick(&mut seq.state.time, now, is_decided);
+        let now = now(self.now());
+        let is_all_visible = seq.is_all_visible();
+        self.clocks.tick(&mut seq.state.time, now, is_all_visible);
     }
 
     /// Lets the reader time advance without waiting for commits, while the journal is stalled or has failed.
@@ -270,31 +271,37 @@ impl Sequencer {
     fn pin_at(&self, is_transaction: bool, at_last: bool, revision: impl Fn(&State) -> u64) -> Option<Arc<Pinned>> {
         // Allocate and free only outside the sequencer lock.
         let mut pinned = Arc::new(Pinned::new(is_transaction));
-        let mut room = Vec::new();
+        let mut spare_pins = Vec::new();
         loop {
             let mut seq = self.enter();
             let state = &mut *seq.state;
             if is_transaction && state.transactions >= self.transactions_max {
                 return None;
             }
-            let pins = state.pins.len();
-            if pins == state.pins.capacity() {
-                if room.capacity() <= pins {
+
+            let pin_count = state.pins.len();
+            if pin_count == state.pins.capacity() {
+                if spare_pins.capacity() <= pin_count {
                     drop(seq);
-                    room = Vec::with_capacity(2 * (pins + 1));
+                    spare_pins = Vec::with_capacity(2 * (pin_count + 1));
                     continue;
                 }
-                room.append(&mut state.pins);
-                std::mem::swap(&mut room, &mut state.pins);
+                spare_pins.append(&mut state.pins);
+                std::mem::swap(&mut spare_pins, &mut state.pins);
             }
-            let new = Arc::get_mut(&mut pinned).expect("the pin is not shared yet");
-            new.reign = self.leadership_epoch();
-            (new.revision, new.now) = match self.follows() {
-                false => (Revision(revision(state)), if at_last { self.now() } else { self.clocks.readers() }),
+
+            let pin = Arc::get_mut(&mut pinned).expect("the pin is not shared yet");
+            pin.leadership_epoch = self.leadership_epoch();
+            if self.follows() {
                 // A follower never reads above the visible revision, because those commits may be discarded.
-                true => (self.visible(), self.clocks.readers()),
-            };
-            let at = state.pins.partition_point(|other| other.revision <= new.revision);
+                pin.revision = self.visible();
+                pin.now = self.clocks.readers();
+            } else {
+                pin.revision = Revision(revision(state));
+                pin.now = if at_last { self.now() } else { self.clocks.readers() };
+            }
+
+            let at = state.pins.partition_point(|other| other.revision <= pin.revision);
             state.pins.insert(at, Arc::clone(&pinned));
             state.transactions += usize::from(is_transaction);
             seq.note_oldest();
@@ -346,6 +353,7 @@ impl Sequencer {
         if spare.is_nearly_full() {
             *spare = Queue::with_block();
         }
+
         let mut seq = self.enter();
         seq.state.sealed = seq.state.last;
         self.clocks.seal(&mut seq.state.time);
@@ -356,6 +364,7 @@ impl Sequencer {
         }
         self.is_queue_short.store(false, Ordering::Relaxed); // Relaxed: the flag only suggests growing the queue
         drop(seq);
+
         (sealed, spare.take_all())
     }
 
@@ -383,8 +392,12 @@ impl Sequencer {
     /// shared.
     pub(crate) fn resume(&self, last: Revision, now: Now) {
         let mut seq = self.enter();
-        (seq.state.last, seq.state.sealed) = (last.0, last.0);
-        seq.state.databases.iter_mut().for_each(|sizes| sizes.changed_at = last);
+        seq.state.last = last.0;
+        seq.state.sealed = last.0;
+        for sizes in &mut seq.state.databases {
+            sizes.changed_at = last;
+        }
+
         // Release: these atomic stores pair with the loads in `last` and `visible`.
         self.last.store(last.0, Ordering::Release);
         self.visible.store(last.0, Ordering::Release); // Release: pairs with the load in `visible`
@@ -399,22 +412,23 @@ impl Sequencer {
         if revision.0 < seq.state.sealed {
             return; // part of a group cannot become visible, because its intermediate versions may be pruned
         }
+
         if revision > self.visible() {
             self.visible.store(revision.0, injectable(Ordering::Release)); // Release: pairs with the load in `visible`
-            let is_decided = seq.is_all_visible();
-            self.clocks.advance_reader_time(&mut seq.state.time, is_decided);
+            let is_all_visible = seq.is_all_visible();
+            self.clocks.advance_reader_time(&mut seq.state.time, is_all_visible);
         }
     }
 }
 
 impl SequencerGuard<'_> {
     pub(crate) fn now(&self) -> Now {
-        self.sequence.now()
+        self.sequencer.now()
     }
 
     /// Returns whether all commits are visible.
     fn is_all_visible(&self) -> bool {
-        self.sequence.visible().0 == self.state.last
+        self.sequencer.visible().0 == self.state.last
     }
 
     /// Records that the next commit sets a relative TTL.
@@ -424,12 +438,14 @@ impl SequencerGuard<'_> {
 
     /// Returns whether this commit must be queued. A commit that has prepared no batch must then retry.
     pub(crate) fn queues(&self) -> bool {
-        self.sequence.queues() // the flag cannot change here, because it is written under the sequencer lock
+        self.sequencer.queues() // the flag cannot change here, because it is written under the sequencer lock
     }
 
     /// Returns whether a reader may need the versions that the next commit replaces.
     pub(crate) fn keeps_versions(&self) -> bool {
-        self.sequence.visibility == Visibility::WhenDurable || self.sequence.history > 0 || !self.state.pins.is_empty()
+        self.sequencer.visibility == Visibility::WhenDurable
+            || self.sequencer.history > 0
+            || !self.state.pins.is_empty()
     }
 
     /// Copies the revisions at which readers may still read into `points`, and releases the sequencer lock.
@@ -439,12 +455,14 @@ impl SequencerGuard<'_> {
     pub(crate) fn read_points(mut self, points: &mut ReadPoints) {
         // Make space for the pins plus VISIBLE and SEALED.
         while points.points.capacity() < self.state.pins.len() + 2 {
-            let (sequence, needed) = (self.sequence, self.state.pins.len() + 2);
+            let sequencer = self.sequencer;
+            let needed = self.state.pins.len() + 2;
             drop(self);
             points.points = Vec::with_capacity(2 * needed);
-            self = sequence.enter();
+            self = sequencer.enter();
         }
-        let visible = self.sequence.visible().0;
+
+        let visible = self.sequencer.visible().0;
         let sealed = if failpoint!(PruneIgnoresSealed) { visible } else { self.state.sealed.max(visible) };
         points.points.clear();
         points.points.extend(self.state.pins.iter().map(|pin| pin.revision.0));
@@ -453,9 +471,11 @@ impl SequencerGuard<'_> {
                 points.points.insert(at, point);
             }
         }
+
         points.visible = visible;
-        let depth = self.sequence.depth();
-        (points.history, points.forgotten) = (depth.older, depth.forgotten);
+        let depth = self.sequencer.depth();
+        points.history = depth.older;
+        points.forgotten = depth.forgotten;
     }
 
     /// Removes a pin from the list. Its owner still holds a reference, so nothing is freed under the lock.
@@ -467,6 +487,6 @@ impl SequencerGuard<'_> {
 
     fn note_oldest(&mut self) {
         let oldest = self.state.pins.first().map_or(u64::MAX, |pin| pin.revision.0);
-        self.sequence.oldest_pin.store(oldest, Ordering::Release); // Release: pairs with the load in `oldest_read_point`
+        self.sequencer.oldest_pin.store(oldest, Ordering::Release); // Release: pairs with the load in `oldest_read_point`
     }
 }

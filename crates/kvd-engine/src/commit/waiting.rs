@@ -64,8 +64,8 @@ pub(crate) enum Halt {
 
 impl ResponseWaiters {
     /// Returns the result for a response at `position`, or `None` if it must keep waiting.
-    fn outcome(&self, sequence: &Sequencer, position: Position) -> Option<Result<(), Error>> {
-        match sequence.is_visible(position) {
+    fn outcome(&self, sequencer: &Sequencer, position: Position) -> Option<Result<(), Error>> {
+        match sequencer.is_visible(position) {
             Some(true) => Some(Ok(())),
             Some(false) if self.halt == Halt::None => None,
             _ => Some(Err(Error::OutcomeUnknown)),
@@ -88,57 +88,68 @@ impl Default for Waiting {
 impl Waiting {
     /// Blocks until `position` is visible. Returns [`Error::OutcomeUnknown`] if the commit was discarded or visibility
     /// has stalled.
-    pub(crate) fn wait(&self, sequence: &Sequencer, position: Position) -> Result<(), Error> {
-        if sequence.is_visible(position) == Some(true) {
+    pub(crate) fn wait(&self, sequencer: &Sequencer, position: Position) -> Result<(), Error> {
+        if sequencer.is_visible(position) == Some(true) {
             return Ok(());
         }
-        let mut answers = lock(&self.responses);
+
+        let mut responses = lock(&self.responses);
         loop {
-            if let Some(outcome) = answers.outcome(sequence, position) {
+            if let Some(outcome) = responses.outcome(sequencer, position) {
                 return outcome;
             }
-            answers.threads += 1;
-            answers = self.reached.wait(answers).unwrap_or_else(std::sync::PoisonError::into_inner);
-            answers.threads -= 1;
+            responses.threads += 1;
+            responses = self.reached.wait(responses).unwrap_or_else(std::sync::PoisonError::into_inner);
+            responses.threads -= 1;
         }
     }
 
     /// Wakes the waiters whose revision is now visible, or all waiters if visibility has stalled.
-    pub(crate) fn wake(&self, sequence: &Sequencer, halt: Halt) {
-        let mut answers = lock(&self.responses);
-        if answers.halt != Halt::Permanent {
-            answers.halt = halt;
+    pub(crate) fn wake(&self, sequencer: &Sequencer, halt: Halt) {
+        let mut responses = lock(&self.responses);
+        if responses.halt != Halt::Permanent {
+            responses.halt = halt;
         }
-        let rest = match sequence.visible().0.checked_add(1).filter(|_| answers.halt == Halt::None) {
-            Some(next) => answers.waiting.split_off(&(Revision(next), 0)),
-            None => BTreeMap::new(),
+
+        let next = sequencer.visible().0.checked_add(1);
+        let still_waiting = match next {
+            Some(next) if responses.halt == Halt::None => responses.waiting.split_off(&(Revision(next), 0)),
+            _ => BTreeMap::new(),
         };
-        let (reached, threads) = (std::mem::replace(&mut answers.waiting, rest), answers.threads);
-        drop(answers);
+        let reached = std::mem::replace(&mut responses.waiting, still_waiting);
+        let threads = responses.threads;
+        drop(responses);
+
         if threads > 0 {
             self.reached.notify_all();
         }
-        reached.into_values().for_each(Waker::wake);
+        for waker in reached.into_values() {
+            waker.wake();
+        }
     }
 
     /// Wakes all waiters after commits were discarded.
     pub(crate) fn wake_all(&self) {
-        let mut answers = lock(&self.responses);
-        let (waiting, threads) = (std::mem::take(&mut answers.waiting), answers.threads);
-        drop(answers);
+        let mut responses = lock(&self.responses);
+        let waiting = std::mem::take(&mut responses.waiting);
+        let threads = responses.threads;
+        drop(responses);
+
         if threads > 0 {
             self.reached.notify_all();
         }
-        waiting.into_values().for_each(Waker::wake);
+        for waker in waiting.into_values() {
+            waker.wake();
+        }
     }
 
     /// Wakes the flusher if enough commits are queued. This costs a single load while the flusher is awake.
-    pub(crate) fn notify_flusher(&self, sequence: &Sequencer) {
+    pub(crate) fn notify_flusher(&self, sequencer: &Sequencer) {
         // Acquire: pairs with the atomic store in `wait_for_commits`. Both threads pass the sequencer lock, so at least
         // one sees the other's write.
         let wakes_at = self.wakes_at.load(Ordering::Acquire);
         // AcqRel: the swap lets only one of the concurrent commits wake the flusher.
-        if wakes_at != AWAKE && sequence.last().0 >= wakes_at && self.wakes_at.swap(AWAKE, Ordering::AcqRel) != AWAKE {
+        if wakes_at != AWAKE && sequencer.last().0 >= wakes_at && self.wakes_at.swap(AWAKE, Ordering::AcqRel) != AWAKE {
             self.wake_flusher();
         }
     }
@@ -149,6 +160,7 @@ impl Waiting {
         flusher.is_notified = true;
         let task = flusher.task.take();
         drop(flusher);
+
         match task {
             Some(task) => task.wake(),
             None => self.flusher_condvar.notify_one(),
@@ -156,35 +168,39 @@ impl Waiting {
     }
 
     /// Like `wait_for_commits`, for a task.
-    pub(crate) fn poll_commits(&self, sequence: &Sequencer, count: u64, context: &Context<'_>) -> Poll<()> {
-        let sealed = sequence.sealed();
+    pub(crate) fn poll_commits(&self, sequencer: &Sequencer, count: u64, context: &Context<'_>) -> Poll<()> {
+        let sealed = sequencer.sealed();
         self.wakes_at.store(sealed.0 + count, Ordering::Release); // Release: pairs with the load in `notify_flusher`
-        let is_queued = sequence.queued_after(sealed) >= count;
+        let is_queued = sequencer.queued_after(sealed) >= count;
+
         let mut flusher = lock(&self.flusher);
         if !std::mem::take(&mut flusher.is_notified) && !is_queued {
             flusher.task = Some(context.waker().clone());
             return Poll::Pending;
         }
+
         self.wakes_at.store(AWAKE, Ordering::Release); // Release: pairs with the load in `notify_flusher`
         Poll::Ready(())
     }
 
     /// Blocks the flusher until `count` commits are queued, it is woken explicitly, or `timeout` passes. Returns false
     /// on a timeout.
-    pub(crate) fn wait_for_commits(&self, sequence: &Sequencer, count: u64, timeout: Duration) -> bool {
-        let sealed = sequence.sealed();
+    pub(crate) fn wait_for_commits(&self, sequencer: &Sequencer, count: u64, timeout: Duration) -> bool {
+        let sealed = sequencer.sealed();
         self.wakes_at.store(sealed.0 + count, Ordering::Release); // Release: pairs with the load in `notify_flusher`
-        let mut is_woken = sequence.queued_after(sealed) >= count;
-        let mut bell = lock(&self.flusher);
-        while !is_woken && !bell.is_notified {
+        let mut is_woken = sequencer.queued_after(sealed) >= count;
+
+        let mut flusher = lock(&self.flusher);
+        while !is_woken && !flusher.is_notified {
             let (guard, waited) =
-                self.flusher_condvar.wait_timeout(bell, timeout).unwrap_or_else(std::sync::PoisonError::into_inner);
-            bell = guard;
+                self.flusher_condvar.wait_timeout(flusher, timeout).unwrap_or_else(std::sync::PoisonError::into_inner);
+            flusher = guard;
             if waited.timed_out() {
                 break;
             }
         }
-        is_woken |= std::mem::take(&mut bell.is_notified);
+
+        is_woken |= std::mem::take(&mut flusher.is_notified);
         self.wakes_at.store(AWAKE, Ordering::Release); // Release: pairs with the load in `notify_flusher`
         is_woken
     }
@@ -192,24 +208,26 @@ impl Waiting {
     /// Polls whether `position` is visible. If it is not, registers the task's waker under `ticket`.
     pub(crate) fn poll(
         &self,
-        sequence: &Sequencer,
+        sequencer: &Sequencer,
         position: Position,
         ticket: &mut Option<u64>,
         context: &Context<'_>,
     ) -> Poll<Result<(), Error>> {
-        if sequence.is_visible(position) == Some(true) {
+        if sequencer.is_visible(position) == Some(true) {
             return Poll::Ready(Ok(()));
         }
-        let mut answers = lock(&self.responses);
+
+        let mut responses = lock(&self.responses);
         // The injected bug skips this second check under the lock.
         if !failpoint!(CheckedThenRegistered)
-            && let Some(outcome) = answers.outcome(sequence, position)
+            && let Some(outcome) = responses.outcome(sequencer, position)
         {
             return Poll::Ready(outcome);
         }
-        let number = *ticket.get_or_insert(answers.next);
-        answers.next = answers.next.max(number + 1);
-        answers.waiting.insert((position.revision(), number), context.waker().clone());
+
+        let number = *ticket.get_or_insert(responses.next);
+        responses.next = responses.next.max(number + 1);
+        responses.waiting.insert((position.revision(), number), context.waker().clone());
         Poll::Pending
     }
 

@@ -13,13 +13,13 @@ use crate::store::Engine;
 /// On a store with a journal, a watch that is behind also depends on [`Engine::load_for_watches`].
 pub struct Watch {
     engine: Engine,
-    place: FeedCursor,
+    cursor: FeedCursor,
 }
 
 impl Watch {
     /// Returns the revision just before the next one that this watch will deliver.
     pub fn place(&self) -> Revision {
-        Revision(self.place.next.0 - 1)
+        Revision(self.cursor.next.0 - 1)
     }
 
     /// Returns how many bytes of commits the watch can fall behind without losing any.
@@ -39,23 +39,27 @@ impl Watch {
 
     /// Advances the watch past `revision`.
     pub fn advance_past(&mut self, revision: Revision) {
-        self.place.next = self.place.next.max(Revision(revision.0 + 1));
+        self.cursor.next = self.cursor.next.max(Revision(revision.0 + 1));
     }
 
-    /// Polls for up to `most` commits, in order. The same commits are returned until
+    /// Polls for up to `count_max` commits, in order. The same commits are returned until
     /// [`advance_past`](Watch::advance_past) advances the watch.
     ///
     /// Returns an empty list once all commits are read and [`Engine::end_watches`] was called, and [`NotRetained`] if the
     /// watch has fallen too far behind.
-    pub fn poll_commits(&mut self, context: &mut Context<'_>, most: usize) -> Poll<Result<Vec<Change>, NotRetained>> {
+    pub fn poll_commits(
+        &mut self,
+        context: &mut Context<'_>,
+        count_max: usize,
+    ) -> Poll<Result<Vec<Change>, NotRetained>> {
         let store = self.engine.parts();
-        store.changes.poll(&store.sequencer, &mut self.place, context, most)
+        store.changes.poll(&store.sequencer, &mut self.cursor, context, count_max)
     }
 }
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        self.engine.parts().changes.leave(&mut self.place);
+        self.engine.parts().changes.leave(&mut self.cursor);
     }
 }
 
@@ -68,9 +72,9 @@ impl Engine {
     /// [`flush`](Engine::flush) from then on.
     pub fn watch(&self, from: Option<Revision>) -> Result<Watch, NotRetained> {
         let store = self.parts();
-        let place = store.changes.join(&store.sequencer, from)?;
+        let cursor = store.changes.join(&store.sequencer, from)?;
         store.recent_strings.trim(&store.changes);
-        Ok(Watch { engine: self.clone(), place })
+        Ok(Watch { engine: self.clone(), cursor })
     }
 
     /// Returns the paged string that `patch` produced at `revision`, or `None` if that version is no longer available.
@@ -81,7 +85,8 @@ impl Engine {
             let (mut reader, _trash) = store.collector.join();
             let guard = reader.pin();
             let version = store.index_of(key.database()).get(store.hash(key), At(revision), &guard)?;
-            version.record.collection().filter(|_| version.revision == revision).cloned()
+            let collection = version.record.collection()?;
+            (version.revision == revision).then(|| collection.clone())
         })
     }
 

@@ -188,6 +188,7 @@ impl DiskAccount {
             peak_data_bytes: [0; 2],
             idle_snapshots: 0,
         };
+
         state.update(sizes);
         *locked(&self.state) = Some(state);
     }

@@ -7,7 +7,7 @@ use kvd_journal::Error;
 
 use crate::durability::disk_budget::{DiskBudget, Sizes};
 use crate::durability::journal::Journal;
-use crate::store::{Engine, Store};
+use crate::store::{Engine, EngineState};
 
 /// Segments grow with the data and the journal, up to this size.
 const SEGMENT_BYTES_MAX: u64 = 64 << 20;
@@ -15,17 +15,17 @@ const SEGMENT_BYTES_MAX: u64 = 64 << 20;
 /// The most journal for watches that the budget covers. A larger `watch.retain_bytes` adds to the disk usage.
 const WATCHED_BYTES_MAX: u64 = 64 << 20;
 
-fn sizes(store: &Store, journal: &Journal) -> Sizes {
+fn sizes(store: &EngineState, journal: &Journal) -> Sizes {
     Sizes {
         data_bytes: store.snapshot_bytes(),
         journal_bytes: journal.bytes_since_snapshot(),
         written_bytes: journal.bytes(),
-        preallocated_bytes: journal.room.free_bytes(),
+        preallocated_bytes: journal.space.free_bytes(),
     }
 }
 
 /// Updates the store's account and the size of its next segments.
-pub(super) fn update(store: &Store, journal: &Journal) {
+pub(super) fn update(store: &EngineState, journal: &Journal) {
     if !journal.account.is_open() {
         return;
     }
@@ -33,11 +33,11 @@ pub(super) fn update(store: &Store, journal: &Journal) {
     journal.account.update(sizes);
 
     let segment_bytes = (sizes.data_bytes / 16).max(sizes.journal_bytes / 8);
-    journal.room.set_segment_bytes(segment_bytes.min(SEGMENT_BYTES_MAX));
+    journal.space.set_segment_bytes(segment_bytes.min(SEGMENT_BYTES_MAX));
 }
 
 /// Like `update`, but does nothing if the journal has hardly grown.
-pub(super) fn update_after_append(store: &Store, journal: &Journal) {
+pub(super) fn update_after_append(store: &EngineState, journal: &Journal) {
     if journal.account.is_outdated(journal.bytes()) {
         update(store, journal);
     }

@@ -32,21 +32,21 @@ use crate::commit::waiting::Halt;
 use crate::durability::disk_usage;
 use crate::durability::journal::{Journal, WriterState};
 use crate::durability::pause::Pause;
-use crate::store::{Engine, Store};
+use crate::store::{Engine, EngineState};
 use crate::sync::{MutexGuard, Ordering, lock};
 
 /// Exclusive access to the journal writer. A panic while it is held fails the journal, because waiters would otherwise
 /// block forever on commits that are never written.
 struct WriterGuard<'a> {
     journal: &'a Journal,
-    store: &'a Store,
-    end: MutexGuard<'a, Option<WriterState>>,
+    store: &'a EngineState,
+    writer_state: MutexGuard<'a, Option<WriterState>>,
 }
 
 impl Drop for WriterGuard<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            *self.end = None;
+            *self.writer_state = None;
             self.journal
                 .fail(self.store, "the journal writer panicked because of a bug in kvd; see the log".to_owned());
         }
@@ -81,7 +81,7 @@ pub struct Durability {
 
 impl Journal {
     /// Runs one flush on the calling thread. `must_sync` forces an fsync regardless of the policy.
-    pub(super) fn flush(&self, store: &Store, now_ms: u64, must_sync: bool) -> Result<Flushed, JournalError> {
+    pub(super) fn flush(&self, store: &EngineState, now_ms: u64, must_sync: bool) -> Result<Flushed, JournalError> {
         if let Some(log) = self.log() {
             log.wait_for_space();
             return Ok(Flushed::default());
@@ -92,17 +92,17 @@ impl Journal {
     /// Runs `work` with exclusive access to the writer. An error fails the journal.
     fn write<T>(
         &self,
-        store: &Store,
+        store: &EngineState,
         work: impl FnOnce(&mut WriterState) -> Result<T, JournalError>,
     ) -> Result<T, JournalError> {
-        let mut alone = WriterGuard { journal: self, store, end: lock(&self.writer_state) };
-        let Some(writer_state) = &mut *alone.end else { return Err(JournalError::Closed) };
+        let mut guard = WriterGuard { journal: self, store, writer_state: lock(&self.writer_state) };
+        let Some(writer_state) = &mut *guard.writer_state else { return Err(JournalError::Closed) };
         self.note_failure(store, work(writer_state))
     }
 
     fn flush_locked(
         &self,
-        store: &Store,
+        store: &EngineState,
         writer_state: &mut WriterState,
         now_ms: u64,
         must_sync: bool,
@@ -111,6 +111,7 @@ impl Journal {
         let batch_bytes: u64 = batches.iter().map(Batch::memory_bytes).sum();
         let (runs, lane_bytes) = writer_state.spare_lanes.merge(batches.into_iter().map(into_journal).collect());
         let commits = runs.iter().map(|run| run.commits().count()).sum::<u64>() as usize;
+
         if commits > 0 || writer_state.writer.has_unwritten() {
             writer_state.is_marked = false;
             writer_state.unwritten_bytes += batch_bytes + lane_bytes;
@@ -124,6 +125,7 @@ impl Journal {
             }
             writer_state.unpublished.extend(result?);
         }
+
         failpoint!(WatchedBeforeSync, store.changes.add_journaled(std::mem::take(&mut writer_state.unpublished)));
         if must_sync {
             writer_state.writer.sync()?;
@@ -131,6 +133,7 @@ impl Journal {
             writer_state.writer.sync_if_due(now_ms)?;
         }
         self.publish(store, writer_state);
+
         let pause = match writer_state.writer.ensure_space(|| store.snapshot_bytes()) {
             Ok(has_begun) => {
                 // Starting a new segment fsyncs the old one, which may have made more commits durable.
@@ -146,21 +149,22 @@ impl Journal {
     }
 
     /// Makes durable commits visible to readers, wakes their waiters, and publishes them to watches.
-    fn publish(&self, store: &Store, writer_state: &mut WriterState) {
+    fn publish(&self, store: &EngineState, writer_state: &mut WriterState) {
         // Hold commits back until the next snapshot if a journal file was removed (recovery would not find them) or the
         // system clock was changed (keys would expire at the wrong time).
         let is_held = writer_state.writer.lost() > self.newest_snapshot() || store.sequencer.clocks.blocks_syncs();
         if !is_held {
             self.make_visible(store, &writer_state.writer);
         }
+
         // A group that did not fit on the disk completely is not visible yet.
-        let is_seen = !is_held && store.sequencer.visible() >= writer_state.writer.durable();
-        if is_seen || store.sequencer.is_visibility_immediate() {
+        let is_visible = !is_held && store.sequencer.visible() >= writer_state.writer.durable();
+        if is_visible || store.sequencer.is_visibility_immediate() {
             store.changes.add_journaled(std::mem::take(&mut writer_state.unpublished));
         }
     }
 
-    fn make_visible(&self, store: &Store, writer: &Writer) {
+    fn make_visible(&self, store: &EngineState, writer: &Writer) {
         let durable = writer.durable();
         self.durable.store(durable.0, Ordering::Relaxed); // Relaxed: statistics only; readers use the visible revision
         if failpoint!(VisibleIsLast) {
@@ -168,6 +172,7 @@ impl Journal {
         } else {
             store.sequencer.make_visible(durable);
         }
+
         let halt = if writer.has_unwritten() { Halt::Temporary } else { Halt::None };
         if halt == Halt::Temporary {
             store.sequencer.detach_reader_time();
@@ -177,15 +182,15 @@ impl Journal {
 
     /// Fails the journal permanently if `result` is an error. The sequencer then rejects all commits, and all waiters
     /// are woken.
-    fn note_failure<T>(&self, store: &Store, result: Result<T, JournalError>) -> Result<T, JournalError> {
+    fn note_failure<T>(&self, store: &EngineState, result: Result<T, JournalError>) -> Result<T, JournalError> {
         if let Err(error) = &result {
             self.fail(store, error.to_string());
         }
         result
     }
 
-    fn fail(&self, store: &Store, why: String) {
-        if self.failure.set(why).is_ok() {
+    fn fail(&self, store: &EngineState, reason: String) {
+        if self.failure.set(reason).is_ok() {
             store.fail();
             failpoint!(FailureShowsAll, store.sequencer.make_all_visible());
             store.waiting.wake(&store.sequencer, Halt::Permanent);
@@ -193,7 +198,7 @@ impl Journal {
     }
 
     /// Makes durable commits visible, including those that were held back until a snapshot.
-    pub(crate) fn publish_again(&self, store: &Store) -> Result<(), JournalError> {
+    pub(crate) fn publish_again(&self, store: &EngineState) -> Result<(), JournalError> {
         if self.is_member() {
             return Ok(()); // in a cluster, the quorum determines visibility
         }
@@ -205,11 +210,11 @@ impl Journal {
 
     /// Switches to a new segment after the current one was found damaged, so that the next snapshot does not depend on
     /// it. Any error that is not transient fails the journal.
-    pub(crate) fn leave_segment(&self, store: &Store) -> Result<(), JournalError> {
+    pub(crate) fn leave_segment(&self, store: &EngineState) -> Result<(), JournalError> {
         self.write(store, |writer_state| match writer_state.writer.leave_segment() {
             Err(error) if error.is_transient() => Ok(Err(error)),
-            left => {
-                left?;
+            result => {
+                result?;
                 self.publish(store, writer_state);
                 Ok(Ok(()))
             }
@@ -228,8 +233,14 @@ impl Journal {
             || lock(&self.writer_state).as_ref().is_some_and(|writer_state| writer_state.writer.has_begun())
     }
 
+    /// Returns the failure that the space allocator has recorded, or `None` on a cluster member.
+    fn space_failure(&self) -> Option<&String> {
+        let failure = self.space.failure()?;
+        (!self.is_member()).then_some(failure)
+    }
+
     /// Flushes and fsyncs all commits so far, and returns the durable revision.
-    pub(crate) fn sync(&self, store: &Store, now_ms: u64) -> Result<Revision, JournalError> {
+    pub(crate) fn sync(&self, store: &EngineState, now_ms: u64) -> Result<Revision, JournalError> {
         self.write(store, |writer_state| {
             self.flush_locked(store, writer_state, now_ms, true)?;
             Ok(writer_state.writer.durable())
@@ -246,9 +257,11 @@ fn into_journal(batch: Batch) -> kvd_journal::Batch {
 /// because the Raft log drains the queue or because visibility is waiting for a snapshot or disk space.
 ///
 /// Fails if the store no longer accepts commits.
-pub(crate) fn catch_up(store: &Store) -> Result<bool, Error> {
+pub(crate) fn catch_up(store: &EngineState) -> Result<bool, Error> {
     let Some(journal) = store.durable.get() else { return Ok(store.sequencer.is_visibility_immediate()) };
-    let (must_sync, last) = (!store.sequencer.is_visibility_immediate(), store.sequencer.last());
+    let must_sync = !store.sequencer.is_visibility_immediate();
+    let last = store.sequencer.last();
+
     // Ignore the result, because `check_writable` reports any failure of this flush.
     let _ = journal.flush(store, store.sequencer.now().elapsed_ms, must_sync);
     store.check_writable().map(|()| store.sequencer.visible() >= last)
@@ -286,7 +299,8 @@ impl Engine {
     ///
     /// Every error is permanent. Panics if the store has no journal.
     pub fn mark(&self, now_ms: u64) -> Result<(), JournalError> {
-        let (store, journal) = (self.parts(), self.journal());
+        let store = self.parts();
+        let journal = self.journal();
         journal.write(store, |writer_state| {
             if writer_state.is_marked || journal.policy == Policy::Off {
                 return Ok(());
@@ -343,7 +357,9 @@ impl Engine {
     ///
     /// Fails if the journal has failed, now or earlier. Panics if the store has no journal.
     pub fn finish(&self, now_ms: u64) -> Result<(), JournalError> {
-        let (store, journal) = (self.parts(), self.journal());
+        let store = self.parts();
+        let journal = self.journal();
+
         journal.flush(store, now_ms, true)?;
         let Some(writer_state) = lock(&journal.writer_state).take() else { return Err(JournalError::Closed) };
         journal.note_failure(store, writer_state.writer.close(store.wall_ms(now_ms)))
@@ -354,7 +370,9 @@ impl Engine {
     ///
     /// Do not call it while a snapshot is being taken. Panics if the store has no journal.
     pub fn lost_file(&self) -> Option<(String, String)> {
-        let (store, journal) = (self.parts(), self.journal());
+        let store = self.parts();
+        let journal = self.journal();
+
         // Check the active segment first: if the journal has to switch segments, `check_files` then reports the gap.
         // `write` records any failure.
         let _ = journal.write(store, |writer_state| writer_state.writer.check_name());
@@ -379,11 +397,11 @@ impl Engine {
             durable: Revision(journal.durable.load(Ordering::Relaxed)), // Relaxed: the value is only a statistic
             snapshot: (snapshot > 0).then_some(Revision(snapshot)),
             journal_bytes: journal.bytes_since_snapshot(),
-            is_full: journal.room.is_full(),
+            is_full: journal.space.is_full(),
             // Consult the space allocator too, because a flush records a pause or failure only after clients have been
             // rejected.
-            pause: journal.room.stall_reason().map(Pause::Unwritten).or_else(|| lock(&journal.pause).clone()),
-            failure: journal.failure.get().or(journal.room.failure().filter(|_| !journal.is_member())).cloned(),
+            pause: journal.space.stall_reason().map(Pause::Unwritten).or_else(|| lock(&journal.pause).clone()),
+            failure: journal.failure.get().or(journal.space_failure()).cloned(),
         })
     }
 }

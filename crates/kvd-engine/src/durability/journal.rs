@@ -17,7 +17,7 @@ pub(crate) struct Journal {
     pub(crate) writer_state: Mutex<Option<WriterState>>,
     /// The Raft log that replaces the writer on a cluster member. Set once, before the first commit.
     log: Option<OnceLock<Arc<dyn ReplicatedLog>>>,
-    pub(crate) room: Arc<JournalSpace>,
+    pub(crate) space: Arc<JournalSpace>,
     pub(crate) snapshots: Snapshots,
     pub(crate) account: DiskAccount,
     /// Whether a snapshot is being taken.
@@ -82,7 +82,7 @@ impl Journal {
         Journal {
             writer_state: Mutex::new(None),
             log: None,
-            room: writer.room(),
+            space: writer.room(),
             snapshots: writer.snapshots(),
             account: DiskAccount::default(),
             has_snapshot_begun: AtomicBool::new(false),
@@ -103,7 +103,7 @@ impl Journal {
     }
 
     pub(crate) fn set_log(&self, log: Arc<dyn ReplicatedLog>) {
-        let is_set = self.log.as_ref().is_some_and(|own| own.set(log).is_ok());
+        let is_set = self.log.as_ref().is_some_and(|cell| cell.set(log).is_ok());
         assert!(is_set, "the log is set once, and only on a cluster member");
     }
 

@@ -21,7 +21,7 @@ use crate::index::{self, Change, Hashed, HistoryLimits, Index, OwnedRecord, Read
 use crate::memory::reclaim::{Guard, Trash};
 use crate::memory::usage;
 use crate::stats::Delta;
-use crate::store::{Engine, Store, Worker};
+use crate::store::{Engine, EngineState, Worker};
 use crate::sync::{AtomicU64, Mutex, Ordering, lock};
 
 /// The number of keys that are prefetched together.
@@ -58,9 +58,12 @@ pub(crate) fn snapshot(
     threads: usize,
     progress: &(dyn Fn(u64) + Sync),
 ) -> Result<(), Error> {
-    let (next, loaded) = (AtomicUsize::new(0), AtomicU64::new(0));
+    let next = AtomicUsize::new(0);
+    let loaded = AtomicU64::new(0);
     let failure: Mutex<Option<Error>> = Mutex::new(None);
-    let (runs, parts) = (snapshot.piece_runs_count(), snapshot.piece_runs_count() + snapshot.chunks_count());
+    let runs = snapshot.piece_runs_count();
+    let parts = runs + snapshot.chunks_count();
+
     let work = || {
         let mut worker = engine.worker();
         loop {
@@ -68,6 +71,7 @@ pub(crate) fn snapshot(
             if index >= parts || lock(&failure).is_some() {
                 return;
             }
+
             let count = match index.checked_sub(runs) {
                 None => pieces::run(engine.parts(), &mut worker, snapshot, index),
                 Some(index) => chunk(engine, &mut worker, snapshot, index),
@@ -81,12 +85,14 @@ pub(crate) fn snapshot(
             }
         }
     };
+
     std::thread::scope(|scope| {
         for _ in 1..threads.min(parts) {
             scope.spawn(work);
         }
         work();
     });
+
     match lock(&failure).take() {
         Some(error) => Err(error),
         None => Ok(()),
@@ -97,14 +103,19 @@ pub(crate) fn snapshot(
 fn chunk(engine: &Engine, worker: &mut Worker, snapshot: &Snapshot, index: usize) -> Result<u64, Error> {
     let chunk = snapshot.chunk(index)?;
     let store = engine.parts();
+
     if store.history.is_loaded()
         && let Some(histories) = chunk.histories()?
     {
-        let (count, mut delta) = (histories.len() as u64, Delta::default());
-        histories.into_iter().for_each(|one| history(store, worker, one, &mut delta));
+        let count = histories.len() as u64;
+        let mut delta = Delta::default();
+        for key_history in histories {
+            history(store, worker, key_history, &mut delta);
+        }
         end(store, worker, &delta)?;
         return Ok(count);
     }
+
     let mut window = Window::new(engine, worker, Part::ALL);
     let mut count = 0;
     for entry in chunk.entries() {
@@ -127,12 +138,15 @@ pub(crate) fn block(
     tail: Option<&SkippedPatches>,
 ) -> Result<(), Error> {
     engine.parts().heap.throttle(groups.iter().map(Group::bytes).sum(), &mut worker.throttle_debt);
+
     let mut window = Window::new(engine, worker, part);
     for group in groups {
         group.effects(|stamp, effect| match effect {
             Effect::Clear(database) => {
                 window.clear(database, stamp.revision)?;
-                tail.iter().for_each(|tail| tail.note_cleared(database));
+                if let Some(tail) = tail {
+                    tail.note_cleared(database);
+                }
                 Ok(())
             }
             effect => window.add(Loaded { stamp, effect, source: Some(Source { group, tail }) }),
@@ -151,7 +165,7 @@ struct Loaded<'b> {
 
 /// A buffer of effects that are prefetched together and applied in order.
 struct Window<'e, 'b> {
-    store: &'e Store,
+    store: &'e EngineState,
     worker: &'e mut Worker,
     part: Part,
     effects: Vec<Loaded<'b>>,
@@ -187,22 +201,27 @@ impl<'e, 'b> Window<'e, 'b> {
     /// contain, are kept.
     fn clear(&mut self, database: Database, revision: Revision) -> Result<(), Error> {
         self.apply()?;
-        let (store, worker) = (self.store, &mut *self.worker);
+        let store = self.store;
+        let worker = &mut *self.worker;
         store.history.begin_at(revision);
-        let mut walk = Scan::new(store, worker, database);
+
+        let mut scan = Scan::new(store, worker, database);
         loop {
             let mut older = Vec::new();
-            let found = walk.histories(store, worker, HistoryLimits::default(), |key, past| {
+            let has_more = scan.histories(store, worker, HistoryLimits::default(), |key, past| {
                 if past.versions.first().is_some_and(|newest| newest.revision < revision) {
                     older.push(key.to_vec());
                 }
             });
-            older.iter().for_each(|key| erase(store, worker, store.index_of(database), key, &mut self.delta));
-            match found {
+            for key in &older {
+                erase(store, worker, store.index_of(database), key, &mut self.delta);
+            }
+
+            match has_more {
                 Ok(true) => {}
                 Ok(false) => return Ok(()),
                 // Restarting the scan is safe, because erased keys are not found again.
-                Err(_) => walk = Scan::new(store, worker, database),
+                Err(_) => scan = Scan::new(store, worker, database),
             }
         }
     }
@@ -214,39 +233,41 @@ impl<'e, 'b> Window<'e, 'b> {
 }
 
 /// Adds `delta` to the store's totals and checks the memory limit.
-fn end(store: &Store, worker: &mut Worker, delta: &Delta) -> Result<(), Error> {
+fn end(store: &EngineState, worker: &mut Worker, delta: &Delta) -> Result<(), Error> {
     store.sequencer.enter().count(delta);
     worker.trash.submit_if_full();
     usage::check_loading(store, worker)
 }
 
 fn apply(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     part: Part,
     effects: &[Loaded<'_>],
     delta: &mut Delta,
 ) -> Result<(), Error> {
     let mut keys: Vec<Hashed<'_>> = Vec::with_capacity(effects.len());
-    let mut own: Vec<&Loaded<'_>> = Vec::with_capacity(effects.len());
-    for one in effects {
-        let key = store.hash(key_of(&one.effect));
+    let mut selected: Vec<&Loaded<'_>> = Vec::with_capacity(effects.len());
+    for loaded in effects {
+        let key = store.hash(key_of(&loaded.effect));
         if part.has(key) {
             keys.push(key);
-            own.push(one);
+            selected.push(loaded);
         }
     }
+
     let guard = worker.reader.pin();
-    store.by_database(&keys, |at| key_of(&own[at].effect).database(), |index, keys| index.prefetch(keys, &guard));
+    store.by_database(&keys, |at| key_of(&selected[at].effect).database(), |index, keys| index.prefetch(keys, &guard));
     let mut counted = Vec::with_capacity(keys.len());
-    for (at, one) in own.into_iter().enumerate() {
-        if apply_one(store, &guard, &mut worker.trash, keys[at], one, delta)? {
+    for (at, loaded) in selected.into_iter().enumerate() {
+        if apply_one(store, &guard, &mut worker.trash, keys[at], loaded, delta)? {
             keys[counted.len()] = keys[at];
-            counted.push(key_of(&one.effect).database());
+            counted.push(key_of(&loaded.effect).database());
         }
     }
     keys.truncate(counted.len());
     drop(guard);
+
     store.by_database(&keys, |at| counted[at], |index, keys| cleanup::resize(index, worker, keys));
     cleanup::after_commit(store, worker);
     Ok(())
@@ -257,7 +278,7 @@ fn key_of<'e>(effect: &'e Effect<'_>) -> &'e Key<'e> {
 }
 
 /// Returns the index for `key`, and marks its database as in use.
-fn index_for<'s>(store: &'s Store, key: &Key<'_>) -> &'s Index {
+fn index_for<'s>(store: &'s EngineState, key: &Key<'_>) -> &'s Index {
     store.in_use.add(key.database());
     store.index_of(key.database())
 }
@@ -280,7 +301,8 @@ fn change_of(effect: &Effect<'_>, time_ms: Option<u64>) -> Change {
 /// Returns when the expiry sweep must visit a key after `change`.
 fn sweep_time(change: &Change) -> Option<Expiry> {
     let Change::Put(owned) = change else { return None };
-    let (expiry, collection) = (owned.record().expiry(), owned.record().collection());
+    let expiry = owned.record().expiry();
+    let collection = owned.record().collection();
     // All loaded expiries are system times, so their order does not depend on the current time.
     collection.map_or(expiry, |collection| index::sweep_time(expiry, collection, Now::default()))
 }
@@ -288,7 +310,7 @@ fn sweep_time(change: &Change) -> Option<Expiry> {
 /// Applies an effect unless the key already has this revision or a newer one. Returns whether the number of keys in the
 /// index changed. With history enabled, retains the same versions as the original commit did.
 fn apply_one(
-    store: &Store,
+    store: &EngineState,
     guard: &Guard<'_>,
     trash: &mut Trash,
     key: Hashed<'_>,
@@ -296,18 +318,21 @@ fn apply_one(
     delta: &mut Delta,
 ) -> Result<bool, Error> {
     let is_edit = matches!(effect, Effect::Patch { base: Some(_), .. });
-    if let Some(tail) = source.and_then(|source| source.tail).filter(|_| !is_edit) {
+    if !is_edit && let Some(tail) = source.and_then(|source| source.tail) {
         tail.note_replaced(key_of(effect));
     }
+
     let index = index_for(store, key_of(effect));
-    let home = index.lock(index.newest(guard), key, guard);
-    let (target, newest) = home.find(index, key, guard);
-    let has = target.map_or(Revision(0), |target| target.head_revision(guard));
-    let is_newer = has < stamp.revision || failpoint!(ReplayedByPlace) || is_edit && failpoint!(PatchAppliedTwice);
+    let bucket = index.lock(index.newest(guard), key, guard);
+    let (target, newest) = bucket.find(index, key, guard);
+    let stored_revision = target.map_or(Revision(0), |target| target.head_revision(guard));
+    let is_newer =
+        stored_revision < stamp.revision || failpoint!(ReplayedByPlace) || is_edit && failpoint!(PatchAppliedTwice);
     if !is_newer || newest.is_none() && matches!(effect, Effect::Delete { .. }) {
         return Ok(false);
     }
-    let time_ms = stamp.time_ms.filter(|_| store.history.is_loaded());
+
+    let time_ms = if store.history.is_loaded() { stamp.time_ms } else { None };
     let change = match (effect, source) {
         (Effect::Patch { .. }, Some(source)) => {
             match patch::replay(store, *source, (stamp.revision, time_ms), effect, newest)? {
@@ -319,9 +344,10 @@ fn apply_one(
     };
     let expiry = sweep_time(&change);
     delta.of(index.database).replace(newest.map(|version| version.record), &change);
+
     let target = target.unwrap_or_else(|| {
-        home.reserve(1, guard);
-        home.vacant(index, key, guard)
+        bucket.reserve(1, guard);
+        bucket.vacant(index, key, guard)
     });
     if store.history.is_loaded() {
         let HistoryLimits { older, forgotten } = store.depth();
@@ -338,11 +364,12 @@ fn apply_one(
 }
 
 /// Loads a key with its older versions, up to the configured history depth.
-fn history(store: &Store, worker: &mut Worker, one: History<'static>, delta: &mut Delta) {
-    let History { key, mut versions, is_cut } = one;
-    let wanted = store.depth().older + 1;
-    let is_cut = is_cut || versions.len() > wanted;
-    versions.truncate(wanted);
+fn history(store: &EngineState, worker: &mut Worker, key_history: History<'static>, delta: &mut Delta) {
+    let History { key, mut versions, is_cut } = key_history;
+    let versions_max = store.depth().older + 1;
+    let is_cut = is_cut || versions.len() > versions_max;
+    versions.truncate(versions_max);
+
     let change = |version: &Version| {
         let change = match &version.content {
             Content::Put { value, content_type, expires_at_ms } => {
@@ -364,7 +391,7 @@ fn history(store: &Store, worker: &mut Worker, one: History<'static>, delta: &mu
 
 /// Inserts a new key with its versions, oldest first.
 fn insert(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     key: &Key<'_>,
     changes: Vec<(Revision, Change)>,
@@ -374,36 +401,42 @@ fn insert(
     if !changes.iter().any(|(_, change)| matches!(change, Change::Put(_))) {
         return; // a history with only deletions is not worth keeping
     }
+
     let newest = &changes.last().expect("the history is not empty").1;
-    let (index, expiry) = (index_for(store, key), sweep_time(newest));
+    let index = index_for(store, key);
+    let expiry = sweep_time(newest);
     delta.of(index.database).replace(None, newest);
+
     let hashed = index.hash(key.as_bytes());
     let guard = worker.reader.pin();
-    let home = index.lock(index.newest(&guard), hashed, &guard);
-    home.reserve(1, &guard);
-    let target = home.vacant(index, hashed, &guard);
+    let bucket = index.lock(index.newest(&guard), hashed, &guard);
+    bucket.reserve(1, &guard);
+    let target = bucket.vacant(index, hashed, &guard);
     target.fill(changes.into_iter(), is_cut, &guard);
     if let Some(revision) = target.deleted_at(&guard) {
         store.history.note_deleted(revision, index.database, target.hash());
     }
     let counted = target.account(index, hashed, expiry, &guard);
-    drop(home);
+    drop(bucket);
     drop(guard);
+
     cleanup::resize(index, worker, &[hashed][..usize::from(counted)]);
     cleanup::after_commit(store, worker);
 }
 
 /// Removes a key and all its versions.
-fn erase(store: &Store, worker: &mut Worker, index: &Index, key: &[u8], delta: &mut Delta) {
+fn erase(store: &EngineState, worker: &mut Worker, index: &Index, key: &[u8], delta: &mut Delta) {
     let hashed = index.hash(key);
     let guard = worker.reader.pin();
-    let home = index.lock(index.newest(&guard), hashed, &guard);
-    let (Some(target), newest) = home.find(index, hashed, &guard) else { return };
+    let bucket = index.lock(index.newest(&guard), hashed, &guard);
+    let (Some(target), newest) = bucket.find(index, hashed, &guard) else { return };
+
     delta.of(index.database).replace(newest.map(|version| version.record), &Change::Delete(Removal::default()));
     target.erase(&guard, &mut worker.trash);
     let counted = target.account(index, hashed, None, &guard);
-    drop(home);
+    drop(bucket);
     drop(guard);
+
     cleanup::resize(index, worker, &[hashed][..usize::from(counted)]);
     cleanup::after_commit(store, worker);
 }

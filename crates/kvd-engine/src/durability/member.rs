@@ -46,10 +46,12 @@ impl Engine {
         let config = Config { visibility: Visibility::WhenDurable, journal: true, ..config };
         // The Raft log issues and reports its own fsyncs.
         let options = Options { policy: Policy::Off, ..options };
+
         let (engine, replayed, shared) = recover::member(config, disk, options, threads, progress)?;
         let report = replayed.report().clone();
         let (applied, shared) = shared.expect("a member has a snapshot");
         let writer = replayed.resume(now_ms)?;
+
         let store = engine.parts();
         let jumps = recover::known_jumps(&report, shared.revision);
         store.changes.resume(shared.revision, &jumps);
@@ -60,6 +62,7 @@ impl Engine {
         // Cluster time comes from the log. The local clock may be ahead, and the store's time can never go back.
         store.sequencer.resume(shared.revision, Now::at(0));
         store.sequencer.follow();
+
         let journal = Journal::for_member(&writer, report.journal_bytes, shared.revision);
         assert!(store.durable.set(journal).is_ok(), "a store is recovered once");
         Ok(Member { engine, applied, shared, writer, report })

@@ -16,13 +16,13 @@ pub enum Pause {
 impl Pause {
     /// Converts a transient journal error to a pause. Returns `None` for a permanent error.
     pub(crate) fn of(error: &Error) -> Option<Pause> {
-        let told = match error {
+        let variant = match error {
             Error::DiskFull { .. } => Pause::Space,
             Error::Shortage { .. } => Pause::System,
             Error::Unwritten { .. } => Pause::Unwritten,
             _ => return None,
         };
-        Some(told(error.to_string()))
+        Some(variant(error.to_string()))
     }
 
     /// Returns the message for the operator.

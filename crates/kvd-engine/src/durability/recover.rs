@@ -59,6 +59,7 @@ impl Engine {
     ) -> Result<(Engine, Report), Error> {
         let visibility = if options.policy == Policy::Always { Visibility::WhenDurable } else { Visibility::Immediate };
         let config = Config { visibility, journal: true, ..config };
+
         let mut recovery = Recovery::open(disk, options)?;
         if config.history > 0 {
             recovery = recovery.keep_history();
@@ -66,6 +67,7 @@ impl Engine {
         let (engine, replayed) = Loader::new(config, threads, progress, None).load(recovery)?;
         let report = replayed.report().clone();
         let writer = replayed.resume(now_ms)?;
+
         let store = engine.parts();
         let mut jumps = report.jumps.clone();
         if writer.last() > report.last {
@@ -77,8 +79,9 @@ impl Engine {
         }
         store.history.resume(jumps);
         store.sequencer.resume(writer.last(), Now::at(now_ms));
+
         let journal = Journal::new(writer, options.policy, report.journal_bytes, report.snapshot);
-        let is_full = journal.room.is_full();
+        let is_full = journal.space.is_full();
         assert!(store.durable.set(journal).is_ok(), "a store is recovered once");
         if is_full {
             // Flush once so that the status reports how much disk space is missing.
@@ -92,10 +95,13 @@ impl Engine {
     /// Fails if the snapshot is damaged or needs more memory than allowed.
     pub fn from_snapshot(config: Config, snapshot: Option<&Snapshot>) -> Result<Engine, Error> {
         let Some(snapshot) = snapshot else { return Ok(Engine::open(config)) };
-        let (epoch, mut loader) = (config.epoch, Loader::new(config, 1, &|_| {}, None));
+
+        let epoch = config.epoch;
+        let mut loader = Loader::new(config, 1, &|_| {}, None);
         loader.begin(epoch, Some(snapshot))?;
         snapshot.tail().try_for_each(|group| loader.group(group?, ReplayProgress::default()))?;
         let engine = loader.replay.expect("loading has started").end()?;
+
         let revision = snapshot.shared().map_or(snapshot.revision(), |shared| shared.revision);
         engine.parts().sequencer.resume(revision, Now::at(0));
         Ok(engine)
@@ -131,9 +137,9 @@ pub(crate) fn member(
 /// Returns the ranges of skipped revisions that a member's snapshot records. Gaps in the journal's numbering are
 /// ignored, because a member's journal is numbered by Raft log index instead of by revision.
 pub(crate) fn known_jumps(report: &Report, revision: Revision) -> Vec<Jump> {
-    let known = report.jumps.iter().filter(|jump| report.has_history && jump.to <= revision);
-    let known: Vec<Jump> = known.copied().collect();
-    if known.is_empty() { vec![Jump::unknown_before(revision)] } else { known }
+    let jumps = report.jumps.iter().filter(|jump| report.has_history && jump.to <= revision);
+    let jumps: Vec<Jump> = jumps.copied().collect();
+    if jumps.is_empty() { vec![Jump::unknown_before(revision)] } else { jumps }
 }
 
 /// A recovery in progress.
@@ -186,6 +192,7 @@ impl Load for Loader<'_> {
             drop(replay.end());
         }
         self.loading = Loading::default();
+
         let config = Config { epoch, ..self.config.clone() };
         if let Some((member, location)) = &mut self.member {
             let shared = snapshot.and_then(|snapshot| Some((snapshot.revision(), snapshot.shared()?.clone())));
@@ -195,7 +202,9 @@ impl Load for Loader<'_> {
             self.replay = Some(Replay::new(Engine::to_load(config, 0), self.threads));
             return Ok(());
         };
-        let (keys, limit) = (snapshot.entries_count(), config.memory_bytes_max);
+
+        let keys = snapshot.entries_count();
+        let limit = config.memory_bytes_max;
         // The scan can have found both a key that was evicted during the snapshot and the key that replaced it. Every such
         // new key is also in the tail, and needs at most twice its encoded size.
         let entries_limit = limit.saturating_add(limit.min(2 * snapshot.tail_bytes()));
@@ -203,19 +212,23 @@ impl Load for Loader<'_> {
             // Check the memory limit up front: loading can take minutes and end in an out-of-memory kill. A snapshot
             // with history cannot be estimated, because the retained size is known only after loading. Neither can
             // the members of collections, which are checked piece by piece.
-            let values = snapshot.entries_bytes().saturating_sub(keys * (ENTRY_BYTES - usage::RECORD_HEADER_BYTES_MIN));
-            usage::check_loaded(values + keys * index::KEY_BYTES, entries_limit)?;
+            let value_bytes =
+                snapshot.entries_bytes().saturating_sub(keys * (ENTRY_BYTES - usage::RECORD_HEADER_BYTES_MIN));
+            usage::check_loaded(value_bytes + keys * index::KEY_BYTES, entries_limit)?;
         }
+
         // A snapshot has no per-database key counts, so with several databases the indexes grow during loading.
         let engine = Engine::to_load(config, if snapshot.has_databases() { 0 } else { keys });
         // A snapshot without history has no information about earlier revisions.
         engine.parts().history.begin_at(snapshot.past().map_or(snapshot.revision(), |past| past.begins));
+
         self.loading.entries_total = keys;
         let loading = self.loading;
         engine.parts().memory_max.set(entries_limit);
         load::snapshot(&engine, snapshot, self.threads, &|entries| (self.progress)(Loading { entries, ..loading }))?;
         engine.parts().memory_max.set(limit);
         self.loading.entries = keys;
+
         let replay = self.replay.insert(Replay::new(engine, self.threads));
         replay.begin_tail();
         Ok(())
@@ -225,12 +238,14 @@ impl Load for Loader<'_> {
         if self.member.is_some() && journal.bytes_total > 0 {
             return Ok(()); // a member does not replay log entries after its snapshot
         }
+
         let before = self.loading.batches;
         self.loading.batches += group.commits_count();
         self.loading.journal = journal;
         if before / PROGRESS_BATCHES != self.loading.batches / PROGRESS_BATCHES {
             (self.progress)(self.loading);
         }
+
         self.replay.as_mut().expect("`begin` is called before the first group").take(group)
     }
 
@@ -303,6 +318,7 @@ impl Replay {
         }
         self.settle()?;
         self.tail.take().map_or(Ok(()), |skipped| skipped.check())?;
+
         let store = self.engine.parts();
         store.memory_max.set(self.memory_bytes_max);
         usage::check_loading(store, &mut self.engine.worker())
@@ -314,6 +330,7 @@ impl Replay {
             self.settle()?;
             return load::block(&self.engine, &mut self.engine.worker(), &[group], Part::ALL, self.tail.as_deref());
         }
+
         self.block_bytes += group.bytes();
         self.block.push(group);
         if self.block_bytes >= BLOCK_BYTES || self.block.len() >= BLOCK_GROUPS { self.apply() } else { Ok(()) }
@@ -326,6 +343,7 @@ impl Replay {
         if self.threads == 1 {
             return load::block(&self.engine, &mut self.engine.worker(), &block, Part::ALL, self.tail.as_deref());
         }
+
         if self.appliers.is_empty() {
             let start = |index| Applier::start(&self.engine, Part::of(index, self.threads), self.tail.clone());
             self.appliers = (0..self.threads).map(start).collect();
@@ -340,26 +358,30 @@ impl Replay {
     fn settle(&mut self) -> Result<(), Error> {
         let applied = if self.block.is_empty() { Ok(()) } else { self.apply() };
         // Join every thread before checking results, so that none outlives this call.
-        let ended: Vec<_> = self.appliers.drain(..).map(Applier::end).collect();
-        ended.into_iter().collect::<Result<(), Error>>().and(applied)
+        let results: Vec<_> = self.appliers.drain(..).map(Applier::end).collect();
+        results.into_iter().collect::<Result<(), Error>>().and(applied)
     }
 
     fn end(mut self) -> Result<Engine, Error> {
         self.end_tail()?;
         self.settle()?;
-        let (store, mut worker) = (self.engine.parts(), self.engine.worker());
-        Database::all().for_each(|database| store.index_of(database).end_loading(&worker.reader.pin()));
+
+        let store = self.engine.parts();
+        let mut worker = self.engine.worker();
+        for database in Database::all() {
+            store.index_of(database).end_loading(&worker.reader.pin());
+        }
         Ok(self.engine)
     }
 }
 
 impl Applier {
     fn start(engine: &Engine, part: Part, tail: Option<Arc<SkippedPatches>>) -> Applier {
-        let (blocks, waiting) = sync_channel::<Arc<Vec<Group>>>(BLOCKS_AHEAD);
+        let (blocks, receiver) = sync_channel::<Arc<Vec<Group>>>(BLOCKS_AHEAD);
         let engine = engine.clone();
         let work = move || {
             let mut worker = engine.worker();
-            waiting.into_iter().try_for_each(|block| load::block(&engine, &mut worker, &block, part, tail.as_deref()))
+            receiver.into_iter().try_for_each(|block| load::block(&engine, &mut worker, &block, part, tail.as_deref()))
         };
         Applier { blocks, thread: std::thread::spawn(work) }
     }

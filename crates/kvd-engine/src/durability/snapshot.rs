@@ -23,7 +23,7 @@ use crate::commit::queue::{Batch, Queued};
 use crate::durability::journal::Journal;
 use crate::durability::replicated_log::ReplicatedLog;
 use crate::stats::Delta;
-use crate::store::{Engine, Store, Worker};
+use crate::store::{Engine, EngineState, Worker};
 use crate::sync::Ordering;
 
 /// The number of buckets per scan slice when the store does not change during the snapshot.
@@ -40,9 +40,9 @@ pub struct SnapshotRun {
     /// The journal size in bytes when the snapshot started.
     bytes: u64,
     /// The number of system clock changes seen when the snapshot started.
-    sets: u64,
+    clock_changes: u64,
     /// The leadership epoch when the snapshot started.
-    reign: u64,
+    leadership_epoch: u64,
     /// The initial cluster state, if this snapshot turns a standalone store into a cluster member.
     first: Option<Bytes>,
 }
@@ -110,14 +110,24 @@ impl Engine {
     }
 
     fn begin_run(&self, worker: &mut Worker, first: Option<Bytes>) -> Result<Option<SnapshotRun>, Error> {
-        let (store, journal) = (self.store(worker), self.journal());
+        let store = self.store(worker);
+        let journal = self.journal();
         // AcqRel: pairs with other calls of this swap and with the atomic store in `drop`. Two concurrent snapshots
         // would write to the same file.
         if journal.has_snapshot_begun.swap(true, Ordering::AcqRel) {
             return Ok(None);
         }
-        let (engine, keys, tail_after) = (self.clone(), KeyScan::new(store, worker), Revision(0));
-        let mut run = SnapshotRun { engine, writer: None, keys, tail_after, bytes: 0, sets: 0, reign: 0, first };
+
+        let mut run = SnapshotRun {
+            engine: self.clone(),
+            writer: None,
+            keys: KeyScan::new(store, worker),
+            tail_after: Revision(0),
+            bytes: 0,
+            clock_changes: 0,
+            leadership_epoch: 0,
+            first,
+        };
         run.begin(worker)?;
         Ok(Some(run))
     }
@@ -125,33 +135,41 @@ impl Engine {
 
 impl SnapshotRun {
     fn begin(&mut self, worker: &mut Worker) -> Result<(), Error> {
-        let (store, journal) = (self.engine.store(worker), self.engine.journal());
+        let store = self.engine.store(worker);
+        let journal = self.engine.journal();
+
         // Delete the previous attempt's file first, because the new file has the same name.
         self.writer = None;
         self.bytes = journal.bytes();
-        self.sets = store.sequencer.clocks.clock_change_count();
-        let needs_purge = journal.room.is_full() || journal.account.is_exceeded();
+        self.clock_changes = store.sequencer.clocks.clock_change_count();
+        let needs_purge = journal.space.is_full() || journal.account.is_exceeded();
         if !journal.is_member() && needs_purge && journal.newest_snapshot() == store.sequencer.last() {
             self.bytes += commit_nothing(store, journal);
         }
+
         // Read the leadership epoch before any data, so that `finish` detects a leader change during the scan.
-        self.reign = store.sequencer.leadership_epoch();
+        self.leadership_epoch = store.sequencer.leadership_epoch();
         let begin = journal.log().map_or_else(|| store.sequencer.last(), ReplicatedLog::applied);
-        self.writer = Some(match store.keeps_history() {
-            has_history if journal.is_member() || self.first.is_some() => {
-                journal.snapshots.begin_replicated(begin, has_history)?
-            }
-            true => journal.snapshots.begin_with_history(begin)?,
-            false => journal.snapshots.begin(begin)?,
-        });
-        (self.keys, self.tail_after) = (KeyScan::new(store, worker), begin);
+        let has_history = store.keeps_history();
+        let writer = if journal.is_member() || self.first.is_some() {
+            journal.snapshots.begin_replicated(begin, has_history)?
+        } else if has_history {
+            journal.snapshots.begin_with_history(begin)?
+        } else {
+            journal.snapshots.begin(begin)?
+        };
+
+        self.writer = Some(writer);
+        self.keys = KeyScan::new(store, worker);
+        self.tail_after = begin;
         Ok(())
     }
 
     /// Scans up to `buckets` buckets or writes one piece of a large collection, and returns whether more remains. After an
     /// error, drop the snapshot.
     pub fn advance(&mut self, worker: &mut Worker, buckets: usize) -> Result<bool, Error> {
-        let (store, writer) = (self.engine.store(worker), self.writer.as_mut().expect("the snapshot has started"));
+        let store = self.engine.store(worker);
+        let writer = self.writer.as_mut().expect("the snapshot has started");
         let progress = self.keys.advance(store, worker, writer, buckets)?;
         if progress == Progress::Rehashed {
             // Each database is rehashed at most once, so the snapshot does not restart forever.
@@ -164,7 +182,9 @@ impl SnapshotRun {
     ///
     /// Fails on a full disk, an I/O error or a failed journal. A failure to fsync the directory also fails the journal.
     pub fn finish(mut self, now_ms: u64) -> Result<SnapshotResult, Error> {
-        let (store, journal) = (self.engine.parts(), self.engine.journal());
+        let store = self.engine.parts();
+        let journal = self.engine.journal();
+
         // Read the history start before the end revision, so that any later clear is in the journal tail.
         let past = past(store);
         // Take the sequencer lock so that `end` includes any in-flight commit that the scan partly saw.
@@ -174,13 +194,19 @@ impl SnapshotRun {
         };
         let mut writer = self.writer.take().expect("the snapshot has started");
         writer.set_past(past);
+
         if let Some(log) = journal.log() {
+            let (index, shared) = log.wait_committed(end).ok_or(Error::LeadershipChanged)?;
             // After a leader change the snapshot is invalid, because the scan may have seen commits that were then
             // discarded.
-            let decided = log.wait_committed(end).filter(|_| store.sequencer.leadership_epoch() == self.reign);
+            if store.sequencer.leadership_epoch() != self.leadership_epoch {
+                return Err(Error::LeadershipChanged);
+            }
             // Recovery replays every commit in the tail, so the tail must not contain an entry that the members ignored.
-            let decided = decided.filter(|_| log.last_ignored() <= self.tail_after);
-            let (index, shared) = decided.ok_or(Error::LeadershipChanged)?;
+            if log.last_ignored() > self.tail_after {
+                return Err(Error::LeadershipChanged);
+            }
+
             let revision = shared.revision;
             writer.set_shared(shared);
             writer.finish(index, index, time)?;
@@ -188,6 +214,7 @@ impl SnapshotRun {
             // The Raft log decides what can be purged.
             return Ok(SnapshotResult { revision: index, purged: Purged::default() });
         }
+
         if let Some(note) = self.first.take() {
             writer.set_shared(SharedState { revision: end, note });
         }
@@ -197,9 +224,10 @@ impl SnapshotRun {
         } else {
             journal.sync(store, now_ms)?
         };
+
         let purged = writer.finish(end, durable, time).and_then(|()| {
             journal.note_snapshot(end, self.bytes);
-            store.sequencer.clocks.correct(self.sets);
+            store.sequencer.clocks.correct(self.clock_changes);
             journal.publish_again(store)?;
             self.engine.purge()
         });
@@ -213,16 +241,18 @@ impl SnapshotRun {
 
 /// Makes an empty commit so that the next snapshot has a new revision, and returns the commit's size. Snapshots at the
 /// same revision share a file, and files can be purged only once there are two snapshots.
-fn commit_nothing(store: &Store, journal: &Journal) -> u64 {
+fn commit_nothing(store: &EngineState, journal: &Journal) -> u64 {
     // If the empty commit does not fit on the disk, the next snapshot has the same revision as the newest snapshot and
     // replaces it.
-    let Ok(reservation) = journal.room.reserve(BatchSize::EMPTY, Purpose::Delete, store.sequencer.last()) else {
+    let Ok(reservation) = journal.space.reserve(BatchSize::EMPTY, Purpose::Delete, store.sequencer.last()) else {
         return 0;
     };
+
     let encoded = Encoded::new(&[]).expect("an empty commit fits in a batch");
     let bytes = record_bytes(encoded.size().bytes() as u64);
     let batch = Batch::new(encoded, Some(reservation));
     store.sequencer.reserve_queue_slot();
+
     let mut seq = store.sequencer.enter();
     // If the journal has failed, the snapshot fails too and reports the error.
     if store.check_writable().is_ok() && seq.check_role(false).is_ok() {
@@ -233,7 +263,7 @@ fn commit_nothing(store: &Store, journal: &Journal) -> u64 {
 }
 
 /// Returns the store-wide history metadata: the history start and the skipped revisions.
-fn past(store: &Store) -> kvd_journal::HistoryMetadata {
+fn past(store: &EngineState) -> kvd_journal::HistoryMetadata {
     let (mut reader, _trash) = store.collector.join();
     // A snapshot records one history start revision for all databases. Use the latest clear of any database, so that
     // the snapshot never claims history that is missing.

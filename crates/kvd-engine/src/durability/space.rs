@@ -8,7 +8,7 @@ use kvd_types::{Effect, Error, Limit, LimitExceeded};
 use crate::commit::queue::{Batch, LaneWriter, Mark, Queued};
 use crate::durability::journal::Journal;
 use crate::durability::pause::Pause;
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 use crate::sync::lock;
 
 /// The journal space of one commit.
@@ -23,20 +23,22 @@ impl Space {
     /// Reserves space for a commit. A small commit of a standalone store uses a lane.
     #[inline]
     pub(crate) fn reserve(
-        store: &Store,
+        store: &EngineState,
         worker: &mut Worker,
         size: BatchSize,
         purpose: Purpose,
     ) -> Result<Space, Error> {
         if let Some(journal) = store.durable.get().filter(|journal| !journal.is_member() && !worker.is_applying) {
-            let (staging, timed) = (&mut worker.lane.staging, size.timed());
+            let staging = &mut worker.lane.staging;
+            let timed = size.timed();
             staging.clear();
             if staging.fits(timed) && worker.mark.is_none() {
                 let size = if store.keeps_history() { timed } else { size };
-                wait_for(store, journal, || staging.reserve(&journal.room, size, purpose, || store.sequencer.last()))?;
+                wait_for(store, journal, || staging.reserve(&journal.space, size, purpose, || store.sequencer.last()))?;
                 return Ok(Space::InLane);
             }
         }
+
         let reservation = reserve(store, worker, size, purpose)?;
         store.sequencer.reserve_queue_slot();
         Ok(Space::InBatch(reservation))
@@ -67,27 +69,33 @@ impl Space {
 
 /// Reserves space for a commit that will be queued as a batch, if the store has a journal.
 pub(crate) fn reserve(
-    store: &Store,
+    store: &EngineState,
     worker: &Worker,
     size: BatchSize,
     purpose: Purpose,
 ) -> Result<Option<Reservation>, Error> {
     // A replicated commit is already in the log.
-    let Some(journal) = store.durable.get().filter(|_| !worker.is_applying) else { return Ok(None) };
+    if worker.is_applying {
+        return Ok(None);
+    }
+    let Some(journal) = store.durable.get() else { return Ok(None) };
+
     let size = if store.keeps_history() { size.timed() } else { size };
     let size = if journal.is_member() { size.in_entry() } else { size };
     let size = worker.mark.as_ref().map_or(size, |mark| size.put(0, mark.len(), 0));
     size.check().map_err(|large| {
-        let (max, actual) = (large.max as u64, Some(large.actual as u64));
+        let max = large.max as u64;
+        let actual = Some(large.actual as u64);
         Error::LimitExceeded(LimitExceeded { limit: Limit::BatchBytes, max, actual, item: None })
     })?;
-    wait_for(store, journal, || journal.room.reserve(size, purpose, store.sequencer.last())).map(Some)
+
+    wait_for(store, journal, || journal.space.reserve(size, purpose, store.sequencer.last())).map(Some)
 }
 
 /// Repeats `try_reserve` until it succeeds, and flushes the journal in between. Fails if flushing cannot provide the space.
 #[inline]
 fn wait_for<T>(
-    store: &Store,
+    store: &EngineState,
     journal: &Journal,
     mut try_reserve: impl FnMut() -> Result<T, ReserveError>,
 ) -> Result<T, Error> {
@@ -112,6 +120,7 @@ fn wait_for<T>(
                 return Err(Error::JournalFailed);
             }
         };
+
         // The next reservation attempt reports any failure of this flush.
         let _ = journal.flush(store, store.sequencer.now().elapsed_ms, must_sync);
     }

@@ -7,7 +7,7 @@ use kvd_types::Revision;
 
 use crate::commit::change_feed::Extent;
 use crate::durability::journal::Journal;
-use crate::store::{Engine, Store};
+use crate::store::{Engine, EngineState};
 use crate::sync::lock;
 
 /// Segments are kept for watches only while the free disk space is at least this many times the retained bytes.
@@ -32,10 +32,11 @@ impl Engine {
     /// Purges the files that neither the two newest snapshots nor watches need, without taking a new snapshot. Panics if the
     /// store has no journal.
     pub fn purge(&self) -> Result<Purged, Error> {
-        let (store, journal) = (self.parts(), self.journal());
+        let store = self.parts();
+        let journal = self.journal();
         journal.snapshots.purge_keeping(&|snapshot| {
             let wanted_bytes = store.changes.bytes_min().saturating_mul(FREE_SPACE_FACTOR);
-            if journal.room.is_full() || journal.snapshots.disk_free_bytes() < wanted_bytes {
+            if journal.space.is_full() || journal.snapshots.disk_free_bytes() < wanted_bytes {
                 move_to_memory(store, journal, snapshot);
             }
             store.changes.oldest_on_disk().map_or(snapshot, |oldest| Revision(oldest.0 - 1))
@@ -49,7 +50,7 @@ impl Engine {
     }
 }
 
-fn load(store: &Store, journal: &Journal, Extent { record, revisions }: Extent) -> Result<(), Error> {
+fn load(store: &EngineState, journal: &Journal, Extent { record, revisions }: Extent) -> Result<(), Error> {
     let first = *revisions.start();
     match journal.snapshots.read_commits(record, revisions) {
         Ok(commits) => store.changes.set_loaded(first, commits),
@@ -66,7 +67,7 @@ fn load(store: &Store, journal: &Journal, Extent { record, revisions }: Extent) 
 
 /// Loads the retained commits up to `revision`, so that their segments can be purged. They stay in memory until they are no
 /// longer retained. The oldest are dropped if they do not fit, because small commits need more memory than disk space.
-pub(super) fn move_to_memory(store: &Store, journal: &Journal, revision: Revision) {
+pub(super) fn move_to_memory(store: &EngineState, journal: &Journal, revision: Revision) {
     while let Some(extent) = store.changes.detach_through(revision) {
         let first = *extent.revisions.start();
         // The purge matters more than the watches. A watch that needs these commits ends with `lagged`.

@@ -42,6 +42,7 @@ pub(crate) struct Locked<'g> {
 pub(super) fn lock_all(mut buckets: Vec<&Bucket>) -> Option<Vec<Locked<'_>>> {
     buckets.sort_unstable_by_key(|bucket| bucket.address());
     buckets.dedup_by_key(|bucket| bucket.address());
+
     let mut locks = Vec::with_capacity(buckets.len());
     for bucket in buckets {
         let locked = bucket.lock();
@@ -110,6 +111,7 @@ impl Bucket {
                 }
                 candidates &= candidates - 1;
             }
+
             let Some(next) = bucket.chained(guard) else { return Word::EMPTY };
             bucket = next;
         }
@@ -142,6 +144,7 @@ impl Bucket {
             if exchange.is_ok() {
                 return Locked { bucket: self };
             }
+
             if cfg!(any(kvd_loom, kvd_shuttle)) {
                 yield_now();
             } else if header & LOCKED != 0 {
@@ -171,6 +174,7 @@ impl Bucket {
         if marked & LOCKED == 0 {
             return;
         }
+
         let still_held = || {
             let header = self.header.load(Ordering::Relaxed); // ordered by the parking lot's lock
             header & (LOCKED | WAITERS) == LOCKED | WAITERS
@@ -233,21 +237,23 @@ impl Bucket {
     /// Adds overflow lines until `slots` slots are empty, and returns the number of bytes allocated. This can move
     /// words, so it invalidates slots found earlier.
     fn reserve(&self, slots: usize, guard: &Guard<'_>) -> u64 {
-        let (mut empty, mut bytes) = (0, 0);
+        let mut empty = 0;
+        let mut bytes = 0;
         let mut bucket = self;
         loop {
             empty += bucket.slots.iter().filter(|slot| Slot(slot).word().is_empty()).count();
             if empty >= slots {
                 return bytes;
             }
+
             bucket = bucket.chained(guard).unwrap_or_else(|| {
                 let last = Slot(&bucket.slots[SLOTS - 1]);
                 empty -= usize::from(last.word().is_empty());
-                let more = Bucket::new();
+                let overflow = Bucket::new();
                 // Copy the last slot's content to the new overflow line before replacing it with the link, so that a
                 // concurrent reader always finds that key.
-                more.slots[0].store(last.word().0, Ordering::Relaxed); // Relaxed: published by writing the link
-                last.store(Word::link(Box::into_raw(Box::new(more))));
+                overflow.slots[0].store(last.word().0, Ordering::Relaxed); // Relaxed: published by writing the link
+                last.store(Word::link(Box::into_raw(Box::new(overflow))));
                 bytes += size_of::<Bucket>() as u64;
                 bucket.chained(guard).expect("the overflow line was just linked")
             });
@@ -284,6 +290,7 @@ impl<'g> Locked<'g> {
                 }
                 candidates &= candidates - 1;
             }
+
             bucket = bucket.chained(guard)?;
         }
     }

@@ -17,9 +17,10 @@ impl Index {
         let install = |index: &&Index| {
             let newest = index.newest(guard);
             let is_keyed = newest.is_keyed || newest.next(guard).is_some();
-            root::install(&index.root, Root::new(index.shape, is_keyed), guard)
+            root::install(&index.root, Root::new(index.limits, is_keyed), guard)
         };
         let roots: Vec<&Root> = indexes.iter().map(install).collect();
+
         let committed = commit(&roots);
         for (index, root) in indexes.iter().zip(roots) {
             index.pruned_at.store(u64::MAX, Ordering::Relaxed); // Relaxed: this only makes `is_pruning_due` check again

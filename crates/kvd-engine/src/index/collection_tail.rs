@@ -23,8 +23,8 @@ impl CollectionTail {
     /// Notes the collection that replaces this one, if any. The bucket must be locked.
     #[inline(never)]
     pub(crate) fn note_successor(&self, successor: Option<&Collection>) {
-        let kept = successor.map_or(0, |next| next.inherited_bytes().min(self.collection.node_bytes()));
-        self.shared_bytes.store(kept, Ordering::Relaxed); // Relaxed: the value is only an estimate
+        let shared_bytes = successor.map_or(0, |next| next.inherited_bytes().min(self.collection.node_bytes()));
+        self.shared_bytes.store(shared_bytes, Ordering::Relaxed); // Relaxed: the value is only an estimate
     }
 
     /// Estimates the node bytes that freeing this version releases. It decides only how soon the version is freed.

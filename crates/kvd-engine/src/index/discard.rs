@@ -13,9 +13,9 @@ use crate::sync::{Ordering, lock};
 /// The result of discarding a key's invisible versions.
 pub(crate) struct Restored<'g> {
     /// The newest record before the discard.
-    pub(crate) gone: Option<Record<'g>>,
+    pub(crate) discarded: Option<Record<'g>>,
     /// The newest record after the discard.
-    pub(crate) back: Option<Record<'g>>,
+    pub(crate) restored: Option<Record<'g>>,
     /// The key's newest revision, if the key must be pruned again later.
     pub(crate) waits: Option<Revision>,
 }
@@ -51,26 +51,26 @@ impl<'g> Target<'g> {
         trash: &mut Trash,
     ) -> Restored<'g> {
         let before = self.slot.word();
-        let gone = version::resolve(before, Newest, guard).map(|version| version.record);
+        let discarded = version::resolve(before, Newest, guard).map(|version| version.record);
         let mut freed_bytes = 0;
-        let left = version::discard_uncommitted(before, points.visible, &mut freed_bytes, guard, trash);
-        let back = version::resolve(left, Newest, guard).map(|version| version.record);
-        let settled = version::prune(left, points, guard, trash);
+        let remaining = version::discard_uncommitted(before, points.visible, &mut freed_bytes, guard, trash);
+        let restored = version::resolve(remaining, Newest, guard).map(|version| version.record);
+        let settled = version::prune(remaining, points, guard, trash);
         self.slot.store(settled.word);
 
         // Update the memory accounting: the newest version counts as data, and all older versions count as retained
         // bytes.
         let bytes = |record: Option<Record<'_>>| record.map_or(0, |record| record.bytes());
-        self.root.count_held(bytes(gone), freed_bytes + bytes(back) + settled.freed_bytes);
+        self.root.count_held(bytes(discarded), freed_bytes + bytes(restored) + settled.freed_bytes);
         let header = self.segment.header(guard);
         if settled.word.is_empty() {
             header.keys.fetch_sub(1, Ordering::Relaxed); // Relaxed: a resize reads the count under all bucket locks
             self.root.ordered.log(key, false);
         }
-        if let Some(record) = back {
+        if let Some(record) = restored {
             header.earliest.include(record);
         }
         let waits = settled.waits.then(|| Revision(version::head_revision(settled.word, guard)));
-        Restored { gone, back, waits }
+        Restored { discarded, restored, waits }
     }
 }

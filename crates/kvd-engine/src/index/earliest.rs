@@ -29,7 +29,9 @@ impl Earliest {
     /// Lowers the bound to include the expiry of a record's key and of its fields.
     pub(super) fn include(&self, record: Record<'_>) {
         let first_field = record.collection().and_then(first_field_expiry);
-        record.expiry().into_iter().chain(first_field).for_each(|expiry| self.lower(expiry));
+        for expiry in record.expiry().into_iter().chain(first_field) {
+            self.lower(expiry);
+        }
     }
 
     /// Returns whether any key may have expired.

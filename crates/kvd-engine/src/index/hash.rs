@@ -37,7 +37,7 @@ impl Hashing {
 
     /// Returns the hash that locates `key`: the keyed hash if `is_keyed`, and the fast hash otherwise.
     #[inline]
-    pub(super) fn place(&self, key: Hashed<'_>, is_keyed: bool) -> u64 {
+    pub(super) fn hash_for(&self, key: Hashed<'_>, is_keyed: bool) -> u64 {
         if is_keyed { sip(self.keyed, key.key) } else { key.fast }
     }
 }

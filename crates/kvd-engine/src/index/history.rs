@@ -69,6 +69,7 @@ impl<'g> KeyHistory<'g> {
                 }
                 DecodedWord::Empty | DecodedWord::Tombstone(_) | DecodedWord::Link(_) => return past,
             };
+
             if revision <= visible {
                 // Check the depth first. Beyond it, the chain may have gaps, so a deletion there does not prove that the
                 // key was absent until the oldest retained version.
@@ -92,26 +93,28 @@ impl<'g> KeyHistory<'g> {
 }
 
 impl Index {
-    /// Returns the visible revision, the key's visible history and the revision of the latest clear. `look` supplies
+    /// Returns the visible revision, the key's visible history and the revision of the latest clear. `horizon` supplies
     /// the visible revision and the history limits, and is called again under the bucket lock.
     pub(crate) fn history<'g>(
         &self,
         key: Hashed<'_>,
-        look: impl Fn() -> (Revision, HistoryLimits),
+        horizon: impl Fn() -> (Revision, HistoryLimits),
         guard: &'g Guard<'_>,
     ) -> (Revision, KeyHistory<'g>, Revision) {
         loop {
-            let (visible, _) = look();
+            let (visible, _) = horizon();
             let root = root::resolve(&self.root, At(visible), guard);
-            let home = self.lock(root, key, guard);
+            let bucket = self.lock(root, key, guard);
+
             // Read the visible revision again under the bucket lock, because newer commits may have displaced old
             // versions. All commits to the key up to this revision are now complete.
-            let (visible, depth) = look();
+            let (visible, depth) = horizon();
             if !std::ptr::eq(root, root::resolve(&self.root, At(visible), guard)) {
                 continue; // a clear or a finished rehash replaced the root
             }
-            let head = home.find(self, key, guard).0.map_or(Word::EMPTY, |target| target.slot.word());
-            failpoint!(PastUnlocked, drop(home));
+
+            let head = bucket.find(self, key, guard).0.map_or(Word::EMPTY, |target| target.slot.word());
+            failpoint!(PastUnlocked, drop(bucket));
             return (visible, KeyHistory::of(head, visible, depth, guard), root.since());
         }
     }
@@ -130,10 +133,11 @@ impl Index {
         if root.is_keyed != is_keyed {
             return Err(Reordered);
         }
+
         let (segment, locked) = root.table.lock(from, guard).ok_or(Reordered)?;
         locked.bucket.for_each_word(guard, |word| {
             let Some(record) = version::any_record(word, guard) else { return };
-            let hash = self.hashing.place(self.hash(record.key()), is_keyed);
+            let hash = self.hashing.hash_for(self.hash(record.key()), is_keyed);
             // After a resize, the bucket may also hold hashes below `from`.
             if hash >= from {
                 found.push((record.key(), KeyHistory::of(word, Revision(u64::MAX), depth, guard)));
@@ -167,16 +171,22 @@ impl<'g> Target<'g> {
     }
 
     /// Fills an empty slot with a key's versions, oldest first. The store must not be shared yet.
-    pub(crate) fn fill(&self, versions: impl Iterator<Item = (Revision, Change)>, is_cut: bool, guard: &Guard<'_>) {
-        let mut word = if is_cut { Word::DROPPED } else { Word::EMPTY };
+    pub(crate) fn fill(
+        &self,
+        versions: impl Iterator<Item = (Revision, Change)>,
+        is_truncated: bool,
+        guard: &Guard<'_>,
+    ) {
+        let mut word = if is_truncated { Word::DROPPED } else { Word::EMPTY };
         let mut bytes = 0;
         for (revision, change) in versions {
             let new = change.word(self.tag());
-            if let Change::Put(draft) = change {
-                let record = draft.publish();
+            if let Change::Put(owned) = change {
+                let record = owned.publish();
                 record.set_revision(revision);
                 bytes += record.bytes();
             }
+
             if word.is_empty() && new.is_record() {
                 word = new;
                 continue;
@@ -186,6 +196,7 @@ impl<'g> Target<'g> {
             version::set_head_revision(word, revision, guard);
             bytes += size_of::<Node>() as u64;
         }
+
         self.slot.store(word);
         self.root.count_held(bytes - version::newest_bytes(word, guard), 0);
     }
@@ -201,10 +212,10 @@ impl<'g> Target<'g> {
     /// Returns a function that puts an older record with the value of `change` back into the slot, with its old
     /// revision. Used only by an injected bug.
     pub(crate) fn reinstall_older(&self, change: &Change, guard: &'g Guard<'_>) -> Option<impl FnOnce(Revision)> {
-        let Change::Put(draft) = change else { return None };
+        let Change::Put(owned) = change else { return None };
         let history = self.past(HistoryLimits { older: usize::MAX, forgotten: 0 }, guard);
         history.versions.into_iter().skip(1).find_map(|older| match older.content {
-            Content::Value(record) if record.value() == draft.record().value() => Some(move |_| {
+            Content::Value(record) if record.value() == owned.record().value() => Some(move |_| {
                 record.set_revision(older.revision);
                 self.slot.store(Word::record(record, self.tag()));
             }),

@@ -45,10 +45,10 @@ use presize::ResizeSwitch;
 pub(crate) use record::{EXPIRES_AT_MS_MAX, OwnedRecord, Record, SHARED_BYTES};
 pub(crate) use resize::KEY_BYTES;
 use resize::Step;
-use root::Place;
+use root::Location;
 pub(crate) use root::Root;
 pub(crate) use scan::{Expired, Reordered};
-pub(crate) use table::Shape;
+pub(crate) use table::SegmentLimits;
 pub(crate) use target::{HomeBucket, Target};
 pub(crate) use version::{At, Change, Commit, Horizon, Newest, ReadPoints, Version};
 pub(crate) use word::{Removal, Word};
@@ -67,7 +67,7 @@ pub(crate) struct Index {
     /// The lock for changing the root pointer or the links between roots.
     change: Mutex<()>,
     hashing: Hashing,
-    shape: Shape,
+    limits: SegmentLimits,
     /// Whether any key was ever given an expiry. If not, the sweep has nothing to do.
     expires: AtomicBool,
     /// The number of rehashes started because of hash flooding.
@@ -90,15 +90,15 @@ pub(crate) struct Lookup<'g> {
 impl Index {
     /// Creates an empty index. With `to_load`, it stays sized for that many keys until
     /// [`end_loading`](Index::end_loading).
-    pub(crate) fn new(database: Database, shape: Shape, hash_key: [u64; 2], to_load: Option<u64>) -> Index {
-        let root = to_load.map_or_else(|| Root::new(shape, false), |keys| Root::to_load(shape, keys));
+    pub(crate) fn new(database: Database, limits: SegmentLimits, hash_key: [u64; 2], to_load: Option<u64>) -> Index {
+        let root = to_load.map_or_else(|| Root::new(limits, false), |keys| Root::to_load(limits, keys));
         Index {
             database,
             root: AtomicPtr::new(Box::into_raw(root)),
             change: Mutex::new(()),
             // Hash each database differently, so that keys copied in another database's scan order do not cluster here.
             hashing: Hashing::new([hash_key[0], hash_key[1] ^ u64::from(database.number())]),
-            shape,
+            limits,
             expires: AtomicBool::new(false),
             rekeyed: AtomicU64::new(0),
             pruned_at: AtomicU64::new(u64::MAX),
@@ -142,16 +142,16 @@ impl Index {
     }
 
     #[inline]
-    fn place<'g>(&self, key: Hashed<'_>, horizon: impl Horizon, guard: &'g Guard<'_>) -> Place<'g> {
+    fn locate<'g>(&self, key: Hashed<'_>, horizon: impl Horizon, guard: &'g Guard<'_>) -> Location<'g> {
         let root = root::resolve(&self.root, horizon, guard);
-        failpoint!(IgnoreMoved, return root.first_place(key, &self.hashing, guard));
-        root.place(key, &self.hashing, guard)
+        failpoint!(IgnoreMoved, return root.locate_in_directory(key, &self.hashing, guard));
+        root.locate(key, &self.hashing, guard)
     }
 
     /// Returns the version of `key` that is visible at `horizon`. Performs only loads.
     #[inline(always)]
     pub(crate) fn get<'g>(&self, key: Hashed<'_>, horizon: impl Horizon, guard: &'g Guard<'_>) -> Option<Version<'g>> {
-        let Place { root, bucket, hash, .. } = self.place(key, horizon, guard);
+        let Location { root, bucket, hash, .. } = self.locate(key, horizon, guard);
         if failpoint!(MovedTakenForMissing) && root.is_keyed != self.newest(guard).is_keyed {
             return None;
         }
@@ -164,7 +164,7 @@ impl Index {
     /// Like `get`, but also records the bucket's change counter, so that a second lookup can detect an insert and
     /// delete in between.
     pub(crate) fn lookup<'g>(&self, key: Hashed<'_>, horizon: impl Horizon, guard: &'g Guard<'_>) -> Lookup<'g> {
-        let Place { bucket, hash, .. } = self.place(key, horizon, guard);
+        let Location { bucket, hash, .. } = self.locate(key, horizon, guard);
         // Load the counter before the slots. A writer increments it on unlock, after changing the slots.
         let changes = bucket.changes();
         let version = match bucket.find_plain(Word::tag_of(hash), key.key(), guard) {
@@ -177,7 +177,7 @@ impl Index {
     /// Locks the home bucket of `key`.
     pub(crate) fn lock<'g>(&self, root: &'g Root, key: Hashed<'_>, guard: &'g Guard<'_>) -> HomeBucket<'g> {
         loop {
-            let Place { root, segment, bucket, .. } = root.place(key, &self.hashing, guard);
+            let Location { root, segment, bucket, .. } = root.locate(key, &self.hashing, guard);
             let locked = bucket.lock();
             if !bucket.is_moved() {
                 return HomeBucket { locked, segment, root };
@@ -189,7 +189,7 @@ impl Index {
     #[inline]
     pub(crate) fn try_lock<'g>(&self, root: &'g Root, key: Hashed<'_>, guard: &'g Guard<'_>) -> Option<HomeBucket<'g>> {
         failpoint!(PassWaitsForLocks, return Some(self.lock(root, key, guard)));
-        let Place { root, segment, bucket, .. } = root.place(key, &self.hashing, guard);
+        let Location { root, segment, bucket, .. } = root.locate(key, &self.hashing, guard);
         let locked = bucket.try_lock()?;
         (!bucket.is_moved()).then_some(HomeBucket { locked, segment, root })
     }
@@ -204,24 +204,25 @@ impl Index {
     ) -> (Vec<HomeBucket<'g>>, Vec<usize>) {
         let mut pause = None;
         'again: loop {
-            let places: Vec<_> = keys.iter().map(|key| root.place(*key, &self.hashing, guard)).collect();
-            let mut order: Vec<usize> = (0..places.len()).collect();
-            order.sort_unstable_by_key(|at| places[*at].bucket.address());
-            let mut homes: Vec<HomeBucket<'g>> = Vec::with_capacity(places.len());
-            let mut home_of = vec![0; places.len()];
+            let locations: Vec<_> = keys.iter().map(|key| root.locate(*key, &self.hashing, guard)).collect();
+            let mut order: Vec<usize> = (0..locations.len()).collect();
+            order.sort_unstable_by_key(|at| locations[*at].bucket.address());
+
+            let mut buckets: Vec<HomeBucket<'g>> = Vec::with_capacity(locations.len());
+            let mut bucket_of = vec![0; locations.len()];
             for at in order {
-                let Place { root, segment, bucket, .. } = places[at];
-                if homes.last().is_none_or(|home| !std::ptr::eq(home.locked.bucket, bucket)) {
+                let Location { root, segment, bucket, .. } = locations[at];
+                if buckets.last().is_none_or(|last| !std::ptr::eq(last.locked.bucket, bucket)) {
                     let locked = bucket.lock();
                     if bucket.is_moved() {
                         pause = pause.or_else(|| self.resizing.pause_for(keys.len()));
                         continue 'again;
                     }
-                    homes.push(HomeBucket { locked, segment, root });
+                    buckets.push(HomeBucket { locked, segment, root });
                 }
-                home_of[at] = homes.len() - 1;
+                bucket_of[at] = buckets.len() - 1;
             }
-            return (homes, home_of);
+            return (buckets, bucket_of);
         }
     }
 
@@ -238,9 +239,9 @@ impl Index {
         while again {
             again = false;
             for key in keys {
-                let place = self.place(*key, Newest, guard);
-                if place.root.table.is_resize_due(place.segment, guard) {
-                    again |= self.resize_step(place.root, place.hash, guard, trash) == Step::Again;
+                let location = self.locate(*key, Newest, guard);
+                if location.root.table.is_resize_due(location.segment, guard) {
+                    again |= self.resize_step(location.root, location.hash, guard, trash) == Step::Again;
                 }
             }
         }
@@ -255,7 +256,7 @@ impl Index {
         if self.resizing.is_paused() {
             return Step::Done;
         }
-        let hash_of = |record: Record<'_>| self.hashing.place(self.hash(record.key()), root.is_keyed);
+        let hash_of = |record: Record<'_>| self.hashing.hash_for(self.hash(record.key()), root.is_keyed);
         let step = root.table.resize(hash, &hash_of, guard, trash);
         if step == Step::Flooded && !root.is_keyed {
             root.flooded.store(hash, Ordering::Relaxed); // Relaxed: this only picks the first bucket to rehash
@@ -267,22 +268,23 @@ impl Index {
     /// Prunes old versions of the keys with this hash. Returns the newest revision among keys that must be pruned again
     /// later. No lock may be held.
     ///
-    /// `copy` fetches the read points. It runs under the bucket lock, so that they cover the readers of every version
+    /// `copy_points` fetches the read points. It runs under the bucket lock, so that they cover the readers of every version
     /// in the bucket.
     pub(crate) fn prune_hash(
         &self,
         hash: u64,
         points: &mut ReadPoints,
-        copy: impl Fn(&mut ReadPoints),
+        copy_points: impl Fn(&mut ReadPoints),
         guard: &Guard<'_>,
         trash: &mut Trash,
     ) -> Option<Revision> {
         let root = self.newest(guard);
-        let mut left = None;
+        let mut pending_revision = None;
         // During a rehash, the hash may belong to either root. Pruning in the wrong root is harmless.
         for root in [Some(root), root.next(guard)].into_iter().flatten() {
             let Some((segment, locked)) = root.table.lock(hash, guard) else { continue };
-            copy(points);
+            copy_points(points);
+
             let mut emptied = 0;
             locked.nodes(Word::tag_of(hash), guard, |slot| {
                 let before = slot.word();
@@ -293,21 +295,26 @@ impl Index {
                     slot.store(settled.word);
                 }
                 if settled.waits {
-                    left = left.max(Some(Revision(version::head_revision(settled.word, guard))));
+                    pending_revision =
+                        pending_revision.max(Some(Revision(version::head_revision(settled.word, guard))));
                 }
                 if settled.word.is_empty() {
                     emptied += 1;
-                    record.iter().for_each(|record| root.ordered.log(self.hash(record.key()), false));
+                    if let Some(record) = record {
+                        root.ordered.log(self.hash(record.key()), false);
+                    }
                 }
             });
+
             // Relaxed: a resize reads the count under all bucket locks
             segment.header(guard).keys.fetch_sub(emptied, Ordering::Relaxed);
             drop(locked);
+
             if root.table.is_resize_due(segment, guard) {
                 self.resize(root, hash, guard, trash);
             }
         }
-        left
+        pending_revision
     }
 
     /// Returns whether cleared roots exist and the oldest read point has changed since they were last pruned.
@@ -316,17 +323,17 @@ impl Index {
         self.newest(guard).has_before() && self.pruned_at.load(Ordering::Relaxed) != oldest_read_point()
     }
 
-    /// Retires the cleared roots that no reader needs. `copy` fetches the read points under the `change` lock, so that
-    /// no clear can happen after they are taken.
+    /// Retires the cleared roots that no reader needs. `copy_points` fetches the read points under the `change` lock, so
+    /// that no clear can happen after they are taken.
     pub(crate) fn prune_roots(
         &self,
         points: &mut ReadPoints,
-        copy: impl FnOnce(&mut ReadPoints),
+        copy_points: impl FnOnce(&mut ReadPoints),
         guard: &Guard<'_>,
         trash: &mut Trash,
     ) {
         let _change = lock(&self.change);
-        copy(points);
+        copy_points(points);
         self.pruned_at.store(points.oldest(), Ordering::Relaxed); // Relaxed: a stale value is harmless
         self.newest(guard).prune(points, guard, |root| trash.retire(root));
     }
@@ -356,7 +363,7 @@ impl Lookup<'_> {
     /// Returns whether two lookups found the same record, or both found nothing in an unchanged bucket.
     pub(crate) fn is_same(&self, later: &Lookup<'_>) -> bool {
         match (&self.version, &later.version) {
-            (Some(one), Some(other)) => one.record.is_same(other.record) && one.revision == other.revision,
+            (Some(first), Some(second)) => first.record.is_same(second.record) && first.revision == second.revision,
             (None, None) if failpoint!(AbsentByEmptiness) => true,
             (None, None) => {
                 std::ptr::eq(self.bucket, later.bucket) && Bucket::is_unchanged(self.changes, later.changes)

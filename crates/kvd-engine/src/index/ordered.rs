@@ -92,6 +92,7 @@ impl OrderedIndex {
         let mut log = lock(&self.logs()[key.fast() as usize % LOGS]);
         let before = log.bytes();
         log.push(key.key(), is_added);
+
         // Count only reallocations, because all writers share the counter.
         let grown = log.bytes() - before;
         if grown > 0 {
@@ -152,11 +153,13 @@ impl OrderedIndex {
         if !self.is_built() || !may_wait && self.log_bytes() > BRIEF_LOG_BYTES {
             return None;
         }
+
         let mut tree = if may_wait { lock(&self.tree) } else { self.tree.try_lock().ok()? };
         let tree = tree.as_mut()?;
         if !failpoint!(KeyLogsNotApplied) {
             self.apply_logs(tree, 0);
         }
+
         // A commit that skipped the log had seen the flag turned off. If the caller can see that commit, it sees the
         // flag too.
         (self.is_logging() || failpoint!(InvalidTreeUsed)).then(|| tree.clone())
@@ -175,6 +178,7 @@ impl OrderedIndex {
         edits.reverse();
         edits.sort_by_key(|(key, _)| *key);
         edits.dedup_by_key(|(key, _)| *key);
+
         if let Some(longest) = edits.iter().map(|(key, _)| key.len()).max() {
             self.longest_key.fetch_max(longest, Ordering::Relaxed); // Relaxed: the value synchronizes no other data
         }
@@ -243,16 +247,18 @@ impl Index {
         if root.is_keyed != is_keyed || !Arc::ptr_eq(&root.ordered, ordered) {
             return Err(Reordered);
         }
-        let (segment, bucket) = root.table.place(from, guard).ok_or(Reordered)?;
+
+        let (segment, bucket) = root.table.locate(from, guard).ok_or(Reordered)?;
         if !cfg!(any(kvd_loom, kvd_shuttle)) {
             bucket.for_each_word(guard, Word::prefetch);
         }
-        let (segment, bucket, _locked) = match failpoint!(BuildSkipsBucketLock) {
-            true => (segment, bucket, None),
-            false => {
-                root.table.lock(from, guard).map(|(at, locked)| (at, locked.bucket, Some(locked))).ok_or(Reordered)?
-            }
+        let (segment, bucket, _locked) = if failpoint!(BuildSkipsBucketLock) {
+            (segment, bucket, None)
+        } else {
+            let (segment, locked) = root.table.lock(from, guard).ok_or(Reordered)?;
+            (segment, locked.bucket, Some(locked))
         };
+
         let mut count = 0;
         bucket.for_each_word(guard, |word| {
             if let Some(record) = version::any_record(word, guard) {

@@ -57,10 +57,12 @@ impl Index {
         if keys < KEYS_MIN {
             return false;
         }
-        let (target, _) = sized_for(keys as u64, self.shape);
-        let (newest, mut has_split) = (self.newest(guard), false);
+
+        let (target, _) = sized_for(keys as u64, self.limits);
+        let newest = self.newest(guard);
+        let mut has_split = false;
         for root in [Some(newest), newest.next(guard)].into_iter().flatten() {
-            let hash_of = |record: Record<'_>| self.hashing.place(self.hash(record.key()), root.is_keyed);
+            let hash_of = |record: Record<'_>| self.hashing.hash_for(self.hash(record.key()), root.is_keyed);
             // Split all segments one level at a time, because the directory does not double in size for only a few deep
             // segments.
             for depth in 0..target {
@@ -75,11 +77,15 @@ impl Index {
 
     /// Shrinks the presized segments again if the commit did not fill them. No lock may be held.
     pub(crate) fn end_presize(&self, keys: usize, guard: &Guard<'_>, trash: &mut Trash) {
-        let (depth, _) = sized_for(keys as u64, self.shape);
+        let (depth, _) = sized_for(keys as u64, self.limits);
         let newest = self.newest(guard);
         for root in [Some(newest), newest.next(guard)].into_iter().flatten() {
-            prefixes(depth).for_each(|hash| root.table.allow_shrinking(hash, guard));
-            prefixes(depth).for_each(|hash| self.resize(root, hash, guard, trash));
+            for hash in prefixes(depth) {
+                root.table.allow_shrinking(hash, guard);
+            }
+            for hash in prefixes(depth) {
+                self.resize(root, hash, guard, trash);
+            }
         }
     }
 }

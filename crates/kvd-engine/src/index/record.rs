@@ -130,7 +130,8 @@ impl<'g> Record<'g> {
     /// Returns the layout in the common case: a short key and value, with no optional field other than the expiry.
     #[inline]
     fn parts_short(self, expiry_bytes: usize) -> Parts {
-        let (key_len, value_len) = (self.byte_at(HEAD), self.byte_at(HEAD + 1));
+        let key_len = self.byte_at(HEAD);
+        let value_len = self.byte_at(HEAD + 1);
         let key = HEAD + 2 + expiry_bytes;
         let value = key + key_len;
         Parts { written: key, content_type: key, content_type_len: 0, key, key_len, value, value_len }
@@ -141,18 +142,23 @@ impl<'g> Record<'g> {
         if flags & FLAGS & !ELAPSED == EXPIRES {
             return self.parts_short(TIME_BYTES);
         }
-        let (key_width, value_width) = (key_width(flags), value_width(flags));
+
+        let key_width = key_width(flags);
+        let value_width = value_width(flags);
         let key_len = self.number_at(HEAD, key_width);
         let value_len = self.number_at(HEAD + key_width, value_width);
+
         let expiry = HEAD + key_width + value_width;
         let written = expiry + if flags & EXPIRES == 0 { 0 } else { TIME_BYTES };
         let mut key = written + if flags & TIMED == 0 { 0 } else { TIME_BYTES };
-        let (mut content_type, mut content_type_len) = (key, 0);
+        let mut content_type = key;
+        let mut content_type_len = 0;
         if flags & TYPED != 0 {
             content_type_len = self.byte_at(key);
             content_type = key + 1;
             key = content_type + content_type_len;
         }
+
         let value = key + key_len;
         let value = if flags & SHARED == 0 { value } else { value.next_multiple_of(align_of::<Bytes>()) };
         Parts { written, content_type, content_type_len, key, key_len, value, value_len }
@@ -203,16 +209,16 @@ impl<'g> Record<'g> {
 
     #[inline]
     pub(super) fn has_key(self, key: &[u8]) -> bool {
-        let own = self.key();
-        if own.len() != key.len() {
+        let stored = self.key();
+        if stored.len() != key.len() {
             return false;
         }
         // Most keys have 8 to 16 bytes, and comparing two words inline is cheaper than calling `memcmp`.
         if (8..=16).contains(&key.len()) {
             let last = key.len() - 8;
-            return word_of(own, 0) == word_of(key, 0) && word_of(own, last) == word_of(key, last);
+            return word_of(stored, 0) == word_of(key, 0) && word_of(stored, last) == word_of(key, last);
         }
-        own == key
+        stored == key
     }
 
     #[inline]
@@ -330,7 +336,8 @@ impl<'g> Record<'g> {
             None => Bytes::copy_from_slice(self.value()),
             Some(bytes) => bytes.clone(),
         };
-        let (content_type, expiry) = (self.content_type(), self.expiry());
+        let content_type = self.content_type();
+        let expiry = self.expiry();
         Entry { value, content_type, expiry, revision, collection: self.collection().map(share_collection) }
     }
 
@@ -382,17 +389,21 @@ fn layout(bytes: usize) -> Layout {
 /// `pointer` must be an unreachable record allocated by `OwnedRecord::new`.
 unsafe fn free(pointer: *mut ()) -> Option<u64> {
     let record = Record::<'static>(NonNull::new(pointer.cast()).expect("a record has an address"), PhantomData);
-    let (layout, parts) = (record.layout(), record.parts());
+    let layout = record.layout();
+    let parts = record.parts();
+
     if record.flags() & SHARED != 0 {
         // SAFETY: `OwnedRecord::with_tail` wrote the reference that the flags describe, and it is dropped only here.
         unsafe {
             let reference = record.0.add(parts.value);
-            match record.is_collection() {
-                true => reference.cast::<CollectionTail>().drop_in_place(),
-                false => reference.cast::<Bytes>().drop_in_place(),
+            if record.is_collection() {
+                reference.cast::<CollectionTail>().drop_in_place();
+            } else {
+                reference.cast::<Bytes>().drop_in_place();
             }
         }
     }
+
     // SAFETY: `layout` is recomputed from the record's immutable lengths, so it matches the allocation.
     unsafe {
         record.0.cast::<AtomicU64>().drop_in_place();

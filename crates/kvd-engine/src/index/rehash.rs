@@ -41,7 +41,7 @@ impl Index {
     pub(super) fn begin_rekey(&self, root: &Root, guard: &Guard<'_>) {
         let _change = lock(&self.change);
         if root.next(guard).is_none() && std::ptr::eq(self.newest(guard), root) {
-            root.set_next(root.successor(self.shape));
+            root.set_next(root.successor(self.limits));
             self.rekeyed.fetch_add(1, Ordering::Relaxed); // Relaxed: the value is only a statistic
         }
     }
@@ -77,11 +77,13 @@ impl Index {
     ) -> bool {
         let root = root::resolve(&self.root, horizon, guard);
         let Some(next) = root.next(guard) else { return false };
+
         // Relaxed: buckets can move in any order. Moving the flooded bucket first is only an optimization.
         let flooded = root.flooded.swap(NONE, Ordering::Relaxed);
         if flooded != NONE {
             self.move_bucket(root, next, flooded, &mut note, guard, trash);
         }
+
         for _ in 0..buckets {
             let from = root.moved_below.load(Ordering::Acquire); // Acquire: pairs with the exchange below
             if from == ALL_MOVED {
@@ -107,7 +109,7 @@ impl Index {
         trash: &mut Trash,
     ) -> Option<u64> {
         loop {
-            let (segment, bucket) = root.table.last_place(hash, guard);
+            let (segment, bucket) = root.table.locate_newest(hash, guard);
             let end = segment.next_hash(segment.index_of(hash), guard);
             if bucket.is_moved() {
                 match segment.forward(hash, guard) {
@@ -116,22 +118,25 @@ impl Index {
                     None => return end,
                 }
             }
+
             let planned = self.keys_to_move(bucket, next, guard);
-            let homes = planned.iter().map(|key| key.bucket);
-            let Some(locks) = bucket::lock_all(homes.chain([bucket]).collect()) else { continue };
+            let destinations = planned.iter().map(|key| key.bucket);
+            let Some(locks) = bucket::lock_all(destinations.chain([bucket]).collect()) else { continue };
             // A key inserted before the locks were taken may need a bucket that is not locked.
             let keys = self.keys_to_move(bucket, next, guard);
             if keys.iter().any(|key| lock_of(key.bucket, &locks).is_none()) {
                 continue;
             }
+
             let old = lock_of(bucket, &locks).expect("the old bucket is locked");
             failpoint!(MovedBeforeStored, old.set_moved());
             for key in &keys {
-                let home = lock_of(key.bucket, &locks).expect("all destination buckets are locked");
-                self.store_moved(next, key, home, note, guard);
+                let destination = lock_of(key.bucket, &locks).expect("all destination buckets are locked");
+                self.store_moved(next, key, destination, note, guard);
             }
             old.set_moved();
             drop(locks);
+
             for key in keys {
                 if next.table.is_resize_due(key.segment, guard) {
                     self.resize(next, key.hash, guard, trash);
@@ -147,8 +152,8 @@ impl Index {
         bucket.for_each_word(guard, |word| {
             // A deleted key that is being pruned has no record. This cannot happen while the bucket is locked.
             let Some(record) = version::any_record(word, guard) else { return };
-            let place = next.place(self.hash(record.key()), &self.hashing, guard);
-            keys.push(Moving { word, hash: place.hash, segment: place.segment, bucket: place.bucket });
+            let location = next.locate(self.hash(record.key()), &self.hashing, guard);
+            keys.push(Moving { word, hash: location.hash, segment: location.segment, bucket: location.bucket });
         });
         keys
     }
@@ -157,19 +162,21 @@ impl Index {
         &self,
         next: &Root,
         key: &Moving<'_>,
-        home: &Locked<'_>,
+        destination: &Locked<'_>,
         note: &mut impl FnMut(Revision, u64, bool),
         guard: &Guard<'_>,
     ) {
-        let bytes = home.reserve(1, guard);
+        let bytes = destination.reserve(1, guard);
         next.table.bytes.fetch_add(bytes, Ordering::Relaxed); // Relaxed: the counter synchronizes no other data
-        home.vacant(guard).store(key.word.with_tag(Word::tag_of(key.hash)));
+        destination.vacant(guard).store(key.word.with_tag(Word::tag_of(key.hash)));
+
         let header = key.segment.header(guard);
         header.keys.fetch_add(1, Ordering::Relaxed); // Relaxed: a resize reads the count under all bucket locks
         let newest = version::resolve(key.word, version::Newest, guard);
         if let Some(version) = newest {
             header.earliest.include(version.record);
         }
+
         if key.word.is_node() {
             let is_deleted = version::deleted_at(key.word, guard).is_some();
             note(Revision(version::head_revision(key.word, guard)), key.hash, is_deleted);
@@ -198,7 +205,7 @@ mod tests {
     use kvd_types::{Command, Database, Key, Set};
 
     use super::*;
-    use crate::index::Shape;
+    use crate::index::SegmentLimits;
     use crate::index::bucket::SLOTS;
     use crate::index::hash::Hashing;
     use crate::index::resize::bounds;
@@ -212,7 +219,7 @@ mod tests {
         for root in [Some(newest), newest.next(guard)].into_iter().flatten() {
             let mut from = Some(0);
             while let Some(hash) = from {
-                let (segment, bucket) = root.table.last_place(hash, guard);
+                let (segment, bucket) = root.table.locate_newest(hash, guard);
                 if !bucket.is_moved() {
                     let chain = std::iter::successors(Some(bucket), |bucket| bucket.chained(guard));
                     longest = longest.max(chain.count());
@@ -230,25 +237,30 @@ mod tests {
         let first_half = Hashing::new(config.hash_key).fast.secrets[1].to_le_bytes();
         let engine = Engine::open(config);
         let mut worker = engine.worker();
+
         let mut set = |key: &[u8]| {
             let set = Command::Set(Set::new(Key::new(key.to_vec()).expect("the key is short"), "v"));
             engine.execute(&mut worker, &set).expect("there is no memory limit");
             let longest = longest_chain(engine.store(&worker).index_of(Database::ZERO), &worker.reader.pin());
             (longest, engine.stats().rekeyed)
         };
+
         for number in 0..2_000u64 {
             assert!(matches!(set(&number.to_le_bytes()), (..=3, 0)), "ordinary keys must not trigger a rehash");
         }
-        let mut chosen = (0..3_000u64).map(|number| [first_half, number.to_le_bytes()].concat());
+
+        let mut colliding_keys = (0..3_000u64).map(|number| [first_half, number.to_le_bytes()].concat());
         // Flooding is only checked when a segment grows, so colliding keys can fill one segment first.
-        let room = bounds(BUCKETS_MAX, 0, Shape { buckets_max: BUCKETS_MAX, spreads_few_keys: false }).end as usize;
-        let noticed = chosen.by_ref().map(|key| set(&key)).find(|(longest, rekeyed)| {
-            assert!(*longest <= room / SLOTS + 2, "a chain of {longest} lines was not detected");
+        let capacity =
+            bounds(BUCKETS_MAX, 0, SegmentLimits { buckets_max: BUCKETS_MAX, spreads_few_keys: false }).end as usize;
+        let detected = colliding_keys.by_ref().map(|key| set(&key)).find(|(longest, rekeyed)| {
+            assert!(*longest <= capacity / SLOTS + 2, "a chain of {longest} lines was not detected");
             *rekeyed == 1
         });
-        assert!(noticed.is_some());
+        assert!(detected.is_some());
+
         while engine.maintain(&mut engine.worker()) {}
-        for key in chosen {
+        for key in colliding_keys {
             let (longest, _) = set(&key);
             assert!(longest <= 3, "a chain of {longest} lines remains after the rehash");
         }

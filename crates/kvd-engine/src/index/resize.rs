@@ -17,7 +17,7 @@ use std::ops::Range;
 use super::bucket::{self, Locked};
 use super::record::Record;
 use super::segment::SegmentWord;
-use super::table::{Growth, Shape, Table};
+use super::table::{Growth, SegmentLimits, Table};
 use super::version;
 use super::word::Word;
 use crate::memory::reclaim::{Guard, Trash};
@@ -44,7 +44,7 @@ const KEYS_PER_BUCKET_MIN: u64 = 2;
 /// table.
 const ENTRIES_PER_SEGMENT_MAX: u64 = 64;
 
-/// The lowest bucket count above which a segment splits, unless `Shape::buckets_max` is lower.
+/// The lowest bucket count above which a segment splits, unless `SegmentLimits::buckets_max` is lower.
 const BUCKETS_OF_SMALLEST_SPLIT: usize = 39;
 
 /// The number of keys in one bucket above which hash flooding is assumed.
@@ -54,13 +54,13 @@ const FLOODED_KEYS: usize = 48;
 const CROWDED_KEYS: usize = 21;
 
 /// Returns the range of key counts in which a segment needs no resizing.
-pub(super) fn bounds(buckets: usize, depth: u32, shape: Shape) -> Range<u64> {
-    if shape.spreads_few_keys && depth == 0 {
-        return 0..if buckets < shape.buckets_max { 1 } else { buckets as u64 * KEYS_PER_BUCKET_MAX };
+pub(super) fn bounds(buckets: usize, depth: u32, limits: SegmentLimits) -> Range<u64> {
+    if limits.spreads_few_keys && depth == 0 {
+        return 0..if buckets < limits.buckets_max { 1 } else { buckets as u64 * KEYS_PER_BUCKET_MAX };
     }
-    let is_least = buckets == 1 && depth == 0;
-    let fewest = if is_least { 0 } else { buckets as u64 * KEYS_PER_BUCKET_MIN };
-    fewest..buckets as u64 * KEYS_PER_BUCKET_MAX
+    let is_smallest = buckets == 1 && depth == 0;
+    let keys_min = if is_smallest { 0 } else { buckets as u64 * KEYS_PER_BUCKET_MIN };
+    keys_min..buckets as u64 * KEYS_PER_BUCKET_MAX
 }
 
 fn has_too_few(segment: SegmentWord, keys: u64, guard: &Guard<'_>) -> bool {
@@ -76,17 +76,18 @@ fn buckets_for(keys: u64, keys_per_bucket_centi: u64) -> usize {
 
 /// Returns the directory depth and the buckets per segment for `keys` keys, chosen so that even the fullest segments do
 /// not split soon.
-pub(super) fn sized_for(keys: u64, shape: Shape) -> (u32, usize) {
-    let buckets_max = shape.buckets_max.min(BUCKETS_OF_SMALLEST_SPLIT);
-    let most = (buckets_max as u64 * KEYS_PER_BUCKET_GROWN_CENTI / 100).max(1);
+pub(super) fn sized_for(keys: u64, limits: SegmentLimits) -> (u32, usize) {
+    let buckets_max = limits.buckets_max.min(BUCKETS_OF_SMALLEST_SPLIT);
+    let keys_max = (buckets_max as u64 * KEYS_PER_BUCKET_GROWN_CENTI / 100).max(1);
     let mut bits = 0;
-    while keys >> bits > most {
+    while keys >> bits > keys_max {
         bits += 1;
     }
+
     // Aim for the average load, not the load just after growth, so that presizing does not enlarge the index.
-    let each = (keys >> bits) * (KEYS_PER_BUCKET_GROWN_CENTI + KEYS_PER_BUCKET_MAX * 100) / 2;
-    let each = each.div_ceil(KEYS_PER_BUCKET_MAX * 100);
-    (bits, buckets_for(each, KEYS_PER_BUCKET_GROWN_CENTI).min(shape.buckets_max))
+    let segment_keys = (keys >> bits) * (KEYS_PER_BUCKET_GROWN_CENTI + KEYS_PER_BUCKET_MAX * 100) / 2;
+    let segment_keys = segment_keys.div_ceil(KEYS_PER_BUCKET_MAX * 100);
+    (bits, buckets_for(segment_keys, KEYS_PER_BUCKET_GROWN_CENTI).min(limits.buckets_max))
 }
 
 /// The result of one resize step.
@@ -104,8 +105,8 @@ pub(super) enum Step {
 fn is_flooded(segment: SegmentWord, guard: &Guard<'_>) -> bool {
     let header = segment.header(guard);
     // Relaxed: the bucket locks need not be held, because an approximate count is enough.
-    let has_room = header.keys.load(Ordering::Relaxed) <= header.grow_above.load(Ordering::Relaxed);
-    has_room && most_keys(segment, guard) > FLOODED_KEYS
+    let has_capacity = header.keys.load(Ordering::Relaxed) <= header.grow_above.load(Ordering::Relaxed);
+    has_capacity && most_keys(segment, guard) > FLOODED_KEYS
 }
 
 /// Returns the number of keys in the fullest bucket.
@@ -139,16 +140,18 @@ impl Table {
         guard: &Guard<'_>,
         trash: &mut Trash,
     ) -> Step {
-        let Some((segment, _)) = self.place(hash, guard) else { return Step::Done };
+        let Some((segment, _)) = self.locate(hash, guard) else { return Step::Done };
         if !self.is_resize_due(segment, guard) {
             return Step::Done;
         }
+
         let keys = segment.header(guard).keys.load(Ordering::Relaxed); // Relaxed: a stale value is harmless
         let is_growing = !has_too_few(segment, keys, guard);
         let sibling = self.sibling_to_merge(segment, guard);
         if sibling.is_none() && !is_growing && self.buckets_for(keys) >= segment.buckets() {
             return Step::Done;
         }
+
         let mut old = vec![segment];
         old.extend(sibling);
         let Some(locks) = lock_segments(&old, guard) else { return Step::Done };
@@ -156,18 +159,24 @@ impl Table {
         let header = segment.header(guard);
         let keys = header.keys.load(Ordering::Relaxed); // Relaxed: all buckets of the segment are locked
         if !is_growing && new.iter().any(|segment| most_keys(*segment, guard) > CROWDED_KEYS) {
-            new.into_iter().for_each(|segment| self.discard(segment, guard, trash));
+            for segment in new {
+                self.discard(segment, guard, trash);
+            }
             header.shrink_below.store(keys / 2, Ordering::Relaxed); // Relaxed: a stale value is harmless
             return Step::Done;
         }
+
         let mut growth = lock(&self.growth);
         if new.iter().any(|segment| !self.ensure_depth(segment.depth(), &mut growth, guard, trash)) {
             // The directory would grow for only a few segments. Let the keys overflow, and retry after 25% more keys.
             drop(growth);
-            new.into_iter().for_each(|segment| self.discard(segment, guard, trash));
+            for segment in new {
+                self.discard(segment, guard, trash);
+            }
             header.grow_above.store(keys + keys / 4 + 1, Ordering::Relaxed); // Relaxed: a stale value is harmless
             return if most_keys(segment, guard) > FLOODED_KEYS { Step::Flooded } else { Step::Done };
         }
+
         self.publish(&old, &new, &mut growth, &locks, guard, trash);
         self.maybe_halve(&mut growth, guard, trash);
         if is_growing && new.iter().any(|segment| is_flooded(*segment, guard)) { Step::Flooded } else { Step::Again }
@@ -185,8 +194,8 @@ impl Table {
         let mut at = 0;
         while at < entries.len() {
             let segment = SegmentWord(entries[at].load(Ordering::Acquire)); // Acquire: pairs with the atomic store in `publish`
-            let fewest = bounds(segment.buckets(), segment.depth(), self.shape).start;
-            segment.header(guard).shrink_below.store(fewest, Ordering::Relaxed); // Relaxed: a stale value is harmless
+            let keys_min = bounds(segment.buckets(), segment.depth(), self.limits).start;
+            segment.header(guard).shrink_below.store(keys_min, Ordering::Relaxed); // Relaxed: a stale value is harmless
             at += 1 << (bits - segment.depth());
         }
     }
@@ -199,8 +208,9 @@ impl Table {
         if depth == 0 || !has_too_few(segment, keys(segment), guard) {
             return None;
         }
+
         let sibling = self.segment(segment.header(guard).prefix ^ bit(depth - 1), guard);
-        let fits = self.buckets_for(keys(segment) + keys(sibling)) <= self.shape.buckets_max.div_ceil(2);
+        let fits = self.buckets_for(keys(segment) + keys(sibling)) <= self.limits.buckets_max.div_ceil(2);
         (sibling.depth() == depth && fits).then_some(sibling)
     }
 
@@ -208,8 +218,8 @@ impl Table {
     /// lockstep would all free blocks of one size and allocate another.
     fn buckets_max(&self, prefix: u64, depth: u32) -> usize {
         const SIZES: [usize; 4] = [BUCKETS_OF_SMALLEST_SPLIT, 47, 55, 63];
-        let draw = (prefix | u64::from(depth)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 62;
-        SIZES[draw as usize].min(self.shape.buckets_max)
+        let choice = (prefix | u64::from(depth)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 62;
+        SIZES[choice as usize].min(self.limits.buckets_max)
     }
 
     /// Splits the segment of `hash` if its depth is `depth`. Each half gets capacity for `spare` more keys, and does not shrink
@@ -223,7 +233,7 @@ impl Table {
         trash: &mut Trash,
     ) -> bool {
         let (old, locks) = loop {
-            let Some((old, _)) = self.place(hash, guard).filter(|(old, _)| old.depth() == depth) else { return false };
+            let Some((old, _)) = self.locate(hash, guard).filter(|(old, _)| old.depth() == depth) else { return false };
             match lock_segments(&[old], guard) {
                 Some(locks) => break (old, locks),
                 // Another thread has resized the segment.
@@ -231,28 +241,33 @@ impl Table {
                 None => return false,
             }
         };
+
         let placed = placed_in(&[old], hash_of, guard);
         let mut growth = lock(&self.growth);
         if !self.ensure_depth(depth + 1, &mut growth, guard, trash) {
             return false;
         }
+
         let new = self.halves(old, &placed, spare, guard);
-        // Relaxed: the threshold is published together with the new segment.
-        new.iter().for_each(|segment| segment.header(guard).shrink_below.store(0, Ordering::Relaxed));
+        for segment in &new {
+            // Relaxed: the threshold is published together with the new segment.
+            segment.header(guard).shrink_below.store(0, Ordering::Relaxed);
+        }
         self.publish(&[old], &new, &mut growth, &locks, guard, trash);
         true
     }
 
     /// Restores the normal shrink threshold of the segment that contains `hash`.
     pub(super) fn allow_shrinking(&self, hash: u64, guard: &Guard<'_>) {
-        let (segment, _) = self.last_place(hash, guard);
-        let fewest = bounds(segment.buckets(), segment.depth(), self.shape).start;
-        segment.header(guard).shrink_below.store(fewest, Ordering::Relaxed); // Relaxed: a stale value is harmless
+        let (segment, _) = self.locate_newest(hash, guard);
+        let keys_min = bounds(segment.buckets(), segment.depth(), self.limits).start;
+        segment.header(guard).shrink_below.store(keys_min, Ordering::Relaxed); // Relaxed: a stale value is harmless
     }
 
     /// Builds the two segments that replace `old`, each with capacity for `spare` more keys.
     fn halves(&self, old: SegmentWord, placed: &[Placed], spare: u64, guard: &Guard<'_>) -> [SegmentWord; 2] {
-        let (depth, prefix) = (old.depth(), old.header(guard).prefix);
+        let depth = old.depth();
+        let prefix = old.header(guard).prefix;
         let (upper, lower): (Vec<Placed>, Vec<Placed>) = placed.iter().partition(|(hash, _)| hash & bit(depth) != 0);
         [(prefix, lower), (prefix | bit(depth), upper)]
             .map(|(prefix, placed)| self.fill(prefix, depth + 1, &placed, spare, guard))
@@ -260,15 +275,18 @@ impl Table {
 
     /// Builds a segment that holds `placed`, with capacity for `spare` more keys.
     fn fill(&self, prefix: u64, depth: u32, placed: &[Placed], spare: u64, guard: &Guard<'_>) -> SegmentWord {
-        let buckets = match self.shape.spreads_few_keys && depth == 0 {
-            true => self.shape.buckets_max,
-            false => self.buckets_for(placed.len() as u64 + spare).min(self.shape.buckets_max),
+        let buckets = if self.limits.spreads_few_keys && depth == 0 {
+            self.limits.buckets_max
+        } else {
+            self.buckets_for(placed.len() as u64 + spare).min(self.limits.buckets_max)
         };
-        let segment = SegmentWord::new(prefix, depth, buckets, bounds(buckets, depth, self.shape));
+        let segment = SegmentWord::new(prefix, depth, buckets, bounds(buckets, depth, self.limits));
+
         let mut bytes = segment.bytes();
         for (hash, word) in placed {
             bytes += segment.bucket_at(segment.index_of(*hash), guard).fill(*word, guard);
         }
+
         // Relaxed: `keys` is published with the segment, and `bytes` is only a statistic.
         segment.header(guard).keys.store(placed.len() as u64, Ordering::Relaxed);
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -278,7 +296,9 @@ impl Table {
     /// Copies the contents of `old` into one or two new segments. All buckets of `old` must be locked.
     fn copy(&self, old: &[SegmentWord], hash_of: &impl Fn(Record<'_>) -> u64, guard: &Guard<'_>) -> Vec<SegmentWord> {
         let placed = placed_in(old, hash_of, guard);
-        let (depth, prefix) = (old[0].depth(), old[0].header(guard).prefix);
+        let depth = old[0].depth();
+        let prefix = old[0].header(guard).prefix;
+
         if old.len() == 2 {
             vec![self.fill(prefix & !bit(depth - 1), depth - 1, &placed, 0, guard)]
         } else if self.buckets_for(placed.len() as u64) <= self.buckets_max(prefix, depth) {
@@ -304,12 +324,14 @@ impl Table {
         if entries.len() as u64 * 2 > growth.segments * ENTRIES_PER_SEGMENT_MAX {
             return false;
         }
+
         // Allocate once, because the directory can be megabytes and other threads may be waiting.
         let mut doubled = Vec::with_capacity(2 * entries.len());
         for entry in entries {
             let segment = entry.load(Ordering::Relaxed); // the directory only changes under `growth`, which is held
             doubled.extend([AtomicU64::new(segment), AtomicU64::new(segment)]);
         }
+
         self.bytes.fetch_add(8 * entries.len() as u64, Ordering::Relaxed); // Relaxed: the value is only a statistic
         trash.retire(self.replace_directory(doubled));
         growth.deepest = 0;
@@ -328,12 +350,18 @@ impl Table {
     ) {
         for segment in new {
             let earliest = &segment.header(guard).earliest;
-            old.iter().for_each(|old| earliest.lower_by(&old.header(guard).earliest));
+            for replaced in old {
+                earliest.lower_by(&replaced.header(guard).earliest);
+            }
         }
+
         for segment in old {
             segment.set_forward([new[0], *new.last().expect("a resize creates at least one segment")], guard);
         }
-        locks.iter().for_each(Locked::set_moved);
+        for locked in locks {
+            locked.set_moved();
+        }
+
         let (entries, bits) = self.entries(guard);
         for segment in new {
             let first = (segment.header(guard).prefix >> 1 >> (63 - bits)) as usize;
@@ -341,10 +369,12 @@ impl Table {
                 entry.store(segment.0, injectable(Ordering::Release)); // Release: pairs with the load in `Table::segment`
             }
         }
+
         let deepest =
             |segments: &[SegmentWord]| segments.iter().filter(|segment| segment.depth() == bits).count() as u64;
         growth.segments = growth.segments + new.len() as u64 - old.len() as u64;
         growth.deepest = growth.deepest + deepest(new) - deepest(old);
+
         for segment in old {
             self.discard(*segment, guard, trash);
         }
@@ -360,6 +390,7 @@ impl Table {
                 chained = bucket.chained(guard);
             }
         }
+
         self.bytes.fetch_sub(bytes, Ordering::Relaxed); // Relaxed: the value is only a statistic
         trash.retire(segment.into_garbage(bytes));
     }
@@ -371,10 +402,12 @@ impl Table {
             if bits == 0 {
                 return;
             }
+
             // Relaxed: the directory only changes under `growth`, which is held.
             let every_other = entries.iter().step_by(2).map(|entry| entry.load(Ordering::Relaxed));
             let halved: Vec<u64> = every_other.collect();
             self.bytes.fetch_sub(4 * entries.len() as u64, Ordering::Relaxed); // Relaxed: the value is only a statistic
+
             let mut at = 0;
             while at < halved.len() {
                 let depth = SegmentWord(halved[at]).depth();

@@ -23,7 +23,7 @@ use super::hash::{Hashed, Hashing};
 use super::ordered::OrderedIndex;
 use super::rehash;
 use super::segment::SegmentWord;
-use super::table::{Shape, Table};
+use super::table::{SegmentLimits, Table};
 use super::version::{Horizon, Newest, ReadPoints};
 use crate::memory::reclaim::{Garbage, Guard};
 use crate::stats::Totals;
@@ -60,7 +60,7 @@ pub(crate) struct Root {
 
 /// The location of a key in the index.
 #[derive(Clone, Copy)]
-pub(super) struct Place<'g> {
+pub(super) struct Location<'g> {
     pub(super) root: &'g Root,
     /// The key's hash in this root.
     pub(super) hash: u64,
@@ -69,19 +69,19 @@ pub(super) struct Place<'g> {
 }
 
 impl Root {
-    pub(super) fn new(shape: Shape, is_keyed: bool) -> Box<Root> {
-        Root::counting(Table::new(shape), is_keyed, Arc::new(AtomicU64::new(0)), Arc::default())
+    pub(super) fn new(limits: SegmentLimits, is_keyed: bool) -> Box<Root> {
+        Root::counting(Table::new(limits), is_keyed, Arc::new(AtomicU64::new(0)), Arc::default())
     }
 
     /// Creates a root presized for loading at least `keys` keys.
-    pub(super) fn to_load(shape: Shape, keys: u64) -> Box<Root> {
-        Root::counting(Table::to_load(shape, keys), false, Arc::new(AtomicU64::new(0)), Arc::default())
+    pub(super) fn to_load(limits: SegmentLimits, keys: u64) -> Box<Root> {
+        Root::counting(Table::to_load(limits, keys), false, Arc::new(AtomicU64::new(0)), Arc::default())
     }
 
     /// Creates the destination root for a rehash. It inherits `since`, which is final because keys only move after the
     /// clear has committed.
-    pub(super) fn successor(&self, shape: Shape) -> Box<Root> {
-        let next = Root::counting(Table::new(shape), true, Arc::clone(&self.held), Arc::clone(&self.ordered));
+    pub(super) fn successor(&self, limits: SegmentLimits) -> Box<Root> {
+        let next = Root::counting(Table::new(limits), true, Arc::clone(&self.held), Arc::clone(&self.ordered));
         // Relaxed: the new root is published by the store in `set_next`.
         next.since.store(self.since.load(Ordering::Relaxed), Ordering::Relaxed);
         next
@@ -104,27 +104,32 @@ impl Root {
 
     /// Locates `key` in this root, or in the next root if its bucket was rehashed. Performs only loads.
     #[inline]
-    pub(super) fn place<'g>(&'g self, key: Hashed<'_>, hashing: &Hashing, guard: &'g Guard<'_>) -> Place<'g> {
-        let place = self.first_place(key, hashing, guard);
-        if place.bucket.is_moved() { self.place_on(key, place.hash, hashing, guard) } else { place }
+    pub(super) fn locate<'g>(&'g self, key: Hashed<'_>, hashing: &Hashing, guard: &'g Guard<'_>) -> Location<'g> {
+        let location = self.locate_in_directory(key, hashing, guard);
+        if location.bucket.is_moved() { self.locate_moved(key, location.hash, hashing, guard) } else { location }
     }
 
     /// Locates `key` in this root's directory, without checking whether its bucket has moved.
     #[inline(always)]
-    pub(super) fn first_place<'g>(&'g self, key: Hashed<'_>, hashing: &Hashing, guard: &'g Guard<'_>) -> Place<'g> {
-        let hash = hashing.place(key, self.is_keyed);
-        let (segment, bucket) = self.table.first_place(hash, guard);
-        Place { root: self, hash, segment, bucket }
+    pub(super) fn locate_in_directory<'g>(
+        &'g self,
+        key: Hashed<'_>,
+        hashing: &Hashing,
+        guard: &'g Guard<'_>,
+    ) -> Location<'g> {
+        let hash = hashing.hash_for(key, self.is_keyed);
+        let (segment, bucket) = self.table.locate_in_directory(hash, guard);
+        Location { root: self, hash, segment, bucket }
     }
 
     /// Locates a key whose bucket has moved.
     #[cold]
-    fn place_on<'g>(&'g self, key: Hashed<'_>, hash: u64, hashing: &Hashing, guard: &'g Guard<'_>) -> Place<'g> {
-        match self.table.place(hash, guard) {
-            Some((segment, bucket)) => Place { root: self, hash, segment, bucket },
+    fn locate_moved<'g>(&'g self, key: Hashed<'_>, hash: u64, hashing: &Hashing, guard: &'g Guard<'_>) -> Location<'g> {
+        match self.table.locate(hash, guard) {
+            Some((segment, bucket)) => Location { root: self, hash, segment, bucket },
             None => {
                 let next = self.next(guard).expect("a bucket moves only once there is a next root");
-                next.place(key, hashing, guard)
+                next.locate(key, hashing, guard)
             }
         }
     }
@@ -216,12 +221,14 @@ impl Root {
     pub(super) fn prune(&self, points: &ReadPoints, guard: &Guard<'_>, mut retire: impl FnMut(Garbage)) {
         let mut successor = self;
         while let Some(before) = successor.before(guard) {
-            // Acquire: both loads pair with the atomic store in `set_since`.
-            let (from, to) = (before.since.load(Ordering::Acquire), successor.since.load(Ordering::Acquire));
+            // Acquire: pairs with the atomic store in `set_since`.
+            let from = before.since.load(Ordering::Acquire);
+            let to = successor.since.load(Ordering::Acquire); // Acquire: pairs with `set_since`
             if points.need(from, to) {
                 successor = before;
                 continue;
             }
+
             let bytes = before.all_bytes(guard);
             let older = before.before.load(Ordering::Relaxed); // Relaxed: the `change` lock protects this pointer
             let unlinked = successor.before.swap(older, Ordering::AcqRel); // AcqRel: pairs with the load in `before`
@@ -241,15 +248,17 @@ impl Root {
     /// # Safety
     /// The root must be unreachable.
     pub(super) unsafe fn free_all(root: *mut Root) {
-        let (mut roots, mut last) = (Vec::new(), root);
+        let mut roots = Vec::new();
+        let mut last = root;
         // SAFETY: the caller has exclusive access, and every link is null or points to a live root.
         while let Some(root) = unsafe { last.as_ref() } {
             let next = root.next.load(Ordering::Acquire); // Acquire: pairs with the atomic store in `set_next`
             roots.extend([last, next].iter().filter(|root| !root.is_null()));
             last = root.before.load(Ordering::Acquire); // Acquire: pairs with the atomic stores in `install` and `prune`
         }
-        let mut dying = RetiredRoots { roots, from: 0 };
-        while dying.free_piece().is_some() {}
+
+        let mut retired = RetiredRoots { roots, from: 0 };
+        while retired.free_piece().is_some() {}
     }
 }
 
@@ -350,12 +359,13 @@ impl RetiredRoots {
     fn free_piece(&mut self) -> Option<u64> {
         let root = *self.roots.last()?;
         // SAFETY: the root is unreachable, because it was unlinked and two epochs have passed.
-        let dying = unsafe { &mut *root };
+        let retired = unsafe { &mut *root };
         // SAFETY: the table is unreachable, like its root.
-        if let Some((from, bytes)) = unsafe { dying.table.free_piece(self.from) } {
+        if let Some((from, bytes)) = unsafe { retired.table.free_piece(self.from) } {
             self.from = from;
             return Some(bytes);
         }
+
         self.roots.pop();
         self.from = 0;
         // SAFETY: the root came from a `Box`, and its table is already freed.

@@ -31,8 +31,8 @@ impl Index {
         self.prefetch_buckets(keys, guard);
         let root = self.newest(guard);
         for key in keys {
-            let place = root.place(*key, &self.hashing, guard);
-            place.bucket.prefetch(Word::tag_of(place.hash));
+            let location = root.locate(*key, &self.hashing, guard);
+            location.bucket.prefetch(Word::tag_of(location.hash));
         }
     }
 
@@ -41,7 +41,7 @@ impl Index {
     pub(crate) fn prefetch_buckets(&self, keys: &[Hashed<'_>], guard: &Guard<'_>) {
         let root = self.newest(guard);
         for key in keys {
-            root.table.prefetch(self.hashing.place(*key, root.is_keyed), guard);
+            root.table.prefetch(self.hashing.hash_for(*key, root.is_keyed), guard);
         }
     }
 
@@ -49,7 +49,10 @@ impl Index {
     pub(super) fn root_to_scan<'g>(&self, horizon: impl Horizon, guard: &'g Guard<'_>) -> &'g Root {
         let root = root::resolve(&self.root, horizon, guard);
         let is_moved = root.moved_below.load(Ordering::Acquire) == ALL_MOVED; // Acquire: pairs with the exchange in `move_some`
-        root.next(guard).filter(|_| is_moved).unwrap_or(root)
+        match root.next(guard) {
+            Some(next) if is_moved => next,
+            _ => root,
+        }
     }
 
     /// Returns whether a scan at `horizon` is ordered by the keyed hash.
@@ -59,7 +62,7 @@ impl Index {
 
     /// Returns the hash by which a scan orders `key`.
     pub(crate) fn scan_hash(&self, key: &[u8], is_keyed: bool) -> u64 {
-        self.hashing.place(self.hash(key), is_keyed)
+        self.hashing.hash_for(self.hash(key), is_keyed)
     }
 
     /// Returns the right shift that turns a hash into a directory index. Used only by an injected bug.
@@ -84,21 +87,24 @@ impl Index {
         if root.is_keyed != is_keyed {
             return Err(Reordered);
         }
-        let (segment, bucket) = root.table.place(from, guard).ok_or(Reordered)?;
-        let begin = found.len();
+
+        let (segment, bucket) = root.table.locate(from, guard).ok_or(Reordered)?;
+        let start = found.len();
         if !cfg!(any(kvd_loom, kvd_shuttle)) {
             // Prefetch all records first, so that their cache misses overlap.
             bucket.for_each_word(guard, Word::prefetch);
         }
+
         bucket.for_each_word(guard, |word| {
             if let Some(version) = version::resolve(word, horizon, guard) {
-                let hash = self.hashing.place(self.hash(version.record.key()), is_keyed);
+                let hash = self.hashing.hash_for(self.hash(version.record.key()), is_keyed);
                 if hash >= from {
                     found.push((hash, version));
                 }
             }
         });
-        found[begin..].sort_unstable_by_key(|(hash, version)| (*hash, version.record.key()));
+
+        found[start..].sort_unstable_by_key(|(hash, version)| (*hash, version.record.key()));
         Ok(segment.next_hash(segment.index_of(from), guard))
     }
 
@@ -114,12 +120,14 @@ impl Index {
         if !segment.header(guard).earliest.is_past(now) {
             return (next_of(segment), 0);
         }
+
         // Holding one bucket lock prevents a resize, which would copy the expiry bound while it is being recomputed.
         let Some((segment, _locked)) = table.lock(from, guard) else {
-            return (next_of(table.last_place(from, guard).0), 0);
+            return (next_of(table.locate_newest(from, guard).0), 0);
         };
         let earliest = &segment.header(guard).earliest;
         earliest.reset();
+
         let mut lag_ms = 0;
         for index in 0..segment.buckets() {
             let bucket = segment.bucket_at(index, guard);

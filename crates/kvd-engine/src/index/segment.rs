@@ -27,7 +27,7 @@ const BUCKETS_SHIFT: u32 = 52;
 const ALIGNED: u64 = 1 << 48;
 const ADDRESS_MASK: u64 = (1 << 48) - 1;
 
-/// A directory entry: a segment's address and shape, packed into one word.
+/// A directory entry: a segment's address, depth and bucket count, packed into one word.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct SegmentWord(pub(super) u64);
 
@@ -52,6 +52,7 @@ impl SegmentWord {
     /// Allocates an empty segment that is resized when its key count leaves `bounds`.
     pub(super) fn new(prefix: u64, depth: u32, buckets: usize, bounds: Range<u64>) -> SegmentWord {
         assert!((1..=BUCKETS_MAX).contains(&buckets) && depth < 48, "a segment of {buckets} buckets at depth {depth}");
+
         let (pointer, align) = allocate(buckets);
         let header = Header {
             prefix,
@@ -63,9 +64,10 @@ impl SegmentWord {
         };
         // SAFETY: the header is at the start of the allocation.
         unsafe { pointer.cast::<Header>().write(header) };
-        let shape = u64::from(depth) << DEPTH_SHIFT | (buckets as u64 - 1) << BUCKETS_SHIFT;
+
+        let dimensions = u64::from(depth) << DEPTH_SHIFT | (buckets as u64 - 1) << BUCKETS_SHIFT;
         let aligned = if align == align_of::<Header>() { ALIGNED } else { 0 };
-        let word = SegmentWord(shape | aligned | expose(pointer.as_ptr()));
+        let word = SegmentWord(dimensions | aligned | expose(pointer.as_ptr()));
         for index in 0..buckets {
             // SAFETY: the buckets follow the header, and `index` is within the allocation.
             unsafe { word.bucket_pointer(index).write(Bucket::new()) };
@@ -168,6 +170,7 @@ impl SegmentWord {
                 });
             }
         }
+
         // SAFETY: the caller guarantees that the segment is unreachable.
         unsafe { free_memory(self, guard) };
         bytes
@@ -204,6 +207,7 @@ fn allocate(buckets: usize) -> (NonNull<u8>, usize) {
     if pointer.addr().get().is_multiple_of(align_of::<Header>()) {
         return (pointer, align_of::<u64>());
     }
+
     // SAFETY: the block was just allocated with this layout.
     unsafe { dealloc(pointer.as_ptr(), layout(buckets, align_of::<u64>())) };
     (try_with(align_of::<Header>()), align_of::<Header>())
@@ -234,6 +238,7 @@ unsafe fn free_memory(segment: SegmentWord, guard: &Guard<'_>) {
         // SAFETY: `new` initialized the bucket, and it is unreachable.
         unsafe { segment.bucket_pointer(index).drop_in_place() };
     }
+
     // SAFETY: `new` allocated the segment with this layout.
     unsafe {
         let align = if segment.0 & ALIGNED == 0 { align_of::<u64>() } else { align_of::<Header>() };

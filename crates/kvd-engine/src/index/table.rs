@@ -21,14 +21,14 @@ pub(crate) struct Table {
     pub(super) growth: Mutex<Growth>,
     /// The size of the directory, segments and overflow lines, in bytes.
     pub(super) bytes: AtomicU64,
-    pub(super) shape: Shape,
+    pub(super) limits: SegmentLimits,
     /// Whether the table is being bulk-loaded and has no readers yet.
     pub(super) is_loading: AtomicBool,
 }
 
 /// Size limits for segments. Tests use small limits to trigger splits early.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shape {
+pub(crate) struct SegmentLimits {
     /// The maximum number of buckets per segment, from 1 to 63.
     pub(crate) buckets_max: usize,
     /// Whether a table's only segment grows to `buckets_max` buckets at its second key, and then keeps that size.
@@ -43,29 +43,31 @@ pub(super) struct Growth {
 }
 
 impl Table {
-    pub(crate) fn new(shape: Shape) -> Table {
-        Table::with_capacity(shape, 0)
+    pub(crate) fn new(limits: SegmentLimits) -> Table {
+        Table::with_capacity(limits, 0)
     }
 
     /// Creates a table presized for loading `keys` keys. Its segments do not shrink until `end_loading`.
-    pub(super) fn to_load(shape: Shape, keys: u64) -> Table {
-        Table { is_loading: AtomicBool::new(true), ..Table::with_capacity(shape, keys) }
+    pub(super) fn to_load(limits: SegmentLimits, keys: u64) -> Table {
+        Table { is_loading: AtomicBool::new(true), ..Table::with_capacity(limits, keys) }
     }
 
-    fn with_capacity(shape: Shape, keys: u64) -> Table {
-        assert!((1..=BUCKETS_MAX).contains(&shape.buckets_max), "a segment has 1 to {BUCKETS_MAX} buckets");
-        let (bits, buckets) = sized_for(keys, shape);
+    fn with_capacity(limits: SegmentLimits, keys: u64) -> Table {
+        assert!((1..=BUCKETS_MAX).contains(&limits.buckets_max), "a segment has 1 to {BUCKETS_MAX} buckets");
+
+        let (bits, buckets) = sized_for(keys, limits);
         let segments = 1_u64 << bits;
-        let most = bounds(buckets, bits, shape).end;
+        let keys_max = bounds(buckets, bits, limits).end;
         // Shift twice, because a shift by 64 overflows.
-        let segment = |index: u64| SegmentWord::new(index << (63 - bits) << 1, bits, buckets, 0..most);
+        let segment = |index: u64| SegmentWord::new(index << (63 - bits) << 1, bits, buckets, 0..keys_max);
         let entries: Vec<AtomicU64> = (0..segments).map(|index| AtomicU64::new(segment(index).0)).collect();
         let first = SegmentWord(entries[0].load(Ordering::Relaxed)); // the table is not shared yet
+
         Table {
             bytes: AtomicU64::new(segments * (first.bytes() + 8)),
             directory: AtomicU64::new(publishable(entries)),
             growth: Mutex::new(Growth { segments, deepest: segments }),
-            shape,
+            limits,
             is_loading: AtomicBool::new(false),
         }
     }
@@ -112,8 +114,8 @@ impl Table {
 
     /// Returns the current bucket for `hash`, following the forwarding pointers of resized segments, or `None` if it
     /// was rehashed into another table. It never waits or retries, because each step leads to a newer segment.
-    pub(super) fn place<'g>(&self, hash: u64, guard: &'g Guard<'_>) -> Option<(SegmentWord, &'g Bucket)> {
-        let (mut segment, mut bucket) = self.first_place(hash, guard);
+    pub(super) fn locate<'g>(&self, hash: u64, guard: &'g Guard<'_>) -> Option<(SegmentWord, &'g Bucket)> {
+        let (mut segment, mut bucket) = self.locate_in_directory(hash, guard);
         while bucket.is_moved() {
             segment = segment.forward(hash, guard)?;
             bucket = segment.bucket_at(segment.index_of(hash), guard);
@@ -123,13 +125,13 @@ impl Table {
 
     /// Returns the directory's bucket for `hash`, without checking whether it has moved.
     #[inline]
-    pub(super) fn first_place<'g>(&self, hash: u64, guard: &'g Guard<'_>) -> (SegmentWord, &'g Bucket) {
+    pub(super) fn locate_in_directory<'g>(&self, hash: u64, guard: &'g Guard<'_>) -> (SegmentWord, &'g Bucket) {
         let segment = self.segment(hash, guard);
         (segment, segment.bucket_at(segment.index_of(hash), guard))
     }
 
     /// Returns this table's newest bucket for `hash`, even if it was rehashed into another table.
-    pub(super) fn last_place<'g>(&self, hash: u64, guard: &'g Guard<'_>) -> (SegmentWord, &'g Bucket) {
+    pub(super) fn locate_newest<'g>(&self, hash: u64, guard: &'g Guard<'_>) -> (SegmentWord, &'g Bucket) {
         let mut segment = self.segment(hash, guard);
         while let Some(newer) = segment.forward(hash, guard) {
             segment = newer;
@@ -140,7 +142,7 @@ impl Table {
     /// Locks the bucket for `hash`. Returns `None` if it was rehashed into another table.
     pub(super) fn lock<'g>(&self, hash: u64, guard: &'g Guard<'_>) -> Option<(SegmentWord, Locked<'g>)> {
         loop {
-            let (segment, bucket) = self.place(hash, guard)?;
+            let (segment, bucket) = self.locate(hash, guard)?;
             let locked = bucket.lock();
             if !bucket.is_moved() {
                 return Some((segment, locked));
@@ -151,7 +153,7 @@ impl Table {
     /// Prefetches the bucket for `hash`.
     #[inline]
     pub(crate) fn prefetch(&self, hash: u64, guard: &Guard<'_>) {
-        super::prefetch(std::ptr::from_ref(self.first_place(hash, guard).1).cast());
+        super::prefetch(std::ptr::from_ref(self.locate_in_directory(hash, guard).1).cast());
     }
 
     /// Frees a few segments and their records, starting at directory entry `from`. Returns the next entry and the bytes
@@ -160,7 +162,8 @@ impl Table {
     /// # Safety
     /// The table must be unreachable, and must not be used after `None` is returned.
     pub(super) unsafe fn free_piece(&mut self, from: usize) -> Option<(usize, u64)> {
-        let (mut at, mut bytes) = (from, 0);
+        let mut at = from;
+        let mut bytes = 0;
         let is_end = Guard::unprotected(|guard| {
             let (entries, bits) = self.entries(guard);
             for _ in 0..FREED_SEGMENTS {
@@ -178,6 +181,7 @@ impl Table {
         if !is_end {
             return Some((at, bytes));
         }
+
         // there are no concurrent writers
         let directory = Box::into_raw(Box::new(self.directory.load(Ordering::Acquire))).cast();
         // SAFETY: the caller guarantees that the table is unreachable.

@@ -38,7 +38,7 @@ impl<'g> HomeBucket<'g> {
         key: Hashed<'_>,
         guard: &'g Guard<'_>,
     ) -> (Option<Target<'g>>, Option<Version<'g>>) {
-        let hash = index.hashing.place(key, self.root.is_keyed);
+        let hash = index.hashing.hash_for(key, self.root.is_keyed);
         let Some(slot) = self.locked.find(Word::tag_of(hash), key.key(), guard) else { return (None, None) };
         let before = slot.word();
         let newest = version::resolve(before, Newest, guard);
@@ -60,7 +60,7 @@ impl<'g> HomeBucket<'g> {
     /// Returns a reserved empty slot for a new key. The commit must end with [`Target::account`] or
     /// [`Target::abandon`].
     pub(crate) fn vacant(&self, index: &Index, key: Hashed<'_>, guard: &'g Guard<'_>) -> Target<'g> {
-        let hash = index.hashing.place(key, self.root.is_keyed);
+        let hash = index.hashing.hash_for(key, self.root.is_keyed);
         let slot = self.locked.vacant(guard);
         if !failpoint!(KeyLoggedAfterCommit) {
             self.root.ordered.log(key, true);
@@ -88,8 +88,8 @@ impl Target<'_> {
     /// the sequencer lock, just before VISIBLE advances.
     pub(crate) fn replace(&self, change: Change, revision: Revision) -> Option<Record<'static>> {
         match change {
-            Change::Put(draft) => {
-                let record = draft.publish();
+            Change::Put(owned) => {
+                let record = owned.publish();
                 record.set_revision(revision);
                 self.slot.store(Word::record(record, self.tag()));
             }
@@ -106,8 +106,8 @@ impl Target<'_> {
     /// Installs a version node. Readers see the previous version until the commit has a revision.
     pub(crate) fn install(&self, change: Change, commit: Option<&Commit>) {
         let node = version::Node::new(change.word(self.tag()), self.before, commit);
-        if let Change::Put(draft) = change {
-            draft.publish();
+        if let Change::Put(owned) = change {
+            owned.publish();
         }
         self.slot.store(Word::node(node, self.tag()));
     }
@@ -132,13 +132,13 @@ impl Target<'_> {
 
     /// Prunes the key's unneeded versions. Returns its newest revision if the key must be pruned again later.
     pub(crate) fn prune(&self, points: &ReadPoints, guard: &Guard<'_>, trash: &mut Trash) -> Option<Revision> {
-        let held = version::held_bytes(self.before, guard);
+        let held_bytes = version::held_bytes(self.before, guard);
         let before = self.slot.word();
         let settled = version::prune(before, points, guard, trash);
         if settled.word != before {
             self.slot.store(settled.word);
         }
-        self.root.count_held(held, settled.freed_bytes);
+        self.root.count_held(held_bytes, settled.freed_bytes);
         settled.waits.then(|| Revision(version::head_revision(settled.word, guard)))
     }
 
@@ -150,18 +150,21 @@ impl Target<'_> {
         if failpoint!(KeyUnloggedAtDelete) && self.deleted_at(guard).is_some() {
             self.root.ordered.log(key, false);
         }
+
         if !self.is_new && !is_empty && expiry.is_none() {
             return false;
         }
         if is_empty {
             self.root.ordered.log(key, false);
         }
+
         let is_counted = self.is_new != is_empty;
         let header = self.segment.header(guard);
         if is_counted {
             let change = u64::from(!is_empty).wrapping_sub(u64::from(!self.is_new));
             header.keys.fetch_add(change, Ordering::Relaxed); // Relaxed: a resize reads the count under all bucket locks
         }
+
         if let Some(expiry) = expiry {
             header.earliest.lower(expiry);
             // Avoid needless writes, because every lookup loads this flag's cache line.

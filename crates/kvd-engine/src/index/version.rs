@@ -162,6 +162,7 @@ pub(super) fn resolve<'g>(mut word: Word, horizon: impl Horizon, guard: &'g Guar
             DecodedWord::Node(node) => {
                 let is_hidden = |revision| revision == 0 || !horizon.sees(revision);
                 let was_hidden = failpoint!(RevisionBeforeOld) && is_hidden(node.revision());
+
                 // Load `old` before the revision. The loaded `old` is only correct if the node is still invisible
                 // afterward.
                 let old = node.old();
@@ -170,6 +171,7 @@ pub(super) fn resolve<'g>(mut word: Word, horizon: impl Horizon, guard: &'g Guar
                     word = old;
                     continue;
                 }
+
                 let DecodedWord::Record(record) = node.new.view(guard) else { return None };
                 return Some(Version { record, revision: Revision(revision) });
             }
@@ -219,7 +221,7 @@ pub(crate) enum Change {
 impl Change {
     pub(super) fn word(&self, tag: u16) -> Word {
         match self {
-            Change::Put(draft) => Word::record(draft.record(), tag),
+            Change::Put(owned) => Word::record(owned.record(), tag),
             Change::Delete(removal) => Word::tombstone(*removal, tag),
         }
     }
@@ -259,10 +261,12 @@ impl ReadPoints {
     /// If the chain ends because history is full, a `DROPPED` marker records the truncation. Expired deletions need no
     /// marker, because `forgotten` covers them.
     fn rest(&self, rest: Word, older: usize) -> Word {
-        match rest.is_end() {
-            true if self.history > 0 && older >= self.history => Word::DROPPED,
-            true => Word::EMPTY,
-            false => rest,
+        if !rest.is_end() {
+            rest
+        } else if self.history > 0 && older >= self.history {
+            Word::DROPPED
+        } else {
+            Word::EMPTY
         }
     }
 
@@ -324,8 +328,11 @@ pub(super) fn prune(head: Word, points: &ReadPoints, guard: &Guard<'_>, trash: &
     let mut successor = head;
     // `wanted` counts the versions kept for history, excluding the newest. `older` counts those that precede the
     // visible version.
-    let (mut wanted, mut older, mut waits) = (0, 0, false);
+    let mut wanted = 0;
+    let mut older = 0;
+    let mut waits = false;
     let mut has_history = points.history > 0 && !points.forgets(head, guard);
+
     while let DecodedWord::Node(node) = successor.view(guard) {
         let old = node.old();
         let from = match old.view(guard) {
@@ -333,6 +340,7 @@ pub(super) fn prune(head: Word, points: &ReadPoints, guard: &Guard<'_>, trash: &
             DecodedWord::Node(node) => node.revision(),
             DecodedWord::Empty | DecodedWord::Tombstone(_) | DecodedWord::Dropped | DecodedWord::Link(_) => break,
         };
+
         has_history = has_history && !points.forgets(old, guard);
         // If history stops at a deletion before it is full, keep the deletion as a boundary for as long as readers need
         // older versions.
@@ -340,6 +348,7 @@ pub(super) fn prune(head: Word, points: &ReadPoints, guard: &Guard<'_>, trash: &
         let is_hidden = node.revision() > points.visible;
         let is_wanted = has_history && (is_hidden || older < points.history);
         let is_needed = points.need(from, node.revision());
+
         if is_wanted || is_needed || is_end {
             waits |= is_hidden || is_needed && !is_wanted;
             wanted += usize::from(is_wanted);
@@ -350,10 +359,13 @@ pub(super) fn prune(head: Word, points: &ReadPoints, guard: &Guard<'_>, trash: &
             node.set_old(points.rest(rest, older));
         }
     }
+
     while let Some((last, before)) = trailing_tombstone(head, wanted, guard) {
         let rest = retire(last, &mut freed_bytes, guard, trash);
         before.set_old(points.rest(rest, older));
     }
+
+    // Replace a lone node with its record, or empty the slot if the node is a tombstone.
     if let DecodedWord::Node(node) = head.view(guard) {
         let is_alone = node.old().is_end();
         let is_tombstone = !node.new.is_record();

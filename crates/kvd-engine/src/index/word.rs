@@ -192,11 +192,12 @@ mod tests {
                 let word = Word::tombstone(removal, 0xffff);
                 assert_eq!((word.removal(), word.tag()), (removal, 0xffff));
                 let found = Guard::unprotected(
-                    |guard| matches!(word.view(guard), DecodedWord::Tombstone(seen) if seen == removal),
+                    |guard| matches!(word.view(guard), DecodedWord::Tombstone(decoded) if decoded == removal),
                 );
                 assert!(found && !word.is_end());
             }
         }
+
         let late = Word::tombstone(Removal { reason: Reason::Asked, time_ms: Some(u64::MAX) }, 0);
         assert_eq!((late.removal().time_ms, late.tag()), (Some(TIME_MAX_MS), 0));
     }

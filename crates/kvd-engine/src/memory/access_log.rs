@@ -13,7 +13,7 @@ const SLOTS: usize = if cfg!(any(kvd_loom, kvd_shuttle)) { 4 } else { 2_048 };
 
 struct Ring {
     /// The total number of accesses recorded. Only the owning worker writes it.
-    noted: Padded<AtomicU64>,
+    recorded: Padded<AtomicU64>,
     /// The most recent hashes. Access number `n` is in slot `n % SLOTS`.
     slots: [AtomicU64; SLOTS],
 }
@@ -41,7 +41,7 @@ impl AccessLog {
 
     pub(crate) fn new() -> (AccessLog, AccessLogReader) {
         let slots = std::array::from_fn(|_| AtomicU64::new(0));
-        let ring = Arc::new(Ring { noted: Padded(AtomicU64::new(0)), slots });
+        let ring = Arc::new(Ring { recorded: Padded(AtomicU64::new(0)), slots });
         (AccessLog(Some(Arc::clone(&ring))), AccessLogReader { ring, taken: 0 })
     }
 
@@ -50,20 +50,22 @@ impl AccessLog {
     #[inline]
     pub(crate) fn record(&mut self, hash: u64) {
         let Some(ring) = &self.0 else { return };
-        let noted = ring.noted.load(Ordering::Relaxed); // Relaxed: only this worker writes the counter
-        ring.slots[noted as usize % SLOTS].store(hash, Ordering::Relaxed); // Relaxed: published by the write to `noted`
-        ring.noted.store(noted + 1, Ordering::Release); // Release: pairs with the load in `take`
+        let recorded = ring.recorded.load(Ordering::Relaxed); // Relaxed: only this worker writes the counter
+        ring.slots[recorded as usize % SLOTS].store(hash, Ordering::Relaxed); // Relaxed: published by the write to `recorded`
+        ring.recorded.store(recorded + 1, Ordering::Release); // Release: pairs with the load in `take`
     }
 }
 
 impl AccessLogReader {
     /// Visits the hashes recorded since the last call that have not been overwritten.
-    pub(crate) fn take(&mut self, visit: impl FnMut(u64)) {
-        let noted = self.ring.noted.load(Ordering::Acquire); // Acquire: pairs with the atomic store in `record`
-        let first = self.taken.max(noted.saturating_sub(SLOTS as u64));
-        // Relaxed: a slot that is overwritten concurrently holds a later access, which is an equally good sample.
-        (first..noted).map(|at| self.ring.slots[at as usize % SLOTS].load(Ordering::Relaxed)).for_each(visit);
-        self.taken = noted;
+    pub(crate) fn take(&mut self, mut visit: impl FnMut(u64)) {
+        let recorded = self.ring.recorded.load(Ordering::Acquire); // Acquire: pairs with the atomic store in `record`
+        let first = self.taken.max(recorded.saturating_sub(SLOTS as u64));
+        for at in first..recorded {
+            // Relaxed: a slot that is overwritten concurrently holds a later access, which is an equally good sample.
+            visit(self.ring.slots[at as usize % SLOTS].load(Ordering::Relaxed));
+        }
+        self.taken = recorded;
     }
 
     /// Returns whether the worker has been dropped.
@@ -76,30 +78,36 @@ impl AccessLogReader {
 mod tests {
     use super::*;
 
-    fn taken(taker: &mut AccessLogReader) -> Vec<u64> {
+    fn taken(reader: &mut AccessLogReader) -> Vec<u64> {
         let mut taken = Vec::new();
-        taker.take(|hash| taken.push(hash));
+        reader.take(|hash| taken.push(hash));
         taken
     }
 
     #[test]
     fn accesses_are_drained_once_and_in_order() {
-        let (mut uses, mut taker) = AccessLog::new();
-        [7, 8, 7].into_iter().for_each(|hash| uses.record(hash));
-        assert_eq!(taken(&mut taker), [7, 8, 7]);
-        assert_eq!(taken(&mut taker), [0; 0]);
-        uses.record(9);
-        assert!(!taker.is_closed());
-        drop(uses);
-        assert!(taker.is_closed());
-        assert_eq!(taken(&mut taker), [9], "recorded accesses outlive the worker");
+        let (mut log, mut reader) = AccessLog::new();
+        for hash in [7, 8, 7] {
+            log.record(hash);
+        }
+        assert_eq!(taken(&mut reader), [7, 8, 7]);
+        assert_eq!(taken(&mut reader), [0; 0]);
+
+        log.record(9);
+        assert!(!reader.is_closed());
+        drop(log);
+        assert!(reader.is_closed());
+        assert_eq!(taken(&mut reader), [9], "recorded accesses outlive the worker");
     }
 
     #[test]
     fn overflow_keeps_the_latest_accesses() {
-        let (mut uses, mut taker) = AccessLog::new();
+        let (mut log, mut reader) = AccessLog::new();
         let count = 3 * SLOTS as u64 + 5;
-        (0..count).for_each(|hash| uses.record(hash));
-        assert_eq!(taken(&mut taker), (count - SLOTS as u64..count).collect::<Vec<_>>());
+        for hash in 0..count {
+            log.record(hash);
+        }
+
+        assert_eq!(taken(&mut reader), (count - SLOTS as u64..count).collect::<Vec<_>>());
     }
 }

@@ -16,7 +16,7 @@ use crate::durability::flusher;
 use crate::index::Version;
 use crate::memory::limit;
 use crate::memory::usage::Memory;
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 
 /// Above the memory limit, writers wait for the journal when its queue exceeds this fraction of the limit.
 const QUEUE_SHARE: u64 = 16;
@@ -24,7 +24,7 @@ const QUEUE_SHARE: u64 = 16;
 /// Consuming a queue may exceed the memory limit by the limit divided by this number.
 const OVERDRAFT_SHARE: u64 = 16;
 
-/// The limit of [`Store::drain_reserve`] is the memory limit divided by this number.
+/// The limit of [`EngineState::drain_reserve`] is the memory limit divided by this number.
 const RESERVE_SHARE: u64 = 64;
 
 /// An upper bound on the memory of a small collection, apart from its key and its members.
@@ -32,21 +32,27 @@ const EMPTY_COLLECTION_BYTES: usize = 128;
 
 /// Admits and runs a single-key commit with [`protocol::commit_one`].
 pub(crate) fn one<'c>(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     key: &'c Key<'_>,
-    room: CapacityDemand,
+    demand: CapacityDemand,
     mut decide: impl FnMut(&Current<'_>, Moment, &CapacityDemand) -> Result<Option<Mutation<'c>>, CommitAbort>,
 ) -> Result<Committed, Error> {
-    admit(store, worker, room, |worker, room, full, overdraft| {
-        protocol::commit_one(store, worker, key, room, &mut |current, moment, room| {
-            let mutation = decide(current, moment, room)?;
-            if let (Some(full), Some(mutation)) = (full, &mutation) {
-                check_frees(net_freed(store, key, current, mutation), full)?;
+    admit(store, worker, demand, |worker, demand, memory_error, overdraft| {
+        protocol::commit_one(store, worker, key, demand, &mut |current, moment, demand| {
+            let mutation = decide(current, moment, demand)?;
+
+            if let Some(memory_error) = memory_error
+                && let Some(mutation) = &mutation
+            {
+                check_frees(net_freed(store, key, current, mutation), memory_error)?;
             }
-            if let (Some(overdraft), Some(mutation)) = (overdraft, &mutation) {
+            if let Some(overdraft) = overdraft
+                && let Some(mutation) = &mutation
+            {
                 overdraft.check(store, growth(key, current, mutation))?;
             }
+
             Ok(mutation)
         })
     })
@@ -54,25 +60,27 @@ pub(crate) fn one<'c>(
 
 /// Admits and runs a multi-key commit with [`protocol::commit_many`].
 pub(crate) fn many<'c>(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     keys: &[&'c Key<'_>],
-    room: CapacityDemand,
+    demand: CapacityDemand,
     mut decide: impl FnMut(&[Current<'_>], Moment, &CapacityDemand) -> Result<Mutations<'c>, CommitAbort>,
 ) -> Result<Committed, Error> {
-    admit(store, worker, room, |worker, room, full, overdraft| {
-        protocol::commit_many(store, worker, keys, room, &mut |current, moment, room| {
-            let mutations = decide(current, moment, room)?;
-            if let Some(full) = full.filter(|_| !mutations.is_empty()) {
+    admit(store, worker, demand, |worker, demand, memory_error, overdraft| {
+        protocol::commit_many(store, worker, keys, demand, &mut |current, moment, demand| {
+            let mutations = decide(current, moment, demand)?;
+
+            if let Some(memory_error) = memory_error
+                && !mutations.is_empty()
+            {
                 let freed = mutations.iter().map(|(at, mutation)| net_freed(store, keys[*at], &current[*at], mutation));
-                check_frees(freed.sum(), full)?;
+                check_frees(freed.sum(), memory_error)?;
             }
             if let Some(overdraft) = overdraft {
-                overdraft.check(
-                    store,
-                    mutations.iter().map(|(at, mutation)| growth(keys[*at], &current[*at], mutation)).sum(),
-                )?;
+                let grown = mutations.iter().map(|(at, mutation)| growth(keys[*at], &current[*at], mutation));
+                overdraft.check(store, grown.sum())?;
             }
+
             Ok(mutations)
         })
     })
@@ -81,30 +89,31 @@ pub(crate) fn many<'c>(
 /// Makes memory available and runs `commit`, retrying if the commit needs more. If memory is full, `commit` receives
 /// the out-of-memory error, and must return it unless the commit frees memory overall.
 fn admit(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
-    mut room: CapacityDemand,
+    mut demand: CapacityDemand,
     mut commit: impl FnMut(&mut Worker, &CapacityDemand, Option<&Error>, Option<Overdraft>) -> Result<Outcome, Error>,
 ) -> Result<Committed, Error> {
     let mut has_retried = false;
     loop {
-        let full = match limit::ensure_capacity(store, worker, room.memory_bytes) {
-            Err(full @ Error::MemoryFull { max, .. }) => {
+        let memory_error = match limit::ensure_capacity(store, worker, demand.memory_bytes) {
+            Err(memory_error @ Error::MemoryFull { max, .. }) => {
                 if store.sequencer.queue_bytes() > max / QUEUE_SHARE && !flusher::catch_up(store)? {
-                    return Err(full);
+                    return Err(memory_error);
                 }
-                Some(full)
+                Some(memory_error)
             }
-            made => made.map(|()| None)?,
+            result => result.map(|()| None)?,
         };
-        let overdraft = if room.memory_bytes == 0 { Overdraft::of(store, worker) } else { None };
-        match commit(worker, &room, full.as_ref(), overdraft)? {
+
+        let overdraft = if demand.memory_bytes == 0 { Overdraft::of(store, worker) } else { None };
+        match commit(worker, &demand, memory_error.as_ref(), overdraft)? {
             Outcome::Done(committed) => return Ok(committed),
             // A result that depends on growing data would always exceed the size of the previous attempt's result.
             Outcome::NeedsCapacity(needed) if std::mem::replace(&mut has_retried, true) => {
-                room = needed.with_headroom()
+                demand = needed.with_headroom()
             }
-            Outcome::NeedsCapacity(needed) => room = needed,
+            Outcome::NeedsCapacity(needed) => demand = needed,
         }
     }
 }
@@ -117,7 +126,7 @@ struct Overdraft {
 }
 
 impl Overdraft {
-    fn of(store: &Store, worker: &mut Worker) -> Option<Overdraft> {
+    fn of(store: &EngineState, worker: &mut Worker) -> Option<Overdraft> {
         if store.memory_max.get() == u64::MAX {
             return None;
         }
@@ -125,13 +134,18 @@ impl Overdraft {
         Some(Overdraft { used: memory.used - memory.retired - memory.queue, max: memory.max })
     }
 
-    fn check(self, store: &Store, growth: i64) -> Result<(), CommitAbort> {
-        let (Overdraft { used, max }, needed) = (self, growth.max(0).cast_unsigned());
+    fn check(self, store: &EngineState, growth: i64) -> Result<(), CommitAbort> {
+        let Overdraft { used, max } = self;
+        let needed = growth.max(0).cast_unsigned();
         let fits = used + needed <= max.saturating_add(store.total_memory_max() / OVERDRAFT_SHARE);
         let reserve_max = store.memory_max.get() / RESERVE_SHARE;
-        let update = |taken: u64| match fits {
-            true => (taken > 0).then_some(0),
-            false => Some(taken.saturating_add_signed(growth)).filter(|after| needed == 0 || *after <= reserve_max),
+
+        let update = |taken: u64| {
+            if fits {
+                return (taken > 0).then_some(0);
+            }
+            let after = taken.saturating_add_signed(growth);
+            (needed == 0 || after <= reserve_max).then_some(after)
         };
         // Relaxed: the value is only a size.
         let is_reserved = store.drain_reserve.fetch_update(Ordering::Relaxed, Ordering::Relaxed, update).is_ok();
@@ -148,18 +162,19 @@ fn growth(key: &Key<'_>, current: &Current<'_>, mutation: &Mutation<'_>) -> i64 
     after - current.newest.map_or(0, |Version { record, .. }| bytes(record.value_size(), record.collection().is_some()))
 }
 
-fn check_frees(net_freed: i64, full: &Error) -> Result<(), CommitAbort> {
-    if net_freed > 0 { Ok(()) } else { Err(full.clone().into()) }
+fn check_frees(net_freed: i64, memory_error: &Error) -> Result<(), CommitAbort> {
+    if net_freed > 0 { Ok(()) } else { Err(memory_error.clone().into()) }
 }
 
 /// Returns the bytes that a mutation frees minus the bytes that it uses.
 ///
 /// With history enabled, an overwritten value is retained and frees nothing. A delete still counts, because a deleted
 /// key's history is dropped when memory runs low.
-fn net_freed(store: &Store, key: &Key<'_>, current: &Current<'_>, mutation: &Mutation<'_>) -> i64 {
+fn net_freed(store: &EngineState, key: &Key<'_>, current: &Current<'_>, mutation: &Mutation<'_>) -> i64 {
     let stored = current
         .newest
         .map_or(0, |version| nominal_bytes(key, version.record.value_size(), version.record.content_type().as_ref()));
+
     match mutation {
         Mutation::Delete(_) => stored,
         Mutation::Patch(patch) => {

@@ -24,7 +24,7 @@ use crate::commit::sequencer::Writer;
 use crate::index::{Index, Newest, Reordered, Version};
 use crate::memory::policy::Chooser;
 use crate::memory::usage::Memory;
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 use crate::{ordering, rehash};
 
 /// The number of keys sampled in one step.
@@ -74,10 +74,12 @@ struct Candidate<'g> {
 
 impl Chooser {
     /// Samples the next keys and returns those to evict. Fails if an index is being rehashed.
-    fn choose(&mut self, store: &Store, worker: &mut Worker) -> Result<Vec<Victim>, Reordered> {
+    fn choose(&mut self, store: &EngineState, worker: &mut Worker) -> Result<Vec<Victim>, Reordered> {
         let guard = worker.reader.pin();
-        let (mut found, mut orders) = (Vec::new(), [None; Database::COUNT]);
+        let mut found = Vec::new();
+        let mut orders = [None; Database::COUNT];
         let mut candidates: Vec<Candidate<'_>> = Vec::with_capacity(CANDIDATES + 16);
+
         for _ in 0..BUCKETS_AT_ONCE {
             let (from, database) = self.slowest_scan(store).expect("the scan restarts as soon as it ends");
             let index = store.index_of(database);
@@ -85,6 +87,7 @@ impl Chooser {
             let is_keyed = *orders[database.index()].get_or_insert_with(|| index.is_keyed(Newest, &guard));
             self.from[database.index()] = index.scan(from, is_keyed, Newest, &mut found, &guard)?;
             candidates.extend(found.drain(..).map(|(_, version)| self.candidate(index, version)));
+
             let is_end = self.slowest_scan(store).is_none();
             if is_end {
                 self.from.fill(Some(0));
@@ -94,11 +97,12 @@ impl Chooser {
                 break;
             }
         }
+
         Ok(least_useful(candidates).map(Victim::new).collect())
     }
 
     /// Returns the position of the database scan that is furthest behind, or `None` if all scans have finished.
-    fn slowest_scan(&self, store: &Store) -> Option<(u64, Database)> {
+    fn slowest_scan(&self, store: &EngineState) -> Option<(u64, Database)> {
         store.in_use.iter().filter_map(|database| Some((self.from[database.index()]?, database))).min()
     }
 
@@ -136,21 +140,22 @@ fn least_useful(mut candidates: Vec<Candidate<'_>>) -> impl Iterator<Item = Cand
     candidates.sort_unstable_by_key(|candidate| candidate.version.revision);
     let len = candidates.len();
     let young_from = len - len / YOUNG_SHARE;
-    let mut worth: Vec<(f64, Candidate<'_>)> = Vec::with_capacity(len);
+
+    let mut scored: Vec<(f64, Candidate<'_>)> = Vec::with_capacity(len);
     for (rank, candidate) in candidates.into_iter().enumerate() {
         // Break ties between keys with equal access counts by adding a fraction between 0 and 1.
-        let among_equals =
-            if candidate.uses < USES_KNOWN { rank as f64 / len as f64 } else { fraction(candidate.hash) };
-        let spared = if rank >= young_from { YOUNG_USES } else { 0.0 };
-        worth.push(((candidate.uses as f64 + spared + among_equals) / candidate.bytes as f64, candidate));
+        let tie_breaker = if candidate.uses < USES_KNOWN { rank as f64 / len as f64 } else { fraction(candidate.hash) };
+        let bonus = if rank >= young_from { YOUNG_USES } else { 0.0 };
+        scored.push(((candidate.uses as f64 + bonus + tie_breaker) / candidate.bytes as f64, candidate));
     }
-    worth.sort_unstable_by(|one, other| one.0.total_cmp(&other.0));
-    worth.into_iter().map(|(_, candidate)| candidate).take(len.div_ceil(CANDIDATES_PER_VICTIM))
+
+    scored.sort_unstable_by(|first, second| first.0.total_cmp(&second.0));
+    scored.into_iter().map(|(_, candidate)| candidate).take(len.div_ceil(CANDIDATES_PER_VICTIM))
 }
 
 /// Evicts a few keys, and continues until they add up to `bytes`. Returns `false` if eviction is disabled or no key was found.
 /// Fails if the store rejects commits.
-pub(crate) fn at_least(store: &Store, worker: &mut Worker, bytes: u64) -> Result<bool, Error> {
+pub(crate) fn at_least(store: &EngineState, worker: &mut Worker, bytes: u64) -> Result<bool, Error> {
     let mut evicted_bytes = 0;
     while evicted_bytes <= bytes {
         match step(store, worker)? {
@@ -162,7 +167,7 @@ pub(crate) fn at_least(store: &Store, worker: &mut Worker, bytes: u64) -> Result
 }
 
 /// Evicts a few keys, and returns their size in bytes.
-fn step(store: &Store, worker: &mut Worker) -> Result<u64, Error> {
+fn step(store: &EngineState, worker: &mut Worker) -> Result<u64, Error> {
     let Some(chooser) = store.eviction.chooser() else { return Ok(0) };
     let victims = loop {
         let mut chooser = store.eviction.refresh(store.sequencer.enter().totals().0.keys, chooser);
@@ -171,10 +176,13 @@ fn step(store: &Store, worker: &mut Worker) -> Result<u64, Error> {
         match chosen {
             Ok(victims) => break victims,
             Err(Reordered) => {
-                store.in_use.iter().for_each(|database| rehash::move_all_at(store, worker, database, Newest))
+                for database in store.in_use.iter() {
+                    rehash::move_all_at(store, worker, database, Newest);
+                }
             }
         }
     };
+
     if victims.is_empty() {
         return Ok(0);
     }
@@ -182,24 +190,30 @@ fn step(store: &Store, worker: &mut Worker) -> Result<u64, Error> {
     Ok(victims.iter().map(|victim| victim.bytes).sum())
 }
 
-fn remove(store: &Store, worker: &mut Worker, victims: &[Victim]) -> Result<(), Error> {
+fn remove(store: &EngineState, worker: &mut Worker, victims: &[Victim]) -> Result<(), Error> {
     let keys: Vec<&Key<'_>> = victims.iter().map(|victim| &victim.key).collect();
     let demand = keys.iter().fold(CapacityDemand::NONE, |demand, key| demand.delete(key));
+
     // Save and restore the worker's commit position. The client's response must wait for its own commit, which follows
     // this eviction.
     let position = worker.position;
     // Suspend the worker's commit preconditions, because they apply to the client's write and not to this eviction.
-    let (unchanged, expired) = (worker.unchanged.take(), worker.expired_meanwhile.take());
+    let unchanged = worker.unchanged.take();
+    let expired = worker.expired_meanwhile.take();
+
     let decide = &mut |current: &[Current<'_>], _, _: &_| {
-        let is_judged = |(at, current): &(usize, &Current<'_>)| {
+        let is_unchanged = |(at, current): &(usize, &Current<'_>)| {
             current.newest.is_some_and(|newest| newest.revision == victims[*at].revision)
         };
-        let judged = current.iter().enumerate().filter(is_judged);
-        Ok(judged.map(|(at, _)| (at, Mutation::Delete(Reason::Evicted))).collect())
+        let evictable = current.iter().enumerate().filter(is_unchanged);
+        Ok(evictable.map(|(at, _)| (at, Mutation::Delete(Reason::Evicted))).collect())
     };
     let outcome =
         worker.as_writer(Writer::Store, |worker| protocol::commit_many(store, worker, &keys, &demand, decide));
-    (worker.position, worker.unchanged, worker.expired_meanwhile) = (position, unchanged, expired);
+    worker.position = position;
+    worker.unchanged = unchanged;
+    worker.expired_meanwhile = expired;
+
     let Outcome::Done(committed) = outcome? else { unreachable!("a delete needs no memory") };
     worker.counters.evicted(committed.changed);
     Ok(())
@@ -207,11 +221,12 @@ fn remove(store: &Store, worker: &mut Worker, victims: &[Victim]) -> Result<(), 
 
 /// Evicts keys on a background thread until there is some headroom, so that writers rarely have to evict. Returns
 /// whether more work remains.
-pub(crate) fn evict_in_background(store: &Store, worker: &mut Worker) -> bool {
+pub(crate) fn evict_in_background(store: &EngineState, worker: &mut Worker) -> bool {
     let Some(chooser) = store.eviction.chooser() else { return false };
     if store.sequencer.follows() {
         return false;
     }
+
     drop(store.eviction.refresh(store.sequencer.enter().totals().0.keys, chooser));
     for _ in 0..STEPS_AHEAD {
         let memory = Memory::of(store, &mut worker.reader);
@@ -224,6 +239,7 @@ pub(crate) fn evict_in_background(store: &Store, worker: &mut Worker) -> bool {
         if store.eviction.is_paused() {
             return false;
         }
+
         if ordering::release_memory(store, worker) {
             continue;
         }

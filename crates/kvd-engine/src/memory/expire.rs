@@ -7,7 +7,7 @@ use crate::command::{operation, write};
 use crate::commit::mutation::CapacityDemand;
 use crate::commit::sequencer::Writer;
 use crate::index::{Expired, Index};
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 
 /// The maximum number of fields that one commit removes.
 const FIELDS_PER_COMMIT: usize = 1_000;
@@ -16,12 +16,13 @@ const FIELDS_PER_COMMIT: usize = 1_000;
 const COMMITS_PER_HASH: usize = 32;
 
 /// Sweeps the next `segments` index segments. Returns how long ago the most overdue key expired, in milliseconds.
-pub(crate) fn sweep(store: &Store, worker: &mut Worker, segments: usize) -> u64 {
+pub(crate) fn sweep(store: &EngineState, worker: &mut Worker, segments: usize) -> u64 {
     let mut lag_ms = 0;
     // A follower removes expired keys only by applying the leader's commits.
     if !store.indexes().any(Index::has_expiries) || store.sequencer.follows() {
         return lag_ms;
     }
+
     for _ in 0..segments {
         let (database, from) = *store.sweep_from();
         let now = store.sequencer.now();
@@ -29,9 +30,13 @@ pub(crate) fn sweep(store: &Store, worker: &mut Worker, segments: usize) -> u64 
         let guard = worker.reader.pin();
         let (next, late_ms) = store.index_of(database).expired(from, now, &mut expired, &guard);
         drop(guard);
+
         let next = next.map(|hash| (database, hash)).or_else(|| Some((store.in_use.after(database)?, 0)));
         *store.sweep_from() = next.unwrap_or_default();
-        expired.hashes.into_iter().for_each(|key| remove_fields(store, worker, database, key));
+
+        for key in expired.hashes {
+            remove_fields(store, worker, database, key);
+        }
         if !expired.keys.is_empty() {
             lag_ms = lag_ms.max(late_ms);
             remove(store, worker, database, expired.keys);
@@ -39,6 +44,7 @@ pub(crate) fn sweep(store: &Store, worker: &mut Worker, segments: usize) -> u64 
             // grow to gigabytes.
             worker.trash.submit_if_full();
         }
+
         if next.is_none() {
             break;
         }
@@ -46,7 +52,7 @@ pub(crate) fn sweep(store: &Store, worker: &mut Worker, segments: usize) -> u64 
     lag_ms
 }
 
-fn remove(store: &Store, worker: &mut Worker, database: Database, expired: Vec<Vec<u8>>) {
+fn remove(store: &EngineState, worker: &mut Worker, database: Database, expired: Vec<Vec<u8>>) {
     let keys: Vec<Key<'_>> =
         expired.into_iter().filter_map(|key| Some(Key::new(key).ok()?.in_database(database))).collect();
     let keys: Vec<&Key<'_>> = keys.iter().collect();
@@ -58,16 +64,17 @@ fn remove(store: &Store, worker: &mut Worker, database: Database, expired: Vec<V
 }
 
 /// Removes expired fields from a hash. If any remain, or if a commit fails as in `remove`, the next pass finds the hash again.
-fn remove_fields(store: &Store, worker: &mut Worker, database: Database, key: Vec<u8>) {
+fn remove_fields(store: &EngineState, worker: &mut Worker, database: Database, key: Vec<u8>) {
     let Ok(key) = Key::new(key) else { return };
     // A mirror may still edit a field that has expired here. Its edit would recreate a removed field without an expiry time.
     if store.sequencer.enter().read_only_mut().as_ref().is_some_and(|mode| mode.writer().is_some()) {
         return;
     }
-    let own = OperationKey { key: key.in_database(database), is_written: true };
+
+    let operand = OperationKey { key: key.in_database(database), is_written: true };
     for _ in 0..COMMITS_PER_HASH {
         let committed = worker.as_writer(Writer::Store, |worker| {
-            operation::write(store, worker, &own, CapacityDemand::NONE.delete(&own.key), remove_some_fields)
+            operation::write(store, worker, &operand, CapacityDemand::NONE.delete(&operand.key), remove_some_fields)
         });
         worker.trash.submit_if_full();
         if !committed.is_ok_and(|committed| committed.changed > 0) {
@@ -82,15 +89,20 @@ fn remove_some_fields(operands: &mut Operands<'_>) -> Result<(), Error> {
         operands.replace(0, Kind::Hash);
         return Ok(());
     };
+
     let count = hash.fields_expired_by(operands.now_ms()).min(FIELDS_PER_COMMIT);
-    let (mut fields, mut names) = (hash.fields_by_expiry(0..count), Vec::new());
+    let mut fields = hash.fields_by_expiry(0..count);
+    let mut names = Vec::new();
     while let Some((name, _)) = fields.next_pair() {
         names.push(name.to_vec());
     }
     drop(fields);
+
     if !names.is_empty() {
         let hash = operands.edit(0, Kind::Hash)?;
-        names.iter().for_each(|name| _ = hash.remove(name));
+        for name in &names {
+            hash.remove(name);
+        }
         hash.notify("hexpired");
     }
     Ok(())

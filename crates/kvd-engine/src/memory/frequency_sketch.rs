@@ -34,7 +34,7 @@ pub(crate) struct FrequencySketch {
     /// The counters, in hash order.
     lines: Vec<Line>,
     /// The line to be halved next.
-    fading: usize,
+    next_halved: usize,
     /// The number of accesses since a line was last halved.
     uses: u64,
     /// The number of accesses after which the next line is halved.
@@ -43,7 +43,7 @@ pub(crate) struct FrequencySketch {
 
 impl FrequencySketch {
     pub(crate) fn new() -> FrequencySketch {
-        let mut frequency = FrequencySketch { lines: vec![Line([0; WORDS])], fading: 0, uses: 0, interval: 1 };
+        let mut frequency = FrequencySketch { lines: vec![Line([0; WORDS])], next_halved: 0, uses: 0, interval: 1 };
         frequency.fit(0);
         frequency
     }
@@ -69,12 +69,16 @@ impl FrequencySketch {
         let old = self.lines.len() as u64;
         let line = |at: u64| {
             let mut line = Line([0; WORDS]);
-            let (first, last) = (at * old / lines, ((at + 1) * old - 1) / lines);
-            self.lines[first as usize..=last as usize].iter().for_each(|old| line.take_higher(old));
+            let first = at * old / lines;
+            let last = ((at + 1) * old - 1) / lines;
+            for old_line in &self.lines[first as usize..=last as usize] {
+                line.take_higher(old_line);
+            }
             line
         };
+
         self.lines = (0..lines).map(line).collect();
-        self.fading = 0;
+        self.next_halved = 0;
     }
 
     /// Records one access.
@@ -84,11 +88,12 @@ impl FrequencySketch {
         if least < COUNT_MAX {
             self.lines[at].raise(hash, least);
         }
+
         self.uses += 1;
         if self.uses >= self.interval {
             self.uses = 0;
-            self.lines[self.fading].halve();
-            self.fading = (self.fading + 1) % self.lines.len();
+            self.lines[self.next_halved].halve();
+            self.next_halved = (self.next_halved + 1) % self.lines.len();
         }
     }
 
@@ -103,21 +108,21 @@ impl FrequencySketch {
 }
 
 /// Returns the word index and bit shift of each of a hash's four counters.
-fn places(hash: u64) -> [(usize, u32); 4] {
-    std::array::from_fn(|place| {
-        let bits = hash >> (5 * place);
-        (2 * place + (bits & 1) as usize, 4 * (bits >> 1 & 15) as u32)
+fn counters(hash: u64) -> [(usize, u32); 4] {
+    std::array::from_fn(|counter| {
+        let bits = hash >> (5 * counter);
+        (2 * counter + (bits & 1) as usize, 4 * (bits >> 1 & 15) as u32)
     })
 }
 
 impl Line {
     fn least(&self, hash: u64) -> u64 {
-        places(hash).map(|(word, shift)| self.0[word] >> shift & COUNT_MAX).into_iter().min().unwrap_or(0)
+        counters(hash).map(|(word, shift)| self.0[word] >> shift & COUNT_MAX).into_iter().min().unwrap_or(0)
     }
 
     /// Increments the hash's counters that equal `least`.
     fn raise(&mut self, hash: u64, least: u64) {
-        for (word, shift) in places(hash) {
+        for (word, shift) in counters(hash) {
             if self.0[word] >> shift & COUNT_MAX == least {
                 self.0[word] += 1 << shift;
             }
@@ -126,13 +131,15 @@ impl Line {
 
     fn halve(&mut self) {
         // The mask stops each counter's lowest bit from shifting into its neighbor.
-        self.0.iter_mut().for_each(|word| *word = *word >> 1 & 0x7777_7777_7777_7777);
+        for word in &mut self.0 {
+            *word = *word >> 1 & 0x7777_7777_7777_7777;
+        }
     }
 
     fn take_higher(&mut self, other: &Line) {
-        for (own, other) in self.0.iter_mut().zip(other.0) {
-            let higher = |shift: u32| (*own >> shift & COUNT_MAX).max(other >> shift & COUNT_MAX) << shift;
-            *own = (0..u64::BITS).step_by(4).map(higher).sum();
+        for (word, other) in self.0.iter_mut().zip(other.0) {
+            let higher = |shift: u32| (*word >> shift & COUNT_MAX).max(other >> shift & COUNT_MAX) << shift;
+            *word = (0..u64::BITS).step_by(4).map(higher).sum();
         }
     }
 }
@@ -152,16 +159,22 @@ mod tests {
         const KEYS: u64 = 10_000;
         let mut frequency = FrequencySketch::new();
         frequency.fit(KEYS);
+
         for round in 0..5 {
             // Access a tenth of the keys in every round, and each other key only once.
-            (0..KEYS / 10).for_each(|key| frequency.count(hash(key)));
-            (0..KEYS / 5).for_each(|key| frequency.count(hash(KEYS + round * KEYS / 5 + key)));
+            for key in 0..KEYS / 10 {
+                frequency.count(hash(key));
+            }
+            for key in 0..KEYS / 5 {
+                frequency.count(hash(KEYS + round * KEYS / 5 + key));
+            }
         }
+
         assert!((0..KEYS / 10).all(|key| frequency.estimate(hash(key)) >= 2), "only aging may lower a count");
         let looks_used = (0..KEYS).filter(|key| frequency.estimate(hash(10 * KEYS + key)) > 0).count() as u64;
         assert!(looks_used < KEYS / 10, "{looks_used} of {KEYS} keys that were never accessed have a nonzero count");
-        let twice = (0..KEYS).filter(|key| frequency.estimate(hash(KEYS + key)) > 1).count() as u64;
-        assert!(twice < KEYS / 20, "{twice} of {KEYS} keys that were accessed once have a count above one");
+        let overcounted = (0..KEYS).filter(|key| frequency.estimate(hash(KEYS + key)) > 1).count() as u64;
+        assert!(overcounted < KEYS / 20, "{overcounted} of {KEYS} keys that were accessed once have a count above one");
     }
 
     #[test]
@@ -169,12 +182,18 @@ mod tests {
         const KEYS: u64 = 1_000;
         let mut frequency = FrequencySketch::new();
         frequency.fit(KEYS);
-        (0..20).for_each(|_| frequency.count(hash(1)));
+        for _ in 0..20 {
+            frequency.count(hash(1));
+        }
         assert_eq!(frequency.estimate(hash(1)), COUNT_MAX);
+
         // Access enough distinct other keys to halve every line twice.
-        (0..2 * USES_PER_HALVING * KEYS + KEYS).for_each(|key| frequency.count(hash(2 + key)));
-        let left = frequency.estimate(hash(1));
-        assert!((3..=4).contains(&left), "expected the count to be halved about twice, found {left}");
+        for key in 0..2 * USES_PER_HALVING * KEYS + KEYS {
+            frequency.count(hash(2 + key));
+        }
+
+        let count = frequency.estimate(hash(1));
+        assert!((3..=4).contains(&count), "expected the count to be halved about twice, found {count}");
     }
 
     #[test]
@@ -182,13 +201,18 @@ mod tests {
         let mut frequency = FrequencySketch::new();
         frequency.fit(100);
         for key in 0..50 {
-            (0..1 + key % 3).for_each(|_| frequency.count(hash(key)));
+            for _ in 0..1 + key % 3 {
+                frequency.count(hash(key));
+            }
         }
         let counts = |frequency: &FrequencySketch| (0..50).map(|key| frequency.estimate(hash(key))).collect::<Vec<_>>();
-        let (before, bytes) = (counts(&frequency), frequency.bytes());
+        let before = counts(&frequency);
+        let bytes = frequency.bytes();
+
         frequency.fit(1_000_000);
         assert_eq!(counts(&frequency), before);
         assert!(frequency.bytes() > 1_000 * bytes && frequency.bytes() <= 5 * 1_000_000);
+
         frequency.fit(100);
         assert!(counts(&frequency).iter().zip(&before).all(|(after, before)| after >= before));
         assert_eq!(frequency.bytes(), bytes);

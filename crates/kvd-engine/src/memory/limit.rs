@@ -22,7 +22,7 @@ use crate::durability::flusher;
 use crate::memory::usage::{Memory, clean_up};
 use crate::memory::{evict, version_gc};
 use crate::ordering;
-use crate::store::{Engine, Store, Worker};
+use crate::store::{Engine, EngineState, Worker};
 use crate::sync::yield_now;
 
 /// The amount of retired memory, in bytes, above which writers wait for reclamation.
@@ -78,7 +78,7 @@ impl Engine {
     }
 }
 
-fn write_bytes_max(store: &Store) -> u64 {
+fn write_bytes_max(store: &EngineState) -> u64 {
     let database_bytes = EMPTY_DATABASE_BYTES + if store.spreads_few_keys { SPREAD_DATABASE_BYTES } else { 0 };
     match store.total_memory_max() {
         u64::MAX => u64::MAX,
@@ -88,7 +88,7 @@ fn write_bytes_max(store: &Store) -> u64 {
 
 /// Returns the bytes that writes may use without waiting or evicting.
 #[inline]
-pub(crate) fn available_bytes(store: &Store, worker: &mut Worker) -> u64 {
+pub(crate) fn available_bytes(store: &EngineState, worker: &mut Worker) -> u64 {
     match store.memory_max.get() {
         _ if store.collector.retired_bytes() > RETIRED_BYTES_MAX => 0,
         u64::MAX => u64::MAX,
@@ -98,13 +98,18 @@ pub(crate) fn available_bytes(store: &Store, worker: &mut Worker) -> u64 {
 }
 
 /// Ensures that `needed` bytes fit within the memory limit. May block or evict, so the caller must hold no lock.
-pub(crate) fn ensure_capacity(store: &Store, worker: &mut Worker, needed: u64) -> Result<(), Error> {
+pub(crate) fn ensure_capacity(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<(), Error> {
     ensure_capacity_for_txn(store, worker, needed, 0)
 }
 
-/// Ensures that `needed` bytes fit within the memory limit, for a transaction that already holds `own` bytes of the
+/// Ensures that `needed` bytes fit within the memory limit, for a transaction that already holds `held_bytes` of the
 /// counted memory.
-pub(crate) fn ensure_capacity_for_txn(store: &Store, worker: &mut Worker, needed: u64, own: u64) -> Result<(), Error> {
+pub(crate) fn ensure_capacity_for_txn(
+    store: &EngineState,
+    worker: &mut Worker,
+    needed: u64,
+    held_bytes: u64,
+) -> Result<(), Error> {
     let mut freed = 0;
     while store.collector.retired_bytes() > RETIRED_BYTES_MAX && freed <= needed {
         // Free only as much memory as this write needs, because clearing a database can retire gigabytes.
@@ -115,6 +120,7 @@ pub(crate) fn ensure_capacity_for_txn(store: &Store, worker: &mut Worker, needed
             None => yield_now(),
         }
     }
+
     if needed == 0 || store.memory_max.get() == u64::MAX {
         return Ok(());
     }
@@ -127,7 +133,7 @@ pub(crate) fn ensure_capacity_for_txn(store: &Store, worker: &mut Worker, needed
         return Ok(());
     }
 
-    let most = write_bytes_max(store).saturating_sub(own + worker.request_bytes);
+    let most = write_bytes_max(store).saturating_sub(held_bytes + worker.request_bytes);
     if needed > most {
         return Err(Error::NeverFits { needed, most });
     }
@@ -140,14 +146,14 @@ pub(crate) fn ensure_capacity_for_txn(store: &Store, worker: &mut Worker, needed
 
 /// Frees memory until `needed` bytes fit, in the order that the module's documentation lists.
 #[cold]
-fn free_memory(store: &Store, worker: &mut Worker, needed: u64) -> Result<(), Error> {
+fn free_memory(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<(), Error> {
     let is_replicated_cache = store.eviction.evicts() && is_replicated(store);
     // Whether the commits have been flushed since the last eviction.
     let mut is_flushed = false;
     let mut waited = Duration::ZERO;
     loop {
         // Clean up one slice at a time, and stop as soon as the write fits.
-        let more = clean_up(store, worker);
+        let more_to_free = clean_up(store, worker);
         let memory = Memory::of(store, &mut worker.reader);
         let fits = |used: u64| used.saturating_add(needed) <= memory.max;
         let fits_after_flush = fits(memory.used - memory.transient_bytes());
@@ -161,7 +167,7 @@ fn free_memory(store: &Store, worker: &mut Worker, needed: u64) -> Result<(), Er
             return Ok(());
         }
 
-        if more || drop_caches(store, worker) {
+        if more_to_free || drop_caches(store, worker) {
             continue;
         }
         if fits(memory.used - memory.retired) && memory.retired > store.eviction.slack(memory.max) {
@@ -208,16 +214,16 @@ fn free_memory(store: &Store, worker: &mut Worker, needed: u64) -> Result<(), Er
     }
 }
 
-pub(super) fn is_replicated(store: &Store) -> bool {
+pub(super) fn is_replicated(store: &EngineState) -> bool {
     store.durable.get().is_some_and(|journal| journal.log().is_some())
 }
 
-pub(super) fn in_flight_bytes_max(store: &Store) -> u64 {
+pub(super) fn in_flight_bytes_max(store: &EngineState) -> u64 {
     store.total_memory_max() / IN_FLIGHT_SHARE
 }
 
 /// Blocks until all commits are visible, and returns `false` if they cannot become visible now. Fails on a follower.
-fn flush(store: &Store) -> Result<bool, Error> {
+fn flush(store: &EngineState) -> Result<bool, Error> {
     if !is_replicated(store) {
         return flusher::catch_up(store);
     }
@@ -231,26 +237,26 @@ fn flush(store: &Store) -> Result<bool, Error> {
 }
 
 /// Drops some of the watch backlog, cached listings or the history of deleted keys. Returns whether there was any.
-pub(super) fn drop_caches(store: &Store, worker: &mut Worker) -> bool {
+pub(super) fn drop_caches(store: &EngineState, worker: &mut Worker) -> bool {
     store.changes.shrink()
-        || store.remainders.forget()
+        || store.list_cache.forget()
         || version_gc::forget_some(store, worker)
         || store.recent_strings.shrink()
 }
 
 /// Revokes the oldest transaction if old versions exceed their share of the memory. Returns whether it did.
-pub(super) fn revoke_reader(store: &Store, memory: &Memory) -> bool {
+pub(super) fn revoke_reader(store: &EngineState, memory: &Memory) -> bool {
     memory.held > memory.max.max(store.memory_max.get()) / HELD_SHARE && store.sequencer.revoke_oldest()
 }
 
 /// Records that a write is refused, and returns the error. The error of a store in a pool describes the whole pool.
-pub(crate) fn refuse(store: &Store, needed: u64, used: u64) -> Error {
+pub(crate) fn refuse(store: &EngineState, needed: u64, used: u64) -> Error {
     store.last_refusal.record(needed);
     let used_by_others = store.pool.as_ref().map_or(0, |pool| pool.used_bytes().saturating_sub(pool.published_bytes()));
     Error::MemoryFull { needed, used: used + used_by_others, max: store.total_memory_max() }
 }
 
-pub(super) fn is_refusing(store: &Store, memory: &Memory) -> bool {
+pub(super) fn is_refusing(store: &EngineState, memory: &Memory) -> bool {
     let max = store.total_memory_max();
     if store.eviction.evicts() {
         let evictable_bytes = if is_pool_overdrawn(store) { 0 } else { max.saturating_sub(memory.permanent_bytes()) };
@@ -259,20 +265,20 @@ pub(super) fn is_refusing(store: &Store, memory: &Memory) -> bool {
     store.last_refusal.still_applies(memory.free_bytes(), max) || memory.used - memory.transient_bytes() > memory.max
 }
 
-pub(super) fn is_pool_nearly_full(store: &Store) -> bool {
+pub(super) fn is_pool_nearly_full(store: &EngineState) -> bool {
     store.pool.as_ref().is_some_and(|pool| pool.used_bytes() > pool.bytes_max() - pool.bytes_max() / IN_FLIGHT_SHARE)
 }
 
 /// Returns whether the caches of a pool have grown to their shares faster than the larger ones have shrunk.
 #[inline]
-pub(super) fn is_pool_overdrawn(store: &Store) -> bool {
+pub(super) fn is_pool_overdrawn(store: &EngineState) -> bool {
     let Some(pool) = &store.pool else { return false };
     store.eviction.evicts() && pool.overdrawn_bytes() > in_flight_bytes_max(store)
 }
 
 /// Evicts this store's excess, and waits until the other stores of the pool have evicted theirs.
 #[cold]
-fn wait_for_pool(store: &Store, worker: &mut Worker, needed: u64) -> Result<(), Error> {
+fn wait_for_pool(store: &EngineState, worker: &mut Worker, needed: u64) -> Result<(), Error> {
     let mut waited = Duration::ZERO;
     while is_pool_overdrawn(store) {
         free_memory(store, worker, 0)?;

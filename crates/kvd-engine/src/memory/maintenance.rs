@@ -5,7 +5,7 @@ use crate::memory::limit::{
 };
 use crate::memory::usage::{Memory, clean_up};
 use crate::memory::{evict, version_gc};
-use crate::store::{Engine, Store, Worker};
+use crate::store::{Engine, EngineState, Worker};
 use crate::{ordering, rehash};
 
 /// The number of buckets rehashed in one maintenance slice.
@@ -26,7 +26,7 @@ impl Engine {
 
 /// Frees some memory that no write of this store would ask for, because the store is a follower or because other stores of its
 /// pool need the memory. Returns whether it freed any.
-fn shed(store: &Store, worker: &mut Worker) -> bool {
+fn shed(store: &EngineState, worker: &mut Worker) -> bool {
     let memory = Memory::of(store, &mut worker.reader);
     let excess = (memory.used - memory.retired - memory.queue).saturating_sub(memory.max);
     let is_needed = excess > 0 || is_pool_nearly_full(store) && !store.eviction.evicts();
@@ -40,7 +40,7 @@ fn shed(store: &Store, worker: &mut Worker) -> bool {
 
 /// Evicts keys if old versions keep the store above its limit, which background eviction disregards. This does not wait for
 /// replication, because one thread maintains all stores of the pool.
-fn evict_for_old_versions(store: &Store, worker: &mut Worker) {
+fn evict_for_old_versions(store: &EngineState, worker: &mut Worker) {
     if store.sequencer.follows() || store.sequencer.visible() < store.sequencer.last() {
         return;
     }
@@ -54,7 +54,7 @@ fn evict_for_old_versions(store: &Store, worker: &mut Worker) {
 }
 
 /// Runs one slice of background rehashing, eviction and cleanup. Returns whether more work remains.
-pub(crate) fn maintain(store: &Store, worker: &mut Worker) -> bool {
+pub(crate) fn maintain(store: &EngineState, worker: &mut Worker) -> bool {
     store.recent_strings.trim(&store.changes);
     let more_to_move = rehash::move_some(store, worker, MOVED_AT_ONCE);
     let more_to_evict = evict::evict_in_background(store, worker);

@@ -38,7 +38,7 @@ pub(crate) struct Eviction {
 /// The access frequencies and scan positions used to choose keys for eviction.
 pub(crate) struct Chooser {
     /// The read end of each worker's access log.
-    takers: Vec<AccessLogReader>,
+    readers: Vec<AccessLogReader>,
     pub(crate) frequency: FrequencySketch,
     /// For each database, the hash at which sampling continues, or `None` if this pass has finished the database.
     pub(crate) from: [Option<u64>; Database::COUNT],
@@ -47,7 +47,7 @@ pub(crate) struct Chooser {
 impl Eviction {
     pub(crate) fn new(policy: MemoryPolicy, is_paused: bool) -> Eviction {
         let chooser =
-            Chooser { takers: Vec::new(), frequency: FrequencySketch::new(), from: [Some(0); Database::COUNT] };
+            Chooser { readers: Vec::new(), frequency: FrequencySketch::new(), from: [Some(0); Database::COUNT] };
         let evicts = AtomicBool::new(policy == MemoryPolicy::Evict);
         Eviction { evicts, is_paused: is_paused.into(), chooser: Mutex::new(chooser), bytes: AtomicU64::new(0) }
     }
@@ -88,20 +88,20 @@ impl Eviction {
     /// Registers a new worker and returns its access log.
     pub(crate) fn join(&self) -> AccessLog {
         let Some(chooser) = self.chooser() else { return AccessLog::disabled() };
-        let (uses, taker) = AccessLog::new();
+        let (log, reader) = AccessLog::new();
         let mut chooser = lock(chooser);
         // Draining also removes the access logs of dropped workers, which would accumulate if nothing is evicted for a
         // long time.
-        chooser.take_uses();
-        chooser.takers.push(taker);
-        uses
+        chooser.drain_logs();
+        chooser.readers.push(reader);
+        log
     }
 
     /// Locks the chooser, resizes its sketch for `keys` keys, and drains all access logs into it.
     pub(crate) fn refresh<'e>(&self, keys: u64, chooser: &'e Mutex<Chooser>) -> MutexGuard<'e, Chooser> {
         let mut chooser = lock(chooser);
         chooser.frequency.fit(keys);
-        chooser.take_uses();
+        chooser.drain_logs();
         self.bytes.store(chooser.frequency.bytes(), Ordering::Relaxed); // Relaxed: the size publishes no other data
         chooser
     }
@@ -113,13 +113,13 @@ impl Eviction {
 }
 
 impl Chooser {
-    fn take_uses(&mut self) {
-        let Chooser { takers, frequency, .. } = self;
-        takers.retain_mut(|taker| {
+    fn drain_logs(&mut self) {
+        let Chooser { readers, frequency, .. } = self;
+        readers.retain_mut(|reader| {
             // Check whether the worker is gone before draining its log, so that its final accesses are not lost.
-            let is_over = taker.is_closed();
-            taker.take(|hash| frequency.count(hash));
-            !is_over
+            let is_closed = reader.is_closed();
+            reader.take(|hash| frequency.count(hash));
+            !is_closed
         });
     }
 }

@@ -242,15 +242,22 @@ impl Collector {
                 break;
             }
         }
+
         // Relaxed: the epoch changes only under the lock held here.
         let epoch = self.epoch.load(Ordering::Relaxed);
         let ready: Vec<Bag> = (0..BAGS_AT_ONCE).map_while(|_| state.take_ready(epoch)).collect();
         let more = state.is_ready(epoch);
         drop(state);
 
-        let (mut freed, mut heavy) = (0, Vec::new());
         // Prefetch the objects, because freeing accesses each of them and they are no longer in the CPU cache.
-        ready.iter().flat_map(|bag| &bag.garbage).for_each(|garbage| prefetch(garbage.pointer.cast()));
+        for bag in &ready {
+            for garbage in &bag.garbage {
+                prefetch(garbage.pointer.cast());
+            }
+        }
+
+        let mut freed = 0;
+        let mut heavy = Vec::new();
         for garbage in ready.into_iter().flat_map(|bag| bag.garbage) {
             if garbage.bytes >= HEAVY_BYTES {
                 heavy.push(garbage);
@@ -259,6 +266,7 @@ impl Collector {
                 garbage.free();
             }
         }
+
         if !heavy.is_empty() {
             lock(&self.state).heavy.extend(heavy);
         }
@@ -292,15 +300,16 @@ impl Collector {
     /// Advances the epoch if every pinned reader has pinned the current epoch. Returns whether it advanced.
     fn advance(&self, state: &State) -> bool {
         let epoch = self.epoch.load(Ordering::Relaxed); // the epoch changes only under the lock held here
-        let behind = |pin: &Arc<Padded<AtomicU64>>| {
+        let is_behind = |pin: &Arc<Padded<AtomicU64>>| {
             // Acquire: pairs with the atomic store in `Guard::drop`, so that a reader's accesses happen before the
             // memory is freed.
             let pinned = pin.load(Ordering::Acquire);
             pinned != 0 && pinned != epoch
         };
+
         if self.asymmetric {
             // The barrier interrupts every core, so skip it if a reader is already known to be behind.
-            if state.pins.iter().any(behind) {
+            if state.pins.iter().any(is_behind) {
                 return false;
             }
             barrier::everywhere();
@@ -308,7 +317,8 @@ impl Collector {
             // SeqCst: pairs with the fence in `fence_without_membarrier`.
             fence(Ordering::SeqCst);
         }
-        if state.pins.iter().any(behind) {
+
+        if state.pins.iter().any(is_behind) {
             return false;
         }
         // Release: pairs with the load in `pin`.
@@ -343,10 +353,10 @@ impl Reader {
 }
 
 impl Guard<'_> {
-    /// Runs `walk` with a guard that pins nothing. Use it only for data that no other thread can reach.
-    pub(crate) fn unprotected<T>(walk: impl FnOnce(&Guard<'_>) -> T) -> T {
+    /// Runs `visit` with a guard that pins nothing. Use it only for data that no other thread can reach.
+    pub(crate) fn unprotected<T>(visit: impl FnOnce(&Guard<'_>) -> T) -> T {
         let pin = AtomicU64::new(0);
-        walk(&Guard { pin: &pin })
+        visit(&Guard { pin: &pin })
     }
 }
 
@@ -392,6 +402,7 @@ impl Trash {
         if self.garbage.len() < BAG_ITEMS && self.bytes < BAG_BYTES && self.park() < BAG_ITEMS {
             return;
         }
+
         let node_bytes = self.node_bytes;
         self.submit();
         self.collector.collect_in_passing(node_bytes);
@@ -439,8 +450,12 @@ impl Drop for Collector {
     fn drop(&mut self) {
         let mut state = lock(&self.state);
         let bags = std::mem::take(&mut state.bags);
-        bags.into_iter().flat_map(|bag| bag.garbage).for_each(Garbage::free);
-        std::mem::take(&mut state.heavy).into_iter().for_each(Garbage::free);
+        for garbage in bags.into_iter().flat_map(|bag| bag.garbage) {
+            garbage.free();
+        }
+        for garbage in std::mem::take(&mut state.heavy) {
+            garbage.free();
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::any::Any;
 
 use crate::memory::heap::{Cursor, Relocate};
-use crate::store::Store;
+use crate::store::EngineState;
 
 /// The number of buckets and allocations after which a step ends.
 const VISITS_PER_STEP: usize = 1_024;
@@ -12,7 +12,7 @@ const VISITS_PER_STEP: usize = 1_024;
 /// skipped once the old versions have grown by this many bytes.
 const DUPLICATED_BYTES_MAX: u64 = 4 << 20;
 
-impl Relocate for Store {
+impl Relocate for EngineState {
     fn relocate(&self, cursor: &mut Cursor, should_move: &mut dyn FnMut(&dyn Any) -> bool) -> bool {
         if self.check_open().is_err() {
             return false;

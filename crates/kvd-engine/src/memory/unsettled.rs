@@ -35,11 +35,13 @@ impl GcQueue {
         if self.is_empty() {
             return None;
         }
+
         let mut waiting = lock(&self.waiting);
         let Reverse((revision, ..)) = waiting.peek()?;
         if *revision > oldest_read_point {
             return None;
         }
+
         let Reverse((_, database, hash)) = waiting.pop()?;
         self.len.store(waiting.len() as u64, Ordering::Relaxed); // Relaxed: the unlocked check tolerates a stale length
         Some((database, hash))

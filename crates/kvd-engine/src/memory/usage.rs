@@ -5,7 +5,7 @@ use kvd_journal::Error as JournalError;
 
 use crate::memory::reclaim::Reader;
 use crate::memory::version_gc;
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 use crate::sync::yield_now;
 
 /// The maximum number of keys whose old versions are collected in one cleanup slice.
@@ -34,11 +34,12 @@ pub(crate) fn check_loaded(needed: u64, max: u64) -> Result<(), JournalError> {
 }
 
 /// Checks the data loaded so far against the memory limit, freeing what it can before it fails.
-pub(crate) fn check_loading(store: &Store, worker: &mut Worker) -> Result<(), JournalError> {
+pub(crate) fn check_loading(store: &EngineState, worker: &mut Worker) -> Result<(), JournalError> {
     let max = store.memory_max.get();
     if max == u64::MAX {
         return Ok(());
     }
+
     loop {
         let memory = Memory::of(store, &mut worker.reader);
         if check_loaded(memory.used, max).is_ok() {
@@ -67,7 +68,7 @@ pub(crate) fn check_loading(store: &Store, worker: &mut Worker) -> Result<(), Jo
 
 /// Returns an upper bound on the part of the used memory by which the allocator has rounded sizes up. Recovery tolerates it,
 /// because older versions did not count it, and their full stores must open.
-fn rounding_bytes_max(store: &Store, memory: &Memory) -> u64 {
+fn rounding_bytes_max(store: &EngineState, memory: &Memory) -> u64 {
     let totals = store.sequencer.enter().totals().0;
     let in_records = totals.record_bytes.saturating_sub(totals.keys * RECORD_HEADER_BYTES_MIN);
     in_records + totals.node_bytes / 5 + memory.held / 4
@@ -91,10 +92,11 @@ pub(crate) struct Memory {
 
 impl Memory {
     /// Measures the store, and publishes its size to its pool.
-    pub(crate) fn of(store: &Store, reader: &mut Reader) -> Memory {
+    pub(crate) fn of(store: &EngineState, reader: &mut Reader) -> Memory {
         let guard = reader.pin();
         let held = store.held_bytes(&guard);
-        let (retired, watched) = (store.collector.retired_bytes(), store.changes.bytes());
+        let retired = store.collector.retired_bytes();
+        let watched = store.changes.bytes();
         let keys = store.sequencer.used_bytes() + store.sequencer.node_bytes() + store.index_bytes(&guard);
         let queue = store.sequencer.queue_bytes();
         let fixed = queue + store.buffers.bytes() + watched + store.transactions_bytes();
@@ -129,10 +131,11 @@ impl Memory {
 
 /// Frees one slice of unneeded versions and retired memory, which takes at most tens of milliseconds. Returns whether
 /// more may remain.
-pub(crate) fn clean_up(store: &Store, worker: &mut Worker) -> bool {
+pub(crate) fn clean_up(store: &EngineState, worker: &mut Worker) -> bool {
     let more_to_settle = version_gc::settle_due(store, worker, SETTLED_AT_ONCE);
     worker.trash.submit();
     let more_to_collect = store.collector.collect();
+
     let mut freed = 0;
     while freed < FREED_AT_ONCE_BYTES {
         let Some(bytes) = store.collector.free_heavy() else {
@@ -145,7 +148,7 @@ pub(crate) fn clean_up(store: &Store, worker: &mut Worker) -> bool {
 
 /// Frees about as much as replaying `edit_bytes` of patches can have replaced. Replay is faster than maintenance, which does not
 /// run at all during recovery. The caller must hold no lock and no pin.
-pub(crate) fn free_after_replay(store: &Store, worker: &mut Worker, edit_bytes: usize) {
+pub(crate) fn free_after_replay(store: &EngineState, worker: &mut Worker, edit_bytes: usize) {
     worker.trash.submit_if_full();
     for _ in 0..edit_bytes.div_ceil(EDIT_BYTES_PER_STEP) {
         if store.account.waiting_bytes() == 0 {

@@ -20,7 +20,7 @@ use crate::commit::mutation::CapacityDemand;
 use crate::commit::protocol::{self, Mutations};
 use crate::memory::admit;
 use crate::stats::{self, Tally};
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 use crate::txn::overlay::{self, Overlay, PENDING};
 use crate::txn::write::Write;
 
@@ -30,24 +30,28 @@ struct Outcome {
     tally: Tally,
 }
 
-pub(crate) fn transaction(store: &Store, worker: &mut Worker, transaction: &Transaction<'_>) -> Result<Reply, Error> {
+pub(crate) fn transaction(
+    store: &EngineState,
+    worker: &mut Worker,
+    transaction: &Transaction<'_>,
+) -> Result<Reply, Error> {
     let (revision, outcome) = run(store, worker, transaction)?;
     let Outcome { failed_checks, replies, .. } = outcome;
     Ok(Reply::Transaction { revision, failed_checks, replies })
 }
 
 /// Executes a command that changes several keys as a one-command transaction.
-pub(crate) fn single_command(store: &Store, worker: &mut Worker, command: Command<'_>) -> Result<Reply, Error> {
+pub(crate) fn single_command(store: &EngineState, worker: &mut Worker, command: Command<'_>) -> Result<Reply, Error> {
     let commands = vec![command];
     let transaction = Transaction { checks: Vec::new(), commands, otherwise: None, on_failure: OnFailure::Continue };
     let (_, mut outcome) = run(store, worker, &transaction)?;
     outcome.replies.pop().expect("a transaction returns one reply per command")
 }
 
-fn run(store: &Store, worker: &mut Worker, transaction: &Transaction<'_>) -> Result<(Revision, Outcome), Error> {
+fn run(store: &EngineState, worker: &mut Worker, transaction: &Transaction<'_>) -> Result<(Revision, Outcome), Error> {
     let Transaction { checks, commands, .. } = transaction;
     let named = Named::by(transaction)?;
-    let seen = failpoint!(ChecksBeforeLock).then(|| {
+    let unlocked_failures = failpoint!(ChecksBeforeLock).then(|| {
         let current: Vec<_> = checks.iter().map(|check| read::read_unlocked(store, worker, &check.key)).collect();
         condition::failures(
             checks.iter().map(|check| &check.condition),
@@ -56,38 +60,52 @@ fn run(store: &Store, worker: &mut Worker, transaction: &Transaction<'_>) -> Res
         )
     });
     let demand = demand(store, worker, commands);
-    let (mut outcome, mut allowance) = (None, worker.allowance);
+
+    let mut outcome = None;
+    let mut allowance = worker.allowance;
     let committed = admit::many(store, worker, &named.keys, demand, |current, moment, demand| {
-        let failed_checks = seen.clone().unwrap_or_else(|| named.failures(checks, current, store));
-        let own = vec![None; current.len()];
+        let failed_checks = unlocked_failures.clone().unwrap_or_else(|| named.failures(checks, current, store));
+        let writes = vec![None; current.len()];
         let mut keys =
-            Locked { named: &named, current, moment, own, tally: Tally::default(), allowance: &mut allowance };
+            Locked { named: &named, current, moment, writes, tally: Tally::default(), allowance: &mut allowance };
         let replies = execute_branch(&mut keys, store, transaction, &failed_checks)?;
+
         let mutations = keys.mutations();
         let needed = mutations.iter().fold(CapacityDemand::NONE, |needed, (at, mutation)| {
             needed.mutation(named.keys[*at], mutation, current[*at].freed_version(store))
         });
         protocol::check_capacity(demand, needed)?;
+
         outcome = Some(Outcome { failed_checks, replies, tally: keys.tally });
         Ok(mutations)
     })?;
     worker.allowance = allowance;
+
     let mut outcome = outcome.expect("a successful commit has run the transaction");
-    outcome.replies.iter_mut().for_each(|reply| fill_in_revision(reply, committed.revision));
+    for reply in &mut outcome.replies {
+        fill_in_revision(reply, committed.revision);
+    }
     worker.counters.tally(&outcome.tally);
-    let carried_out = transaction.branch(outcome.failed_checks.is_empty());
-    carried_out.iter().for_each(|command| note_reads(store, worker, command));
+    for command in transaction.branch(outcome.failed_checks.is_empty()) {
+        note_reads(store, worker, command);
+    }
     Ok((committed.revision, outcome))
 }
 
 /// Records the keys that `command` reads as accesses for eviction. The commit has already recorded overwritten keys.
-pub(crate) fn note_reads(store: &Store, worker: &mut Worker, command: &Command<'_>) {
-    let mut note = |key: &Key<'_>| worker.uses.record(store.hash(key).fast());
+pub(crate) fn note_reads(store: &EngineState, worker: &mut Worker, command: &Command<'_>) {
+    let mut note = |key: &Key<'_>| worker.access_log.record(store.hash(key).fast());
     match command {
         Command::Get { key } => note(key),
-        Command::MultiGet { keys, .. } => keys.iter().for_each(note),
+        Command::MultiGet { keys, .. } => {
+            for key in keys {
+                note(key);
+            }
+        }
         Command::Operation(operation) => {
-            operation.keys.iter().filter(|own| !own.is_written).for_each(|own| note(&own.key))
+            for operand in operation.keys.iter().filter(|operand| !operand.is_written) {
+                note(&operand.key);
+            }
         }
         _ => {}
     }
@@ -96,7 +114,7 @@ pub(crate) fn note_reads(store: &Store, worker: &mut Worker, command: &Command<'
 /// Executes the commands of the branch selected by the checks, in order.
 pub(crate) fn execute_branch(
     keys: &mut impl Overlay,
-    store: &Store,
+    store: &EngineState,
     Transaction { checks, commands, otherwise, on_failure }: &Transaction<'_>,
     failed_checks: &[ItemFailure],
 ) -> Result<Vec<Result<Reply, Error>>, Error> {
@@ -106,8 +124,10 @@ pub(crate) fn execute_branch(
         Some(otherwise) => (otherwise, commands.len()),
         None => return Err(Error::PreconditionFailed { failures: failed_checks.to_vec(), total: checks.len() }),
     };
+
     let mut replies = Vec::with_capacity(commands.len());
-    let (mut values, mut bytes) = (0, 0);
+    let mut values = 0;
+    let mut bytes = 0;
     for (index, command) in commands.iter().enumerate() {
         let reply = overlay::execute(keys, store, command);
         match &reply {
@@ -121,8 +141,9 @@ pub(crate) fn execute_branch(
             }
             // The whole response is built in memory, so its size must be bounded.
             Ok(reply) => {
-                let (more, more_bytes) = values_of(command, reply);
-                (values, bytes) = (values + more, bytes + more_bytes);
+                let (reply_values, reply_bytes) = values_of(command, reply);
+                values += reply_values;
+                bytes += reply_bytes;
             }
             Err(Error::TooLong) => return Err(Error::TooLong),
             // The later commands may rely on this one, and Redis would have run it.
@@ -132,6 +153,7 @@ pub(crate) fn execute_branch(
                 return Err(Error::OperationFailed { index: first + index, error: Box::new(error.clone()) });
             }
         }
+
         store.limits.check_answer(values, bytes)?;
         replies.push(reply);
     }
@@ -151,7 +173,9 @@ impl<'c> Named<'c> {
     /// allowed in a transaction.
     fn by(transaction: &'c Transaction<'c>) -> Result<Named<'c>, Error> {
         let mut named = Named { keys: Vec::new(), positions: BTreeMap::new(), recent: Cell::new(0) };
-        transaction.checks.iter().for_each(|check| named.add(&check.key));
+        for check in &transaction.checks {
+            named.add(&check.key);
+        }
         for command in transaction.commands.iter().chain(transaction.otherwise.iter().flatten()) {
             overlay::check_allowed(command)?;
             command.each_key(&mut |key| named.add(key));
@@ -174,9 +198,9 @@ impl<'c> Named<'c> {
         self.recent.get()
     }
 
-    fn failures(&self, checks: &[Check<'_>], current: &[Current<'_>], store: &Store) -> Vec<ItemFailure> {
-        let held = checks.iter().map(|check| current[self.position(&check.key)].alive);
-        condition::failures(checks.iter().map(|check| &check.condition), held, store.epoch)
+    fn failures(&self, checks: &[Check<'_>], current: &[Current<'_>], store: &EngineState) -> Vec<ItemFailure> {
+        let versions = checks.iter().map(|check| current[self.position(&check.key)].alive);
+        condition::failures(checks.iter().map(|check| &check.condition), versions, store.epoch)
     }
 }
 
@@ -186,7 +210,7 @@ struct Locked<'a, 'c, 'g> {
     current: &'a [Current<'g>],
     moment: Moment,
     /// The pending write of each key, indexed like `current`.
-    own: Vec<Option<Write>>,
+    writes: Vec<Option<Write>>,
     allowance: &'a mut Allowance,
     tally: Tally,
 }
@@ -195,8 +219,8 @@ impl Locked<'_, '_, '_> {
     /// Returns the net changes to commit.
     fn mutations(&self) -> Mutations<'static> {
         let mutation =
-            |(own, current): (&Option<Write>, &Current<'_>)| own.as_ref()?.mutation(current.alive, self.moment);
-        let mutations = self.own.iter().zip(self.current).map(mutation).enumerate();
+            |(write, current): (&Option<Write>, &Current<'_>)| write.as_ref()?.mutation(current.alive, self.moment);
+        let mutations = self.writes.iter().zip(self.current).map(mutation).enumerate();
         mutations.filter_map(|(at, mutation)| Some((at, mutation?))).collect()
     }
 }
@@ -216,11 +240,11 @@ impl Overlay for Locked<'_, '_, '_> {
     }
 
     fn pending_write(&self, key: &Key<'_>) -> Option<&Write> {
-        self.own[self.named.position(key)].as_ref()
+        self.writes[self.named.position(key)].as_ref()
     }
 
     fn buffer_write(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error> {
-        self.own[self.named.position(key)] = Some(write);
+        self.writes[self.named.position(key)] = Some(write);
         Ok(())
     }
 
@@ -235,8 +259,9 @@ impl Overlay for Locked<'_, '_, '_> {
 
 /// Estimates the memory and journal space that `commands` need, without locking their keys. The exact amount is checked
 /// under the locks.
-pub(crate) fn demand(store: &Store, worker: &mut Worker, commands: &[Command<'_>]) -> CapacityDemand {
+pub(crate) fn demand(store: &EngineState, worker: &mut Worker, commands: &[Command<'_>]) -> CapacityDemand {
     let mut modified = BTreeSet::new();
+
     commands.iter().fold(CapacityDemand::NONE, |demand, command| match command {
         Command::Set(set) => demand.set(set),
         Command::MultiSet { sets } => sets.iter().fold(demand, CapacityDemand::set),
@@ -261,17 +286,18 @@ pub(crate) fn demand(store: &Store, worker: &mut Worker, commands: &[Command<'_>
 
 /// Returns the number and total size of the values that a reply returns or produced.
 fn values_of(command: &Command<'_>, reply: &Reply) -> (usize, usize) {
-    let is_old = matches!(command, Command::Modify(Modify { rule: Rule::Expire { .. }, .. }));
+    let is_expire = matches!(command, Command::Modify(Modify { rule: Rule::Expire { .. }, .. }));
     let entries = match reply {
         // The protocol joins the pages of a string, so each get needs memory for all of them.
         Reply::Got { entry: Some(entry), .. } if matches!(command, Command::Get { .. }) => {
             return (1, entry.string_len().unwrap_or(0));
         }
-        Reply::Got { entry, .. } | Reply::Modified { entry, .. } if !is_old => std::slice::from_ref(entry),
+        Reply::Got { entry, .. } | Reply::Modified { entry, .. } if !is_expire => std::slice::from_ref(entry),
         Reply::MultiGot { entries, .. } => entries,
         Reply::Answered { answer, .. } => return (1, answer.size()),
         _ => &[],
     };
+
     let found = entries.iter().flatten();
     (found.clone().count(), found.map(|entry| entry.value.len()).sum())
 }
@@ -283,13 +309,18 @@ pub fn fill_in_revision(reply: &mut Result<Reply, Error>, committed: Revision) {
             *revision = committed;
         }
     };
+
     match reply {
         Ok(Reply::Got { entry, revision } | Reply::Modified { entry, revision, .. }) => {
-            entry.iter_mut().for_each(|entry| fill(&mut entry.revision));
+            if let Some(entry) = entry {
+                fill(&mut entry.revision);
+            }
             fill(revision);
         }
         Ok(Reply::MultiGot { entries, revision }) => {
-            entries.iter_mut().flatten().for_each(|entry| fill(&mut entry.revision));
+            for entry in entries.iter_mut().flatten() {
+                fill(&mut entry.revision);
+            }
             fill(revision);
         }
         Ok(
@@ -301,7 +332,9 @@ pub fn fill_in_revision(reply: &mut Result<Reply, Error>, committed: Revision) {
             | Reply::Answered { revision, .. },
         ) => fill(revision),
         Err(Error::PreconditionFailed { failures, .. }) => {
-            failures.iter_mut().filter_map(|failure| failure.have.as_mut()).for_each(|have| fill(&mut have.revision));
+            for etag in failures.iter_mut().filter_map(|failure| failure.have.as_mut()) {
+                fill(&mut etag.revision);
+            }
         }
         Ok(
             Reply::Transaction { .. }

@@ -22,7 +22,7 @@ use crate::commit::protocol::Committed;
 use crate::index::{At, Newest};
 use crate::memory::{admit, limit};
 use crate::stats::Tally;
-use crate::store::{Engine, Store, Worker};
+use crate::store::{Engine, EngineState, Worker};
 use crate::txn::batch_transaction;
 use crate::txn::key_map::KeyMap;
 use crate::txn::overlay::{self, Overlay};
@@ -31,19 +31,19 @@ use crate::txn::write::Write;
 
 /// A pinned revision that is released on drop.
 struct Point {
-    store: Arc<Store>,
+    store: Arc<EngineState>,
     pinned: Arc<Pinned>,
 }
 
 impl Point {
-    fn begin(store: &Arc<Store>, at_last: bool) -> Result<Point, Error> {
+    fn begin(store: &Arc<EngineState>, at_last: bool) -> Result<Point, Error> {
         store.check_open()?;
         Ok(Point { store: Arc::clone(store), pinned: store.sequencer.pin(at_last)? })
     }
 
     /// Returns the store, asserting that `worker` belongs to it. Another store's epoch pin would not protect reads
     /// here.
-    fn store<'s>(&self, engine: &'s Engine, worker: &Worker) -> &'s Store {
+    fn store<'s>(&self, engine: &'s Engine, worker: &Worker) -> &'s EngineState {
         let store = engine.store(worker);
         assert!(std::ptr::eq(store, &*self.store), "a transaction must use the engine that started it");
         store
@@ -61,6 +61,7 @@ impl Point {
         };
         let entry = found.map(|found| found.entry());
         drop(guard);
+
         // Check that the pinned revision is still valid after reading, so that a discarded version is not reported as a
         // missing key.
         if !failpoint!(RevokedNotSeen) {
@@ -103,7 +104,7 @@ struct TrackedKey {
 
 /// The total size of a transaction's keys and pending values, which also counts toward the store's memory use.
 struct Memory {
-    store: Arc<Store>,
+    store: Arc<EngineState>,
     bytes: usize,
 }
 
@@ -122,7 +123,7 @@ impl Drop for Memory {
 }
 
 impl Update {
-    pub(crate) fn begin(store: &Arc<Store>) -> Result<Update, Error> {
+    pub(crate) fn begin(store: &Arc<EngineState>) -> Result<Update, Error> {
         let memory = Memory { store: Arc::clone(store), bytes: 0 };
         Ok(Update {
             point: Point::begin(store, true)?,
@@ -150,8 +151,8 @@ impl Update {
     /// Returns the position that responses must wait for. The transaction reads the newest commits, which a power
     /// failure could still lose.
     pub fn position(&self) -> Position {
-        let Pinned { reign, revision, .. } = *self.point.pinned;
-        if failpoint!(BeginAtOnce) { Position::NONE } else { Position::new(reign, revision) }
+        let Pinned { leadership_epoch, revision, .. } = *self.point.pinned;
+        if failpoint!(BeginAtOnce) { Position::NONE } else { Position::new(leadership_epoch, revision) }
     }
 
     /// Executes a command on the transaction's revision overlaid with its own writes, and records the reads for
@@ -169,30 +170,40 @@ impl Update {
         result
     }
 
-    fn run(&mut self, store: &Store, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
+    fn run(&mut self, store: &EngineState, worker: &mut Worker, command: &Command<'_>) -> Result<Reply, Error> {
         store.limits.check(command)?;
         let demand = batch_transaction::demand(store, worker, std::slice::from_ref(command));
-        let (mut full, mut new_keys) = (None, Vec::new());
+
+        let mut memory_error = None;
+        let mut new_keys = Vec::new();
         if demand.purpose == Purpose::Write {
             // Pending values are buffered in full, even if the store already has them, so reserve at least their
             // journal size.
             let needed = demand.memory_bytes.max(demand.journal.bytes() as u64);
             match limit::ensure_capacity_for_txn(store, worker, needed, self.memory.bytes as u64) {
-                Err(error @ Error::MemoryFull { .. }) => full = Some(error),
-                made => made?,
+                Err(error @ Error::MemoryFull { .. }) => memory_error = Some(error),
+                result => result?,
             }
         }
-        if full.is_some() {
-            command
-                .each_key(&mut |key| new_keys.extend(self.keys.get(key).is_none().then(|| key.borrow().into_owned())));
+        if memory_error.is_some() {
+            command.each_key(&mut |key| {
+                if self.keys.get(key).is_none() {
+                    new_keys.push(key.borrow().into_owned());
+                }
+            });
         }
+
         let tally = self.tally;
         let mut session =
             Session { update: self, allowance: worker.allowance.unlimited(), worker, replaced: Vec::new() };
         let result = overlay::execute(&mut session, store, command);
         let replaced = session.replaced;
         // When memory is full, accept a write only if the transaction's pending writes free more memory than they use.
-        let result = result.and_then(|reply| full.filter(|_| self.net_freed <= 0).map_or(Ok(reply), Err));
+        let result = match (result, memory_error) {
+            (Ok(_), Some(error)) if self.net_freed <= 0 => Err(error),
+            (result, _) => result,
+        };
+
         if result.is_ok() {
             let Tally { hits, misses, .. } = self.tally;
             worker.counters.gets(hits, misses);
@@ -200,8 +211,11 @@ impl Update {
             batch_transaction::note_reads(store, worker, command);
         } else {
             self.tally = tally;
-            replaced.into_iter().rev().for_each(|(key, write)| self.put_back(&key, write));
+            for (key, write) in replaced.into_iter().rev() {
+                self.put_back(&key, write);
+            }
         }
+
         if matches!(result, Err(Error::MemoryFull { .. })) {
             let forgotten: usize = new_keys.iter().filter(|key| self.keys.remove(key)).map(|key| key.len()).sum();
             self.memory.set(self.memory.bytes - forgotten);
@@ -225,8 +239,9 @@ impl Update {
                 what: "a conditional set must read the key; execute it as a command",
             });
         }
+
         self.point.store.limits.check(&Command::Set(set.clone()))?;
-        let write = Write::set(&set).after(self.own(&set.key), self.moment());
+        let write = Write::set(&set).after(self.pending_write(&set.key), self.moment());
         self.write(&set.key, write)?;
         self.tally.sets += 1;
         Ok(())
@@ -244,7 +259,7 @@ impl Update {
         Ok(())
     }
 
-    fn own(&self, key: &Key<'_>) -> Option<&Write> {
+    fn pending_write(&self, key: &Key<'_>) -> Option<&Write> {
         self.keys.get(key)?.write.as_ref()
     }
 
@@ -254,14 +269,14 @@ impl Update {
 
     /// Buffers a write, and returns the pending write that it replaces.
     fn write(&mut self, key: &Key<'_>, write: Write) -> Result<Option<Write>, Error> {
-        let before = self.own(key).map_or(0, Write::value_len);
+        let before = self.pending_write(key).map_or(0, Write::value_len);
         let bytes = self.check_limits(key, before, write.value_len())?;
         self.memory.set(bytes);
-        Ok(self.remember(key, |remembered| remembered.write.replace(write)))
+        Ok(self.update_tracked(key, |tracked| tracked.write.replace(write)))
     }
 
     /// Updates the state of a key, and keeps `net_freed` up to date.
-    fn remember<T>(&mut self, key: &Key<'_>, change: impl FnOnce(&mut TrackedKey) -> T) -> T {
+    fn update_tracked<T>(&mut self, key: &Key<'_>, change: impl FnOnce(&mut TrackedKey) -> T) -> T {
         let keeps_history = self.point.store.keeps_history();
         let net_freed = |TrackedKey { write, stored_bytes, .. }: &TrackedKey| match write {
             None => 0,
@@ -273,17 +288,18 @@ impl Update {
                 (if keeps_history { 0 } else { *stored_bytes }) - nominal_bytes(key, value.len(), content_type.as_ref())
             }
         };
-        let remembered = self.keys.entry(key.borrow().into_owned()).or_default();
-        self.net_freed -= net_freed(remembered);
-        let result = change(remembered);
-        self.net_freed += net_freed(remembered);
+
+        let tracked = self.keys.entry(key.borrow().into_owned()).or_default();
+        self.net_freed -= net_freed(tracked);
+        let result = change(tracked);
+        self.net_freed += net_freed(tracked);
         result
     }
 
     /// Restores a key's previous pending write after a failed command.
     fn put_back(&mut self, key: &Key<'_>, write: Option<Write>) {
         let after = write.as_ref().map_or(0, Write::value_len);
-        let replaced = self.remember(key, |remembered| std::mem::replace(&mut remembered.write, write));
+        let replaced = self.update_tracked(key, |tracked| std::mem::replace(&mut tracked.write, write));
         let before = replaced.map_or(0, |write| write.value_len());
         self.memory.set(self.memory.bytes - before + after);
     }
@@ -293,8 +309,8 @@ impl Update {
     fn check_limits(&self, key: &Key<'_>, before: usize, after: usize) -> Result<usize, Error> {
         let limits = &self.point.store.limits;
         let is_new = self.keys.get(key).is_none();
-        let own = Limits { batch_items_max: self.point.store.update_keys_max, ..*limits };
-        own.check_batch_items(self.keys.len() + usize::from(is_new))?;
+        let update_limits = Limits { batch_items_max: self.point.store.update_keys_max, ..*limits };
+        update_limits.check_batch_items(self.keys.len() + usize::from(is_new))?;
         let bytes = self.memory.bytes - before + after + if is_new { key.len() } else { 0 };
         limits.check_batch_bytes(bytes)?;
         Ok(bytes)
@@ -304,11 +320,14 @@ impl Update {
     /// discarded.
     pub fn into_parts(self) -> Result<(Vec<Check<'static>>, Vec<Command<'static>>), Error> {
         self.point.pinned.check()?;
-        let (mut checks, mut writes) = (Vec::new(), Vec::new());
+
+        let mut checks = Vec::new();
+        let mut writes = Vec::new();
         for (key, TrackedKey { read, write, .. }) in self.keys.iter() {
             checks.extend(read.clone().map(|condition| Check { key: key.clone(), condition }));
-            writes
-                .extend(write.clone().map(|write| write.into_command(key.clone(), self.point.pinned.now)).transpose()?);
+            if let Some(write) = write {
+                writes.push(write.clone().into_command(key.clone(), self.point.pinned.now)?);
+            }
         }
         Ok((checks, writes))
     }
@@ -320,15 +339,18 @@ impl Update {
         let revision = self.revision();
         worker.position = self.position();
         let readable = self.point.pinned.check();
+
         let Update { point, keys, memory, mut tally, .. } = self;
         // Validation only compares revisions, so unpin now and let the commit free the versions that it replaces.
         drop((point, memory));
-        let has_writes = keys.iter().any(|(_, remembered)| remembered.write.is_some());
+
+        let has_writes = keys.iter().any(|(_, tracked)| tracked.write.is_some());
         let committed = match readable {
             Ok(()) if has_writes => commit(store, worker, &keys, &mut tally).map(|committed| committed.revision),
             other => other.map(|()| revision),
         };
         worker.trash.submit_if_full();
+
         match committed {
             Ok(_) => worker.counters.tally(&tally),
             Err(_) => worker.counters.rejected_keys(tally.sets + tally.deletes),
@@ -339,44 +361,46 @@ impl Update {
 
 /// Locks all tracked keys, validates the reads and applies the writes.
 fn commit(
-    store: &Store,
+    store: &EngineState,
     worker: &mut Worker,
     keys: &KeyMap<TrackedKey>,
     tally: &mut Tally,
 ) -> Result<Committed, Error> {
-    let is_locked = |remembered: &TrackedKey| remembered.write.is_some() || !failpoint!(ReadSetUnlocked);
+    let is_locked = |tracked: &TrackedKey| tracked.write.is_some() || !failpoint!(ReadSetUnlocked);
     // Injected bug: validate read-only keys before taking the locks.
-    for (key, remembered) in keys.iter().filter(|(_, remembered)| !is_locked(remembered)) {
-        let held = read::read_unlocked(store, worker, key);
-        if remembered.read.as_ref().is_some_and(|read| !condition::holds(read, held.as_ref(), store.epoch)) {
+    for (key, tracked) in keys.iter().filter(|(_, tracked)| !is_locked(tracked)) {
+        let entry = read::read_unlocked(store, worker, key);
+        if tracked.read.as_ref().is_some_and(|read| !condition::holds(read, entry.as_ref(), store.epoch)) {
             return Err(Error::Conflict { keys: vec![key.borrow().into_owned()] });
         }
     }
-    let (names, remembered): (Vec<&Key<'_>>, Vec<&TrackedKey>) =
-        keys.iter().filter(|(_, remembered)| is_locked(remembered)).unzip();
-    let demand = keys.iter().fold(CapacityDemand::NONE, |demand, (key, remembered)| {
-        remembered.write.as_ref().map_or(demand, |write| write.add_demand(demand, key))
+
+    let (names, tracked): (Vec<&Key<'_>>, Vec<&TrackedKey>) =
+        keys.iter().filter(|(_, tracked)| is_locked(tracked)).unzip();
+    let demand = keys.iter().fold(CapacityDemand::NONE, |demand, (key, tracked)| {
+        tracked.write.as_ref().map_or(demand, |write| write.add_demand(demand, key))
     });
+
     let expired_too = failpoint!(ExpiredNotSeen);
     let mut missed = 0;
     let committed = admit::many(store, worker, &names, demand, |current, moment, _| {
         let is_changed = |at: &usize| {
-            let held = if expired_too { current[*at].newest } else { current[*at].alive };
-            remembered[*at].read.as_ref().is_some_and(|read| !condition::holds(read, held, store.epoch))
+            let version = if expired_too { current[*at].newest } else { current[*at].alive };
+            tracked[*at].read.as_ref().is_some_and(|read| !condition::holds(read, version, store.epoch))
         };
         let changed = (0..names.len()).filter(is_changed);
         let changed: Vec<Key<'static>> = changed.map(|at| names[at].borrow().into_owned()).collect();
         if !changed.is_empty() {
             return Err(Error::Conflict { keys: changed }.into());
         }
-        let pairs = || remembered.iter().zip(current);
-        missed =
-            pairs().filter(|(remembered, current)| remembered.is_deleted_unseen && current.alive.is_none()).count();
-        let mutation = |(remembered, current): (&&TrackedKey, &Current<'_>)| {
-            remembered.write.as_ref()?.mutation(current.alive, moment)
-        };
+
+        let pairs = || tracked.iter().zip(current);
+        missed = pairs().filter(|(tracked, current)| tracked.is_deleted_unseen && current.alive.is_none()).count();
+        let mutation =
+            |(tracked, current): (&&TrackedKey, &Current<'_>)| tracked.write.as_ref()?.mutation(current.alive, moment);
         Ok(pairs().map(mutation).enumerate().filter_map(|(at, mutation)| Some((at, mutation?))).collect())
     })?;
+
     tally.delete_misses += missed;
     Ok(committed)
 }
@@ -404,17 +428,22 @@ impl Overlay for Session<'_> {
         let update = &mut *self.update;
         let bytes = update.check_limits(key, 0, 0)?;
         let entry = update.point.read(self.worker, key)?;
+
         let condition = entry.as_ref().map_or(Condition::Absent, |entry| Condition::Revision(entry.revision));
         if !(entry.is_none() && failpoint!(AbsentNotRead)) {
-            let stored = entry.as_ref().map_or(0, |one| nominal_bytes(key, one.size(), one.content_type.as_ref()));
-            update.remember(key, |remembered| (remembered.read, remembered.stored_bytes) = (Some(condition), stored));
+            let stored_bytes =
+                entry.as_ref().map_or(0, |entry| nominal_bytes(key, entry.size(), entry.content_type.as_ref()));
+            update.update_tracked(key, |tracked| {
+                tracked.read = Some(condition);
+                tracked.stored_bytes = stored_bytes;
+            });
             update.memory.set(bytes);
         }
         Ok(entry)
     }
 
     fn pending_write(&self, key: &Key<'_>) -> Option<&Write> {
-        self.update.own(key)
+        self.update.pending_write(key)
     }
 
     fn buffer_write(&mut self, key: &Key<'_>, write: Write) -> Result<(), Error> {

@@ -18,6 +18,7 @@ use std::sync::atomic::Ordering;
 use kvd_failpoints::failpoint;
 use kvd_types::{Check, Command, Database, Databases, Entry, Error, Key, Modify, Now, Reply, Revision, Rule};
 
+use self::given::{NOT_GIVEN, members_not_given};
 pub use self::given::{SuppliedKeys, WriteSet};
 use self::keys::{Keys, TrackedKey};
 use crate::command::allowance::Allowance;
@@ -30,7 +31,7 @@ use crate::commit::protocol::CommitAbort;
 use crate::index::{At, Newest};
 use crate::memory::admit;
 use crate::stats::{self, Tally};
-use crate::store::{Engine, Store, Worker};
+use crate::store::{Engine, EngineState, Worker};
 use crate::txn::batch_transaction;
 use crate::txn::overlay::{self, Overlay, PENDING};
 use crate::txn::pinned::Pinned;
@@ -85,24 +86,24 @@ pub struct OptimisticTxn {
     engine: Engine,
     worker: Worker,
     /// The position of the newest commit when the transaction started.
-    begun: Position,
+    start_position: Position,
     /// The time used for expiry, frozen for the whole transaction.
     now: Now,
     /// The pinned revision of a long transaction.
     pinned: Option<Arc<Pinned>>,
     keys: Keys,
     /// Whether `keys` was supplied from other partitions, in which case no other key may be used.
-    is_given: bool,
+    is_supplied: bool,
     /// The databases whose keys are all in `keys`. Any other commit to them is a conflict.
     whole: Databases,
     /// The number of keys in each database, cached on first use.
     sizes: Option<[u64; Database::COUNT]>,
     /// The bytes of `keys` currently charged to the store.
-    counted: usize,
+    charged_bytes: usize,
     /// The operation counts to add to the statistics on commit.
     tally: Tally,
     /// The value of `tally` at the savepoint.
-    marked: Tally,
+    saved_tally: Tally,
     /// Set if the transaction can no longer commit, because a command may have been partly executed.
     abort: Option<Abort>,
 }
@@ -113,16 +114,16 @@ impl Engine {
         OptimisticTxn {
             engine: self.clone(),
             worker: self.worker(),
-            begun: Position::NONE,
+            start_position: Position::NONE,
             now: Now::default(),
             pinned: None,
             keys: Keys::new(self.parts().keyed_hasher),
-            is_given: false,
+            is_supplied: false,
             whole: Databases::NONE,
             sizes: None,
-            counted: 0,
+            charged_bytes: 0,
             tally: Tally::default(),
-            marked: Tally::default(),
+            saved_tally: Tally::default(),
             abort: None,
         }
     }
@@ -135,12 +136,13 @@ impl OptimisticTxn {
         self.worker.follow_memory_policy();
         let store = self.engine.parts();
         store.check_open()?;
-        let sequence = &store.sequencer;
-        self.pinned = (scope == Scope::Long).then(|| sequence.pin_last());
-        (self.begun, self.now) = match &self.pinned {
-            Some(pinned) => (Position::new(pinned.reign, pinned.revision), pinned.now),
+
+        let sequencer = &store.sequencer;
+        self.pinned = (scope == Scope::Long).then(|| sequencer.pin_last());
+        (self.start_position, self.now) = match &self.pinned {
+            Some(pinned) => (Position::new(pinned.leadership_epoch, pinned.revision), pinned.now),
             // Load the revision before the time, so that the time is not earlier than any commit that is read.
-            None => (Position::new(sequence.leadership_epoch(), sequence.last()), sequence.now()),
+            None => (Position::new(sequencer.leadership_epoch(), sequencer.last()), sequencer.now()),
         };
         Ok(())
     }
@@ -149,8 +151,11 @@ impl OptimisticTxn {
     pub fn discard(&mut self) {
         self.release();
         self.keys.clear();
-        (self.sizes, self.is_given) = (None, false);
-        (self.whole, self.tally, self.abort) = (Databases::NONE, Tally::default(), None);
+        self.sizes = None;
+        self.is_supplied = false;
+        self.whole = Databases::NONE;
+        self.tally = Tally::default();
+        self.abort = None;
     }
 
     /// Releases the pinned revision and the memory charged to the store.
@@ -198,6 +203,7 @@ impl OptimisticTxn {
             }
             _ => {}
         }
+
         let checked = store.limits.check(command).map_err(Error::from);
         let result = checked.and_then(|()| overlay::execute(self, store, command));
         match result {
@@ -218,18 +224,18 @@ impl OptimisticTxn {
     /// Sets a savepoint, replacing any previous one.
     pub fn savepoint(&mut self) {
         self.keys.savepoint();
-        self.marked = self.tally;
+        self.saved_tally = self.tally;
     }
 
     /// Undoes the writes since the savepoint. Reads made since then are still validated.
     pub fn rollback_to_savepoint(&mut self) {
         self.keys.rollback_to_savepoint();
-        self.tally = Tally { hits: self.tally.hits, misses: self.tally.misses, ..self.marked };
+        self.tally = Tally { hits: self.tally.hits, misses: self.tally.misses, ..self.saved_tally };
     }
 
     /// Returns the keys with pending writes.
     pub fn written(&self) -> impl Iterator<Item = &Key<'static>> {
-        self.keys.all().iter().filter(|known| known.write.is_some()).map(|known| &known.key)
+        self.keys.all().iter().filter(|tracked| tracked.write.is_some()).map(|tracked| &tracked.key)
     }
 
     /// Commits like [`OptimisticTxn::commit`], but validates the reads even of a long transaction without writes.
@@ -253,28 +259,32 @@ impl OptimisticTxn {
     fn try_commit(&mut self) -> Result<Position, Abort> {
         let is_pinned = self.pinned.is_some();
         self.release();
-        let known = self.keys.all();
-        if known.is_empty() || is_pinned && known.iter().all(|known| known.write.is_none()) {
-            return Ok(self.begun);
+        let tracked_keys = self.keys.all();
+        if tracked_keys.is_empty() || is_pinned && tracked_keys.iter().all(|tracked| tracked.write.is_none()) {
+            return Ok(self.start_position);
         }
-        let (store, worker, leadership_epoch) = (self.engine.parts(), &mut self.worker, self.begun.leadership_epoch());
-        let demand = known.iter().fold(CapacityDemand::NONE, |demand, known| {
-            known.write.as_ref().map_or(demand, |write| write.add_demand(demand, &known.key))
+
+        let store = self.engine.parts();
+        let worker = &mut self.worker;
+        let leadership_epoch = self.start_position.leadership_epoch();
+        let demand = tracked_keys.iter().fold(CapacityDemand::NONE, |demand, tracked| {
+            tracked.write.as_ref().map_or(demand, |write| write.add_demand(demand, &tracked.key))
         });
         let is_whole_checked = self.whole != Databases::NONE && !failpoint!(WholeNotChecked);
-        worker.unchanged = is_whole_checked.then_some((self.whole, self.begun.revision()));
-        let committed = match known {
-            [known] => admit::one(store, worker, &known.key, demand, |current, moment, _| {
-                decide(store, leadership_epoch, known, current, moment)
+        worker.unchanged = is_whole_checked.then_some((self.whole, self.start_position.revision()));
+
+        let committed = match tracked_keys {
+            [tracked] => admit::one(store, worker, &tracked.key, demand, |current, moment, _| {
+                decide(store, leadership_epoch, tracked, current, moment)
             }),
-            _ => to_lock(store, worker, known).and_then(|known| {
-                let names: Vec<&Key<'_>> = known.iter().map(|known| &known.key).collect();
+            _ => to_lock(store, worker, tracked_keys).and_then(|locked_keys| {
+                let names: Vec<&Key<'_>> = locked_keys.iter().map(|tracked| &tracked.key).collect();
                 admit::many(store, worker, &names, demand, |current, moment, _| {
                     let mut mutations = Vec::new();
-                    for (at, (known, current)) in known.iter().zip(current).enumerate() {
-                        mutations.extend(
-                            decide(store, leadership_epoch, known, current, moment)?.map(|mutation| (at, mutation)),
-                        );
+                    for (at, (tracked, current)) in locked_keys.iter().zip(current).enumerate() {
+                        if let Some(mutation) = decide(store, leadership_epoch, tracked, current, moment)? {
+                            mutations.push((at, mutation));
+                        }
                     }
                     Ok(mutations)
                 })
@@ -288,13 +298,14 @@ impl OptimisticTxn {
     /// delete dropped its value and was then undone.
     fn track(&mut self, key: &Key<'_>) -> Result<usize, Abort> {
         let found_at = self.keys.find(key);
-        let is_complete = |known: &TrackedKey| !known.lacks_value || known.write.is_some();
+        let is_complete = |tracked: &TrackedKey| !tracked.lacks_value || tracked.write.is_some();
         if let Some(at) = found_at.filter(|at| is_complete(&self.keys.all()[*at])) {
             return Ok(at);
         }
-        if self.is_given {
-            return Err(Error::NotInTransaction { what: given::NOT_GIVEN }.into());
+        if self.is_supplied {
+            return Err(Error::NotInTransaction { what: NOT_GIVEN }.into());
         }
+
         let store = self.engine.parts();
         let guard = self.worker.reader.pin();
         let found = match &self.pinned {
@@ -303,15 +314,19 @@ impl OptimisticTxn {
         };
         let entry = found.map(|found| found.entry());
         drop(guard);
+
         // Check that the pinned revision is still valid after reading, so that a discarded version is not reported as a
         // missing key.
-        self.pinned.iter().try_for_each(|pinned| pinned.check())?;
+        if let Some(pinned) = &self.pinned {
+            pinned.check()?;
+        }
         // Treat a version committed after the transaction started as a conflict. It may have been written later than
         // the transaction's frozen time, so a rate limiter would see time run backwards.
-        if entry.as_ref().is_some_and(|entry| entry.revision > self.begun.revision()) {
+        if entry.as_ref().is_some_and(|entry| entry.revision > self.start_position.revision()) {
             return Err(Abort::Conflict(Some(key.borrow().into_owned())));
         }
         self.check_work(entry.as_ref().map_or(0, |entry| entry.value.len()))?;
+
         let at = match found_at {
             Some(at) => {
                 self.keys.restore_value(at, entry);
@@ -324,18 +339,22 @@ impl OptimisticTxn {
 
     /// Checks the transaction's keys and bytes against the batch limits and the memory limit.
     fn check_size(&mut self) -> Result<(), Abort> {
-        let (limits, bytes) = (&self.engine.parts().limits, self.keys.bytes());
+        let limits = &self.engine.parts().limits;
+        let bytes = self.keys.bytes();
         if self.pinned.is_none() {
             // Only a long transaction may report a limit error, because only it sees a consistent state.
             let fits = self.keys.named() <= limits.batch_items_max.min(Scope::BRIEF_KEYS_MAX)
                 && bytes <= limits.batch_bytes_max.min(Scope::BRIEF_BYTES_MAX);
             return if fits { Ok(()) } else { Err(Abort::NotBrief) };
         }
+
         limits.check_batch_items(self.keys.named()).and(limits.check_batch_bytes(bytes)).map_err(Error::from)?;
-        let (needed, most) = (bytes as u64, self.engine.write_bytes_max());
+        let needed = bytes as u64;
+        let most = self.engine.write_bytes_max();
         if needed > most {
             return Err(Error::NeverFits { needed, most }.into());
         }
+
         let all_max = most.min(limits.transactions_bytes_max as u64);
         if self.count(bytes) > all_max {
             Err(Error::NotInTransaction { what: TOTAL_MEMORY_EXCEEDED }.into())
@@ -346,7 +365,7 @@ impl OptimisticTxn {
 
     /// Sets the bytes charged to the store for this transaction, and returns the total for all optimistic transactions.
     fn count(&mut self, bytes: usize) -> u64 {
-        let change = (bytes as u64).wrapping_sub(std::mem::replace(&mut self.counted, bytes) as u64);
+        let change = (bytes as u64).wrapping_sub(std::mem::replace(&mut self.charged_bytes, bytes) as u64);
         // Relaxed: the counter publishes no other data.
         self.engine.parts().attempts_bytes.fetch_add(change, Ordering::Relaxed).wrapping_add(change)
     }
@@ -366,33 +385,33 @@ impl Drop for OptimisticTxn {
 }
 
 /// Returns the keys that the commit locks: all of them, unless a bug is injected.
-fn to_lock<'k>(store: &Store, worker: &mut Worker, known: &'k [TrackedKey]) -> Result<Vec<&'k TrackedKey>, Error> {
-    let is_locked = |known: &&TrackedKey| known.write.is_some() || !failpoint!(ReadSetUnlocked);
-    for known in known.iter().filter(|known| !is_locked(known)) {
-        if read::read_unlocked(store, worker, &known.key) != known.base {
+fn to_lock<'k>(store: &EngineState, worker: &mut Worker, keys: &'k [TrackedKey]) -> Result<Vec<&'k TrackedKey>, Error> {
+    let is_locked = |tracked: &&TrackedKey| tracked.write.is_some() || !failpoint!(ReadSetUnlocked);
+    for tracked in keys.iter().filter(|tracked| !is_locked(tracked)) {
+        if read::read_unlocked(store, worker, &tracked.key) != tracked.base {
             return Err(Error::Conflict { keys: Vec::new() });
         }
     }
-    Ok(known.iter().filter(is_locked).collect())
+    Ok(keys.iter().filter(is_locked).collect())
 }
 
 /// Validates one key under its bucket lock, and returns its mutation if it was written.
 fn decide(
-    store: &Store,
+    store: &EngineState,
     leadership_epoch: u64,
-    known: &TrackedKey,
+    tracked: &TrackedKey,
     current: &Current<'_>,
     moment: Moment,
 ) -> Result<Option<Mutation<'static>>, CommitAbort> {
-    let read = known.base.as_ref().map(|entry| entry.revision);
+    let read = tracked.base.as_ref().map(|entry| entry.revision);
     let is_checked = if read.is_some() { !failpoint!(ReadNotChecked) } else { !failpoint!(AbsentNotRead) };
     // A leader change is also a conflict, because revisions may then be reused for different commits.
     if is_checked && read != current.alive.map(|version| version.revision)
         || leadership_epoch != store.sequencer.leadership_epoch()
     {
-        return Err(Error::Conflict { keys: vec![known.key.clone()] }.into());
+        return Err(Error::Conflict { keys: vec![tracked.key.clone()] }.into());
     }
-    Ok(known.write.as_ref().and_then(|write| write.mutation(current.alive, moment)))
+    Ok(tracked.write.as_ref().and_then(|write| write.mutation(current.alive, moment)))
 }
 
 impl Overlay for OptimisticTxn {
@@ -417,7 +436,7 @@ impl Overlay for OptimisticTxn {
         let at = self.track(key).map_err(|abort| self.give_up(abort))?;
         // Free the copy of the deleted value. If the delete is undone, the value can be read again at the pinned
         // revision.
-        if matches!(write, Write::Delete) && self.pinned.is_some() && !self.is_given {
+        if matches!(write, Write::Delete) && self.pinned.is_some() && !self.is_supplied {
             self.keys.drop_value(at);
         }
         self.keys.write(at, write);
@@ -425,7 +444,7 @@ impl Overlay for OptimisticTxn {
     }
 
     fn check_members(&mut self) -> Result<(), Error> {
-        if self.is_given { Err(self.give_up(given::members_not_given().into())) } else { Ok(()) }
+        if self.is_supplied { Err(self.give_up(members_not_given().into())) } else { Ok(()) }
     }
 
     fn allowance(&mut self) -> &mut Allowance {

@@ -20,7 +20,7 @@ use crate::command::moment::{Moment, PendingExpiry};
 use crate::command::paged::{self, Edited, PartialWrite};
 use crate::command::{condition, decide};
 use crate::stats::Tally;
-use crate::store::Store;
+use crate::store::EngineState;
 use crate::txn::write::{PendingCollection, Write};
 
 /// The placeholder revision of an uncommitted write. It never matches a revision or ETag in a condition.
@@ -61,12 +61,13 @@ pub(crate) trait Overlay {
     /// Reads a key, taking pending writes into account.
     fn read(&mut self, key: &Key<'_>) -> Result<Option<Entry>, Error> {
         let moment = self.moment();
-        let Some(own) = self.pending_write(key).cloned() else { return self.read_base(key) };
-        let (value, collection, content_type, end) = match own {
+        let Some(write) = self.pending_write(key).cloned() else { return self.read_base(key) };
+        let (value, collection, content_type, end) = match write {
             Write::Put { value, content_type, end, .. } => (value, None, content_type, end),
             Write::Collection { pending, end } => (Default::default(), Some(pending.collection), None, end),
             Write::Delete => return Ok(None),
         };
+
         let before = if end.is_kept() { self.read_base(key)?.map(|entry| entry.expiry) } else { None };
         let expiry = end.expiry(moment, before);
         let entry = Entry { value, collection, content_type, expiry, revision: PENDING };
@@ -86,8 +87,9 @@ pub(crate) trait Overlay {
 
 /// Executes one command on `keys`. Fails with [`Error::NotInTransaction`] if the command is not allowed in a
 /// transaction.
-pub(crate) fn execute(keys: &mut impl Overlay, store: &Store, command: &Command<'_>) -> Result<Reply, Error> {
+pub(crate) fn execute(keys: &mut impl Overlay, store: &EngineState, command: &Command<'_>) -> Result<Reply, Error> {
     check_allowed(command)?;
+
     match command {
         Command::Get { key } => {
             let entry = keys.read(key)?;
@@ -138,7 +140,7 @@ pub(crate) fn check_allowed(command: &Command<'_>) -> Result<(), Error> {
     Err(Error::NotInTransaction { what })
 }
 
-fn look_all<'c, 'k: 'c>(
+fn read_all<'c, 'k: 'c>(
     keys: &mut impl Overlay,
     names: impl Iterator<Item = &'c Key<'k>>,
 ) -> Result<Vec<Option<Entry>>, Error> {
@@ -151,31 +153,40 @@ fn set(keys: &mut impl Overlay, set: &Set<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-fn delete(keys: &mut impl Overlay, key: &Key<'_>, is_there: bool) -> Result<(), Error> {
-    if is_there {
+fn delete(keys: &mut impl Overlay, key: &Key<'_>, exists: bool) -> Result<(), Error> {
+    if exists {
         keys.write(key, Write::Delete)?;
     }
     keys.tally().deletes += 1;
-    keys.tally().delete_misses += usize::from(!is_there);
+    keys.tally().delete_misses += usize::from(!exists);
     Ok(())
 }
 
-fn multi_get(keys: &mut impl Overlay, store: &Store, names: &[Key<'_>], require_all: bool) -> Result<Reply, Error> {
-    let entries = look_all(keys, names.iter())?;
+fn multi_get(
+    keys: &mut impl Overlay,
+    store: &EngineState,
+    names: &[Key<'_>],
+    require_all: bool,
+) -> Result<Reply, Error> {
+    let entries = read_all(keys, names.iter())?;
     let found = entries.iter().flatten();
     store.limits.check_answer(found.clone().count(), found.filter_map(Entry::string_len).sum())?;
+
     let entries: Vec<_> = entries.into_iter().map(|entry| entry.map(paged::joined)).collect();
     let missing: Vec<usize> = (0..entries.len()).filter(|item| entries[*item].is_none()).collect();
     if require_all && !missing.is_empty() {
         return Err(Error::Missing { missing, total: entries.len() });
     }
-    entries.iter().for_each(|entry| keys.tally().get(entry.is_some()));
+
+    for entry in &entries {
+        keys.tally().get(entry.is_some());
+    }
     Ok(Reply::MultiGot { revision: keys.revision(), entries })
 }
 
-fn multi_set(keys: &mut impl Overlay, store: &Store, sets: &[Set<'_>]) -> Result<Reply, Error> {
+fn multi_set(keys: &mut impl Overlay, store: &EngineState, sets: &[Set<'_>]) -> Result<Reply, Error> {
     let batch = Sets::new(sets)?;
-    let before = look_all(keys, batch.keys.iter().copied())?;
+    let before = read_all(keys, batch.keys.iter().copied())?;
     let replaced = batch.replaced(before.iter().map(Option::as_ref), store.epoch)?;
     sets.iter().try_for_each(|set| self::set(keys, set))?;
     Ok(Reply::MultiSet { revision: PENDING, created: sets.len() - replaced, replaced })
@@ -183,23 +194,26 @@ fn multi_set(keys: &mut impl Overlay, store: &Store, sets: &[Set<'_>]) -> Result
 
 fn multi_delete(
     keys: &mut impl Overlay,
-    store: &Store,
+    store: &EngineState,
     deletes: &[Delete<'_>],
     require_all: bool,
 ) -> Result<Reply, Error> {
     let batch = Deletes::new(deletes, require_all)?;
-    let before = look_all(keys, batch.keys.iter().copied())?;
+    let before = read_all(keys, batch.keys.iter().copied())?;
     let found = batch.found(before.iter().map(Option::as_ref), store.epoch)?;
     found.iter().try_for_each(|at| keys.write(batch.keys[*at], Write::Delete))?;
-    let (deleted, missing) = (found.len(), deletes.len() - found.len());
+
+    let deleted = found.len();
+    let missing = deletes.len() - deleted;
     keys.tally().deletes += deletes.len();
     keys.tally().delete_misses += missing;
     Ok(Reply::MultiDeleted { revision: keys.revision_after(deleted > 0), deleted, missing })
 }
 
-fn modify(keys: &mut impl Overlay, store: &Store, modify: &Modify<'_>) -> Result<Reply, Error> {
+fn modify(keys: &mut impl Overlay, store: &EngineState, modify: &Modify<'_>) -> Result<Reply, Error> {
     let before = keys.read(&modify.key)?;
     condition::check_one(&modify.condition, before.as_ref(), store.epoch)?;
+
     // A pending plain string is journaled whole in any case.
     let can_page = |entry: &&Entry| {
         entry.content_type.is_none() && !matches!(keys.pending_write(&modify.key), Some(Write::Put { .. }))
@@ -210,11 +224,12 @@ fn modify(keys: &mut impl Overlay, store: &Store, modify: &Modify<'_>) -> Result
         let Some(Edited { before: pages, after, edits }) = partial.apply(store)? else {
             return Ok(Reply::Modified { revision: keys.revision(), entry: before, changed: false });
         };
-        let pending = so_far(keys, &modify.key, pages, entry.revision).then(after, edits, true);
+        let pending = pending_collection(keys, &modify.key, pages, entry.revision).then(after, edits, true);
         keys.write(&modify.key, Write::Collection { pending, end: PendingExpiry::Requested(Ttl::Keep) })?;
         keys.tally().sets += 1;
         return Ok(Reply::Modified { revision: PENDING, entry: keys.read(&modify.key)?, changed: true });
     }
+
     let outcome = modify::apply(&modify.rule, before.as_ref().map(CurrentValue::from), keys.moment(), &store.limits)?;
     let write = match outcome {
         Outcome::Unchanged => {
@@ -232,23 +247,26 @@ fn modify(keys: &mut impl Overlay, store: &Store, modify: &Modify<'_>) -> Result
             let end = PendingExpiry::Requested(ttl);
             let is_stored = !matches!(keys.pending_write(&modify.key), Some(Write::Put { is_stored: false, .. }));
             match entry.collection {
-                Some(collection) => {
-                    Write::Collection { pending: so_far(keys, &modify.key, collection, entry.revision), end }
-                }
+                Some(collection) => Write::Collection {
+                    pending: pending_collection(keys, &modify.key, collection, entry.revision),
+                    end,
+                },
                 None => Write::Put { value: entry.value, content_type: entry.content_type, end, is_stored },
             }
         }
         Outcome::Delete => Write::Delete,
     };
+
     keys.write(&modify.key, write)?;
     keys.tally().sets += usize::from(!matches!(modify.rule, Rule::Expire { .. }));
     Ok(Reply::Modified { revision: PENDING, entry: keys.read(&modify.key)?, changed: true })
 }
 
-fn transfer(keys: &mut impl Overlay, store: &Store, transfer: &Transfer<'_>) -> Result<Reply, Error> {
+fn transfer(keys: &mut impl Overlay, store: &EngineState, transfer: &Transfer<'_>) -> Result<Reply, Error> {
     let Transfer { from, to, replace, keep } = transfer;
     let source = keys.read(from)?;
     let target_exists = !replace && keys.read(to)?.is_some();
+
     let outcome = match source {
         None => Transferred::NoSource,
         Some(_) if target_exists => Transferred::TargetExists,
@@ -267,18 +285,21 @@ fn transfer(keys: &mut impl Overlay, store: &Store, transfer: &Transfer<'_>) -> 
             Transferred::Done
         }
     };
+
     let has_written = outcome == Transferred::Done && from != to;
     Ok(Reply::Transferred { revision: keys.revision_after(has_written), outcome })
 }
 
 /// Returns the write that gives another key the value, content type and expiry of `entry`.
-pub(crate) fn copy_of(entry: Entry, allowance: Allowance, store: &Store) -> Result<Write, Error> {
+pub(crate) fn copy_of(entry: Entry, allowance: Allowance, store: &EngineState) -> Result<Write, Error> {
     if entry.collection.is_some() {
         allowance.check_copy(entry.size())?;
     }
+
     let Entry { value, collection, content_type, expiry, .. } = paged::joined(entry);
     let end = PendingExpiry::Copied(expiry);
     let Some(collection) = collection else { return Ok(Write::Put { value, content_type, end, is_stored: false }) };
+
     // An effect cannot refer to another key, because a snapshot's scan can miss both keys.
     let mut edits = allowance.encode_whole(&collection, &store.limits)?;
     Edit::Event("restore").encode(&mut edits);
@@ -289,22 +310,29 @@ pub(crate) fn copy_of(entry: Entry, allowance: Allowance, store: &Store) -> Resu
 }
 
 /// Returns the transaction's changes to the collection of `key`. Without any, `collection` is stored with `revision`.
-fn so_far(keys: &impl Overlay, key: &Key<'_>, collection: Collection, revision: Revision) -> PendingCollection {
+fn pending_collection(
+    keys: &impl Overlay,
+    key: &Key<'_>,
+    collection: Collection,
+    revision: Revision,
+) -> PendingCollection {
     match keys.pending_write(key) {
         Some(Write::Collection { pending, .. }) => pending.clone(),
         _ => PendingCollection::unedited(collection, Some(revision)),
     }
 }
 
-fn operation(keys: &mut impl Overlay, store: &Store, operation: &Operation<'_>) -> Result<Reply, Error> {
+fn operation(keys: &mut impl Overlay, store: &EngineState, operation: &Operation<'_>) -> Result<Reply, Error> {
     keys.check_members()?;
-    let entries = look_all(keys, operation.keys.iter().map(|own| &own.key))?;
-    let (now, can_read_any_key) = (keys.moment().now, keys.can_read_any_key());
+    let entries = read_all(keys, operation.keys.iter().map(|operand| &operand.key))?;
+    let now = keys.moment().now;
+    let can_read_any_key = keys.can_read_any_key();
     let environment = keys.allowance().environment(&store.account, now);
     let mut lookup = |name: &[u8]| match Key::new(name) {
         Ok(key) => keys.read(&key.in_database(operation.keys[0].key.database())),
         Err(_) => Ok(None),
     };
+
     let mut operands = Operands::new(&operation.keys, |at| Some(entries[at].as_ref()?.value_ref()), environment);
     if can_read_any_key {
         operands = operands.with_lookup(&mut lookup);
@@ -314,9 +342,11 @@ fn operation(keys: &mut impl Overlay, store: &Store, operation: &Operation<'_>) 
     if outcomes.iter().any(|(_, outcome)| matches!(outcome, Changed::Created { .. })) {
         store.in_use.check_collections_allowed()?;
     }
+
     let changed = !outcomes.is_empty();
     for (at, outcome) in outcomes {
-        let (key, before) = (&operation.keys[at].key, entries[at].as_ref());
+        let key = &operation.keys[at].key;
+        let before = entries[at].as_ref();
         let (pending, collection, edits, ttl) = match outcome {
             Changed::Deleted => {
                 delete(keys, key, true)?;
@@ -331,17 +361,22 @@ fn operation(keys: &mut impl Overlay, store: &Store, operation: &Operation<'_>) 
                 let Some(Entry { collection: Some(base), revision, .. }) = before else {
                     unreachable!("only an existing collection is edited")
                 };
-                (so_far(keys, key, base.clone(), *revision), collection, edits, Ttl::Keep)
+                (pending_collection(keys, key, base.clone(), *revision), collection, edits, Ttl::Keep)
             }
             Changed::Created { collection, edits } => {
                 (PendingCollection::unedited(collection.clone(), None), collection, edits, Ttl::Default)
             }
         };
+
         let pending = pending.then(collection, edits, operation.adds_data);
         keys.write(key, Write::Collection { pending, end: PendingExpiry::Requested(ttl) })?;
         keys.tally().sets += 1;
     }
-    let reads = operation.keys.iter().zip(&entries).filter(|(own, _)| !own.is_written);
-    reads.for_each(|(_, entry)| keys.tally().get(entry.is_some()));
+
+    for (operand, entry) in operation.keys.iter().zip(&entries) {
+        if !operand.is_written {
+            keys.tally().get(entry.is_some());
+        }
+    }
     Ok(Reply::Answered { revision: keys.revision_after(changed), answer, changed })
 }

@@ -19,7 +19,7 @@ use crate::durability::space;
 use crate::index::{Newest, Version};
 use crate::memory::limit;
 use crate::memory::usage::Memory;
-use crate::store::{Engine, Store, Worker};
+use crate::store::{Engine, EngineState, Worker};
 
 /// For a cross-partition write, a store may exceed its memory limit by the limit divided by this number. Recovery
 /// tolerates a much larger excess.
@@ -30,19 +30,20 @@ impl Engine {
     /// statistics.
     pub fn look(&self, worker: &mut Worker, key: &Key<'_>, is_newest: bool) -> Option<Entry> {
         let store = self.store(worker);
-        worker.uses.record(store.hash(key).fast());
+        worker.access_log.record(store.hash(key).fast());
         let guard = worker.reader.pin();
-        let found = match is_newest {
-            true => read::get_at(store, key, Newest, store.sequencer.now(), &guard),
-            false => read::get_at(store, key, Visible(&store.sequencer), store.sequencer.clocks.readers(), &guard),
+        let found = if is_newest {
+            read::get_at(store, key, Newest, store.sequencer.now(), &guard)
+        } else {
+            read::get_at(store, key, Visible(&store.sequencer), store.sequencer.clocks.readers(), &guard)
         };
         found.map(|found| found.entry())
     }
 
     /// Returns the position that a response must wait for if it depends on all commits so far.
     pub fn newest_position(&self) -> Position {
-        let sequence = &self.parts().sequencer;
-        Position::new(sequence.leadership_epoch(), sequence.last())
+        let sequencer = &self.parts().sequencer;
+        Position::new(sequencer.leadership_epoch(), sequencer.last())
     }
 
     /// Frees memory and disk space for a write of `bytes` bytes, without reserving them. Returns the bytes available,
@@ -53,8 +54,9 @@ impl Engine {
             limit::ensure_capacity(store, worker, bytes)?;
             space::reserve(store, worker, BatchSize::EMPTY.put(0, bytes as usize, 0), Purpose::Write)?;
         }
+
         let free = match store.memory_max.get() {
-            _ if store.durable.get().is_some_and(|journal| journal.room.is_full()) => 0,
+            _ if store.durable.get().is_some_and(|journal| journal.space.is_full()) => 0,
             u64::MAX => u64::MAX,
             _ => Memory::of(store, &mut worker.reader).free_bytes(),
         };
@@ -66,7 +68,7 @@ impl Engine {
     pub fn overdraft(&self, worker: &mut Worker) -> Option<u64> {
         let store = self.store(worker);
         let max = store.memory_max.get();
-        if max == u64::MAX || store.durable.get().is_some_and(|journal| journal.room.is_full()) {
+        if max == u64::MAX || store.durable.get().is_some_and(|journal| journal.space.is_full()) {
             return None;
         }
         let memory = Memory::of(store, &mut worker.reader);
@@ -88,19 +90,22 @@ impl Engine {
         worker.mark = mark.map(Arc::new);
         // The effects are already decided, so a key that expires during the commit must not change them.
         worker.expired_meanwhile = Some(Vec::new());
+
         let changed = worker.as_writer(Writer::Store, |worker| change(store, worker, effects));
         let committed = changed.and_then(|cleared| match cleared {
             Some(cleared) => Ok(cleared),
             None => protocol::commit_empty(store, worker).map(|()| 0),
         });
-        (worker.mark, worker.expired_meanwhile) = (None, None);
+
+        worker.mark = None;
+        worker.expired_meanwhile = None;
         worker.trash.submit_if_full();
         committed
     }
 }
 
 /// Commits `effects`, and returns the number of keys removed by a clear. Returns `None` if there was nothing to commit.
-fn change(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<Option<u64>, Error> {
+fn change(store: &EngineState, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<Option<u64>, Error> {
     match effects {
         [] => Ok(None),
         [Effect::Clear(_), ..] => {
@@ -115,10 +120,11 @@ fn change(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<
         }
         _ => {
             let keys: Vec<&Key<'_>> = effects.iter().map(apply::key).collect();
-            let mut room = apply::demand(effects);
-            room.purpose = Purpose::Delete;
+            let mut demand = apply::demand(effects);
+            demand.purpose = Purpose::Delete;
+
             let outcome =
-                protocol::commit_many(store, worker, &keys, &room, &mut |current: &[Current<'_>], _, _: &_| {
+                protocol::commit_many(store, worker, &keys, &demand, &mut |current: &[Current<'_>], _, _: &_| {
                     let change = |(at, effect): (usize, _)| Some((at, mutation(store, effect, current[at].alive)?));
                     Ok(effects.iter().enumerate().filter_map(change).collect())
                 })?;
@@ -134,9 +140,10 @@ fn change(store: &Store, worker: &mut Worker, effects: &[Effect<'_>]) -> Result<
 }
 
 /// Returns the mutation for an effect, or `None` if it needs a key that has expired or was evicted since it was read.
-fn mutation<'e>(store: &Store, effect: &'e Effect<'_>, alive: Option<Version<'_>>) -> Option<Mutation<'e>> {
+fn mutation<'e>(store: &EngineState, effect: &'e Effect<'_>, alive: Option<Version<'_>>) -> Option<Mutation<'e>> {
     let Effect::Patch { expires_at_ms, .. } = effect else { return apply::mutation(store, effect, alive) };
     // The caller's lock does not keep out the expiry of fields, so the base can be newer than the version that was read.
-    let (collection, expiry) = (alive?.record.collection()?.clone(), expires_at_ms.map(Expiry::Wall));
+    let collection = alive?.record.collection()?.clone();
+    let expiry = expires_at_ms.map(Expiry::Wall);
     Some(Mutation::Patch(Patch { adds_data: false, ..Patch::new(alive, collection, Cow::Borrowed(&[]), expiry) }))
 }

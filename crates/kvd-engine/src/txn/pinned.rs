@@ -8,7 +8,7 @@ use crate::sync::{AtomicBool, Ordering};
 pub(crate) struct Pinned {
     pub(crate) revision: Revision,
     /// The leadership epoch when the revision was pinned.
-    pub(crate) reign: u64,
+    pub(crate) leadership_epoch: u64,
     /// The time used for expiry when reading at this revision.
     pub(crate) now: Now,
     /// Whether the pin spans requests and counts toward the transaction limit. Other pins last one call.
@@ -20,7 +20,13 @@ pub(crate) struct Pinned {
 impl Pinned {
     /// Creates a read point whose revision the caller still has to set.
     pub(crate) fn new(is_transaction: bool) -> Pinned {
-        Pinned { revision: Revision(0), reign: 0, now: Now::default(), is_transaction, revoked: AtomicBool::new(false) }
+        Pinned {
+            revision: Revision(0),
+            leadership_epoch: 0,
+            now: Now::default(),
+            is_transaction,
+            revoked: AtomicBool::new(false),
+        }
     }
 
     /// Invalidates the read point. Call this before discarding its versions, so that a reader that misses a version

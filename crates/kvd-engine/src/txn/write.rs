@@ -40,7 +40,8 @@ pub(crate) enum Write {
 
 impl Write {
     pub(crate) fn set(set: &Set<'_>) -> Write {
-        let (value, content_type) = (set.value.clone(), set.content_type.clone());
+        let value = set.value.clone();
+        let content_type = set.content_type.clone();
         Write::Put { value, content_type, end: PendingExpiry::Requested(set.ttl), is_stored: false }
     }
 
@@ -101,6 +102,7 @@ impl Write {
             PendingExpiry::Requested(ttl) => ttl,
             PendingExpiry::Copied(expiry) => expiry.map_or(Ttl::None, |expiry| Ttl::At(now.wall_ms_at(expiry))),
         };
+
         Ok(match self {
             Write::Put { value, content_type, end, .. } => {
                 Command::Set(Set { content_type, ttl: ttl(end), ..Set::new(key, value) })
@@ -121,11 +123,15 @@ impl Write {
 
     /// Resolves a `Keep` TTL against `before`, the previous pending write of the same key.
     pub(crate) fn after(mut self, before: Option<&Write>, moment: Moment) -> Write {
-        if let (Write::Put { end, .. } | Write::Collection { end, .. }, Some(before)) = (&mut self, before)
+        if let Write::Put { end, .. } | Write::Collection { end, .. } = &mut self
+            && let Some(before) = before
             && end.is_kept()
         {
-            // If the key was deleted or has expired, there is no expiry to keep.
-            *end = before.end().filter(|_| before.is_alive(moment)).unwrap_or(PendingExpiry::Requested(Ttl::Default));
+            *end = match before.end() {
+                Some(kept) if before.is_alive(moment) => kept,
+                // If the key was deleted or has expired, there is no expiry to keep.
+                _ => PendingExpiry::Requested(Ttl::Default),
+            };
         }
         self
     }
@@ -152,7 +158,7 @@ pub(crate) struct PendingCollection {
 /// The edits of one command, with a link to those of the previous command. A savepoint can share the list.
 struct Edits {
     earlier: Option<Arc<Edits>>,
-    own: Vec<u8>,
+    bytes: Vec<u8>,
     /// The size of these edits and all earlier ones.
     total_len: usize,
 }
@@ -167,7 +173,7 @@ impl PendingCollection {
     /// Returns the version that `edits` turn this one into.
     pub(crate) fn then(self, collection: Collection, edits: Vec<u8>, adds_data: bool) -> PendingCollection {
         let total_len = self.edits_len() + edits.len();
-        let edits = Some(Arc::new(Edits { earlier: self.edits, own: edits, total_len }));
+        let edits = Some(Arc::new(Edits { earlier: self.edits, bytes: edits, total_len }));
         PendingCollection { collection, edits, adds_data: self.adds_data || adds_data, ..self }
     }
 
@@ -179,8 +185,9 @@ impl PendingCollection {
     fn joined_edits(&self, end: PendingExpiry) -> Vec<u8> {
         let mut joined = vec![0; self.edits_len()];
         for edits in std::iter::successors(self.edits.as_ref(), |edits| edits.earlier.as_ref()) {
-            joined[edits.total_len - edits.own.len()..edits.total_len].copy_from_slice(&edits.own);
+            joined[edits.total_len - edits.bytes.len()..edits.total_len].copy_from_slice(&edits.bytes);
         }
+
         // A patch without edits stands for a change of the expiry. With edits, the notification must be explicit.
         if !joined.is_empty() && self.collection.kind() != Kind::PagedString {
             match end {

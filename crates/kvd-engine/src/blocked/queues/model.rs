@@ -61,6 +61,7 @@ impl World {
     fn after_step(mut self, actor: usize, bug: Option<Bug>) -> Option<World> {
         let (lists, step) = self.actors[actor];
         let keys: Vec<_> = lists.iter().copied().map(key).collect();
+
         self.actors[actor].1 = match step {
             Step::Pushing(list) => {
                 self.lengths[list] += 1;
@@ -86,6 +87,7 @@ impl World {
             Step::Served(id) => self.leave(id, true, bug),
             Step::Done => return None,
         };
+
         Some(self)
     }
 
@@ -106,17 +108,21 @@ fn find_lost_wake_up(bug: Option<Bug>) -> Option<World> {
         let actors = clients.chain(pushes.map(|list| (&[][..], Step::Pushing(list)))).collect();
         World { queues: Queues::default(), lengths: [0; 2], actors }
     }));
+
     let mut seen = HashSet::new();
     while let Some(world) = worlds.pop() {
         let steps: Vec<_> = (0..world.actors.len()).filter_map(|actor| world.clone().after_step(actor, bug)).collect();
+
         let starves =
             |(lists, step): &(&[usize], Step)| *step != Step::Done && lists.iter().any(|list| world.lengths[*list] > 0);
         if steps.is_empty() && world.actors.iter().any(starves) {
             return Some(world);
         }
-        worlds
-            .extend(steps.into_iter().chain(world.after_timeout(bug)).filter(|next| seen.insert(format!("{next:?}"))));
+
+        let successors = steps.into_iter().chain(world.after_timeout(bug));
+        worlds.extend(successors.filter(|next| seen.insert(format!("{next:?}"))));
     }
+
     None
 }
 

@@ -6,7 +6,7 @@ use kvd_types::Revision;
 
 use super::Change;
 
-/// The retained commits, oldest first and without gaps. Methods that drop commits move them to `gone`, so that the caller can
+/// The retained commits, oldest first and without gaps. Methods that drop commits move them to `dropped`, so that the caller can
 /// free them after releasing its lock.
 #[derive(Default)]
 pub(super) struct Buffered {
@@ -24,21 +24,22 @@ impl Buffered {
     }
 
     /// Adds a commit, and drops those that are not needed to retain `bytes_min` bytes.
-    pub(super) fn add(&mut self, change: Change, bytes_min: u64, gone: &mut Vec<Change>) {
+    pub(super) fn add(&mut self, change: Change, bytes_min: u64, dropped: &mut Vec<Change>) {
         if self.commits.back().is_some_and(|newest| newest.revision.0 + 1 != change.revision.0) {
             // Another consumer of the commit queue took the preceding commits, so the older ones would be followed by a gap.
-            self.shrink_to(0, gone);
+            self.shrink_to(0, dropped);
         }
+
         self.memory_bytes += change.bytes();
         self.commits.push_back(change);
         while self.commits.front().is_some_and(|oldest| self.memory_bytes - oldest.bytes() >= bytes_min) {
-            gone.extend(self.drop_oldest());
+            dropped.extend(self.drop_oldest());
         }
     }
 
-    pub(super) fn shrink_to(&mut self, bytes: u64, gone: &mut Vec<Change>) {
+    pub(super) fn shrink_to(&mut self, bytes: u64, dropped: &mut Vec<Change>) {
         while self.memory_bytes > bytes {
-            gone.extend(self.drop_oldest());
+            dropped.extend(self.drop_oldest());
         }
     }
 
@@ -48,9 +49,9 @@ impl Buffered {
         Some(oldest)
     }
 
-    /// Returns up to `most` commits from revision `next` on, or `None` if that revision is older than the retained ones.
-    pub(super) fn read(&self, next: Revision, most: usize) -> Option<Vec<Change>> {
+    /// Returns up to `count_max` commits from revision `next` on, or `None` if that revision is older than the retained ones.
+    pub(super) fn read(&self, next: Revision, count_max: usize) -> Option<Vec<Change>> {
         let from = next.0.checked_sub(self.oldest()?.0)?;
-        Some(self.commits.range(from as usize..).take(most).cloned().collect())
+        Some(self.commits.range(from as usize..).take(count_max).cloned().collect())
     }
 }

@@ -54,7 +54,10 @@ fn memory_bytes(commits: &[Change]) -> u64 {
 impl Chunk {
     /// Returns where the chunk is, if it is only on disk.
     fn extent_to_load(&self) -> Option<Extent> {
-        let (record, _) = self.records.filter(|_| self.loaded.is_none())?;
+        if self.loaded.is_some() {
+            return None;
+        }
+        let (record, _) = self.records?;
         Some(Extent { record, revisions: self.first..=Revision(self.first.0 + self.count - 1) })
     }
 
@@ -77,15 +80,19 @@ impl Journaled {
     pub(super) fn add(&mut self, Appended { record, commits }: Appended, is_watched: bool, bytes_min: u64) {
         let continues = |chunk: &Chunk| {
             chunk.records.is_some_and(|(_, last)| {
-                let has_room = chunk.journal_bytes < CHUNK_BYTES.min(bytes_min / CHUNKS_MIN);
-                last == record || last.segment == record.segment && has_room && (chunk.loaded.is_some() || !is_watched)
+                let has_capacity = chunk.journal_bytes < CHUNK_BYTES.min(bytes_min / CHUNKS_MIN);
+                last == record
+                    || last.segment == record.segment && has_capacity && (chunk.loaded.is_some() || !is_watched)
             })
         };
         if !self.chunks.back().is_some_and(continues) {
-            let (first, records, loaded) = (commits.first(), Some((record, record)), is_watched.then(Vec::new));
+            let first = commits.first();
+            let records = Some((record, record));
+            let loaded = is_watched.then(Vec::new);
             self.chunks.push_back(Chunk { first, count: 0, journal_bytes: 0, records, loaded, readers: 0 });
         }
         let chunk = self.chunks.back_mut().expect("there is a chunk");
+
         // A record's header can be larger than its commits, so it counts towards the retained bytes.
         let starts_record = chunk.count == 0 || chunk.records.is_some_and(|(_, last)| last != record);
         let bytes = if starts_record { kvd_journal::record_bytes(commits.bytes()) } else { commits.bytes() };
@@ -93,6 +100,7 @@ impl Journaled {
         chunk.count += commits.count();
         chunk.journal_bytes += bytes;
         self.journal_bytes += bytes;
+
         if let Some(loaded) = &mut chunk.loaded {
             let before = loaded.len();
             loaded.extend(commits.into_each().map(|(revision, encoded)| Change { revision, encoded }));
@@ -168,12 +176,12 @@ impl Journaled {
         }
     }
 
-    /// Returns up to `most` commits from revision `next` on, or `None` if that revision is not in memory.
-    pub(super) fn read(&self, next: Revision, most: usize) -> Option<Vec<Change>> {
+    /// Returns up to `count_max` commits from revision `next` on, or `None` if that revision is not in memory.
+    pub(super) fn read(&self, next: Revision, count_max: usize) -> Option<Vec<Change>> {
         let mut chunks = self.chunks.range(self.position_of(next)?..).map_while(|chunk| chunk.loaded.as_ref());
         let first = chunks.next()?;
         let unread = &first[(next.0 - first[0].revision.0) as usize..];
-        Some(unread.iter().chain(chunks.flatten()).take(most).cloned().collect())
+        Some(unread.iter().chain(chunks.flatten()).take(count_max).cloned().collect())
     }
 
     /// Returns the oldest chunk that a watch is waiting for.

@@ -35,7 +35,9 @@ impl SequencerGuard<'_> {
         let first = self.next_revision();
         self.count(delta);
         self.queue(lane.map(Queued::Staged), first);
-        publishers.for_each(|publish| _ = self.advance(publish));
+        for publish in publishers {
+            self.advance(publish);
+        }
         self.note_changed(delta);
         first
     }
@@ -50,16 +52,17 @@ impl SequencerGuard<'_> {
         let revision = self.next_revision();
         self.state.last = revision.0;
         publish(revision);
-        self.sequence.last.store(revision.0, Ordering::Release); // Release: pairs with the load in `last`
-        if self.sequence.visibility == Visibility::Immediate {
+        self.sequencer.last.store(revision.0, Ordering::Release); // Release: pairs with the load in `last`
+        if self.sequencer.visibility == Visibility::Immediate {
             // Store after `publish`, so that a reader that sees this revision also sees its changes.
-            self.sequence.visible.store(revision.0, injectable(Ordering::Release)); // pairs with the load in `visible`
+            self.sequencer.visible.store(revision.0, injectable(Ordering::Release)); // pairs with the load in `visible`
         }
         revision
     }
 
     fn note_changed(&mut self, delta: &Delta) {
         let revision = Revision(self.state.last);
+        // `parts` is a chain, and every commit runs this under the sequencer lock, so use internal iteration.
         delta.parts().for_each(|part| self.state.databases[part.database.index()].changed_at = revision);
     }
 
@@ -74,13 +77,14 @@ impl SequencerGuard<'_> {
                 batch.revision = revision;
                 self.state.queue.push(batch);
                 if self.state.queue.is_nearly_full() {
-                    self.sequence.is_queue_short.store(true, Ordering::Relaxed); // Relaxed: the flag is only advisory
+                    self.sequencer.is_queue_short.store(true, Ordering::Relaxed); // Relaxed: the flag is only advisory
                 }
                 bytes
             }
         };
+
         // Relaxed: this statistic is only written under the sequencer lock.
-        let queued = self.sequence.queued.load(Ordering::Relaxed) + bytes;
-        self.sequence.queued.store(queued, Ordering::Relaxed); // Relaxed: the value is only a statistic
+        let queued = self.sequencer.queued.load(Ordering::Relaxed) + bytes;
+        self.sequencer.queued.store(queued, Ordering::Relaxed); // Relaxed: the value is only a statistic
     }
 }

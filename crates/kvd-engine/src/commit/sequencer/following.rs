@@ -47,10 +47,11 @@ impl Sequencer {
         if position.revision() == Revision(0) {
             return Some(true);
         }
+
         // Load the revision before the epoch: a thread that sees a reused revision then also sees the new epoch.
-        let is_seen = self.visible() >= position.revision();
-        let is_of_now = position.leadership_epoch() == self.leadership_epoch() || failpoint!(EpochNotChecked);
-        is_of_now.then_some(is_seen)
+        let is_visible = self.visible() >= position.revision();
+        let is_current_epoch = position.leadership_epoch() == self.leadership_epoch() || failpoint!(EpochNotChecked);
+        is_current_epoch.then_some(is_visible)
     }
 
     /// Resets the sequencer to the visible revision. `cleared` holds the sizes of databases before their first
@@ -58,10 +59,17 @@ impl Sequencer {
     pub(crate) fn discard_uncommitted(&self, cleared: &[(Database, Totals)], delta: &Delta) {
         let mut seq = self.enter();
         let visible = self.visible().0;
-        (seq.state.last, seq.state.sealed) = (visible, visible);
-        cleared.iter().for_each(|(database, sizes)| seq.set_sizes(*database, *sizes));
-        seq.state.databases.iter_mut().for_each(|sizes| sizes.changed_at = sizes.changed_at.min(Revision(visible)));
+        seq.state.last = visible;
+        seq.state.sealed = visible;
+
+        for (database, sizes) in cleared {
+            seq.set_sizes(*database, *sizes);
+        }
+        for sizes in &mut seq.state.databases {
+            sizes.changed_at = sizes.changed_at.min(Revision(visible));
+        }
         seq.count(delta);
+
         self.last.store(visible, Ordering::Release); // Release: pairs with the load in `last`
         // Advance the epoch after the state is restored and before any revision is reused.
         self.leadership_epoch.fetch_add(1, Ordering::Release); // Release: pairs with the load in `leadership_epoch`
@@ -74,6 +82,6 @@ impl SequencerGuard<'_> {
     /// outcome is unknown, because the data that the commit read may be discarded.
     pub(crate) fn check_role(&self, is_applied: bool) -> Result<(), Error> {
         // The follower flag cannot change here, because it is only written under the sequencer lock.
-        if self.sequence.follows() == is_applied { Ok(()) } else { Err(Error::OutcomeUnknown) }
+        if self.sequencer.follows() == is_applied { Ok(()) } else { Err(Error::OutcomeUnknown) }
     }
 }

@@ -47,6 +47,7 @@ impl Sizes {
         let add = |total: &mut u64, change: i64| {
             *total = total.checked_add_signed(change).expect("a size never becomes negative");
         };
+
         add(&mut self.string_bytes, delta.value_bytes);
         if delta.keys | delta.expiring | delta.key_bytes | delta.record_bytes != 0 {
             add(&mut self.keys, delta.keys);
@@ -64,12 +65,12 @@ impl Sizes {
 
 impl SequencerGuard<'_> {
     pub(crate) fn count(&mut self, delta: &Delta) {
-        let mut used = self.sequence.used_bytes();
+        let mut used = self.sequencer.used_bytes();
         for part in delta.parts() {
             self.state.databases[part.database.index()].apply(part);
             used = used.wrapping_add_signed(part.key_bytes + part.value_bytes + part.record_bytes);
             if part.node_bytes != 0 {
-                self.note_nodes(self.sequence.node_bytes().wrapping_add_signed(part.node_bytes));
+                self.note_nodes(self.sequencer.node_bytes().wrapping_add_signed(part.node_bytes));
             }
         }
         self.note_used(used);
@@ -80,8 +81,8 @@ impl SequencerGuard<'_> {
             keys, expiring, key_bytes, value_bytes, record_bytes, collections, member_bytes, node_bytes, ..
         } = sizes;
         let string_bytes = value_bytes - member_bytes;
-        let own = &mut self.state.databases[database.index()];
-        *own = Sizes {
+        let stored = &mut self.state.databases[database.index()];
+        *stored = Sizes {
             keys,
             expiring,
             key_bytes,
@@ -90,19 +91,20 @@ impl SequencerGuard<'_> {
             collections,
             member_bytes,
             node_bytes,
-            ..*own
+            ..*stored
         };
+
         let totals = self.totals().0;
         self.note_used(totals.data_bytes());
         self.note_nodes(totals.node_bytes);
     }
 
     fn note_nodes(&self, bytes: u64) {
-        self.sequence.node_bytes.store(bytes, Ordering::Relaxed); // Relaxed: readers accept a stale total
+        self.sequencer.node_bytes.store(bytes, Ordering::Relaxed); // Relaxed: readers accept a stale total
     }
 
     fn note_used(&self, bytes: u64) {
-        self.sequence.used.store(bytes, Ordering::Relaxed); // Relaxed: readers without the sequencer lock accept a stale total
+        self.sequencer.used.store(bytes, Ordering::Relaxed); // Relaxed: readers without the sequencer lock accept a stale total
     }
 
     /// Returns the total sizes and the revision to which they apply.
@@ -129,9 +131,14 @@ impl SequencerGuard<'_> {
         publish: impl FnOnce(Revision, &[Totals; Database::COUNT]),
     ) -> (Revision, u64) {
         let sizes = self.databases();
-        databases.iter().for_each(|database| self.set_sizes(database, Totals::default()));
+        for database in databases.iter() {
+            self.set_sizes(database, Totals::default());
+        }
+
         let revision = self.commit(&Delta::default(), batch.map(Queued::Batch), |revision| publish(revision, &sizes));
-        databases.iter().for_each(|database| self.state.databases[database.index()].changed_at = revision);
+        for database in databases.iter() {
+            self.state.databases[database.index()].changed_at = revision;
+        }
         (revision, databases.iter().map(|database| sizes[database.index()].keys).sum())
     }
 }
@@ -146,13 +153,18 @@ mod tests {
     #[test]
     fn commit_conflicts_when_a_guarded_database_changes() {
         let engine = Engine::open(Config::default());
-        let (mut worker, mut other) = (engine.worker(), engine.worker());
-        let one = Database::new(1).unwrap();
+        let mut worker = engine.worker();
+        let mut other_worker = engine.worker();
+        let guarded = Database::new(1).unwrap();
         let set = |database| Command::Set(Set::new(Key::empty().in_database(database), "v"));
-        for change in [set(one), set(one), Command::ClearDatabases(one.into())] {
-            worker.unchanged = Some((one.into(), engine.last()));
-            (0..2).for_each(|_| drop(engine.execute(&mut worker, &set(Database::ZERO)).unwrap()));
-            engine.execute(&mut other, &change).unwrap();
+
+        for change in [set(guarded), set(guarded), Command::ClearDatabases(guarded.into())] {
+            worker.unchanged = Some((guarded.into(), engine.last()));
+            for _ in 0..2 {
+                engine.execute(&mut worker, &set(Database::ZERO)).unwrap();
+            }
+            engine.execute(&mut other_worker, &change).unwrap();
+
             for refused in [set(Database::ZERO), Command::Delete(Delete::new(Key::new(b"absent").unwrap()))] {
                 assert_eq!(engine.execute(&mut worker, &refused), Err(Error::Conflict { keys: Vec::new() }));
             }

@@ -8,7 +8,7 @@ use kvd_types::{Database, Effect, Expiry, Key, Revision};
 
 use crate::commit::apply;
 use crate::index::{OwnedRecord, Record, Version};
-use crate::store::Store;
+use crate::store::EngineState;
 use crate::sync::{AtomicBool, Mutex, Ordering, lock};
 
 /// The patches in a snapshot's tail that found no key. The key was deleted before the scan reached it, so the tail must go on to
@@ -57,7 +57,7 @@ pub(super) struct Source<'s> {
 /// Returns the record that a patch of `revision` produces, or `None` if the patch is skipped. `newest` is the key's value, even
 /// if it has expired.
 pub(super) fn replay(
-    store: &Store,
+    store: &EngineState,
     Source { group, tail }: Source<'_>,
     (revision, time_ms): (Revision, Option<u64>),
     patch: &Effect<'_>,
@@ -70,6 +70,7 @@ pub(super) fn replay(
             key.as_bytes().escape_ascii()
         ))
     };
+
     let before = match (*base, newest) {
         (None, _) => None,
         (Some(base), Some(newest)) if newest.revision == base || failpoint!(PatchAppliedTwice) => Some(newest.record),
@@ -78,10 +79,14 @@ pub(super) fn replay(
         }
         (Some(base), None) => {
             let error = || damaged(&format!("expected the key at revision {base}, but it is missing"));
-            tail.filter(|_| !failpoint!(AbsentBaseIsDamage)).ok_or_else(error)?.add(key, error);
+            match tail {
+                Some(tail) if !failpoint!(AbsentBaseIsDamage) => tail.add(key, error),
+                _ => return Err(error()),
+            }
             return Ok(None);
         }
     };
+
     let collection =
         apply::patched(store, before.map(Record::value_ref), *kind, edits).map_err(|damage| damaged(damage.0))?;
     Ok(Some(OwnedRecord::of_collection(key.as_bytes(), collection, None, expires_at_ms.map(Expiry::Wall), time_ms)))

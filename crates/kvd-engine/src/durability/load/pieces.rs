@@ -9,11 +9,14 @@ use kvd_types::{Effect, Expiry, Key, Revision};
 use super::{change_of, end, insert};
 use crate::index::{Change, OwnedRecord};
 use crate::stats::Delta;
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 
 /// Loads one run of pieces, and returns its number of keys.
-pub(super) fn run(store: &Store, worker: &mut Worker, snapshot: &Snapshot, index: usize) -> Result<u64, Error> {
-    let (mut loading, mut count, mut delta) = (None::<LoadingKey>, 0, Delta::default());
+pub(super) fn run(store: &EngineState, worker: &mut Worker, snapshot: &Snapshot, index: usize) -> Result<u64, Error> {
+    let mut loading: Option<LoadingKey> = None;
+    let mut count = 0;
+    let mut delta = Delta::default();
+
     for record in snapshot.piece_run(index) {
         let record = record?;
         record.each(&mut |piece| {
@@ -29,6 +32,7 @@ pub(super) fn run(store: &Store, worker: &mut Worker, snapshot: &Snapshot, index
         // Check the memory limit after every record, because one collection can be larger than the limit.
         end(store, worker, &std::mem::take(&mut delta))?;
     }
+
     if let Some(last) = loading {
         last.insert(store, worker, &mut delta);
     }
@@ -51,15 +55,18 @@ impl LoadingKey {
         LoadingKey { key, versions: VecDeque::new(), is_truncated: first.is_truncated, open: None }
     }
 
-    fn add(&mut self, store: &Store, Piece { stamp, effect, .. }: &Piece<'_>) -> Result<(), &'static str> {
+    fn add(&mut self, store: &EngineState, Piece { stamp, effect, .. }: &Piece<'_>) -> Result<(), &'static str> {
         if *super::key_of(effect) != self.key {
             return Err("a piece has a different key than the piece before it");
         }
+
+        // A piece with the revision of the open version continues that version.
         if let (Effect::Patch { kind, base, edits, .. }, Some((open, draft, ..))) = (effect, &mut self.open)
             && (*base, open.revision, draft.kind()) == (Some(stamp.revision), stamp.revision, *kind)
         {
             return draft.replay(edits).map_err(|damage| damage.0);
         }
+
         let previous = self.close(store);
         if self.versions.back().is_some_and(|(newest, _)| *newest >= stamp.revision) {
             return Err("the versions of a key are out of order");
@@ -68,6 +75,7 @@ impl LoadingKey {
             self.push(store, stamp.revision, change_of(effect, time_of(store, *stamp)));
             return Ok(());
         };
+
         let mut draft = match (*base, previous) {
             (None, _) => Draft::new(*kind, &store.account),
             (Some(base), Some((revision, old))) if base == revision && old.kind() == *kind => Draft::after(&old),
@@ -79,7 +87,7 @@ impl LoadingKey {
     }
 
     /// Completes the open version, if there is one, and returns it.
-    fn close(&mut self, store: &Store) -> Option<(Revision, Collection)> {
+    fn close(&mut self, store: &EngineState) -> Option<(Revision, Collection)> {
         let (stamp, draft, expiry) = self.open.take()?;
         let (collection, _) = draft.finish();
         let record =
@@ -88,7 +96,7 @@ impl LoadingKey {
         Some((stamp.revision, collection))
     }
 
-    fn push(&mut self, store: &Store, revision: Revision, change: Change) {
+    fn push(&mut self, store: &EngineState, revision: Revision, change: Change) {
         self.versions.push_back((revision, change));
         let older = if store.history.is_loaded() { store.depth().older } else { 0 };
         if self.versions.len() > older + 1 {
@@ -97,12 +105,12 @@ impl LoadingKey {
         }
     }
 
-    fn insert(mut self, store: &Store, worker: &mut Worker, delta: &mut Delta) {
+    fn insert(mut self, store: &EngineState, worker: &mut Worker, delta: &mut Delta) {
         self.close(store);
         insert(store, worker, &self.key, self.versions.into(), self.is_truncated && store.history.is_loaded(), delta);
     }
 }
 
-fn time_of(store: &Store, stamp: Stamp) -> Option<u64> {
-    stamp.time_ms.filter(|_| store.history.is_loaded())
+fn time_of(store: &EngineState, stamp: Stamp) -> Option<u64> {
+    if store.history.is_loaded() { stamp.time_ms } else { None }
 }

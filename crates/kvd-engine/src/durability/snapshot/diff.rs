@@ -17,6 +17,7 @@ pub(super) fn between(old: &Contents, new: &Contents) -> Option<Vec<u8>> {
     if old.kind() != new.kind() || old.is_packed() || new.is_packed() {
         return None;
     }
+
     let mut edits = Edits(Vec::new());
     match new.kind() {
         Kind::Hash | Kind::Set | Kind::SortedSet => {
@@ -48,8 +49,11 @@ impl Edits {
             Section::Members => contents.get(name).is_some(),
             _ => contents.get_in(section, name).is_some(),
         };
-        let (mut olds, mut news) = (all_pairs(old, section), all_pairs(new, section));
-        let (mut before, mut after) = (olds.next_pair(), news.next_pair());
+
+        let mut old_pairs = all_pairs(old, section);
+        let mut new_pairs = all_pairs(new, section);
+        let mut before = old_pairs.next_pair();
+        let mut after = new_pairs.next_pair();
         loop {
             match (before, after) {
                 (None, None) => return Some(()),
@@ -57,15 +61,16 @@ impl Edits {
                     if old_value != value {
                         self.add(Edit::Put { section, name, value })?;
                     }
-                    (before, after) = (olds.next_pair(), news.next_pair());
+                    before = old_pairs.next_pair();
+                    after = new_pairs.next_pair();
                 }
                 (Some((name, _)), _) if !has(new, name) => {
                     self.add(Edit::Remove { section, name })?;
-                    before = olds.next_pair();
+                    before = old_pairs.next_pair();
                 }
                 (_, Some((name, value))) if !has(old, name) => {
                     self.add(Edit::Put { section, name, value })?;
-                    after = news.next_pair();
+                    after = new_pairs.next_pair();
                 }
                 _ => return None,
             }
@@ -80,6 +85,7 @@ impl Edits {
                 self.add(Edit::Remove { section, name })?;
             }
         }
+
         let mut fields = new.fields_by_expiry(0..new.fields_expired_by(u64::MAX));
         while let Some((name, time_ms)) = fields.next_pair() {
             if old.field_expiry(name) != Some(time_ms) {
@@ -92,32 +98,36 @@ impl Edits {
     /// Keeps the common start and end of two lists, and one common run between them. This covers a list that is pushed at one
     /// end and trimmed at the other.
     fn elements(&mut self, old: &Contents, new: &Contents) -> Option<()> {
-        let common = |olds: Range<usize>, news: Range<usize>, direction| {
-            let both = old.elements(olds, direction).zip(new.elements(news, direction));
-            both.take_while(|(before, after)| before == after).count()
+        let common = |old_range: Range<usize>, new_range: Range<usize>, direction| {
+            let pairs = old.elements(old_range, direction).zip(new.elements(new_range, direction));
+            pairs.take_while(|(before, after)| before == after).count()
         };
+
         let start = common(0..old.len(), 0..new.len(), Direction::Forward);
         let end = common(start..old.len(), start..new.len(), Direction::Backward);
-        let (olds, news) = (start..old.len() - end, start..new.len() - end);
-        let middle = news.start + news.len() / 2;
+        let old_range = start..old.len() - end;
+        let new_range = start..new.len() - end;
+
+        let middle = new_range.start + new_range.len() / 2;
         // The versions share the leaves that did not change, so an element's address finds it even among equal elements.
-        let found = new.elements(middle..news.end, Direction::Forward).next().and_then(|element| {
-            old.elements(olds.clone(), Direction::Forward).position(|other| std::ptr::eq(other, element))
+        let found = new.elements(middle..new_range.end, Direction::Forward).next().and_then(|element| {
+            old.elements(old_range.clone(), Direction::Forward).position(|other| std::ptr::eq(other, element))
         });
-        let Some(anchor) = found.map(|at| olds.start + at) else { return self.splice(olds, new, news) };
-        let before = common(olds.start..anchor, news.start..middle, Direction::Backward);
-        let after = common(anchor..olds.end, middle..news.end, Direction::Forward);
+        let Some(anchor) = found.map(|at| old_range.start + at) else { return self.splice(old_range, new, new_range) };
+        let before = common(old_range.start..anchor, new_range.start..middle, Direction::Backward);
+        let after = common(anchor..old_range.end, middle..new_range.end, Direction::Forward);
+
         // Edit the later range first, so that the ranks of the earlier range stay valid.
-        self.splice(anchor + after..olds.end, new, middle + after..news.end)?;
-        self.splice(olds.start..anchor - before, new, news.start..middle - before)
+        self.splice(anchor + after..old_range.end, new, middle + after..new_range.end)?;
+        self.splice(old_range.start..anchor - before, new, new_range.start..middle - before)
     }
 
-    /// Replaces the elements at `olds` with the elements that `new` has at `news`.
-    fn splice(&mut self, olds: Range<usize>, new: &Contents, news: Range<usize>) -> Option<()> {
-        if !olds.is_empty() {
-            self.add(Edit::Cut { rank: olds.start, count: olds.len() })?;
+    /// Replaces the elements at `old_range` with the elements that `new` has at `new_range`.
+    fn splice(&mut self, old_range: Range<usize>, new: &Contents, new_range: Range<usize>) -> Option<()> {
+        if !old_range.is_empty() {
+            self.add(Edit::Cut { rank: old_range.start, count: old_range.len() })?;
         }
-        let mut inserted = (olds.start..).zip(new.elements(news, Direction::Forward));
+        let mut inserted = (old_range.start..).zip(new.elements(new_range, Direction::Forward));
         inserted.try_for_each(|(rank, value)| self.add(Edit::Insert { rank, value }))
     }
 
@@ -126,6 +136,7 @@ impl Edits {
         if new.len() < old.len() {
             return None;
         }
+
         for offset in (0..new.len()).step_by(BLOCK_BYTES) {
             let block = |string: &Contents| {
                 let range = offset.min(string.len())..(offset + BLOCK_BYTES).min(string.len());

@@ -9,7 +9,7 @@ use super::pieces::{KeyPieces, PIECE_BYTES};
 use crate::command::read;
 use crate::command::scan::Scan;
 use crate::index::{self, KeyHistory};
-use crate::store::{Store, Worker};
+use crate::store::{EngineState, Worker};
 
 /// The result of [`KeyScan::advance`].
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,26 +29,35 @@ pub(super) struct KeyScan {
 }
 
 impl KeyScan {
-    pub(super) fn new(store: &Store, worker: &mut Worker) -> KeyScan {
+    pub(super) fn new(store: &EngineState, worker: &mut Worker) -> KeyScan {
         KeyScan { scan: Some(Scan::new(store, worker, Database::ZERO)), unwritten: Vec::new() }
     }
 
     /// Adds the keys of up to `buckets` buckets, and stops early after about one piece's worth of collections.
     pub(super) fn advance(
         &mut self,
-        store: &Store,
+        store: &EngineState,
         worker: &mut Worker,
         writer: &mut SnapshotWriter,
         buckets: usize,
     ) -> Result<Progress, Error> {
-        let (mut entries, mut histories, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut histories = Vec::new();
+        let mut bytes = 0;
+
         for _ in 0..buckets {
-            if let Some(scan) = self.scan.as_mut().filter(|_| self.unwritten.is_empty()) {
-                let (now, database) = (store.sequencer.now(), scan.database);
+            if self.unwritten.is_empty()
+                && let Some(scan) = &mut self.scan
+            {
+                let now = store.sequencer.now();
+                let database = scan.database;
                 let scanned = if store.keeps_history() {
-                    scan.histories(store, worker, store.depth(), |key, past| match has_collection(past) {
-                        true => self.unwritten.push(history_pieces(key_of(database, key), past, now)),
-                        false => histories.extend(history(database, key, past, now)),
+                    scan.histories(store, worker, store.depth(), |key, past| {
+                        if has_collection(past) {
+                            self.unwritten.push(history_pieces(key_of(database, key), past, now));
+                        } else {
+                            histories.extend(history(database, key, past, now));
+                        }
                     })
                 } else {
                     scan.bucket(store, worker, |version| match version.record.collection() {
@@ -57,12 +66,14 @@ impl KeyScan {
                     })
                 };
                 let Ok(has_more) = scanned else { return Ok(Progress::Rehashed) };
+
                 entries.drain(..).try_for_each(|entry| writer.add(&entry))?;
                 histories.drain(..).try_for_each(|history| writer.add_history(&history))?;
                 if !has_more && !scan.next_database(store, worker) {
                     self.scan = None;
                 }
             }
+
             while let Some(key) = self.unwritten.last_mut() {
                 let Some(mut piece) = key.next_piece() else {
                     self.unwritten.pop();
@@ -76,6 +87,7 @@ impl KeyScan {
                     return Ok(Progress::More);
                 }
             }
+
             if self.scan.is_none() {
                 return Ok(Progress::Done);
             }
@@ -85,7 +97,7 @@ impl KeyScan {
 }
 
 /// Replaces the edits of a later piece with the second piece of the key's newest version. Used only by an injected bug.
-fn reread(store: &Store, worker: &mut Worker, piece: &mut Piece<'_>) {
+fn reread(store: &EngineState, worker: &mut Worker, piece: &mut Piece<'_>) {
     if let Effect::Patch { key, base: Some(_), edits, .. } = &mut piece.effect
         && let Some(newest) = read::read_unlocked(store, worker, key).and_then(|entry| entry.collection)
     {
@@ -116,7 +128,7 @@ fn pieces(database: Database, index::Version { record, revision, .. }: index::Ve
 fn has_collection(past: &KeyHistory<'_>) -> bool {
     past.versions
         .iter()
-        .any(|kept| matches!(kept.content, index::Content::Value(record) if record.collection().is_some()))
+        .any(|version| matches!(version.content, index::Content::Value(record) if record.collection().is_some()))
 }
 
 fn history_pieces(key: Key<'static>, past: &KeyHistory<'_>, now: Now) -> KeyPieces {
@@ -131,18 +143,19 @@ fn history_pieces(key: Key<'static>, past: &KeyHistory<'_>, now: Now) -> KeyPiec
 
 /// Converts a key's history to the snapshot format. Returns `None` if no version is retained.
 fn history(database: Database, key: &[u8], past: &KeyHistory<'_>, now: Now) -> Option<History<'static>> {
-    let version = |kept: &index::HistoryVersion<'_>| {
-        let (time_ms, content) = match kept.content {
+    let version = |stored: &index::HistoryVersion<'_>| {
+        let (time_ms, content) = match stored.content {
             index::Content::Deleted(removal) => (removal.time_ms, Content::Deleted(removal.reason)),
             index::Content::Value(record) => {
-                let entry = record.entry(kept.revision);
+                let entry = record.entry(stored.revision);
                 let expires_at_ms = entry.expiry.map(|expiry| now.wall_ms_at(expiry));
-                let (value, content_type) = (entry.value, entry.content_type);
-                (record.written_at_ms(), Content::Put { value, content_type, expires_at_ms })
+                let content = Content::Put { value: entry.value, content_type: entry.content_type, expires_at_ms };
+                (record.written_at_ms(), content)
             }
         };
-        Version { revision: kept.revision, time_ms, content }
+        Version { revision: stored.revision, time_ms, content }
     };
+
     let mut versions: Vec<Version> = past.versions.iter().map(version).collect();
     failpoint!(SnapshotWithoutPast, versions.truncate(1));
     (!versions.is_empty()).then(|| History { key: key_of(database, key), versions, is_cut: past.is_truncated })

@@ -41,7 +41,8 @@ impl KeyPieces {
             None => {
                 let next = self.waiting.pop()?;
                 let previous = self.current.replace(next);
-                let (old, new) = (collection_of(&previous), collection_of(&self.current));
+                let old = collection_of(&previous);
+                let new = collection_of(&self.current);
                 self.rest = None;
                 match old.zip(new).and_then(|(old, new)| diff::between(old, new)) {
                     Some(edits) => (previous.map(|(stamp, _)| stamp.revision), edits),
@@ -52,14 +53,16 @@ impl KeyPieces {
                 }
             }
         };
-        let ((stamp, content), key) = (self.current.as_ref()?, self.key.borrow());
+
+        let (stamp, content) = self.current.as_ref()?;
+        let key = self.key.borrow();
         let effect = match content {
             Err(reason) => Effect::Delete { key, reason: *reason },
             Ok(Entry { value, content_type, expiry, collection, .. }) => {
                 let expires_at_ms = expiry.map(|expiry| self.now.wall_ms_at(expiry));
                 match collection {
-                    Some(all) => {
-                        Effect::Patch { key, kind: all.kind(), base, edits: Bytes::from(edits), expires_at_ms }
+                    Some(collection) => {
+                        Effect::Patch { key, kind: collection.kind(), base, edits: Bytes::from(edits), expires_at_ms }
                     }
                     None => {
                         Effect::Put { key, value: value.clone(), content_type: content_type.clone(), expires_at_ms }

@@ -78,6 +78,8 @@ impl OwnedRecord {
             | if is_shared { SHARED } else { 0 }
             | if key_width == 1 { 0 } else { LONG_KEY }
             | value_width_log2 << VALUE_WIDTH_SHIFT;
+
+        // Compute the offset of each field.
         let expiry_at = HEAD + key_width + value_width(flags);
         let written_at = expiry_at + if expires_at_ms.is_some() { TIME_BYTES } else { 0 };
         let content_type_at = written_at + if written_at_ms.is_some() { TIME_BYTES } else { 0 };
@@ -86,6 +88,7 @@ impl OwnedRecord {
         if is_shared {
             value_at = value_at.next_multiple_of(align_of::<Bytes>());
         }
+
         let layout = layout(value_at + if is_shared { reference_bytes(flags) } else { value.len() });
         // SAFETY: the layout's size is not zero.
         let pointer = NonNull::new(unsafe { alloc(layout) }).unwrap_or_else(|| handle_alloc_error(layout));
@@ -93,19 +96,22 @@ impl OwnedRecord {
             // SAFETY: every field lies within the layout, which was computed from the field lengths.
             unsafe { pointer.add(at).copy_from_nonoverlapping(NonNull::from(bytes).cast(), bytes.len()) }
         };
+
         // SAFETY: the head is at offset 0, and the layout aligns it to 8 bytes.
         unsafe { pointer.cast::<AtomicU64>().write(AtomicU64::new(flags)) };
-        if let (Ok(key_len), Ok(value_len)) = (u8::try_from(key.len()), u8::try_from(value.len())) {
+        if let Ok(key_len) = u8::try_from(key.len())
+            && let Ok(value_len) = u8::try_from(value.len())
+        {
             // A copy of a constant size needs no call to `memcpy`.
             write(HEAD, &[key_len, value_len]);
         } else {
             write(HEAD, &(key.len() as u64).to_le_bytes()[..key_width]);
             write(HEAD + key_width, &(value.len() as u64).to_le_bytes()[..value_width(flags)]);
         }
-        for (place, time) in [(expiry_at, expires_at_ms), (written_at, written_at_ms)] {
-            if let Some(at) = time {
+        for (offset, time) in [(expiry_at, expires_at_ms), (written_at, written_at_ms)] {
+            if let Some(time_ms) = time {
                 // Clamp the time to 48 bits. The maximum is thousands of years away, so it is equivalent to never.
-                write(place, &at.min(EXPIRES_AT_MS_MAX).to_le_bytes()[..TIME_BYTES]);
+                write(offset, &time_ms.min(EXPIRES_AT_MS_MAX).to_le_bytes()[..TIME_BYTES]);
             }
         }
         if let Some(text) = content_type {
@@ -113,6 +119,7 @@ impl OwnedRecord {
             write(content_type_at, &[u8::try_from(text.len()).expect("a content type has at most 255 bytes")]);
             write(content_type_at + 1, text);
         }
+
         write(key_at, key);
         match tail {
             Tail::String(_) if !is_shared => write(value_at, value),
@@ -123,6 +130,7 @@ impl OwnedRecord {
                 pointer.add(value_at).cast().write(CollectionTail::new(collection))
             },
         }
+
         OwnedRecord(Record(pointer, PhantomData))
     }
 

@@ -8,13 +8,13 @@ use super::Point;
 use crate::command::{read, sorted, unsorted};
 use crate::commit::position::Position;
 use crate::durability::checksum;
-use crate::store::{Engine, Store, Worker};
+use crate::store::{Engine, EngineState, Worker};
 
 /// A read-only transaction on one revision. Concurrent commits never abort it, but memory pressure can.
 pub struct View(Point);
 
 impl View {
-    pub(crate) fn begin(store: &Arc<Store>) -> Result<View, Error> {
+    pub(crate) fn begin(store: &Arc<EngineState>) -> Result<View, Error> {
         Point::begin(store, false).map(View)
     }
 
@@ -28,6 +28,7 @@ impl View {
         let store = self.0.store(engine, worker);
         worker.position = Position::NONE;
         store.limits.check(command)?;
+
         match command {
             Command::Get { key } => Ok(Reply::Got { entry: self.get(engine, worker, key)?, revision: self.revision() }),
             Command::Peek { key } => Ok(Reply::Got { entry: self.0.read(worker, key)?, revision: self.revision() }),
@@ -51,7 +52,7 @@ impl View {
     pub fn get(&self, engine: &Engine, worker: &mut Worker, key: &Key<'_>) -> Result<Option<Entry>, Error> {
         self.0.store(engine, worker);
         let entry = self.0.read(worker, key)?;
-        worker.uses.record(self.0.store.hash(key).fast());
+        worker.access_log.record(self.0.store.hash(key).fast());
         worker.counters.get(entry.is_some());
         Ok(entry)
     }

@@ -40,14 +40,17 @@ pub struct WriteSet {
 impl OptimisticTxn {
     /// Starts a new transaction that may use only the supplied keys. Fails if the store is closed or the keys are too
     /// large for `scope`.
-    pub fn begin_given(&mut self, scope: Scope, given: &SuppliedKeys) -> Result<(), Abort> {
+    pub fn begin_given(&mut self, scope: Scope, supplied: &SuppliedKeys) -> Result<(), Abort> {
         self.begin(scope)?;
-        (self.now, self.is_given) = (given.now, true);
-        if given.keys.len() > Scope::BRIEF_KEYS_MAX {
+        self.now = supplied.now;
+        self.is_supplied = true;
+
+        if supplied.keys.len() > Scope::BRIEF_KEYS_MAX {
             self.check_long()?;
         }
-        self.check_work(given.keys.iter().filter_map(|(_, entry)| Some(entry.as_ref()?.value.len())).sum())?;
-        for (key, entry) in &given.keys {
+        self.check_work(supplied.keys.iter().filter_map(|(_, entry)| Some(entry.as_ref()?.value.len())).sum())?;
+
+        for (key, entry) in &supplied.keys {
             self.keys.add(key.clone(), entry.clone());
         }
         Ok(())
@@ -55,17 +58,20 @@ impl OptimisticTxn {
 
     /// Returns whether the transaction runs on supplied keys.
     pub fn is_given(&self) -> bool {
-        self.is_given
+        self.is_supplied
     }
 
     /// Works like [`execute`](OptimisticTxn::execute), but also accepts a transaction command. After any error, the caller
     /// must discard the transaction.
     pub fn execute_whole(&mut self, engine: &Engine, command: &Command<'_>) -> Result<Result<Reply, Error>, Abort> {
         let Command::Transaction(transaction) = command else { return self.execute(engine, command) };
-        let (store, checks) = (engine.store(&self.worker), &transaction.checks);
-        let held = checks.iter().map(|check| self.read_base(&check.key)).collect::<Result<Vec<_>, _>>()?;
+
+        let store = engine.store(&self.worker);
+        let checks = &transaction.checks;
+        let entries = checks.iter().map(|check| self.read_base(&check.key)).collect::<Result<Vec<_>, _>>()?;
         let conditions = checks.iter().map(|check| &check.condition);
-        let failed_checks = condition::failures(conditions, held.iter().map(Option::as_ref), store.epoch);
+        let failed_checks = condition::failures(conditions, entries.iter().map(Option::as_ref), store.epoch);
+
         let replies = batch_transaction::execute_branch(self, store, transaction, &failed_checks);
         if matches!(replies, Err(Error::TooLong)) {
             return Err(Abort::NotBrief);
@@ -77,6 +83,7 @@ impl OptimisticTxn {
     /// Finishes the transaction and returns its writes without committing them. Fails if the transaction was aborted.
     pub fn take_write_set(&mut self) -> Result<WriteSet, Abort> {
         self.abort.clone().map_or(Ok(()), Err)?;
+
         let mut writes = Vec::new();
         for key in self.written().cloned().collect::<Vec<_>>() {
             let entry = self.read(&key)?;
@@ -84,9 +91,10 @@ impl OptimisticTxn {
                 writes.push((key, entry));
             }
         }
-        let draft = WriteSet { writes, tally: self.tally };
+
+        let write_set = WriteSet { writes, tally: self.tally };
         self.discard();
-        Ok(draft)
+        Ok(write_set)
     }
 }
 

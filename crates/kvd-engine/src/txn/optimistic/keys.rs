@@ -95,17 +95,19 @@ impl Keys {
 
     /// Drops the stored value of a key, so that it no longer counts against the byte limits.
     pub(super) fn drop_value(&mut self, at: usize) {
-        let known = &mut self.all[at];
-        self.bytes -= copied_bytes(known.base.as_ref());
-        if let Some(entry) = &mut known.base {
-            (entry.value, known.lacks_value) = (Bytes::new(), true);
+        let tracked = &mut self.all[at];
+        self.bytes -= copied_bytes(tracked.base.as_ref());
+        if let Some(entry) = &mut tracked.base {
+            entry.value = Bytes::new();
+            tracked.lacks_value = true;
         }
     }
 
     /// Undoes [`drop_value`](Keys::drop_value).
     pub(super) fn restore_value(&mut self, at: usize, base: Option<Entry>) {
         self.bytes += copied_bytes(base.as_ref());
-        (self.all[at].base, self.all[at].lacks_value) = (base, false);
+        self.all[at].base = base;
+        self.all[at].lacks_value = false;
     }
 
     /// Adds a new key that a command named explicitly, and returns its index.
@@ -129,7 +131,9 @@ impl Keys {
     }
 
     pub(super) fn savepoint(&mut self) {
-        self.undo.drain(..).for_each(|(at, _)| self.all[at].is_saved = false);
+        for (at, _) in self.undo.drain(..) {
+            self.all[at].is_saved = false;
+        }
     }
 
     pub(super) fn rollback_to_savepoint(&mut self) {
@@ -147,6 +151,7 @@ impl Keys {
         self.undo.shrink_to(REUSED_KEYS_MAX);
         self.indexes.clear();
         self.indexes.shrink_to(REUSED_KEYS_MAX, |&(hash, _)| hash);
-        (self.named, self.bytes) = (0, 0);
+        self.named = 0;
+        self.bytes = 0;
     }
 }

@@ -47,12 +47,15 @@ impl OptimisticTxn {
             let entry = if self.pending_write(&key).is_some() { self.read(&key)? } else { Some(entry) };
             items.extend(entry.map(|entry| PageItem { key, entry }));
         }
+
         if page.cursor.is_none() {
-            let (database, prefix) = (list.prefix.database(), list.prefix.as_bytes());
+            let database = list.prefix.database();
+            let prefix = list.prefix.as_bytes();
             items.extend(self.alive(|TrackedKey { key, base, .. }| {
                 base.is_none() && key.database() == database && key.as_bytes().starts_with(prefix)
             })?);
         }
+
         page.items = items;
         Ok(page)
     }
@@ -60,13 +63,15 @@ impl OptimisticTxn {
     /// Returns the number of keys in a database, taking pending writes into account.
     pub fn size(&mut self, database: Database) -> u64 {
         let sizes = *self.sizes.get_or_insert_with(|| self.engine.stats().databases.map(|totals| totals.keys));
-        let known = || self.keys.all().iter().filter(|known| known.key.database() == database);
-        let is_alive = |known: &&TrackedKey| {
-            known.write.as_ref().map_or(known.base.is_some(), |write| write.is_alive(self.moment()))
+        let tracked_keys = || self.keys.all().iter().filter(|tracked| tracked.key.database() == database);
+        let is_alive = |tracked: &&TrackedKey| {
+            tracked.write.as_ref().map_or(tracked.base.is_some(), |write| write.is_alive(self.moment()))
         };
-        let unknown =
-            sizes[database.index()].saturating_sub(known().filter(|known| known.base.is_some()).count() as u64);
-        known().filter(is_alive).count() as u64 + if self.whole.contains(database) { 0 } else { unknown }
+
+        let stored = tracked_keys().filter(|tracked| tracked.base.is_some()).count() as u64;
+        let untracked = sizes[database.index()].saturating_sub(stored);
+        let alive = tracked_keys().filter(is_alive).count() as u64;
+        alive + if self.whole.contains(database) { 0 } else { untracked }
     }
 
     pub(super) fn clear(&mut self, databases: Databases) -> Result<Reply, Abort> {
@@ -76,11 +81,12 @@ impl OptimisticTxn {
     }
 
     /// Swaps the contents of two databases. After an error, the caller must discard the transaction.
-    pub fn swap(&mut self, one: Database, other: Database) -> Result<(), Abort> {
-        if one == other {
+    pub fn swap(&mut self, first: Database, second: Database) -> Result<(), Abort> {
+        if first == second {
             return Ok(());
         }
-        let items = self.take_all(Databases::from(one).with(other), TOO_MANY_TO_SWAP)?;
+
+        let items = self.take_all(Databases::from(first).with(second), TOO_MANY_TO_SWAP)?;
         let demand =
             items.iter().fold(CapacityDemand::NONE, |demand, item| demand.put_at_most(&item.key, item.entry.size()));
         let store = self.engine.parts();
@@ -89,8 +95,9 @@ impl OptimisticTxn {
         if memory.used - memory.transient_bytes() + demand.memory_bytes > memory.max {
             return Err(Error::NotInTransaction { what: NO_MEMORY_TO_SWAP }.into());
         }
+
         for PageItem { key, entry } in items {
-            let target = if key.database() == one { other } else { one };
+            let target = if key.database() == first { second } else { first };
             let key = key.in_database(target);
             let at = self.keys.find(&key).unwrap_or_else(|| self.keys.add(key, None));
             let write = overlay::copy_of(entry, *self.allowance(), self.engine.parts())?;
@@ -103,26 +110,30 @@ impl OptimisticTxn {
     /// too many keys.
     fn take_all(&mut self, databases: Databases, too_many: &'static str) -> Result<Vec<PageItem>, Abort> {
         self.check_long()?;
-        let mut left = self.engine.parts().limits.transaction_ops_max;
+
+        let mut remaining = self.engine.parts().limits.transaction_ops_max;
         for database in databases.iter() {
             let prefix = Key::empty().in_database(database);
             let mut list = List { prefix, limit: LIST_ITEMS_MAX, cursor: None, values: ListValues::Full };
             while !self.whole.contains(database) {
                 let page = self.page_below(&list)?;
-                left = left.checked_sub(page.items.len()).ok_or(Error::NotInTransaction { what: too_many })?;
+                remaining =
+                    remaining.checked_sub(page.items.len()).ok_or(Error::NotInTransaction { what: too_many })?;
                 for PageItem { key, entry } in page.items {
                     if self.keys.find(&key).is_none() {
                         self.keys.add(key, Some(entry));
                     }
                 }
                 self.check_size()?;
+
                 list.cursor = page.cursor;
                 if list.cursor.is_none() {
                     self.whole = self.whole.with(database);
                 }
             }
         }
-        let items = self.alive(|known| databases.contains(known.key.database()))?;
+
+        let items = self.alive(|tracked| databases.contains(tracked.key.database()))?;
         for item in &items {
             let at = self.track(&item.key)?;
             self.keys.write(at, Write::Delete);
@@ -132,9 +143,9 @@ impl OptimisticTxn {
 
     /// Returns the tracked keys that match `is_wanted` and currently have a value.
     fn alive(&mut self, is_wanted: impl Fn(&TrackedKey) -> bool) -> Result<Vec<PageItem>, Error> {
-        let wanted = self.keys.all().iter().filter(|known| is_wanted(known));
+        let wanted = self.keys.all().iter().filter(|tracked| is_wanted(tracked));
         let mut items = Vec::new();
-        for key in wanted.map(|known| known.key.clone()).collect::<Vec<_>>() {
+        for key in wanted.map(|tracked| tracked.key.clone()).collect::<Vec<_>>() {
             items.extend(self.read(&key)?.map(|entry| PageItem { key, entry }));
         }
         Ok(items)
