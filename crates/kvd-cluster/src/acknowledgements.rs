@@ -19,6 +19,7 @@ impl Cluster {
                 }
             }
         };
+
         // Ignore a timeout, because the current number of followers is returned in either case.
         let _ = tokio::time::timeout(within, enough).await;
         self.followers_with(index)

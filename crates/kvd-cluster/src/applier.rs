@@ -66,12 +66,12 @@ pub(crate) struct LogApplier {
     pub(crate) checksums: Checksums,
     state: Mutex<State>,
     /// Notified when an entry is applied or leadership ends. Used with the `state` mutex.
-    moved: Condvar,
+    progress: Condvar,
     /// This member's current leadership period, or `None` on a follower.
     leadership: watch::Sender<Option<Leadership>>,
     /// Counts the changes of `leadership` and `members`.
     generation: AtomicU64,
-    shown: watch::Sender<VisibleState>,
+    visible: watch::Sender<VisibleState>,
     members: watch::Sender<Arc<Members>>,
     layout: watch::Sender<Option<Arc<Layout>>>,
     /// The feature level that all members support.
@@ -97,9 +97,9 @@ struct State {
     /// The random number that identifies the entry with which this member proposed to start its leadership.
     awaited: Option<u64>,
     /// Set while this member is the leader.
-    own: Option<LeaderState>,
+    leader: Option<LeaderState>,
     is_ending: bool,
-    /// The number of threads that wait on `moved`. If it is 0, the system call to notify them is skipped.
+    /// The number of threads that wait on `progress`. If it is 0, the system call to notify them is skipped.
     waiting: usize,
 }
 
@@ -130,12 +130,16 @@ impl LogApplier {
         if let Some(opening) = metadata.opening {
             engine.begin_timeline(shared.revision, opening.random as u32);
         }
+
         let levels = watch::Sender::new(metadata.level);
-        let (worker, revision) = (engine.worker(), shared.revision.0);
-        let shown = VisibleState { at: LogPosition { term: metadata.term, index: at.0 }, revision };
-        let (shown, members) = (watch::Sender::new(shown), watch::Sender::new(Arc::new(metadata.members.clone())));
+        let worker = engine.worker();
+        let revision = shared.revision.0;
+        let visible = VisibleState { at: LogPosition { term: metadata.term, index: at.0 }, revision };
+        let visible = watch::Sender::new(visible);
+        let members = watch::Sender::new(Arc::new(metadata.members.clone()));
         let layout = watch::Sender::new(metadata.layout.clone().map(Arc::new));
         let time = Timekeeper::new(engine.clone(), clocks, members.subscribe(), (metadata.now_ms, metadata.until_ms));
+
         let state = State {
             worker,
             index: at.0,
@@ -143,20 +147,21 @@ impl LogApplier {
             last_ignored: 0,
             metadata,
             awaited: None,
-            own: None,
+            leader: None,
             is_ending: false,
             waiting: 0,
         };
-        let (state, leadership_id) = (Mutex::new(state), watch::Sender::new(None));
+        let state = Mutex::new(state);
+        let leadership = watch::Sender::new(None);
         LogApplier {
             engine,
             time,
             checksums: Checksums::default(),
             state,
-            moved: Condvar::new(),
-            leadership: leadership_id,
+            progress: Condvar::new(),
+            leadership,
             generation: AtomicU64::new(0),
-            shown,
+            visible,
             members,
             layout,
             levels,
@@ -208,7 +213,8 @@ impl LogApplier {
         let outcome = match &entry.payload {
             EntryPayload::Blank => Outcome::Done,
             EntryPayload::Membership(membership) => {
-                (state.metadata.members, state.metadata.members_at) = (Members::from(membership), Some(at));
+                state.metadata.members = Members::from(membership);
+                state.metadata.members_at = Some(at);
                 self.members.send_replace(Arc::new(state.metadata.members.clone()));
                 self.next_generation();
                 self.change_layout(&mut state.metadata, |_| {});
@@ -219,15 +225,15 @@ impl LogApplier {
                     check_opening(state.metadata.opening, previous).map_err(io::Error::other)?;
                     self.begin_leadership(&mut state, at, awaited)?
                 }
-                ControlEntry::Round(round) => self.apply_batch(&mut state, round, &[], proposal)?,
-                ControlEntry::MarkedBatch(round, marks) => self.apply_batch(&mut state, round, &marks, proposal)?,
+                ControlEntry::Round(batch) => self.apply_batch(&mut state, batch, &[], proposal)?,
+                ControlEntry::MarkedBatch(batch, marks) => self.apply_batch(&mut state, batch, &marks, proposal)?,
                 ControlEntry::AllocateId => Outcome::Done,
                 ControlEntry::Checkpoint => {
                     self.checksums.start(&self.engine, at.index, state.revision);
                     Outcome::Done
                 }
-                ControlEntry::Places(places) => {
-                    self.change_layout(&mut state.metadata, |layout| layout.places = places)
+                ControlEntry::Places(placement) => {
+                    self.change_layout(&mut state.metadata, |layout| layout.places = placement)
                 }
                 ControlEntry::Leaves(id) => {
                     self.change_layout(&mut state.metadata, |layout| layout.leaving.extend([id]))
@@ -258,14 +264,16 @@ impl LogApplier {
                 }
             },
         };
+
         let last_index = std::mem::replace(&mut state.index, at.index);
         state.metadata.enter_term(at.term, last_index);
-        let shown = VisibleState { at, revision: state.revision };
+        let visible = VisibleState { at, revision: state.revision };
+
         if state.waiting > 0 {
-            self.moved.notify_all();
+            self.progress.notify_all();
         }
         drop(state);
-        self.shown.send_replace(shown);
+        self.visible.send_replace(visible);
         Ok(outcome)
     }
 
@@ -284,14 +292,16 @@ impl LogApplier {
 
     fn begin_leadership(&self, state: &mut State, at: LogPosition, awaited: u64) -> io::Result<Outcome> {
         self.end_leadership(state)?;
+
         let leadership_id = at.index;
-        (state.metadata.leadership_id, state.metadata.opening) =
-            (leadership_id, Some(LeadershipStart { index: leadership_id, random: awaited }));
+        state.metadata.leadership_id = leadership_id;
+        state.metadata.opening = Some(LeadershipStart { index: leadership_id, random: awaited });
         self.engine.begin_timeline(Revision(state.revision), awaited as u32);
+
         // The previous leader's last time grant may not have expired yet. In that case the proposer waits and retries.
-        if state.awaited.take_if(|own| *own == awaited).is_some() && !state.is_ending && self.time.may_lead() {
+        if state.awaited.take_if(|random| *random == awaited).is_some() && !state.is_ending && self.time.may_lead() {
             self.time.lead();
-            state.own = Some(LeaderState { leadership_id, sealed: Vec::new() });
+            state.leader = Some(LeaderState { leadership_id, sealed: Vec::new() });
             self.engine.become_leader();
             self.set_leadership(Some(Leadership { number: leadership_id, term: at.term, began: Instant::now() }));
             info!(parent: &self.span, leadership = leadership_id, revision = state.revision, "this member is now the leader");
@@ -302,25 +312,28 @@ impl LogApplier {
     fn apply_batch(
         &self,
         state: &mut State,
-        round: RaftBatch,
+        batch: RaftBatch,
         marks: &[ByteVec],
         proposal: &Proposal,
     ) -> io::Result<Outcome> {
         // A deposed leader's batch may arrive after its successor's first entry.
-        if round.leadership_id < state.metadata.leadership_id {
+        if batch.leadership_id < state.metadata.leadership_id {
             state.last_ignored = state.index + 1;
             return Ok(Outcome::Void);
         }
-        if round.leadership_id != state.metadata.leadership_id || round.first != state.revision + 1 {
-            let (own, leaders) = (state.revision, round.first - 1);
+
+        if batch.leadership_id != state.metadata.leadership_id || batch.first != state.revision + 1 {
+            let revision = state.revision;
+            let leader_revision = batch.first - 1;
             return Err(Halt::diverged(format!(
-                "it is at revision {own}, but the leader was at revision {leaders} at the same position in the log"
+                "it is at revision {revision}, but the leader was at revision {leader_revision} at the same position in the log"
             )));
         }
+
         marks.iter().try_for_each(|mark| apply_mark(&mut state.metadata.records, mark))?;
-        if let Some(own) = state.own.as_mut().filter(|own| own.leadership_id == round.leadership_id) {
-            if own.sealed.last().is_some_and(|newest| newest.revision.0 == round.last) {
-                self.engine.publish_committed(std::mem::take(&mut own.sealed));
+        if let Some(leader) = state.leader.as_mut().filter(|leader| leader.leadership_id == batch.leadership_id) {
+            if leader.sealed.last().is_some_and(|newest| newest.revision.0 == batch.last) {
+                self.engine.publish_committed(std::mem::take(&mut leader.sealed));
             }
         } else {
             // The batch is not from a leadership period that this member currently holds, so apply its commits.
@@ -328,35 +341,41 @@ impl LogApplier {
             for commit in proposal.encoded.commits() {
                 // A leader that keeps no history writes no commit timestamps. Fall back to the batch's time, which is
                 // the same on every member.
-                let time_ms = commit.time_ms.or(Some(round.now_ms));
+                let time_ms = commit.time_ms.or(Some(batch.now_ms));
                 let applied = self.engine.apply_at(&mut state.worker, commit.revision, time_ms, &commit.effects);
                 applied.map_err(|error| diverged(commit.revision, &error))?;
             }
             // Advance the clock only after applying, so that readers see the time and the data change together.
-            self.engine.tick_to(Now::at(round.now_ms));
+            self.engine.tick_to(Now::at(batch.now_ms));
             self.engine.publish_committed(self.engine.seal().1);
             self.engine.limit_follower_memory(&mut state.worker);
         }
-        (state.revision, state.metadata.now_ms, state.metadata.until_ms) = (round.last, round.now_ms, round.until_ms);
-        self.time.applied(round.now_ms, round.until_ms);
+
+        state.revision = batch.last;
+        state.metadata.now_ms = batch.now_ms;
+        state.metadata.until_ms = batch.until_ms;
+        self.time.applied(batch.now_ms, batch.until_ms);
         Ok(Outcome::Done)
     }
 
     /// Ends this member's leadership, if any, and rolls the store back to the committed state.
     fn end_leadership(&self, state: &mut State) -> io::Result<()> {
-        let Some(own) = state.own.take() else { return Ok(()) };
+        let Some(leader) = state.leader.take() else { return Ok(()) };
         self.set_leadership(None);
         self.time.follow();
         failpoint!(UncommittedKept, return Ok(()));
-        self.engine.discard_uncommitted(&mut state.worker, &own.sealed);
+
+        self.engine.discard_uncommitted(&mut state.worker, &leader.sealed);
         // If a batch was split into several entries, some may be committed but not yet visible. Apply those again.
-        for batch in own.sealed.iter().take_while(|batch| batch.revision.0 <= state.revision) {
+        for batch in leader.sealed.iter().take_while(|batch| batch.revision.0 <= state.revision) {
             let time_ms = batch.encoded().time_ms();
             let applied = self.engine.apply_at(&mut state.worker, batch.revision, time_ms, &batch.effects());
             applied.map_err(|error| diverged(batch.revision, &error))?;
         }
+
         self.engine.publish_committed(self.engine.seal().1);
-        let (leadership, revision) = (own.leadership_id, state.revision);
+        let leadership = leader.leadership_id;
+        let revision = state.revision;
         info!(parent: &self.span, leadership, revision, "this member is no longer the leader");
         Ok(())
     }
@@ -397,25 +416,26 @@ impl LogApplier {
     /// Waits until `revision` is visible to readers on this member.
     pub(crate) async fn wait_visible(&self, revision: Revision) {
         // Cannot fail, because `self` holds the sender.
-        let _ = self.shown.subscribe().wait_for(|shown| shown.revision >= revision.0).await;
+        let _ = self.visible.subscribe().wait_for(|visible| visible.revision >= revision.0).await;
     }
 
     /// Waits up to `within` for the entry at `index`, if given, to be applied. Returns the last applied entry.
     pub(crate) async fn wait_applied(&self, index: Option<u64>, within: Duration) -> LogPosition {
         if let Some(index) = index.filter(|index| self.last_applied().index < *index) {
             let _ =
-                tokio::time::timeout(within, self.shown.subscribe().wait_for(|shown| shown.at.index >= index)).await;
+                tokio::time::timeout(within, self.visible.subscribe().wait_for(|visible| visible.at.index >= index))
+                    .await;
         }
         self.last_applied()
     }
 
     pub(crate) fn last_applied(&self) -> LogPosition {
-        self.shown.borrow().at
+        self.visible.borrow().at
     }
 
     /// Subscribes to changes of the last applied entry and the visible revision.
-    pub(crate) fn shown(&self) -> watch::Receiver<VisibleState> {
-        self.shown.subscribe()
+    pub(crate) fn visible(&self) -> watch::Receiver<VisibleState> {
+        self.visible.subscribe()
     }
 
     /// Returns the membership as of the last applied entry.
@@ -431,7 +451,7 @@ impl LogApplier {
             error!(parent: &self.span, "{error}");
         }
         drop(state);
-        self.moved.notify_all();
+        self.progress.notify_all();
     }
 
     pub(crate) fn is_ending(&self) -> bool {
@@ -453,13 +473,14 @@ impl LogApplier {
         let mut state = self.state();
         while state.revision < commit.0 {
             // On a follower no writes are in flight, so do not wait for a commit that the store lacks.
-            if state.is_ending || state.own.is_none() && self.engine.last() < commit {
+            if state.is_ending || state.leader.is_none() && self.engine.last() < commit {
                 return None;
             }
             state.waiting += 1;
-            state = self.moved.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = self.progress.wait(state).unwrap_or_else(PoisonError::into_inner);
             state.waiting -= 1;
         }
+
         let shared = SharedState { revision: Revision(state.revision), note: state.metadata.to_bytes() };
         Some((Revision(state.index), shared))
     }

@@ -44,8 +44,9 @@ fn bootstrap_with(
 ) -> Result<(), Error> {
     let (engine, _) = Engine::recover(config, Arc::clone(disk), options, now_ms, 1, &|_| {})?;
     let mut worker = engine.worker();
+
     // The first member has the lowest ID. Later members use the index of the log entry that admits them.
-    let known = ClusterMetadata {
+    let metadata = ClusterMetadata {
         now_ms,
         until_ms: now_ms,
         members: Members::first(FIRST, peer),
@@ -55,12 +56,13 @@ fn bootstrap_with(
     let revision = engine.last().0.max(1);
     // The store may already have collections and databases other than 0, so enable the feature levels now instead of
     // waiting for agreement.
-    let known = ClusterMetadata {
+    let metadata = ClusterMetadata {
         members_at: Some(LogPosition { term: 0, index: revision }),
         level: COLLECTIONS_LEVEL,
-        ..known
+        ..metadata
     };
-    engine.make_first_snapshot(&mut worker, known.to_bytes(), now_ms)?;
+
+    engine.make_first_snapshot(&mut worker, metadata.to_bytes(), now_ms)?;
     drop(worker);
     engine.close();
     engine.finish(now_ms)?;
@@ -107,22 +109,27 @@ pub fn recover(
     let Member { engine, applied, shared, writer, .. } = member;
     let unreadable =
         |error: io::Error| Error::Damaged { file: "the log".to_owned(), offset: 0, what: error.to_string() };
-    let known = ClusterMetadata::from_bytes(&shared.note).map_err(unreadable)?;
-    let helm = LogApplier::new(engine.clone(), Arc::default(), applied, &shared, known, Box::new(|_| {}));
+    let metadata = ClusterMetadata::from_bytes(&shared.note).map_err(unreadable)?;
+
+    let applier = LogApplier::new(engine.clone(), Arc::default(), applied, &shared, metadata, Box::new(|_| {}));
     entries_between(&**from, applied, writer.last(), &mut |entry| {
-        from_log(entry).and_then(|entry| helm.apply(&entry)).map(drop).map_err(unreadable)
+        from_log(entry).and_then(|entry| applier.apply(&entry)).map(drop).map_err(unreadable)
     })?;
-    let (index, known) = helm.metadata();
-    let (term, revision, keys) = (known.term, engine.revision(), engine.stats().totals.keys);
+
+    let (index, metadata) = applier.metadata();
+    let term = metadata.term;
+    let revision = engine.revision();
+    let keys = engine.stats().totals.keys;
     let members_at = Some(LogPosition { term, index });
-    let partitions = known.layout.as_ref().and_then(|layout| Partitions::new(layout.places.len() as u16));
+    let partitions = metadata.layout.as_ref().and_then(|layout| Partitions::new(layout.places.len() as u16));
     let layout = partitions.map(|partitions| Layout::first(partitions, FIRST));
-    let known = ClusterMetadata { members: Members::first(FIRST, peer), members_at, layout, ..known };
+    let metadata = ClusterMetadata { members: Members::first(FIRST, peer), members_at, layout, ..metadata };
+
     let mut log = join(to, options, FIRST, now_ms)?;
     // The member's next vote must be newer than its log.
     let vote = Some(WireVote { term, member: FIRST, is_committed: false });
     log.save_hard_state(to_bytes(&HardState { id: FIRST, vote, ..HardState::default() }).into())?;
-    let shared = SharedState { revision, note: known.to_bytes() };
+    let shared = SharedState { revision, note: metadata.to_bytes() };
     engine.copy_to(&mut engine.worker(), &log.snapshots(), Revision(index), shared)?;
     log.close(now_ms)?;
     Ok(Recovered { term, entry: index, revision, keys })

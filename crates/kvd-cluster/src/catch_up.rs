@@ -36,18 +36,20 @@ impl Cluster {
             self.check_log(vote, [needed])?;
             return self.install(vote, needed, SnapshotSource::Own).await;
         }
+
         let leader = leader.or_else(|| self.applier.members().peer(vote.member).cloned());
         let leader = leader.ok_or_else(|| io::Error::other("the leader's address is not known"))?;
         {
             let mut download = self.download();
-            let rests = |(failed, _): &&(Instant, String)| failed.elapsed() < 2 * self.election_timeout;
-            if let Some((_, failure)) = download.failure.as_ref().filter(rests) {
+            let is_recent = |(failed, _): &&(Instant, String)| failed.elapsed() < 2 * self.election_timeout;
+            if let Some((_, failure)) = download.failure.as_ref().filter(is_recent) {
                 return Err(io::Error::other(failure.clone()));
             }
             if download.leader.replace(vote).is_some() {
                 return Err(receiving());
             }
         }
+
         let cluster = Arc::clone(self);
         let task = async move {
             let result = tokio::select! {
@@ -57,6 +59,7 @@ impl Cluster {
                 () = cluster.is_replaced() => return Err(receiving()),
                 () = cluster.has_left() => return Err(receiving()),
             };
+
             let failure = result.as_ref().err().map(|error| (Instant::now(), error.to_string()));
             let mut download = cluster.download();
             if let (Some((_, error)), None) = (&failure, &download.failure) {
@@ -65,6 +68,7 @@ impl Cluster {
             *download = Download { leader: None, failure };
             result
         };
+
         let task = tokio::spawn(task.instrument(self.applier.span.clone()));
         tokio::time::timeout(self.election_timeout, task).await.map_err(|_| receiving())??
     }
@@ -79,10 +83,11 @@ impl Cluster {
         if at.index <= self.applied() {
             return self.install(vote, at, SnapshotSource::Own).await;
         }
+
         info!(bytes = first.file_bytes, index = at.index, "downloading the leader's snapshot");
-        let arriving = download(&self.peers, (vote.member, leader), first, self.log.snapshots(), || {}).await?;
+        let incoming = download(&self.peers, (vote.member, leader), first, self.log.snapshots(), || {}).await?;
         let vote = self.download().leader.unwrap_or(vote);
-        self.install(vote, at, SnapshotSource::Arriving(Box::new(arriving))).await
+        self.install(vote, at, SnapshotSource::Arriving(Box::new(incoming))).await
     }
 
     /// Offers a snapshot to openraft, which checks the vote, and ignores a snapshot that is not newer than the committed entries.

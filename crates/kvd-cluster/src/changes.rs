@@ -31,8 +31,8 @@ impl Cluster {
             None => Err(ClusterError::NotLeader),
             Some((id, _)) if id == self.id() => self.commit_tokens(tokens).await,
             Some((id, leader)) => {
-                let question = PeerRequest::Tokens(tokens);
-                match self.peers.request((id, &leader), Kind::Change, &question, 2 * COMMIT_TIMEOUT).await {
+                let request = PeerRequest::Tokens(tokens);
+                match self.peers.request((id, &leader), Kind::Change, &request, 2 * COMMIT_TIMEOUT).await {
                     Ok(ResponseBody::Done) => Ok(()),
                     Ok(ResponseBody::Redirect(_)) => Err(ClusterError::NotLeader),
                     Ok(other) => Err(ClusterError::Members(other.into_error().to_string())),
@@ -45,19 +45,20 @@ impl Cluster {
     pub(crate) async fn commit_tokens(&self, tokens: Tokens) -> Result<(), ClusterError> {
         let mut others = self.members().into_iter().filter(|member| member.id != self.id());
         if let Some(old) = others.find(|member| self.peers.is_below(member.id, TOKENS_LEVEL)) {
-            let (id, address) = (old.id, old.address);
-            let why = format!(
+            let id = old.id;
+            let address = old.address;
+            let reason = format!(
                 "member {id} at {address} runs an older version that does not support replicated \
                  tokens"
             );
-            return Err(ClusterError::Members(why));
+            return Err(ClusterError::Members(reason));
         }
         self.commit_control_entry(ControlEntry::Tokens(tokens)).await
     }
 
-    pub(crate) async fn commit_control_entry(&self, note: ControlEntry) -> Result<(), ClusterError> {
+    pub(crate) async fn commit_control_entry(&self, entry: ControlEntry) -> Result<(), ClusterError> {
         self.heartbeats.prepare_write().await;
-        let written = timeout(COMMIT_TIMEOUT, self.raft.client_write(Proposal::new(note.entry([]), None))).await;
+        let written = timeout(COMMIT_TIMEOUT, self.raft.client_write(Proposal::new(entry.entry([]), None))).await;
         let written = written.map_err(|_| ClusterError::Stopped("the change did not commit in time".to_owned()))?;
         written.map(drop).map_err(|error| refused(&error))
     }
@@ -68,8 +69,8 @@ impl Cluster {
     }
 
     /// Commits a new replica placement.
-    pub async fn set_placement(&self, places: Vec<Vec<u64>>) -> Result<(), ClusterError> {
-        self.commit_control_entry(ControlEntry::Places(places)).await
+    pub async fn set_placement(&self, placement: Vec<Vec<u64>>) -> Result<(), ClusterError> {
+        self.commit_control_entry(ControlEntry::Places(placement)).await
     }
 
     /// Marks node `id` as leaving, so that its replicas move to other nodes.
@@ -112,9 +113,9 @@ impl Cluster {
         !healthy.is_empty() && self.transfer_to_any(&healthy).await.is_ok()
     }
 
-    fn other_voters(&self, is_meant: impl Fn(&MemberInfo) -> bool) -> Vec<u64> {
+    fn other_voters(&self, is_candidate: impl Fn(&MemberInfo) -> bool) -> Vec<u64> {
         let others = self.members().into_iter().filter(|member| member.is_voter && member.id != self.id());
-        others.filter(is_meant).map(|member| member.id).collect()
+        others.filter(is_candidate).map(|member| member.id).collect()
     }
 
     async fn transfer_to_any(&self, candidates: &[u64]) -> Result<(), ClusterError> {
@@ -126,11 +127,12 @@ impl Cluster {
             Ok(next)
         };
         let next = timeout(TRANSFER_TIMEOUT, ready).await.map_err(too_slow)??;
+
         self.applier.time.freeze(2 * self.election_timeout);
         // Wait briefly for a lower time grant to commit. If it does not, the next leader waits for the current grant to
         // expire.
-        let mut shown = self.applier.shown();
-        let _ = timeout(self.election_timeout / 2, shown.wait_for(|_| !self.applier.time.is_lowering())).await;
+        let mut visible = self.applier.visible();
+        let _ = timeout(self.election_timeout / 2, visible.wait_for(|_| !self.applier.time.is_lowering())).await;
 
         let term = self.term();
         self.raft.trigger().transfer_leader(next).await.map_err(|fatal| ClusterError::Stopped(fatal.to_string()))?;
@@ -156,10 +158,12 @@ impl Cluster {
     async fn first_current(&self, candidates: &[u64]) -> Result<u64, ClusterError> {
         // Replicating a new entry also proves that the candidate is reachable. Do not write that entry if the disk is
         // full.
-        let last = match self.log.is_full() {
-            true => self.raft.metrics().borrow_watched().last_log_index.unwrap_or(0),
-            false => self.allocate_member_id().await?,
+        let last = if self.log.is_full() {
+            self.raft.metrics().borrow_watched().last_log_index.unwrap_or(0)
+        } else {
+            self.allocate_member_id().await?
         };
+
         let next = |metrics: &RaftMetrics<Types>| {
             let mut voters = metrics.membership_config.membership().voter_ids();
             voters.find(|id| *id != self.id() && candidates.contains(id) && matched_index(metrics, *id) >= Some(last))

@@ -47,14 +47,16 @@ impl Checksums {
         let Some(view) = engine.view().ok().filter(|view| view.revision().0 == revision) else {
             return debug!(index, "skipped a checkpoint: its revision cannot be read");
         };
+
         let mut state = self.state();
         state.pending = Some((index, view));
         if !std::mem::replace(&mut state.is_scanning, true) {
             state.engine = Some(engine.clone());
-            let (checksums, begun) = (self.clone(), Instant::now());
+            let checksums = self.clone();
+            let started = Instant::now();
             runtime.spawn(async move {
                 let _turn = TURN.lock().await;
-                tokio::task::spawn_blocking(move || checksums.scan(begun)).await
+                tokio::task::spawn_blocking(move || checksums.scan(started)).await
             });
         }
     }
@@ -62,14 +64,16 @@ impl Checksums {
     /// Cancels the checksum scan, because a running scan keeps the data directory locked.
     pub(crate) fn end(&self) {
         let mut state = self.state();
-        (state.is_ending, state.pending, state.engine) = (true, None, None);
+        state.is_ending = true;
+        state.pending = None;
+        state.engine = None;
     }
 
-    fn scan(&self, begun: Instant) {
+    fn scan(&self, started: Instant) {
         let Some(engine) = self.state().engine.take() else { return };
         let throttle = Throttle::begin();
-        let proceeds = || {
-            if begun.elapsed() < THROTTLED_MAX {
+        let should_continue = || {
+            if started.elapsed() < THROTTLED_MAX {
                 throttle.pause()
             } else {
                 std::thread::yield_now()
@@ -77,8 +81,9 @@ impl Checksums {
             let state = self.state();
             !state.is_ending && state.pending.is_none()
         };
+
         while let Some((index, view)) = self.next() {
-            match view.checksum(&engine, &mut engine.worker(), proceeds) {
+            match view.checksum(&engine, &mut engine.worker(), should_continue) {
                 Some(value) => self.state().newest = Some(Checksum { index, value }),
                 None => debug!(index, "abandoned the checksum of a checkpoint"),
             }

@@ -79,7 +79,8 @@ pub(crate) struct LeaderClock {
 impl LeaderClock {
     pub(crate) fn start(grant: Grant, at: Duration, agreed_ms: Option<u64>) -> LeaderClock {
         let start_ms = grant.start_ms(at, agreed_ms);
-        let (wanted, limit_ms) = (Duration::from_millis(start_ms), start_ms.max(grant.until_ms));
+        let wanted = Duration::from_millis(start_ms);
+        let limit_ms = start_ms.max(grant.until_ms);
         LeaderClock { read: at, wanted, limit_ms, frozen_until: None, behind_since: None }
     }
 
@@ -88,11 +89,13 @@ impl LeaderClock {
         let elapsed = at.saturating_sub(std::mem::replace(&mut self.read, at));
         let agreed = agreed_ms.map(Duration::from_millis);
         self.wanted = advanced(self.wanted, elapsed, agreed);
+
         let lag = agreed.unwrap_or_default().saturating_sub(self.wanted);
         self.behind_since = (lag > Duration::from_millis(AGREED_MS)).then(|| self.behind_since.unwrap_or(at));
         if self.behind_since.take_if(|since| at - *since >= AHEAD_FOR || lag > FAR_AHEAD).is_some() {
             self.wanted += lag;
         }
+
         self.frozen_until.take_if(|until| *until <= at);
     }
 
@@ -134,7 +137,8 @@ impl LeaderClock {
 
     /// Stops the clock for at most `duration`.
     pub(crate) fn freeze(&mut self, duration: Duration) {
-        (self.limit_ms, self.frozen_until) = (self.now_ms(), Some(self.read + duration));
+        self.limit_ms = self.now_ms();
+        self.frozen_until = Some(self.read + duration);
     }
 
     fn wanted_ms(&self) -> u64 {

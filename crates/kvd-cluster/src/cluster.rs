@@ -117,7 +117,7 @@ impl Cluster {
 
     /// Returns the unique ID of this member's current leadership period, or `None` on a follower.
     pub fn leadership_id(&self) -> Option<u64> {
-        self.applier.current_leadership().map(|reign| reign.number)
+        self.applier.current_leadership().map(|leadership| leadership.number)
     }
 
     /// Returns whether this partition is idle and healthy, so that it needs no Raft heartbeats.
@@ -137,11 +137,11 @@ impl Cluster {
     /// Waits until a snapshot from the leader has been installed, after which the store must be reopened.
     pub async fn is_replaced(&self) {
         let is_replaced = self.tasks().as_ref().map(|tasks| tasks.is_replaced.clone());
-        let is_so = match is_replaced {
+        let was_replaced = match is_replaced {
             Some(mut is_replaced) => is_replaced.wait_for(|is_replaced| *is_replaced).await.is_ok(),
             None => false,
         };
-        if !is_so {
+        if !was_replaced {
             // The member has shut down.
             pending().await
         }
@@ -149,11 +149,12 @@ impl Cluster {
 
     /// Waits until this member is the leader or a leader replicates to it.
     pub async fn wait_active(&self) {
-        let (mut reigns, mut followed) = (self.applier.watch_leadership(), self.has_followed_leader.subscribe());
+        let mut leaderships = self.applier.watch_leadership();
+        let mut followed = self.has_followed_leader.subscribe();
         // Both senders outlive this call, so neither wait can fail.
         tokio::select! {
-            _ = reigns.wait_for(Option::is_some) => {}
-            _ = followed.wait_for(|is_counted_on| *is_counted_on) => {}
+            _ = leaderships.wait_for(Option::is_some) => {}
+            _ = followed.wait_for(|has_followed| *has_followed) => {}
         }
     }
 
@@ -229,7 +230,7 @@ impl Cluster {
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let last = metrics.last_log_index.unwrap_or(0);
-        let about = |(id, peer): (&u64, &Peer)| MemberInfo {
+        let describe = |(id, peer): (&u64, &Peer)| MemberInfo {
             id: *id,
             address: peer.address.clone(),
             is_leader: metrics.current_leader == Some(*id),
@@ -242,7 +243,7 @@ impl Cluster {
             clock_ahead_ms: self.peers.clocks.ahead_ms(*id),
             has_problem: self.peers.followers.has_problem(*id, self.silence()) || self.has_other_data(*id),
         };
-        membership.nodes().map(about).collect()
+        membership.nodes().map(describe).collect()
     }
 
     /// Subscribes to leader changes.
@@ -255,6 +256,7 @@ impl Cluster {
         let Some(Tasks { proposer, supervisor, is_replaced }) = self.tasks().take() else { return };
         supervisor.abort();
         drop(is_replaced);
+
         self.log.stop_waiting_for_space();
         self.engine.close();
         self.applier.shutdown();
@@ -262,6 +264,7 @@ impl Cluster {
         if proposer.await.is_err_and(|error| error.is_panic()) {
             warn!("the task that proposes entries panicked");
         }
+
         self.leave_raft().await;
         let log = self.log.clone();
         if tokio::task::spawn_blocking(move || log.close()).await.is_err() {

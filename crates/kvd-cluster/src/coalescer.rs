@@ -12,37 +12,38 @@ pub(crate) struct RequestCoalescer(UnboundedSender<oneshot::Sender<Outcome>>);
 
 impl RequestCoalescer {
     /// Spawns the coalescing task on the current runtime. The task exits when the returned handle is dropped.
-    pub(crate) fn start<Asking>(ask: impl Fn() -> Asking + Send + Sync + 'static) -> RequestCoalescer
+    pub(crate) fn start<Response>(send_request: impl Fn() -> Response + Send + Sync + 'static) -> RequestCoalescer
     where
-        Asking: Future<Output = Outcome> + Send + 'static,
+        Response: Future<Output = Outcome> + Send + 'static,
     {
-        let (asked, asking) = unbounded_channel();
-        tokio::spawn(give(ask, asking));
-        RequestCoalescer(asked)
+        let (sender, receiver) = unbounded_channel();
+        tokio::spawn(serve(send_request, receiver));
+        RequestCoalescer(sender)
     }
 
     /// Waits for the result of a request that starts after this call.
     pub(crate) async fn wait(&self) -> Outcome {
-        let (done, given) = oneshot::channel();
+        let (done, outcome) = oneshot::channel();
         let stopped = || ClusterError::Stopped("it no longer sends requests to other members".to_owned());
         self.0.send(done).map_err(|_| stopped())?;
-        given.await.unwrap_or_else(|_| Err(stopped()))
+        outcome.await.unwrap_or_else(|_| Err(stopped()))
     }
 }
 
-async fn give<Asking: Future<Output = Outcome>>(
-    ask: impl Fn() -> Asking,
-    mut asking: UnboundedReceiver<oneshot::Sender<Outcome>>,
+async fn serve<Response: Future<Output = Outcome>>(
+    send_request: impl Fn() -> Response,
+    mut receiver: UnboundedReceiver<oneshot::Sender<Outcome>>,
 ) {
-    while let Some(first) = asking.recv().await {
+    while let Some(first) = receiver.recv().await {
         let mut waiting = vec![first];
-        while let Ok(next) = asking.try_recv() {
+        while let Ok(next) = receiver.try_recv() {
             waiting.push(next);
         }
-        let outcome = ask().await;
-        for one in waiting {
+
+        let outcome = send_request().await;
+        for waiter in waiting {
             // The caller may have stopped waiting.
-            let _ = one.send(outcome.clone());
+            let _ = waiter.send(outcome.clone());
         }
     }
 }

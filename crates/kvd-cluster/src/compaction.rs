@@ -55,7 +55,8 @@ impl Cluster {
     /// Returns the index of the oldest snapshot that another member is downloading or loading.
     fn oldest_upload(&self) -> Option<u64> {
         let matched = self.members().into_iter().map(|member| self.matched(member.id).unwrap_or(0));
-        self.uploads.oldest(matched.min().filter(|_| self.is_leader()))
+        let matched_by_all = matched.min();
+        self.uploads.oldest(if self.is_leader() { matched_by_all } else { None })
     }
 
     /// Returns the last entry of the slowest follower that responds and can catch up from the log.
@@ -80,8 +81,8 @@ impl Cluster {
         self.uploads.cancel_before(index);
 
         let purged = offload(|| self.log.snapshots().purge_through(Revision(index))).map_err(io::Error::other)?;
-        for (file, what) in &purged.damaged {
-            warn!("{file}: {what}; two newer snapshots replace it");
+        for (file, damage) in &purged.damaged {
+            warn!("{file}: {damage}; two newer snapshots replace it");
         }
         debug!(files = purged.removed.len(), index, "purged the log");
         offload(|| self.engine.measure_files()).map_err(io::Error::other)

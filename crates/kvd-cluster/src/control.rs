@@ -223,7 +223,7 @@ pub(crate) fn to_bytes(value: &impl Encode<()>) -> Vec<u8> {
 
 /// Decodes a CBOR value. Fails if the data is malformed or needs a newer version of kvd.
 pub(crate) fn from_bytes<'b, T: Decode<'b, ()>>(bytes: &'b [u8]) -> io::Result<T> {
-    let told = |error| {
+    let invalid_data = |error| {
         io::Error::new(
             io::ErrorKind::InvalidData,
             format!(
@@ -232,7 +232,7 @@ pub(crate) fn from_bytes<'b, T: Decode<'b, ()>>(bytes: &'b [u8]) -> io::Result<T
             ),
         )
     };
-    minicbor::decode(bytes).map_err(told)
+    minicbor::decode(bytes).map_err(invalid_data)
 }
 
 /// Applies a mark, which is a CBOR map from record keys to new values, or to null for a deletion.
@@ -310,10 +310,10 @@ impl Members {
         self.peers.values().map(|peer| peer.address.clone())
     }
 
-    /// Returns whether `some` contains a quorum of every voter set.
-    pub(crate) fn is_quorum(&self, some: &BTreeSet<u64>) -> bool {
-        let has_most = |group: &Vec<u64>| 2 * group.iter().filter(|id| some.contains(id)).count() > group.len();
-        !self.voters.is_empty() && self.voters.iter().all(has_most)
+    /// Returns whether `ids` contains a quorum of every voter set.
+    pub(crate) fn is_quorum(&self, ids: &BTreeSet<u64>) -> bool {
+        let has_majority = |group: &Vec<u64>| 2 * group.iter().filter(|id| ids.contains(id)).count() > group.len();
+        !self.voters.is_empty() && self.voters.iter().all(has_majority)
     }
 
     pub(crate) fn voters_count(&self) -> usize {
@@ -328,43 +328,41 @@ mod tests {
 
     #[test]
     fn batch_header_fits_the_reserved_space() {
-        let most = u64::MAX;
-        let round = ControlEntry::Round(RaftBatch {
-            leadership_id: most,
-            first: most,
-            last: most,
-            now_ms: most,
-            until_ms: most,
-        });
-        assert!(to_bytes(&round).len() <= NOTE_BYTES_MAX);
+        let max = u64::MAX;
+        let batch =
+            ControlEntry::Round(RaftBatch { leadership_id: max, first: max, last: max, now_ms: max, until_ms: max });
+        assert!(to_bytes(&batch).len() <= NOTE_BYTES_MAX);
     }
 
     #[test]
     fn layout_encoding_is_stable_and_rejected_by_older_versions() {
-        let known = ClusterMetadata {
+        let metadata = ClusterMetadata {
             layout: Some(Layout { places: vec![vec![1, 2], vec![2]], leaving: [1].into() }),
             ..ClusterMetadata::default()
         };
         let bytes = b"\xdakvdp\x89\0\0\0\0\x82\x80\xa0\xf6\xa0\0\x82\x82\x82\x01\x02\x81\x02\x81\x01";
-        assert_eq!(known.to_bytes(), &bytes[..]);
-        assert_eq!(ClusterMetadata::from_bytes(bytes).unwrap(), known);
+        assert_eq!(metadata.to_bytes(), &bytes[..]);
+        assert_eq!(ClusterMetadata::from_bytes(bytes).unwrap(), metadata);
         assert!(from_bytes::<ClusterMetadata>(bytes).is_err(), "older versions must fail to decode it");
     }
 
     #[test]
     fn mark_and_record_encodings_are_stable() {
-        let (put, erase) = (b"\xa1\x41k\x41v", b"\xa1\x41k\xf6");
-        let note = ControlEntry::MarkedBatch(
+        let put = b"\xa1\x41k\x41v";
+        let erase = b"\xa1\x41k\xf6";
+        let entry = ControlEntry::MarkedBatch(
             RaftBatch { leadership_id: 1, first: 2, last: 3, now_ms: 4, until_ms: 5 },
             vec![put.to_vec().into()],
         );
-        assert_eq!(to_bytes(&note), b"\x82\x0a\x82\x85\x01\x02\x03\x04\x05\x81\x45\xa1\x41k\x41v");
-        let mut known = ClusterMetadata::default();
-        apply_mark(&mut known.records, put).unwrap();
-        assert_eq!(known.to_bytes(), &b"\x8a\0\0\0\0\x82\x80\xa0\xf6\xa0\0\xf6\xa1\x41k\x41v"[..]);
-        assert_eq!(ClusterMetadata::from_bytes(&known.to_bytes()).unwrap(), known);
-        apply_mark(&mut known.records, erase).unwrap();
-        assert_eq!(known, ClusterMetadata::default());
+        assert_eq!(to_bytes(&entry), b"\x82\x0a\x82\x85\x01\x02\x03\x04\x05\x81\x45\xa1\x41k\x41v");
+
+        let mut metadata = ClusterMetadata::default();
+        apply_mark(&mut metadata.records, put).unwrap();
+        assert_eq!(metadata.to_bytes(), &b"\x8a\0\0\0\0\x82\x80\xa0\xf6\xa0\0\xf6\xa1\x41k\x41v"[..]);
+        assert_eq!(ClusterMetadata::from_bytes(&metadata.to_bytes()).unwrap(), metadata);
+
+        apply_mark(&mut metadata.records, erase).unwrap();
+        assert_eq!(metadata, ClusterMetadata::default());
     }
 
     #[test]
@@ -373,12 +371,15 @@ mod tests {
         let voters = vec![vec![1, 5], vec![5, 9]];
         let members = Members { voters, peers: [1, 5, 9].map(|id| (id, peer(id))).into() };
         assert_eq!(Members::from(&Membership::from(&members)), members);
-        let note = ControlEntry::Members(members);
-        assert_eq!(ControlEntry::of(&note.entry([])).unwrap(), note);
+
+        let entry = ControlEntry::Members(members);
+        assert_eq!(ControlEntry::of(&entry.entry([])).unwrap(), entry);
+
         for is_committed in [false, true] {
-            let ballot = WireVote { term: 3, member: 5, is_committed };
-            assert_eq!(WireVote::from(&Vote::from(ballot)), ballot);
+            let vote = WireVote { term: 3, member: 5, is_committed };
+            assert_eq!(WireVote::from(&Vote::from(vote)), vote);
         }
+
         assert!(
             from_bytes::<ControlEntry>(&[0x82, 0x18, 99, 0x80]).is_err(),
             "an entry type of a later version must be \

@@ -27,26 +27,29 @@ impl LoadedLog {
         last: Revision,
         bytes_max: usize,
     ) -> Result<LoadedLog, Error> {
-        let (mut kept, purged) = (LoadedLog::default(), purged.map_or(0, |purged| purged.index));
+        let mut loaded = LoadedLog::default();
+        let purged = purged.map_or(0, |purged| purged.index);
         if last.0 <= purged {
-            return Ok(kept);
+            return Ok(loaded);
         }
+
         entries_between(disk, Revision(purged), last, &mut |entry| {
             let at = LogPosition { term: entry.term.into(), index: entry.index.0 };
-            match kept.ends.last_mut().filter(|end| end.term == at.term) {
+            match loaded.ends.last_mut().filter(|end| end.term == at.term) {
                 Some(end) => *end = at,
-                None => kept.ends.push(at),
+                None => loaded.ends.push(at),
             }
-            kept.newest_bytes += entry.encoded.memory_bytes();
-            kept.newest.push_back(entry);
-            while kept.newest_bytes > bytes_max
-                && let Some(oldest) = kept.newest.pop_front()
+
+            loaded.newest_bytes += entry.encoded.memory_bytes();
+            loaded.newest.push_back(entry);
+            while loaded.newest_bytes > bytes_max
+                && let Some(oldest) = loaded.newest.pop_front()
             {
-                kept.newest_bytes -= oldest.encoded.memory_bytes();
+                loaded.newest_bytes -= oldest.encoded.memory_bytes();
             }
             Ok(())
         })?;
-        Ok(kept)
+        Ok(loaded)
     }
 }
 
@@ -77,7 +80,9 @@ impl DiskReader {
         if ahead.front().is_none_or(|entry| entry.index.0 != start) {
             *ahead = self.read_disk(start, kept_from, ahead_bytes)?;
         }
-        let (mut found, mut bytes) = (Vec::new(), 0);
+
+        let mut found = Vec::new();
+        let mut bytes = 0;
         while let Some(next) = ahead.front().filter(|entry| entry.index.0 < end) {
             bytes += next.encoded.size().bytes();
             if !found.is_empty() && bytes > bytes_max {
@@ -89,7 +94,8 @@ impl DiskReader {
     }
 
     fn read_disk(&self, start: u64, end: u64, ahead_bytes: usize) -> io::Result<VecDeque<LogEntry>> {
-        let (mut found, mut bytes) = (VecDeque::new(), 0);
+        let mut found = VecDeque::new();
+        let mut bytes = 0;
         let read = entries_between(&*self.disk, Revision(start - 1), Revision(end - 1), &mut |entry| {
             bytes += entry.encoded.size().bytes();
             if !found.is_empty() && bytes > ahead_bytes {
@@ -98,6 +104,7 @@ impl DiskReader {
             found.push_back(entry);
             Ok(())
         });
+
         match read {
             Err(Error::Closed) if !found.is_empty() => {}
             read => read.map_err(io::Error::other)?,

@@ -27,12 +27,14 @@ pub(crate) fn check_term_end(committed: LogPosition, end: LogPosition) -> Result
 
 /// Checks that the newest leadership in this member's log matches the newest leadership known to a new leader. An older
 /// leadership on the leader's side is not a conflict, because the leader may not have applied all entries yet.
-pub(crate) fn check_opening(own: Option<LeadershipStart>, leaders: Option<LeadershipStart>) -> Result<(), Halt> {
-    match own.zip(leaders) {
-        Some((own, leaders)) if leaders.index >= own.index && leaders != own => Err(Halt::Diverged(format!(
-            "its log entries from index {} onward were written by a leader other than the cluster's leader",
-            own.index
-        ))),
+pub(crate) fn check_opening(local: Option<LeadershipStart>, on_leader: Option<LeadershipStart>) -> Result<(), Halt> {
+    match local.zip(on_leader) {
+        Some((local, on_leader)) if on_leader.index >= local.index && on_leader != local => {
+            Err(Halt::Diverged(format!(
+                "its log entries from index {} onward were written by a leader other than the cluster's leader",
+                local.index
+            )))
+        }
         _ => Ok(()),
     }
 }
@@ -64,6 +66,7 @@ mod tests {
         ] {
             assert_eq!(check_entry(at(3, 20), entry).is_ok(), fits, "{entry:?}");
         }
+
         assert!(check_term_end(at(3, 20), at(3, 19)).is_err());
         assert_eq!(check_term_end(at(3, 20), at(3, 20)), Ok(()));
     }

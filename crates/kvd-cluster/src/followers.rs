@@ -50,7 +50,9 @@ impl Follower {
     /// Records an accepted node heartbeat, which also confirms the follower's last status.
     pub(crate) fn note_node_heartbeat(&mut self, sent: Instant) {
         self.accepted_node_heartbeat = Some(sent);
-        self.status.iter_mut().for_each(|(received, _)| *received = sent.max(*received));
+        if let Some((received, _)) = &mut self.status {
+            *received = sent.max(*received);
+        }
     }
 
     /// Whether the follower's promise not to vote against the leader of `term` still holds.
@@ -80,7 +82,10 @@ impl Followers {
 
     /// Clears all lost-log flags, because another member is now the leader and may have caught those followers up.
     pub(crate) fn defer_to_leader(&self) {
-        self.by_id.lock().unwrap_or_else(PoisonError::into_inner).values_mut().for_each(|one| one.has_lost_log = false);
+        let mut by_id = self.by_id.lock().unwrap_or_else(PoisonError::into_inner);
+        for follower in by_id.values_mut() {
+            follower.has_lost_log = false;
+        }
     }
 
     /// Whether a follower has lost entries, or has reported a problem within the last `recent`.

@@ -72,16 +72,16 @@ pub enum Obstacle {
 /// The state that an empty node keeps between rounds of probes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Survey {
-    own: Probe,
+    local: Probe,
     /// The process IDs of the previous round, if all nodes were empty in it.
     all_empty: Option<Vec<u64>>,
     has_seen_data: bool,
 }
 
 impl Survey {
-    /// `own` is the answer that this node gives to probes.
-    pub fn new(own: Probe) -> Survey {
-        Survey { own, all_empty: None, has_seen_data: false }
+    /// `local` is the answer that this node gives to probes.
+    pub fn new(local: Probe) -> Survey {
+        Survey { local, all_empty: None, has_seen_data: false }
     }
 
     /// Notes that a member of a cluster has connected to this node.
@@ -92,30 +92,36 @@ impl Survey {
     /// Decides on the answers of one round, which must have started after the previous round ended.
     pub fn step(&mut self, answers: &[Option<Probe>]) -> FormationStep {
         let previous = self.all_empty.take();
-        let own = answers.iter().position(|answer| answer.as_ref().is_some_and(|one| one.process == self.own.process));
+        let position =
+            answers.iter().position(|answer| answer.as_ref().is_some_and(|probe| probe.process == self.local.process));
         let any = |state: NodeState| answers.iter().flatten().any(|answer| answer.state == state);
-        let (is_formed, is_forming) = (any(NodeState::Formed), any(NodeState::Forming));
+        let is_formed = any(NodeState::Formed);
+        let is_forming = any(NodeState::Forming);
         self.has_seen_data |= is_formed || is_forming;
-        if let Some(own) = own.filter(|_| is_formed || is_forming) {
-            return FormationStep::Join { own, is_formed };
+        if let Some(position) = position
+            && (is_formed || is_forming)
+        {
+            return FormationStep::Join { own: position, is_formed };
         }
+
         let silent: Vec<usize> = (0..answers.len()).filter(|at| answers[*at].is_none()).collect();
         let processes: Vec<u64> = answers.iter().flatten().map(|answer| answer.process).collect();
         let other_settings = answers.iter().enumerate().find_map(|(at, answer)| match &answer.as_ref()?.state {
-            state @ NodeState::Empty(settings) if *state != self.own.state => Some((at, settings.clone())),
+            state @ NodeState::Empty(settings) if *state != self.local.state => Some((at, settings.clone())),
             _ => None,
         });
+
         FormationStep::Wait(if let Some((at, settings)) = other_settings {
             Obstacle::OtherSettings(at, settings)
         } else if !silent.is_empty() {
             Obstacle::Silent(silent)
-        } else if own.is_none() {
+        } else if position.is_none() {
             Obstacle::NotListed
         } else if BTreeSet::from_iter(&processes).len() < processes.len() {
             Obstacle::SameProcess
         } else if self.has_seen_data {
             Obstacle::DataVanished
-        } else if own == Some(0) && previous.as_ref() == Some(&processes) {
+        } else if position == Some(0) && previous.as_ref() == Some(&processes) {
             return FormationStep::Create;
         } else {
             self.all_empty = Some(processes);

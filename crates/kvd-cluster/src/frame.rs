@@ -62,7 +62,8 @@ pub async fn receive(mut stream: impl AsyncRead + Unpin, bytes_max: u32) -> io::
 
 /// Receives a frame from an authenticated peer, and returns its call ID and body.
 pub(crate) async fn receive_with_id(mut stream: impl AsyncRead + Unpin) -> io::Result<(u64, Vec<u8>)> {
-    let (len, id) = (stream.read_u32_le().await?, stream.read_u64_le().await?);
+    let len = stream.read_u32_le().await?;
+    let id = stream.read_u64_le().await?;
     Ok((id, read_body(stream, len).await?))
 }
 
@@ -96,12 +97,14 @@ mod tests {
     #[tokio::test]
     async fn frames_without_an_id_are_length_prefixed_and_limited() {
         for len in [0, 2, BUFFER_BYTES as u32 - 1, 100_000] {
-            let (body, mut frame) = (vec![7; len as usize], Vec::new());
+            let body = vec![7; len as usize];
+            let mut frame = Vec::new();
             send(&mut frame, &body).await.unwrap();
             assert_eq!(frame, [&len.to_le_bytes()[..], &body].concat());
             assert_eq!(receive(&frame[..], len).await.unwrap(), body);
             assert_eq!(receive(&frame[..frame.len() - 1], len).await.unwrap_err().kind(), ErrorKind::UnexpectedEof);
         }
+
         assert_eq!(receive(&[2, 0, 0, 0, 7, 7][..], 1).await.unwrap_err().kind(), ErrorKind::InvalidData);
     }
 }

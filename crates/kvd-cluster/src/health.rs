@@ -53,12 +53,17 @@ impl Cluster {
             }
             None => {}
         }
-        let fatal = || self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string);
+
         // Raft also ends with an error when a member shuts down to load the leader's snapshot.
-        if let Some(failure) = self.log.failure().or_else(|| fatal().filter(|_| self.tasks().is_some())) {
+        let fatal = || {
+            let error = self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string)?;
+            self.tasks().is_some().then_some(error)
+        };
+        if let Some(failure) = self.log.failure().or_else(fatal) {
             let detail = format!("the member's log has failed: {failure}. Fix the cause and restart the member");
             return Some(problem("log-failed", detail));
         }
+
         if self.log.is_full() {
             return Some(problem("disk-full", "the member's disk is full. It resumes when space is freed"));
         }
@@ -87,10 +92,15 @@ impl Cluster {
 
     /// Returns the group's health, or `None` if this member is not the leader.
     pub fn health(&self) -> Option<Health> {
-        let (reign, members, own) = (self.applier.current_leadership()?, self.members(), self.status());
-        let status = |id| if id == self.id() { Some(own.clone()) } else { self.status_of(id) };
-        let statuses: BTreeMap<_, _> = members.iter().filter_map(|about| Some((about.id, status(about.id)?))).collect();
-        let (mut health, diverged) = (Health::default(), self.diverged_members(&statuses));
+        let leadership = self.applier.current_leadership()?;
+        let members = self.members();
+        let local_status = self.status();
+        let status = |id| if id == self.id() { Some(local_status.clone()) } else { self.status_of(id) };
+        let statuses: BTreeMap<_, _> =
+            members.iter().filter_map(|member| Some((member.id, status(member.id)?))).collect();
+
+        let mut health = Health::default();
+        let diverged = self.diverged_members(&statuses);
         for member in &members {
             let status = statuses.get(&member.id);
             let differs = || {
@@ -100,14 +110,18 @@ impl Cluster {
                 );
                 diverged.contains(&member.id).then(|| problem("diverged", detail))
             };
-            let found = status.and_then(|status| status.problem.clone()).or_else(differs);
-            let found = found.or_else(|| self.replication_problem(member, reign));
+            let reported = status.and_then(|status| status.problem.clone());
+            let member_problem = reported.or_else(differs).or_else(|| self.replication_problem(member, leadership));
             health.voters += u32::from(member.is_voter);
-            health.current += u32::from(member.is_voter && found.is_none());
-            let settings = status.and_then(|status| settings_problem(&own.settings, &status.settings));
-            health.alarms.extend(found.into_iter().chain(settings).map(|found| alarm(member, found)));
+            health.current += u32::from(member.is_voter && member_problem.is_none());
+
+            let settings = status.and_then(|status| settings_problem(&local_status.settings, &status.settings));
+            health.alarms.extend(member_problem.into_iter().chain(settings).map(|problem| alarm(member, problem)));
         }
-        if let Some(leader) = members.iter().find(|member| member.id == self.id()).filter(|_| self.is_joint()) {
+
+        if let Some(leader) = members.iter().find(|member| member.id == self.id())
+            && self.is_joint()
+        {
             let detail = "a membership change is in progress. Until it ends, writes need a quorum of both the old and the new \
                           voters";
             health.alarms.push(alarm(leader, problem("membership-change", detail)));
@@ -116,21 +130,23 @@ impl Cluster {
         Some(health)
     }
 
-    fn replication_problem(&self, member: &MemberInfo, reign: Leadership) -> Option<Problem> {
+    fn replication_problem(&self, member: &MemberInfo, leadership: Leadership) -> Option<Problem> {
         if member.id == self.id() {
             return None;
         }
+
         // Relaxed: the index guards no other data.
-        let expected = self.expected_index.load(Ordering::Relaxed).max(reign.number);
+        let expected = self.expected_index.load(Ordering::Relaxed).max(leadership.number);
         let is_behind = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
             matched_index(&metrics, member.id) < Some(expected).max(metrics.purged.map(|purged| purged.index()))
         };
         let is_absent = self.peers.followers.with(member.id, |follower| follower.is_absent);
+
         Some(if self.peers.followers.has_lost_log(member.id) {
             lost_log()
-        } else if is_absent || member.last_contact.unwrap_or_else(|| reign.began.elapsed()) >= self.silence() {
+        } else if is_absent || member.last_contact.unwrap_or_else(|| leadership.began.elapsed()) >= self.silence() {
             problem("unreachable", "the member does not respond to the leader. Check its process and the network")
         } else if !member.is_voter {
             problem("joining", "the member is catching up, and does not vote yet")
@@ -150,17 +166,21 @@ impl Cluster {
     /// the leader's checksum counts as correct.
     fn diverged_members(&self, statuses: &BTreeMap<u64, Status>) -> BTreeSet<u64> {
         let mut diverged = self.diverged.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(own) = statuses.get(&self.id()).and_then(|status| status.checksum) {
+        if let Some(local) = statuses.get(&self.id()).and_then(|status| status.checksum) {
             let checksums = statuses.iter().filter_map(|(id, status)| Some((*id, status.checksum?)));
-            let comparable: Vec<_> = checksums.filter(|(_, checksum)| checksum.index == own.index).collect();
+            let comparable: Vec<_> = checksums.filter(|(_, checksum)| checksum.index == local.index).collect();
             let count = |value| comparable.iter().filter(|(_, checksum)| checksum.value == value).count();
             let values = comparable.iter().map(|(_, checksum)| checksum.value);
-            let common = values.max_by_key(|value| (count(*value), *value == own.value));
-            for (id, checksum) in comparable.iter().filter(|_| comparable.len() > 1) {
-                match Some(checksum.value) == common {
-                    true => diverged.remove(id),
-                    false => diverged.insert(*id),
-                };
+            let common = values.max_by_key(|value| (count(*value), *value == local.value));
+
+            if comparable.len() > 1 {
+                for (id, checksum) in &comparable {
+                    if Some(checksum.value) == common {
+                        diverged.remove(id);
+                    } else {
+                        diverged.insert(*id);
+                    }
+                }
             }
         }
         diverged.clone()

@@ -26,9 +26,11 @@ impl Cluster {
     /// report it.
     pub async fn health_from_leader(&self) -> Result<Health, HealthUnknown> {
         let is_follower = matches!(*self.watch_leader().borrow(), Leader::Remote(_));
-        let Some((id, leader)) = self.leader().filter(|_| is_follower) else {
-            return self.health().ok_or(HealthUnknown::NoLeader);
+        let (id, leader) = match self.leader() {
+            Some(leader) if is_follower => leader,
+            _ => return self.health().ok_or(HealthUnknown::NoLeader),
         };
+
         match self.peers.request((id, &leader), Kind::Health, &PeerRequest::Health, TIMEOUT).await {
             Ok(ResponseBody::Health(health)) => health.ok_or(HealthUnknown::NoLeader),
             Ok(_) => Err(HealthUnknown::OldLeader),

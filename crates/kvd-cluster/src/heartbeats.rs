@@ -147,9 +147,10 @@ impl Heartbeats {
     /// applies the same rule to Raft heartbeats.
     pub(crate) fn has_quiescent_leader(&self) -> bool {
         let is_leader = self.raft.server_metrics().borrow_watched().state.is_leader();
-        match is_leader {
-            true => self.node_quorum_within(self.lease),
-            false => self.state().followed.is_some_and(|followed| followed.elapsed() < self.lease),
+        if is_leader {
+            self.node_quorum_within(self.lease)
+        } else {
+            self.state().followed.is_some_and(|followed| followed.elapsed() < self.lease)
         }
     }
 }

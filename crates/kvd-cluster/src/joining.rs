@@ -40,28 +40,32 @@ pub(crate) const NOT_LISTED: &str = "is not in the leader's cluster.nodes: add i
 /// Fails with [`NotConnected`](io::ErrorKind::NotConnected) if the cluster did not respond, in which case a retry may
 /// succeed. Any other kind is an error of the local disk.
 pub async fn join(
-    carrier: Arc<dyn Transport>,
+    transport: Arc<dyn Transport>,
     members: &[String],
     disk: &Arc<dyn Disk>,
     options: Options,
     now_ms: u64,
     after_part: impl Fn(),
 ) -> io::Result<bool> {
-    let peers = Peers::new(carrier);
-    let (leader, answered) = ask_leader(&peers, members, &PeerRequest::AllocateId).await?;
-    let ResponseBody::Named(named) = answered else { return Err(answered.into_error()) };
-    let options = Options { epoch: Epoch(named.epoch), ..options };
-    let log = bootstrap::join(disk, options, named.id, now_ms).map_err(io::Error::other)?;
+    let peers = Peers::new(transport);
+    let (leader, response) = ask_leader(&peers, members, &PeerRequest::AllocateId).await?;
+    let ResponseBody::Named(allocated) = response else { return Err(response.into_error()) };
+
+    let options = Options { epoch: Epoch(allocated.epoch), ..options };
+    let log = bootstrap::join(disk, options, allocated.id, now_ms).map_err(io::Error::other)?;
+
     let downloaded = async {
         let first = first_part(&peers, (ANY_MEMBER, &leader)).await?;
         let at = first.at;
         Ok((download(&peers, (ANY_MEMBER, &leader), first, &log.snapshots(), after_part).await?, at))
     };
-    let (arriving, at) =
+    let (incoming, at) =
         downloaded.await.map_err(|error: io::Error| not_joined(format!("{}: {error}", leader.address)))?;
+
     let snapshots = log.snapshots();
     log.close(now_ms).map_err(io::Error::other)?;
-    arriving.finish(Revision(at.index)).map_err(io::Error::other)?;
+    incoming.finish(Revision(at.index)).map_err(io::Error::other)?;
+
     let snapshot = snapshots.newest().map_err(io::Error::other)?;
     let Some(shared) = snapshot.as_ref().and_then(Snapshot::shared) else { return Ok(false) };
     Ok(ClusterMetadata::from_bytes(&shared.note)?.layout.is_some())
@@ -72,17 +76,19 @@ pub async fn join(
 pub(crate) async fn ask_leader(
     peers: &Peers,
     members: &[String],
-    question: &PeerRequest,
+    request: &PeerRequest,
 ) -> io::Result<(Peer, ResponseBody)> {
-    let (mut until, mut has_warned) = (Instant::now() + RETRY_TIMEOUT, false);
+    let mut until = Instant::now() + RETRY_TIMEOUT;
+    let mut has_warned = false;
     loop {
         let mut failures = Vec::new();
         for address in members {
-            match request_via(peers, address, question).await {
-                Ok(answered) => return Ok(answered),
+            match request_via(peers, address, request).await {
+                Ok(response) => return Ok(response),
                 Err(error) => failures.push(format!("{address}: {error}")),
             }
         }
+
         if failures.iter().any(|failure| failure.contains(CATCHING_UP)) {
             until = Instant::now() + RETRY_TIMEOUT;
         }
@@ -90,6 +96,7 @@ pub(crate) async fn ask_leader(
             warn!("cannot join the cluster yet: {failure}");
             has_warned = true;
         }
+
         if members.is_empty() {
             return Err(not_joined("no other member is known".to_owned()));
         }
@@ -104,13 +111,13 @@ fn not_joined(reason: String) -> io::Error {
     io::Error::new(io::ErrorKind::NotConnected, reason)
 }
 
-async fn request_via(peers: &Peers, address: &str, question: &PeerRequest) -> io::Result<(Peer, ResponseBody)> {
+async fn request_via(peers: &Peers, address: &str, request: &PeerRequest) -> io::Result<(Peer, ResponseBody)> {
     let mut peer = Peer { address: address.to_owned() };
     for _ in 0..HOPS_MAX {
-        match peers.request((ANY_MEMBER, &peer), Kind::Change, question, REQUEST_TIMEOUT).await? {
+        match peers.request((ANY_MEMBER, &peer), Kind::Change, request, REQUEST_TIMEOUT).await? {
             ResponseBody::Redirect(leader) => peer = leader,
-            ResponseBody::Refused(why) => return Err(io::Error::other(why)),
-            answered => return Ok((peer, answered)),
+            ResponseBody::Refused(reason) => return Err(io::Error::other(reason)),
+            response => return Ok((peer, response)),
         }
     }
     Err(io::Error::other("the members disagree about which one is the leader"))

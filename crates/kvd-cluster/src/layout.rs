@@ -34,29 +34,35 @@ impl Layout {
         if nodes.is_empty() {
             return places;
         }
+
         let zone_count =
-            |place: &[u64]| place.iter().map(|node| zones.get(node).ok_or(node)).collect::<BTreeSet<_>>().len();
-        let with = |place: &[u64], node: u64| [place, &[node]].concat();
+            |replicas: &[u64]| replicas.iter().map(|node| zones.get(node).ok_or(node)).collect::<BTreeSet<_>>().len();
+        let with = |replicas: &[u64], node: u64| [replicas, &[node]].concat();
         let zones_wanted = zone_count(&Vec::from_iter(nodes.iter().copied())).min(REPLICAS);
-        for place in &mut places {
-            place.retain(|node| nodes.contains(node));
+
+        for replicas in &mut places {
+            replicas.retain(|node| nodes.contains(node));
             // Make room for the missing zones, at the cost of replicas that share a zone.
-            while place.len() - zone_count(place) > REPLICAS - zones_wanted {
-                let repeated = (1..place.len()).rfind(|at| zone_count(&place[..=*at]) == zone_count(&place[..*at]));
-                place.remove(repeated.expect("two replicas share a zone"));
+            while replicas.len() - zone_count(replicas) > REPLICAS - zones_wanted {
+                let repeated =
+                    (1..replicas.len()).rfind(|at| zone_count(&replicas[..=*at]) == zone_count(&replicas[..*at]));
+                replicas.remove(repeated.expect("two replicas share a zone"));
             }
         }
-        let mut held = count(nodes, places.iter().flatten());
-        for place in &mut places {
-            while place.len() < REPLICAS.min(nodes.len()) {
-                let free = held.iter_mut().filter(|(node, _)| !place.contains(node));
-                let best = free.min_by_key(|(node, count)| (Reverse(zone_count(&with(place, **node))), **count));
+
+        // Fill each partition up, preferring a new zone and then the emptiest node.
+        let mut replica_counts = count(nodes, places.iter().flatten());
+        for replicas in &mut places {
+            while replicas.len() < REPLICAS.min(nodes.len()) {
+                let free = replica_counts.iter_mut().filter(|(node, _)| !replicas.contains(node));
+                let best = free.min_by_key(|(node, count)| (Reverse(zone_count(&with(replicas, **node))), **count));
                 let (node, count) = best.expect("some node does not hold this partition yet");
-                place.push(*node);
+                replicas.push(*node);
                 *count += 1;
             }
         }
-        while self.move_replica(&mut places, nodes, |place| zone_count(place) >= zones_wanted) {}
+
+        while self.move_replica(&mut places, nodes, |replicas| zone_count(replicas) >= zones_wanted) {}
         while move_lead(&mut places, nodes) {}
         places
     }
@@ -64,8 +70,10 @@ impl Layout {
     /// Returns the placement with `successor` substituted for its `predecessors`, or `None` if nothing changes.
     pub(crate) fn inherited(&self, predecessors: &BTreeSet<u64>, successor: u64) -> Option<Vec<Vec<u64>>> {
         let mut places = self.places.clone();
-        for place in places.iter_mut().filter(|place| !place.contains(&successor)) {
-            place.iter_mut().filter(|node| predecessors.contains(node)).take(1).for_each(|node| *node = successor);
+        for replicas in places.iter_mut().filter(|replicas| !replicas.contains(&successor)) {
+            if let Some(node) = replicas.iter_mut().find(|node| predecessors.contains(node)) {
+                *node = successor;
+            }
         }
         (places != self.places).then_some(places)
     }
@@ -78,22 +86,25 @@ impl Layout {
         nodes: &BTreeSet<u64>,
         is_allowed: impl Fn(&[u64]) -> bool,
     ) -> bool {
-        let held = count(nodes, places.iter().flatten());
+        let replica_counts = count(nodes, places.iter().flatten());
         let mut by_count = Vec::from_iter(nodes.iter().copied());
-        by_count.sort_by_key(|node| held[node]);
+        by_count.sort_by_key(|node| replica_counts[node]);
+
         let pairs = by_count.iter().rev().flat_map(|from| by_count.iter().map(move |to| (*from, *to)));
-        for (from, to) in pairs.filter(|(from, to)| held[from] > held[to] + 1) {
-            let moved = |place: &[u64]| Vec::from_iter(place.iter().map(|node| if *node == from { to } else { *node }));
-            let can_move = |place: &[u64]| place.contains(&from) && !place.contains(&to) && is_allowed(&moved(place));
+        for (from, to) in pairs.filter(|(from, to)| replica_counts[from] > replica_counts[to] + 1) {
+            let moved =
+                |replicas: &[u64]| Vec::from_iter(replicas.iter().map(|node| if *node == from { to } else { *node }));
+            let can_move =
+                |replicas: &[u64]| replicas.contains(&from) && !replicas.contains(&to) && is_allowed(&moved(replicas));
             // Prefer a replica that has not been copied yet, which is free to move, and then the partition with the fewest
             // changes.
-            let cost = |(place, before): &(&mut Vec<u64>, &Vec<u64>)| {
-                (before.contains(&from), place.iter().filter(|node| !before.contains(node)).count())
+            let cost = |(replicas, before): &(&mut Vec<u64>, &Vec<u64>)| {
+                (before.contains(&from), replicas.iter().filter(|node| !before.contains(node)).count())
             };
-            if let Some((place, _)) =
-                places.iter_mut().zip(&self.places).filter(|(place, _)| can_move(place)).min_by_key(cost)
+            if let Some((replicas, _)) =
+                places.iter_mut().zip(&self.places).filter(|(replicas, _)| can_move(replicas)).min_by_key(cost)
             {
-                *place = moved(place);
+                *replicas = moved(replicas);
                 return true;
             }
         }
@@ -104,26 +115,28 @@ impl Layout {
 /// Moves one leadership between two nodes whose leader counts differ by at least two, possibly along a chain of nodes
 /// (an augmenting path). Returns false if there is no such move.
 fn move_lead(places: &mut [Vec<u64>], nodes: &BTreeSet<u64>) -> bool {
-    let led = count(nodes, places.iter().map(|place| &place[0]));
+    let leader_counts = count(nodes, places.iter().map(|replicas| &replicas[0]));
     for from in nodes {
         // Maps each visited node to the partition through which the search reached it.
-        let (mut reached, mut next) = (BTreeMap::new(), vec![*from]);
+        let mut reached = BTreeMap::new();
+        let mut next = vec![*from];
         while let Some(node) = next.pop() {
-            if led[from] > led[&node] + 1 {
+            if leader_counts[from] > leader_counts[&node] + 1 {
                 let mut node = node;
                 while node != *from {
-                    let place: &mut Vec<u64> = &mut places[reached[&node]];
-                    let at = place.iter().position(|other| *other == node).expect(
+                    let replicas: &mut Vec<u64> = &mut places[reached[&node]];
+                    let at = replicas.iter().position(|other| *other == node).expect(
                         "the search reached the node \
                          through this partition",
                     );
-                    place.swap(0, at);
-                    node = place[at];
+                    replicas.swap(0, at);
+                    node = replicas[at];
                 }
                 return true;
             }
-            for (partition, place) in places.iter().enumerate().filter(|(_, place)| place[0] == node) {
-                for other in place.iter().filter(|other| *other != from) {
+
+            for (partition, replicas) in places.iter().enumerate().filter(|(_, replicas)| replicas[0] == node) {
+                for other in replicas.iter().filter(|other| *other != from) {
                     reached.entry(*other).or_insert_with(|| {
                         next.push(*other);
                         partition
@@ -135,10 +148,12 @@ fn move_lead(places: &mut [Vec<u64>], nodes: &BTreeSet<u64>) -> bool {
     false
 }
 
-/// Counts the occurrences of each node in `named`.
-fn count<'a>(nodes: &BTreeSet<u64>, named: impl Iterator<Item = &'a u64>) -> BTreeMap<u64, usize> {
+/// Counts the occurrences of each node in `occurrences`.
+fn count<'a>(nodes: &BTreeSet<u64>, occurrences: impl Iterator<Item = &'a u64>) -> BTreeMap<u64, usize> {
     let mut counts: BTreeMap<u64, usize> = nodes.iter().map(|node| (*node, 0)).collect();
-    named.for_each(|node| *counts.entry(*node).or_default() += 1);
+    for node in occurrences {
+        *counts.entry(*node).or_default() += 1;
+    }
     counts
 }
 
@@ -153,14 +168,16 @@ mod tests {
     /// Rebalances the layout and returns the number of replicas that must be copied.
     fn change(layout: &mut Layout, nodes: &BTreeSet<u64>) -> usize {
         let places = layout.balanced(nodes, &BTreeMap::new());
-        for place in &places {
+        for replicas in &places {
             assert_eq!(
-                place.iter().filter(|node| nodes.contains(node)).collect::<BTreeSet<_>>().len(),
+                replicas.iter().filter(|node| nodes.contains(node)).collect::<BTreeSet<_>>().len(),
                 nodes.len().min(3)
             );
         }
+
         assert!(spread(&count(nodes, places.iter().flatten())) <= 1, "{places:?}");
-        assert!(spread(&count(nodes, places.iter().map(|place| &place[0]))) <= 1, "{places:?}");
+        assert!(spread(&count(nodes, places.iter().map(|replicas| &replicas[0]))) <= 1, "{places:?}");
+
         let pairs = places.iter().zip(&layout.places);
         let copied = pairs.map(|(now, before)| now.iter().filter(|node| !before.contains(node)).count()).sum();
         layout.places = places;
@@ -172,23 +189,30 @@ mod tests {
     fn each_partition_gets_as_many_zones_as_possible() {
         for names in ["aabbcc", "aabbc", "aaaabc", "aabb", "aaab", "aaaa", "abcdab"] {
             let zones: BTreeMap<u64, String> = (1..).zip(names.chars().map(String::from)).collect();
-            let (nodes, mut layout) = (zones.keys().copied().collect(), Layout::first(Partitions::new(64).unwrap(), 1));
+            let nodes = zones.keys().copied().collect();
+            let mut layout = Layout::first(Partitions::new(64).unwrap(), 1);
             // The nodes report their zones after they have joined.
             change(&mut layout, &nodes);
             layout.places = layout.balanced(&nodes, &zones);
+
             let wanted = BTreeSet::from_iter(names.chars()).len().min(3);
-            for place in &layout.places {
-                assert_eq!(BTreeSet::from_iter(place).len(), 3, "{names}: {place:?}");
+            for replicas in &layout.places {
+                assert_eq!(BTreeSet::from_iter(replicas).len(), 3, "{names}: {replicas:?}");
                 assert_eq!(
-                    BTreeSet::from_iter(place.iter().map(|node| &zones[node])).len(),
+                    BTreeSet::from_iter(replicas.iter().map(|node| &zones[node])).len(),
                     wanted,
-                    "{names}: {place:?}"
+                    "{names}: {replicas:?}"
                 );
             }
-            let held = count(&nodes, layout.places.iter().flatten());
-            for (one, other) in nodes.iter().flat_map(|one| nodes.iter().map(move |other| (one, other))) {
-                assert!(zones[one] != zones[other] || held[one] <= held[other] + 1, "{names}: {held:?}");
+
+            let replica_counts = count(&nodes, layout.places.iter().flatten());
+            for (node, other) in nodes.iter().flat_map(|node| nodes.iter().map(move |other| (node, other))) {
+                assert!(
+                    zones[node] != zones[other] || replica_counts[node] <= replica_counts[other] + 1,
+                    "{names}: {replica_counts:?}"
+                );
             }
+
             assert_eq!(layout.balanced(&nodes, &zones), layout.places, "rebalancing again changes nothing");
         }
     }
@@ -198,15 +222,25 @@ mod tests {
         for partitions in [2, 5, 12, 64] {
             let mut layout = Layout::first(Partitions::new(partitions).unwrap(), 1);
             let mut nodes = BTreeSet::from([1]);
-            let held = |layout: &Layout, node: u64| layout.places.iter().filter(|place| place.contains(&node)).count();
+            let replicas_on =
+                |layout: &Layout, node: u64| layout.places.iter().filter(|replicas| replicas.contains(&node)).count();
+
             for node in 2..=30 {
                 nodes.insert(node);
-                assert_eq!(change(&mut layout, &nodes), held(&layout, node), "only the new node receives replicas");
+                assert_eq!(
+                    change(&mut layout, &nodes),
+                    replicas_on(&layout, node),
+                    "only the new node receives replicas"
+                );
             }
+
             for node in (1..30).map(|turn| turn * 7 % 30 + 1) {
                 nodes.remove(&node);
-                let had = held(&layout, node);
-                assert!(change(&mut layout, &nodes) <= had + had.div_ceil(2), "{partitions} partitions, {nodes:?}");
+                let replicas_before = replicas_on(&layout, node);
+                assert!(
+                    change(&mut layout, &nodes) <= replicas_before + replicas_before.div_ceil(2),
+                    "{partitions} partitions, {nodes:?}"
+                );
             }
         }
     }

@@ -36,7 +36,7 @@ impl Levels {
 
     /// Returns the `members` that have reported a level below `level`.
     fn below(&self, members: impl Iterator<Item = u64>, level: u32) -> Vec<u64> {
-        members.filter(|member| self.of(*member).is_some_and(|its| its < level)).collect()
+        members.filter(|member| self.of(*member).is_some_and(|reported| reported < level)).collect()
     }
 
     /// Returns the highest level that all `members` support, or 0 if any of them has not reported one.
@@ -49,58 +49,63 @@ impl Levels {
 /// While this member is the leader, raises the cluster's feature level whenever all members support a higher one. Runs
 /// until shutdown. `limit` is the level of the node group, if this cluster is a partition.
 pub(crate) async fn agree(
-    helm: Arc<LogApplier>,
+    applier: Arc<LogApplier>,
     raft: Raft,
     heartbeats: Arc<Heartbeats>,
     levels: Arc<Levels>,
-    own: u64,
+    local_id: u64,
     limit: Option<watch::Receiver<u32>>,
 ) {
     let unlimited = watch::Sender::new(LEVEL);
     let mut limit = limit.unwrap_or_else(|| unlimited.subscribe());
-    let (mut reigns, mut said) = (helm.watch_leadership(), levels.0.subscribe());
-    let mut told = Vec::new();
+    let mut leaderships = applier.watch_leadership();
+    let mut reports = levels.0.subscribe();
+    let mut warned_about = Vec::new();
+
     loop {
-        let known = helm.metadata().1;
-        let older = levels.below(known.members.ids(), known.level);
-        if older != told && !older.is_empty() {
+        let metadata = applier.metadata().1;
+        let older = levels.below(metadata.members.ids(), metadata.level);
+        if older != warned_about && !older.is_empty() {
             warn!(
                 ?older,
                 "these members were downgraded to an older kvd and may stop replicating; install this version on \
                  them"
             );
         }
-        told = older;
-        let all = levels.of_all(known.members.ids().filter(|id| *id != own)).min(*limit.borrow_and_update());
-        if reigns.borrow_and_update().is_some() && all > known.level {
-            for note in notes(all) {
+        warned_about = older;
+
+        let common_level =
+            levels.of_all(metadata.members.ids().filter(|id| *id != local_id)).min(*limit.borrow_and_update());
+        if leaderships.borrow_and_update().is_some() && common_level > metadata.level {
+            for entry in level_entries(common_level) {
                 heartbeats.prepare_write().await;
-                if let Err(error) = raft.client_write(Proposal::new(note.entry([]), None)).await {
+                if let Err(error) = raft.client_write(Proposal::new(entry.entry([]), None)).await {
                     // The next leader will retry.
                     warn!("cannot commit the new feature level: {error}");
                 }
             }
         }
+
         let changed = tokio::select! {
-            changed = reigns.changed() => changed.is_ok(),
-            changed = said.changed() => changed.is_ok(),
+            changed = leaderships.changed() => changed.is_ok(),
+            changed = reports.changed() => changed.is_ok(),
             changed = limit.changed() => changed.is_ok(),
             // Poll too, because members may have been removed or there may have been no leader.
             () = next_tick(POLL_INTERVAL) => true,
         };
-        if !changed || helm.is_ending() {
+        if !changed || applier.is_ending() {
             return;
         }
     }
 }
 
 #[cfg(not(feature = "next"))]
-fn notes(level: u32) -> [ControlEntry; 1] {
+fn level_entries(level: u32) -> [ControlEntry; 1] {
     [ControlEntry::Level(level)]
 }
 
 #[cfg(feature = "next")]
-fn notes(level: u32) -> Vec<ControlEntry> {
+fn level_entries(level: u32) -> Vec<ControlEntry> {
     let made_up = (level == LEVEL).then_some(ControlEntry::MadeUp);
     [ControlEntry::Level(level)].into_iter().chain(made_up).collect()
 }
@@ -120,7 +125,7 @@ mod tests {
     fn databases_and_collections_accept_writes_once_all_members_support_them() {
         let engine = Engine::open(Config::default());
         let shared = SharedState { revision: Revision(0), note: ClusterMetadata::default().to_bytes() };
-        let helm = LogApplier::new(
+        let applier = LogApplier::new(
             engine.clone(),
             Arc::default(),
             Revision(0),
@@ -130,14 +135,17 @@ mod tests {
         );
         let set = Command::Set(Set::new(Key::empty().in_database(Database::new(1).unwrap()), "v"));
         let push = random_edits(Key::empty(), Kind::List, 1, 0);
+
         for level in 1..=COLLECTIONS_LEVEL {
             let refusal = (level <= DATABASES_LEVEL).then_some(Error::OlderMember);
             assert_eq!(engine.execute(&mut engine.worker(), &set).err(), refusal);
             assert_eq!(engine.execute(&mut engine.worker(), &push), Err(Error::CollectionsUnsupported));
+
             let entry =
                 LogEntry { index: Revision(level.into()), term: 1, encoded: ControlEntry::Level(level).entry([]) };
-            helm.apply(&from_log(entry).unwrap()).unwrap();
+            applier.apply(&from_log(entry).unwrap()).unwrap();
         }
+
         engine.execute(&mut engine.worker(), &push).unwrap();
     }
 }

@@ -166,16 +166,19 @@ impl Links {
     pub fn new(secret: &[u8]) -> io::Result<Links> {
         let certified = rcgen::generate_simple_self_signed(["kvd".to_owned()]).map_err(io::Error::other)?;
         let key = PrivateKeyDer::try_from(certified.signing_key.serialize_der()).map_err(io::Error::other)?;
+
         let provider = Arc::new(default_provider());
         let versions = &[&rustls::version::TLS13];
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(versions)
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(vec![certified.cert.into()], key));
+
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(versions);
         let verifier = Arc::new(AcceptAnyCertificate(provider));
         let client = client
             .map(|builder| builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
             .map_err(io::Error::other)?;
+
         Ok(Links {
             epoch: None,
             secrets: Arc::new(Mutex::new(vec![hmac::Key::new(hmac::HMAC_SHA256, secret)])),
@@ -230,13 +233,17 @@ impl Links {
         let connecting = self.connector.connect(name, socket);
         let no_member = |error| refuse(&format!("no cluster member is listening at that address ({error})"));
         let mut stream = connecting.await.map_err(no_member)?;
+
         let proofs = self.proofs(stream.get_ref().1)?;
         let epoch = self.epoch.map(|epoch| epoch.0);
-        let mut offers = proofs[1..].iter().map(|proofs| ByteVec::from(proofs.asks.clone()));
-        let (proof, alternate_proof, further_proofs) = (proofs[0].asks.clone(), offers.next(), Some(offers.collect()));
+        let mut offers = proofs[1..].iter().map(|proofs| ByteVec::from(proofs.connector_proof.clone()));
+        let proof = proofs[0].connector_proof.clone();
+        let alternate_proof = offers.next();
+        let further_proofs = Some(offers.collect());
         let greeting =
             Greeting { version: VERSION, epoch, purpose: purpose.clone(), proof, alternate_proof, further_proofs };
         send(&mut stream, &to_bytes(&greeting)).await?;
+
         // An older member closes the connection if the secret is wrong.
         let welcome = receive(&mut stream, GREETING_BYTES_MAX).await;
         let welcome = welcome.map_err(|_| {
@@ -246,11 +253,11 @@ impl Links {
             )
         })?;
         let Welcome { proof, refused } = from_bytes(&welcome)?;
-        if !proofs.iter().any(|proofs| is_equal(&proofs.answers, &proof)) {
+        if !proofs.iter().any(|proofs| is_equal(&proofs.acceptor_proof, &proof)) {
             self.warn_of_secret("to", address);
             return Err(refuse(WRONG_SECRET));
         }
-        refused.map_or(Ok(stream), |why| Err(refuse(&why)))
+        refused.map_or(Ok(stream), |reason| Err(refuse(&reason)))
     }
 
     /// Authenticates an incoming connection, and fails unless it comes from a member. Only the handshake is read before
@@ -264,33 +271,35 @@ impl Links {
         if socket.ready(Interest::READABLE).await?.is_read_closed() {
             return Err(ErrorKind::UnexpectedEof.into());
         }
+
         let address = socket.peer_addr()?.ip().to_string();
         let mut stream = self.acceptor.accept(socket).await?;
         let proofs = self.proofs(stream.get_ref().1)?;
+
         let greeting: Greeting = from_bytes(&receive(&mut stream, GREETING_BYTES_MAX).await?)?;
-        let is_offered = |asks: &[u8]| {
-            is_equal(asks, &greeting.proof)
-                || greeting
-                    .alternate_proof
-                    .iter()
-                    .chain(greeting.further_proofs.iter().flatten())
-                    .any(|proof| is_equal(asks, proof))
+        let is_offered = |expected: &[u8]| {
+            let mut other_proofs = greeting.alternate_proof.iter().chain(greeting.further_proofs.iter().flatten());
+            is_equal(expected, &greeting.proof) || other_proofs.any(|proof| is_equal(expected, proof))
         };
-        let Some(Proofs { answers, .. }) = proofs.into_iter().find(|proofs| is_offered(&proofs.asks)) else {
+        let Some(Proofs { acceptor_proof, .. }) = proofs.into_iter().find(|proofs| is_offered(&proofs.connector_proof))
+        else {
             self.warn_of_secret("from", &address);
             // An empty proof shows the caller that the secrets differ, without revealing anything about this secret.
             send(&mut stream, &to_bytes(&Welcome { proof: Vec::new(), refused: None })).await?;
             return Err(refuse(WRONG_SECRET));
         };
+
         let refused = match greeting.epoch {
             _ if greeting.version != VERSION => Some("the two members run incompatible versions of kvd"),
-            Some(epoch) if self.epoch.is_some_and(|own| own.0 != epoch) => Some("this is a member of another cluster"),
+            Some(epoch) if self.epoch.is_some_and(|local| local.0 != epoch) => {
+                Some("this is a member of another cluster")
+            }
             _ => None,
         };
-        send(&mut stream, &to_bytes(&Welcome { proof: answers, refused: refused.map(str::to_owned) })).await?;
+        send(&mut stream, &to_bytes(&Welcome { proof: acceptor_proof, refused: refused.map(str::to_owned) })).await?;
         match refused {
             None => Ok((greeting.purpose, stream)),
-            Some(why) => Err(refuse(why)),
+            Some(reason) => Err(refuse(reason)),
         }
     }
 
@@ -305,13 +314,14 @@ impl Links {
     fn proofs<Side>(&self, connection: &ConnectionCommon<Side>) -> io::Result<Vec<Proofs>> {
         let exported = connection.export_keying_material([0; 32], LABEL, None).map_err(io::Error::other)?;
         let proof = |secret: &hmac::Key, role: &[u8]| hmac::sign(secret, &[role, &exported].concat()).as_ref().to_vec();
-        let proofs = |secret| Proofs { asks: proof(secret, b"asks"), answers: proof(secret, b"answers") };
+        let proofs =
+            |secret| Proofs { connector_proof: proof(secret, b"asks"), acceptor_proof: proof(secret, b"answers") };
         Ok(self.secrets.lock().unwrap_or_else(PoisonError::into_inner).iter().map(proofs).collect())
     }
 }
 
-fn refuse(why: &str) -> io::Error {
-    io::Error::new(ErrorKind::PermissionDenied, why)
+fn refuse(reason: &str) -> io::Error {
+    io::Error::new(ErrorKind::PermissionDenied, reason)
 }
 
 /// Compares in constant time.
@@ -321,8 +331,8 @@ fn is_equal(expected: &[u8], proof: &[u8]) -> bool {
 
 /// The proofs of the secret that the connecting and the accepting side send on one connection.
 struct Proofs {
-    asks: Vec<u8>,
-    answers: Vec<u8>,
+    connector_proof: Vec<u8>,
+    acceptor_proof: Vec<u8>,
 }
 
 /// Accepts any certificate. The peer is authenticated afterwards with the cluster secret.
@@ -370,32 +380,38 @@ mod tests {
 
     use super::*;
 
-    async fn meet(one: &Links, other: &Links) -> (io::Result<()>, io::Result<Purpose>) {
+    async fn meet(connecting_side: &Links, accepting_side: &Links) -> (io::Result<()>, io::Result<Purpose>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let client = Client { address: "10.0.0.9:1234".to_owned(), names: vec!["app".to_owned()], ..Client::default() };
         let purpose = Purpose::Rest(client);
-        let connecting = async { one.connect(&address, &purpose).await.map(drop) };
-        let accepting = async { Ok::<_, io::Error>(other.accept(listener.accept().await?.0).await?.0) };
+        let connecting = async { connecting_side.connect(&address, &purpose).await.map(drop) };
+        let accepting = async { Ok::<_, io::Error>(accepting_side.accept(listener.accept().await?.0).await?.0) };
         tokio::join!(connecting, accepting)
     }
 
     #[tokio::test]
     async fn connections_require_the_same_secret_and_epoch() {
         let links = |secret: &str| Links::new(secret.as_bytes()).unwrap().of(Epoch(1));
-        let (right, same, wrong) = (links("secret"), links("secret"), links("other"));
+        let right = links("secret");
+        let same = links("secret");
+        let wrong = links("other");
+
         let (connected, accepted) = meet(&right, &same).await;
         connected.unwrap();
         assert!(matches!(accepted.unwrap(), Purpose::Rest(client) if client.names == ["app"]));
-        for (one, other) in [(&right, &wrong), (&wrong, &right)] {
-            let (connected, accepted) = meet(one, other).await;
+
+        for (connecting_side, accepting_side) in [(&right, &wrong), (&wrong, &right)] {
+            let (connected, accepted) = meet(connecting_side, accepting_side).await;
             assert_eq!(connected.unwrap_err().to_string(), WRONG_SECRET);
             assert_eq!(accepted.unwrap_err().to_string(), WRONG_SECRET);
         }
+
         wrong.set_secrets(&["other", "other form", "secret"]);
-        for (one, other) in [(&right, &wrong), (&wrong, &right)] {
-            meet(one, other).await.0.unwrap();
+        for (connecting_side, accepting_side) in [(&right, &wrong), (&wrong, &right)] {
+            meet(connecting_side, accepting_side).await.0.unwrap();
         }
+
         let (connected, _) = meet(&right, &links("secret").of(Epoch(2))).await;
         assert_eq!(connected.unwrap_err().to_string(), "this is a member of another cluster");
     }

@@ -50,7 +50,7 @@ struct Parts {
     /// The size limit of the entry cache, in bytes.
     newest_bytes_max: usize,
     snapshots: Snapshots,
-    room: Arc<JournalSpace>,
+    space: Arc<JournalSpace>,
     inbox: Arc<Inbox>,
     id: u64,
     /// The term of the vote in `state`, or `HALTED`. Reads load it without locking `state`.
@@ -73,7 +73,7 @@ struct State {
     last: Option<LogPosition>,
     /// The last purged entry. No entry up to it is read again.
     purged: Option<LogPosition>,
-    remembered: HardState,
+    hard_state: HardState,
     /// The highest index that has been fsynced.
     durable: u64,
     /// The highest index that has been applied to the store.
@@ -100,19 +100,21 @@ impl Log {
         store: Box<dyn Store>,
         shared: Option<(u16, &SharedThread)>,
     ) -> Result<Log, Error> {
-        let begun = LoadedLog::read(&*disk, purged, writer.last(), newest_bytes_max)?;
-        let remembered: HardState = match writer.hard_state() {
+        let loaded = LoadedLog::read(&*disk, purged, writer.last(), newest_bytes_max)?;
+        let hard_state: HardState = match writer.hard_state() {
             Some(state) => from_bytes(state).map_err(unreadable)?,
             None => HardState::default(),
         };
-        let (id, reported_term) = (remembered.id, AtomicU64::new(reported_term(&remembered)));
+        let id = hard_state.id;
+        let reported_term = AtomicU64::new(reported_term(&hard_state));
+
         let state = State {
-            last: begun.ends.last().copied().or(purged),
-            newest: begun.newest,
-            newest_bytes: begun.newest_bytes,
-            ends: begun.ends,
+            last: loaded.ends.last().copied().or(purged),
+            newest: loaded.newest,
+            newest_bytes: loaded.newest_bytes,
+            ends: loaded.ends,
             purged,
-            remembered,
+            hard_state,
             durable: writer.durable().0,
             applied: 0,
             failure: None,
@@ -121,11 +123,12 @@ impl Log {
             is_commit_index_due: false,
             waiting: 0,
         };
+
         let log = Log(Arc::new(Parts {
             older: DiskReader::new(Arc::clone(&disk)),
             newest_bytes_max,
             snapshots: writer.snapshots(),
-            room: writer.room(),
+            space: writer.room(),
             inbox: Arc::default(),
             id,
             reported_term,
@@ -134,6 +137,7 @@ impl Log {
             extended: Notify::new(),
             cutoff: watch::Sender::new(0),
         }));
+
         let writer = LogWriter::new(writer, log.clone(), store);
         let starting = |cause| Error::Io { action: "start", file: "the log's thread".to_owned(), cause };
         match shared {
@@ -150,7 +154,7 @@ impl Log {
     /// Returns the latest term in which this member has voted. The term is updated before any other member can learn of
     /// the vote.
     pub(crate) fn term(&self) -> u64 {
-        self.state().remembered.vote.map_or(0, |vote| vote.term)
+        self.state().hard_state.vote.map_or(0, |vote| vote.term)
     }
 
     /// Like [`term`](Log::term), but takes no lock, and returns `None` on a member that has halted.
@@ -164,7 +168,7 @@ impl Log {
     pub(crate) fn leader_of(&self, term: u64) -> Option<u64> {
         let state = self.state();
         state.last.filter(|last| last.term == term)?;
-        state.remembered.vote.filter(|vote| vote.term == term).map(|vote| vote.member)
+        state.hard_state.vote.filter(|vote| vote.term == term).map(|vote| vote.member)
     }
 
     pub(crate) fn last(&self) -> Option<LogPosition> {
@@ -200,17 +204,17 @@ impl Log {
 
     /// Returns the last entry that this member knows to be committed.
     pub(crate) fn committed(&self) -> Option<LogPosition> {
-        self.state().remembered.committed
+        self.state().hard_state.committed
     }
 
     pub(crate) fn halt(&self) -> Option<Halt> {
-        self.state().remembered.halt.clone()
+        self.state().hard_state.halt.clone()
     }
 
     /// Halts this member immediately, unless it is already halted, and queues a write of the reason to disk.
     pub(crate) fn set_halt(&self, halt: Halt) {
         // The log's writer reports its own errors.
-        drop(self.save(|remembered| _ = remembered.halt.get_or_insert(halt)));
+        drop(self.save(|hard_state| _ = hard_state.halt.get_or_insert(halt)));
     }
 
     pub(crate) fn failure(&self) -> Option<String> {
@@ -218,7 +222,7 @@ impl Log {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.0.room.is_full() || self.state().is_blocked
+        self.0.space.is_full() || self.state().is_blocked
     }
 
     /// Pauses the writer thread while the disk is full. Returns false if the member is shutting down and the thread
@@ -251,12 +255,12 @@ impl Log {
     ) -> Result<Reservation, ReserveError> {
         loop {
             let last = Revision(self.state().last.map_or(0, |last| last.index));
-            match self.0.room.reserve(entry.size(), purpose, last) {
+            match self.0.space.reserve(entry.size(), purpose, last) {
                 Err(ReserveError::Wait { .. } | ReserveError::Behind) => {
-                    let (done, made) = oneshot::channel();
+                    let (done, allocated) = oneshot::channel();
                     // Ignore the error if the caller has stopped waiting.
                     self.send(Command::EnsureSpace(Box::new(move || _ = done.send(()))));
-                    if made.await.is_err() {
+                    if allocated.await.is_err() {
                         return Err(ReserveError::Failed);
                     }
                 }
@@ -268,10 +272,10 @@ impl Log {
     /// Blocks until a writer whose reservation was rejected may retry.
     pub(crate) fn ensure_space(&self) {
         // The caller may be on a runtime thread, where blocking on a tokio channel panics.
-        let (done, made) = channel();
+        let (done, allocated) = channel();
         self.send(Command::EnsureSpace(Box::new(move || _ = done.send(()))));
         // If the log has stopped, the caller's next reservation fails.
-        let _ = made.recv();
+        let _ = allocated.recv();
     }
 
     /// Blocks until the entry at `index` is fsynced. Returns false if the log failed first.
@@ -317,8 +321,10 @@ impl Log {
         if std::mem::replace(&mut state.is_commit_index_due, true) {
             return;
         }
+
         // The task must not keep the log's directory locked.
-        let (parts, mut seen) = (Arc::downgrade(&self.0), state.remembered.committed);
+        let parts = Arc::downgrade(&self.0);
+        let mut seen = state.hard_state.committed;
         tokio::spawn(async move {
             loop {
                 tokio::time::sleep(COMMIT_INDEX_DELAY).await;
@@ -344,12 +350,13 @@ impl Log {
     /// Returns the entries in `start..end`, up to about `bytes_max` bytes but at least one if any exists. Purged entries
     /// are left out.
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
-        let (mut found, first_kept) = {
+        let (mut entries, on_disk) = {
             let state = self.state();
             let start = start.max(state.purged.map_or(0, |purged| purged.index + 1));
             let end = end.min(state.last.map_or(0, |last| last.index + 1));
             let kept_from = state.newest.front().map_or(end, |entry| entry.index.0);
             let first_kept = kept_from.min(end);
+
             if start < first_kept {
                 // Only durable entries are evicted from the cache, so these are on disk.
                 (Vec::new(), Some((start, first_kept, kept_from)))
@@ -361,15 +368,16 @@ impl Log {
                     is_first || bytes <= bytes_max
                 };
                 let from = (start - first_kept) as usize;
-                let kept = state.newest.iter().skip(from).take(end.saturating_sub(start) as usize);
-                (kept.take_while(fits).cloned().collect::<Vec<_>>(), None)
+                let cached = state.newest.iter().skip(from).take(end.saturating_sub(start) as usize);
+                (cached.take_while(fits).cloned().collect::<Vec<_>>(), None)
             }
         };
-        if let Some((start, end, kept_from)) = first_kept {
-            let ahead_bytes = self.0.newest_bytes_max.max(self.0.room.segment_bytes() as usize / READ_AHEAD_SHARE);
-            found = offload(|| self.0.older.read(start, end, kept_from, bytes_max, ahead_bytes))?;
+
+        if let Some((start, end, kept_from)) = on_disk {
+            let ahead_bytes = self.0.newest_bytes_max.max(self.0.space.segment_bytes() as usize / READ_AHEAD_SHARE);
+            entries = offload(|| self.0.older.read(start, end, kept_from, bytes_max, ahead_bytes))?;
         }
-        found.into_iter().map(from_log).collect()
+        entries.into_iter().map(from_log).collect()
     }
 
     /// Updates the hard state, and returns a receiver that completes when it is durable.
@@ -377,10 +385,10 @@ impl Log {
         let (done, saved) = oneshot::channel();
         // Send while holding the lock, so that the writer gets the updates in order.
         let mut state = self.state();
-        change(&mut state.remembered);
+        change(&mut state.hard_state);
         // SeqCst: pairs with the load in `reported_term`.
-        self.0.reported_term.store(reported_term(&state.remembered), Ordering::SeqCst);
-        self.send(Command::SaveHardState { state: to_bytes(&state.remembered).into(), done });
+        self.0.reported_term.store(reported_term(&state.hard_state), Ordering::SeqCst);
+        self.send(Command::SaveHardState { state: to_bytes(&state.hard_state).into(), done });
         saved
     }
 }

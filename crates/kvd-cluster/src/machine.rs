@@ -51,28 +51,28 @@ pub(crate) enum SnapshotSource {
 #[derive(Clone)]
 pub(crate) struct LatestSnapshot {
     log: Log,
-    known: Arc<Mutex<Option<SnapshotMetaOf<Types>>>>,
+    cached: Arc<Mutex<Option<SnapshotMetaOf<Types>>>>,
 }
 
 impl LatestSnapshot {
     pub(crate) fn new(log: Log) -> LatestSnapshot {
-        LatestSnapshot { log, known: Arc::default() }
+        LatestSnapshot { log, cached: Arc::default() }
     }
 
     fn get(&self, refreshes: bool) -> io::Result<Option<SnapshotOf<Types, SnapshotSource>>> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if refreshes || known.is_none() {
-            *known = self.find()?;
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if refreshes || cached.is_none() {
+            *cached = self.find()?;
         }
-        Ok(known.clone().map(|meta| SnapshotOf::<Types, SnapshotSource> { meta, snapshot: SnapshotSource::Own }))
+        Ok(cached.clone().map(|meta| SnapshotOf::<Types, SnapshotSource> { meta, snapshot: SnapshotSource::Own }))
     }
 
     fn find(&self) -> io::Result<Option<SnapshotMetaOf<Types>>> {
         let Some(snapshot) = self.log.snapshots().newest().map_err(io::Error::other)? else { return Ok(None) };
         let Some(shared) = snapshot.shared() else { return Ok(None) };
-        let known = ClusterMetadata::from_bytes(&shared.note)?;
-        let at = LogPosition { term: known.term, index: snapshot.revision().0 };
-        Ok(Some(SnapshotMetaOf::<Types> { last_log_id: Some(at.into()), last_membership: known.membership() }))
+        let metadata = ClusterMetadata::from_bytes(&shared.note)?;
+        let at = LogPosition { term: metadata.term, index: snapshot.revision().0 };
+        Ok(Some(SnapshotMetaOf::<Types> { last_log_id: Some(at.into()), last_membership: metadata.membership() }))
     }
 }
 
@@ -94,15 +94,15 @@ impl RaftStateMachine<Types> for Machine {
     type SnapshotBuilder = LatestSnapshot;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let (index, known) = self.applier.metadata();
-        Ok((Some(LogPosition { term: known.term, index }.into()), known.membership()))
+        let (index, metadata) = self.applier.metadata();
+        Ok((Some(LogPosition { term: metadata.term, index }.into()), metadata.membership()))
     }
 
     async fn apply<Strm>(&mut self, mut entries: Strm) -> io::Result<()>
     where
         Strm: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
-        let mut turn = Instant::now();
+        let mut last_yield = Instant::now();
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             // A halted member leaves its store unchanged. Returning an error would prevent openraft, and thus the whole
@@ -110,6 +110,7 @@ impl RaftStateMachine<Types> for Machine {
             if self.log.halt().is_some() {
                 continue;
             }
+
             let outcome = match offload_if_large(APPLY_COST * payload_bytes(&entry), || self.applier.apply(&entry)) {
                 Ok(outcome) => outcome,
                 Err(error) => {
@@ -118,13 +119,14 @@ impl RaftStateMachine<Types> for Machine {
                     continue;
                 }
             };
+
             if let Some(responder) = responder {
                 responder.send(outcome);
             }
             self.log.note_applied(entry.log_id.index());
-            if turn.elapsed() > YIELD_INTERVAL {
+            if last_yield.elapsed() > YIELD_INTERVAL {
                 tokio::task::yield_now().await;
-                turn = Instant::now();
+                last_yield = Instant::now();
             }
         }
         Ok(())
@@ -135,13 +137,15 @@ impl RaftStateMachine<Types> for Machine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Types>, snapshot: SnapshotSource) -> io::Result<()> {
-        let (SnapshotSource::Arriving(arriving), Some(end)) = (snapshot, &meta.last_log_id) else {
+        let (SnapshotSource::Arriving(incoming), Some(end)) = (snapshot, &meta.last_log_id) else {
             return Err(io::Error::other("the store can only be replaced by a snapshot from another member"));
         };
-        offload(|| arriving.finish(Revision(end.index()))).map_err(io::Error::other)?;
+
+        offload(|| incoming.finish(Revision(end.index()))).map_err(io::Error::other)?;
         if let Err(error) = offload(|| self.log.snapshots().purge_replaced(Revision(end.index()))) {
             warn!("cannot remove the files that the leader's snapshot replaces: {error}");
         }
+
         self.applier.shutdown();
         self.is_replaced.send_replace(true);
         // Nothing more may be applied to the old store, so block until it is closed for reopening.

@@ -22,7 +22,7 @@ impl ReplicatedLog for MemberLog {
 
     fn applied(&self) -> Revision {
         // A member that has shut down takes no snapshots.
-        self.applier.upgrade().map_or(Revision(0), |helm| Revision(helm.applied()))
+        self.applier.upgrade().map_or(Revision(0), |applier| Revision(applier.applied()))
     }
 
     fn last_ignored(&self) -> Revision {

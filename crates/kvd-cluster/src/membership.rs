@@ -48,22 +48,24 @@ impl Cluster {
     /// have higher IDs.
     pub(crate) async fn allocate_member_id(&self) -> Result<u64, ClusterError> {
         self.heartbeats.prepare_write().await;
-        let named = self.raft.client_write(Proposal::new(ControlEntry::AllocateId.entry([]), None)).await;
-        named.map(|named| named.log_id.index()).map_err(|error| refused(&error))
+        let written = self.raft.client_write(Proposal::new(ControlEntry::AllocateId.entry([]), None)).await;
+        written.map(|written| written.log_id.index()).map_err(|error| refused(&error))
     }
 
     /// Asks the leader to make this member a voter at the address `peer`, and waits until it is one. Does nothing if it
     /// already is. Fails if no leader can be reached through `members` or the known members.
     pub async fn join_as_voter(&self, peer: Peer, members: &[String]) -> io::Result<()> {
-        let known = self.applier.members();
-        if known.votes(self.id()) && known.peer(self.id()) == Some(&peer) {
+        let applied = self.applier.members();
+        if applied.votes(self.id()) && applied.peer(self.id()) == Some(&peer) {
             return Ok(());
         }
+
         let mut members = members.to_vec();
-        members.extend(known.addresses().filter(|known| !members.contains(known)).collect::<Vec<_>>());
+        members.extend(applied.addresses().filter(|address| !members.contains(address)).collect::<Vec<_>>());
         members.retain(|address| *address != peer.address);
-        let question = PeerRequest::Enter(Enter { id: self.id(), peer, level: LEVEL });
-        match ask_leader(&self.peers, &members, &question).await?.1 {
+
+        let request = PeerRequest::Enter(Enter { id: self.id(), peer, level: LEVEL });
+        match ask_leader(&self.peers, &members, &request).await?.1 {
             ResponseBody::Done => Ok(()),
             other => Err(other.into_error()),
         }
@@ -77,11 +79,11 @@ impl Cluster {
     /// Returns whether `id` is a member, or may become one through an uncommitted entry. Fails unless this member is
     /// the leader.
     pub async fn has_member(&self, id: u64) -> Result<bool, ClusterError> {
-        let reign = self.leadership_id().ok_or(ClusterError::NotLeader)?;
+        let leadership_id = self.leadership_id().ok_or(ClusterError::NotLeader)?;
         let is_listed =
             self.members().iter().any(|member| member.id == id) || self.applier.members().peer(id).is_some();
         self.reads().confirm().await?;
-        if self.leadership_id() == Some(reign) { Ok(is_listed) } else { Err(ClusterError::NotLeader) }
+        if self.leadership_id() == Some(leadership_id) { Ok(is_listed) } else { Err(ClusterError::NotLeader) }
     }
 
     /// Adds a member that has a snapshot as a learner, and promotes it when it has caught up.
@@ -96,16 +98,18 @@ impl Cluster {
                 newer.id
             )));
         }
+
         let at = self.change(ChangeMembers::AddNodes([(id, peer)].into())).await?;
-        let has_it = |metrics: &RaftMetrics<Types>| matched_index(metrics, id) >= Some(at);
+        let has_caught_up = |metrics: &RaftMetrics<Types>| matched_index(metrics, id) >= Some(at);
         let is_over = |metrics: &RaftMetrics<Types>| {
             let members = &metrics.membership_config;
             let is_removed =
                 members.log_id().as_ref().is_some_and(|since| since.index() > at) && members.get_node(&id).is_none();
             is_removed || !metrics.state.is_leader()
         };
+
         let wait = self.raft.wait(Some(CATCH_UP));
-        match wait.metrics(|metrics| has_it(metrics) || is_over(metrics), "a learner has caught up").await {
+        match wait.metrics(|metrics| has_caught_up(metrics) || is_over(metrics), "a learner has caught up").await {
             // The learner retries its join request after this error.
             Ok(metrics) if is_over(&metrics) => Err(ClusterError::NotLeader),
             Ok(_) => self.promote(id).await,
@@ -141,14 +145,18 @@ impl Cluster {
             self.remove(id).await?;
             return Err(ClusterError::Members(TOO_OLD.to_owned()));
         }
+
         let old = self.predecessors(&members, successor);
         let ids =
             |votes: bool| old.iter().filter(|old| old.is_voter == votes).map(|old| old.id).collect::<BTreeSet<_>>();
-        let (voters, learners) = (ids(true), ids(false));
-        if let Some(places) = self.layout().and_then(|layout| layout.inherited(&voters, id)) {
-            self.set_placement(places).await?;
+        let voters = ids(true);
+        let learners = ids(false);
+        if let Some(placement) = self.layout().and_then(|layout| layout.inherited(&voters, id)) {
+            self.set_placement(placement).await?;
         }
-        let (added, removed) = (ChangeMembers::AddVoterIds([id].into()), ChangeMembers::RemoveVoters(voters.clone()));
+
+        let added = ChangeMembers::AddVoterIds([id].into());
+        let removed = ChangeMembers::RemoveVoters(voters.clone());
         self.change(ChangeMembers::Batch(vec![added, removed, ChangeMembers::RemoveNodes(learners)])).await?;
         for old in voters {
             info!(parent: &self.applier.span, old, new = id, address = successor.address, "replaced a member");
@@ -157,9 +165,10 @@ impl Cluster {
     }
 
     pub async fn remove(&self, id: u64) -> Result<(), ClusterError> {
-        let change = match self.applier.members().votes(id) {
-            true => ChangeMembers::RemoveVoters([id].into()),
-            false => ChangeMembers::RemoveNodes([id].into()),
+        let change = if self.applier.members().votes(id) {
+            ChangeMembers::RemoveVoters([id].into())
+        } else {
+            ChangeMembers::RemoveNodes([id].into())
         };
         self.change(change).await.map(drop)
     }
@@ -175,6 +184,7 @@ impl Cluster {
         if !self.raft.is_leader() {
             return Err(ClusterError::NotLeader);
         }
+
         let changed = timeout(CHANGE_TIMEOUT, async {
             let _turn = self.changing.lock().await;
             self.heartbeats.prepare_write().await;

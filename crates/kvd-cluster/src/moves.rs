@@ -43,8 +43,8 @@ pub enum LeaderStep {
 }
 
 /// Returns the node's next step, if any. `is_wanted` is true if the layout places a replica on this node.
-pub fn own_step(is_wanted: bool, held: Option<ReplicaStatus>) -> Option<OwnStep> {
-    match held {
+pub fn own_step(is_wanted: bool, replica: Option<ReplicaStatus>) -> Option<OwnStep> {
+    match replica {
         None => is_wanted.then_some(OwnStep::Copy),
         Some(ReplicaStatus { votes: false, listed: None | Some(false) }) if is_wanted => Some(OwnStep::Enter),
         Some(ReplicaStatus { listed: None, .. }) => Some(OwnStep::Drop),
@@ -55,26 +55,30 @@ pub fn own_step(is_wanted: bool, held: Option<ReplicaStatus>) -> Option<OwnStep>
 /// Returns the leader's next step, if any. `wanted` lists the addresses of the partition's nodes in the layout,
 /// preferred leader first. `is_ready` returns whether a node serves clients.
 pub fn leader_step(members: &[MemberInfo], wanted: &[&str], is_ready: impl Fn(&str) -> bool) -> Option<LeaderStep> {
-    let is_well = |member: &MemberInfo| {
-        let keeps_up = member.last_contact.is_some_and(|heard| heard < SILENCE)
+    let is_healthy = |member: &MemberInfo| {
+        let keeps_up = member.last_contact.is_some_and(|elapsed| elapsed < SILENCE)
             && member.behind.is_some_and(|behind| behind <= BEHIND_MAX);
         member.is_leader || keeps_up && !member.has_problem && is_ready(&member.address)
     };
+
     // If two members share an address, the node has lost the replica with the older ID.
     let newest_at =
         |address: &str| members.iter().filter(|member| member.address == address).max_by_key(|member| member.id);
     let placed: Vec<&MemberInfo> =
         wanted.iter().filter_map(|address| newest_at(address)).filter(|member| member.is_voter).collect();
     let is_complete = !wanted.is_empty() && placed.len() == wanted.len();
-    let are_well = is_complete && placed.iter().all(|member| is_well(member));
+    let are_healthy = is_complete && placed.iter().all(|member| is_healthy(member));
+
     let is_surplus = |member: &&MemberInfo| {
         !wanted.contains(&&*member.address) || newest_at(&member.address).is_some_and(|newest| newest.id != member.id)
     };
-    let may_go =
-        |member: &&MemberInfo| !member.is_leader && (!member.is_voter || are_well || is_complete && !is_well(member));
-    if let Some(surplus) = members.iter().filter(is_surplus).find(may_go) {
+    let may_remove = |member: &&MemberInfo| {
+        !member.is_leader && (!member.is_voter || are_healthy || is_complete && !is_healthy(member))
+    };
+    if let Some(surplus) = members.iter().filter(is_surplus).find(may_remove) {
         return Some(LeaderStep::Remove(surplus.id));
     }
-    let next = placed.first().filter(|next| next.address == wanted[0] && !next.is_leader && is_well(next))?;
+
+    let next = placed.first().filter(|next| next.address == wanted[0] && !next.is_leader && is_healthy(next))?;
     Some(LeaderStep::TransferLeadership(next.id))
 }

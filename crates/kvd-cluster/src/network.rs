@@ -80,14 +80,14 @@ impl Network {
 }
 
 impl Link {
-    async fn ask(&self, kind: Kind, question: PeerRequest, within: Duration) -> io::Result<ResponseBody> {
-        self.network.peers.request((self.to, &self.peer), kind, &question, within).await
+    async fn request(&self, kind: Kind, request: PeerRequest, within: Duration) -> io::Result<ResponseBody> {
+        self.network.peers.request((self.to, &self.peer), kind, &request, within).await
     }
 
     /// Sends a request over the heartbeat connection. openraft issues votes and leadership transfers through its
     /// replication client, whose connection would make them wait for the follower's disk.
-    async fn talk(&self, question: PeerRequest) -> io::Result<ResponseBody> {
-        self.ask(Kind::Heartbeat, question, self.network.election_timeout).await
+    async fn request_urgently(&self, request: PeerRequest) -> io::Result<ResponseBody> {
+        self.request(Kind::Heartbeat, request, self.network.election_timeout).await
     }
 
     /// Returns the ID of the member at the follower's address if that member runs on an outdated data directory. This
@@ -103,7 +103,8 @@ impl Link {
     /// Closes the connections to the follower's address if a different voter responded there. Reconnecting resolves the
     /// host name again, in case the DNS record was stale.
     fn reconnect_if_misdirected(&self) {
-        let (members, peers) = (self.network.applier.members(), &self.network.peers);
+        let members = self.network.applier.members();
+        let peers = &self.network.peers;
         let is_elsewhere = |id: &mut u64| members.votes(*id) && members.peer(*id) != Some(&self.peer);
         if peers.followers.with(self.to, |follower| follower.displaced_by.take_if(is_elsewhere)).is_some() {
             peers.transport.reconnect(&self.peer);
@@ -115,7 +116,11 @@ impl Link {
     async fn is_superseded(&self, rpc: &AppendEntriesRequest<Types>) -> bool {
         let Network { peers, log, load, .. } = &self.network;
         let is_busy = load.as_ref().is_some_and(|load| load.is_high());
-        let Some(previous) = rpc.prev_log_id.filter(|_| is_busy && rpc.entries.is_empty()) else { return false };
+        let Some(previous) = rpc.prev_log_id else { return false };
+        if !is_busy || !rpc.entries.is_empty() {
+            return false;
+        }
+
         // openraft takes the result for a sign of life, so the follower must have just acknowledged all entries.
         let term = WireVote::from(&rpc.vote).term;
         let is_current = |follower: &mut Follower| {
@@ -139,27 +144,32 @@ impl Link {
     async fn append(&self, rpc: AppendEntriesRequest<Types>) -> io::Result<AppendEntriesResponse<Types>> {
         let Network { peers, applier, election_timeout, .. } = &self.network;
         if let Some(id) = self.outdated_id() {
-            return Err(self.talk(PeerRequest::Rejoin(id)).await?.into_error());
+            return Err(self.request_urgently(PeerRequest::Rejoin(id)).await?.into_error());
         }
         self.reconnect_if_misdirected();
+
         // `reads` requires that no follower makes a commit visible before the leader does.
         let committed = rpc.leader_commit.as_ref().map(|committed| committed.index());
-        let shown = applier.wait_applied(committed, self.network.pause()).await;
+        let visible = applier.wait_applied(committed, self.network.pause()).await;
         let bytes = rpc.entries.iter().map(payload_bytes).sum();
-        let (mut append, is_heartbeat) =
-            (offload_if_large(bytes, || Append::new(&rpc, shown)), self.kind == Kind::Heartbeat);
+        let mut append = offload_if_large(bytes, || Append::new(&rpc, visible));
+        let is_heartbeat = self.kind == Kind::Heartbeat;
         append.is_heartbeat = is_heartbeat.then_some(true);
         append.has_quorum = applier.current_leadership().map(|_| true);
-        let (term, previous) = (WireVote::from(&rpc.vote).term, rpc.prev_log_id);
+
+        let term = WireVote::from(&rpc.vote).term;
+        let previous = rpc.prev_log_id;
         let last = rpc.entries.last().map(|entry| entry.log_id).or(previous).map_or(0, |id| id.index());
         // Determine whether the follower has already acknowledged the previous entry, which is always true for a
         // heartbeat. Check before sending, because an acknowledgement on another connection could arrive before a
         // legitimate conflict response.
         let is_acknowledged = |index| peers.followers.with(self.to, |follower| follower.has_acknowledged(term, index));
         let was_acknowledged = previous.is_some_and(|id| is_heartbeat || is_acknowledged(id.index()));
+
         let within = 2 * *election_timeout + Duration::from_millis((bytes / LINK_BYTES_PER_MS) as u64);
         let sent = Instant::now();
-        let response = self.ask(self.kind, PeerRequest::Append(append), within).await?.into_appended()?;
+        let response = self.request(self.kind, PeerRequest::Append(append), within).await?.into_appended()?;
+
         match &response {
             AppendEntriesResponse::Success => {
                 peers.followers.with(self.to, |follower| follower.acknowledge(term, last, sent));
@@ -180,6 +190,7 @@ impl Client {
             Some(task) => task.await.ok().and_then(Result::ok),
             None => None,
         };
+
         // Always send a new heartbeat, even if openraft is given the response to the previous heartbeat.
         let link = self.link.clone();
         let task = self.heartbeat.insert(tokio::spawn(async move { link.append(rpc).await }));
@@ -229,8 +240,8 @@ impl RaftNetworkV2<Types> for Client {
     }
 
     async fn vote(&mut self, rpc: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let asked = self.link.talk(PeerRequest::Vote(Candidate::new(&rpc))).await;
-        asked.and_then(ResponseBody::into_voted).map_err(|error| unreachable(&error).into())
+        let response = self.link.request_urgently(PeerRequest::Vote(Candidate::new(&rpc))).await;
+        response.and_then(ResponseBody::into_voted).map_err(|error| unreachable(&error).into())
     }
 
     async fn pre_vote(
@@ -243,8 +254,9 @@ impl RaftNetworkV2<Types> for Client {
                 unreachable(&io::Error::other("this member has just started, and does not campaign yet")).into()
             );
         }
-        let asked = self.link.talk(PeerRequest::PreVote(Candidate::new(&rpc))).await;
-        asked.and_then(ResponseBody::into_voted).map_err(|error| unreachable(&error).into())
+
+        let response = self.link.request_urgently(PeerRequest::PreVote(Candidate::new(&rpc))).await;
+        response.and_then(ResponseBody::into_voted).map_err(|error| unreachable(&error).into())
     }
 
     /// Asks the follower to download a snapshot. openraft repeats the request until the follower has restarted with it.
@@ -255,11 +267,12 @@ impl RaftNetworkV2<Types> for Client {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let (vote, needed) = (WireVote::from(&vote), snapshot.meta.last_log_id.as_ref().map(LogPosition::from));
-        let question = PeerRequest::Fetch(vote, needed, self.link.network.applier.members().peer(vote.member).cloned());
+        let vote = WireVote::from(&vote);
+        let needed = snapshot.meta.last_log_id.as_ref().map(LogPosition::from);
+        let request = PeerRequest::Fetch(vote, needed, self.link.network.applier.members().peer(vote.member).cloned());
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            answered = self.link.ask(Kind::Snapshot, question, SNAPSHOT_TIMEOUT) => match answered {
+            response = self.link.request(Kind::Snapshot, request, SNAPSHOT_TIMEOUT) => match response {
                 Ok(ResponseBody::HigherVote(vote)) => Ok(SnapshotResponse::new(vote.into())),
                 Ok(other) => Err(unreachable(&other.into_error()).into()),
                 Err(error) => Err(unreachable(&error).into()),
@@ -272,7 +285,7 @@ impl RaftNetworkV2<Types> for Client {
         req: TransferLeaderRequest<Types>,
         _: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        match self.link.talk(PeerRequest::TransferLeadership(Transfer::new(&req))).await {
+        match self.link.request_urgently(PeerRequest::TransferLeadership(Transfer::new(&req))).await {
             Ok(ResponseBody::Done) => Ok(Ok(())),
             Ok(other) => Err(unreachable(&other.into_error()).into()),
             Err(error) => Err(unreachable(&error).into()),

@@ -40,7 +40,7 @@ pub struct SalvagedMember {
 /// with a revision gap is skipped.
 #[derive(Default)]
 pub(crate) struct Replay {
-    pub(crate) known: ClusterMetadata,
+    pub(crate) metadata: ClusterMetadata,
     /// The newest revision. Unknown without a member's snapshot, until the first batch of commits.
     pub(crate) revision: Option<Revision>,
 }
@@ -49,21 +49,22 @@ impl Replay {
     pub(crate) fn after(snapshot: Option<&Snapshot>) -> Result<Replay, Error> {
         let Some(shared) = snapshot.and_then(Snapshot::shared) else { return Ok(Replay::default()) };
         Ok(Replay {
-            known: ClusterMetadata::from_bytes(&shared.note).map_err(unreadable)?,
+            metadata: ClusterMetadata::from_bytes(&shared.note).map_err(unreadable)?,
             revision: Some(shared.revision),
         })
     }
 
     pub(crate) fn commits(&mut self, entry: &LogEntry) -> Result<Vec<EntryCommit>, Error> {
         match ControlEntry::of(&entry.encoded).map_err(unreadable)? {
-            ControlEntry::StartLeadership(..) => self.known.leadership_id = entry.index.0,
-            ControlEntry::Tokens(tokens) => self.known.tokens.extend(tokens),
-            ControlEntry::Round(round) | ControlEntry::MarkedBatch(round, _)
-                if round.leadership_id == self.known.leadership_id
-                    && self.revision.is_none_or(|last| round.first == last.0 + 1) =>
+            ControlEntry::StartLeadership(..) => self.metadata.leadership_id = entry.index.0,
+            ControlEntry::Tokens(tokens) => self.metadata.tokens.extend(tokens),
+            ControlEntry::Round(batch) | ControlEntry::MarkedBatch(batch, _)
+                if batch.leadership_id == self.metadata.leadership_id
+                    && self.revision.is_none_or(|last| batch.first == last.0 + 1) =>
             {
-                self.revision = Some(Revision(round.last));
-                (self.known.now_ms, self.known.until_ms) = (round.now_ms, round.until_ms);
+                self.revision = Some(Revision(batch.last));
+                self.metadata.now_ms = batch.now_ms;
+                self.metadata.until_ms = batch.until_ms;
                 return Ok(entry.encoded.commits());
             }
             _ => {}
@@ -103,13 +104,15 @@ impl Load for Checking<'_> {
 /// Fails if the directory is damaged, in use or unreadable, and with [`Error::NoMember`] if it has no usable member
 /// snapshot.
 pub fn check(disk: Arc<dyn Disk>, target: &mut dyn Load) -> Result<CheckedMember, Error> {
-    let (location, mut checking) = (disk.location(), Checking { target, replay: Replay::default() });
+    let location = disk.location();
+    let mut checking = Checking { target, replay: Replay::default() };
     let files = kvd_journal::check_member(disk, &mut checking)?;
     let (Some(revision), Some(state)) = (checking.replay.revision, &files.hard_state) else {
         return Err(Error::NoMember { location });
     };
+
     let HardState { id, halt, .. } = from_bytes(state).map_err(unreadable)?;
-    let partitions = checking.replay.known.layout.map(|layout| layout.places.len());
+    let partitions = checking.replay.metadata.layout.map(|layout| layout.places.len());
     Ok(CheckedMember { files, id, revision, partitions, halt })
 }
 
@@ -159,8 +162,10 @@ pub fn salvage(
     let epoch = config.epoch;
     let begin = |snapshot: Option<&Snapshot>| Rebuilt::new(config, snapshot);
     let (rebuilt, files) = kvd_journal::read_member(from, begin, |rebuilt, group| rebuilt.add(&group))?;
+
     let Rebuilt { engine, mut worker, replay } = rebuilt;
-    let (last, keys) = (engine.last(), engine.stats().totals.keys);
+    let last = engine.last();
+    let keys = engine.stats().totals.keys;
     kvd_journal::create_store(to, (epoch, entropy), (last, now_ms), |writer| engine.copy_keys(&mut worker, writer))?;
-    Ok(SalvagedMember { files: Salvaged { last, ..files }, keys, tokens: replay.known.tokens })
+    Ok(SalvagedMember { files: Salvaged { last, ..files }, keys, tokens: replay.metadata.tokens })
 }

@@ -71,7 +71,9 @@ impl Past {
     /// Opens all files of a directory. Fails if no state can be rebuilt from them.
     pub fn open(disk: &dyn Disk) -> Result<Past, Error> {
         let mut archive = Archive::open(disk)?;
-        let (mut starts, mut committed, mut partitions) = (Vec::new(), None, None);
+        let mut starts = Vec::new();
+        let mut committed = None;
+        let mut partitions = None;
         if archive.is_replicated() {
             let state = archive.hard_state()?.map(|state| from_bytes::<HardState>(&state));
             let state = state.transpose().map_err(unreadable)?;
@@ -79,15 +81,17 @@ impl Past {
         } else if let Some(time_ms) = archive.created_ms()? {
             starts.push((None, Moment { revision: Revision(0), time_ms }));
         }
+
         for (index, snapshot) in archive.snapshots.iter().enumerate() {
-            let Replay { known, revision } = Replay::after(Some(snapshot))?;
+            let Replay { metadata, revision } = Replay::after(Some(snapshot))?;
             // Skip the snapshots from a member's time as a standalone server, because they have no cluster metadata.
             if committed.is_none() || revision.is_some() {
-                let time_ms = snapshot.now_ms().max(proposed_ms(known.now_ms, known.until_ms));
+                let time_ms = snapshot.now_ms().max(proposed_ms(metadata.now_ms, metadata.until_ms));
                 starts.push((Some(index), Moment { revision: revision.unwrap_or(snapshot.revision()), time_ms }));
-                partitions = known.layout.map(|layout| layout.places.len());
+                partitions = metadata.layout.map(|layout| layout.places.len());
             }
         }
+
         if starts.is_empty() {
             let file = format!("a usable snapshot in {}", disk.location());
             return Err(Error::Missing { file, what: "the journal alone cannot be replayed".to_owned() });
@@ -136,6 +140,7 @@ impl Past {
         let Some((start, mut last)) = self.starts.iter().copied().rfind(|(_, moment)| target.includes(*moment)) else {
             return Ok(Rewound::BeginsAt(self.starts[0].1));
         };
+
         let mut store = Rebuilt::new(config, self.snapshot(start))?;
         let mut is_proven = true;
         let read = self.commits(start, &mut |moment, effects, is_committed| {
@@ -154,6 +159,7 @@ impl Past {
             progress(moment);
             Ok(ControlFlow::Continue(()))
         });
+
         let reached = match read {
             Ok(reached) => reached.max(last.revision),
             Err(error) => return Ok(Rewound::BeginsAt(self.start_after_gap(error)?.1)),
@@ -182,23 +188,30 @@ impl Past {
     /// Calls `visit` for each commit after a start, until it breaks. Returns the last revision that was read, which
     /// includes the revisions that a standalone server skipped after a crash.
     fn commits(&mut self, start: Option<usize>, visit: &mut Visit<'_>) -> Result<Revision, Error> {
-        let (snapshot, committed) = (self.snapshot(start), self.committed);
-        let (mut replay, after) = (Replay::after(snapshot)?, snapshot.map_or(Revision(0), Snapshot::revision));
+        let snapshot = self.snapshot(start);
+        let committed = self.committed;
+        let mut replay = Replay::after(snapshot)?;
+        let after = snapshot.map_or(Revision(0), Snapshot::revision);
         let mut flow = ControlFlow::Continue(());
+
         let last = self.archive.groups(after, &mut |written_ms, group| {
-            let mut take = |revision, time_ms, effects: &[Effect<'_>], is_committed| {
+            let mut visit_commit = |revision, time_ms, effects: &[Effect<'_>], is_committed| {
                 if flow.is_continue() {
                     flow = visit(Moment { revision, time_ms }, effects, is_committed)?;
                 }
                 Ok(())
             };
             match committed {
-                None => group.commits(&mut |commit| take(commit.revision, written_ms, &commit.effects, true))?,
+                None => {
+                    group.commits(&mut |commit| visit_commit(commit.revision, written_ms, &commit.effects, true))?
+                }
                 Some(committed) => group.entries(&mut |entry| {
                     let commits = replay.commits(&entry)?;
-                    let time_ms = proposed_ms(replay.known.now_ms, replay.known.until_ms);
+                    let time_ms = proposed_ms(replay.metadata.now_ms, replay.metadata.until_ms);
                     let is_committed = entry.index.0 <= committed;
-                    commits.iter().try_for_each(|commit| take(commit.revision, time_ms, &commit.effects, is_committed))
+                    commits
+                        .iter()
+                        .try_for_each(|commit| visit_commit(commit.revision, time_ms, &commit.effects, is_committed))
                 })?,
             }
             Ok(flow)

@@ -28,12 +28,13 @@ struct Reading {
 }
 
 impl Reading {
-    /// Estimates the other member's clock at `now`, when the local clock shows `own_ms`. An offset that the round-trip
+    /// Estimates the other member's clock at `now`, when the local clock shows `local_ms`. An offset that the round-trip
     /// time can explain is treated as zero, so that network latency does not make synchronized clocks appear to differ.
-    fn estimate_ms(&self, now: Instant, own_ms: u64) -> u64 {
+    fn estimate_ms(&self, now: Instant, local_ms: u64) -> u64 {
         let since = |moment: Instant| self.wall_ms + now.saturating_duration_since(moment).as_millis() as u64;
-        let (earliest, latest) = (since(self.received), since(self.sent) + ROUNDING_MS);
-        if (earliest..=latest).contains(&own_ms) { own_ms } else { earliest }
+        let earliest = since(self.received);
+        let latest = since(self.sent) + ROUNDING_MS;
+        if (earliest..=latest).contains(&local_ms) { local_ms } else { earliest }
     }
 }
 
@@ -48,17 +49,19 @@ impl Clocks {
     pub(crate) fn ahead_ms(&self, member: u64) -> Option<i64> {
         let readings = self.readings();
         let reading = readings.get(&member).filter(|reading| reading.received.elapsed() < RECENT)?;
-        let (now, own_ms) = (Instant::now(), wall_ms());
-        Some(reading.estimate_ms(now, own_ms) as i64 - own_ms as i64)
+        let now = Instant::now();
+        let local_ms = wall_ms();
+        Some(reading.estimate_ms(now, local_ms) as i64 - local_ms as i64)
     }
 
     /// Returns the time on which a quorum of the voters agrees, if there is one.
     pub(crate) fn agreed_ms(&self, members: &Members) -> Option<u64> {
         let readings = self.readings();
-        let (now, own_ms) = (Instant::now(), wall_ms());
-        failpoint!(OwnClock, return Some(own_ms));
+        let now = Instant::now();
+        let local_ms = wall_ms();
+        failpoint!(OwnClock, return Some(local_ms));
         let others = readings.iter().filter(|(id, _)| members.votes(**id));
-        let clocks = others.map(|(_, reading)| reading.estimate_ms(now, own_ms)).chain([own_ms]);
+        let clocks = others.map(|(_, reading)| reading.estimate_ms(now, local_ms)).chain([local_ms]);
         agreed(clocks.collect(), members.voters_count())
     }
 

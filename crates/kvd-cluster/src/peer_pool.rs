@@ -60,8 +60,11 @@ impl PeerPool {
         if let Some(handle) = handles.get(&key).filter(|handle| !handle.requests.is_closed()) {
             return Arc::clone(handle);
         }
+
         let (requests, queue) = mpsc::channel(1);
-        let (links, purpose, address) = (self.links.clone(), self.purpose.clone(), address.to_owned());
+        let links = self.links.clone();
+        let purpose = self.purpose.clone();
+        let address = address.to_owned();
         let connection = Connection { links, purpose, address, stream: None, backoff: BACKOFF[0], failure: None };
         let mut task = JoinSet::new();
         task.spawn(connection.run(queue));
@@ -129,6 +132,7 @@ impl Connection {
                 self.stream.insert(self.links.connect_with_keepalive(&self.address, &self.purpose).await?)
             }
         };
+
         if request.response.is_closed() {
             return Ok(Bytes::new());
         }
@@ -137,6 +141,7 @@ impl Connection {
             receive(stream, u32::MAX).await
         };
         let response = timeout(request.within + LATE_MAX, exchange).await??;
+
         // Reset the backoff only after a response. A node of an older version completes the handshake and then closes
         // the connection if it does not have the requested replica.
         self.backoff = BACKOFF[0];
@@ -159,7 +164,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_timeout_keeps_the_connection_and_its_late_response_is_discarded() {
-        let (links, listener) = (Links::new(b"secret").unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let links = Links::new(b"secret").unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = Peer { address: listener.local_addr().unwrap().to_string() };
         let pool = PeerPool::new(links.clone(), None);
         let ask = |text: &'static str, within| pool.request(1, &peer, Kind::Log, Vec::from(text).into(), within);
@@ -174,6 +180,7 @@ mod tests {
             request = receive(&mut stream, 100) => request.unwrap(),
         };
         assert_eq!(late, "late");
+
         let respond = async {
             send(&mut stream, &late).await.unwrap();
             let request = receive(&mut stream, 100).await.unwrap();

@@ -44,7 +44,7 @@ pub enum Kind {
 pub trait Transport: Send + Sync + 'static {
     /// Sends a request to a member, which responds with [`Cluster::handle_request`](crate::Cluster::handle_request). It
     /// is sent at most once.
-    fn request(&self, to: u64, peer: &Peer, kind: Kind, question: GatherBuffer, within: Duration) -> ResponseFuture;
+    fn request(&self, to: u64, peer: &Peer, kind: Kind, request: GatherBuffer, within: Duration) -> ResponseFuture;
 
     /// Makes the next requests to a member resolve its address and connect again.
     fn reconnect(&self, _peer: &Peer) {}
@@ -68,7 +68,7 @@ impl Peers {
 
     /// Whether a member has reported a lower feature level. A member that has never responded does not count.
     pub(crate) fn is_below(&self, member: u64, level: u32) -> bool {
-        self.levels.of(member).is_some_and(|its| its < level)
+        self.levels.of(member).is_some_and(|reported| reported < level)
     }
 
     /// Sends a request to a member and returns its response. Fails on a timeout, if another member responds at that
@@ -77,24 +77,28 @@ impl Peers {
         &self,
         (to, peer): (u64, &Peer),
         kind: Kind,
-        question: &PeerRequest,
+        message: &PeerRequest,
         within: Duration,
     ) -> io::Result<ResponseBody> {
-        let request = offload_if_large(question.payload_bytes(), || question.gather());
+        let request = offload_if_large(message.payload_bytes(), || message.gather());
         let sent = Instant::now();
         let response = self.transport.request(to, peer, kind, request, within).await;
         if response.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
             self.followers.with(to, |follower| follower.is_absent = true);
         }
-        let PeerResponse { member, wall_ms, what, level, status } = from_bytes(&response?)?;
+
+        let PeerResponse { member, wall_ms, what: body, level, status } = from_bytes(&response?)?;
         self.followers.with(to, |follower| follower.is_absent = member != to);
         if member == ANY_MEMBER {
-            return Err(what.into_error());
+            return Err(body.into_error());
         }
+
         if to != ANY_MEMBER {
             let has_lost_log = self.followers.with(to, |follower| {
                 follower.displaced_by = (member != to).then_some(member);
-                if let Some(status) = status.filter(|_| member == to) {
+                if let Some(status) = status
+                    && member == to
+                {
                     follower.status = Some((Instant::now(), status));
                 }
                 follower.has_lost_log
@@ -110,10 +114,11 @@ impl Peers {
             }
             self.clocks.note(to, wall_ms, sent);
         }
+
         self.levels.note(member, level);
-        if matches!(what, ResponseBody::Removed) {
+        if matches!(body, ResponseBody::Removed) {
             self.is_removed.send_replace(true);
         }
-        Ok(what)
+        Ok(body)
     }
 }

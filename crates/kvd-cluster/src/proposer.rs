@@ -91,6 +91,7 @@ impl Proposer {
                 if is_tick && !self.applier.time.needs_entry() {
                     continue;
                 }
+
                 wait_for_snapshots(&engine, self.election_timeout / 2).await;
                 self.checked = Instant::now();
                 let is_large = engine.last().0.saturating_sub(engine.revision().0) >= MANY_COMMITS;
@@ -99,11 +100,13 @@ impl Proposer {
                     Some(proposals) => self.replicate(proposals).await,
                     None => self.heartbeats.has_quorum(),
                 };
+
                 if !is_decided || self.applier.time.waited() > COMMIT_TIMEOUT {
                     offload(|| self.applier.step_down());
                 }
                 continue;
             }
+
             if self.may_open() {
                 self.open().await;
             }
@@ -117,10 +120,12 @@ impl Proposer {
     }
 
     fn leader_poll_interval(&self) -> Duration {
-        match self.engine.has_expiries() {
-            true => POLL_INTERVAL,
-            false if self.heartbeats.is_quiescent() => IDLE_POLL_INTERVAL,
-            false => QUORUM_POLL_INTERVAL,
+        if self.engine.has_expiries() {
+            POLL_INTERVAL
+        } else if self.heartbeats.is_quiescent() {
+            IDLE_POLL_INTERVAL
+        } else {
+            QUORUM_POLL_INTERVAL
         }
     }
 
@@ -130,6 +135,7 @@ impl Proposer {
         if self.timer.is_elapsed() || deadline < self.timer.deadline() {
             self.timer.as_mut().reset(deadline);
         }
+
         let role_changed = async { Some(self.roles.as_mut()?.changed().await.is_ok()) };
         tokio::select! {
             biased;
@@ -149,17 +155,19 @@ impl Proposer {
     async fn open(&mut self) {
         // If no randomness is available, the next iteration retries.
         let Ok(awaited) = getrandom::u64() else { return };
-        let note = self.applier.prepare_leadership(awaited);
-        if !self.replicate(vec![Proposal::new(note.entry([]), None)]).await {
+        let entry = self.applier.prepare_leadership(awaited);
+        if !self.replicate(vec![Proposal::new(entry.entry([]), None)]).await {
             offload(|| self.applier.step_down());
         }
     }
 
     /// Proposes the entries and returns whether all of them committed and took effect.
     async fn replicate(&mut self, proposals: Vec<Proposal>) -> bool {
-        let (begun, load) = (Instant::now(), Arc::clone(&self.load));
+        let started = Instant::now();
+        let load = Arc::clone(&self.load);
         let _in_flight = load.begin();
         self.heartbeats.prepare_write().await;
+
         let mut written = match self.raft.client_write_many(proposals).await {
             Ok(written) => written,
             Err(error) => {
@@ -167,10 +175,11 @@ impl Proposer {
                 return false;
             }
         };
+
         loop {
             match self.wait(written.next(), self.leader_poll_interval()).await {
                 Some(None) => {
-                    (self.on_commit)(begun.elapsed());
+                    (self.on_commit)(started.elapsed());
                     return true;
                 }
                 Some(Some(Ok(Ok(written)))) if written.response == Outcome::Done => {}
@@ -183,7 +192,7 @@ impl Proposer {
                     debug!("the outcome of a batch is unknown: {error}");
                     return false;
                 }
-                None if begun.elapsed() > COMMIT_TIMEOUT => {
+                None if started.elapsed() > COMMIT_TIMEOUT => {
                     warn!(parent: &self.applier.span, "no quorum has stored an entry within {COMMIT_TIMEOUT:?}");
                     return false;
                 }

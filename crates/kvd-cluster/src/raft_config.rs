@@ -28,7 +28,8 @@ pub(crate) fn raft_config(settings: Settings, is_replica: bool) -> Config {
     let timeout_ms = settings.election_timeout.as_millis() as u64;
     // Before starting an election, a follower waits for the leader's lease (`election_timeout_max`) to expire, and then
     // for a random time between these two bounds.
-    let (election_timeout_min, election_timeout_max) = (timeout_ms * 3 / 10, settings.lease().as_millis() as u64);
+    let election_timeout_min = timeout_ms * 3 / 10;
+    let election_timeout_max = settings.lease().as_millis() as u64;
     Config {
         cluster_name: "kvd".to_owned(),
         election_timeout_min,

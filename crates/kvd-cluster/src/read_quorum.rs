@@ -33,17 +33,21 @@ impl Cluster {
     /// Returns `None` unless this member is the leader.
     pub fn read_quorum(&self) -> Option<ReadQuorum> {
         // Load the generation first, so that a concurrent change invalidates the result.
-        let (generation, leadership) = (self.read_generation(), self.applier.current_leadership()?);
-        let (members, own) = (self.applier.members(), self.id());
+        let generation = self.read_generation();
+        let leadership = self.applier.current_leadership()?;
+        let members = self.applier.members();
+        let local_id = self.id();
         let is_partner = |id: u64| {
-            id != own && members.is_quorum(&BTreeSet::from([own, id])) && !self.peers.followers.has_lost_log(id)
+            id != local_id
+                && members.is_quorum(&BTreeSet::from([local_id, id]))
+                && !self.peers.followers.has_lost_log(id)
         };
         let partners = members.peers.iter().filter(|(id, _)| is_partner(**id));
         Some(ReadQuorum {
             generation,
             leadership_id: leadership.number,
             term: leadership.term,
-            is_alone: members.is_quorum(&BTreeSet::from([own])),
+            is_alone: members.is_quorum(&BTreeSet::from([local_id])),
             partners: partners.map(|(id, peer)| (*id, peer.address.clone())).collect(),
         })
     }

@@ -43,7 +43,7 @@ const LATE: Duration = Duration::from_millis(5);
 /// One in this many confirmations goes to all members, to learn which respond fastest.
 const TO_ALL: u64 = 256;
 
-type Asking = Pin<Box<dyn Future<Output = Outcome> + Send>>;
+type PendingOutcome = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
 /// The handles needed to serve reads and other members' read index requests.
 pub(crate) struct ReadContext {
@@ -64,7 +64,7 @@ pub struct Reads {
     confirming: RequestCoalescer,
     /// Coalesces a follower's read index requests.
     catching_up: RequestCoalescer,
-    asker: Arc<ReadIndexClient>,
+    client: Arc<ReadIndexClient>,
 }
 
 struct ReadIndexClient {
@@ -76,24 +76,25 @@ struct ReadIndexClient {
 #[derive(Default)]
 struct Others {
     /// A coalescer of term requests for each other member.
-    words: BTreeMap<u64, Arc<RequestCoalescer>>,
+    term_requests: BTreeMap<u64, Arc<RequestCoalescer>>,
     /// The members that responded first to the last confirmation.
     first: Vec<u64>,
-    questions: u64,
+    confirmations: u64,
 }
 
 impl Reads {
     /// Starts the background tasks on the current runtime. `number` must be unique to that runtime.
     pub(crate) fn start(member: &Arc<ReadContext>, number: usize) -> Reads {
-        let (member, kind) = (Arc::clone(member), Kind::Reads(number));
-        let asker = Arc::new(ReadIndexClient { member, kind, others: Mutex::default() });
-        let ask = |ask: fn(Arc<ReadIndexClient>) -> Asking| {
-            let asker = Arc::clone(&asker);
-            RequestCoalescer::start(move || ask(Arc::clone(&asker)))
+        let member = Arc::clone(member);
+        let kind = Kind::Reads(number);
+        let client = Arc::new(ReadIndexClient { member, kind, others: Mutex::default() });
+        let coalesce = |request: fn(Arc<ReadIndexClient>) -> PendingOutcome| {
+            let client = Arc::clone(&client);
+            RequestCoalescer::start(move || request(Arc::clone(&client)))
         };
-        let confirming = ask(|asker| Box::pin(async move { asker.confirm().await }));
-        let catching_up = ask(|asker| Box::pin(async move { asker.catch_up().await }));
-        Reads { confirming, catching_up, asker }
+        let confirming = coalesce(|client| Box::pin(async move { client.confirm().await }));
+        let catching_up = coalesce(|client| Box::pin(async move { client.catch_up().await }));
+        Reads { confirming, catching_up, client }
     }
 
     /// Confirms with a quorum that this member is still the leader, which proves that the data it has just read was
@@ -105,14 +106,16 @@ impl Reads {
     /// Confirms leadership without a round trip if a quorum has recently promised not to elect another leader (a leader
     /// lease). This relies on the members' clocks. Falls back to asking a quorum.
     pub async fn has_lease(&self) -> Result<(), ClusterError> {
-        let ReadContext { applier, log, raft, heartbeats, peers, lease, .. } = &*self.asker.member;
+        let ReadContext { applier, log, raft, heartbeats, peers, lease, .. } = &*self.client.member;
         // Only Raft heartbeats renew the lease.
         heartbeats.wake();
-        let (reign, members) = (applier.current_leadership().ok_or(ClusterError::NotLeader)?, applier.members());
+        let leadership = applier.current_leadership().ok_or(ClusterError::NotLeader)?;
+        let members = applier.members();
+
         // Check both: openraft tracks leadership transfers, which end a lease, but it treats late heartbeat responses
         // as recent.
         let holds =
-            |id: &u64| *id == log.id() || peers.followers.with(*id, |other| other.holds_lease(reign.term, *lease));
+            |id: &u64| *id == log.id() || peers.followers.with(*id, |other| other.holds_lease(leadership.term, *lease));
         if !members.is_quorum(&members.ids().filter(holds).collect()) {
             return self.confirm().await;
         }
@@ -136,7 +139,7 @@ impl ReadContext {
     /// Responds to a follower's read index request using only the follower's term report. Returns `None` if the two
     /// members are not a quorum, so that a full confirmation is needed.
     pub(crate) fn read_index_for(&self, TermReport { member, term }: TermReport) -> Option<ResponseBody> {
-        if self.applier.current_leadership().is_none_or(|reign| term.max(self.log.term()) > reign.term) {
+        if self.applier.current_leadership().is_none_or(|leadership| term.max(self.log.term()) > leadership.term) {
             return Some(ResponseBody::NotLeader);
         }
         let is_quorum = self.applier.members().is_quorum(&BTreeSet::from([member, self.log.id()]));
@@ -146,7 +149,8 @@ impl ReadContext {
     /// Returns the read index. The time is read first, so that it is never newer than the revision.
     pub(crate) fn read_index(&self) -> ResponseBody {
         let now_ms = self.engine.readers_now().wall_ms();
-        let (revision, index) = (self.engine.revision().0, self.applier.shown().borrow().at.index);
+        let revision = self.engine.revision().0;
+        let index = self.applier.visible().borrow().at.index;
         ResponseBody::ReadIndex(ReadIndex { revision, now_ms, index })
     }
 
@@ -166,34 +170,40 @@ impl ReadIndexClient {
 
     async fn confirm(self: Arc<ReadIndexClient>) -> Outcome {
         let ReadContext { applier, log, .. } = &*self.member;
-        let reign = applier.current_leadership().ok_or(ClusterError::NotLeader)?;
-        let (members, own) = (applier.members(), log.id());
-        let mut others: Vec<u64> = members.ids().filter(|id| *id != own && members.votes(*id)).collect();
+        let leadership = applier.current_leadership().ok_or(ClusterError::NotLeader)?;
+        let members = applier.members();
+        let local_id = log.id();
+        let mut others: Vec<u64> = members.ids().filter(|id| *id != local_id && members.votes(*id)).collect();
         let mut later = self.sort(&mut others);
-        let ask = |id: u64| {
-            let words = self.term_requests(id);
-            async move { (id, words.wait().await) }
+
+        let request = |id: u64| {
+            let term_requests = self.term_requests(id);
+            async move { (id, term_requests.wait().await) }
         };
-        let mut asked: FuturesUnordered<_> = others.into_iter().map(ask).collect();
-        let (mut said, mut first) = (BTreeSet::from([own]), Vec::new());
-        while !members.is_quorum(&said) {
-            let answered = match later.is_empty() {
-                true => asked.next().await,
-                false => tokio::time::timeout(LATE, asked.next()).await.unwrap_or(None),
+
+        let mut pending: FuturesUnordered<_> = others.into_iter().map(request).collect();
+        let mut confirmed = BTreeSet::from([local_id]);
+        let mut first = Vec::new();
+        while !members.is_quorum(&confirmed) {
+            let response = if later.is_empty() {
+                pending.next().await
+            } else {
+                tokio::time::timeout(LATE, pending.next()).await.unwrap_or(None)
             };
-            match answered {
+            match response {
                 Some((id, Ok(()))) => {
-                    said.insert(id);
+                    confirmed.insert(id);
                     first.push(id);
                 }
                 Some((_, Err(ClusterError::NotLeader))) => return Err(ClusterError::NotLeader),
-                _ if !later.is_empty() => asked.extend(later.drain(..).map(ask)),
+                _ if !later.is_empty() => pending.extend(later.drain(..).map(request)),
                 Some(_) => {}
                 None => return Err(ClusterError::NoQuorum),
             }
         }
+
         self.others().first = first;
-        if applier.current_leadership() == Some(reign) && log.term() <= reign.term {
+        if applier.current_leadership() == Some(leadership) && log.term() <= leadership.term {
             Ok(())
         } else {
             Err(ClusterError::NotLeader)
@@ -203,10 +213,10 @@ impl ReadIndexClient {
     /// Keeps in `members` just enough of the usually fastest members for a quorum, and returns the rest.
     fn sort(&self, members: &mut Vec<u64>) -> Vec<u64> {
         let mut others = self.others();
-        others.questions += 1;
-        if others.questions % TO_ALL == 1 {
+        others.confirmations += 1;
+        if others.confirmations % TO_ALL == 1 {
             // Forget members that have been removed.
-            others.words.retain(|id, _| members.contains(id));
+            others.term_requests.retain(|id, _| members.contains(id));
             return Vec::new();
         }
         members.sort_by_key(|id| !others.first.contains(id));
@@ -217,27 +227,27 @@ impl ReadIndexClient {
     fn term_requests(self: &Arc<ReadIndexClient>, id: u64) -> Arc<RequestCoalescer> {
         let start = || {
             // A strong reference would form a cycle.
-            let asker = Arc::downgrade(self);
+            let client = Arc::downgrade(self);
             Arc::new(RequestCoalescer::start(move || {
-                let asker = asker.upgrade();
+                let client = client.upgrade();
                 async move {
-                    match asker {
-                        Some(asker) => asker.request_term(id).await,
+                    match client {
+                        Some(client) => client.request_term(id).await,
                         None => Err(ClusterError::NotLeader),
                     }
                 }
             }))
         };
-        Arc::clone(self.others().words.entry(id).or_insert_with(start))
+        Arc::clone(self.others().term_requests.entry(id).or_insert_with(start))
     }
 
     async fn request_term(&self, id: u64) -> Outcome {
         let ReadContext { applier, peers, timeout, .. } = &*self.member;
-        let reign = applier.current_leadership().ok_or(ClusterError::NotLeader)?;
+        let leadership = applier.current_leadership().ok_or(ClusterError::NotLeader)?;
         let members = applier.members();
         let peer = members.peer(id).ok_or(ClusterError::NoQuorum)?;
         match peers.request((id, peer), self.kind, &PeerRequest::Word, *timeout).await {
-            Ok(ResponseBody::Word(term)) if term <= reign.term => Ok(()),
+            Ok(ResponseBody::Word(term)) if term <= leadership.term => Ok(()),
             Ok(ResponseBody::Word(_)) => Err(ClusterError::NotLeader),
             Ok(_) | Err(_) => Err(ClusterError::NoQuorum),
         }
@@ -246,22 +256,23 @@ impl ReadIndexClient {
     async fn catch_up(self: Arc<ReadIndexClient>) -> Outcome {
         let ReadContext { engine, applier, log, peers, timeout, .. } = &*self.member;
         let (id, leader) = self.member.leader().ok_or(ClusterError::NotLeader)?;
-        let question = PeerRequest::ReadIndex(TermReport { member: log.id(), term: log.term() });
+        let request = PeerRequest::ReadIndex(TermReport { member: log.id(), term: log.term() });
         let ReadIndex { revision, now_ms, index } =
-            match peers.request((id, &leader), self.kind, &question, *timeout).await {
-                Ok(ResponseBody::ReadIndex(newest)) => newest,
+            match peers.request((id, &leader), self.kind, &request, *timeout).await {
+                Ok(ResponseBody::ReadIndex(read_index)) => read_index,
                 Ok(ResponseBody::NotLeader) => return Err(ClusterError::NotLeader),
                 Ok(other) => return Err(ClusterError::Members(other.into_error().to_string())),
                 Err(_) => return Err(ClusterError::NoQuorum),
             };
-        let mut shown = applier.shown();
+
+        let mut visible = applier.visible();
         let has_all = async {
-            let is_there = |shown: &VisibleState| shown.revision >= revision && shown.at.index >= index;
-            while shown.wait_for(is_there).await.is_ok() && engine.has_expiries() {
+            let is_visible = |visible: &VisibleState| visible.revision >= revision && visible.at.index >= index;
+            while visible.wait_for(is_visible).await.is_ok() && engine.has_expiries() {
                 // Keys that have expired on the leader must be expired here too. While an entry is being applied, the
                 // new time takes effect only when it finishes.
                 engine.tick_to(Now::at(now_ms));
-                if engine.readers_now().wall_ms() >= now_ms || shown.changed().await.is_err() {
+                if engine.readers_now().wall_ms() >= now_ms || visible.changed().await.is_err() {
                     break;
                 }
             }

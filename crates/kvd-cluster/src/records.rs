@@ -13,8 +13,9 @@ pub struct LeadershipGuard(#[expect(dead_code, reason = "only its reference coun
 impl Cluster {
     /// Returns the leadership ID and the committed records, or `None` if this member is not the leader.
     pub fn records(&self) -> Option<(u64, Records)> {
-        let (_, known) = self.applier.metadata();
-        (self.leadership_id()? == known.leadership_id).then(|| (known.leadership_id, known.records.unwrap_or_default()))
+        let (_, metadata) = self.applier.metadata();
+        (self.leadership_id()? == metadata.leadership_id)
+            .then(|| (metadata.leadership_id, metadata.records.unwrap_or_default()))
     }
 
     /// Returns whether all members support marks.
@@ -27,10 +28,10 @@ impl Cluster {
         self.applier.level() >= ACCESS_LEVEL
     }
 
-    /// Returns a guard for the leadership `reign`, or `None` if that is not this member's current leadership.
-    pub fn leadership_guard(&self, reign: u64) -> Option<LeadershipGuard> {
+    /// Returns a guard for the leadership `leadership_id`, or `None` if that is not this member's current leadership.
+    pub fn leadership_guard(&self, leadership_id: u64) -> Option<LeadershipGuard> {
         // Take the guard before checking, so that any leadership that starts after the check sees the guard.
-        let kept = LeadershipGuard(Arc::clone(&self.applier.unfinished));
-        (self.leadership_id() == Some(reign)).then_some(kept)
+        let guard = LeadershipGuard(Arc::clone(&self.applier.unfinished));
+        (self.leadership_id() == Some(leadership_id)).then_some(guard)
     }
 }

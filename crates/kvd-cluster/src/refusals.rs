@@ -39,9 +39,14 @@ fn journal_refusal(engine: &Engine) -> Option<(&'static str, String)> {
 /// Returns why a group refuses writes, on its leader. The alarms of followers count only if they leave no quorum.
 pub(crate) fn group_refusals(engine: &Engine, leader: u64, members: &[MemberInfo], alarms: &[Alarm]) -> Vec<Alarm> {
     let mut refusals = Vec::new();
-    if let Some(own) = members.iter().find(|member| member.id == leader) {
+    if let Some(leader_info) = members.iter().find(|member| member.id == leader) {
         for (code, detail) in store_refusals(engine) {
-            refusals.push(Alarm { member: leader, address: own.address.clone(), code: code.to_owned(), detail });
+            refusals.push(Alarm {
+                member: leader,
+                address: leader_info.address.clone(),
+                code: code.to_owned(),
+                detail,
+            });
         }
     }
 

@@ -29,36 +29,37 @@ pub fn no_replica() -> Bytes {
     respond(ANY_MEMBER, ResponseBody::Refused("the node does not hold this replica".to_owned()), None)
 }
 
-fn respond(member: u64, what: ResponseBody, status: Option<Status>) -> Bytes {
-    to_bytes(&PeerResponse { member, wall_ms: wall_ms(), what, level: LEVEL, status }).into()
+fn respond(member: u64, body: ResponseBody, status: Option<Status>) -> Bytes {
+    to_bytes(&PeerResponse { member, wall_ms: wall_ms(), what: body, level: LEVEL, status }).into()
 }
 
 impl Cluster {
     /// Responds to another member's request.
     pub async fn handle_request(self: &Arc<Self>, request: Bytes) -> Bytes {
-        let question = offload_if_large(request.len(), move || from_bytes::<PeerRequest>(&request));
-        let is_heartbeat = matches!(&question, Ok(PeerRequest::Append(append)) if append.is_heartbeat == Some(true));
-        let what = match question {
+        let request = offload_if_large(request.len(), move || from_bytes::<PeerRequest>(&request));
+        let is_heartbeat = matches!(&request, Ok(PeerRequest::Append(append)) if append.is_heartbeat == Some(true));
+        let result = match request {
             // Abort when the member stops, because a pending request keeps its directory locked.
-            Ok(question) => tokio::select! {
+            Ok(request) => tokio::select! {
                 biased;
-                what = self.dispatch(question) => what,
+                result = self.dispatch(request) => result,
                 () = self.has_left() => Err(io::Error::other("the member has stopped")),
             },
             Err(error) => Err(error),
         };
-        let status = (is_heartbeat || what.is_err()).then(|| self.status());
-        respond(self.id(), what.unwrap_or_else(|error| ResponseBody::Refused(error.to_string())), status)
+
+        let status = (is_heartbeat || result.is_err()).then(|| self.status());
+        respond(self.id(), result.unwrap_or_else(|error| ResponseBody::Refused(error.to_string())), status)
     }
 
-    async fn dispatch(self: &Arc<Self>, question: PeerRequest) -> io::Result<ResponseBody> {
+    async fn dispatch(self: &Arc<Self>, request: PeerRequest) -> io::Result<ResponseBody> {
         if let Some(halt) = self.halt() {
             return Err(io::Error::other(halt));
         }
-        Ok(match question {
+        Ok(match request {
             PeerRequest::Word => self.read_context.term_report(),
-            PeerRequest::ReadIndex(word) => match self.read_context.read_index_for(word) {
-                Some(newest) => newest,
+            PeerRequest::ReadIndex(report) => match self.read_context.read_index_for(report) {
+                Some(read_index) => read_index,
                 None => {
                     self.reads().confirm().await.map_err(io::Error::other)?;
                     self.read_context.read_index()
@@ -94,26 +95,27 @@ impl Cluster {
                 self.raft.pre_vote(candidate.into_request()).await.map_err(io::Error::other)?.into()
             }
             PeerRequest::TransferLeadership(transfer) => {
-                let led = self.raft.handle_transfer_leader(transfer.into_request()).await.map_err(io::Error::other)?;
-                led.map_err(io::Error::other)?;
+                let handled =
+                    self.raft.handle_transfer_leader(transfer.into_request()).await.map_err(io::Error::other)?;
+                handled.map_err(io::Error::other)?;
                 ResponseBody::Done
             }
             PeerRequest::Fetch(vote, needed, leader) => self.fetch(vote, needed, leader).await?,
             PeerRequest::Part(part) => ResponseBody::Part(offload(|| self.uploads.part(self.log.snapshots(), part))?),
             PeerRequest::AllocateId => match self.allocate_member_id().await {
                 Ok(id) => ResponseBody::Named(AllocatedId { id, epoch: self.engine().epoch().0 }),
-                Err(refused) => self.redirect(&refused)?,
+                Err(error) => self.redirect(&error)?,
             },
             PeerRequest::Tokens(tokens) => match self.commit_tokens(tokens).await {
                 Ok(()) => ResponseBody::Done,
-                Err(refused) => self.redirect(&refused)?,
+                Err(error) => self.redirect(&error)?,
             },
             PeerRequest::Enter(Enter { level, .. }) if level < self.applier.level() => {
                 return Err(io::Error::other(TOO_OLD));
             }
             PeerRequest::Enter(Enter { id, peer, .. }) => match self.add(id, peer).await {
                 Ok(()) => ResponseBody::Done,
-                Err(refused) => self.redirect(&refused)?,
+                Err(error) => self.redirect(&error)?,
             },
             PeerRequest::Health => ResponseBody::Health(self.health()),
             PeerRequest::Rejoin(id) => {
@@ -126,7 +128,8 @@ impl Cluster {
     }
 
     async fn append(&self, append: Append) -> io::Result<ResponseBody> {
-        let (is_heartbeat, has_quorum) = (append.is_heartbeat == Some(true), append.has_quorum == Some(true));
+        let is_heartbeat = append.is_heartbeat == Some(true);
+        let has_quorum = append.has_quorum == Some(true);
         let mut request = offload_if_large(append.bytes(), || append.into_request())?;
         let has_entries = !request.entries.is_empty();
         if has_entries {
@@ -137,8 +140,10 @@ impl Cluster {
         let ids = request.prev_log_id.iter().chain(request.entries.iter().map(|entry| &entry.log_id));
         check_contiguous(ids.clone().map(|id| id.index()))?;
         self.check_log(WireVote::from(&request.vote), ids.map(LogPosition::from))?;
+
         self.reserve(&mut request).await?;
         let response = if is_heartbeat { self.heartbeat(request).await? } else { self.append_entries(request).await? };
+
         if matches!(response, AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) {
             self.leader_contact.note();
             self.peers.followers.defer_to_leader();
@@ -172,10 +177,13 @@ impl Cluster {
     /// Rejects `leader` if a different leader wrote this member's newest entries in the same term, because the two
     /// leaders' entries would have the same IDs. If a quorum follows `leader`, this member also halts.
     pub(crate) fn check_leader(&self, leader: WireVote, has_quorum: bool) -> io::Result<()> {
-        let Some(own) = self.log.leader_of(leader.term).filter(|own| *own != leader.member) else { return Ok(()) };
+        let Some(author) = self.log.leader_of(leader.term).filter(|author| *author != leader.member) else {
+            return Ok(());
+        };
+
         let WireVote { term, member, .. } = leader;
         let halt = Halt::Diverged(format!(
-            "it has entries that member {own} wrote in term {term}, but the leader of that term is member {member}"
+            "it has entries that member {author} wrote in term {term}, but the leader of that term is member {member}"
         ));
         if has_quorum {
             self.log.set_halt(halt.clone());
@@ -194,13 +202,14 @@ impl Cluster {
         entries: impl IntoIterator<Item = LogPosition>,
         check: fn(LogPosition, LogPosition) -> Result<(), Halt>,
     ) -> io::Result<()> {
-        let applied = self.applier.shown().borrow().at;
+        let applied = self.applier.visible().borrow().at;
         let committed = self.log.committed().filter(|committed| committed.index > applied.index).unwrap_or(applied);
         // A deposed leader may legitimately lack committed entries, and openraft rejects its requests. Read the current
         // term only after the committed entry.
         if leader.term < self.log.term().max(committed.term) {
             return Ok(());
         }
+
         entries.into_iter().try_for_each(|entry| check(committed, entry)).map_err(|halt| {
             self.log.set_halt(halt.clone());
             io::Error::other(halt)
@@ -212,21 +221,21 @@ impl Cluster {
         for entry in &mut request.entries {
             let EntryPayload::Normal(proposal) = &mut entry.payload else { continue };
             let encoded = proposal.encoded.clone();
-            let mut room = self.log.reserve(&encoded, Purpose::Write).await;
+            let mut reservation = self.log.reserve(&encoded, Purpose::Write).await;
             // As on the leader, deletes may use the last of the space.
-            if room.is_err() && offload_if_large(encoded.size().bytes(), || only_deletes(&encoded)) {
-                room = self.log.reserve(&encoded, Purpose::Delete).await;
+            if reservation.is_err() && offload_if_large(encoded.size().bytes(), || only_deletes(&encoded)) {
+                reservation = self.log.reserve(&encoded, Purpose::Delete).await;
             }
-            *proposal = Proposal::new(encoded, Some(room.map_err(io::Error::other)?));
+            *proposal = Proposal::new(encoded, Some(reservation.map_err(io::Error::other)?));
         }
         Ok(())
     }
 
     /// Redirects to the leader if the request failed because this member is not the leader.
-    fn redirect(&self, refused: &ClusterError) -> io::Result<ResponseBody> {
-        match self.leader().filter(|(id, _)| matches!(refused, ClusterError::NotLeader) && *id != self.id()) {
+    fn redirect(&self, error: &ClusterError) -> io::Result<ResponseBody> {
+        match self.leader().filter(|(id, _)| matches!(error, ClusterError::NotLeader) && *id != self.id()) {
             Some((_, leader)) => Ok(ResponseBody::Redirect(leader)),
-            None => Err(io::Error::other(refused.to_string())),
+            None => Err(io::Error::other(error.to_string())),
         }
     }
 

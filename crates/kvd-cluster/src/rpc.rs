@@ -53,6 +53,7 @@ impl RpcPool {
             let mut slots = locked(&self.by_address);
             slots.get(address).cloned().unwrap_or_else(|| Arc::clone(slots.entry(address.to_owned()).or_default()))
         };
+
         let mut slot = slot.lock().await;
         if let Some(connection) = slot.as_ref().filter(|connection| connection.is_open()) {
             return Ok(Arc::clone(connection));
@@ -80,9 +81,12 @@ struct Open {
 
 impl RpcConnection {
     pub(crate) fn start(stream: impl Duplex + 'static, flush: Flush) -> RpcConnection {
-        let ((requests, queue), (_stop, stopped)) = (unbounded_channel(), oneshot::channel());
+        let (requests, queue) = unbounded_channel();
+        let (_stop, stopped) = oneshot::channel();
         let state = Arc::new(Mutex::new(Some(Open { requests, last_id: 0, pending: HashMap::new(), _stop })));
-        let (connection, (reader, writer)) = (RpcConnection(Arc::clone(&state)), tokio::io::split(stream));
+        let connection = RpcConnection(Arc::clone(&state));
+        let (reader, writer) = tokio::io::split(stream);
+
         tokio::spawn(async move {
             let reading = read_frames(reader, |id, response| connection.complete(id, response));
             let exchange = async { tokio::try_join!(reading, write_frames(writer, queue, flush)) };
@@ -171,7 +175,8 @@ pub(crate) async fn serve_with<B: AsRef<[u8]>>(
     stop: impl Future,
     flush: Flush,
 ) -> io::Result<()> {
-    let ((reader, writer), (responses, queue)) = (tokio::io::split(stream), unbounded_channel());
+    let (reader, writer) = tokio::io::split(stream);
+    let (responses, queue) = unbounded_channel();
     let on_request = move |id, request| on_request(request, Responder { id, responses: responses.clone() });
     let reading = async {
         tokio::select! {
@@ -227,10 +232,12 @@ mod tests {
         let (near, mut far) = tokio::io::duplex(64);
         let connection = RpcConnection::start(near, Flush::AtOnce);
         let response = connection.call(b"ab".into()).unwrap();
+
         let mut request = [0; 14];
         let reading = tokio::time::timeout(Duration::from_secs(30), far.read_exact(&mut request));
         reading.await.expect("the frame is shorter than 14 bytes").unwrap();
         assert_eq!(request, [2, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, b'a', b'b']);
+
         far.write_all(&[1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, b'c']).await.unwrap();
         drop(far);
         assert_eq!(response.await.unwrap(), b"c");
@@ -242,6 +249,7 @@ mod tests {
         let connection = RpcConnection::start(near, Flush::AtOnce);
         let pending = connection.call(vec![7; 100_000]).unwrap();
         far.read_u8().await.unwrap();
+
         connection.close();
         assert!(connection.call(b"not sent".into()).is_none());
         pending.await.unwrap_err();
@@ -250,8 +258,10 @@ mod tests {
 
     #[tokio::test]
     async fn slow_call_blocks_no_other_call_and_finishes_before_stop() {
-        let ((near, far), (stop, stopped)) = (tokio::io::duplex(64), oneshot::channel());
-        let (connection, go) = (RpcConnection::start(near, Flush::AtOnce), Rc::new(Notify::new()));
+        let (near, far) = tokio::io::duplex(64);
+        let (stop, stopped) = oneshot::channel();
+        let connection = RpcConnection::start(near, Flush::AtOnce);
+        let go = Rc::new(Notify::new());
         let handler = |request: Vec<u8>| {
             let go = Rc::clone(&go);
             async move {
@@ -261,13 +271,16 @@ mod tests {
                 request
             }
         };
+
         let calling = async {
-            let (slow, long) = (connection.call(b"slow".into()).unwrap(), connection.call(vec![7; 100_000]).unwrap());
+            let slow = connection.call(b"slow".into()).unwrap();
+            let long = connection.call(vec![7; 100_000]).unwrap();
             assert_eq!(long.await.unwrap(), vec![7; 100_000]);
             stop.send(()).unwrap();
             go.notify_one();
             assert_eq!(slow.await.unwrap(), b"slow");
         };
+
         LocalSet::new().run_until(async { tokio::join!(serve(far, handler, stopped), calling).0.unwrap() }).await;
         if let Some(late) = connection.call(b"late".into()) {
             late.await.unwrap_err();

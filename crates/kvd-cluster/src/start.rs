@@ -59,31 +59,35 @@ impl Cluster {
     pub async fn start(
         member: Member,
         disk: Arc<dyn Disk>,
-        carrier: Arc<dyn Transport>,
+        transport: Arc<dyn Transport>,
         settings: Settings,
         on_tokens: OnTokens,
     ) -> io::Result<Arc<Cluster>> {
-        Cluster::start_with(member, disk, carrier, settings, on_tokens, None).await
+        Cluster::start_with(member, disk, transport, settings, on_tokens, None).await
     }
 
     pub(crate) async fn start_with(
         member: Member,
         disk: Arc<dyn Disk>,
-        carrier: Arc<dyn Transport>,
+        transport: Arc<dyn Transport>,
         settings: Settings,
         on_tokens: OnTokens,
         hosted: Option<Hosted<'_>>,
     ) -> io::Result<Arc<Cluster>> {
         let Member { engine, applied, shared, writer, .. } = member;
-        let known = ClusterMetadata::from_bytes(&shared.note)?;
-        let purged = LogPosition { term: known.term, index: applied.0 };
-        let (store, logs) = (Box::new(EngineStore(engine.clone())), hosted.as_ref().map(|on| (on.partition, on.logs)));
+        let metadata = ClusterMetadata::from_bytes(&shared.note)?;
+        let purged = LogPosition { term: metadata.term, index: applied.0 };
+        let store = Box::new(EngineStore(engine.clone()));
+        let logs = hosted.as_ref().map(|hosted| (hosted.partition, hosted.logs));
         let log =
             Log::start(writer, disk, Some(purged), settings.newest_bytes, store, logs).map_err(io::Error::other)?;
-        let (peers, election_timeout) = (Peers::new(carrier), settings.election_timeout);
+
+        let peers = Peers::new(transport);
+        let election_timeout = settings.election_timeout;
         let applier =
-            Arc::new(LogApplier::new(engine.clone(), Arc::clone(&peers.clocks), applied, &shared, known, on_tokens));
+            Arc::new(LogApplier::new(engine.clone(), Arc::clone(&peers.clocks), applied, &shared, metadata, on_tokens));
         engine.set_log(Arc::new(MemberLog { applier: Arc::downgrade(&applier), log: log.clone() }));
+
         let (replaced, is_replaced) = watch::channel(false);
         let newest = LatestSnapshot::new(log.clone());
         let machine = Machine { applier: Arc::clone(&applier), log: log.clone(), is_replaced: replaced, newest };
@@ -100,6 +104,7 @@ impl Cluster {
             campaigns_from,
         };
         let raft = Raft::new(log.id(), config, network, log.clone(), machine).await.map_err(io::Error::other)?;
+
         let heartbeats = Arc::new(Heartbeats::new(log.id(), &raft, &engine, &applier, &peers.followers, settings));
         let read_context = Arc::new(reads::ReadContext {
             engine: engine.clone(),
@@ -112,10 +117,12 @@ impl Cluster {
             lease: settings.lease(),
         });
         let reads = Reads::start(&read_context, 0);
+
         let proposer = proposer::spawn(&applier, &engine, &raft, &heartbeats, load.unwrap_or_default(), settings);
-        let last_contact = Arc::new(LeaderContact::new(election_timeout));
-        let leader = leader::follow(&raft, applier.watch_leadership(), Arc::clone(&last_contact));
-        let (levels, level_max) = (Arc::clone(&peers.levels), hosted.map(|hosted| hosted.level_max));
+        let leader_contact = Arc::new(LeaderContact::new(election_timeout));
+        let leader = leader::follow(&raft, applier.watch_leadership(), Arc::clone(&leader_contact));
+        let levels = Arc::clone(&peers.levels);
+        let level_max = hosted.map(|hosted| hosted.level_max);
         tokio::spawn(levels::agree(
             Arc::clone(&applier),
             raft.clone(),
@@ -124,6 +131,7 @@ impl Cluster {
             log.id(),
             level_max,
         ));
+
         let cluster = Arc::new(Cluster {
             engine,
             applier,
@@ -136,7 +144,7 @@ impl Cluster {
             leader,
             has_followed_leader: watch::Sender::new(false),
             has_left: watch::Sender::new(false),
-            leader_contact: last_contact,
+            leader_contact,
             started_at: Instant::now(),
             election_timeout,
             download: Mutex::default(),
@@ -149,6 +157,7 @@ impl Cluster {
             diverged: Mutex::default(),
             tasks: Mutex::default(),
         });
+
         let supervisor = supervisor::run(Arc::downgrade(&cluster), election_timeout / 2);
         let supervisor = tokio::spawn(supervisor.instrument(cluster.applier.span.clone()));
         *cluster.tasks() = Some(Tasks { proposer, supervisor, is_replaced });

@@ -48,7 +48,8 @@ struct Supervisor {
 
 /// Runs maintenance every `period` until the member shuts down.
 pub(crate) async fn run(cluster: Weak<Cluster>, period: Duration) {
-    let (mut supervisor, mut pause) = (Supervisor::default(), Duration::ZERO);
+    let mut supervisor = Supervisor::default();
+    let mut pause = Duration::ZERO;
     loop {
         next_tick(std::mem::replace(&mut pause, period)).await;
         let Some(cluster) = cluster.upgrade() else { return };
@@ -56,10 +57,12 @@ pub(crate) async fn run(cluster: Weak<Cluster>, period: Duration) {
             // Leaving Raft stops this member's heartbeats, so that the other members elect a leader that can write.
             return cluster.leave_raft().await;
         }
+
         if cluster.is_quiescent() && supervisor.logged.is_empty() {
             pause = QUIESCENT_PERIODS * period;
         }
         cluster.uploads.close_finished();
+
         let is_unfit = cluster.log.is_full() || cluster.has_other_data(cluster.id());
         if is_unfit && cluster.raft.is_leader() && cluster.transfer_to_healthy().await {
             warn!(
@@ -68,6 +71,7 @@ pub(crate) async fn run(cluster: Weak<Cluster>, period: Duration) {
             );
             continue;
         }
+
         match cluster.leadership_id() {
             Some(leadership_id) => {
                 if let Err(error) = supervisor.lead(&cluster, leadership_id).await {
@@ -85,9 +89,12 @@ impl Supervisor {
         if self.clock_read.is_some_and(|read| read.elapsed() < CLOCK_PERIOD) || cluster.leader().is_none() {
             return;
         }
+
         self.clock_read = Some(Instant::now());
         for other in cluster.members().into_iter().filter(|member| member.is_voter && member.id != cluster.id()) {
-            let (peers, peer, within) = (cluster.peers.clone(), Peer { address: other.address }, cluster.silence());
+            let peers = cluster.peers.clone();
+            let peer = Peer { address: other.address };
+            let within = cluster.silence();
             // Every response includes the member's clock reading. If the request fails, the previous reading is kept.
             tokio::spawn(async move {
                 peers.request((other.id, &peer), Kind::Heartbeat, &PeerRequest::Word, within).await.is_ok()
@@ -115,8 +122,10 @@ impl Supervisor {
     fn log_alarms(&mut self, cluster: &Cluster) {
         let Some(health) = cluster.health() else { return };
         let alarms: Vec<_> = health.alarms.into_iter().filter(|alarm| !TRANSIENT.contains(&&*alarm.code)).collect();
-        let is_in =
-            |alarms: &[Alarm], one: &Alarm| alarms.iter().any(|is| (is.member, &is.code) == (one.member, &one.code));
+        let is_in = |alarms: &[Alarm], alarm: &Alarm| {
+            alarms.iter().any(|other| (other.member, &other.code) == (alarm.member, &alarm.code))
+        };
+
         for Alarm { member, address, code, detail } in alarms.iter().filter(|alarm| !is_in(&self.logged, alarm)) {
             warn!(member, address, code, "{detail}");
         }
@@ -132,16 +141,18 @@ impl Supervisor {
             info!("completed an interrupted membership change");
             return Ok(());
         }
+
         let members = cluster.members();
-        let is_heard = |heard: Option<Duration>| heard.is_some_and(|heard| heard < cluster.silence());
+        let is_responsive = |elapsed: Option<Duration>| elapsed.is_some_and(|elapsed| elapsed < cluster.silence());
         // Older versions added a wiped member as a voter without removing its old ID.
         let mut voters =
-            members.iter().filter(|member| member.is_voter && (member.is_leader || is_heard(member.last_contact)));
+            members.iter().filter(|member| member.is_voter && (member.is_leader || is_responsive(member.last_contact)));
         if let Some(successor) = voters.find(|member| !cluster.predecessors(&members, member).is_empty()) {
             return cluster.promote(successor.id).await;
         }
+
         let since = |id| self.unreachable.get(&id).copied().unwrap_or_else(Instant::now);
-        let learners = members.iter().filter(|member| !member.is_voter && !is_heard(member.last_contact));
+        let learners = members.iter().filter(|member| !member.is_voter && !is_responsive(member.last_contact));
         self.unreachable = learners.map(|learner| (learner.id, since(learner.id))).collect();
         match self.unreachable.iter().find(|(_, since)| since.elapsed() >= LEARNER_TIMEOUT) {
             Some((id, _)) => cluster.remove(*id).await,

@@ -10,7 +10,8 @@ static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Returns the next multiple of `period` since the process first called this function.
 pub(crate) fn next_tick_at(period: Duration) -> Instant {
-    let (origin, period) = (*ORIGIN, period.as_nanos().max(1));
+    let origin = *ORIGIN;
+    let period = period.as_nanos().max(1);
     origin + Duration::from_nanos(((origin.elapsed().as_nanos() / period + 1) * period) as u64)
 }
 

@@ -18,7 +18,7 @@ pub(crate) struct Timekeeper {
     clocks: Arc<Clocks>,
     members: watch::Receiver<Arc<Members>>,
     /// The origin of the monotonic times in `state`.
-    begun: Instant,
+    origin: Instant,
     state: Mutex<State>,
     /// The monotonic time of the last tick, in ms.
     ticked_ms: AtomicU64,
@@ -48,7 +48,7 @@ impl Timekeeper {
         let grant = Grant { now_ms, until_ms, applied: Duration::ZERO };
         let state = Mutex::new(State { grant, leader: None, wanted_since: None });
         let (ticked_ms, is_held, released) = Default::default();
-        Timekeeper { engine, clocks, members, begun: Instant::now(), state, ticked_ms, is_held, released }
+        Timekeeper { engine, clocks, members, origin: Instant::now(), state, ticked_ms, is_held, released }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -62,26 +62,29 @@ impl Timekeeper {
     /// Returns whether this member may start acting as leader. It must wait for the previous leader's time grant to
     /// expire only if keys can expire.
     pub(crate) fn may_lead(&self) -> bool {
-        !self.engine.has_expiries() || self.state().grant.has_passed(self.begun.elapsed(), self.agreed_ms())
+        !self.engine.has_expiries() || self.state().grant.has_passed(self.origin.elapsed(), self.agreed_ms())
     }
 
     pub(crate) fn lead(&self) {
         let mut state = self.state();
-        state.leader = Some(LeaderClock::start(state.grant, self.begun.elapsed(), self.agreed_ms()));
+        state.leader = Some(LeaderClock::start(state.grant, self.origin.elapsed(), self.agreed_ms()));
         self.advance(&mut state);
     }
 
     pub(crate) fn follow(&self) {
         let mut state = self.state();
-        (state.leader, state.wanted_since) = (None, None);
+        state.leader = None;
+        state.wanted_since = None;
         self.set_held(false);
     }
 
     /// Records the timestamp and the time grant of an applied log entry.
     pub(crate) fn applied(&self, now_ms: u64, until_ms: u64) {
         let mut state = self.state();
-        state.grant = Grant { now_ms, until_ms, applied: self.begun.elapsed() };
-        state.leader.iter_mut().for_each(|clock| clock.granted(until_ms));
+        state.grant = Grant { now_ms, until_ms, applied: self.origin.elapsed() };
+        if let Some(clock) = &mut state.leader {
+            clock.granted(until_ms);
+        }
         self.advance(&mut state);
     }
 
@@ -91,7 +94,7 @@ impl Timekeeper {
     }
 
     fn advance(&self, state: &mut State) {
-        let at = self.begun.elapsed();
+        let at = self.origin.elapsed();
         if let Some(clock) = &mut state.leader {
             clock.advance(at, self.agreed_ms());
             self.engine.tick_to(Now::at(clock.now_ms()));
@@ -113,7 +116,7 @@ impl Timekeeper {
     /// because a TTL computed from a stale time would expire early.
     pub(crate) fn is_held(&self) -> bool {
         // Acquire: pairs with the atomic store in `advance`.
-        if self.ticked_ms.load(Ordering::Acquire) != self.begun.elapsed().as_millis() as u64 {
+        if self.ticked_ms.load(Ordering::Acquire) != self.origin.elapsed().as_millis() as u64 {
             self.tick();
         }
         self.is_held.load(Ordering::Acquire) // Acquire: pairs with the swap in `set_held`
@@ -155,7 +158,11 @@ impl Timekeeper {
     pub(crate) fn freeze(&self, duration: Duration) {
         let mut state = self.state();
         self.advance(&mut state);
-        state.leader.iter_mut().filter(|_| self.engine.has_expiries()).for_each(|clock| clock.freeze(duration));
+        if let Some(clock) = &mut state.leader
+            && self.engine.has_expiries()
+        {
+            clock.freeze(duration);
+        }
         self.engine.wake_flusher();
     }
 

@@ -37,26 +37,30 @@ pub(crate) async fn download(
     snapshots: &Snapshots,
     after_part: impl Fn(),
 ) -> io::Result<IncomingSnapshot> {
-    let mut arriving = offload(|| snapshots.receive()).map_err(io::Error::other)?;
-    let (mut part, mut offset, mut size) = (first, 0, PART_BYTES_MIN);
+    let mut incoming = offload(|| snapshots.receive()).map_err(io::Error::other)?;
+    let mut part = first;
+    let mut offset = 0;
+    let mut size = PART_BYTES_MIN;
     loop {
-        offload(|| arriving.write(&part.bytes)).map_err(io::Error::other)?;
+        offload(|| incoming.write(&part.bytes)).map_err(io::Error::other)?;
         offset += part.bytes.len() as u64;
         if offset >= part.file_bytes {
-            return Ok(arriving);
+            return Ok(incoming);
         }
+
         after_part();
-        let (next, begun) = (Part { index: part.at.index, offset, bytes: Some(size) }, Instant::now());
+        let next = Part { index: part.at.index, offset, bytes: Some(size) };
+        let started = Instant::now();
         part = loop {
             match request(peers, from, next).await {
                 // Retry after a broken connection, to keep the parts that have already arrived.
-                Err(error) if error.kind() != io::ErrorKind::Other && begun.elapsed() < PART_TIMEOUT / 3 => {
+                Err(error) if error.kind() != io::ErrorKind::Other && started.elapsed() < PART_TIMEOUT / 3 => {
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
                 part => break part?,
             }
         };
-        size = next_size(size, begun.elapsed());
+        size = next_size(size, started.elapsed());
     }
 }
 
@@ -94,7 +98,7 @@ pub(crate) struct Uploads(Mutex<BTreeMap<u64, Upload>>);
 
 struct Upload {
     snapshot: Arc<Snapshot>,
-    begun: Instant,
+    started: Instant,
     /// The deadline until which the receiver may still request more parts of the snapshot, or the log entries after it.
     needed_until: Instant,
 }
@@ -111,24 +115,28 @@ impl Uploads {
                 Arc::new(snapshot.ok_or_else(|| io::Error::other("a newer snapshot has replaced the requested one"))?)
             }
         };
+
         let shared = snapshot.shared().ok_or_else(|| io::Error::other("the snapshot does not belong to a cluster"))?;
         let ClusterMetadata { term, term_ends, .. } = ClusterMetadata::from_bytes(&shared.note)?;
-        let (at, file_bytes) = (LogPosition { term, index: snapshot.revision().0 }, snapshot.file_bytes());
-        let file_bytes = file_bytes.map_err(io::Error::other)?;
+        let at = LogPosition { term, index: snapshot.revision().0 };
+
+        let file_bytes = snapshot.file_bytes().map_err(io::Error::other)?;
         let size = bytes.unwrap_or(PART_BYTES_MIN).min(PART_BYTES_MAX);
         let mut bytes = vec![0; file_bytes.saturating_sub(offset).min(size) as usize];
         snapshot.read_file(offset, &mut bytes).map_err(io::Error::other)?;
 
-        let (now, mut uploads) = (Instant::now(), self.uploads());
-        let upload = uploads.entry(at.index).or_insert(Upload { snapshot, begun: now, needed_until: now });
+        let now = Instant::now();
+        let mut uploads = self.uploads();
+        let upload = uploads.entry(at.index).or_insert(Upload { snapshot, started: now, needed_until: now });
         if offset == 0 {
-            upload.begun = now;
+            upload.started = now;
         }
+
         // After the last part, allow extra time, because verifying and loading a snapshot take longer than transferring
         // it over a fast link.
         let is_last = offset + size >= file_bytes;
-        upload.needed_until = now + if is_last { 3 * (now - upload.begun) } else { PART_TIMEOUT };
-        Ok(FilePart { at, file_bytes, bytes, term_ends: term_ends.filter(|_| offset == 0) })
+        upload.needed_until = now + if is_last { 3 * (now - upload.started) } else { PART_TIMEOUT };
+        Ok(FilePart { at, file_bytes, bytes, term_ends: if offset == 0 { term_ends } else { None } })
     }
 
     /// Returns the index of the oldest snapshot that a receiver still depends on. On the leader, `matched` is the last entry

@@ -42,16 +42,16 @@ pub(crate) fn payload_bytes(entry: &Entry) -> usize {
 pub(crate) struct Proposal {
     pub(crate) encoded: Encoded,
     /// The entry's disk space reservation in the local log, until the entry is appended.
-    room: Arc<Mutex<Option<Reservation>>>,
+    reservation: Arc<Mutex<Option<Reservation>>>,
 }
 
 impl Proposal {
-    pub(crate) fn new(encoded: Encoded, room: Option<Reservation>) -> Proposal {
-        Proposal { encoded, room: Arc::new(Mutex::new(room)) }
+    pub(crate) fn new(encoded: Encoded, reservation: Option<Reservation>) -> Proposal {
+        Proposal { encoded, reservation: Arc::new(Mutex::new(reservation)) }
     }
 
     pub(crate) fn take_reservation(&self) -> Option<Reservation> {
-        self.room.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.reservation.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }
 

@@ -324,16 +324,16 @@ impl PeerRequest {
 }
 
 impl Append {
-    /// Builds the request, capping the commit index at `shown`, the last entry that is visible on the leader.
-    pub(crate) fn new(request: &AppendEntriesRequest<Types>, shown: LogPosition) -> Append {
-        let sent =
+    /// Builds the request, capping the commit index at `visible`, the last entry that is visible on the leader.
+    pub(crate) fn new(request: &AppendEntriesRequest<Types>, visible: LogPosition) -> Append {
+        let to_wire =
             |entry: &Entry| WireEntry { at: LogPosition::from(&entry.log_id), bytes: to_log(entry).encoded.gather() };
         Append {
             vote: WireVote::from(&request.vote),
             before: at(request.prev_log_id.as_ref()),
             committed: at(request.leader_commit.as_ref())
-                .map(|committed| if committed.index < shown.index { committed } else { shown }),
-            entries: request.entries.iter().map(sent).collect(),
+                .map(|committed| if committed.index < visible.index { committed } else { visible }),
+            entries: request.entries.iter().map(to_wire).collect(),
             is_heartbeat: None,
             has_quorum: None,
         }
@@ -347,8 +347,8 @@ impl Append {
     /// Decodes the entries. Fails if one is damaged or needs a newer version.
     pub(crate) fn into_request(self) -> io::Result<AppendEntriesRequest<Types>> {
         let entry = |WireEntry { at, bytes }: WireEntry| {
-            let told = |what| io::Error::new(io::ErrorKind::InvalidData, format!("entry {}: {what}", at.index));
-            from_encoded(at, Encoded::parse(&bytes.into_bytes()).map_err(told)?)
+            let invalid_data = |what| io::Error::new(io::ErrorKind::InvalidData, format!("entry {}: {what}", at.index));
+            from_encoded(at, Encoded::parse(&bytes.into_bytes()).map_err(invalid_data)?)
         };
         Ok(AppendEntriesRequest {
             vote: self.vote.into(),
@@ -384,7 +384,9 @@ impl Candidate {
 
 impl Transfer {
     pub(crate) fn new(request: &TransferLeaderRequest<Types>) -> Transfer {
-        let (from, to, last) = (request.from_leader(), request.to_node_id(), request.last_log_id());
+        let from = request.from_leader();
+        let to = request.to_node_id();
+        let last = request.last_log_id();
         Transfer { from: WireVote::from(from), to: *to, last: at(last) }
     }
 
@@ -436,7 +438,7 @@ impl ResponseBody {
     /// Converts an error response, or a response of an unexpected type, into an error.
     pub(crate) fn into_error(self) -> io::Error {
         match self {
-            ResponseBody::Refused(why) => io::Error::other(why),
+            ResponseBody::Refused(reason) => io::Error::other(reason),
             _ => io::Error::new(io::ErrorKind::InvalidData, "a member sent an unexpected type of response"),
         }
     }

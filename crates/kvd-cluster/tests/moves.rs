@@ -72,7 +72,8 @@ impl State {
 
     fn is_safe(&self) -> bool {
         let voters = || self.members.iter().filter(|(_, (_, is_voter))| *is_voter);
-        voters().count() >= 3 && voters().all(|(id, (node, _))| self.replicas[*node].is_some_and(|one| one.id == *id))
+        voters().count() >= 3
+            && voters().all(|(id, (node, _))| self.replicas[*node].is_some_and(|replica| replica.id == *id))
     }
 
     fn is_at_rest(&self) -> bool {
@@ -84,27 +85,34 @@ impl State {
 
     /// Renumbers the member IDs from 0, preserving their order, which keeps the state space finite.
     fn renumbered(mut self) -> State {
-        let own = self.replicas.iter().flatten().map(|replica| replica.id);
-        let ids: BTreeSet<u64> =
-            own.chain(self.members.keys().copied()).chain(self.entering.iter().map(|one| one.0)).collect();
+        let replica_ids = self.replicas.iter().flatten().map(|replica| replica.id);
+        let ids: BTreeSet<u64> = replica_ids
+            .chain(self.members.keys().copied())
+            .chain(self.entering.iter().map(|request| request.0))
+            .collect();
+
         let new = |id: u64| ids.range(..id).count() as u64;
         self.members = self.members.iter().map(|(id, member)| (new(*id), *member)).collect();
         self.entering = self.entering.iter().map(|(id, node)| (new(*id), *node)).collect();
-        self.replicas.iter_mut().flatten().for_each(|replica| replica.id = new(replica.id));
+        for replica in self.replicas.iter_mut().flatten() {
+            replica.id = new(replica.id);
+        }
         State { leader: new(self.leader), ..self }
     }
 
-    fn next(&self, mistake: Bug) -> Vec<State> {
+    fn next(&self, bug: Bug) -> Vec<State> {
         let mut next = Vec::new();
         let mut step = |change: &dyn Fn(&mut State)| {
             let mut state = self.clone();
             change(&mut state);
             next.push(state.renumbered());
         };
+
         for node in MOVING {
             step(&|state| state.layouts[node] = (self.layouts[node] + 1).min(LAYOUTS.len() - 1));
-            self.own_steps(node, mistake, &mut step);
+            self.own_steps(node, bug, &mut step);
         }
+
         for &(id, node) in &self.entering {
             // The leader adds a learner, promotes it once it has responded, or abandons the request.
             step(&|state| _ = state.entering.remove(&(id, node)));
@@ -114,20 +122,20 @@ impl State {
                 _ => {}
             }
         }
+
         let wanted = LAYOUTS[self.layouts[self.members[&self.leader].0]];
-        let about = |(&id, &(node, is_voter)): (&u64, &(usize, bool))| MemberInfo {
+        let describe = |(&id, &(node, is_voter)): (&u64, &(usize, bool))| MemberInfo {
             id,
             address: NODES[node].to_owned(),
             is_leader: id == self.leader,
-            is_voter: is_voter || mistake == Bug::RemovesAtOnce,
+            is_voter: is_voter || bug == Bug::RemovesAtOnce,
             behind: Some(0),
             last_contact: self.runs(id, node).then_some(Duration::ZERO),
             clock_ahead_ms: None,
             has_problem: false,
         };
-        match leader_step(&self.members.iter().map(about).collect::<Vec<_>>(), &wanted.map(|node| NODES[node]), |_| {
-            true
-        }) {
+        let members: Vec<_> = self.members.iter().map(describe).collect();
+        match leader_step(&members, &wanted.map(|node| NODES[node]), |_| true) {
             Some(LeaderStep::Remove(id)) => step(&|state| _ = state.members.remove(&id)),
             Some(LeaderStep::TransferLeadership(id)) => step(&|state| state.leader = id),
             None => {}
@@ -135,7 +143,7 @@ impl State {
         next
     }
 
-    fn own_steps(&self, node: usize, mistake: Bug, step: &mut impl FnMut(&dyn Fn(&mut State))) {
+    fn own_steps(&self, node: usize, bug: Bug, step: &mut impl FnMut(&dyn Fn(&mut State))) {
         let is_wanted = LAYOUTS[self.layouts[node]].contains(&node);
         let Some(replica) = self.replicas[node] else {
             if own_step(is_wanted, None) == Some(OwnStep::Copy) {
@@ -144,9 +152,10 @@ impl State {
             }
             return;
         };
+
         let mut set = |replica: Option<Replica>| step(&|state| state.replicas[node] = replica);
         let listed = self.members.get(&replica.id).map(|member| member.1);
-        let is_out = listed.is_none() || mistake == Bug::AsksOnlyBeforeClosing;
+        let is_out = listed.is_none() || bug == Bug::AsksOnlyBeforeClosing;
         match replica.phase {
             Phase::Open => {}
             Phase::Asked => return set(Some(Replica { phase: Phase::Closed, ..replica })),
@@ -154,13 +163,14 @@ impl State {
             Phase::Closed => return set(Some(Replica { phase: Phase::Open, ..replica })),
             Phase::AskedAgain => return set(None),
         }
+
         if let Some(is_voter) = listed {
             set(Some(Replica { votes: is_voter, ..replica }));
         }
         // The status report is either current or predates the replica's join.
         for reported in [listed, None] {
             match own_step(is_wanted, Some(ReplicaStatus { votes: replica.votes, listed: reported })) {
-                Some(OwnStep::Enter) if self.entering.iter().all(|one| one.1 != node) => {
+                Some(OwnStep::Enter) if self.entering.iter().all(|request| request.1 != node) => {
                     step(&|state| _ = state.entering.insert((replica.id, node)));
                 }
                 Some(OwnStep::Drop) if listed.is_none() => {
@@ -173,26 +183,28 @@ impl State {
 }
 
 /// Returns all reachable states with their predecessors, or the first unsafe state.
-fn explore(mistake: Bug) -> Result<HashMap<State, Vec<State>>, Box<State>> {
-    let (mut found, mut open) = (HashMap::from([(State::first(), Vec::new())]), vec![State::first()]);
+fn explore(bug: Bug) -> Result<HashMap<State, Vec<State>>, Box<State>> {
+    let mut predecessors = HashMap::from([(State::first(), Vec::new())]);
+    let mut open = vec![State::first()];
     while let Some(state) = open.pop() {
         if !state.is_safe() {
             return Err(Box::new(state));
         }
-        for next in state.next(mistake) {
-            if !found.contains_key(&next) {
+        for next in state.next(bug) {
+            if !predecessors.contains_key(&next) {
                 open.push(next.clone());
             }
-            found.entry(next).or_default().push(state.clone());
+            predecessors.entry(next).or_default().push(state.clone());
         }
     }
-    Ok(found)
+    Ok(predecessors)
 }
 
 #[test]
 fn three_voters_keep_their_data_and_replicas_converge() {
     let mut states = explore(Bug::None).unwrap();
     assert!(states.keys().any(|state| state.members[&state.leader].0 == 3 && state.replicas[0].is_none()));
+
     let is_end = |state: &&State| state.is_at_rest() && MOVING.iter().all(|node| state.layouts[*node] == 2);
     let mut open: Vec<State> = states.keys().filter(is_end).cloned().collect();
     while let Some(state) = open.pop() {
@@ -203,7 +215,7 @@ fn three_voters_keep_their_data_and_replicas_converge() {
 
 #[test]
 fn injected_bugs_are_detected() {
-    for mistake in [Bug::AsksOnlyBeforeClosing, Bug::RemovesAtOnce] {
-        assert!(explore(mistake).is_err());
+    for bug in [Bug::AsksOnlyBeforeClosing, Bug::RemovesAtOnce] {
+        assert!(explore(bug).is_err());
     }
 }

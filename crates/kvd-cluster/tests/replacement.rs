@@ -88,53 +88,66 @@ impl State {
             next.machines[1] = Machine { id, ..Machine::default() };
             steps.push(Ok(next));
         }
-        for one in 0..3 {
-            for other in (0..3).filter(|other| *other != one) {
-                steps.extend(self.elect(one, &[one, other]));
-                steps.extend(self.replicate(one, other, bug));
+
+        for machine in 0..3 {
+            for other in (0..3).filter(|other| *other != machine) {
+                steps.extend(self.elect(machine, &[machine, other]));
+                steps.extend(self.replicate(machine, other, bug));
             }
-            steps.extend(self.elect(one, &[0, 1, 2]));
-            steps.extend(self.write(one));
-            steps.extend(self.change_voters(one, bug));
+            steps.extend(self.elect(machine, &[0, 1, 2]));
+            steps.extend(self.write(machine));
+            steps.extend(self.change_voters(machine, bug));
         }
         steps
     }
 
     fn elect(&self, candidate: usize, electors: &[usize]) -> Option<Step> {
-        let (own, others) = (&self.machines[candidate], electors.iter().map(|at| &self.machines[*at]));
-        let term = others.clone().map(|machine| machine.term).max()? + 1;
-        let wins = own.is_quorum(others.clone().map(|machine| 1 << machine.id).sum())
-            && own.voters().iter().any(|voters| voters & 1 << own.id != 0)
-            && others.clone().all(|machine| machine.freshness() <= own.freshness());
+        let machine = &self.machines[candidate];
+        let electorate = electors.iter().map(|at| &self.machines[*at]);
+        let term = electorate.clone().map(|elector| elector.term).max()? + 1;
+        let wins = machine.is_quorum(electorate.clone().map(|elector| 1 << elector.id).sum())
+            && machine.voters().iter().any(|voters| voters & 1 << machine.id != 0)
+            && electorate.clone().all(|elector| elector.freshness() <= machine.freshness());
         if !wins || term > TERMS_MAX || self.is_shielded && electors.contains(&1) {
             return None;
         }
+
         if self.elected & 1 << term != 0 {
             return Some(Err(TWO_LEADERS));
         }
-        if !own.log.starts_with(&self.committed) && self.elected < 1 << term {
+        if !machine.log.starts_with(&self.committed) && self.elected < 1 << term {
             return Some(Err(LOST));
         }
+
         let mut next = State { elected: self.elected | 1 << term, ..self.clone() };
-        electors.iter().for_each(|at| (next.machines[*at].term, next.machines[*at].matched) = (term, None));
+        for at in electors {
+            next.machines[*at].term = term;
+            next.machines[*at].matched = None;
+        }
         next.machines[candidate].matched = Some([0; 4]);
         Some(Ok(next))
     }
 
     fn write(&self, leader: usize) -> Option<Step> {
         let Machine { term, matched, .. } = self.machines[leader];
-        matched.filter(|_| self.writes < WRITES_MAX)?;
+        if matched.is_none() || self.writes >= WRITES_MAX {
+            return None;
+        }
+
         let mut next = State { writes: self.writes + 1, ..self.clone() };
         next.machines[leader].log.push(Entry { term, voters: None });
         Some(Ok(next))
     }
 
     fn replicate(&self, from: usize, to: usize, bug: Bug) -> Option<Step> {
-        let (leader, follower) = (&self.machines[from], &self.machines[to]);
-        let (mut matched, is_current) = (leader.matched?, self.elected < 2 << leader.term);
+        let leader = &self.machines[from];
+        let follower = &self.machines[to];
+        let mut matched = leader.matched?;
+        let is_current = self.elected < 2 << leader.term;
         if follower.term > leader.term || self.is_shielded && to == 1 && !is_current {
             return None;
         }
+
         let mut next = State { is_shielded: self.is_shielded && to != 1, ..self.clone() };
         if follower.log.len() < matched[follower.id] {
             if bug != Bug::CountsRestoredMember {
@@ -142,9 +155,12 @@ impl State {
             }
             return Some(Ok(next));
         }
+
         next.machines[to] = Machine { id: follower.id, term: leader.term, log: leader.log.clone(), matched: None };
-        (matched[follower.id], matched[leader.id]) = (leader.log.len(), leader.log.len());
+        matched[follower.id] = leader.log.len();
+        matched[leader.id] = leader.log.len();
         next.machines[from].matched = Some(matched);
+
         let holders = (0..4).filter(|id| matched[*id] == leader.log.len()).map(|id| 1 << id).sum();
         if leader.freshness().0 == leader.term && leader.is_quorum(holders) && !self.committed.starts_with(&leader.log)
         {
@@ -164,6 +180,7 @@ impl State {
         if leader.freshness().0 != leader.term || !self.committed.starts_with(&leader.log) {
             return None;
         }
+
         let voters = match leader.voters() {
             [old, new] if old != new => [new, new],
             [FIRST_VOTERS, _] if matched[NEW_ID] == leader.log.len() => {
@@ -171,8 +188,10 @@ impl State {
             }
             _ => return None,
         };
+
         let mut next = self.clone();
         next.machines[at].log.push(Entry { term: leader.term, voters: Some(voters) });
+
         let running: u8 = self.machines.iter().map(|machine| 1 << machine.id).sum();
         let survives = |failed: &Machine| next.machines[at].is_quorum(running & !(1 << failed.id));
         Some(if voters[0] == voters[1] && !self.machines.iter().all(survives) { Err(FRAGILE) } else { Ok(next) })
@@ -183,7 +202,10 @@ impl State {
 fn explore(scenario: Scenario, bug: Bug) -> (BTreeSet<&'static str>, bool) {
     let machines = [0, 1, 2].map(|id| Machine { id, ..Machine::default() });
     let first = State { machines, committed: Vec::new(), elected: 0, writes: 0, has_failed: false, is_shielded: false };
-    let (mut seen, mut open, mut violations) = (HashSet::new(), vec![first], BTreeSet::new());
+    let mut seen = HashSet::new();
+    let mut open = vec![first];
+    let mut violations = BTreeSet::new();
+
     while let Some(state) = open.pop() {
         for step in state.successors(scenario, bug) {
             match step {
@@ -193,7 +215,9 @@ fn explore(scenario: Scenario, bug: Bug) -> (BTreeSet<&'static str>, bool) {
             }
         }
     }
-    (violations, seen.iter().any(|state| state.committed.iter().any(|entry| entry.voters == Some([0b1101; 2]))))
+
+    let is_replaced = seen.iter().any(|state| state.committed.iter().any(|entry| entry.voters == Some([0b1101; 2])));
+    (violations, is_replaced)
 }
 
 #[test]

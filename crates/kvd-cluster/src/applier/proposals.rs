@@ -16,20 +16,25 @@ impl LogApplier {
     /// `None` on a follower or if there is nothing to replicate.
     pub(crate) fn next_batch(&self) -> Option<Vec<Proposal>> {
         let mut state = self.state();
-        let State { own, revision, .. } = &mut *state;
-        let own = own.as_mut()?;
-        assert!(own.sealed.is_empty(), "only one batch may be in flight");
+        let State { leader, revision, .. } = &mut *state;
+        let leader = leader.as_mut()?;
+        assert!(leader.sealed.is_empty(), "only one batch may be in flight");
+
         self.engine.set_history_time(self.time.agreed_ms().unwrap_or(0));
         let (_, mut batches) = self.engine.seal();
         if batches.is_empty() && !self.time.needs_entry() {
             return None;
         }
-        let (now_ms, until_ms) = (self.engine.now().wall_ms(), self.time.propose()?);
-        let mut round =
-            RaftBatch { leadership_id: own.leadership_id, first: *revision + 1, last: *revision, now_ms, until_ms };
+
+        let now_ms = self.engine.now().wall_ms();
+        let until_ms = self.time.propose()?;
+        let mut header =
+            RaftBatch { leadership_id: leader.leadership_id, first: *revision + 1, last: *revision, now_ms, until_ms };
         let mut proposals = Vec::new();
         let mut rest = &mut batches[..];
+
         loop {
+            // Take as many commits as fit into one entry, and at least one.
             let mut bytes = 0;
             let fits = |batch: &&Batch| {
                 let is_first = bytes == 0;
@@ -37,28 +42,33 @@ impl LogApplier {
                 is_first || bytes <= ENTRY_BYTES
             };
             let count = rest.iter().take_while(fits).count();
-            let (some, others) = rest.split_at_mut(count);
-            round.last = round.first + count as u64 - 1;
-            let mut room = None;
-            for taken in some.iter_mut().filter_map(Batch::take_reservation) {
-                match &mut room {
-                    None => room = Some(taken),
-                    Some(room) => room.join(taken),
+
+            let (chunk, remaining) = rest.split_at_mut(count);
+            header.last = header.first + count as u64 - 1;
+
+            let mut reservation = None;
+            for next in chunk.iter_mut().filter_map(Batch::take_reservation) {
+                match &mut reservation {
+                    None => reservation = Some(next),
+                    Some(reservation) => reservation.join(next),
                 }
             }
-            let marks: Vec<ByteVec> = some.iter().filter_map(|batch| Some(batch.mark()?.to_vec().into())).collect();
-            let note =
-                if marks.is_empty() { ControlEntry::Round(round) } else { ControlEntry::MarkedBatch(round, marks) };
-            let encoded = note.entry(some.iter().map(|batch| (batch.revision, batch.encoded())));
-            proposals.push(Proposal::new(encoded, room));
-            round.first = round.last + 1;
-            rest = others;
+
+            let marks: Vec<ByteVec> = chunk.iter().filter_map(|batch| Some(batch.mark()?.to_vec().into())).collect();
+            let control =
+                if marks.is_empty() { ControlEntry::Round(header) } else { ControlEntry::MarkedBatch(header, marks) };
+            let encoded = control.entry(chunk.iter().map(|batch| (batch.revision, batch.encoded())));
+            proposals.push(Proposal::new(encoded, reservation));
+
+            header.first = header.last + 1;
+            rest = remaining;
             if rest.is_empty() {
                 break;
             }
         }
-        own.sealed = batches;
-        failpoint!(VisibleBeforeQuorum, self.engine.publish_committed(std::mem::take(&mut own.sealed)));
+
+        leader.sealed = batches;
+        failpoint!(VisibleBeforeQuorum, self.engine.publish_committed(std::mem::take(&mut leader.sealed)));
         Some(proposals)
     }
 }

@@ -39,30 +39,37 @@ impl State {
     fn commit(&mut self) {
         let (now_ms, until_ms) = self.proposed.take().unwrap();
         self.grant = Grant { now_ms, until_ms, applied: self.at() };
-        self.leader.iter_mut().for_each(|clock| clock.granted(until_ms));
+        if let Some(clock) = &mut self.leader {
+            clock.granted(until_ms);
+        }
     }
 
     fn successors(&self, bug: Bug) -> Vec<State> {
-        let mut all = Vec::new();
+        let mut successors = Vec::new();
         let mut step = |change: &dyn Fn(&mut State)| {
             let mut next = self.clone();
             change(&mut next);
-            all.push(next);
+            successors.push(next);
         };
+
         if self.real_ms < END_MS {
             step(&|next| {
                 next.real_ms += STEP_MS;
-                let (at, agreed) = (next.at(), Some(next.real_ms));
+                let at = next.at();
                 // With an injected bug the clock is not slewed, so its time stays a multiple of the model's step.
-                let agreed = agreed.filter(|_| bug == Bug::None);
-                next.leader.iter_mut().for_each(|clock| clock.advance(at, agreed));
+                let agreed = (bug == Bug::None).then_some(next.real_ms);
+                if let Some(clock) = &mut next.leader {
+                    clock.advance(at, agreed);
+                }
             });
         }
         if self.proposed.is_some() {
             step(&State::commit);
         }
+
         let Some(clock) = &self.leader else {
-            let (at, agreed) = (self.at(), Some(self.real_ms));
+            let at = self.at();
+            let agreed = Some(self.real_ms);
             let agreed = match bug {
                 Bug::None => agreed,
                 Bug::JumpsToTheGrant => agreed.max(Some(self.grant.until_ms)),
@@ -72,17 +79,19 @@ impl State {
             if self.elections < 3 && (self.grant.has_passed(at, agreed) || bug == Bug::IgnoresTheGrant) {
                 step(&|next| {
                     next.leader = Some(LeaderClock::start(self.grant, at, agreed));
-                    (next.proposed, next.elections) = (None, self.elections + 1);
+                    next.proposed = None;
+                    next.elections = self.elections + 1;
                 });
             }
-            return all;
+            return successors;
         };
+
         if self.proposed.is_none() {
             step(&|next| next.proposed = Some((clock.now_ms(), next.leader.as_mut().unwrap().propose())));
         }
         step(&|next| next.leader.as_mut().unwrap().freeze(Duration::from_millis(2 * STEP_MS)));
         step(&|next| next.leader = None);
-        all
+        successors
     }
 
     /// Lets clients read and write at the leader, and returns the property that they see violated.
@@ -92,6 +101,7 @@ impl State {
         if !clock.is_held() {
             self.lag_ms = self.lag_ms.max(self.real_ms.saturating_sub(now_ms));
         }
+
         if now_ms < self.seen_ms {
             return Err("an expired key comes back");
         }
@@ -107,7 +117,10 @@ impl State {
 fn explore(bug: Bug) -> HashSet<&'static str> {
     let grant = Grant { now_ms: BEGIN_MS, until_ms: BEGIN_MS, applied: Duration::from_millis(BEGIN_MS) };
     let first = State { real_ms: BEGIN_MS, leader: None, proposed: None, grant, seen_ms: 0, lag_ms: 0, elections: 0 };
-    let (mut seen, mut open, mut violations) = (HashSet::new(), vec![first], HashSet::new());
+    let mut seen = HashSet::new();
+    let mut open = vec![first];
+    let mut violations = HashSet::new();
+
     while let Some(state) = open.pop() {
         for mut next in state.successors(bug) {
             match next.observe() {
@@ -117,6 +130,7 @@ fn explore(bug: Bug) -> HashSet<&'static str> {
             }
         }
     }
+
     assert!(seen.iter().any(|state| state.elections == 3 && state.seen_ms == END_MS), "the model gets stuck");
     violations
 }
@@ -140,6 +154,7 @@ fn a_successor_need_not_wait_after_a_transfer() {
     clock.granted(until_ms);
     clock.advance(ms(100), None);
     assert!(!Grant { now_ms: 5_000, until_ms, applied: ms(0) }.has_passed(ms(100), Some(5_100)));
+
     clock.freeze(ms(1_000));
     assert!(clock.must_lower(until_ms));
     let lowered = Grant { now_ms: clock.now_ms(), until_ms: clock.propose(), applied: ms(101) };

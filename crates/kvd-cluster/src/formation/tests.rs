@@ -64,14 +64,15 @@ impl World {
         let mut next = Vec::new();
         for (at, process) in self.processes.iter().enumerate() {
             if process.cluster.is_some() {
-                next.extend((self.lost_disks_left > 0).then(|| {
-                    self.with(|world| {
+                if self.lost_disks_left > 0 {
+                    next.push(self.with(|world| {
                         world.processes[at] = started(10 * world.lost_disks_left + at as u64);
                         world.lost_disks_left -= 1;
-                    })
-                }));
+                    }));
+                }
                 continue;
             }
+
             let store = |world: &mut World, cluster| {
                 world.processes[at] = Process { cluster: Some(cluster), ..started(process.id) }
             };
@@ -82,6 +83,7 @@ impl World {
                 }));
                 continue;
             }
+
             let existing = (0..self.has_served.len()).filter(|cluster| self.copies(*cluster) > 0);
             next.extend(existing.map(|cluster| self.with(|world| store(world, cluster))));
             if at % NODES == 0 {
@@ -91,6 +93,7 @@ impl World {
                 );
             }
         }
+
         let needed = if bug == Bug::ServesEarly { 2 } else { NODES };
         let complete = (0..self.has_served.len()).filter(|cluster| self.copies(*cluster) >= needed);
         next.extend(complete.map(|cluster| self.with(|world| world.has_served[cluster] = true)));
@@ -111,6 +114,7 @@ impl World {
         if served().filter(|cluster| self.copies(*cluster) > NODES / 2).count() > 1 {
             return Some("two clusters serve");
         }
+
         let has_twin = self.processes.len() > TWIN;
         let creates = self.processes.iter().any(|process| process.may_create);
         (creates && !has_twin && served().any(|cluster| self.copies(cluster) > 0))
@@ -135,7 +139,8 @@ impl Process {
 fn explore(processes: u64, lost_disks: u64, bug: Bug) -> Result<bool, &'static str> {
     let first =
         World { processes: (0..processes).map(started).collect(), has_served: Vec::new(), lost_disks_left: lost_disks };
-    let (mut seen, mut open) = (HashSet::from([first.clone()]), vec![first]);
+    let mut seen = HashSet::from([first.clone()]);
+    let mut open = vec![first];
     while let Some(world) = open.pop() {
         world.violation().map_or(Ok(()), Err)?;
         open.extend(world.successors(bug).into_iter().filter(|next| seen.insert(next.clone())));
@@ -168,6 +173,8 @@ fn each_obstacle_is_named() {
         ([Some(empty(2)), Some(empty(1))], Obstacle::Creation),
     ] {
         let mut survey = Survey::new(empty(1));
-        (0..3).for_each(|_| assert_eq!(survey.step(&answers), FormationStep::Wait(obstacle.clone())));
+        for _ in 0..3 {
+            assert_eq!(survey.step(&answers), FormationStep::Wait(obstacle.clone()));
+        }
     }
 }

@@ -103,11 +103,13 @@ impl Host {
 
     /// Creates the shared journal in `disk` as soon as all nodes support it. Any earlier shared journal must have been replayed.
     pub fn share_journal(self: &Arc<Self>, disk: Arc<dyn Disk>, file_bytes: u64) {
-        let (host, mut levels) = (Arc::downgrade(self), self.nodes.applier.levels.subscribe());
+        let host = Arc::downgrade(self);
+        let mut levels = self.nodes.applier.levels.subscribe();
         let task = async move {
             if levels.wait_for(|level| *level >= SHARING_LEVEL).await.is_err() {
                 return;
             }
+
             let mut logged = None;
             loop {
                 // This blocks the task, so that `stop` waits for it and no file is written afterwards.
@@ -126,6 +128,7 @@ impl Host {
                 next_tick(JOURNAL_RETRY).await;
             }
         };
+
         locked(&self.tasks).spawn_on(task, &self.runtime);
     }
 
@@ -142,7 +145,7 @@ impl Host {
     pub async fn serve(self: Arc<Self>, stream: impl Duplex) -> io::Result<()> {
         let on_request = |request, responder: rpc::Responder<Bytes>| match Recipient::split(request) {
             Some((Recipient::Node, request)) => {
-                responder.respond(quiescence::respond(&request, |one| self.replica(one)))
+                responder.respond(quiescence::respond(&request, |partition| self.replica(partition)))
             }
             Some((Recipient::Replica(partition), request)) if let Some(replica) = self.replica(partition) => {
                 tokio::spawn(async move { responder.respond(replica.handle_request(request).await) });

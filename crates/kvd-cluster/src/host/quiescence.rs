@@ -51,8 +51,10 @@ pub(super) fn add_if_idle(partition: u16, member: &Arc<Cluster>, outgoing: &mut 
     if !heartbeats.is_quiescent() && !settled_at(member).is_some_and(|last| heartbeats.quiesce(last)) {
         return false;
     }
+
     let Some((last, since)) = heartbeats.quiescent() else { return false };
-    let (members, leader) = (member.applier.members(), member.id());
+    let members = member.applier.members();
+    let leader = member.id();
     let mut is_idle =
         member.is_leader() && member.log.last() == Some(last) && member.log.reported_term() == Some(last.term);
     for (id, peer) in members.peers.iter().filter(|(id, _)| **id != leader) {
@@ -69,6 +71,7 @@ pub(super) fn add_if_idle(partition: u16, member: &Arc<Cluster>, outgoing: &mut 
             }
         }
     }
+
     if !is_idle {
         heartbeats.wake();
     }
@@ -81,8 +84,10 @@ fn settled_at(member: &Cluster) -> Option<LogPosition> {
     if !member.is_leader() || !member.heartbeats.is_unused() || member.engine.has_expiries() {
         return None;
     }
+
     let last =
         member.log.last().filter(|last| *last == member.applier.last_applied() && member.own_problem().is_none())?;
+
     let is_settled = member.members().iter().filter(|other| other.id != member.id()).all(|other| {
         let is_recent = other.last_contact.is_some_and(|contact| contact < member.heartbeats.lease);
         let has_all = matched_index(&member.raft.metrics().borrow_watched(), other.id) == Some(last.index);
@@ -93,8 +98,10 @@ fn settled_at(member: &Cluster) -> Option<LogPosition> {
 
 /// Sends a node heartbeat, and wakes every group that the other node does not confirm.
 pub(super) async fn send(pool: &NodePool, address: &str, groups: Vec<(Quiescent, Weak<Cluster>)>, within: Duration) {
-    let (request, sent) = (to_bytes(&Vec::from_iter(groups.iter().map(|(group, _)| *group))), Instant::now());
+    let request = to_bytes(&Vec::from_iter(groups.iter().map(|(group, _)| *group)));
+    let sent = Instant::now();
     let response = pool.call_node(address, request, within).await.and_then(|bytes| from_bytes::<Response>(&bytes));
+
     for (group, member) in groups.iter().filter_map(|(group, member)| Some((group, member.upgrade()?))) {
         match response.as_ref().ok().filter(|response| !response.refused.contains(&group.partition)) {
             Some(response) => {

@@ -36,17 +36,24 @@ pub(super) async fn run(host: Weak<Host>) {
     let Some(period) = host.upgrade().map(|host| host.nodes.election_timeout / HEARTBEATS) else { return };
     let mut timer = Timer { stalled: None, leased: BTreeMap::new(), random: RandomState::new() };
     // The node heartbeats in flight, at most one for each address.
-    let (mut sending, mut busy) = (JoinSet::new(), BTreeSet::new());
+    let mut sending = JoinSet::new();
+    let mut busy = BTreeSet::new();
+
     loop {
-        let begun = Instant::now();
+        let started = Instant::now();
         next_tick(period).await;
-        if begun.elapsed() > 2 * period {
+        if started.elapsed() > 2 * period {
             timer.stalled = Some(Instant::now());
         }
+
         let Some(host) = host.upgrade() else { return };
-        let replicas: Vec<_> =
-            locked(&host.replicas).iter().filter_map(|(one, it)| Some((*one, it.upgrade()?))).collect();
-        let (mut outgoing, may_quiesce) = (Outgoing::default(), host.is_sharing());
+        let replicas: Vec<_> = locked(&host.replicas)
+            .iter()
+            .filter_map(|(partition, replica)| Some((*partition, replica.upgrade()?)))
+            .collect();
+
+        let mut outgoing = Outgoing::default();
+        let may_quiesce = host.is_sharing();
         timer.drive(None, &host.nodes);
         for (partition, replica) in replicas {
             if may_quiesce && quiescence::add_if_idle(partition, &replica, &mut outgoing) {
@@ -55,11 +62,13 @@ pub(super) async fn run(host: Weak<Host>) {
                 timer.drive(Some(partition), &replica);
             }
         }
+
         while let Some(Ok(address)) = sending.try_join_next() {
             busy.remove(&address);
         }
         for (address, groups) in outgoing.into_iter().filter(|(address, _)| busy.insert(address.clone())) {
-            let (pool, within) = (Arc::clone(&host.pool), host.nodes.election_timeout);
+            let pool = Arc::clone(&host.pool);
+            let within = host.nodes.election_timeout;
             sending.spawn(async move {
                 quiescence::send(&pool, &address, groups, within).await;
                 address
@@ -82,15 +91,18 @@ impl Timer {
     }
 
     fn is_leader_silent(&self, partition: Option<u16>, member: &Cluster) -> bool {
-        let (silence, lease) = (member.leader_contact.silence(), member.heartbeats.lease);
+        let silence = member.leader_contact.silence();
+        let lease = member.heartbeats.lease;
         if silence < lease {
             return !member.was_active();
         }
+
         let has_stalled = self.stalled.is_some_and(|stalled| stalled.elapsed() < lease);
-        let timeout = match has_stalled {
-            true => POSTPONED_TIMEOUTS_MAX * member.election_timeout,
+        let timeout = if has_stalled {
+            POSTPONED_TIMEOUTS_MAX * member.election_timeout
+        } else {
             // The random part keeps two followers from campaigning at the same time.
-            false => lease + (member.election_timeout * 2 / 5) * (self.random.hash_one(partition) % 64) as u32 / 64,
+            lease + (member.election_timeout * 2 / 5) * (self.random.hash_one(partition) % 64) as u32 / 64
         };
         silence >= timeout || !member.was_active()
     }
@@ -98,12 +110,14 @@ impl Timer {
     /// A leader without a quorum pauses its heartbeats periodically. Otherwise the followers that it still reaches would never
     /// vote for another candidate.
     fn may_send_heartbeats(&mut self, partition: Option<u16>, member: &Cluster) -> bool {
-        let (now, lease) = (Instant::now(), member.heartbeats.lease);
+        let now = Instant::now();
+        let lease = member.heartbeats.lease;
         // A new leader, or one that has stalled, gets the length of a lease to reach its followers.
         let leased = self.leased.entry(partition).or_insert(now + lease);
         if member.heartbeats.has_quorum_within(lease) {
             *leased = now;
         }
+
         let leased = self.stalled.map_or(*leased, |stalled| (stalled + lease).max(*leased));
         let lapsed = now.saturating_duration_since(leased);
         lapsed == Duration::ZERO || (lapsed.as_nanos() / (2 * lease).as_nanos().max(1)) % 2 == 1

@@ -85,14 +85,15 @@ impl NodePool {
         timeout(within, exchange).await?
     }
 
-    async fn connect(&self, address: &str, which: fn(&Connections) -> &Connection) -> io::Result<Arc<RpcConnection>> {
+    async fn connect(&self, address: &str, select: fn(&Connections) -> &Connection) -> io::Result<Arc<RpcConnection>> {
         let connection = {
             let mut nodes = locked(&self.nodes);
             match nodes.get(address) {
-                Some(connections) => Arc::clone(which(connections)),
-                None => Arc::clone(which(nodes.entry(address.to_owned()).or_default())),
+                Some(connections) => Arc::clone(select(connections)),
+                None => Arc::clone(select(nodes.entry(address.to_owned()).or_default())),
             }
         };
+
         let mut state = connection.lock_owned().await;
         if let Some(open) = state.open.as_ref().filter(|open| open.is_open()) {
             return Ok(Arc::clone(open));
@@ -100,7 +101,9 @@ impl NodePool {
         if let Some((_, kind, text)) = state.failure.as_ref().filter(|(until, ..)| Instant::now() < *until) {
             return Err(io::Error::new(*kind, text.clone()));
         }
-        let (links, address) = (self.links.clone(), address.to_owned());
+
+        let links = self.links.clone();
+        let address = address.to_owned();
         let connecting = self.runtime.spawn(async move {
             match links.connect_with_keepalive(&address, &Purpose::Groups).await {
                 Ok(stream) => {
@@ -136,14 +139,14 @@ pub(super) struct ReplicaTransport {
     /// The feature level of the node group.
     level: watch::Receiver<u32>,
     /// The replica's own connections, which it uses until all nodes can share theirs.
-    own: Mutex<Option<PeerPool>>,
+    private_pool: Mutex<Option<PeerPool>>,
     turns: Mutex<Vec<(Arc<str>, Kind, Turn)>>,
 }
 
 impl ReplicaTransport {
     pub(super) fn new(pool: &Arc<NodePool>, partition: u16, level: watch::Receiver<u32>) -> ReplicaTransport {
-        let own = Mutex::new(Some(PeerPool::new(pool.links.clone(), Some(partition))));
-        ReplicaTransport { pool: Arc::clone(pool), partition, level, own, turns: Mutex::default() }
+        let private_pool = Mutex::new(Some(PeerPool::new(pool.links.clone(), Some(partition))));
+        ReplicaTransport { pool: Arc::clone(pool), partition, level, private_pool, turns: Mutex::default() }
     }
 
     fn turn(&self, address: &str, kind: Kind) -> (Arc<str>, Turn) {
@@ -158,21 +161,22 @@ impl ReplicaTransport {
 
 impl Transport for ReplicaTransport {
     fn request(&self, to: u64, peer: &Peer, kind: Kind, mut request: GatherBuffer, within: Duration) -> ResponseFuture {
-        let mut own = locked(&self.own);
-        own.take_if(|_| *self.level.borrow() >= SHARING_LEVEL);
-        if let Some(own) = &*own {
-            return own.request(to, peer, kind, request, within);
+        let mut private_pool = locked(&self.private_pool);
+        private_pool.take_if(|_| *self.level.borrow() >= SHARING_LEVEL);
+        if let Some(private_pool) = &*private_pool {
+            return private_pool.request(to, peer, kind, request, within);
         }
-        drop(own);
+        drop(private_pool);
 
         let (address, turn) = self.turn(&peer.address, kind);
         let pool = Arc::clone(&self.pool);
         request.tail().extend(self.partition.to_le_bytes());
-        let which: fn(&Connections) -> &Connection = match kind {
+        let select: fn(&Connections) -> &Connection = match kind {
             Kind::Log if request.len() < LARGE_BYTES => |connections| &connections.entries,
             Kind::Log | Kind::Snapshot => |connections| &connections.bulk,
             _ => |connections| &connections.control,
         };
+
         let exchange = async move {
             let mut in_flight = turn.lock().await;
             if let Some(late) = &mut *in_flight
@@ -181,7 +185,8 @@ impl Transport for ReplicaTransport {
                 late.connection.close();
             }
             *in_flight = None;
-            let connection = pool.connect(&address, which).await?;
+
+            let connection = pool.connect(&address, select).await?;
             let response = connection.call_gathered(request).ok_or(ErrorKind::BrokenPipe)?;
             let overdue = Instant::now() + within + LATE_MAX;
             let response = (&mut in_flight.insert(InFlight { connection, response, overdue }).response).await;
@@ -192,8 +197,8 @@ impl Transport for ReplicaTransport {
     }
 
     fn reconnect(&self, peer: &Peer) {
-        match &*locked(&self.own) {
-            Some(own) => own.reconnect(peer),
+        match &*locked(&self.private_pool) {
+            Some(private_pool) => private_pool.reconnect(peer),
             None => drop(locked(&self.pool.nodes).remove(&peer.address)),
         }
     }

@@ -72,9 +72,12 @@ impl Inbox {
             state.commands.pop_back_if(|last| matches!(last, Command::StageHardState(_)));
             return state.commands.push_back(command);
         }
+
         state.commands.push_back(command);
-        let (resume, is_awaited) = (state.resume.take(), std::mem::take(&mut state.is_awaited));
+        let resume = state.resume.take();
+        let is_awaited = std::mem::take(&mut state.is_awaited);
         drop(state);
+
         match resume {
             Some(resume) => resume(),
             None if is_awaited => self.changed.notify_all(),

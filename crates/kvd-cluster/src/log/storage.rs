@@ -43,7 +43,8 @@ impl RaftLogReader<Types> for Log {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (log, (start, end)) = (self.clone(), bounds(&range));
+        let log = self.clone();
+        let (start, end) = bounds(&range);
         let next = move |start| {
             let log = log.clone();
             async move {
@@ -56,12 +57,13 @@ impl RaftLogReader<Types> for Log {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
-        Ok(self.state().remembered.vote.map(Vote::from))
+        Ok(self.state().hard_state.vote.map(Vote::from))
     }
 
     /// Returns the last entry of each term. openraft calls this only at startup.
     async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> io::Result<Vec<LogId>> {
-        let (first, last) = (range.start().index(), range.end());
+        let first = range.start().index();
+        let last = range.end();
         let state = self.state();
         let ends = state.ends.iter().filter(|end| first <= end.index && end.index < last.index());
         Ok(ends.map(|end| LogId::from(*end)).chain([*last]).collect())
@@ -84,7 +86,8 @@ impl RaftLogStorage<Types> for Log {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let state = self.state();
-        let (last_purged_log_id, last_log_id) = (state.purged.map(LogId::from), state.last.map(LogId::from));
+        let last_purged_log_id = state.purged.map(LogId::from);
+        let last_log_id = state.last.map(LogId::from);
         Ok(LogState { last_purged_log_id, last_log_id })
     }
 
@@ -93,21 +96,21 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        self.save(|remembered| remembered.vote = Some(WireVote::from(vote))).await.map_err(|_| ended())?
+        self.save(|hard_state| hard_state.vote = Some(WireVote::from(vote))).await.map_err(|_| ended())?
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let mut state = self.state();
-        state.remembered.committed = committed.as_ref().map(LogPosition::from);
-        self.send(Command::StageHardState(to_bytes(&state.remembered).into()));
+        state.hard_state.committed = committed.as_ref().map(LogPosition::from);
+        self.send(Command::StageHardState(to_bytes(&state.hard_state).into()));
         self.save_commit_index_when_idle(&mut state);
         Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         let state = self.state();
-        let is_there = |committed: &LogPosition| state.last.is_some_and(|last| committed.index <= last.index);
-        Ok(state.remembered.committed.filter(is_there).map(LogId::from))
+        let is_in_log = |committed: &LogPosition| state.last.is_some_and(|last| committed.index <= last.index);
+        Ok(state.hard_state.committed.filter(is_in_log).map(LogId::from))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
@@ -115,11 +118,12 @@ impl RaftLogStorage<Types> for Log {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let room = |entry: &Entry| match &entry.payload {
+        let reservation = |entry: &Entry| match &entry.payload {
             EntryPayload::Normal(proposal) => proposal.take_reservation(),
             _ => None,
         };
-        let entries: Vec<_> = entries.into_iter().map(|entry| (to_log(&entry), room(&entry))).collect();
+        let entries: Vec<_> = entries.into_iter().map(|entry| (to_log(&entry), reservation(&entry))).collect();
+
         let mut state = self.state();
         for (entry, _) in &entries {
             state.newest_bytes += entry.encoded.memory_bytes();
@@ -136,11 +140,13 @@ impl RaftLogStorage<Types> for Log {
         let (done, truncated) = oneshot::channel();
         {
             let mut state = self.state();
-            let (after, end) = (last_log_id.as_ref().map(LogPosition::from), state.last.map_or(0, |last| last.index));
+            let after = last_log_id.as_ref().map(LogPosition::from);
+            let end = state.last.map_or(0, |last| last.index);
             let last = after.map_or(0, |after| after.index);
             if last >= end {
                 return Ok(());
             }
+
             state.last = after;
             while let Some(newest) = state.newest.pop_back_if(|newest| newest.index.0 > last) {
                 state.newest_bytes -= newest.encoded.memory_bytes();
@@ -148,6 +154,7 @@ impl RaftLogStorage<Types> for Log {
             state.durable = state.durable.min(last);
             self.send(Command::Truncate { after: Revision(last), done });
         }
+
         let truncated = truncated.await.map_err(|_| ended())?;
         // The read-ahead buffer may have been filled with the truncated entries in the meantime.
         self.0.older.forget();

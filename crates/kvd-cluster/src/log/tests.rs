@@ -119,7 +119,10 @@ impl RaftLogStorage<Types> for Shifted {
             self.fillers = first;
             entries.splice(0..0, (0..first).map(|index| filler(0, index)));
         }
-        entries.iter_mut().for_each(|entry| entry.log_id = shift(&entry.log_id, 1));
+
+        for entry in &mut entries {
+            entry.log_id = shift(&entry.log_id, 1);
+        }
         self.log.append(entries, callback).await
     }
 
@@ -185,7 +188,8 @@ impl RaftStateMachine<Types> for Counter {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Types>, (): ()) -> io::Result<()> {
-        (self.applied, self.membership) = (meta.last_log_id, meta.last_membership.clone());
+        self.applied = meta.last_log_id;
+        self.membership = meta.last_membership.clone();
         *self.snapshot.lock().unwrap() = Some(meta.clone());
         Ok(())
     }
@@ -211,10 +215,11 @@ async fn openraft_storage_suite_passes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn vote_is_fsynced_before_it_is_acknowledged() {
     assert_eq!(votes_after_power_cuts().await, [Some(VOTE); 10]);
+
     inject_in_process(Some(Fault::VoteNotSynced));
-    let found = votes_after_power_cuts().await;
+    let votes = votes_after_power_cuts().await;
     inject_in_process(None);
-    assert!(found.contains(&None), "the test must detect a vote that was not fsynced: {found:?}");
+    assert!(votes.contains(&None), "the test must detect a vote that was not fsynced: {votes:?}");
 }
 
 const VOTE: WireVote = WireVote { term: 3, member: 2, is_committed: false };
@@ -224,13 +229,14 @@ async fn votes_after_power_cuts() -> [Option<WireVote>; 10] {
     let disk = SimDisk::new();
     let mut log = open(&disk);
     log.save_vote(&VOTE.into()).await.unwrap();
+
     let options = Options { epoch: Epoch(1), entropy: 2, segment_bytes: 1 << 16, policy: Policy::Off };
     std::array::from_fn(|seed| {
         let disk: Arc<dyn Disk> = Arc::new(disk.after_power_cut(seed as u64));
         let writer = crate::bootstrap::log(&disk, options, 1).unwrap();
-        let remembered: HardState = from_bytes(writer.hard_state().unwrap()).unwrap();
-        assert_eq!(remembered.id, 1);
-        remembered.vote
+        let hard_state: HardState = from_bytes(writer.hard_state().unwrap()).unwrap();
+        assert_eq!(hard_state.id, 1);
+        hard_state.vote
     })
 }
 
@@ -263,6 +269,7 @@ fn a_replica_that_starts_on_a_full_disk_resumes_without_a_command() {
         assert!(Instant::now() < deadline, "the log stays full");
         std::thread::yield_now();
     }
+
     log.close();
     thread.stop();
 }

@@ -106,11 +106,15 @@ impl ReplicaLog {
     }
 
     fn move_to_own_thread(self: Box<Self>) {
-        let (hand_over, log) = channel::<Box<ReplicaLog>>();
-        let run = move || log.into_iter().for_each(ReplicaLog::run);
+        let (sender, receiver) = channel::<Box<ReplicaLog>>();
+        let run = move || {
+            for log in receiver {
+                log.run();
+            }
+        };
         // If no thread can be started, the log comes back and runs here.
         let _ = thread::Builder::new().name("kvd-log".into()).spawn(run);
-        if let Err(unsent) = hand_over.send(self) {
+        if let Err(unsent) = sender.send(self) {
             unsent.0.run();
         }
     }
@@ -126,6 +130,7 @@ impl ReplicaLog {
             if !self.writer.run_commands() {
                 return self.writer.close();
             }
+
             if self.writer.is_stalled() {
                 self.writer.inbox().wait(RETRY);
             } else if has_journal || !self.writer.inbox().wait(LINGER) {
@@ -171,11 +176,13 @@ impl Shared {
 
     /// Adds a log's new data to the journal, or moves the log to a thread of its own.
     fn add(&mut self, mut log: Box<ReplicaLog>) -> Option<Box<ReplicaLog>> {
-        let (span, partition) = (log.writer.span.clone(), log.partition);
+        let span = log.writer.span.clone();
+        let partition = log.partition;
         if !self.journal.as_mut().is_some_and(|journal| span.in_scope(|| log.writer.add_to(journal, partition))) {
             log.move_to_own_thread();
             return None;
         }
+
         if log.checkpoint.replace(self.checkpoints) != Some(self.checkpoints) {
             self.unsynced.push(Arc::clone(log.writer.inbox()));
         }
@@ -188,6 +195,7 @@ impl Shared {
             error!("the shared journal has failed, so writes are slower until the node restarts: {error}");
             self.set_journal(None);
         }
+
         for mut log in added.drain(..) {
             if self.journal.is_none() || log.writer.note_shared() { log.move_to_own_thread() } else { log.park() }
         }
@@ -195,8 +203,10 @@ impl Shared {
 
     fn checkpoint_if_due(&mut self) {
         let Some(file) = self.journal.as_mut().and_then(SharedJournal::switch_if_full) else { return };
-        let (logs, events) = (std::mem::take(&mut self.unsynced), self.queue.events.clone());
+        let logs = std::mem::take(&mut self.unsynced);
+        let events = self.queue.events.clone();
         self.checkpoints += 1;
+
         // The send fails only after `stop`.
         let run = move || drop(events.send(Event::Cleared(checkpoint(file, &logs))));
         match thread::Builder::new().name("kvd-checkpoint".into()).spawn(run) {
@@ -222,11 +232,14 @@ impl Shared {
 
 /// Syncs the logs that have copies in `file`, and then clears it. If that fails, the next start replays the file.
 fn checkpoint(file: SharedFile, logs: &[Arc<Inbox>]) -> Option<SharedFile> {
-    let cleared = match logs.iter().all(|log| log.sync()) {
-        true => file.clear().map_err(|error| error.to_string()),
-        false => Err("the log of a replica has failed".to_owned()),
+    let cleared = if logs.iter().all(|log| log.sync()) {
+        file.clear().map_err(|error| error.to_string())
+    } else {
+        Err("the log of a replica has failed".to_owned())
     };
     cleared
-        .inspect_err(|why| warn!("cannot clear the shared journal, so it is not used until the node restarts: {why}"))
+        .inspect_err(|reason| {
+            warn!("cannot clear the shared journal, so it is not used until the node restarts: {reason}")
+        })
         .ok()
 }

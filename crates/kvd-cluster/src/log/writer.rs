@@ -71,10 +71,11 @@ impl LogWriter {
                 self.flush();
                 return false;
             }
-            self.take(command);
+            self.execute(command);
         }
+
         self.flush();
-        self.make_room();
+        self.ensure_space();
         true
     }
 
@@ -105,13 +106,14 @@ impl LogWriter {
                 Command::SaveHardState { state, .. } => self.writer.append_hard_state(state.clone()).unwrap_or(false),
                 _ => false,
             };
+
             match command {
                 command if !is_quick => {
                     self.inbox().put_back(command);
                     return false;
                 }
                 Command::SaveHardState { done, .. } => self.saved.push(done),
-                command => self.take(command),
+                command => self.execute(command),
             }
         }
         journal.add(partition, &self.writer)
@@ -129,13 +131,14 @@ impl LogWriter {
     fn reserve_if_small(&self, entries: &mut [(LogEntry, Option<Reservation>)]) -> bool {
         let bytes: usize = entries.iter().map(|(entry, _)| entry.encoded.size().bytes()).sum();
         self.bytes as usize + bytes <= SHARED_BYTES_MAX
-            && entries.iter_mut().filter(|(_, room)| room.is_none()).all(|(entry, room)| {
-                *room = self.writer.room().reserve(entry.encoded.size(), Purpose::Delete, self.writer.last()).ok();
-                room.is_some()
+            && entries.iter_mut().filter(|(_, reservation)| reservation.is_none()).all(|(entry, reservation)| {
+                *reservation =
+                    self.writer.room().reserve(entry.encoded.size(), Purpose::Delete, self.writer.last()).ok();
+                reservation.is_some()
             })
     }
 
-    fn take(&mut self, command: Command) {
+    fn execute(&mut self, command: Command) {
         match command {
             Command::Append { entries, done } => match self.append(entries) {
                 Ok(()) => self.flushed.push(done),
@@ -146,14 +149,13 @@ impl LogWriter {
             },
             Command::SaveHardState { state, done } => {
                 self.flush();
-                let saved = match failpoint!(VoteNotSynced) {
-                    true => {
-                        self.writer.stage_hard_state(state);
-                        Ok(())
-                    }
-                    false => self.retry_while_full(|writer| writer.save_hard_state(state.clone())),
+                let saved = if failpoint!(VoteNotSynced) {
+                    self.writer.stage_hard_state(state);
+                    Ok(())
+                } else {
+                    self.retry_while_full(|writer| writer.save_hard_state(state.clone()))
                 };
-                self.answer(saved, done);
+                self.respond(saved, done);
             }
             Command::StageHardState(state) => self.writer.stage_hard_state(state),
             Command::Truncate { after, done } => {
@@ -163,11 +165,11 @@ impl LogWriter {
                     // The flush above reported entries as durable that are now truncated.
                     self.log.note_appended(Appended::Through(after.min(self.writer.durable())));
                 }
-                self.answer(truncated, done);
+                self.respond(truncated, done);
             }
             Command::EnsureSpace(done) => {
                 self.flush();
-                self.make_room();
+                self.ensure_space();
                 done();
             }
             Command::Sync(done) => {
@@ -183,9 +185,9 @@ impl LogWriter {
 
     fn append(&mut self, entries: Vec<(LogEntry, Option<Reservation>)>) -> Result<(), Error> {
         let mut batches = Vec::with_capacity(entries.len());
-        for (LogEntry { index, term, encoded }, room) in entries {
-            let reservation = match room {
-                Some(room) => room,
+        for (LogEntry { index, term, encoded }, reservation) in entries {
+            let reservation = match reservation {
+                Some(reservation) => reservation,
                 None => self.retry_while_full(|writer| reserve(writer, &encoded))?,
             };
             batches.push(Batch { revision: index, term, encoded, reservation });
@@ -208,14 +210,15 @@ impl LogWriter {
     /// Repeats `attempt` while it fails for lack of space, files or memory. openraft would stop permanently at such an error.
     fn retry_while_full<T>(&mut self, attempt: impl Fn(&mut Writer) -> Result<T, Error>) -> Result<T, Error> {
         let mut result = attempt(&mut self.writer);
-        for round in 0.. {
-            if !result.as_ref().is_err_and(Error::is_transient) || round > 0 && !self.log.wait_for_space(RETRY) {
+        for retries in 0.. {
+            if !result.as_ref().is_err_and(Error::is_transient) || retries > 0 && !self.log.wait_for_space(RETRY) {
                 break;
             }
             self.flush();
-            self.make_room();
+            self.ensure_space();
             result = attempt(&mut self.writer);
         }
+
         self.log.note_unblocked();
         result
     }
@@ -230,6 +233,7 @@ impl LogWriter {
         if self.flushed.is_empty() && self.saved.is_empty() || self.writer.has_unwritten() {
             return;
         }
+
         match self.writer.sync() {
             Ok(()) => self.complete(),
             Err(error) => self.fail(&error),
@@ -241,12 +245,16 @@ impl LogWriter {
         let durable = self.writer.durable();
         self.store.note_appended(std::mem::take(&mut self.bytes), durable);
         self.log.note_appended(Appended::Through(durable));
-        self.flushed.drain(..).for_each(|done| done.io_completed(Ok(())));
+        for done in self.flushed.drain(..) {
+            done.io_completed(Ok(()));
+        }
         // A receiver is gone only if openraft has stopped.
-        self.saved.drain(..).for_each(|done| drop(done.send(Ok(()))));
+        for done in self.saved.drain(..) {
+            drop(done.send(Ok(())));
+        }
     }
 
-    fn make_room(&mut self) {
+    fn ensure_space(&mut self) {
         match self.writer.ensure_space(|| self.store.snapshot_bytes()) {
             Ok(_) => {}
             // Writers get the error when they try to reserve space.
@@ -261,27 +269,35 @@ impl LogWriter {
             error!("the log has failed: {error}");
         }
         self.log.note_appended(Appended::Failed(error.to_string()));
-        self.flushed.drain(..).for_each(|done| done.io_completed(Err(io::Error::other(error.to_string()))));
-        self.saved.drain(..).for_each(|done| drop(done.send(Err(io::Error::other(error.to_string())))));
+        for done in self.flushed.drain(..) {
+            done.io_completed(Err(io::Error::other(error.to_string())));
+        }
+        for done in self.saved.drain(..) {
+            drop(done.send(Err(io::Error::other(error.to_string()))));
+        }
     }
 
-    fn answer(&mut self, done: Result<(), Error>, to: oneshot::Sender<io::Result<()>>) {
-        if let Err(error) = &done
+    fn respond(&mut self, result: Result<(), Error>, sender: oneshot::Sender<io::Result<()>>) {
+        if let Err(error) = &result
             && !error.is_transient()
         {
             self.fail(error);
         }
         // The receiver is gone only if openraft has stopped.
-        let _ = to.send(done.map_err(io::Error::other));
+        let _ = sender.send(result.map_err(io::Error::other));
     }
 
     pub(super) fn close(self) {
         let LogWriter { mut writer, log, store, .. } = self;
-        let (last, is_synced, inbox) = (writer.last(), writer.sync().is_ok(), Arc::clone(&log.0.inbox));
+        let last = writer.last();
+        let is_synced = writer.sync().is_ok();
+        let inbox = Arc::clone(&log.0.inbox);
+
         match writer.close(store.now_ms()) {
             Ok(()) => info!("the log is on disk up to entry {last}"),
             Err(error) => warn!("the log was not closed cleanly: {error}"),
         }
+
         // Wake any threads that still wait for an fsync.
         log.note_appended(Appended::Failed("the log is closed".to_owned()));
         // These handles keep the directory locked, and the caller may reopen it at once.

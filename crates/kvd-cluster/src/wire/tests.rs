@@ -18,7 +18,8 @@ fn peer() -> Peer {
 #[track_caller]
 fn check<T: Encode<()> + for<'b> Decode<'b, ()>>(cases: impl IntoIterator<Item = (T, &'static str)>) {
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let (mut found, mut expected) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut expected = Vec::new();
     for (value, golden) in cases {
         let bytes = to_bytes(&value);
         assert_eq!(to_bytes(&from_bytes::<T>(&bytes).unwrap()), bytes);
@@ -85,6 +86,7 @@ fn responses_of_level_4_keep_their_bytes() {
         PeerResponse { member: 5, wall_ms: 9, what: ResponseBody::Done, level: 4, status: None },
         "84 05 09 820080 04",
     )]);
+
     check([
         (ResponseBody::DoneUpTo(Some(AT)), "8201 81 820203"),
         (ResponseBody::Conflict, "8202 80"),
@@ -106,13 +108,13 @@ fn responses_of_level_4_keep_their_bytes() {
 
 #[test]
 fn log_entries_and_the_stored_vote_keep_their_bytes() {
-    let round = RaftBatch { leadership_id: 1, first: 2, last: 3, now_ms: 4, until_ms: 5 };
+    let batch = RaftBatch { leadership_id: 1, first: 2, last: 3, now_ms: 4, until_ms: 5 };
     check([
         (ControlEntry::Blank, "8200 80"),
         (ControlEntry::Members(Members::first(1, peer())), "8201 81 82 818101 a1 01 8163613a31"),
         (ControlEntry::StartLeadership(7, None), "8202 81 07"),
         (ControlEntry::StartLeadership(7, Some(LeadershipStart { index: 1, random: 2 })), "8202 82 07 820102"),
-        (ControlEntry::Round(round), "8203 81 850102030405"),
+        (ControlEntry::Round(batch), "8203 81 850102030405"),
         (ControlEntry::AllocateId, "8204 80"),
         (ControlEntry::Tokens([("t".to_owned(), None)].into()), "8205 81 a1 6174 f6"),
         (ControlEntry::Level(4), "8206 81 04"),
@@ -120,11 +122,12 @@ fn log_entries_and_the_stored_vote_keep_their_bytes() {
         (ControlEntry::Leaves(1), "8209 81 01"),
         (ControlEntry::Checkpoint, "820b 80"),
     ]);
-    let remembered = |halt| HardState { id: 1, vote: Some(VOTE), committed: Some(AT), halt };
+
+    let hard_state = |halt| HardState { id: 1, vote: Some(VOTE), committed: Some(AT), halt };
     check([
-        (remembered(None), "83 01 830405f5 820203"),
-        (remembered(Some(Halt::Diverged("x".to_owned()))), "84 01 830405f5 820203 8200816178"),
-        (remembered(Some(Halt::LostLog)), "84 01 830405f5 820203 820180"),
+        (hard_state(None), "83 01 830405f5 820203"),
+        (hard_state(Some(Halt::Diverged("x".to_owned()))), "84 01 830405f5 820203 8200816178"),
+        (hard_state(Some(Halt::LostLog)), "84 01 830405f5 820203 820180"),
     ]);
 }
 
@@ -137,7 +140,9 @@ fn messages_of_level_5_keep_their_bytes() {
         (PeerRequest::Rejoin(6), "820b 81 06"),
         (PeerRequest::Health, "820c 80"),
     ]);
-    let (code, detail) = ("c".to_owned(), "d".to_owned());
+
+    let code = "c".to_owned();
+    let detail = "d".to_owned();
     let alarms = vec![Alarm { member: 1, address: "a".to_owned(), code: code.clone(), detail: detail.clone() }];
     let part = FilePart { at: AT, file_bytes: 1, bytes: vec![9], term_ends: Some(vec![AT]) };
     check([
@@ -147,13 +152,14 @@ fn messages_of_level_5_keep_their_bytes() {
             "820d 81 83 03 02 81 84 01 6161 6163 6164",
         ),
     ]);
+
     let status = Some(Status {
         problem: Some(Problem { code, detail }),
         settings: [("k".to_owned(), "v".to_owned())].into(),
         checksum: Some(Checksum { index: 3, value: 8 }),
     });
-    let answer = PeerResponse { member: 5, wall_ms: 9, what: ResponseBody::Done, level: 5, status };
-    check([(answer, "85 05 09 820080 05 83 8261636164 a1616b6176 820308")]);
+    let response = PeerResponse { member: 5, wall_ms: 9, what: ResponseBody::Done, level: 5, status };
+    check([(response, "85 05 09 820080 05 83 8261636164 a1616b6176 820308")]);
 }
 
 #[test]

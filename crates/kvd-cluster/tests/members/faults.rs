@@ -45,7 +45,7 @@ struct Clients {
     counted: Arc<AtomicU64>,
     is_over: Arc<AtomicBool>,
     /// The first violation that a reader detected.
-    flaw: Arc<Mutex<Option<String>>>,
+    violation: Arc<Mutex<Option<String>>>,
 }
 
 impl Clients {
@@ -86,7 +86,9 @@ async fn write_keys(clients: Arc<Clients>, client: u64) {
             pass(1).await;
             continue;
         };
-        let (key, value) = (format!("key {}", random.random_range(0..4)), format!("{client}:{number}"));
+
+        let key = format!("key {}", random.random_range(0..4));
+        let value = format!("{client}:{number}");
         let written = write(leader.engine(), &key, &value).await;
         drop(leader);
         if let Ok(revision) = written {
@@ -100,10 +102,12 @@ async fn edit_collections(clients: Arc<Clients>) {
     while !clients.is_over() {
         if let Some(leader) = leader(&clients.network, &mut random) {
             let kind = Kind::ALL[random.random_range(0..Kind::ALL.len())];
-            let (key, mut worker) = (Key::new(format!("{kind:?}").into_bytes()).unwrap(), leader.engine().worker());
+            let key = Key::new(format!("{kind:?}").into_bytes()).unwrap();
+            let mut worker = leader.engine().worker();
             let reply = leader.engine().execute(&mut worker, &random_edits(key.clone(), kind, 2, random.random()));
             let position = worker.position();
             drop(worker);
+
             if let Ok(Reply::Answered { revision, changed: true, .. }) = reply
                 && leader.engine().reached(position).await.is_ok()
             {
@@ -140,19 +144,19 @@ async fn read_count(clients: Arc<Clients>) {
             pass(1).await;
             continue;
         }
+
         // A linearizable read must return the latest value on any member.
         let member = members.swap_remove(random.random_range(0..members.len()));
         drop(members);
         let before = clients.counted();
-        let is_newest = match member.is_leader() {
-            true => member.reads().confirm().await,
-            false => member.reads().catch_up().await,
-        };
-        if is_newest.is_ok() {
+        let confirmed =
+            if member.is_leader() { member.reads().confirm().await } else { member.reads().catch_up().await };
+
+        if confirmed.is_ok() {
             let found = read(member.engine(), "count").map_or(0, |count| count.parse().unwrap());
             if found < before {
-                let flaw = format!("the count is {found} after {before} was acknowledged");
-                clients.flaw.lock().unwrap().get_or_insert(flaw);
+                let violation = format!("the count is {found} after {before} was acknowledged");
+                clients.violation.lock().unwrap().get_or_insert(violation);
             }
         }
         drop(member);
@@ -162,39 +166,41 @@ async fn read_count(clients: Arc<Clients>) {
 
 async fn fault(group: &mut Group, random: &mut SmallRng) {
     let ids: Vec<u64> = group.running.keys().copied().collect();
-    let one = ids[random.random_range(0..ids.len())];
+    let target = ids[random.random_range(0..ids.len())];
+
     match random.random_range(0..12) {
         0..3 => {
             // Isolate the member in one or both directions.
             let ways = random.random_range(1..4);
-            for other in ids.iter().filter(|other| **other != one) {
+            for other in ids.iter().filter(|other| **other != target) {
                 if ways & 1 > 0 {
-                    group.network.cut(one, *other);
+                    group.network.cut(target, *other);
                 }
                 if ways & 2 > 0 {
-                    group.network.cut(*other, one);
+                    group.network.cut(*other, target);
                 }
             }
         }
         3 => group.network.set_losses(20),
         4..7 => {
-            group.lose_power(one, random.random()).await;
+            group.lose_power(target, random.random()).await;
             pass(random.random_range(0..300)).await;
-            group.start(one).await;
+            group.start(target).await;
         }
         7 => {
-            group.stop(one).await;
-            group.start(one).await;
+            group.stop(target).await;
+            group.start(target).await;
         }
         8 => {
             let leader = group.leader().await;
-            let to = group.running[&one].cluster.id();
+            let to = group.running[&target].cluster.id();
             // The transfer fails if the target is isolated or is already the leader.
             let _ = group.running[&leader].cluster.transfer(to).await;
         }
         9 => group.network.heal(),
-        _ => group.snapshot(one).await,
+        _ => group.snapshot(target).await,
     }
+
     pass(random.random_range(50..500)).await;
     if random.random() {
         group.network.heal();
@@ -230,8 +236,9 @@ async fn run_faults(mut group: Group, seed: u64) -> Result<usize, String> {
         edited: Mutex::default(),
         counted: Arc::default(),
         is_over: Arc::default(),
-        flaw: Arc::default(),
+        violation: Arc::default(),
     });
+
     // Stop the clients even if an injected bug makes a member panic.
     let _over = Over(Arc::clone(&clients));
     let mut tasks: Vec<_> =
@@ -239,24 +246,28 @@ async fn run_faults(mut group: Group, seed: u64) -> Result<usize, String> {
     tasks.push(tokio::spawn(edit_collections(Arc::clone(&clients))));
     tasks.push(tokio::spawn(count(Arc::clone(&clients))));
     tasks.push(tokio::spawn(read_count(Arc::clone(&clients))));
+
     let mut random = SmallRng::seed_from_u64(seed);
     for _ in 0..FAULTS {
         fault(&mut group, &mut random).await;
     }
+
     group.network.heal();
     clients.end();
     for task in tasks {
         task.await.map_err(|error| format!("a client failed: {error}"))?;
     }
     group.settle().await;
+
     let acknowledged = std::mem::take(&mut *clients.acknowledged.lock().unwrap());
-    let flaw = clients.flaw.lock().unwrap().take();
-    let found = flaw.map_or(Ok(()), Err).and_then(|()| check(&group, &acknowledged));
-    let found = found.and_then(|()| check_collections(&group, &clients.edited.lock().unwrap()));
+    let violation = clients.violation.lock().unwrap().take();
+    let result = violation.map_or(Ok(()), Err).and_then(|()| check(&group, &acknowledged));
+    let result = result.and_then(|()| check_collections(&group, &clients.edited.lock().unwrap()));
+
     for id in [1, 2, 3] {
         group.stop(id).await;
     }
-    found.map(|()| acknowledged.len())
+    result.map(|()| acknowledged.len())
 }
 
 fn check(group: &Group, acknowledged: &[(Revision, String, String)]) -> Result<(), String> {
@@ -278,6 +289,7 @@ fn check_collections(group: &Group, edited: &[(Revision, Key<'static>)]) -> Resu
         let read = Command::GetAt { key: key.clone(), revision: *revision };
         let found: Vec<_> =
             group.running.values().map(|member| member.engine.execute(&mut member.engine.worker(), &read)).collect();
+
         let has_edit =
             matches!(&found[0], Ok(Reply::Got { entry, .. }) if entry.iter().all(|entry| entry.revision == *revision));
         if !has_edit || found.iter().any(|other| *other != found[0]) {
@@ -293,7 +305,7 @@ async fn acknowledged_writes_survive_random_faults() {
     let seeds = std::env::var("KVD_CLUSTER_RUNS").map_or(2, |runs| runs.parse().expect("a number of runs"));
     let mut acknowledged = 0;
     for seed in 0..seeds {
-        acknowledged += run(seed).await.unwrap_or_else(|flaw| panic!("seed {seed}: {flaw}"));
+        acknowledged += run(seed).await.unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
     }
     println!("{acknowledged} writes were acknowledged in {seeds} runs");
     assert!(acknowledged > 0);
@@ -316,6 +328,7 @@ fn is_caught(bug: Fault) {
         inject_in_process(None);
         is_found
     });
+
     // With a bug injected, a member's threads may block forever.
     runtime.shutdown_background();
     assert!(is_found, "{bug:?} was not detected");

@@ -20,8 +20,8 @@ pub(crate) const SHORT_ELECTION: Duration = Duration::from_millis(150);
 /// An election timeout for tests that expect the leader to stay, even on a busy machine.
 pub(crate) const LONG_ELECTION: Duration = Duration::from_secs(2);
 
-pub(crate) fn options(life: u64) -> Options {
-    Options { epoch: Epoch(7), entropy: life, segment_bytes: 1 << 20, policy: Policy::Always }
+pub(crate) fn options(entropy: u64) -> Options {
+    Options { epoch: Epoch(7), entropy, segment_bytes: 1 << 20, policy: Policy::Always }
 }
 
 pub(crate) fn config() -> Config {
@@ -41,7 +41,7 @@ pub(crate) struct Group {
     pub(crate) network: Network,
     pub(crate) disks: BTreeMap<u64, SimDisk>,
     pub(crate) running: BTreeMap<u64, Running>,
-    lives: u64,
+    starts: u64,
     election_timeout: Duration,
 }
 
@@ -53,7 +53,7 @@ impl Group {
         drop(shared);
         let disks = BTreeMap::from([(1, disk)]);
         let mut group =
-            Group { network: Network::new(seed), disks, running: BTreeMap::new(), lives: 1, election_timeout };
+            Group { network: Network::new(seed), disks, running: BTreeMap::new(), starts: 1, election_timeout };
         group.start(1).await;
         group
     }
@@ -67,21 +67,17 @@ impl Group {
     }
 
     pub(crate) async fn start(&mut self, id: u64) {
-        self.lives += 1;
+        self.starts += 1;
         let disk: Arc<dyn Disk> = Arc::new(self.disks[&id].clone());
-        let open = async || match Engine::recover_member(
-            config(),
-            Arc::clone(&disk),
-            options(self.lives),
-            1_000,
-            1,
-            &|_| {},
-        ) {
-            // A task of the previous instance may briefly still hold the directory lock.
-            Err(Error::InUse { .. }) => None,
-            opened => Some(opened.unwrap()),
-        };
+        let open =
+            async || match Engine::recover_member(config(), Arc::clone(&disk), options(self.starts), 1_000, 1, &|_| {})
+            {
+                // A task of the previous instance may briefly still hold the directory lock.
+                Err(Error::InUse { .. }) => None,
+                opened => Some(opened.unwrap()),
+            };
         let member = time::until("the directory", open).await;
+
         let engine = member.engine.clone();
         let settings = Settings { election_timeout: self.election_timeout, newest_bytes: 16 << 20, on_commit: drop };
         let cluster =
@@ -117,6 +113,7 @@ impl Group {
         let members: Vec<String> = self.running.keys().map(|id| peer(*id).address).collect();
         join(self.network.transport(id), &members, &shared, options(1), 1_000, || {}).await.unwrap();
         drop(shared);
+
         self.disks.insert(id, disk);
         self.start(id).await;
         self.running[&id].cluster.join_as_voter(peer(id), &members).await.unwrap();
@@ -131,11 +128,11 @@ impl Group {
     pub(crate) async fn snapshot(&self, id: u64) {
         let Running { cluster, engine } = &self.running[&id];
         let engine = engine.clone();
-        let make = move || {
+        let take_snapshot = move || {
             let mut schedule = Schedule::new(u64::MAX, Duration::MAX, 0);
             schedule.take_snapshot(&engine, &mut engine.worker(), &|| true, &|| 0).map(drop)
         };
-        match tokio::task::spawn_blocking(make).await.unwrap() {
+        match tokio::task::spawn_blocking(take_snapshot).await.unwrap() {
             // If leadership has changed, the snapshot may have been abandoned.
             Ok(()) | Err(Error::LeadershipChanged) => cluster.compact_log().await.unwrap(),
             Err(error) => panic!("a snapshot: {error}"),
@@ -181,10 +178,12 @@ impl Group {
                 write(&self.running[&leader].engine, "settled", "1").await.ok()?;
                 has_written = true;
             }
+
             let states = self.running.values().map(|member| (member.cluster.applied(), member.engine.revision()));
             let states: Vec<_> = states.collect();
             states.iter().all(|state| *state == states[0]).then_some(())
         };
+
         time::until("all members to converge", is_settled).await;
     }
 }

@@ -32,7 +32,8 @@ struct State {
 impl Network {
     pub(crate) fn new(seed: u64) -> Network {
         let random = SmallRng::seed_from_u64(seed);
-        let (members, cut) = (BTreeMap::new(), BTreeSet::new());
+        let members = BTreeMap::new();
+        let cut = BTreeSet::new();
         Network(Arc::new(Mutex::new(State {
             members,
             cut,
@@ -101,14 +102,14 @@ impl Network {
         (!is_lost && !state.cut.contains(&(from, to))).then_some(late_us)
     }
 
-    async fn ask(&self, from: u64, to: u64, question: Bytes) -> io::Result<Bytes> {
+    async fn ask(&self, from: u64, to: u64, request: Bytes) -> io::Result<Bytes> {
         self.pass(from, to).await;
         let member = self.state().members.get(&to).and_then(Weak::upgrade);
         let Some(member) = member else { return Err(io::ErrorKind::ConnectionRefused.into()) };
-        let answer = member.handle_request(question).await;
+        let response = member.handle_request(request).await;
         drop(member);
         self.pass(to, from).await;
-        Ok(answer)
+        Ok(response)
     }
 
     /// Waits for a message to be delivered. Never returns if the message is lost.
@@ -134,11 +135,13 @@ struct From {
 }
 
 impl Transport for From {
-    fn request(&self, _: u64, peer: &Peer, _: Kind, question: GatherBuffer, within: Duration) -> ResponseFuture {
-        let (network, from, to) = (self.network.clone(), self.id, number(&peer.address));
+    fn request(&self, _: u64, peer: &Peer, _: Kind, request: GatherBuffer, within: Duration) -> ResponseFuture {
+        let network = self.network.clone();
+        let from = self.id;
+        let to = number(&peer.address);
         Box::pin(async move {
-            let asked = tokio::time::timeout(within, network.ask(from, to, question.into_bytes())).await;
-            asked.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+            let response = tokio::time::timeout(within, network.ask(from, to, request.into_bytes())).await;
+            response.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
         })
     }
 }

@@ -87,17 +87,21 @@ async fn a_follower_gets_a_snapshot_over_a_slow_link_while_newer_ones_are_taken(
     let _alone = INJECTION_LOCK.read().await;
     let mut group = group_of(3).await;
     let (leader, followers) = group.roles().await;
+
     group.stop(followers[0]).await;
     for number in 0..30 {
         group.put(&format!("key {number}"), &"x".repeat(100_000)).await;
     }
     group.purge().await;
+
     group.network.set_delay(Duration::from_millis(90));
     group.start(followers[0]).await;
     let disk = group.disks[&followers[0]].clone();
     until("a download", async || disk.names().contains(&"received.new".to_owned()).then_some(())).await;
+
     group.put("during", "the download").await;
     group.snapshot(leader).await;
+
     group.become_healthy(3).await;
     until("the data", async || read(&group.running[&followers[0]].engine, "during")).await;
     assert_eq!(read(&group.running[&followers[0]].engine, "key 29").unwrap().len(), 100_000);
@@ -109,10 +113,12 @@ async fn a_follower_gets_a_snapshot_from_a_leader_that_joined_while_it_was_away(
     let mut group = group_of(3).await;
     let (_, followers) = group.roles().await;
     group.stop(followers[0]).await;
+
     group.add(4).await;
     let newcomer = group.running[&4].cluster.id();
     group.running[&group.leader().await].cluster.transfer(newcomer).await.unwrap();
     until("the transfer", async || (group.leader().await == 4).then_some(())).await;
+
     group.purge().await;
     group.start(followers[0]).await;
     group.become_healthy(4).await;
@@ -123,10 +129,12 @@ async fn leader_with_a_full_disk_steps_down_and_resumes_when_space_is_freed() {
     let _alone = INJECTION_LOCK.read().await;
     let mut group = group_of(3).await;
     let full = group.leader().await;
+
     group.fill(full).await;
     until("another leader", async || (group.leader().await != full).then_some(())).await;
     group.put("meanwhile", &"x".repeat(500_000)).await;
     group.alarm(full, "disk-full").await;
+
     group.disks[&full].set_capacity(u64::MAX / 2);
     group.become_healthy(3).await;
     until("the missed write", async || read(&group.running[&full].engine, "meanwhile")).await;
@@ -139,10 +147,14 @@ async fn a_write_that_no_follower_can_store_ends_in_an_error() {
     let (_, followers) = group.roles().await;
     group.fill(followers[0]).await;
     group.disks[&followers[1]].set_capacity(group.disks[&followers[1]].used());
+
     let engine = group.running[&group.leader().await].engine.clone();
     let written = tokio::time::timeout(Duration::from_secs(30), write(&engine, "large", &"x".repeat(3 << 20))).await;
     written.expect("a response in time").unwrap_err();
-    followers.iter().for_each(|machine| group.disks[machine].set_capacity(u64::MAX / 2));
+
+    for machine in &followers {
+        group.disks[machine].set_capacity(u64::MAX / 2);
+    }
     group.become_healthy(3).await;
     group.put("afterwards", "1").await;
 }
@@ -152,6 +164,7 @@ async fn a_leader_whose_disk_has_failed_is_replaced() {
     let _alone = INJECTION_LOCK.read().await;
     let group = group_of(3).await;
     let failed = group.leader().await;
+
     group.disks[&failed].fail(Call::Sync, 0, std::io::ErrorKind::Other);
     group.put("fails", "1").await;
     group.alarm(failed, "log-failed").await;
@@ -163,11 +176,13 @@ async fn three_connected_members_of_five_elect_a_leader_although_one_still_hears
     let _alone = INJECTION_LOCK.read().await;
     let mut group = group_of(5).await;
     let (old, followers) = group.roles().await;
+
     group.stop(followers[0]).await;
     for cut_off in &followers[1..3] {
         group.network.cut(old, *cut_off);
         group.network.cut(*cut_off, old);
     }
+
     until("another leader", async || (group.leader().await != old).then_some(())).await;
     group.put("afterwards", "1").await;
 }
@@ -177,16 +192,24 @@ async fn the_next_leader_completes_an_interrupted_membership_change() {
     let _alone = INJECTION_LOCK.read().await;
     let mut group = group_of(4).await;
     let (leader, followers) = group.roles().await;
+
     // Only one follower receives the joint configuration, so the change cannot commit and only that follower can win
     // the next election.
-    followers[..2].iter().for_each(|follower| group.network.cut(leader, *follower));
-    let (cluster, keeper) = (group.running[&leader].cluster.clone(), group.running[&followers[2]].cluster.clone());
-    let (removed, calls) = (cluster.id(), group.disks[&followers[2]].calls());
+    for follower in &followers[..2] {
+        group.network.cut(leader, *follower);
+    }
+    let cluster = group.running[&leader].cluster.clone();
+    let keeper = group.running[&followers[2]].cluster.clone();
+    let removed = cluster.id();
+    let calls = group.disks[&followers[2]].calls();
     let removal = tokio::spawn(async move { cluster.remove(removed).await });
-    let has_it = async || (group.disks[&followers[2]].calls() > calls + 1 || removal.is_finished()).then_some(());
-    until("the joint configuration", has_it).await;
+    let has_joint_config =
+        async || (group.disks[&followers[2]].calls() > calls + 1 || removal.is_finished()).then_some(());
+    until("the joint configuration", has_joint_config).await;
+
     removal.abort();
     group.stop(leader).await;
+
     group.put("afterwards", "1").await;
     until("three members", async || (keeper.members().len() == 3).then_some(())).await;
     group.become_healthy(3).await;
@@ -197,11 +220,14 @@ async fn a_voter_is_not_replaced_because_its_address_reaches_another_voter() {
     let _alone = INJECTION_LOCK.read().await;
     let mut group = group_of(3).await;
     let (_, followers) = group.roles().await;
+
     group.stop(followers[0]).await;
     group.network.misdirect(followers[0], followers[1]);
     let leader = group.running[&group.leader().await].cluster.clone();
-    let is_long_silent = |member: &MemberInfo| member.last_contact.is_some_and(|heard| heard > Duration::from_secs(2));
+    let is_long_silent =
+        |member: &MemberInfo| member.last_contact.is_some_and(|elapsed| elapsed > Duration::from_secs(2));
     until("several supervisor cycles", async || leader.members().iter().any(is_long_silent).then_some(())).await;
+
     group.start(followers[0]).await;
     group.become_healthy(3).await;
 }
@@ -215,6 +241,7 @@ async fn a_member_whose_data_differs_raises_an_alarm() {
     group.settle().await;
     group.snapshot(followers[0]).await;
     group.stop(followers[0]).await;
+
     // The follower restarts with a snapshot that has another value at the same revision, which no later entry reveals.
     let disk: Arc<dyn Disk> = Arc::new(group.disks[&followers[0]].clone());
     let open = async || Engine::recover_member(config(), Arc::clone(&disk), options(99), 1_000, 1, &|_| {}).ok();
@@ -226,6 +253,7 @@ async fn a_member_whose_data_differs_raises_an_alarm() {
     }
     forged.copy_to(&mut forged.worker(), &writer.snapshots(), applied, shared).unwrap();
     writer.close(1_000).unwrap();
+
     group.start(followers[0]).await;
     // A new leader soon writes a checkpoint.
     let next = group.running[&followers[1]].cluster.id();
@@ -239,17 +267,20 @@ async fn a_snapshot_does_not_replace_committed_entries_that_the_cluster_has_lost
     let _alone = INJECTION_LOCK.read().await;
     let mut group = group_of(3).await;
     let (first, followers) = group.roles().await;
+
     group.stop(followers[1]).await;
     let copy = group.disks[&followers[0]].copy();
     for number in 0..20 {
         group.put(&format!("lost {number}"), "1").await;
     }
+
     group.stop(followers[0]).await;
     group.stop(first).await;
     group.disks.insert(followers[0], copy);
     group.start(followers[0]).await;
     group.start(followers[1]).await;
     group.purge().await;
+
     for _restart in 0..2 {
         group.start(first).await;
         let halt = until("a halt", async || group.running[&first].cluster.halt()).await;
@@ -269,16 +300,20 @@ async fn two_leaders_of_one_term() -> (Group, u64) {
         let (second, followers) = group.roles().await;
         group.settle().await;
         let mut copies = [&followers[0], &followers[1]].map(|machine| Some(group.disks[machine].copy()));
+
         group.stop(second).await;
         group.put("key", "first").await;
         let first = group.leader().await;
-        let (term, at) = (group.running[&first].cluster.term(), usize::from(first == followers[0]));
+        let term = group.running[&first].cluster.term();
+        let at = usize::from(first == followers[0]);
+
         group.stop(followers[at]).await;
         group.stop(first).await;
         group.disks.insert(followers[at], copies[at].take().unwrap());
         group.start(second).await;
         group.start(followers[at]).await;
         group.put("key", "second").await;
+
         // A split vote can elect `second` in a later term, in which case the setup is retried.
         if group.running[&second].cluster.term() == term {
             return (group, first);
@@ -298,9 +333,11 @@ async fn a_member_halts_if_its_entries_are_from_another_leader_of_the_same_term(
             assert!(group.running[&leader].cluster.transfer_leadership().await);
             until("the transfer", async || (group.leader().await != leader).then_some(())).await;
         }
+
         group.start(first).await;
         until("a halt", async || group.running[&first].cluster.halt()).await;
         group.alarm(first, "diverged").await;
+
         group.stop(first).await;
         group.put("afterwards", "1").await;
         assert!(group.running.values().all(|member| member.cluster.halt().is_none()));

@@ -13,14 +13,14 @@ pub(crate) async fn be_late(us: u64) {
     tokio::time::sleep(Duration::from_micros(us)).await;
 }
 
-/// Polls `look` until it returns a value. Panics with the description `what` on timeout.
-pub(crate) async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
+/// Polls `poll` until it returns a value. Panics with `description` on timeout.
+pub(crate) async fn until<T>(description: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
+    let started = Instant::now();
     loop {
-        if let Some(found) = look().await {
+        if let Some(found) = poll().await {
             return found;
         }
-        assert!(begun.elapsed() < DEADLINE, "timed out after {DEADLINE:?} waiting for {what}");
+        assert!(started.elapsed() < DEADLINE, "timed out after {DEADLINE:?} waiting for {description}");
         pass(2).await;
     }
 }
