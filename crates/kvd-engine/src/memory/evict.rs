@@ -170,7 +170,8 @@ pub(crate) fn at_least(store: &EngineState, worker: &mut Worker, bytes: u64) -> 
 fn step(store: &EngineState, worker: &mut Worker) -> Result<u64, Error> {
     let Some(chooser) = store.eviction.chooser() else { return Ok(0) };
     let victims = loop {
-        let mut chooser = store.eviction.refresh(store.sequencer.enter().totals().0.keys, chooser);
+        let keys = store.sequencer.enter().totals().0.keys;
+        let mut chooser = store.eviction.refresh(keys, chooser);
         let chosen = chooser.choose(store, worker);
         drop(chooser);
         match chosen {
@@ -227,7 +228,8 @@ pub(crate) fn evict_in_background(store: &EngineState, worker: &mut Worker) -> b
         return false;
     }
 
-    drop(store.eviction.refresh(store.sequencer.enter().totals().0.keys, chooser));
+    let keys = store.sequencer.enter().totals().0.keys;
+    drop(store.eviction.refresh(keys, chooser));
     for _ in 0..STEPS_AHEAD {
         let memory = Memory::of(store, &mut worker.reader);
         let target = memory.max - store.eviction.slack(memory.max);
